@@ -8,6 +8,7 @@ Requires(pre): /usr/sbin/useradd
 Requires(preun): findutils grep sed
 Requires(postun): findutils
 Recommends: e2fsprogs fuse3 smartmontools
+Suggests: cryptsetup
 Suggests: bash-completion qemu-img
 
 # The staged files are final.

@@ -126,6 +126,7 @@ const TESTS: &[(&str, Run)] = &[
     ("debian-package", EndToEnd("debian-package")),
     ("discovery", EndToEnd("discovery")),
     ("drain", EndToEnd("drain")),
+    ("encrypted-disks", EndToEnd("encrypted-disks")),
     ("event-durability", EndToEnd("event-durability")),
     ("event-log", EndToEnd("event-log")),
     ("first-use", EndToEnd("first-use")),

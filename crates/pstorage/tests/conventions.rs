@@ -156,8 +156,8 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
         let needed: &[&str] = match args[..] {
             [first, ..] if LOCAL.contains(&first) => continue,
             ["metadata", "verify" | "rebuild" | "recover" | "restore"] | ["web", "openapi"] => continue,
-            // It serves whichever clusters the devices of this host belong to.
-            ["proxmox", "monitor"] => continue,
+            // They serve whichever clusters the devices of this host belong to.
+            ["proxmox", "monitor"] | ["disk", "unlock"] => continue,
             ["proxmox", "status" | "list"] => &["--storage", "a"],
             ["metadata", "backup" | "accept-loss"] => &["/a"],
             ["make-mds" | "make-cs"] => &["-a", &host.address, "-r", "new"],

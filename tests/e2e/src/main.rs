@@ -176,6 +176,9 @@ enum Command {
     /// `init` and `join` make a cluster from the installed package, and systemd brings it back after a reboot.
     #[command(name = "installed-cluster")]
     InstalledCluster(Flags),
+    /// An emulated host with encrypted disks reboots and rejoins by itself, also when its key is late.
+    #[command(name = "encrypted-disks")]
+    EncryptedDisks(Flags),
     /// The RPM and the tarball are complete, and install.
     #[command(name = "release-files")]
     ReleaseFiles(Flags),
@@ -318,6 +321,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Dashboard(flags) => run_test(name, flags, operations::dashboard::run),
         Command::RestApi(flags) => run_test(name, flags, operations::rest_api::run),
         Command::DebianPackage(flags) => run_test(name, flags, operations::debian_package::run),
+        Command::EncryptedDisks(flags) => run_test(name, flags, operations::encrypted_disks::run),
         Command::InstalledCluster(flags) => run_test(name, flags, operations::installed_cluster::run),
         Command::ReleaseFiles(flags) => run_test(name, flags, operations::release_files::run),
         Command::Discovery(flags) => run_test(name, flags, operations::discovery::run),

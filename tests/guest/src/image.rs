@@ -16,6 +16,7 @@ const MULTIPATH: &str = include_str!("scripts/multipath.sh");
 const NFS: &str = include_str!("scripts/nfs.sh");
 const MAKE_DISK: &str = include_str!("scripts/make_disk.sh");
 const MAKE_SYSTEMD_DISK: &str = include_str!("scripts/make_systemd_disk.sh");
+const ADD_DM_CRYPT: &str = include_str!("scripts/add_dm_crypt.sh");
 const COMMANDS: &str = include_str!("scripts/commands.sh");
 const INIT: &str = concat!(include_str!("scripts/init.sh"), include_str!("scripts/commands.sh"));
 
@@ -67,6 +68,17 @@ impl Image {
         let image =
             Image { cache: prepare_cache(&format!("flavor=cloud-amd64\n{PREPARE}"))?, dir: dir.canonicalize()? };
         run_script(&image.dir, MAKE_SYSTEMD_DISK, &[tree.canonicalize()?.as_os_str(), COMMANDS.as_ref()])
+            .context("failed to build the guest's disk")?;
+        Ok(image)
+    }
+
+    /// Like [`Self::with_systemd`], with `cryptsetup`, and modules that include dm-crypt and a network driver.
+    pub fn with_systemd_and_dm_crypt(dir: &Path, tree: &Path) -> Result<Image> {
+        let kernel = "flavor=cloud-amd64 more_modules='dm_crypt xts ecb'";
+        let cache = prepare_cache(&format!("{kernel}\n{PREPARE}add_program cryptsetup"))?;
+        let (image, tree) = (Image { cache, dir: dir.canonicalize()? }, tree.canonicalize()?);
+        let script = format!("{ADD_DM_CRYPT}{MAKE_SYSTEMD_DISK}");
+        run_script(&image.dir, &script, &[tree.as_os_str(), COMMANDS.as_ref(), image.cache.as_os_str()])
             .context("failed to build the guest's disk")?;
         Ok(image)
     }

@@ -31,6 +31,17 @@ pub struct Entry {
     /// The file system that was created for it, and is mounted on the repository's parent. `None` for a directory.
     pub uuid: Option<String>,
     pub stage: Stage,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub luks: Option<Luks>,
+}
+
+/// The LUKS device below an entry's file system. It has the entry's UUID instead of the file system.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct Luks {
+    /// The name of the encryption key that unlocks it.
+    pub key: String,
+    /// The file that holds it, for a metadata server. `None` for a block device.
+    pub image: Option<PathBuf>,
 }
 
 #[derive(Serialize, Deserialize)]

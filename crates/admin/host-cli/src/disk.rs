@@ -3,6 +3,7 @@
 use crate::{Context, show_progress};
 use anyhow::Result;
 use host_setup::disk::{self, AddOptions, Added, Replacement};
+use manage::volumes::KeyName;
 use overview::disks;
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -28,6 +29,22 @@ pub struct Disk {
 }
 
 #[derive(clap::Args)]
+pub(crate) struct Encryption {
+    /// Encrypt the disks with LUKS, using this host's encryption key `default`. See `pstorage disk unlock --help`.
+    #[arg(long)]
+    encrypt: bool,
+    /// Like --encrypt, with the encryption key of this name.
+    #[arg(long, value_name = "KEY")]
+    encryption_key: Option<KeyName>,
+}
+
+impl Encryption {
+    pub fn key(&self) -> Option<KeyName> {
+        self.encryption_key.or(self.encrypt.then(KeyName::default))
+    }
+}
+
+#[derive(clap::Args)]
 struct Formatting {
     /// Format a device even if it has partitions, a file system or another signature. One that is in use is still refused.
     #[arg(long)]
@@ -35,6 +52,8 @@ struct Formatting {
     /// Do not ask before formatting. Without a terminal, formatting needs this.
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    encryption: Encryption,
 }
 
 #[derive(clap::Subcommand)]
@@ -80,7 +99,8 @@ A directory must be empty or new. A device is formatted with ext4, and mounted b
   pstorage disk replace /dev/sdb /dev/sdd
 
 The new disk is added first, on the tier of the old one, and all data stays available. Nothing is changed if the replicas would not
-fit, or if a dead disk may hold the only replica of a chunk. The command returns when the old disk can be pulled.")]
+fit, or if a dead disk may hold the only replica of a chunk. The command returns when the old disk can be pulled. The successor of
+an encrypted disk is encrypted too.")]
     Replace {
         /// The id of the old disk, or its device or directory on this host.
         #[arg(value_name = "DISK")]
@@ -107,6 +127,14 @@ this command is interrupted, and `rm-cs --undo` cancels it."
         #[arg(value_name = "DISK", required = true)]
         disks: Vec<PathBuf>,
     },
+    /// Open and mount this host's encrypted disks. It runs by itself before their servers start.
+    #[command(after_help = "Example:
+  pstorage disk unlock
+
+The encryption key KEY is the systemd credential pstorage.encryption-key.KEY, the file /etc/pstorage/encryption-keys/KEY, or the
+output of `/etc/pstorage/encryption-key-command KEY`. It must have at least 32 bytes, as from `openssl rand -hex 32`. Keep a copy.
+A disk that stays locked at boot is tried again every 10 seconds, and its server then starts.")]
+    Unlock,
     /// Publish the SMART health of this host's disks, and replace them at the dashboard's request.
     #[command(after_help = "Example:
   pstorage disk monitor --interval 1m
@@ -132,6 +160,10 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 
 impl Disk {
     pub fn run(&self, context: &Context<'_>) -> Result<()> {
+        // It runs at boot, for the disks of all clusters.
+        if matches!(self.command, Command::Unlock) {
+            return self.unlock(context);
+        }
         let (at, name, observer) = (context.at, context.at.name()?, context.observer());
         let result = match &self.command {
             Command::List => {
@@ -143,7 +175,8 @@ impl Disk {
                 json!({ "disks": disks::to_json(&all) })
             }
             Command::Add { paths, formatting, tier, address, no_password } => {
-                let disks = disk::check(name, paths, formatting.wipe)?;
+                let mut disks = disk::check(name, paths, formatting.wipe)?;
+                formatting.encryption.key().map(|key| disk::encrypt(&mut disks, key)).transpose()?;
                 disk::confirm(&disks, formatting.yes)?;
                 let options = AddOptions { address: *address, tier: *tier, no_password: *no_password };
                 let add =
@@ -152,7 +185,7 @@ impl Disk {
             }
             Command::Replace { old, new, formatting } => {
                 let old = resolve(name, old)?;
-                let replacement = Replacement::check(at, old, new, formatting.wipe)?;
+                let replacement = Replacement::check(at, old, new, formatting.wipe, formatting.encryption.key())?;
                 disk::confirm(std::slice::from_ref(&replacement.disk), formatting.yes)?;
                 let added =
                     self.report_added(&replacement.disk, replacement.add_disk(&context.program()?, &*observer)?);
@@ -162,6 +195,7 @@ impl Disk {
                 let ids = disks.iter().map(|disk| resolve(name, disk)).collect::<Result<Vec<_>>>()?;
                 json!({ "removed": self.remove(context, &ids)? })
             }
+            Command::Unlock => unreachable!("it needs no cluster"),
             Command::Monitor { interval, exit_with_parent } => {
                 daemon::stop_with_parent(*exit_with_parent)?;
                 daemon::logging::log_as_server("disks".into());
@@ -170,6 +204,26 @@ impl Disk {
         };
         if self.json {
             println!("{result}");
+        }
+        Ok(())
+    }
+
+    fn unlock(&self, context: &Context<'_>) -> Result<()> {
+        let (mut unlocked, mut failures) = (Vec::new(), Vec::new());
+        for (repository, result) in disk::unlock::unlock(|_| true)? {
+            match result {
+                Ok(()) => unlocked.push(repository),
+                Err(e) => failures.push(e),
+            }
+        }
+        unlocked.iter().for_each(|dir| self.say(&format!("Unlocked the disk of {}.", dir.display())));
+        if let Some(last) = failures.pop() {
+            failures.iter().for_each(|e| context.observer().warn(&format!("{e:#}")));
+            return Err(last);
+        } else if self.json {
+            println!("{}", json!({ "unlocked": unlocked }));
+        } else if unlocked.is_empty() {
+            println!("This host has no locked disk.");
         }
         Ok(())
     }

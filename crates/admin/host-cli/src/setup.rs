@@ -24,6 +24,8 @@ struct HostArgs {
     /// Format devices without asking.
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    encryption: crate::disk::Encryption,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -31,7 +33,13 @@ struct HostArgs {
 
 impl HostArgs {
     fn options(&self) -> HostOptions {
-        HostOptions { address: self.address, disks: self.disks.clone(), wipe: self.wipe, assumes_yes: self.yes }
+        HostOptions {
+            address: self.address,
+            disks: self.disks.clone(),
+            wipe: self.wipe,
+            assumes_yes: self.yes,
+            encryption_key: self.encryption.key(),
+        }
     }
 }
 
@@ -46,7 +54,8 @@ localhost, now and at every boot. The address defaults to that of the default ro
 address, the ports and the disks pass their checks. After an interruption, repeat the command.
 
 Traffic is encrypted, and new volumes are exclusive. All data gets two replicas on two hosts, and three from three hosts on,
-unless you have changed the replicas of `/`. The cluster keeps three metadata servers, or five from seven hosts on.
+unless you have changed the replicas of `/`. The cluster keeps three metadata servers, or five from seven hosts on. With
+--encrypt, the metadata is in a LUKS image, which takes a quarter of the free space of /var/lib/pstorage, up to 32 GiB.
 
 The password is needed only for `auth-node` and the dashboard. By default it is random, and stored in /etc/pstorage/NAME.password.")]
 pub struct Init {

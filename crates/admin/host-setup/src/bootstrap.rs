@@ -15,6 +15,7 @@ use anyhow::{Result, bail};
 use checks::Checked;
 use connect::cluster::ClusterSpec;
 use connect::observer::Observer;
+use connect::volumes::encryption::KeyName;
 use manage::hosts::{Host, Topology, Watcher, replicas};
 use manage::{Cluster, ErrorKind};
 use std::net::{IpAddr, TcpStream};
@@ -37,6 +38,8 @@ pub struct HostOptions {
     pub wipe: bool,
     /// Devices are formatted without a question.
     pub assumes_yes: bool,
+    /// The disks and the metadata server's directory are encrypted with this key.
+    pub encryption_key: Option<KeyName>,
 }
 
 /// A host that is set up and running.
@@ -55,6 +58,14 @@ struct Setup<'a> {
     program: &'a Path,
     observer: &'a dyn Observer,
     watcher: Watcher,
+}
+
+/// Makes the metadata server's directory ready, before anything looks for a repository in it.
+fn prepare_metadata_directory(config: &HostConfig, options: &HostOptions, observer: &dyn Observer) -> Result<()> {
+    match options.encryption_key {
+        Some(key) => disk::metadata_image::create(&config.cluster, &config.mds_repository(), key, observer),
+        None => disk::metadata_image::require_unlocked(&config.mds_repository()),
+    }
 }
 
 fn finish(

@@ -8,15 +8,19 @@ mod block_device;
 mod check;
 mod fstab;
 mod inventory;
+mod luks;
+pub(crate) mod metadata_image;
 pub mod monitor;
 mod mount_table;
 mod release;
 mod replace;
 mod smart;
 mod tool;
+pub mod unlock;
 
 pub use add::{AddOptions, Added, add};
-pub use check::{Disk, check, confirm};
+pub use check::{Disk, check, confirm, encrypt};
+pub(crate) use luks::check_usable as check_can_encrypt;
 pub use release::{find_local, release};
 pub use replace::Replacement;
 

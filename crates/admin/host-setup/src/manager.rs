@@ -62,6 +62,7 @@ pub fn run(at: &ClusterSpec, config: &HostConfig, program: &Path, supervises: bo
     if !config.is_storage_host() {
         return thread.join().map_err(|_| anyhow::anyhow!("the supervisor has failed"));
     }
+    crate::disk::unlock::retry_in_background(program);
     let mut manager = Manager::new(&at, config, program);
     let mut last_error = String::new();
     loop {

@@ -11,6 +11,7 @@ pub(crate) mod supervisor;
 mod systemd;
 
 pub use state::{Fault, Server};
+pub(crate) use systemd::forget_failures;
 pub use systemd::generate;
 
 use anyhow::{Context, Result, bail};
@@ -67,6 +68,19 @@ impl Selection {
                 Verb::Reload => ("reload", false),
             };
             return systemd::systemctl(verb, self.kind, &entries, whole);
+        }
+        if matches!(verb, Verb::Start | Verb::Restart) {
+            let is_selected = |dir: &Path| self.servers.iter().any(|server| server.entry.repository == dir);
+            for (repository, result) in crate::disk::unlock::unlock(is_selected)? {
+                let Some(index) = self.servers.iter().position(|server| server.entry.repository == repository) else {
+                    continue;
+                };
+                let Server { entry, .. } = self.servers.remove(index);
+                match result {
+                    Ok(()) => self.servers.extend(Server::examine([entry])),
+                    Err(e) => report(&entry, Err(e)),
+                }
+            }
         }
         // A server whose disk hangs may take long to stop.
         self.servers.sort_by_key(|server| server.fault.is_some());

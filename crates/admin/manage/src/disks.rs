@@ -34,6 +34,11 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// False also if its host has published nothing.
+    pub fn is_encrypted(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.encrypted)
+    }
+
     /// Pairs servers with their records, sorted by host and id.
     pub fn join(servers: &[CsReport], records: &BTreeMap<CsId, Record>) -> Vec<Disk> {
         let disk = |server: &CsReport| Disk { server: server.clone(), record: records.get(&server.id).cloned() };

@@ -37,7 +37,7 @@ pub fn to_json(disks: &[Disk]) -> Value {
             "id": server.id, "host": disk.host(), "state": state(server), "tier": server.site.tier,
             "repository": disk.record.as_ref().map(|record| &record.repository), "devices": disk.devices(),
             "used_bytes": current(server.allocated), "free_bytes": current(server.free), "replicas": server.copies,
-            "latency_us": latency(server), "health": health, "reason": reason,
+            "latency_us": latency(server), "encrypted": disk.is_encrypted(), "health": health, "reason": reason,
             "checked_seconds_ago": disk.record.as_ref().map(|record| record.age().as_secs()),
         })
     };
@@ -69,7 +69,18 @@ pub fn lines(disks: &[Disk]) -> Vec<String> {
         .into()
     };
     let columns = &["ID", "HOST", "DEVICE", "MODEL", "SERIAL", "STATE", "USED", "LATENCY", "SMART"];
-    let mut lines = Table { columns, rows: disks.iter().map(row).collect() }.lines("  ");
+    let mut table = Table { columns, rows: disks.iter().map(row).collect() };
+    let encrypted = disks.iter().filter(|disk| disk.is_encrypted()).count();
+    if encrypted > 0 {
+        table.columns = &["ID", "HOST", "DEVICE", "MODEL", "SERIAL", "STATE", "USED", "LATENCY", "SMART", "ENCRYPTED"];
+        for (row, disk) in table.rows.iter_mut().zip(disks) {
+            row.push(Cell::text(if disk.is_encrypted() { "yes" } else { "no" }));
+        }
+    }
+    let mut lines = table.lines("  ");
+    if (1..disks.len()).contains(&encrypted) {
+        lines.push("Warning: only some disks are encrypted, and the others can get replicas of any data.".into());
+    }
     let mut by_reason = BTreeMap::<_, Vec<String>>::new();
     for disk in disks {
         if let (health, Some(reason)) = disk.health() {

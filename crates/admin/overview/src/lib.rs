@@ -5,6 +5,7 @@
 pub mod access;
 pub mod changes;
 pub mod disks;
+pub mod encryption;
 pub mod file_snapshots;
 pub mod hosts;
 pub mod jobs;

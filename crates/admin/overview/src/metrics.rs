@@ -127,10 +127,12 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
     current.iter().for_each(|snapshot| crate::hosts::add_metrics(&mut m, snapshot));
     current.iter().for_each(|snapshot| risks::add_metrics(&mut m, snapshot));
     current.iter().for_each(|snapshot| disks::add_metrics(&mut m, &disks::of(snapshot)));
+    current.iter().for_each(|snapshot| crate::encryption::DiskEncryption::of(snapshot).add_metrics(&mut m));
     if let Some(totals) = current.and_then(Totals::of) {
         m.single_gauge("volumes", "Number of volumes.", totals.count as f64);
         m.single_gauge("volumes_attached", "Volumes that a gateway has open.", totals.attached as f64);
         m.single_gauge("volumes_exclusive", "Volumes that allow one writer.", totals.exclusive as f64);
+        m.single_gauge("volumes_encrypted", "Volumes that their gateways encrypt.", totals.encrypted as f64);
         m.single_gauge("volumes_owned", "Exclusive volumes that have an owner.", totals.owned as f64);
         m.single_gauge("volumes_migrating", "Exclusive volumes in a live migration.", totals.migrating.len() as f64);
         m.single_gauge("volumes_provisioned_bytes", "Sum of the sizes of all volumes.", totals.provisioned as f64);

@@ -1,5 +1,6 @@
 //! The verdict on a whole cluster, and the output of `status --json`.
 
+use crate::encryption::DiskEncryption;
 use crate::native_snapshots::NativeSnapshots;
 use crate::servers::{evaluate_servers, full_servers};
 use crate::stores::Stores;
@@ -13,6 +14,7 @@ use terminal::compat;
 pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health, snapshot.has_host_records);
     disks::evaluate(name, &disks::of(snapshot), &mut verdict);
+    DiskEncryption::of(snapshot).evaluate(&mut verdict);
     snapshot.nodes.iter().for_each(|all| nodes::evaluate(name, &snapshot.report, all, &mut verdict));
     resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(name, ha, &mut verdict));
     Stores::of(snapshot).evaluate(&mut verdict);
@@ -39,6 +41,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["native_snapshots"] = json!(NativeSnapshots::of(snapshot));
     out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(&snapshot.report, all)));
     out["disks"] = disks::to_json(&disks::of(snapshot));
+    out["disk_encryption"] = json!(DiskEncryption::of(snapshot));
     out["volumes"] = json!(Totals::of(snapshot));
     out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });
     out["space"]["full_servers"] = full_servers(&snapshot.report, &snapshot.health).map(|c| c.id.0).collect();

@@ -148,6 +148,7 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     }
     resources::status_of(snapshot).iter().for_each(|ha| println!("  resources: {}", resources::summary(ha)));
     println!("  protected: {}", protection(r, sealed));
+    overview::encryption::DiskEncryption::of(snapshot).line().iter().for_each(|line| println!("  encrypted: {line}"));
     println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
     if r.locks_held + r.locks_waited > 0 {
         let more = format!("pstorage -c {name} locks");

@@ -6,6 +6,7 @@ pub mod dashboard;
 pub mod debian_package;
 pub mod discovery;
 pub mod drain;
+pub mod encrypted_disks;
 pub mod event_durability;
 pub mod event_log;
 pub mod first_use;

@@ -64,7 +64,7 @@ pub fn host(
     problems.check(daemon::site::of_this_host());
     let earlier = problems.check(earlier_config(cluster, role)).flatten();
     let server = if servers.is_empty() { None } else { problems.check(reachable_server(servers)) };
-    let disks = match role {
+    let mut disks = match role {
         HostRole::Client if !options.disks.is_empty() => problems.check(Err(anyhow!(
             "the token is for a client, which cannot have disks; omit --disk, or use a storage token"
         ))),
@@ -81,6 +81,21 @@ pub fn host(
         address,
         earlier.as_ref().map(|c| c.role).filter(|r| *r == HostRole::First).unwrap_or(role),
     );
+    match options.encryption_key {
+        Some(_) if !config.is_storage_host() => {
+            problems.0.push("the token is for a client, which stores nothing; omit --encrypt".into());
+        }
+        Some(key) => {
+            if let Some(size) = problems.check(disk::metadata_image::check(&config.mds_repository()))
+                && (size.is_some() || disks.iter().flatten().any(Disk::needs_formatting))
+                && problems.check(disk::check_can_encrypt(key)).is_none()
+            {
+                return None;
+            }
+            problems.check(disk::encrypt(disks.as_mut()?, key));
+        }
+        None => {}
+    }
     let registered = problems.check(registry::read())?.into_iter().filter(|entry| entry.cluster == cluster);
     let kinds: Vec<Kind> = registered.map(|entry| entry.kind).collect();
     if let Some(earlier) = earlier.filter(|earlier| earlier.address != address && !kinds.is_empty()) {

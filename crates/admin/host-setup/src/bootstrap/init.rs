@@ -1,7 +1,7 @@
 //! Creates a cluster on its first host.
 
 use super::checks::{self, Problems};
-use super::{HostOptions, Ready, finish};
+use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, remove_dir, remove_file, set_default_umask};
 use crate::mds::{self, MdsOptions};
 use crate::{disk, manager, service};
@@ -44,6 +44,7 @@ pub fn init(
     let checked = checked.context("the checks have failed")?;
     disk::confirm(&checked.disks, options.assumes_yes)?;
     let config = &checked.config;
+    prepare_metadata_directory(config, options, observer)?;
     let has_repository = || config.mds_repository().join(Kind::Mds.config_file()).try_exists();
     // The metadata server may have moved to another host since an earlier call.
     if !has_repository()? && keys::find(name)?.is_none() {

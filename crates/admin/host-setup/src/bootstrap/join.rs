@@ -1,7 +1,7 @@
 //! Adds this host to a cluster with a token.
 
 use super::checks::{self, Problems};
-use super::{HostOptions, Ready, finish};
+use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, set_default_umask};
 use crate::service::host::{self, HostService};
 use crate::{auth, disk, manager, token};
@@ -52,6 +52,7 @@ pub fn join(
         }
         None => redeem(token)?,
     }
+    prepare_metadata_directory(&config, options, observer)?;
     config.write()?;
     finish(at, checked, program, observer)
 }

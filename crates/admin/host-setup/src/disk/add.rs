@@ -1,7 +1,7 @@
 //! Turns a checked disk into a running chunk server.
 
 use super::check::Disk;
-use super::{fstab, local_servers};
+use super::{fstab, local_servers, luks, unlock};
 use crate::cs::{self, CsOptions};
 use crate::host_config::set_default_umask;
 use crate::service::{self, Server, Verb};
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use connect::cluster::ClusterSpec;
 use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::Observer;
-use daemon::disk_registry::{Entry, Lock, Stage};
+use daemon::disk_registry::{Entry, Lock, Luks, Stage};
 use daemon::registry::{self, Kind};
 use daemon::repo::{self, CsRepo, MdsRepo};
 use std::net::{IpAddr, SocketAddr};
@@ -151,35 +151,52 @@ fn prepare(lock: &Lock, cluster: &str, disk: &Disk, observer: &dyn Observer) -> 
     let creating = Stage::Creating { nonce: host::random::nonzero_u64()? };
     let mut entry = match (&disk.entry, &disk.device) {
         (Some(entry), _) => Entry { cluster: cluster.into(), ..entry.clone() },
-        (None, None) => Entry { cluster: cluster.into(), repository: disk.path().into(), uuid: None, stage: creating },
+        (None, None) => {
+            Entry { cluster: cluster.into(), repository: disk.path().into(), uuid: None, stage: creating, luks: None }
+        }
         (None, Some(_)) => {
             let uuid = new_uuid()?;
             let repository = fstab::mount_point(&uuid)?.join("cs");
-            Entry { cluster: cluster.into(), repository, uuid: Some(uuid), stage: Stage::Formatting }
+            Entry { cluster: cluster.into(), repository, uuid: Some(uuid), stage: Stage::Formatting, luks: None }
         }
     };
     // A directory with a repository may hold data, so it must never be recorded as unfinished.
     if entry.uuid.is_none() && entry.repository.join(Kind::Cs.config_file()).exists() {
         entry.stage = Stage::Ready;
     }
+    let secret = disk.key.filter(|_| entry.stage == Stage::Formatting).map(luks::check_usable).transpose()?;
+    if entry.stage == Stage::Formatting {
+        entry.luks = disk.key.map(|key| Luks { key: key.to_string(), image: None });
+    }
     lock.store(&entry)?;
     if let (Some(device), Some(uuid), Some(point)) = (&disk.device, entry.uuid.clone(), entry.repository.parent()) {
         if entry.stage == Stage::Formatting {
             observer.status(&format!("formatting {disk}"));
-            if !disk.signatures.is_empty() {
+            luks::close(&uuid)?;
+            // An interrupted command may have left the signature of the other format.
+            if !disk.signatures.is_empty() || disk.entry.is_some() {
                 device.wipe()?;
             }
-            device.format(&uuid)?;
+            match &secret {
+                Some(secret) => {
+                    luks::format(&device.path, &uuid, secret)?;
+                    luks::open(&device.path, &uuid, secret)?.format(&new_uuid()?)?;
+                }
+                None => device.format(&uuid)?,
+            }
             entry.stage = creating;
             lock.store(&entry)?;
         }
-        fstab::mount(device, &uuid, point)?;
+        match entry.luks {
+            Some(_) => unlock::unlock_entry(&entry)?,
+            None => fstab::mount(device, &uuid, point)?,
+        }
     }
     Ok(entry)
 }
 
 /// Returns a UUID of version 4.
-fn new_uuid() -> Result<String> {
+pub(super) fn new_uuid() -> Result<String> {
     let bits = host::random::nonzero_u128()? & !(0xf << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62;
     let hex = format!("{bits:032x}");
     Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))

@@ -81,13 +81,25 @@ impl BlockDevice {
         self.attribute("ro").is_some_and(|flag| flag != "0")
     }
 
-    /// Follows partitions, logical volumes and RAID arrays down to their disks.
-    pub fn disks(&self) -> Vec<BlockDevice> {
+    /// Returns the devices that this one is built on.
+    fn lower(&self) -> Vec<BlockDevice> {
         let lower = match self.sysfs.parent().filter(|_| self.attribute("partition").is_some()) {
             Some(disk) => vec![disk.into()],
             None => Vec::from_iter(entries(self.sysfs.join("slaves"))),
         };
-        let disks = Vec::from_iter(lower.iter().filter_map(|dir| BlockDevice::in_sysfs(dir)).flat_map(|d| d.disks()));
+        lower.iter().filter_map(|dir| BlockDevice::in_sysfs(dir)).collect()
+    }
+
+    /// Whether dm-crypt lies between it and each of its disks.
+    fn is_encrypted(&self) -> bool {
+        let (uuid, lower) = (self.attribute("dm/uuid").unwrap_or_default(), self.lower());
+        ["CRYPT-LUKS", "CRYPT-PLAIN"].iter().any(|kind| uuid.starts_with(kind))
+            || !lower.is_empty() && lower.iter().all(BlockDevice::is_encrypted)
+    }
+
+    /// Follows partitions, logical volumes and RAID arrays down to their disks.
+    pub fn disks(&self) -> Vec<BlockDevice> {
+        let disks = Vec::from_iter(self.lower().iter().flat_map(BlockDevice::disks));
         if disks.is_empty() { vec![self.clone()] } else { disks }
     }
 
@@ -191,6 +203,11 @@ impl BlockDevice {
         let options = ["-q", "-F", "-m", "0", "-T", "largefile", "-L", LABEL, "-U", uuid];
         tool::run(tool::command("mkfs.ext4").args(options).arg(&self.path), FORMAT_TIMEOUT).map(drop)
     }
+}
+
+/// Whether a path without symbolic links is on an encrypted device.
+pub fn is_encrypted(mounts: &MountTable, path: &Path) -> bool {
+    mounts.holding(path).and_then(BlockDevice::of_mount).is_some_and(|device| device.is_encrypted())
 }
 
 /// Fails if formatting would, for lack of its program.

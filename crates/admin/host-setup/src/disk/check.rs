@@ -1,10 +1,12 @@
 //! Decides whether a path can become a chunk server, without changing anything.
 
 use super::block_device::{self, BlockDevice, Signature};
+use super::luks;
 use super::mount_table::MountTable;
 use crate::service::{self, mounts::FS_TYPE};
 use anyhow::{Context, Result};
 use connect::disks::Device;
+use connect::volumes::encryption::KeyName;
 use connect::{bail_as, ensure_as};
 use daemon::disk_registry::{self, Entry, Stage};
 use daemon::registry::{self, Kind};
@@ -27,6 +29,8 @@ pub struct Disk {
     pub(super) signatures: Vec<Signature>,
     /// What an earlier command has done with it.
     pub(super) entry: Option<Entry>,
+    /// Formatting encrypts it with this key.
+    pub(super) key: Option<KeyName>,
 }
 
 impl Disk {
@@ -66,7 +70,7 @@ impl Disk {
             "{} has changed since it was checked; run the command again",
             self.path.display()
         );
-        Ok(now)
+        Ok(Disk { key: self.key, ..now })
     }
 
     fn overlaps(&self, other: &Disk) -> bool {
@@ -97,6 +101,23 @@ pub fn check(cluster: &str, paths: &[PathBuf], wipe: bool) -> Result<Vec<Disk>> 
         block_device::require_mkfs()?;
     }
     Ok(disks)
+}
+
+/// Makes the devices that have yet to be formatted use LUKS. Any other disk must be encrypted already.
+pub fn encrypt(disks: &mut [Disk], key: KeyName) -> Result<()> {
+    for disk in disks.iter_mut() {
+        let is_encrypted = match &disk.device {
+            Some(_) => disk.needs_formatting() || disk.entry.as_ref().is_some_and(|entry| entry.luks.is_some()),
+            None => block_device::is_encrypted(&MountTable::read()?, &disk.path),
+        };
+        let why = match disk.device {
+            Some(_) => "it has been added without encryption; use `pstorage disk replace` with another device",
+            None => "it is a directory on an unencrypted disk; specify a block device",
+        };
+        ensure_as!(InvalidInput, is_encrypted, "cannot encrypt `{}`: {why}", disk.path.display());
+        disk.key = Some(key);
+    }
+    if disks.iter().any(Disk::needs_formatting) { luks::check_usable(key).map(drop) } else { Ok(()) }
 }
 
 /// Asks once before devices are formatted. Without a terminal, it needs `yes`.
@@ -161,7 +182,10 @@ fn examine_device(device: BlockDevice, wipe: bool) -> Result<Disk> {
     ensure_as!(InvalidInput, !device.is_read_only(), "it is read-only");
     let mut signatures = device.signatures()?;
     let entry = match &signatures[..] {
-        [Signature { uuid: uuid @ Some(_), .. }] => {
+        // LUKS has a second header.
+        [Signature { uuid: uuid @ Some(_), .. }, rest @ ..]
+            if rest.iter().all(|other| other.kind == luks::SIGNATURE) =>
+        {
             disk_registry::read()?.into_iter().find(|entry| entry.uuid == *uuid)
         }
         _ => None,
@@ -174,8 +198,12 @@ fn examine_device(device: BlockDevice, wipe: bool) -> Result<Disk> {
     let details = [model, serial.map(|serial| format!("serial number {serial}")), Some(units::bytes(bytes))];
     let description =
         format!("{} ({})", device.path.display(), Vec::from_iter(details.into_iter().flatten()).join(", "));
-    let disk = Disk { path: device.path.clone(), description, device: Some(device.clone()), signatures, entry };
+    let disk =
+        Disk { path: device.path.clone(), description, device: Some(device.clone()), signatures, entry, key: None };
+    // An interrupted command may have left its own LUKS device open.
+    let is_own = disk.entry.as_ref().and_then(|entry| luks::opened(entry.uuid.as_ref()?)).is_some();
     if disk.needs_formatting()
+        && !is_own
         && let Some(user) = device.user()?
     {
         bail_as!(InUse, "the device is in use: {user}");
@@ -183,9 +211,14 @@ fn examine_device(device: BlockDevice, wipe: bool) -> Result<Disk> {
     ensure_as!(
         Exists,
         wipe || disk.signatures.iter().all(|signature| signature.label.as_deref() != Some(block_device::LABEL)),
-        "the device is not empty ({}): it has the replicas of a chunk server, perhaps the only ones. To keep them, mount it on a \
+        "the device is not empty ({}): it has the replicas of a chunk server, perhaps the only ones. To keep them, {}mount it on a \
          directory DIR through /etc/fstab, and specify DIR/cs instead. If that server was removed from its cluster, use --wipe",
-        list(&disk.signatures)
+        list(&disk.signatures),
+        if disk.signatures.iter().any(|s| s.kind == luks::SIGNATURE) {
+            "unlock it through /etc/crypttab, "
+        } else {
+            ""
+        }
     );
     ensure_as!(
         Exists,
@@ -239,5 +272,5 @@ fn examine_directory(cluster: &str, path: &Path) -> Result<Disk> {
     }
     // An entry without a repository and without a registered server is obsolete.
     let entry = entry.filter(|_| is_unfinished || path.join(Kind::Cs.config_file()).exists());
-    Ok(Disk { description: path.display().to_string(), path, device: None, signatures: Vec::new(), entry })
+    Ok(Disk { description: path.display().to_string(), path, device: None, signatures: Vec::new(), entry, key: None })
 }

@@ -37,6 +37,10 @@ fn create_public_dir(dir: &Path) -> io::Result<()> {
 }
 
 pub fn mount(device: &BlockDevice, uuid: &str, point: &Path) -> Result<()> {
+    mount_now(device, point).and_then(|()| update(uuid, Some(point)))
+}
+
+pub fn mount_now(device: &BlockDevice, point: &Path) -> Result<()> {
     if MountTable::read()?.at(point).is_none() {
         create_public_dir(point).with_context(|| format!("failed to create `{}`", point.display()))?;
         tool::run(
@@ -50,7 +54,7 @@ pub fn mount(device: &BlockDevice, uuid: &str, point: &Path) -> Result<()> {
         point.display(),
         device.path.display()
     );
-    update(uuid, Some(point))
+    Ok(())
 }
 
 /// Works with a disk that fails or hangs.

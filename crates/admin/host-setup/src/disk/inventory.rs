@@ -1,6 +1,6 @@
 //! Finds and examines the physical disks below this host's chunk servers.
 
-use super::block_device::BlockDevice;
+use super::block_device::{BlockDevice, is_encrypted};
 use super::mount_table::MountTable;
 use super::smart;
 use crate::service::{Fault, Server};
@@ -8,7 +8,7 @@ use anyhow::Result;
 use connect::disks::{Device, Health, Record, unix_seconds};
 use daemon::registry::Entry;
 use std::collections::BTreeMap;
-use types::CsId;
+use types::{CsId, MdsId};
 
 /// Examines all disks at once, so that several that hang take no longer than one.
 pub fn examine(servers: Vec<Entry>) -> Result<BTreeMap<CsId, Record>> {
@@ -33,9 +33,18 @@ pub fn examine(servers: Vec<Entry>) -> Result<BTreeMap<CsId, Record>> {
     let record = |(disks, entry): &(BTreeMap<String, Device>, Entry)| {
         let devices = disks.keys().filter_map(|path| examined.get(path).cloned()).collect();
         let repository = entry.repository.display().to_string();
-        (CsId(entry.id), Record { host: connect::host_name(), repository, devices, checked: unix_seconds() })
+        let mut directories = [&entry.repository].into_iter().chain(&entry.journals);
+        let encrypted = !disks.is_empty() && directories.all(|dir| is_encrypted(&mounts, dir));
+        (CsId(entry.id), Record { host: connect::host_name(), repository, devices, encrypted, checked: unix_seconds() })
     };
     Ok(servers.iter().map(record).collect())
+}
+
+/// Returns whether each of these metadata servers has an encrypted repository. One that is locked has.
+pub fn examine_mds(servers: &[Entry]) -> Result<BTreeMap<MdsId, bool>> {
+    let mounts = MountTable::read()?;
+    let is_encrypted = |dir| super::unlock::is_locked(dir) || is_encrypted(&mounts, dir);
+    Ok(servers.iter().map(|server| (MdsId(server.id), is_encrypted(&server.repository))).collect())
 }
 
 /// Keeps what a dead disk no longer reports: an operator needs its serial number to find it, and it has not stopped failing.
@@ -47,6 +56,7 @@ pub fn keep_history(record: &mut Record, previous: &Record) {
         let reason = Some("the disk is missing or not mounted".into());
         let missing = |old: &Device| Device { health: Health::Unknown, reason: reason.clone(), ..old.clone() };
         record.devices = previous.devices.iter().map(missing).collect();
+        record.encrypted = previous.encrypted;
     }
     for device in record.devices.iter_mut().filter(|device| device.health == Health::Unknown) {
         let is_same =

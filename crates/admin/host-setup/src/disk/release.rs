@@ -3,7 +3,7 @@
 use super::add::control;
 use super::block_device::BlockDevice;
 use super::mount_table::MountTable;
-use super::{fstab, local_servers};
+use super::{fstab, local_servers, luks};
 use crate::service::{self, Verb};
 use anyhow::Result;
 use connect::bail_as;
@@ -25,6 +25,7 @@ pub fn release(cluster: &str, id: CsId, program: &Path, observer: &dyn Observer)
         let entry = disk_registry::read()?.into_iter().find(|entry| entry.repository == repository);
         if let Some((uuid, point)) = entry.and_then(|entry| entry.uuid).zip(repository.parent()) {
             fstab::unmount(&uuid, point)?;
+            luks::close(&uuid)?;
         }
         lock.remove(&repository)?;
         service::unregister(&repository, observer)?;

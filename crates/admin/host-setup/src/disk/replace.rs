@@ -1,11 +1,12 @@
 //! Replaces a disk. The new one is added first, because a cluster with as many hosts as replicas has no other place for the data.
 
 use super::add::{AddOptions, Added, add_on_host, usable_bytes};
-use super::check::{Disk, check};
+use super::check::{Disk, check, encrypt};
 use super::local_servers;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::observer::Observer;
+use connect::volumes::encryption::KeyName;
 use connect::{bail_as, ensure_as};
 use manage::Cluster;
 use manage::disks::NewDisk;
@@ -23,16 +24,25 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// Checks that `path` on this host can take the data of the server `old`, and changes nothing.
-    pub fn check(at: &ClusterSpec, old: CsId, path: &Path, wipe: bool) -> Result<Replacement> {
+    /// Checks that `path` on this host can take the data of the server `old`, and changes nothing. The successor of an
+    /// encrypted disk is encrypted too, by default with the same key.
+    pub fn check(at: &ClusterSpec, old: CsId, path: &Path, wipe: bool, key: Option<KeyName>) -> Result<Replacement> {
         let (cluster, own_host) = (Cluster::new(at.clone()), connect::host_name());
-        let (disk, local) = (check(at.name()?, &[path.into()], wipe)?.remove(0), local_servers(at.name()?)?);
+        let (mut disk, local) = (check(at.name()?, &[path.into()], wipe)?.remove(0), local_servers(at.name()?)?);
         let added = local.iter().find(|server| Some(&*server.repository) == disk.repository()).map(|s| CsId(s.id));
         ensure_as!(InvalidInput, added != Some(old), "{disk} is the disk of chunk server {old}; specify another one");
         let all = cluster.disks().list()?;
         let (old_disk, old_entry) = (all.iter().find(|d| d.server.id == old), local.iter().find(|s| s.id == old.0));
         if old_disk.is_none() && added.is_none() {
             bail_as!(NotFound, "there is no chunk server {old}; `pstorage disk list` shows the ids");
+        }
+        let formatted = daemon::disk_registry::read()?.into_iter();
+        let old_luks = formatted
+            .filter(|entry| old_entry.is_some_and(|old| old.repository == entry.repository))
+            .find_map(|e| e.luks);
+        let old_key = old_luks.map(|luks| luks.key.parse()).transpose()?;
+        if let Some(key) = key.or(old_key).or(old_disk.is_some_and(|old| old.is_encrypted()).then(KeyName::default)) {
+            encrypt(std::slice::from_mut(&mut disk), key)?;
         }
         let host = old_entry.and(old_disk).map(|disk| disk.host()).filter(|host| !host.is_empty() && *host != own_host);
         let host = host.map(String::from);

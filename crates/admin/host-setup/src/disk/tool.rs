@@ -33,7 +33,11 @@ pub fn output(command: &mut Command, limit: Duration) -> io::Result<Output> {
 /// Returns the standard output, or an error with the program's own message.
 pub fn run(command: &mut Command, limit: Duration) -> Result<Vec<u8>> {
     let program = command.get_program().display().to_string();
-    let package = if program.starts_with("mkfs") { "e2fsprogs" } else { "util-linux" };
+    let package = match program.as_str() {
+        "cryptsetup" => "cryptsetup",
+        mkfs if mkfs.starts_with("mkfs") => "e2fsprogs",
+        _ => "util-linux",
+    };
     let Output { status, stdout, stderr } = match output(command, limit) {
         Err(e) if e.kind() == ErrorKind::NotFound => {
             Err(e).context(format!("`{program}` is missing; install {package}"))

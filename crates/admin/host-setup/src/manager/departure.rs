@@ -38,6 +38,7 @@ pub(super) fn check_drained(config: &HostConfig, report: &ClusterReport) -> Resu
 pub(super) fn leave(config: &HostConfig, program: &Path, observer: &dyn Observer) -> Result<()> {
     observer.status("this host is being removed from the cluster");
     retire_server(config, program, observer)?;
+    disk::metadata_image::retire(&config.mds_repository(), observer)?;
     release_removed_disks(&config.cluster, &[], program, observer)?;
     remove_file(&config.password_file())?;
     host::disable(config)?;

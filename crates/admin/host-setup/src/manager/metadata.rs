@@ -118,6 +118,13 @@ impl<'a> MetadataKeeper<'a> {
         for address in [address, client_address(address)] {
             TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
         }
+        crate::disk::metadata_image::require_unlocked(&repository)?;
+        // It may have been locked until now.
+        ensure!(
+            !repository.join(Kind::Mds.config_file()).try_exists()?,
+            "`{}` has just appeared",
+            repository.display()
+        );
         remove_dir(&repository)?;
         let options =
             MdsOptions { repository, address, extra_addresses: Vec::new(), announce: true, no_password: false };

@@ -95,6 +95,9 @@ impl Server {
         let (daemon, directory) = (self.entry.kind.daemon(), self.entry.repository.display());
         let unregister = format!("unregister the server with `pstorage service {daemon} unregister {directory}`");
         Some(match self.fault.as_ref()? {
+            Fault::Missing(_) if crate::disk::unlock::is_locked(&self.entry.repository) => {
+                "its encrypted disk is locked; `pstorage disk unlock` opens it, or shows why it cannot".into()
+            }
             Fault::Missing(path) => format!("`{}` is missing; mount its disk, or {unregister}", path.display()),
             Fault::Denied => "it belongs to another user; run this command as root".into(),
             Fault::Disk(path, e) => {

@@ -15,6 +15,8 @@ use std::process::Command;
 const UNITS: [&str; 4] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 const FSTAB: &str = "/etc/fstab";
+/// With `Requires`, one disk that stays locked would keep the servers of the others down.
+const UNLOCK_DROP_IN: &str = "[Unit]\nWants=pstorage-unlock.service\nAfter=pstorage-unlock.service\n";
 /// The units that have a mount namespace of their own.
 const SANDBOXED: [&str; 7] = ["agent", "csd@", "iscsi@", "mdsd@", "nbd@", "vhost-user@", "web@"];
 /// The files in a cluster's directory that an administrator maintains.
@@ -90,6 +92,13 @@ pub fn systemctl(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Resu
     Ok(())
 }
 
+/// Lets a server start that has reached its unit's limit of attempts.
+pub fn forget_failures(server: &Entry) {
+    if is_managed(server.kind) {
+        _ = Command::new("systemctl").args(["reset-failed", &unit(server)]).output();
+    }
+}
+
 /// Makes systemd rerun the generator after the registry has changed.
 pub fn daemon_reload(observer: &dyn Observer) {
     if !is_managed(Kind::Mds) && !is_managed(Kind::Cs) {
@@ -103,6 +112,7 @@ pub fn daemon_reload(observer: &dyn Observer) {
 
 /// Writes units into the generator directory `normal`. systemd calls this at boot and on every daemon-reload.
 pub fn generate(normal: &Path, observer: &dyn Observer) -> Result<()> {
+    let disks = daemon::disk_registry::read().unwrap_or_default();
     for e in registry::read()? {
         let Some(template) = template(e.kind) else { continue };
         let wants = normal.join(format!("{}.service.wants", e.kind.service()));
@@ -113,6 +123,12 @@ pub fn generate(normal: &Path, observer: &dyn Observer) -> Result<()> {
             let text: String = e.journals.iter().map(|home| journal_drop_in(home)).collect();
             std::fs::write(dir.join("50-journal.conf"), text)
                 .context("failed to write the journal drop-in for a chunk server")?;
+        }
+        if disks.iter().any(|disk| disk.luks.is_some() && disk.repository == e.repository) {
+            let dir = normal.join(format!("{}.d", unit(&e)));
+            std::fs::create_dir_all(&dir)
+                .and_then(|()| std::fs::write(dir.join("50-unlock.conf"), UNLOCK_DROP_IN))
+                .with_context(|| format!("failed to write a drop-in in `{}`", dir.display()))?;
         }
         let link = wants.join(unit(&e));
         if !link.exists() {

@@ -92,7 +92,7 @@ impl Server {
             "`{}` is neither a block device nor the mount point of one; for another directory, {instead}",
             path.display()
         );
-        let replacement = Replacement::check(&self.at, old, path, false)?;
+        let replacement = Replacement::check(&self.at, old, path, false, None)?;
         let disk = replacement.disk.to_string();
         let Action::Replace { disk: confirmed, .. } = action else {
             let needs_formatting = replacement.disk.needs_formatting();
