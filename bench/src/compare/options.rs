@@ -90,7 +90,7 @@ Systems:
   gluster      three bricks, without TLS
   moosefs      one master and three chunk servers, with default options
   ceph         one monitor, one MDS without early replies, and three OSDs; no cephx and no RBD client cache
-  vitastor     three OSDs without data checksums, and one sync per queue of writes; skipped unless it is installed
+  vitastor     three OSDs without data checksums, whose writes are durable only at QD1; skipped unless it is installed
   ext4         the same disk, without replication or network
   nbdkit, tgt  one local file, through the page cache and with O_DIRECT respectively
   classic      pstorage with the classic FUSE queue instead of io_uring

@@ -10,7 +10,7 @@ use testkit::process::{Process, wait_until};
 
 const OSDS: u32 = 3;
 const GROUPS: u32 = 16;
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 const MONITOR_SCRIPT: &str = "lib/vitastor/mon/mon-main.js";
 
 /// A running Vitastor cluster.
@@ -47,7 +47,8 @@ impl Vitastor {
             sandbox.run_line(&format!("dd if=/dev/zero of={file} bs=1M count={} oflag=direct", mib + 512))?;
             let layout = sandbox.run_line(&format!("vitastor-disk simple-offsets --format options {file}"))?;
             let identity = format!("--osd_num {osd} --bind_address {ADDRESS} --etcd_address {etcd}");
-            servers.push(spawn(format!("vitastor-osd {identity} --immediate_commit none {}", layout.trim()))?);
+            servers
+                .push(spawn(format!("vitastor-osd {identity} --immediate_commit none {}", layout.replace('\n', " ")))?);
         }
         let cli = |words: &str| sandbox.run_line(&format!("vitastor-cli --etcd_address {etcd} {words}"));
         let wait_for = |text: &str| wait_until(text, START_TIMEOUT, || cli("status").is_ok_and(|s| s.contains(text)));
@@ -75,7 +76,7 @@ impl System for Vitastor {
         Ok(format!("{}: 1 monitor, {OSDS} OSDs, size 3, no data checksums", help.trim()))
     }
     fn mode(&self) -> String {
-        "one sync for each full queue of writes".into()
+        "writes synced only at QD1".into()
     }
     fn sandbox(&self) -> &Sandbox {
         &self.sandbox
@@ -83,9 +84,10 @@ impl System for Vitastor {
     fn fill(&mut self, e: &RunParams, scratch: &Path) -> Result<()> {
         if std::mem::replace(&mut self.is_filled, true) { Ok(()) } else { blocks::fill(&self.image(), e, scratch) }
     }
-    /// On disks with a volatile cache, only a sync makes writes durable.
+    /// On disks with a volatile cache, only a sync makes writes durable. fio would fill a deep queue with syncs, so those writes
+    /// get only the servers' own periodic ones, which favours Vitastor.
     fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
-        let fsync = if b.pattern.contains("write") { b.depth } else { 0 };
+        let fsync = u32::from(b.pattern.contains("write") && b.depth == 1);
         BlockLoad { fsync, ..*b }.run(&self.image(), e, scratch)
     }
 }
