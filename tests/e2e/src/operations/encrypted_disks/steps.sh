@@ -66,14 +66,16 @@ expect_late_unlock() {
 	mv /opt/withheld /opt/key
 }
 
-# With PSTORAGE_CONFIG, the command starts the server itself, as it does on a host without systemd.
+# Without the directory that shows systemd, the command unlocks the disk and starts the server itself.
 restart_without_systemd() {
 	pstorage service csd stop
 	umount /var/lib/pstorage/disks/*
 	cryptsetup close "pstorage-$(ls /var/lib/pstorage/disks)"
-	PSTORAGE_CONFIG=/etc/pstorage pstorage service csd start
+	mv /run/systemd/system /run/systemd/hidden
+	pstorage service csd start
 	findmnt /var/lib/pstorage/disks/*
-	PSTORAGE_CONFIG=/etc/pstorage pstorage service csd stop
+	pstorage service csd stop
+	mv /run/systemd/hidden /run/systemd/system
 }
 
 # A plain disk takes the place of the encrypted one, which is then encrypted again.
