@@ -97,9 +97,12 @@ impl Target {
         match self.system.as_str() {
             "cluster" => {
                 let names = sim::cluster::Switches::names().into_iter();
-                let others =
-                    [sim::cluster::attachment::RULES, sim::cluster::snapshots::RULES, sim::cluster::writeback::RULES]
-                        .concat();
+                let others = [
+                    &sim::cluster::attachment::RULES[..],
+                    &sim::cluster::snapshots::RULES,
+                    &sim::cluster::writeback::RULES,
+                ]
+                .concat();
                 return names.filter(|name| !others.contains(name)).collect();
             }
             "attachment" => return sim::cluster::attachment::RULES.to_vec(),

@@ -243,6 +243,8 @@ marks::switches! {
     directory_leases_expire,
     /// The leader revokes leases only after that term.
     revocations_wait_for_expiry,
+    /// A leader that has stalled steps down instead of ending the sessions that it has not heard from.
+    stalled_leaders_step_down,
     /// A directory is released only after its changes have been committed.
     releases_follow_changes,
     /// A directory is released only after the content of its new files is stored or under a file lease.

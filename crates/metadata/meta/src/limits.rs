@@ -12,6 +12,9 @@ pub const LEADER_LEASE: Nanos = Nanos::from_millis(200);
 pub const STARTUP_VOTE_DELAY: Nanos = Nanos::from_millis(250);
 /// The session timeout on the leader, counted from the session's last message: 1.12 × 30 s.
 pub const SESSION_TIMEOUT: Nanos = Nanos::from_millis(33_600);
+/// A leader that has not run for this long steps down. All its peers would seem to have timed out, whereas a new term gives them
+/// time to return.
+pub const LEADER_STALL_MAX: Nanos = Nanos::from_secs(15);
 /// How long the holder of a recalled lease may be silent.
 pub const RECALL_TIMEOUT: Nanos = Nanos::from_millis(3_000);
 /// How long a holder that reports its remaining write-back may go without progress. A server that it is waiting for may

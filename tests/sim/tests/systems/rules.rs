@@ -14,7 +14,7 @@ fn each_rule_has_a_scenario_that_fails_without_it() {
     };
     let undetected: Vec<_> = MUTANT_SCENARIOS.iter().filter(passes).collect();
     assert!(undetected.is_empty(), "these scenarios pass without their rules: {undetected:?}");
-    let others = [attachment::RULES, snapshots::RULES, writeback::RULES].concat();
+    let others = [&attachment::RULES[..], &snapshots::RULES, &writeback::RULES].concat();
     for rule in Switches::names().into_iter().filter(|rule| !others.contains(rule)) {
         assert!(MUTANT_SCENARIOS.iter().any(|f| f.0 == rule), "no scenario is listed for the rule {rule}");
     }

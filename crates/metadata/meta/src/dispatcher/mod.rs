@@ -25,6 +25,7 @@ use crate::ha::Watchers;
 use crate::hold::Hold;
 use crate::joins::{JoinHandler, Joins};
 use crate::leases::Leases;
+use crate::limits::LEADER_STALL_MAX;
 use crate::log::{OnApply, RaftLog};
 use crate::members::Members;
 use crate::namespace::Namespace;
@@ -291,7 +292,12 @@ impl MetaServer {
             self.members.send_report(&self.cx, &mut self.log, fx);
             self.risks.announce(&self.cx, fx);
         }
-        if self.is_leader() && self.cx.now >= self.next_sweep {
+        let stall = self.cx.now.since(self.next_sweep);
+        if self.is_leader() && stall >= LEADER_STALL_MAX && self.cx.rules.stalled_leaders_step_down {
+            self.log.note(format!("the leader has not run for {} s", stall.as_millis() / 1000));
+            self.log.raise_term(self.cx.term().0 + 1);
+            self.drive_consensus(fx);
+        } else if self.is_leader() && self.cx.now >= self.next_sweep {
             self.next_sweep = self.cx.now + SWEEP_INTERVAL;
             self.sweep(fx);
         }

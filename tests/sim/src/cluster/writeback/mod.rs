@@ -24,12 +24,13 @@ use std::rc::Rc;
 use user::{Phase, Shared, User};
 
 /// The rules that only this system exercises.
-pub const RULES: [&str; 10] = [
+pub const RULES: [&str; 11] = [
     "queries_recall_directories",
     "directory_grants_invalidate",
     "released_stay_cached",
     "directory_leases_expire",
     "revocations_wait_for_expiry",
+    "stalled_leaders_step_down",
     "releases_follow_changes",
     "releases_follow_content",
     "ordinary_changes_wait",

@@ -14,6 +14,7 @@ use wire::{Msg, ToMds};
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         ("holder-cut-off", "another client changes the directory of a partitioned holder", holder_cut_off),
+        ("leaders-frozen", "all metadata servers are frozen for longer than a session lasts", leaders_frozen),
         ("sync-then-death", "a holder dies just after a sync", sync_then_death),
         ("link-then-death", "a holder dies just after an ordinary change that follows a local one", link_then_death),
         ("recall-with-backlog", "a directory is recalled while several batches are waiting", recall_with_backlog),
@@ -141,6 +142,18 @@ fn holder_cut_off(mutant: Option<&str>) -> Result<(), String> {
     s.run(s.other, &[create(LEASED, b'b', 2)])?;
     s.run(s.holder, &[Op::Lookup { name: (LEASED, b'b') }, Op::Sync])?;
     s.end_with_rollback_of(1)
+}
+
+fn leaders_frozen(mutant: Option<&str>) -> Result<(), String> {
+    let mut s = Stage::new(mutant)?;
+    s.world.slots_of(Role::Mds).into_iter().for_each(|slot| s.world.freeze(slot, 40 * S));
+    // A real client has given its connection up by then, and needs a moment for the next.
+    s.drop_from_holder(40 * S + 200 * MS, |_| true);
+    s.run(s.holder, &[create(LEASED, b'a', 1)])?;
+    s.pass(41 * S);
+    s.run(s.holder, &[Op::Sync])?;
+    s.expect_events(&[])?;
+    s.end_with_rollback_of(0)
 }
 
 fn sync_then_death(mutant: Option<&str>) -> Result<(), String> {
