@@ -9,11 +9,13 @@ use client::{ClientOp, Unfinished};
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use types::{Incarnation, NodeId};
 
-/// Time limit for reaching the cluster. After it, the cluster will have detected the death by itself.
+/// Time limit for reaching the cluster if nothing is left to send. After it, the cluster will have detected the death by itself.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the server process, reports that the mount is ready, and waits for the server to exit. Fails if it cannot be
 /// started.
@@ -22,6 +24,8 @@ pub(crate) fn guard(at: &ClusterSpec, point: &Path) -> Result<()> {
     let (mut server, me) = spawn(SERVER, "", log.as_ref().map(ChangeLog::variable))?;
     let me = Incarnation(me.parse().context("the mount process did not report its client id")?);
     detach(READY);
+    // Tells the two processes apart in `ps` and `top`.
+    let _ = rustix::thread::set_name(c"pstorage-guard");
     let status = server.wait()?;
     if status.success() {
         return Ok(());
@@ -40,10 +44,22 @@ pub(crate) fn guard(at: &ClusterSpec, point: &Path) -> Result<()> {
 
 /// Finishes the mount's work and ends its session. Returns false if it has logged nothing.
 fn replay(at: &ClusterSpec, point: &Path, log: &ChangeLog) -> Result<bool> {
-    let Some(work) = Unfinished::decode(&log.read()?)? else { return Ok(false) };
-    let (changes, files) = (work.changes(), work.files());
-    let mut link = Link::open_for_replay(at, CONNECT_TIMEOUT, point, work)?;
+    let (log, mut has_warned) = (log.read()?, false);
     // Like the mount, it waits for as long as the cluster lacks a quorum or chunk servers.
+    let (mut link, changes, files) = loop {
+        let Some(work) = Unfinished::decode(&log)? else { return Ok(false) };
+        let (changes, files) = (work.changes(), work.files());
+        match Link::open_for_replay(at, CONNECT_TIMEOUT, point, work) {
+            Ok(link) => break (link, changes, files),
+            Err(e) if changes + files == 0 => return Err(e),
+            Err(e) if !std::mem::replace(&mut has_warned, true) => tracing::warn!(
+                "waiting to replay its {changes} changes and {files} files, which are lost if process {} ends: {e:#}",
+                std::process::id()
+            ),
+            Err(_) => {}
+        }
+        std::thread::sleep(RETRY_INTERVAL);
+    };
     link.detach(Duration::MAX)?;
     let stats = link.event_loop().node().writeback_stats();
     ensure!(stats.losses == 0 || changes + files == 0, "its directory leases had been revoked");
@@ -57,4 +73,17 @@ fn report_death(at: &ClusterSpec, node: Incarnation) -> Result<()> {
     link.submit(ClientOp::Death { node: NodeId::Client(node), incarnation: node });
     // The session is closed on the same connection, so the report is delivered first.
     link.close()
+}
+
+/// Warns when the guard has exited. The process that serves the mount calls it in each iteration.
+pub(crate) fn watch() -> impl FnMut() {
+    let (mut guard, mut checked) = (rustix::process::getppid(), Instant::now());
+    move || {
+        if checked.elapsed() >= WATCH_INTERVAL {
+            checked = Instant::now();
+            if guard.take_if(|guard| Some(*guard) != rustix::process::getppid()).is_some() {
+                tracing::warn!("the mount's guard has exited, so a crash would lose the newest changes; mount again");
+            }
+        }
+    }
 }

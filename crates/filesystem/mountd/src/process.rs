@@ -112,11 +112,13 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
         link.meta(set)?
             .map_err(|e| anyhow!("failed to set the attributes of the root directory: {}", ClientError::Meta(e)))?;
     }
+    let mut watch_guard = None;
     if let Some(log) = ChangeLog::inherit() {
         // Without a guard, write-back could lose changes in a crash of this process, so only an option turns it on there.
         config.settings.is_writeback |= config.follows_cluster_setting && is_writeback_default(&mut link)?;
         if config.settings.is_writeback {
             link.event_loop().node_mut().log_changes_to(Box::new(log));
+            watch_guard = Some(guard::watch());
         }
     }
     let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
@@ -127,6 +129,7 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
     let mut observer = Observer::new(&mut event_loop, &name, logging::DEFAULT_LEVEL, config.metrics.as_ref());
     let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
         observer.tick(event_loop);
+        watch_guard.iter_mut().for_each(|watch| watch());
         // Cache the new addresses, so that the next mount can find the metadata servers.
         let Some(mds) = known::changed_addresses(event_loop.node_mut()) else { return };
         known::remember(&name, cluster, &mds);

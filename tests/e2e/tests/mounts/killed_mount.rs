@@ -124,6 +124,41 @@ fn a_mount_that_is_killed_100_times_loses_no_closed_file() {
     assert_kills_lose_nothing("killed-mount-100", 100);
 }
 
+#[test]
+#[ignore = "waits for 35 s; run it with `cargo xtask soak killed-mount`"]
+fn the_guard_waits_for_a_metadata_server() {
+    let Some(mut cluster) = Cluster::start("guard-waits") else { return };
+    cluster.run(&["set-config", "client.mount.metadata=writeback"]);
+    let ((guard, server), log) = (cluster.mount(), cluster.0.path("point.log"));
+    let directory = cluster.0.path("point/new");
+    fs::create_dir(&directory).unwrap();
+    // These get the lease of the directory, and the kernel's caches.
+    for name in ["a", "b", "c"] {
+        fs::write(directory.join(name), name).unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
+    cluster.0.process("mds").signal(Signal::SIGSTOP).unwrap();
+    fs::write(directory.join("file"), "content").unwrap();
+    kill(server, Signal::SIGKILL).unwrap();
+    let is_waiting = || fs::read_to_string(&log).is_ok_and(|log| log.contains("waiting to replay"));
+    wait_until("the guard's first timeout", 2 * TIMEOUT, is_waiting).unwrap();
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    cluster.0.process("mds").signal(Signal::SIGCONT).unwrap();
+    wait_until("the guard to exit", TIMEOUT, || !procfs::is_running(guard)).unwrap();
+    assert_eq!(fs::read_to_string(cluster.0.path("other/new/file")).unwrap(), "content");
+}
+
+#[test]
+fn a_mount_reports_the_loss_of_its_guard() {
+    let Some(cluster) = Cluster::start("lost-guard") else { return };
+    cluster.run(&["set-config", "client.mount.metadata=writeback"]);
+    let (guard, _) = cluster.mount();
+    assert_eq!(fs::read_to_string(format!("/proc/{guard}/comm")).unwrap(), "pstorage-guard\n");
+    kill(guard, Signal::SIGKILL).unwrap();
+    let log = || fs::read_to_string(cluster.0.path("point.log")).unwrap();
+    wait_until("the warning", TIMEOUT, || log().contains("guard has exited")).unwrap();
+}
+
 /// Opens the rings that a process has mapped.
 fn rings_of(pid: Pid) -> Vec<File> {
     let maps = fs::read_dir(format!("/proc/{pid}/map_files")).unwrap().flatten().map(|entry| entry.path());
