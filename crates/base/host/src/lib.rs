@@ -32,3 +32,8 @@ pub mod shm;
 pub mod tcp;
 mod uring;
 pub mod wake;
+
+#[cfg(test)]
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../../../tests/testkit/src/prerequisite.rs"]
+mod prerequisite;

@@ -278,8 +278,8 @@ mod tests {
 
     #[test]
     fn the_submission_thread_serves_more_reads_than_fit_in_the_ring_also_after_it_has_slept() {
-        if Uring::new(8).is_err() {
-            return eprintln!("skipped: io_uring is not available");
+        if !crate::prerequisite::has("io_uring", Uring::new(8).is_ok()) {
+            return;
         }
         let path = std::env::current_exe().unwrap().with_file_name(format!("uring-{}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();

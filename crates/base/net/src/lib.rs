@@ -36,3 +36,6 @@ pub use redundancy::PathEvent;
 pub use signals::{HangupFlag, SignalFlag, stop_on_signals};
 pub use stats::Stats;
 pub use stop::Stop;
+
+/// What a process with a scoped key reports in place of the advice for a revoked host.
+pub const SCOPED_KEY_REVOKED: &str = "this key was revoked; get a new one with `pstorage key create` on a storage host";

@@ -8,6 +8,8 @@ use types::{Nanos, NodeId};
 /// The backoff after the first failure.
 const MIN_BACKOFF: Nanos = Nanos::from_millis(10);
 const MAX_BACKOFF: Nanos = Nanos::from_millis(500);
+/// Only an operator can undo a revocation, and each attempt costs both sides a handshake.
+const REVOKED_BACKOFF: Nanos = Nanos::from_secs(5);
 /// A connection that lasts this long resets the backoff.
 const STABLE_AFTER: Nanos = Nanos::from_secs(1);
 
@@ -36,6 +38,8 @@ pub(crate) struct Peer {
     /// Frames to send once the connection is live.
     pub(crate) held: PendingFrames,
     failures: u32,
+    /// The peer has just refused this process's key for good.
+    pub(crate) is_revoked_by: bool,
     /// The end of the current backoff.
     pub(crate) retry_at: Nanos,
     /// A frame was dropped during the backoff, so the node gets a reset when the backoff ends.
@@ -47,7 +51,7 @@ impl Peer {
     pub(crate) fn record_failure(&mut self, now: Nanos) {
         let pause = Nanos(MIN_BACKOFF.0 << self.failures.min(16)).min(MAX_BACKOFF);
         self.failures += 1;
-        self.retry_at = now + pause;
+        self.retry_at = now + if std::mem::take(&mut self.is_revoked_by) { REVOKED_BACKOFF } else { pause };
     }
     /// Records that a connection that became live at `since` broke at `now`.
     pub(crate) fn record_disconnect(&mut self, since: Nanos, now: Nanos) {
@@ -109,6 +113,9 @@ mod tests {
         assert_eq!(p.retry_at.since(now).as_millis(), 500, "a short-lived connection must not reset the backoff");
         p.record_disconnect(Nanos::from_secs(4), now);
         assert_eq!(p.retry_at.since(now).as_millis(), 10);
+        p.is_revoked_by = true;
+        p.record_failure(now);
+        assert_eq!((p.retry_at.since(now), p.is_revoked_by), (REVOKED_BACKOFF, false));
     }
 
     #[test]

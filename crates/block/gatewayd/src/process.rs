@@ -22,6 +22,8 @@ use wire::volume::attachment::WriterId;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time between checks for a signal.
 const TURN_LIMIT: Duration = Duration::from_millis(250);
+/// Each thread has its own connections to all servers.
+const FILES_PER_THREAD: u64 = 256;
 /// The usual time limit for the last flush.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -86,9 +88,17 @@ impl Options {
 
     /// Opens up to `count` further sessions, for [`Threads`]. A gateway also works with fewer.
     pub fn connect_more(&self, at: &ClusterSpec, purpose: &str, count: usize) -> Vec<Link> {
+        let limit = host::open_files::limit();
+        let allowed = usize::try_from(limit / FILES_PER_THREAD).unwrap_or(usize::MAX).saturating_sub(1);
+        if count > allowed {
+            let threads = allowed + 1;
+            tracing::warn!(
+                "{limit} open files allow only {threads} of the gateway's threads; raise `ulimit -n` or `LimitNOFILE=`"
+            );
+        }
         std::thread::scope(|scope| {
             let start = |_| std::thread::Builder::new().spawn_scoped(scope, || open_link(at, purpose));
-            let attempts: Vec<_> = (0..count).map(start).collect();
+            let attempts: Vec<_> = (0..count.min(allowed)).map(start).collect();
             let results = attempts.into_iter().map(|attempt| attempt?.join().expect("opening a session has panicked"));
             let warn = |e: &anyhow::Error| tracing::warn!("the gateway runs with one thread fewer: {e:#}");
             results.filter_map(|result| result.inspect_err(warn).ok()).collect()

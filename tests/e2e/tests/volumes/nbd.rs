@@ -91,6 +91,16 @@ fn threads_divide_the_volumes_and_stop_together() -> Result<()> {
 }
 
 #[test]
+fn a_low_limit_of_open_files_reduces_the_threads() -> Result<()> {
+    let mut c = cluster("volume-few-files", 1, 1, "1:1")?;
+    c.ok("volume create disk --size 1M")?;
+    let gateway = c.shell("ulimit -n 40; pstorage nbd --socket nbd.sock --threads 8 --exit-with-parent");
+    c.spawn_command("nbd", gateway)?.wait_for("Serving", 0, TIMEOUT)?;
+    assert!(c.process("nbd")?.output()?.contains("40 open files allow only 1 of"));
+    c.sh(&format!("qemu-io -f raw {URI} -c 'write -P 5 0 4k' -c 'read -P 5 0 4k'")).map(drop)
+}
+
+#[test]
 fn a_full_cluster_reports_no_space_until_a_discard_frees_some() -> Result<()> {
     let mut c = empty_cluster("volume-full")?;
     c.limit_disk("cs1", 256)?;

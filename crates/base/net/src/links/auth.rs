@@ -255,6 +255,13 @@ impl Links {
         };
         let Some(from) = from else {
             return Err(match m {
+                TrustMsg::Refused(RejectReason::Revoked) => {
+                    conn.dialled.into_iter().for_each(|node| self.peers.entry(node).is_revoked_by = true);
+                    match trust.key().facts.role {
+                        Role::Scoped(_) => CloseReason::rejected(crate::SCOPED_KEY_REVOKED),
+                        _ => refused(Refusal::ByPeer(RejectReason::Revoked)),
+                    }
+                }
                 TrustMsg::Refused(why) => refused(Refusal::ByPeer(why)),
                 _ => CloseReason::Rejected("received a message before the peer's Hello".into()),
             });

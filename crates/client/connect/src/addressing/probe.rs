@@ -171,7 +171,7 @@ pub fn probe(
     let mut why = why.join("; ");
     if keys::is_scoped(name) {
         let revoked = wire::trust::RejectReason::Revoked.to_string();
-        why = why.replace(&revoked, "this key was revoked; get a new one with `pstorage key create` on a storage host");
+        why = why.replace(&revoked, net::SCOPED_KEY_REVOKED);
     }
     let why = why.replace("`auth-node`", &format!("`pstorage -c {name} auth-node`"));
     if rejections == addresses.len() {
