@@ -161,8 +161,11 @@ fn prepare(
         );
         untouched.begin(&Rewrite::Receive(progress.clone()), &mut link, &file, "change")?;
     }
-    // After a rekey, the sender may destroy the old wrapping key.
-    if let Some((key, own)) = key.zip(own_key).filter(|(key, own)| key.generation > own.generation) {
+    // After a rekey, the sender may destroy the old wrapping key. A site that has its own must not lose access, though.
+    let is_followed = |(key, own): &(encryption::Header, encryption::Header)| {
+        key.generation > own.generation && (encryption::can_unlock(key) || !encryption::can_unlock(own))
+    };
+    if let Some((key, own)) = key.zip(own_key).filter(is_followed) {
         encryption::set_header(&mut link, file.ino, &key)?;
         observer.note(&format!("volume `{}` now needs encryption key `{}` instead of `{}`", to.name, key.key, own.key));
     }

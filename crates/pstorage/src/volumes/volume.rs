@@ -228,7 +228,9 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
             let old = volumes.rekey(name, *new)?;
             let text = match old == *new {
                 true => format!("Volume `{name}` has encryption key `{new}` already. A new key needs a new name."),
-                false => format!("Volume `{name}` now needs encryption key `{new}`. Keep `{old}` for older backups."),
+                false => format!(
+                    "Volume `{name}` now needs encryption key `{new}`. Keep `{old}` for its clones and older backups."
+                ),
             };
             let json = json!({ "name": name, "encryption_key": new.as_str(), "old_encryption_key": old.as_str() });
             Outcome { text, json }

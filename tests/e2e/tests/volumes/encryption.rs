@@ -58,6 +58,8 @@ fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
     ensure!(std::fs::read(c.path("client/plain"))? == [content(secret), vec![0; 3 * MIB]].concat());
     ensure!(std::fs::File::options().append(true).open(mount.join(".volumes/a")).is_err(), "a mount can write it");
     assert_fails(c.sh("setfattr -x trusted.pstorage.encryption mnt/.volumes/a"), "not permitted");
+    assert_fails(c.sh("setfattr -n trusted.pstorage.encryption -v x mnt/.volumes/a"), "not permitted");
+    c.refused("fs put client/plain /.volumes/a-tiny", "not permitted")?;
     c.refused("fs clone /.volumes/a /copy", "belongs to the volumes")?;
 
     c.sh("mkdir out; pstorage metadata backup out/backup; pstorage make-report -o out/report.tar.gz; tar -C out -xf out/report.tar.gz")?;
@@ -100,6 +102,7 @@ fn a_host_without_the_right_key_is_refused_and_disturbs_nothing() -> Result<()> 
     assert_fails(io(&c, "a", "-c 'write 0 512'"), "is not the one that protects the volume");
     c.refused("volume export -q a a.img", "is not the one")?;
     c.refused("vhost-user a --socket a.sock", "is not the one")?;
+    c.refused("volume create b --size 1M --encrypt", "differs from the one that other volumes have")?;
     c.refused("volume rekey a --encryption-key other", "cannot rekey")?;
     c.refused("volume rekey plain --encryption-key default", "is not encrypted")?;
     assert_eq!(c.json("volume info a")?["owner"], json!(null));
@@ -192,6 +195,13 @@ fn snapshots_clones_and_streams_need_no_key_with_either_engine() -> Result<()> {
     c.sh("pstorage volume send -q --from @two native@three | pstorage volume receive native-copy")?;
     c.sh(&format!("pstorage volume clone old@one moved --encryption-key next; rm {KEYS}/default"))?;
     c.sh("for v in native-copy moved; do pstorage volume export -q $v $v.img; done")?;
+    // It keeps its key if this host lacks the sender's new one.
+    add_key(&c, "last")?;
+    c.sh("pstorage volume rekey native --encryption-key last; pstorage volume snapshot native@four")?;
+    c.sh(&format!(
+        "rm {KEYS}/last; pstorage volume send -q --from @three native@four | pstorage volume receive native-copy"
+    ))?;
+    assert_eq!(c.json("volume info native-copy")?["encryption_key"], "next");
     c.refused("volume clone plain@one b --encryption-key next", "its clone cannot be")?;
     let receive = |stream: &str| c.sh(&format!("pstorage volume send -q {stream}"));
     assert_fails(receive("plain@one | pstorage volume receive native-copy"), "but the stream is not");

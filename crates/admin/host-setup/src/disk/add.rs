@@ -166,6 +166,10 @@ fn prepare(lock: &Lock, cluster: &str, disk: &Disk, observer: &dyn Observer) -> 
     }
     let secret = disk.key.filter(|_| entry.stage == Stage::Formatting).map(luks::check_usable).transpose()?;
     if entry.stage == Stage::Formatting {
+        ensure!(
+            entry.luks.is_none() || disk.key.is_some(),
+            "an interrupted command has begun to encrypt {disk}; repeat it with --encrypt"
+        );
         entry.luks = disk.key.map(|key| Luks { key: key.to_string(), image: None });
     }
     lock.store(&entry)?;

@@ -215,7 +215,7 @@ fn examine_device(device: BlockDevice, wipe: bool) -> Result<Disk> {
          directory DIR through /etc/fstab, and specify DIR/cs instead. If that server was removed from its cluster, use --wipe",
         list(&disk.signatures),
         if disk.signatures.iter().any(|s| s.kind == luks::SIGNATURE) {
-            "unlock it through /etc/crypttab, "
+            "unlock it through /etc/crypttab with a copy of its key that has no final line break, "
         } else {
             ""
         }

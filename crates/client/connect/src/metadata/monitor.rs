@@ -192,7 +192,7 @@ impl Connection {
         self.features.contains(Features::ENCRYPTION)
     }
 
-    fn encryption_keys(&mut self) -> Result<BTreeMap<InodeId, String>> {
+    pub(crate) fn encryption_keys(&mut self) -> Result<BTreeMap<InodeId, String>> {
         let (mut all, mut position) = (BTreeMap::new(), self.serves_encryption().then(Vec::new));
         while let Some(after) = position {
             let VolumeMsg::Encrypted { volumes, next } = self.query_volumes(VolumeMsg::ListEncrypted { after })? else {

@@ -13,6 +13,9 @@ use wire::volume::{ENCRYPTION_LEVEL, ENCRYPTION_XATTR, VolumeEvent};
 
 pub use encryption::{Error, Header, KeyName, Keyring, Secret};
 
+/// A named key is accepted if it opens one of this many volumes that have its name.
+const KEY_SAMPLES: usize = 4;
+
 /// Returns the sources of this host's wrapping keys.
 pub fn keyring() -> Keyring {
     Keyring::new(config_dirs())
@@ -41,15 +44,39 @@ pub fn set_header(link: &mut Link, ino: InodeId, header: &Header) -> Result<()> 
 
 /// Gives a file that has neither a name nor content a new random key.
 pub fn encrypt(link: &mut Link, ino: InodeId, key: KeyName) -> Result<()> {
-    set_header(link, ino, &Header::generate(&keyring().load(key)?)?)
+    let secret = load_for_wrapping(link, key)?;
+    set_header(link, ino, &Header::generate(&secret)?)
+}
+
+/// Loads a key, unless existing volumes have another one under its name. A key command may have printed an error message, and
+/// nothing could open the volume later.
+fn load_for_wrapping(link: &mut Link, key: KeyName) -> Result<Secret> {
+    let secret = keyring().load(key)?;
+    let all = crate::leader::Leader::open(&link.at)?.call(|_| true, |leader| leader.encryption_keys().map(Some))?;
+    let others = all.into_iter().filter(|(_, name)| name == key.as_str()).take(KEY_SAMPLES);
+    // One may have been deleted or rekeyed since.
+    let headers = others.filter_map(|(ino, _)| header(link, ino).ok().flatten().filter(|header| header.key == key));
+    let opens: Vec<bool> = headers.map(|header| header.unlock(&secret).is_ok()).collect();
+    ensure_as!(
+        InvalidInput,
+        opens.is_empty() || opens.contains(&true),
+        "this host's encryption key `{key}` differs from the one that other volumes have under that name; install theirs, or give \
+         this key another name"
+    );
+    Ok(secret)
+}
+
+/// Whether this host has the key that opens a header.
+pub fn can_unlock(header: &Header) -> bool {
+    keyring().load(header.key).is_ok_and(|secret| header.unlock(&secret).is_ok())
 }
 
 /// Wraps a volume's key with another key, unless it has that one already. Returns the name of the one that it had.
 pub fn rewrap(link: &mut Link, ino: InodeId, key: KeyName) -> Result<Option<KeyName>> {
     let Some(old) = header(link, ino)? else { return Ok(None) };
     if old.key != key {
-        let keyring = keyring();
-        set_header(link, ino, &old.rewrap(&keyring.load(old.key)?, &keyring.load(key)?)?)?;
+        let new = old.rewrap(&keyring().load(old.key)?, &load_for_wrapping(link, key)?)?;
+        set_header(link, ino, &new)?;
     }
     Ok(Some(old.key))
 }

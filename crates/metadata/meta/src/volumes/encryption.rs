@@ -1,5 +1,6 @@
 //! Keeps plain text out of encrypted volumes, and their cipher text from clients that would take it for their content.
 
+use super::stores::lookup;
 use super::{attached_sessions, page, xattr};
 use crate::context::Context;
 use meta_state::State;
@@ -14,6 +15,15 @@ use wire::volume::{ATTACHED_BYTE, ENCRYPTION_LEVEL, ENCRYPTION_XATTR, VolumeMsg}
 
 fn is_encrypted(state: &State, ino: InodeId) -> bool {
     xattr(state, ino, ENCRYPTION_XATTR).is_some()
+}
+
+fn is_unnamed(state: &State, ino: InodeId) -> bool {
+    state.inode(ino).is_some_and(|inode| inode.attr.nlink == 0)
+}
+
+/// Returns the value of a header's field, whose `name` includes the equals sign.
+fn field<'a>(header: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    header.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(name.as_bytes()))
 }
 
 fn is_hidden_from(cx: &Context, client: Incarnation, ino: InodeId) -> bool {
@@ -36,8 +46,7 @@ pub(crate) fn check_lease(
     // Gateways and commands lock bytes beyond the largest file, or have one without a name. A mount would write plain text.
     let held = cx.state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
     let has_lock = held.iter().any(|lock| lock.owner.session == session && lock.end > ATTACHED_BYTE);
-    let is_unnamed = || cx.state.inode(ino).is_some_and(|inode| inode.attr.nlink == 0);
-    if has_lock || is_unnamed() { Ok(()) } else { Err(MetaError::Unsupported) }
+    if has_lock || is_unnamed(&cx.state, ino) { Ok(()) } else { Err(MetaError::Unsupported) }
 }
 
 /// Whether a query would let an older client read a snapshot, which needs no lease.
@@ -52,11 +61,20 @@ pub(crate) fn check_change(cx: &Context, client: Incarnation, op: &MetaOp) -> Op
         // Every gateway and command takes a lock first.
         MetaOp::Lock { ino, .. } => is_hidden_from(cx, client, *ino).then_some(MetaError::Unsupported),
         MetaOp::Removexattr { name, .. } if name == ENCRYPTION_XATTR.as_bytes() => Some(MetaError::NotPermitted),
-        MetaOp::Setxattr { ino, name, .. } if name == ENCRYPTION_XATTR.as_bytes() => {
-            let is_served_plain = !is_encrypted(state, *ino) && attached_sessions(state, *ino).next().is_some();
+        MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
+            let is_entry_encrypted =
+                |parent, name: &[u8]| Some(is_encrypted(state, lookup(state, parent, name.to_vec())?));
+            let replaces_by_plain = is_entry_encrypted(*to_parent, to_name)? && !is_entry_encrypted(*parent, name)?;
+            replaces_by_plain.then_some(MetaError::NotPermitted)
+        }
+        MetaOp::Setxattr { ino, name, value, .. } if name == ENCRYPTION_XATTR.as_bytes() => {
+            let is_refused = match xattr(state, *ino, ENCRYPTION_XATTR) {
+                Some(old) => field(&old, "id=") != field(value, "id=") && !is_unnamed(state, *ino),
+                None => attached_sessions(state, *ino).next().is_some(),
+            };
             match state.feature_level() < ENCRYPTION_LEVEL {
                 true => Some(MetaError::LevelTooLow),
-                false => is_served_plain.then_some(MetaError::NotPermitted),
+                false => is_refused.then_some(MetaError::NotPermitted),
             }
         }
         MetaOp::ChangeSnapshots(change) => match **change {
@@ -73,8 +91,7 @@ pub(crate) fn list(state: &State, scope: Option<&Scope>, after: Vec<u8>) -> Volu
     let (entries, next) = page(state, scope, after);
     let volumes = entries.into_iter().filter_map(|entry| {
         let header = xattr(state, entry.attr.ino, ENCRYPTION_XATTR)?;
-        let header = String::from_utf8_lossy(&header);
-        let key = header.split_whitespace().find_map(|word| word.strip_prefix("key=")).unwrap_or_default();
+        let key = String::from_utf8_lossy(field(&header, "key=").unwrap_or_default());
         Some((entry.attr.ino, key.chars().take(super::TEXT_MAX).collect()))
     });
     VolumeMsg::Encrypted { volumes: volumes.collect(), next }
