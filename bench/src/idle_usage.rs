@@ -43,22 +43,25 @@ pub fn run(a: &Arguments) -> Result<String> {
     let load = "cp -r file /usr/share/doc mount && sync -f mount && dd if=mount/file bs=1M iflag=direct | cmp - file";
     run_in(work_dir.dir(), "sh", ["-c", load])?;
     dev.wait_healthy(TIMEOUT)?;
-    let (mut gateway, guests) = start_gateway(&dev, work_dir.dir())?;
     std::thread::sleep(SETTLE_TIME);
     let mut pids = SERVERS
         .iter()
         .map(|s| dev.pid(s).with_context(|| format!("{s} is not running")))
         .collect::<Result<Vec<_>>>()?;
     pids.push(mount_process(&point)?);
-    let pair = [Pid::from_raw(gateway.pid().cast_signed()), dev.pid("cs1").context("cs1 is not running")?];
-    let (before, pair_before) = (ticks(&pids)?, ticks(&pair)?);
+    let before = ticks(&pids)?;
     std::thread::sleep(MEASURE_TIME);
     let per_second =
         nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.context("failed to get the clock tick rate")? as u64;
     let used = (ticks(&pids)? - before) * 1000 / per_second / MEASURE_TIME.as_secs();
-    let pair_used = ((ticks(&pair)? - pair_before) * 1000) as f64 / (per_second * MEASURE_TIME.as_secs()) as f64;
     let each = pids.iter().map(|p| pss(*p).context("a server or the mount has exited")).collect::<Result<Vec<_>>>()?;
     let memory = each.iter().sum::<u64>() >> 10;
+    let (mut gateway, guests) = start_gateway(&dev, work_dir.dir())?;
+    std::thread::sleep(SETTLE_TIME / 4);
+    let pair = [Pid::from_raw(gateway.pid().cast_signed()), dev.pid("cs1").context("cs1 is not running")?];
+    let before = ticks(&pair)?;
+    std::thread::sleep(MEASURE_TIME);
+    let pair_used = ((ticks(&pair)? - before) * 1000) as f64 / (per_second * MEASURE_TIME.as_secs()) as f64;
     drop(guests);
     gateway.terminate(TIMEOUT)?;
     dev.check()?;
