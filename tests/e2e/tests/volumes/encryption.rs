@@ -59,7 +59,7 @@ fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
     ensure!(std::fs::File::options().append(true).open(mount.join(".volumes/a")).is_err(), "a mount can write it");
     assert_fails(c.sh("setfattr -x trusted.pstorage.encryption mnt/.volumes/a"), "not permitted");
     assert_fails(c.sh("setfattr -n trusted.pstorage.encryption -v x mnt/.volumes/a"), "not permitted");
-    c.refused("fs put client/plain /.volumes/a-tiny", "not permitted")?;
+    c.refused("fs put client/header /.volumes/a-tiny", "not permitted")?;
     c.refused("fs clone /.volumes/a /copy", "belongs to the volumes")?;
 
     c.sh("mkdir out; pstorage metadata backup out/backup; pstorage make-report -o out/report.tar.gz; tar -C out -xf out/report.tar.gz")?;
