@@ -185,7 +185,7 @@ impl DevCluster {
     }
     fn signal_supervisor(&self, signal: Signal) -> Result<()> {
         let p = self.process.as_ref().context("`pstorage dev` is not running")?;
-        kill(Pid::from_raw(p.pid().cast_signed()), signal)
+        crate::process::send_signal(Pid::from_raw(p.pid().cast_signed()), signal)
             .with_context(|| format!("failed to send {signal} to `pstorage dev`"))
     }
     /// Returns the log of the server whose repository is `name`.

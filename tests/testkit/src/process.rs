@@ -1,6 +1,7 @@
 //! Child processes of a test, which log to a file and are killed together with their descendants.
 
-use nix::sys::signal::{Signal, killpg};
+use crate::procfs;
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io;
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 
 /// The interval between checks while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A child process in its own process group. Dropping it kills the group.
 #[derive(Debug)]
@@ -50,13 +52,15 @@ impl Process {
         }
         Ok(self.status)
     }
-    /// Sends a signal to the process group.
+    /// Sends a signal to the process group. Like [`send_signal`], it waits until SIGSTOP has taken effect.
     pub fn signal(&mut self, signal: Signal) -> io::Result<()> {
-        match self.try_wait()? {
-            // The process id may have been reused.
-            Some(_) => Ok(()),
-            None => Ok(killpg(Pid::from_raw(self.child.id().cast_signed()), signal)?),
+        // The process id may have been reused.
+        if self.try_wait()?.is_some() {
+            return Ok(());
         }
+        let leader = Pid::from_raw(self.child.id().cast_signed());
+        killpg(leader, signal)?;
+        if signal == Signal::SIGSTOP { wait_until_stopped(&procfs::group(leader)) } else { Ok(()) }
     }
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill9(&mut self) -> io::Result<ExitStatus> {
@@ -118,6 +122,17 @@ impl Drop for Process {
             eprintln!("failed to kill {}: {e}", self.name);
         }
     }
+}
+
+/// Sends a signal to one process, and waits until SIGSTOP has taken effect.
+pub fn send_signal(pid: Pid, signal: Signal) -> io::Result<()> {
+    kill(pid, signal)?;
+    if signal == Signal::SIGSTOP { wait_until_stopped(&[pid]) } else { Ok(()) }
+}
+
+/// The kernel gives SIGSTOP to one thread, and the others keep running until that one gets a CPU.
+pub fn wait_until_stopped(pids: &[Pid]) -> io::Result<()> {
+    wait_until("all threads to stop", STOP_TIMEOUT, || pids.iter().all(|pid| procfs::is_stopped(*pid))).map(drop)
 }
 
 /// Polls until `done` returns true, and returns the elapsed time. The timeout error includes `what`.

@@ -20,9 +20,22 @@ pub fn state(pid: Pid) -> Option<String> {
     stat(pid)?.into_iter().next()
 }
 
+/// Returns whether no thread of the process can run. One in uninterruptible sleep stops before it returns to user space.
+pub fn is_stopped(pid: Pid) -> bool {
+    threads(pid).into_iter().all(|thread| state(thread).is_none_or(|state| "TtDZX".contains(&state)))
+}
+
 /// Returns all processes on the machine.
 pub fn all() -> Vec<Pid> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    ids_in("/proc")
+}
+
+pub fn threads(pid: Pid) -> Vec<Pid> {
+    ids_in(&format!("/proc/{pid}/task"))
+}
+
+fn ids_in(dir: &str) -> Vec<Pid> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok()).map(Pid::from_raw).collect()
 }
 
@@ -30,6 +43,11 @@ pub fn all() -> Vec<Pid> {
 pub fn children(parent: Pid) -> Vec<Pid> {
     let of = |pid: Pid| stat(pid)?.get(1)?.parse::<i32>().ok();
     all().into_iter().filter(|p| of(*p) == Some(parent.as_raw())).collect()
+}
+
+/// Returns the members of a process group.
+pub fn group(leader: Pid) -> Vec<Pid> {
+    all().into_iter().filter(|pid| nix::unistd::getpgid(Some(*pid)) == Ok(leader)).collect()
 }
 
 /// Returns the total CPU time of these processes, in clock ticks.

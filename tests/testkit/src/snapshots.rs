@@ -5,7 +5,7 @@ use crate::manual_cluster::{ManualCluster, TIMEOUT};
 use crate::process::wait_until;
 use crate::rng::Rng;
 use anyhow::{Context, Result, ensure};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -58,7 +58,7 @@ impl ActiveServer {
     }
 
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill(self.pid, signal)?)
+        Ok(crate::process::send_signal(self.pid, signal)?)
     }
 }
 

@@ -95,7 +95,7 @@ fn take_over(cluster: &mut ManualCluster, mut old: Machine, image: &Image, (from
     let qemu = Pid::from_raw(old.pid().cast_signed());
     cluster.process(from)?.signal(Signal::SIGSTOP)?;
     std::thread::sleep(std::time::Duration::from_secs(1));
-    kill(qemu, Signal::SIGSTOP)?;
+    testkit::process::send_signal(qemu, Signal::SIGSTOP)?;
 
     cluster.ok(&format!("volume attach vm1 --to {to} --force"))?;
     let mut new = Machine::start(image, &options(cluster, to)?)?;

@@ -2,7 +2,7 @@
 
 use crate::*;
 use anyhow::ensure;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use std::os::unix::fs::PermissionsExt;
 use testkit::manual_cluster::NAME;
@@ -41,7 +41,7 @@ fn expect_undisturbed(c: &ManualCluster) -> Result<()> {
 
 /// Spares the other processes of the agent's process group.
 fn signal_agent(c: &mut ManualCluster, node: &str, signal: Signal) -> Result<()> {
-    Ok(kill(Pid::from_raw(c.process(node)?.pid().cast_signed()), signal)?)
+    Ok(testkit::process::send_signal(Pid::from_raw(c.process(node)?.pid().cast_signed()), signal)?)
 }
 
 /// Ends the agent of `b` with a signal, and starts another that has to adopt the service.

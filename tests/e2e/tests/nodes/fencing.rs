@@ -59,7 +59,7 @@ fn a_failed_node_stops_before_others_take_over_and_rejoins_by_itself() -> Result
     hold(&mut c, "holder", "--node b x", "trap '' TERM; echo $$ >pid; exec sleep 999")?;
     hold(&mut c, "stopped", "--node b y", "echo $$ >other; exec sleep 999")?;
     let stopped = c.process("stopped")?.pid();
-    c.sh(&format!("kill -STOP {stopped}"))?;
+    testkit::process::send_signal(nix::unistd::Pid::from_raw(stopped.cast_signed()), Signal::SIGSTOP)?;
     let mut slow = c.command("group join h --node b -- sh -c");
     slow.arg("echo in $0; [ $0 != start ] || sleep 999");
     c.spawn_command("slow", slow)?.wait_for("in start", 0, TIMEOUT)?;

@@ -1,7 +1,7 @@
 //! Exclusive volumes through every kind of gateway, and beside other features.
 
 use crate::{MIB, cluster};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::os::unix::net::UnixStream;
@@ -95,6 +95,7 @@ fn a_forced_attach_fences_one_writer_for_good() -> Result<()> {
         c.ok("volume attach v --to two --force")?;
         // Nobody else has the volume now, and the old writer must still stay out.
         c.ok("volume detach v")?;
+        expect_byte(&c, "v", round).context("the write has preceded the fence")?;
         match state {
             "stalled" => c.process("one")?.signal(Signal::SIGCONT)?,
             "dead" => start_gateway(&mut c, "one")?,
@@ -103,7 +104,8 @@ fn a_forced_attach_fences_one_writer_for_good() -> Result<()> {
         if state == "dead" {
             c.process("one")?.wait_for(&format!("process {} has been fenced", old.pid()), 0, TIMEOUT)?;
         } else {
-            ensure!(old.reply().is_err() && old.run("write -P 99 0 4k").is_err(), "{state}");
+            ensure!(old.reply().is_err(), "a {state} gateway has acknowledged a write after its fence");
+            ensure!(old.run("write -P 99 0 4k").is_err(), "a {state} gateway has come back");
         }
         expect_byte(&c, "v", round)?;
         bystander.run(&format!("write -P {round} 0 4k"))?;

@@ -1,7 +1,7 @@
 //! A handle for the namespaces of one host, which runs commands in them and freezes or kills their processes.
 
 use super::init::{HostIdentity, READY};
-use crate::process::{Process, wait_until};
+use crate::process::{Process, wait_until_stopped};
 use crate::procfs;
 use anyhow::{Context, Result, anyhow, bail};
 use nix::errno::Errno;
@@ -17,7 +17,6 @@ use std::time::Duration;
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
-const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A set of namespaces. Dropping it kills all processes in them.
 #[derive(Debug)]
@@ -86,10 +85,7 @@ impl Namespaces {
             }
             new.into_iter().try_for_each(|p| signal(p, Signal::SIGSTOP))?;
         }
-        // A process in uninterruptible sleep counts as stopped, because it stops before it returns to user space.
-        let is_stopped = |p: &Pid| procfs::state(*p).is_none_or(|s| "TDZX".contains(&s));
-        wait_until("the host to freeze", FREEZE_TIMEOUT, || signalled.iter().all(is_stopped))?;
-        Ok(())
+        Ok(wait_until_stopped(&Vec::from_iter(signalled))?)
     }
     /// Resumes all processes.
     pub fn thaw(&self) -> Result<()> {

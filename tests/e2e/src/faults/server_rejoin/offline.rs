@@ -99,7 +99,7 @@ pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
 struct Frozen(Pid);
 impl Frozen {
     fn freeze(p: Pid) -> Result<Frozen> {
-        kill(p, Signal::SIGSTOP).context("failed to freeze the server")?;
+        testkit::process::send_signal(p, Signal::SIGSTOP).context("failed to freeze the server")?;
         Ok(Frozen(p))
     }
     fn thaw(self) -> Result<()> {
