@@ -1,20 +1,26 @@
 //! Keeps two calls from working on one object, logs the steps that they take, and repeats background work.
 
 use crate::error::Result;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// If this variable is set, the process exits after its first step. Tests use it to crash the driver between any two steps.
+/// If this variable is set, the process exits after its first step. Tests use it to crash the driver between any two steps. The
+/// exit code is 1 after the step of a call, and 3 after that of background work.
 const EXIT_AFTER_STEP: &str = "PSTORAGE_CSI_EXIT_AFTER_STEP";
 const LONG_OPERATION: Duration = Duration::from_secs(30);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+thread_local! {
+    static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Reports that something in the cluster or on this host has been changed.
 pub fn step(description: std::fmt::Arguments) {
     tracing::info!("{description}");
     if std::env::var_os(EXIT_AFTER_STEP).is_some() {
-        std::process::exit(1);
+        std::process::exit(if IS_BACKGROUND.get() { 3 } else { 1 });
     }
 }
 
@@ -51,6 +57,7 @@ impl Drop for Guard<'_> {
 
 /// Runs `work` for ever. It returns what has failed, and each failure is logged only when it is new.
 pub fn repeat(what: &str, mut work: impl FnMut() -> Vec<String>) -> ! {
+    IS_BACKGROUND.set(true);
     let mut reported = Vec::new();
     loop {
         let errors = work();

@@ -14,12 +14,15 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use testkit::manual_cluster::{ManualCluster, NAME, TIMEOUT};
-use testkit::process::{Process, wait_until};
+use testkit::process::{Process, send_signal, wait_until};
+use testkit::procfs;
 use tonic::{Code, Status};
 
 pub const CONTROLLER: &str = "controller";
 /// The nodes share this machine's kernel. Each has its own configuration directory, and so its own mappings.
 pub const NODES: [&str; 2] = ["a", "b"];
+/// The exit code after a step of a plug-in's background repairs, which may come at any time.
+const BACKGROUND_STEP: Option<i32> = Some(3);
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Crashes {
@@ -40,6 +43,7 @@ pub struct Driver {
     pub cluster: ManualCluster,
     crashes: Crashes,
     keys: Keys,
+    /// Without those that a background step has caused.
     pub restarts: AtomicU32,
     /// For the node plug-ins that are started from now on.
     pub node_options: String,
@@ -82,7 +86,7 @@ impl Driver {
     /// Starts a plug-in unless it runs, and returns its socket.
     fn ensure_running(&self, plugin: &str) -> PathBuf {
         let mut plugins = self.plugins.lock().unwrap();
-        if !plugins.contains_key(plugin) {
+        while !plugins.contains_key(plugin) {
             let role = match (plugin, self.keys) {
                 (CONTROLLER, Keys::Scoped) => "controller".into(),
                 (CONTROLLER, Keys::ForDirectories) => "controller --directories".into(),
@@ -94,8 +98,10 @@ impl Driver {
             let log = self.cluster.path(&format!("{plugin}.log"));
             let before = fs::read_to_string(&log).unwrap_or_default().matches("Serving").count();
             let mut process = Process::start(plugin, command, &log).unwrap();
-            process.wait_for("Serving", before, TIMEOUT).unwrap();
-            plugins.insert(plugin.into(), process);
+            match process.wait_for("Serving", before, TIMEOUT) {
+                Ok(()) => _ = plugins.insert(plugin.into(), process),
+                Err(e) => assert_eq!(process.kill9().unwrap().code(), BACKGROUND_STEP, "{e}"),
+            }
         }
         self.cluster.path(&format!("{plugin}.sock"))
     }
@@ -108,7 +114,9 @@ impl Driver {
 
     /// Kills a plug-in with its process group. The next call starts it again.
     pub fn kill(&self, plugin: &str) {
-        self.restarts.fetch_add(self.plugins.lock().unwrap().remove(plugin).is_some().into(), Ordering::Relaxed);
+        let status = self.plugins.lock().unwrap().remove(plugin).map(|mut process| process.kill9().unwrap());
+        self.restarts
+            .fetch_add(status.is_some_and(|status| status.code() != BACKGROUND_STEP).into(), Ordering::Relaxed);
     }
 
     /// Repeats a call until the plug-in gives a final answer. The request's type names the method.
@@ -170,7 +178,7 @@ impl Driver {
 
     /// Signals the processes that serve a node's devices and directories.
     pub fn signal_volumes(&self, node: &str, signal: Signal) -> Result<()> {
-        self.volume_processes(node).into_iter().try_for_each(|pid| Ok(kill(pid, signal)?))
+        self.volume_processes(node).into_iter().try_for_each(|pid| Ok(send_signal(pid, signal)?))
     }
 
     /// Kills these processes, and waits until they have closed their files.
@@ -178,10 +186,11 @@ impl Driver {
         let pids = self.volume_processes(node);
         ensure!(!pids.is_empty(), "node {node} serves nothing");
         pids.iter().try_for_each(|pid| kill(*pid, Signal::SIGKILL))?;
-        let has_files = |pid: &Pid| {
-            let mut threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-            threads.any(|thread| thread.path().join("fd/0").is_symlink())
+        // A thread drops its descriptors before it releases their files and locks.
+        let is_closing = |thread: Pid| {
+            Path::new(&format!("/proc/{thread}/fd/0")).is_symlink() || procfs::state(thread).is_some_and(|s| s == "R")
         };
+        let has_files = |pid: &Pid| procfs::threads(*pid).into_iter().any(is_closing);
         Ok(wait_until("the volumes' processes to die", TIMEOUT, || !pids.iter().any(has_files)).map(drop)?)
     }
 
