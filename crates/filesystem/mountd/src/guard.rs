@@ -23,9 +23,9 @@ pub(crate) fn guard(at: &ClusterSpec, point: &Path) -> Result<()> {
     let (point, log) = (std::path::absolute(point)?, ChangeLog::create().ok());
     let (mut server, me) = spawn(SERVER, "", log.as_ref().map(ChangeLog::variable))?;
     let me = Incarnation(me.parse().context("the mount process did not report its client id")?);
-    detach(READY);
     // Tells the two processes apart in `ps` and `top`.
     let _ = rustix::thread::set_name(c"pstorage-guard");
+    detach(READY);
     let status = server.wait()?;
     if status.success() {
         return Ok(());

@@ -9,6 +9,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 use testkit::process::wait_until;
 use testkit::procfs;
 use testkit::rng::Rng;
@@ -132,20 +133,27 @@ fn the_guard_waits_for_a_metadata_server() {
     let ((guard, server), log) = (cluster.mount(), cluster.0.path("point.log"));
     let directory = cluster.0.path("point/new");
     fs::create_dir(&directory).unwrap();
-    // These get the lease of the directory, and the kernel's caches.
-    for name in ["a", "b", "c"] {
-        fs::write(directory.join(name), name).unwrap();
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    }
-    cluster.0.process("mds").signal(Signal::SIGSTOP).unwrap();
-    fs::write(directory.join("file"), "content").unwrap();
+    // A write completes without the server once the mount has the directory's lease, and the kernel its caches.
+    let name = (0..30).map(|attempt| attempt.to_string()).find(|name| {
+        fs::write(directory.join(format!("before-{name}")), "").unwrap();
+        cluster.0.process("mds").signal(Signal::SIGSTOP).unwrap();
+        let path = directory.join(name);
+        let writer = std::thread::spawn(move || fs::write(path, "content").unwrap());
+        let is_local = wait_until("the write", Duration::from_secs(1), || writer.is_finished()).is_ok();
+        if !is_local {
+            cluster.0.process("mds").signal(Signal::SIGCONT).unwrap();
+        }
+        writer.join().unwrap();
+        is_local
+    });
+    let name = name.expect("every write has waited for the metadata server");
     kill(server, Signal::SIGKILL).unwrap();
     let is_waiting = || fs::read_to_string(&log).is_ok_and(|log| log.contains("waiting to replay"));
     wait_until("the guard's first timeout", 2 * TIMEOUT, is_waiting).unwrap();
-    std::thread::sleep(std::time::Duration::from_secs(5));
+    std::thread::sleep(Duration::from_secs(5));
     cluster.0.process("mds").signal(Signal::SIGCONT).unwrap();
     wait_until("the guard to exit", TIMEOUT, || !procfs::is_running(guard)).unwrap();
-    assert_eq!(fs::read_to_string(cluster.0.path("other/new/file")).unwrap(), "content");
+    assert_eq!(fs::read_to_string(cluster.0.path("other/new").join(name)).unwrap(), "content");
 }
 
 #[test]

@@ -68,7 +68,9 @@ test "$(wc -l <rounds)" -gt $rounds
 touch ${disk_b##*/}.failing
 await disks '.[1].health == "failing"'
 on a status | grep "\[disk-failing\] $disk_b (ACME HD, serial number S-${disk_b##*/}) of chunk server $old_b on b"
-test "$(on a get-event --kind disk-failing | grep -c "chunk server $old_b is failing")" = 1
+count_events() { on a get-event --kind disk-failing | grep -c "chunk server $old_b is failing"; }
+await count_events
+test "$(count_events)" = 1
 on a key create monitor --allow monitor
 on a key create read --volumes vm --allow read
 (export PSTORAGE_KEY=$PWD/monitor.key && on a status) | grep '.disk-failing] /dev'
