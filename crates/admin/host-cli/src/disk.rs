@@ -177,6 +177,7 @@ impl Disk {
             Command::Add { paths, formatting, tier, address, no_password } => {
                 let mut disks = disk::check(name, paths, formatting.wipe)?;
                 formatting.encryption.key().map(|key| disk::encrypt(&mut disks, key)).transpose()?;
+                disk::warn_of_plain_disks(name, &disks, &*observer);
                 disk::confirm(&disks, formatting.yes)?;
                 let options = AddOptions { address: *address, tier: *tier, no_password: *no_password };
                 let add =
@@ -186,6 +187,7 @@ impl Disk {
             Command::Replace { old, new, formatting } => {
                 let old = resolve(name, old)?;
                 let replacement = Replacement::check(at, old, new, formatting.wipe, formatting.encryption.key())?;
+                disk::warn_of_plain_disks(name, std::slice::from_ref(&replacement.disk), &*observer);
                 disk::confirm(std::slice::from_ref(&replacement.disk), formatting.yes)?;
                 let added =
                     self.report_added(&replacement.disk, replacement.add_disk(&context.program()?, &*observer)?);

@@ -16,6 +16,7 @@ mod release;
 mod replace;
 mod smart;
 mod tool;
+mod unencrypted;
 pub mod unlock;
 
 pub use add::{AddOptions, Added, add};
@@ -23,6 +24,7 @@ pub use check::{Disk, check, confirm, encrypt};
 pub(crate) use luks::check_usable as check_can_encrypt;
 pub use release::{find_local, release};
 pub use replace::Replacement;
+pub use unencrypted::{prepare_repository, warn_of_plain_disks};
 
 use anyhow::Result;
 use daemon::registry::{self, Entry, Kind};

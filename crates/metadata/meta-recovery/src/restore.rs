@@ -85,6 +85,9 @@ pub fn restore(
     observer: &dyn Observer,
 ) -> Result<Restored> {
     let backup_file::Contents { origin, info, state } = backup_file::read(file, observer)?;
+    if let Some(cluster) = state.cluster() {
+        host_setup::disk::prepare_repository(&cluster.name, dir, observer)?;
+    }
     let source = Source { state, origin, term: info.term, highest_term: info.term };
     let (desc, as_of) = (prepare(at, &source, address, observer)?, source.state.position().time);
     ensure!(

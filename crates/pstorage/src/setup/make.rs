@@ -1,5 +1,6 @@
 //! `make-mds`, `make-cs` and `rm-mds`: create server repositories and remove metadata servers.
 
+use crate::observer::Terminal;
 use crate::setup::{auth, service};
 use anyhow::Result;
 use connect::cluster::{ClusterSpec, parse_address};
@@ -119,6 +120,7 @@ pub fn make_mds(at: &ClusterSpec, a: MakeMds) -> Result<()> {
         announce: !a.no_announce,
         no_password: a.no_password,
     };
+    host_setup::disk::prepare_repository(name, &a.repository, &Terminal::default())?;
     if !a.init {
         let id = mds::join(at, &options)?;
         println!("Created metadata server {id} of cluster `{name}` at {address} in {}.", a.repository.display());
@@ -150,6 +152,7 @@ pub fn make_mds(at: &ClusterSpec, a: MakeMds) -> Result<()> {
 pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
     let name = at.name()?;
     let address = a.address.as_deref().map(|text| parse_address(text, 0)).transpose()?;
+    host_setup::disk::prepare_repository(name, &a.repository, &Terminal::default())?;
     let options = CsOptions {
         repository: a.repository,
         address,

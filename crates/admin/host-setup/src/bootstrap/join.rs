@@ -39,6 +39,7 @@ pub fn join(
         checked.context("the checks have failed")
     };
     let mut checked = check()?;
+    disk::warn_of_plain_disks(name, &checked.disks, observer);
     disk::confirm(&checked.disks, options.assumes_yes)?;
     let config = checked.config.clone();
     observer.status(&format!("joining cluster `{name}` as `{}` at {}", config.name, config.address));

@@ -91,7 +91,7 @@ impl BlockDevice {
     }
 
     /// Whether dm-crypt lies between it and each of its disks.
-    fn is_encrypted(&self) -> bool {
+    pub(super) fn is_encrypted(&self) -> bool {
         let (uuid, lower) = (self.attribute("dm/uuid").unwrap_or_default(), self.lower());
         ["CRYPT-LUKS", "CRYPT-PLAIN"].iter().any(|kind| uuid.starts_with(kind))
             || !lower.is_empty() && lower.iter().all(BlockDevice::is_encrypted)

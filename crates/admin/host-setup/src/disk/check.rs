@@ -142,7 +142,7 @@ fn list(signatures: &[Signature]) -> String {
     Vec::from_iter(signatures.iter().map(|signature| signature.kind.as_str())).join(", ")
 }
 
-fn existing_ancestor(path: &Path) -> &Path {
+pub(super) fn existing_ancestor(path: &Path) -> &Path {
     path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(path)
 }
 

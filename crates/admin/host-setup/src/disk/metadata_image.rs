@@ -23,7 +23,7 @@ const BYTES_MAX: u64 = 32 << 30;
 
 /// Returns the mount point for a repository, without symbolic links, and its nearest ancestor that exists.
 fn mount_point(repository: &Path) -> Result<(PathBuf, PathBuf)> {
-    let point = std::path::absolute(repository.parent().context("the repository has no parent directory")?)?;
+    let point = std::path::absolute(repository)?.parent().context("the repository has no parent directory")?.to_owned();
     let ancestor = point.ancestors().find(|dir| dir.exists()).unwrap_or(&point);
     let existing = ancestor.canonicalize()?;
     Ok((existing.components().chain(point.strip_prefix(ancestor)?.components()).collect(), existing))

@@ -88,3 +88,18 @@ on a disk remove directory
 refused 'chunk server 1026 .*removed' on a disk add directory
 test "$(jq -c '[.services[] | select(.kind == "cs") | .id]' a/services.json)" = '[1027]'
 on a fs cat /file | cmp - file
+
+# On a host with an encrypted image, which is locked here, servers that would store plain text get a warning.
+on a metadata backup backup
+on a make-mds -a 127.0.0.2 -r quiet 2>out
+if grep 'plain text' out; then exit 1; fi
+jq --arg dir "$PWD" '.disks += [{cluster: "host", repository: ($dir + "/image/mds"), uuid: "0", stage: "ready",
+	luks: {key: "default", image: ($dir + "/image.luks")}}]' a/disks.json >disks.json
+cat disks.json >a/disks.json
+refused 'will hold plain text' on a disk add --wipe $disk
+on a make-mds -a 127.0.0.3 -r plain 2>out
+grep '`plain` will hold plain text' out
+refused 'cannot unlock' on a make-mds -a 127.0.0.4 -r image/mds
+refused 'cannot unlock' on a metadata restore --yes backup -r image/mds
+refused '`restored` will hold plain text' on a metadata restore backup -r restored
+test ! -e image
