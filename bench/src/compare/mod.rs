@@ -31,7 +31,6 @@ pub mod table;
 mod targets;
 mod threads;
 pub mod transport;
-mod vhost_client;
 mod workloads;
 
 pub use systems::packages;

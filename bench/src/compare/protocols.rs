@@ -6,13 +6,12 @@
 use super::blocks::{BlockLoad, FILE, RunParams};
 use super::measurement::LoadResult;
 use super::sandbox::Sandbox;
-use super::vhost_client::VhostClient;
 use anyhow::{Context, Result, ensure};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
-use testkit::block_client::{BlockClient, IscsiClient, NbdClient, Request};
+use testkit::block_client::{BlockClient, IscsiClient, NbdClient, Request, VhostClient};
 use testkit::rng::Rng;
 
 /// Where every iSCSI target is found in its sandbox.

@@ -190,8 +190,8 @@ impl Proxmox {
         let node = self.pve_node.unwrap_or_else(|| connect::host_name().split('.').take(1).collect());
         let storage = Storage { prefix: self.prefix.unwrap_or_else(|| id.clone()), id, node };
         volume::check_name(&storage.prefix)?;
-        let cluster = Cluster::new(at.clone()).with_observer(observer).with_timeout(CLUSTER_TIMEOUT);
-        match self.command.run(storage, &Images { at, cluster, guests: &guests })? {
+        let cluster = Cluster::new(at.clone()).with_observer(observer.clone()).with_timeout(CLUSTER_TIMEOUT);
+        match self.command.run(storage, &Images { at, cluster, observer: &*observer, guests: &guests })? {
             _ if terminal::output::is_used() => {}
             result if self.json => println!("{result}"),
             result if result == json!({}) => {}

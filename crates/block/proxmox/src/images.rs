@@ -28,6 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Images<'a> {
     pub at: &'a ClusterSpec,
     pub cluster: Cluster,
+    pub observer: &'a dyn manage::Observer,
     pub guests: &'a Guests,
 }
 
@@ -145,7 +146,22 @@ impl Images<'_> {
             source.id()
         );
         let base = source.at(source.snapshot.as_deref().unwrap_or(TEMPLATE_SNAPSHOT));
-        Ok(self.cluster.snapshots().create_clone(&base.volume(), &new.volume(), settings).map(drop)?)
+        // A linked clone shares the blocks of its source, so it cannot be encrypted unless they are.
+        let is_plain = |link: &mut _| {
+            let file = connect::volumes::get(link, &Disk { snapshot: None, ..source.clone() }.volume())?;
+            anyhow::Ok(connect::volumes::encryption::header(link, file.ino)?.is_none())
+        };
+        let stays_plain = settings.encryption_key.is_some() && with_link(self.at, is_plain)?;
+        let settings = Settings { encryption_key: settings.encryption_key.filter(|_| !stays_plain), ..*settings };
+        self.cluster.snapshots().create_clone(&base.volume(), &new.volume(), &settings)?;
+        if stays_plain {
+            self.observer.warn(&format!(
+                "`{}` is not encrypted, because it is a linked clone of the unencrypted `{}`; a full clone would be",
+                new.id(),
+                source.id()
+            ));
+        }
+        Ok(())
     }
 
     /// Writes the format `raw+size` to standard output: the size as 8 bytes in little-endian order, and the content.

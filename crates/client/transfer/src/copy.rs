@@ -11,11 +11,13 @@ use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientError, ClientOp};
 use connect::link::Link;
 use connect::observer::Observer;
+use connect::volumes::encryption;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 use types::InodeId;
 use wire::LeaseKind;
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, SetAttr, SetTime};
+use wire::volume::ENCRYPTION_XATTR;
 
 /// Options of [`copy`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -225,11 +227,22 @@ impl Copy<'_> {
             }
             self.first.insert(attr.ino, (parent, name.clone()));
         }
-        let what = self.content_of(&attr, body).with_context(|| format!("`{show}`"))?;
-        let xattrs = self.read_xattrs(attr.ino).with_context(|| format!("`{show}`"))?;
+        let header = self.read_encryption_header(&attr).with_context(|| format!("`{show}`"))?;
+        // An inline file would get its name before its header.
+        let what = self.content_of(&attr, body.filter(|_| header.is_none())).with_context(|| format!("`{show}`"))?;
+        let mut xattrs = self.read_xattrs(attr.ino).with_context(|| format!("`{show}`"))?;
+        xattrs.extend(header.filter(|_| !self.archive).map(|header| (ENCRYPTION_XATTR.into(), header)));
         self.to.meter.add_total(attr.size);
         let (new, atime) = (new_inode(&attr), self.archive.then_some(attr.atime));
         self.to.begin(NewFile { display_path: show, parent, name, new, atime, xattrs, layout: None, content: what })
+    }
+    /// Without this attribute, the copy of an encrypted volume would be served as a plain one that holds cipher text.
+    fn read_encryption_header(&mut self, attr: &Attr) -> Result<Option<Vec<u8>>> {
+        // The size rules out most files without a query.
+        let may_be_volume =
+            attr.kind == FileKind::File && attr.size > 0 && attr.size.is_multiple_of(encryption::SECTOR);
+        let header = if may_be_volume { encryption::header(self.to.link, attr.ino)? } else { None };
+        Ok(header.map(|header| header.to_string().into_bytes()))
     }
     fn content_of(&mut self, attr: &Attr, body: Option<Vec<u8>>) -> Result<Content> {
         let ino = attr.ino;

@@ -3,7 +3,7 @@
 use crate::path;
 use anyhow::{Context, Result, bail};
 use connect::link::Link;
-use connect::volumes::attachment;
+use connect::volumes::{attachment, encryption};
 use types::InodeId;
 use wire::names::{Attr, FileKind, MetaOp};
 
@@ -47,7 +47,7 @@ pub fn resolve_destination(link: &mut Link, target: &str, own: &[u8], exact: boo
     Ok(to)
 }
 
-/// Fails if `target` is an exclusive volume, whose content only its writer may change.
+/// Fails if `target` is an exclusive volume, whose content only its writer may change, or an encrypted one.
 pub fn check_replaceable(link: &mut Link, target: &str) -> Result<()> {
     if !target.contains(wire::volume::DIRECTORY) {
         return Ok(());
@@ -59,6 +59,11 @@ pub fn check_replaceable(link: &mut Link, target: &str) -> Result<()> {
         !found.is_exclusive(),
         "cannot overwrite the exclusive volume `{target}`: it is {}; use `pstorage volume import` while it has no owner",
         attachment::describe(&found)
+    );
+    connect::ensure_as!(
+        InvalidInput,
+        encryption::header(link, old.ino)?.is_none(),
+        "cannot overwrite the encrypted volume `{target}`; use `pstorage volume import`, or delete it first"
     );
     Ok(())
 }

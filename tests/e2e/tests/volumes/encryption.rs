@@ -5,7 +5,7 @@ use crate::{MIB, cluster, used};
 use anyhow::{Result, ensure};
 use data_encoding::HEXLOWER;
 use serde_json::json;
-use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::block_client::{BlockClient, NbdClient, Request, VhostClient};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::process::wait_until;
 
@@ -59,7 +59,8 @@ fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
     ensure!(std::fs::File::options().append(true).open(mount.join(".volumes/a")).is_err(), "a mount can write it");
     assert_fails(c.sh("setfattr -x trusted.pstorage.encryption mnt/.volumes/a"), "not permitted");
     assert_fails(c.sh("setfattr -n trusted.pstorage.encryption -v x mnt/.volumes/a"), "not permitted");
-    c.refused("fs put client/header /.volumes/a-tiny", "not permitted")?;
+    c.refused("fs put client/header /.volumes/a-tiny", "cannot overwrite the encrypted volume")?;
+    assert_fails(c.sh("cp client/header mnt/file; mv mnt/file mnt/.volumes/a-tiny"), "not permitted");
     c.refused("fs clone /.volumes/a /copy", "belongs to the volumes")?;
 
     c.sh("mkdir out; pstorage metadata backup out/backup; pstorage make-report -o out/report.tar.gz; tar -C out -xf out/report.tar.gz")?;
@@ -148,10 +149,6 @@ fn images_keep_their_content_and_their_holes() -> Result<()> {
         assert_eq!(c.json("volume info a")?["encryption_key"], "default", "{import}");
     }
     c.sh("pstorage volume export -q a copy.qcow2; qemu-img compare copy.qcow2 padded.img")?;
-    c.sh(
-        "mkdir pve; pstorage proxmox --storage s --pve-dir pve create vm-1-disk-0 --size 1M --encryption-key default",
-    )?;
-    assert_eq!(c.json("volume info s.vm-1-disk-0")?["encryption_key"], "default");
     ensure!(used(&c, "a")? < Some(3 << 20));
     c.sh("pstorage volume resize a --size 1M --shrink; pstorage volume resize a --size 16M")?;
     io(&c, "a", "-c 'write -P 3 1 2000' -c 'write -z 700 10' -c 'discard 8k 1016k' -c 'write -P 4 15M 1M'")?;
@@ -221,5 +218,46 @@ fn an_encrypted_lun_passes_the_tests_of_reads_and_writes() -> Result<()> {
     let url = format!("iscsi://{}/iqn.2014-06.com.pstorage:t/0", c.address(1));
     let output = c.sh(&format!("iscsi-test-cu --dataloss --test={tests} {url}"))?;
     ensure!(output.matches("passed").count() >= 6 && !output.contains("FAILED"), "{output}");
+    Ok(())
+}
+
+#[test]
+fn vhost_user_and_copies_of_the_file_show_the_same_plain_text() -> Result<()> {
+    let mut c = with_key(cluster("encryption-vhost", 1, 1, "1:1")?)?;
+    c.sh("pstorage volume create a --size 1M --encrypt; pstorage volume create tiny --size 512 --encrypt")?;
+    c.start_gateway("vhost", "vhost-user a --socket vhost.sock")?;
+    let (mut guest, data) = (VhostClient::connect(&c.path("vhost.sock"), 8192, 1)?, pattern(1, 8192));
+    guest.write(512, &data)?;
+    ensure!(guest.read(512)? == data && guest.read(64 << 10)? == [0; 8192]);
+    drop(guest);
+    c.stop("vhost")?;
+    c.sh("pstorage fs get /.volumes/a stored")?;
+    ensure!(!std::fs::read(c.path("stored"))?.windows(32).any(|window| window == &data[..32]), "it is stored plain");
+
+    write(&c, "tiny", 0, &data[..512])?;
+    c.sh("pstorage fs cp /.volumes/a /saved; pstorage fs cp /saved /.volumes/b; pstorage fs cp -a /.volumes/a /.volumes/c
+          pstorage fs cp /.volumes/tiny /.volumes/tiny-copy")?;
+    for (volume, offset, length) in [("a", 512, 8192), ("b", 512, 8192), ("c", 512, 8192), ("tiny-copy", 0, 512)] {
+        let read = NbdClient::connect(&c.path("nbd.sock"), volume)?.run(Request::Read { offset, length })?;
+        ensure!(read == data[..length as usize], "{volume} differs");
+    }
+    Ok(())
+}
+
+#[test]
+fn linked_clones_of_proxmox_are_encrypted_if_their_template_is() -> Result<()> {
+    let c = cluster("encryption-proxmox", 1, 1, "1:1")?;
+    add_key(&c, "default")?;
+    let proxmox = "mkdir -p pve; 2>&1 pstorage proxmox --storage s --pve-dir pve";
+    for (n, option, key) in [(1, "--encryption-key default", json!("default")), (2, "", json!(null))] {
+        c.sh(&format!(
+            "{proxmox} create vm-{n}-disk-0 --size 1M {option}; {proxmox} rename vm-{n}-disk-0 base-{n}-disk-0"
+        ))?;
+        let output = c.sh(&format!("{proxmox} clone base-{n}-disk-0 vm-{n}-disk-1 --encryption-key default"))?;
+        assert_eq!(output.contains("is not encrypted"), key.is_null(), "{output}");
+        for disk in [format!("base-{n}-disk-0"), format!("vm-{n}-disk-1")] {
+            assert_eq!(c.json(&format!("volume info s.{disk}"))?["encryption_key"], key);
+        }
+    }
     Ok(())
 }

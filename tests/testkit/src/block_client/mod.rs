@@ -1,11 +1,13 @@
-//! Minimal NBD and iSCSI clients. Unlike QEMU's and libiscsi's tools, they send no flush of their own, never repeat a
+//! Minimal NBD, iSCSI and vhost-user clients. Unlike QEMU's and libiscsi's tools, they send no flush of their own, never repeat a
 //! request, and need little CPU time. Their constants come from the specifications, not from the servers' code.
 
 mod iscsi;
 mod nbd;
+mod vhost_user;
 
 pub use iscsi::{IscsiClient, Outcome, Reply};
 pub use nbd::NbdClient;
+pub use vhost_user::VhostClient;
 
 use anyhow::{Context, Result};
 use std::io::{BufReader, Read, Write};

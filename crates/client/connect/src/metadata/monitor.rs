@@ -193,13 +193,21 @@ impl Connection {
     }
 
     pub(crate) fn encryption_keys(&mut self) -> Result<BTreeMap<InodeId, String>> {
+        self.encryption_keys_until(|_| false)
+    }
+
+    /// Lists the keys of the encrypted volumes, page by page, until it has enough.
+    pub(crate) fn encryption_keys_until(
+        &mut self,
+        is_enough: impl Fn(&BTreeMap<InodeId, String>) -> bool,
+    ) -> Result<BTreeMap<InodeId, String>> {
         let (mut all, mut position) = (BTreeMap::new(), self.serves_encryption().then(Vec::new));
         while let Some(after) = position {
             let VolumeMsg::Encrypted { volumes, next } = self.query_volumes(VolumeMsg::ListEncrypted { after })? else {
                 bail!("the metadata leader has changed; try again");
             };
             all.extend(volumes);
-            position = next;
+            position = next.filter(|_| !is_enough(&all));
         }
         Ok(all)
     }

@@ -30,6 +30,8 @@ pub enum Call {
 /// What an opening waits for.
 enum Step {
     Directory,
+    /// Like `File`, in the directory that an earlier opening has found.
+    FileInKnownDirectory,
     File,
     Header,
     Key(Header),
@@ -54,6 +56,8 @@ type Unlocked = (Header, Result<Arc<Cipher>, String>);
 
 pub struct Decryption {
     cluster: ClusterId,
+    /// The directory of the volumes, when it was last looked up.
+    directory: Option<InodeId>,
     layer: Layer,
     openings: BTreeMap<Tag, Opening>,
     /// The keys that are in use. A further handle does not depend on the key's source.
@@ -71,6 +75,7 @@ impl Decryption {
     pub fn new(cluster: ClusterId, waker: Waker) -> Decryption {
         Decryption {
             cluster,
+            directory: None,
             layer: Layer::new(waker.clone()),
             openings: BTreeMap::new(),
             ciphers: BTreeMap::new(),
@@ -86,8 +91,13 @@ impl Decryption {
 
     /// `adopted` is the file that the name refers to instead of a volume.
     pub fn open(&mut self, tag: Tag, name: &str, access: Access, user: Option<User>, adopted: Option<InodeId>) {
-        let (name, step) = (name.to_owned(), if adopted.is_some() { Step::Header } else { Step::Directory });
-        self.send(tag, Opening { name, access, user, step, directory: ROOT, file: adopted, cipher: None, restarts: 0 });
+        let step = match (adopted, self.directory) {
+            (Some(_), _) => Step::Header,
+            (None, Some(_)) => Step::FileInKnownDirectory,
+            (None, None) => Step::Directory,
+        };
+        let (name, directory) = (name.to_owned(), self.directory.unwrap_or(ROOT));
+        self.send(tag, Opening { name, access, user, step, directory, file: adopted, cipher: None, restarts: 0 });
     }
 
     /// Starts a request, or returns it if it can go to the backend below as it is.
@@ -158,8 +168,14 @@ impl Decryption {
                 let event = self.finish(tag, opening, (handle, info), found);
                 self.events.extend(event);
             }
-            (Step::Directory, _, Some(directory)) => self.send(tag, Opening { step: Step::File, directory, ..opening }),
-            (Step::File, _, file @ Some(_)) => self.send(tag, Opening { step: Step::Header, file, ..opening }),
+            (Step::Directory, _, Some(directory)) => {
+                self.directory = Some(directory);
+                self.send(tag, Opening { step: Step::File, directory, ..opening })
+            }
+            (Step::File | Step::FileInKnownDirectory, _, file @ Some(_)) => {
+                self.send(tag, Opening { step: Step::Header, file, ..opening })
+            }
+            (Step::FileInKnownDirectory, ..) => self.send(tag, Opening { step: Step::Directory, ..opening }),
             (Step::Header, Ok(ClientAnswer::Meta(MetaOutcome::Body(stored))), _) => match Header::decode(&stored) {
                 Ok(header) => self.unlock(tag, opening, header),
                 Err(e) => self.fail(tag, e.to_string()),
@@ -178,7 +194,7 @@ impl Decryption {
         let volume = csnap::split_name(&opening.name).map_or(&*opening.name, |(volume, _)| volume);
         let op = match (&opening.step, opening.file) {
             (Step::Directory, _) => Some(MetaOp::Lookup { parent: ROOT, name: DIRECTORY.into() }),
-            (Step::File | Step::Confirmation(..), _) => {
+            (Step::File | Step::FileInKnownDirectory | Step::Confirmation(..), _) => {
                 Some(MetaOp::Lookup { parent: opening.directory, name: volume.into() })
             }
             (Step::Header, Some(ino)) => Some(MetaOp::Getxattr { ino, name: ENCRYPTION_XATTR.into() }),

@@ -3,15 +3,17 @@
 use super::{VolumeFile, creation_error};
 use crate::cluster::config_dirs;
 use crate::error::{ErrorKind, OrError};
+use crate::leader::Leader;
 use crate::link::Link;
 use crate::snapshots::registry;
 use crate::{bail_as, ensure_as};
 use anyhow::{Context, Result};
+use std::collections::BTreeMap;
 use types::InodeId;
 use wire::names::{MetaError, MetaOp, XattrMode};
 use wire::volume::{ENCRYPTION_LEVEL, ENCRYPTION_XATTR, VolumeEvent};
 
-pub use encryption::{Error, Header, KeyName, Keyring, Secret};
+pub use encryption::{Error, Header, KeyName, Keyring, SECTOR, Secret};
 
 /// A named key is accepted if it opens one of this many volumes that have its name.
 const KEY_SAMPLES: usize = 4;
@@ -28,8 +30,11 @@ pub fn header(link: &mut Link, ino: InodeId) -> Result<Option<Header>> {
 
 /// The file must be new, or else be locked for a change and have the same volume key already.
 pub fn set_header(link: &mut Link, ino: InodeId, header: &Header) -> Result<()> {
+    store_header(&mut Leader::open(&link.at)?, link, ino, header)
+}
+
+fn store_header(leader: &mut Leader, link: &mut Link, ino: InodeId, header: &Header) -> Result<()> {
     // An older leader would store the attribute, and then let older gateways write plain text.
-    let mut leader = crate::leader::Leader::open(&link.at)?;
     let is_known = leader.call(|_| true, |leader| Ok(Some(leader.serves_encryption())))?;
     let (name, value) = (ENCRYPTION_XATTR.into(), header.to_string().into_bytes());
     match is_known.then(|| link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })).transpose()? {
@@ -44,15 +49,16 @@ pub fn set_header(link: &mut Link, ino: InodeId, header: &Header) -> Result<()> 
 
 /// Gives a file that has neither a name nor content a new random key.
 pub fn encrypt(link: &mut Link, ino: InodeId, key: KeyName) -> Result<()> {
-    let secret = load_for_wrapping(link, key)?;
-    set_header(link, ino, &Header::generate(&secret)?)
+    wrap(link, ino, key, |secret| Ok(Header::generate(secret)?))
 }
 
-/// Loads a key, unless existing volumes have another one under its name. A key command may have printed an error message, and
-/// nothing could open the volume later.
-fn load_for_wrapping(link: &mut Link, key: KeyName) -> Result<Secret> {
-    let secret = keyring().load(key)?;
-    let all = crate::leader::Leader::open(&link.at)?.call(|_| true, |leader| leader.encryption_keys().map(Some))?;
+/// Stores the header that `make` wraps with a key, unless existing volumes have another one under its name. A key command
+/// may have printed an error message, and nothing could open the volume later.
+fn wrap(link: &mut Link, ino: InodeId, key: KeyName, make: impl FnOnce(&Secret) -> Result<Header>) -> Result<()> {
+    let (secret, mut leader) = (keyring().load(key)?, Leader::open(&link.at)?);
+    let is_enough =
+        |all: &BTreeMap<_, String>| all.values().filter(|name| *name == key.as_str()).count() >= KEY_SAMPLES;
+    let all = leader.call(|_| true, |leader| leader.encryption_keys_until(is_enough).map(Some))?;
     let others = all.into_iter().filter(|(_, name)| name == key.as_str()).take(KEY_SAMPLES);
     // One may have been deleted or rekeyed since.
     let headers = others.filter_map(|(ino, _)| header(link, ino).ok().flatten().filter(|header| header.key == key));
@@ -63,7 +69,7 @@ fn load_for_wrapping(link: &mut Link, key: KeyName) -> Result<Secret> {
         "this host's encryption key `{key}` differs from the one that other volumes have under that name; install theirs, or give \
          this key another name"
     );
-    Ok(secret)
+    store_header(&mut leader, link, ino, &make(&secret)?)
 }
 
 /// Whether this host has the key that opens a header.
@@ -75,8 +81,8 @@ pub fn can_unlock(header: &Header) -> bool {
 pub fn rewrap(link: &mut Link, ino: InodeId, key: KeyName) -> Result<Option<KeyName>> {
     let Some(old) = header(link, ino)? else { return Ok(None) };
     if old.key != key {
-        let new = old.rewrap(&keyring().load(old.key)?, &load_for_wrapping(link, key)?)?;
-        set_header(link, ino, &new)?;
+        let old_secret = keyring().load(old.key)?;
+        wrap(link, ino, key, |secret| Ok(old.rewrap(&old_secret, secret)?))?;
     }
     Ok(Some(old.key))
 }

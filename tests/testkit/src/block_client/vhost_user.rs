@@ -1,4 +1,4 @@
-//! A vhost-user front end with a virtio-blk driver that only reads. It has one queue, and like QEMU with a Linux guest
+//! A vhost-user front end with a virtio-blk driver. It has one queue, and like QEMU with a Linux guest
 //! it uses event indexes and lets the server record the requests in flight.
 
 use anyhow::{Context, Result, ensure};
@@ -10,7 +10,7 @@ use std::sync::atomic::{Ordering, fence};
 use vhost::vhost_user::message::{VhostUserHeaderFlag, VhostUserInflight};
 use vhost::vhost_user::{Frontend, VhostUserFrontend, VhostUserProtocolFeatures};
 use vhost::{VhostBackend, VhostUserMemoryRegionInfo, VringConfigData};
-use virtio_bindings::virtio_blk::{VIRTIO_BLK_S_OK, VIRTIO_BLK_T_IN};
+use virtio_bindings::virtio_blk::{VIRTIO_BLK_S_OK, VIRTIO_BLK_T_IN, VIRTIO_BLK_T_OUT};
 use virtio_bindings::virtio_ring::{VIRTIO_RING_F_EVENT_IDX, VRING_DESC_F_NEXT, VRING_DESC_F_WRITE};
 use vm_memory::{Bytes, FileOffset, GuestAddress, GuestMemoryMmap};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
@@ -44,7 +44,7 @@ pub struct VhostClient {
     kick: EventFd,
     call: EventFd,
     interrupts: PollContext<u32>,
-    /// The length of every read.
+    /// The length of every request.
     length: u32,
     /// The indexes of the next request, of the first that no kick has considered, and of the next result.
     available: u16,
@@ -68,15 +68,15 @@ impl VhostClient {
             .with_context(|| format!("failed to set up the vhost-user device at `{}`", socket.display()))?;
         let client =
             VhostClient { _front_end, memory, kick, call, interrupts, length, available: 0, announced: 0, used: 0 };
-        (0..depth).try_for_each(|tag| client.write_chain(tag))?;
+        (0..depth).try_for_each(|tag| client.write_chain(tag, VRING_DESC_F_WRITE))?;
         Ok(client)
     }
 
-    fn write_chain(&self, tag: u16) -> Result<()> {
+    fn write_chain(&self, tag: u16, data_flags: u32) -> Result<()> {
         let header = header_address(tag, self.length);
         let buffers = [
             (header, HEADER_SIZE, VRING_DESC_F_NEXT),
-            (header + PAGE, self.length, VRING_DESC_F_NEXT | VRING_DESC_F_WRITE),
+            (header + PAGE, self.length, VRING_DESC_F_NEXT | data_flags),
             (header + u64::from(HEADER_SIZE), 1, VRING_DESC_F_WRITE),
         ];
         for (index, (address, length, flags)) in (tag * CHAIN_LENGTH..).zip(buffers) {
@@ -87,11 +87,35 @@ impl VhostClient {
         Ok(())
     }
 
+    /// Reads while no other request is in flight.
+    pub fn read(&mut self, offset: u64) -> Result<Vec<u8>> {
+        self.submit(0, offset).and_then(|()| self.receive())?;
+        let mut data = vec![0; self.length as usize];
+        self.memory.read_slice(&mut data, GuestAddress(BUFFERS + PAGE))?;
+        Ok(data)
+    }
+
+    /// Writes while no other request is in flight, and checks that the server has not changed the guest's buffer.
+    pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<()> {
+        ensure!(data.len() == self.length as usize, "every request has {} bytes", self.length);
+        let (buffer, mut after) = (GuestAddress(BUFFERS + PAGE), vec![0; data.len()]);
+        self.memory.write_slice(data, buffer)?;
+        self.write_chain(0, 0)?;
+        self.make_available(0, VIRTIO_BLK_T_OUT, offset).and_then(|()| self.wait(0))?;
+        self.memory.read_slice(&mut after, buffer)?;
+        ensure!(after == data, "the server has changed the data of a write");
+        self.write_chain(0, VRING_DESC_F_WRITE)
+    }
+
     /// Makes a read available. The server is kicked when [`Self::receive`] has to wait.
     pub fn submit(&mut self, tag: u16, offset: u64) -> Result<()> {
+        self.make_available(tag, VIRTIO_BLK_T_IN, offset)
+    }
+
+    fn make_available(&mut self, tag: u16, kind: u32, offset: u64) -> Result<()> {
         // The last byte overwrites the previous status.
         let mut request = [u8::MAX; HEADER_SIZE as usize + 1];
-        request[..8].copy_from_slice(&u64::from(VIRTIO_BLK_T_IN).to_le_bytes());
+        request[..8].copy_from_slice(&u64::from(kind).to_le_bytes());
         request[8..16].copy_from_slice(&(offset / SECTOR).to_le_bytes());
         self.memory.write_slice(&request, GuestAddress(header_address(tag, self.length)))?;
         self.store(AVAILABLE + ENTRIES + u64::from(self.available % QUEUE_SIZE) * 2, tag * CHAIN_LENGTH)?;
@@ -101,6 +125,11 @@ impl VhostClient {
 
     /// Waits for any read to complete, and returns its tag. Fails if the read has failed.
     pub fn receive(&mut self) -> Result<u16> {
+        self.wait(self.length)
+    }
+
+    /// Waits for a request whose result has `length` bytes of data.
+    fn wait(&mut self, length: u32) -> Result<u16> {
         while self.load(USED + INDEX)? == self.used {
             self.store(USED_EVENT, self.used)?;
             fence(Ordering::SeqCst);
@@ -111,7 +140,7 @@ impl VhostClient {
             self.announced = self.available;
             if self.load(USED + INDEX)? == self.used {
                 let is_signalled = self.interrupts.wait_timeout(TIMEOUT)?.iter_readable().next().is_some();
-                ensure!(is_signalled, "the vhost-user server completed no read in {} s", TIMEOUT.as_secs());
+                ensure!(is_signalled, "the vhost-user server completed no request in {} s", TIMEOUT.as_secs());
                 self.call.read()?;
             }
         }
@@ -121,8 +150,8 @@ impl VhostClient {
         let tag = u16::try_from(head)? / CHAIN_LENGTH;
         let status: u8 =
             self.memory.read_obj(GuestAddress(header_address(tag, self.length) + u64::from(HEADER_SIZE)))?;
-        let is_complete = u32::from(status) == VIRTIO_BLK_S_OK && written == self.length + 1;
-        ensure!(is_complete, "a read ended with status {status} after {written} bytes");
+        let is_complete = u32::from(status) == VIRTIO_BLK_S_OK && written == length + 1;
+        ensure!(is_complete, "a request ended with status {status} after {written} bytes");
         Ok(tag)
     }
 
