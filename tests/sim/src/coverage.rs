@@ -37,6 +37,7 @@ kinds! {
     Msg::Volume(_) => "Volume",
     Msg::Csnap(_) => "Csnap",
     Msg::Version(_) => "Version",
+    Msg::Stripe(_) => "Stripe",
     Msg::Directory(_) => "Directory",
     Msg::NodeRelay(_) | Msg::Coordination(_) => "Coordination",
     Msg::Snapshot(SnapshotMsg::Offer(_)) => "SnapshotOffer",

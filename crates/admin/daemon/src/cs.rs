@@ -162,7 +162,9 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     let mut last_poll = Instant::now();
     let mut space_checked = last_poll;
     let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
+    let mut coders = crate::coders::Coders::new();
     run(&mut event_loop, &banner, |event_loop| {
+        coders.exchange(event_loop);
         observer.tick(event_loop);
         hardware.tick(event_loop);
         if space.is_copy_on_write() && space_checked.elapsed() >= COW_CHECK {

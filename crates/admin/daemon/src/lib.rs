@@ -7,6 +7,7 @@
 extern crate terminal;
 
 mod backups;
+mod coders;
 mod cs;
 pub mod disk_id;
 pub mod disk_registry;

@@ -15,7 +15,7 @@ pub enum LayoutKind {
     /// In chunks with full replicas.
     #[default]
     Replicated,
-    /// Erasure coded. Reserved; this version rejects it.
+    /// Written directly as shards. Reserved; this version rejects it.
     ErasureCoded,
 }
 
@@ -43,14 +43,14 @@ pub struct Layout {
     pub norm: u8,
     /// The minimum number of replicas required to acknowledge a write.
     pub min: u8,
-    /// Erasure coding parameters: data shards, parity shards and code id. Zero in this version.
+    /// Erasure coding parameters: data shards, parity shards and code id, or zero. See [`Layout::encoding`].
     pub ec: [u8; 3],
     /// The storage tier, less than [`TIERS`].
     pub tier: u8,
     /// Failure domain: 0 disk, 1 host, 2 rack, 3 row, 4 room.
     pub domain: u8,
     pub durability: Durability,
-    /// Reserved, zero.
+    /// With erasure coding, its quiet period in seconds. Otherwise zero.
     pub flags: u32,
 }
 

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 extern crate alloc;
 
+mod encoding;
 mod geometry;
 mod ids;
 mod layout;
@@ -13,6 +14,7 @@ pub mod rng;
 mod time;
 mod view;
 
+pub use encoding::{Encoding, Scheme};
 pub use geometry::{
     BLOCK, BLOCKS_PER_UNIT, CHUNK_LOG2_DEFAULT, CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, INLINE_MAX, NAME_MAX, UNIT, blocks_in,
 };

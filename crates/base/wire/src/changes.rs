@@ -58,6 +58,7 @@ impl MetaOp {
             | MetaOp::Listxattr { ino }
             | MetaOp::SetLayout { ino, .. }
             | MetaOp::SetTier { ino, .. }
+            | MetaOp::SetEncoding { ino, .. }
             | MetaOp::SetQuota { ino, .. }
             | MetaOp::Info { ino }
             | MetaOp::Attachment { ino }
@@ -94,7 +95,7 @@ impl MetaOp {
             MetaOp::Tmpfile { .. } | MetaOp::Forget { .. } | MetaOp::SetLayout { .. } | MetaOp::NewCs { .. } => vec![],
             MetaOp::NewMds { .. } | MetaOp::RmMds { .. } | MetaOp::ReleaseCs { .. } | MetaOp::KeepCs { .. } => vec![],
             MetaOp::MakeTmpfile { .. } | MetaOp::SetQuota { .. } | MetaOp::ReportSizes { .. } => vec![],
-            MetaOp::SetTier { .. } | MetaOp::MaintainCs { .. } => vec![],
+            MetaOp::SetTier { .. } | MetaOp::SetEncoding { .. } | MetaOp::MaintainCs { .. } => vec![],
             MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
             MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
             MetaOp::TestLock { .. } | MetaOp::Waiting { .. } => vec![],

@@ -193,7 +193,7 @@ kinds! {
     QuotaLow = "quota-low", Mds, Warn;
     /// The metadata was restored from a backup or recovered from one server.
     Restore = "restore", Mds, Warn;
-    /// A volume was created, resized, renamed, overwritten or deleted.
+    /// A volume was created, resized, renamed, overwritten, rekeyed or deleted.
     Volume = "volume", Clnt, Info;
     /// An exclusive volume got or lost its owner, a migration began or ended, or the access mode of a volume was changed.
     VolumeOwner = "volume-owner", Clnt, Info;
@@ -203,6 +203,10 @@ kinds! {
     VolumeSnapshot = "volume-snapshot", Clnt, Info;
     /// A snapshot was dropped to free space, a csnap store is corrupt, a scheduled snapshot failed, or writes to a file with snapshots fail.
     SnapshotStore = "snapshot-store", Clnt, Warn;
+    /// The erasure coding of a file or directory was changed, or all stripes are complete again.
+    Encoding = "encoding", Mds, Info;
+    /// Stripes lack shards or are unreadable, or a file cannot be encoded or decoded.
+    EncodingFailed = "encoding-failed", Mds, Warn;
     /// An iSCSI target was created, changed or deleted.
     Target = "iscsi-target", Clnt, Info;
     /// A gateway that serves volumes started or stopped.

@@ -33,6 +33,8 @@ pub struct SnapshotId {
 impl SnapshotId {
     /// The id that stands for a file's current content.
     pub const CURRENT: u32 = u32::MAX;
+    /// The id that stands for the current content of its stripes and its base, without the replicated chunks.
+    pub const STRIPES: u32 = u32::MAX - 1;
 
     pub fn current(ino: InodeId) -> SnapshotId {
         SnapshotId { ino, id: SnapshotId::CURRENT }

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 12;
+pub const FEATURE_LEVEL: u8 = 13;
 
 /// The version number of a program.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -48,7 +48,8 @@ impl core::fmt::Display for Release {
 /// Optional protocol features: the bits of [`Hello::compat`]. A peer closes the connection on a message that it cannot
 /// decode, so each message added after the first release belongs to a feature (see [`crate::Msg::required_features`]).
 ///
-/// The upper four bytes hold the sender's version and the highest feature level that it supports.
+/// The upper four bytes hold the sender's version and the highest feature level that it supports. The other bits are used up, so
+/// each later feature is a level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Features(pub u64);
 
@@ -114,6 +115,8 @@ impl Features {
     pub const SHARED_MEMORY: Features = Features(1 << 30);
     /// Encrypted volumes: their listing and events, and a client that does not take their cipher text for their content.
     pub const ENCRYPTION: Features = Features(1 << 31);
+    /// The messages of [`crate::stripes`], and the operation and the chunk maps that go with them.
+    pub const ERASURE_CODING: Features = Features((crate::stripes::ENCODING_LEVEL as u64) << 32);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)
@@ -157,7 +160,10 @@ impl Features {
     }
     /// The highest feature level that the sender supports.
     pub fn level(self) -> u8 {
-        self.0.to_be_bytes()[3].max(1)
+        self.level_byte().max(1)
+    }
+    const fn level_byte(self) -> u8 {
+        (self.0 >> 32) as u8
     }
 
     pub const fn union(self, other: Features) -> Features {
@@ -165,7 +171,7 @@ impl Features {
     }
     /// Whether this set includes every feature of `other`.
     pub const fn contains(self, other: Features) -> bool {
-        self.0 & other.0 == other.0
+        other.0 as u32 & !(self.0 as u32) == 0 && self.level_byte() >= other.level_byte()
     }
 }
 

@@ -35,6 +35,7 @@ pub mod settings;
 pub mod share;
 pub mod snapshot;
 pub mod status;
+pub mod stripes;
 pub mod trust;
 pub mod versions;
 pub mod volume;

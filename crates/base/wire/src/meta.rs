@@ -5,6 +5,7 @@ use crate::file_snapshots::SnapshotTerms;
 use crate::load::Load;
 use crate::names::{Attr, MetaError, MetaOp, MetaOutcome};
 use crate::share::Sharing;
+use crate::stripes::StripeLocation;
 use serde::{Deserialize, Serialize};
 use types::{
     ChunkId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Member, Nanos, NodeId, Seq, SessionId, Term, View,
@@ -477,6 +478,15 @@ pub enum FromMds {
     GrantWithSnapshots(Box<(Grant, LeaseTerms, SnapshotTerms)>),
     /// Replaces `DetailedReply` if it grants such a file.
     ReplyWithSnapshots(Box<(DetailedReply, SnapshotTerms)>),
+    /// Replaces `Mapped` for a file that has stripes. A chunk at the index of a stripe lies over it. Unless the request has
+    /// allocated, no other client gets to write the file for the duration of a chunk read lease.
+    MappedWithStripes {
+        ino: InodeId,
+        epoch: LeaseEpoch,
+        id: u64,
+        chunks: Vec<ChunkGrant>,
+        stripes: Vec<StripeLocation>,
+    },
 }
 
 impl FromMds {

@@ -11,7 +11,7 @@ use crate::health::HealthMsg;
 use crate::hello::{Features, Hello};
 use crate::integrity::{IntegrityMsg, RepairReply};
 use crate::meta::{FromMds, ToMds};
-use crate::names::{MetaError, MetaOutcome};
+use crate::names::{MetaError, MetaOp, MetaOutcome};
 use crate::node_relay::NodeRelay;
 use crate::paths::PathMsg;
 use crate::raft::RaftMessage;
@@ -19,6 +19,7 @@ use crate::reach::{Forwarded, ReachMsg};
 use crate::server::{CsToMds, MdsToCs};
 use crate::share::ShareMsg;
 use crate::snapshot::{Piece, SnapshotMsg};
+use crate::stripes::StripeMsg;
 use crate::trust::TrustMsg;
 use crate::versions::{VersionData, VersionMsg};
 use crate::volume::VolumeMsg;
@@ -87,6 +88,8 @@ pub enum Msg {
     Version(Box<VersionMsg>),
     /// Tokens, keys and permits.
     Access(Box<AccessMsg>),
+    /// Erasure-coded chunks.
+    Stripe(Box<StripeMsg>),
 }
 
 /// A frame ready to be sent. The payload is shared with the message rather than copied.
@@ -128,6 +131,7 @@ mod opcode {
     pub const NODE_RELAY: u16 = 29;
     pub const VERSION: u16 = 30;
     pub const ACCESS: u16 = 31;
+    pub const STRIPE: u16 = 32;
     /// The opcodes of the frames that may have a payload.
     pub const WITH_PAYLOAD: [u16; 10] =
         [WRITE, RELAY, READ, REPLICA_DATA, REPAIR, SHARE, SNAPSHOT, CSNAP, FORWARDED, VERSION];
@@ -191,6 +195,7 @@ impl Msg {
             Msg::Volume(m) => encode_postcard(opcode::VOLUME, m, Bytes::new()),
             Msg::Coordination(m) => encode_postcard(opcode::COORDINATION, m, Bytes::new()),
             Msg::Access(m) => encode_postcard(opcode::ACCESS, m, Bytes::new()),
+            Msg::Stripe(m) => encode_postcard(opcode::STRIPE, m, Bytes::new()),
             Msg::Ha(m) => encode_postcard(opcode::HA, m, Bytes::new()),
             Msg::Directory(m) => encode_postcard(opcode::DIRECTORY, m, Bytes::new()),
             Msg::Reach(m) => encode_postcard(opcode::REACH, m, Bytes::new()),
@@ -248,6 +253,7 @@ impl Msg {
             opcode::ADMIN => Msg::Admin(Box::new(decode_postcard(body)?)),
             opcode::COORDINATION => Msg::Coordination(Box::new(decode_postcard(body)?)),
             opcode::ACCESS => Msg::Access(Box::new(decode_postcard(body)?)),
+            opcode::STRIPE => Msg::Stripe(Box::new(decode_postcard(body)?)),
             opcode::HA => Msg::Ha(Box::new(decode_postcard(body)?)),
             opcode::DIRECTORY => Msg::Directory(Box::new(decode_postcard(body)?)),
             opcode::REACH => Msg::Reach(decode_postcard(body)?),
@@ -284,6 +290,13 @@ impl Msg {
             Msg::Admin(_) => Features::ADMIN,
             Msg::Access(_) | Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::OutOfScope), .. }) => {
                 Features::ACCESS
+            }
+            Msg::Stripe(_)
+            | Msg::ToMds(ToMds::Meta { op: MetaOp::SetEncoding { .. }, .. })
+            | Msg::ToMds(ToMds::Remove { op: MetaOp::SetEncoding { .. }, .. })
+            | Msg::FromMds(FromMds::MappedWithStripes { .. }) => Features::ERASURE_CODING,
+            Msg::FromMds(FromMds::MetaOk { outcome: Ok(outcome), .. }) if outcome.has_stripes() => {
+                Features::ERASURE_CODING
             }
             Msg::Ha(m) => m.required_features(),
             Msg::Directory(m) => m.required_features(),

@@ -456,6 +456,9 @@ pub enum MetaOp {
     Snapshots(Box<file_snapshots::Query>),
     /// Changes them. Returns `SnapshotsChanged`.
     ChangeSnapshots(Box<file_snapshots::Change>),
+    /// Changes how the quiet chunks of a file are erasure coded, or what new inodes in a directory inherit. Chunks are converted
+    /// in the background. Fails with `TooFewCs` if the cluster has fewer failure domains than shards. Returns `Done`.
+    SetEncoding { ino: InodeId, encoding: Option<types::Encoding> },
 }
 
 impl MetaOp {
@@ -768,4 +771,11 @@ pub enum MetaError {
          list` on a storage host shows what it allows"
     )]
     OutOfScope,
+}
+
+impl MetaOutcome {
+    /// Whether only a client with [`crate::hello::Features::ERASURE_CODING`] can decode it.
+    pub fn has_stripes(&self) -> bool {
+        matches!(self, MetaOutcome::Snapshots(reply) if matches!(**reply, file_snapshots::Reply::MapWithStripes(..)))
+    }
 }

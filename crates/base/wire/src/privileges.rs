@@ -19,6 +19,7 @@ use crate::names::MetaOp;
 use crate::paths::PathMsg;
 use crate::reach::ReachMsg;
 use crate::share::ShareCtl;
+use crate::stripes::StripeMsg;
 use crate::versions::VersionMsg;
 use crate::volume::{StoreMsg, VolumeEvent, VolumeMsg};
 use crate::{DataCtl, Msg, ToMds, TrustMsg};
@@ -42,6 +43,7 @@ impl Msg {
             Self::Share(m) => m.ctl.is_admin(),
             Self::Reach(m) => m.is_admin(),
             Self::Version(m) => !matches!(**m, VersionMsg::Query { .. }),
+            Self::Stripe(m) => m.is_admin(),
             Self::Forwarded(m) => m.message.is_admin(),
             Self::Read(..)
             | Self::NodeRelay(..)
@@ -55,6 +57,27 @@ impl Msg {
             | Self::Access(..)
             | Self::Ha(..) => true,
             Self::Hello(..) | Self::Write(..) | Self::Relay(..) | Self::Csnap(..) => false,
+        }
+    }
+}
+
+impl StripeMsg {
+    fn is_admin(&self) -> bool {
+        match self {
+            Self::Query { .. } | Self::QueryStatus | Self::ListStripes { .. } => false,
+            // A conversion that does not wait for quiet chunks loads the whole cluster.
+            Self::QueryFiles { request, .. } => request.is_some(),
+            Self::ReadShard { .. }
+            | Self::ReadManifest { .. }
+            | Self::Inspect { .. }
+            | Self::Inspected { .. }
+            | Self::Build(..)
+            | Self::Building { .. }
+            | Self::Damaged(..)
+            | Self::Status(..)
+            | Self::Files(..)
+            | Self::Stripes { .. }
+            | Self::NotLeader => true,
         }
     }
 }
@@ -136,6 +159,7 @@ impl MetaOp {
             | Self::Waiting { .. }
             | Self::Settings
             | Self::SetTier { .. }
+            | Self::SetEncoding { .. }
             | Self::Lockers { .. }
             | Self::MakeNode { .. }
             | Self::MakeTmpfile { .. }

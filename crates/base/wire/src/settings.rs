@@ -120,6 +120,8 @@ pub const PAUSED: [Setting; 6] = [
     pause_setting("mds.pause.trim"),
     pause_setting("cs.pause.scrub"),
 ];
+/// Pauses the conversions between replicas and shards. The jobs for replicas also repair and move shards.
+pub const ENCODING_PAUSED: Setting = pause_setting("mds.pause.encode");
 /// The time after which an unresponsive chunk server is considered offline.
 pub const OFFLINE_TIMEOUT: Setting = Setting {
     name: "mds.wd.offline_tout",
@@ -225,7 +227,7 @@ pub const STORE_UPGRADE: &str = "cs.store.upgrade";
 pub const STORE_UPGRADE_LEVEL: u16 = 4;
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 29] = [
+pub const ALL: [Setting; 30] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
@@ -246,6 +248,7 @@ pub const ALL: [Setting; 29] = [
     INLINE_BUDGET,
     MEMORY_LIMIT,
     PAUSED[3],
+    ENCODING_PAUSED,
     PAUSED[1],
     PAUSED[2],
     PAUSED[0],

@@ -9,6 +9,7 @@
 //! - `versions` serves and trims the old content that snapshots need.
 //! - `requests` serves the writes, reads and flushes of lease holders.
 //! - `resync` fetches data for joins, merges and replacements, and serves it to other servers.
+//! - `stripes` serves and builds the shards of erasure-coded chunks.
 //! - `fences` blocks former lease holders.
 //! - `paths` checks and relays for clients that cannot reach a server.
 //! - `link` registers with the metadata cluster and sends heartbeats.
@@ -27,6 +28,7 @@ mod resync;
 mod scrub;
 mod server;
 mod storage;
+mod stripes;
 mod validation;
 mod versions;
 mod work;
@@ -34,3 +36,4 @@ mod work;
 pub use config::ChunkConfig;
 pub use pace::Pace;
 pub use server::ChunkServer;
+pub use stripes::{Coded, Coding};

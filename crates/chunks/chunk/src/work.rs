@@ -60,6 +60,7 @@ pub(crate) enum Work {
     Stop,
     MarkAllUnclean,
     Scrub(ScrubTask),
+    Stripe(StripeWork),
 }
 
 /// What to do when a change to a replica has been stored.
@@ -69,6 +70,8 @@ pub(crate) enum AfterPatch {
     FenceStored(LeaseEpoch),
     SendState(Requester),
     Resync(ResyncStep),
+    /// A step of the build with this epoch.
+    Build(LeaseEpoch),
 }
 
 /// A step of a join, merge or replacement that has been stored.
@@ -178,4 +181,22 @@ pub(crate) enum ScrubTask {
         from: NodeId,
         message: IntegrityMsg,
     },
+}
+
+/// The operation on a shard or a decoded replica that a store ticket belongs to.
+#[derive(Debug)]
+pub(crate) enum StripeWork {
+    LoadManifest(ChunkId),
+    Read(ShardRead),
+    Build(ChunkId, LeaseEpoch),
+}
+
+/// What is needed to reply to a read of a stripe or a shard.
+#[derive(Clone, Debug)]
+pub(crate) struct ShardRead {
+    pub reply: NodeId,
+    pub stripe: ChunkId,
+    pub id: u64,
+    /// The ascending numbers of the reply's blocks that are not read, because they are holes.
+    pub holes: Vec<usize>,
 }

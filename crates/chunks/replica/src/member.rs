@@ -115,7 +115,7 @@ impl ReplicaContext<'_> {
             return Err(Refusal::Fenced);
         }
         let Some(c) = self.replica else { return self.admit_while_absent(req, access) };
-        if c.replica != req.replica && self.rules.replica_ids {
+        if c.replica != req.replica && self.rules.replica_ids || c.is_shard() {
             coverage_point!("member.refuse.other-replica");
             return Err(Refusal::NoReplica);
         }
@@ -160,7 +160,7 @@ impl ReplicaContext<'_> {
 
     /// Checks a request for the versions of blocks. Only a replica that is complete and clean has them all.
     pub fn admit_version_query(&self, replica: ReplicaId) -> Result<(), Refusal> {
-        match self.replica.filter(|c| c.replica == replica).ok_or(Refusal::NoReplica)? {
+        match self.replica.filter(|c| c.replica == replica && !c.is_shard()).ok_or(Refusal::NoReplica)? {
             c if c.unclean => Err(Refusal::Unclean),
             c if c.is_incomplete() => Err(Refusal::Joining),
             _ => Ok(()),
@@ -366,7 +366,7 @@ pub fn lost_report(chunk: ChunkId, replica: ReplicaId) -> ReplicaReport {
 /// are joining, and those that the session wrote last, because the metadata cluster may not know the file's size yet.
 pub fn needs_fence_report(rules: &Rules, c: &ReplicaState, session: SessionId) -> bool {
     let newest = c.session == session && c.last > Seq(0) && rules.newest_records_listed;
-    !c.tail.is_empty() || c.unclean || c.joining.is_some() || newest
+    !c.is_shard() && (!c.tail.is_empty() || c.unclean || c.joining.is_some() || newest)
 }
 
 /// Returns the union of `ranges` as sorted (offset, length) pairs. Returns `None` if a range is unaligned, empty or

@@ -287,6 +287,22 @@ marks::switches! {
     inherited_reads_validated,
     /// A truncation of a file with snapshots first discards the data beyond the new size.
     truncations_discard_first,
+    /// A conversion between replicas and shards is committed only if all members end where the source did before it was read.
+    conversions_compare_positions,
+    /// It is committed only while the file has no lease holders.
+    conversions_wait_for_holders,
+    /// It is committed only when all its shards or replicas have been built, including the parity shards.
+    conversions_await_builds,
+    /// A shard or decoded replica is flushed and read back before it is reported as built.
+    builds_are_durable,
+    /// A block that fails its checksum is not used for decoding.
+    decoding_verifies_checksums,
+    /// A stripe holds the old content that snapshots need.
+    stripes_keep_versions,
+    /// A write over a stripe marks its blocks, and a new stripe takes the unmarked ones from the old.
+    overlays_are_merged,
+    /// No other client gets to write a file while the leader's confirmation of a lease on it may be in use.
+    confirmations_waited_for,
     }
 }
 

@@ -140,6 +140,11 @@ impl ReplicaState {
         self.joining.is_some_and(|j| !j.copied)
     }
 
+    /// Returns true for a shard of a stripe. It never changes, so its checksums say all about it.
+    pub fn is_shard(&self) -> bool {
+        wire::stripes::ShardLabel::is_in(self.last)
+    }
+
     /// Applies an accepted write of seq `last` + 1. The caller has checked that it is the next one.
     pub fn apply_write(&mut self, h: &WriteHeader) {
         assert!(h.seq == self.last.next(), "records must be applied in sequence without gaps");

@@ -29,8 +29,6 @@ pub(crate) fn clip(runs: &[Range<u64>], range: Range<u64>) -> impl Iterator<Item
 pub(crate) struct Bitmap(Vec<u8>);
 
 impl Bitmap {
-    pub const EMPTY: &Bitmap = &Bitmap(Vec::new());
-
     pub fn new(stored: &[u8]) -> Bitmap {
         Bitmap(stored[..stored.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)].to_vec())
     }

@@ -5,7 +5,7 @@ use crate::kv::Kv;
 use crate::namespace::{self, ChunkInfo, FILE_MAX, OpContext};
 use crate::outcome::{BatchOutcome, Outcome};
 use crate::router::State;
-use crate::{chunks, sessions};
+use crate::sessions;
 use types::{CsId, InodeId, SessionId};
 use wire::details::AclKind;
 use wire::directories::{Batch, GRANTED_ENTRIES_MAX, InodeUpdate, NameChange, NewContent};
@@ -162,7 +162,7 @@ impl<K: Kv> State<K> {
         let inode = namespace::live(&self.kv, update.ino).ok_or(MetaError::NotFound)?;
         self.check_held(session, if inode.kind == FileKind::Dir { update.ino } else { inode.parent })?;
         let is_inline = matches!(update.content, Some(NewContent::Inline(_)));
-        if is_inline && chunks::last_index(&self.kv, update.ino).is_some() {
+        if is_inline && self.chunks.last_stored(&self.kv, update.ino).is_some() {
             return Err(MetaError::Invalid);
         }
         self.namespace.update(&mut self.kv, inode, update)

@@ -9,6 +9,7 @@ use crate::router::State;
 use crate::sessions;
 use crate::table::{self, KeyReader, ORPHAN, prefix_end, system};
 use crate::trust;
+use std::collections::BTreeSet;
 use types::{InodeId, SessionId};
 use wire::names::FileKind;
 
@@ -49,7 +50,9 @@ impl<K: Kv> State<K> {
             }
         }
         events::check(&self.kv)?;
-        for ino in Chunks::files(&self.kv) {
+        for ino in Chunks::files(&self.kv)
+            .chain(self.stripes().from((InodeId::NONE, 0)).map(|((ino, _), _)| ino).collect::<BTreeSet<_>>())
+        {
             // This includes inodes that are being removed.
             let Some(inode) = namespace::get(&self.kv, ino).filter(|i| i.kind == FileKind::File) else {
                 return Err(format!("inode {ino} has chunks but is not a regular file"));
@@ -73,6 +76,6 @@ impl<K: Kv> State<K> {
     }
 
     fn is_mapped(&self, ino: InodeId, index: u64) -> bool {
-        u32::try_from(index).is_ok_and(|i| self.chunk_at(ino, i).is_some())
+        u32::try_from(index).is_ok_and(|i| self.chunks.is_stored(&self.kv, ino, i))
     }
 }

@@ -450,6 +450,8 @@ pub enum Command {
         /// Nanoseconds since 1970.
         time: i64,
     },
+    /// A step in erasure coding. Feature level 13.
+    Encoding(crate::EncodingChange),
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -506,6 +508,7 @@ impl Command {
             Command::ChangeSnapshots { .. } | Command::Op { op: MetaOp::ChangeSnapshots(_), .. } => {
                 wire::file_snapshots::SNAPSHOT_LEVEL
             }
+            Command::Encoding(_) | Command::Op { op: MetaOp::SetEncoding { .. }, .. } => wire::stripes::ENCODING_LEVEL,
             Command::Access { .. } => wire::access::ACCESS_LEVEL,
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,

@@ -25,7 +25,7 @@ impl<K: Kv> State<K> {
     /// Returns the capacity of a file's chunks if one is missing. The last chunk may lie beyond the size, which its writer
     /// reports later.
     fn sparse_allocation(&self, attr: &Attr) -> Option<u64> {
-        let later = u64::from(self.chunks.count_after_first(attr.ino));
+        let later = u64::from(self.chunks.count_after_first(attr.ino)) + self.chunks.count_bare_stripes(attr.ino);
         if attr.kind != FileKind::File || (later == 0 && attr.size <= BLOCK.into()) {
             return None;
         } else if self.snapshots.terms(attr.ino).base.is_some() {
@@ -34,7 +34,7 @@ impl<K: Kv> State<K> {
         }
         let count = later + u64::from(chunks::mapped(&self.kv, attr.ino, 0).is_some());
         let allocated = count.saturating_mul(namespace::live(&self.kv, attr.ino)?.layout.chunk_bytes());
-        let has_gap = chunks::last_index(&self.kv, attr.ino).is_some_and(|last| u64::from(last) >= count);
+        let has_gap = self.chunks.last_stored(&self.kv, attr.ino).is_some_and(|last| u64::from(last) >= count);
         (has_gap || allocated < attr.size).then_some(allocated)
     }
     /// Returns what is below a directory, or the allocated part of a file.

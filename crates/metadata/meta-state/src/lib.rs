@@ -37,7 +37,10 @@ mod trust;
 
 pub use access::{AccessChange, AccessProgress};
 pub use attachments::{AttachmentRules, Attachments};
-pub use chunks::{AdminState, ChunkRecord, Loss, MINT_MAX, Overlap, Redundancy, ReplicaIndex, Server};
+pub use chunks::{
+    AdminState, ChunkRecord, EncodingChange, Loss, MINT_MAX, NewStripe, Origin, Overlap, Place, Redundancy,
+    ReplicaIndex, Server, StripeRecord, StripeTotals, Stripes,
+};
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
 pub use directory_leases::{DirectoryLeases, Holder};
 pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event, EventRecord, STRUCTURED_EVENTS_LEVEL, messages};

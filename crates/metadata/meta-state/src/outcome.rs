@@ -33,6 +33,8 @@ pub enum Outcome {
     },
     /// The result of `ChangeSnapshots`.
     Snapshots(Result<wire::file_snapshots::Changed, wire::file_snapshots::Refusal>),
+    /// The id of a stripe, and the multiple of [`wire::stripes::REPLICA_ID_STEP`] that its new replica ids follow.
+    Reserved { chunk: ChunkId, base: u32 },
     /// The result of a chunk server registration.
     Registered(RegisterResult),
     /// The requested chunks in order, as `(index, chunk, view)`.

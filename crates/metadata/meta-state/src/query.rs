@@ -184,13 +184,46 @@ impl<K: Kv> State<K> {
     pub fn chunks_on(&self, cs: CsId, from: ChunkId) -> impl DoubleEndedIterator<Item = ChunkId> {
         self.replicas().chunks_on(cs, from)
     }
-    /// Returns the number of members and joining replicas on a server in O(log n).
+    /// Returns the number of members, joining replicas and shards on a server in O(log n).
     pub fn replicas_on(&self, cs: CsId) -> u64 {
-        self.replicas().count_on(cs)
+        self.replicas().count_on(cs) + self.stripes().count_on(cs)
     }
-    /// Returns the id of the chunk's member or joining replica on a server.
+    /// Returns the id of the chunk's member, joining replica or shard on a server.
     pub fn replica_on(&self, cs: CsId, chunk: ChunkId) -> Option<ReplicaId> {
-        self.replicas().replica_on(cs, chunk)
+        self.replicas().replica_on(cs, chunk).or_else(|| self.stripes().shard_on(cs, chunk))
+    }
+    /// Returns the indexes of the erasure-coded chunks.
+    pub fn stripes(&self) -> &chunks::Stripes {
+        &self.chunks.stripes
+    }
+    pub fn stripe(&self, stripe: ChunkId) -> Option<chunks::StripeRecord> {
+        chunks::stripe(&self.kv, stripe)
+    }
+    /// Returns a file's stripes from the index `first` on.
+    pub fn file_stripes(&self, ino: InodeId, first: u32) -> impl Iterator<Item = (ChunkId, chunks::StripeRecord)> {
+        self.stripes().in_file(ino, first).filter_map(|(_, id)| Some((id, self.stripe(id)?)))
+    }
+    /// Returns what a file has at the first index from `first` on at which it has anything.
+    pub fn next_place(&self, ino: InodeId, first: u32) -> Option<chunks::Place> {
+        let next = chunks::file_chunks(&self.kv, ino, first).take(1).chain(self.stripes().in_file(ino, first).take(1));
+        next.map(|(index, _)| index).min().map(|index| self.place(ino, index))
+    }
+    pub fn place(&self, ino: InodeId, index: u32) -> chunks::Place {
+        self.chunks.place(&self.kv, ino, index)
+    }
+    /// Returns the first file after `after` that has a chunk or a stripe.
+    pub fn next_stored_file(&self, after: InodeId) -> Option<InodeId> {
+        let encoded = self.stripes().from((InodeId(after.0.saturating_add(1)), 0)).take(1).map(|((ino, _), _)| ino);
+        self.chunks_by_file(after).take(1).map(|(ino, _)| ino).chain(encoded).min()
+    }
+    /// Returns the number of a file's replicated chunks, and of the indexes at which it has a chunk or a stripe.
+    pub fn count_chunks(&self, ino: InodeId) -> (u32, u32) {
+        let replicated = self.chunks.count_after_first(ino) + u32::from(self.chunk_at(ino, 0).is_some());
+        (replicated, replicated + self.chunks.count_bare_stripes(ino) as u32)
+    }
+    /// Returns the number of files and directories that have an encoding.
+    pub fn inodes_with_encoding(&self) -> u64 {
+        self.namespace.totals().encoded
     }
     /// Returns the chunks with fewer than `norm` members, ordered by spare members (fewest first), then by id.
     pub fn degraded(&self) -> impl ExactSizeIterator<Item = ChunkId> {

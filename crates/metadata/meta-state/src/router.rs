@@ -251,7 +251,9 @@ impl<K: Kv> State<K> {
                 Outcome::Done
             }
             Command::DropCs { cs, time } => {
-                if self.chunks.admin_state(*cs) == AdminState::Releasing && self.chunks.by_server.count_on(*cs) == 0 {
+                if self.chunks.admin_state(*cs) == AdminState::Releasing
+                    && self.chunks.by_server.count_on(*cs) + self.chunks.stripes.count_on(*cs) == 0
+                {
                     let _ = self.chunks.set_admin_state(kv, *cs, AdminState::Dropped, *time);
                     chunks::remove_all_tombstones(kv, *cs);
                     events::record(kv, *time, messages::cs_removed(cs));
@@ -350,6 +352,10 @@ impl<K: Kv> State<K> {
             Command::ChangeSnapshots { change, time } => {
                 Outcome::Snapshots(self.change_snapshots(change, SessionId::NONE, (index, *time), None))
             }
+            Command::Encoding(change) => self
+                .chunks
+                .change_encoding(kv, change, index)
+                .unwrap_or(Outcome::Refused(Refused::Argument("change of the encoding"))),
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }
@@ -579,11 +585,11 @@ impl<K: Kv> State<K> {
         };
         let Some(inode) = namespace::live(&self.kv, ino) else { return ChunkInfo::default() };
         let log2 = inode.layout.chunk_log2;
-        let mapped = |index: u64| u32::try_from(index).is_ok_and(|i| chunks::mapped(&self.kv, ino, i).is_some());
+        let mapped = |index: u64| u32::try_from(index).is_ok_and(|i| self.chunks.is_stored(&self.kv, ino, i));
         let end = |last: u32| (u64::from(last) + 1).checked_shl(log2.into()).unwrap_or(u64::MAX);
         let inherited = self.snapshots.terms(ino).base.map_or(0, |base| base.size);
         ChunkInfo {
-            end: chunks::last_index(&self.kv, ino).map_or(0, end).max(inherited),
+            end: self.chunks.last_stored(&self.kv, ino).map_or(0, end).max(inherited),
             has_first: mapped(0),
             has_boundary_chunk: mapped(cut.checked_shr(log2.into()).unwrap_or(0)),
         }

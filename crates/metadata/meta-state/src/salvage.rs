@@ -124,10 +124,15 @@ impl<K: Kv> State<K> {
             }
             SalvageStep::SetLost { chunk, is_lost } => self.chunks.set_lost(kv, chunk, is_lost).is_some(),
             SalvageStep::Unmap { chunk } => {
-                let Some(record) = chunks::get(kv, chunk) else { return false };
-                self.namespace.drop_zero_range(kv, record.ino, record.index);
-                self.snapshots.mark_damaged(kv, record.ino, chunk);
+                let stripe = chunks::stripe(kv, chunk).map(|stripe| (stripe.ino, stripe.index, stripe.origin.chunk));
+                let record = chunks::get(kv, chunk).map(|record| (record.ino, record.index, chunk));
+                let Some((ino, position, origin)) = record.or(stripe) else { return false };
+                self.snapshots.mark_damaged(kv, ino, origin);
                 self.chunks.free(kv, chunk, index);
+                self.chunks.free_stripe(kv, chunk, index);
+                if !self.chunks.is_stored(kv, ino, position) {
+                    self.namespace.drop_zero_range(kv, ino, position);
+                }
                 true
             }
             SalvageStep::Report { ino, problem } => {

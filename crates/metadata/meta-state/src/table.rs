@@ -101,6 +101,8 @@ pub const FILE_SNAPSHOT: u8 = 42;
 pub const TOKEN: u8 = 43;
 /// A key that has been issued and not revoked: [name]. Feature level 11.
 pub const KEY: u8 = 44;
+/// Stripe id → the shards of an erasure-coded chunk.
+pub const STRIPE: u8 = 45;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

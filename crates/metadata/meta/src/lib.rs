@@ -20,6 +20,7 @@
 //!   attaches, renews and expires sessions.
 //! - Snapshots: [`snapshots`] takes, schedules, limits and trims the native snapshots of files.
 //! - Repair: [`recovery`] decides which chunks gain or lose replicas, and [`salvage`] recovers from disasters.
+//! - Erasure coding: [`encoding`] turns quiet chunks into stripes and back, and repairs and moves their shards.
 //! - Agents: [`ha`] serves the HA store, and [`nodes`] serves node leases, service groups and the lock manager.
 //! - Operators: [`census`] counts chunks by state, [`risks`] finds single points of failure, and [`reporting`] builds
 //!   reports and writes events.
@@ -40,6 +41,7 @@ mod directories;
 mod dispatcher;
 mod displaced;
 mod divergence;
+mod encoding;
 mod fences;
 mod grants;
 mod ha;

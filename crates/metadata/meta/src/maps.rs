@@ -94,9 +94,10 @@ impl MapHandler<'_> {
         self.log.propose(self.cx, &Command::AllocChunks { ino: request.ino, chunks }, OnApply::Alloc(request));
     }
 
-    /// Each snapshot makes the file's writer fetch the map again, and a writer asks for one chunk at a time.
+    /// Each snapshot and conversion makes the file's writer fetch the map again, and a writer asks for one chunk at a time.
     fn with_neighbours(&self, request: MapRequest) -> MapRequest {
-        if request.count > 1 || self.cx.state.file_snapshots().terms(request.ino).newest == 0 {
+        let (state, ino) = (&self.cx.state, request.ino);
+        if request.count > 1 || state.file_snapshots().terms(ino).newest == 0 && !state.stripes().has_any_in(ino) {
             return request;
         }
         MapRequest { first: request.first - request.first % NEIGHBOURS, count: NEIGHBOURS, ..request }
@@ -105,6 +106,9 @@ impl MapHandler<'_> {
     /// Replies to a `Map` request whose read index has been reached.
     pub fn serve(&mut self, request: MapRequest, fx: &mut Effects) {
         if self.held_lease(&request).is_some() {
+            if self.cx.state.stripes().has_any_in(request.ino) {
+                self.leases.confirm(self.cx, request.ino, request.session);
+            }
             return self.send_map(&request, fx);
         }
         self.send_map_result(&request, Err(MetaError::NotHeld), fx);
@@ -146,7 +150,15 @@ impl MapHandler<'_> {
     fn send_map(&self, request: &MapRequest, fx: &mut Effects) {
         let (cx, MapRequest { session, ino, .. }) = (self.cx, *request);
         let chunk = |index| self.leases.chunk_grant(cx, self.sessions, session, index, cx.state.chunk_at(ino, index)?);
-        self.send_map_result(request, Ok(request.range().filter_map(chunk).collect()), fx);
+        let chunks = request.range().filter_map(chunk).collect();
+        if !cx.state.stripes().has_any_in(ino) {
+            return self.send_map_result(request, Ok(chunks), fx);
+        }
+        let stripes =
+            cx.state.file_stripes(ino, request.first).take_while(|(_, record)| request.range().contains(&record.index));
+        let (MapRequest { epoch, id, .. }, stripes) =
+            (*request, stripes.map(|(stripe, record)| record.location(stripe)).collect());
+        self.sessions.send(session, FromMds::MappedWithStripes { ino, epoch, id, chunks, stripes }, fx);
     }
 
     fn send_map_result(&self, request: &MapRequest, chunks: Result<Vec<ChunkGrant>, MetaError>, fx: &mut Effects) {

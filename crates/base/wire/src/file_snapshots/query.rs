@@ -1,6 +1,7 @@
 //! The queries about snapshots and clones, and their replies.
 
 use super::{Base, Settings, Snapshot, SnapshotId};
+use crate::stripes::StripeLocation;
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, InodeId, Member};
 
@@ -22,7 +23,7 @@ pub enum Query {
     Clones {
         ino: InodeId,
     },
-    /// Locates the chunks from the index `first` on. The id may be [`SnapshotId::CURRENT`].
+    /// Locates the chunks from the index `first` on. The id may be [`SnapshotId::CURRENT`] or [`SnapshotId::STRIPES`].
     Map {
         snapshot: SnapshotId,
         first: u32,
@@ -45,6 +46,8 @@ pub enum Reply {
     /// The id of a snapshot, and a file that needs it: for its current content, or for its own snapshots.
     Clones(Vec<(u32, InodeId)>),
     Map(SnapshotMap),
+    /// Replaces `Map` if it covers stripes. A chunk at the index of a stripe lies over it.
+    MapWithStripes(SnapshotMap, Vec<StripeLocation>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -9,6 +9,7 @@ use crate::coordination::CoordinationMsg;
 use crate::coordination::query::Query;
 use crate::health::HealthMsg;
 use crate::integrity::IntegrityMsg;
+use crate::stripes::StripeMsg;
 use crate::volume::{StoreMsg, VolumeEvent, VolumeMsg};
 use crate::{Msg, ToMds};
 
@@ -43,7 +44,8 @@ impl Msg {
                 _ => None,
             },
             _ if self.is_admin() => None,
-            Msg::Data(_) | Msg::Version(_) | Msg::Reach(_) => Some(Rights::READ),
+            Msg::Stripe(message) if **message == StripeMsg::QueryStatus => Some(Rights::MONITOR),
+            Msg::Data(_) | Msg::Version(_) | Msg::Stripe(_) | Msg::Reach(_) => Some(Rights::READ),
             Msg::Integrity(IntegrityMsg::SuspectedCorruption { .. }) => Some(Rights::READ),
             Msg::ToMds(ToMds::Events { .. }) | Msg::Health(HealthMsg::Query | HealthMsg::QueryRisks) => {
                 Some(Rights::MONITOR)

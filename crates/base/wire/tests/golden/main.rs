@@ -84,6 +84,7 @@ fn postcard_bodies_are_unchanged() {
     check_postcard(29, Msg::NodeRelay);
     check_postcard(30, Msg::Version);
     check_postcard(31, Msg::Access);
+    check_postcard(32, Msg::Stripe);
     check(23, |_| Msg::Csnap(bytes::Bytes::new()), [(Msg::Csnap(bytes::Bytes::new()), vec![".".into()])].into_iter());
 }
 

@@ -127,10 +127,11 @@ impl ReplicaTable {
         }
     }
 
-    /// Marks a replica as untrusted. With `is_corrupt`, its stored state is untrusted too.
+    /// Marks a replica as untrusted. With `is_corrupt`, its stored state is untrusted too. A shard has no writes to lose, and
+    /// is checked against its manifest instead.
     pub fn mark_unclean(&mut self, chunk: ChunkId, is_corrupt: bool) {
         let Some(Replica { state, .. }) = self.replicas.get_mut(&chunk) else { return };
-        if !state.unclean || is_corrupt && !state.corrupt {
+        if !state.is_shard() && (!state.unclean || is_corrupt && !state.corrupt) {
             self.totals.remove(state);
             state.unclean = true;
             state.corrupt |= is_corrupt;

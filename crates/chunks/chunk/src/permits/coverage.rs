@@ -5,6 +5,7 @@ use types::{ChunkId, ReplicaId};
 use wire::access::{LeasePermit, Permit, Readable};
 use wire::integrity::IntegrityMsg;
 use wire::reach::{Forwarded, ReachMsg};
+use wire::stripes::StripeMsg;
 use wire::versions::{Query, VersionMsg};
 use wire::volume::VolumeMsg;
 use wire::{DataCtl, DataMsg, Msg, Refusal, ReplicaReply, ReplicaRequest, WriteHeader};
@@ -59,6 +60,13 @@ fn may_write(lease: &LeasePermit, header: &WriteHeader) -> bool {
         && (!header.op.session.is_some() || header.op.session == lease.session)
 }
 
+fn need_of(chunk: ChunkId, query: &Query) -> Need<'static> {
+    match query {
+        Query::Blocks { snapshot, .. } | Query::Allocated { snapshot, .. } => Need::Snapshot(chunk, *snapshot),
+        _ => Need::Volume(chunk),
+    }
+}
+
 /// Whether `is_met` holds for all needs of a message. Returns `None` if no permit allows such a message.
 #[inline]
 pub(super) fn all_needs(message: &Msg, mut is_met: impl FnMut(Need) -> bool) -> Option<bool> {
@@ -72,12 +80,11 @@ pub(super) fn all_needs(message: &Msg, mut is_met: impl FnMut(Need) -> bool) -> 
         Msg::Data(DataCtl::JoinStart { req, .. }) => Need::Join(req),
         Msg::Data(DataCtl::Flush { reqs, .. }) => return Some(reqs.iter().all(|req| is_met(Need::Lease(req)))),
         Msg::Version(message) => match &**message {
-            VersionMsg::Query {
-                chunk,
-                query: Query::Blocks { snapshot, .. } | Query::Allocated { snapshot, .. },
-                ..
-            } => Need::Snapshot(*chunk, *snapshot),
-            VersionMsg::Query { chunk, .. } => Need::Volume(*chunk),
+            VersionMsg::Query { chunk, query, .. } => need_of(*chunk, query),
+            _ => return None,
+        },
+        Msg::Stripe(message) => match &**message {
+            StripeMsg::Query { stripe, query, .. } => need_of(*stripe, query),
             _ => return None,
         },
         Msg::Volume(message) => match &**message {
@@ -128,6 +135,12 @@ pub(super) fn refusal(cfg: &ChunkConfig, message: &Msg, is_met: impl Fn(Need) ->
         }),
         Msg::Version(query) => match **query {
             VersionMsg::Query { chunk, id, .. } => VersionMsg::Refused { chunk, id, refusal: Refusal::Fenced }.into(),
+            _ => return None,
+        },
+        Msg::Stripe(query) => match **query {
+            StripeMsg::Query { stripe: chunk, id, .. } => {
+                VersionMsg::Refused { chunk, id, refusal: Refusal::Fenced }.into()
+            }
             _ => return None,
         },
         Msg::Volume(_) => VolumeMsg::NotLeader.into(),

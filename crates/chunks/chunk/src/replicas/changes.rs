@@ -72,6 +72,13 @@ impl Context<'_> {
         None
     }
 
+    /// Removes a replica that is not in use, without waiting for that to be durable.
+    pub fn remove(&mut self, chunk: ChunkId) -> Result<(), StoreError> {
+        self.storage.submit(|store, ticket, fx| store.remove(ticket, chunk, false, fx))?;
+        self.replicas.volatile.remove(&chunk);
+        Ok(())
+    }
+
     /// Deletes exactly the given replica, and returns whether that has started. If the replica is absent, the deletion is
     /// confirmed at once. `terms` are that of the command and the highest that the server has seen.
     pub fn delete(

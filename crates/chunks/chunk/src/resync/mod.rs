@@ -56,6 +56,14 @@ impl Resync {
     pub fn set_rate_limit(&mut self, rate: Option<u64>) {
         self.rate_limit.set(rate);
     }
+    pub fn rate_limit(&self) -> &RateLimit {
+        &self.rate_limit
+    }
+    /// Counts other recovery traffic against the limit of the joins.
+    pub fn charge(&mut self, now: Nanos, bytes: u64) {
+        self.fetched += bytes;
+        self.rate_limit.spend(now, bytes);
+    }
     pub fn cancel(&mut self, chunk: ChunkId) {
         self.pulls.remove(&chunk);
     }

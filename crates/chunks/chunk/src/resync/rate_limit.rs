@@ -10,7 +10,7 @@ const BURST_MS: u64 = 2;
 
 /// A limit on the bytes requested. The default is unlimited.
 #[derive(Default, Debug)]
-pub(super) struct RateLimit {
+pub(crate) struct RateLimit {
     /// Bytes per second.
     rate: Option<u64>,
     bucket: TokenBucket<BURST_MS>,

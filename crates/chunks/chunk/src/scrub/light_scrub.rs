@@ -166,8 +166,9 @@ impl Scrubber {
         }
     }
     /// Compares these chunks now, outside the regular schedule.
-    pub(super) fn compare_now(&mut self, cx: &mut Context, leader: Option<MdsId>, chunks: Vec<ChunkId>) {
-        let Some(leader) = leader else { return };
+    pub(super) fn compare_now(&mut self, cx: &mut Context, leader: Option<MdsId>, mut chunks: Vec<ChunkId>) {
+        chunks.retain(|chunk| !super::is_shard(cx, *chunk));
+        let Some(leader) = leader.filter(|_| !chunks.is_empty()) else { return };
         self.light.locating.extend(chunks.iter().map(|c| (*c, cx.now + REPLY_TIMEOUT)));
         let ask = IntegrityMsg::GetMembers { cs: cx.cfg.cs, incarnation: cx.cfg.incarnation, chunks };
         cx.send(NodeId::Mds(leader), Msg::Integrity(ask));

@@ -67,6 +67,8 @@ pub(crate) struct Scrubber {
     paused: bool,
     /// Units to check block by block. The value is true if a read of the unit has already failed on this server.
     suspects: BTreeMap<(ChunkId, u32), bool>,
+    /// Stripes whose local shard may be corrupt. Other shards have other content, so it is repaired by decoding.
+    suspect_shards: Vec<ChunkId>,
     /// Number of the newest manual scrub, as reported by the leader.
     requested_run: u64,
     pass_bytes: u64,
@@ -97,6 +99,7 @@ impl Scrubber {
             reading: false,
             paused: false,
             suspects: BTreeMap::new(),
+            suspect_shards: Vec::new(),
             requested_run: 0,
             pass_bytes: 0,
             position_saved_at: now,
@@ -208,6 +211,9 @@ impl Scrubber {
                     self.on_light_scrub_members(cx, chunk, &members);
                 }
             }
+            (IntegrityMsg::SuspectedCorruption { chunk, .. }, _) if is_shard(cx, chunk) => {
+                self.suspect_shards.push(chunk)
+            }
             (IntegrityMsg::SuspectedCorruption { chunk, offset, length }, _) if is_valid_range(offset, length) => {
                 for unit in offset / UNIT..(offset + length).div_ceil(UNIT) {
                     self.suspect_unit(chunk, unit, false);
@@ -257,6 +263,16 @@ impl Scrubber {
                 }
             }
         }
+    }
+
+    pub fn take_suspect_shards(&mut self) -> Vec<ChunkId> {
+        std::mem::take(&mut self.suspect_shards)
+    }
+    pub fn on_shard_repaired(&mut self, cx: &mut Context, stripe: ChunkId, blocks: u32) {
+        self.counts.found += u64::from(blocks);
+        self.counts.mended += u64::from(blocks);
+        self.events.record_repair(cx.now, stripe, 0, blocks.into());
+        cx.log(format!("repaired {blocks} corrupt blocks in the shard of stripe {stripe}"));
     }
 
     /// Queues the units in which a read has failed.
@@ -355,4 +371,8 @@ fn replica_position(cx: &Context, chunk: ChunkId) -> Option<ReplicaPosition> {
     let usable = |c: &&ReplicaState| !c.unclean && c.joining.is_none();
     let position = |c: &ReplicaState| ReplicaPosition { replica: c.replica, written: c.written, last: c.last };
     cx.store().replica(chunk).filter(usable).map(position)
+}
+
+fn is_shard(cx: &Context, chunk: ChunkId) -> bool {
+    cx.store().replica(chunk).is_some_and(ReplicaState::is_shard)
 }

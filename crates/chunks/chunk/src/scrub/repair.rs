@@ -24,7 +24,9 @@ fn extent((block, data): &(u32, Bytes)) -> Extent {
 impl Scrubber {
     /// Queues corrupt blocks of one unit of `chunk` for repair.
     pub(super) fn queue_repair(&mut self, cx: &mut Context, chunk: ChunkId, bad: &[BadBlock]) {
-        if cx.store().replica(chunk).is_none_or(|c| c.unclean) {
+        if super::is_shard(cx, chunk) {
+            return self.suspect_shards.push(chunk);
+        } else if cx.store().replica(chunk).is_none_or(|c| c.unclean) {
             return; // An unclean replica is not served and will be replaced anyway.
         } else if bad.iter().any(|b| Area::of(b.block) != Area::Current) {
             return self.queue_version_repair(chunk, bad.iter().map(|b| b.block));

@@ -5,7 +5,7 @@ use crate::replicas::{Content, Context};
 use crate::requests::{Requests, read};
 use crate::resync::source;
 use crate::versions;
-use crate::work::{AfterPatch, AfterServerState, Read, Work};
+use crate::work::{AfterPatch, AfterServerState, Read, StripeWork, Work};
 use chunk_store::{Done, Ticket};
 use wire::Refusal;
 
@@ -28,6 +28,7 @@ impl Router {
     fn on_completion(&mut self, cx: &mut Context, ticket: Ticket, work: Work, done: Done) {
         match (work, done) {
             (Work::Scrub(task), done) => self.scrubber.on_task_done(cx, self.link.leader(), task, done),
+            (Work::Stripe(work), done) => self.stripes.on_done(cx, work, done),
             (Work::Read { read, grants_read_lease }, done) => {
                 let content = self.read_result(cx, &read, done);
                 read::finish(cx, &read, content, grants_read_lease);
@@ -56,6 +57,7 @@ impl Router {
                     AfterPatch::FenceStored(epoch) => self.fences.on_chunk_fence_stored(chunk, epoch),
                     AfterPatch::SendState(requester) => read::send_state(cx, &requester),
                     AfterPatch::Resync(step) if exists => self.resync.on_stored(cx, chunk, replica, step),
+                    AfterPatch::Build(epoch) => self.stripes.on_done(cx, StripeWork::Build(chunk, epoch), Done::Ok),
                     AfterPatch::Resync(_) | AfterPatch::Nothing => {}
                 }
             }

@@ -18,6 +18,7 @@ use wire::events::Kind;
 use wire::jobs::Job;
 use wire::server::EndedSessions;
 use wire::settings::TRASH_HOURS;
+use wire::stripes::StripeMsg;
 use wire::versions::{VersionData, VersionMsg};
 use wire::volume::{USAGE_CHUNKS_MAX, VolumeMsg};
 use wire::{DataCtl, MdsToCs, Msg, ReplicaRequest};
@@ -42,7 +43,21 @@ impl Router {
             (Msg::Data(control), _) => self.on_data_control(cx, from, control),
             (Msg::ReplicaData(piece), _) => self.resync.on_source_data(cx, from, piece),
             (Msg::Integrity(message), _) => self.scrubber.on_message(cx, self.link.leader(), from, message),
+            (Msg::Version(message), NodeId::Cs(cs)) => {
+                if let Some(message) = self.stripes.on_reply(cx, cs, *message) {
+                    self.on_version_message(cx, from, message);
+                }
+            }
             (Msg::Version(message), _) => self.on_version_message(cx, from, *message),
+            (Msg::Stripe(message), _) => match *message {
+                StripeMsg::Build(ref order) if !self.link.accept_term(order.epoch.term()) => {}
+                message => {
+                    if matches!(from, NodeId::Client(_)) {
+                        self.scrubber.note_client_request(cx.now);
+                    }
+                    self.stripes.on_message(cx, from, message);
+                }
+            },
             (Msg::Repair(reply), _) => self.scrubber.on_repair_reply(cx, from, reply),
             (Msg::MdsToCs(message), NodeId::Mds(sender)) if !cx.storage.has_failed() => {
                 self.on_mds_message(cx, sender, message)
@@ -121,6 +136,7 @@ impl Router {
         }
         if let NodeId::Cs(cs) = node {
             self.resync.on_reset(cx, cs);
+            self.stripes.on_reset(cx, cs);
             self.scrubber.on_reset(cx.now, cs);
         }
     }

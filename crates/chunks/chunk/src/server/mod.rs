@@ -14,6 +14,7 @@ use crate::requests::Requests;
 use crate::resync::Resync;
 use crate::scrub::Scrubber;
 use crate::storage::Storage;
+use crate::stripes::{Coded, Coding, Stripes};
 use crate::versions::Versions;
 use crate::work::Work;
 use chunk_store::{ChunkStore, OpenOptions, StoreError};
@@ -51,6 +52,7 @@ struct Router {
     versions: Versions,
     requests: Requests,
     resync: Resync,
+    stripes: Stripes,
     fences: Fences,
     paths: Paths,
     permits: Permits,
@@ -88,6 +90,7 @@ impl ChunkServer {
                 versions: Versions::default(),
                 requests: Requests::default(),
                 resync: Resync::default(),
+                stripes: Stripes::new(cfg.incarnation),
                 fences: Fences::default(),
                 paths: Paths::default(),
                 permits: Permits::default(),
@@ -157,6 +160,15 @@ impl ChunkServer {
     pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
         self.router.link.take_changed_addresses()
     }
+    /// Returns the computations of the erasure code that are due. From the first call on, the caller must run them and pass
+    /// their results to [`Self::on_coded`]; until then the server computes them itself.
+    pub fn take_codings(&mut self) -> Vec<Coding> {
+        self.router.stripes.coder().take_codings()
+    }
+    /// The next turn uses the result.
+    pub fn on_coded(&mut self, coded: Coded) {
+        self.router.stripes.coder().on_coded(coded);
+    }
     /// Whether the shutdown is complete and the process may exit.
     pub fn is_stopped(&self) -> bool {
         self.router.stopped
@@ -194,6 +206,7 @@ impl ChunkServer {
         self.storage.is_idle()
             && self.router.versions.is_idle()
             && self.router.resync.is_idle()
+            && self.router.stripes.is_idle()
             && !self.router.requests.has_queued_writes()
     }
 }
@@ -273,7 +286,7 @@ impl Node for ChunkServer {
         if requests.has_queued_writes() || !self.router.versions.is_idle() {
             deadline = deadline.min(now + RETRY_INTERVAL);
         }
-        deadline = deadline.min(self.router.permits.deadline(now));
+        deadline = deadline.min(self.router.permits.deadline(now)).min(self.router.stripes.deadline(now, resync));
         if self.is_ready() {
             deadline = deadline.min(postpone(scrubber.deadline(now)));
         }
@@ -289,6 +302,7 @@ impl Router {
         self.requests.start_flush(cx);
         self.resync.step(cx);
         self.versions.step(cx);
+        self.step_stripes(cx);
         if is_running && cx.storage.has_trash() {
             cx.storage.purge_trash(cx.wall(), self.link.settings().map(|settings| TRASH_HOURS.value_in(settings)));
         }
@@ -303,5 +317,12 @@ impl Router {
             self.scrubber.step(cx, self.link.leader());
         }
         self.route_completions(cx);
+    }
+
+    fn step_stripes(&mut self, cx: &mut Context) {
+        self.scrubber.take_suspect_shards().into_iter().for_each(|stripe| self.stripes.suspect(stripe));
+        for (stripe, blocks) in self.stripes.step(cx, self.link.leader(), &mut self.resync) {
+            self.scrubber.on_shard_repaired(cx, stripe, blocks);
+        }
     }
 }

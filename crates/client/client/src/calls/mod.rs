@@ -239,6 +239,8 @@ impl Slot {
         let (op, want, seq) = (call.op.clone().asked_by(session), call.want, self.seq);
         let op = if link.leader_supports(Features::INODE_DETAILS) { Some(op) } else { op.without_details() };
         let op = op.filter(|op| !op.needs_attachments() || link.leader_supports(Features::ATTACHMENTS));
+        let op =
+            op.filter(|op| !matches!(op, MetaOp::SetEncoding { .. }) || link.leader_supports(Features::ERASURE_CODING));
         let Some(op) = op.filter(|op| !op.needs_file_snapshots() || link.leader_supports(Features::FILE_SNAPSHOTS))
         else {
             return Some(plain_reply(session, slot, seq, Err(MetaError::LevelTooLow), None, None));

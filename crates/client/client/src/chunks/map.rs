@@ -2,12 +2,14 @@
 
 use super::{Chunk, ChunkHandler, Ready};
 use crate::durability::Unflushed;
+use crate::servers::READ_LEASE_DURATION;
 use host::node::Effects;
 use std::collections::BTreeMap;
 use types::{ChunkId, LeaseEpoch, Nanos, View};
 use wire::ToMds;
 use wire::meta::ChunkGrant;
 use wire::names::MetaError;
+use wire::stripes::StripeLocation;
 
 const MAP_RETRY_INTERVAL: Nanos = Nanos::from_millis(500);
 /// Number of chunks mapped by one request for a read.
@@ -24,6 +26,9 @@ pub(super) struct Mapping {
     allocate: bool,
     sent_at: Nanos,
 }
+
+/// The chunks, and the stripes if the file has any.
+pub(crate) type MapReply = (Result<Vec<ChunkGrant>, MetaError>, Option<Vec<StripeLocation>>);
 
 /// The result of a chunk map request for the chunks from `index` on.
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +74,7 @@ impl ChunkHandler<'_> {
     pub fn on_mapped(
         &mut self,
         (epoch, id): (LeaseEpoch, u64),
-        reply: Result<Vec<ChunkGrant>, MetaError>,
+        (reply, stripes): MapReply,
         needs_ops: bool,
         unflushed: &mut Unflushed,
     ) -> Option<Mapped> {
@@ -83,6 +88,11 @@ impl ChunkHandler<'_> {
         };
         let range = first..first.saturating_add(count);
         self.chunks.confirmed_at = sent_at;
+        if let Some(stripes) = stripes {
+            self.chunks.stripes.extend(stripes.into_iter().map(|stripe| (stripe.index, stripe)));
+            self.chunks.confirmed_until =
+                if allocate { self.chunks.confirmed_until } else { sent_at + READ_LEASE_DURATION };
+        }
         if !allocate {
             if self.chunks.absent.len() >= HOLES_MAX {
                 self.chunks.absent.clear();
@@ -145,6 +155,9 @@ impl ChunkHandler<'_> {
         removed.iter().for_each(|chunk| self.servers.unregister_chunk(*chunk));
         self.chunks.busy.retain(is_kept);
         self.chunks.lost.retain(is_kept);
+        self.chunks.stripes.retain(|index, _| is_kept(index));
+        // Its reply may describe the file as it was before.
+        self.chunks.mapping = None;
         self.chunks.absent.retain(|index, _| is_kept(index));
         removed
     }
@@ -156,6 +169,8 @@ impl ChunkHandler<'_> {
         self.chunks.mapping = None;
         self.chunks.absent.clear();
         self.chunks.lost.clear();
+        self.chunks.stripes.clear();
+        self.chunks.confirmed_until = Nanos::ZERO;
         self.chunks.busy.clear();
         self.chunks.takeover_requested_at = Nanos::ZERO;
     }

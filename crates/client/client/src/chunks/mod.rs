@@ -4,8 +4,9 @@ mod blocks;
 mod map;
 mod position;
 mod replication;
+mod stripes;
 
-pub(crate) use map::Mapped;
+pub(crate) use map::{MapReply, Mapped};
 pub(crate) use position::POSITION_TIMEOUT;
 
 use crate::config::COMPARE_MAX;
@@ -20,6 +21,7 @@ use replica::ops::Ops;
 use replica::sequencer::Sequencer;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Layout, LeaseEpoch, Nanos, Seq, View};
+use wire::stripes::StripeLocation;
 use wire::{CompletedOp, WriteMsg};
 
 /// Whether a chunk is ready for use.
@@ -155,6 +157,10 @@ pub(crate) struct FileChunks {
     /// Send time of the last answered request about this lease, which proves that the lease was held at that time.
     confirmed_at: Nanos,
     mapping: Option<Mapping>,
+    /// The stripes in the parts of the map that are known. A chunk at the same index lies over its stripe.
+    stripes: BTreeMap<u32, StripeLocation>,
+    /// The leader grants no other client the right to write the file before this time.
+    confirmed_until: Nanos,
     /// When the leader was last asked to take over one of the chunks under the current lease.
     takeover_requested_at: Nanos,
 }

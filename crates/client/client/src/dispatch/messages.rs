@@ -2,13 +2,14 @@
 
 use super::Client;
 use crate::calls::plain_reply;
+use crate::chunks::MapReply;
 use crate::detours::Suggestion;
 use crate::event::Event;
 use crate::op::ClientAnswer;
 use crate::share::Assignment;
 use host::node::Effects;
 use std::cmp::Reverse;
-use types::{CsId, Incarnation, MdsId, Nanos, NodeId};
+use types::{CsId, Incarnation, InodeId, LeaseEpoch, MdsId, Nanos, NodeId};
 use wire::coordination::CoordinationMsg;
 use wire::details::LeaseTerms;
 use wire::integrity::IntegrityMsg;
@@ -105,6 +106,12 @@ impl Client {
         }
     }
 
+    fn on_mapped(&mut self, ino: InodeId, epoch: LeaseEpoch, id: u64, reply: MapReply) {
+        if let Some(Some(index)) = self.files_handler().with_file(ino, |file| file.on_mapped(epoch, id, reply)) {
+            self.details.chunk_allocated(ino, index);
+        }
+    }
+
     pub(super) fn on_mds_message(&mut self, from: MdsId, message: FromMds, fx: &mut Effects) {
         let now = self.env.now();
         self.session.note_message(from);
@@ -185,11 +192,9 @@ impl Client {
             }
 
             // Chunks.
-            FromMds::Mapped { ino, epoch, id, chunks } => {
-                if let Some(Some(index)) = self.files_handler().with_file(ino, |file| file.on_mapped(epoch, id, chunks))
-                {
-                    self.details.chunk_allocated(ino, index);
-                }
+            FromMds::Mapped { ino, epoch, id, chunks } => self.on_mapped(ino, epoch, id, (chunks, None)),
+            FromMds::MappedWithStripes { ino, epoch, id, chunks, stripes } => {
+                self.on_mapped(ino, epoch, id, (Ok(chunks), Some(stripes)))
             }
             FromMds::ViewUpdate { ino, epoch, chunk, view } => {
                 self.files_handler().with_file(ino, |file| file.drive_chunks(|c| c.on_view(epoch, chunk, view, fx)));

@@ -37,7 +37,7 @@ impl Client {
         let blocks = offset / block * block..end.next_multiple_of(block);
         let runs = Vec::from_iter((!blocks.is_empty()).then_some(blocks));
         let owner = Owner::Operation { ticket, offset, length };
-        self.snapshots.start(Order { owner, goal, source, runs, limit: END_MAX }, &mut self.env);
+        self.snapshots.start(Order { owner, goal, source, runs, limit: END_MAX, stripe: None }, &mut self.env);
     }
 
     pub(super) fn advance_snapshot_reads(&mut self, fx: &mut Effects) {

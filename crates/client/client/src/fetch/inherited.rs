@@ -1,4 +1,4 @@
-//! The blocks of a fetch that a clone has not written, and that come from its base.
+//! The blocks of a fetch that its chunk does not have, and that come from a stripe or from a clone's base.
 //!
 //! The base never changes, but another client may have written those blocks if this one has lost its lease unknowingly. That
 //! client is granted the file only after all its chunks have been fenced, so the read leases of any one of them rule it out.
@@ -8,11 +8,14 @@ use crate::bitmap::{Runs, clip};
 use crate::chunks::{ChunkRange, Ready};
 use crate::env::BUSY_TICK;
 use crate::op::ClientError;
-use crate::snapshots::{Goal, JobResult, Order, Output, Owner};
+use crate::snapshots::{CurrentStripe, Goal, JobResult, Order, Output, Owner};
 use host::node::Effects;
 use marks::coverage_point;
 use types::{BLOCK, Nanos};
 use wire::file_snapshots::Base;
+
+/// The leader's confirmation is renewed when it has less than this left.
+const CONFIRMATION_MARGIN: Nanos = Nanos::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct Inherited {
@@ -133,7 +136,12 @@ impl Fetcher<'_> {
         let goal = if fetch.purpose.is_extents() { Goal::Allocated } else { Goal::Data };
         fetch.inherited = Some(Box::new(Inherited { runs: runs.clone(), is_whole, attempt, output: None }));
         let owner = Owner::Fetch { id, attempt };
-        self.fetches.orders.push(Order { owner, goal, source: base.snapshot, runs, limit: base.size });
+        let stripe = self.chunks.stripe(fetch.range.index).map(|location| CurrentStripe {
+            location: location.clone(),
+            chunk_log2: self.chunks.chunk_log2(),
+            base: self.lease.snapshots().base,
+        });
+        self.fetches.orders.push(Order { owner, goal, source: base.snapshot, runs, limit: base.size, stripe });
         if is_whole {
             self.request_proof(id, fx);
         }
@@ -147,8 +155,11 @@ impl Fetcher<'_> {
         let inherited = fetch.inherited.as_mut().filter(|inherited| inherited.attempt == attempt)?;
         match result {
             Ok((output, _)) => inherited.output = Some(output),
-            // The clone may have been flattened after this client has lost its lease, which the leader then says.
-            Err(ClientError::SnapshotDeleted) if !self.chunks.is_confirmed_since(fetch.begun) => {
+            // The clone may have been flattened, or the stripe replaced, after this client has lost its lease, which the leader
+            // then says.
+            Err(error @ (ClientError::SnapshotDeleted | ClientError::LeaseLost))
+                if error == ClientError::LeaseLost || !self.chunks.is_confirmed_since(fetch.begun) =>
+            {
                 self.chunk_handler().request_confirmation(fx);
                 self.fetches.stall(id, self.stalled, self.env);
                 return None;
@@ -174,8 +185,13 @@ impl Fetcher<'_> {
                 members.filter(|m| self.servers.has_usable_read_lease(m.cs, Nanos::ZERO, self.session, self.env));
             leases.count() >= sequencer.read_leases_needed() && !self.session.has_expired(now)
         });
-        let is_validated =
-            has_read_leases || self.chunks.is_confirmed_since(*since) || !rules.inherited_reads_validated;
+        let is_vouched_for = self.chunks.is_confirmed_beyond(now) && !self.session.has_expired(now);
+        let is_validated = has_read_leases
+            || is_vouched_for
+            || self.chunks.is_confirmed_since(*since)
+            || !rules.inherited_reads_validated;
+        let needs_renewal =
+            is_vouched_for && !has_read_leases && !self.chunks.is_confirmed_beyond(now + CONFIRMATION_MARGIN);
         let data = if let Output::Data(data) = output { Some(&data[..]) } else { None };
         if !is_validated && !self.is_only_for_record(purpose, data) {
             coverage_point!("client.inherited-unvalidated");
@@ -187,16 +203,25 @@ impl Fetcher<'_> {
         }
         let (range, start) = (*range, range.file_offset(self.chunks.chunk_log2()));
         let found = self.fetches.window.get_mut(&id)?.inherited.take()?.merge(None, range, start);
+        if needs_renewal {
+            self.chunk_handler().request_confirmation(fx);
+        }
         self.finish(id, found, is_validated)
     }
 
     /// Requests read leases, or the leader's confirmation if there are none to be had.
     fn request_proof(&mut self, id: u64, fx: &mut Effects) {
         let Some(fetch) = self.fetches.window.get(&id) else { return };
-        let is_slow = self.env.now().since(fetch.since) >= HEDGE_DELAY;
-        if self.chunks.any_ready(fetch.range.index).is_none() {
+        let (now, is_encoded) = (self.env.now(), self.chunks.stripe(fetch.range.index).is_some());
+        let is_slow = now.since(fetch.since) >= HEDGE_DELAY;
+        if self.chunks.is_confirmed_beyond(now + CONFIRMATION_MARGIN) {
+            // Further reads of stripes are covered.
+        } else if self.chunks.any_ready(fetch.range.index).is_none() {
             self.chunk_handler().request_confirmation(fx);
-            self.chunk_handler().prepare(0, false, Nanos::ZERO, fx);
+            // The servers of that chunk may be down, which must not keep a stripe from being read.
+            if !is_encoded {
+                self.chunk_handler().prepare(0, false, Nanos::ZERO, fx);
+            }
         } else if is_slow || self.lease.lacks_read_leases(self.session) {
             self.chunk_handler().request_confirmation(fx);
         }

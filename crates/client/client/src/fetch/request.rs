@@ -32,7 +32,7 @@ impl Fetcher<'_> {
             return None;
         }
         let is_bitmap = matches!(purpose, Purpose::Bitmap { .. });
-        let base = self.lease.base_at(range.file_offset(self.chunks.chunk_log2())).filter(|_| !is_bitmap);
+        let base = self.chunks.below(self.lease, range).filter(|_| !is_bitmap);
         let inherited = match base.map(|base| (base, self.find_sources(range, base, is_extents, fx))) {
             None | Some((_, Sources::Own)) => None,
             Some((_, Sources::Wait)) => return None,

@@ -3,7 +3,7 @@
 use super::{DataPath, File};
 use crate::bitmap::Runs;
 use crate::calls::{Calls, Outcome};
-use crate::chunks::{ChunkHandler, Mapped};
+use crate::chunks::{ChunkHandler, MapReply, Mapped};
 use crate::durability::Unflushed;
 use crate::env::Env;
 use crate::fetch::{Fetched, Fetcher, Found, Purpose};
@@ -16,7 +16,6 @@ use crate::write::{QueuedChange, Writer};
 use host::node::Effects;
 use marks::coverage_point;
 use types::{CsId, Incarnation, InodeId, LeaseEpoch};
-use wire::meta::ChunkGrant;
 use wire::names::MetaError;
 use wire::share::{ShareMsg, ShareReply};
 use wire::{ReplicaReply, ReplicaReport};
@@ -185,7 +184,7 @@ impl FileHandler<'_> {
         }
     }
     /// Handles the reply to a chunk map request. Returns the index of the chunk that it has allocated, if any.
-    pub fn on_mapped(&mut self, epoch: LeaseEpoch, id: u64, reply: Result<Vec<ChunkGrant>, MetaError>) -> Option<u32> {
+    pub fn on_mapped(&mut self, epoch: LeaseEpoch, id: u64, reply: MapReply) -> Option<u32> {
         let needs_ops = self.needs_applied_ops();
         match self.with_unflushed(|chunks, unflushed| chunks.on_mapped((epoch, id), reply, needs_ops, unflushed))? {
             Mapped::Found => {}

@@ -1,10 +1,12 @@
-//! What is known about each snapshot: its size and base, where its chunks are, and which blocks of them are its own.
+//! What is known about each snapshot: its size and base, where its chunks and stripes are, and which blocks of them are its own.
 
+use super::CurrentStripe;
 use super::requests::Answer;
 use crate::bitmap::Bitmap;
 use std::collections::BTreeMap;
 use types::{ChunkId, Member, Nanos};
 use wire::file_snapshots::{Base, MAP_INDEXES, MappedChunk, SnapshotId, SnapshotMap};
+use wire::stripes::{Geometry, StripeLocation};
 
 /// A snapshot that has not been read for this long is forgotten.
 const IDLE_TIME: Nanos = Nanos::from_secs(300);
@@ -18,16 +20,34 @@ const BITMAP_BYTES_MAX: usize = 128 << 20;
 pub(super) enum Missing {
     /// The chunk map from this index on.
     Map(SnapshotId, u32),
-    /// The bitmap of the chunk at this index.
-    Bitmap(SnapshotId, u32),
+    Bitmap(BitmapId),
 }
 
+/// The bitmap that the snapshot `as_of` has in a chunk or stripe of a layer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct BitmapId {
+    pub layer: SnapshotId,
+    pub index: u32,
+    pub holder: ChunkId,
+    pub as_of: u32,
+}
+
+/// A replicated chunk or a stripe.
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub id: ChunkId,
     /// They may be outdated, but a former member still has the snapshot or says that it has not.
     pub members: Vec<Member>,
     pub is_lost: bool,
+    /// Set for a stripe, whose members are its shards in order.
+    pub geometry: Option<Geometry>,
+}
+
+impl Chunk {
+    fn of_stripe(StripeLocation { stripe: id, geometry, servers, .. }: StripeLocation) -> Chunk {
+        let members = Vec::from_iter(servers.into_iter().map(|cs| Member::new(cs, Default::default())));
+        Chunk { id, is_lost: members.is_empty(), members, geometry: Some(geometry) }
+    }
 }
 
 #[derive(Debug)]
@@ -37,16 +57,21 @@ pub(super) struct Layer {
     pub base: Option<Base>,
     pub inline: Option<Vec<u8>>,
     chunks: BTreeMap<u32, Chunk>,
-    /// The ranges of indexes that `chunks` covers, as start and end.
+    stripes: BTreeMap<u32, Chunk>,
+    /// The ranges of indexes that these two cover, as start and end.
     mapped: BTreeMap<u32, u32>,
-    bitmaps: BTreeMap<u32, Bitmap>,
+    bitmaps: BTreeMap<(ChunkId, u32), Bitmap>,
     used_at: Nanos,
 }
 
 /// What a snapshot has at some index.
 pub(super) enum Place<'a> {
     Unknown,
-    Chunk(&'a Chunk),
+    /// At least one of the two. The chunk lies over the stripe.
+    Stored {
+        chunk: Option<&'a Chunk>,
+        stripe: Option<&'a Chunk>,
+    },
     /// There is no chunk before this index.
     Hole {
         end: u32,
@@ -54,18 +79,32 @@ pub(super) enum Place<'a> {
 }
 
 impl Layer {
+    fn new(size: u64, chunk_log2: u8, base: Option<Base>, inline: Option<Vec<u8>>, now: Nanos) -> Layer {
+        let (chunks, stripes, mapped, bitmaps) = Default::default();
+        Layer { size, chunk_log2, base, inline, chunks, stripes, mapped, bitmaps, used_at: now }
+    }
+
     pub fn place(&self, index: u32) -> Place<'_> {
-        let Some((_, &end)) = self.mapped.range(..=index).next_back().filter(|(_, end)| index < **end) else {
-            return Place::Unknown;
-        };
-        match self.chunks.range(index..end).next() {
-            Some((at, chunk)) if *at == index => Place::Chunk(chunk),
-            next => Place::Hole { end: next.map_or(end, |(at, _)| *at) },
+        let (chunk, stripe) = (self.chunks.get(&index), self.stripes.get(&index));
+        match self.mapped.range(..=index).next_back().filter(|(_, end)| index < **end) {
+            _ if chunk.is_some() || stripe.is_some() => Place::Stored { chunk, stripe },
+            Some((_, &end)) => {
+                let next = |all: &BTreeMap<u32, Chunk>| all.range(index..end).next().map_or(end, |(at, _)| *at);
+                Place::Hole { end: next(&self.chunks).min(next(&self.stripes)) }
+            }
+            None => Place::Unknown,
         }
     }
 
-    pub fn bitmap(&self, index: u32) -> Option<&Bitmap> {
-        self.bitmaps.get(&index)
+    pub fn bitmap(&self, id: BitmapId) -> Option<&Bitmap> {
+        self.bitmaps.get(&(id.holder, id.as_of))
+    }
+
+    /// Forgets the map from `first` up to `end`.
+    fn unmap(&mut self, first: u32, end: u32) {
+        for all in [&mut self.chunks, &mut self.stripes] {
+            all.extract_if(first..end.max(first), |_, _| true).for_each(drop);
+        }
     }
 }
 
@@ -91,31 +130,64 @@ impl Layers {
     pub fn touch(&mut self, snapshot: SnapshotId, now: Nanos) {
         self.layers.entry(snapshot).and_modify(|layer| layer.used_at = now);
         for ((snapshot, first), _) in self.lost.extract_if(.., |_, received| now.since(*received) >= LOST_TIME) {
-            self.layers.entry(snapshot).and_modify(|layer| _ = layer.mapped.remove(&first));
-        }
-    }
-
-    pub fn chunk_mut(&mut self, snapshot: SnapshotId, index: u32) -> Option<&mut Chunk> {
-        self.layers.get_mut(&snapshot)?.chunks.get_mut(&index)
-    }
-
-    pub fn install(&mut self, snapshot: SnapshotId, first: u32, map: SnapshotMap, now: Nanos) {
-        let SnapshotMap { size, chunk_log2, base, inline, chunks, end } = map;
-        let layer = self.layers.entry(snapshot).or_insert_with(|| {
-            let (chunks, mapped, bitmaps) = Default::default();
-            Layer { size, chunk_log2, base, inline, chunks, mapped, bitmaps, used_at: now }
-        });
-        layer.chunks.extract_if(first..end.max(first), |_, _| true).for_each(drop);
-        for MappedChunk { index, chunk: id, members } in chunks {
-            if members.is_empty() {
-                self.lost.insert((snapshot, first), now);
+            let Some(layer) = self.layers.get_mut(&snapshot) else { continue };
+            match layer.mapped.remove(&first) {
+                Some(end) => layer.unmap(first, end),
+                None => layer.stripes.retain(|_, stripe| !stripe.is_lost),
             }
-            layer.chunks.insert(index, Chunk { id, is_lost: members.is_empty(), members });
         }
-        layer.mapped.insert(first, end);
     }
 
-    pub fn set_bitmap(&mut self, snapshot: SnapshotId, index: u32, answer: &Answer) {
+    /// Returns the chunk or the stripe with this id.
+    pub fn holder_mut(&mut self, snapshot: SnapshotId, index: u32, id: ChunkId) -> Option<&mut Chunk> {
+        let layer = self.layers.get_mut(&snapshot)?;
+        layer.chunks.get_mut(&index).into_iter().chain(layer.stripes.get_mut(&index)).find(|holder| holder.id == id)
+    }
+
+    pub fn set_current_stripe(
+        &mut self,
+        snapshot: SnapshotId,
+        CurrentStripe { location, chunk_log2, base }: CurrentStripe,
+        now: Nanos,
+    ) {
+        self.touch(snapshot, now);
+        let layer = self.layers.entry(snapshot).or_insert_with(|| Layer::new(u64::MAX, chunk_log2, base, None, now));
+        (layer.chunk_log2, layer.base) = (chunk_log2, base);
+        if layer.stripes.get(&location.index).is_none_or(|known| known.id != location.stripe) {
+            layer.stripes.insert(location.index, Chunk::of_stripe(location));
+        }
+    }
+
+    pub fn install(
+        &mut self,
+        snapshot: SnapshotId,
+        first: u32,
+        map: SnapshotMap,
+        stripes: Vec<StripeLocation>,
+        now: Nanos,
+    ) {
+        let SnapshotMap { size, chunk_log2, base, inline, chunks, end } = map;
+        if chunks.iter().any(|chunk| chunk.members.is_empty()) || stripes.iter().any(|stripe| stripe.servers.is_empty())
+        {
+            self.lost.insert((snapshot, first), now);
+        }
+        let layer = self.layers.entry(snapshot).or_insert_with(|| Layer::new(size, chunk_log2, base, inline, now));
+        let mut stripes =
+            BTreeMap::from_iter(stripes.into_iter().map(|stripe| (stripe.index, Chunk::of_stripe(stripe))));
+        if snapshot.id == SnapshotId::STRIPES {
+            // The map may be older or newer than the lease, so it only says where the shards are.
+            stripes.retain(|index, stripe| layer.stripes.get(index).is_some_and(|known| known.id == stripe.id));
+        } else {
+            layer.mapped.insert(first, end);
+        }
+        layer.unmap(first, end);
+        layer.stripes.extend(stripes);
+        for MappedChunk { index, chunk: id, members } in chunks {
+            layer.chunks.insert(index, Chunk { id, is_lost: members.is_empty(), members, geometry: None });
+        }
+    }
+
+    pub fn set_bitmap(&mut self, id: BitmapId, answer: &Answer) {
         let Answer::Data(stored) = answer else { return };
         if self.bitmap_bytes > BITMAP_BYTES_MAX {
             self.layers.values_mut().for_each(|layer| layer.bitmaps.clear());
@@ -123,7 +195,7 @@ impl Layers {
         }
         let bitmap = Bitmap::new(stored);
         self.bitmap_bytes += bitmap.memory();
-        self.layers.entry(snapshot).and_modify(|layer| _ = layer.bitmaps.insert(index, bitmap));
+        self.layers.entry(id.layer).and_modify(|layer| _ = layer.bitmaps.insert((id.holder, id.as_of), bitmap));
     }
 
     pub fn forget(&mut self, snapshot: SnapshotId) {

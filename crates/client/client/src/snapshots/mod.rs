@@ -1,5 +1,5 @@
 //! Reads native snapshots, for applications and for the clones that inherit from them. A snapshot never changes, so this needs
-//! no lease, and what it has learned stays valid.
+//! no lease, and what it has learned stays valid. Neither does a stripe, so a file's own stripes are read in the same way.
 //!
 //! A *job* is split into *parts* that each concern one snapshot. A part waits for the snapshot's chunk map and bitmaps, and then
 //! becomes requests to chunk servers, and further parts for the snapshot's own base.
@@ -19,12 +19,14 @@ use crate::servers::ChunkServers;
 use host::node::Effects;
 use job::Job;
 use layers::{Layers, Missing};
+use marks::coverage_point;
 use requests::{Answer, Requests, Use};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use types::CsId;
-use wire::file_snapshots::{Query, Reply, SnapshotId};
+use wire::file_snapshots::{Base, Query, Reply, SnapshotId};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::stripes::StripeLocation;
 use wire::versions::VersionMsg;
 
 /// The most parts that are resolved before the client turns to other work.
@@ -40,6 +42,16 @@ pub(crate) struct Order {
     pub runs: Runs,
     /// Everything from this offset on counts as a hole.
     pub limit: u64,
+    pub stripe: Option<CurrentStripe>,
+}
+
+/// The stripe that a lease holder reads, as [`SnapshotId::STRIPES`]. Only the holder knows which is current. If the leader no
+/// longer has it, the job fails with `LeaseLost`.
+#[derive(Debug)]
+pub(crate) struct CurrentStripe {
+    pub location: StripeLocation,
+    pub chunk_log2: u8,
+    pub base: Option<Base>,
 }
 
 #[derive(Debug)]
@@ -71,7 +83,8 @@ impl SnapshotReads {
         !self.ready.is_empty() && self.requests.has_capacity() || !self.finished.is_empty()
     }
 
-    pub fn start(&mut self, Order { owner, goal, source, runs, limit }: Order, env: &mut Env) {
+    pub fn start(&mut self, Order { owner, goal, source, runs, limit, stripe }: Order, env: &mut Env) {
+        stripe.into_iter().for_each(|stripe| self.layers.set_current_stripe(source, stripe, env.now()));
         if source.id == SnapshotId::CURRENT {
             self.layers.forget(source);
         }
@@ -130,7 +143,8 @@ impl SnapshotReader<'_> {
     pub fn on_map(&mut self, snapshot: SnapshotId, first: u32, outcome: Outcome) {
         let result = match outcome {
             Ok(MetaOutcome::Snapshots(reply)) => match *reply {
-                Reply::Map(map) => Ok(map),
+                Reply::Map(map) => Ok((map, Vec::new())),
+                Reply::MapWithStripes(map, stripes) => Ok((map, stripes)),
                 _ => Err(MetaError::Invalid),
             },
             other => Err(other.err().unwrap_or(MetaError::Invalid)),
@@ -139,20 +153,26 @@ impl SnapshotReader<'_> {
             Err(MetaError::SessionGone) => return self.request_map(snapshot, first),
             Err(MetaError::NotFound) => Err(ClientError::SnapshotDeleted),
             Err(error) => Err(to_client_error(error)),
-            Ok(map) => {
-                self.reads.layers.install(snapshot, first, map, self.env.now());
+            Ok((map, stripes)) => {
+                self.reads.layers.install(snapshot, first, map, stripes, self.env.now());
                 Ok(())
             }
         };
         self.reads.release(Missing::Map(snapshot, first), result);
-        let (failed, error) = match result {
-            Ok(()) => (self.reads.requests.cancel_lost(snapshot, &self.reads.layers), ClientError::DataLost),
-            Err(error) => {
-                self.reads.layers.forget(snapshot);
-                (self.reads.requests.cancel(snapshot), error)
+        if let Err(error) = result {
+            self.reads.layers.forget(snapshot);
+            return self.reads.requests.cancel(snapshot).into_iter().for_each(|used| self.deliver(used, Err(error)));
+        }
+        for (used, is_lost) in self.reads.requests.cancel_outdated(snapshot, &self.reads.layers) {
+            match used {
+                _ if is_lost => self.deliver(used, Err(ClientError::DataLost)),
+                Use::Bitmap(bitmap) => self.reads.release(Missing::Bitmap(bitmap), Ok(())),
+                Use::Part { job, runs, limit, .. } => {
+                    coverage_point!("client.snapshot-converted");
+                    self.reads.ready.push_front(Part { job, source: snapshot, runs, limit });
+                }
             }
-        };
-        failed.into_iter().for_each(|used| self.deliver(used, Err(error)));
+        }
     }
 
     pub fn on_message(&mut self, cs: CsId, message: VersionMsg, fx: &mut Effects) {
@@ -182,9 +202,9 @@ impl SnapshotReader<'_> {
 
     fn deliver(&mut self, used: Use, result: Result<Answer, ClientError>) {
         match (used, result) {
-            (Use::Bitmap(snapshot, index), result) => {
-                let result = result.map(|answer| self.reads.layers.set_bitmap(snapshot, index, &answer));
-                self.reads.release(Missing::Bitmap(snapshot, index), result);
+            (Use::Bitmap(bitmap), result) => {
+                let result = result.map(|answer| self.reads.layers.set_bitmap(bitmap, &answer));
+                self.reads.release(Missing::Bitmap(bitmap), result);
             }
             (Use::Part { job, .. }, Err(error)) => self.reads.fail(job, error),
             (Use::Part { job, origin, runs, limit }, Ok(answer)) => {

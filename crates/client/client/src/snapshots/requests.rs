@@ -1,6 +1,8 @@
 //! The queries to chunk servers. Each goes to one member, and to the next if that refuses, is slow or has corrupt data.
+//!
+//! A read of a stripe goes to the shard that has its blocks. Any other shard's server has to decode them.
 
-use super::layers::{Chunk, Layers, Place, page_of};
+use super::layers::{BitmapId, Chunk, Layers, Place, page_of};
 use crate::bitmap::Runs;
 use crate::chunks::block_crcs;
 use crate::env::{BUSY_TICK, Env};
@@ -10,10 +12,11 @@ use bytes::Bytes;
 use host::node::Effects;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use types::{BLOCK, CsId, Nanos, NodeId};
+use types::{BLOCK, ChunkId, CsId, Nanos, NodeId};
 use wire::Refusal;
 use wire::file_snapshots::SnapshotId;
 use wire::integrity::IntegrityMsg;
+use wire::stripes::StripeMsg;
 use wire::versions::{Query, SnapshotUsage, VersionData, VersionMsg};
 
 const REQUESTS_MAX: usize = 256;
@@ -26,6 +29,10 @@ const HEDGE_DELAY: Nanos = Nanos::from_millis(50);
 const HEDGE_NANOS_PER_BYTE: u64 = 16;
 /// The delay doubles each time that all members have been asked, up to this many times.
 const DOUBLINGS_MAX: u32 = 4;
+/// The delay for a stripe is this many times as long, because decoding loads several servers.
+const STRIPE_DELAY_FACTOR: u64 = 4;
+/// While reads are decoded, the map is fetched this often, because their shard may have been rebuilt.
+const REFRESH_INTERVAL: Nanos = Nanos::from_secs(5);
 /// How long a server that has not answered is tried last.
 const SLOW_SERVER_PENALTY: Nanos = Nanos::from_secs(10);
 /// Data that is corrupt on all members counts as lost after this time, in which they can repair each other.
@@ -35,9 +42,13 @@ const DATA_LOST_TIMEOUT: Nanos = Nanos::from_secs(10);
 #[derive(Debug)]
 pub(super) enum Use {
     /// The chunk starts at `origin`.
-    Part { job: u64, origin: u64, runs: Runs, limit: u64 },
-    /// The bitmap of the chunk at this index.
-    Bitmap(SnapshotId, u32),
+    Part {
+        job: u64,
+        origin: u64,
+        runs: Runs,
+        limit: u64,
+    },
+    Bitmap(BitmapId),
 }
 
 impl Use {
@@ -58,6 +69,9 @@ pub(super) struct Request {
     used: Use,
     snapshot: SnapshotId,
     index: u32,
+    /// The chunk or the stripe at that index.
+    holder: ChunkId,
+    is_for_stripe: bool,
     query: Query,
     /// The members that have been asked in this round.
     tried: Vec<CsId>,
@@ -70,9 +84,21 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub fn new(used: Use, snapshot: SnapshotId, index: u32, query: Query) -> Request {
-        let (tried, failures) = Default::default();
-        Request { used, snapshot, index, query, tried, is_awaited: false, rounds: 0, sent_at: Nanos::ZERO, failures }
+    pub fn new(used: Use, snapshot: SnapshotId, index: u32, holder: ChunkId, query: Query) -> Request {
+        let (tried, failures, is_for_stripe) = Default::default();
+        Request {
+            used,
+            snapshot,
+            index,
+            holder,
+            is_for_stripe,
+            query,
+            tried,
+            is_awaited: false,
+            rounds: 0,
+            sent_at: Nanos::ZERO,
+            failures,
+        }
     }
 
     fn blocks(&self) -> Option<&[u32]> {
@@ -90,6 +116,9 @@ pub(super) struct Requests {
     bytes: u64,
     /// Until when each is tried last.
     slow_servers: BTreeMap<CsId, Nanos>,
+    /// The pages of maps with a stripe whose reads were decoded, and when to fetch them.
+    degraded: BTreeSet<(SnapshotId, u32)>,
+    refresh_at: Nanos,
 }
 
 impl Requests {
@@ -120,18 +149,29 @@ impl Requests {
     fn ask_next(&mut self, id: u64, layers: &mut Layers, servers: &ChunkServers, now: Nanos, fx: &mut Effects) -> bool {
         let Some(request) = self.all.get_mut(&id) else { return true };
         (request.sent_at, request.is_awaited) = (now, false);
-        let Some(chunk) = layers.chunk_mut(request.snapshot, request.index) else { return false };
+        let Some(chunk) = layers.holder_mut(request.snapshot, request.index, request.holder) else { return false };
+        let first = request.blocks().and_then(|blocks| blocks.first().copied());
+        let shard = chunk.geometry.zip(first).map(|(geometry, block)| geometry.shard_of(block));
+        let owner = shard.and_then(|shard| chunk.members.get(shard)).map(|member| member.cs);
         // Nearby blocks share one server's cache.
-        let start =
-            request.index as usize + request.blocks().and_then(|blocks| blocks.first()).map_or(0, |b| *b as usize >> 8);
+        let start = request.index as usize + first.map_or(0, |block| block as usize >> 8);
         let in_turn = chunk.members.iter().cycle().skip(start % chunk.members.len().max(1)).take(chunk.members.len());
-        let rank = |cs: CsId| (self.slow_servers.get(&cs).is_some_and(|until| now < *until), !servers.is_local(cs));
-        let untried = in_turn.filter(|member| !request.tried.contains(&member.cs));
+        let is_slow = |cs: CsId| self.slow_servers.get(&cs).is_some_and(|until| now < *until);
+        let rank = |cs: CsId| (is_slow(cs), owner != Some(cs), !servers.is_local(cs));
+        let untried = in_turn.filter(|member| member.cs.is_some() && !request.tried.contains(&member.cs));
         let Some(member) = untried.min_by_key(|member| rank(member.cs)) else { return false };
         request.tried.push(member.cs);
-        request.is_awaited = true;
-        let query = VersionMsg::Query { chunk: chunk.id, replica: member.replica(), id, query: request.query.clone() };
-        fx.send.push((NodeId::Cs(member.cs), query.into()));
+        (request.is_awaited, request.is_for_stripe) = (true, chunk.geometry.is_some());
+        let query = request.query.clone();
+        let message = if request.is_for_stripe {
+            let is_degraded = owner.is_some_and(|owner| owner != member.cs || request.failures.contains_key(&owner));
+            self.degraded.extend(is_degraded.then(|| (request.snapshot, page_of(request.index))));
+            let servers = chunk.members.iter().map(|member| member.cs).collect();
+            StripeMsg::Query { stripe: chunk.id, servers, is_degraded, id, query }.into()
+        } else {
+            VersionMsg::Query { chunk: chunk.id, replica: member.replica(), id, query }.into()
+        };
+        fx.send.push((NodeId::Cs(member.cs), message));
         true
     }
 
@@ -164,9 +204,8 @@ impl Requests {
             }
             VersionMsg::Refused { id, refusal, .. } => {
                 let request = self.all.get(&id)?;
-                if let Some(chunk) =
-                    layers.chunk_mut(request.snapshot, request.index).filter(|_| refusal == Refusal::NoReplica)
-                {
+                let holder = layers.holder_mut(request.snapshot, request.index, request.holder);
+                if let Some(chunk) = holder.filter(|_| refusal == Refusal::NoReplica && !request.is_for_stripe) {
                     chunk.members.retain(|member| member.cs != cs);
                 }
                 (id, None)
@@ -176,10 +215,10 @@ impl Requests {
         let request = self.all.get_mut(&id)?;
         error.into_iter().for_each(|error| _ = request.failures.entry(cs).or_insert((error, now)));
         // The map is fetched again after each round, so other members would be known by now.
-        let members = layers.chunk_mut(request.snapshot, request.index).filter(|_| request.rounds > 1);
+        let members = layers.holder_mut(request.snapshot, request.index, request.holder).filter(|_| request.rounds > 1);
         let is_final = |cs: CsId| match request.failures.get(&cs) {
             Some((ClientError::DataLost, since)) => now.since(*since) >= DATA_LOST_TIMEOUT,
-            other => other.is_some(),
+            other => other.is_some() || !cs.is_some(),
         };
         if let Some(error) = error.filter(|_| members.is_some_and(|chunk| chunk.members.iter().all(|m| is_final(m.cs))))
         {
@@ -220,8 +259,17 @@ impl Requests {
         fx: &mut Effects,
     ) -> BTreeSet<(SnapshotId, u32)> {
         let delay = HEDGE_DELAY.0 + HEDGE_NANOS_PER_BYTE * self.bytes;
-        let overdue = self.all.iter().filter(|(_, request)| now.since(request.sent_at).0 >= delay << request.rounds);
+        // A request that every member has refused waits only for the map.
+        let factor =
+            |request: &Request| if request.is_for_stripe && request.is_awaited { STRIPE_DELAY_FACTOR } else { 1 };
+        let overdue = self
+            .all
+            .iter()
+            .filter(|(_, request)| now.since(request.sent_at).0 >= (delay * factor(request)) << request.rounds);
         let mut outdated = BTreeSet::new();
+        if now >= self.refresh_at && !self.degraded.is_empty() {
+            (outdated, self.refresh_at) = (std::mem::take(&mut self.degraded), now + REFRESH_INTERVAL);
+        }
         for id in Vec::from_iter(overdue.map(|(id, _)| *id)) {
             let silent = self.all.get(&id).and_then(|request| request.tried.last().filter(|_| request.is_awaited));
             self.slow_servers.extend(silent.map(|cs| (*cs, now + SLOW_SERVER_PENALTY)));
@@ -237,13 +285,24 @@ impl Requests {
         outdated
     }
 
-    /// Removes the requests whose chunk has been found to be lost or unmapped.
-    pub fn cancel_lost(&mut self, snapshot: SnapshotId, layers: &Layers) -> Vec<Use> {
-        self.remove(|request| {
-            let place =
-                layers.get(snapshot).filter(|_| request.snapshot == snapshot).map(|layer| layer.place(request.index));
-            matches!(place, Some(Place::Hole { .. } | Place::Chunk(Chunk { is_lost: true, .. })))
-        })
+    /// Removes the requests whose chunk or stripe has been replaced, and those for which it is lost or unmapped, which get true.
+    pub fn cancel_outdated(&mut self, snapshot: SnapshotId, layers: &Layers) -> Vec<(Use, bool)> {
+        let is_lost = |request: &Request| match layers
+            .get(snapshot)
+            .filter(|_| request.snapshot == snapshot)?
+            .place(request.index)
+        {
+            Place::Stored { chunk, stripe } => {
+                match chunk.into_iter().chain(stripe).find(|holder| holder.id == request.holder) {
+                    Some(Chunk { is_lost, .. }) => is_lost.then_some(true),
+                    None => Some(false),
+                }
+            }
+            Place::Hole { .. } => Some(true),
+            Place::Unknown => (snapshot.id == SnapshotId::STRIPES).then_some(false),
+        };
+        let lost = self.remove(|request| is_lost(request) == Some(true)).into_iter().map(|used| (used, true));
+        lost.chain(self.remove(|request| is_lost(request).is_some()).into_iter().map(|used| (used, false))).collect()
     }
 
     pub fn cancel(&mut self, snapshot: SnapshotId) -> Vec<Use> {

@@ -1,6 +1,6 @@
 //! Turns the first chunk of a part into requests, and into parts for the rest and for the snapshot's base.
 
-use super::layers::{Layer, Missing, Place, page_of};
+use super::layers::{BitmapId, Chunk, Layer, Missing, Place, page_of};
 use super::requests::{Request, Use};
 use super::{Goal, Part, SnapshotReader};
 use crate::bitmap::{Bitmap, Runs, clip};
@@ -9,8 +9,9 @@ use bytes::Bytes;
 use host::node::Effects;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
-use types::BLOCK;
+use types::{BLOCK, ChunkId};
 use wire::file_snapshots::{SnapshotId, bitmap_range};
+use wire::stripes::Geometry;
 use wire::versions::{Query, READ_MAX};
 
 const BLOCK_BYTES: u64 = BLOCK as u64;
@@ -21,8 +22,8 @@ struct Plan {
     index: u32,
     /// The offset at which the chunk starts.
     origin: u64,
-    /// What to ask its members about.
-    own: Runs,
+    /// What to ask the chunk and the stripe about.
+    own: Vec<(ChunkId, Option<Geometry>, Runs)>,
     /// Ranges that belong to the result without asking.
     known: Runs,
     inline: Option<Bytes>,
@@ -31,7 +32,7 @@ struct Plan {
 
 enum Obstacle {
     Missing(Missing),
-    Lost,
+    Failed(ClientError),
 }
 
 impl SnapshotReader<'_> {
@@ -48,7 +49,7 @@ impl SnapshotReader<'_> {
         }
         let Plan { index, origin, own, known, inline, further } = match plan(&reads.layers, &job.goal, &part) {
             Ok(plan) => plan,
-            Err(Obstacle::Lost) => return reads.fail(part.job, ClientError::DataLost),
+            Err(Obstacle::Failed(error)) => return reads.fail(part.job, error),
             Err(Obstacle::Missing(missing)) => return self.wait(missing, part, fx),
         };
         inline.into_iter().for_each(|content| job.add_data(0, content, part.limit.min(BLOCK_BYTES)));
@@ -57,16 +58,13 @@ impl SnapshotReader<'_> {
             job.begin_part();
             reads.ready.push_front(further);
         }
-        for (query, runs) in queries(&job.goal, part.source, origin, own) {
-            job.begin_part();
-            let used = Use::Part { job: part.job, origin, runs, limit: part.limit };
-            reads.requests.send(
-                Request::new(used, part.source, index, query),
-                &mut reads.layers,
-                self.servers,
-                self.env,
-                fx,
-            );
+        for (holder, geometry, runs) in own {
+            for (query, runs) in queries(&job.goal, stored_id(part.source), geometry, origin, runs) {
+                job.begin_part();
+                let used = Use::Part { job: part.job, origin, runs, limit: part.limit };
+                let request = Request::new(used, part.source, index, holder, query);
+                reads.requests.send(request, &mut reads.layers, self.servers, self.env, fx);
+            }
         }
         reads.end_part(part.job);
     }
@@ -79,13 +77,11 @@ impl SnapshotReader<'_> {
         };
         match missing {
             Missing::Map(snapshot, first) => self.request_map(snapshot, first),
-            Missing::Bitmap(snapshot, index) => {
-                let (offset, length) = bitmap_range(reads.layers.get(snapshot).map_or(0, |layer| layer.chunk_log2));
-                let query = Query::Blocks {
-                    snapshot: snapshot.id,
-                    blocks: (offset / BLOCK..(offset + length) / BLOCK).collect(),
-                };
-                let request = Request::new(Use::Bitmap(snapshot, index), snapshot, index, query);
+            Missing::Bitmap(id) => {
+                let (offset, length) = bitmap_range(reads.layers.get(id.layer).map_or(0, |layer| layer.chunk_log2));
+                let query =
+                    Query::Blocks { snapshot: id.as_of, blocks: (offset / BLOCK..(offset + length) / BLOCK).collect() };
+                let request = Request::new(Use::Bitmap(id), id.layer, id.index, id.holder, query);
                 reads.requests.send(request, &mut reads.layers, self.servers, self.env, fx);
             }
         }
@@ -93,7 +89,11 @@ impl SnapshotReader<'_> {
 }
 
 fn plan(layers: &super::Layers, goal: &Goal, part: &Part) -> Result<Plan, Obstacle> {
-    let layer_of = |snapshot| layers.get(snapshot).ok_or(Obstacle::Missing(Missing::Map(snapshot, 0)));
+    let unknown = |snapshot: SnapshotId, first| match snapshot.id {
+        SnapshotId::STRIPES => Obstacle::Failed(ClientError::LeaseLost),
+        _ => Obstacle::Missing(Missing::Map(snapshot, first)),
+    };
+    let layer_of = |snapshot| layers.get(snapshot).ok_or_else(|| unknown(snapshot, 0));
     let layer = layer_of(part.source)?;
     let end = part.limit.min(u64::from(u32::MAX) << layer.chunk_log2).next_multiple_of(BLOCK_BYTES);
     let Some(start) = clip(&part.runs, 0..end).next().map(|run| run.start) else { return Ok(Plan::default()) };
@@ -112,64 +112,92 @@ fn plan(layers: &super::Layers, goal: &Goal, part: &Part) -> Result<Plan, Obstac
         plan.known
             .extend((has_inline && matches!(goal, Goal::Allocated | Goal::Changed { .. })).then_some(0..BLOCK_BYTES));
     }
-    let (is_stored, next_index) = match layer.place(index) {
+    let (mut chunk, mut stripe, next_index) = match layer.place(index) {
         // Chunks beside inline data are from an interrupted attempt to replace it.
-        _ if layer.inline.is_some() => (false, u32::MAX),
-        Place::Unknown => return Err(Obstacle::Missing(Missing::Map(part.source, page_of(index)))),
-        Place::Hole { end } => (false, end),
-        Place::Chunk(chunk) if chunk.is_lost && !matches!(goal, Goal::Usage { .. }) => return Err(Obstacle::Lost),
-        Place::Chunk(chunk) => (!chunk.is_lost, index + 1),
+        _ if layer.inline.is_some() => (None, None, u32::MAX),
+        Place::Unknown => return Err(unknown(part.source, page_of(index))),
+        Place::Hole { end } => (None, None, end),
+        Place::Stored { chunk, stripe } => (chunk, stripe, index + 1),
     };
     let border = (u64::from(next_index) << layer.chunk_log2).min(end);
-    let runs = Runs::from_iter(clip(&part.runs, start..border));
+    let mut runs = Runs::from_iter(clip(&part.runs, start..border));
     plan.further.push(Part { runs: clip(&part.runs, border..end).collect(), ..*part });
-    let base = layer.base.filter(|_| matches!(goal, Goal::Data | Goal::Allocated));
-    let inherited;
-    (plan.own, inherited) = match base.filter(|base| start < base.size) {
-        _ if !is_stored => (Runs::new(), runs),
-        Some(base) => {
-            let base_end = base.size.next_multiple_of(BLOCK_BYTES);
-            let (mut own, inherited) =
-                bitmap(layer, part.source, index)?.split(plan.origin, &Runs::from_iter(clip(&runs, 0..base_end)));
-            own.extend(clip(&runs, base_end..u64::MAX));
-            (own, inherited)
+    let bitmap =
+        |holder: &Chunk, as_of| bitmap(layer, holder, BitmapId { layer: part.source, index, holder: holder.id, as_of });
+    if !matches!(goal, Goal::Data | Goal::Allocated) {
+        // A discard of inherited blocks changes only the bitmap. A stripe lists those itself.
+        if let Some((chunk, (older, _))) =
+            chunk.zip(older.filter(|(_, older)| stripe.is_some() || older.base.is_some()))
+        {
+            let marked = bitmap(chunk, part.source.id)?.difference(bitmap(chunk, older.id)?);
+            plan.known.extend(marked.split(plan.origin, &runs).0);
         }
-        None => (runs, Runs::new()),
-    };
-    plan.further.extend(base.map(|base| Part {
+        chunk.take_if(|chunk| chunk.is_lost && matches!(goal, Goal::Usage { .. }));
+        stripe.take_if(|stripe| {
+            stripe.is_lost && matches!(goal, Goal::Usage { .. }) || matches!(goal, Goal::Shared { .. })
+        });
+        chunk.into_iter().chain(stripe).try_for_each(|holder| plan.ask(holder, runs.clone()))?;
+        return Ok(plan);
+    }
+    // Each of the two takes the blocks that it has marked, and passes the others down.
+    let (as_of, base) = (stored_id(part.source), layer.base.filter(|base| start < base.size));
+    let base_end = base.map_or(0, |base| base.size.next_multiple_of(BLOCK_BYTES));
+    for (holder, inherits_upto) in [(chunk, if stripe.is_some() { u64::MAX } else { base_end }), (stripe, base_end)] {
+        let Some(holder) = holder else { continue };
+        let inheritable = Runs::from_iter(clip(&runs, 0..inherits_upto));
+        let (mut own, inherited) = match inheritable.is_empty() {
+            true => Default::default(),
+            false => bitmap(holder, as_of)?.split(plan.origin, &inheritable),
+        };
+        own.extend(clip(&runs, inherits_upto..u64::MAX));
+        // Data whose bitmap record was lost counts too, so that flattening overwrites it.
+        let lists_all = part.source.id == SnapshotId::STRIPES && matches!(goal, Goal::Allocated);
+        plan.ask(holder, if lists_all { runs } else { own })?;
+        runs = inherited;
+    }
+    plan.further.extend(layer.base.map(|base| Part {
         source: base.snapshot,
-        runs: inherited,
+        runs,
         limit: part.limit.min(base.size),
         ..*part
     }));
-    // A discard of inherited blocks changes only the bitmap.
-    if let Some((older, older_layer)) = older.filter(|(_, older)| is_stored && older.base.is_some()) {
-        let marked = bitmap(layer, part.source, index)?.difference(bitmap(older_layer, older, index)?);
-        plan.known.extend(marked.split(plan.origin, &plan.own).0);
-    }
     Ok(plan)
 }
 
-fn bitmap(layer: &Layer, snapshot: SnapshotId, index: u32) -> Result<&Bitmap, Obstacle> {
-    match layer.place(index) {
-        Place::Unknown => Err(Obstacle::Missing(Missing::Map(snapshot, page_of(index)))),
-        Place::Hole { .. } => Ok(Bitmap::EMPTY),
-        Place::Chunk(chunk) if chunk.is_lost => Err(Obstacle::Lost),
-        Place::Chunk(_) => layer.bitmap(index).ok_or(Obstacle::Missing(Missing::Bitmap(snapshot, index))),
+impl Plan {
+    fn ask(&mut self, holder: &Chunk, runs: Runs) -> Result<(), Obstacle> {
+        match runs.is_empty() {
+            true => {}
+            false if holder.is_lost => return Err(Obstacle::Failed(ClientError::DataLost)),
+            false => self.own.push((holder.id, holder.geometry, runs)),
+        }
+        Ok(())
     }
 }
 
-/// Returns the queries for some ranges of one chunk, each with the ranges that it covers.
-fn queries(goal: &Goal, source: SnapshotId, origin: u64, runs: Runs) -> Vec<(Query, Runs)> {
+/// Returns the id under which chunk servers know the content.
+fn stored_id(source: SnapshotId) -> u32 {
+    if source.id == SnapshotId::STRIPES { SnapshotId::CURRENT } else { source.id }
+}
+
+fn bitmap<'a>(layer: &'a Layer, holder: &Chunk, id: BitmapId) -> Result<&'a Bitmap, Obstacle> {
+    let obstacle =
+        if holder.is_lost { Obstacle::Failed(ClientError::DataLost) } else { Obstacle::Missing(Missing::Bitmap(id)) };
+    layer.bitmap(id).ok_or(obstacle)
+}
+
+/// Returns the queries for some ranges of one chunk or stripe, each with the ranges that it covers.
+fn queries(goal: &Goal, snapshot: u32, geometry: Option<Geometry>, origin: u64, runs: Runs) -> Vec<(Query, Runs)> {
     let block = |offset: u64| ((offset - origin) / BLOCK_BYTES) as u32;
     let Some(span) = runs.first().zip(runs.last()).map(|(first, last)| first.start..last.end) else {
         return Vec::new();
     };
-    let (snapshot, blocks) = (source.id, block(span.start)..block(span.end));
+    let blocks = block(span.start)..block(span.end);
     let query = match goal {
         Goal::Data => {
             let step = READ_MAX as u64 * BLOCK_BYTES;
             let groups = span.step_by(step as usize).map(|start| Runs::from_iter(clip(&runs, start..start + step)));
+            let groups = groups.flat_map(|runs| by_shard(geometry, origin, runs));
             let blocks = |runs: &[Range<u64>]| runs.iter().flat_map(|run| block(run.start)..block(run.end)).collect();
             let reads = groups.filter(|runs| !runs.is_empty());
             return reads.map(|runs| (Query::Blocks { snapshot, blocks: blocks(&runs) }, runs)).collect();
@@ -180,4 +208,18 @@ fn queries(goal: &Goal, source: SnapshotId, origin: u64, runs: Runs) -> Vec<(Que
         Goal::Usage { live } => Query::Usage { live: live.clone() },
     };
     vec![(query, runs)]
+}
+
+/// Divides ranges by the data shard of a stripe that holds them.
+fn by_shard(geometry: Option<Geometry>, origin: u64, runs: Runs) -> Vec<Runs> {
+    let Some(geometry) = geometry else { return vec![runs] };
+    let (unit, mut shards) =
+        (u64::from(geometry.unit.max(1)) * BLOCK_BYTES, vec![Runs::new(); geometry.scheme.data.max(1).into()]);
+    for run in runs {
+        for nth in (run.start - origin) / unit..(run.end - origin).div_ceil(unit) {
+            let piece = run.start.max(origin + nth * unit)..run.end.min(origin + (nth + 1) * unit);
+            shards[geometry.shard_of((nth * unit / BLOCK_BYTES) as u32)].push(piece);
+        }
+    }
+    shards
 }

@@ -141,8 +141,8 @@ impl Writer<'_> {
         let since = self.lease.current().map_or(self.env.now(), |lease| lease.since);
         for index in indices {
             if self.chunk_handler().prepare(index, false, since, fx) == Ready::Hole {
-                // The chunk no longer exists, and neither do the writes.
-                self.fail_in_doubt();
+                // Unless it was encoded, the chunk no longer exists, and neither do the writes.
+                if self.chunks.stripe(index).is_some() { self.resolve_in_doubt() } else { self.fail_in_doubt() }
             }
         }
     }
@@ -153,10 +153,17 @@ impl Writer<'_> {
             return self.fail_in_doubt();
         }
         let in_doubt = &mut self.file.in_doubt;
+        let converted =
+            Vec::from_iter(in_doubt.extract_if(.., |write| self.chunks.is_converted(write.index, write.chunk)));
         let truncated: Vec<InDoubtWrite> =
             in_doubt.extract_if(.., |write| self.chunks.is_replaced(write.index, write.chunk)).collect();
         let ready: Vec<InDoubtWrite> =
             in_doubt.extract_if(.., |write| self.chunks.sequencer(write.index).is_some()).collect();
+        // Its last record is unknown, but nothing else has written since, so repeating all of them in order has the same result.
+        for write in converted.into_iter().rev() {
+            coverage_point!("client.in-doubt-converted");
+            self.reissue(write);
+        }
         for write in truncated {
             coverage_point!("client.in-doubt-cut-off");
             self.fail_record(write.token, ClientError::LeaseLost);

@@ -65,7 +65,10 @@ impl Writer<'_> {
         let first = (prior.after >> log2) as u32;
         let last = if is_append { (self.file.size.planned() >> log2) as u32 } else { first };
         for index in first..=last.max(first) {
-            match self.chunk_handler().prepare(index, false, since, fx) {
+            let ready = self.chunk_handler().prepare(index, false, since, fx);
+            let encoded_at = self.chunks.stripe(index).and_then(|stripe| stripe.hides_ops_before);
+            let was_truncated = was_truncated || encoded_at > Some(prior.begun.newest_chunk);
+            match ready {
                 Ready::Hole if was_truncated => return unknown_after_truncation(),
                 Ready::Hole => continue,
                 Ready::Lost => return unknown_after_truncation(),
@@ -91,7 +94,7 @@ impl Writer<'_> {
     }
 }
 
-/// The file was truncated after the operation was submitted, which may have removed the evidence of it.
+/// The file was truncated or encoded after the operation was submitted, which may have removed the evidence of it.
 fn unknown_after_truncation() -> Lookup {
     coverage_point!("client.tried-before-a-cut");
     Lookup::Unknown

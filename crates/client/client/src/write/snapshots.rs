@@ -16,9 +16,9 @@ use wire::file_snapshots::{SnapshotId, bitmap_range};
 use wire::names::MetaError;
 
 impl Writer<'_> {
-    /// Whether the first of these blocks may be inherited from a base.
+    /// Whether the first of these blocks may be inherited from a stripe or a base.
     pub(super) fn is_inheritable(&self, blocks: ChunkRange) -> bool {
-        self.lease.base_at(blocks.file_offset(self.chunks.chunk_log2())).is_some()
+        self.chunks.below(self.lease, blocks).is_some()
     }
 
     /// Returns whether blocks of a chunk that is ready for use can be written, or `None` while that is being found out.
@@ -37,7 +37,14 @@ impl Writer<'_> {
             let (owner, goal) =
                 (Owner::Writes { ino, epoch: self.lease.epoch()?, index }, Goal::Shared { snapshot: terms.newest });
             let runs = std::iter::once(u64::from(index) << log2..u64::from(index + 1) << log2).collect();
-            self.fetches.add_order(Order { owner, goal, source: SnapshotId::current(ino), runs, limit: u64::MAX });
+            self.fetches.add_order(Order {
+                owner,
+                goal,
+                source: SnapshotId::current(ino),
+                runs,
+                limit: u64::MAX,
+                stripe: None,
+            });
         }
         let start = blocks.file_offset(log2);
         Some(self.chunks.shared(index)?.and_then(|shared| {
@@ -48,17 +55,17 @@ impl Writer<'_> {
         }))
     }
 
-    /// The largest record. That of a clone leaves space in the chunk's tail for its bitmap.
+    /// The largest record. It leaves space in the chunk's tail for a bitmap, which any chunk may turn out to need.
     pub(super) fn record_max(&self) -> u32 {
-        let limit = if self.lease.snapshots().base.is_some() { TAIL_BYTES_MAX as u32 / 2 } else { u32::MAX };
-        self.env.config().record_max.min(limit)
+        self.env.config().record_max.min(TAIL_BYTES_MAX as u32 / 2)
     }
 
     /// Whether the chunk can take the records that a write to these blocks may need.
     pub(super) fn has_capacity(&self, blocks: ChunkRange) -> bool {
-        self.chunks.get(blocks.index).is_some_and(|chunk| match self.lease.snapshots().base {
-            Some(_) => chunk.has_capacity_for_clone(blocks.length, bitmap_range(self.chunks.chunk_log2()).1),
-            None => chunk.has_capacity(blocks.length, self.env.rules().requests_are_bounded),
+        let has_bitmap = self.lease.snapshots().base.is_some() || self.chunks.stripe(blocks.index).is_some();
+        self.chunks.get(blocks.index).is_some_and(|chunk| match has_bitmap {
+            true => chunk.has_capacity_for_clone(blocks.length, bitmap_range(self.chunks.chunk_log2()).1),
+            false => chunk.has_capacity(blocks.length, self.env.rules().requests_are_bounded),
         })
     }
 

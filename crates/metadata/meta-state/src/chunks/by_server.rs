@@ -54,7 +54,7 @@ fn lowest_pair(chunk: &ChunkRecord) -> Option<(CsId, CsId)> {
     Some((lowest, servers().filter(|cs| *cs != lowest).min().unwrap_or(lowest)))
 }
 
-fn decrement<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K) {
+pub(super) fn decrement<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K) {
     if let Entry::Occupied(mut count) = counts.entry(key) {
         *count.get_mut() -= 1;
         if *count.get() == 0 {

@@ -4,6 +4,7 @@ use super::admin_state::check_admin_states;
 use super::index::Chunks;
 use super::record::{ChunkRecord, MapRow, Tombstone, get, losses, mapped};
 use super::servers::{check_servers, is_known};
+use super::stripes::{StripeRecord, stripe};
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, KeyReader, LOSS, MAP, TOMBSTONE, prefix_end, system};
 use std::collections::BTreeSet;
@@ -57,7 +58,19 @@ impl Chunks {
                 ));
             }
         }
-        if let Some(chunk) = self.lost().iter().find(|chunk| get(kv, **chunk).is_none()) {
+        for (_, id) in self.stripes.from((InodeId::NONE, 0)) {
+            let is_right = |record: &StripeRecord| {
+                id.0 < next
+                    && get(kv, record.origin.chunk).is_none()
+                    && record.servers().all(|cs| !cs.is_some() || is_known(kv, cs))
+            };
+            if !stripe(kv, id).as_ref().is_some_and(is_right) {
+                return Err(format!("stripe {id} is inconsistent: {:?}", stripe(kv, id)));
+            }
+        }
+        if let Some(chunk) =
+            self.lost().iter().find(|chunk| get(kv, **chunk).is_none() && stripe(kv, **chunk).is_none())
+        {
             return Err(format!("chunk {chunk} is marked as lost but does not exist"));
         }
         if table::scan::<MapRow, K>(kv, &[MAP]).count() as u64 != count {
@@ -77,6 +90,8 @@ impl Chunks {
                         c.view
                     ));
                 }
+            } else if self.stripes.shard_on(cs, chunk) == Some(replica) {
+                return Err(format!("tombstone for shard {replica} of stripe {chunk} on {cs}, which is in use"));
             } else if chunk.0 >= next {
                 return Err(format!("tombstone for chunk {chunk}, which was never allocated"));
             }

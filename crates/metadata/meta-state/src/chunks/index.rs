@@ -1,14 +1,15 @@
 //! In-memory indexes over the chunk tables, so that queries do not scan all chunks.
 
 use super::admin_state::{AdminState, open_admin_states, put_admin_state};
-use super::by_server::ReplicaIndex;
+use super::by_server::{ReplicaIndex, decrement};
 use super::gaps::open_gaps;
 use super::record::{
-    ChunkRecord, MapRow, Tombstone, chunk_key, file_chunks, get, map_prefix, open_losses, remove_losses,
-    tombstone_prefix,
+    ChunkRecord, MapRow, Tombstone, chunk_key, file_chunks, get, last_index, map_prefix, mapped, open_losses,
+    remove_losses, tombstone_prefix,
 };
 use super::salvage::{lost_key, open_lost};
 use super::servers::open_servers;
+use super::stripes::Stripes;
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, MAP, RowError, TOMBSTONE};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,12 +32,15 @@ pub struct Chunks {
     /// The number of chunks after the first, for each file that has any.
     later_chunks: BTreeMap<InodeId, u32>,
     total: u64,
+    pub(crate) stripes: Stripes,
+    /// The number of chunks that lie over a stripe, for each file that has any.
+    pub(super) overlays: BTreeMap<InodeId, u64>,
 }
 
 impl Chunks {
     /// Reads and validates every row of this module, and builds the indexes.
     pub fn open<K: Kv>(kv: &K) -> Result<Chunks, RowError> {
-        let mut x = Chunks::default();
+        let mut x = Chunks { stripes: Stripes::open(kv)?, ..Chunks::default() };
         table::read_all::<ChunkRecord, K>(kv, CHUNK, |mut k, row| {
             let chunk = ChunkId(k.u64()?);
             x.update_indexes(chunk, None, Some(&row));
@@ -68,6 +72,12 @@ impl Chunks {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => _ = self.later_chunks.remove(&c.ino),
             },
+            _ => {}
+        }
+        let is_overlay = |c: &ChunkRecord| self.stripes.at(c.ino, c.index).is_some();
+        match (before, after) {
+            (None, Some(c)) if is_overlay(c) => *self.overlays.entry(c.ino).or_default() += 1,
+            (Some(c), None) if is_overlay(c) => decrement(&mut self.overlays, c.ino),
             _ => {}
         }
         if let Some(c) = before {
@@ -115,12 +125,29 @@ impl Chunks {
         self.free_some(kv, ino, first, usize::MAX, index);
     }
 
-    /// Removes at most `count` chunks of a file from chunk index `first` on, and adds tombstones for their replicas at
-    /// log index `index`. Returns the number of chunks removed.
+    /// Removes at most `count` chunks and stripes of a file from chunk index `first` on, and adds tombstones for their replicas
+    /// at log index `index`. Returns the number removed.
     pub fn free_some<K: Kv>(&mut self, kv: &mut K, ino: InodeId, first: u32, count: usize, index: u64) -> usize {
         let chunks: Vec<(u32, ChunkId)> = file_chunks(kv, ino, first).take(count).collect();
         chunks.iter().for_each(|(_, chunk)| self.free(kv, *chunk, index));
-        chunks.len()
+        let stripes = Vec::from_iter(self.stripes.in_file(ino, first).take(count - chunks.len()));
+        stripes.iter().for_each(|(_, stripe)| self.free_stripe(kv, *stripe, index));
+        chunks.len() + stripes.len()
+    }
+
+    /// Whether a file has a chunk or a stripe at an index.
+    pub fn is_stored<K: Kv>(&self, kv: &K, ino: InodeId, index: u32) -> bool {
+        mapped(kv, ino, index).is_some() || self.stripes.at(ino, index).is_some()
+    }
+
+    /// Returns the last index at which a file has a chunk or a stripe.
+    pub fn last_stored<K: Kv>(&self, kv: &K, ino: InodeId) -> Option<u32> {
+        last_index(kv, ino).max(self.stripes.in_file(ino, 0).next_back().map(|(index, _)| index))
+    }
+
+    /// Returns the number of a file's stripes that no chunk lies over.
+    pub fn count_bare_stripes(&self, ino: InodeId) -> u64 {
+        self.stripes.of_file(ino).stripes - self.overlays.get(&ino).copied().unwrap_or(0)
     }
 
     /// Removes a chunk from its file, and adds tombstones for its replicas at log index `index`.
@@ -188,7 +215,7 @@ impl Chunks {
     }
     /// Returns the number of entries in the indexes.
     pub fn index_entries(&self) -> u64 {
-        self.by_server.entries() + (self.degraded.len() + self.later_chunks.len()) as u64
+        self.by_server.entries() + self.stripes.entries() + (self.degraded.len() + self.later_chunks.len()) as u64
     }
     /// Returns the number of a file's chunks with an index above 0.
     pub fn count_after_first(&self, ino: InodeId) -> u32 {

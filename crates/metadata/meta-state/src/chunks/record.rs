@@ -109,7 +109,10 @@ pub fn get<K: Kv>(kv: &K, chunk: ChunkId) -> Option<ChunkRecord> {
 /// Returns true if this state may have allocated the replica. If not, the replica comes from a newer state.
 pub fn may_have_allocated<K: Kv>(kv: &K, chunk: ChunkId, replica: ReplicaId) -> bool {
     chunk.0 < table::counter(kv, table::system::NEXT_CHUNK, 1)
-        && get(kv, chunk).map_or_else(|| !super::gaps::is_skipped(kv, chunk), |c| replica.0 < c.next_replica_id)
+        && get(kv, chunk).map_or_else(
+            || !super::gaps::is_skipped(kv, chunk) || super::stripe(kv, chunk).is_some(),
+            |c| replica.0 < c.next_replica_id,
+        )
 }
 
 /// Returns all chunks with an id above `after`, in id order.

@@ -23,7 +23,7 @@ pub(super) fn lost_key(ino: InodeId, chunk: ChunkId) -> KeyBuf {
 }
 
 /// Returns the start of the era that leaves room for a whole era after `n`.
-fn next_era(n: u32) -> u32 {
+pub(super) fn next_era(n: u32) -> u32 {
     (n / ERA).checked_add(2).and_then(|era| era.checked_mul(ERA)).unwrap_or(n)
 }
 
@@ -57,9 +57,9 @@ pub(super) fn open_lost<K: Kv>(kv: &K) -> Result<BTreeSet<ChunkId>, RowError> {
 }
 
 impl Chunks {
-    /// Marks a chunk as lost, or removes the mark. Returns the chunk's file if the mark changed.
+    /// Marks a chunk or a stripe as lost, or removes the mark. Returns the chunk's file if the mark changed.
     pub fn set_lost<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, is_lost: bool) -> Option<InodeId> {
-        let ino = get(kv, chunk)?.ino;
+        let ino = get(kv, chunk).map(|record| record.ino).or_else(|| Some(super::stripe(kv, chunk)?.ino))?;
         let has_changed = if is_lost { self.lost.insert(chunk) } else { self.lost.remove(&chunk) };
         match is_lost {
             true => table::put(kv, &lost_key(ino, chunk), &Lost),
@@ -70,6 +70,9 @@ impl Chunks {
 
     /// Moves every chunk to a new era, and cancels its join and its unused replica ids.
     pub fn begin_era<K: Kv>(&mut self, kv: &mut K) {
+        for (_, stripe) in Vec::from_iter(self.stripes.from((InodeId::NONE, 0))) {
+            self.begin_era_of(kv, stripe);
+        }
         for chunk in all_after(kv, ChunkId::NONE).collect::<Vec<_>>() {
             let Some(before) = get(kv, chunk) else { continue };
             let view = View { ver: ViewVer(next_era(before.view.ver.0)), joiner: None, ..before.view.clone() };

@@ -273,6 +273,15 @@ messages! {
     value_invalidated(resource, space): Lock,
         "the value block of {resource} in lockspace {space} is invalid, because its writer died while holding the lock";
 
+    // Erasure coding.
+    encoding_set(file, scheme, after): Encoding, "chunks of {file} are encoded as {scheme} after {after} without writes";
+    encoding_removed(file): Encoding, "{file} is no longer erasure coded";
+    encoding_failed(file, reason): EncodingFailed, "the erasure coding of {file} is held up: {reason}";
+    stripes_degraded(count): EncodingFailed, "{count} erasure-coded chunks lack shards";
+    stripes_unreadable(count): EncodingFailed,
+        "{count} erasure-coded chunks have too few shards left, and reading them waits or fails; see `pstorage metadata lost`";
+    stripes_complete(): Encoding, "all erasure-coded chunks have all their shards again";
+
     // The HA manager.
     ha_configured(summary): Ha, "the HA configuration was changed: {summary}";
     ha_manager_started(node): Ha, "the HA manager of node {node} has started";

@@ -4,7 +4,7 @@ use super::{SnapshotRow, row, rows, snapshot_key};
 use crate::kv::Kv;
 use crate::router::State;
 use crate::salvage::IDS_PER_MS;
-use crate::{FILE_MAX, chunks, namespace, table};
+use crate::{FILE_MAX, namespace, table};
 use std::collections::BTreeSet;
 use types::{CsId, InodeId, SessionId};
 use wire::file_snapshots::{
@@ -73,7 +73,7 @@ impl<K: Kv> State<K> {
         let first = self.visible_row(base)?;
         let inode = namespace::live(&self.kv, ino).ok_or(Refusal::NoFile)?;
         let is_empty = inode.inline_data.is_none()
-            && chunks::last_index(&self.kv, ino).is_none()
+            && self.chunks.last_stored(&self.kv, ino).is_none()
             && self.snapshots.get(ino).is_none_or(|file| file.highest == 0 && file.terms.base.is_none());
         let fits = inode.size >= first.snapshot.size && inode.layout.chunk_log2 <= CLONE_CHUNK_LOG2_MAX;
         ensure(is_empty && fits, Refusal::NotEmpty)?;

@@ -4,12 +4,14 @@ use super::{FileSnapshots, row, rows};
 use crate::kv::Kv;
 use crate::namespace;
 use crate::router::State;
+use std::ops::Range;
 use types::{ChunkId, InodeId, SessionId};
 use wire::file_snapshots::{
     Listed, Listing, MAP_INDEXES, MappedChunk, Query, Reply, Snapshot, SnapshotId, SnapshotMap,
 };
 use wire::locks::LockFamily;
 use wire::names::{FileKind, MetaError};
+use wire::stripes::StripeLocation;
 
 impl<K: Kv> State<K> {
     /// Returns the files that take part in native snapshots.
@@ -20,6 +22,16 @@ impl<K: Kv> State<K> {
     /// Returns a file's snapshots, oldest first, including deleted ones that clones need.
     pub fn snapshots_of(&self, ino: InodeId) -> impl DoubleEndedIterator<Item = Snapshot> {
         rows(&self.kv, ino).map(|row| row.snapshot)
+    }
+
+    /// Whether a snapshot exists, if only for its clones.
+    pub fn has_snapshot(&self, ino: InodeId, id: u32) -> bool {
+        self.kv.get(&super::snapshot_key(SnapshotId { ino, id })).is_some()
+    }
+
+    /// Whether a file or one of its snapshots has a base.
+    pub fn is_clone(&self, ino: InodeId) -> bool {
+        self.snapshots.terms(ino).base.is_some() || rows(&self.kv, ino).any(|row| row.base.is_some())
     }
 
     /// Whether writes to a file still name a snapshot that has been removed.
@@ -59,14 +71,20 @@ impl<K: Kv> State<K> {
             Query::Map { snapshot, first } => {
                 let (size, base, inline, newest) = match row(&self.kv, snapshot) {
                     Some(row) => (row.snapshot.size, row.base, row.inline, row.newest_chunk),
+                    None if snapshot.id == SnapshotId::STRIPES => {
+                        (u64::MAX, self.snapshots.terms(ino).base, None, self.newest_chunk())
+                    }
                     None if snapshot.id == SnapshotId::CURRENT => {
                         let inline = inode.inline_data.map(|data| data.0).filter(|data| !data.is_empty());
                         (inode.size, self.snapshots.terms(ino).base, inline, self.newest_chunk())
                     }
                     None => return Err(MetaError::NotFound),
                 };
-                let (chunks, end) = self.map_chunks(ino, first, newest);
-                Ok(Reply::Map(SnapshotMap { size, chunk_log2: inode.layout.chunk_log2, base, inline, chunks, end }))
+                let (mut chunks, end) = self.map_chunks(ino, first, newest);
+                let (stripes, end) = self.map_stripes(ino, first..end, newest);
+                chunks.retain(|chunk| chunk.index < end && snapshot.id != SnapshotId::STRIPES);
+                let map = SnapshotMap { size, chunk_log2: inode.layout.chunk_log2, base, inline, chunks, end };
+                Ok(if stripes.is_empty() { Reply::Map(map) } else { Reply::MapWithStripes(map, stripes) })
             }
         }
     }
@@ -85,6 +103,18 @@ impl<K: Kv> State<K> {
             is_full: file.terms.is_full,
             is_trimming: file.needs_trim,
         }
+    }
+
+    /// Like [`Self::map_chunks`], for the stripes within a range of indexes.
+    fn map_stripes(&self, ino: InodeId, indexes: Range<u32>, newest: ChunkId) -> (Vec<StripeLocation>, u32) {
+        let mut all = self.file_stripes(ino, indexes.start).take_while(|(_, record)| record.index < indexes.end);
+        let page = all.by_ref().take(MAP_INDEXES).filter(|(_, record)| record.origin.chunk <= newest);
+        let stripes = page.map(|(id, record)| {
+            let mut location = record.location(id);
+            location.servers.retain(|_| !self.lost_chunks().contains(&id));
+            location
+        });
+        (stripes.collect(), all.next().map_or(indexes.end, |(_, record)| record.index))
     }
 
     /// Returns a page of the chunks up to the id `newest`, and the index at which it ends.

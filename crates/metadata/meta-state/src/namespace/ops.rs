@@ -7,7 +7,8 @@ use super::{LINK_MAX, NORM_MAX, ROOT, TARGET_MAX};
 use crate::kv::Kv;
 use crate::table::{self, Blob, COUNTER_END, system};
 use types::{
-    CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, INLINE_MAX, InodeId, Layout, LayoutChange, LayoutKind, LeaseEpoch, SessionId,
+    CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, Encoding, INLINE_MAX, InodeId, Layout, LayoutChange, LayoutKind, LeaseEpoch,
+    SessionId,
 };
 use wire::details::AclKind;
 use wire::modes::SET_GID;
@@ -57,6 +58,15 @@ pub fn layout_error(layout: &Layout) -> Option<MetaError> {
         && layout.norm <= NORM_MAX
         && layout.domain <= 4;
     (!valid).then_some(MetaError::Invalid)
+}
+
+/// Like [`layout_error`], but allows an encoding from its feature level on.
+pub(super) fn layout_error_in<K: Kv>(kv: &K, layout: &Layout) -> Option<MetaError> {
+    match layout.encoding().filter(|_| crate::settings::level(kv) >= wire::stripes::ENCODING_LEVEL) {
+        Some(_) if layout.chunk_log2 > Encoding::CHUNK_LOG2_MAX => Some(MetaError::Invalid),
+        Some(_) => layout_error(&layout.with_encoding(None)),
+        None => layout_error(layout),
+    }
 }
 
 /// Checks that `name` is a valid directory entry name.
@@ -181,6 +191,7 @@ impl Namespace {
             MetaOp::Removexattr { ino, name } => self.remove_xattr(kv, *ino, name, time).map(done),
             MetaOp::SetLayout { ino, change } => self.set_layout(kv, *ino, *change, chunks, time).map(done),
             MetaOp::SetTier { ino, tier } => self.set_tier(kv, *ino, *tier).map(done),
+            MetaOp::SetEncoding { ino, encoding } => self.set_encoding(kv, *ino, *encoding).map(done),
             MetaOp::Lookup { .. }
             | MetaOp::Getattr { .. }
             | MetaOp::Parent { .. }
@@ -231,7 +242,7 @@ impl Namespace {
             return Err(MetaError::Invalid);
         }
         let layout = change.of(inode.layout);
-        if let Some(e) = layout_error(&layout) {
+        if let Some(e) = layout_error_in(kv, &layout) {
             return Err(e);
         }
         // The chunk size cannot change once the file has chunks.
@@ -252,6 +263,17 @@ impl Namespace {
         }
         let before = inode.footprint();
         inode.layout.tier = tier;
+        self.rewrite(kv, ino, before, &inode);
+        Ok(())
+    }
+
+    fn set_encoding<K: Kv>(&mut self, kv: &mut K, ino: InodeId, encoding: Option<Encoding>) -> Result<(), MetaError> {
+        let mut inode = live(kv, ino).ok_or(MetaError::NotFound)?;
+        let before = inode.footprint();
+        inode.layout = inode.layout.with_encoding(encoding);
+        if !matches!(inode.kind, FileKind::File | FileKind::Dir) || layout_error_in(kv, &inode.layout).is_some() {
+            return Err(MetaError::Invalid);
+        }
         self.rewrite(kv, ino, before, &inode);
         Ok(())
     }
@@ -297,7 +319,7 @@ impl Namespace {
         spec: InodeSpec<'_>,
         ctx: &OpContext,
     ) -> Result<Applied, MetaError> {
-        if let Some(e) = spec.layout.as_ref().and_then(layout_error) {
+        if let Some(e) = spec.layout.and_then(|layout| layout_error_in(kv, &layout)) {
             return Err(e);
         }
         let (parent_dir, umask, exact) = (dir(kv, parent)?, spec.umask, spec.new.exact);
@@ -329,7 +351,7 @@ impl Namespace {
                 _ => Err(MetaError::Exists),
             };
         }
-        if let Some(e) = layout.as_ref().and_then(layout_error) {
+        if let Some(e) = layout.and_then(|layout| layout_error_in(kv, &layout)) {
             return Err(e);
         }
         if body.is_some_and(|b| b.len() > INLINE_MAX) {

@@ -82,6 +82,7 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         | MetaOp::KeepCs { .. }
         | MetaOp::MaintainCs { .. }
         | MetaOp::SetTier { .. }
+        | MetaOp::SetEncoding { .. }
         | MetaOp::ChangePassword { .. }
         | MetaOp::Revoke { .. }
         | MetaOp::Settings

@@ -101,7 +101,8 @@ impl Inode {
         let inline = self.inline_data.as_ref().map_or(0, |data| data.0.len() as u64);
         let (size, inline) = if self.kind == FileKind::File { (self.size, inline) } else { (0, 0) };
         let parent = if self.flags & DYING == 0 { self.parent } else { InodeId::NONE };
-        Footprint { size, inline, parent, is_directory: self.kind == FileKind::Dir, redundancy: self.redundancy() }
+        let (is_directory, is_encoded) = (self.kind == FileKind::Dir, self.layout.encoding().is_some());
+        Footprint { size, inline, parent, is_directory, is_encoded, redundancy: self.redundancy() }
     }
 }
 
@@ -115,6 +116,7 @@ pub(super) struct Footprint {
     /// The directory in which the inode counts, or `NONE` if it is being removed.
     pub parent: InodeId,
     pub is_directory: bool,
+    is_encoded: bool,
     redundancy: Option<[u8; 4]>,
 }
 
@@ -139,6 +141,8 @@ pub struct Totals {
     pub bytes: u128,
     /// Total size of the inline data of regular files.
     pub inline: u64,
+    /// Number of inodes whose layout has an encoding.
+    pub encoded: u64,
 }
 
 impl Totals {
@@ -157,6 +161,7 @@ impl Totals {
     fn resize(&mut self, before: Footprint, after: Footprint) {
         self.bytes = self.bytes + u128::from(after.size) - u128::from(before.size);
         self.inline = self.inline + after.inline - before.inline;
+        self.encoded = self.encoded + u64::from(after.is_encoded) - u64::from(before.is_encoded);
     }
 }
 

@@ -9,9 +9,12 @@ use crate::tokens::Tokens;
 use crate::volumes::{self, attachments};
 use host::node::Effects;
 use meta_state::AccessChange;
+use std::collections::BTreeSet;
 use trust::{Identity, Role};
+use types::InodeId;
 use types::{Incarnation, NodeId};
 use wire::access::{AccessMsg, Redemption, Reply, Rights};
+use wire::stripes::{FILES_MAX, StripeMsg};
 use wire::volume::{StoreMsg, VolumeMsg};
 use wire::{Msg, ToMds};
 
@@ -85,6 +88,11 @@ impl MetaServer {
                 };
                 return fx.send.push((from, reply.into()));
             }
+            Msg::Stripe(query) => {
+                let shown = BTreeSet::from_iter(files_of(&query).iter().copied().filter(|ino| scoped.includes(*ino)));
+                let reply = self.encoding().answer(*query, |ino| shown.contains(&ino));
+                return fx.send.extend(reply.map(|reply| (from, reply.into())));
+            }
             Msg::Volume(ref query) => !matches!(**query, VolumeMsg::Report(_)),
             _ => true,
         };
@@ -95,5 +103,13 @@ impl MetaServer {
 
     fn tokens(&mut self) -> Tokens<'_> {
         Tokens { cx: &self.cx, log: &mut self.log, members: &self.members }
+    }
+}
+
+fn files_of(query: &StripeMsg) -> &[InodeId] {
+    match query {
+        StripeMsg::QueryFiles { files, .. } => &files[..files.len().min(FILES_MAX)],
+        StripeMsg::ListStripes { ino, .. } => std::slice::from_ref(ino),
+        _ => &[],
     }
 }

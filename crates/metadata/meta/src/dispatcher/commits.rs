@@ -150,6 +150,8 @@ impl MetaServer {
                 let result = if let Outcome::Snapshots(result) = outcome { result } else { Err(Refusal::Invalid) };
                 self.snapshots().on_applied(job, result, fx);
             }
+            OnApply::Encoding(job) => self.encoding().on_applied(job, outcome, fx),
+            OnApply::StripesRestored => self.leader.salvage.on_stripes_restored(),
             OnApply::Return(lease) => leases.complete_return(cx, sessions, lease, fx),
             OnApply::Ends { ends, notify } => leases.on_ends_applied(sessions, &ends, notify, fx),
             OnApply::MinLeaseEpoch { ino, session, epoch } => {
@@ -202,6 +204,14 @@ impl MetaServer {
         match done.op {
             MetaOp::ChangeAttachment { ino, .. } => self.writer_fencing().on_changed(ino, fx),
             MetaOp::ChangeSnapshots(_) => self.snapshots().on_op_applied(done.id),
+            MetaOp::SetEncoding { ino, encoding }
+                if matches!(outcome, Outcome::Op { result: Ok(_), replayed: false, .. }) =>
+            {
+                self.leader.encoding.on_encoding_changed(ino);
+                if self.volume_events.admit(self.cx.now) {
+                    self.log.record_event(&self.cx, crate::encoding::change_event(&self.cx, ino, encoding));
+                }
+            }
             _ => {}
         }
         if let Some(result) = self.namespace().on_applied(done, outcome, fx) {

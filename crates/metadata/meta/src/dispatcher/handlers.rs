@@ -4,6 +4,7 @@ use super::{Leader, MetaServer};
 use crate::clients::{ClientHandler, SessionEndings};
 use crate::directories::{BatchReplies, DirectoryHandler};
 use crate::displaced::WriterFencing;
+use crate::encoding::EncodingHandler;
 use crate::grants::{ChunkChecks, FileSizes, GrantHandler, ReplyHandler, WaiterChecks};
 use crate::joins::JoinHandler;
 use crate::maps::MapHandler;
@@ -64,6 +65,11 @@ impl MetaServer {
         let MetaServer { cx, log, servers, volume_events: events, leader, .. } = self;
         let Leader { sessions, leases, snapshots, .. } = leader;
         SnapshotHandler { cx, log, servers, sessions, leases, events, snapshots }
+    }
+
+    pub(super) fn encoding(&mut self) -> EncodingHandler<'_> {
+        let MetaServer { cx, log, servers, leader: Leader { sessions, leases, encoding, .. }, .. } = self;
+        EncodingHandler { cx, log, servers, sessions, leases, encoding }
     }
 
     pub(super) fn salvage(&mut self) -> SalvageHandler<'_> {
@@ -152,7 +158,7 @@ impl MetaServer {
 
     pub(super) fn metadata_reporter(&self) -> MetadataReporter<'_> {
         let MetaServer { cx, log, members, servers, leader, .. } = self;
-        let Leader { hold, sessions, salvage, .. } = leader;
-        MetadataReporter { cx, log, members, hold, servers, sessions, salvage }
+        let Leader { hold, sessions, salvage, encoding, .. } = leader;
+        MetadataReporter { cx, log, members, hold, servers, sessions, salvage, encoding }
     }
 }

@@ -18,6 +18,7 @@ use wire::health::HealthMsg;
 use wire::integrity::IntegrityMsg;
 use wire::names::MetaOp;
 use wire::node_relay::NodeRelay;
+use wire::versions::VersionMsg;
 use wire::volume::VolumeMsg;
 use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
 
@@ -118,7 +119,16 @@ impl MetaServer {
             }
             (_, Msg::Reach(message)) if cx.is_leader() => self.views().handle_reach_message(from, message),
             (NodeId::Cs(cs), Msg::Version(message)) if cx.is_leader() => {
+                if let VersionMsg::Settled { epoch, positions } = &*message {
+                    self.encoding().on_settled(cs, *epoch, positions);
+                }
                 self.snapshots().on_server_message(cs, *message, fx)
+            }
+            (NodeId::Cs(cs), Msg::Stripe(message)) if cx.is_leader() && !leader.hold.is_active(cx) => {
+                self.encoding().on_server_message(cs, *message, fx)
+            }
+            (NodeId::Client(_), Msg::Stripe(query)) => {
+                fx.send.extend(self.encoding().answer(*query, |_| true).map(|reply| (from, reply.into())))
             }
             (NodeId::Cs(cs), Msg::Data(message)) => self.joins().handle_message(cs, message, fx),
             (NodeId::Cs(cs), Msg::CsToMds(message)) if cx.is_leader() => self.route_server(cs, message, fx),
@@ -271,7 +281,7 @@ impl MetaServer {
     /// Routes a message from a chunk server. Leader only.
     fn route_server(&mut self, from: CsId, message: CsToMds, fx: &mut Effects) {
         let MetaServer { cx, log, members, observations, servers, leader, budgets, .. } = self;
-        let Leader { backlog, hold, leases, fences, views, joins, takeovers, .. } = leader;
+        let Leader { backlog, hold, leases, fences, views, joins, takeovers, encoding, .. } = leader;
         if !servers.screen(cx, log, from, &message, fx) {
             return;
         }
@@ -285,8 +295,10 @@ impl MetaServer {
             CsToMds::Inventory { cs, incarnation, part, last, replicas, unusable }
                 if cs == from && servers.is_current(cs, incarnation) =>
             {
+                encoding.on_inventory(cx, cs, (part, last), &replicas, &unusable);
                 servers.record_inventory(cs, part, last, unusable);
-                let is_busy = |chunk| takeovers.contains(chunk) || views.is_changing(chunk);
+                let is_busy =
+                    |chunk| takeovers.contains(chunk) || views.is_changing(chunk) || encoding.is_building(chunk);
                 servers.reconcile(cx, log, hold, &mut budgets.messages, (cs, &replicas), is_busy, fx);
                 if last {
                     self.suspects().check_unusable_replicas(cs);
@@ -356,6 +368,9 @@ impl MetaServer {
 
     /// Returns the reply to an operator's request, unless that follows later.
     fn serve_operator(&mut self, client: NodeId, request: Request) -> Option<Reply> {
+        if matches!(request, Request::Status | Request::UnreadableFiles { .. }) {
+            self.encoding().refresh_count();
+        }
         let cx = &self.cx;
         Some(match request {
             Request::BeginBackup { token, .. } | Request::ReadBackup { token, .. } if !cx.has_proved_access(token) => {
@@ -371,7 +386,12 @@ impl MetaServer {
                 Reply::Status(Box::new(status))
             }
             Request::RestoreReport { after } => Reply::Page(reporting::reported_files(cx, after)),
-            Request::UnreadableFiles { after } => Reply::Page(reporting::unreadable_files(cx, &self.servers, after)),
+            Request::UnreadableFiles { after } => Reply::Page(reporting::unreadable_files(
+                cx,
+                &self.servers,
+                self.leader.encoding.unreadable_files(),
+                after,
+            )),
             Request::AcceptLoss { files, allow_zeros } => self.salvage().accept_loss(files, allow_zeros),
         })
     }

@@ -19,6 +19,7 @@ use crate::details::QuotaWarnings;
 use crate::directories::Directories;
 use crate::displaced::Displaced;
 use crate::divergence::Digests;
+use crate::encoding::Encoding;
 use crate::fences::Fences;
 use crate::grants::Declarations;
 use crate::ha::Watchers;
@@ -105,6 +106,7 @@ struct Leader {
     directories: Directories,
     namespace: Namespace,
     snapshots: Snapshots,
+    encoding: Encoding,
     salvage: Salvage,
     watchers: Watchers,
     coordinator: Coordinator,
@@ -337,7 +339,7 @@ impl MetaServer {
         }
 
         self.clients().check_capacity(fx);
-        self.recovery.sweep_throttle(&self.cx, &self.leader.sessions);
+        self.recovery.sweep_throttle(&self.cx, &self.leader.sessions, self.leader.encoding.builders());
         self.leader.leases.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx);
         self.namespace().sweep(fx);
         self.batch_replies().serve_held_replies(fx);
@@ -363,6 +365,7 @@ impl MetaServer {
         }
         self.leader.fences.retire_sessions(&self.cx, &mut self.log);
         self.snapshots().sweep(fx);
+        self.encoding().sweep(fx);
     }
 }
 
@@ -411,6 +414,7 @@ impl Node for MetaServer {
         for _ in 0..4 {
             self.serve_woken_files(fx);
             self.serve_frozen_files(fx);
+            self.serve_conversions(fx);
             self.takeovers().step_new(fx);
             self.drive_consensus(fx);
             if !self.nodes().serve_confirmed(fx) && !self.leader.leases.has_woken_files() {

@@ -10,6 +10,7 @@ use marks::coverage_point;
 use types::{Incarnation, OpId};
 use types::{InodeId, SessionId};
 use wire::LeaseKind;
+use wire::hello::Features;
 use wire::meta::Grant;
 use wire::names::FileKind;
 use wire::names::{MetaOp, MetaOutcome};
@@ -28,7 +29,9 @@ impl MetaServer {
         if is_in_foreign_directory(&self.cx, id.session, op, &outcome) {
             return details::send_reply(&self.cx, client, id, outcome, fx);
         }
-        if crate::volumes::encryption::is_hidden_query(&self.cx, client, op) {
+        let is_unreadable = outcome.as_ref().is_ok_and(MetaOutcome::has_stripes)
+            && !self.cx.client_supports(client, Features::ERASURE_CODING);
+        if is_unreadable || crate::volumes::encryption::is_hidden_query(&self.cx, client, op) {
             outcome = Err(wire::names::MetaError::Unsupported);
         }
         let mut grant = None;
@@ -142,16 +145,27 @@ impl MetaServer {
             return;
         }
         for (job, files) in self.snapshots().poll(fx) {
-            let mut obstacle = None;
-            for ino in files {
-                let own = self.waiter_checks().check_frozen(ino, fx).or_else(|| {
-                    let is_waiting = self.chunk_checks().prepare_grant(ino, Some(LeaseKind::Read));
-                    is_waiting.then_some("a chunk was being recovered")
-                });
-                obstacle = obstacle.or(own);
-            }
+            let obstacle = files.into_iter().fold(None, |first, ino| first.or(self.vacate(ino, fx)));
             self.snapshots().advance(job, obstacle, fx);
         }
+    }
+
+    /// Continues the commits of erasure coding, which wait for their files in the same way.
+    pub(super) fn serve_conversions(&mut self, fx: &mut Effects) {
+        if self.leader.encoding.has_commits() {
+            for ino in self.encoding().poll_commits() {
+                let obstacle = self.vacate(ino, fx);
+                self.encoding().advance_commit(ino, obstacle, fx);
+            }
+        }
+    }
+
+    /// Recalls the leases on a frozen file and settles its chunks. Returns what still stands in the way.
+    fn vacate(&mut self, ino: InodeId, fx: &mut Effects) -> Option<&'static str> {
+        self.waiter_checks().check_frozen(ino, fx).or_else(|| {
+            let is_waiting = self.chunk_checks().prepare_grant(ino, Some(LeaseKind::Read));
+            is_waiting.then_some("a chunk was being recovered")
+        })
     }
 
     /// Serves the layout change at the head of the queue. Returns true if the next waiter may be served.

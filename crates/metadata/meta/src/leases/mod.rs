@@ -3,6 +3,7 @@
 //! `docs/internals/protocols/sessions-and-leases.md`.
 
 mod by_session;
+mod confirmations;
 mod file;
 mod file_table;
 mod frozen;
@@ -53,6 +54,7 @@ pub(crate) struct Leases {
     /// Sessions that may have a file open without holding a lease on it.
     openers: Openers,
     lasts: LastRecords,
+    confirmations: confirmations::Confirmations,
     /// For each file, the number of unapplied proposals that a grant must wait for: size updates, truncations and
     /// unlinks.
     pending_updates: BTreeMap<InodeId, u32>,
@@ -118,6 +120,10 @@ impl Leases {
 
     pub fn is_recalled(&self, ino: InodeId, session: SessionId) -> bool {
         self.is(ino, |file| file.holders.get(&session).is_some_and(|held| held.recalled.is_some()))
+    }
+
+    pub fn holders(&self, ino: InodeId) -> impl Iterator<Item = SessionId> {
+        self.files.get(&ino).into_iter().flat_map(|file| file.holders.keys().copied())
     }
 
     pub fn has_holders(&self, ino: InodeId) -> bool {

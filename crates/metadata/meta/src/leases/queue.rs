@@ -134,7 +134,9 @@ impl Leases {
             coverage_point!("lease.waits-for-pages");
             return Conflicts::Pending;
         }
-        Conflicts::None
+        let is_confirmed_elsewhere =
+            waiter.want == LeaseKind::Write && self.confirmations.block(cx, ino, waiter.session);
+        if is_confirmed_elsewhere { Conflicts::Pending } else { Conflicts::None }
     }
 
     /// Decides how to treat the file's revoked writer before `waiter` is granted the file, and carries it out.
@@ -258,7 +260,12 @@ impl Leases {
     ) -> Option<Grant> {
         let incarnation = sessions.get(session)?.incarnation;
         let meta_state::InodeView { attr, layout, zero, .. } = cx.state.inode(ino)?;
-        let chunks = cx.state.all_chunks(ino).take(GRANT_CHUNKS);
+        // Only the reply to `Map` can say that a chunk lies over a stripe.
+        let chunks = cx
+            .state
+            .all_chunks(ino)
+            .take(GRANT_CHUNKS)
+            .filter(|(index, ..)| cx.state.stripes().at(ino, *index).is_none());
         let chunks =
             chunks.filter_map(|(index, chunk, _)| self.chunk_grant(cx, sessions, session, index, chunk)).collect();
         let held = self.files.get(&ino).and_then(|f| f.holders.get(&session));

@@ -86,6 +86,7 @@ impl Leases {
         let ReturnedLease { session, ino, epoch, lasts } = lease;
         if self.file(ino).holders.get(&session).is_some_and(|held| held.epoch <= epoch) {
             let held = self.files.remove_holder(ino, session);
+            self.confirmations.remove(ino, session);
             match held.as_ref().is_some_and(|held| held.recalled.is_some()) {
                 true => self.openers.insert(ino, session),
                 false => self.openers.remove(ino, session),
@@ -294,6 +295,7 @@ impl Leases {
             }
         }
 
+        self.confirmations.expire(now);
         for (ino, session, epoch) in unacknowledged {
             self.propose_min_lease_epoch(cx, log, ino, session, epoch);
         }

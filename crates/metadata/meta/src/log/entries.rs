@@ -49,6 +49,8 @@ pub(crate) enum OnApply {
     Settled { session: SessionId },
     FencingEnded { ino: InodeId, session: SessionId },
     Snapshots(u64),
+    Encoding(LeaseEpoch),
+    StripesRestored,
     JoinCancelled { chunk: ChunkId },
     Ends { ends: Vec<(InodeId, LeaseEpoch)>, notify: Option<SessionId> },
     Reaped,

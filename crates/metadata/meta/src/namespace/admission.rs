@@ -20,6 +20,7 @@ use wire::details::REPORTED_SIZES_MAX;
 use wire::file_snapshots::SNAPSHOT_LEVEL;
 use wire::locks::LockResult;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::stripes::ENCODING_LEVEL;
 use wire::volume::MARKS_XATTR;
 
 /// Refuses an operation, or queues it elsewhere, before it is proposed.
@@ -86,6 +87,7 @@ impl Admission<'_> {
         self.members
             .check_removal(cx, self.log, op)
             .or_else(|| self.servers.check_release(cx, op))
+            .or_else(|| check_encoding(cx, self.servers, op))
             .or_else(|| check_new_member(cx, NodeId::Client(request.client), op))
             .or_else(|| capacity::check(cx, op))
             .or_else(|| volumes::check_removal(&cx.state, op))
@@ -111,6 +113,13 @@ fn check_snapshots(cx: &Context, request: &OpRequest) -> Option<MetaError> {
             volumes::is_hidden_from(cx, request.client, *ino, LeaseKind::Write).then_some(MetaError::Unsupported)
         }
         _ => None,
+    }
+}
+
+fn check_encoding(cx: &Context, servers: &ChunkServers, op: &MetaOp) -> Option<MetaError> {
+    match op {
+        MetaOp::SetEncoding { .. } if cx.state.feature_level() < ENCODING_LEVEL => Some(MetaError::LevelTooLow),
+        _ => crate::encoding::check_scheme(cx, servers, op),
     }
 }
 

@@ -147,9 +147,10 @@ impl<'a> Permissions<'a> {
             | MetaOp::MakeTmpfile { parent: ino, .. }
             | MetaOp::SetAcl { ino, .. } => is_ordinary(ino),
             // The root directory has the cluster's default layout, and its flags apply to the reserved names.
-            MetaOp::SetLayout { ino, .. } | MetaOp::SetTier { ino, .. } | MetaOp::SetFlags { ino, .. } => {
-                is_ordinary(ino) && *ino != ROOT
-            }
+            MetaOp::SetLayout { ino, .. }
+            | MetaOp::SetTier { ino, .. }
+            | MetaOp::SetEncoding { ino, .. }
+            | MetaOp::SetFlags { ino, .. } => is_ordinary(ino) && *ino != ROOT,
             MetaOp::Setattr { ino, set } => {
                 is_ordinary(ino) || *set == SetAttr { atime: set.atime, mtime: set.mtime, ..SetAttr::default() }
             }

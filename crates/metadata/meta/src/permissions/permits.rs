@@ -26,10 +26,10 @@ impl ScopedClient<'_> {
             wanted.entry(*chunk).or_default().extend(snapshot);
         }
         let permits = wanted.into_iter().filter_map(|(chunk, mut snapshots)| {
-            let record = state.chunk(chunk)?;
-            let file = record.ino;
+            let record = state.chunk(chunk);
+            let file = record.as_ref().map(|record| record.ino).or_else(|| Some(state.stripe(chunk)?.ino))?;
             let held = self.session.and_then(|session| Some((session, leases.lease_of(file, session)?)));
-            let lease = held.map(|(session, (kind, epoch))| LeasePermit {
+            let lease = held.zip(record).map(|((session, (kind, epoch)), record)| LeasePermit {
                 file,
                 session,
                 epoch,

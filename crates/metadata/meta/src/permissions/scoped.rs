@@ -238,7 +238,9 @@ impl<'a> ScopedClient<'a> {
             }
             MetaOp::Setxattr { ino, name, value, .. } => self.may_set(*ino, name, value),
             MetaOp::Removexattr { ino, name } => self.may_set(*ino, name, &[]),
-            MetaOp::SetLayout { ino, .. } | MetaOp::SetTier { ino, .. } => self.may(Rights::MANAGE, *ino),
+            MetaOp::SetLayout { ino, .. } | MetaOp::SetTier { ino, .. } | MetaOp::SetEncoding { ino, .. } => {
+                self.may(Rights::MANAGE, *ino)
+            }
             MetaOp::Mkdir { parent, name, new } => {
                 manages && *parent == ROOT && name == DIRECTORY.as_bytes() && (new.uid, new.mode) == (0, 0o700)
             }

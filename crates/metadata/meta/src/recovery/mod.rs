@@ -23,7 +23,7 @@ use planner::{Planner, Scans};
 use std::collections::BTreeMap;
 use throttle::Throttle;
 use trim::Trim;
-use types::{ChunkId, InodeId};
+use types::{ChunkId, CsId, InodeId};
 use wire::names::MetaOp;
 use wire::server::REPLICA_OVERHEAD_BYTES;
 
@@ -56,9 +56,9 @@ impl Recovery {
         }
     }
 
-    /// Adjusts the rate limit to the clients' latency.
-    pub fn sweep_throttle(&mut self, cx: &Context, sessions: &Sessions) {
-        self.throttle.sweep(cx, sessions);
+    /// Adjusts the rate limit to the clients' latency. It also applies to the `builders` of shards.
+    pub fn sweep_throttle(&mut self, cx: &Context, sessions: &Sessions, builders: impl Iterator<Item = CsId>) {
+        self.throttle.sweep(cx, sessions, builders);
     }
 
     /// Accounts for the bytes that a server has fetched since its last heartbeat, and returns its rate limit.

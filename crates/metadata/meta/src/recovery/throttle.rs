@@ -106,10 +106,10 @@ impl Throttle {
     }
 
     /// Adjusts the rate if that is due.
-    pub fn sweep(&mut self, cx: &Context, sessions: &Sessions) {
+    pub fn sweep(&mut self, cx: &Context, sessions: &Sessions, builders: impl Iterator<Item = CsId>) {
         let (now, limit) = (cx.now, cx.setting(&LATENCY_GROWTH));
         let resyncing: BTreeSet<CsId> =
-            cx.state.joining().filter_map(|c| Some(cx.state.chunk(c)?.view.joiner?.cs)).collect();
+            cx.state.joining().filter_map(|c| Some(cx.state.chunk(c)?.view.joiner?.cs)).chain(builders).collect();
         self.resyncing_servers = resyncing.len() as u64;
         if !resyncing.is_empty() {
             self.disturbed_until = now + REPORT_LAG;

@@ -31,8 +31,14 @@ fn down(cx: &Context, servers: &ChunkServers) -> BTreeSet<CsId> {
     servers.ids().filter(|cs| !servers.is_running(cx, *cs)).collect()
 }
 
-/// Returns the next files that have a lost chunk, or a chunk without a reachable replica.
-pub(crate) fn unreadable_files(cx: &Context, servers: &ChunkServers, after: InodeId) -> FilePage {
+/// Returns the next files that have a lost chunk, or a chunk without a reachable replica. Those in `encoded` have a stripe
+/// with too few reachable shards.
+pub(crate) fn unreadable_files(
+    cx: &Context,
+    servers: &ChunkServers,
+    encoded: &BTreeSet<InodeId>,
+    after: InodeId,
+) -> FilePage {
     let (mut files, mut scanned_to, mut previous) = (BTreeMap::new(), None, after);
     let may_be_offline = cx.state.replicas().may_have_chunks_within(&down(cx, servers));
     for (examined, (ino, chunk)) in cx.state.chunks_by_file(after).take_while(|_| may_be_offline).enumerate() {
@@ -43,6 +49,10 @@ pub(crate) fn unreadable_files(cx: &Context, servers: &ChunkServers, after: Inod
         previous = ino;
         files.extend(is_offline(cx, servers, chunk).then_some((ino, FileProblem::Offline)));
     }
+    let encoded = encoded
+        .range(InodeId(after.0.saturating_add(1))..)
+        .take_while(|ino| scanned_to.is_none_or(|last| **ino <= last));
+    files.extend(encoded.take(PAGE_FILES).map(|ino| (*ino, FileProblem::Offline)));
     let lost = cx.state.files_with_lost_chunks(after).take_while(|ino| scanned_to.is_none_or(|last| *ino <= last));
     files.extend(lost.take(PAGE_FILES).map(|ino| (ino, FileProblem::Lost)));
     let files = with_paths(cx, files.into_iter().take(PAGE_FILES));
@@ -50,10 +60,16 @@ pub(crate) fn unreadable_files(cx: &Context, servers: &ChunkServers, after: Inod
 }
 
 /// Returns a few of the files that [`unreadable_files`] lists.
-pub(super) fn unreadable_examples(cx: &Context, servers: &ChunkServers, count: usize) -> Vec<AffectedFile> {
+pub(super) fn unreadable_examples(
+    cx: &Context,
+    servers: &ChunkServers,
+    encoded: &BTreeSet<InodeId>,
+    count: usize,
+) -> Vec<AffectedFile> {
     let offline = cx.state.replicas().chunks_within(&down(cx, servers), EXAMPLE_BUDGET);
     let offline = offline.take(TURN_BUDGET).filter_map(|c| cx.state.chunk(c));
     let mut files: BTreeMap<InodeId, FileProblem> = offline.map(|r| (r.ino, FileProblem::Offline)).collect();
+    files.extend(encoded.iter().take(count).map(|ino| (*ino, FileProblem::Offline)));
     files.extend(cx.state.files_with_lost_chunks(InodeId::NONE).take(count).map(|ino| (ino, FileProblem::Lost)));
     with_paths(cx, files.into_iter().take(count))
 }

@@ -29,6 +29,7 @@ pub(crate) struct MetadataReporter<'a> {
     pub servers: &'a ChunkServers,
     pub sessions: &'a Sessions,
     pub salvage: &'a Salvage,
+    pub encoding: &'a crate::encoding::Encoding,
 }
 
 impl MetadataReporter<'_> {
@@ -52,7 +53,12 @@ impl MetadataReporter<'_> {
             restore: self.salvage.restore_status(self.cx, self.hold, self.servers),
             servers_ahead: self.hold.servers_ahead(self.cx).collect(),
             lost_chunks: self.cx.state.lost_chunks().len() as u64,
-            unreadable: files::unreadable_examples(self.cx, self.servers, STATUS_FILES),
+            unreadable: files::unreadable_examples(
+                self.cx,
+                self.servers,
+                self.encoding.unreadable_files(),
+                STATUS_FILES,
+            ),
         }
     }
 

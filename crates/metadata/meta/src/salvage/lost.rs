@@ -1,8 +1,10 @@
 //! Gives up on chunks whose replicas cannot return, so that their readers get an error instead of waiting.
 
 use super::SalvageHandler;
+use crate::context::Context;
 use crate::limits::LEAVING_SCAN_BATCH;
 use crate::log::OnApply;
+use crate::servers::ChunkServers;
 use marks::coverage_point;
 use meta_state::{AdminState, Command, messages};
 use std::collections::BTreeMap;
@@ -27,38 +29,40 @@ fn given_up_key(cs: CsId) -> String {
     format!("given-up.{}", cs.0)
 }
 
+pub(super) fn is_silent(cx: &Context, servers: &ChunkServers, cs: CsId) -> bool {
+    servers.get(cs).is_none_or(|s| cx.now.since(s.last_seen) >= GIVE_UP_AFTER)
+}
+
+/// Whether the operator has removed a server that does not run.
+pub(crate) fn is_given_up(cx: &Context, servers: &ChunkServers, cs: CsId) -> bool {
+    is_silent(cx, servers, cs)
+        && cx.state.admin_state(cs) == AdminState::Releasing
+        && cx.state.setting(&given_up_key(cs)).is_some()
+}
+
 impl SalvageHandler<'_> {
     /// Records whether the operator has given up a server with this removal: by force, or while it is down.
     pub fn on_removal(&mut self, cs: CsId, force: bool) {
-        let (key, is_given_up) = (given_up_key(cs), force || !self.servers.is_running(self.cx, cs));
-        if is_given_up != self.cx.state.setting(&key).is_some() {
+        let (key, gives_up) = (given_up_key(cs), force || !self.servers.is_running(self.cx, cs));
+        if gives_up != self.cx.state.setting(&key).is_some() {
             self.log.propose(
                 self.cx,
-                &Command::SetSetting { key, value: if is_given_up { "1" } else { "" }.into() },
+                &Command::SetSetting { key, value: if gives_up { "1" } else { "" }.into() },
                 OnApply::Nothing,
             );
         }
     }
 
-    pub(super) fn is_silent(&self, cs: CsId) -> bool {
-        self.servers.get(cs).is_none_or(|s| self.cx.now.since(s.last_seen) >= GIVE_UP_AFTER)
-    }
-
-    fn is_given_up(&self, cs: CsId) -> bool {
-        self.is_silent(cs)
-            && self.cx.state.admin_state(cs) == AdminState::Releasing
-            && self.cx.state.setting(&given_up_key(cs)).is_some()
-    }
-
     /// Marks the next chunks whose members are all on servers that were given up, or are unusable.
     pub(super) fn scan_for_lost_chunks(&mut self) {
-        let given_up: Vec<CsId> = self.cx.state.releasing().filter(|cs| self.is_given_up(*cs)).collect();
+        let given_up: Vec<CsId> =
+            self.cx.state.releasing().filter(|cs| is_given_up(self.cx, self.servers, *cs)).collect();
         for cs in given_up {
             let from = self.salvage.lost.cursors.get(&cs).copied().unwrap_or(ChunkId::NONE);
             let batch: Vec<ChunkId> = self.cx.state.chunks_on(cs, from).take(LEAVING_SCAN_BATCH).collect();
             let is_lost = |chunk: &ChunkId| {
                 let is_gone = |member: &Member| {
-                    self.is_given_up(member.cs)
+                    is_given_up(self.cx, self.servers, member.cs)
                         || (self.servers.is_running(self.cx, member.cs) && self.servers.is_unusable(member.cs, *chunk))
                 };
                 self.cx

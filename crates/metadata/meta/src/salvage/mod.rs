@@ -4,8 +4,11 @@
 mod lost;
 mod marking;
 mod plan;
+mod stripes;
 mod survey;
 mod volumes;
+
+pub(crate) use lost::is_given_up;
 
 use crate::context::Context;
 use crate::hold::Hold;
@@ -46,7 +49,9 @@ pub(crate) struct Salvage {
 #[derive(Debug)]
 struct Reconciling {
     survey: Survey,
-    /// Set once the survey is complete. It needs the views of the backup, so it comes before the chunks.
+    /// Set once the survey is complete, to whether the conversions since the backup have been committed.
+    has_stripes: Option<bool>,
+    /// Set after that. It needs the views of the backup, so it comes before the chunks.
     marking: Option<Marking>,
     /// The last chunk that was reconciled, once the marking is complete.
     cursor: Option<ChunkId>,
@@ -79,6 +84,10 @@ impl Salvage {
             survey.accept(cs, request, page);
             fx.send.extend(survey.request(cs, cx.now).map(|next| (NodeId::Cs(cs), next.into())));
         }
+    }
+
+    pub fn on_stripes_restored(&mut self) {
+        self.reconciling.iter_mut().for_each(|reconciling| reconciling.has_stripes = Some(true));
     }
 
     pub fn restore_status(&self, cx: &Context, hold: &Hold, servers: &ChunkServers) -> Option<RestoreStatus> {
@@ -118,6 +127,7 @@ impl SalvageHandler<'_> {
         if let Some(restore) = restore {
             let new = || Reconciling {
                 survey: Survey::new(self.leases.mint().0, None, cx.now),
+                has_stripes: None,
                 marking: None,
                 cursor: None,
                 is_proposed: false,
@@ -145,10 +155,19 @@ impl SalvageHandler<'_> {
     }
 
     fn step_restore(&mut self, restore: &Restore, mut reconciling: Reconciling, fx: &mut Effects) -> Reconciling {
-        if reconciling.marking.is_none()
+        if reconciling.has_stripes.is_none()
             && self.poll(&mut reconciling.survey, fx)
             && self.cx.now.since(reconciling.survey.grown_at) >= UNKNOWN_SERVERS_WAIT
         {
+            let commands = stripes::reconcile(&self.cx.state, restore, &reconciling.survey, self.cx.wall_time());
+            let mut batches = commands.chunks(RECONCILE_BATCH).peekable();
+            while let Some(batch) = batches.next() {
+                let then = if batches.peek().is_none() { OnApply::StripesRestored } else { OnApply::Nothing };
+                self.log.propose(self.cx, &Command::Batch(batch.to_vec()), then);
+            }
+            reconciling.has_stripes = Some(commands.is_empty());
+        }
+        if reconciling.marking.is_none() && reconciling.has_stripes == Some(true) {
             let operations = volumes::mark(&self.cx.state, restore, &reconciling.survey);
             reconciling.marking = Some(Marking::new(Incarnation(self.leases.mint().0), operations));
         }
@@ -187,7 +206,13 @@ impl SalvageHandler<'_> {
             return Reply::Refused(refusal);
         }
         let lost_of = |ino: InodeId| {
-            self.cx.state.all_chunks(ino).map(|(_, c, _)| c).filter(|c| self.cx.state.lost_chunks().contains(c))
+            let stripes = self.cx.state.stripes().in_file(ino, 0).map(|(_, stripe)| stripe);
+            self.cx
+                .state
+                .all_chunks(ino)
+                .map(|(_, c, _)| c)
+                .chain(stripes)
+                .filter(|c| self.cx.state.lost_chunks().contains(c))
         };
         let request = (files, allow_zeros);
         match self.salvage.accepting.take_if(|accepting| accepting.is_applied) {
@@ -216,7 +241,7 @@ impl SalvageHandler<'_> {
 
     /// Returns why a server that may have the best remaining replica will not list its replicas.
     fn cannot_list(&self, cs: CsId) -> Option<String> {
-        if self.is_silent(cs) && self.cx.state.admin_state(cs).is_in_service() {
+        if lost::is_silent(self.cx, self.servers, cs) && self.cx.state.admin_state(cs).is_in_service() {
             return Some(format!(
                 "chunk server {cs} is not responding and may have newer replicas; start such servers, or give them up with \
              `pstorage rm-cs --force ID`"
@@ -235,10 +260,13 @@ impl SalvageHandler<'_> {
         let time = self.cx.wall_time();
         let (mut steps, mut changed, mut zeroed) = (Vec::new(), Vec::new(), 0);
         for chunk in accepting.chunks.intersection(self.cx.state.lost_chunks()).copied() {
-            let step = plan::accept(chunk, accepting.survey.replicas_of(chunk), accepting.request.1);
-            let Some((step, record)) = step.zip(self.cx.state.chunk(chunk)) else { continue };
+            let (record, stripe) = (self.cx.state.chunk(chunk), self.cx.state.stripe(chunk));
+            // The shards that are left cannot form a view.
+            let found = if stripe.is_some() { &[] } else { accepting.survey.replicas_of(chunk) };
+            let ino = record.map(|record| record.ino).or(stripe.map(|stripe| stripe.ino));
+            let Some((step, ino)) = plan::accept(chunk, found, accepting.request.1).zip(ino) else { continue };
             zeroed += usize::from(matches!(step, SalvageStep::Unmap { .. }));
-            steps.extend([step, SalvageStep::Report { ino: record.ino, problem: FileProblem::Salvaged }]);
+            steps.extend([step, SalvageStep::Report { ino, problem: FileProblem::Salvaged }]);
             changed.push(chunk);
         }
         let mut commands: Vec<Command> = steps.into_iter().map(|step| Command::Salvage { step, time }).collect();

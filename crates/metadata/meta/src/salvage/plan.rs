@@ -1,7 +1,7 @@
 //! Turns the result of a survey into the commands for one chunk. Performs no I/O.
 
 use super::survey::{Found, Survey, choose_view, newest};
-use meta_state::{ChunkRecord, Command, EndSource, RebuiltView, Restore, SalvageStep, State};
+use meta_state::{ChunkRecord, Command, EndSource, InodeView, RebuiltView, Restore, SalvageStep, State};
 use std::collections::BTreeSet;
 use types::{ChunkId, SessionId};
 use wire::admin::{FileProblem, ReplicaSummary};
@@ -18,6 +18,7 @@ pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey
         let is_new = chunk.0 >= state.last_skipped_chunks().start;
         let is_later = |r: &&ReplicaSummary| {
             !state.may_have_allocated(chunk, r.replica)
+                && !super::stripes::is_of_known_place(state, r)
                 && state.inode(r.file).is_some_and(|i| is_new || is_modified(restore, &i.attr, r))
         };
         return newest(found).filter(is_later).map(|r| report(r.file, FileProblem::Modified)).into_iter().collect();
@@ -40,16 +41,30 @@ pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey
     if !is_same || !view.obsolete.is_empty() || state.lost_chunks().contains(&chunk) {
         commands.push(step(SalvageStep::RebuildView { chunk, view }));
     }
-    if is_modified(restore, &inode.attr, best) {
-        // Anything beyond this chunk may be in chunks that the metadata does not know.
-        let size = best.file_end.min(start + (1 << inode.layout.chunk_log2));
-        let (epoch, mtime, truncate_gen) = (best.written, best.mtime, best.truncate_gen);
-        let end = FileEnd { ino: record.ino, epoch, size, mtime, truncate_gen, zeroed: false };
-        commands.push(report(record.ino, FileProblem::Modified));
-        let is_truncated = truncate_gen > inode.attr.truncate_gen;
-        commands.extend(is_truncated.then(|| step(SalvageStep::RaiseTruncateGen { ino: record.ino, truncate_gen })));
-        commands.push(Command::SetEnds { ends: vec![end], source: EndSource::Fence, time });
+    commands.extend(adopt_writes(restore, &inode, record.index, best, time));
+    commands
+}
+
+/// Returns the commands for a file whose chunk at `index` has the content of `best`, if that is newer than the backup.
+pub(super) fn adopt_writes(
+    restore: &Restore,
+    inode: &InodeView,
+    index: u32,
+    best: &ReplicaSummary,
+    time: i64,
+) -> Vec<Command> {
+    if !is_modified(restore, &inode.attr, best) {
+        return Vec::new();
     }
+    let (ino, step) = (inode.attr.ino, |step| Command::Salvage { step, time });
+    // Anything beyond this chunk may be in chunks that the metadata does not know.
+    let size = best.file_end.min((u64::from(index) + 1) << inode.layout.chunk_log2);
+    let (epoch, mtime, truncate_gen) = (best.written, best.mtime, best.truncate_gen);
+    let end = FileEnd { ino, epoch, size, mtime, truncate_gen, zeroed: false };
+    let mut commands = vec![step(SalvageStep::Report { ino, problem: FileProblem::Modified })];
+    let is_truncated = truncate_gen > inode.attr.truncate_gen;
+    commands.extend(is_truncated.then(|| step(SalvageStep::RaiseTruncateGen { ino, truncate_gen })));
+    commands.push(Command::SetEnds { ends: vec![end], source: EndSource::Fence, time });
     commands
 }
 

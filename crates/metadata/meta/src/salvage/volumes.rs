@@ -3,6 +3,7 @@
 //! A snapshot or clone consists of several files, and each of them comes back with a different part of what was written
 //! after the backup. The marks keep such a volume or store from being used until that has been dealt with.
 
+use super::stripes::is_of_known_place;
 use super::survey::Survey;
 use crate::volumes::{files_in, marks, xattr};
 use meta_state::coordination::Dlm;
@@ -56,6 +57,11 @@ impl Comparison<'_> {
             let unlisted = record.view.members.iter().filter(|member| !self.survey.has_listed(member.cs)).count();
             changes.may_be_stale |= !found.is_empty() && unlisted >= record.min.into();
         }
+        for (_, stripe) in self.state.stripes().in_file(ino, 0) {
+            let found = self.survey.replicas_of(stripe);
+            changes.is_modified |= found.iter().any(|(_, r)| super::plan::is_modified(self.restore, &inode.attr, r));
+            changes.has_lost_chunk |= self.state.lost_chunks().contains(&stripe);
+        }
         changes
     }
 
@@ -96,7 +102,8 @@ fn identity(state: &State, ino: InodeId) -> u128 {
 /// Returns the operations that mark volumes and stores. The result is the same if some of them have been applied.
 pub(super) fn mark(state: &State, restore: &Restore, survey: &Survey) -> Vec<MetaOp> {
     let later = survey.chunks_after(ChunkId(state.last_skipped_chunks().start.saturating_sub(1)));
-    let with_unknown_chunks = later.flat_map(|chunk| survey.replicas_of(chunk)).map(|(_, r)| r.file).collect();
+    let later = later.flat_map(|chunk| survey.replicas_of(chunk)).filter(|(_, r)| !is_of_known_place(state, r));
+    let with_unknown_chunks = later.map(|(_, r)| r.file).collect();
     let is_unlisted = |cs| !survey.has_listed(cs) && state.admin_state(cs) != AdminState::Dropped;
     let unlisted_servers = state.servers().filter(|(cs, _)| is_unlisted(*cs)).count();
     let comparison = Comparison { state, restore, survey, with_unknown_chunks, unlisted_servers };

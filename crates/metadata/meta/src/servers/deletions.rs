@@ -59,7 +59,8 @@ impl ChunkServers {
 pub(super) fn delete(cx: &Context, hold: &Hold, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
     // An obsolete replica of a lost chunk may be the best one left.
     if !hold.is_active(cx) && !cx.state.lost_chunks().contains(&chunk) {
-        let request = MdsToCs::Delete { chunk, replica, term: cx.term(), trash: cx.state.chunk(chunk).is_none() };
+        let trash = cx.state.chunk(chunk).is_none() && cx.state.stripe(chunk).is_none();
+        let request = MdsToCs::Delete { chunk, replica, term: cx.term(), trash };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(request)));
     }
 }

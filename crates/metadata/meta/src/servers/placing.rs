@@ -146,7 +146,9 @@ impl Placing<'_> {
     }
     /// Reserves space on a server for a new replica of this chunk that has not been proposed yet.
     pub fn reserve(&self, cs: CsId, chunk: ChunkId) {
-        let bytes = self.replica_bytes(chunk);
+        self.reserve_bytes(cs, self.replica_bytes(chunk));
+    }
+    pub fn reserve_bytes(&self, cs: CsId, bytes: u64) {
         self.with(|cached| cached.table.reserve(cs, bytes));
     }
     /// Returns an upper bound for the size of a replica of this chunk, based on the committed file size.

@@ -2,7 +2,7 @@
 
 use super::ChunkServers;
 use crate::context::Context;
-use meta_state::ROOT;
+use meta_state::{ROOT, StripeTotals};
 use types::Layout;
 
 impl ChunkServers {
@@ -21,7 +21,11 @@ impl ChunkServers {
             })
             .unzip();
         let replicas = |v| placeable(v, layout.norm.into(), layout.min.into());
-        (replicas(total), replicas(free))
+        // Stripes count with their content, so encoding adds to the total as much as to the free space.
+        let StripeTotals { content_blocks, stored_blocks, .. } = cx.state.stripes().totals();
+        let gained =
+            content_blocks.saturating_sub(stored_blocks / u64::from(layout.norm.max(1))) * u64::from(types::BLOCK);
+        (replicas(total) + gained, replicas(free))
     }
 
     /// Like [`Self::space`], for the layout of the root directory.

@@ -69,7 +69,7 @@ impl Snapshots {
 }
 
 /// Returns the name of a volume, or the path of another file.
-fn label(state: &State, ino: InodeId) -> String {
+pub(crate) fn label(state: &State, ino: InodeId) -> String {
     let Some(path) = state.path_of(ino, &mut { PATH_BUDGET }) else { return format!("inode {ino}") };
     let path = String::from_utf8_lossy(&path);
     path.strip_prefix(&format!("/{DIRECTORY}/")).unwrap_or(&path).to_owned()

@@ -183,7 +183,12 @@ impl Measurement {
         fx.send.extend(
             requests.into_iter().map(|(cs, chunks)| (NodeId::Cs(cs), VersionMsg::Measure { id, chunks }.into())),
         );
-        Measurement { ino, id, started: cx.now, awaited, bytes: 0, has_writer, fills_server: false }
+        let old = cx.state.file_stripes(ino, 0).flat_map(|(_, record)| record.built.old_blocks);
+        // That of deleted snapshots goes when its stripe is encoded again.
+        let blocks =
+            old.filter(|(snapshot, _)| cx.state.has_snapshot(ino, *snapshot)).map(|(_, blocks)| u64::from(blocks));
+        let bytes = blocks.sum::<u64>() * u64::from(types::BLOCK);
+        Measurement { ino, id, started: cx.now, awaited, bytes, has_writer, fills_server: false }
     }
 }
 

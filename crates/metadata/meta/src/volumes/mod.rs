@@ -103,8 +103,9 @@ pub(crate) fn is_gateway_of(state: &State, ino: InodeId, session: SessionId) -> 
 /// Whether a lease would let an older client overwrite what a snapshot needs, or misread a clone.
 pub(crate) fn is_hidden_from(cx: &Context, client: Incarnation, ino: InodeId, want: LeaseKind) -> bool {
     let terms = cx.state.file_snapshots().terms(ino);
-    (terms.base.is_some() || terms.newest > 0 && want != LeaseKind::Read)
-        && !cx.client_supports(client, Features::FILE_SNAPSHOTS)
+    let needs_snapshots = terms.base.is_some() || terms.newest > 0 && want != LeaseKind::Read;
+    needs_snapshots && !cx.client_supports(client, Features::FILE_SNAPSHOTS)
+        || cx.state.stripes().has_any_in(ino) && !cx.client_supports(client, Features::ERASURE_CODING)
 }
 
 fn is_responding(client: &Attached, now: Nanos) -> bool {

@@ -1,0 +1,207 @@
+//! Starts the jobs that encode and decode chunks, and handles their ends.
+
+use super::EncodingHandler;
+use super::health::{readable_servers, server_faults, spare};
+use super::jobs::{Conversion, Failure, Job, Kind, Phase};
+use super::scan::{Candidate, Goal, goal};
+use super::targets::{Needed, Targets};
+use crate::volumes;
+use marks::coverage_point;
+use types::{BLOCK, ChunkId, CsId, InodeId, Layout, Nanos, Seq};
+use wire::hello::Features;
+use wire::stripes::Source;
+
+/// The least and the most conversions that are being built. In between, there is one for every six servers.
+const CONVERSIONS: (usize, usize) = (2, 16);
+/// The most that wait for their commit.
+const BUILT_MAX: usize = 256;
+/// A writer learns of a power loss with its next lease, from a row that the conversion removes.
+const LOSS_RETENTION: Nanos = Nanos::from_secs(600);
+
+enum Obstacle {
+    /// It can start once the running conversions have freed space.
+    Space,
+    /// It needs no conversion, or has one.
+    Outdated,
+    /// It should soon go away.
+    Passing(&'static str),
+    /// It needs an operator.
+    Lasting(String),
+}
+
+impl EncodingHandler<'_> {
+    pub(super) fn start_conversions(&mut self) {
+        let most = (self.servers.len() / 6).clamp(CONVERSIONS.0, CONVERSIONS.1);
+        loop {
+            let all = || self.encoding.jobs.conversions();
+            let building = all().filter(|job| matches!(job.phase, Phase::Reserving | Phase::Building)).count();
+            let has_capacity = building < most && all().count() < BUILT_MAX;
+            let Some(candidate) = self.encoding.scan.candidates.pop_front_if(|_| has_capacity) else { return };
+            match self.plan_conversion(&candidate) {
+                Ok(job) => {
+                    let source = candidate.source.map(|(member, incarnation)| (member.cs, incarnation));
+                    self.encoding.jobs.start(self.cx, self.log, self.servers, job, source);
+                }
+                Err(Obstacle::Space) => {
+                    self.encoding.commits.hurry();
+                    return self.encoding.scan.candidates.push_front(candidate);
+                }
+                Err(Obstacle::Outdated) => {}
+                Err(Obstacle::Passing(reason)) => self.skip(&candidate, reason),
+                Err(Obstacle::Lasting(reason)) => self.report_problem(candidate.place.ino, reason),
+            }
+        }
+    }
+
+    /// Returns the description of a client that uses the file, and could not read it once it is encoded.
+    pub(super) fn old_client(&self, ino: InodeId) -> Option<&str> {
+        let users = volumes::attached_sessions(&self.cx.state, ino).chain(self.leases.holders(ino));
+        let mut connected = users.filter(|user| self.sessions.is_connected(*user));
+        let old = connected.find(|user| !self.sessions.supports(self.cx, *user, Features::ERASURE_CODING))?;
+        Some(self.sessions.description(old))
+    }
+
+    fn plan_conversion(&mut self, candidate: &Candidate) -> Result<Job, Obstacle> {
+        let (cx, &Candidate { place, inspection, .. }) = (self.cx, candidate);
+        let (ino, index) = (place.ino, place.index);
+        let file = cx.state.inode(ino).ok_or(Obstacle::Outdated)?;
+        if self.encoding.jobs.conversions().any(|job| (job.ino, job.index) == (ino, index)) {
+            return Err(Obstacle::Outdated);
+        } else if cx.state.place(ino, index) != place || goal(cx, &file, place) != Some(candidate.goal) {
+            return Err(Obstacle::Passing("it has changed meanwhile"));
+        } else if let Some(client) = self.old_client(ino).filter(|_| candidate.goal != Goal::Replicas) {
+            return Err(Obstacle::Lasting(format!("{client} uses it with an older release; upgrade that client")));
+        }
+        place.chunk.map_or(Ok(()), |(chunk, _)| self.check_chunk(ino, chunk))?;
+        let (old, snapshotted) =
+            (place.stripe.and_then(|stripe| cx.state.stripe(stripe)), cx.state.file_snapshots().get(ino));
+        let stripe = match place.stripe.zip(old.as_ref()) {
+            Some((id, record)) => {
+                let faults = self.encoding.health.of(&server_faults(cx, self.servers), id, record);
+                spare(record, &faults).ok_or(Obstacle::Passing("too few of its shards are available"))?;
+                Some(wire::stripes::StripeLocation {
+                    servers: readable_servers(record, &faults),
+                    ..record.location(id)
+                })
+            }
+            None => None,
+        };
+        // A chunk without records may have no replicas.
+        let is_written = inspection.last > Seq(0);
+        let source = Source {
+            chunk_log2: file.layout.chunk_log2,
+            chunk: place
+                .chunk
+                .zip(candidate.source)
+                .filter(|_| is_written)
+                .map(|((chunk, _), (member, _))| (chunk, member)),
+            stripe: stripe.filter(|_| cx.rules.overlays_are_merged || !is_written),
+            snapshots: cx.state.snapshots_of(ino).map(|snapshot| snapshot.id).collect(),
+            highest: snapshotted.map_or(0, |file| file.highest),
+            is_clone: cx.state.is_clone(ino),
+        };
+        let write = old.as_ref().filter(|_| !is_written).map_or(inspection.write, |old| old.write);
+        let bytes =
+            inspection.bytes + old.as_ref().map_or(0, |old| u64::from(old.built.content_blocks) * u64::from(BLOCK));
+        let servers = self.choose_builders(
+            ino,
+            &file.layout,
+            candidate.goal,
+            bytes,
+            self.log.seed(ChunkId(ino.0.rotate_left(32) ^ u64::from(index))),
+        )?;
+        let conversion =
+            Conversion { place, source, inspection, trim_round: snapshotted.map_or(0, |file| file.trim_round) };
+        let (kind, chunk) = match (candidate.goal, old) {
+            (Goal::Stripe(scheme), _) => (Kind::Encode(conversion, scheme), ChunkId::NONE),
+            (Goal::Replicas, Some(old)) => (Kind::Decode(conversion, old.origin), old.origin.chunk),
+            (Goal::Replicas, None) => return Err(Obstacle::Outdated),
+        };
+        Ok(Job::new(self.leases.mint(), (ino, index), kind, chunk, write, &servers))
+    }
+
+    fn check_chunk(&self, ino: InodeId, chunk: ChunkId) -> Result<(), Obstacle> {
+        let (cx, record) = (self.cx, self.cx.state.chunk(chunk).ok_or(Obstacle::Outdated)?);
+        let is_recent = |time: i64| cx.wall_time().abs_diff(time) < LOSS_RETENTION.0;
+        if cx.state.lost_chunks().contains(&chunk) {
+            Err(Obstacle::Passing("one of its chunks is lost"))
+        } else if record.view.joiner.is_some()
+            || !record.view.members.iter().all(|member| self.servers.is_running(cx, member.cs))
+        {
+            Err(Obstacle::Passing("one of its replicas is down or being copied"))
+        } else if cx.state.losses(ino).any(|loss| loss.chunk == chunk && is_recent(loss.time)) {
+            Err(Obstacle::Passing("it may have lost writes in a power failure during the last ten minutes"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn choose_builders(
+        &self,
+        ino: InodeId,
+        layout: &Layout,
+        goal: Goal,
+        bytes: u64,
+        seed: u64,
+    ) -> Result<Vec<CsId>, Obstacle> {
+        let (cx, is_alone) = (self.cx, self.encoding.jobs.conversions().next().is_none());
+        let no_space = |text: String| if is_alone { Obstacle::Lasting(text) } else { Obstacle::Space };
+        let Goal::Stripe(scheme) = goal else {
+            let (norm, targets) =
+                (usize::from(layout.norm), Targets::new(cx, self.servers, layout, layout.norm.into()));
+            let is_open = |cs| targets.accepts(cs, Needed { bytes, is_urgent: false });
+            let placing = self.servers.placing(cx);
+            let mut chosen = placing.choose_among(is_open, norm, targets.rule, &[], seed);
+            if let Some((from, to)) =
+                placing.localize(targets.rule, &chosen, cx.home_of(ino), seed).filter(|(_, to)| is_open(*to))
+            {
+                chosen.iter_mut().filter(|cs| **cs == from).for_each(|cs| *cs = to);
+            }
+            let text = || format!("fewer than {norm} running chunk servers have space for its replicas");
+            return if chosen.len() == norm { Ok(chosen) } else { Err(no_space(text())) };
+        };
+        let (count, targets) = (scheme.shards(), Targets::new(cx, self.servers, layout, scheme.shards()));
+        let choose = |bytes, is_urgent| targets.choose(count, &[], &[], Needed { bytes, is_urgent }, seed);
+        let shard = bytes.div_ceil(scheme.data.into()) + u64::from(BLOCK);
+        // Encoding frees space, so one chunk at a time may use the margin.
+        choose(shard, false).or_else(|| choose(shard, true).filter(|_| is_alone)).ok_or_else(|| {
+            match (targets.domains(CsId::NONE), choose(0, true)) {
+                (domains, _) if domains < count => Obstacle::Lasting(format!(
+                    "{scheme} needs {count} failure domains, and there are {domains}; add servers or choose a smaller scheme"
+                )),
+                (_, None) if self.servers.iter().any(|(_, server)| !server.is_running(cx.now)) => {
+                    Obstacle::Passing("too few chunk servers are running")
+                }
+                _ => no_space(format!("fewer than {count} failure domains have space for a shard; delete files or add disks")),
+            }
+        })
+    }
+
+    pub(super) fn on_conversion_ended(&mut self, job: &Job, result: Result<(), Failure>) {
+        self.end_commit(job);
+        match (result, &job.kind) {
+            (Ok(()), Kind::Encode(conversion, _) | Kind::Decode(conversion, _)) => {
+                if let Some((chunk, _)) = conversion.place.chunk {
+                    self.leases.forget_last_record(job.ino, chunk);
+                    self.servers.forget_chunk(chunk);
+                }
+                match job.kind {
+                    Kind::Decode(_, origin) => {
+                        coverage_point!("encoding.decoded");
+                        self.servers.forget_chunk(origin.chunk);
+                        self.leases.set_last_record(job.ino, origin.chunk, origin.last.max(Seq(1)));
+                    }
+                    _ if conversion.place.stripe.is_some() => coverage_point!("encoding.encoded-again"),
+                    _ => coverage_point!("encoding.encoded"),
+                }
+                self.encoding.problems.clear(job.ino);
+            }
+            (Ok(()), Kind::Rebuild { .. }) => {}
+            (Err(Failure::Overtaken), _) => {
+                self.encoding.requests.on_problem(job.ino, "some of its chunks were being written");
+                self.rescan_within(Nanos::from_secs(5));
+            }
+            (Err(Failure::Other(reason)), _) => self.report_problem(job.ino, reason),
+        }
+    }
+}

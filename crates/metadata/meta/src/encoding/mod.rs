@@ -1,0 +1,160 @@
+//! The leader's part in erasure coding. See `docs/internals/protocols/erasure-coding.md`.
+//!
+//! The [`Scan`] finds the chunks to convert, for the layouts and for operators' [`Requests`]. The [`Census`] finds the stripes
+//! that lack shards, and the [`Mover`] those that are badly placed. All three become [`Jobs`], which have chunk servers build
+//! shards or replicas. [`Commits`] puts the result of a conversion in place while its file has no lease holders.
+
+mod census;
+mod commits;
+mod conversions;
+mod health;
+mod jobs;
+mod moves;
+mod repairs;
+mod report;
+mod requests;
+mod scan;
+mod targets;
+
+pub(crate) use report::change_event;
+pub(crate) use targets::check_scheme;
+
+use crate::context::Context;
+use crate::leases::Leases;
+use crate::log::RaftLog;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
+use census::Census;
+use commits::Commits;
+use health::ShardHealth;
+use host::node::Effects;
+use jobs::{Ended, Jobs};
+use meta_state::Outcome;
+use moves::Mover;
+use repairs::Repairs;
+use report::Problems;
+use requests::Requests;
+use scan::Scan;
+use std::collections::BTreeSet;
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, ReplicaId};
+use wire::stripes::{ENCODING_LEVEL, StripeMsg};
+
+#[derive(Default)]
+pub(crate) struct Encoding {
+    health: ShardHealth,
+    census: Census,
+    repairs: Repairs,
+    mover: Mover,
+    requests: Requests,
+    scan: Scan,
+    jobs: Jobs,
+    commits: Commits,
+    problems: Problems,
+}
+
+impl Encoding {
+    /// Whether replicas or shards with this chunk id are being built.
+    pub fn is_building(&self, chunk: ChunkId) -> bool {
+        self.jobs.iter().any(|job| job.chunk == chunk)
+    }
+
+    /// Returns the servers that are fetching data.
+    pub fn builders(&self) -> impl Iterator<Item = CsId> {
+        self.jobs.iter().flat_map(|job| job.active_servers())
+    }
+
+    /// Returns the files with a stripe that has too few shards, as far as they are known.
+    pub fn unreadable_files(&self) -> &BTreeSet<InodeId> {
+        self.census.unreadable_files()
+    }
+
+    /// Has the files examined soon, because an encoding has changed.
+    pub fn on_encoding_changed(&mut self, ino: InodeId) {
+        self.problems.clear(ino);
+        self.scan.restart();
+    }
+
+    /// Takes one part of a server's inventory.
+    pub fn on_inventory(
+        &mut self,
+        cx: &Context,
+        cs: CsId,
+        part: (u32, bool),
+        all: &[(ChunkId, ReplicaId)],
+        unusable: &[ChunkId],
+    ) {
+        self.health.on_inventory(&cx.state, cs, part, all, unusable);
+    }
+
+    pub fn has_commits(&self) -> bool {
+        !self.commits.is_empty()
+    }
+}
+
+pub(crate) struct EncodingHandler<'a> {
+    pub cx: &'a Context,
+    pub log: &'a mut RaftLog,
+    pub servers: &'a mut ChunkServers,
+    pub sessions: &'a Sessions,
+    pub leases: &'a mut Leases,
+    pub encoding: &'a mut Encoding,
+}
+
+impl EncodingHandler<'_> {
+    /// Runs the timers, and starts the work that is due.
+    pub fn sweep(&mut self, fx: &mut Effects) {
+        let state = &self.cx.state;
+        let is_unused = state.inodes_with_encoding() == 0 && state.stripes().is_empty();
+        if state.feature_level() < ENCODING_LEVEL || is_unused && self.encoding.is_at_rest() {
+            return;
+        }
+        for ended in self.encoding.jobs.tick(self.cx, self.log, self.servers, fx) {
+            self.on_ended(ended);
+        }
+        self.count_stripes();
+        self.report_transitions();
+        self.find_moves(fx);
+        self.scan(fx);
+        self.start_work(fx);
+    }
+
+    fn start_work(&mut self, fx: &mut Effects) {
+        self.start_repairs(fx);
+        self.start_conversions();
+        self.start_commits(fx);
+    }
+
+    pub fn on_server_message(&mut self, cs: CsId, message: StripeMsg, fx: &mut Effects) {
+        match message {
+            StripeMsg::Inspected { id, replicas } => self.on_inspected(cs, id, replicas),
+            StripeMsg::Building { epoch, member, progress, .. } if member.cs == cs => {
+                let ended = self.encoding.jobs.on_progress(self.cx, self.log, epoch, member, progress, fx);
+                ended.into_iter().for_each(|ended| self.on_ended(ended));
+            }
+            StripeMsg::Damaged(stripes) => return self.encoding.health.on_damaged(&self.cx.state, cs, &stripes),
+            _ => return,
+        }
+        self.start_work(fx);
+    }
+
+    /// Handles the outcome of a job's command.
+    pub fn on_applied(&mut self, job: LeaseEpoch, outcome: Outcome, fx: &mut Effects) {
+        if let Some(ended) = self.encoding.jobs.on_applied(self.cx, self.log, job, &outcome, fx) {
+            self.on_ended(ended);
+            self.start_work(fx);
+        }
+    }
+
+    fn on_ended(&mut self, Ended { job, result }: Ended) {
+        match job.conversion() {
+            Some(_) => self.on_conversion_ended(&job, result),
+            None => self.on_rebuild_ended(&job, result),
+        }
+    }
+}
+
+impl Encoding {
+    fn is_at_rest(&self) -> bool {
+        self.jobs.is_empty() && self.requests.is_empty() && self.census.is_clear() && self.problems.is_empty()
+    }
+}

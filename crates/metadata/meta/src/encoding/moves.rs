@@ -1,0 +1,87 @@
+//! Goes through all stripes for shards that share a failure domain, are on the wrong tier, or would even out the usage.
+
+use super::EncodingHandler;
+use super::census::survives;
+use super::health::server_faults;
+use super::repairs::shard_bytes;
+use super::targets::{Needed, Targets};
+use host::node::Effects;
+use meta_state::StripeRecord;
+use types::{ChunkId, CsId, InodeId, Nanos};
+use wire::jobs::Job;
+
+/// The most stripes that one turn examines.
+const BATCH: usize = 128;
+/// The pause after a pass that has moved a shard, and after one that has not.
+const PAUSES: [Nanos; 2] = [Nanos::from_secs(1), Nanos::from_secs(30)];
+
+#[derive(Default)]
+pub(super) struct Mover {
+    /// Where the pass continues.
+    cursor: (InodeId, u32),
+    due: Nanos,
+    /// The number of servers at the end of the last pass.
+    servers: usize,
+    has_moved: bool,
+    /// The fewest failure domains that a complete stripe may lose, in this pass and in the last.
+    survives: [Option<u8>; 2],
+}
+
+impl Mover {
+    pub fn survives(&self) -> Option<u8> {
+        self.survives.into_iter().flatten().min()
+    }
+}
+
+impl EncodingHandler<'_> {
+    pub(super) fn find_moves(&mut self, fx: &mut Effects) {
+        let (cx, mover) = (self.cx, &self.encoding.mover);
+        if cx.now < mover.due && mover.servers == self.servers.len() || !self.encoding.repairs.is_empty() {
+            return;
+        }
+        let (servers, mut stripes) =
+            (server_faults(cx, self.servers), cx.state.stripes().from(mover.cursor).peekable());
+        for _ in 0..BATCH {
+            let Some((place, stripe)) = stripes.next_if(|_| self.may_rebuild(2)) else { break };
+            self.encoding.mover.cursor = (place.0, place.1 + 1);
+            let Some(record) = cx.state.stripe(stripe) else { continue };
+            let (faults, targets) = (self.encoding.health.of(&servers, stripe, &record), self.targets_of(&record));
+            if faults.iter().any(Option::is_some) {
+                continue;
+            }
+            let (parity, planned) = (record.scheme().parity, self.plan_move(&targets, stripe, &record));
+            let crowded =
+                Some(survives(&targets, &record, &faults, parity.into())).filter(|survives| *survives < parity);
+            let mover = &mut self.encoding.mover;
+            mover.survives[0] = mover.survives[0].into_iter().chain(crowded).min();
+            mover.has_moved |= planned.is_some();
+            if let Some(planned) = planned.filter(|_| !self.encoding.is_building(stripe)) {
+                self.start_rebuild(stripe, &record, &faults, planned, fx);
+            }
+        }
+        if stripes.peek().is_none() {
+            let Mover { has_moved, survives: [survives, _], .. } = self.encoding.mover;
+            let (due, servers) = (cx.now + PAUSES[usize::from(!has_moved)], self.servers.len());
+            self.encoding.mover = Mover { due, servers, survives: [None, survives], ..Mover::default() };
+        }
+    }
+
+    /// Returns a shard, and a better server for it.
+    fn plan_move(&self, targets: &Targets, stripe: ChunkId, record: &StripeRecord) -> Option<(usize, CsId)> {
+        let (cx, placing, seed) = (self.cx, self.servers.placing(self.cx), self.log.seed(stripe));
+        let all = Vec::from_iter(record.servers());
+        let (from, to) = match placing.relocate(targets.rule, &all, seed) {
+            Some(better) => Some(better).filter(|_| !cx.is_paused(Job::Relocate))?,
+            None => {
+                let to = placing.rebalance(targets.rule, &all, None, seed).filter(|_| !cx.is_paused(Job::Balance))?;
+                (placing.worst(targets.rule, &[&all[..], &[to]].concat(), None)?, to)
+            }
+        };
+        let (shard, mut after) = (all.iter().position(|cs| *cs == from)?, all.clone());
+        after[shard] = to;
+        let fits = targets.accepts(to, Needed { bytes: shard_bytes(record), is_urgent: false });
+        (fits && targets.spread(&after) >= targets.spread(&all))
+            .then(|| placing.reserve_bytes(to, shard_bytes(record)))?;
+        Some((shard, to))
+    }
+}

@@ -1,0 +1,254 @@
+//! Finds the chunks that are not stored as their layout wants, and asks a replica of each when it was last written.
+
+use super::EncodingHandler;
+use crate::context::Context;
+use host::node::Effects;
+use meta_state::{InodeView, Place, StripeRecord};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use types::{CsId, Incarnation, InodeId, Member, Nanos, NodeId, Scheme};
+use wire::settings::ENCODING_PAUSED;
+use wire::stripes::{Inspection, StripeMsg};
+
+/// The most files and chunks that one turn examines.
+const BATCH: usize = 256;
+/// The same for the operators' requests, whose chunks are converted whether or not they are quiet.
+const REQUEST_BATCH: usize = 32;
+const INSPECTION_TIMEOUT: Nanos = Nanos::from_secs(1);
+/// The shortest and the longest pause between two passes.
+const PAUSE: (Nanos, Nanos) = (Nanos::from_secs(1), Nanos::from_secs(60));
+/// A smaller chunk would take about as much space as shards.
+const BYTES_MIN: u64 = 128 << 10;
+/// The quiet period in seconds before a stripe is decoded.
+const DECODE_AFTER: u32 = 5;
+/// A shared writer may ask for this long whether its operation was applied, which decoded replicas could not tell.
+const RETRY_TIME: Nanos = Nanos::from_secs(60);
+/// The longest quiet period in seconds while less than [`LOW_SPACE_DIVISOR`] of the cluster is free.
+const LOW_SPACE_AFTER: u32 = 600;
+const LOW_SPACE_DIVISOR: u64 = 10;
+/// A stripe is encoded again once this part of it may belong only to deleted snapshots.
+const GARBAGE_DIVISOR: u32 = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Goal {
+    Stripe(Scheme),
+    Replicas,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Candidate {
+    pub place: Place,
+    pub goal: Goal,
+    /// The seconds for which it must not have been written, or `None` for an operator's request.
+    quiet: Option<u32>,
+    /// The replica of its chunk that is to be read.
+    pub source: Option<(Member, Incarnation)>,
+    pub inspection: Inspection,
+}
+
+impl Candidate {
+    pub fn is_requested(&self) -> bool {
+        self.quiet.is_none()
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Scan {
+    /// The file and the index at which the pass continues.
+    cursor: Option<(InodeId, u32)>,
+    started_at: Nanos,
+    due: Nanos,
+    /// When the next pass may find something that this one has not.
+    next_due: Nanos,
+    inspections: BTreeMap<u64, (Nanos, Vec<Candidate>)>,
+    last_id: u64,
+    /// Those of requests come first.
+    pub candidates: VecDeque<Candidate>,
+}
+
+impl Scan {
+    pub fn restart(&mut self) {
+        (self.due, self.next_due) = (Nanos::ZERO, Nanos::ZERO);
+    }
+
+    /// Returns the chunks that have been found, and have no job yet.
+    pub fn pending(&self) -> impl Iterator<Item = &Candidate> {
+        self.candidates.iter().chain(self.inspections.values().flat_map(|(_, candidates)| candidates))
+    }
+}
+
+/// Returns what is to become of a place.
+pub(super) fn goal(cx: &Context, file: &InodeView, place: Place) -> Option<Goal> {
+    let stripe = || cx.state.stripe(place.stripe?);
+    match file.layout.encoding() {
+        _ if file.inline => None,
+        None => place.stripe.map(|_| Goal::Replicas),
+        Some(encoding) => {
+            let is_outdated = |record: StripeRecord| record.scheme() != encoding.scheme || has_garbage(cx, &record);
+            (place.chunk.is_some() || stripe().is_some_and(is_outdated)).then_some(Goal::Stripe(encoding.scheme))
+        }
+    }
+}
+
+fn has_garbage(cx: &Context, record: &StripeRecord) -> bool {
+    let deleted = record.built.old_blocks.iter().filter(|(snapshot, _)| !cx.state.has_snapshot(record.ino, *snapshot));
+    deleted.map(|(_, blocks)| blocks).sum::<u32>() > record.built.content_blocks / GARBAGE_DIVISOR
+}
+
+/// Appends the candidates of a file from the index `first` on. Returns the index at which to continue.
+fn examine(
+    cx: &Context,
+    ino: InodeId,
+    first: u32,
+    quiet_max: Option<u32>,
+    budget: &mut usize,
+    found: &mut Vec<Candidate>,
+) -> Option<u32> {
+    *budget = budget.saturating_sub(1);
+    let file = cx.state.inode(ino)?;
+    // The size of a file that is being written may be out of date, which only delays it.
+    let may_gain = file.layout.encoding().is_some() && (file.attr.size >= BYTES_MIN || quiet_max.is_none());
+    (may_gain || cx.state.stripes().has_any_in(ino)).then_some(())?;
+    let quiet = quiet_max.map(|most| file.layout.encoding().map_or(DECODE_AFTER, |encoding| encoding.after).min(most));
+    let mut next = first;
+    loop {
+        let place = cx.state.next_place(ino, next)?;
+        let candidate = |goal| Candidate { place, goal, quiet, source: None, inspection: Inspection::default() };
+        found.extend(goal(cx, &file, place).map(candidate));
+        (next, *budget) = (place.index.checked_add(1)?, budget.saturating_sub(1));
+        if *budget == 0 {
+            return Some(next);
+        }
+    }
+}
+
+impl EncodingHandler<'_> {
+    pub(super) fn scan(&mut self, fx: &mut Effects) {
+        let (cx, mut found) = (self.cx, Vec::new());
+        let overdue =
+            self.encoding.scan.inspections.extract_if(.., |_, (since, _)| cx.now.since(*since) >= INSPECTION_TIMEOUT);
+        for candidate in Vec::from_iter(overdue.flat_map(|(_, (_, candidates))| candidates)) {
+            self.skip(&candidate, "a chunk server did not answer");
+        }
+        let super::Encoding { scan, requests, jobs, .. } = &mut *self.encoding;
+        if !requests.is_empty() {
+            let busy = BTreeSet::from_iter(
+                scan.pending().map(|candidate| candidate.place.ino).chain(jobs.conversions().map(|job| job.ino)),
+            );
+            requests.tick(cx.now, |ino| busy.contains(&ino));
+            let mut budget = BATCH;
+            let is_full = scan.pending().filter(|candidate| candidate.is_requested()).count() >= REQUEST_BATCH;
+            for (ino, request) in requests.scanning(cx.now).take_while(|_| !is_full) {
+                let (mut own, before) = (budget.min(REQUEST_BATCH), budget);
+                request.next = examine(cx, ino, request.next.unwrap_or(0), None, &mut own, &mut found);
+                budget -= before.min(REQUEST_BATCH) - own;
+                request.examined += (before - budget).saturating_sub(1) as u32;
+                if budget < 2 || found.len() >= REQUEST_BATCH {
+                    break;
+                }
+            }
+        }
+        if cx.now >= scan.due && scan.pending().next().is_none() && cx.setting(&ENCODING_PAUSED) == 0 {
+            self.continue_pass(&mut found);
+        }
+        self.inspect(found, fx);
+    }
+
+    fn continue_pass(&mut self, found: &mut Vec<Candidate>) {
+        let (cx, (total, free)) = (self.cx, self.servers.default_space(self.cx));
+        let quiet_max = if free < total / LOW_SPACE_DIVISOR { LOW_SPACE_AFTER } else { u32::MAX };
+        let super::Encoding { scan, problems, .. } = &mut *self.encoding;
+        if scan.cursor.is_none() {
+            (scan.started_at, scan.next_due) = (cx.now, cx.now + PAUSE.1);
+            scan.cursor = cx.state.next_stored_file(InodeId::NONE).map(|ino| (ino, 0));
+        }
+        let mut budget = BATCH;
+        while let Some((ino, first)) = scan.cursor.filter(|_| budget > 0) {
+            let next = match problems.is_resting(cx.now, ino) {
+                true => None,
+                false => examine(cx, ino, first, Some(quiet_max), &mut budget, found),
+            };
+            scan.cursor = next.map(|index| (ino, index)).or_else(|| Some((cx.state.next_stored_file(ino)?, 0)));
+            // A chunk that is written now becomes quiet after this long.
+            let after = cx.state.inode(ino).and_then(|file| file.layout.encoding()).map(|encoding| encoding.after);
+            scan.next_due =
+                after.into_iter().fold(scan.next_due, |due, after| due.min(cx.now + Nanos::from_secs(after.into())));
+        }
+        if scan.cursor.is_none() {
+            // The replies about the last batch may still lower it.
+            scan.due = scan.next_due.max(cx.now + PAUSE.0.max(cx.now.since(scan.started_at).min(PAUSE.1)));
+        }
+    }
+
+    /// Has the next pass start after this long at the latest.
+    pub(super) fn rescan_within(&mut self, delay: Nanos) {
+        let (scan, due) = (&mut self.encoding.scan, self.cx.now + delay.max(PAUSE.0));
+        (scan.due, scan.next_due) = (scan.due.min(due), scan.next_due.min(due));
+    }
+
+    fn inspect(&mut self, found: Vec<Candidate>, fx: &mut Effects) {
+        let (cx, mut by_server) = (self.cx, BTreeMap::<CsId, Vec<Candidate>>::new());
+        for mut candidate in found {
+            let Some((chunk, _)) = candidate.place.chunk else {
+                self.enqueue(candidate);
+                continue;
+            };
+            let members = cx.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
+            let member = members.get(self.log.seed(chunk) as usize % members.len().max(1));
+            let running = member
+                .and_then(|member| Some((*member, self.servers.get(member.cs).filter(|s| s.is_running(cx.now))?)));
+            candidate.source = running.map(|(member, server)| (member, server.incarnation));
+            match running {
+                Some((member, _)) => by_server.entry(member.cs).or_default().push(candidate),
+                None => self.skip(&candidate, "a server with one of its replicas is down"),
+            }
+        }
+        let scan = &mut self.encoding.scan;
+        for (cs, candidates) in by_server {
+            scan.last_id += 1;
+            // The id tells terms apart, because a reply may reach the same server as a later leader.
+            let id = cx.term().0 << 40 | scan.last_id;
+            let replicas = candidates
+                .iter()
+                .filter_map(|candidate| Some((candidate.place.chunk?.0, candidate.source?.0.replica())));
+            fx.send.push((NodeId::Cs(cs), StripeMsg::Inspect { id, replicas: replicas.collect() }.into()));
+            scan.inspections.insert(id, (cx.now, candidates));
+        }
+    }
+
+    pub(super) fn on_inspected(&mut self, cs: CsId, id: u64, replicas: Vec<Option<Inspection>>) {
+        let Some((_, candidates)) = self.encoding.scan.inspections.remove(&id) else { return };
+        for (candidate, inspection) in candidates.into_iter().zip(replicas) {
+            let Some(inspection) = inspection else {
+                self.skip(&candidate, &format!("its replica on chunk server {cs} is being repaired"));
+                continue;
+            };
+            // A time in the future was set by an application.
+            let age = Nanos(self.cx.wall_time().abs_diff(inspection.write.mtime));
+            let quiet = Nanos::from_secs(candidate.quiet.unwrap_or(0).into());
+            match candidate.place.stripe.is_some() || inspection.bytes >= BYTES_MIN {
+                true if candidate.goal == Goal::Replicas && inspection.has_ops && age < RETRY_TIME => {
+                    self.skip(&candidate, "several hosts have written it during the last minute")
+                }
+                true if age >= quiet => self.enqueue(Candidate { inspection, ..candidate }),
+                true => self.rescan_within(quiet.since(age)),
+                false => {}
+            }
+        }
+    }
+
+    fn enqueue(&mut self, candidate: Candidate) {
+        let candidates = &mut self.encoding.scan.candidates;
+        let at = if candidate.is_requested() {
+            candidates.partition_point(Candidate::is_requested)
+        } else {
+            candidates.len()
+        };
+        candidates.insert(at, candidate);
+    }
+
+    /// Leaves a chunk for a later pass, for a reason that should soon go away.
+    pub(super) fn skip(&mut self, candidate: &Candidate, reason: &str) {
+        self.encoding.requests.on_problem(candidate.place.ino, reason);
+        self.rescan_within(Nanos::from_secs(5));
+    }
+}

@@ -1,0 +1,105 @@
+//! Chooses the servers for shards. Unlike replicas, two shards are never put into one failure domain, because the failure of that
+//! would then cost more than the scheme suggests.
+
+use super::EncodingHandler;
+use crate::context::Context;
+use crate::servers::{ChunkServers, Server};
+use meta_state::StripeRecord;
+use placement::Rule;
+use types::{CsId, Layout, Scheme};
+use wire::names::{MetaError, MetaOp};
+
+#[derive(Clone, Copy)]
+pub(super) struct Targets<'a> {
+    pub cx: &'a Context,
+    pub servers: &'a ChunkServers,
+    pub rule: Rule,
+}
+
+/// The space that a shard needs on its server.
+#[derive(Clone, Copy)]
+pub(super) struct Needed {
+    pub bytes: u64,
+    /// It may use the margin that is kept free of new replicas.
+    pub is_urgent: bool,
+}
+
+impl<'a> Targets<'a> {
+    pub fn new(cx: &'a Context, servers: &'a ChunkServers, layout: &Layout, count: usize) -> Targets<'a> {
+        Targets { cx, servers, rule: Rule { replicas: count, ..cx.rule(layout) } }
+    }
+
+    pub fn spread(&self, servers: &[CsId]) -> usize {
+        self.servers.placing(self.cx).spread(self.rule.domain, servers)
+    }
+
+    fn is_in_use(&self, cs: CsId, server: &Server) -> bool {
+        self.cx.state.admin_state(cs).is_in_service() && !self.servers.is_leaving(cs) && self.rule.allows(server.tier())
+    }
+
+    /// Returns the number of failure domains that have a server in service other than `except`.
+    pub fn domains(&self, except: CsId) -> usize {
+        let in_use = self.servers.iter().filter(|(cs, server)| **cs != except && self.is_in_use(**cs, server));
+        self.spread(&Vec::from_iter(in_use.map(|(cs, _)| *cs)))
+    }
+
+    pub fn accepts(&self, cs: CsId, needed: Needed) -> bool {
+        self.servers.get(cs).is_some_and(|server| {
+            let free = if needed.is_urgent {
+                server.space.capacity.saturating_sub(server.space.allocated)
+            } else {
+                server.free()
+            };
+            self.is_in_use(cs, server)
+                && server.is_running(self.cx.now)
+                && !server.is_slow(self.cx.now)
+                && self.servers.has_inventory(cs)
+                && free >= needed.bytes.max(1)
+        })
+    }
+
+    /// Chooses `count` servers other than `avoided`, each in a domain that neither another nor one of `occupied` is in.
+    pub fn choose(
+        &self,
+        count: usize,
+        occupied: &[CsId],
+        avoided: &[CsId],
+        needed: Needed,
+        seed: u64,
+    ) -> Option<Vec<CsId>> {
+        let is_open = |cs| !avoided.contains(&cs) && self.accepts(cs, needed);
+        let chosen = self.servers.placing(self.cx).choose_among(is_open, count, self.rule, occupied, seed);
+        (self.spread(&[occupied, &chosen].concat()) == self.spread(occupied) + count).then_some(chosen)
+    }
+}
+
+impl EncodingHandler<'_> {
+    pub(super) fn targets_of(&self, record: &StripeRecord) -> Targets<'_> {
+        let layout = self.cx.state.inode(record.ino).map(|inode| inode.layout).unwrap_or_default();
+        Targets::new(self.cx, self.servers, &layout, record.shards.len())
+    }
+}
+
+/// Refuses a scheme that needs more failure domains than there are, and the release of a server that the stripes need.
+pub(crate) fn check_scheme(cx: &Context, servers: &ChunkServers, op: &MetaOp) -> Option<MetaError> {
+    let domains =
+        |layout: &Layout, scheme: Scheme, except| Targets::new(cx, servers, layout, scheme.shards()).domains(except);
+    let is_refused = match *op {
+        MetaOp::SetEncoding { ino, encoding: Some(new) } => {
+            let layout = cx.state.inode(ino)?.layout;
+            let is_new = layout.encoding().is_none_or(|old| old.scheme != new.scheme);
+            is_new && domains(&layout, new.scheme, CsId::NONE) < new.scheme.shards()
+        }
+        // Its first stripes stand for all.
+        MetaOp::ReleaseCs { cs, force: false } if servers.is_running(cx, cs) => {
+            let stripes = cx.state.stripes().shards_on(cs, Default::default()).take(64);
+            stripes.filter_map(|(stripe, _)| cx.state.stripe(stripe)).any(|record| {
+                cx.state
+                    .inode(record.ino)
+                    .is_some_and(|file| domains(&file.layout, record.scheme(), cs) < record.shards.len())
+            })
+        }
+        _ => false,
+    };
+    is_refused.then_some(MetaError::TooFewCs)
+}
