@@ -89,7 +89,7 @@ kinds! {
     Msg::ToMds(ToMds::FileEndReply { .. }) => "FileEndReply",
     Msg::FromMds(FromMds::Grant(_) | FromMds::GrantWithTerms(..) | FromMds::GrantWithSnapshots(_)) => "Grant",
     Msg::FromMds(FromMds::Quotas(_)) => "Quotas",
-    Msg::FromMds(FromMds::Mapped { .. }) => "Mapped",
+    Msg::FromMds(FromMds::Mapped { .. } | FromMds::MappedWithStripes { .. }) => "Mapped",
     Msg::FromMds(FromMds::Recall { .. }) => "Recall",
     Msg::FromMds(FromMds::ReturnOk { .. }) => "ReturnOk",
     Msg::FromMds(FromMds::Revoke { .. }) => "Revoke",
