@@ -85,8 +85,8 @@ fn allocation_is_idempotent() {
     assert_eq!((c2, v2.members.len()), (ChunkId(2), 2));
     assert_eq!(file_chunks(&d.kv, F, 0).collect::<Vec<_>>(), [(0, c2), (7, c)]);
     assert_eq!(file_chunks(&d.kv, F, 1).collect::<Vec<_>>(), [(7, c)]);
-    assert_eq!(last_index(&d.kv, F), Some(7));
-    assert_eq!(last_index(&d.kv, InodeId(8)), None);
+    assert_eq!(record::last_index(&d.kv, F), Some(7));
+    assert_eq!(record::last_index(&d.kv, InodeId(8)), None);
     assert_eq!(d.x.degraded().collect::<Vec<_>>(), [c2]);
     let r = get(&d.kv, c).unwrap();
     assert!(r.is_initial(ReplicaId(3)) && !r.is_initial(ReplicaId(4)) && !r.is_initial(ReplicaId::NONE));
