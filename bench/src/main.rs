@@ -38,6 +38,9 @@ enum Command {
     /// An encrypted volume compared with a plain one, with small and large requests.
     #[command(name = "encryption")]
     Encryption(Flags),
+    /// An erasure-coded volume compared with a replicated one and with Ceph RBD: space, reads, writes and latency.
+    #[command(name = "erasure-coding")]
+    ErasureCoding(Flags),
     /// CPU and memory usage of an idle cluster.
     #[command(name = "idle-usage")]
     IdleUsage(Flags),
@@ -86,6 +89,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::VolumeList(flags) => run_test(name, flags, volume_list::run),
         Command::Attachments(flags) => run_test(name, flags, attachments::run),
         Command::Encryption(flags) => run_test(name, flags, encryption::run),
+        Command::ErasureCoding(flags) => run_test(name, flags, compare::erasure_coding::run),
         Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
         Command::Locks(flags) => run_test(name, flags, locks::run),
         Command::NativeSnapshots(flags) => run_test(name, flags, compare::native_snapshots::run),

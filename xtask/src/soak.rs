@@ -117,6 +117,7 @@ const TESTS: &[(&str, Run)] = &[
     ("proxmox", Cargo("test --package e2e --test volumes -- --ignored --nocapture --test-threads 1 proxmox::")),
     ("snapshot-hosts", EndToEnd("snapshot-hosts")),
     ("snapshot-upgrade", EndToEnd("snapshot-upgrade")),
+    ("erasure-coding", EndToEnd("erasure-coding")),
     ("snapshot-images", Cargo("test --package csnap-store --lib -- --ignored --nocapture")),
     ("csnap-seeds", Cargo("test --package csnap --test sim -- --ignored --nocapture")),
     // Operations.

@@ -5,11 +5,12 @@
 //! generate the load, the last two from shared `fixtures`.
 //! `systems` starts each system in a `sandbox`, and `measurement` measures it. `targets` evaluates the results, `table`,
 //! `chart` and `profile` present them, and `publish` writes them unless the machine was busy. `transport` implements the
-//! reference system `memory`. `snapshots` is a benchmark of its own, which shares the Ceph cluster.
+//! reference system `memory`. `snapshots`, `native_snapshots` and `erasure_coding` are benchmarks of their own, which share the Ceph cluster.
 
 mod blocks;
 mod chart;
 mod cpu_meter;
+pub mod erasure_coding;
 mod everyday;
 mod fixtures;
 mod interrupt;

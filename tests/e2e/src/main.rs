@@ -140,6 +140,9 @@ enum Command {
     /// Three hosts write ext4 and compare its snapshots while the snapshot server is killed, frozen and partitioned.
     #[command(name = "snapshot-hosts")]
     SnapshotHosts(Flags),
+    /// Encoded data survives each pair of seven hosts, and the data of an earlier release is encoded and decoded.
+    #[command(name = "erasure-coding")]
+    ErasureCoding(Flags),
     /// A cluster with csnap snapshots and clones is upgraded under load, converts them, and reads the same throughout.
     #[command(name = "snapshot-upgrade")]
     SnapshotUpgrade(Flags),
@@ -310,6 +313,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::VolumeExamples(flags) => run_test(name, flags, volumes::examples::run),
         Command::VolumeFaults(flags) => run_test(name, flags, volumes::faults::run),
         Command::SnapshotHosts(flags) => run_test(name, flags, volumes::snapshot_hosts::run),
+        Command::ErasureCoding(flags) => run_test(name, flags, volumes::erasure_coding::run),
         Command::SnapshotUpgrade(flags) => run_test(name, flags, volumes::snapshot_upgrade::run),
         Command::NativeSnapshots(flags) => run_test(name, flags, volumes::native_snapshots::run),
         Command::VolumeSnapshots(flags) => run_test(name, flags, volumes::snapshots::run),

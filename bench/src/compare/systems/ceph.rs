@@ -39,8 +39,8 @@ pub struct Ceph {
 }
 
 impl Ceph {
-    /// Installs and starts Ceph, and creates an image of `mib` MiB.
-    pub fn start(work_dir: &Path, mib: u64) -> Result<Ceph> {
+    /// Installs Ceph, and starts a monitor and this many OSDs.
+    fn start_osds(work_dir: &Path, osds: u32) -> Result<Sandbox> {
         packages::install(&["ceph-mon", "ceph-osd", "ceph-mds", "ceph-fuse", "ceph-common"])?;
         let sandbox = Sandbox::new(CEPH, work_dir, &["/etc/ceph", "/var/lib/ceph"])?;
         // The cluster and each OSD need a random UUID, and a boot id has that format.
@@ -52,22 +52,41 @@ impl Ceph {
         sandbox.run_line("mkdir -p /run/ceph /var/log/ceph /var/lib/ceph/mon /var/lib/ceph/mds/ceph-one")?;
         sandbox.run_line("ceph-mon --mkfs --id one")?;
         sandbox.run_line("ceph-mon --id one")?;
-        for osd in 0..OSDS {
+        for osd in 0..osds {
             let uuid = new_boot_id();
             sandbox.run_line(&format!("mkdir -p /var/lib/ceph/osd/ceph-{osd}"))?;
             sandbox.run_line(&format!("ceph osd new {uuid} {osd}"))?;
             sandbox.run_line(&format!("ceph-osd --id {osd} --mkfs --osd-uuid {uuid}"))?;
             sandbox.run_line(&format!("ceph-osd --id {osd}"))?;
         }
+        wait_until("all OSDs", START_TIMEOUT, || {
+            sandbox.run_line("ceph osd stat").is_ok_and(|s| s.contains(&format!("{osds} up")))
+        })?;
+        Ok(sandbox)
+    }
+    /// Starts six OSDs, and creates an image of `mib` MiB whose data is in a 4+2 pool. There is no file system.
+    pub fn start_erasure_coded(work_dir: &Path, mib: u64) -> Result<Ceph> {
+        let sandbox = Ceph::start_osds(work_dir, 6)?;
+        for line in [
+            "ceph osd pool create rbd 8",
+            "ceph osd erasure-code-profile set versus k=4 m=2 crush-failure-domain=osd",
+            "ceph osd pool create shards 32 32 erasure versus",
+            "ceph osd pool set shards allow_ec_overwrites true",
+            &format!("rbd create --size {mib} --data-pool shards rbd/versus"),
+        ] {
+            sandbox.run_line(line)?;
+        }
+        Ok(Ceph { sandbox, library: true, image_filled: false })
+    }
+    /// Starts Ceph, and creates an image of `mib` MiB.
+    pub fn start(work_dir: &Path, mib: u64) -> Result<Ceph> {
+        let sandbox = Ceph::start_osds(work_dir, OSDS)?;
         for pool in ["rbd 32", "names 8", "content 32"] {
             sandbox.run_line(&format!("ceph osd pool create {pool}"))?;
         }
         sandbox.run_line("ceph fs new versus names content")?;
         sandbox.run_line("ceph-mds --id one")?;
         sandbox.run_line(&format!("rbd create --size {mib} rbd/versus"))?;
-        wait_until("all OSDs", START_TIMEOUT, || {
-            sandbox.run_line("ceph osd stat").is_ok_and(|s| s.contains(&format!("{OSDS} up")))
-        })?;
         wait_until("the file system", START_TIMEOUT, || {
             sandbox.run_line("ceph mds stat").is_ok_and(|s| s.contains("up:active"))
         })?;

@@ -1,6 +1,7 @@
 //! Tests of volumes and their gateways: under faults, across power loss, in guests, and as the manual describes them.
 
 mod boot_sector;
+pub mod erasure_coding;
 pub mod examples;
 pub mod exclusive;
 pub mod faults;

@@ -1,0 +1,196 @@
+//! `bench erasure-coding`: a volume encoded as 4+2 beside one with three replicas, and beside Ceph RBD on an erasure-coded pool.
+//! fio uses both volumes through one NBD gateway.
+
+use super::blocks::{self, BlockLoad, FileAccess, RunParams};
+use super::measurement::LoadResult;
+use super::snapshots::alternate;
+use super::systems::ceph::Ceph;
+use anyhow::{Context, Result, anyhow, ensure};
+use testkit::arguments::Arguments;
+use testkit::manual_cluster::{ManualCluster, TIMEOUT};
+use testkit::process::wait_until;
+use testkit::product::Product;
+use testkit::work_dir::WorkDir;
+
+const SERVERS: usize = 6;
+const VOLUMES: [&str; 2] = ["replicated", "encoded"];
+const SMALL_READS: BlockLoad = BlockLoad {
+    pattern: "randread",
+    bytes: 4096,
+    depth: 32,
+    writers: 1,
+    fsync: 0,
+    direct: true,
+    cached: false,
+    own_files: false,
+};
+const LARGE_READS: BlockLoad = BlockLoad { bytes: 1 << 20, depth: 8, ..SMALL_READS };
+const SMALL_WRITES: BlockLoad = BlockLoad { pattern: "randwrite", ..SMALL_READS };
+const FOREGROUND: [BlockLoad; 2] = [BlockLoad { depth: 1, ..SMALL_READS }, BlockLoad { depth: 1, ..SMALL_WRITES }];
+
+/// A result line, and whether it meets its target.
+type Finding = (String, bool);
+
+struct Bench {
+    c: ManualCluster,
+    rounds: u64,
+    params: RunParams,
+    /// What the chunk servers take without data.
+    empty_bytes: f64,
+    /// The numbers of the running chunk servers.
+    servers: Vec<usize>,
+}
+
+pub fn run(a: &Arguments) -> Result<String> {
+    let parts: [(&str, fn(&mut Bench) -> Result<Finding>); 7] = [
+        ("space", Bench::space),
+        ("reads", Bench::reads),
+        ("degraded", Bench::degraded_reads),
+        ("writes", Bench::writes),
+        ("encoding", Bench::latency_while_encoding),
+        ("repair", Bench::latency_while_repairing),
+        ("ceph", Bench::ceph),
+    ];
+    a.validate_parts(&parts.map(|(name, _)| name))?;
+    let work_dir = WorkDir::create(a)?;
+    let c = ManualCluster::new(&work_dir.dir().join("cluster"), Product::install(work_dir.dir())?.exe())?;
+    let params = RunParams { mib: a.size.unwrap_or(1024), seconds: a.seconds.unwrap_or(2), seed: a.seed };
+    let mut bench = Bench { c, rounds: a.rounds.unwrap_or(5), params, empty_bytes: 0.0, servers: Vec::new() };
+    bench.set_up()?;
+    let mut results = Vec::new();
+    for (name, part) in parts.into_iter().filter(|(name, _)| a.is_selected(name)) {
+        bench.encode().with_context(|| format!("before the part `{name}`"))?;
+        let (line, is_met) = part(&mut bench).context(name)?;
+        println!("{name}: {line}");
+        results.push((name, if is_met { Ok(line) } else { Err(anyhow!("missed its target: {line}")) }));
+    }
+    drop(bench);
+    work_dir.finish(&results)
+}
+
+impl Bench {
+    fn set_up(&mut self) -> Result<()> {
+        self.c.add_mds(1, "-I --replicas 3:2")?;
+        (0..SERVERS).try_for_each(|_| self.add_server())?;
+        self.c.wait_healthy(1, SERVERS)?;
+        self.empty_bytes = self.disk_usage()?;
+        for (name, options) in VOLUMES.into_iter().zip(["", "--encoding 4+2"]) {
+            let input = format!("head -c {}M /dev/urandom", self.params.mib);
+            self.c.sh(&format!(
+                "{input} | pstorage volume import -q {name} - --format raw --durability sync {options}"
+            ))?;
+        }
+        self.c.start_gateway("nbd", "nbd --socket nbd.sock")
+    }
+
+    fn add_server(&mut self) -> Result<()> {
+        let n = self.servers.last().map_or(1, |last| last + 1);
+        self.servers.push(n);
+        self.c.ok(&format!("make-cs -a {} -r cs{n} --host h{n}", self.c.address(1)))?;
+        self.c.start(&format!("cs{n}"))
+    }
+
+    fn encode(&self) -> Result<()> {
+        self.c.ok("encode -q --volume encoded --now --wait").map(drop)
+    }
+
+    /// Returns the bytes that the chunk servers' files take in the file system.
+    fn disk_usage(&self) -> Result<f64> {
+        Ok(self.c.sh("du -scB1 cs*/ | tail -1 | cut -f1")?.trim().parse()?)
+    }
+
+    fn disk(&self, side: usize) -> FileAccess<'static> {
+        FileAccess::Nbd(format!("nbd+unix:///{}?socket={}", VOLUMES[side], self.c.path("nbd.sock").display()))
+    }
+
+    fn measure(&self, load: &BlockLoad, disk: &FileAccess<'_>, round: u64) -> Result<LoadResult> {
+        load.run(disk, &RunParams { seed: self.params.seed + round, ..self.params }, &self.c.path(""))
+    }
+
+    fn compare(&self, what: &str, load: &BlockLoad, ratio_min: f64) -> Result<Finding> {
+        let [replicated, encoded, ratio] =
+            alternate(self.rounds, |round, side| Ok(self.measure(load, &self.disk(side), round)?.per_s))?;
+        Ok((format!("{what} {ratio:.2} times replicated ({encoded:.0} and {replicated:.0}/s)"), ratio >= ratio_min))
+    }
+
+    /// The other volume counts with three times its size, so its own overhead is charged to the encoded one.
+    fn space(&mut self) -> Result<Finding> {
+        let mut ratio = f64::NAN;
+        // The replicas are deleted in the background.
+        let is_met = wait_until("the deletion of the replicas", TIMEOUT, || {
+            ratio = (self.disk_usage().unwrap_or(f64::NAN) - self.empty_bytes) / (self.params.mib << 20) as f64 - 3.0;
+            ratio <= 1.55
+        });
+        Ok((format!("{ratio:.3} times the data"), is_met.is_ok()))
+    }
+
+    fn reads(&mut self) -> Result<Finding> {
+        Ok(both(self.compare("4 KiB", &SMALL_READS, 0.9)?, self.compare("1 MiB", &LARGE_READS, 0.9)?))
+    }
+
+    /// Every stripe lacks two shards, and has no server to rebuild them on.
+    fn degraded_reads(&mut self) -> Result<Finding> {
+        let stopped = [0, 1].map(|index| format!("cs{}", self.servers[index]));
+        stopped.iter().try_for_each(|name| self.c.stop(name))?;
+        (0..2).try_for_each(|side| self.measure(&LARGE_READS, &self.disk(side), 0).map(drop))?;
+        let found = both(self.compare("1 MiB", &LARGE_READS, 0.5)?, self.compare("4 KiB", &SMALL_READS, 0.0)?);
+        stopped.iter().try_for_each(|name| self.c.start(name))?;
+        self.c.wait_healthy(1, SERVERS).map(|_| found)
+    }
+
+    /// Most writes are the first to their block since it was encoded.
+    fn writes(&mut self) -> Result<Finding> {
+        self.compare("4 KiB", &SMALL_WRITES, 0.8)
+    }
+
+    /// Compares the 99th percentiles of single reads and writes before and during some background work.
+    fn latency(&mut self, start: fn(&mut Bench) -> Result<()>, is_busy: fn(&Bench) -> Result<bool>) -> Result<Finding> {
+        let mut compare = |load: &BlockLoad| -> Result<Finding> {
+            let [idle, busy, ratio] = alternate(self.rounds, |round, side| {
+                if side == 1 {
+                    start(self)?;
+                }
+                let result = self.measure(load, &self.disk(0), round)?;
+                ensure!(side == 0 || is_busy(self)?, "the work has ended before the measurement; raise --size");
+                self.encode()?;
+                self.c.wait_healthy(1, SERVERS).map(|_| result.p99_us)
+            })?;
+            Ok((format!("{} {ratio:.2} times idle ({busy:.0} and {idle:.0} µs)", load.pattern), ratio <= 2.0))
+        };
+        Ok(both(compare(&FOREGROUND[0])?, compare(&FOREGROUND[1])?))
+    }
+
+    fn latency_while_encoding(&mut self) -> Result<Finding> {
+        let start = |bench: &mut Bench| {
+            blocks::write_blocks(&bench.disk(1), &bench.params, 1000, 16, &bench.c.path(""))?;
+            bench.c.ok("encode -q --volume encoded --now").map(drop)
+        };
+        self.latency(start, |bench| Ok(bench.c.json("status")?["erasure_coding"]["converting"] != 0))
+    }
+
+    fn latency_while_repairing(&mut self) -> Result<Finding> {
+        let start = |bench: &mut Bench| {
+            bench.add_server()?;
+            let name = format!("cs{}", bench.servers.remove(0));
+            bench.c.stop(&name)?;
+            bench.c.ok(&format!("rm-cs {}", bench.c.id(&name)?))?;
+            Ok(std::fs::remove_dir_all(bench.c.path(&name))?)
+        };
+        self.latency(start, |bench| Ok(bench.c.json("status")?["erasure_coding"]["shards_to_rebuild"] != 0))
+    }
+
+    /// Both systems acknowledge a write when it is durable, and survive the loss of two disks.
+    fn ceph(&mut self) -> Result<Finding> {
+        let scratch = self.c.path("");
+        let ceph = Ceph::start_erasure_coded(&scratch, self.params.mib)?;
+        blocks::fill(&ceph.image(), &self.params, &scratch)?;
+        let disks = [ceph.image(), self.disk(1)];
+        let [theirs, ours, ratio] =
+            alternate(self.rounds, |round, side| Ok(self.measure(&SMALL_WRITES, &disks[side], round)?.per_s))?;
+        Ok((format!("4 KiB writes {ratio:.1} times Ceph RBD ({ours:.0} and {theirs:.0}/s)"), ratio >= 3.0))
+    }
+}
+
+fn both(first: Finding, second: Finding) -> Finding {
+    (format!("{}; {}", first.0, second.0), first.1 && second.1)
+}
