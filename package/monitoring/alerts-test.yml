@@ -106,6 +106,7 @@ tests:
       - {series: 'pstorage_warning{cluster="c",code="full"}', values: 1x40}
       - {series: 'pstorage_warning{cluster="c",code="node-down"}', values: 1x40}
       - {series: 'pstorage_warning{cluster="c",code="backup-failing"}', values: 1x40}
+      - {series: 'pstorage_warning{cluster="c",code="stripes-unreadable"}', values: 1x40}
       - {series: 'pstorage_chunks{cluster="c",state="blocked"}', values: 2x40}
       - {series: 'pstorage_chunks{cluster="c",state="degraded"}', values: 3x40}
       - {series: 'pstorage_cs_info{cluster="c",cs="1025",host="h1"}', values: 1x40}
@@ -126,6 +127,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="PstorageDataLost"}', value: 1}
           - {labels: '{alertname="PstorageDataUnavailable"}', value: 1}
+          - {labels: '{alertname="PstorageStripesUnreadable"}', value: 1}
           - {labels: '{alertname="PstorageDiskSlow"}', value: 1}
           - {labels: '{alertname="PstorageDiskCorruptsData"}', value: 1}
           - {labels: '{alertname="PstorageMetadataServerDown"}', value: 1}

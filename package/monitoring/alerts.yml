@@ -48,6 +48,15 @@ groups:
           summary: "{{ $value }} chunks of cluster {{ $labels.cluster }} cannot be written."
           description: "Start the chunk servers that are down."
 
+      - alert: PstorageStripesUnreadable
+        expr: max by (cluster) (pstorage_warning{code="stripes-unreadable"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Erasure-coded chunks of cluster {{ $labels.cluster }} cannot be read."
+          description: "Start the chunk servers that are down. `pstorage metadata lost` lists the files."
+
       - alert: PstorageDiskFailed
         expr: max by (cluster, cs, host) (pstorage_cs_disk_failed) == 1
         labels:
@@ -176,7 +185,7 @@ groups:
         expr: >-
           max by (cluster, code) (pstorage_warning{
             code!~"lost|lost-chunks|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader|offline-chunks",
-            code!~"cs-unreachable|mds-unreachable|cs-slow|disk-failing|node-down|ha-down|maintenance|cleanup"
+            code!~"cs-unreachable|mds-unreachable|cs-slow|disk-failing|node-down|ha-down|maintenance|cleanup|stripes-unreadable"
           })
         for: 15m
         labels:

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Monitoring", "top stat get-event jobs locks make-report bench"),
     ("Access to volumes", "map unmap showmapped nbd vhost-user iscsi csnap libvirt-hook csi proxmox"),
     ("Nodes and coordination", "node group lock"),
-    ("Settings", "get-attr set-attr get-config set-config"),
+    ("Settings", "get-attr set-attr encode get-config set-config"),
     (
         "Host setup",
         "init join host token key discover auth-node make-mds make-cs service list-services advise-configuration configure-cs hwflush-check",

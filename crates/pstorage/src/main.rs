@@ -22,7 +22,7 @@ use admin::{config, jobs, maintenance, metadata, power, release, revoke, scrub, 
 use clap::{CommandFactory, Parser, Subcommand};
 use connect::{cluster, find};
 use daemon::logging;
-use files::{attributes, fs, locks, mount};
+use files::{attributes, encode, fs, locks, mount};
 use invocation::Invocation;
 use monitoring::{bench, events, report, stat, status, web};
 use nodes::{agent, group, ha, lock, node};
@@ -100,6 +100,7 @@ enum Command {
     Metadata(metadata::Metadata),
     GetAttr(attributes::GetAttr),
     SetAttr(attributes::SetAttr),
+    Encode(encode::Encode),
     /// Run a metadata server.
     Mdsd(daemon::Daemon),
     /// Run a chunk server.
@@ -220,6 +221,7 @@ fn main() -> ExitCode {
         Command::Metadata(a) => return invocation.finish(metadata::metadata(&at, &a)),
         Command::GetAttr(a) => attributes::get_attr(&at, &a),
         Command::SetAttr(a) => attributes::set_attr(&at, &a),
+        Command::Encode(a) => encode::encode(&at, &a),
         Command::Mdsd(a) => daemon::mdsd(&a),
         Command::Csd(a) => daemon::csd(&at, &a),
         Command::Service(a) => return invocation.finish(service::service(&a)),

@@ -73,6 +73,10 @@ impl Observer for Terminal {
         terminal::confirm::confirm(question, self.assumes_yes)
     }
 
+    fn can_ask(&self) -> bool {
+        !self.assumes_yes && std::io::stdin().is_terminal()
+    }
+
     fn enable_cancellation(&self) -> Result<()> {
         *lock(&self.stop) = Some(SignalFlag::install().context("failed to install signal handlers")?);
         Ok(())

@@ -62,7 +62,8 @@ storageClass:
   name: pstorage
   default: false
   reclaimPolicy: Delete
-  # replicas, tier, failureDomain, durability, iops, bandwidth, encryptionKey and csi.storage.k8s.io/fstype.
+  # replicas, tier, failureDomain, durability, encoding, encodeAfter, allowLessRedundancy, iops, bandwidth,
+  # encryptionKey and csi.storage.k8s.io/fstype.
   parameters: {}
   mountOptions: []
 

@@ -169,10 +169,34 @@ function pauseButton({ job, paused }) {
   return button(verb, job, action({ method, route: path`jobs/${job}/pause`, title: `${verb} the job ${job}`, text, verb, done }));
 }
 
+function erasureCoding({ converting, paused, rebuilding, shards_to_rebuild: left, stuck }) {
+  const activity = isBusy => (isBusy ? badge("info", "Running") : badge("idle", "Idle"));
+  const rows = [
+    {
+      name: [h("b", "encode"), note("Converts quiet chunks to shards, or back")],
+      state: paused ? badge("warn", "Paused") : activity(converting > 0),
+      progress: converting > 0 ? `${count(converting, "chunk")} under way` : UNKNOWN,
+      button: pauseButton({ job: "encode", paused }),
+    },
+    {
+      name: [h("b", "shards"), note("Rebuilt and moved by the jobs above")],
+      state: stuck > 0 ? [badge("bad", "Stuck"), note(`no server for ${count(stuck, "shard")}`)] : activity(left + rebuilding > 0),
+      progress: left + rebuilding > 0 ? `${count(Math.max(left, rebuilding), "shard")} left, ${number(rebuilding)} under way` : UNKNOWN,
+    },
+  ];
+  const columns = [
+    ["Job", row => row.name],
+    ["State", row => row.state],
+    ["Progress", row => row.progress, ".wide"],
+    ["", row => row.button, ".actions"],
+  ];
+  return card("Erasure coding", null, table(columns, rows));
+}
+
 export const jobs = {
   title: "Background jobs",
   label: "Jobs",
-  draw({ quorum, report }) {
+  draw({ quorum, report, erasure_coding: coding }) {
     if (!quorum) return card("Jobs", null, empty(NO_LEADER));
     const all = Object.keys(JOBS).map(name => report.jobs.find(job => job.job === name) ?? { job: name });
     const columns = [
@@ -192,7 +216,11 @@ export const jobs = {
       ["Lost", figure(scrub => number(scrub.lost)), ".number"],
     ];
     const limit = report.rate_limit !== null && note(`limited to ${bytes(report.rate_limit)}/s while clients are active`);
-    return [card("Jobs", limit, table(columns, all)), card("Scrubbing", null, table(scrubColumns, report.cs, "There are no chunk servers."))];
+    return [
+      card("Jobs", limit, table(columns, all)),
+      coding && erasureCoding(coding),
+      card("Scrubbing", null, table(scrubColumns, report.cs, "There are no chunk servers.")),
+    ];
   },
 };
 

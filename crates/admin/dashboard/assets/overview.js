@@ -17,8 +17,8 @@ const RANGES = { "15m": "15 min", "1h": "1 hour", "1d": "1 day", "7d": "7 days",
 const RELATED_PAGES = [
   [/^(cs-|mds-|node-|too-few-cs|maintenance|no-quorum|space-low|full)/, "hosts", "the hosts"],
   [/^ha-/, "ha", "the resources"],
-  [/^(paused|failing|no-placement)/, "jobs", "the jobs"],
-  [/^lost$/, "events", "the events"],
+  [/^(paused|failing|no-placement|no-shard-placement|stripes-degraded)/, "jobs", "the jobs"],
+  [/^(lost|encoding-failed)$/, "events", "the events"],
 ];
 const WARNINGS_PER_CODE_MAX = 2;
 
@@ -34,11 +34,12 @@ function split(verdict) {
   return [headline, reason && h("p", message(`${reason}.`))];
 }
 
-function safety({ safe, report }) {
-  const isWhole = report && report.healthy === report.chunks && report.single === 0 && report.norm > 1;
+function safety({ safe, report, erasure_coding: coding }) {
+  const hasAllShards = !coding || coding.stripes.healthy === coding.stripes.total;
+  const isWhole = report && hasAllShards && report.healthy === report.chunks && report.single === 0 && report.norm > 1;
   const tone = safe.startsWith("no") ? "bad" : safe.startsWith("unknown") ? "idle" : isWhole ? "good" : "warn";
   const [headline, reason] = split(safe);
-  return answer("Is my data safe?", tone, headline, report?.chunks === 0 && isWhole ? h("p", "No chunks are stored yet.") : reason);
+  return answer("Is my data safe?", tone, headline, report?.chunks === 0 && !coding?.stripes.total && isWhole ? h("p", "No chunks are stored yet.") : reason);
 }
 
 function availability({ available }) {
@@ -107,6 +108,8 @@ function capacity({ space: { free, total }, report }, history) {
   );
 }
 
+const stateRow = ([tone, name, chunks, meaning]) => h("li", h(`span.key.${tone}`, name), h("span.note", meaning), h("b", number(chunks)));
+
 function redundancy({ report: r }) {
   const states = [
     ["good", "Healthy", r.healthy, "have all their replicas"],
@@ -114,13 +117,31 @@ function redundancy({ report: r }) {
     ["warn", "Degraded", r.degraded, "lack replicas"],
     ["bad", "Blocked", r.blocked, "cannot be written"],
   ];
-  const row = ([tone, name, chunks, meaning]) => h("li", h(`span.key.${tone}`, name), h("span.note", meaning), h("b", number(chunks)));
   return card(
     "Redundancy",
     note(`a write needs ${r.min} of ${count(r.norm, "replica")}`),
     h("p.figure", h("b", number(r.chunks)), ` chunk${r.chunks === 1 ? "" : "s"}, in ${bytes(sum(r.cs, server => server.allocated))} on disk`),
     bar(states.map(([tone, , chunks]) => [tone, chunks / r.chunks])),
-    h("ul.states", states.map(row)),
+    h("ul.states", states.map(stateRow)),
+  );
+}
+
+function erasureCoding({ stripes, schemes, survives, content_bytes: content, stored_bytes: stored, saved_bytes: saved }) {
+  const states = [
+    ["good", "Healthy", stripes.healthy, "have all their shards"],
+    ["info", "Standby", stripes.standby, "wait for a server to return"],
+    ["warn", "Degraded", stripes.degraded, "lack shards"],
+    ["warn", "Urgent", stripes.urgent, "have no shard to spare"],
+    ["bad", "Unreadable", stripes.unreadable, "have too few shards"],
+  ];
+  if (!stripes.total) return card("Erasure coding", null, empty("No chunk is encoded yet."));
+  return card(
+    "Erasure coding",
+    note(Object.keys(schemes).join(", ")),
+    h("p.figure", h("b", bytes(saved)), ` saved: ${bytes(content)} in ${count(stripes.total, "stripe")}, ${bytes(stored)} on disk`),
+    bar(states.map(([tone, , chunks]) => [tone, chunks / stripes.total])),
+    h("ul.states", states.map(stateRow)),
+    !stripes.unreadable && note(`The weakest stripe survives ${survives ? count(survives, "more failure") : "no further failure"}.`),
   );
 }
 
@@ -147,6 +168,7 @@ export const overview = {
   draw: (status, history) => [
     h(status.warnings.length ? "div.answers.steps" : "div.answers", safety(status), availability(status), nextSteps(status)),
     status.quorum && [tiles(status), h("div.columns.two", capacity(status, history), redundancy(status))],
+    status.erasure_coding && erasureCoding(status.erasure_coding),
     performance(history),
     status.quorum && card("Latest events", h("a", { href: "#/events" }, "All events"), eventTable(status.report.events.slice(-5).reverse())),
   ],

@@ -2,7 +2,7 @@
 
 import { get, path } from "./api.js";
 import { action } from "./dialogs.js";
-import { UNKNOWN, alert, badge, bar, button, bytes, card, compareNames, count, empty, filter, h, matches, note, number, sentence, table } from "./ui.js";
+import { UNKNOWN, alert, badge, bar, button, bytes, card, compareNames, count, duration, empty, filter, h, matches, note, number, sentence, table } from "./ui.js";
 
 const volumeFilter = { volume: "" };
 
@@ -57,7 +57,7 @@ function volumeList(status, { volumes }) {
   const columns = [
     ["Volume", volume => h("b", volumeLink(volume.name)), ".name"],
     ["Used", usage, ".medium"],
-    ["Replicas", volume => `${volume.replicas}:${volume.min_replicas}`, ".number"],
+    ["Replicas", volume => `${volume.replicas}:${volume.min_replicas}${volume.encoding ? `, ${volume.encoding}` : ""}`, ".number"],
     ["Snapshots", snapshots, ".number"],
     ["Owner", owner],
     ["Open by", users],
@@ -79,6 +79,7 @@ function volumeDetails(status, { volume, snapshots }) {
     ["Writer", volume.writer && `${volume.writer.client} on ${volume.writer.host}`],
     ["Open by", users(volume)],
     ["Replicas", `${volume.replicas}, of which a write needs ${volume.min_replicas}`],
+    ...(volume.encoding ? [["Erasure coding", `${volume.encoding}, after ${duration(volume.encode_after)} without a write`]] : []),
     ["Placement", `tier ${volume.tier}, one replica per ${volume.failure_domain}`],
     ["Durability", volume.durability],
     ["IOPS limit", volume.iops_limit && number(volume.iops_limit)],

@@ -186,7 +186,10 @@ fn unexpected(reply: &Reply) -> crate::Error {
 /// Returns those of the disks that the cluster has.
 fn check(link: &mut Link, ids: &[CsId], new: Option<&NewDisk>) -> anyhow::Result<Vec<Disk>> {
     let layout = volumes::by_inode(link, volume::ROOT)?.layout;
-    let (all, offline_chunks) = (list(link)?, link.status()?.offline);
+    let stripes = connect::leader::Leader::of(link)?.encoding_status()?;
+    let (all, offline_chunks) = (list(link)?, link.status()?.offline + stripes.counts.unreadable);
     removal::check(&all, ids, new, &layout, offline_chunks)?;
+    let shards = stripes.schemes.iter().map(|(scheme, _)| scheme.shards()).max().unwrap_or(0);
+    removal::check_shards(&all, ids, new, shards, layout.domain > 0)?;
     Ok(all.into_iter().filter(|disk| ids.contains(&disk.server.id)).collect())
 }

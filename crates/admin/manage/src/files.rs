@@ -4,18 +4,18 @@ mod directories;
 mod quota;
 mod revoke;
 mod snapshots;
+pub(crate) mod tree;
 
+use crate::encoding::Setter;
 use crate::layout::{self, Change, Layout};
-use crate::{Cluster, ErrorKind, Observer, Result};
-use client::ClientOp;
+use crate::{Cluster, ErrorKind, Result};
 use connect::error_as;
 use connect::link::Link;
-use connect::observer::Progress;
 use std::time::Duration;
-use transfer::path::{self, DirReader};
+use transfer::path;
+use tree::Entry;
 use types::InodeId;
-use wire::LeaseKind;
-use wire::names::{FileKind, MetaError, MetaOutcome};
+use wire::names::{FileKind, MetaError, MetaOp};
 use wire::status::LockReport;
 
 pub use directories::Subdirectory;
@@ -23,8 +23,6 @@ pub use quota::{QuotaChange, QuotaReport};
 pub use revoke::RevokeOptions;
 pub use transfer::snapshots::{Cloned, FileSnapshots, Snapshot, SnapshotInfo, SnapshotName};
 
-/// Maximum number of changes in flight.
-const MAX_IN_FLIGHT: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,6 +38,14 @@ pub struct Location<'a> {
 impl Location<'_> {
     fn resolve(&self, link: &mut Link) -> anyhow::Result<InodeId> {
         self.inode.map_or_else(|| Ok(path::attributes(link, self.path)?.ino), Ok)
+    }
+
+    pub(crate) fn entry(&self, link: &mut Link) -> anyhow::Result<Entry> {
+        let attr = match self.inode {
+            Some(ino) => path::attr(link.meta(MetaOp::Getattr { ino })??)?.0,
+            None => path::attributes(link, self.path)?,
+        };
+        Ok(Entry::new(&attr, self.path.into()))
     }
 }
 
@@ -94,15 +100,16 @@ impl Files<'_> {
             if change.is_empty() {
                 return Ok(0);
             }
-            let mut set = Ok(MetaOutcome::Done);
-            for op in change.ops(ino) {
-                set = set.and(link.meta(op)?);
+            let (root, what, mut setter) =
+                (file.entry(link)?, format!("`{path}`"), Setter::new(link, change, observer)?);
+            let is_tree = is_recursive && root.kind == FileKind::Dir;
+            match is_tree {
+                true => setter.check_tree(link, root.clone())?,
+                false => change.check_quiet_period(layout::get(link, ino)?.1, &what)?,
             }
-            let changed = match set {
-                Ok(_) if is_recursive && layout::get(link, ino)?.0 == FileKind::Dir => {
-                    set_recursively(link, ino, change, observer)?
-                }
-                Ok(_) => 1,
+            let changed = match setter.apply(link, ino, &what)? {
+                Ok(()) if is_tree => setter.apply_below(link, root)?,
+                Ok(()) => 1,
                 Err(MetaError::Invalid)
                     if change.chunk_log2.is_some() && layout::get(link, ino)?.0 == FileKind::File =>
                 {
@@ -131,35 +138,4 @@ impl Files<'_> {
         let report = self.0.with_link_within(QUERY_TIMEOUT, Link::status)?;
         Ok(Locks { held: report.locks_held, waiting: report.locks_waited, listed: report.locks })
     }
-}
-
-/// Applies `change` to everything below `root`. Returns the number of inodes changed, including `root`.
-fn set_recursively(link: &mut Link, root: InodeId, change: Change, observer: &dyn Observer) -> anyhow::Result<u64> {
-    let bar = Progress::start(observer, "changed", 0);
-    // Existing files keep their chunk size.
-    let for_files = Change { chunk_log2: None, ..change };
-    let (mut done, mut todo) = (1, vec![root]);
-    while let Some(dir) = todo.pop() {
-        let mut pages = DirReader::of(dir);
-        while let Some(entries) = pages.next(link)? {
-            for e in entries {
-                let change = match e.attr.kind {
-                    FileKind::Dir => change,
-                    FileKind::File => for_files,
-                    _ => continue,
-                };
-                if e.attr.kind == FileKind::Dir {
-                    todo.push(e.attr.ino);
-                }
-                done += u64::from(change.ops(e.attr.ino).next().is_some());
-                for op in change.ops(e.attr.ino) {
-                    link.submit(ClientOp::Meta { op, want: LeaseKind::None });
-                }
-                link.drain(MAX_IN_FLIGHT)?;
-                bar.set_position(done);
-            }
-        }
-    }
-    link.drain(0)?;
-    Ok(done)
 }

@@ -1,6 +1,7 @@
-//! The storage attributes of files and volumes: replicas, failure domain, tier, chunk size and durability.
+//! The storage attributes of files and volumes: replicas, failure domain, tier, chunk size, durability and encoding.
 
 use crate::Result;
+use crate::encoding::{self, Encoding, Scheme};
 use anyhow::bail;
 use connect::bail_as;
 use connect::error::{ErrorKind, OrError};
@@ -48,6 +49,12 @@ pub struct Change {
     pub durability: Option<Durability>,
     /// The base-2 logarithm of the chunk size. It cannot change once a file has data.
     pub chunk_log2: Option<u8>,
+    /// The erasure coding of quiet chunks. With `Some(None)`, they are replicated again.
+    pub encoding: Option<Option<Scheme>>,
+    /// The seconds without a write after which a chunk is encoded.
+    pub encode_after: Option<u32>,
+    /// Confirms an encoding that survives fewer failures than the replicas.
+    pub allows_less_redundancy: bool,
 }
 
 impl Change {
@@ -63,10 +70,12 @@ impl Change {
                 "durability" => change.durability = Some(parse_durability(value)?),
                 "failure-domain" => change.failure_domain = Some(parse_failure_domain(value)?),
                 "chunk-size" => change.chunk_log2 = Some(parse_chunk_size(value)?),
+                "encoding" => change.encoding = Some(encoding::parse_scheme(value)?),
+                "encode-after" => change.encode_after = Some(encoding::parse_quiet_period(value)?),
                 "tier" => change.tier = Some(parse_tier(value)?),
                 _ => bail_as!(
                     InvalidInput,
-                    "unknown attribute `{name}`: expected replicas, failure-domain, tier, chunk-size, durability, quota-bytes or quota-files"
+                    "unknown attribute `{name}`: expected replicas, failure-domain, tier, chunk-size, durability, encoding, encode-after, quota-bytes or quota-files"
                 ),
             }
         }
@@ -74,17 +83,66 @@ impl Change {
     }
 
     pub fn is_empty(self) -> bool {
-        self == Change::default()
+        Change { allows_less_redundancy: false, ..self } == Change::default()
+    }
+
+    pub(crate) fn has_encoding(self) -> bool {
+        self.encoding.is_some() || self.encode_after.is_some()
+    }
+
+    /// Whether one of its operations may be refused unless the earlier ones have been applied.
+    pub(crate) fn is_ordered(self) -> bool {
+        self.has_encoding() && (self.tier.is_some() || self.failure_domain.is_some() || self.chunk_log2.is_some())
+    }
+
+    /// Fails if it sets a quiet period where nothing would be encoded.
+    pub(crate) fn check_quiet_period(self, old: Layout, what: &str) -> anyhow::Result<()> {
+        connect::ensure_as!(
+            InvalidInput,
+            self.encode_after.is_none() || self.of(old).encoding().is_some(),
+            "encode-after needs an encoding, which {what} would not have; set one too, for example 4+2"
+        );
+        Ok(())
+    }
+
+    pub(crate) fn between(from: &Layout, to: &Layout) -> Change {
+        Change {
+            replicas: Some((to.norm, to.min)).filter(|replicas| *replicas != (from.norm, from.min)),
+            tier: Some(to.tier).filter(|tier| *tier != from.tier),
+            failure_domain: FailureDomain::of(to).filter(|_| to.domain != from.domain),
+            durability: Some(to.durability).filter(|durability| *durability != from.durability),
+            chunk_log2: Some(to.chunk_log2).filter(|log2| *log2 != from.chunk_log2),
+            encoding: Some(to.encoding().map(|encoding| encoding.scheme)),
+            encode_after: to.encoding().map(|encoding| encoding.after),
+            allows_less_redundancy: true,
+        }
+    }
+
+    fn of_replicas(self) -> LayoutChange {
+        let Change { replicas, failure_domain, durability, chunk_log2, .. } = self;
+        LayoutChange { replicas, domain: failure_domain.map(|domain| domain as u8), chunk_log2, durability }
+    }
+
+    /// Returns `old` with the change applied.
+    pub(crate) fn of(self, old: Layout) -> Layout {
+        let scheme = self.encoding.unwrap_or(old.encoding().map(|encoding| encoding.scheme));
+        let after =
+            self.encode_after.or(old.encoding().map(|encoding| encoding.after)).unwrap_or(Encoding::AFTER_DEFAULT);
+        let layout = Layout { tier: self.tier.unwrap_or(old.tier), ..self.of_replicas().of(old) };
+        layout.with_encoding(scheme.map(|scheme| Encoding { scheme, after }))
     }
 
     /// Returns the operations that apply the change. The tier is set first, so that any replicas the new layout adds
-    /// are created on the right tier.
-    pub(crate) fn ops(self, ino: InodeId) -> impl Iterator<Item = MetaOp> {
-        let Change { replicas, tier, failure_domain, durability, chunk_log2 } = self;
-        let change =
-            LayoutChange { replicas, domain: failure_domain.map(|domain| domain as u8), chunk_log2, durability };
+    /// are created on the right tier. The encoding changes only if `old` is given. It is removed first and set last, because
+    /// it must suit the other attributes.
+    pub(crate) fn ops(self, ino: InodeId, old: Option<&Layout>) -> impl Iterator<Item = MetaOp> + use<> {
+        let change = self.of_replicas();
         let layout = (change != LayoutChange::default()).then_some(MetaOp::SetLayout { ino, change });
-        tier.map(|tier| MetaOp::SetTier { ino, tier }).into_iter().chain(layout)
+        let new = old.and_then(|old| Some(self.of(*old).encoding()).filter(|new| *new != old.encoding()));
+        let set = |is_set: bool| {
+            new.filter(|new| new.is_some() == is_set).map(|encoding| MetaOp::SetEncoding { ino, encoding })
+        };
+        [set(false), self.tier.map(|tier| MetaOp::SetTier { ino, tier }), layout, set(true)].into_iter().flatten()
     }
 }
 
@@ -96,6 +154,9 @@ impl fmt::Display for Change {
             self.failure_domain.map(|domain| format!("failure-domain={}", domain.name())),
             self.durability.map(|durability| format!("durability={durability:?}").to_lowercase()),
             self.chunk_log2.map(|log2| format!("chunk-size={}", 1u64.unbounded_shl(log2.into()))),
+            self.encoding
+                .map(|scheme| format!("encoding={}", scheme.map_or("none".into(), |scheme| scheme.to_string()))),
+            self.encode_after.map(|seconds| format!("encode-after={}", encoding::period_text(seconds))),
         ];
         f.write_str(&Vec::from_iter(attributes.into_iter().flatten()).join(" "))
     }
@@ -149,7 +210,11 @@ fn parse_chunk_size(text: &str) -> anyhow::Result<u8> {
 }
 
 pub(crate) fn get(link: &mut Link, ino: InodeId) -> anyhow::Result<(FileKind, Layout)> {
-    match link.meta(MetaOp::Getattr { ino })?? {
+    from_outcome(link.meta(MetaOp::Getattr { ino })??)
+}
+
+pub(crate) fn from_outcome(outcome: MetaOutcome) -> anyhow::Result<(FileKind, Layout)> {
+    match outcome {
         MetaOutcome::Attr { attr, layout, .. } => Ok((attr.kind, layout)),
         other => bail!("unexpected reply from the cluster: expected attributes, got {other:?}"),
     }
@@ -190,6 +255,8 @@ pub(crate) fn warnings(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<
             ));
         }
     }
+    // A new scheme has been confirmed instead.
+    warnings.extend(encoding::warning(l).filter(|_| change.replicas.is_some() && change.encoding.is_none()));
     warnings
 }
 
@@ -199,6 +266,22 @@ mod tests {
 
     fn one(text: &str) -> Result<Change> {
         Change::parse(&[text.into()])
+    }
+
+    #[test]
+    fn the_scheme_and_the_quiet_period_change_independently() {
+        let apply = |layout, text| one(text).unwrap().of(layout);
+        let shown =
+            |layout: Layout| layout.encoding().map(|e| format!("{} {}", e.scheme, encoding::period_text(e.after)));
+        let encoded = apply(Layout::default(), "encoding=4+2");
+        assert_eq!(shown(encoded).unwrap(), "4+2 1d");
+        assert_eq!(shown(apply(apply(encoded, "encode-after=90m"), "encoding=16+4")).unwrap(), "16+4 90m");
+        assert_eq!(apply(encoded, "encoding=none"), Layout::default());
+        assert_eq!(apply(Layout::default(), "encode-after=0"), Layout::default());
+        for bad in ["4", "1+1", "17+1", "4+0", "4+5", "4+2+1", ""] {
+            assert!(one(&format!("encoding={bad}")).is_err(), "{bad}");
+        }
+        assert!(["367d", "soon", "1ms"].iter().all(|bad| one(&format!("encode-after={bad}")).is_err()));
     }
 
     #[test]

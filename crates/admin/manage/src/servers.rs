@@ -2,10 +2,12 @@
 
 mod power;
 
+use crate::encoding;
 use crate::jobs::{self, Job, JobReport};
 use crate::{Cluster, ErrorKind, Result};
 use anyhow::bail;
 use connect::ensure_as;
+use connect::leader::Leader;
 use connect::link::Link;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -34,7 +36,7 @@ pub struct Cancelled {
 #[derive(Clone, Debug)]
 pub struct Maintenance {
     pub servers: Vec<CsId>,
-    /// Some chunks were already degraded or had only one replica, so stopping a server is a risk.
+    /// Some chunks or stripes were already degraded, or had only one replica, so stopping a server is a risk.
     pub is_degraded: bool,
 }
 
@@ -49,7 +51,8 @@ impl Servers<'_> {
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
             for (i, cs) in ids.iter().enumerate() {
                 if let Err(e) = link.meta(MetaOp::ReleaseCs { cs: *cs, force })? {
-                    let error = explain_refusal(name, *cs, false, e, &*link.status()?);
+                    let stripes = Leader::of(link)?.encoding_status()?;
+                    let error = explain_refusal(name, *cs, false, e, &*link.status()?, &stripes.schemes);
                     return match &ids[..i] {
                         [] => Err(error),
                         before => Err(error.context(format!(
@@ -67,7 +70,7 @@ impl Servers<'_> {
     /// Waits until draining servers have been removed. Fails if the removal of one is cancelled.
     pub fn wait_until_removed(&self, ids: &[CsId], on_progress: impl FnMut(&JobReport)) -> Result<()> {
         let follow =
-            |link: &mut Link| jobs::follow(link, &[Job::Release, Job::Trim], |r| are_removed(r, ids), on_progress);
+            |link: &mut Link| jobs::follow(link, &[Job::Release, Job::Trim], |r, _| are_removed(r, ids), on_progress);
         self.0.with_link_within(CONNECT_TIMEOUT, follow)
     }
 
@@ -105,7 +108,7 @@ impl Servers<'_> {
             let (mut cancelled, mut others) = (Vec::new(), Vec::new());
             for cs in ids {
                 if let Err(e) = link.meta(MetaOp::KeepCs { cs: *cs })? {
-                    let error = explain_refusal(name, *cs, true, e, &report);
+                    let error = explain_refusal(name, *cs, true, e, &report, &[]);
                     return Err(match cancelled[..] {
                         [] => error,
                         _ => error.context(format!(
@@ -122,16 +125,21 @@ impl Servers<'_> {
     }
 
     /// Keeps the data of servers from being re-replicated, however long they are offline. Each of `which` is the id of a
-    /// server or the name of a host.
+    /// server or the name of a host. It fails if stopping them, with those in maintenance, would make stripes unreadable.
     pub fn start_maintenance(&self, which: &[&str]) -> Result<Maintenance> {
-        self.change_maintenance(which, |cs| MetaOp::MaintainCs { cs })
+        self.change_maintenance(which, true, |cs| MetaOp::MaintainCs { cs })
+    }
+
+    /// Like [`Self::start_maintenance`], whatever happens to the stripes.
+    pub fn force_maintenance(&self, which: &[&str]) -> Result<Maintenance> {
+        self.change_maintenance(which, false, |cs| MetaOp::MaintainCs { cs })
     }
 
     pub fn end_maintenance(&self, which: &[&str]) -> Result<Vec<CsId>> {
-        Ok(self.change_maintenance(which, |cs| MetaOp::KeepCs { cs })?.servers)
+        Ok(self.change_maintenance(which, false, |cs| MetaOp::KeepCs { cs })?.servers)
     }
 
-    fn change_maintenance(&self, which: &[&str], op: fn(CsId) -> MetaOp) -> Result<Maintenance> {
+    fn change_maintenance(&self, which: &[&str], is_checked: bool, op: fn(CsId) -> MetaOp) -> Result<Maintenance> {
         let name = self.0.name()?;
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
     let report = link.status()?;
@@ -150,6 +158,10 @@ impl Servers<'_> {
             named[0].id
         );
     }
+            let stripes = Leader::of(link)?.encoding_status()?;
+            if is_checked {
+                encoding::check_stop(link, &stripes, &report.cs, &ids)?;
+            }
             for cs in ids.iter().copied() {
                 if let Err(e) = link.meta(op(cs))? {
                     return Err(ErrorKind::from(&e).error(format!(
@@ -157,7 +169,8 @@ impl Servers<'_> {
                     )));
                 }
             }
-            Ok(Maintenance { servers: ids, is_degraded: report.single + report.degraded + report.standby + report.blocked > 0 })
+            let weak_chunks = report.single + report.degraded + report.standby + report.blocked;
+            Ok(Maintenance { servers: ids, is_degraded: weak_chunks + encoding::incomplete_stripes(&stripes) > 0 })
         })
     }
 }
@@ -167,14 +180,28 @@ pub fn format_ids(ids: &[CsId]) -> String {
     ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-fn explain_refusal(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) -> anyhow::Error {
+fn explain_refusal(
+    name: &str,
+    cs: CsId,
+    undo: bool,
+    e: MetaError,
+    r: &ClusterReport,
+    schemes: &[(encoding::Scheme, u64)],
+) -> anyhow::Error {
     let stays = |c: &&CsReport| c.id != cs && c.state == CsState::Active;
     let run = r.cs.iter().filter(stays).count();
     let kind = ErrorKind::from(&e);
+    let shards = schemes.iter().map(|(scheme, _)| scheme.shards()).max().unwrap_or(0);
     kind.error(match e {
         MetaError::NoCs => {
             format!("cluster `{name}` has no chunk server {}; `pstorage -c {name} status` lists its servers", cs.0)
         }
+        MetaError::TooFewCs if shards > 0 => format!(
+            "cannot remove chunk server {}: stripes need up to {shards} failure domains, and files need {} replicas on \
+             separate hosts, but too few would remain with the {run} other chunk servers. Add one first with `pstorage -c \
+             {name} make-cs -r DIR`, set a scheme with fewer shards, or use -f to leave on it what cannot be moved yet",
+            cs.0, r.norm
+        ),
         MetaError::TooFewCs => format!(
             "cannot remove chunk server {}: files need {} replicas on separate hosts, but only {run} other \
              chunk servers are running. Add one first with `pstorage -c {name} make-cs -r DIR`, or use -f to \

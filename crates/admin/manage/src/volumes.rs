@@ -4,6 +4,8 @@ mod owners;
 mod provisioning;
 mod size;
 
+use crate::encoding::{Conversion, EncodingReport, Setter};
+use crate::files::Location;
 use crate::layout::{self, Change};
 use crate::{Cluster, ErrorKind, Observer, Result};
 use connect::ensure_as;
@@ -102,14 +104,16 @@ impl Volumes<'_> {
 
     pub fn set(&self, name: &str, settings: &Settings) -> Result<VolumeFile> {
         self.0.with_link(|link| {
-            ensure_as!(
-                InvalidInput,
-                *settings != Settings::default(),
-                "nothing to change; see `pstorage volume set --help`"
-            );
+            ensure_as!(InvalidInput, !settings.is_empty(), "nothing to change; see `pstorage volume set --help`");
             let file = volumes::get_for_change(link, name)?;
             settings.apply(link, &file, self.0.observer()).map(|()| file)
         })
+    }
+
+    /// See [`crate::files::Files::encode`].
+    pub fn encode(&self, name: &str, conversion: Conversion) -> Result<EncodingReport> {
+        let (ino, _) = self.0.with_link(|link| volumes::peek(link, name)?.ok_or_else(|| volumes::not_found(name)))?;
+        self.0.files().encode(Location { path: name, inode: Some(ino) }, conversion)
     }
 
     /// Wraps the key of an encrypted volume with another key, also while it is attached. This host needs both. Returns the
@@ -216,6 +220,11 @@ fn measure(inventory: &mut Inventory, summary: VolumeSummary) -> Result<VolumeIn
 }
 
 impl Settings {
+    /// Whether it changes nothing.
+    pub fn is_empty(&self) -> bool {
+        self.layout.is_empty() && Settings { layout: Change::default(), ..*self } == Settings::default()
+    }
+
     /// For a file that has neither a name nor content.
     pub(crate) fn apply_to_empty(
         &self,
@@ -260,9 +269,11 @@ impl Settings {
             }
             volumes::attachment::set_mode(link, file, mode)?;
         }
-        for op in change.ops(file.ino) {
-            match link.meta(op)? {
-                Ok(_) => {}
+        if !change.is_empty() {
+            let what = format!("volume `{}`", file.name);
+            change.check_quiet_period(file.layout, &what)?;
+            match Setter::new(link, change, observer)?.apply(link, file.ino, &what)? {
+                Ok(()) => {}
                 Err(MetaError::NotFound) => return Err(volumes::not_found(&file.name)),
                 Err(e) => {
                     return Err(
@@ -270,8 +281,6 @@ impl Settings {
                     );
                 }
             }
-        }
-        if !change.is_empty() {
             let (layout, report) = (layout::get(link, file.ino)?.1, link.status()?);
             layout::warnings(change, &layout, &report.cs).iter().for_each(|warning| observer.note(warning));
         }

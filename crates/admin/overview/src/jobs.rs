@@ -9,12 +9,14 @@ use terminal::{compat, units};
 pub fn to_json(status: &JobStatus) -> Value {
     compat::json(
         "jobs",
-        json!({"jobs": status.jobs, "recount_pending": status.is_counting, "rate_limit": status.rate_limit}),
+        json!({"jobs": status.jobs, "recount_pending": status.is_counting, "rate_limit": status.rate_limit,
+            "erasure_coding": status.encoding.as_ref().map(crate::stripes::to_json)}),
     )
 }
 
 pub fn lines(status: &JobStatus) -> Vec<String> {
-    if status.jobs.is_empty() {
+    let of_stripes = Vec::from_iter(status.encoding.iter().flat_map(crate::stripes::job_lines));
+    if status.jobs.is_empty() && of_stripes.is_empty() {
         let text = if status.is_counting {
             "The leader is still counting pending work."
         } else {
@@ -22,7 +24,8 @@ pub fn lines(status: &JobStatus) -> Vec<String> {
         };
         return vec![text.into()];
     }
-    let mut lines = table(&status.jobs).lines("  ");
+    let mut lines = if status.jobs.is_empty() { Vec::new() } else { table(&status.jobs).lines("  ") };
+    lines.extend(of_stripes);
     if let Some(rate) = status.rate_limit {
         lines.extend([
             String::new(),

@@ -22,6 +22,7 @@ pub mod snapshots;
 pub mod stat;
 pub mod status;
 pub mod stores;
+pub mod stripes;
 pub mod targets;
 pub mod top;
 mod verdict;

@@ -17,7 +17,7 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         let _ = write!(out, "<div>{}</div>", markup(line));
     }
     if let Some(all) = &snapshot.risks {
-        let _ = write!(out, "<div>Failures: {}</div>", markup(&risks::summary(r, all)));
+        let _ = write!(out, "<div>Failures: {}</div>", markup(&risks::summary(snapshot, all)));
     }
     if r.current {
         for warning in status::evaluate(name, snapshot).next {

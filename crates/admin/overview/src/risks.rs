@@ -62,7 +62,8 @@ fn distinct<T: PartialEq>(
 }
 
 /// The `failures` line of `status`.
-pub fn summary(r: &ClusterReport, risks: &Risks) -> String {
+pub fn summary(snapshot: &Snapshot, risks: &Risks) -> String {
+    let r = &snapshot.report;
     let named = |wanted: Effect, what: &str| {
         // A disk adds nothing if the loss of its host, which has the same servers, is named.
         let of = |p: &FailurePoint| effect(p).filter(|e| *e == wanted).map(|_| (p.cs.clone(), p.mds.clone()));
@@ -72,6 +73,8 @@ pub fn summary(r: &ClusterReport, risks: &Risks) -> String {
     let is_loopback = |address: &str| address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
     let found = [named(Effect::LosesData, "lose data"), named(Effect::BlocksWrites, "block writes")];
     let mut parts: Vec<String> = found.into_iter().flatten().collect();
+    let has_weak_stripes = snapshot.encoding.as_ref().is_some_and(|stripes| stripes.survives == Some(0));
+    parts.extend(has_weak_stripes.then(|| "some stripes have no shard to spare".into()));
     match (risks.counted, parts.is_empty()) {
         (None, true) => parts.push("unknown: the replicas are being counted".into()),
         (None, false) => parts.push("the replicas are still being counted".into()),
@@ -208,7 +211,7 @@ fn server_id(server: NodeId) -> (&'static str, u64) {
 }
 
 /// The value of `failures` in `status --json`.
-pub(crate) fn to_json(r: &ClusterReport, risks: &Risks) -> Value {
+pub(crate) fn to_json(snapshot: &Snapshot, risks: &Risks) -> Value {
     let point = |p: &FailurePoint| {
         let new_chunks = p.new_chunks.map(|NewChunks { effect, layout, cause }| {
             json!({ "effect": effect, "cause": cause, "replicas": format!("{}:{}", layout.norm, layout.min), "tier": layout.tier })
@@ -223,7 +226,7 @@ pub(crate) fn to_json(r: &ClusterReport, risks: &Risks) -> Value {
         json!({ "role": role, "id": id, "address": IpAddr::from(*ip) })
     };
     json!({
-        "summary": summary(r, risks), "counted_seconds_ago": risks.counted,
+        "summary": summary(snapshot, risks), "counted_seconds_ago": risks.counted,
         "single_points": risks.points.iter().map(point).collect::<Value>(),
         "unreachable_addresses": risks.unreachable.iter().map(address).collect::<Value>(),
     })

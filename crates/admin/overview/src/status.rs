@@ -5,7 +5,7 @@ use crate::native_snapshots::NativeSnapshots;
 use crate::servers::{evaluate_servers, full_servers};
 use crate::stores::Stores;
 use crate::volumes::Totals;
-use crate::{Verdict, disks, metadata, nodes, resources, risks, volumes};
+use crate::{Verdict, disks, metadata, nodes, resources, risks, stripes, volumes};
 use connect::monitor::Snapshot;
 use connect::quorum::NoQuorum;
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use terminal::compat;
 
 pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health, snapshot.has_host_records);
+    stripes::of(snapshot).iter().for_each(|all| stripes::evaluate(name, &snapshot.report, all, &mut verdict));
     disks::evaluate(name, &disks::of(snapshot), &mut verdict);
     DiskEncryption::of(snapshot).evaluate(&mut verdict);
     snapshot.nodes.iter().for_each(|all| nodes::evaluate(name, &snapshot.report, all, &mut verdict));
@@ -39,7 +40,8 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["ha"] = json!(resources::status_of(snapshot).as_ref().map(ha_cli::status_json));
     out["snapshot_stores"] = json!(Stores::of(snapshot));
     out["native_snapshots"] = json!(NativeSnapshots::of(snapshot));
-    out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(&snapshot.report, all)));
+    out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(snapshot, all)));
+    out["erasure_coding"] = json!(stripes::of(snapshot).map(stripes::to_json));
     out["disks"] = disks::to_json(&disks::of(snapshot));
     out["disk_encryption"] = json!(DiskEncryption::of(snapshot));
     out["volumes"] = json!(Totals::of(snapshot));

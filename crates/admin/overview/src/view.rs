@@ -33,11 +33,16 @@ impl Default for LowSpaceThreshold {
 /// Returns the cluster's health as one word, followed by the reason if it is not healthy.
 fn health(name: &str, snapshot: &Snapshot) -> String {
     let (r, verdict) = (&snapshot.report, evaluate(name, snapshot));
+    let counts = crate::stripes::of(snapshot).map(|all| all.counts).unwrap_or_default();
     match (r.blocked, r.cs.iter().filter(|c| !c.alive).count(), r.degraded) {
         _ if verdict.healthy => "healthy".into(),
         (1.., ..) => format!("failure: writes to {} chunks are blocked", r.blocked),
+        _ if counts.unreadable > 0 => format!("failure: {} stripes are unreadable", counts.unreadable),
         (0, away @ 1.., _) => format!("degraded: {away} chunk servers are not responding"),
         (0, 0, n @ 1..) => format!("degraded: {n} chunks are missing replicas"),
+        (0, 0, 0) if counts.degraded + counts.urgent > 0 => {
+            format!("degraded: {} stripes are missing shards", counts.degraded + counts.urgent)
+        }
         (0, 0, 0) => format!("degraded: see `pstorage -c {name} status`"),
     }
 }
@@ -102,6 +107,11 @@ pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) ->
             r.load.rate(r.load.flushes)
         ),
     ];
+    if let Some(all) = crate::stripes::of(snapshot) {
+        lines.push(format!("Stripes: {}", crate::stripes::states_line(all)));
+        let parts = [vec![crate::stripes::space_line(all)], crate::stripes::job_lines(all)];
+        lines.push(format!("Encoding: {}", parts.concat().join("; ")));
+    }
     lines.extend(Totals::of(snapshot).and_then(|totals| totals.line()).map(|line| format!("Volumes: {line}")));
     lines
 }

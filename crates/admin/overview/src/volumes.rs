@@ -54,7 +54,8 @@ fn owner(attachment: &Attachment) -> String {
 /// Builds the table of volumes without their used space, which would take a query to every chunk server.
 pub fn table(volumes: &[VolumeSummary]) -> Table {
     let row = |v: &VolumeSummary| {
-        let (size, replicas) = (units::bytes(v.size), format!("{}:{}", v.layout.norm, v.layout.min));
+        let scheme = v.layout.encoding().map(|encoding| format!(",{}", encoding.scheme)).unwrap_or_default();
+        let (size, replicas) = (units::bytes(v.size), format!("{}:{}{scheme}", v.layout.norm, v.layout.min));
         let tier = Cell::number(v.layout.tier, v.layout.tier);
         vec![
             Cell::text(name_of(v)),
@@ -185,6 +186,8 @@ fn info_json(VolumeInfo { summary: volume, usage, limits, .. }: &VolumeInfo) -> 
         "tier": layout.tier,
         "failure_domain": FailureDomain::of(&layout).map(FailureDomain::name),
         "durability": format!("{:?}", layout.durability).to_lowercase(),
+        "encoding": layout.encoding().map(|encoding| encoding.scheme.to_string()),
+        "encode_after": layout.encoding().map(|encoding| encoding.after),
         "encryption_key": volume.encryption_key,
         "iops_limit": limits.iops,
         "bandwidth_limit": limits.bandwidth,

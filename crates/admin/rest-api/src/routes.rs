@@ -1,7 +1,7 @@
 //! The table of routes.
 
 use crate::caller::Needs;
-use crate::resources::{attachments, operations, policies, snapshots, targets, transfers, volumes};
+use crate::resources::{attachments, encoding, operations, policies, snapshots, targets, transfers, volumes};
 use crate::route::Route;
 use manage::access::Rights;
 use std::sync::LazyLock;
@@ -38,6 +38,11 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "POST /volumes/{volume}/flatten", flatten_volume, MANAGE, operations::flatten,
             "Copy into a clone what it still reads from its snapshot. The clone may be in use. Any other volume stays as it \
             is.";
+        "GET /volumes/{volume}/encoding", get_volume_encoding, READ, encoding::get,
+            "Show how much of a volume is erasure coded.";
+        "POST /volumes/{volume}/encode", encode_volume, UNSCOPED, encoding::encode,
+            "Convert all chunks to the volume's `encoding`, or back to replicas, without waiting until they are quiet. The \
+            volume may be in use. Cancelling ends only the wait.";
         "GET /volumes/{volume}/content", export_volume, READ, transfers::export_volume,
             "Download a volume as a raw image. It may be inconsistent if the volume is in use.";
         "PUT /volumes/{volume}/content", import_volume, MANAGE, transfers::import,

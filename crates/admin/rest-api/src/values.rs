@@ -79,6 +79,7 @@ texts! {
     ChapSecret: 12..=255, PRINTABLE, "correct-horse-battery", "12 to 255 characters, without control characters";
     T10DevId: 1..=59, "^[A-Za-z0-9._:+-]+$", "disk0001", "1 to 59 letters, digits and `._-:+`";
     EncryptionKey: 1..=64, "^[A-Za-z0-9][A-Za-z0-9._-]*$", "default", "1 to 64 letters, digits and `._-`, starting with a letter or a digit";
+    Encoding: 3..=4, r"^(none|([2-9]|1[0-6])\+[1-4])$", "4+2", "`none`, or 2 to 16 data and 1 to 4 parity shards such as 4+2";
     OperationId: 24..=24, "^[0-9a-f]+$", "6955b9000123456789abcdef", "24 hexadecimal digits";
     IdempotencyKey: 1..=255, "^[!-~]+$", "9f2c6e1a-5d1b-4c58-8a55-0f4f6f3b7a10", "1 to 255 ASCII characters, without spaces";
     Cursor: 0..=255, r"^[^\x00]*$", "vm1", "the `next` of a page";

@@ -8,6 +8,7 @@ use crate::{monitor, queries};
 use anyhow::{Context, Result};
 use blockdev::Driver;
 use connect::cluster::ClusterSpec;
+use manage::encoding::{Scheme, parse_quiet_period, parse_scheme};
 use manage::layout::{Change, parse_replicas, parse_tier};
 use manage::volumes::{AccessMode, Settings, parse_owner, parse_size};
 use manage::{Cluster, Observer};
@@ -61,6 +62,9 @@ struct Which {
     snapshot: Option<String>,
 }
 
+/// clap would take a nested `Option` for an option whose value may be omitted.
+type SchemeOrNone = Option<Scheme>;
+
 #[derive(clap::Args)]
 struct Layout {
     /// Target number of replicas, and the minimum needed to acknowledge a write.
@@ -69,6 +73,15 @@ struct Layout {
     /// Storage tier of the replicas.
     #[arg(long, value_name = "0..3", value_parser = parse_tier)]
     tier: Option<u8>,
+    /// Erasure code the quiet chunks in K data and M parity shards, such as 4+2.
+    #[arg(long, value_name = "K+M|none", value_parser = parse_scheme)]
+    encoding: Option<SchemeOrNone>,
+    /// Time without a write after which a chunk is encoded.
+    #[arg(long, value_name = "DURATION", value_parser = parse_quiet_period)]
+    encode_after: Option<u32>,
+    /// Accept an encoding that survives fewer failures than the replicas.
+    #[arg(long)]
+    allow_less_redundancy: bool,
     /// Encrypt the disk under the encryption key of this name.
     #[arg(long, value_name = "KEY")]
     encryption_key: Option<manage::volumes::KeyName>,
@@ -76,7 +89,14 @@ struct Layout {
 
 impl Layout {
     fn settings(&self) -> Settings {
-        let layout = Change { replicas: self.replicas, tier: self.tier, ..Change::default() };
+        let layout = Change {
+            replicas: self.replicas,
+            tier: self.tier,
+            encoding: self.encoding,
+            encode_after: self.encode_after,
+            allows_less_redundancy: self.allow_less_redundancy,
+            ..Change::default()
+        };
         Settings {
             layout,
             access: Some(AccessMode::Exclusive),

@@ -4,3 +4,4 @@ pub mod access;
 pub mod leader;
 pub mod monitor;
 pub mod quorum;
+mod stripes;

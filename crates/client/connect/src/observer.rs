@@ -31,6 +31,11 @@ pub trait Observer: Send + Sync {
         Ok(())
     }
 
+    /// Whether [`Self::confirm`] gets a user's decision. A step that must not be taken by default is refused otherwise.
+    fn can_ask(&self) -> bool {
+        false
+    }
+
     /// From this call on, the operation polls [`Self::is_cancelled`]. A command installs its signal handlers here.
     fn enable_cancellation(&self) -> Result<()> {
         Ok(())

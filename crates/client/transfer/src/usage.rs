@@ -3,6 +3,8 @@
 use crate::path;
 use anyhow::{Context, Result};
 use client::{ClientAnswer, ClientOp, Extent};
+use connect::inventory::{Inventory, has_overlap};
+use connect::leader::Leader;
 use connect::link::Link;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -19,7 +21,7 @@ const MAX_IN_FLIGHT: usize = 64;
 pub struct Sum {
     /// The apparent size, including holes.
     pub bytes: u64,
-    /// The space that all replicas use, or 0 if it was not queried.
+    /// The space that all replicas and shards use, or 0 if it was not queried.
     pub allocated: u64,
     pub files: u64,
     pub dirs: u64,
@@ -47,12 +49,13 @@ pub struct Counter<'a> {
     /// Hard-linked files that have already been counted.
     seen: BTreeSet<InodeId>,
     allocated: bool,
+    leader: Option<Leader>,
 }
 
 impl Counter<'_> {
     /// With `allocated`, the chunk servers are queried for every file.
     pub fn new(link: &mut Link, allocated: bool) -> Counter<'_> {
-        Counter { link, seen: BTreeSet::new(), allocated }
+        Counter { link, seen: BTreeSet::new(), allocated, leader: None }
     }
     /// Passes the path, depth and total of `top` and of each directory below it to `visit`, children first, until `visit`
     /// breaks.
@@ -116,7 +119,24 @@ impl Counter<'_> {
                 ask.push_back(a);
             }
         }
-        sum.allocated = self.query_allocated(ask)?;
+        sum.allocated = self.query_encoded(&mut ask)? + self.query_allocated(ask)?;
+        Ok(sum)
+    }
+    /// Returns the bytes in the shards of these files. It also measures, and removes, the files that need no other query.
+    fn query_encoded(&mut self, files: &mut VecDeque<Attr>) -> Result<u64> {
+        let leader = self.leader.take().map_or_else(|| Leader::of(self.link), Ok)?;
+        let (inodes, mut sum) = (Vec::from_iter(files.iter().map(|file| file.ino)), 0);
+        for file in self.leader.insert(leader).file_encodings(&inodes, None)?.iter().filter(|file| file.encoded > 0) {
+            sum += file.stored_bytes;
+            // The extents do not tell the blocks of a stripe from those of the replicas over it.
+            if has_overlap(file) {
+                let replica = Inventory::open(&self.link.at)?.replicated(file.ino, file.layout.chunk_bytes())?;
+                sum += replica.bytes * u64::from(file.layout.norm);
+            }
+            if has_overlap(file) || file.replicated == 0 {
+                files.retain(|other| other.ino != file.ino);
+            }
+        }
         Ok(sum)
     }
     /// Returns the bytes allocated on chunk servers for these files.

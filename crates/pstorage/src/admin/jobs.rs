@@ -4,7 +4,7 @@ use crate::observer::cluster;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use host_cli::show_progress;
-use manage::jobs::{Job, parse_job};
+use manage::jobs::{JobName, parse_job};
 use overview::jobs::{lines, to_json};
 
 /// Show the progress of background jobs, or pause, resume or wait for them.
@@ -22,6 +22,7 @@ Jobs:
   balance     evens out space usage across servers
   trim        removes surplus replicas, which is the last step of every move
   scrub       reads all data and verifies its checksums
+  encode      converts quiet chunks to shards, or back; the first four jobs also rebuild and move shards
 
 The setting mds.recovery.latency_growth limits how much replication may slow down clients.")]
 pub struct Jobs {
@@ -29,7 +30,7 @@ pub struct Jobs {
     action: Option<Action>,
     /// Jobs to act on. Defaults to all.
     #[arg(value_name = "JOB", value_parser = parse_job)]
-    which: Vec<Job>,
+    which: Vec<JobName>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -46,7 +47,7 @@ enum Action {
 }
 
 pub fn jobs(at: &ClusterSpec, a: &Jobs) -> Result<()> {
-    let (cluster, which) = (cluster(at), if a.which.is_empty() { &Job::ALL[..] } else { &a.which });
+    let (cluster, which) = (cluster(at), if a.which.is_empty() { &[JobName::All][..] } else { &a.which });
     let status = match a.action {
         Some(Action::Wait) => show_progress(|show| cluster.jobs().wait(which, show))?,
         Some(action) => cluster.jobs().set_paused(which, action == Action::Pause)?,

@@ -3,6 +3,7 @@
 use crate::observer::cluster;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
+use manage::servers::Servers;
 use overview::changes::{describe_maintenance, describe_maintenance_ended};
 
 /// Put chunk servers into maintenance, so that their data is not re-replicated however long they are offline.
@@ -13,11 +14,15 @@ use overview::changes::{describe_maintenance, describe_maintenance_ended};
   pstorage -c mycl maintenance 1026 1027      specific chunk servers
 
 Servers in maintenance keep serving requests while they run. While they are offline, their chunks have one replica fewer, and
-when they return they resync the writes that they missed. A chunk that is down to one replica is re-replicated without waiting.")]
+when they return they resync the writes that they missed. A chunk that is down to one replica is re-replicated without waiting.
+The command refuses servers without which erasure-coded chunks could not be read.")]
 pub struct Maintenance {
     /// End maintenance. If the servers stay down, their data is re-replicated after `mds.wd.offline_tout` as usual.
     #[arg(long)]
     end: bool,
+    /// Proceed even if stopping the servers would make erasure-coded chunks unreadable.
+    #[arg(long, conflicts_with = "end")]
+    force: bool,
     /// Chunk server ids or host names, as shown by `stat`.
     #[arg(value_name = "ID|HOST", required = true)]
     which: Vec<String>,
@@ -28,7 +33,8 @@ pub fn maintenance(at: &ClusterSpec, a: &Maintenance) -> Result<()> {
     if a.end {
         println!("{}", describe_maintenance_ended(&cluster.servers().end_maintenance(&which)?));
     } else {
-        let (lines, warning) = describe_maintenance(at.name()?, &which, &cluster.servers().start_maintenance(&which)?)?;
+        let start = if a.force { Servers::force_maintenance } else { Servers::start_maintenance };
+        let (lines, warning) = describe_maintenance(at.name()?, &which, &start(&cluster.servers(), &which)?)?;
         lines.iter().for_each(|line| println!("{line}"));
         warning.inspect(|warning| eprintln!("pstorage: {warning}"));
     }

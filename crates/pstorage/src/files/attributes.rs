@@ -36,6 +36,7 @@ pub struct GetAttr {
   pstorage set-attr -R /mnt/vms replicas=3:2          a directory on a mount, recursively
   pstorage -c mycl set-attr -p -R / replicas=3:2      everything in the cluster
   pstorage -c mycl set-attr -p /scratch replicas=1:1 failure-domain=disk
+  pstorage set-attr -R /mnt/archive encoding=4+2 encode-after=12h
   pstorage set-attr /mnt/web quota-bytes=100G quota-files=1000000
 
 Attributes:
@@ -44,6 +45,8 @@ Attributes:
   tier=0..3               storage tier of the replicas, as assigned to chunk servers with `make-cs -t`
   chunk-size=BYTES        chunk size of new files: a power of two, such as 64M
   durability=MODE         guarantee of an acknowledged write: flush (survives a process crash) or sync (is on disk)
+  encoding=K+M|none       erasure coding of quiet chunks, in 2 to 16 data and 1 to 4 parity shards; needs K+M failure domains
+  encode-after=DURATION   time without a write after which a chunk is encoded (default 1d); see also `pstorage encode`
   quota-bytes=SIZE|none   limit on the total size of the files below a directory, including their holes
   quota-files=N|none      limit on the number of files and directories below a directory
 
@@ -60,6 +63,9 @@ pub struct SetAttr {
     /// Do not show a progress bar.
     #[arg(short, long)]
     quiet: bool,
+    /// Accept an encoding that survives fewer failures than the replicas. Without a terminal, it is refused otherwise.
+    #[arg(short, long)]
+    yes: bool,
     /// File or directory.
     #[arg(value_name = "PATH")]
     target: String,
@@ -108,10 +114,12 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
     let Attributes { is_directory, layout: l, quota } = cluster(&at).files().attributes(file)?;
     let (quota, domain) = (quota.iter().flat_map(quota_fields), FailureDomain::of(&l).map_or("?", FailureDomain::name));
     let (replicas, durability) = (format!("{}:{}", l.norm, l.min), format!("{:?}", l.durability).to_lowercase());
+    let encoding = overview::stripes::attributes(&l);
     if a.json {
         let mut v = json!({
             "path": a.target, "directory": is_directory, "replicas": replicas, "failure-domain": domain,
             "tier": l.tier, "chunk-size": l.chunk_bytes(), "durability": durability,
+            "encoding": l.encoding().map(|e| e.scheme.to_string()), "encode-after": l.encoding().map(|e| e.after),
         });
         quota.for_each(|(name, value)| v[name] = value);
         println!("{}", compat::json("get-attr", v));
@@ -123,6 +131,7 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
     println!("  tier={}", l.tier);
     println!("  chunk-size={}", l.chunk_bytes());
     println!("  durability={durability}");
+    encoding.inspect(|(scheme, after)| println!("  encoding={scheme}\n  encode-after={after}"));
     for (name, value) in quota {
         match value {
             Value::Null if name.starts_with("quota") => println!("  {name}=none"),
@@ -136,6 +145,7 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
 pub fn set_attr(at: &ClusterSpec, a: &SetAttr) -> Result<()> {
     let (quota, others) = QuotaChange::extract(&a.changes)?;
     let (change, (at, file)) = (Change::parse(&others)?, locate(at, a.path, &a.target)?);
+    let change = Change { allows_less_redundancy: a.yes, ..change };
     let changed =
         Terminal::default().quiet(a.quiet).manage(&at).files().set_attributes(file, change, quota, a.recursive)?;
     if changed > 1 {

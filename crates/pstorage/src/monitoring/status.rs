@@ -10,7 +10,7 @@ use overview::native_snapshots::NativeSnapshots;
 use overview::status::{evaluate, outage_json, to_json};
 use overview::stores::Stores;
 use overview::volumes::Totals;
-use overview::{Verdict, metadata, nodes, resources, risks, view};
+use overview::{Verdict, metadata, nodes, resources, risks, stripes, view};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -133,8 +133,12 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
         if r.sync { "sync" } else { "flush" }
     );
     print_verdict(v);
-    snapshot.risks.iter().for_each(|all| println!("  failures:  {}", risks::summary(r, all)));
+    snapshot.risks.iter().for_each(|all| println!("  failures:  {}", risks::summary(snapshot, all)));
     println!("  chunks:    {}", chunk_states(r));
+    if let Some(all) = stripes::of(snapshot) {
+        println!("  stripes:   {}\n  encoding:  {}", stripes::states_line(all), stripes::space_line(all));
+        stripes::job_lines(all).iter().for_each(|line| println!("  job:       {line}"));
+    }
     r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", overview::jobs::line(j)));
     status.iter().for_each(|s| println!("  metadata:  {}", metadata::usage(s)));
     if let Some(totals) = Totals::of(snapshot) {

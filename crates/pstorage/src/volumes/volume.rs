@@ -62,7 +62,8 @@ bytes, as from `openssl rand -hex 32`. Keep a copy: without it, the data is lost
   pstorage -c mycl volume list
   pstorage -c mycl volume list --json | jq '.volumes[].name'
 
-USED is the data in one replica. It is marked with <= while some of a volume's chunk servers cannot be asked."
+USED is the data in one replica, and in erasure-coded chunks. It is marked with <= while some of a volume's chunk servers cannot be
+asked, or while recent writes hide parts of such chunks."
     )]
     List,
     /// Show one volume in detail.
@@ -92,6 +93,7 @@ attached.")]
   pstorage -c mycl volume set vm1 --iops 2000 --bandwidth 200M
   pstorage -c mycl volume set vm1 --iops 0                         remove the limit
   pstorage -c mycl volume set vm1 --replicas 4:2
+  pstorage -c mycl volume set vm1 --encoding 4+2                   see `pstorage encode --help`
 
 Changes apply to an attached volume within a second. Each gateway enforces the limits by itself. Replicas are added and moved in
 the background; see `pstorage jobs`. The access mode can change only while the volume is not in use.")]

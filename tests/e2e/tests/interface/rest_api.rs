@@ -81,6 +81,11 @@ fn creations_can_be_repeated_and_errors_have_their_kinds() -> Result<()> {
     let volume = call(&admin, "GET volumes/b", 200);
     assert_eq!((&volume["size"], &volume["iops_limit"]), (&json!(1_000_448), &json!(500)));
 
+    refused(&admin, r#"PATCH volumes/b {"encoding": "4+2"}"#, 422, "invalid-input");
+    refused(&admin, r#"PATCH volumes/b {"encoding": "1+1"}"#, 400, "invalid-input");
+    assert_eq!(call(&admin, "GET volumes/b/encoding", 200)["encoded_chunks"], 0);
+    complete(&admin, "POST volumes/b/encode");
+
     let page = call(&admin, "GET volumes?limit=1", 200);
     assert_eq!((names(&page), &page["next"]), (vec!["b"], &json!("b")));
     call(&admin, r#"POST volumes {"name": "a", "size": 4096}"#, 201);

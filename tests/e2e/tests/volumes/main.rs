@@ -5,6 +5,7 @@ mod commands;
 mod csi;
 mod dirty_bitmaps;
 mod encryption;
+mod erasure_coding;
 mod file_snapshots;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]

@@ -62,6 +62,26 @@ fn a_new_storage_shares_no_disks_by_accident() -> Result<()> {
 }
 
 #[test]
+fn new_disks_get_the_encoding_of_their_storage() -> Result<()> {
+    let Some(mut nodes) = Nodes::start("pve-encoding")? else { return Ok(()) };
+    nodes.cluster.add_cs(2).and_then(|()| nodes.cluster.add_cs(3))?;
+    nodes.cluster.wait_healthy(1, 3)?;
+    for (scheme, is_confirmed, error) in
+        [("2+2", 0, "needs 4 failure domains"), ("2+1", 0, "confirmation"), ("2+1", 1, "")]
+    {
+        let storage = json!({
+            "cluster": NAME, "pstorage-replicas": "3", "pstorage-encoding": scheme, "pstorage-encode-after": "2h",
+            "pstorage-allow-less-redundancy": is_confirmed,
+        });
+        let output = nodes.run(nodes.perl("one", "alloc_image", &json!(["fast", storage, 100, "raw", null, 8192])))?;
+        ensure!(output.status.success() == error.is_empty() && output.stderr.contains(error), "{}", output.stderr);
+    }
+    let info = nodes.cluster.json(&format!("volume info fast.{DISK}"))?;
+    ensure!(info["encoding"] == "2+1" && info["encode_after"] == 7200, "{info}");
+    Ok(())
+}
+
+#[test]
 fn disks_of_any_size_are_listed_grown_renamed_and_deleted() -> Result<()> {
     let Some(nodes) = with_guest("pve-disks")? else { return Ok(()) };
     for (host, api) in [("10", 10), ("12", 12), ("99", 15)] {

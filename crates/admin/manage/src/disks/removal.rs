@@ -79,6 +79,29 @@ pub fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout,
     Ok(())
 }
 
+/// Fails if the removal leaves too few failure domains for stripes of this many shards.
+pub fn check_shards(
+    all: &[Disk],
+    ids: &[CsId],
+    new: Option<&NewDisk>,
+    shards: usize,
+    is_spread_over_hosts: bool,
+) -> Result<()> {
+    let serving = || all.iter().filter(|disk| disk.server.state != CsState::Releasing);
+    let count = |hosts: Vec<&str>| if is_spread_over_hosts { BTreeSet::from_iter(hosts).len() } else { hosts.len() };
+    let staying = serving().filter(|disk| !ids.contains(&disk.server.id)).map(Disk::host);
+    let before = count(serving().map(Disk::host).collect());
+    let after = count(staying.chain(new.map(|new| new.host.as_str())).collect());
+    ensure_as!(
+        NoSpace,
+        after >= shards.min(before),
+        "cannot remove chunk servers {}: erasure-coded chunks need {shards} failure domains, but only {after} would remain. Add \
+         the new disk or host first, or set a scheme with fewer shards and run `pstorage encode -p / --now --wait`",
+        format_ids(ids)
+    );
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,6 +119,16 @@ mod tests {
             ..CsReport::default()
         };
         (0..).zip(hosts.split(' ')).map(|pair| Disk { server: server(pair), record: None }).collect()
+    }
+
+    #[test]
+    fn a_removal_needs_a_failure_domain_for_each_shard() {
+        let allows = |hosts, new: Option<&str>| {
+            let new = new.map(|host| NewDisk { host: host.into(), bytes: 6 });
+            check_shards(&disks(hosts), &[CsId(0)], new.as_ref(), 4, true).is_ok()
+        };
+        assert!(!allows("a b c d", None) && !allows("A b c d", Some("b")));
+        assert!(allows("A b c d", Some("a")) && allows("a a b c d", None) && allows("a b c d e", None));
     }
 
     #[test]

@@ -1,16 +1,18 @@
-//! Scrubs every replica of a file or directory tree.
+//! Scrubs every replica and shard of a file or directory tree.
 
 use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientError, ClientOp};
+use connect::leader::Leader;
 use connect::link::Link;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use transfer::path::{DirReader, attributes};
-use types::{ChunkId, CsId, InodeId, Member, View};
+use types::{ChunkId, CsId, InodeId, Member, ReplicaId};
 use wire::LeaseKind;
 use wire::integrity::{ChunkScrub, ReplicaComparison};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::stripes::{shard_id, shard_number};
 
 /// Maximum number of replicas scrubbed concurrently.
 const MAX_IN_FLIGHT: usize = 64;
@@ -91,12 +93,20 @@ impl PathReport {
 #[derive(Default)]
 struct Chunk {
     bytes: u64,
+    /// For a stripe, the ids tell only the number of each shard.
     members: Vec<Member>,
+    is_stripe: bool,
     /// Replicas that have been scrubbed. `unresponsive` holds the servers that did not reply.
     done: BTreeSet<Member>,
     unresponsive: BTreeSet<CsId>,
 }
 impl Chunk {
+    fn is_member(&self, member: Member, found: ReplicaId) -> bool {
+        match self.is_stripe {
+            true => found.0 > 0 && shard_number(found) == shard_number(member.replica()),
+            false => found == member.replica(),
+        }
+    }
     /// Returns the members that have yet to be scrubbed.
     fn remaining(&self) -> Vec<Member> {
         let left = |m: &&Member| !self.done.contains(m) && !self.unresponsive.contains(&m.cs);
@@ -110,6 +120,7 @@ impl Chunk {
 
 struct Inspection<'a> {
     link: &'a mut Link,
+    leader: Leader,
     on_progress: &'a mut dyn FnMut(&PathProgress),
     bytes_done: u64,
     bytes_found: u64,
@@ -123,6 +134,7 @@ struct Inspection<'a> {
 pub(super) fn inspect(link: &mut Link, path: &str, on_progress: &mut dyn FnMut(&PathProgress)) -> Result<PathReport> {
     let top = attributes(link, path)?;
     let mut i = Inspection {
+        leader: Leader::of(link)?,
         link,
         on_progress,
         bytes_done: 0,
@@ -189,19 +201,30 @@ impl Inspection<'_> {
     fn locate(&mut self, files: &mut Vec<InodeId>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<u64> {
         let ask =
             |link: &mut Link, ino| link.submit(ClientOp::Meta { op: MetaOp::Info { ino }, want: LeaseKind::None });
+        let encodings = self.leader.file_encodings(files, None)?;
+        let may_have_stripes = encodings.iter().filter(|file| file.encoded > 0 || file.layout.encoding().is_some());
+        let may_have_stripes = BTreeSet::from_iter(may_have_stripes.map(|file| file.ino));
         let requests: Vec<(InodeId, u64)> = files.drain(..).map(|ino| (ino, ask(self.link, ino))).collect();
         let (mut gone, mut found) = (0, BTreeSet::new());
         for (ino, t) in requests {
             match self.link.wait(t)? {
                 Ok(ClientAnswer::Meta(MetaOutcome::Info { attr, layout, chunks, .. })) => {
-                    if !chunks.is_empty() {
+                    let stripes = if may_have_stripes.contains(&ino) { self.leader.stripes(ino)? } else { Vec::new() };
+                    if !chunks.is_empty() || !stripes.is_empty() {
                         files.push(ino);
                     }
+                    let size = layout.chunk_bytes();
+                    let bytes = |index: u32| attr.size.saturating_sub(u64::from(index) * size).min(size);
                     for (index, chunk, view) in chunks {
-                        let size = layout.chunk_bytes();
-                        let bytes = attr.size.saturating_sub(u64::from(index) * size).min(size);
-                        self.update_view(known.entry(chunk).or_default(), view, bytes);
+                        self.update_view(known.entry(chunk).or_default(), view.members, bytes(index));
                         found.insert(chunk);
+                    }
+                    for stripe in stripes {
+                        let shards = stripe.servers.iter().enumerate().filter(|(_, cs)| cs.is_some());
+                        let shards = shards.map(|(number, cs)| Member::new(*cs, shard_id(0, number))).collect();
+                        let chunk = known.entry(stripe.stripe).or_insert(Chunk { is_stripe: true, ..Chunk::default() });
+                        self.update_view(chunk, shards, bytes(stripe.index) / u64::from(stripe.geometry.scheme.data));
+                        found.insert(stripe.stripe);
                     }
                 }
                 Err(ClientError::Meta(MetaError::NotFound)) => gone += 1,
@@ -213,8 +236,8 @@ impl Inspection<'_> {
         known.iter_mut().filter(|k| !found.contains(k.0)).for_each(|k| k.1.members.clear());
         Ok(gone)
     }
-    fn update_view(&mut self, chunk: &mut Chunk, view: View, bytes: u64) {
-        (chunk.members, chunk.bytes) = (view.members, bytes);
+    fn update_view(&mut self, chunk: &mut Chunk, members: Vec<Member>, bytes: u64) {
+        (chunk.members, chunk.bytes) = (members, bytes);
         self.bytes_found += chunk.remaining().len() as u64 * bytes;
     }
 
@@ -241,12 +264,13 @@ impl Inspection<'_> {
                 if silent {
                     chunk.unresponsive.insert(m.cs);
                 }
-                if look.copy == m.replica() || look.found > 0 {
+                let is_member = chunk.is_member(m, look.copy);
+                if is_member || look.found > 0 {
                     self.total.add(&look);
                 }
                 // If the server has a different replica or none, the next round's view shows whether this one still
                 // matters.
-                if !silent && look.copy == m.replica() {
+                if !silent && is_member {
                     chunk.done.insert(m);
                 }
             }

@@ -65,7 +65,7 @@ impl Operation {
 }
 
 /// `needs` is that of the route. It decides who sees the operation.
-fn start(
+pub(super) fn start(
     call: Call,
     (needs, volume): (Needs, Option<VolumeName>),
     Retry(fingerprint): Retry,

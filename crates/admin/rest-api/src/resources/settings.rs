@@ -77,6 +77,12 @@ macro_rules! with_settings {
             /// A power of two. It cannot change once the volume has data.
             #[schemars(extend("enum" = $crate::resources::settings::chunk_sizes()))]
             chunk_size: Option<$crate::values::Int<{ 1 << 20 }, { 1 << 30 }>>,
+            /// The data and parity shards in which quiet chunks are erasure coded. Each needs its own failure domain.
+            encoding: Option<$crate::values::Encoding>,
+            /// The seconds without a write after which a chunk is encoded. By default, it is a day.
+            encode_after: Option<$crate::values::Int<0, { manage::encoding::Encoding::AFTER_MAX as i64 }>>,
+            /// Accepts an encoding that survives fewer failures than the replicas.
+            allow_less_redundancy: Option<bool>,
             /// The most requests per second through each gateway, or 0 for no limit.
             iops_limit: Option<$crate::values::Amount>,
             /// The most bytes per second through each gateway, at least 4096, or 0 for no limit.
@@ -90,6 +96,9 @@ macro_rules! with_settings {
                     tier: self.tier.map(Int::get),
                     failure_domain: self.failure_domain.map(Into::into),
                     durability: self.durability.map(Into::into),
+                    encoding: self.encoding.as_deref().map(manage::encoding::parse_scheme).transpose()?,
+                    encode_after: self.encode_after.map(Int::get),
+                    allows_less_redundancy: self.allow_less_redundancy == Some(true),
                     ..Default::default()
                 };
                 let (iops, bandwidth) = (self.iops_limit.map(Int::get), self.bandwidth_limit.map(Int::get));

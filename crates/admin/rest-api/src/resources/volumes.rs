@@ -24,7 +24,7 @@ pub struct Volume {
     size: u64,
     /// The data in one replica.
     used: u64,
-    /// False if some chunk servers have not answered, so that `used` is an upper bound.
+    /// False if `used` is an upper bound, because chunk servers have not answered or writes hide erasure-coded data.
     used_is_exact: bool,
     created: Time,
     replicas: u8,
@@ -33,6 +33,10 @@ pub struct Volume {
     failure_domain: Option<FailureDomain>,
     durability: Durability,
     chunk_size: u64,
+    /// The erasure coding of its quiet chunks, such as 4+2.
+    encoding: Option<String>,
+    /// The seconds without a write after which a chunk is encoded.
+    encode_after: Option<u32>,
     /// 0 means no limit.
     iops_limit: u64,
     /// 0 means no limit.
@@ -80,6 +84,8 @@ impl From<VolumeInfo> for Volume {
             failure_domain: manage::layout::FailureDomain::of(&layout).map(Into::into),
             durability: layout.durability.into(),
             chunk_size: layout.chunk_bytes(),
+            encoding: layout.encoding().map(|encoding| encoding.scheme.to_string()),
+            encode_after: layout.encoding().map(|encoding| encoding.after),
             iops_limit: limits.iops.map_or(0, Into::into),
             bandwidth_limit: limits.bandwidth.map_or(0, Into::into),
             encryption_key: summary.encryption_key,
@@ -189,7 +195,7 @@ pub fn change(
     (Path(at), Body(change)): (Path<InVolume>, Body<VolumeChange>),
 ) -> Result<Json<VolumeDetails>, Error> {
     let settings = change.settings()?;
-    if settings != Settings::default() {
+    if !settings.is_empty() {
         call.cluster.volumes().set(&at.volume, &settings)?;
     }
     details(&call, &at.volume).map(Json)

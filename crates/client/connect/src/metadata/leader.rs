@@ -2,6 +2,7 @@
 
 use crate::bail_as;
 use crate::cluster::ClusterSpec;
+use crate::link::Link;
 use crate::monitor::{Connection, Monitor};
 use crate::observer::Observer;
 use crate::quorum::NoQuorum;
@@ -30,6 +31,14 @@ pub struct Leader {
 impl Leader {
     pub fn open(at: &ClusterSpec) -> Result<Leader> {
         Ok(Leader { name: at.name()?.into(), monitor: Monitor::open(at, LEADER_TIMEOUT)? })
+    }
+    /// For the cluster of an open link. It connects when it is first used.
+    pub fn of(link: &Link) -> Result<Leader> {
+        Ok(Leader { name: link.at.name()?.into(), monitor: Monitor::of(&link.at, &link.group) })
+    }
+    /// The cluster's name.
+    pub fn name(&self) -> &str {
+        &self.name
     }
     /// Sends a request, and follows the leadership until there is a reply. A refusal is an error.
     pub fn request(&mut self, request: &Request) -> Result<Reply> {

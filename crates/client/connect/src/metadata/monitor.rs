@@ -23,6 +23,7 @@ use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::risks::Risks;
 use wire::status::ClusterReport;
+use wire::stripes::EncodingStatus;
 use wire::trust::RejectReason;
 use wire::volume::attachment::Attachment;
 use wire::volume::{IncompleteVolume, StoreMsg, StoreSummary, VolumeMsg, VolumeSummary};
@@ -56,6 +57,8 @@ pub struct Snapshot {
     pub ha: Option<Update>,
     /// `None` without a leader, or if its release does not assess them.
     pub risks: Option<Risks>,
+    /// `None` without a leader, or if its release has no erasure coding.
+    pub encoding: Option<EncodingStatus>,
     /// What the hosts have published about their disks. Filled in by [`Monitor::poll_with_space`].
     pub disks: BTreeMap<CsId, disks::Record>,
     /// The metadata servers whose repositories are known to be encrypted. Filled in along with the disks.
@@ -109,7 +112,8 @@ impl Connection {
             _ => None,
         };
         let risks = self.features.contains(Features::RISKS).then(|| self.risks()).transpose()?.flatten();
-        Ok(Snapshot { report, health, metadata, nodes, risks, ..Snapshot::default() })
+        let encoding = self.serves_encoding().then(|| self.encoding_status()).transpose()?.flatten();
+        Ok(Snapshot { report, health, metadata, nodes, risks, encoding, ..Snapshot::default() })
     }
 
     fn risks(&mut self) -> Result<Option<Risks>> {
@@ -133,6 +137,10 @@ impl Connection {
 
     pub fn serves_nodes(&self) -> bool {
         self.features.contains(Features::COORDINATION)
+    }
+
+    pub fn serves_encoding(&self) -> bool {
+        self.features.contains(Features::ERASURE_CODING)
     }
 
     pub fn serves_tokens(&self) -> bool {

@@ -6,15 +6,17 @@ use crate::monitor::Connection;
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use types::{ChunkId, ClusterId, CsId, NodeId};
+use types::{ChunkId, ClusterId, CsId, InodeId, NodeId};
+use wire::stripes::FileEncoding;
 use wire::volume::attachment::Role;
 use wire::volume::{USAGE_CHUNKS_MAX, VolumeMsg, VolumeSummary};
 
-/// The data in one replica of a volume.
+/// The data in one replica of a volume, and in its stripes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Usage {
     pub bytes: u64,
-    /// False if no server of some chunks has answered. They count as full, so `bytes` is an upper bound.
+    /// False if no server of some chunks has answered. They count as full, so `bytes` is an upper bound. It is one
+    /// too while replicas lie over a stripe, part of which they hide.
     pub is_exact: bool,
 }
 
@@ -32,6 +34,11 @@ impl std::fmt::Display for Locality {
             None => f.write_str("none, because the volume is empty"),
         }
     }
+}
+
+/// Whether some chunk has both replicas and a stripe.
+pub fn has_overlap(file: &FileEncoding) -> bool {
+    file.replicated + file.encoded > file.progress.1
 }
 
 pub struct Inventory {
@@ -62,9 +69,17 @@ impl Inventory {
     }
 
     pub fn usage(&mut self, volume: &VolumeSummary) -> Result<Usage> {
+        let replicated = self.replicated(volume.ino, volume.layout.chunk_bytes())?;
+        let encoded = self.leader.file_encoding(volume.ino)?;
+        let bytes = replicated.bytes + encoded.as_ref().map_or(0, |file| file.content_bytes);
+        Ok(Usage { bytes: bytes.min(volume.size), is_exact: replicated.is_exact && !encoded.iter().any(has_overlap) })
+    }
+
+    /// Measures one replica of each of a file's replicated chunks.
+    pub fn replicated(&mut self, ino: InodeId, chunk_bytes: u64) -> Result<Usage> {
         let (mut usage, mut position) = (Usage { bytes: 0, is_exact: true }, Some(0));
         while let Some(first) = position {
-            let (mut chunks, next) = self.list_chunks(volume, first)?;
+            let (mut chunks, next) = self.list_chunks(ino, first)?;
             position = next;
             // Each round asks one more member about the chunks that have no answer yet.
             while !chunks.is_empty() {
@@ -78,14 +93,14 @@ impl Inventory {
                         Some(Some(bytes)) => usage.bytes += bytes,
                         Some(None) => chunks.extend(group),
                         None => {
-                            usage.bytes += ids.len() as u64 * volume.layout.chunk_bytes();
+                            usage.bytes += ids.len() as u64 * chunk_bytes;
                             usage.is_exact = false;
                         }
                     }
                 }
             }
         }
-        Ok(Usage { bytes: usage.bytes.min(volume.size), ..usage })
+        Ok(usage)
     }
 
     /// Counts the chunks that the volume's writer can read on its own host. Returns `None` if it has no writer.
@@ -93,18 +108,21 @@ impl Inventory {
         let Some(writer) = volume.attachment.writer(Role::Owner) else { return Ok(None) };
         let (mut locality, mut position) = (Locality { local_chunks: 0, chunks: 0 }, Some(0));
         while let Some(first) = position {
-            let (chunks, next) = self.list_chunks(volume, first)?;
+            let (chunks, next) = self.list_chunks(volume.ino, first)?;
             let is_local = |cs| self.hosts.get(cs) == Some(&writer.host);
             locality.local_chunks += chunks.iter().filter(|(_, members)| members.iter().any(is_local)).count() as u64;
             (locality.chunks, position) = (locality.chunks + chunks.len() as u64, next);
         }
+        // No host has more than a part of a stripe.
+        let encoded = self.leader.file_encoding(volume.ino)?;
+        locality.chunks += encoded.map_or(0, |file| u64::from(file.progress.1.saturating_sub(file.replicated)));
         Ok(Some(locality))
     }
 
     /// Returns some chunks with their members, and the index at which the listing continues.
-    fn list_chunks(&mut self, volume: &VolumeSummary, first: u32) -> Result<(Vec<(ChunkId, Vec<CsId>)>, Option<u32>)> {
+    fn list_chunks(&mut self, ino: InodeId, first: u32) -> Result<(Vec<(ChunkId, Vec<CsId>)>, Option<u32>)> {
         self.leader.call(Connection::serves_volumes, |leader| {
-            Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino: volume.ino, first })? {
+            Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino, first })? {
                 VolumeMsg::Chunks { chunks, next } => Some((chunks, next)),
                 _ => None,
             })

@@ -164,10 +164,14 @@ impl Filesystems {
 
 /// Whether anything was ever written to the volume.
 fn has_chunks(site: &Site, name: &str) -> anyhow::Result<bool> {
-    Leader::open(&site.at)?.call(Connection::serves_volumes, |leader| {
-        let Some(volume) = leader.volumes()?.into_iter().find(|volume| volume.name == name.as_bytes()) else {
-            return Ok(Some(true));
-        };
+    let mut leader = Leader::open(&site.at)?;
+    let volumes = leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))?;
+    let Some(volume) = volumes.into_iter().find(|volume| volume.name == name.as_bytes()) else { return Ok(true) };
+    // One reply counts both forms of a chunk, so a conversion cannot hide it.
+    if let Some(file) = leader.file_encoding(volume.ino)? {
+        return Ok(file.replicated + file.encoded > 0);
+    }
+    leader.call(Connection::serves_volumes, |leader| {
         Ok(match leader.query_volumes(VolumeMsg::ListChunks { ino: volume.ino, first: 0 })? {
             VolumeMsg::Chunks { chunks, next } => Some(!chunks.is_empty() || next.is_some()),
             _ => None,

@@ -56,7 +56,11 @@ fn try_servers(site: &Site, monitor: &Monitor, report: &ClusterReport) -> Option
 /// Whether I/O waits for servers that are down, while this host reaches the others. No host would do better then.
 pub fn is_cluster_blocked(site: &Site) -> bool {
     let Ok(mut monitor) = Monitor::open(&site.at, Duration::ZERO) else { return false };
-    let report = current_report(&mut monitor).filter(|report| report.blocked > 0);
+    let snapshot = monitor.poll().ok().filter(|snapshot| {
+        let has_unreadable_stripes = snapshot.encoding.as_ref().is_some_and(|status| status.counts.unreadable > 0);
+        snapshot.report.current && (snapshot.report.blocked > 0 || has_unreadable_stripes)
+    });
+    let report = snapshot.map(|snapshot| snapshot.report);
     report.and_then(|report| try_servers(site, &monitor, &report)).is_some_and(|reached| !reached.contains(&false))
 }
 

@@ -24,12 +24,16 @@ impl Parameters {
     }
 
     pub fn settings(&self) -> Result<Settings> {
-        let (mut settings, mut attributes) = (Settings::default(), Vec::new());
+        let (mut settings, mut attributes, mut allows_less_redundancy) = (Settings::default(), Vec::new(), false);
         for (name, value) in &self.0 {
             let invalid = |why: &str| error!(InvalidArgument, "invalid {name} `{value}`: {why}");
             match name.as_str() {
-                "replicas" | "tier" | "durability" => attributes.push(format!("{name}={value}")),
+                "replicas" | "tier" | "durability" | "encoding" => attributes.push(format!("{name}={value}")),
                 "failureDomain" => attributes.push(format!("failure-domain={value}")),
+                "encodeAfter" => attributes.push(format!("encode-after={value}")),
+                "allowLessRedundancy" => {
+                    allows_less_redundancy = value.parse().map_err(|_| invalid("expected true or false"))?
+                }
                 "iops" => settings.iops = Some(value.parse().map_err(|_| invalid("expected a number"))?),
                 "bandwidth" => settings.bandwidth = Some(parse_bandwidth(value).map_err(|why| invalid(&why))?),
                 "encryptionKey" => {
@@ -38,12 +42,12 @@ impl Parameters {
                 _ => {
                     return Err(error!(
                         InvalidArgument,
-                        "unknown parameter `{name}`: expected replicas, tier, failureDomain, durability, iops, bandwidth, encryptionKey or {RESERVED}fstype"
+                        "unknown parameter `{name}`: expected replicas, tier, failureDomain, durability, encoding, encodeAfter, allowLessRedundancy, iops, bandwidth, encryptionKey or {RESERVED}fstype"
                     ));
                 }
             }
         }
-        Ok(Settings { layout: Change::parse(&attributes)?, ..settings })
+        Ok(Settings { layout: Change { allows_less_redundancy, ..Change::parse(&attributes)? }, ..settings })
     }
 
     pub fn settings_for(&self, storage: Storage) -> Result<Settings> {
@@ -125,6 +129,9 @@ mod tests {
             "replica=3",
             "replicas=0",
             "tier=9",
+            "encoding=4",
+            "encodeAfter=soon",
+            "allowLessRedundancy=maybe",
             "iops=-1",
             "bandwidth=200",
             "failureDomain=zone",

@@ -1,6 +1,7 @@
 //! `fs ls` and `fs info`.
 
 use anyhow::{Result, bail};
+use connect::leader::Leader;
 use connect::link::Link;
 use serde_json::json;
 use terminal::compat;
@@ -64,7 +65,7 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
     let MetaOutcome::Info { attr, layout, inline, chunks } = link.meta(MetaOp::Info { ino: found.ino })?? else {
         bail!("unexpected reply from the cluster: expected information about `{at}`")
     };
-    let servers = link.status()?.cs;
+    let (stripes, servers) = (Leader::of(link)?.stripes(found.ino)?, link.status()?.cs);
     let addr = |cs: types::CsId| servers.iter().find(|s| s.id == cs).map_or("?", |s| s.addr.as_str());
     if as_json {
         let chunks: Vec<_> = chunks
@@ -75,10 +76,15 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
                 json!({"index": i, "chunk": c.0, "version": v.ver.0, "replicas": replicas, "joining": v.joiner.map(|j| j.cs.0)})
             })
             .collect();
+        let stripes = stripes.iter().map(|s| {
+            let shards = s.servers.iter().map(|cs| json!({"cs": cs.is_some().then_some(cs.0), "address": addr(*cs)}));
+            json!({"index": s.index, "stripe": s.stripe.0, "scheme": s.geometry.scheme.to_string(), "shards": Vec::from_iter(shards)})
+        });
         let v = json!({
             "path": at, "attr": attr_json(at.as_bytes(), &attr), "inline": inline,
             "replicas": format!("{}:{}", layout.norm, layout.min), "chunk_bytes": layout.chunk_bytes(),
             "durability": format!("{:?}", layout.durability).to_lowercase(), "chunks": chunks,
+            "encoding": layout.encoding().map(|encoding| encoding.scheme.to_string()), "stripes": Vec::from_iter(stripes),
         });
         println!("{}", compat::json("fs info", v));
         return Ok(());
@@ -91,6 +97,7 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
         units::bytes(layout.chunk_bytes()),
         layout.durability
     );
+    overview::stripes::attributes(&layout).inspect(|(scheme, after)| println!("encoding {scheme} after {after}"));
     if inline {
         println!("the data is stored inline in the inode, on every metadata server");
     }
@@ -98,6 +105,12 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
         let replicas: Vec<String> = v.members.iter().map(|m| format!("{} at {}", m.cs, addr(m.cs))).collect();
         let joiner = v.joiner.map(|j| format!("; joining: {}", j.cs)).unwrap_or_default();
         println!("  chunk {i}: id {c}, version {}, replicas {}{joiner}", v.ver, replicas.join(", "));
+    }
+    for s in &stripes {
+        let shards =
+            s.servers.iter().map(|cs| if cs.is_some() { format!("{cs} at {}", addr(*cs)) } else { "missing".into() });
+        let shards = if s.servers.is_empty() { "lost".into() } else { Vec::from_iter(shards).join(", ") };
+        println!("  chunk {}: stripe {}, {}, shards {shards}", s.index, s.stripe, s.geometry.scheme);
     }
     Ok(())
 }

@@ -20,6 +20,15 @@ pub struct Settings {
     /// With sync, every write is on disk when it completes, even if the guest does not flush.
     #[arg(long, value_name = "flush|sync")]
     durability: Option<String>,
+    /// Erasure code the quiet chunks in K data and M parity shards, such as 4+2. It needs K+M failure domains.
+    #[arg(long, value_name = "K+M|none")]
+    encoding: Option<String>,
+    /// Time without a write after which a chunk is encoded. The default is 1d.
+    #[arg(long, value_name = "DURATION")]
+    encode_after: Option<String>,
+    /// Accept an encoding that survives fewer failures than the replicas. Without a terminal, it is refused otherwise.
+    #[arg(short, long)]
+    yes: bool,
     /// Most requests per second, or 0 for no limit.
     #[arg(long, value_name = "N")]
     iops: Option<u64>,
@@ -54,13 +63,30 @@ fn parse_access(text: &str) -> Result<AccessMode, &'static str> {
 
 impl Settings {
     pub fn parse(&self) -> manage::Result<manage::volumes::Settings> {
-        let Settings { access, replicas, tier, failure_domain, durability, iops, bandwidth } = self;
-        let named =
-            [("replicas", replicas), ("tier", tier), ("failure-domain", failure_domain), ("durability", durability)];
+        let Settings {
+            access,
+            replicas,
+            tier,
+            failure_domain,
+            durability,
+            encoding,
+            encode_after,
+            yes,
+            iops,
+            bandwidth,
+        } = self;
+        let named = [
+            ("replicas", replicas),
+            ("tier", tier),
+            ("failure-domain", failure_domain),
+            ("durability", durability),
+            ("encoding", encoding),
+            ("encode-after", encode_after),
+        ];
         let given: Vec<String> =
             named.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?))).collect();
         Ok(manage::volumes::Settings {
-            layout: Change::parse(&given)?,
+            layout: Change { allows_less_redundancy: *yes, ..Change::parse(&given)? },
             access: *access,
             iops: *iops,
             bandwidth: *bandwidth,

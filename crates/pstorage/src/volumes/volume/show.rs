@@ -72,6 +72,10 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         ("migrating to", target.as_ref().map(since)),
         ("target's writer", writer(target)),
         ("fencing", (!fencing.is_empty()).then(|| "a former writer is being fenced".into())),
+        (
+            "encoding",
+            overview::stripes::attributes(&volume.layout).map(|(scheme, after)| format!("{scheme} after {after}")),
+        ),
         ("encryption key", volume.encryption_key.as_ref().map(|key| escape::text(key).to_string())),
         ("clone of", clone_of),
         ("incomplete", incomplete),

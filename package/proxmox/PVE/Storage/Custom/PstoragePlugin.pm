@@ -92,6 +92,9 @@ my sub layout ($scfg) {
     return (
         option(replicas => $scfg->{'pstorage-replicas'}, qr/[\d:]+/xa),
         option(tier => $scfg->{'pstorage-tier'}),
+        option(encoding => $scfg->{'pstorage-encoding'}, qr/[\w+]+/xa),
+        option('encode-after' => $scfg->{'pstorage-encode-after'}),
+        $scfg->{'pstorage-allow-less-redundancy'} ? '--allow-less-redundancy' : (),
         option('encryption-key' => $scfg->{'pstorage-encryption-key'}),
     );
 }
@@ -156,6 +159,20 @@ sub properties (@) {
             pattern => '[1-9][0-9]?(:[1-9][0-9]?)?',
         },
         'pstorage-tier' => { description => 'Storage tier of new disks.', type => 'integer', minimum => 0, maximum => 3 },
+        'pstorage-encoding' => {
+            description => 'Erasure coding of the quiet chunks of new disks, in data and parity shards such as 4+2.',
+            type => 'string',
+            pattern => '(none|([2-9]|1[0-6])\+[1-4])',
+        },
+        'pstorage-encode-after' => {
+            description => 'Time without a write after which a chunk is encoded, such as 12h. The default is 1d.',
+            type => 'string',
+            pattern => '[0-9]+[smhdw]?',
+        },
+        'pstorage-allow-less-redundancy' => {
+            description => 'Accept an encoding that survives fewer failures than the replicas.',
+            type => 'boolean',
+        },
         'pstorage-encryption-key' => {
             description => 'Encrypt new disks under the encryption key of this name, which every node must have.',
             type => 'string',
@@ -170,7 +187,8 @@ sub options (@) {
         cluster => { fixed => 1 },
         'pstorage-prefix' => { fixed => 1, optional => 1 },
         map { $_ => { optional => 1 } }
-            qw(pstorage-replicas pstorage-tier pstorage-encryption-key pstorage-driver nodes disable content shared bwlimit),
+            qw(pstorage-replicas pstorage-tier pstorage-encoding pstorage-encode-after pstorage-allow-less-redundancy),
+            qw(pstorage-encryption-key pstorage-driver nodes disable content shared bwlimit),
     };
 }
 

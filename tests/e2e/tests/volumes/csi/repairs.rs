@@ -137,6 +137,25 @@ fn a_claim_can_be_restored_from_its_own_snapshot_for_ever() -> Result<()> {
 }
 
 #[test]
+fn a_class_gets_its_encoding_if_the_failure_domains_hold_it() -> Result<()> {
+    with_driver("csi-encoding", Keys::Scoped, Crashes::Never, |d| {
+        let request = |more: &[(&str, &str)]| {
+            let all = [("encoding", "2+1"), ("encodeAfter", "2h")].into_iter().chain(more.iter().copied());
+            let parameters = all.map(|(name, value)| (name.into(), value.into())).collect();
+            CreateVolumeRequest { parameters, ..creation("cold", 16, capability("", SingleNodeWriter), None) }
+        };
+        d.refused(CONTROLLER, request(&[]), Code::InvalidArgument, "needs 3 failure domains, but the cluster has 1");
+        d.cluster.add_cs(2).and_then(|()| d.cluster.add_cs(3))?;
+        d.cluster.wait_healthy(1, 3)?;
+        d.refused(CONTROLLER, request(&[("replicas", "3")]), Code::InvalidArgument, "allowLessRedundancy");
+        let claim = Claim::create(d, request(&[("replicas", "3"), ("allowLessRedundancy", "true")]))?;
+        let info = d.cluster.json(&format!("volume info {}", claim.id))?;
+        ensure!(info["encoding"] == "2+1" && info["encode_after"] == 7200, "{info}");
+        claim.delete()
+    })
+}
+
+#[test]
 fn a_class_with_an_encryption_key_gives_encrypted_claims() -> Result<()> {
     with_driver("csi-encrypted", Keys::Scoped, Crashes::Never, |d| {
         let parameters = [("encryptionKey".into(), "tenant".into())].into();

@@ -1,0 +1,110 @@
+//! Decides whether all stripes stay readable while some chunk servers are stopped.
+
+use super::{EncodingStatus, stripe_count};
+use crate::files::Location;
+use crate::files::tree;
+use anyhow::Result;
+use connect::leader::Leader;
+use connect::link::Link;
+use connect::{bail_as, ensure_as};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+use types::CsId;
+use wire::status::{CsReport, CsState};
+use wire::stripes::StripeLocation;
+
+/// After this long, the stripes that have not been found are judged by the number of hosts.
+const SEARCH_TIME: Duration = Duration::from_secs(5);
+const REMEDY: &str = "Start the servers that are down, end the maintenance of others, or wait for `pstorage jobs wait`; to \
+                      accept the outage, use `pstorage maintenance --force`";
+
+/// Fails if a stripe that can be read now could not be without the servers `ids` and those in maintenance.
+pub(crate) fn check_stop(link: &mut Link, status: &EncodingStatus, servers: &[CsReport], ids: &[CsId]) -> Result<()> {
+    let running = || servers.iter().filter(|server| server.alive);
+    let stopped =
+        Vec::from_iter(running().filter(|server| ids.contains(&server.id) || server.state == CsState::Maintenance));
+    let Some(survives) = status.survives.map(usize::from).filter(|survives| stopped.len() > *survives) else {
+        return Ok(());
+    };
+    let hosts = BTreeSet::from_iter(stopped.iter().map(|server| &server.host)).len();
+    let outage = Outage {
+        running: running().map(|server| server.id).collect(),
+        stopped: stopped.iter().map(|server| server.id).collect(),
+        added: ids,
+        // A listing does not show the shards that a running server lacks.
+        spare_max: if status.shards_to_rebuild > 0 || status.is_counting { survives } else { usize::MAX },
+    };
+    let (mut leader, started, mut left) = (Leader::of(link)?, Instant::now(), stripe_count(status));
+    let root = Location { path: "/", inode: None }.entry(link)?;
+    tree::walk(link, root, |_, entries| {
+        for file in leader.file_encodings(&tree::inodes(entries), None)?.iter().filter(|file| file.encoded > 0) {
+            left = left.saturating_sub(file.encoded.into());
+            let is_safe = file.layout.domain > 0 && hosts <= survives;
+            if !is_safe && leader.stripes(file.ino)?.iter().any(|stripe| outage.breaks(stripe)) {
+                let path = entries.iter().find(|entry| entry.ino == file.ino).map_or("?", |entry| &entry.path);
+                bail_as!(
+                    InUse,
+                    "stopping these chunk servers would make erasure-coded chunks of `{path}` unreadable. {REMEDY}"
+                );
+            }
+        }
+        Ok(if left == 0 || started.elapsed() > SEARCH_TIME {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        })
+    })?;
+    ensure_as!(
+        InUse,
+        left == 0 || hosts <= survives || !stopped.iter().any(|server| ids.contains(&server.id)),
+        "stopping these chunk servers may make erasure-coded chunks unreadable: {hosts} more host(s) would be down, and the \
+         weakest stripe survives {survives}. {REMEDY}"
+    );
+    Ok(())
+}
+
+struct Outage<'a> {
+    running: BTreeSet<CsId>,
+    stopped: BTreeSet<CsId>,
+    /// Those that are being asked about.
+    added: &'a [CsId],
+    spare_max: usize,
+}
+
+impl Outage<'_> {
+    fn breaks(&self, stripe: &StripeLocation) -> bool {
+        let readable = || stripe.servers.iter().filter(|cs| self.running.contains(cs));
+        let spare = readable().count().checked_sub(stripe.geometry.scheme.data.into());
+        let lost = readable().filter(|cs| self.stopped.contains(cs)).count();
+        spare.is_some_and(|spare| lost > spare.min(self.spare_max)) && readable().any(|cs| self.added.contains(cs))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{ChunkId, Scheme};
+    use wire::stripes::Geometry;
+
+    #[test]
+    fn an_outage_breaks_a_stripe_only_beyond_its_spare_shards() {
+        let geometry = Geometry { scheme: Scheme { data: 2, parity: 2 }, unit: 1 };
+        let servers = (1..=4).map(CsId).collect();
+        let stripe = StripeLocation { index: 0, stripe: ChunkId(1), geometry, servers, hides_ops_before: None };
+        // The last of the stopped servers is the one that is asked about.
+        for (running, stopped, spare_max, breaks) in [
+            (1..6, &[1, 2][..], 9, false),
+            (1..6, &[1, 2, 3], 9, true),
+            (1..6, &[1, 2, 3, 5], 9, false),
+            (2..6, &[2, 3], 9, true),
+            (1..6, &[1, 2], 1, true),
+            (4..6, &[4], 9, false),
+        ] {
+            let ids = Vec::from_iter(stopped.iter().copied().map(CsId));
+            let (running, added) = (running.map(CsId).collect(), &ids[ids.len() - 1..]);
+            let outage = Outage { running, stopped: ids.iter().copied().collect(), added, spare_max };
+            assert_eq!(outage.breaks(&stripe), breaks, "{stopped:?}");
+        }
+    }
+}
