@@ -81,7 +81,7 @@ impl IoThreads {
     /// Takes the number of threads from the environment, or else from the number of CPUs.
     pub fn from_environment() -> io::Result<IoThreads> {
         let setting = std::env::var_os(IO_THREADS_ENV).map(|value| value.to_string_lossy().into_owned());
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let cpus = host::run_queue::RunQueue::default().cpus();
         thread_count(setting.as_deref(), cpus).map(IoThreads::new).map_err(io::Error::other)
     }
 

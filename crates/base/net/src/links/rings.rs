@@ -3,7 +3,7 @@
 //! The loop checks a busy connection's rings itself in each iteration, so its peer makes no system call. Before the loop
 //! sleeps, it asks the peers for wake-ups and stops checking, so an idle connection costs nothing.
 
-use super::{Event, Links, Timer, index};
+use super::{Conn, Event, Links, Timer, index};
 use crate::transport::Rings;
 use std::cell::Cell;
 use types::Nanos;
@@ -30,6 +30,28 @@ impl RingPoller {
     }
 }
 
+/// A connection whose rings the loop checks.
+struct Polled<'a> {
+    token: u64,
+    rings: &'a mut Rings,
+    wants_write: bool,
+}
+
+impl Polled<'_> {
+    fn find(conns: &mut [Option<Box<Conn>>], token: u64) -> Option<Polled<'_>> {
+        let conn = conns[index(token)].as_mut().filter(|conn| conn.token == token)?;
+        Some(Polled { token, wants_write: conn.wants_write, rings: conn.transport.rings()? })
+    }
+    fn has_work(&self) -> bool {
+        self.rings.has_work(self.wants_write)
+    }
+    /// The connection counts as busy again.
+    fn into_event(self) -> Event {
+        self.rings.idle_turns = Some(0);
+        Event { token: self.token, read: true, write: self.wants_write, is_hung_up: false }
+    }
+}
+
 impl Links {
     /// The number of connections in shared memory.
     pub(crate) fn shared_memory_connections(&self) -> usize {
@@ -39,29 +61,27 @@ impl Links {
     /// Like [`Self::check_rings`], but counts no connection as idle.
     pub(super) fn find_ready_rings(&mut self, out: &mut Vec<Event>) {
         for &token in &self.rings.polled {
-            let Some(conn) = self.conns[index(token)].as_mut().filter(|conn| conn.token == token) else { continue };
-            if let Some(rings) = conn.transport.rings().filter(|rings| rings.has_work(conn.wants_write)) {
-                rings.idle_turns = Some(0);
-                out.push(Event { token, read: true, write: conn.wants_write, is_hung_up: false });
+            if let Some(polled) = Polled::find(&mut self.conns, token).filter(Polled::has_work) {
+                out.push(polled.into_event());
             }
         }
     }
     /// Appends an event for each polled connection that has work. If the loop `will_sleep`, all others will wake it.
     pub(super) fn check_rings(&mut self, will_sleep: bool, out: &mut Vec<Event>) {
         self.rings.polled.retain(|&token| {
-            let Some(conn) = self.conns[index(token)].as_mut().filter(|conn| conn.token == token) else { return false };
-            let Some(rings) = conn.transport.rings() else { return false };
-            let has_work = rings.has_work(conn.wants_write);
-            let idle_turns = if has_work { 0 } else { rings.idle_turns.unwrap_or(0) + 1 };
-            if !has_work && !will_sleep && idle_turns < IDLE_TURNS_MAX {
-                rings.idle_turns = Some(idle_turns);
-            } else if !has_work && rings.channel.prepare_wait(conn.wants_write) {
-                rings.idle_turns = None;
-            } else {
-                rings.idle_turns = Some(0);
-                out.push(Event { token, read: true, write: conn.wants_write, is_hung_up: false });
+            let Some(polled) = Polled::find(&mut self.conns, token) else { return false };
+            if !polled.has_work() {
+                let idle_turns = polled.rings.idle_turns.unwrap_or(0) + 1;
+                if !will_sleep && idle_turns < IDLE_TURNS_MAX {
+                    polled.rings.idle_turns = Some(idle_turns);
+                    return true;
+                } else if polled.rings.channel.prepare_wait(polled.wants_write) {
+                    polled.rings.idle_turns = None;
+                    return false;
+                }
             }
-            rings.idle_turns.is_some()
+            out.push(polled.into_event());
+            true
         });
     }
     /// Completes an event of epoll, if it belongs to a connection in shared memory.

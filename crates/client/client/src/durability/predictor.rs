@@ -33,7 +33,6 @@ impl FlushPredictor {
     pub fn on_record(&mut self, token: u64, now: Nanos) -> bool {
         let expects_flush = self.score >= SCORE_TO_PREDICT;
         self.score = self.score.saturating_sub(RECORD_COST);
-        self.check_sample(now);
         expects_flush && self.on_durable_record(token, now)
     }
 

@@ -62,6 +62,7 @@ pub(crate) fn check_change(cx: &Context, client: Incarnation, op: &MetaOp) -> Op
         MetaOp::Lock { ino, .. } => is_hidden_from(cx, client, *ino).then_some(MetaError::Unsupported),
         MetaOp::Removexattr { name, .. } if name == ENCRYPTION_XATTR.as_bytes() => Some(MetaError::NotPermitted),
         MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
+            super::directory(state).filter(|volumes| volumes == to_parent)?;
             let is_entry_encrypted =
                 |parent, name: &[u8]| Some(is_encrypted(state, lookup(state, parent, name.to_vec())?));
             let replaces_by_plain = is_entry_encrypted(*to_parent, to_name)? && !is_entry_encrypted(*parent, name)?;
