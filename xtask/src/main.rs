@@ -88,7 +88,7 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
     const SIM: &[&str] = &["--package", "sim", "--all-features"];
     let mut report = Report::default();
     match task {
-        Task::Test => suite::run(root, &mut report, Vec::new()),
+        Task::Test => suite::run(root, &mut report, suite::Lints::Ignored),
         Task::Ci => ci::run(root, &mut report),
         Task::Soak(options) => return soak::run(root, &options),
         Task::Tidy => ci::run_tidy(root, &mut report),

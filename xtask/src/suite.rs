@@ -6,6 +6,7 @@
 use crate::setup;
 use crate::step::{self, Report, Step};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Step names and arguments for the `sim` binary.
@@ -22,43 +23,80 @@ const SIM_STEPS: [(&str, &str); 10] = [
     ("images", "images --count 3000"),
 ];
 
-/// Without all features, the simulator only tests itself.
-const CARGO_TEST: &str = "test --workspace --all-features";
+/// Unlike `--all-targets`, these build no test program for a library that has `test = false`.
+const BUILD_OPTIONS: &str = "--lib --bins --tests --examples --bench * --message-format json";
+const LINTING_WRAPPER: &str = "xtask/compile-and-lint";
 /// The test programs that take minutes, most of which they spend waiting.
 const LONGEST: [&str; 5] = ["volumes", "nodes", "servers", "mounts", "metadata"];
 /// The number of programs that run at a time. Many tests mostly wait for other processes.
 const JOBS: usize = 3;
+const BACKGROUND_JOBS: usize = 2;
 /// Keeps freed memory in the process. The simulator otherwise spends a third of its time in page faults.
 const SIM_MALLOC: &str = "glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=4000000000";
 
+#[derive(Clone, Copy, PartialEq)]
+pub enum Lints {
+    /// The build is that of a plain `cargo test`.
+    Ignored,
+    /// The build goes through [`LINTING_WRAPPER`], and any warning is a failure.
+    Checked,
+}
+
 /// Runs every step, even after a failure, so that one run reports all problems.
 ///
-/// The `background` steps run one by one beside the tests, in the CPU time that those leave idle. They may hold cargo's lock
-/// on the build directory, so no test may start a build.
-pub fn run(root: &Path, report: &mut Report, mut background: Vec<Step>) {
+/// The simulator and the documentation tests run beside the test programs, in the CPU time that those leave idle. They may
+/// hold cargo's lock on the build directory, so no test may start a build.
+pub fn run(root: &Path, report: &mut Report, lints: Lints) {
+    let cargo = |name, subcommand, args| {
+        // Without all features, the simulator only tests itself.
+        let step = Step::cargo(name, &format!("{subcommand} --workspace --all-features {args}"));
+        match lints {
+            Lints::Ignored => step,
+            Lints::Checked => step.env("RUSTC_WORKSPACE_WRAPPER", &root.join(LINTING_WRAPPER).display().to_string()),
+        }
+    };
     report.check("setup", setup::for_tests);
-    let mut steps = Vec::new();
-    report.check("build", || build_tests(root).map(|tests| steps = tests).err().into_iter().collect());
-    if !steps.is_empty() {
-        let sim = |(name, args)| Step::new(name, &built_binary("sim"), args).env("GLIBC_TUNABLES", SIM_MALLOC);
-        steps.extend(SIM_STEPS.map(sim));
-        background.push(Step::cargo("doc-tests", &format!("{CARGO_TEST} --doc")));
+    let (mut messages, mut is_built) = (Vec::new(), false);
+    report.check("build", || {
+        let result = build(root, cargo("build", "build", BUILD_OPTIONS), &mut messages);
+        is_built = result.is_ok();
+        result.err().map_or(Vec::new(), |error| [diagnostics(&messages), vec![error]].concat())
+    });
+    if !is_built {
+        return;
+    } else if lints == Lints::Checked {
+        report.check("lints", || diagnostics(&messages));
     }
-    let background = background.into_iter().map(Step::at_lowest_priority).collect();
+    let sim = |(name, args)| Step::new(name, &built_binary("sim"), args).env("GLIBC_TUNABLES", SIM_MALLOC);
+    let background = SIM_STEPS.map(sim).into_iter().chain([cargo("doc-tests", "test", "--doc")]);
+    let background = background.map(Step::at_lowest_priority).collect();
     let mut background_report = Report::default();
     std::thread::scope(|scope| {
-        scope.spawn(|| background_report.run_concurrently(root, background, 1));
-        report.run_concurrently(root, steps, JOBS);
+        scope.spawn(|| background_report.run_concurrently(root, background, BACKGROUND_JOBS));
+        report.run_concurrently(root, test_steps(&messages), JOBS);
     });
     report.extend(background_report);
 }
 
-/// Builds the workspace's tests, and returns one step for each test program.
-fn build_tests(root: &Path) -> Result<Vec<Step>, String> {
-    let build = Step::cargo("build", &format!("{CARGO_TEST} --no-run --message-format json-render-diagnostics"));
+/// Runs the build, and stores cargo's messages.
+fn build(root: &Path, step: Step, messages: &mut Vec<Value>) -> Result<(), String> {
     let mut lines = Vec::new();
-    step::execute(root, &Step { is_echoed: false, ..build }, &mut lines)?;
-    let mut steps: Vec<Step> = lines.iter().filter_map(|line| test_step(&serde_json::from_str(line).ok()?)).collect();
+    let result = step::execute(root, &Step { is_echoed: false, ..step }, &mut lines);
+    messages.extend(lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
+    result?;
+    messages.iter().find_map(test_step).map(drop).ok_or("cargo reported no test programs".into())
+}
+
+/// Returns the compiler's warnings and errors. Cargo repeats those of crates that are up to date.
+fn diagnostics(messages: &[Value]) -> Vec<String> {
+    let texts = messages.iter().filter_map(|message| message["message"]["rendered"].as_str());
+    // A library is compiled again for its unit tests.
+    BTreeSet::from_iter(texts).into_iter().map(String::from).collect()
+}
+
+/// Returns one step for each test program.
+fn test_steps(messages: &[Value]) -> Vec<Step> {
+    let mut steps: Vec<Step> = messages.iter().filter_map(test_step).collect();
     // A namespace that one test creates would otherwise keep the mounts of others alive, and their processes from exiting.
     let can_unshare = step::command("unshare").args(["--mount", "true"]).output().is_ok_and(|run| run.status.success());
     steps.iter_mut().for_each(|step| step.has_own_mounts = can_unshare);
@@ -67,19 +105,20 @@ fn build_tests(root: &Path) -> Result<Vec<Step>, String> {
     steps.sort_by_key(|step| {
         (!is_long(step), !step.dir.ends_with("sim"), !step.dir.ends_with("e2e"), step.program.clone())
     });
-    if steps.is_empty() { Err("cargo reported no test programs".into()) } else { Ok(steps) }
+    steps
 }
 
 /// Returns the step that runs a test program as cargo would, if the message announces one.
 fn test_step(message: &Value) -> Option<Step> {
-    let program = message["executable"].as_str().filter(|_| message["profile"]["test"] == true)?;
+    let is_test = message["profile"]["test"] == true && message["target"]["kind"][0] != "bench";
+    let program = message["executable"].as_str().filter(|_| is_test)?;
     let dir = Path::new(message["manifest_path"].as_str()?).parent()?.into();
     // Without `PSTORAGE_BIN`, tests that run the binary would build it again with different features.
     let step = Step::new("workspace-tests", program, "").env("PSTORAGE_BIN", &built_binary("pstorage"));
     Some(Step { dir, ..step })
 }
 
-/// Returns the path of a binary that `cargo test` builds next to xtask.
+/// Returns the path of a binary that the build puts next to xtask.
 fn built_binary(name: &str) -> String {
     std::env::current_exe().unwrap_or_default().with_file_name(name).display().to_string()
 }
