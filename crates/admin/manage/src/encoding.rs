@@ -12,6 +12,8 @@ pub use wire::stripes::{EncodingStatus, FileEncoding, StripeCounts};
 
 use connect::bail_as;
 use connect::error::{ErrorKind, OrError};
+use connect::leader::Leader;
+use connect::monitor::Connection;
 
 /// Parses `DATA+PARITY`, or `none`.
 pub fn parse_scheme(text: &str) -> anyhow::Result<Option<Scheme>> {
@@ -42,6 +44,11 @@ pub fn parse_quiet_period(text: &str) -> anyhow::Result<u32> {
 /// Formats a quiet period as [`parse_quiet_period`] accepts it.
 pub fn period_text(seconds: u32) -> String {
     if seconds == 0 { "0s".into() } else { wire::file_snapshots::interval_text(seconds.into()) }
+}
+
+/// Fails if the leader's release has no erasure coding.
+pub(crate) fn require_support(leader: &mut Leader) -> anyhow::Result<()> {
+    leader.call(Connection::serves_encoding, |_| Ok(Some(())))
 }
 
 /// Whether the cluster has a stripe, or a file or directory with an encoding.

@@ -61,8 +61,10 @@ impl Jobs<'_> {
     pub fn set_paused(&self, which: &[impl Into<JobName> + Copy], is_paused: bool) -> Result<JobStatus> {
         let ((jobs, has_encode), value) = (select(which), if is_paused { "1" } else { "" });
         self.status_after(|link| {
-            // An older leader does not know the setting.
             let is_named = which.iter().any(|name| (*name).into() == JobName::Encode);
+            if is_named {
+                encoding::require_support(&mut Leader::of(link)?)?;
+            }
             let encode =
                 (is_named || has_encode && encoding_of(&mut Leader::of(link)?)?.is_some()).then_some(&ENCODING_PAUSED);
             let settings = jobs.iter().map(|job| job.pause_setting()).chain(encode);

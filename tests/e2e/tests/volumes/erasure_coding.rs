@@ -48,7 +48,7 @@ fn files_and_volumes_are_encoded_shown_and_decoded() -> Result<()> {
     assert_eq!(chunks(c.json("encode /d")?), [0, 2]);
     assert_eq!(chunks(c.json("encode /d --now --wait")?), [2, 0]);
     assert_shows(&c, "fs info /d/e/f", "chunk 1: stripe");
-    assert_shows(&c, "scrub /d", "2 chunks, 8 replicas");
+    ensure!(c.ok("scrub /d")?.contains("2 chunks, 8 replicas"));
     assert_shows(&c, "status", "2 total, 2 healthy; the weakest survives 2 more failures");
 
     std::fs::write(c.path("image"), &data)?;
@@ -61,7 +61,7 @@ fn files_and_volumes_are_encoded_shown_and_decoded() -> Result<()> {
     c.refused(&format!("rm-cs {}", ids[0]), "stripes need up to 4 failure domains")?;
     c.refused(&format!("maintenance {} {}", ids[0], ids[1]), "chunks of `/.volumes/v` unreadable")?;
     assert_shows(&c, "jobs pause encode", "encode: paused");
-    assert_shows(&c, "jobs resume", "No jobs");
+    ensure!(c.json("jobs resume")?["erasure_coding"]["paused"] == false);
 
     c.sh("pstorage volume set v --encoding none; pstorage encode --volume v --now --wait")?;
     assert_eq!(chunks(c.json("encode --volume v")?), [0, 2]);

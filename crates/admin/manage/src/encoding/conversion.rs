@@ -121,6 +121,7 @@ struct State {
 
 impl Run<'_> {
     fn convert(&mut self, link: &mut Link, root: Entry, conversion: Conversion) -> anyhow::Result<()> {
+        super::require_support(&mut self.leader)?;
         tree::walk(link, root, |link, entries| {
             let files = entries.iter().filter(|entry| entry.kind == FileKind::File);
             let files =
