@@ -48,6 +48,8 @@ pub struct HostOptions {
     pub writeback_reservation: u64,
     /// How long a volume has had its owner before replicas move to the writer's host. A short job then moves no data.
     pub locality_delay: Nanos,
+    /// A smaller chunk is not encoded, because its shards would take about as much space.
+    pub encoding_bytes_min: u64,
 }
 
 impl Default for HostOptions {
@@ -63,6 +65,7 @@ impl Default for HostOptions {
             turn_budget: TURN_BUDGET,
             writeback_reservation: 32 << 20,
             locality_delay: Nanos::from_secs(60),
+            encoding_bytes_min: 128 << 10,
         }
     }
 }

@@ -69,7 +69,10 @@ impl Router {
                 AfterServerState::SessionFence(session, epoch) => {
                     self.fences.on_session_fence_stored(cx, session, epoch)
                 }
-                AfterServerState::Registered => self.link.on_registration_stored(cx),
+                AfterServerState::Registered => {
+                    self.stripes.on_registered(self.link.term());
+                    self.link.on_registration_stored(cx)
+                }
             },
             (Work::Delete { reply, chunk, replica }, _) => cx.send_deleted(reply, chunk, replica),
             (Work::ChangeVersions { reply }, _) => {

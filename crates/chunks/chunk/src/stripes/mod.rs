@@ -20,7 +20,7 @@ use chunk_store::Done;
 use gathers::{Gathers, Purpose};
 use shards::Shards;
 use std::collections::VecDeque;
-use types::{ChunkId, CsId, Incarnation, MdsId, Nanos, NodeId};
+use types::{ChunkId, CsId, Incarnation, MdsId, Nanos, NodeId, Term};
 use wire::stripes::StripeMsg;
 use wire::versions::{VersionData, VersionMsg};
 
@@ -122,6 +122,11 @@ impl Stripes {
             }
             other => Some(other),
         }
+    }
+
+    /// The inventory for a new leader would miss what the builds for an earlier one create later.
+    pub fn on_registered(&mut self, term: Term) {
+        self.builds.cancel_before(term);
     }
 
     pub fn on_reset(&mut self, cx: &mut Context, cs: CsId) {

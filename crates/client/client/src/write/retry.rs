@@ -10,6 +10,9 @@ use replica::ops::OpStatus;
 use types::Nanos;
 use wire::share::RecordLocation;
 
+/// A younger operation is in no stripe. The leader waits twice as long, which allows for a difference of wall clocks.
+const ENCODED_AGE_MIN: Nanos = Nanos::from_secs(30);
+
 /// The result of looking up an operation.
 enum Lookup {
     /// It was applied at this file offset.
@@ -61,13 +64,15 @@ impl Writer<'_> {
             return Lookup::NotApplied;
         }
         let was_truncated = self.file.size.truncate_gen() != prior.begun.truncate_gen;
+        // Only the shared writer itself knows the age of its operation.
+        let may_be_encoded = !prior.part || self.env.now().since(since) >= ENCODED_AGE_MIN;
         let log2 = self.chunks.chunk_log2();
         let first = (prior.after >> log2) as u32;
         let last = if is_append { (self.file.size.planned() >> log2) as u32 } else { first };
         for index in first..=last.max(first) {
             let ready = self.chunk_handler().prepare(index, false, since, fx);
             let encoded_at = self.chunks.stripe(index).and_then(|stripe| stripe.hides_ops_before);
-            let was_truncated = was_truncated || encoded_at > Some(prior.begun.newest_chunk);
+            let was_truncated = was_truncated || may_be_encoded && encoded_at > Some(prior.begun.newest_chunk);
             match ready {
                 Ready::Hole if was_truncated => return unknown_after_truncation(),
                 Ready::Hole => continue,

@@ -21,7 +21,7 @@ pub(crate) use targets::check_scheme;
 
 use crate::context::Context;
 use crate::leases::Leases;
-use crate::log::RaftLog;
+use crate::log::{OnApply, RaftLog};
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use census::Census;
@@ -29,7 +29,7 @@ use commits::Commits;
 use health::ShardHealth;
 use host::node::Effects;
 use jobs::{Ended, Jobs};
-use meta_state::Outcome;
+use meta_state::{Command, EncodingChange, Outcome};
 use moves::Mover;
 use repairs::Repairs;
 use report::Problems;
@@ -37,7 +37,7 @@ use requests::Requests;
 use scan::Scan;
 use std::collections::BTreeSet;
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, ReplicaId};
-use wire::stripes::{ENCODING_LEVEL, StripeMsg};
+use wire::stripes::{BuildProgress, ENCODING_LEVEL, StripeMsg};
 
 #[derive(Default)]
 pub(crate) struct Encoding {
@@ -127,6 +127,15 @@ impl EncodingHandler<'_> {
     pub fn on_server_message(&mut self, cs: CsId, message: StripeMsg, fx: &mut Effects) {
         match message {
             StripeMsg::Inspected { id, replicas } => self.on_inspected(cs, id, replicas),
+            // A server that was frozen may carry out an order after its job was given up and cleaned up.
+            StripeMsg::Building { epoch, chunk, member, progress: BuildProgress::Done(_) }
+                if member.cs == cs && self.encoding.jobs.get(epoch).is_none() =>
+            {
+                if self.cx.state.replica_on(cs, chunk) != Some(member.replica()) {
+                    let discard = EncodingChange::Discard { chunk, members: vec![member] };
+                    self.log.propose(self.cx, &Command::Encoding(discard), OnApply::Nothing);
+                }
+            }
             StripeMsg::Building { epoch, member, progress, .. } if member.cs == cs => {
                 let ended = self.encoding.jobs.on_progress(self.cx, self.log, epoch, member, progress, fx);
                 ended.into_iter().for_each(|ended| self.on_ended(ended));

@@ -16,11 +16,9 @@ const REQUEST_BATCH: usize = 32;
 const INSPECTION_TIMEOUT: Nanos = Nanos::from_secs(1);
 /// The shortest and the longest pause between two passes.
 const PAUSE: (Nanos, Nanos) = (Nanos::from_secs(1), Nanos::from_secs(60));
-/// A smaller chunk would take about as much space as shards.
-const BYTES_MIN: u64 = 128 << 10;
 /// The quiet period in seconds before a stripe is decoded.
 const DECODE_AFTER: u32 = 5;
-/// A shared writer may ask for this long whether its operation was applied, which decoded replicas could not tell.
+/// A shared writer may ask for this long whether its operation was applied, which neither shards nor decoded replicas could tell.
 const RETRY_TIME: Nanos = Nanos::from_secs(60);
 /// The longest quiet period in seconds while less than [`LOW_SPACE_DIVISOR`] of the cluster is free.
 const LOW_SPACE_AFTER: u32 = 600;
@@ -106,7 +104,8 @@ fn examine(
     *budget = budget.saturating_sub(1);
     let file = cx.state.inode(ino)?;
     // The size of a file that is being written may be out of date, which only delays it.
-    let may_gain = file.layout.encoding().is_some() && (file.attr.size >= BYTES_MIN || quiet_max.is_none());
+    let may_gain =
+        file.layout.encoding().is_some() && (file.attr.size >= cx.options.encoding_bytes_min || quiet_max.is_none());
     (may_gain || cx.state.stripes().has_any_in(ino)).then_some(())?;
     let quiet = quiet_max.map(|most| file.layout.encoding().map_or(DECODE_AFTER, |encoding| encoding.after).min(most));
     let mut next = first;
@@ -225,8 +224,8 @@ impl EncodingHandler<'_> {
             // A time in the future was set by an application.
             let age = Nanos(self.cx.wall_time().abs_diff(inspection.write.mtime));
             let quiet = Nanos::from_secs(candidate.quiet.unwrap_or(0).into());
-            match candidate.place.stripe.is_some() || inspection.bytes >= BYTES_MIN {
-                true if candidate.goal == Goal::Replicas && inspection.has_ops && age < RETRY_TIME => {
+            match candidate.place.stripe.is_some() || inspection.bytes >= self.cx.options.encoding_bytes_min {
+                true if inspection.has_ops && age < RETRY_TIME => {
                     self.skip(&candidate, "several hosts have written it during the last minute")
                 }
                 true if age >= quiet => self.enqueue(Candidate { inspection, ..candidate }),

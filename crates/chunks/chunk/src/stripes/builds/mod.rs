@@ -11,7 +11,7 @@ use crate::resync::Resync;
 use chunk_store::Done;
 use running::Running;
 use std::collections::BTreeMap;
-use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId};
+use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId, Term};
 use wire::Refusal;
 use wire::stripes::{Build, BuildProgress, StripeMsg, Task};
 use wire::versions::VersionMsg;
@@ -67,6 +67,13 @@ impl Builds {
         if let Some(entry) = self.0.get_mut(&chunk).filter(|entry| entry.epoch == epoch) {
             entry.heard_at = cx.now;
             entry.report(cx, chunk);
+        }
+    }
+
+    /// Ends the builds that have been ordered before this term.
+    pub fn cancel_before(&mut self, term: Term) {
+        for running in self.0.values_mut().filter(|entry| entry.epoch.term() < term).filter_map(Entry::running) {
+            running.fail("the leader has changed");
         }
     }
 

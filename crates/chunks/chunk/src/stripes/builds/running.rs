@@ -93,6 +93,10 @@ impl Running {
         self.manifest.as_ref().map(Manifest::describe)
     }
 
+    pub fn fail(&mut self, reason: &str) {
+        self.failure = Some(reason.into());
+    }
+
     pub fn awaits(&self, id: u64) -> bool {
         self.fetches.contains(id)
     }
@@ -269,11 +273,13 @@ impl Running {
                 return Ok(false);
             }
         }
+        let record_max = cx.store().usage().journal_size / (2 * PIECES_MAX as u64);
         while self.fetches.len() + self.storing < PIECES_MAX
             && resync.rate_limit().blocked_until(cx.now).is_none()
             && let Some(mut piece) = self.todo.pop_front()
         {
-            let most = resync.rate_limit().cap_request_size(piece.positions.len() as u32 * BLOCK) / BLOCK;
+            let bytes = (piece.positions.len() as u64 * u64::from(BLOCK)).min(record_max);
+            let most = resync.rate_limit().cap_request_size(bytes as u32) / BLOCK;
             piece.split_off(most as usize).into_iter().for_each(|rest| self.todo.push_front(rest));
             let sources = match &piece.origin {
                 Origin::Known(data) => {
