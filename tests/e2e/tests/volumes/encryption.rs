@@ -35,7 +35,7 @@ fn assert_fails(result: Result<String>, text: &str) {
 
 #[test]
 fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
-    let mut c = with_key(cluster("encryption-search", 1, 1, "1:1")?)?;
+    let mut c = with_key(cluster("encryption-search", 1, 3, "1:1")?)?;
     add_key(&c, "next")?;
     let content = |marker: &str| marker.repeat(MIB / marker.len()).into_bytes();
     let (secret, public) = ("marker-of-secret", "marker-of-public");
@@ -46,6 +46,8 @@ fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
         write(&c, volume, 4096, &content(marker)[..512])?;
         c.ok(&format!("volume clone {volume}@one {volume}-clone"))?;
         write(&c, &format!("{volume}-clone"), 2 << 20, &content(marker))?;
+        c.ok(&format!("volume set {volume} --encoding 2+1"))?;
+        assert_eq!(c.json(&format!("encode --volume {volume} --now --wait"))?["replicated_chunks"], 0);
         // The content of a tiny volume is in the metadata.
         c.ok(&format!("volume create {volume}-tiny --size 512{option}"))?;
         write(&c, &format!("{volume}-tiny"), 0, &content(marker)[..512])?;
@@ -71,10 +73,10 @@ fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
         std::fs::write(c.path("client/needle"), bytes)?;
         let script = "import pathlib, sys; needle = open('client/needle', 'rb').read(); \
                       print(*(p for p in sys.argv[1:] if needle in pathlib.Path(p).read_bytes()))";
-        c.sh(&format!("/usr/bin/python3 -c \"{script}\" $(find mds1 cs1 out {rings} -type f)"))
+        c.sh(&format!("/usr/bin/python3 -c \"{script}\" $(find mds1 cs1 cs2 cs3 out {rings} -type f)"))
     };
     let found = search(public.as_bytes())?;
-    assert!(found.contains("cs1/") && found.contains("out/plain.stream"), "{found}");
+    assert!(["cs1/", "cs2/", "cs3/"].iter().any(|dir| found.contains(dir)) && found.contains("out/plain.stream"), "{found}");
     let volume_key = std::fs::read(c.path("client/key"))?;
     let mut needles = vec![secret.into(), HEXLOWER.encode(&volume_key[..16]).into(), volume_key[..16].to_vec()];
     for name in ["default", "next"] {
