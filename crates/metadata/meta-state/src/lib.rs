@@ -39,7 +39,7 @@ pub use access::{AccessChange, AccessProgress};
 pub use attachments::{AttachmentRules, Attachments};
 pub use chunks::{
     AdminState, ChunkRecord, EncodingChange, Loss, MINT_MAX, NewStripe, Origin, Overlap, Place, Redundancy,
-    ReplicaIndex, Server, StripeRecord, StripeTotals, Stripes,
+    ReplicaIndex, Server, StripeRecord, StripeTotals, Stripes, first_overlay_version, overlay_index,
 };
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
 pub use directory_leases::{DirectoryLeases, Holder};

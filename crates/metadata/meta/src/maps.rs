@@ -119,10 +119,12 @@ impl MapHandler<'_> {
     pub fn on_allocated(&mut self, request: MapRequest, outcome: Outcome, fx: &mut Effects) {
         match outcome {
             Outcome::Chunks(Ok(made)) => {
-                for (_, chunk, view) in made {
-                    // A chunk with view version 1 and no known last record was never written, so all its replicas
+                for (index, chunk, view) in made {
+                    // A chunk with its first view and no known last record was never written, so all its replicas
                     // are empty.
-                    if view.ver.0 == 1 && !self.leases.is_last_known(request.ino, chunk) {
+                    let is_overlay = self.cx.state.place(request.ino, index).stripe.is_some();
+                    let first = if is_overlay { meta_state::first_overlay_version(index).0 } else { 1 };
+                    if view.ver.0 == first && !self.leases.is_last_known(request.ino, chunk) {
                         self.leases.set_last_record(request.ino, chunk, Seq(0));
                     }
                 }

@@ -76,7 +76,10 @@ fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
         c.sh(&format!("/usr/bin/python3 -c \"{script}\" $(find mds1 cs1 cs2 cs3 out {rings} -type f)"))
     };
     let found = search(public.as_bytes())?;
-    assert!(["cs1/", "cs2/", "cs3/"].iter().any(|dir| found.contains(dir)) && found.contains("out/plain.stream"), "{found}");
+    assert!(
+        ["cs1/", "cs2/", "cs3/"].iter().any(|dir| found.contains(dir)) && found.contains("out/plain.stream"),
+        "{found}"
+    );
     let volume_key = std::fs::read(c.path("client/key"))?;
     let mut needles = vec![secret.into(), HEXLOWER.encode(&volume_key[..16]).into(), volume_key[..16].to_vec()];
     for name in ["default", "next"] {

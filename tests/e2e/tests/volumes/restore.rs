@@ -1,5 +1,6 @@
 //! Volumes, snapshots, clones and LUNs across a restore of the metadata.
 
+mod encoded;
 mod model;
 mod native;
 

@@ -2,6 +2,7 @@
 
 use super::index::Chunks;
 use super::record::{ChunkRecord, MapRow, get, map_prefix, mapped};
+use super::salvage::first_overlay_version;
 use super::servers::is_known;
 use crate::kv::Kv;
 use crate::outcome::AllocError;
@@ -71,7 +72,8 @@ impl Chunks {
             let members: Vec<Member> =
                 place.iter().zip(1..).map(|(cs, replica)| Member::new(*cs, ReplicaId(replica))).collect();
             let initial = members.len() as u32;
-            let view = View { ver: ViewVer(1), members, joiner: None };
+            let ver = self.stripes.at(ino, *index).map_or(ViewVer(1), |_| first_overlay_version(*index));
+            let view = View { ver, members, joiner: None };
             let record = ChunkRecord {
                 ino,
                 index: *index,

@@ -67,6 +67,13 @@ pub enum EncodingChange {
     SkipReplicaIds {
         stripe: ChunkId,
     },
+    /// Adds a chunk that a lost history has laid over the stripe at `index`.
+    AdoptOverlay {
+        ino: InodeId,
+        index: u32,
+        chunk: ChunkId,
+        view: View,
+    },
 }
 
 fn counter_after(ids: &[Member]) -> Option<u32> {
@@ -95,8 +102,7 @@ impl Chunks {
             EncodingChange::Encode(ref new) => {
                 let NewStripe { place, stripe: id, has_ops, .. } = **new;
                 let mut record = self.successor(kv, new)?;
-                let is_unused = stripe(kv, id).is_none() && get(kv, id).is_none();
-                (is_unused && (1..table::counter(kv, system::NEXT_CHUNK, 1)).contains(&id.0)).then_some(())?;
+                is_unused(kv, id).then_some(())?;
                 if has_ops {
                     record.hides_ops_before = Some(take_chunk_id(kv)?);
                 }
@@ -106,6 +112,12 @@ impl Chunks {
             EncodingChange::Decode { place, ref members, ver } => self.decode(kv, place, members, ver, at)?,
             EncodingChange::MoveShards { stripe, ref shards } => self.move_shards(kv, stripe, shards, at)?,
             EncodingChange::SkipReplicaIds { stripe } => self.begin_era_of(kv, stripe)?,
+            EncodingChange::AdoptOverlay { ino, index, chunk, ref view } => {
+                let is_free = self.stripes.at(ino, index).is_some() && mapped(kv, ino, index).is_none();
+                (is_free && is_unused(kv, chunk)).then_some(())?;
+                let record = chunk_record(kv, ino, index, view.clone(), next_era(counter_after(&view.members)?))?;
+                self.map(kv, chunk, &record);
+            }
             EncodingChange::Discard { chunk, ref members } => {
                 (chunk.0 < table::counter(kv, system::NEXT_CHUNK, 1)).then_some(())?;
                 let record = get(kv, chunk);
@@ -151,28 +163,20 @@ impl Chunks {
 
     fn decode<K: Kv>(&mut self, kv: &mut K, place: Place, members: &[Member], ver: ViewVer, at: u64) -> Option<()> {
         let Place { ino, index, .. } = place;
-        let (old, layout) = (stripe(kv, place.stripe?)?, namespace::get(kv, ino)?.layout);
-        let servers = BTreeSet::from_iter(members.iter().map(|member| member.cs).filter(|cs| is_known(kv, *cs)));
-        let ids = BTreeSet::from_iter(members.iter().map(|member| member.replica()).filter(|id| id.is_some()));
-        let is_valid = servers.len() == members.len() && ids.len() == members.len() && ver > old.origin.ver;
-        (is_valid && self.place(kv, ino, index) == place).then_some(())?;
-        let mut record = ChunkRecord {
-            ino,
-            index,
-            norm: layout.norm,
-            min: 0,
-            initial: 0,
-            next_replica_id: old.next_replica_id.max(counter_after(members)?),
-            minted: Vec::new(),
-            view: View { ver, members: members.to_vec(), joiner: None },
-        };
-        record.min = record.effective_min(layout.min);
+        let old = stripe(kv, place.stripe?)?;
+        (ver > old.origin.ver && self.place(kv, ino, index) == place).then_some(())?;
+        let view = View { ver, members: members.to_vec(), joiner: None };
+        let record = chunk_record(kv, ino, index, view, old.next_replica_id.max(counter_after(members)?))?;
         self.clear_place(kv, place, at);
-        let chunk = old.origin.chunk;
-        table::put(kv, &map_prefix(ino).u32(index), &MapRow { chunk });
-        self.write(kv, chunk, None, &record);
-        servers.iter().for_each(|cs| table::delete_prefix(kv, &tombstone_prefix(*cs, chunk)));
+        self.map(kv, old.origin.chunk, &record);
         Some(())
+    }
+
+    /// Adds a chunk whose replicas exist already to its file.
+    fn map<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, record: &ChunkRecord) {
+        table::put(kv, &map_prefix(record.ino).u32(record.index), &MapRow { chunk });
+        self.write(kv, chunk, None, record);
+        record.replicas().for_each(|member| table::delete_prefix(kv, &tombstone_prefix(member.cs, chunk)));
     }
 
     fn move_shards<K: Kv>(&mut self, kv: &mut K, id: ChunkId, shards: &[Member], at: u64) -> Option<()> {
@@ -210,6 +214,21 @@ impl Chunks {
         self.stripes.put(kv, id, &record);
         Some(())
     }
+}
+
+fn is_unused<K: Kv>(kv: &K, id: ChunkId) -> bool {
+    stripe(kv, id).is_none() && get(kv, id).is_none() && (1..table::counter(kv, system::NEXT_CHUNK, 1)).contains(&id.0)
+}
+
+/// Returns the record of a chunk whose replicas exist already, if its view is valid.
+fn chunk_record<K: Kv>(kv: &K, ino: InodeId, index: u32, view: View, next_replica_id: u32) -> Option<ChunkRecord> {
+    let (layout, members) = (namespace::get(kv, ino)?.layout, &view.members);
+    let servers = BTreeSet::from_iter(members.iter().map(|member| member.cs).filter(|cs| is_known(kv, *cs)));
+    let ids = BTreeSet::from_iter(members.iter().map(|member| member.replica()).filter(|id| id.is_some()));
+    (servers.len() == members.len() && ids.len() == members.len() && view.joiner.is_none()).then_some(())?;
+    let record =
+        ChunkRecord { ino, index, norm: layout.norm, min: 0, initial: 0, next_replica_id, minted: vec![], view };
+    Some(ChunkRecord { min: record.effective_min(layout.min), ..record })
 }
 
 fn take_chunk_id<K: Kv>(kv: &mut K) -> Option<ChunkId> {

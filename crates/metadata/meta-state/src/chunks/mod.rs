@@ -25,6 +25,6 @@ pub use record::{
     ChunkRecord, Loss, all_after, file_chunks, get, has_resync_base, losses, mapped, mapped_after, may_have_allocated,
     record_loss, remove_all_tombstones, remove_tombstone, tombstones, tombstones_from,
 };
-pub use salvage::files_with_lost_chunks;
+pub use salvage::{files_with_lost_chunks, first_overlay_version, overlay_index};
 pub use servers::{FIRST_CS, Registration, Server, adopt, new_server, register, server, servers};
 pub use stripes::{Origin, StripeRecord, StripeTotals, Stripes, stripe};

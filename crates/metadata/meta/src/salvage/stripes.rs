@@ -1,11 +1,12 @@
 //! Finds the content of the chunks that were encoded, encoded again or decoded after the backup, and the shards that have moved.
-//! Such a conversion deletes what the backup knows, even if the file was never written. Performs no I/O.
+//! Such a conversion deletes what the backup knows, even if the file was never written. Also finds the chunks that have been
+//! laid over stripes since. Performs no I/O.
 
 use super::plan::{adopt_writes, usable_view};
 use super::survey::{Found, Survey, choose_view, newest};
-use meta_state::{Command, EncodingChange, NewStripe, Place, Restore, SalvageStep, State};
+use meta_state::{Command, EncodingChange, NewStripe, Place, Restore, SalvageStep, State, overlay_index};
 use std::collections::BTreeMap;
-use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Scheme, Seq};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Scheme, Seq, View};
 use wire::admin::{FileProblem, ReplicaSummary};
 use wire::stripes::{Built, LastWrite, ShardLabel, shard_id, shard_number};
 
@@ -50,14 +51,27 @@ pub(super) fn reconcile(state: &State, restore: &Restore, survey: &Survey, time:
             *best = Some((age(shard), stripe)).max(*best);
         }
     }
-    let plan = Plan { state, restore, survey, time };
+    let plan = Plan { state, restore, survey, overlays: later_overlays(state, survey), time };
     places.into_iter().flat_map(|((ino, index), later)| plan.of(state.place(ino, index), later)).collect()
+}
+
+/// Returns the newest chunk that was laid over each place after the backup.
+fn later_overlays(state: &State, survey: &Survey) -> BTreeMap<(InodeId, u32), (Age, ChunkId)> {
+    let later = survey.chunks_after(ChunkId(state.last_skipped_chunks().start.saturating_sub(1)));
+    let overlay = |chunk| {
+        let replica = newest(survey.replicas_of(chunk)).filter(|replica| label(replica).is_none())?;
+        Some(((replica.file, overlay_index(replica.ver)?), (age(replica), chunk)))
+    };
+    let mut all = Vec::from_iter(later.filter(|chunk| state.chunk(*chunk).is_none()).filter_map(overlay));
+    all.sort();
+    all.into_iter().collect()
 }
 
 struct Plan<'a> {
     state: &'a State,
     restore: &'a Restore,
     survey: &'a Survey,
+    overlays: BTreeMap<(InodeId, u32), (Age, ChunkId)>,
     time: i64,
 }
 
@@ -65,13 +79,26 @@ impl Plan<'_> {
     fn of(&self, place: Place, later: Option<(Age, ChunkId)>) -> Vec<Command> {
         let (known, decoded) = (self.known_age(place), self.decoded(place));
         let later = later.filter(|(age, _)| Some(*age) > known);
-        match (later, decoded.filter(|(age, _)| Some(*age) > known)) {
-            (later, Some((age, change))) if later.is_none_or(|(other, _)| other < age) => {
-                vec![Command::Encoding(change)]
-            }
-            (Some((_, stripe)), _) => self.adopt(place, stripe).unwrap_or_default(),
-            _ => place.stripe.and_then(|stripe| self.relocate(stripe)).unwrap_or_default(),
+        // The stripe that remains without a chunk over it, unless the place was decoded.
+        let bare = later.map(|(age, _)| age).or(known.filter(|_| place.chunk.is_none()));
+        let overlay =
+            self.overlays.get(&(place.ino, place.index)).filter(|(age, _)| bare.is_some_and(|bare| *age > bare));
+        let newest_age = known.max(bare).max(overlay.map(|(age, _)| *age));
+        if let Some((_, change)) = decoded.filter(|(age, _)| Some(*age) > newest_age) {
+            return vec![Command::Encoding(change)];
         }
+        let stripe = match later {
+            Some((_, stripe)) => self.adopt(place, stripe),
+            None => place.stripe.and_then(|stripe| self.relocate(stripe)),
+        };
+        stripe.into_iter().flatten().chain(overlay.and_then(|(_, chunk)| self.adopt_overlay(place, *chunk))).collect()
+    }
+
+    /// The chunks are reconciled afterwards.
+    fn adopt_overlay(&self, Place { ino, index, .. }: Place, chunk: ChunkId) -> Option<Command> {
+        let found = choose_view(self.survey.replicas_of(chunk))?;
+        let view = View { ver: found.highest_ver.next(), members: found.members, joiner: None };
+        Some(Command::Encoding(EncodingChange::AdoptOverlay { ino, index, chunk, view }))
     }
 
     /// Returns the age of what the backup knows, if all of that was found.

@@ -102,6 +102,7 @@ fn identity(state: &State, ino: InodeId) -> u128 {
 /// Returns the operations that mark volumes and stores. The result is the same if some of them have been applied.
 pub(super) fn mark(state: &State, restore: &Restore, survey: &Survey) -> Vec<MetaOp> {
     let later = survey.chunks_after(ChunkId(state.last_skipped_chunks().start.saturating_sub(1)));
+    let later = later.filter(|chunk| state.chunk(*chunk).is_none());
     let later = later.flat_map(|chunk| survey.replicas_of(chunk)).filter(|(_, r)| !is_of_known_place(state, r));
     let with_unknown_chunks = later.map(|(_, r)| r.file).collect();
     let is_unlisted = |cs| !survey.has_listed(cs) && state.admin_state(cs) != AdminState::Dropped;
