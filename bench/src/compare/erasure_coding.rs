@@ -5,11 +5,17 @@ use super::blocks::{self, BlockLoad, FileAccess, RunParams};
 use super::measurement::LoadResult;
 use super::snapshots::alternate;
 use super::systems::ceph::Ceph;
-use anyhow::{Context, Result, anyhow, ensure};
+use super::table::median;
+use anyhow::{Context, Result, anyhow};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
 use testkit::product::Product;
+use testkit::rng::Rng;
 use testkit::work_dir::WorkDir;
 
 const SERVERS: usize = 6;
@@ -26,7 +32,9 @@ const SMALL_READS: BlockLoad = BlockLoad {
 };
 const LARGE_READS: BlockLoad = BlockLoad { bytes: 1 << 20, depth: 8, ..SMALL_READS };
 const SMALL_WRITES: BlockLoad = BlockLoad { pattern: "randwrite", ..SMALL_READS };
-const FOREGROUND: [BlockLoad; 2] = [BlockLoad { depth: 1, ..SMALL_READS }, BlockLoad { depth: 1, ..SMALL_WRITES }];
+/// The leader adjusts the rate of background work to what clients report, which takes seconds.
+const IDLE_TIME: Duration = Duration::from_secs(6);
+const BUSY_TIME: Duration = Duration::from_secs(10);
 
 /// A result line, and whether it meets its target.
 type Finding = (String, bool);
@@ -143,40 +151,59 @@ impl Bench {
         self.compare("4 KiB", &SMALL_WRITES, 0.8)
     }
 
-    /// Compares the 99th percentiles of single reads and writes before and during some background work.
-    fn latency(&mut self, start: fn(&mut Bench) -> Result<()>, is_busy: fn(&Bench) -> Result<bool>) -> Result<Finding> {
-        let mut compare = |load: &BlockLoad| -> Result<Finding> {
-            let [idle, busy, ratio] = alternate(self.rounds, |round, side| {
-                if side == 1 {
-                    start(self)?;
-                }
-                let result = self.measure(load, &self.disk(0), round)?;
-                ensure!(side == 0 || is_busy(self)?, "the work has ended before the measurement; raise --size");
-                self.encode()?;
-                self.c.wait_healthy(1, SERVERS).map(|_| result.p99_us)
+    /// Compares the 99th percentiles of single reads and writes of the replicated volume, before and during background work.
+    /// `prepare` returns the command that starts the work, and `key` in the status is positive while that lasts.
+    fn latency(&mut self, prepare: fn(&mut Bench) -> Result<String>, key: &str) -> Result<Finding> {
+        let mut ratios = [Vec::new(), Vec::new()];
+        for _ in 0..self.rounds.div_ceil(2) {
+            let (command, is_done) = (prepare(self)?, AtomicBool::new(false));
+            let (guest, c) = (NbdClient::connect(&self.c.path("nbd.sock"), VOLUMES[0])?, &self.c);
+            let (samples, periods) = std::thread::scope(|scope| {
+                let load = scope.spawn(|| time_requests(guest, self.params, &is_done));
+                let periods = || -> Result<_> {
+                    let idle = period(IDLE_TIME);
+                    c.ok(&command)?;
+                    let busy = period(BUSY_TIME);
+                    let is_busy = c.json("status")?["erasure_coding"][key].as_u64() > Some(0);
+                    is_busy.then_some([idle, busy]).context("the work has ended before the measurement; raise --size")
+                };
+                let periods = periods();
+                is_done.store(true, SeqCst);
+                anyhow::Ok((load.join().ok().context("the load has panicked")??, periods?))
             })?;
-            Ok((format!("{} {ratio:.2} times idle ({busy:.0} and {idle:.0} µs)", load.pattern), ratio <= 2.0))
-        };
-        Ok(both(compare(&FOREGROUND[0])?, compare(&FOREGROUND[1])?))
+            for (samples, ratios) in samples.iter().zip(&mut ratios) {
+                let [idle, busy] = periods.clone().map(|period| percentile_99(samples, period));
+                ratios.push(busy / idle);
+            }
+            self.encode()?;
+            self.c.wait_status("complete stripes", |status| status["erasure_coding"]["survives"] == 2)?;
+            self.c.ok("jobs resume balance")?;
+            self.c.wait_healthy(1, SERVERS)?;
+        }
+        let [reads, writes] = ratios.map(median);
+        Ok((format!("reads {reads:.2} and writes {writes:.2} times idle"), reads.max(writes) <= 2.0))
     }
 
     fn latency_while_encoding(&mut self) -> Result<Finding> {
-        let start = |bench: &mut Bench| {
+        let prepare = |bench: &mut Bench| {
             blocks::write_blocks(&bench.disk(1), &bench.params, 1000, 16, &bench.c.path(""))?;
-            bench.c.ok("encode -q --volume encoded --now").map(drop)
+            Ok("encode -q --volume encoded --now".into())
         };
-        self.latency(start, |bench| Ok(bench.c.json("status")?["erasure_coding"]["converting"] != 0))
+        self.latency(prepare, "converting")
     }
 
+    /// The replicas of the removed server are repaired at the same time.
     fn latency_while_repairing(&mut self) -> Result<Finding> {
-        let start = |bench: &mut Bench| {
+        let prepare = |bench: &mut Bench| {
+            bench.c.ok("jobs pause balance")?;
             bench.add_server()?;
             let name = format!("cs{}", bench.servers.remove(0));
+            let id = bench.c.id(&name)?;
             bench.c.stop(&name)?;
-            bench.c.ok(&format!("rm-cs {}", bench.c.id(&name)?))?;
-            Ok(std::fs::remove_dir_all(bench.c.path(&name))?)
+            std::fs::remove_dir_all(bench.c.path(&name))?;
+            Ok(format!("rm-cs {id}"))
         };
-        self.latency(start, |bench| Ok(bench.c.json("status")?["erasure_coding"]["shards_to_rebuild"] != 0))
+        self.latency(prepare, "shards_to_rebuild")
     }
 
     /// Both systems acknowledge a write when it is durable, and survive the loss of two disks.
@@ -193,4 +220,33 @@ impl Bench {
 
 fn both(first: Finding, second: Finding) -> Finding {
     (format!("{}; {}", first.0, second.0), first.1 && second.1)
+}
+
+/// Waits for some time, and returns when that began and ended.
+fn period(length: Duration) -> Range<Instant> {
+    let start = Instant::now();
+    std::thread::sleep(length);
+    start..Instant::now()
+}
+
+/// Reads and writes random blocks in turn. Returns when each read and each write began, and its seconds.
+fn time_requests(mut guest: NbdClient, params: RunParams, is_done: &AtomicBool) -> Result<[Vec<(Instant, f64)>; 2]> {
+    let (rng, mut samples) = (Rng::seeded(params.seed), [Vec::new(), Vec::new()]);
+    let offset = || rng.below(params.mib << 8) * 4096;
+    while !is_done.load(SeqCst) {
+        let read = Request::Read { offset: offset(), length: 4096 };
+        let write = Request::Write { offset: offset(), data: &[7; 4096], fua: false };
+        for (request, samples) in [read, write].into_iter().zip(&mut samples) {
+            let started = Instant::now();
+            guest.run(request)?;
+            samples.push((started, started.elapsed().as_secs_f64()));
+        }
+    }
+    Ok(samples)
+}
+
+fn percentile_99(samples: &[(Instant, f64)], period: Range<Instant>) -> f64 {
+    let mut times = Vec::from_iter(samples.iter().filter(|(at, _)| period.contains(at)).map(|(_, time)| *time));
+    times.sort_by(f64::total_cmp);
+    times.get(times.len() * 99 / 100).copied().unwrap_or(f64::INFINITY)
 }

@@ -103,7 +103,7 @@ pub fn evaluate(name: &str, r: &ClusterReport, s: &EncodingStatus, v: &mut Verdi
         ));
     }
     for (reason, path) in &s.problems {
-        v.next.push(format!("[encoding-failed] chunks of files such as {path} are not converted: {reason}"));
+        v.next.push(format!("[encoding-failed] erasure coding has failed for files such as {path}: {reason}"));
     }
     if s.is_paused {
         v.next
@@ -171,7 +171,7 @@ pub fn report_lines(target: &str, r: &EncodingReport) -> Vec<String> {
     add(r.files > 1, format!("{} of {} files have an encoding", r.files_with_encoding, r.files));
     add(
         r.files_with_encoding + r.encoded_chunks == 0,
-        "no encoding is set; see `encoding` in `pstorage set-attr --help`".into(),
+        "no file has an encoding; set one with `pstorage set-attr -R PATH encoding=4+2`".into(),
     );
     add(r.pending_files > 0, format!("{} files are being converted in the background", r.pending_files));
     r.problems.iter().for_each(|problem| add(true, format!("{}: {}", problem.path, problem.reason)));

@@ -13,7 +13,7 @@ pub enum Step {
     /// The wanted shard itself has it all.
     Found(Bytes),
     Decode(Decoding),
-    /// `is_corrupt` if every shard has been read.
+    /// `is_corrupt` if every candidate has been read, and they would be enough if they were intact.
     Failed {
         is_corrupt: bool,
     },
@@ -26,6 +26,8 @@ pub struct Gather {
     blocks: usize,
     /// The shards that have not been asked, best first.
     candidates: VecDeque<usize>,
+    /// How many there were.
+    offered: usize,
     /// When each unanswered shard was asked.
     awaited: BTreeMap<usize, Nanos>,
     shards: BTreeMap<usize, Shard>,
@@ -34,7 +36,7 @@ pub struct Gather {
 impl Gather {
     pub fn new(scheme: Scheme, target: usize, blocks: usize, candidates: Vec<usize>) -> Gather {
         let (awaited, shards) = Default::default();
-        Gather { scheme, target, blocks, candidates: candidates.into(), awaited, shards }
+        Gather { scheme, target, blocks, offered: candidates.len(), candidates: candidates.into(), awaited, shards }
     }
 
     /// Takes a shard's reply, or `None` if it has none to give.
@@ -82,7 +84,9 @@ impl Gather {
                 self.awaited.insert(next, now);
                 Step::Ask(next)
             }
-            None if self.awaited.is_empty() => Step::Failed { is_corrupt: self.shards.len() == self.scheme.shards() },
+            None if self.awaited.is_empty() => {
+                Step::Failed { is_corrupt: self.shards.len() >= self.offered.max(self.scheme.data.into()) }
+            }
             None => Step::Wait,
         }
     }

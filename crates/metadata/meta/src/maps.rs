@@ -61,7 +61,12 @@ impl MapHandler<'_> {
         let mut chunks = vec![];
         for i in missing {
             let (rule, seed) = (self.cx.rule(&layout), request.ino.0.rotate_left(32) ^ u64::from(i));
-            let servers = self.servers.placing(self.cx).choose_near(self.cx.home_of(request.ino), rule, seed);
+            let placing = self.servers.placing(self.cx);
+            let mut servers = placing.choose_near(self.cx.home_of(request.ino), rule, seed);
+            // Encoded data must stay writable, and above all discardable, for as long as replicated data does.
+            if servers.len() < layout.min.into() && self.cx.state.stripes().at(request.ino, i).is_some() {
+                servers = placing.choose_urgent(rule.replicas, rule, &[], seed);
+            }
             chunks.push((i, servers));
         }
         // In both of the following cases the request is dropped, and the client retries.

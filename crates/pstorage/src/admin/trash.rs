@@ -15,7 +15,10 @@ use terminal::units;
 
 The repository is not modified. Each chunk is extracted to a file named INODE-CHUNK; other chunks of the same inode may be on
 other servers. If the file was written sequentially, its chunks sort by name in file order: concatenate them and truncate the
-result to the largest FILE_END.")]
+result to the largest FILE_END.
+
+An erasure-coded chunk is extracted to INODE-CHUNK.index-N, where N is its position in the file. Each of its data shards adds a
+part, so extract them all into one directory. INODE-CHUNK.over-index-N is sparse, and has the blocks that were written later.")]
 pub struct Trash {
     /// Repository directory of the chunk server.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
@@ -44,7 +47,8 @@ pub fn trash(a: &Trash) -> Result<()> {
     }
     if a.json {
         let all = chunks.iter().map(|c| {
-            json!({"inode": c.file.0, "chunk": c.chunk.0, "bytes": c.bytes, "file_end": c.file_end, "removed": c.removed})
+            json!({"inode": c.file.0, "chunk": c.chunk.0, "bytes": c.bytes, "file_end": c.file_end, "removed": c.removed,
+                "index": c.index, "shard": c.shard})
         });
         println!("{}", json!(all.collect::<Vec<_>>()));
     } else {

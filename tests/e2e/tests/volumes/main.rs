@@ -4,6 +4,7 @@ mod attachments;
 mod commands;
 mod csi;
 mod dirty_bitmaps;
+mod encoded_damage;
 mod encryption;
 mod erasure_coding;
 mod file_snapshots;

@@ -94,6 +94,9 @@ impl Scrubber {
         let most = if mark.requested != 0 { MANUAL_UNITS_PER_READ } else { UNITS_PER_READ };
         let Some(s) = cx.store().next_stored(mark.chunk, mark.unit, most) else { return self.finish_pass(cx) };
         self.check_units(cx, s.chunk, s.unit, s.units, false, false);
+        if s.chunk != mark.chunk && super::is_shard(cx, s.chunk) {
+            self.shards.visited.push(s.chunk);
+        }
         if Area::of(s.unit * BLOCKS_PER_UNIT) == Area::VersionIndex {
             self.queue_version_repair(s.chunk, std::iter::empty());
         }

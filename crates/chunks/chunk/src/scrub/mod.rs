@@ -12,6 +12,7 @@ mod repair;
 mod repair_source;
 mod repair_state;
 mod scheduler;
+mod shards;
 mod version_repair;
 
 use crate::pace::Pace;
@@ -26,6 +27,7 @@ use repair_source::PendingRepairReply;
 use repair_state::Repairs;
 use replica::state::ReplicaState;
 use scheduler::Scheduler;
+use shards::{ShardFindings, is_shard};
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, MdsId, Nanos, NodeId, UNIT};
 use wire::Msg;
@@ -67,8 +69,7 @@ pub(crate) struct Scrubber {
     paused: bool,
     /// Units to check block by block. The value is true if a read of the unit has already failed on this server.
     suspects: BTreeMap<(ChunkId, u32), bool>,
-    /// Stripes whose local shard may be corrupt. Other shards have other content, so it is repaired by decoding.
-    suspect_shards: Vec<ChunkId>,
+    shards: ShardFindings,
     /// Number of the newest manual scrub, as reported by the leader.
     requested_run: u64,
     pass_bytes: u64,
@@ -99,7 +100,7 @@ impl Scrubber {
             reading: false,
             paused: false,
             suspects: BTreeMap::new(),
-            suspect_shards: Vec::new(),
+            shards: ShardFindings::default(),
             requested_run: 0,
             pass_bytes: 0,
             position_saved_at: now,
@@ -212,7 +213,7 @@ impl Scrubber {
                 }
             }
             (IntegrityMsg::SuspectedCorruption { chunk, .. }, _) if is_shard(cx, chunk) => {
-                self.suspect_shards.push(chunk)
+                self.shards.suspects.push(chunk)
             }
             (IntegrityMsg::SuspectedCorruption { chunk, offset, length }, _) if is_valid_range(offset, length) => {
                 for unit in offset / UNIT..(offset + length).div_ceil(UNIT) {
@@ -263,16 +264,6 @@ impl Scrubber {
                 }
             }
         }
-    }
-
-    pub fn take_suspect_shards(&mut self) -> Vec<ChunkId> {
-        std::mem::take(&mut self.suspect_shards)
-    }
-    pub fn on_shard_repaired(&mut self, cx: &mut Context, stripe: ChunkId, blocks: u32) {
-        self.counts.found += u64::from(blocks);
-        self.counts.mended += u64::from(blocks);
-        self.events.record_repair(cx.now, stripe, 0, blocks.into());
-        cx.log(format!("repaired {blocks} corrupt blocks in the shard of stripe {stripe}"));
     }
 
     /// Queues the units in which a read has failed.
@@ -328,7 +319,7 @@ impl Scrubber {
         let lost: u64 = repairs.values().map(|m| m.lost.len() as u64).sum();
         let all: u64 = repairs.values().map(|m| m.blocks.len() as u64).sum();
         let c = &mut self.counts;
-        (c.lost, c.pending) = (lost, all - lost);
+        (c.lost, c.pending) = (lost + self.shards.count_lost(cx), all - lost);
         c.done = (self.pass_bytes.saturating_mul(1000)
             / cx.store().usage().allocated_blocks.max(1)
             / u64::from(types::BLOCK))
@@ -371,8 +362,4 @@ fn replica_position(cx: &Context, chunk: ChunkId) -> Option<ReplicaPosition> {
     let usable = |c: &&ReplicaState| !c.unclean && c.joining.is_none();
     let position = |c: &ReplicaState| ReplicaPosition { replica: c.replica, written: c.written, last: c.last };
     cx.store().replica(chunk).filter(usable).map(position)
-}
-
-fn is_shard(cx: &Context, chunk: ChunkId) -> bool {
-    cx.store().replica(chunk).is_some_and(ReplicaState::is_shard)
 }

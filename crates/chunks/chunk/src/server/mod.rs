@@ -83,6 +83,10 @@ impl ChunkServer {
         let (store, report) = chunk_store::open(dir, ring, options)?;
         let mut scrubber = Scrubber::new(cfg.pace, cfg.now, store.scrub_progress());
         scrubber.report_startup_corruption(cfg.cs, &report);
+        let mut stripes = Stripes::new(cfg.incarnation);
+        // Those that are not shards are dropped before the first report.
+        let all = store.replicas().take_while(|_| report.replicas_lost).map(|replica| replica.chunk);
+        all.chain(report.corrupt.iter().copied()).for_each(|chunk| stripes.suspect(chunk));
         Ok(ChunkServer {
             storage: Storage::new(store, cfg.disk_free),
             replicas: Replicas::new(&cfg),
@@ -90,7 +94,7 @@ impl ChunkServer {
                 versions: Versions::default(),
                 requests: Requests::default(),
                 resync: Resync::default(),
-                stripes: Stripes::new(cfg.incarnation),
+                stripes,
                 fences: Fences::default(),
                 paths: Paths::default(),
                 permits: Permits::default(),
@@ -321,8 +325,9 @@ impl Router {
 
     fn step_stripes(&mut self, cx: &mut Context) {
         self.scrubber.take_suspect_shards().into_iter().for_each(|stripe| self.stripes.suspect(stripe));
-        for (stripe, blocks) in self.stripes.step(cx, self.link.leader(), &mut self.resync) {
-            self.scrubber.on_shard_repaired(cx, stripe, blocks);
+        self.scrubber.take_visited_shards().into_iter().for_each(|stripe| self.stripes.check_manifest(cx, stripe));
+        for shard in self.stripes.step(cx, self.link.leader(), &mut self.resync) {
+            self.scrubber.on_shard_rebuilt(cx, &shard);
         }
     }
 }

@@ -5,8 +5,10 @@ use super::Storage;
 use crate::work::Work;
 use chunk_store::{ChunkStore, StoreError};
 use marks::coverage_point;
+use replica::state::ReplicaState;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, NodeId, ReplicaId};
+use wire::stripes::shard_number;
 
 /// Maximum number of chunks in the trash, which bounds its memory use.
 const CHUNKS_MAX: usize = 1 << 16;
@@ -50,6 +52,15 @@ impl Trash {
     }
 }
 
+/// Keeps what tells where a shard, or a chunk over a stripe, belongs. The shard's number replaces the truncation generation.
+fn trashed(replica: &ReplicaState, time: i64) -> ReplicaState {
+    let state = ReplicaState { ver: replica.ver, ..replica.trashed(time) };
+    match replica.is_shard() {
+        true => ReplicaState { last: replica.last, truncate_gen: shard_number(replica.replica) as u32, ..state },
+        false => state,
+    }
+}
+
 impl Storage {
     /// Removes a replica, or moves it to the trash if `trashed_at` gives the time (ns since 1970).
     pub fn delete(
@@ -60,7 +71,7 @@ impl Storage {
         trashed_at: Option<i64>,
     ) -> Result<(), StoreError> {
         let work = Work::Delete { reply, chunk, replica };
-        let Some((state, time)) = self.store.replica(chunk).zip(trashed_at).map(|(r, time)| (r.trashed(time), time))
+        let Some((state, time)) = self.store.replica(chunk).zip(trashed_at).map(|(r, time)| (trashed(r, time), time))
         else {
             return self.start(work, |store, ticket, fx| store.remove(ticket, chunk, true, fx));
         };

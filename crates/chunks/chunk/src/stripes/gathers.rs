@@ -88,6 +88,13 @@ impl Gathers {
         self.advance(cx, id);
     }
 
+    /// Returns those of a stripe's servers that have not been slow lately, or all if none is left.
+    pub fn responsive(&self, now: Nanos, servers: &[CsId]) -> Vec<CsId> {
+        let is_slow = |cs: &CsId| self.slow_servers.get(cs).is_some_and(|until| now < *until);
+        let others = Vec::from_iter(servers.iter().map(|cs| if is_slow(cs) { CsId::NONE } else { *cs }));
+        if others.iter().any(|cs| cs.is_some()) { others } else { servers.to_vec() }
+    }
+
     fn patience(&self) -> Nanos {
         PATIENCE + Nanos(PATIENCE_PER_BLOCK * self.blocks as u64)
     }

@@ -55,6 +55,15 @@ impl Ids {
     }
 }
 
+/// A shard that has been rebuilt.
+pub(crate) struct Rebuilt {
+    pub stripe: ChunkId,
+    /// The blocks that were repaired in place.
+    pub repaired: u32,
+    /// The blocks that could not be decoded.
+    pub lost: u32,
+}
+
 pub(crate) struct Stripes {
     shards: Shards,
     waiting: VecDeque<(NodeId, StripeMsg)>,
@@ -147,8 +156,12 @@ impl Stripes {
         self.shards.suspect(stripe);
     }
 
-    /// Returns the shards that have been repaired in place, each with its number of blocks.
-    pub fn step(&mut self, cx: &mut Context, leader: Option<MdsId>, resync: &mut Resync) -> Vec<(ChunkId, u32)> {
+    /// Suspects the local shard unless it has the blocks that its manifest lists.
+    pub fn check_manifest(&mut self, cx: &mut Context, stripe: ChunkId) {
+        _ = self.shards.get(cx, stripe);
+    }
+
+    pub fn step(&mut self, cx: &mut Context, leader: Option<MdsId>, resync: &mut Resync) -> Vec<Rebuilt> {
         self.is_due = false;
         self.shards.report_damage(cx, leader);
         if self.is_idle() && !self.builds.has_results() {
@@ -164,8 +177,8 @@ impl Stripes {
             }
         }
         let rebuilt = self.builds.step(cx, &mut self.gathers, resync);
-        rebuilt.iter().for_each(|(stripe, _)| self.shards.on_rebuilt(*stripe));
-        rebuilt.into_iter().filter(|(_, blocks)| *blocks > 0).collect()
+        rebuilt.iter().for_each(|shard| self.shards.on_rebuilt(shard.stripe));
+        rebuilt
     }
 
     pub fn coder(&mut self) -> &mut coder::Coder {

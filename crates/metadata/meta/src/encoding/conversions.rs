@@ -48,7 +48,11 @@ impl EncodingHandler<'_> {
                 }
                 Err(Obstacle::Outdated) => {}
                 Err(Obstacle::Passing(reason)) => self.skip(&candidate, reason),
-                Err(Obstacle::Lasting(reason)) => self.report_problem(candidate.place.ino, reason),
+                Err(Obstacle::Lasting(reason)) => {
+                    let ino = candidate.place.ino;
+                    self.encoding.scan.candidates.retain(|other| other.place.ino != ino || other.is_requested());
+                    self.report_problem(ino, reason);
+                }
             }
         }
     }
@@ -103,13 +107,13 @@ impl EncodingHandler<'_> {
         let write = old.as_ref().filter(|_| !is_written).map_or(inspection.write, |old| old.write);
         let bytes =
             inspection.bytes + old.as_ref().map_or(0, |old| u64::from(old.built.content_blocks) * u64::from(BLOCK));
-        let servers = self.choose_builders(
-            ino,
-            &file.layout,
-            candidate.goal,
-            bytes,
-            self.log.seed(ChunkId(ino.0.rotate_left(32) ^ u64::from(index))),
-        )?;
+        let seed = self.log.seed(ChunkId(ino.0.rotate_left(32) ^ u64::from(index)));
+        let choose = |bytes| self.choose_builders(ino, &file.layout, candidate.goal, bytes, seed);
+        let servers = match choose(bytes) {
+            // Only the builders learn how much is left, and this is how a full cluster gets that space back.
+            Err(Obstacle::Lasting(_)) if candidate.has_only_discards(cx) => choose(0),
+            chosen => chosen,
+        }?;
         let conversion =
             Conversion { place, source, inspection, trim_round: snapshotted.map_or(0, |file| file.trim_round) };
         let (kind, chunk) = match (candidate.goal, old) {
@@ -179,8 +183,12 @@ impl EncodingHandler<'_> {
 
     pub(super) fn on_conversion_ended(&mut self, job: &Job, result: Result<(), Failure>) {
         self.end_commit(job);
+        self.servers.set_redundant(self.cx.now, job.chunk, result.is_err());
         match (result, &job.kind) {
             (Ok(()), Kind::Encode(conversion, _) | Kind::Decode(conversion, _)) => {
+                let replaced =
+                    conversion.place.chunk.map(|(chunk, _)| chunk).into_iter().chain(conversion.place.stripe);
+                replaced.for_each(|chunk| self.servers.set_redundant(self.cx.now, chunk, true));
                 if let Some((chunk, _)) = conversion.place.chunk {
                     self.leases.forget_last_record(job.ino, chunk);
                     self.servers.forget_chunk(chunk);

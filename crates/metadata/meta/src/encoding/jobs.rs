@@ -145,9 +145,8 @@ impl Job {
                 Kind::Encode(Conversion { source, .. }, scheme) if number < scheme.data.into() => {
                     Task::Encode { scheme: *scheme, source: source.clone() }
                 }
-                Kind::Encode(_, scheme) => Task::Rebuild {
-                    servers: self.members.iter().take(scheme.data.into()).map(|member| member.cs).collect(),
-                },
+                // The parity shards are named too. They cannot be read yet, which keeps a corrupt block from being given up.
+                Kind::Encode(..) => Task::Rebuild { servers: self.members.iter().map(|member| member.cs).collect() },
                 Kind::Decode(Conversion { source, .. }, origin) => {
                     Task::Decode { source: source.clone(), ver: origin.ver.next(), last: origin.last.max(Seq(1)) }
                 }

@@ -1,7 +1,7 @@
 //! Rebuilds the shards that are missing, corrupt or on a server that is leaving, the stripes with the fewest to spare first.
 
 use super::EncodingHandler;
-use super::health::{Fault, readable_servers, server_faults, spare};
+use super::health::{Fault, server_faults, spare};
 use super::jobs::{Failure, Job, Kind};
 use super::targets::{Needed, Targets};
 use host::node::Effects;
@@ -66,7 +66,8 @@ impl EncodingHandler<'_> {
                 _ => false,
             });
             let others = [&all[..shard], &all[shard + 1..]].concat();
-            let elsewhere = || Some(targets.choose(1, &others, &all, needed, self.log.seed(stripe))?[0]);
+            let among = |targets: &Targets| Some(targets.choose(1, &others, &all, needed, self.log.seed(stripe))?[0]);
+            let elsewhere = || among(targets).or_else(|| among(&targets.fallback()?));
             Some((shard, if has_failed { elsewhere().or(own) } else { own.or_else(elsewhere) }?))
         })
     }
@@ -112,7 +113,10 @@ impl EncodingHandler<'_> {
         (shard, to): (usize, CsId),
         fx: &mut Effects,
     ) {
-        let (old, servers) = (record.shards[shard], readable_servers(record, faults));
+        // A block is given up only if all of these have been read, so they include the servers that may return.
+        let is_gone = |fault: &Option<Fault>| matches!(fault, Some(Fault::Missing | Fault::GivenUp));
+        let servers = record.servers().zip(faults).map(|(cs, fault)| if is_gone(fault) { CsId::NONE } else { cs });
+        let (old, servers) = (record.shards[shard], servers.collect());
         let kind = Kind::Rebuild { shard, old, servers };
         let job = Job::new(self.leases.mint(), (record.ino, record.index), kind, stripe, record.write, &[to]);
         match old.cs == to {
@@ -126,7 +130,9 @@ impl EncodingHandler<'_> {
         match result {
             Ok(()) => {
                 encoding.health.clear(stripe, job.members[0].cs);
-                encoding.repairs.failures.remove(&stripe);
+                if encoding.repairs.failures.remove(&stripe).is_some() {
+                    encoding.problems.clear(job.ino);
+                }
                 // It may lack another shard.
                 encoding.repairs.add(usize::MAX, stripe);
             }

@@ -75,9 +75,8 @@ fn list_stripes(cx: &Context, ino: InodeId, first: u32) -> StripeMsg {
 
 impl EncodingHandler<'_> {
     pub(super) fn report_problem(&mut self, ino: InodeId, reason: String) {
-        let (cx, super::Encoding { problems, requests, scan, .. }) = (self.cx, &mut *self.encoding);
+        let (cx, super::Encoding { problems, requests, .. }) = (self.cx, &mut *self.encoding);
         requests.on_problem(ino, &reason);
-        scan.candidates.retain(|candidate| candidate.place.ino != ino || candidate.is_requested());
         if !problems.files.contains_key(&ino) && cx.now >= problems.next_event {
             problems.next_event = cx.now + EVENT_INTERVAL;
             self.log.record_event(cx, messages::encoding_failed(label(&cx.state, ino), &reason));

@@ -6,6 +6,7 @@ use host::node::Effects;
 use meta_state::{InodeView, Place, StripeRecord};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{CsId, Incarnation, InodeId, Member, Nanos, NodeId, Scheme};
+use wire::file_snapshots::bitmap_range;
 use wire::settings::ENCODING_PAUSED;
 use wire::stripes::{Inspection, StripeMsg};
 
@@ -18,6 +19,8 @@ const INSPECTION_TIMEOUT: Nanos = Nanos::from_secs(1);
 const PAUSE: (Nanos, Nanos) = (Nanos::from_secs(1), Nanos::from_secs(60));
 /// The quiet period in seconds before a stripe is decoded.
 const DECODE_AFTER: u32 = 5;
+/// The longest quiet period in seconds after discards alone, which free nothing until their stripe is encoded again.
+const DISCARD_AFTER: u32 = 60;
 /// A shared writer may ask for this long whether its operation was applied, which neither shards nor decoded replicas could tell.
 const RETRY_TIME: Nanos = Nanos::from_secs(60);
 /// The longest quiet period in seconds while less than [`LOW_SPACE_DIVISOR`] of the cluster is free.
@@ -46,6 +49,12 @@ pub(super) struct Candidate {
 impl Candidate {
     pub fn is_requested(&self) -> bool {
         self.quiet.is_none()
+    }
+
+    /// Whether the chunk over its stripe has nothing but a bitmap.
+    pub fn has_only_discards(&self, cx: &Context) -> bool {
+        let bitmap = cx.state.inode(self.place.ino).map_or(0, |file| bitmap_range(file.layout.chunk_log2).1);
+        self.place.stripe.is_some() && (1..=bitmap.into()).contains(&self.inspection.bytes)
     }
 }
 
@@ -162,7 +171,7 @@ impl EncodingHandler<'_> {
         }
         let mut budget = BATCH;
         while let Some((ino, first)) = scan.cursor.filter(|_| budget > 0) {
-            let next = match problems.is_resting(cx.now, ino) {
+            let next = match first == 0 && problems.is_resting(cx.now, ino) {
                 true => None,
                 false => examine(cx, ino, first, Some(quiet_max), &mut budget, found),
             };
@@ -223,12 +232,14 @@ impl EncodingHandler<'_> {
             };
             // A time in the future was set by an application.
             let age = Nanos(self.cx.wall_time().abs_diff(inspection.write.mtime));
-            let quiet = Nanos::from_secs(candidate.quiet.unwrap_or(0).into());
+            let candidate = Candidate { inspection, ..candidate };
+            let quiet_max = if candidate.has_only_discards(self.cx) { DISCARD_AFTER } else { u32::MAX };
+            let quiet = Nanos::from_secs(candidate.quiet.unwrap_or(0).min(quiet_max).into());
             match candidate.place.stripe.is_some() || inspection.bytes >= self.cx.options.encoding_bytes_min {
                 true if inspection.has_ops && age < RETRY_TIME => {
                     self.skip(&candidate, "several hosts have written it during the last minute")
                 }
-                true if age >= quiet => self.enqueue(Candidate { inspection, ..candidate }),
+                true if age >= quiet => self.enqueue(candidate),
                 true => self.rescan_within(quiet.since(age)),
                 false => {}
             }

@@ -5,7 +5,7 @@ use super::EncodingHandler;
 use crate::context::Context;
 use crate::servers::{ChunkServers, Server};
 use meta_state::StripeRecord;
-use placement::Rule;
+use placement::{Domain, Rule};
 use types::{CsId, Layout, Scheme};
 use wire::names::{MetaError, MetaOp};
 
@@ -41,6 +41,13 @@ impl<'a> Targets<'a> {
     pub fn domains(&self, except: CsId) -> usize {
         let in_use = self.servers.iter().filter(|(cs, server)| **cs != except && self.is_in_use(**cs, server));
         self.spread(&Vec::from_iter(in_use.map(|(cs, _)| *cs)))
+    }
+
+    /// Returns any distinct hosts, if the layout has been changed to failure domains or a tier that cannot hold the stripe.
+    pub fn fallback(&self) -> Option<Targets<'a>> {
+        let domain = if self.rule.domain == Domain::Disk { Domain::Disk } else { Domain::Host };
+        let rule = Rule { domain, strict: false, ..self.rule };
+        (rule != self.rule && self.domains(CsId::NONE) < rule.replicas).then_some(Targets { rule, ..*self })
     }
 
     pub fn accepts(&self, cs: CsId, needed: Needed) -> bool {

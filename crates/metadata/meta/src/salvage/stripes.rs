@@ -77,14 +77,15 @@ struct Plan<'a> {
 
 impl Plan<'_> {
     fn of(&self, place: Place, later: Option<(Age, ChunkId)>) -> Vec<Command> {
-        let (known, decoded) = (self.known_age(place), self.decoded(place));
-        let later = later.filter(|(age, _)| Some(*age) > known);
+        let (known, record) = (self.known_age(place), place.stripe.and_then(|stripe| self.state.stripe(stripe)));
+        let oldest = record.map(|record| (record.write.epoch, record.write.mtime));
+        let later = later.filter(|(age, _)| Some(*age) > known && Some(*age) >= oldest);
         // The stripe that remains without a chunk over it, unless the place was decoded.
         let bare = later.map(|(age, _)| age).or(known.filter(|_| place.chunk.is_none()));
         let overlay =
             self.overlays.get(&(place.ino, place.index)).filter(|(age, _)| bare.is_some_and(|bare| *age > bare));
         let newest_age = known.max(bare).max(overlay.map(|(age, _)| *age));
-        if let Some((_, change)) = decoded.filter(|(age, _)| Some(*age) > newest_age) {
+        if let Some(change) = self.decoded(place, newest_age) {
             return vec![Command::Encoding(change)];
         }
         let stripe = match later {
@@ -119,15 +120,20 @@ impl Plan<'_> {
         Some(newest_age)
     }
 
-    /// Returns the change for a stripe whose origin has replicas again. The chunks are reconciled afterwards.
-    fn decoded(&self, place: Place) -> Option<(Age, EncodingChange)> {
+    /// Returns the change for a stripe whose origin has replicas again, if they are newer than the `other` content that was
+    /// found. The chunks are reconciled afterwards.
+    fn decoded(&self, place: Place, other: Option<Age>) -> Option<EncodingChange> {
         let record = self.state.stripe(place.stripe?)?;
         let found = Vec::from_iter(
             self.survey.replicas_of(record.origin.chunk).iter().copied().filter(|(_, r)| r.written > record.epoch),
         );
         let view = choose_view(&found)?;
         let ver = view.highest_ver.max(record.origin.ver).next();
-        Some((age(newest(&found)?), EncodingChange::Decode { place, members: view.members, ver }))
+        // Until it is written, a replica has the epoch of its build, which may have been overtaken and never committed.
+        let best = newest(&found)?;
+        let is_written = best.last > record.origin.last.max(Seq(1));
+        let is_newer = other.is_none_or(|other| age(best) > other && (is_written || best.mtime > other.1));
+        is_newer.then_some(EncodingChange::Decode { place, members: view.members, ver })
     }
 
     fn adopt(&self, place: Place, stripe: ChunkId) -> Option<Vec<Command>> {

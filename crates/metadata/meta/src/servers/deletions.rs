@@ -7,6 +7,7 @@ use crate::hold::Hold;
 use crate::log::{OnApply, RaftLog};
 use host::node::Effects;
 use meta_state::Command;
+use std::collections::BTreeMap;
 use types::{ChunkId, CsId, Nanos, NodeId, ReplicaId};
 use wire::{MdsToCs, Msg};
 
@@ -16,6 +17,8 @@ const PASS_INTERVAL: Nanos = Nanos::from_millis(500);
 const TOMBSTONES_PER_SERVER: usize = 256;
 /// Deciding on a tombstone takes this many lookups.
 const TOMBSTONE_COST: usize = 3;
+/// A server that deletes a converted chunk later than this keeps it in the trash.
+const REDUNDANT_TIME: Nanos = Nanos::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
@@ -24,9 +27,17 @@ pub(super) struct Deletions {
     next_server: Option<CsId>,
     /// The deletions that servers have confirmed since the last sweep. They share log entries.
     confirmed: Vec<Command>,
+    /// The chunks and stripes whose content is elsewhere too, which would only crowd the trash, and when each is forgotten.
+    redundant: BTreeMap<ChunkId, Nanos>,
 }
 
 impl ChunkServers {
+    /// Records whether a chunk or a stripe has been replaced by a conversion, or was built for one that has failed.
+    pub fn set_redundant(&mut self, now: Nanos, chunk: ChunkId, is_redundant: bool) {
+        let all = &mut self.term.deletions.redundant;
+        _ = if is_redundant { all.insert(chunk, now + REDUNDANT_TIME) } else { all.remove(&chunk) };
+    }
+
     pub fn record_deletion(&mut self, cs: CsId, chunk: ChunkId, replica: ReplicaId) {
         self.term.deletions.confirmed.push(Command::Deleted { cs, chunk, replica });
     }
@@ -38,6 +49,7 @@ impl ChunkServers {
         }
         if pass.next_server.is_none() && cx.now >= pass.next_pass {
             (pass.next_server, pass.next_pass) = (Some(CsId::default()), cx.now + PASS_INTERVAL);
+            pass.redundant.retain(|_, until| cx.now < *until);
         }
         let (mut next, mut budget) = (pass.next_server, Budget::new(cx.options.turn_budget));
         while let Some(from) = next.filter(|_| !budget.is_spent()) {
@@ -49,18 +61,21 @@ impl ChunkServers {
             server.next_deletion = all.next().map(|(chunk, replica, _)| (chunk, replica)).unwrap_or_default();
             budget.charge(1 + TOMBSTONE_COST * batch.len());
             for (chunk, replica, _) in batch.into_iter().filter(|(.., obsolete_since)| obsolete_since.is_some()) {
-                delete(cx, hold, cs, chunk, replica, fx);
+                pass.delete(cx, hold, cs, chunk, replica, fx);
             }
         }
         pass.next_server = next;
     }
 }
 
-pub(super) fn delete(cx: &Context, hold: &Hold, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
-    // An obsolete replica of a lost chunk may be the best one left.
-    if !hold.is_active(cx) && !cx.state.lost_chunks().contains(&chunk) {
-        let trash = cx.state.chunk(chunk).is_none() && cx.state.stripe(chunk).is_none();
-        let request = MdsToCs::Delete { chunk, replica, term: cx.term(), trash };
-        fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(request)));
+impl Deletions {
+    pub fn delete(&self, cx: &Context, hold: &Hold, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
+        // An obsolete replica of a lost chunk may be the best one left.
+        if !hold.is_active(cx) && !cx.state.lost_chunks().contains(&chunk) {
+            let is_in_use = cx.state.chunk(chunk).is_some() || cx.state.stripe(chunk).is_some();
+            let trash = !is_in_use && !self.redundant.contains_key(&chunk);
+            let request = MdsToCs::Delete { chunk, replica, term: cx.term(), trash };
+            fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(request)));
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! The servers' inventories: which replicas are unusable, and which are no longer needed.
 
 use super::ChunkServers;
-use super::deletions::delete;
 use crate::budget::Budget;
 use crate::context::Context;
 use crate::hold::Hold;
@@ -96,7 +95,7 @@ impl ChunkServers {
                 unwanted.push((*chunk, *replica));
             }
         }
-        unwanted.into_iter().for_each(|(chunk, replica)| delete(cx, hold, cs, chunk, replica, fx));
+        unwanted.into_iter().for_each(|(chunk, replica)| self.term.deletions.delete(cx, hold, cs, chunk, replica, fx));
     }
 
     /// Removes a chunk's mark as lost if a server has returned with a clean member.

@@ -112,7 +112,8 @@ impl Fetches {
                 }
                 (Task::Rebuild { servers }, ..) => {
                     let first = shard_number(order.replica) + 1;
-                    in_turn(servers, first, attempt).map(|cs| (cs, StripeMsg::ReadManifest { stripe, id }.into()))
+                    let servers = if attempt == 0 { gathers.responsive(now, servers) } else { servers.clone() };
+                    in_turn(&servers, first, attempt).map(|cs| (cs, StripeMsg::ReadManifest { stripe, id }.into()))
                 }
                 (Task::Encode { source, .. } | Task::Decode { source, .. }, need, _) => {
                     need.query().and_then(|(holder, query)| query_source(source, holder, query, id, attempt))
@@ -127,6 +128,13 @@ impl Fetches {
 
     pub fn take(&mut self, id: u64) -> Option<Need> {
         self.0.remove(&id).map(|request| request.need)
+    }
+
+    /// Takes a piece that cannot be decoded, unless it is a single block that deserves another attempt.
+    pub fn take_corrupt(&mut self, id: u64) -> Option<Piece> {
+        let Request { need: Need::Piece(piece), attempts, .. } = self.0.get(&id)? else { return None };
+        let piece = (piece.positions.len() > 1 || *attempts >= ATTEMPTS_MAX / 2).then(|| piece.clone())?;
+        self.0.remove(&id).map(|_| piece)
     }
 
     pub fn retry(&mut self, now: Nanos, id: u64, problem: String) {

@@ -4,8 +4,8 @@ mod fetch;
 mod pieces;
 mod running;
 
-use super::Blocks;
 use super::gathers::Gathers;
+use super::{Blocks, Rebuilt};
 use crate::replicas::Context;
 use crate::resync::Resync;
 use chunk_store::Done;
@@ -95,8 +95,8 @@ impl Builds {
         }
     }
 
-    /// Advances all builds. Returns the shards that have been rebuilt, each with the number of blocks that were repaired in place.
-    pub fn step(&mut self, cx: &mut Context, gathers: &mut Gathers, resync: &mut Resync) -> Vec<(ChunkId, u32)> {
+    /// Advances all builds. Returns the shards that have been rebuilt.
+    pub fn step(&mut self, cx: &mut Context, gathers: &mut Gathers, resync: &mut Resync) -> Vec<Rebuilt> {
         let mut rebuilt = Vec::new();
         self.0.retain(|chunk, entry| {
             let is_wanted = cx.now.since(entry.heard_at) < ORDER_TIMEOUT && !cx.replicas.is_stopping();
@@ -106,9 +106,7 @@ impl Builds {
             entry.state = State::Ended(match result {
                 Ok(false) => return true,
                 Ok(true) => {
-                    rebuilt.extend(
-                        matches!(running.order().task, Task::Rebuild { .. }).then(|| (*chunk, running.repaired())),
-                    );
+                    rebuilt.extend(matches!(running.order().task, Task::Rebuild { .. }).then(|| running.rebuilt()));
                     BuildProgress::Done(running.describe())
                 }
                 Err(reason) => {

@@ -7,7 +7,7 @@ use crate::replicas::Context;
 use crate::resync::Resync;
 use crate::stripes::gathers::Gathers;
 use crate::stripes::shards::allocated;
-use crate::stripes::{Blocks, checksums};
+use crate::stripes::{Blocks, Rebuilt, checksums};
 use crate::work::{AfterPatch, StripeWork, Work};
 use chunk_store::{Done, Extent, StoreError, Version};
 use marks::coverage_point;
@@ -26,6 +26,8 @@ const SURVEY_QUERIES_MAX: usize = 16;
 const VERIFY_UNITS: u32 = 8;
 /// A shard is given up if it is still wrong after it was written this many times.
 const ROUNDS_MAX: u32 = 3;
+/// A rebuild fails beyond this many blocks that cannot be decoded.
+const LOST_MAX: usize = 1024;
 
 enum Stage {
     Surveying(Box<Survey>),
@@ -50,6 +52,8 @@ pub(super) struct Running {
     rounds: u32,
     /// The server had the complete shard, and has only replaced this many of its blocks.
     repaired: Option<u32>,
+    /// The positions that cannot be decoded. They do not keep the rest of a shard from being rebuilt.
+    lost: Vec<u32>,
     failure: Option<String>,
 }
 
@@ -73,6 +77,7 @@ impl Running {
             progress: 0,
             rounds: 0,
             repaired,
+            lost: Vec::new(),
             failure,
         }
     }
@@ -85,8 +90,9 @@ impl Running {
         self.progress
     }
 
-    pub fn repaired(&self) -> u32 {
-        self.repaired.unwrap_or(0)
+    pub fn rebuilt(&self) -> Rebuilt {
+        let lost = self.lost.len() as u32;
+        Rebuilt { stripe: self.order.chunk, repaired: self.repaired.unwrap_or(0).saturating_sub(lost), lost }
     }
 
     pub fn describe(&self) -> Option<Built> {
@@ -126,8 +132,24 @@ impl Running {
         match result.map(|blocks| (self.fetches.take(id), blocks)) {
             Ok((Some(Need::Piece(piece)), blocks)) => self.fetched.push_back((piece, blocks)),
             Ok(_) => {}
+            Err(Refusal::BadCrc) if self.lost.len() < LOST_MAX && self.narrow_down(id).is_some() => {}
             Err(_) => self.fetches.retry(now, id, "too few other shards are available and intact".into()),
         }
+    }
+
+    /// Halves a piece that cannot be decoded. A single block gets a wrong checksum, so it stays corrupt until it is repaired.
+    fn narrow_down(&mut self, id: u64) -> Option<()> {
+        let mut piece = self.fetches.take_corrupt(id)?;
+        self.progress += 1;
+        match piece.split_off(piece.positions.len().div_ceil(2)) {
+            Some(rest) => [rest, piece].into_iter().for_each(|half| self.todo.push_front(half)),
+            None => {
+                let zeros = [0; BLOCK as usize];
+                self.lost.extend(&piece.positions);
+                self.fetched.push_back((piece, (zeros.to_vec().into(), vec![!checksum::crc32c(&zeros)])));
+            }
+        }
+        Some(())
     }
 
     pub fn on_stored(&mut self, cx: &mut Context, done: Done) {
@@ -369,7 +391,8 @@ impl Running {
             .as_ref()
             .map(|manifest| self.expected(manifest).minus(&stored))
             .unwrap_or_default()
-            .union(&bad);
+            .union(&bad)
+            .minus(&self.lost.iter().copied().collect());
         if wrong.is_empty() {
             let is_stored = self.repaired.is_some() || self.patch(cx, Some(self.state(true)), Vec::new())?;
             return Ok(is_stored.then(|| self.stage = Stage::Completing).is_some());
