@@ -42,7 +42,7 @@ pub struct Total {
     pub not_compared: u64,
 }
 impl Total {
-    fn add(&mut self, l: &ChunkScrub, is_shard: bool) {
+    fn add(&mut self, l: &ChunkScrub) {
         self.replicas += 1;
         self.checked += l.checked;
         self.corrupt += l.found;
@@ -53,8 +53,7 @@ impl Total {
         self.discarded_replicas += u64::from(l.given_up);
         self.compared += u64::from(matches!(l.compared, ReplicaComparison::Same | ReplicaComparison::Differ));
         self.differing += u64::from(l.compared == ReplicaComparison::Differ);
-        // The shards of a stripe differ, so they are never compared.
-        self.not_compared += u64::from(l.compared == ReplicaComparison::NotNow && !is_shard);
+        self.not_compared += u64::from(l.compared == ReplicaComparison::NotNow);
     }
 }
 
@@ -267,7 +266,7 @@ impl Inspection<'_> {
                 }
                 let is_member = chunk.is_member(m, look.copy);
                 if is_member || look.found > 0 {
-                    self.total.add(&look, chunk.is_stripe);
+                    self.total.add(&look);
                 }
                 // If the server has a different replica or none, the next round's view shows whether this one still
                 // matters.

@@ -17,6 +17,8 @@ const UNITS_PER_READ: u32 = 16;
 /// Number of comparison attempts before the result is `NotNow`.
 const COMPARE_MAX: u32 = 4;
 const COMPARE_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
+/// How long an inspection waits for the repair of a shard, which is up to the leader.
+const SHARD_REPAIR_TIMEOUT: Nanos = Nanos::from_secs(10);
 
 /// One inspection in progress.
 #[derive(Debug)]
@@ -28,6 +30,9 @@ struct Inspection {
     checked: u64,
     /// Corrupt blocks and their expected checksums.
     bad: BTreeMap<u32, u32>,
+    /// Until when it waits, if the corrupt blocks are those of a shard that has not been repaired yet.
+    shard_repair_due: Option<Nanos>,
+    is_shard: bool,
     compared: ReplicaComparison,
     tries: u32,
     /// When to compare the replicas next.
@@ -48,6 +53,9 @@ pub(super) struct Inspections {
 impl Inspections {
     pub fn has_bad_blocks(&self, chunk: ChunkId) -> bool {
         self.all.values().any(|inspection| inspection.chunk == chunk && !inspection.bad.is_empty())
+    }
+    pub fn on_shard_repaired(&mut self, stripe: ChunkId) {
+        self.all.values_mut().filter(|l| l.chunk == stripe).for_each(|l| l.shard_repair_due = None);
     }
     pub fn deadline(&self) -> Nanos {
         let one = |l: &Inspection| match (l.unit, l.compared) {
@@ -71,13 +79,17 @@ impl Scrubber {
                 ChunkScrub { life: incarnation, copy: replica, queued: true, ..ChunkScrub::default() }
             }
             Some(replica) => {
+                let is_shard = super::is_shard(cx, chunk);
                 let new = Inspection {
                     chunk,
                     replica,
                     unit: Some(0),
                     checked: 0,
                     bad: BTreeMap::new(),
-                    compared: ReplicaComparison::Open,
+                    shard_repair_due: None,
+                    is_shard,
+                    // No other server has the same content as a shard.
+                    compared: if is_shard { ReplicaComparison::Elsewhere } else { ReplicaComparison::Open },
                     tries: 0,
                     compare_at: cx.now,
                     comparing: false,
@@ -106,7 +118,8 @@ impl Scrubber {
             ..ChunkScrub::default()
         };
         for (block, crc) in &l.bad {
-            let open = repairs.is_some_and(|m| m.blocks.get(block) == Some(crc));
+            let open =
+                repairs.is_some_and(|m| m.blocks.get(block) == Some(crc)) || usable && l.shard_repair_due.is_some();
             let stored = usable && cx.store().stored_crc(l.chunk, *block) == Some(*crc);
             *match (open, stored) {
                 (true, _) if repairs.is_some_and(|m| m.lost.contains(block)) => &mut progress.lost,
@@ -116,7 +129,8 @@ impl Scrubber {
             } += 1;
         }
         let known = l.compared != ReplicaComparison::Open || !usable;
-        progress.ended = l.unit.is_none() && progress.pending == 0 && known;
+        let is_overdue = l.shard_repair_due.is_some_and(|due| cx.now >= due);
+        progress.ended = l.unit.is_none() && (progress.pending == 0 || is_overdue) && known;
         progress
     }
 
@@ -158,6 +172,9 @@ impl Scrubber {
         }
         for l in inspections.all.values_mut().filter(|l| l.chunk == chunk) {
             l.bad.extend(bad.iter().map(|b| (b.block, b.crc)));
+            if l.is_shard && !bad.is_empty() {
+                l.shard_repair_due.get_or_insert(now + SHARD_REPAIR_TIMEOUT);
+            }
         }
     }
 

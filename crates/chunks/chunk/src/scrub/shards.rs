@@ -45,6 +45,9 @@ impl Scrubber {
             self.events.record_repair(cx.now, stripe, 0, repaired.into());
             cx.log(format!("repaired {repaired} corrupt blocks in the shard of stripe {stripe}"));
         }
+        if repaired > 0 && lost == 0 {
+            self.inspections.on_shard_repaired(stripe);
+        }
         let known = if lost > 0 { self.shards.lost.insert(stripe, lost) } else { self.shards.lost.remove(&stripe) };
         let newly_lost = lost.saturating_sub(known.unwrap_or(0));
         if newly_lost > 0 {
