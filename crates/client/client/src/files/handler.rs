@@ -187,7 +187,8 @@ impl FileHandler<'_> {
     pub fn on_mapped(&mut self, epoch: LeaseEpoch, id: u64, reply: MapReply) -> Option<u32> {
         let needs_ops = self.needs_applied_ops();
         match self.with_unflushed(|chunks, unflushed| chunks.on_mapped((epoch, id), reply, needs_ops, unflushed))? {
-            Mapped::Found => {}
+            // The map may give the positions, or show that a chunk was converted.
+            Mapped::Found => self.writer().resolve_in_doubt(),
             Mapped::Allocated { index } => return Some(index),
             // The leader has ended the lease. In-flight operations wait for the next one.
             Mapped::Failed { error: MetaError::NotHeld, .. } => {
