@@ -50,6 +50,8 @@ const TESTS: &[(&str, Run)] = &[
     ("attachment-mutants", Sim("mutants --system attachment --limit 1000")),
     ("snapshot-seeds", Sim("seeds --system snapshots --count 2000")),
     ("snapshot-mutants", Sim("mutants --system snapshots --limit 2000")),
+    ("encoding-seeds", Sim("seeds --system encoding --count 2000")),
+    ("encoding-mutants", Sim("mutants --system encoding --limit 2000")),
     ("writeback-seeds", Sim("seeds --system writeback --count 2000")),
     ("writeback-mutants", Sim("mutants --system writeback --limit 2000")),
     ("quorum", Sim("seeds --system quorum --count 2000")),

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Step names and arguments for the `sim` binary.
-const SIM_STEPS: [(&str, &str); 10] = [
+const SIM_STEPS: [(&str, &str); 11] = [
     ("seeds", "seeds --count 60"),
     ("large-seeds", "seeds --large --count 6"),
     ("damage", "seeds --damage --count 12"),
@@ -19,6 +19,7 @@ const SIM_STEPS: [(&str, &str); 10] = [
     ("attachment", "seeds --system attachment --count 20"),
     ("multipath", "seeds --system multipath --count 8"),
     ("snapshots", "seeds --system snapshots --count 10"),
+    ("encoding", "seeds --system encoding --count 10"),
     ("writeback", "seeds --system writeback --count 40"),
     ("images", "images --count 3000"),
 ];

@@ -4,7 +4,7 @@ use clap::{Args, Parser, Subcommand};
 
 /// The systems that this build can simulate. The first is the default.
 const SYSTEMS: &[&str] = if cfg!(feature = "cluster") {
-    &["cluster", "attachment", "coordination", "ha", "multipath", "snapshots", "writeback", "quorum"]
+    &["cluster", "attachment", "coordination", "encoding", "ha", "multipath", "snapshots", "writeback", "quorum"]
 } else {
     &["quorum"]
 };
@@ -18,7 +18,7 @@ const SYSTEMS: &[&str] = if cfg!(feature = "cluster") {
                   and with 2 on a usage error."
 )]
 pub struct Arguments {
-    /// The system to simulate: the production cluster, its nodes, groups and locks, its HA managers, its directory leases, its snapshots, or a quorum register that tests the simulator itself
+    /// The system to simulate: the production cluster, its nodes, groups and locks, its HA managers, its directory leases, its snapshots, its erasure coding, or a quorum register that tests the simulator itself
     #[arg(long, global = true, default_value = SYSTEMS[0], value_parser = SYSTEMS.to_vec())]
     pub system: String,
     #[command(subcommand)]

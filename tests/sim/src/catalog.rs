@@ -25,6 +25,8 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
         #[cfg(feature = "cluster")]
         "snapshots" => crate::cluster::snapshots::scenarios::all(),
         #[cfg(feature = "cluster")]
+        "encoding" => crate::cluster::snapshots::encoding::scenarios::all(),
+        #[cfg(feature = "cluster")]
         "writeback" => crate::cluster::writeback::scenarios::all(),
         _ => Vec::new(),
     }
@@ -33,9 +35,10 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
 /// Returns the scenarios that must fail when this rule is disabled. The mutant search tries them first.
 pub fn scenarios_for_mutant(system: &str, mutant: &str) -> Vec<&'static str> {
     #[cfg(feature = "cluster")]
-    if matches!(system, "cluster" | "snapshots") {
+    if matches!(system, "cluster" | "encoding" | "snapshots") {
         use crate::cluster::{scenarios, snapshots};
         let all = scenarios::MUTANT_SCENARIOS.iter().chain(&snapshots::scenarios::MUTANT_SCENARIOS);
+        let all = all.chain(&snapshots::encoding::scenarios::MUTANT_SCENARIOS);
         return all.filter(|f| f.0 == mutant).map(|f| f.1).collect();
     }
     let _ = (system, mutant);

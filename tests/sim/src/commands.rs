@@ -100,12 +100,14 @@ impl Target {
                 let others = [
                     &sim::cluster::attachment::RULES[..],
                     &sim::cluster::snapshots::RULES,
+                    &sim::cluster::snapshots::encoding::RULES,
                     &sim::cluster::writeback::RULES,
                 ]
                 .concat();
                 return names.filter(|name| !others.contains(name)).collect();
             }
             "attachment" => return sim::cluster::attachment::RULES.to_vec(),
+            "encoding" => return sim::cluster::snapshots::encoding::RULES.to_vec(),
             "snapshots" => return sim::cluster::snapshots::RULES.to_vec(),
             "writeback" => return sim::cluster::writeback::RULES.to_vec(),
             "coordination" => {
@@ -127,6 +129,7 @@ impl Target {
                 "attachment" => sim::cluster::attachment::run,
                 "multipath" => coordination::multipath::run,
                 "ha" => coordination::ha::run,
+                "encoding" => sim::cluster::snapshots::encoding::run,
                 "snapshots" => sim::cluster::snapshots::run,
                 "writeback" => sim::cluster::writeback::run,
                 _ => coordination::run,
@@ -139,7 +142,7 @@ impl Target {
 
 /// Whether the system has its own workload and faults.
 fn has_own_workload(system: &str) -> bool {
-    matches!(system, "attachment" | "coordination" | "ha" | "multipath" | "snapshots" | "writeback")
+    matches!(system, "attachment" | "coordination" | "encoding" | "ha" | "multipath" | "snapshots" | "writeback")
 }
 
 /// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.

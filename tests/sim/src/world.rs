@@ -379,7 +379,7 @@ impl World {
     }
 
     /// Replaces a server that has left the cluster with a new one on an empty disk.
-    fn replace_server(&mut self, slot: SlotId) {
+    pub fn replace_server(&mut self, slot: SlotId) {
         self.count("left");
         self.kill(slot);
         let s = &mut self.slots[slot.0];

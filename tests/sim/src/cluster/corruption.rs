@@ -2,6 +2,7 @@
 //! of its chunks are healthy.
 
 use super::servers::ChunkActor;
+use super::shards;
 use super::survey::Survey;
 use crate::actor::{Role, SlotId};
 use crate::disks::WriteFault;
@@ -81,6 +82,13 @@ impl Survey {
         }
         let Some(s) = world.node::<ChunkActor>(slot).filter(|s| s.0.is_ready()) else { return false };
         let store = s.0.store();
+        // This includes the shards that are about to be committed.
+        let built = store.replicas().filter(|stored| stored.is_shard() && !stored.is_incomplete());
+        let own = self.stripes.iter().filter(|(_, record)| record.servers().any(|cs| self.slot_of(cs) == Some(slot)));
+        let mut stripes = built.map(|stored| stored.chunk).chain(own.map(|(stripe, _)| *stripe));
+        if stripes.any(|stripe| found.corrupt_maps.contains(&stripe) || shards::read(store, &disk, stripe).is_err()) {
+            return false;
+        }
         self.chunks().iter().all(|c| {
             let here = |m: &&types::Member| self.slot(**m) == Some(slot) && self.has_clean_replica(c.id, **m);
             let is_whole = |(offset, length)| {

@@ -1,5 +1,5 @@
-//! The production cluster under simulation: three metadata servers and four chunk servers on four hosts, with each
-//! client on its own host.
+//! The production cluster under simulation: three metadata servers and usually four chunk servers, each of these on a host
+//! of its own, as is each client.
 
 mod application;
 pub mod attachment;
@@ -10,6 +10,7 @@ mod locking;
 mod pages;
 pub mod scenarios;
 mod servers;
+mod shards;
 mod sizes;
 pub mod snapshots;
 mod survey;
@@ -38,7 +39,6 @@ const METADATA_SERVERS: u32 = 3;
 /// Number of extra metadata servers registered for runs with membership changes. The first runs as a follower from the
 /// start; each of the others starts when a server has left.
 const SUCCESSORS: u32 = 3;
-const CHUNK_SERVERS: u32 = 4;
 
 /// The configuration of a simulated cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,6 +53,12 @@ pub struct ClusterConfig {
     pub files: u32,
     /// Number of clients.
     pub clients: u32,
+    /// Number of chunk servers.
+    pub servers: u32,
+    /// If files are erasure coded, the fewest parity shards that they have.
+    pub parity: Option<u8>,
+    /// The gateways of the snapshots system may use write proxies.
+    pub shares: bool,
     /// The protocol rules that are enabled.
     pub switches: Switches,
     /// Disks may be corrupted, and are scrubbed continuously.
@@ -89,6 +95,9 @@ impl Default for ClusterConfig {
             durability: Durability::Flush,
             files: 3,
             clients: 2,
+            servers: 4,
+            parity: None,
+            shares: true,
             switches: Switches::ALL,
             corruption: false,
             caches_attrs: true,
@@ -113,6 +122,8 @@ pub struct Roster {
     spare: Vec<CsId>,
     /// Slots whose chunk server has been replaced since the last survey.
     renewed: Vec<usize>,
+    /// The chunk servers that were wiped, and when.
+    wiped: Vec<(CsId, u64)>,
     /// Metadata servers, by slot.
     mds: Vec<MdsId>,
 }
@@ -163,19 +174,47 @@ impl Cluster {
             ..Layout::default()
         }
     }
+
+    /// Whether all data would survive the loss of this chunk server's disk.
+    fn can_do_without(&self, world: &World, slot: SlotId) -> bool {
+        let here = |m: &types::Member| self.survey.slot(*m) == Some(slot);
+        let has_others = |c: &survey::Chunk| {
+            c.members.len() > 1 && c.members.iter().all(|m| here(m) || self.survey.is_up_to_date(world, c, *m, &[]))
+        };
+        self.stripes_tolerate_more(world)
+            && self.survey.chunks().iter().filter(|c| c.members.iter().any(here)).all(has_others)
+    }
+
+    /// Whether one more disk may be damaged. A stripe that is being built may be on any servers.
+    fn stripes_tolerate_more(&self, world: &World) -> bool {
+        self.config.parity.is_none_or(|parity| self.survey.count_damaged_servers(world) < parity.into())
+    }
+
+    /// Replaces a chunk server with a new one on an empty disk. Returns the id of the old one.
+    fn wipe(&mut self, world: &mut World, slot: SlotId) -> Option<CsId> {
+        let at = world.slots_of(Role::Cs).into_iter().position(|other| other == slot)?;
+        let roster = &mut *self.survey.roster.borrow_mut();
+        let old = std::mem::replace(&mut roster.ids[at], roster.spare.pop()?);
+        roster.renewed.push(at);
+        roster.wiped.push((old, world.now()));
+        world.note(|| format!("FAULT: chunk server {old} is wiped"));
+        world.replace_server(slot);
+        Some(old)
+    }
 }
 
 impl System for Cluster {
     fn build(&mut self, world: &mut World) {
         let mds: Vec<MdsId> = (1..=METADATA_SERVERS + u32::from(self.config.membership_changes)).map(MdsId).collect();
-        let state = servers::initial_state(self.layout(), CHUNK_SERVERS + SPARE_CHUNK_SERVERS, &self.config);
+        let count = self.config.servers;
+        let state = servers::initial_state(self.layout(), count + SPARE_CHUNK_SERVERS, &self.config);
         let id = |i: u32| CsId(servers::FIRST_CS + i);
         let shared_roster = self.survey.roster.clone();
-        let spare = (CHUNK_SERVERS..CHUNK_SERVERS + SPARE_CHUNK_SERVERS).rev().map(id).collect();
+        let spare = (count..count + SPARE_CHUNK_SERVERS).rev().map(id).collect();
         *shared_roster.borrow_mut() =
-            Roster { ids: (0..CHUNK_SERVERS).map(id).collect(), spare, renewed: vec![], mds: mds.clone() };
+            Roster { ids: (0..count).map(id).collect(), spare, mds: mds.clone(), ..Roster::default() };
         let rules = self.config.switches.rules;
-        for i in 0..CHUNK_SERVERS {
+        for i in 0..count {
             let host = world.add_host();
             if let Some(id) = mds.get(i as usize).copied() {
                 let (roster, state, over) = (shared_roster.clone(), state.clone(), self.ended_sessions.clone());
@@ -193,7 +232,7 @@ impl System for Cluster {
                 };
                 world.allow_exit(slot, Box::new(leaves));
             }
-            let (cs, site) = (id(i), (i, u8::from(self.config.membership_changes && i + 1 == CHUNK_SERVERS)));
+            let (cs, site) = (id(i), (i, u8::from(self.config.membership_changes && i + 1 == count)));
             let shape = self.config;
             let proxy_incarnation = Rc::new(Cell::new(Incarnation::NONE));
             let (proxy_id, peers) = (proxy_incarnation.clone(), shared_roster.clone());
@@ -262,7 +301,7 @@ impl System for Cluster {
             c.members.iter().any(|m| self.survey.is_up_to_date(world, c, *m, hosts))
                 || c.members.iter().all(|m| {
                     let slot = self.survey.slot(*m);
-                    !slot.is_some_and(|s| world.slot(s).disk_failed || self.survey.corrupted.contains_key(&s))
+                    !self.survey.is_gone(world, m.cs) && !slot.is_some_and(|s| self.survey.corrupted.contains_key(&s))
                 })
         })
     }
@@ -286,7 +325,7 @@ impl System for Cluster {
             let norm = rng.range(1, 4) as u8;
             let min = rng.range(1, u64::from(norm.min(2)) + 1) as u8;
             // A sole replica cannot be repaired, and only repairable corruption is injected.
-            let least = if self.config.corruption { 2 } else { 1 };
+            let least = if self.config.corruption || self.config.parity.is_some() { 2 } else { 1 };
             let replicas = (norm.max(least), min.max(least));
             return rng.pick(self.survey.chunks()).map(|c| AdminOp::SetReplicas(c.ino.0, replicas));
         }
@@ -319,15 +358,13 @@ impl System for Cluster {
         if world.slot(slot).role == Role::Mds {
             return true;
         }
-        let here = |m: &types::Member| self.survey.slot(*m) == Some(slot);
-        self.survey.chunks().iter().filter(|c| c.members.iter().any(here)).all(|c| {
-            c.members.len() > 1 && c.members.iter().all(|m| here(m) || self.survey.is_up_to_date(world, c, *m, &[]))
-        })
+        self.can_do_without(world, slot)
     }
 
     fn corrupt_disk(&mut self, world: &mut World, rng: &mut Rng) -> bool {
         self.survey.refresh(world, self.files());
-        self.survey.corrupt(world, rng)
+        let is_tolerated = !self.survey.corrupted.is_empty() || self.stripes_tolerate_more(world);
+        is_tolerated && self.survey.corrupt(world, rng)
     }
 
     fn observe(&mut self, world: &mut World) {
@@ -370,7 +407,7 @@ impl System for Cluster {
     fn needs_operator(&mut self, world: &mut World) -> bool {
         self.survey.refresh(world, self.files());
         self.survey.chunks().iter().any(|c| {
-            let gone = |m: &types::Member| self.survey.slot(*m).is_some_and(|s| world.slot(s).disk_failed);
+            let gone = |m: &types::Member| self.survey.is_gone(world, m.cs);
             c.members.iter().any(gone) && !c.members.iter().any(|m| self.survey.is_healthy(world, c, *m, &[]))
         })
     }
@@ -399,7 +436,7 @@ impl System for Cluster {
             return Err(format!("{} is down", world.slot(s).name));
         }
         self.survey.refresh(world, self.files());
-        self.survey.settled(world, u64::from(self.config.clients + CHUNK_SERVERS))
+        self.survey.settled(world, u64::from(self.config.clients + self.config.servers))
     }
 
     fn inspect(&mut self, world: &mut World) -> Result<(), String> {

@@ -26,6 +26,8 @@ pub(super) const CLUSTER: ClusterId = ClusterId(0x5157_0001);
 const LOG_SEGMENT: u64 = 1 << 20;
 /// Short enough that sessions are retired within a run.
 const SESSION_RETENTION: Nanos = Nanos::from_secs(8);
+/// Small enough that most chunks of a run are encoded.
+pub const ENCODING_BYTES_MIN: u64 = 8 << 10;
 /// The sender of the requests to raise the feature level.
 const OPERATOR: NodeId = NodeId::Client(Incarnation(u64::MAX));
 const FINALIZE_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
@@ -123,6 +125,7 @@ pub fn start_metadata_server(
     let mut host = meta::HostOptions { log_bytes_min, session_retention: SESSION_RETENTION, ..Default::default() };
     host.writeback_reservation = cluster_config.sizes.segment / 8;
     host.locality_delay = Nanos::from_secs(1);
+    host.encoding_bytes_min = ENCODING_BYTES_MIN;
     host.turn_budget = cluster_config.turn_budget.unwrap_or(host.turn_budget);
     let server = MetaServer::with_options(cfg, host, log, state, ctx.now);
     let at = cluster_config.upgrade_at.unwrap_or(0);

@@ -9,7 +9,7 @@ use crate::actor::{HostId, Role, SlotId};
 use crate::block;
 use crate::world::World;
 use bytes::Bytes;
-use meta_state::{AdminState, ROOT};
+use meta_state::{AdminState, ROOT, StripeRecord};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, ChunkId, CsId, InodeId, Member, Seq};
 use wire::names::{MetaOp, MetaOutcome};
@@ -35,6 +35,7 @@ pub struct Chunk {
 pub struct Survey {
     applied: u64,
     chunks: Vec<Chunk>,
+    pub(super) stripes: Vec<(ChunkId, StripeRecord)>,
     /// Slots of chunk servers.
     servers: Vec<SlotId>,
     /// The server id in each slot.
@@ -58,8 +59,16 @@ impl Survey {
     }
     /// Returns the slot of a member's server.
     pub fn slot(&self, m: Member) -> Option<SlotId> {
-        let at = self.roster.borrow().ids.iter().position(|cs| *cs == m.cs)?;
+        self.slot_of(m.cs)
+    }
+    pub(super) fn slot_of(&self, cs: CsId) -> Option<SlotId> {
+        let at = self.roster.borrow().ids.iter().position(|other| *other == cs)?;
         self.servers.get(at).copied()
+    }
+    /// Returns true if the server's disk has failed permanently, or was wiped.
+    pub(super) fn is_gone(&self, world: &World, cs: CsId) -> bool {
+        self.slot_of(cs).is_some_and(|slot| world.slot(slot).disk_failed)
+            || self.roster.borrow().wiped.iter().any(|(wiped, _)| *wiped == cs)
     }
 
     /// Updates the survey. Servers that are down keep their last observed state.
@@ -79,6 +88,8 @@ impl Survey {
             }
             self.applied = applied;
             self.chunks.clear();
+            let stripes = state.stripes().from((InodeId::NONE, 0));
+            self.stripes = stripes.filter_map(|(_, id)| Some((id, state.stripe(id)?))).collect();
             self.leaving = ids.iter().copied().filter(|cs| state.admin_state(*cs) == AdminState::Releasing).collect();
             let named = (0..files).filter_map(|file| {
                 match state.query(&MetaOp::Lookup { parent: ROOT, name: file_name(file) }) {
@@ -183,8 +194,9 @@ impl Survey {
             return Err(format!("chunk {c} is over-replicated"));
         }
         let gone = |slot: &SlotId| world.slot(*slot).disk_failed;
-        let away: Vec<CsId> =
+        let mut away: Vec<CsId> =
             self.servers.iter().zip(&self.roster.borrow().ids).filter(|(s, _)| gone(s)).map(|x| *x.1).collect();
+        away.extend(self.roster.borrow().wiped.iter().map(|(cs, _)| *cs));
         let m = leader.and_then(|l| world.node::<MetaActor>(l)).ok_or("there is no metadata leader")?;
         for (cs, why) in away
             .iter()

@@ -14,7 +14,7 @@ fn each_rule_has_a_scenario_that_fails_without_it() {
     };
     let undetected: Vec<_> = MUTANT_SCENARIOS.iter().filter(passes).collect();
     assert!(undetected.is_empty(), "these scenarios pass without their rules: {undetected:?}");
-    let others = [&attachment::RULES[..], &snapshots::RULES, &writeback::RULES].concat();
+    let others = [&attachment::RULES[..], &snapshots::RULES, &snapshots::encoding::RULES, &writeback::RULES].concat();
     for rule in Switches::names().into_iter().filter(|rule| !others.contains(rule)) {
         assert!(MUTANT_SCENARIOS.iter().any(|f| f.0 == rule), "no scenario is listed for the rule {rule}");
     }
@@ -57,4 +57,17 @@ fn snapshot_scenarios_pass_with_all_rules_and_need_each() {
         assert!(all().iter().any(|s| s.0 == name && s.2(Some(rule)).is_err()), "{name} passes without {rule}");
     }
     assert!(snapshots::RULES.iter().all(|rule| MUTANT_SCENARIOS.iter().any(|f| f.0 == *rule)));
+}
+
+#[test]
+fn encoding_scenarios_pass_with_all_rules_and_need_each() {
+    use snapshots::encoding::RULES;
+    use snapshots::encoding::scenarios::{MUTANT_SCENARIOS, all};
+    for (name, what, script) in all() {
+        assert_eq!(script(None), Ok(()), "{name}: {what}");
+    }
+    for (rule, name) in MUTANT_SCENARIOS {
+        assert!(all().iter().any(|s| s.0 == name && s.2(Some(rule)).is_err()), "{name} passes without {rule}");
+    }
+    assert!(RULES.iter().all(|rule| MUTANT_SCENARIOS.iter().any(|f| f.0 == *rule)));
 }

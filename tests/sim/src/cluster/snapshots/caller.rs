@@ -33,6 +33,9 @@ pub enum Kind {
 pub struct Caller {
     client: Client,
     pub calls: Vec<(u64, ClientOp)>,
+    /// The operator's queries that no client operation sends, and the replies to them.
+    pub queries: Vec<(NodeId, Msg)>,
+    pub answers: Vec<Msg>,
     replies: Replies,
     pub revocations: Option<Revocations>,
     last_ticket: u64,
@@ -45,7 +48,7 @@ impl Caller {
             record_max: shape.sizes.record,
             relay_min: shape.relays.then_some(2 * BLOCK),
             may_cache: false,
-            shares: matches!(kind, Kind::Gateway { shares: true } | Kind::Operator),
+            shares: shape.shares && matches!(kind, Kind::Gateway { shares: true } | Kind::Operator),
             waits_for_room: kind == Kind::Gateway { shares: false },
             ..ClientConfig::new(mds, ctx.incarnation, ctx.wall.saturating_sub_unsigned(ctx.now.0))
         };
@@ -53,7 +56,8 @@ impl Caller {
         if let Kind::Gateway { .. } = kind {
             volume::configure(&mut client);
         }
-        Caller { client, calls: Vec::new(), replies, revocations: None, last_ticket: FIRST_OWN_TICKET }
+        let (calls, queries, answers) = Default::default();
+        Caller { client, calls, queries, answers, replies, revocations: None, last_ticket: FIRST_OWN_TICKET }
     }
 }
 
@@ -74,12 +78,16 @@ impl Node for Caller {
                 _ => {}
             }
         }
-        self.client.input(now, input, fx);
+        match input {
+            Input::Message(NodeId::Mds(_), answer @ (Msg::Stripe(_) | Msg::Admin(_))) => self.answers.push(answer),
+            input => self.client.input(now, input, fx),
+        }
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         for (ticket, op) in self.calls.drain(..) {
             self.client.submit(now, ticket, op, fx);
         }
+        fx.send.append(&mut self.queries);
         self.client.settle(now, fx);
         for event in self.client.events() {
             if let Event::Nameless { ino } = event {

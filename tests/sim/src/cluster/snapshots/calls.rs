@@ -9,6 +9,7 @@ use crate::history::Record;
 use crate::world::MS;
 use client::{ClientAnswer, ClientError, ClientOp, SnapshotOp};
 use std::ops::Range;
+use wire::names::MetaError;
 
 const POLL_INTERVAL: u64 = 20 * MS;
 
@@ -206,7 +207,7 @@ impl Run {
 
     fn on_file_reply(&mut self, call: &Pending, op: &AppOp, reply: &Reply) -> Result<(), String> {
         let result = match (op, reply) {
-            (_, Err(error)) if is_loss(*error) => return Err(error.to_string()),
+            (_, Err(error)) if !self.is_justified(*error) => return Err(error.to_string()),
             (_, Err(error)) => AppResult::Failed(error.to_string()),
             (&AppOp::Read { file, block, count }, Ok(ClientAnswer::Data(data))) => {
                 let seen = cells::decode(data, count);
@@ -227,6 +228,15 @@ impl Run {
             self.model.history.records[record].end = Some((self.world.now(), result));
         }
         Ok(())
+    }
+
+    /// Whether the faults of the run can explain an error of a read, a write or a flush.
+    fn is_justified(&self, error: ClientError) -> bool {
+        match error {
+            ClientError::WritesLost => !self.model.history.losses.is_empty(),
+            ClientError::Meta(MetaError::NoSpace) => true,
+            _ => self.has_faults && !is_loss(error),
+        }
     }
 }
 

@@ -8,8 +8,8 @@ use std::ops::Range;
 use types::BLOCK;
 
 pub const CELL: u32 = BLOCK / 2;
-/// The cells in use: the start, a unit's boundary, a whole unit, and two boundaries of the smallest chunks.
-pub const WINDOWS: [Range<u32>; 5] = [0..6, 30..34, 64..96, 508..516, 1022..1026];
+/// The cells in use: the start, a unit's boundary, a whole unit, a boundary of shards, and two of the smallest chunks.
+pub const WINDOWS: [Range<u32>; 6] = [0..6, 30..34, 64..96, 254..258, 508..516, 1022..1026];
 /// No file has more cells.
 pub const END: u32 = 1100;
 

@@ -5,6 +5,7 @@ mod caller;
 mod calls;
 mod cells;
 mod checker;
+pub mod encoding;
 mod model;
 mod operator;
 mod replicas;
@@ -27,7 +28,7 @@ use meta_state::State;
 use model::Model;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use types::InodeId;
+use types::{InodeId, Scheme};
 
 /// The rules that only this system exercises.
 pub const RULES: [&str; 10] = [
@@ -81,7 +82,11 @@ struct Run {
     patience: u64,
     /// The workload runs, and faults are injected.
     is_under_load: bool,
+    fault_phase: u64,
+    has_faults: bool,
     truncates: bool,
+    /// The schemes with which files are erasure coded, if any.
+    schemes: Vec<Scheme>,
     /// The file that each client uses most.
     favourites: [u32; OPERATOR],
     /// Until then the clients hardly pause.
@@ -91,7 +96,11 @@ struct Run {
 /// Runs one seed. `listen` receives the trace lines.
 pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     marks::take_counts();
-    let config = ClusterConfig {
+    complete(Run::new(seed, draw_config(seed, switches), listen), "snapshots", seed)
+}
+
+fn draw_config(seed: u64, switches: Switches) -> ClusterConfig {
+    ClusterConfig {
         switches,
         waits_for_restarts: seed % 5 < 2,
         membership_changes: seed.is_multiple_of(7),
@@ -100,8 +109,11 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
         corruption: seed % 17 < 2,
         turn_budget: (seed % 19 < 4).then_some(1 + seed as usize % 3),
         ..ClusterConfig::default()
-    };
-    let mut run = Run::new(seed, config, listen);
+    }
+}
+
+/// Takes a run through its course, and checks its history.
+fn complete(mut run: Run, system: &str, seed: u64) -> Outcome {
     let mut result = run.run_seed();
     // If recovery needs an operator, a stall violates no guarantee.
     if result.as_ref().is_err_and(|why| why.starts_with("stall")) && run.cluster.needs_operator(&mut run.world) {
@@ -117,7 +129,7 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     (stats.net, stats.time, stats.coverage) = (world.network.stats, world.now(), world.coverage.clone());
     stats.coverage.collect_points();
     let failure = checker::check(&model).err().or(result.err().map(|reason| Failure { reason, detail: String::new() }));
-    let replay = format!("seed {seed}; replay with: sim run --system snapshots --seed {seed} --trace");
+    let replay = format!("seed {seed}; replay with: sim run --system {system} --seed {seed} --trace");
     let failure = failure.map(|Failure { reason, detail }| Failure { reason, detail: format!("{replay}\n{detail}") });
     Outcome { seed, failure, stats, hash: world.trace.value() }
 }
@@ -169,7 +181,10 @@ impl Run {
             last_reply: None,
             patience: STALL_LIMIT,
             is_under_load: false,
+            fault_phase: 14 * S,
+            has_faults: true,
             truncates: false,
+            schemes: Vec::new(),
             favourites: [0; OPERATOR],
             busy_until: 0,
         }
@@ -182,6 +197,7 @@ impl Run {
     fn on_alarm(&mut self, alarm: u64) {
         let next = match alarm {
             _ if !self.is_under_load => return,
+            ALARM_FAULT | ALARM_EXTRA_FAULT if !self.has_faults => return,
             ALARM_FAULT | ALARM_EXTRA_FAULT => {
                 self.faults.inject_next(&mut self.world, &mut self.cluster, &mut self.model.history)
             }

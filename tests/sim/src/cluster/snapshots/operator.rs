@@ -39,8 +39,8 @@ impl Run {
         self.model.files.push(File { ino: InodeId::NONE, creator: slot, stage: Stage::New, is_clone: base.is_some() });
         let (usual, chunk_log2) = (self.cluster.layout(), self.cluster.layout().chunk_log2 + u8::from(file % 4 == 3));
         let new = NewInode { mode: 0o600, uid: 0, gid: 0, mtime: None, exact: true };
-        let (parent, name, layout) =
-            (ROOT, file_name(file), Some(Layout { chunk_log2, stripe_log2: chunk_log2, ..usual }));
+        let layout = Layout { chunk_log2, stripe_log2: chunk_log2, ..usual }.with_encoding(self.draw_encoding());
+        let (parent, name, layout) = (ROOT, file_name(file), Some(layout));
         let create = match base {
             Some(_) => MetaOp::Tmpfile { parent, new, layout },
             None => MetaOp::Create {

@@ -10,19 +10,19 @@ use crate::cluster::scenarios::format_with_backup;
 use crate::cluster::{ClusterConfig, Switches};
 use crate::system::System;
 use crate::world::{Envelope, MS, S, Verdict};
-
+use meta_state::State;
 use wire::file_snapshots::Change;
 use wire::names::MetaOp;
 use wire::versions::VersionMsg;
 use wire::{FromMds, MdsToCs, Msg, ToMds};
 
 /// Indexes of clients.
-const SHARERS: [usize; 2] = [0, 1];
-const READER: usize = OPERATOR;
-const GATEWAY: usize = 2;
-const MOUNT: usize = 3;
+pub(super) const SHARERS: [usize; 2] = [0, 1];
+pub(super) const READER: usize = OPERATOR;
+pub(super) const GATEWAY: usize = 2;
+pub(super) const MOUNT: usize = 3;
 /// The file that every scenario starts with, and its first clone.
-const FILE: u32 = 0;
+pub(super) const FILE: u32 = 0;
 const CLONE: u32 = 1;
 
 /// Returns the name, description and script of every scenario.
@@ -81,44 +81,54 @@ impl Run {
         Ok(run)
     }
 
-    fn perform(&mut self, client: usize, op: AppOp) -> Result<(), String> {
+    pub(super) fn perform(&mut self, client: usize, op: AppOp) -> Result<(), String> {
         match self.call(self.clients[client], Request::File(op.clone()))? {
             Some(Ok(_)) => Ok(()),
             reply => Err(format!("{op:?} ended with {reply:?}")),
         }
     }
 
-    fn write(&mut self, client: usize, file: u32, block: u32) -> Result<(), String> {
+    pub(super) fn write(&mut self, client: usize, file: u32, block: u32) -> Result<(), String> {
         let values = self.model.new_values(2);
         self.perform(client, AppOp::Write { file, block, values, buffered: false })
     }
 
-    fn begin_write(&mut self, client: usize, file: u32) -> Result<(), String> {
+    pub(super) fn begin_write(&mut self, client: usize, file: u32) -> Result<(), String> {
         let write = AppOp::Write { file, block: 0, values: self.model.new_values(2), buffered: false };
         self.submit(self.clients[client], Request::File(write));
         self.run_for(20 * MS)
     }
 
-    fn read(&mut self, client: usize, file: u32, block: u32) -> Result<(), String> {
+    pub(super) fn read(&mut self, client: usize, file: u32, block: u32) -> Result<(), String> {
         self.perform(client, AppOp::Read { file, block, count: 2 })
     }
 
-    fn snapshot(&mut self) -> Result<usize, String> {
+    pub(super) fn snapshot(&mut self) -> Result<usize, String> {
         let is_taken = self.take(self.clients[OPERATOR], &[FILE])?;
         is_taken.then(|| self.model.snapshots.len() - 1).ok_or("failed to take a snapshot".into())
     }
 
     /// The read may fail if the snapshot has been deleted.
-    fn look_at(&mut self, snapshot: usize) -> Result<(), String> {
+    pub(super) fn look_at(&mut self, snapshot: usize) -> Result<(), String> {
         let reply = self.call(self.clients[READER], Request::SnapshotData(snapshot, 0..2))?;
         reply.map(drop).ok_or("the read of a snapshot did not end".into())
     }
 
-    fn hold(&mut self, is_held: impl Fn(&Envelope) -> bool + 'static) -> u32 {
+    pub(super) fn hold(&mut self, is_held: impl Fn(&Envelope) -> bool + 'static) -> u32 {
         self.world.add_rule(Box::new(move |message| if is_held(message) { Verdict::Hold } else { Verdict::Pass }))
     }
 
-    fn check(&mut self) -> Result<(), String> {
+    /// Restarts the clients, and the first metadata server alone from a backup.
+    pub(super) fn restore(&mut self, backup: &State) -> Result<(), String> {
+        let (metadata, clients) = (self.world.slots_of(Role::Mds), self.clients.clone());
+        metadata.iter().chain(&clients).for_each(|slot| self.world.kill(*slot));
+        self.world.slot_mut(metadata[0]).disk.memory = format_with_backup(backup, self.world.now())?;
+        self.world.start_later(metadata[0], MS);
+        clients.iter().for_each(|slot| self.world.start_later(*slot, 15 * S));
+        self.run_for(16 * S)
+    }
+
+    pub(super) fn check(&mut self) -> Result<(), String> {
         checker::check(&self.model).map_err(|failure| failure.reason)
     }
 }
@@ -282,12 +292,7 @@ fn restore_after_deletion(mutant: Option<&str>) -> Result<(), String> {
     run.write(GATEWAY, FILE, 0)?;
     run.delete(run.clients[OPERATOR], deleted)?;
     run.settle()?;
-    let (metadata, clients) = (run.world.slots_of(Role::Mds), run.clients.clone());
-    metadata.iter().chain(&clients).for_each(|slot| run.world.kill(*slot));
-    run.world.slot_mut(metadata[0]).disk.memory = format_with_backup(&backup, run.world.now())?;
-    run.world.start_later(metadata[0], MS);
-    clients.iter().for_each(|slot| run.world.start_later(*slot, 15 * S));
-    run.run_for(16 * S)?;
+    run.restore(&backup)?;
     let later = run.snapshot()?;
     run.write(GATEWAY, FILE, 0)?;
     [deleted, kept, later].into_iter().try_for_each(|snapshot| run.look_at(snapshot))?;

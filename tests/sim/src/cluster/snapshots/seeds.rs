@@ -17,7 +17,6 @@ use client::{ClientAnswer, ClientOp, SnapshotOp};
 use types::InodeId;
 use wire::file_snapshots::{Change, SnapshotId};
 
-const FAULT_PHASE: u64 = 14 * S;
 /// Under faults, the operator goes on after this time, so that commands overlap.
 const PATIENCE: u64 = 2 * S;
 /// The operator removes a file instead of making a clone when this many are in use.
@@ -28,12 +27,14 @@ impl Run {
         for size in [self.pick(&SIZES).unwrap_or(0), cells::END] {
             self.create(self.clients[OPERATOR], size, None)?.ok_or("failed to create a file")?;
         }
-        self.world.network.config = NetConfig::draw(&mut self.rng);
+        if self.has_faults {
+            self.world.network.config = NetConfig::draw(&mut self.rng);
+        }
         (self.is_under_load, self.patience, self.truncates) = (true, PATIENCE, self.rng.percent(60));
         let now = self.world.now();
         (0..OPERATOR as u64).for_each(|client| self.world.alarm(now, client));
         self.world.alarm(now + S, ALARM_FAULT);
-        while self.world.now() < now + FAULT_PHASE {
+        while self.world.now() < now + self.fault_phase {
             let pause = self.rng.below(500 * MS);
             self.run_for(pause)?;
             self.find_snapshots();
@@ -63,6 +64,9 @@ impl Run {
             }
             let lead = self.rng.below(4 * MS);
             self.run_for(lead)?;
+        }
+        if !self.schemes.is_empty() && self.encoding_command(slot, file)? {
+            return Ok(());
         }
         match (self.rng.below(20), snapshot) {
             (0..4 | 12, Some(snapshot)) => {
@@ -97,7 +101,7 @@ impl Run {
     /// All servers lose power, and whatever they have not flushed.
     pub(super) fn cut_power(&mut self) {
         let hosts = Vec::from_iter(self.world.server_hosts().into_iter().filter(|host| self.world.has_power(*host)));
-        if self.cluster.may_power_off(&mut self.world, &hosts) {
+        if self.has_faults && self.cluster.may_power_off(&mut self.world, &hosts) {
             *self.faults.counts.entry(Fault::PowerAll).or_default() += 1;
             let regions = self.cluster.losses(&mut self.world, &hosts);
             self.model.history.losses.push(Loss { at: self.start_time(), regions });
@@ -134,7 +138,7 @@ impl Run {
         })
     }
 
-    fn read_files(&mut self) -> Result<(), String> {
+    pub(super) fn read_files(&mut self) -> Result<(), String> {
         for file in self.model.ready_files() {
             let slot = self.any_client();
             for window in WINDOWS {
@@ -150,6 +154,7 @@ impl Run {
     /// Checks that everything makes progress, and reads all that exists.
     pub(super) fn verify(&mut self) -> Result<(), String> {
         let (operator, files) = (self.clients[OPERATOR], self.model.ready_files());
+        self.remove_wiped_servers()?;
         // One of them may set a limit.
         self.insist("complete the open calls", |run| Ok(run.pending.is_empty()))?;
         for &file in &files {
@@ -175,6 +180,7 @@ impl Run {
             let write = |run: &mut Run| AppOp::Write { file, block, values: run.model.new_values(3), buffered: false };
             self.succeed(self.clients[client], |run| Request::File(write(run)))?;
         }
+        self.await_conversions()?;
         self.settle()?;
         let snapshots = self.model.live_snapshots();
         for &newer in &snapshots {
@@ -228,7 +234,7 @@ impl Run {
     }
 
     /// Deletes all snapshots and then all files, and checks that their space returns.
-    fn clean_up(&mut self) -> Result<(), String> {
+    pub(super) fn clean_up(&mut self) -> Result<(), String> {
         let operator = self.clients[OPERATOR];
         for snapshot in self.shuffled(self.model.snapshots.len()) {
             self.insist("delete a snapshot", |run| run.delete(operator, snapshot))?;
@@ -238,6 +244,7 @@ impl Run {
                 self.insist("flatten a clone", |run| run.flatten(file))?;
             }
         }
+        self.await_conversions()?;
         self.settle()?;
         replicas::check_trimmed(&mut self.world, &self.cluster.survey)?;
         self.read_files()?;
@@ -246,10 +253,15 @@ impl Run {
         }
         self.insist("free all chunks", |run| {
             let is_empty = |state: &meta_state::State| {
-                state.counts().chunks == 0 && state.file_snapshots().after(InodeId::NONE).next().is_none()
+                state.counts().chunks == 0
+                    && state.stripes().is_empty()
+                    && state.file_snapshots().after(InodeId::NONE).next().is_none()
             };
             Ok(super::newest_state(&mut run.world).is_some_and(is_empty))
         })?;
+        if !self.schemes.is_empty() {
+            self.await_no_garbage()?;
+        }
         self.cluster.survey.inspect(&mut self.world, &[], 1)
     }
 
