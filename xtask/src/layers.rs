@@ -60,8 +60,8 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
 const CORE_INTERNAL_DEPENDENCIES: [&str; 5] = ["types", "checksum", "marks", "wire", "block"];
 /// The external crates that `core` may use. Their results depend only on their input. Of `jiff`, only civil
 /// dates may be used; `xtask/clippy/core.toml` forbids its clock and time zones.
-const CORE_EXTERNAL_DEPENDENCIES: [&str; 7] =
-    ["bytes", "data-encoding", "jiff", "md-5", "postcard", "serde", "thiserror"];
+const CORE_EXTERNAL_DEPENDENCIES: [&str; 8] =
+    ["bytes", "data-encoding", "jiff", "md-5", "postcard", "reed-solomon-simd", "serde", "thiserror"];
 /// Crate and module names that are too vague to keep unrelated code out.
 pub const VAGUE_NAMES: [&str; 5] = ["util", "utils", "common", "misc", "helpers"];
 

@@ -46,7 +46,7 @@ impl Ids {
 
     /// Replies to an earlier incarnation must not match.
     fn new(incarnation: Incarnation) -> Ids {
-        Ids(OWN_ID | (types::rng::mix(incarnation.0) >> 2) / Ids::STEP * Ids::STEP)
+        Ids(OWN_ID | ((types::rng::mix(incarnation.0) >> 2) / Ids::STEP * Ids::STEP))
     }
 
     fn next(&mut self) -> u64 {
@@ -105,9 +105,8 @@ impl Stripes {
             }
             (request @ StripeMsg::Query { .. }, _)
             | (request @ (StripeMsg::ReadShard { .. } | StripeMsg::ReadManifest { .. }), NodeId::Cs(_)) => {
-                if !queries::serve(cx, &mut self.shards, &mut self.gathers, from, &request)
-                    && self.waiting.len() < WAITING_MAX
-                {
+                let is_served = queries::serve(cx, &mut self.shards, &mut self.gathers, from, &request);
+                if !is_served && self.waiting.len() < WAITING_MAX {
                     self.waiting.push_back((from, request));
                 }
             }

@@ -126,7 +126,7 @@ impl LocalShard<'_> {
     }
 }
 
-/// The checksums go with the data, and whoever uses it verifies them.
+/// The checksums go with the data, and the receiver verifies them.
 fn read_own(cx: &mut Context, read: ShardRead, positions: &[u32]) -> Result<bool, Refusal> {
     let (stripe, work) = (read.stripe, Work::Stripe(StripeWork::Read(read)));
     let first = *positions.first().ok_or(Refusal::Failed)?;

@@ -3,7 +3,7 @@
 
 use super::EncodingHandler;
 use super::health::{Fault, ServerFaults, readable_servers, server_faults, spare};
-use super::targets::Targets;
+use crate::servers::shard_targets::Targets;
 use meta_state::StripeRecord;
 use std::collections::BTreeSet;
 use types::{ChunkId, InodeId, Nanos};
@@ -92,7 +92,7 @@ impl EncodingHandler<'_> {
 
     fn count(&mut self, tally: &mut Tally, stripe: ChunkId, record: &StripeRecord) {
         let faults = self.encoding.health.of(&tally.servers, stripe, record);
-        let (all, targets) = (|| faults.iter().flatten(), self.targets_of(record));
+        let (all, targets) = (|| faults.iter().flatten(), Targets::of(self.cx, self.servers, record));
         let to_rebuild = all().filter(|fault| fault.needs_rebuild()).count();
         tally.shards_to_rebuild += to_rebuild as u64;
         let Some(spare) = spare(record, &faults) else {

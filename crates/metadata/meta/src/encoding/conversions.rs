@@ -4,7 +4,7 @@ use super::EncodingHandler;
 use super::health::{readable_servers, server_faults, spare};
 use super::jobs::{Conversion, Failure, Job, Kind, Phase};
 use super::scan::{Candidate, Goal, goal};
-use super::targets::{Needed, Targets};
+use crate::servers::shard_targets::{Needed, Targets};
 use crate::volumes;
 use marks::coverage_point;
 use types::{BLOCK, ChunkId, CsId, InodeId, Layout, Nanos, Seq};

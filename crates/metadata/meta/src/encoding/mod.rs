@@ -14,10 +14,8 @@ mod repairs;
 mod report;
 mod requests;
 mod scan;
-mod targets;
 
 pub(crate) use report::change_event;
-pub(crate) use targets::check_scheme;
 
 use crate::context::Context;
 use crate::leases::Leases;

@@ -4,7 +4,7 @@ use super::EncodingHandler;
 use super::census::survives;
 use super::health::server_faults;
 use super::repairs::shard_bytes;
-use super::targets::{Needed, Targets};
+use crate::servers::shard_targets::{Needed, Targets};
 use host::node::Effects;
 use meta_state::StripeRecord;
 use types::{ChunkId, CsId, InodeId, Nanos};
@@ -45,7 +45,8 @@ impl EncodingHandler<'_> {
             let Some((place, stripe)) = stripes.next_if(|_| self.may_rebuild(2)) else { break };
             self.encoding.mover.cursor = (place.0, place.1 + 1);
             let Some(record) = cx.state.stripe(stripe) else { continue };
-            let (faults, targets) = (self.encoding.health.of(&servers, stripe, &record), self.targets_of(&record));
+            let (faults, targets) =
+                (self.encoding.health.of(&servers, stripe, &record), Targets::of(self.cx, self.servers, &record));
             if faults.iter().any(Option::is_some) {
                 continue;
             }

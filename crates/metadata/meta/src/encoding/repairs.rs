@@ -3,7 +3,7 @@
 use super::EncodingHandler;
 use super::health::{Fault, server_faults, spare};
 use super::jobs::{Failure, Job, Kind};
-use super::targets::{Needed, Targets};
+use crate::servers::shard_targets::{Needed, Targets};
 use host::node::Effects;
 use meta_state::StripeRecord;
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,7 +95,9 @@ impl EncodingHandler<'_> {
                 stripe,
                 &record,
             );
-            let Some((shard, to)) = self.plan_rebuild(&self.targets_of(&record), stripe, &record, &faults) else {
+            let Some((shard, to)) =
+                self.plan_rebuild(&Targets::of(self.cx, self.servers, &record), stripe, &record, &faults)
+            else {
                 continue;
             };
             let is_move = self.servers.is_leaving(record.shards[shard].cs);

@@ -2,8 +2,8 @@
 
 use super::EncodingHandler;
 use super::health::server_faults;
-use super::targets::Targets;
 use crate::context::Context;
+use crate::servers::shard_targets::Targets;
 use crate::snapshots::label;
 use meta_state::{EventRecord, ROOT, messages};
 use std::collections::BTreeMap;

@@ -119,7 +119,7 @@ fn check_snapshots(cx: &Context, request: &OpRequest) -> Option<MetaError> {
 fn check_encoding(cx: &Context, servers: &ChunkServers, op: &MetaOp) -> Option<MetaError> {
     match op {
         MetaOp::SetEncoding { .. } if cx.state.feature_level() < ENCODING_LEVEL => Some(MetaError::LevelTooLow),
-        _ => crate::encoding::check_scheme(cx, servers, op),
+        _ => crate::servers::shard_targets::check_scheme(cx, servers, op),
     }
 }
 

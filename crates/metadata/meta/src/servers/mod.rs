@@ -13,6 +13,7 @@ mod peer_checks;
 mod placing;
 mod registration;
 mod reservations;
+pub(crate) mod shard_targets;
 mod space;
 
 pub(crate) use address_updates::Sent;

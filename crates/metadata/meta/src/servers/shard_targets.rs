@@ -1,16 +1,15 @@
 //! Chooses the servers for shards. Unlike replicas, two shards are never put into one failure domain, because the failure of that
 //! would then cost more than the scheme suggests.
 
-use super::EncodingHandler;
+use super::{ChunkServers, Server};
 use crate::context::Context;
-use crate::servers::{ChunkServers, Server};
 use meta_state::StripeRecord;
 use placement::{Domain, Rule};
 use types::{CsId, Layout, Scheme};
 use wire::names::{MetaError, MetaOp};
 
 #[derive(Clone, Copy)]
-pub(super) struct Targets<'a> {
+pub(crate) struct Targets<'a> {
     pub cx: &'a Context,
     pub servers: &'a ChunkServers,
     pub rule: Rule,
@@ -18,7 +17,7 @@ pub(super) struct Targets<'a> {
 
 /// The space that a shard needs on its server.
 #[derive(Clone, Copy)]
-pub(super) struct Needed {
+pub(crate) struct Needed {
     pub bytes: u64,
     /// It may use the margin that is kept free of new replicas.
     pub is_urgent: bool,
@@ -27,6 +26,11 @@ pub(super) struct Needed {
 impl<'a> Targets<'a> {
     pub fn new(cx: &'a Context, servers: &'a ChunkServers, layout: &Layout, count: usize) -> Targets<'a> {
         Targets { cx, servers, rule: Rule { replicas: count, ..cx.rule(layout) } }
+    }
+
+    pub fn of(cx: &'a Context, servers: &'a ChunkServers, record: &StripeRecord) -> Targets<'a> {
+        let layout = cx.state.inode(record.ino).map(|inode| inode.layout).unwrap_or_default();
+        Targets::new(cx, servers, &layout, record.shards.len())
     }
 
     pub fn spread(&self, servers: &[CsId]) -> usize {
@@ -77,13 +81,6 @@ impl<'a> Targets<'a> {
         let is_open = |cs| !avoided.contains(&cs) && self.accepts(cs, needed);
         let chosen = self.servers.placing(self.cx).choose_among(is_open, count, self.rule, occupied, seed);
         (self.spread(&[occupied, &chosen].concat()) == self.spread(occupied) + count).then_some(chosen)
-    }
-}
-
-impl EncodingHandler<'_> {
-    pub(super) fn targets_of(&self, record: &StripeRecord) -> Targets<'_> {
-        let layout = self.cx.state.inode(record.ino).map(|inode| inode.layout).unwrap_or_default();
-        Targets::new(self.cx, self.servers, &layout, record.shards.len())
     }
 }
 
