@@ -12,6 +12,7 @@ mod nbd;
 mod requests;
 mod rings;
 mod snapshots;
+mod stripes;
 mod trust;
 
 /// A decoder of untrusted bytes, with the properties that must hold for every input.
@@ -39,6 +40,7 @@ pub fn all() -> Vec<Target> {
     all.extend(configuration::all());
     all.extend(nbd::all());
     all.extend(snapshots::all());
+    all.extend(stripes::all());
     all.extend(images::all());
     all.extend(rings::all());
     all

@@ -482,3 +482,48 @@ fn level_11_format_is_stable() {
     let expected = [("first", KeyKind::Server), ("scoped", KeyKind::Scoped(scope)), ("with-password", KeyKind::Client)];
     assert_eq!(keys, expected.map(|(name, kind)| (name.to_owned(), kind)));
 }
+
+/// A state with a moved shard, a chunk over a stripe and a decoded chunk, and the encoding of each change.
+#[test]
+fn level_13_format_is_stable() {
+    use crate::stripes::{SCHEME, members, new_stripe};
+    use meta_state::EncodingChange;
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 13 });
+    let (ino, servers) = (crate::file_snapshots::file(&mut w, "cold"), w.cs.clone());
+    let set = w.command(MetaOp::SetEncoding { ino, encoding: Some(types::Encoding { scheme: SCHEME, after: 60 }) });
+    let mut encoded = set.encode();
+    w.apply(set);
+    w.apply(Command::AllocChunks { ino, chunks: vec![(0, servers[..3].to_vec()), (1, servers[2..].to_vec())] });
+    let mut apply = |w: &mut World, change| {
+        let command = Command::Encoding(change);
+        encoded.extend(command.encode());
+        match w.apply(command) {
+            Outcome::Reserved { chunk, base } => (chunk, base),
+            Outcome::Done => (ChunkId::NONE, 0),
+            other => panic!("{other:?}"),
+        }
+    };
+    let [kept, decoded] = [0, 1].map(|index| {
+        let (stripe, _) = apply(&mut w, EncodingChange::ReserveStripe);
+        let change = new_stripe(w.state.place(ino, index), stripe, &servers[..3]);
+        apply(&mut w, change);
+        stripe
+    });
+    let (_, base) = apply(&mut w, EncodingChange::ReserveReplicaIds { stripe: kept });
+    apply(&mut w, EncodingChange::MoveShards { stripe: kept, shards: members(&servers[3..4], base) });
+    apply(&mut w, EncodingChange::Discard { chunk: kept, members: members(&servers[4..], base) });
+    apply(&mut w, EncodingChange::SkipReplicaIds { stripe: kept });
+    w.apply(Command::AllocChunks { ino, chunks: vec![(0, servers[..3].to_vec())] });
+    let ((_, base), place) =
+        (apply(&mut w, EncodingChange::ReserveReplicaIds { stripe: decoded }), w.state.place(ino, 1));
+    apply(&mut w, EncodingChange::Decode { place, members: members(&servers[..3], base), ver: ViewVer(2) });
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-13.bin");
+    if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+        std::fs::write(&path, &encoded).unwrap();
+    }
+    assert!(std::fs::read(&path).unwrap() == encoded, "the encoding of a command changed");
+    let s = load_golden("snapshot-level-13.bin", &w);
+    assert!(s.stripe(kept).unwrap().servers().eq([servers[3], servers[1], servers[2]]));
+    assert_eq!((s.stripe(decoded), s.count_chunks(ino), s.inodes_with_encoding()), (None, (2, 2), 1));
+}

@@ -11,4 +11,5 @@ mod posix;
 mod random;
 mod router;
 mod speed;
+mod stripes;
 mod world;

@@ -512,6 +512,31 @@ fn command(r: &mut Rng, w: &World) -> Command {
 }
 
 #[test]
+fn every_invariant_holds_among_conversions() {
+    let mut applied = BTreeMap::new();
+    for seed in 200..220 {
+        let (mut r, mut w) = (Rng::new(seed), World::new());
+        w.apply(Command::FeatureLevel { level: wire::stripes::ENCODING_LEVEL });
+        let files = ["a", "x", "y"].map(|name| crate::file_snapshots::file(&mut w, name));
+        for step in 0..400 {
+            let ino = *r.pick(&files);
+            let c = if r.one_in(3) { command(&mut r, &w) } else { crate::stripes::random_command(&mut r, &mut w, ino) };
+            if let (Outcome::Done | Outcome::Reserved { .. }, Command::Encoding(change)) = (w.apply(c.clone()), c) {
+                *applied.entry(format!("{change:?}").split([' ', '(']).next().unwrap().to_owned()).or_insert(0) += 1;
+            }
+            if step % 50 == 0 {
+                let loaded = State::load(&w.state.snapshot()).unwrap();
+                assert_eq!(
+                    (loaded.stripes(), loaded.count_chunks(ino)),
+                    (w.state.stripes(), w.state.count_chunks(ino))
+                );
+            }
+        }
+    }
+    assert!(applied.len() == 7 && applied.values().all(|n| *n >= 20), "a change was applied too rarely: {applied:?}");
+}
+
+#[test]
 fn every_invariant_holds_after_every_command() {
     let (mut views, mut orphans, mut tombstones) = (BTreeMap::new(), 0, 0);
     let (mut held, mut waits, mut granted) = (0, 0, 0);
