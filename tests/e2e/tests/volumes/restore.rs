@@ -166,6 +166,19 @@ fn a_clone_whose_later_chunk_is_on_an_unknown_server_does_not_read_zeros() -> Re
 }
 
 #[test]
+#[ignore = "takes long; run by `cargo xtask soak restore-seeds`"]
+fn a_restore_that_has_waited_beyond_the_session_timeout_finishes() -> Result<()> {
+    let mut c = start_cluster("restore-late")?;
+    c.sh("pstorage volume create v --size 4M; pstorage volume snapshot --engine csnap v@a; pstorage metadata backup backup")?;
+    c.kill("mds1 cs1")?;
+    c.sh("rm -r mds1; pstorage metadata restore backup -r mds1")?;
+    c.start("mds1")?;
+    std::thread::sleep(std::time::Duration::from_secs(40));
+    c.start("cs1")?;
+    await_restore(&mut c)
+}
+
+#[test]
 fn snapshots_whose_store_may_be_stale_are_read_only_with_consent() -> Result<()> {
     let mut c = with_gateway(cluster("restore-stale", 1, 2, "2:1")?)?;
     c.ok("volume create v --size 4M")?;

@@ -26,6 +26,8 @@ pub(crate) struct SessionEndings<'a> {
     pub fences: &'a mut Fences,
     pub takeovers: &'a Takeovers,
     pub backlog: &'a Backlog,
+    /// The leader's own session, which has no client.
+    pub own: Option<SessionId>,
 }
 
 impl SessionEndings<'_> {
@@ -99,6 +101,7 @@ impl SessionEndings<'_> {
             coverage_point!("session.unattached-blocked");
             due.extend(self.fences.absent_sessions(cx, self.sessions));
         }
+        due.retain(|session| Some(*session) != self.own);
         due
     }
 }

@@ -146,8 +146,18 @@ impl MetaServer {
 
     pub(super) fn session_endings(&mut self) -> SessionEndings<'_> {
         let MetaServer { cx, log, leader, .. } = self;
-        let Leader { sessions, attr_caches, leases, fences, takeovers, backlog, .. } = leader;
-        SessionEndings { cx, log, sessions, attr_caches, leases, fences, takeovers, backlog }
+        let Leader { sessions, attr_caches, leases, fences, takeovers, backlog, salvage, .. } = leader;
+        SessionEndings {
+            cx,
+            log,
+            sessions,
+            attr_caches,
+            leases,
+            fences,
+            takeovers,
+            backlog,
+            own: salvage.own_session(cx),
+        }
     }
 
     pub(super) fn reporter(&self) -> Reporter<'_> {

@@ -31,6 +31,10 @@ impl Marking {
         Marking { incarnation, pending, stage: Stage::Idle }
     }
 
+    pub fn session(&self, cx: &Context) -> Option<SessionId> {
+        cx.state.session_of(self.incarnation)
+    }
+
     /// Returns true once all operations have been applied.
     pub fn advance(&mut self, cx: &Context, log: &mut RaftLog) -> bool {
         let (incarnation, time, batch) = (self.incarnation, cx.wall_time(), self.pending.len().saturating_sub(BATCH));

@@ -23,7 +23,7 @@ use marking::Marking;
 use meta_state::{Command, Restore, SalvageStep, messages};
 use std::collections::BTreeSet;
 use survey::Survey;
-use types::{ChunkId, CsId, Incarnation, InodeId, Nanos, NodeId};
+use types::{ChunkId, CsId, Incarnation, InodeId, Nanos, NodeId, SessionId};
 use wire::admin::{FileProblem, ReplicaSummary, Reply, RestoreStatus};
 
 /// How long a restore waits for further chunk servers that the restored metadata does not know.
@@ -84,6 +84,10 @@ impl Salvage {
             survey.accept(cs, request, page);
             fx.send.extend(survey.request(cs, cx.now).map(|next| (NodeId::Cs(cs), next.into())));
         }
+    }
+
+    pub fn own_session(&self, cx: &Context) -> Option<SessionId> {
+        self.reconciling.as_ref()?.marking.as_ref()?.session(cx)
     }
 
     pub fn on_stripes_restored(&mut self) {
