@@ -353,7 +353,7 @@ impl<K: Kv> State<K> {
     /// Returns the feature level, or 0 before `Init`. If it exceeds [`wire::hello::FEATURE_LEVEL`], this binary is too old to
     /// serve.
     pub fn feature_level(&self) -> u16 {
-        settings::level(&self.kv)
+        table::feature_level(&self.kv)
     }
     /// Returns the value of a setting.
     pub fn setting(&self, key: &str) -> Option<String> {

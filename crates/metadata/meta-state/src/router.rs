@@ -352,10 +352,11 @@ impl<K: Kv> State<K> {
             Command::ChangeSnapshots { change, time } => {
                 Outcome::Snapshots(self.change_snapshots(change, SessionId::NONE, (index, *time), None))
             }
-            Command::Encoding(change) => self
-                .chunks
-                .change_encoding(kv, change, index)
-                .unwrap_or(Outcome::Refused(Refused::Argument("change of the encoding"))),
+            Command::Encoding(change) => {
+                let layout = change.replicated_file().and_then(|ino| namespace::get(kv, ino)).map(|file| file.layout);
+                let outcome = self.chunks.change_encoding(kv, change, layout, index);
+                outcome.unwrap_or(Outcome::Refused(Refused::Argument("change of the encoding")))
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }

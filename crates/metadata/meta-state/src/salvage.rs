@@ -78,7 +78,7 @@ impl<K: Kv> State<K> {
         self.sessions.end_all(kv, SessionId(next_session));
         self.attachments.begin_restore(kv);
         self.snapshots.begin_restore(kv);
-        if settings::level(kv) >= COORDINATION_LEVEL {
+        if table::feature_level(kv) >= COORDINATION_LEVEL {
             let next_host = (table::counter(kv, system::NEXT_HOST, 1) + SKIPPED_SERVER_IDS_MIN).max(minutes);
             self.coordination.begin_restore(kv, skip(kv, system::NEXT_EPOCH, 1), next_host, time);
         }

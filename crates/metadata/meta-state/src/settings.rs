@@ -46,14 +46,9 @@ pub fn init<K: Kv>(kv: &mut K, cluster: &Cluster) {
     table::set_counter(kv, system::FEATURES, 1);
 }
 
-/// Returns the feature level, or 0 before `Init`.
-pub fn level<K: Kv>(kv: &K) -> u16 {
-    table::counter(kv, system::FEATURES, 0).try_into().unwrap_or(u16::MAX)
-}
-
 /// Raises the feature level. A lower level is ignored.
 pub fn raise_level<K: Kv>(kv: &mut K, to: u16) {
-    if to > level(kv) {
+    if to > table::feature_level(kv) {
         table::set_counter(kv, system::FEATURES, to.into());
     }
 }
@@ -160,11 +155,11 @@ mod tests {
     #[test]
     fn feature_level_never_decreases() {
         let mut kv = MemoryKv::default();
-        assert_eq!((level(&kv), is_initialized(&kv)), (0, false));
+        assert_eq!((table::feature_level(&kv), is_initialized(&kv)), (0, false));
         init(&mut kv, &Cluster { id: ClusterId(1), name: "c".into(), mds: vec![], created: 0 });
-        assert_eq!((level(&kv), is_initialized(&kv)), (1, true));
+        assert_eq!((table::feature_level(&kv), is_initialized(&kv)), (1, true));
         raise_level(&mut kv, 7);
         raise_level(&mut kv, 3);
-        assert_eq!(level(&kv), 7);
+        assert_eq!(table::feature_level(&kv), 7);
     }
 }

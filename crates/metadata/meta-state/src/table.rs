@@ -355,6 +355,11 @@ pub fn counter<K: Kv>(kv: &K, what: u8, first: u64) -> u64 {
     get::<Counter, K>(kv, &system_key(what)).map_or(first, |c| c.0)
 }
 
+/// Returns the feature level, or 0 before `Init`. It decides which rows any module may write.
+pub fn feature_level<K: Kv>(kv: &K) -> u16 {
+    counter(kv, system::FEATURES, 0).try_into().unwrap_or(u16::MAX)
+}
+
 /// Writes the counter `what`.
 pub fn set_counter<K: Kv>(kv: &mut K, what: u8, value: u64) {
     put(kv, &system_key(what), &Counter(value));

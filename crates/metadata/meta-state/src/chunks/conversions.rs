@@ -6,12 +6,11 @@ use super::salvage::next_era;
 use super::servers::is_known;
 use super::stripes::{Origin, StripeRecord, stripe};
 use crate::kv::Kv;
-use crate::namespace;
 use crate::outcome::Outcome;
 use crate::table::{self, COUNTER_END, system};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use types::{ChunkId, InodeId, LeaseEpoch, Member, Seq, View, ViewVer};
+use types::{ChunkId, InodeId, Layout, LeaseEpoch, Member, Seq, View, ViewVer};
 use wire::stripes::{Built, LastWrite, REPLICA_ID_STEP, shard_number};
 
 /// What a file has at an index. A conversion fails unless that is still so.
@@ -76,6 +75,18 @@ pub enum EncodingChange {
     },
 }
 
+impl EncodingChange {
+    /// Returns the file that gets a replicated chunk.
+    pub(crate) fn replicated_file(&self) -> Option<InodeId> {
+        match *self {
+            EncodingChange::Decode { place: Place { ino, .. }, .. } | EncodingChange::AdoptOverlay { ino, .. } => {
+                Some(ino)
+            }
+            _ => None,
+        }
+    }
+}
+
 fn counter_after(ids: &[Member]) -> Option<u32> {
     ids.iter().map(|member| member.replica().0).max()?.checked_add(1)
 }
@@ -86,8 +97,15 @@ impl Chunks {
         Place { ino, index, chunk, stripe: self.stripes.at(ino, index) }
     }
 
-    /// Applies a change at log index `at`. Returns `None`, and changes nothing, if it does not fit the state.
-    pub fn change_encoding<K: Kv>(&mut self, kv: &mut K, change: &EncodingChange, at: u64) -> Option<Outcome> {
+    /// Applies a change at log index `at`. Returns `None`, and changes nothing, if it does not fit the state. `layout` is that of
+    /// [`EncodingChange::replicated_file`].
+    pub fn change_encoding<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        change: &EncodingChange,
+        layout: Option<Layout>,
+        at: u64,
+    ) -> Option<Outcome> {
         match *change {
             EncodingChange::ReserveStripe => {
                 return take_chunk_id(kv).map(|chunk| Outcome::Reserved { chunk, base: 0 });
@@ -109,13 +127,14 @@ impl Chunks {
                 self.clear_place(kv, place, at);
                 self.stripes.put(kv, id, &record);
             }
-            EncodingChange::Decode { place, ref members, ver } => self.decode(kv, place, members, ver, at)?,
+            EncodingChange::Decode { place, ref members, ver } => self.decode(kv, place, &layout?, members, ver, at)?,
             EncodingChange::MoveShards { stripe, ref shards } => self.move_shards(kv, stripe, shards, at)?,
             EncodingChange::SkipReplicaIds { stripe } => self.begin_era_of(kv, stripe)?,
             EncodingChange::AdoptOverlay { ino, index, chunk, ref view } => {
                 let is_free = self.stripes.at(ino, index).is_some() && mapped(kv, ino, index).is_none();
                 (is_free && is_unused(kv, chunk)).then_some(())?;
-                let record = chunk_record(kv, ino, index, view.clone(), next_era(counter_after(&view.members)?))?;
+                let record =
+                    chunk_record(kv, (ino, index), &layout?, view.clone(), next_era(counter_after(&view.members)?))?;
                 self.map(kv, chunk, &record);
             }
             EncodingChange::Discard { chunk, ref members } => {
@@ -161,12 +180,20 @@ impl Chunks {
         place.stripe.into_iter().for_each(|stripe| self.free_stripe(kv, stripe, at));
     }
 
-    fn decode<K: Kv>(&mut self, kv: &mut K, place: Place, members: &[Member], ver: ViewVer, at: u64) -> Option<()> {
+    fn decode<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        place: Place,
+        layout: &Layout,
+        members: &[Member],
+        ver: ViewVer,
+        at: u64,
+    ) -> Option<()> {
         let Place { ino, index, .. } = place;
         let old = stripe(kv, place.stripe?)?;
         (ver > old.origin.ver && self.place(kv, ino, index) == place).then_some(())?;
         let view = View { ver, members: members.to_vec(), joiner: None };
-        let record = chunk_record(kv, ino, index, view, old.next_replica_id.max(counter_after(members)?))?;
+        let record = chunk_record(kv, (ino, index), layout, view, old.next_replica_id.max(counter_after(members)?))?;
         self.clear_place(kv, place, at);
         self.map(kv, old.origin.chunk, &record);
         Some(())
@@ -221,8 +248,14 @@ fn is_unused<K: Kv>(kv: &K, id: ChunkId) -> bool {
 }
 
 /// Returns the record of a chunk whose replicas exist already, if its view is valid.
-fn chunk_record<K: Kv>(kv: &K, ino: InodeId, index: u32, view: View, next_replica_id: u32) -> Option<ChunkRecord> {
-    let (layout, members) = (namespace::get(kv, ino)?.layout, &view.members);
+fn chunk_record<K: Kv>(
+    kv: &K,
+    (ino, index): (InodeId, u32),
+    layout: &Layout,
+    view: View,
+    next_replica_id: u32,
+) -> Option<ChunkRecord> {
+    let members = &view.members;
     let servers = BTreeSet::from_iter(members.iter().map(|member| member.cs).filter(|cs| is_known(kv, *cs)));
     let ids = BTreeSet::from_iter(members.iter().map(|member| member.replica()).filter(|id| id.is_some()));
     (servers.len() == members.len() && ids.len() == members.len() && view.joiner.is_none()).then_some(())?;

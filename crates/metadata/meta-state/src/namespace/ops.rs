@@ -62,7 +62,7 @@ pub fn layout_error(layout: &Layout) -> Option<MetaError> {
 
 /// Like [`layout_error`], but allows an encoding from its feature level on.
 pub(super) fn layout_error_in<K: Kv>(kv: &K, layout: &Layout) -> Option<MetaError> {
-    match layout.encoding().filter(|_| crate::settings::level(kv) >= wire::stripes::ENCODING_LEVEL) {
+    match layout.encoding().filter(|_| table::feature_level(kv) >= wire::stripes::ENCODING_LEVEL) {
         Some(_) if layout.chunk_log2 > Encoding::CHUNK_LOG2_MAX => Some(MetaError::Invalid),
         Some(_) => layout_error(&layout.with_encoding(None)),
         None => layout_error(layout),

@@ -518,6 +518,8 @@ fn level_13_format_is_stable() {
     let ((_, base), place) =
         (apply(&mut w, EncodingChange::ReserveReplicaIds { stripe: decoded }), w.state.place(ino, 1));
     apply(&mut w, EncodingChange::Decode { place, members: members(&servers[..3], base), ver: ViewVer(2) });
+    let (chunk, view) = (ChunkId(7), types::View { ver: ViewVer(9), members: members(&servers[..2], 0), joiner: None });
+    encoded.extend(Command::Encoding(EncodingChange::AdoptOverlay { ino, index: 0, chunk, view }).encode());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-13.bin");
     if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
         std::fs::write(&path, &encoded).unwrap();

@@ -298,7 +298,7 @@ impl MetaServer {
                 encoding.on_inventory(cx, cs, (part, last), &replicas, &unusable);
                 servers.record_inventory(cs, part, last, unusable);
                 let is_busy =
-                    |chunk| takeovers.contains(chunk) || views.is_changing(chunk) || encoding.is_building(chunk);
+                    |chunk| takeovers.contains(chunk) || views.is_changing(chunk) || encoding.is_building_on(cs, chunk);
                 servers.reconcile(cx, log, hold, &mut budgets.messages, (cs, &replicas), is_busy, fx);
                 if last {
                     self.suspects().check_unusable_replicas(cs);

@@ -56,6 +56,10 @@ impl Encoding {
         self.jobs.iter().any(|job| job.chunk == chunk)
     }
 
+    pub fn is_building_on(&self, cs: CsId, chunk: ChunkId) -> bool {
+        self.jobs.iter().any(|job| job.chunk == chunk && job.members.iter().any(|member| member.cs == cs))
+    }
+
     /// Returns the servers that are fetching data.
     pub fn builders(&self) -> impl Iterator<Item = CsId> {
         self.jobs.iter().flat_map(|job| job.active_servers())
