@@ -69,7 +69,7 @@ pub fn run(root: &Path, report: &mut Report, lints: Lints) {
         report.check("lints", || diagnostics(&messages));
     }
     let sim = |(name, args)| Step::new(name, &built_binary("sim"), args).env("GLIBC_TUNABLES", SIM_MALLOC);
-    let background = SIM_STEPS.map(sim).into_iter().chain([cargo("doc-tests", "test", "--doc")]);
+    let background = [cargo("doc-tests", "test", "--doc")].into_iter().chain(SIM_STEPS.map(sim));
     let background = background.map(Step::at_lowest_priority).collect();
     let mut background_report = Report::default();
     std::thread::scope(|scope| {

@@ -17,6 +17,7 @@ const PASS_INTERVAL: Nanos = Nanos::from_millis(500);
 const TOMBSTONES_PER_SERVER: usize = 256;
 /// Deciding on a tombstone takes this many lookups.
 const TOMBSTONE_COST: usize = 3;
+const STRAY_TIMEOUT: Nanos = Nanos::from_secs(5);
 /// A server that deletes a converted chunk later than this keeps it in the trash.
 const REDUNDANT_TIME: Nanos = Nanos::from_secs(600);
 
@@ -29,6 +30,9 @@ pub(super) struct Deletions {
     confirmed: Vec<Command>,
     /// The chunks and stripes whose content is elsewhere too, which would only crowd the trash, and when each is forgotten.
     redundant: BTreeMap<ChunkId, Nanos>,
+    /// What inventories have listed of chunks without a record, such as abandoned shards, with the time of the last request.
+    /// They have no tombstones, and are requested again until their deletion is confirmed.
+    pub strays: BTreeMap<(CsId, ChunkId, ReplicaId), Nanos>,
 }
 
 impl ChunkServers {
@@ -39,6 +43,7 @@ impl ChunkServers {
     }
 
     pub fn record_deletion(&mut self, cs: CsId, chunk: ChunkId, replica: ReplicaId) {
+        self.term.deletions.strays.remove(&(cs, chunk, replica));
         self.term.deletions.confirmed.push(Command::Deleted { cs, chunk, replica });
     }
 
@@ -50,6 +55,7 @@ impl ChunkServers {
         if pass.next_server.is_none() && cx.now >= pass.next_pass {
             (pass.next_server, pass.next_pass) = (Some(CsId::default()), cx.now + PASS_INTERVAL);
             pass.redundant.retain(|_, until| cx.now < *until);
+            pass.repeat_strays(cx, hold, |cs| self.servers.get(&cs).is_some_and(|s| s.is_running(cx.now)), fx);
         }
         let (mut next, mut budget) = (pass.next_server, Budget::new(cx.options.turn_budget));
         while let Some(from) = next.filter(|_| !budget.is_spent()) {
@@ -69,6 +75,17 @@ impl ChunkServers {
 }
 
 impl Deletions {
+    /// A server that is down sends another inventory.
+    fn repeat_strays(&mut self, cx: &Context, hold: &Hold, is_running: impl Fn(CsId) -> bool, fx: &mut Effects) {
+        let overdue = self.strays.extract_if(.., |_, since| cx.now.since(*since) >= STRAY_TIMEOUT);
+        for ((cs, chunk, replica), _) in Vec::from_iter(overdue.take(TOMBSTONES_PER_SERVER)) {
+            if is_running(cs) && cx.state.chunk(chunk).is_none() && cx.state.replica_on(cs, chunk) != Some(replica) {
+                self.strays.insert((cs, chunk, replica), cx.now);
+                self.delete(cx, hold, cs, chunk, replica, fx);
+            }
+        }
+    }
+
     pub fn delete(&self, cx: &Context, hold: &Hold, cs: CsId, chunk: ChunkId, replica: ReplicaId, fx: &mut Effects) {
         // An obsolete replica of a lost chunk may be the best one left.
         if !hold.is_active(cx) && !cx.state.lost_chunks().contains(&chunk) {

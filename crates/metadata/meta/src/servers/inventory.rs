@@ -58,7 +58,7 @@ impl ChunkServers {
     /// Deletes the replicas in a server's inventory that are no longer needed. `is_busy` tells whether a chunk's view
     /// may be about to change.
     pub fn reconcile(
-        &self,
+        &mut self,
         cx: &Context,
         log: &mut RaftLog,
         hold: &mut Hold,
@@ -95,6 +95,8 @@ impl ChunkServers {
                 unwanted.push((*chunk, *replica));
             }
         }
+        let strays = unwanted.iter().filter(|(chunk, _)| cx.state.chunk(*chunk).is_none() && !hold.is_active(cx));
+        self.term.deletions.strays.extend(strays.map(|(chunk, replica)| ((cs, *chunk, *replica), cx.now)));
         unwanted.into_iter().for_each(|(chunk, replica)| self.term.deletions.delete(cx, hold, cs, chunk, replica, fx));
     }
 

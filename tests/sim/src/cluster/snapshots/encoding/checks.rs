@@ -83,6 +83,8 @@ fn find_garbage(world: &mut World) -> Option<String> {
         let replicas = world.node::<ChunkActor>(slot).into_iter().flat_map(|server| server.0.store().replicas());
         // A takeover that fails may leave an empty replica until the next inventory.
         let replicas = replicas.filter(|replica| replica.file != InodeId::NONE);
+        // So may a chunk's first write that arrives after the deletion. Whatever a build stores is stable.
+        let replicas = replicas.filter(|replica| replica.stable > types::Seq(0));
         stored.extend(replicas.map(|replica| (cs, replica.clone())));
     }
     let state = newest_state(world)?;
