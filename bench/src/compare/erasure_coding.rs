@@ -43,8 +43,6 @@ struct Bench {
     c: ManualCluster,
     rounds: u64,
     params: RunParams,
-    /// What the chunk servers take without data.
-    empty_bytes: f64,
     /// The numbers of the running chunk servers.
     servers: Vec<usize>,
 }
@@ -63,7 +61,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let work_dir = WorkDir::create(a)?;
     let c = ManualCluster::new(&work_dir.dir().join("cluster"), Product::install(work_dir.dir())?.exe())?;
     let params = RunParams { mib: a.size.unwrap_or(1024), seconds: a.seconds.unwrap_or(2), seed: a.seed };
-    let mut bench = Bench { c, rounds: a.rounds.unwrap_or(5), params, empty_bytes: 0.0, servers: Vec::new() };
+    let mut bench = Bench { c, rounds: a.rounds.unwrap_or(5), params, servers: Vec::new() };
     bench.set_up()?;
     let mut results = Vec::new();
     for (name, part) in parts.into_iter().filter(|(name, _)| a.is_selected(name)) {
@@ -81,7 +79,6 @@ impl Bench {
         self.c.add_mds(1, "-I --replicas 3:2")?;
         (0..SERVERS).try_for_each(|_| self.add_server())?;
         self.c.wait_healthy(1, SERVERS)?;
-        self.empty_bytes = self.disk_usage()?;
         for (name, options) in VOLUMES.into_iter().zip(["", "--encoding 4+2"]) {
             let input = format!("head -c {}M /dev/urandom", self.params.mib);
             self.c.sh(&format!(
@@ -102,9 +99,12 @@ impl Bench {
         self.c.ok("encode -q --volume encoded --now --wait").map(drop)
     }
 
-    /// Returns the bytes that the chunk servers' files take in the file system.
+    /// Returns the bytes that the chunk servers store, with their trash. Their files also have empty segments.
     fn disk_usage(&self) -> Result<f64> {
-        Ok(self.c.sh("du -scB1 cs*/ | tail -1 | cut -f1")?.trim().parse()?)
+        let status = self.c.json("status")?;
+        let servers = status["report"]["cs"].as_array().context("the status has no chunk servers")?;
+        let sizes = servers.iter().flat_map(|server| ["allocated", "trash"].map(|key| server[key].as_f64()));
+        sizes.sum::<Option<f64>>().context("the status lacks a size")
     }
 
     fn disk(&self, side: usize) -> FileAccess<'static> {
@@ -126,7 +126,7 @@ impl Bench {
         let mut ratio = f64::NAN;
         // The replicas are deleted in the background.
         let is_met = wait_until("the deletion of the replicas", TIMEOUT, || {
-            ratio = (self.disk_usage().unwrap_or(f64::NAN) - self.empty_bytes) / (self.params.mib << 20) as f64 - 3.0;
+            ratio = self.disk_usage().unwrap_or(f64::NAN) / (self.params.mib << 20) as f64 - 3.0;
             ratio <= 1.55
         });
         Ok((format!("{ratio:.3} times the data"), is_met.is_ok()))
