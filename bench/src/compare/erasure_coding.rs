@@ -2,11 +2,12 @@
 //! fio uses both volumes through one NBD gateway.
 
 use super::blocks::{self, BlockLoad, FileAccess, RunParams};
+use super::finding::{Finding, report};
 use super::measurement::LoadResult;
 use super::snapshots::alternate;
 use super::systems::ceph::Ceph;
 use super::table::median;
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -36,9 +37,6 @@ const SMALL_WRITES: BlockLoad = BlockLoad { pattern: "randwrite", ..SMALL_READS 
 const IDLE_TIME: Duration = Duration::from_secs(6);
 const BUSY_TIME: Duration = Duration::from_secs(10);
 
-/// A result line, and whether it meets its target.
-type Finding = (String, bool);
-
 struct Bench {
     c: ManualCluster,
     rounds: u64,
@@ -66,9 +64,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let mut results = Vec::new();
     for (name, part) in parts.into_iter().filter(|(name, _)| a.is_selected(name)) {
         bench.encode().with_context(|| format!("before the part `{name}`"))?;
-        let (line, is_met) = part(&mut bench).context(name)?;
-        println!("{name}: {line}");
-        results.push((name, if is_met { Ok(line) } else { Err(anyhow!("missed its target: {line}")) }));
+        results.push((name, report(name, part(&mut bench).context(name)?)));
     }
     drop(bench);
     work_dir.finish(&results)

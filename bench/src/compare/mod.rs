@@ -12,6 +12,7 @@ mod chart;
 mod cpu_meter;
 pub mod erasure_coding;
 mod everyday;
+mod finding;
 mod fixtures;
 mod interrupt;
 pub mod library;

@@ -1,10 +1,11 @@
 //! `bench native-snapshots`: what native snapshots and clones cost. Each comparison alternates between its two sides.
 
 use super::blocks::{self, FileAccess, RunParams};
+use super::finding::{Finding, report};
 use super::snapshots::alternate;
 use super::systems::ceph::Ceph;
 use super::table::median;
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use nix::unistd::Pid;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -29,9 +30,6 @@ const VOLUMES: u64 = 1000;
 const GROUP: usize = 50;
 const IDLE_TIME: Duration = Duration::from_secs(20);
 const SERVERS: [&str; 6] = ["mds1", "mds2", "mds3", "cs1", "cs2", "cs3"];
-
-/// A result line, and whether it meets its targets.
-type Finding = (String, bool);
 
 struct Bench {
     c: ManualCluster,
@@ -60,9 +58,7 @@ pub fn run(a: &Arguments) -> Result<String> {
         c.start_gateway("nbd", "nbd --socket nbd.sock")?;
         let mut bench =
             Bench { c, rounds: a.rounds.unwrap_or(5), mib: a.size.unwrap_or(1024), rng: Rng::seeded(a.seed) };
-        let (line, is_met) = part(&mut bench).context(name)?;
-        println!("{name}: {line}");
-        results.push((name, if is_met { Ok(line) } else { Err(anyhow!("missed its target: {line}")) }));
+        results.push((name, report(name, part(&mut bench).context(name)?)));
     }
     work_dir.finish(&results)
 }

@@ -2,6 +2,7 @@
 //! its two sides, so that drift of the machine affects both alike.
 
 use super::blocks::{self, FileAccess, RunParams};
+use super::finding::{Finding, report};
 use super::systems::ceph::Ceph;
 use crate::compare::table::median;
 use anyhow::{Context, Result, ensure};
@@ -28,9 +29,6 @@ const FIRST_WRITES: [(u32, u32); 2] = [(1, 300), (16, 1500)];
 /// In MiB per second.
 const BACKUP_RATE: u32 = 100;
 const BUDGET_MS: u32 = 5000;
-
-/// A result line, and whether it meets its target.
-type Finding = (String, bool);
 
 struct Bench {
     c: ManualCluster,
@@ -62,9 +60,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let mut bench = Bench { c, rounds: a.rounds.unwrap_or(5), mib: a.size.unwrap_or(1024), rng: Rng::seeded(a.seed) };
     let mut results = Vec::new();
     for (name, part) in parts.into_iter().filter(|(name, _)| a.is_selected(name)) {
-        let (line, is_met) = part(&mut bench).context(name)?;
-        println!("{name}: {line}");
-        results.push((name, if is_met { Ok(line) } else { Err(anyhow::anyhow!("missed its target: {line}")) }));
+        results.push((name, report(name, part(&mut bench).context(name)?)));
     }
     drop(bench);
     work_dir.finish(&results)
