@@ -73,6 +73,7 @@ const END_TO_END: &[Requirement] = &[
     ("corosync", "corosync", "comparing HA outages"),
     ("pacemakerd", "pacemaker", "comparing HA outages"),
     ("crm_mon", "pacemaker-cli-utils", "comparing HA outages"),
+    ("/usr/share/doc/libfaketime/copyright", "libfaketime", "clock jumps on test hosts"),
     ("tmux", "tmux", "terminal tests"),
     ("/usr/share/doc/python3-venv", "python3-venv", "REST API tests"),
     ("promtool", "prometheus", "alert tests"),

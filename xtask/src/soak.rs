@@ -58,6 +58,7 @@ const TESTS: &[(&str, Run)] = &[
     ("scenarios", Sim("scenarios")),
     ("images", Sim("images --count 50000")),
     ("mutants", Sim("mutants --limit 2000 --images 50000")),
+    ("everything", EndToEnd("everything")),
     // Faults.
     ("bit-rot", EndToEnd("bit-rot")),
     ("client-partition", EndToEnd("client-partition")),

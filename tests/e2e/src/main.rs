@@ -1,6 +1,7 @@
 //! The `e2e` binary: one subcommand for each long end-to-end test.
 #![forbid(unsafe_code)]
 
+mod everything;
 mod faults;
 mod filesystem;
 mod nodes;
@@ -26,6 +27,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Seven hosts use all features at once, under all kinds of faults and an upgrade. It takes an hour by default.
+    #[command(name = "everything")]
+    Everything(Flags),
     /// Scrubbing finds on-disk corruption, and clients never read it.
     #[command(name = "bit-rot")]
     BitRot(Flags),
@@ -275,6 +279,7 @@ fn main() -> ExitCode {
 
 fn run(name: &str, command: Command) -> Result<ExitCode> {
     match command {
+        Command::Everything(flags) => run_test(name, flags, everything::run),
         Command::BitRot(flags) => run_test(name, flags, faults::bit_rot::run),
         Command::ClientPartition(flags) => run_test(name, flags, client_partition::run),
         Command::DiskFull(flags) => run_test(name, flags, faults::disk_full::run),

@@ -2,10 +2,12 @@
 
 use crate::tools::{self, run_in};
 use anyhow::{Context, Result, ensure};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The commit of release 0.1.0, which is at feature level 1.
 pub const FIRST_RELEASE: &str = "a4571e1";
+/// The commit of release 0.2.0, which is at feature level 6.
+pub const SECOND_RELEASE: &str = "0c78f791";
 
 /// Returns the `pstorage` binary of `commit`, building it on first use.
 pub fn binary(commit: &str) -> Result<PathBuf> {
@@ -23,12 +25,7 @@ pub fn build(commit: &str, programs: &[&str]) -> Result<PathBuf> {
     if programs.iter().all(|program| dir.join(program).is_file()) {
         return Ok(dir);
     }
-    let source = dir.join("source");
-    std::fs::create_dir_all(&source)?;
-    let archive = dir.join("source.tar").display().to_string();
-    run_in(tools::workspace(), "git", ["archive", "--output", &archive, commit])
-        .with_context(|| format!("commit {commit} is needed; use a clone with the full history"))?;
-    run_in(&source, "tar", ["-xf", &archive])?;
+    let source = unpack(commit, &dir)?;
     let mut build = tools::cargo();
     build.args(["build", "--release", "--locked", "--workspace"]).current_dir(&source);
     build.args(programs.iter().flat_map(|program| ["--bin", program]));
@@ -38,6 +35,35 @@ pub fn build(commit: &str, programs: &[&str]) -> Result<PathBuf> {
         std::fs::rename(source.join("target/release").join(program), dir.join(program))?;
     }
     std::fs::remove_dir_all(&source)?;
-    std::fs::remove_file(archive)?;
     Ok(dir)
+}
+
+/// Returns the Debian package of `commit`, which that commit's own `cargo xtask deb` builds on first use.
+pub fn package(commit: &str) -> Result<PathBuf> {
+    let (program, dir) = (binary(commit)?, directory(commit)?);
+    let package = dir.join("pstorage.deb");
+    if package.is_file() {
+        return Ok(package);
+    }
+    let source = unpack(commit, &dir)?;
+    let mut build = tools::cargo();
+    build.args(["xtask", "deb", "--program"]).arg(program).current_dir(&source);
+    let output = build.env("CARGO_TARGET_DIR", source.join("target")).output().context("failed to run cargo")?;
+    ensure!(output.status.success(), "packaging commit {commit} failed: {}", String::from_utf8_lossy(&output.stderr));
+    let paths = String::from_utf8_lossy(&output.stdout);
+    std::fs::rename(paths.lines().last().context("`cargo xtask deb` printed no package path")?, &package)?;
+    std::fs::remove_dir_all(&source)?;
+    Ok(package)
+}
+
+/// Extracts the tree of `commit` below `dir`, and returns its root.
+fn unpack(commit: &str, dir: &Path) -> Result<PathBuf> {
+    let source = dir.join("source");
+    std::fs::create_dir_all(&source)?;
+    let archive = dir.join("source.tar").display().to_string();
+    run_in(tools::workspace(), "git", ["archive", "--output", &archive, commit])
+        .with_context(|| format!("commit {commit} is needed; use a clone with the full history"))?;
+    run_in(&source, "tar", ["-xf", &archive])?;
+    std::fs::remove_file(archive)?;
+    Ok(source)
 }

@@ -64,12 +64,14 @@ impl ActiveServer {
 
 /// For each block, the number of its last write that was sent and that was acknowledged.
 struct Versions {
+    /// Precedes the number of the first write.
+    start: u64,
     sent: Vec<AtomicU64>,
     acknowledged: Vec<AtomicU64>,
     stop: AtomicBool,
 }
 
-/// Writes random blocks over NBD, each with its number and a version, and reads others back.
+/// Writes random blocks, each with its number and a version, and reads others back.
 pub struct Writer {
     versions: Arc<Versions>,
     thread: JoinHandle<Result<u64>>,
@@ -87,12 +89,22 @@ fn load(counters: &[AtomicU64]) -> Vec<u64> {
 impl Writer {
     /// The export must be empty. `pause` limits the rate.
     pub fn start(socket: &Path, export: &str, size: usize, pause: Duration) -> Result<Writer> {
-        let (mut client, blocks) = (NbdClient::connect(socket, export)?, size / BLOCK);
+        Ok(Writer::with_client(NbdClient::connect(socket, export)?, size, pause, 1))
+    }
+
+    /// Like [`Self::start`], for any disk. Writers whose seeds differ modulo 256 never write the same content.
+    pub fn with_client(
+        mut client: impl BlockClient + Send + 'static,
+        size: usize,
+        pause: Duration,
+        seed: u64,
+    ) -> Writer {
+        let (blocks, start) = (size / BLOCK, (seed % 256) << 32);
         let zeros = || (0..blocks).map(|_| AtomicU64::new(0)).collect();
-        let versions = Arc::new(Versions { sent: zeros(), acknowledged: zeros(), stop: AtomicBool::new(false) });
-        let (shared, rng) = (versions.clone(), Rng::seeded(1));
+        let versions = Arc::new(Versions { start, sent: zeros(), acknowledged: zeros(), stop: AtomicBool::new(false) });
+        let (shared, rng) = (versions.clone(), Rng::seeded(seed));
         let thread = std::thread::spawn(move || {
-            let mut version = 0;
+            let mut version = start;
             while !shared.stop.load(SeqCst) {
                 version += 1;
                 let first = rng.below(blocks as u64) as usize;
@@ -115,15 +127,20 @@ impl Writer {
                 );
                 std::thread::sleep(pause);
             }
-            Ok(version * 4)
+            Ok((version - start) * 4)
         });
-        Ok(Writer { versions, thread })
+        Writer { versions, thread }
+    }
+
+    /// Returns whether the writer has stopped at an error, which [`Self::finish`] returns.
+    pub fn has_failed(&self) -> bool {
+        self.thread.is_finished()
     }
 
     /// Waits until further writes have been acknowledged.
     pub fn wait_for_progress(&self) -> Result<()> {
         let newest = || load(&self.versions.acknowledged).into_iter().max().unwrap_or(0);
-        let before = newest();
+        let before = newest().max(self.versions.start);
         wait_until("writes", TIMEOUT, || self.thread.is_finished() || newest() > before + 8)?;
         Ok(())
     }
@@ -153,13 +170,24 @@ impl Expected {
         let mut client = NbdClient::connect(socket, export)?;
         for offset in (0..self.low.len() * BLOCK).step_by(READ_SIZE) {
             let data = client.run(Request::Read { offset: offset as u64, length: READ_SIZE as u32 })?;
-            for (block, found) in (offset / BLOCK..).zip(data.chunks(BLOCK)) {
-                let version = found.first_chunk().map_or(0, |word| u64::from_le_bytes(*word)) % (1 << 40);
-                let allowed = self.low[block]..=self.high[block];
-                let is_right = allowed.contains(&version) && found == content(block, version);
-                ensure!(is_right, "block {block} of `{export}` has version {version}, not {allowed:?}");
-                (self.low[block], self.high[block]) = (version, version);
-            }
+            self.verify_range(offset, &data, export)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::verify`], for an image of the whole export.
+    pub fn verify_image(&mut self, image: &[u8], export: &str) -> Result<()> {
+        ensure!(image.len() == self.low.len() * BLOCK, "the image of `{export}` has {} bytes", image.len());
+        self.verify_range(0, image, export)
+    }
+
+    fn verify_range(&mut self, offset: usize, data: &[u8], export: &str) -> Result<()> {
+        for (block, found) in (offset / BLOCK..).zip(data.chunks(BLOCK)) {
+            let version = found.first_chunk().map_or(0, |word| u64::from_le_bytes(*word)) % (1 << 40);
+            let allowed = self.low[block]..=self.high[block];
+            let is_right = allowed.contains(&version) && found == content(block, version);
+            ensure!(is_right, "block {block} of `{export}` has version {version}, not {allowed:?}");
+            (self.low[block], self.high[block]) = (version, version);
         }
         Ok(())
     }

@@ -80,6 +80,11 @@ impl IscsiClient {
     pub fn connect_as(initiator: &str, portal: SocketAddr, iqn: &str, lun: u8) -> Result<IscsiClient> {
         let socket = TcpStream::connect(portal).with_context(|| format!("failed to connect to {portal}"))?;
         socket.set_read_timeout(Some(TIMEOUT))?;
+        IscsiClient::log_in(socket, initiator, iqn, lun)
+    }
+
+    /// Like [`Self::connect_as`], on a connected socket.
+    pub fn log_in(socket: TcpStream, initiator: &str, iqn: &str, lun: u8) -> Result<IscsiClient> {
         socket.set_nodelay(true)?;
         let (channel, in_flight, attentions) = (Channel::new(socket), BTreeMap::new(), Vec::new());
         let mut client =

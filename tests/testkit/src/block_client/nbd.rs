@@ -1,8 +1,9 @@
-//! An NBD client for Unix sockets, with simple replies.
+//! An NBD client with simple replies.
 
 use super::{BlockClient, Channel, Request, TIMEOUT, number};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
@@ -18,8 +19,8 @@ const CMD_TRIM: u16 = 4;
 const CMD_FLAG_FUA: u16 = 1;
 
 /// A connection to one export.
-pub struct NbdClient {
-    channel: Channel<UnixStream>,
+pub struct NbdClient<S = UnixStream> {
+    channel: Channel<S>,
     /// The length of the data in each outstanding reply.
     in_flight: BTreeMap<u16, u32>,
 }
@@ -30,6 +31,13 @@ impl NbdClient {
         let socket =
             UnixStream::connect(socket).with_context(|| format!("failed to connect to `{}`", socket.display()))?;
         socket.set_read_timeout(Some(TIMEOUT))?;
+        NbdClient::open(socket, export)
+    }
+}
+
+impl<S: Read + Write> NbdClient<S> {
+    /// Opens `export` on a connected socket.
+    pub fn open(socket: S, export: &str) -> Result<NbdClient<S>> {
         let mut channel = Channel::new(socket);
         ensure!(channel.receive(18)?.starts_with(b"NBDMAGICIHAVEOPT"), "the server does not speak newstyle NBD");
         channel.queue(&[&FIXED_NEWSTYLE_WITHOUT_ZEROES.to_be_bytes(), b"IHAVEOPT", &OPT_EXPORT_NAME.to_be_bytes()]);
@@ -57,7 +65,7 @@ impl NbdClient {
     }
 }
 
-impl BlockClient for NbdClient {
+impl<S: Read + Write> BlockClient for NbdClient<S> {
     fn submit(&mut self, tag: u16, request: Request<'_>) {
         let (command, flags, offset, length, data) = match request {
             Request::Read { offset, length } => (CMD_READ, 0, offset, length, &[][..]),

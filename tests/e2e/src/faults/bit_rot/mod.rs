@@ -3,7 +3,7 @@
 
 mod load;
 mod offline;
-mod online;
+pub mod online;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
