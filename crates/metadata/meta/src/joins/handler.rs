@@ -148,7 +148,9 @@ impl JoinHandler<'_> {
         for (chunk, join) in &mut self.joins.driven {
             let cs = join.member.cs;
             let lost = self.servers.is_dead(self.cx, cs) || self.servers.is_leaving(cs);
-            if lost || now.since(join.since) >= JOIN_TIMEOUT {
+            // Without sources, the server would spend its whole recovery rate on retries.
+            let is_deleted = self.cx.state.chunk(*chunk).is_none();
+            if lost || is_deleted || now.since(join.since) >= JOIN_TIMEOUT {
                 cancel.push(*chunk);
                 continue;
             }

@@ -189,3 +189,14 @@ fn a_repair_that_keeps_failing_is_reported() {
     assert_eq!(c.advance(200), [Task::Job(wire::jobs::Job::Replicate)]);
     assert_eq!(c.events(Kind::TaskFailing), ["replicate"]);
 }
+
+#[test]
+fn a_repair_ends_with_its_chunk() {
+    let mut c = Cluster::new();
+    c.add_server();
+    c.advance(30);
+    assert_eq!((c.leader.state().joining().len(), c.leader.tasks_in_progress()), (1, 1));
+    c.call(MetaOp::Unlink { parent: ROOT, name: "f".into(), keep: false });
+    c.advance(5);
+    assert_eq!((c.leader.state().joining().len(), c.leader.tasks_in_progress()), (0, 0));
+}
