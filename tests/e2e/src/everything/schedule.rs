@@ -21,7 +21,9 @@ pub const KINDS: [&str; 13] = [
 ];
 /// In seconds. They lie on both sides of the node lease, the session timeout and the limit for an outage.
 const DURATIONS: [u64; 10] = [1, 2, 3, 5, 8, 8, 15, 20, 40, 70];
-const CLOCK_OFFSETS: [i64; 6] = [-31_536_000, -86_400, -90, 90, 86_400, 31_536_000];
+const DAY: i64 = 86_400;
+/// A host that is a year ahead would find all certificates expired.
+const CLOCK_OFFSETS: [i64; 6] = [-365 * DAY, -DAY, -90, 90, DAY, 90 * DAY];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Fault {
