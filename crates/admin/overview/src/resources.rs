@@ -11,7 +11,11 @@ use terminal::table::{Cell, Table};
 pub fn status_of(snapshot: &Snapshot) -> Option<Status> {
     let mut view = View::default();
     view.apply(snapshot.ha.clone()?, ha_cli::parse);
-    Some(Status::new(&view, ha_cli::present()))
+    let mut status = Status::new(&view, ha_cli::present());
+    let nodes = snapshot.nodes.iter().flat_map(|overview| &overview.nodes);
+    let warnings = Vec::from_iter(nodes.filter_map(|node| ha_cli::enrolment_warning(&view, &status, node)));
+    status.warnings.extend(warnings);
+    Some(status)
 }
 
 fn count(status: &Status, state: State) -> usize {

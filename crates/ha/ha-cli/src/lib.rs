@@ -21,7 +21,7 @@ mod what_if;
 pub use crm::CrmTool;
 pub use explain::placement_json;
 pub use ha_control::present;
-pub use ha_control::store::parse;
+pub use ha_control::store::{enrolment_warning, parse};
 pub use manage::describe_outcome;
 pub use status::status_json;
 pub use verify::{CrmVerify, EXIT_INVALID, EXIT_USAGE};

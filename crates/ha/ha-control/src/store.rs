@@ -32,6 +32,19 @@ const ENROLMENT_TIME_NS: i64 = 5_000_000_000;
 /// More would not fit into a node's report.
 const INSTANCES_MAX: usize = 1000;
 
+/// Returns a code and a message if the node's agent is online, but its manager no longer takes part.
+pub fn enrolment_warning(view: &View, status: &Status, node: &NodeInfo) -> Option<(&'static str, String)> {
+    let name = &node.name;
+    let enrolled_by = host::clock::wall_base().saturating_add_unsigned(host::clock::now().0) - ENROLMENT_TIME_NS;
+    let is_offline =
+        view.nodes.contains_key(name) && status.nodes.iter().any(|own| own.name == *name && !own.is_online);
+    let text = format!(
+        "{name} gets no resources although its agent is online: its HA manager is stopped, or waits for a dead mount or a \
+         gateway to return after a fence; see the manager's log on that node"
+    );
+    (node.state == NodeState::Online && node.since < enrolled_by && is_offline).then_some(("ha-not-enrolled", text))
+}
+
 /// Reads a stored configuration, and adds the cluster's nodes to it.
 pub fn parse(xml: &str, nodes: &[&str]) -> Result<Configuration, String> {
     let cib::Document { cluster, findings } = cib::read(xml.as_bytes()).map_err(|error| error.to_string())?;
@@ -102,23 +115,17 @@ impl Store {
     /// What the HA store does not show about the nodes. Returns codes and messages.
     pub fn node_warnings(&mut self) -> Vec<(&'static str, String)> {
         let nodes = self.leader.overview().map(|overview| overview.nodes).unwrap_or_default().into_iter();
-        let offline =
-            Vec::from_iter(self.status().nodes.into_iter().filter(|node| !node.is_online).map(|node| node.name));
-        let enrolled_by = host::clock::wall_base().saturating_add_unsigned(host::clock::now().0) - ENROLMENT_TIME_NS;
-        let warning = |NodeInfo { name, state, fenced_by_operator, since, .. }| {
-            if fenced_by_operator {
-                let text = format!(
-                    "{name} was fenced by an operator or after a failed stop (see `pstorage ha history`); once it is in order, \
-                     run `pstorage node unfence {name}`"
-                );
-                return Some(("ha-fenced-node", text));
+        let status = self.status();
+        let warning = |node: NodeInfo| {
+            if !node.fenced_by_operator {
+                return enrolment_warning(&self.view, &status, &node);
             }
+            let name = node.name;
             let text = format!(
-                "{name} gets no resources although its agent is online: its HA manager is stopped, or waits for a dead mount or \
-                 a gateway to return after a fence; see the manager's log on that node"
+                "{name} was fenced by an operator or after a failed stop (see `pstorage ha history`); once it is in order, \
+                 run `pstorage node unfence {name}`"
             );
-            (state == NodeState::Online && since < enrolled_by && offline.contains(&name))
-                .then_some(("ha-not-enrolled", text))
+            Some(("ha-fenced-node", text))
         };
         nodes.filter(|node| self.view.nodes.contains_key(&node.name)).filter_map(warning).collect()
     }

@@ -113,6 +113,7 @@ fn a_node_gets_no_resources_until_its_gateways_have_returned() -> Result<()> {
     c.process("b")?.wait_for("a gateway has not returned", 0, TIMEOUT)?;
     let status = wait_json(&c, "ha status", |status| status["warnings"].to_string().contains("ha-not-enrolled"))?;
     ensure!(!is_eligible(&status), "{status}");
+    c.wait_status("the same warning", |status| status["warnings"].to_string().contains("ha-not-enrolled"))?;
     c.process("vhost")?.signal(Signal::SIGCONT)?;
     wait_json(&c, "ha status", is_eligible)?;
 
