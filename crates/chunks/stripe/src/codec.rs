@@ -1,11 +1,19 @@
 //! Computes a shard from others. The code works on columns of 64 bytes, so any blocks can be coded together.
+//!
+//! The code is linear: each shard is a sum of multiples of any k others. The library's decoder finds those factors once. Applying
+//! them is several times as fast as its transforms, which are made for thousands of shards.
 
 use bytes::Bytes;
-use reed_solomon_simd::{Error, ReedSolomonDecoder, ReedSolomonEncoder};
+use reed_solomon_simd::engine::{DefaultEngine, Engine, GF_MODULUS, GfElement, tables, utils};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use types::{BLOCK, Scheme};
 
 const BLOCK_BYTES: usize = BLOCK as usize;
+/// A column has the low bytes of 32 field elements, and then their high bytes.
+const COLUMN: usize = 64;
+/// Beyond this many sets of factors, all are forgotten.
+const FACTORS_MAX: usize = 4096;
 
 /// The same positions of one shard.
 #[derive(Clone, Debug)]
@@ -23,11 +31,15 @@ pub struct Decoding {
     pub shards: BTreeMap<usize, Shard>,
 }
 
-/// Keeps the library's buffers between uses.
+/// The shards that make up another, each with the logarithm of its factor.
+type Factors = Vec<(usize, GfElement)>;
+
 #[derive(Default)]
 pub struct Codec {
-    encoder: Option<ReedSolomonEncoder>,
-    decoder: Option<ReedSolomonDecoder>,
+    /// Created on first use, because its tables take 8 MiB.
+    engine: Option<DefaultEngine>,
+    /// By the scheme, the target and the known shards.
+    factors: BTreeMap<(Scheme, usize, Vec<usize>), Factors>,
 }
 
 impl Codec {
@@ -42,49 +54,63 @@ impl Codec {
             let end = (start..blocks).find(|at| !is_alike(at)).unwrap_or(blocks);
             let bytes = start * BLOCK_BYTES..end * BLOCK_BYTES;
             let known = intact_at(start).map(|(number, shard)| Some((*number, shard.data.get(bytes.clone())?)));
-            self.compute(*scheme, *target, known.collect::<Option<_>>()?, &mut out[bytes]).ok()??;
+            self.compute(*scheme, *target, known.collect::<Option<_>>()?, &mut out[bytes])?;
             start = end;
         }
         Some(())
     }
 
-    fn compute(
-        &mut self,
-        scheme: Scheme,
-        target: usize,
-        known: BTreeMap<usize, &[u8]>,
-        out: &mut [u8],
-    ) -> Result<Option<()>, Error> {
-        let (data, parity, length) = (usize::from(scheme.data), usize::from(scheme.parity), out.len());
+    fn compute(&mut self, scheme: Scheme, target: usize, known: BTreeMap<usize, &[u8]>, out: &mut [u8]) -> Option<()> {
         if let Some(shard) = known.get(&target) {
             out.copy_from_slice(shard);
-            return Ok(Some(()));
+            return Some(());
         }
-        let mut restored = None;
-        if known.range(..data).count() < data {
-            let decoder = match &mut self.decoder {
-                Some(decoder) => decoder.reset(data, parity, length).map(|()| decoder)?,
-                none => none.insert(ReedSolomonDecoder::new(data, parity, length)?),
-            };
-            for (number, shard) in known.iter().take(data) {
-                match number.checked_sub(data) {
-                    None => decoder.add_original_shard(*number, shard)?,
-                    Some(number) => decoder.add_recovery_shard(number, shard)?,
-                }
+        if self.factors.len() >= FACTORS_MAX {
+            self.factors.clear();
+        }
+        let sources = Vec::from_iter(known.keys().copied().take(scheme.data.into()));
+        let factors = match self.factors.entry((scheme, target, sources)) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let factors = find_factors(scheme, target, &entry.key().2)?;
+                entry.insert(factors)
             }
-            restored = Some(decoder.decode()?);
-        }
-        let original = |number| known.get(&number).copied().or_else(|| restored.as_ref()?.restored_original(number));
-        if target < data {
-            return Ok(original(target).map(|shard| out.copy_from_slice(shard)));
-        }
-        let encoder = match &mut self.encoder {
-            Some(encoder) => encoder.reset(data, parity, length).map(|()| encoder)?,
-            none => none.insert(ReedSolomonEncoder::new(data, parity, length)?),
         };
-        (0..data).filter_map(original).try_for_each(|shard| encoder.add_original_shard(shard))?;
-        Ok(encoder.encode()?.recovery(target - data).map(|shard| out.copy_from_slice(shard)))
+        let engine = self.engine.get_or_insert_with(DefaultEngine::new);
+        // One block at a time stays in the CPU's cache. a·x + b·y is computed in place as (x·(a/b) + y)·b.
+        for (number, block) in out.chunks_mut(BLOCK_BYTES).enumerate() {
+            let sum = block.as_chunks_mut::<COLUMN>().0;
+            for (nth, (source, factor)) in factors.iter().enumerate() {
+                let columns = known[source][number * BLOCK_BYTES..][..BLOCK_BYTES].as_chunks().0;
+                if nth == 0 {
+                    sum.copy_from_slice(columns)
+                } else {
+                    utils::xor(sum, columns)
+                }
+                let next = factors.get(nth + 1).map_or(0, |(_, next)| *next);
+                engine.mul(sum, if *factor >= next { factor - next } else { GF_MODULUS - (next - factor) });
+            }
+        }
+        Some(())
     }
+}
+
+/// Computes the target from one column of each source, in which the nth source has 1 as its nth element and zeros elsewhere.
+fn find_factors(scheme: Scheme, target: usize, sources: &[usize]) -> Option<Factors> {
+    let (data, parity) = (usize::from(scheme.data), usize::from(scheme.parity));
+    let unit = |nth: usize| Vec::from_iter((0..COLUMN).map(|at| u8::from(at == nth)));
+    let mut originals = BTreeMap::from_iter(sources.iter().enumerate().map(|(nth, source)| (*source, unit(nth))));
+    let recovery = originals.split_off(&data).into_iter().map(|(source, column)| (source - data, column));
+    let restored = reed_solomon_simd::decode(data, parity, originals.clone(), recovery).ok()?;
+    originals.extend(restored);
+    let column = match target.checked_sub(data) {
+        None => originals.remove(&target)?,
+        Some(nth) => reed_solomon_simd::encode(data, parity, originals.values()).ok()?.into_iter().nth(nth)?,
+    };
+    // None is zero, because any k shards are independent.
+    let element = |nth: usize| GfElement::from_le_bytes([column[nth], column[nth + COLUMN / 2]]);
+    let log = &tables::get_exp_log().log;
+    Some(sources.iter().enumerate().map(|(nth, source)| (*source, log[usize::from(element(nth))])).collect())
 }
 
 #[cfg(test)]
@@ -119,11 +145,12 @@ mod tests {
 
     #[test]
     fn any_shard_comes_from_any_sufficient_others() {
-        let scheme = Scheme { data: 4, parity: 2 };
-        let all = stripe(scheme);
-        for (target, other) in (0..6).flat_map(|a| (0..6).map(move |b| (a, b))) {
-            let left = all.clone().into_iter().filter(|(number, _)| ![target, other].contains(number));
-            assert_eq!(compute(scheme, target, left.collect()).unwrap(), all[&target].data, "{target} and {other}");
+        for scheme in [(4, 2), (2, 4), (16, 3)].map(|(data, parity)| Scheme { data, parity }) {
+            let all = stripe(scheme);
+            for (target, other) in all.keys().flat_map(|a| all.keys().map(move |b| (*a, *b))) {
+                let left = all.clone().into_iter().filter(|(number, _)| ![target, other].contains(number));
+                assert_eq!(compute(scheme, target, left.collect()).unwrap(), all[&target].data, "{target} and {other}");
+            }
         }
     }
 
