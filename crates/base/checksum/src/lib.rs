@@ -16,6 +16,11 @@ pub fn crc32c(data: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(data)
 }
 
+/// Returns the CRC32C of each block of `data`.
+pub fn crc32c_of_blocks(data: &[u8], block_bytes: u32) -> Vec<u32> {
+    data.chunks(block_bytes as usize).map(crc32c).collect()
+}
+
 /// Returns the CRC32C of the concatenation of `parts`.
 pub fn crc32c_vectored(parts: &[&[u8]]) -> u32 {
     let mut d = Digest::new(CrcAlgorithm::Crc32Iscsi);

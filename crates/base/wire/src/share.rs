@@ -160,11 +160,11 @@ impl ShareMsg {
     }
     /// Sets the payload and computes its checksums.
     pub fn with_payload(self, payload: Bytes) -> ShareMsg {
-        ShareMsg { crcs: crcs(&payload), payload, ..self }
+        ShareMsg { crcs: checksum::crc32c_of_blocks(&payload, BLOCK), payload, ..self }
     }
     /// Whether the payload matches its checksums.
     pub fn is_intact(&self) -> bool {
-        crcs(&self.payload) == self.crcs
+        checksum::crc32c_of_blocks(&self.payload, BLOCK) == self.crcs
     }
     /// Attaches a frame's payload to its decoded message. Fails if the number of checksums does not match the payload
     /// length.
@@ -174,8 +174,4 @@ impl ShareMsg {
         }
         Ok(ShareMsg { payload, ..self })
     }
-}
-
-fn crcs(payload: &Bytes) -> Vec<u32> {
-    payload.chunks(BLOCK as usize).map(checksum::crc32c).collect()
 }

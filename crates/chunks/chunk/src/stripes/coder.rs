@@ -1,6 +1,6 @@
 //! Runs the erasure code. A decoding takes too long for the event loop, so the process hands it to other threads.
 
-use super::{Blocks, checksums};
+use super::Blocks;
 use host::buffer::AlignedBuf;
 use stripe::{Codec, Decoding};
 use types::BLOCK;
@@ -29,7 +29,7 @@ impl Coding {
 
     fn run(self, codec: &mut Codec) -> Coded {
         let mut out = AlignedBuf::zeroed(self.blocks * BLOCK as usize);
-        let crcs = codec.decode(&self.decoding, &mut out).map(|()| checksums(&out));
+        let crcs = codec.decode(&self.decoding, &mut out).map(|()| checksum::crc32c_of_blocks(&out, BLOCK));
         Coded { id: self.id, blocks: crcs.map(|crcs| (out.freeze(), crcs)) }
     }
 }

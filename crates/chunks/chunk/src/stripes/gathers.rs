@@ -1,7 +1,7 @@
 //! Gets blocks of one shard from the servers of its stripe, by decoding if necessary.
 
 use super::coder::{Coded, Coder};
-use super::{Blocks, Ids, checksums};
+use super::{Blocks, Ids};
 use crate::replicas::Context;
 use crate::work::ShardRead;
 use marks::coverage_point;
@@ -116,7 +116,9 @@ impl Gathers {
                     *running = None;
                     self.coder.start(id, wanted.positions.len(), decoding);
                 }
-                Step::Found(data) => return self.finish(id, Ok((data.clone(), checksums(&data)))),
+                Step::Found(data) => {
+                    return self.finish(id, Ok((data.clone(), checksum::crc32c_of_blocks(&data, BLOCK))));
+                }
                 Step::Failed { is_corrupt: true } => return self.finish(id, Err(Refusal::BadCrc)),
                 Step::Failed { is_corrupt: false } => return self.finish(id, Err(Refusal::Starting)),
             }
@@ -145,7 +147,8 @@ impl Gathers {
         let shard = match reply {
             VersionMsg::Data(VersionData { crcs, payload, .. }) => {
                 let matches = |(found, stored)| found == stored || !cx.cfg.rules.decoding_verifies_checksums;
-                let is_intact = Vec::from_iter(checksums(&payload).into_iter().zip(crcs).map(matches));
+                let is_intact =
+                    Vec::from_iter(checksum::crc32c_of_blocks(&payload, BLOCK).into_iter().zip(crcs).map(matches));
                 if is_intact.contains(&false) {
                     coverage_point!("stripes.corrupt-shard-skipped");
                     let report = IntegrityMsg::SuspectedCorruption { chunk, offset: 0, length: BLOCK };

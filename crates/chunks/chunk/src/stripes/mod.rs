@@ -34,10 +34,6 @@ const OWN_ID: u64 = 1 << 63;
 /// Whole blocks with their checksums.
 type Blocks = (Bytes, Vec<u32>);
 
-fn checksums(data: &[u8]) -> Vec<u32> {
-    data.chunks(types::BLOCK as usize).map(checksum::crc32c).collect()
-}
-
 /// Gives each request a range of ids: one for each shard that it may go to.
 struct Ids(u64);
 

@@ -1,8 +1,8 @@
 //! Answers the requests for a stripe's content, and those of other servers for a shard.
 
+use super::Blocks;
 use super::gathers::{Gathers, Purpose, Wanted};
 use super::shards::Shards;
-use super::{Blocks, checksums};
 use crate::replicas::Context;
 use crate::work::{ShardRead, StripeWork, Work};
 use bytes::Bytes;
@@ -44,7 +44,7 @@ pub(super) fn serve(
             }
             _ => {
                 let data = Bytes::from(manifest.encode());
-                reply(cx, &read, Ok((data.clone(), checksums(&data))));
+                reply(cx, &read, Ok((data.clone(), checksum::crc32c_of_blocks(&data, BLOCK))));
                 Ok(true)
             }
         }

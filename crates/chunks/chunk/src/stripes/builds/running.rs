@@ -7,7 +7,7 @@ use crate::replicas::Context;
 use crate::resync::Resync;
 use crate::stripes::gathers::Gathers;
 use crate::stripes::shards::allocated;
-use crate::stripes::{Blocks, Rebuilt, checksums};
+use crate::stripes::{Blocks, Rebuilt};
 use crate::work::{AfterPatch, StripeWork, Work};
 use chunk_store::{Done, Extent, StoreError, Version};
 use marks::coverage_point;
@@ -305,7 +305,7 @@ impl Running {
             piece.split_off(most as usize).into_iter().for_each(|rest| self.todo.push_front(rest));
             let sources = match &piece.origin {
                 Origin::Known(data) => {
-                    let blocks = (data.clone(), checksums(data));
+                    let blocks = (data.clone(), checksum::crc32c_of_blocks(data, BLOCK));
                     self.fetched.push_back((piece, blocks));
                     return Ok(true);
                 }
