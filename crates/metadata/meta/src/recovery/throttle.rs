@@ -13,9 +13,11 @@ use wire::settings::LATENCY_GROWTH;
 const ADJUST_INTERVAL: Nanos = Nanos::from_secs(1);
 /// Maximum age of the activity that a client's report may reflect.
 const REPORT_LAG: Nanos = Nanos::from_secs(RECENT_SECS + 2);
-/// Initial cluster-wide rate limit, in bytes per second.
-const INITIAL_RATE: u64 = 32 << 20;
-/// Minimum cluster-wide rate limit, so that redundancy is restored regardless of client latency.
+/// Up to this many resyncing servers share the rate. Each further one gets as much as they do.
+const SHARING_SERVERS: u64 = 8;
+/// The rate with which each recovery starts, in bytes per second. The effect of a higher one is known only seconds later.
+const INITIAL_RATE: u64 = 24 << 20;
+/// Minimum rate, so that redundancy is restored regardless of client latency.
 const MIN_RATE: u64 = 12 << 20;
 
 /// The feedback controller for the recovery rate.
@@ -27,6 +29,8 @@ pub(super) struct Throttle {
     baselines: BTreeMap<(SessionId, usize), u64>,
     /// Until this time, client reports are affected by recovery and do not represent the baseline.
     disturbed_until: Nanos,
+    /// Some chunks lack replicas. Writes to them are faster than they will be once the replicas have begun to join.
+    is_degraded: bool,
     next: Nanos,
     /// Bytes used since the last adjustment.
     used: u64,
@@ -41,6 +45,7 @@ impl Default for Throttle {
             active: false,
             baselines: BTreeMap::new(),
             disturbed_until: Nanos::ZERO,
+            is_degraded: false,
             next: Nanos::ZERO,
             used: 0,
             resyncing_servers: 0,
@@ -51,11 +56,16 @@ impl Default for Throttle {
 impl Throttle {
     /// Returns the cluster-wide rate limit in bytes per second, or `None` if there is no limit.
     pub fn rate_limit(&self) -> Option<u64> {
-        self.active.then_some(self.rate)
+        self.active.then_some(self.total_rate())
     }
     /// Returns the rate limit for one server.
     pub fn rate_limit_per_server(&self) -> Option<u64> {
-        self.rate_limit().map(|rate| rate / self.resyncing_servers.max(1))
+        // Until the next sweep, it is not known how many will start.
+        let sharing = if self.resyncing_servers == 0 { SHARING_SERVERS / 2 } else { self.resyncing_servers };
+        self.active.then_some(self.rate / sharing.min(SHARING_SERVERS))
+    }
+    fn total_rate(&self) -> u64 {
+        (self.rate / SHARING_SERVERS).saturating_mul(self.resyncing_servers).max(self.rate)
     }
     /// Accounts for fetched bytes, or for started work of equivalent cost.
     pub fn charge(&mut self, bytes: u64) {
@@ -74,10 +84,10 @@ impl Throttle {
                 let baseline = self.baselines.entry((session, kind)).or_insert(first);
                 if quiet {
                     // Raise the baseline slowly, so that one bad second does not distort it.
-                    *baseline = if p99 < *baseline {
-                        (*baseline + p99) / 2
-                    } else {
-                        (*baseline * 7 + p99.min(*baseline * 2)).div_ceil(8)
+                    *baseline = match p99 < *baseline {
+                        true if self.is_degraded => *baseline,
+                        true => (*baseline + p99) / 2,
+                        false => (*baseline * 7 + p99.min(*baseline * 2)).div_ceil(8),
                     };
                 } else if self.rate == MIN_RATE {
                     // Latency that stays high at the minimum rate has another cause, such as other load.
@@ -94,7 +104,7 @@ impl Throttle {
             // The effect is reported seconds later, so the steps get smaller near the target. Holding the rate there
             // keeps time estimates stable.
             let percent = match (sum / weights) as u64 * 100 / limit {
-                0..50 if used < self.rate / 2 => 100,
+                0..50 if used < self.total_rate() / 2 => 100,
                 0..20 => 120,
                 20..50 => 110,
                 50..75 => 100,
@@ -102,6 +112,8 @@ impl Throttle {
                 100.. => 75,
             };
             self.rate = (self.rate.saturating_mul(percent) / 100).max(MIN_RATE);
+        } else if now >= self.disturbed_until {
+            self.rate = INITIAL_RATE;
         }
     }
 
@@ -111,6 +123,7 @@ impl Throttle {
         let resyncing: BTreeSet<CsId> =
             cx.state.joining().filter_map(|c| Some(cx.state.chunk(c)?.view.joiner?.cs)).chain(builders).collect();
         self.resyncing_servers = resyncing.len() as u64;
+        self.is_degraded = cx.state.degraded().len() > 0;
         if !resyncing.is_empty() {
             self.disturbed_until = now + REPORT_LAG;
         }
@@ -154,5 +167,20 @@ mod tests {
         );
         assert_eq!(settled_rate(100, |_| 900_000), Some(MIN_RATE >> 20), "the rate never drops below the minimum");
         assert_eq!((settled_rate(100, |_| 0), settled_rate(0, |_| 5000)), (None, None));
+    }
+
+    #[test]
+    fn each_recovery_starts_slowly_and_the_limit_grows_with_the_servers() {
+        let mut t = Throttle { rate: 1 << 30, ..Throttle::default() };
+        t.step(
+            Nanos::ZERO,
+            100,
+            [(SessionId(5), Load { writes: 9000, p99: [1000, 0], ..Load::default() })].into_iter(),
+        );
+        let mut limits = |servers| {
+            t.resyncing_servers = servers;
+            [t.rate_limit(), t.rate_limit_per_server()].map(|rate| rate.unwrap() >> 20)
+        };
+        assert_eq!([limits(1), limits(8), limits(80)], [[24, 24], [24, 3], [240, 3]]);
     }
 }
