@@ -147,7 +147,10 @@ const TESTS: &[(&str, Run)] = &[
     ("upgrade", EndToEnd("upgrade")),
     // A release build checks 1,500 random topologies instead of 60.
     ("placement", Cargo("test --release --package placement --lib -- --nocapture")),
-    ("large-cluster", Cargo("test --release --package meta --test large_cluster -- --ignored --nocapture")),
+    (
+        "large-cluster",
+        Cargo("test --release --package meta --test large_cluster -- --ignored --nocapture --test-threads 1"),
+    ),
     ("large-store", Cargo("test --release --package chunk-store --test paged -- --ignored --nocapture")),
     ("guest", Cargo("test --package blockdev --package guest -- --ignored")),
     ("iscsi-files", Cargo("test --package iscsi --test iscsi -- --ignored --nocapture")),

@@ -64,7 +64,7 @@ impl Trash {
                 bytes: bytes(c.chunk),
                 file_end: c.file_end,
                 removed: c.mtime,
-                index: label.map(|label| label.index).or_else(|| meta_state::overlay_index(c.ver)),
+                index: label.map(|label| label.index).or_else(|| meta_state::overlay_index(c.chunk, c.ver)),
                 shard: label.map(|_| c.truncate_gen as usize),
             })
             .collect();

@@ -487,6 +487,11 @@ pub enum FromMds {
         chunks: Vec<ChunkGrant>,
         stripes: Vec<StripeLocation>,
     },
+    /// Replaces `Mapped` if the file has nothing from the first requested index up to `end`, which lies beyond the request.
+    /// With `has_stripes`, it also has the guarantee of `MappedWithStripes`.
+    MappedHole { ino: InodeId, epoch: LeaseEpoch, id: u64, end: u32, has_stripes: bool },
+    /// The chunk at `index` has a joining replica. The writer drives the join, so it has to map the chunk.
+    JoinBegun { ino: InodeId, epoch: LeaseEpoch, index: u32 },
 }
 
 impl FromMds {

@@ -295,6 +295,9 @@ impl Msg {
             | Msg::ToMds(ToMds::Meta { op: MetaOp::SetEncoding { .. }, .. })
             | Msg::ToMds(ToMds::Remove { op: MetaOp::SetEncoding { .. }, .. })
             | Msg::FromMds(FromMds::MappedWithStripes { .. }) => Features::ERASURE_CODING,
+            Msg::MdsToCs(MdsToCs::FenceSessionInParts { .. })
+            | Msg::CsToMds(CsToMds::SessionFencedPart { .. })
+            | Msg::FromMds(FromMds::MappedHole { .. } | FromMds::JoinBegun { .. }) => Features::LARGE_FILES,
             Msg::FromMds(FromMds::MetaOk { outcome: Ok(outcome), .. }) if outcome.has_stripes() => {
                 Features::ERASURE_CODING
             }

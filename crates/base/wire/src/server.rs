@@ -205,6 +205,8 @@ pub enum CsToMds {
         /// Blocked sessions of which the replica still has every record that it ever accepted.
         sessions: Vec<SessionId>,
     },
+    /// The reply to `FenceSessionInParts`, unless it is the last. The list continues after the last chunk in `reports`.
+    SessionFencedPart { session: SessionId, epoch: LeaseEpoch, reports: Vec<ReplicaReport> },
 }
 
 /// Messages from a metadata server to a chunk server.
@@ -379,4 +381,6 @@ pub enum MdsToCs {
     /// `FenceSession` from [`WITNESS_LEVEL`]. Before it replies, the server also stores which replicas have all that they
     /// accepted from the session on disk.
     WitnessSession { session: SessionId, epoch: LeaseEpoch, dead: bool },
+    /// `WitnessSession` for a server with many replicas. The reply lists at most `limit` of those after the chunk `after`.
+    FenceSessionInParts { session: SessionId, epoch: LeaseEpoch, dead: bool, after: ChunkId, limit: u32 },
 }

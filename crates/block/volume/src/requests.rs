@@ -14,9 +14,6 @@ use types::{InodeId, Nanos};
 use wire::names::MetaError;
 use wire::volume::ATTACHED_BYTE;
 
-/// The most bytes that one extent query covers, which bounds the size of its reply.
-const EXTENTS_RANGE_MAX: u64 = 1 << 30;
-
 /// What a volume's requests have done since it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
@@ -328,9 +325,7 @@ impl Pending {
             (_, Request::Write { offset, data, .. }) => ClientOp::Write { ino, offset, data, buffered: false },
             (_, Request::Discard { offset, length, .. }) => zero(offset, length, true),
             (_, Request::WriteZeroes { offset, length, .. }) => zero(offset, length, false),
-            (_, Request::Extents { offset, length }) => {
-                ClientOp::Extents { ino, offset, length: length.min(EXTENTS_RANGE_MAX) }
-            }
+            (_, Request::Extents { offset, length }) => ClientOp::FirstExtents { ino, offset, length },
         }
     }
 }

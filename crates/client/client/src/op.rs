@@ -113,6 +113,15 @@ pub enum ClientOp {
         /// Length in bytes. The range is clipped to the file size.
         length: u64,
     },
+    /// Like `Extents`, but the answer ends after 1 GiB, or with a hole that extends beyond that.
+    FirstExtents {
+        /// The file to query.
+        ino: InodeId,
+        /// Byte offset.
+        offset: u64,
+        /// Length in bytes. The range is clipped to the file size.
+        length: u64,
+    },
     /// Read bytes. The result is shorter than requested at the end of the file.
     Read {
         /// The file to read.

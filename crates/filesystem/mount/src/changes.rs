@@ -45,6 +45,7 @@ pub(crate) fn change_set(op: &ClientOp, resolve: impl Fn(InodeId, &[u8]) -> Opti
     match op {
         ClientOp::Read { .. }
         | ClientOp::Extents { .. }
+        | ClientOp::FirstExtents { .. }
         | ClientOp::Lock(_)
         | ClientOp::Unwait { .. }
         | ClientOp::Cached { .. }

@@ -162,6 +162,8 @@ impl<K: Kv> State<K> {
         let inode = namespace::live(&self.kv, update.ino).ok_or(MetaError::NotFound)?;
         self.check_held(session, if inode.kind == FileKind::Dir { update.ino } else { inode.parent })?;
         let is_inline = matches!(update.content, Some(NewContent::Inline(_)));
+        let index = self.position().index + 1;
+        self.chunks.continue_truncation(&mut self.kv, update.ino, if is_inline { usize::MAX } else { 0 }, index);
         if is_inline && self.chunks.last_stored(&self.kv, update.ino).is_some() {
             return Err(MetaError::Invalid);
         }

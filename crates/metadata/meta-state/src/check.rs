@@ -60,7 +60,7 @@ impl<K: Kv> State<K> {
             if inode.zero.is_some_and(|(at, _)| !self.is_mapped(ino, at >> inode.layout.chunk_log2)) {
                 return Err(format!("inode {ino}: pending zero range {:?} is not in any chunk", inode.zero));
             }
-            for (index, chunk, c) in self.all_chunks(ino) {
+            for (index, chunk, c) in self.all_chunks(ino).take_while(|_| self.interim_min(ino).is_none()) {
                 if (c.norm, c.min) != (inode.layout.norm, c.effective_min(inode.layout.min)) {
                     return Err(format!("chunk {chunk} at {ino}:{index} has different replica counts than its file"));
                 }

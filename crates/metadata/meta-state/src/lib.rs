@@ -38,8 +38,9 @@ mod trust;
 pub use access::{AccessChange, AccessProgress};
 pub use attachments::{AttachmentRules, Attachments};
 pub use chunks::{
-    AdminState, ChunkRecord, EncodingChange, Loss, MINT_MAX, NewStripe, Origin, Overlap, Place, Redundancy,
-    ReplicaIndex, Server, StripeRecord, StripeTotals, Stripes, first_overlay_version, overlay_index,
+    AdminState, CHANGED_CHUNKS_MAX, ChunkRecord, EncodingChange, Loss, MINT_MAX, NewStripe, Origin, Overlap, Place,
+    Redundancy, ReplicaIndex, Server, StripeRecord, StripeTotals, Stripes, encodable_indexes, is_first_view,
+    overlay_index,
 };
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
 pub use directory_leases::{DirectoryLeases, Holder};

@@ -337,7 +337,10 @@ impl<K: Kv> State<K> {
     }
     /// Returns the orphans of a session. For `SessionId::NONE`, returns the inodes that are being removed.
     pub fn orphans(&self, session: SessionId) -> Vec<InodeId> {
-        namespace::orphans(&self.kv, session).collect()
+        self.first_orphans(session, usize::MAX)
+    }
+    pub fn first_orphans(&self, session: SessionId, count: usize) -> Vec<InodeId> {
+        namespace::orphans(&self.kv, session).take(count).collect()
     }
     pub fn is_orphan_of(&self, session: SessionId, ino: InodeId) -> bool {
         namespace::is_orphan_of(&self.kv, session, ino)

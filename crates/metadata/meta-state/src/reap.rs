@@ -1,19 +1,62 @@
-//! Incremental removal of unreachable inodes and their chunks, including the orphans of ended sessions.
+//! Incremental removal of unreachable inodes and their chunks, including the orphans of ended sessions. Also continues
+//! the changes that affect many chunks.
 
+use crate::chunks::{self, Change};
 use crate::kv::Kv;
 use crate::namespace;
 use crate::restores;
-use crate::router::State;
+use crate::router::{State, chunk_target};
 use crate::sessions;
 use types::{InodeId, SessionId};
+use wire::names::MetaOp;
 
 /// Maximum number of chunks removed in the same command as their inode. [`crate::Command::Reap`] removes the rest.
 pub const REMOVE_CHUNKS_MAX: usize = 64;
+/// This many unfinished changes share the steps of one command.
+const CHANGES_PER_REAP: usize = 8;
 
 impl<K: Kv> State<K> {
     /// Returns true if [`crate::Command::Reap`] has work to do.
     pub fn is_reap_due(&self) -> bool {
-        namespace::orphans(&self.kv, SessionId::NONE).next().is_some() || self.ended_session_with_orphans().is_some()
+        namespace::orphans(&self.kv, SessionId::NONE).next().is_some()
+            || self.ended_session_with_orphans().is_some()
+            || chunks::unfinished(&self.kv).next().is_some()
+    }
+
+    /// Whether a file still has chunks that a truncation has cut off. No client may learn its chunk map meanwhile.
+    pub fn is_truncating(&self, ino: InodeId) -> bool {
+        chunks::is_truncating(&self.kv, ino)
+    }
+
+    /// Whether applying the operation would first remove all those chunks.
+    pub fn awaits_truncation(&self, op: &MetaOp) -> bool {
+        match op {
+            MetaOp::ChangeSnapshots(change) => change.files().into_iter().any(|ino| self.is_truncating(ino)),
+            _ => chunk_target(op).is_some_and(|(ino, _)| self.is_truncating(ino)),
+        }
+    }
+
+    /// Returns the `min` for a file's lease holders, while a layout change has not reached all its chunks. It is never above that
+    /// of a chunk, so a reader collects enough read leases.
+    pub fn interim_min(&self, ino: InodeId) -> Option<u8> {
+        chunks::lowest_min(&self.kv, ino)
+    }
+
+    /// Continues the changes that affect many chunks, by about `steps` chunks in all.
+    fn continue_changes(&mut self, steps: usize, index: u64) {
+        let changes = Vec::from_iter(chunks::unfinished(&self.kv).take(CHANGES_PER_REAP));
+        let count = steps.div_ceil(changes.len().max(1));
+        for change in changes {
+            match change {
+                Change::Truncation(ino) => self.chunks.continue_truncation(&mut self.kv, ino, count, index),
+                Change::DroppedServer(cs) => chunks::remove_tombstones(&mut self.kv, cs, count),
+                Change::Layout(ino) => {
+                    // A file without an inode has no chunks either.
+                    let layout = namespace::get(&self.kv, ino).map(|inode| inode.layout).unwrap_or_default();
+                    self.chunks.continue_layout(&mut self.kv, ino, &layout, count);
+                }
+            }
+        }
     }
 
     /// Returns a session that has ended but still has orphans.
@@ -45,10 +88,11 @@ impl<K: Kv> State<K> {
         }
     }
 
-    /// Removes at most `steps` rows and chunks. Returns the inodes that became unreachable.
+    /// Removes at most `steps` rows and chunks, and changes as many. Returns the inodes that became unreachable.
     pub(crate) fn reap(&mut self, steps: u32, index: u64) -> Vec<InodeId> {
         let mut gone = Vec::new();
         let mut left = steps as usize;
+        self.continue_changes(left, index);
         while left > 0 {
             let dying = namespace::orphans(&self.kv, SessionId::NONE).next();
             let used = match dying {

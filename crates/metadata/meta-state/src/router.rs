@@ -215,7 +215,10 @@ impl<K: Kv> State<K> {
             Command::AllocChunks { ino, chunks } => Outcome::Chunks(match namespace::view(kv, *ino) {
                 None => Err(AllocError::NoFile),
                 Some((_, false)) => Err(AllocError::NotRegular),
-                Some((inode, true)) => self.chunks.allocate(kv, *ino, &inode.layout, FILE_MAX, chunks),
+                Some((inode, true)) => {
+                    self.chunks.continue_truncation(kv, *ino, usize::MAX, index);
+                    self.chunks.allocate(kv, *ino, &inode.layout, FILE_MAX, chunks)
+                }
             }),
             Command::ChangeView { chunk, ver, change } => {
                 let file = chunks::get(kv, *chunk).and_then(|c| namespace::get(kv, c.ino));
@@ -497,6 +500,11 @@ impl<K: Kv> State<K> {
             namespace::live(&self.kv, *ino).ok_or(MetaError::NotFound)?;
             return self.locks.apply(&mut self.kv, r.op, r.id.session);
         }
+        let mut old_min = 0;
+        if let Some((ino, _)) = chunk_target(r.op) {
+            self.chunks.continue_truncation(&mut self.kv, ino, usize::MAX, r.index);
+            old_min = namespace::view(&self.kv, ino).map_or(0, |(inode, _)| inode.layout.min);
+        }
         let ctx = OpContext { session: r.id.session, time: r.time, chunks: self.chunk_info(r.op) };
         let entries = if self.attachments.is_empty() { Vec::new() } else { r.op.changed_entries() };
         let entries = Vec::from_iter(entries.into_iter().map(|entry| (self.file_at(&entry), entry)));
@@ -504,7 +512,7 @@ impl<K: Kv> State<K> {
         if let MetaOp::SetLayout { ino, .. } = r.op
             && let Some((inode, true)) = namespace::view(&self.kv, *ino)
         {
-            self.chunks.apply_layout(&mut self.kv, *ino, &inode.layout);
+            self.chunks.apply_layout(&mut self.kv, *ino, &inode.layout, old_min);
         }
         if let (Some(ino), Some(place)) = (done.created, r.place)
             && let Some((inode, true)) = namespace::view(&self.kv, ino)
@@ -578,12 +586,7 @@ impl<K: Kv> State<K> {
 
     /// Collects the facts about the target file's chunks that the operation needs.
     fn chunk_info(&self, op: &MetaOp) -> ChunkInfo {
-        let (ino, cut) = match op {
-            MetaOp::Setattr { ino, set } if set.size.is_some() => (*ino, 0),
-            MetaOp::Truncate { ino, size, .. } => (*ino, *size),
-            MetaOp::SetBody { ino, .. } | MetaOp::Unbody { ino, .. } | MetaOp::SetLayout { ino, .. } => (*ino, 0),
-            _ => return ChunkInfo::default(),
-        };
+        let Some((ino, cut)) = chunk_target(op) else { return ChunkInfo::default() };
         let Some(inode) = namespace::live(&self.kv, ino) else { return ChunkInfo::default() };
         let log2 = inode.layout.chunk_log2;
         let mapped = |index: u64| u32::try_from(index).is_ok_and(|i| self.chunks.is_stored(&self.kv, ino, i));
@@ -613,6 +616,16 @@ struct Request<'a> {
     op: &'a MetaOp,
     place: Option<&'a [CsId]>,
     keepers: &'a [(InodeId, SessionId)],
+}
+
+/// Returns the file on whose chunks an operation depends, and the offset at which it cuts them.
+pub(crate) fn chunk_target(op: &MetaOp) -> Option<(InodeId, u64)> {
+    match op {
+        MetaOp::Setattr { ino, set } if set.size.is_some() => Some((*ino, 0)),
+        MetaOp::Truncate { ino, size, .. } => Some((*ino, *size)),
+        MetaOp::SetBody { ino, .. } | MetaOp::Unbody { ino, .. } | MetaOp::SetLayout { ino, .. } => Some((*ino, 0)),
+        _ => None,
+    }
 }
 
 fn done(result: Result<(), Refused>) -> Outcome {

@@ -103,6 +103,8 @@ pub const TOKEN: u8 = 43;
 pub const KEY: u8 = 44;
 /// Stripe id → the shards of an erasure-coded chunk.
 pub const STRIPE: u8 = 45;
+/// A change that has not reached all its chunks: [kind u8][ino or cs]. Feature level 14.
+pub const UNFINISHED: u8 = 46;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -33,7 +33,9 @@ fn classify(message: &Msg, peers: usize) -> Option<(Subject, usize)> {
     Some(match message {
         Msg::CsToMds(CsToMds::Register { .. }) => (Subject::Register, peers / ENTRIES_PER_UNIT),
         Msg::ToMds(ToMds::Attach { held, .. }) => (Subject::Attach, held.len() + peers / ENTRIES_PER_UNIT),
-        Msg::CsToMds(CsToMds::SessionFenced { session, reports, .. }) => (Subject::Fence(*session), reports.len()),
+        Msg::CsToMds(
+            CsToMds::SessionFenced { session, reports, .. } | CsToMds::SessionFencedPart { session, reports, .. },
+        ) => (Subject::Fence(*session), reports.len()),
         Msg::CsToMds(CsToMds::Inventory { replicas, .. }) => (Subject::Inventory, replicas.len() / ENTRIES_PER_UNIT),
         _ => return None,
     })

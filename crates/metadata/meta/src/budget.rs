@@ -41,16 +41,18 @@ pub(crate) struct Budgets {
     pub suspects: Budget,
     /// For the census.
     pub census: Budget,
+    /// For the leases of sessions that attach or end, and for the chunks that their fences have not reached.
+    pub sessions: Budget,
 }
 
 impl Budgets {
     pub fn new(limit: usize) -> Budgets {
         let full = Budget::new(limit);
-        Budgets { messages: full, files: full, suspects: full, census: full }
+        Budgets { messages: full, files: full, suspects: full, census: full, sessions: full }
     }
     /// Returns true if work may have been left for the next turn.
     pub fn is_any_spent(&self) -> bool {
-        [self.messages, self.files, self.suspects, self.census].iter().any(Budget::is_spent)
+        [self.messages, self.files, self.suspects, self.census, self.sessions].iter().any(Budget::is_spent)
     }
 }
 

@@ -106,7 +106,8 @@ impl WriterFencing<'_> {
             return true;
         }
         let Some(fence) = self.fences.get(session) else { return false };
-        let mut chunks = state.file_chunks(ino, *next, usize::MAX);
+        let may_lack_fence = state.replicas().may_have_chunks_within(&fence.servers_without(state));
+        let mut chunks = state.file_chunks(ino, *next, if may_lack_fence { usize::MAX } else { 0 });
         for (index, chunk, record) in chunks.by_ref().take(self.cx.options.turn_budget) {
             let is_covered = record.view.members.iter().any(|member| fence.acked_by.contains(&member.cs));
             if !is_covered && !state.lost_chunks().contains(&chunk) && self.cx.rules.displaced_fences_reach_chunks {

@@ -31,6 +31,8 @@ pub const RECALL_RESET_TIMEOUT: Nanos = Nanos::from_millis(300);
 pub const LOCK_RECONNECT_TIMEOUT: Nanos = Nanos::from_millis(500);
 /// The recall timeout for a holder that does not cache, and so can lose only its in-flight operations.
 pub const RECALL_UNCACHED_TIMEOUT: Nanos = Nanos::from_millis(500);
+/// The least time for which the gateway of a large volume may be silent or disconnected. It then loses its whole session.
+pub const GATEWAY_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 /// How long a holder may take to acknowledge a revocation before all chunks of the file are fenced.
 pub const REVOKE_TIMEOUT: Nanos = Nanos::from_millis(500);
 /// The revocation timeout for a holder that does not cache.
@@ -78,24 +80,20 @@ pub const MDS_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 pub const MDS_SWAP_TIMEOUT: Nanos = Nanos::from_secs(60);
 /// How long a stopping leader waits for another server to take over.
 pub const LEADER_TRANSFER_TIMEOUT: Nanos = Nanos::from_millis(1_500);
-/// Maximum number of concurrent takeovers.
-pub const TAKEOVERS_MAX: usize = 64;
+
+/// Returns the maximum number of concurrent takeovers in a cluster with this many servers.
+pub fn takeovers_max(servers: usize) -> usize {
+    (4 * servers).clamp(64, 512)
+}
+
 /// No further takeover starts while this many are waiting to restart.
 pub const DELAYED_TAKEOVERS_MAX: usize = 1024;
-/// Background takeovers start only below this number of takeovers, because some may be stuck waiting for servers.
-pub const BACKGROUND_TAKEOVERS_MAX: usize = 16;
 /// Maximum number of chunks for which the result of a takeover with an unresponsive member is retained.
 pub const SEALS_MAX: usize = 100_000;
-/// Maximum number of concurrent joins.
-pub const JOINS_MAX: usize = 32;
 /// Maximum number of chunks included in a grant. The client fetches the rest with `Map`.
 pub const GRANT_CHUNKS: usize = 64;
 /// Maximum number of chunks in one `Map` reply.
 pub const MAP_CHUNKS: u32 = 256;
-/// Moves start only below this number of concurrent joins, which leaves capacity for repairs.
-pub const MOVES_MAX: usize = 24;
-/// Moves pause while this many chunks have a surplus member that has yet to be dropped.
-pub const SURPLUS_MAX: usize = 64;
 /// Interval for repeating the request that members verify their replicas.
 pub const VERIFY_RETRY_INTERVAL: Nanos = Nanos::from_millis(2_000);
 /// Number of degraded or surplus chunks scanned per sweep.
@@ -118,13 +116,21 @@ pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
 /// If a holder's join makes no progress for this long, the leader recalls the lease to drive the join itself.
 pub const JOIN_IDLE_TIMEOUT: Nanos = Nanos::from_secs(10);
 /// Maximum number of rows and chunks removed by one `Reap` command.
-pub const REAP_STEPS: u32 = 256;
+pub const REAP_STEPS: u32 = 512;
 /// The default size of the log below which no snapshot is taken, in bytes.
 pub const LOG_BYTES_MIN: u64 = 4 << 20;
 /// The default time after its fence at which a settled session is retired.
 pub const SESSION_RETENTION: Nanos = Nanos::from_secs(600);
 /// Up to this many chunks, reading a file's chunk records costs less than asking the index of replicas.
 pub const FEW_CHUNKS: usize = 64;
+/// The most entries of a list that one decision examines. Beyond that, it assumes the worst.
+pub const EXAMINED_MAX: usize = 16_384;
+
+/// Returns the number of chunks whose takeovers take longer than a session fence.
+pub fn many_chunks(turn_budget: usize) -> usize {
+    turn_budget.div_ceil(16)
+}
+
 /// Maximum number of orphan notifications sent to a session at once.
 pub const ORPHAN_NOTICES_MAX: usize = 1024;
 

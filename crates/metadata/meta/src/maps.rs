@@ -13,8 +13,9 @@ use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::volumes;
 use host::node::Effects;
-use meta_state::{AllocError, Command, Outcome};
+use meta_state::{AllocError, Command, Outcome, is_first_view};
 use types::Seq;
+use wire::hello::Features;
 use wire::meta::ChunkGrant;
 use wire::names::MetaError;
 use wire::{FromMds, LeaseKind};
@@ -39,6 +40,9 @@ impl MapHandler<'_> {
         let Some(kind) = self.held_lease(&request) else {
             return self.send_map_result(&request, Err(MetaError::NotHeld), fx);
         };
+        if self.cx.state.is_truncating(request.ino) {
+            return; // The client repeats the request.
+        }
         if !allocate {
             // Reply after a read index, so that both the lease and the absence of a chunk are confirmed to be current.
             return self.log.queue_map(request);
@@ -128,8 +132,8 @@ impl MapHandler<'_> {
                     // A chunk with its first view and no known last record was never written, so all its replicas
                     // are empty.
                     let is_overlay = self.cx.state.place(request.ino, index).stripe.is_some();
-                    let first = if is_overlay { meta_state::first_overlay_version(index).0 } else { 1 };
-                    if view.ver.0 == first && !self.leases.is_last_known(request.ino, chunk) {
+                    let is_new = is_first_view(self.cx.state.feature_level(), index, is_overlay, view.ver);
+                    if is_new && !self.leases.is_last_known(request.ino, chunk) {
                         self.leases.set_last_record(request.ino, chunk, Seq(0));
                     }
                 }
@@ -156,6 +160,14 @@ impl MapHandler<'_> {
 
     fn send_map(&self, request: &MapRequest, fx: &mut Effects) {
         let (cx, MapRequest { session, ino, .. }) = (self.cx, *request);
+        if cx.state.is_truncating(ino) {
+            return;
+        }
+        let end = cx.state.next_place(ino, request.first).map_or(u32::MAX, |place| place.index);
+        if end > request.range().end && self.sessions.supports(cx, session, Features::LARGE_FILES) {
+            let (MapRequest { epoch, id, .. }, has_stripes) = (*request, cx.state.stripes().has_any_in(ino));
+            return self.sessions.send(session, FromMds::MappedHole { ino, epoch, id, end, has_stripes }, fx);
+        }
         let chunk = |index| self.leases.chunk_grant(cx, self.sessions, session, index, cx.state.chunk_at(ino, index)?);
         let chunks = request.range().filter_map(chunk).collect();
         if !cx.state.stripes().has_any_in(ino) {

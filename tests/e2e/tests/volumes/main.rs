@@ -13,6 +13,7 @@ mod file_snapshots;
 mod fixture;
 mod images;
 mod iscsi;
+mod large;
 mod libvirt_hook;
 mod management;
 mod multipath;

@@ -5,7 +5,7 @@ mod sessions;
 
 use crate::replicas::Context;
 pub(crate) use chunks::ChunkFence;
-pub(crate) use sessions::SessionFence;
+pub(crate) use sessions::{Part, SessionFence};
 use std::collections::BTreeMap;
 use types::{ChunkId, LeaseEpoch, Nanos, SessionId};
 

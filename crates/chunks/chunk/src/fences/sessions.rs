@@ -6,7 +6,7 @@ use crate::work::AfterServerState;
 use marks::coverage_point;
 use replica::late_records::witness;
 use replica::member::{has_ended, needs_fence_report, report};
-use types::{LeaseEpoch, Nanos, NodeId, SessionId};
+use types::{ChunkId, LeaseEpoch, Nanos, NodeId, SessionId};
 use wire::{CsToMds, Msg, ReplicaReport};
 
 /// A leader's command to block a session.
@@ -18,11 +18,24 @@ pub(crate) struct SessionFence {
     pub dead: bool,
     /// The feature level allows the server to store that it is a witness.
     pub is_witnessed: bool,
+    pub part: Part,
+}
+
+/// Which replicas the reply lists.
+#[derive(Clone, Copy)]
+pub(crate) struct Part {
+    pub after: ChunkId,
+    pub limit: usize,
+}
+
+impl Part {
+    pub const ALL: Part = Part { after: ChunkId::NONE, limit: usize::MAX };
 }
 
 /// A session fence whose reply is pending.
 pub(super) struct Wait {
     reply: NodeId,
+    part: Part,
     /// When the session's read leases expire.
     until: Nanos,
     storing: bool,
@@ -41,7 +54,7 @@ impl Fences {
     /// Blocks a session. The reply is sent once the block is durable, the session's writes have completed and its read
     /// leases have expired.
     pub fn fence_session(&mut self, cx: &mut Context, fence: SessionFence) {
-        let SessionFence { reply, session, epoch, dead, is_witnessed } = fence;
+        let SessionFence { reply, session, epoch, dead, is_witnessed, part } = fence;
         if !session.is_some() || session == SessionId::GROUP {
             return;
         }
@@ -51,7 +64,7 @@ impl Fences {
         }
         if let Some(wait) = self.sessions.get_mut(&(session, epoch)) {
             coverage_point!("fence.session-again");
-            wait.reply = reply;
+            (wait.reply, wait.part) = (reply, part);
             if dead {
                 wait.until = Nanos::ZERO;
             }
@@ -74,7 +87,7 @@ impl Fences {
                 return; // The leader retries.
             }
         }
-        self.sessions.insert((session, epoch), Wait { reply, until, storing, must_witness });
+        self.sessions.insert((session, epoch), Wait { reply, part, until, storing, must_witness });
     }
     pub fn on_session_fence_stored(&mut self, cx: &mut Context, session: SessionId, epoch: LeaseEpoch) {
         let Some(wait) = self.sessions.get_mut(&(session, epoch)) else { return };
@@ -89,14 +102,18 @@ impl Fences {
             if wait.reply_time().is_none_or(|time| cx.now < time) || cx.replicas.bytes_in_flight(session).is_some() {
                 return true;
             }
-            let replicas = cx.store().replicas().filter(|stored| needs_fence_report(&cx.cfg.rules, stored, session));
-            let reports = replicas.map(|stored| {
-                // Keep the reports small, as one message lists them all. The leader only needs to know whether there is
-                // a tail; the chunk fence returns the rest.
+            let replicas = cx.store().replicas_after(wait.part.after);
+            let mut replicas = replicas.filter(|stored| needs_fence_report(&cx.cfg.rules, stored, session));
+            let reports = replicas.by_ref().take(wait.part.limit.max(1)).map(|stored| {
+                // The leader only needs to know whether there is a tail; the chunk fence returns the rest.
                 let tail = stored.tail.last().copied().into_iter().collect();
                 ReplicaReport { recent: None, tail, ops: Vec::new(), ..report(stored) }
             });
-            let fenced = CsToMds::SessionFenced { cs: cx.cfg.cs, session, epoch, reports: reports.collect() };
+            let reports = reports.collect();
+            let fenced = match replicas.take(1).count() == 0 {
+                true => CsToMds::SessionFenced { cs: cx.cfg.cs, session, epoch, reports },
+                false => CsToMds::SessionFencedPart { session, epoch, reports },
+            };
             cx.send(wait.reply, Msg::CsToMds(fenced));
             false
         });

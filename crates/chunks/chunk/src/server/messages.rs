@@ -1,7 +1,7 @@
 //! Routes received messages to the components.
 
 use super::Router;
-use crate::fences::{ChunkFence, SessionFence};
+use crate::fences::{ChunkFence, Part, SessionFence};
 use crate::link::{MdsLink, Registration, listing};
 use crate::paths;
 use crate::replicas::Context;
@@ -246,7 +246,11 @@ impl Router {
             // Blocking a session is permanent regardless of which leader requested it, so no term is checked.
             MdsToCs::FenceSession { session, epoch, dead } | MdsToCs::WitnessSession { session, epoch, dead } => {
                 let is_witnessed = matches!(message, MdsToCs::WitnessSession { .. });
-                fences.fence_session(cx, SessionFence { reply, session, epoch, dead, is_witnessed })
+                fences.fence_session(cx, SessionFence { reply, session, epoch, dead, is_witnessed, part: Part::ALL })
+            }
+            MdsToCs::FenceSessionInParts { session, epoch, dead, after, limit } => {
+                let part = Part { after, limit: limit as usize };
+                fences.fence_session(cx, SessionFence { reply, session, epoch, dead, is_witnessed: true, part })
             }
             MdsToCs::FenceChunk { chunk, epoch, replica, initial, against } => {
                 fences.fence_chunk(cx, resync, &ChunkFence { reply, chunk, epoch, replica, against }, initial)

@@ -140,6 +140,30 @@ fn a_session_fence_blocks_and_reports() {
 }
 
 #[test]
+fn a_session_fence_can_report_in_parts() {
+    let mut w = World::new(&[1025]);
+    for chunk in 11..16 {
+        w.deliver(
+            HOLDER,
+            1025,
+            Msg::Write(write(ReplicaRequest { chunk: ChunkId(chunk), ..req(1, 1, 0) }, 1, 0, 1, 1)),
+        );
+    }
+    let parts = [0, 12, 14].map(|after| {
+        let (session, epoch, after) = (S1, ep(5), ChunkId(after));
+        w.deliver_from_leader(1025, MdsToCs::FenceSessionInParts { session, epoch, dead: true, after, limit: 2 });
+        w.run(ms(30));
+        let part = w.take().into_iter().find_map(|x| match x.2 {
+            Msg::CsToMds(CsToMds::SessionFencedPart { reports, .. }) => Some((reports, false)),
+            Msg::CsToMds(CsToMds::SessionFenced { reports, .. }) => Some((reports, true)),
+            _ => None,
+        });
+        part.map(|(reports, is_last)| (Vec::from_iter(reports.iter().map(|report| report.chunk.0)), is_last)).unwrap()
+    });
+    assert_eq!(parts, [(vec![11, 12], false), (vec![13, 14], false), (vec![15], true)]);
+}
+
+#[test]
 fn read_leases_of_dead_processes_are_not_waited_for() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 2, 2);

@@ -1,7 +1,8 @@
 //! The chunk map: which chunk is at which index of the file, and where there is none.
 
-use super::{Chunk, ChunkHandler, Ready};
+use super::{Chunk, ChunkHandler, FileChunks, Ready};
 use crate::durability::Unflushed;
+use crate::lease::FileLease;
 use crate::servers::READ_LEASE_DURATION;
 use host::node::Effects;
 use std::collections::BTreeMap;
@@ -27,8 +28,13 @@ pub(super) struct Mapping {
     sent_at: Nanos,
 }
 
-/// The chunks, and the stripes if the file has any.
-pub(crate) type MapReply = (Result<Vec<ChunkGrant>, MetaError>, Option<Vec<StripeLocation>>);
+pub(crate) struct MapReply {
+    pub chunks: Result<Vec<ChunkGrant>, MetaError>,
+    /// Set if the file has any.
+    pub stripes: Option<Vec<StripeLocation>>,
+    /// The file has nothing from the requested index up to this one.
+    pub hole_end: Option<u32>,
+}
 
 /// The result of a chunk map request for the chunks from `index` on.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +42,27 @@ pub(crate) enum Mapped {
     Found,
     Allocated { index: u32 },
     Failed { index: u32, error: MetaError },
+}
+
+impl FileChunks {
+    fn is_absent(&self, index: u32, since: Nanos) -> bool {
+        self.absent.get(&index).is_some_and(|queried| *queried >= since) || self.long_hole_at(index, since).is_some()
+    }
+
+    fn long_hole_at(&self, index: u32, since: Nanos) -> Option<u32> {
+        let (hole, queried) = self.long_hole.as_ref()?;
+        (hole.contains(&index) && *queried >= since).then_some(hole.end)
+    }
+
+    /// Returns the offset up to which an operation begun at `since` is known to find nothing stored from `offset` on.
+    pub fn skip_hole(&self, lease: &FileLease, offset: u64, since: Nanos) -> u64 {
+        let (log2, is_inherited) = (self.chunk_log2(), lease.base_at(offset).is_some());
+        let Ok(index) = u32::try_from(offset >> log2) else { return offset };
+        let Some(end) = self.long_hole_at(index, since).filter(|_| !is_inherited) else { return offset };
+        // This client may have allocated chunks since.
+        let next = self.mapped.range(index..end).next().map_or(end, |(next, _)| *next);
+        offset.max(u64::from(next) << log2)
+    }
 }
 
 impl ChunkHandler<'_> {
@@ -47,9 +74,7 @@ impl ChunkHandler<'_> {
             Some(chunk) if chunk.sequencer.is_some() => return Ready::Yes,
             Some(_) => self.query_positions(index, fx),
             None if self.chunks.lost.contains(&index) => return Ready::Lost,
-            None if !allocate && self.chunks.absent.get(&index).is_some_and(|queried| *queried >= since) => {
-                return Ready::Hole;
-            }
+            None if !allocate && self.chunks.is_absent(index, since) => return Ready::Hole,
             None => self.request_map(index, allocate, fx),
         }
         Ready::Wait
@@ -57,6 +82,24 @@ impl ChunkHandler<'_> {
     /// Asks the leader to confirm the lease. No chunk read lease covers the file size, or the range beyond it (R3).
     pub fn request_confirmation(&mut self, fx: &mut Effects) {
         self.request_map(0, false, fx);
+    }
+    /// Notes that a chunk has a joining replica, so that it is mapped even if it is not being accessed.
+    pub fn on_join_begun(&mut self, epoch: LeaseEpoch, index: u32) {
+        if self.lease.epoch() == Some(epoch) && self.chunks.get(index).is_none() {
+            self.chunks.announced_joins.insert(index);
+            self.env.resume(self.lease.ino());
+        }
+    }
+    /// Maps the next of those chunks. The leader repeats its notice if the request is lost.
+    pub(super) fn map_announced_join(&mut self, fx: &mut Effects) {
+        let is_awaited = |mapping: Mapping, now: Nanos| now.since(mapping.sent_at) < MAP_RETRY_INTERVAL;
+        while !self.chunks.mapping.is_some_and(|mapping| is_awaited(mapping, self.env.now()))
+            && let Some(index) = self.chunks.announced_joins.pop_first()
+        {
+            if self.chunks.get(index).is_none() {
+                self.request_map(index, false, fx);
+            }
+        }
     }
     /// Requests the chunk map from index `first`, or the allocation of that chunk.
     fn request_map(&mut self, first: u32, allocate: bool, fx: &mut Effects) {
@@ -74,7 +117,7 @@ impl ChunkHandler<'_> {
     pub fn on_mapped(
         &mut self,
         (epoch, id): (LeaseEpoch, u64),
-        (reply, stripes): MapReply,
+        MapReply { chunks: reply, stripes, hole_end }: MapReply,
         needs_ops: bool,
         unflushed: &mut Unflushed,
     ) -> Option<Mapped> {
@@ -86,7 +129,7 @@ impl ChunkHandler<'_> {
             Ok(grants) => grants,
             Err(error) => return Some(Mapped::Failed { index: first, error }),
         };
-        let range = first..first.saturating_add(count);
+        let range = first..hole_end.unwrap_or(first.saturating_add(count));
         self.chunks.confirmed_at = sent_at;
         if let Some(stripes) = stripes {
             self.chunks.stripes.extend(stripes.into_iter().map(|stripe| (stripe.index, stripe)));
@@ -97,7 +140,10 @@ impl ChunkHandler<'_> {
             if self.chunks.absent.len() >= HOLES_MAX {
                 self.chunks.absent.clear();
             }
-            self.chunks.absent.extend(range.clone().map(|index| (index, sent_at)));
+            self.chunks.absent.extend((first..first.saturating_add(count)).map(|index| (index, sent_at)));
+            if hole_end.is_some() {
+                self.chunks.long_hole = Some((range.clone(), sent_at));
+            }
         }
         self.install(grants, needs_ops, unflushed);
         unflushed
@@ -159,6 +205,7 @@ impl ChunkHandler<'_> {
         // Its reply may describe the file as it was before.
         self.chunks.mapping = None;
         self.chunks.absent.retain(|index, _| is_kept(index));
+        self.chunks.long_hole = None;
         removed
     }
     /// Drops the map, which is valid only under the lease.
@@ -168,6 +215,8 @@ impl ChunkHandler<'_> {
         }
         self.chunks.mapping = None;
         self.chunks.absent.clear();
+        self.chunks.long_hole = None;
+        self.chunks.announced_joins.clear();
         self.chunks.lost.clear();
         self.chunks.stripes.clear();
         self.chunks.confirmed_until = Nanos::ZERO;

@@ -15,11 +15,11 @@ use crate::lease::FileLease;
 use crate::servers::ChunkServers;
 use crate::session::Session;
 use blocks::Blocks;
-use bytes::Bytes;
 use map::Mapping;
 use replica::ops::Ops;
 use replica::sequencer::Sequencer;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use types::{ChunkId, CsId, Layout, LeaseEpoch, Nanos, Seq, View};
 use wire::stripes::StripeLocation;
 use wire::{CompletedOp, WriteMsg};
@@ -152,6 +152,10 @@ pub(crate) struct FileChunks {
     busy: BTreeSet<u32>,
     /// Indices without a chunk, and when the leader was queried. The result is valid only for reads begun before then.
     absent: BTreeMap<u32, Nanos>,
+    /// The same for the latest long hole that the leader has reported.
+    long_hole: Option<(Range<u32>, Nanos)>,
+    /// The indexes of chunks that have a joining replica, and may not be mapped.
+    announced_joins: BTreeSet<u32>,
     /// The indexes of the chunks that have no usable replica, as reported under the current lease.
     lost: BTreeSet<u32>,
     /// Send time of the last answered request about this lease, which proves that the lease was held at that time.
@@ -195,7 +199,7 @@ impl FileChunks {
     }
     /// Whether any chunk has a pending timer or is waiting for a reply.
     pub fn is_busy(&self) -> bool {
-        !self.busy.is_empty()
+        !self.busy.is_empty() || !self.announced_joins.is_empty()
     }
     pub fn is_querying_positions(&self) -> bool {
         self.busy_chunks().any(|(_, chunk)| chunk.sequencer.is_none() && chunk.queried_at != Nanos::ZERO)
@@ -252,9 +256,4 @@ pub(crate) struct ChunkHandler<'a> {
     pub servers: &'a mut ChunkServers,
     pub session: &'a mut Session,
     pub env: &'a mut Env,
-}
-
-/// Returns the CRC32C of every block of `data`, which must consist of whole blocks.
-pub(crate) fn block_crcs(data: &Bytes) -> Vec<u32> {
-    data.chunks(types::BLOCK as usize).map(checksum::crc32c).collect()
 }

@@ -131,6 +131,7 @@ impl ChunkHandler<'_> {
         if !self.lease.is_write() || self.lease.is_returning() || self.lease.is_recalled() {
             return;
         }
+        self.map_announced_join(fx);
         let joining = self.chunks.busy_chunks().filter(|(_, c)| c.view.joiner.is_some() && c.sequencer.is_none());
         for index in joining.map(|(index, _)| index).collect::<Vec<u32>>() {
             self.query_positions(index, fx);

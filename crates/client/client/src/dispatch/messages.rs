@@ -192,9 +192,18 @@ impl Client {
             }
 
             // Chunks.
-            FromMds::Mapped { ino, epoch, id, chunks } => self.on_mapped(ino, epoch, id, (chunks, None)),
+            FromMds::Mapped { ino, epoch, id, chunks } => {
+                self.on_mapped(ino, epoch, id, MapReply { chunks, stripes: None, hole_end: None })
+            }
             FromMds::MappedWithStripes { ino, epoch, id, chunks, stripes } => {
-                self.on_mapped(ino, epoch, id, (Ok(chunks), Some(stripes)))
+                self.on_mapped(ino, epoch, id, MapReply { chunks: Ok(chunks), stripes: Some(stripes), hole_end: None })
+            }
+            FromMds::MappedHole { ino, epoch, id, end, has_stripes } => {
+                let (chunks, stripes) = (Ok(Vec::new()), has_stripes.then(Vec::new));
+                self.on_mapped(ino, epoch, id, MapReply { chunks, stripes, hole_end: Some(end) })
+            }
+            FromMds::JoinBegun { ino, epoch, index } => {
+                self.files_handler().with_file(ino, |file| file.chunks().on_join_begun(epoch, index));
             }
             FromMds::ViewUpdate { ino, epoch, chunk, view } => {
                 self.files_handler().with_file(ino, |file| file.drive_chunks(|c| c.on_view(epoch, chunk, view, fx)));

@@ -51,8 +51,9 @@ impl Client {
                 self.ops.begin_measured(ticket, OpKind::read(offset, length), 0, Some((Work::Read, length)), now);
                 self.files_handler().with_opened_file(ino, |file| file.submit_read(ticket));
             }
-            ClientOp::Extents { ino, offset, length } => {
-                self.ops.begin(ticket, OpKind::Extents { offset, length, runs: vec![] }, 0, now);
+            ClientOp::Extents { ino, offset, length } | ClientOp::FirstExtents { ino, offset, length } => {
+                let may_end_early = matches!(op, ClientOp::FirstExtents { .. });
+                self.ops.begin(ticket, OpKind::Extents { offset, length, may_end_early, runs: vec![] }, 0, now);
                 self.files_handler().with_opened_file(ino, |file| file.submit_extent_query(ticket));
             }
             ClientOp::Snapshot(op) => self.start_snapshot_op(ticket, op),

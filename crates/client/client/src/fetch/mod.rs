@@ -32,8 +32,9 @@ const HEDGE_DELAY_MAX: Nanos = Nanos::from_millis(600);
 pub(crate) enum Purpose {
     /// For the read `ticket`. `at` is the offset of this part from the read's first block.
     Read { ticket: u64, at: usize },
-    /// For the extent query `ticket`, which needs the allocated ranges instead of the data.
-    Extents { ticket: u64 },
+    /// For the extent query `ticket`, which needs the allocated ranges instead of the data. The query continues
+    /// after the last fetch of a step.
+    Extents { ticket: u64, ends_step: bool },
     /// For the read-modify-write `token`.
     Rmw { token: u64, kind: RmwKind },
     /// The bitmap of a clone's chunk.
@@ -44,7 +45,7 @@ impl Purpose {
     /// The application's operation that needs the range.
     pub fn ticket(&self) -> Option<u64> {
         match self {
-            Purpose::Read { ticket, .. } | Purpose::Extents { ticket } => Some(*ticket),
+            Purpose::Read { ticket, .. } | Purpose::Extents { ticket, .. } => Some(*ticket),
             Purpose::Rmw { .. } | Purpose::Bitmap { .. } => None,
         }
     }

@@ -1,7 +1,7 @@
 //! Checks the replies to fetches, and delivers them once they are known to be current.
 
 use super::{Fetched, Fetcher, Found, HEDGE_DELAY};
-use crate::chunks::{ChunkRange, block_crcs};
+use crate::chunks::ChunkRange;
 use crate::op::ClientError;
 use host::node::Effects;
 use marks::coverage_point;
@@ -25,7 +25,8 @@ impl Fetcher<'_> {
         if let Some(refusal) = reply.refusal {
             return self.on_refusal(id, cs, refusal, fx);
         }
-        let is_intact = block_crcs(&payload) == crcs || !self.env.rules().reads_are_compared;
+        let is_intact =
+            checksum::crc32c_of_blocks(&payload, types::BLOCK) == crcs || !self.env.rules().reads_are_compared;
         if payload.len() != length || !is_intact {
             coverage_point!("client.read-corrupt");
             self.fetches.corrupt_replies += 1; // R4

@@ -74,6 +74,7 @@ impl FileHandler<'_> {
             buffer,
             chunks,
             is_in_contact,
+            writes,
             fetches: &mut data.fetches,
             stalled,
             calls,

@@ -56,6 +56,7 @@ pub(crate) enum OpKind {
     Extents {
         offset: u64,
         length: u64,
+        may_end_early: bool,
         runs: Vec<(u64, u64)>,
     },
     /// A read, whose parts are collected as (offset from the first block, data).
@@ -297,7 +298,7 @@ impl Operations {
                 self.has_served = true;
                 Ok(ClientAnswer::Data(assemble(offset, length, parts)))
             }
-            (None, OpKind::Extents { offset, length, runs }) => {
+            (None, OpKind::Extents { offset, length, runs, .. }) => {
                 Ok(ClientAnswer::Extents(fill_holes(offset, length, runs)))
             }
             (None, OpKind::Write { .. }) => {

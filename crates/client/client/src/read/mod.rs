@@ -10,6 +10,7 @@ use crate::lease::FileLease;
 use crate::op::{ClientAnswer, ClientError};
 use crate::operations::{OpKind, Operations};
 use crate::size::FileSize;
+use crate::write::FileWrites;
 use bytes::Bytes;
 use marks::coverage_point;
 use std::collections::{BTreeSet, VecDeque};
@@ -18,6 +19,8 @@ use wire::names::{MetaError, MetaOp, MetaOutcome};
 
 /// A read of up to this size is not split at record boundaries.
 const PART_MAX: u64 = 2 << 20;
+/// An extent query proceeds in steps of this many bytes, and skips long holes between them.
+const EXTENTS_STEP: u64 = 1 << 30;
 
 /// The tickets of one file's reads and extent queries that have not been started, in submission order.
 #[derive(Debug, Default)]
@@ -67,6 +70,7 @@ pub(crate) struct Reader<'a> {
     pub chunks: &'a FileChunks,
     /// The front end may serve cached pages, so no other client can be writing (C1).
     pub is_in_contact: bool,
+    pub writes: &'a FileWrites,
     pub fetches: &'a mut Fetches,
     pub stalled: &'a mut Stalled,
     pub calls: &'a mut Calls,
@@ -115,10 +119,29 @@ impl Reader<'_> {
             // Everything beyond the inline size limit is a hole.
             self.ops.add_extents(ticket, [(offset, (offset + length).min(INLINE_MAX as u64).saturating_sub(offset))]);
         } else if length > 0 {
-            self.add_fetches(ticket, offset, length, true);
+            self.add_fetches(ticket, offset, length.min(EXTENTS_STEP), true);
         }
         self.ops.finish_if_idle(ticket, self.env.now());
         Ok(())
+    }
+    /// Continues an extent query after the step that ends at `at`.
+    fn continue_extent_query(&mut self, ticket: u64, at: u64) {
+        let Some((since, &OpKind::Extents { offset, length, may_end_early, .. })) = self.ops.get(ticket) else {
+            return;
+        };
+        let end = offset + length;
+        let at = at.min(end);
+        // Only a fetch waits for data whose chunk has yet to be allocated.
+        let next = if self.writes.has_unissued() { at } else { self.chunks.skip_hole(self.lease, at, since).min(end) };
+        if at < next {
+            self.ops.add_extents(ticket, self.buffer.extents().ranges(at, next));
+        }
+        if may_end_early {
+            self.ops.clip_read(ticket, next - offset, LeaseEpoch::NONE);
+        } else if next < end {
+            self.add_fetches(ticket, next, (end - next).min(EXTENTS_STEP), true);
+            self.env.resume(self.lease.ino());
+        }
     }
     /// Clips an operation to the file size and returns its length.
     fn clip(
@@ -149,7 +172,7 @@ impl Reader<'_> {
             let (index, within) = ((at >> log2) as u32, (at & ((1 << log2) - 1)) as u32);
             let range = ChunkRange { index, offset: within, length: (to - at) as u32 };
             let purpose = if is_extents {
-                Purpose::Extents { ticket }
+                Purpose::Extents { ticket, ends_step: to == end }
             } else {
                 Purpose::Read { ticket, at: (at - start) as usize }
             };
@@ -164,7 +187,7 @@ impl Reader<'_> {
         let Some(ticket) = purpose.ticket() else { return };
         let (start, dirty) = (range.file_offset(self.chunks.chunk_log2()), self.buffer.extents());
         let end = start + u64::from(range.length);
-        let mut error = None;
+        let (mut error, is_step_end) = (None, matches!(purpose, Purpose::Extents { ends_step: true, .. }));
         match (found, purpose) {
             (Found::Data(mut data), Purpose::Read { at, .. }) => {
                 if dirty.overlaps(start, end) {
@@ -187,6 +210,9 @@ impl Reader<'_> {
                 let stored =
                     runs.into_iter().map(|(offset, length)| (chunk_base + u64::from(offset), u64::from(length)));
                 self.ops.add_extents(ticket, stored.chain(dirty.ranges(start, end)));
+                if is_step_end {
+                    self.continue_extent_query(ticket, end);
+                }
             }
             (Found::Failed(cause), _) => error = Some(cause),
             _ => error = Some(ClientError::DataLost),

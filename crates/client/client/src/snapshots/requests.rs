@@ -4,7 +4,6 @@
 
 use super::layers::{BitmapId, Chunk, Layers, Place, page_of};
 use crate::bitmap::Runs;
-use crate::chunks::block_crcs;
 use crate::env::{BUSY_TICK, Env};
 use crate::op::ClientError;
 use crate::servers::ChunkServers;
@@ -188,7 +187,10 @@ impl Requests {
         let (id, error) = match message {
             VersionMsg::Data(VersionData { chunk, id, crcs, payload }) => {
                 let blocks = self.all.get(&id)?.blocks().filter(|blocks| blocks.len() == crcs.len())?;
-                let Some(bad) = block_crcs(&payload).iter().zip(&crcs).position(|(found, stored)| found != stored)
+                let Some(bad) = checksum::crc32c_of_blocks(&payload, BLOCK)
+                    .iter()
+                    .zip(&crcs)
+                    .position(|(found, stored)| found != stored)
                 else {
                     return self.finish(id, Ok(Answer::Data(payload)));
                 };

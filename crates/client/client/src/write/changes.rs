@@ -229,7 +229,7 @@ impl Writer<'_> {
         let step_end = (offset + 1).next_multiple_of(ZERO_STEP);
         if end - offset > ZERO_STEP && step_end < end.min(size) {
             if self.file.pieces.is_empty() {
-                self.start_zero_step(step_end);
+                self.start_zero_step(end.min(size));
             }
             return Start::Wait;
         }
@@ -248,12 +248,15 @@ impl Writer<'_> {
         self.finish_if_idle(ticket);
         Start::Started
     }
-    /// Starts the first queued change, which zeroes a long range, up to `step_end`. The rest stays in the queue.
-    fn start_zero_step(&mut self, step_end: u64) {
+    /// Starts one step of the first queued change, which zeroes a long range up to `end`. The rest stays in the queue.
+    fn start_zero_step(&mut self, end: u64) {
         let Some(queued) = self.file.changes.front_mut() else { return };
         let Change::Zero { offset, length, discard, .. } = &mut queued.change else { return };
-        let (ticket, since, start, discard) = (queued.ticket, queued.since, *offset, *discard);
-        (*offset, *length) = (step_end, *length - (step_end - start));
+        let (ticket, since, discard) = (queued.ticket, queued.since, *discard);
+        let last_start = ((end - 1) / ZERO_STEP).saturating_sub(1) * ZERO_STEP;
+        let start = self.chunks.skip_hole(self.lease, *offset, since).min(last_start).max(*offset);
+        let step_end = (start + 1).next_multiple_of(ZERO_STEP);
+        (*offset, *length) = (step_end, *length - (step_end - *offset));
         if !std::mem::replace(&mut queued.has_started, true) {
             self.ops.add_parts(ticket, 1);
         }

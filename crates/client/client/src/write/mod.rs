@@ -202,6 +202,10 @@ impl FileWrites {
     pub fn has_unissued_in(&self, range: ChunkRange) -> bool {
         self.acknowledged_pieces().any(|p| p.index == range.index && range.overlaps(p.offset, p.content.length()))
     }
+    /// Whether some acknowledged data is neither in the buffer nor on its way to a chunk.
+    pub fn has_unissued(&self) -> bool {
+        self.acknowledged_pieces().next().is_some()
+    }
     /// A measure of the work left before the lease can be returned: dirty blocks, pieces, records and calls. It
     /// decreases as the return makes progress.
     pub fn remaining_work(&self) -> u64 {

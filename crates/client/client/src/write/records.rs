@@ -3,7 +3,7 @@
 use super::Writer;
 use super::piece::{Content, Piece};
 use super::rmw::{Rmw, pad_to_blocks};
-use crate::chunks::{ChunkRange, Ready, block_crcs};
+use crate::chunks::{ChunkRange, Ready};
 use crate::env::is_internal;
 use crate::op::ClientError;
 use crate::window::Request;
@@ -237,7 +237,7 @@ impl Writer<'_> {
             snapshot: self.lease.snapshots().newest,
             ..WriteHeader::default()
         };
-        let record = WriteMsg { header, crcs: block_crcs(&payload), payload };
+        let record = WriteMsg { header, crcs: checksum::crc32c_of_blocks(&payload, types::BLOCK), payload };
         let (chunk, seq) = self.chunk_handler().write(index, record, token, fx)?;
         self.fetches.invalidate_written(chunk, offset, length);
         Some(seq)

@@ -156,9 +156,10 @@ impl WritebackHandler<'_> {
             | ClientOp::CompareWrite { ino, .. }
             | ClientOp::Zero { ino, .. }
             | ClientOp::Truncate { ino, .. } => self.hand_to_ordinary(*ticket, *ino, Cover::Name),
-            ClientOp::Read { ino, .. } | ClientOp::Extents { ino, .. } | ClientOp::Close { ino } => {
-                self.ensure_stored(*ino)
-            }
+            ClientOp::Read { ino, .. }
+            | ClientOp::Extents { ino, .. }
+            | ClientOp::FirstExtents { ino, .. }
+            | ClientOp::Close { ino } => self.ensure_stored(*ino),
             ClientOp::WriteOut { ino } if self.state.files.has_content(*ino) => self.ensure_stored(*ino),
             ClientOp::Lock(call) => self.ensure_stored(call.ino),
             ClientOp::Unwait { ticket } => self.state.waiters.iter().all(|waiter| waiter.ticket != *ticket),
@@ -209,7 +210,9 @@ impl WritebackHandler<'_> {
             | ClientOp::Zero { ino, .. }
             | ClientOp::Truncate { ino, .. } => self.prepare_change(*ino),
             ClientOp::Read { ino, offset, length } => self.read_parked(*ino, *offset, *length),
-            ClientOp::Extents { ino, .. } | ClientOp::WriteOut { ino } => self.await_write_out(*ino),
+            ClientOp::Extents { ino, .. } | ClientOp::FirstExtents { ino, .. } | ClientOp::WriteOut { ino } => {
+                self.await_write_out(*ino)
+            }
             ClientOp::Flush { ino: Some(ino) } => {
                 if retries {
                     self.retry_write_out(*ino);

@@ -1,8 +1,8 @@
 //! Allocation of chunks and replica ids.
 
 use super::index::Chunks;
+use super::overlays::new_overlay;
 use super::record::{ChunkRecord, MapRow, get, map_prefix, mapped};
-use super::salvage::first_overlay_version;
 use super::servers::is_known;
 use crate::kv::Kv;
 use crate::outcome::AllocError;
@@ -67,12 +67,14 @@ impl Chunks {
                 list.push((*index, chunk, c.view));
                 continue;
             }
-            let chunk = ChunkId(next);
-            next += 1;
+            let (chunk, ver) = match self.stripes.at(ino, *index) {
+                Some(_) => new_overlay(table::feature_level(kv), *index, next),
+                None => (ChunkId(next), ViewVer(1)),
+            };
+            next = chunk.0 + 1;
             let members: Vec<Member> =
                 place.iter().zip(1..).map(|(cs, replica)| Member::new(*cs, ReplicaId(replica))).collect();
             let initial = members.len() as u32;
-            let ver = self.stripes.at(ino, *index).map_or(ViewVer(1), |_| first_overlay_version(*index));
             let view = View { ver, members, joiner: None };
             let record = ChunkRecord {
                 ino,

@@ -92,7 +92,7 @@ impl ReplicaIndex {
     }
 
     /// Returns the servers that have replicas.
-    pub fn servers(&self) -> impl Iterator<Item = CsId> {
+    pub fn servers(&self) -> impl ExactSizeIterator<Item = CsId> {
         self.servers.keys().copied()
     }
 

@@ -10,6 +10,7 @@ use super::record::{
 use super::salvage::{lost_key, open_lost};
 use super::servers::open_servers;
 use super::stripes::Stripes;
+use super::unfinished::open_unfinished;
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, MAP, RowError, TOMBSTONE};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,7 @@ impl Chunks {
         open_losses(kv)?;
         open_servers(kv)?;
         open_gaps(kv)?;
+        open_unfinished(kv)?;
         x.lost = open_lost(kv)?;
         x.admin_states = open_admin_states(kv)?;
         Ok(x)
@@ -117,12 +119,6 @@ impl Chunks {
     /// Records that a replica became obsolete at log index `index` and must be deleted.
     pub(super) fn add_tombstone<K: Kv>(&self, kv: &mut K, chunk: ChunkId, m: Member, index: u64) {
         table::put(kv, &tombstone_prefix(m.cs, chunk).u32(m.replica().0), &Tombstone { index });
-    }
-
-    /// Removes a file's chunks from chunk index `first` on, and adds tombstones for their replicas at log index
-    /// `index`.
-    pub fn truncate<K: Kv>(&mut self, kv: &mut K, ino: InodeId, first: u32, index: u64) {
-        self.free_some(kv, ino, first, usize::MAX, index);
     }
 
     /// Removes at most `count` chunks and stripes of a file from chunk index `first` on, and adds tombstones for their replicas

@@ -189,11 +189,6 @@ pub fn has_resync_base<K: Kv>(kv: &K, cs: CsId, chunk: ChunkId) -> bool {
     (1..=RESYNC_BASE_TRIES).contains(&left) && get(kv, chunk).is_some_and(|c| c.is_degraded())
 }
 
-/// Removes all tombstones of a server that has been dropped.
-pub fn remove_all_tombstones<K: Kv>(kv: &mut K, cs: CsId) {
-    table::delete_prefix(kv, &KeyBuf::table(TOMBSTONE).u32(cs.0));
-}
-
 /// Removes a tombstone. Returns false if it did not exist.
 pub fn remove_tombstone<K: Kv>(kv: &mut K, cs: CsId, chunk: ChunkId, replica: ReplicaId) -> bool {
     kv.delete(&tombstone_prefix(cs, chunk).u32(replica.0))

@@ -12,7 +12,7 @@ use types::{ChunkId, InodeId, Member, ReplicaId, View, ViewVer};
 
 /// A restore moves each chunk's replica ids and view version to a later multiple of this. The lost metadata cannot have
 /// used that many for one chunk.
-const ERA: u32 = 1 << 16;
+pub(super) const ERA: u32 = 1 << 16;
 
 #[derive(Serialize, Deserialize)]
 struct Lost;
@@ -25,20 +25,6 @@ pub(super) fn lost_key(ino: InodeId, chunk: ChunkId) -> KeyBuf {
 /// Returns the start of the era that leaves room for a whole era after `n`.
 pub(super) fn next_era(n: u32) -> u32 {
     (n / ERA).checked_add(2).and_then(|era| era.checked_mul(ERA)).unwrap_or(n)
-}
-
-/// Leaves 4,096 eras for restores.
-const OVERLAY_INDEX_END: u32 = ERA - 4096;
-
-/// Returns the first view version of a chunk that is laid over a stripe. Its replicas keep their view version, so a restore
-/// can tell the index from it. Other chunks stay in the first half of an era.
-pub fn first_overlay_version(index: u32) -> ViewVer {
-    ViewVer(if index < OVERLAY_INDEX_END { index * ERA + ERA / 2 } else { 1 })
-}
-
-/// Returns the index of the stripe that a chunk with this view version lies over, unless a restore has changed its era.
-pub fn overlay_index(ver: ViewVer) -> Option<u32> {
-    (ver.0 % ERA >= ERA / 2).then_some(ver.0 / ERA)
 }
 
 impl ChunkRecord {

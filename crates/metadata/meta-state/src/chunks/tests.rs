@@ -99,7 +99,7 @@ fn raised_min_follows_member_count() {
     let (c, _) = d.alloc(0, &[0]).unwrap();
     let wants = |d: &Fixture| get(&d.kv, c).map(|r| (r.norm, r.min)).unwrap();
     d.layout = Layout { norm: 3, min: 2, ..d.layout };
-    d.x.apply_layout(&mut d.kv, F, &d.layout);
+    d.x.apply_layout(&mut d.kv, F, &d.layout, 1);
     assert_eq!(wants(&d), (3, 1), "min is capped at the member count");
     assert_eq!(d.x.degraded().collect::<Vec<_>>(), [c]);
     for (ver, cs) in [(1, 1), (3, 2)] {
@@ -109,7 +109,7 @@ fn raised_min_follows_member_count() {
     }
     assert_eq!(d.x.degraded().len(), 0);
     d.layout = Layout { norm: 2, min: 1, ..d.layout };
-    d.x.apply_layout(&mut d.kv, F, &d.layout);
+    d.x.apply_layout(&mut d.kv, F, &d.layout, 1);
     assert_eq!((wants(&d), d.x.surplus().collect::<Vec<_>>()), ((2, 1), vec![c]));
     ok(d.change(c, 5, ViewChange::Drop(m(d.cs[0], 1))));
     ok(d.change(c, 6, ViewChange::Drop(m(d.cs[1], 2))));

@@ -2,13 +2,13 @@
 
 use super::alloc::mint;
 use super::index::Chunks;
-use super::record::{ChunkRecord, file_chunks, get, tombstone_prefix};
+use super::record::{ChunkRecord, get, tombstone_prefix};
 use super::servers::is_known;
 use crate::command::ViewChange;
 use crate::kv::Kv;
 use crate::outcome::{ViewRefusal, ViewResult};
 use crate::table;
-use types::{ChunkId, CsId, InodeId, Layout, Member, View, ViewVer};
+use types::{ChunkId, CsId, Member, View, ViewVer};
 
 enum Rejection {
     BelowMin,
@@ -55,19 +55,6 @@ impl Chunks {
             table::delete_prefix(kv, &tombstone_prefix(cs, chunk));
         }
         ViewResult::Ok(after.view)
-    }
-
-    /// Applies the replica counts of `layout` to all chunks of a file. No client may hold a lease on the file, because
-    /// reads and fences rely on the `min` that they started with.
-    pub fn apply_layout<K: Kv>(&mut self, kv: &mut K, ino: InodeId, layout: &Layout) {
-        let chunks: Vec<ChunkId> = file_chunks(kv, ino, 0).map(|(_, c)| c).collect();
-        for chunk in chunks {
-            let Some(before) = get(kv, chunk) else { continue };
-            let after = ChunkRecord { norm: layout.norm, min: before.effective_min(layout.min), ..before.clone() };
-            if after != before {
-                self.write(kv, chunk, Some(&before), &after);
-            }
-        }
     }
 }
 

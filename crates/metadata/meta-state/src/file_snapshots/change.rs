@@ -95,6 +95,10 @@ impl<K: Kv> State<K> {
         (index, time): (u64, i64),
         place: Option<&[CsId]>,
     ) -> Result<Changed, Refusal> {
+        change
+            .files()
+            .into_iter()
+            .for_each(|ino| self.chunks.continue_truncation(&mut self.kv, ino, usize::MAX, index));
         self.check_snapshot_change(change, session)?;
         let (mut changed, mut freed) = (Changed::default(), Vec::new());
         match *change {

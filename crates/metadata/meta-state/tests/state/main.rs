@@ -5,6 +5,7 @@ mod details;
 mod file_snapshots;
 mod garbage;
 mod golden;
+mod large_files;
 mod locks;
 mod modules;
 mod posix;

@@ -1,5 +1,6 @@
 //! Ends the sessions of clients that detach, die or stop responding.
 
+use super::Attaches;
 use crate::attr_caches::AttrCaches;
 use crate::backlog::Backlog;
 use crate::budget::Budget;
@@ -26,6 +27,7 @@ pub(crate) struct SessionEndings<'a> {
     pub fences: &'a mut Fences,
     pub takeovers: &'a Takeovers,
     pub backlog: &'a Backlog,
+    pub attaches: &'a Attaches,
     /// The leader's own session, which has no client.
     pub own: Option<SessionId>,
 }
@@ -52,6 +54,18 @@ impl SessionEndings<'_> {
         }
     }
 
+    pub fn block_unless_attaching(&mut self, session: SessionId, fx: &mut Effects) {
+        if self.fences.pending_blocks().contains(&session) || !self.is_attaching(session) {
+            self.block(session, fx);
+        }
+    }
+
+    fn is_attaching(&self, session: SessionId) -> bool {
+        self.cx.state.session(session).is_some_and(|Session { incarnation, .. }| {
+            self.backlog.has_attach(NodeId::Client(incarnation)) || self.attaches.is_running(incarnation)
+        })
+    }
+
     fn block(&mut self, session: SessionId, fx: &mut Effects) {
         self.fences.block(self.cx, self.log, self.sessions, self.leases, session, fx);
     }
@@ -66,12 +80,13 @@ impl SessionEndings<'_> {
             if budget.is_spent() {
                 break;
             }
-            let is_attaching = |row: Session| self.backlog.has_attach(NodeId::Client(row.incarnation));
-            if !self.fences.pending_blocks().contains(&session) && cx.state.session(session).is_some_and(is_attaching) {
-                continue;
-            }
-            budget.charge(if self.fences.is_ending(session) { 0 } else { self.leases.lease_count(session) });
-            self.block(session, fx);
+            let was_ending = self.fences.is_ending(session);
+            self.block_unless_attaching(session, fx);
+            budget.charge(if self.fences.is_ending(session) && !was_ending {
+                self.leases.lease_count(session)
+            } else {
+                0
+            });
         }
     }
 

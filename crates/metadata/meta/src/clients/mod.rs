@@ -1,12 +1,15 @@
 //! The session protocol: attach, renew, detach, and the detection of unresponsive clients. See
 //! `docs/internals/protocols/sessions-and-leases.md`.
 
+mod declarations;
 mod endings;
 mod origins;
 
+pub(crate) use declarations::Attaches;
 pub(crate) use endings::SessionEndings;
 pub(crate) use origins::Origins;
 
+use crate::budget::Budget;
 use crate::capacity::Pressure;
 use crate::context::Context;
 use crate::details;
@@ -17,6 +20,7 @@ use crate::members::Members;
 use crate::requests::Attaching;
 use crate::servers::{ChunkServers, Sent};
 use crate::sessions::Sessions;
+use declarations::Declaration;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{Command, EndSource};
@@ -35,6 +39,7 @@ pub(crate) struct ClientHandler<'a> {
     pub sessions: &'a mut Sessions,
     pub leases: &'a mut Leases,
     pub origins: &'a Origins,
+    pub attaches: &'a mut Attaches,
 }
 
 impl ClientHandler<'_> {
@@ -45,36 +50,70 @@ impl ClientHandler<'_> {
         }
     }
 
-    /// Attaches a client that already has a session, unless that has ended.
-    pub fn resume(
+    /// Attaches a client that has a session, unless that has ended, and records the leases that it declares.
+    pub fn attach(
         &mut self,
         client: Incarnation,
         session: SessionId,
-        who: &Attaching,
+        who: Attaching,
         ends: Vec<FileEnd>,
         fx: &mut Effects,
     ) {
-        if self.cx.state.session(session).is_some_and(|row| row.block.is_none() && row.incarnation == client) {
-            self.attach(client, session, who, fx);
-            self.propose_late_ends(session, ends);
-        } else {
-            coverage_point!("session.attach-after-block");
-            fx.send
-                .push((NodeId::Client(client), Msg::FromMds(FromMds::SessionGone { session, term: self.cx.term() })));
+        // The client repeats its request more often than a long one can be handled.
+        if let Some(running) = self.attaches.running.get_mut(&client).filter(|running| running.session == session) {
+            running.is_disconnected = false;
+            return;
+        }
+        let mut declaration = Declaration::new(self.sessions, self.leases, session, who, ends);
+        if let Some((_, revoked)) = self.attaches.answered.get(&client).filter(|(answered, _)| *answered == session) {
+            declaration = declaration.repeating(revoked.clone());
+        }
+        if let Some(complete) = self.advance(client, declaration, &mut Budget::new(2 * self.cx.options.turn_budget), fx)
+        {
+            self.finish_attach(client, complete, fx);
         }
     }
 
-    /// Attaches an existing session and records the leases that it declares.
-    pub fn attach(&mut self, client: Incarnation, session: SessionId, who: &Attaching, fx: &mut Effects) {
+    pub fn continue_attaches(&mut self, budget: &mut Budget, fx: &mut Effects) {
+        self.attaches.answered.retain(|_, (session, _)| self.sessions.is_attached(*session));
+        while !budget.is_spent()
+            && let Some((client, declaration)) = self.attaches.running.pop_first()
+        {
+            if let Some(complete) = self.advance(client, declaration, budget, fx) {
+                self.attaches.answered.insert(client, (complete.session, complete.revoked.clone()));
+                self.finish_attach(client, complete, fx);
+            }
+        }
+    }
+
+    /// Returns the declaration if it is complete.
+    fn advance(
+        &mut self,
+        client: Incarnation,
+        mut declaration: Declaration,
+        budget: &mut Budget,
+        fx: &mut Effects,
+    ) -> Option<Declaration> {
+        let (cx, session) = (self.cx, declaration.session);
+        if !cx.state.session(session).is_some_and(|row| row.block.is_none() && row.incarnation == client) {
+            coverage_point!("session.attach-after-block");
+            fx.send.push((NodeId::Client(client), Msg::FromMds(FromMds::SessionGone { session, term: cx.term() })));
+        } else if declaration.advance(cx, self.sessions, self.leases, budget, fx) {
+            return Some(declaration);
+        } else {
+            self.attaches.running.insert(client, declaration);
+        }
+        None
+    }
+
+    fn finish_attach(&mut self, client: Incarnation, declaration: Declaration, fx: &mut Effects) {
         // A short-lived client acts on the limits that it learns now, which may have changed since the last sweep.
         self.check_capacity(fx);
+        let Declaration { session, who, ends, is_first, is_disconnected, revoked, .. } = declaration;
         let (cx, stamp) = (self.cx, who.stamp);
-        let is_first = !self.sessions.is_attached(session);
-        let is_newer = self.sessions.get(session).is_none_or(|known| known.stamp < stamp);
-        self.sessions.attach(cx, session, client, who);
-        let revoked = self.leases.redeclare(cx, self.sessions, session, &who.held, is_first);
-        if is_newer {
-            self.leases.revoke_undeclared(cx, self.sessions, session, &who.held, fx);
+        self.sessions.attach(cx, session, client, &who);
+        if is_disconnected {
+            self.sessions.disconnected(cx, client);
         }
         // A client ignores the reply to a duplicate, so that does not count as having sent the addresses.
         let servers = match is_first {
@@ -90,6 +129,7 @@ impl ClientHandler<'_> {
         if self.pressure.is_inline_full() {
             self.send_renewal(session, settled, 0, fx);
         }
+        self.propose_late_ends(session, ends);
     }
 
     /// Renews a session, and commits the file sizes that it reports.
@@ -98,7 +138,7 @@ impl ClientHandler<'_> {
         self.sessions.record_load(session, load);
         self.send_renewal(session, self.leases.settled(session), stamp, fx);
         // The session may have missed the notification of an orphan, or been listed only as a precaution.
-        for ino in cx.state.orphans(session).into_iter().take(ORPHAN_NOTICES_MAX) {
+        for ino in cx.state.first_orphans(session, ORPHAN_NOTICES_MAX) {
             self.sessions.send(session, FromMds::Orphaned { ino }, fx);
         }
         let (mut held, late): (Vec<FileEnd>, Vec<FileEnd>) =

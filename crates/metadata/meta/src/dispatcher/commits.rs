@@ -140,7 +140,7 @@ impl MetaServer {
             OnApply::Reaped => namespace.on_reaped(cx, log),
             OnApply::Attach { client, who } => {
                 if let Outcome::Session(Ok(session)) = outcome {
-                    self.clients().attach(client, session, &who, fx);
+                    self.clients().attach(client, session, who, Vec::new(), fx);
                 }
             }
             OnApply::Blocked { session } => fences.on_blocked(cx, log, sessions, leases, session, fx),

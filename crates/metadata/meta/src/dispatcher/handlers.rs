@@ -140,13 +140,13 @@ impl MetaServer {
 
     pub(super) fn clients(&mut self) -> ClientHandler<'_> {
         let MetaServer { cx, log, members, servers, origins, leader, .. } = self;
-        let Leader { pressure, sessions, leases, .. } = leader;
-        ClientHandler { cx, log, members, pressure, servers, sessions, leases, origins }
+        let Leader { pressure, sessions, leases, attaches, .. } = leader;
+        ClientHandler { cx, log, members, pressure, servers, sessions, leases, origins, attaches }
     }
 
     pub(super) fn session_endings(&mut self) -> SessionEndings<'_> {
         let MetaServer { cx, log, leader, .. } = self;
-        let Leader { sessions, attr_caches, leases, fences, takeovers, backlog, salvage, .. } = leader;
+        let Leader { sessions, attr_caches, leases, fences, takeovers, backlog, attaches, salvage, .. } = leader;
         SessionEndings {
             cx,
             log,
@@ -156,6 +156,7 @@ impl MetaServer {
             fences,
             takeovers,
             backlog,
+            attaches,
             own: salvage.own_session(cx),
         }
     }

@@ -149,7 +149,7 @@ impl MetaServer {
                 let who = Attaching { held, stamp, sharing, description };
                 return match session.is_some() {
                     _ if incarnation != client => {}
-                    true => self.clients().resume(client, session, &who, ends, fx),
+                    true => self.clients().attach(client, session, who, ends, fx),
                     false => self.clients().open(client, who, may_cache, fx),
                 };
             }
@@ -202,6 +202,7 @@ impl MetaServer {
         if is_attached {
             // An earlier duplicate of its `Attach` would no longer match the leases that it holds.
             self.leader.backlog.forget(NodeId::Client(client));
+            self.leader.attaches.forget(client);
         } else {
             // The client must first attach in this term and declare its leases. If its session has ended, it finds
             // out then.
@@ -321,8 +322,12 @@ impl MetaServer {
                 self.suspects().on_heartbeat(cs, space.unclean, tails);
             }
             CsToMds::SessionFenced { cs, session, epoch, reports } if cs == from => {
-                let reply = FenceReply { cs, session, epoch, reports };
-                fences.handle_reply(cx, log, leases, backlog, reply, |chunk| takeovers.contains(chunk));
+                let reply = FenceReply { cs, session, epoch, reports, is_last: true };
+                fences.handle_reply(cx, log, leases, backlog, reply, |chunk| takeovers.contains(chunk), fx);
+            }
+            CsToMds::SessionFencedPart { session, epoch, reports } => {
+                let reply = FenceReply { cs: from, session, epoch, reports, is_last: false };
+                fences.handle_reply(cx, log, leases, backlog, reply, |chunk| takeovers.contains(chunk), fx);
             }
             CsToMds::Fenced { cs, epoch, report, .. } if cs == from => {
                 self.takeovers().on_fenced(cs, epoch, report, Vec::new(), fx)
@@ -421,6 +426,7 @@ impl MetaServer {
                 // A client's id is never used again after it has exited.
                 self.cx.features.remove(&node);
                 self.origins.forget(client);
+                self.leader.attaches.on_disconnected(client);
                 self.redirects.forget(client);
                 self.leader.coordinator.disconnected(&self.cx.state, client);
                 self.leader.sessions.disconnected(&self.cx, client);

@@ -12,7 +12,7 @@ use crate::backlog::Backlog;
 use crate::budget::{Budgets, Discarded};
 use crate::capacity::Pressure;
 use crate::census::Counting;
-use crate::clients::Origins;
+use crate::clients::{Attaches, Origins};
 use crate::config::{HostOptions, MetaConfig};
 use crate::context::Context;
 use crate::details::QuotaWarnings;
@@ -93,6 +93,7 @@ struct Leader {
     pressure: Pressure,
     hold: Hold,
     sessions: Sessions,
+    attaches: Attaches,
     attr_caches: AttrCaches,
     leases: Leases,
     fences: Fences,
@@ -280,6 +281,13 @@ impl MetaServer {
             self.budgets.messages.charge(cost);
             self.route(from, message, fx);
         }
+        let mut budget = self.budgets.sessions;
+        self.clients().continue_attaches(&mut budget, fx);
+        self.leader.leases.continue_releases(&self.cx, &mut budget);
+        if self.leader.fences.continue_scan(&self.cx, &mut budget) {
+            self.leader.leases.wake_all();
+        }
+        self.budgets.sessions = budget;
         self.suspects().continue_marking();
         for (request, census) in self.leader.counting.resume(&self.cx, &self.servers, &mut self.budgets.census) {
             self.reporter().send_status(request, census, fx);
@@ -327,6 +335,7 @@ impl MetaServer {
         fences.sweep(cx, log, servers, leases, backlog, |chunk| takeovers.contains(chunk), fx);
         fences.send_paced(cx, servers, leases, backlog, fx);
         fences.sweep_witnesses(cx, log, servers);
+        fences.start_scan(cx);
         servers.announce_deaths(cx, sessions.iter().map(|(_, client)| client.incarnation), fx);
         servers.sweep_deletions(cx, log, hold, fx);
         servers.sweep_reservations(cx, fx);
@@ -340,7 +349,9 @@ impl MetaServer {
 
         self.clients().check_capacity(fx);
         self.recovery.sweep_throttle(&self.cx, &self.leader.sessions, self.leader.encoding.builders());
-        self.leader.leases.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx);
+        for gateway in self.leader.leases.sweep(&self.cx, &mut self.log, &self.leader.sessions, fx) {
+            self.session_endings().block_unless_attaching(gateway, fx);
+        }
         self.namespace().sweep(fx);
         self.batch_replies().serve_held_replies(fx);
         self.leader.directories.sweep(&self.cx, &mut self.log, &self.leader.sessions, &self.leader.hold, fx);

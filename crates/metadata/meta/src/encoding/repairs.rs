@@ -13,7 +13,7 @@ use wire::jobs::Job as JobName;
 /// The most stripes that are queued. The next count finds the others.
 const QUEUE_MAX: usize = 4096;
 /// The least and the most rebuilds at a time. In between, there is one for every two servers.
-const REBUILDS: (usize, usize) = (4, 32);
+const REBUILDS: (usize, usize) = (4, 256);
 /// The pause after a stripe's rebuild has failed.
 const RETRY_DELAY: Nanos = Nanos::from_secs(2);
 /// For this long after that, another server is preferred to the shard's own.

@@ -3,7 +3,7 @@
 use super::EncodingHandler;
 use crate::context::Context;
 use host::node::Effects;
-use meta_state::{InodeView, Place, StripeRecord};
+use meta_state::{InodeView, Place, StripeRecord, encodable_indexes};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{CsId, Incarnation, InodeId, Member, Nanos, NodeId, Scheme};
 use wire::file_snapshots::bitmap_range;
@@ -89,6 +89,7 @@ pub(super) fn goal(cx: &Context, file: &InodeView, place: Place) -> Option<Goal>
     match file.layout.encoding() {
         _ if file.inline => None,
         None => place.stripe.map(|_| Goal::Replicas),
+        Some(_) if place.stripe.is_none() && place.index >= encodable_indexes(cx.state.feature_level()) => None,
         Some(encoding) => {
             let is_outdated = |record: StripeRecord| record.scheme() != encoding.scheme || has_garbage(cx, &record);
             (place.chunk.is_some() || stripe().is_some_and(is_outdated)).then_some(Goal::Stripe(encoding.scheme))

@@ -1,7 +1,7 @@
 //! Delivers the fences to the chunk servers, and recovers the file sizes from their replies.
 
-use super::Fences;
 use super::pacing::is_ready_for_fences;
+use super::{Fences, SessionFence};
 use crate::backlog::Backlog;
 use crate::budget::{Budget, MESSAGES_PER_UNIT};
 use crate::context::Context;
@@ -18,7 +18,7 @@ use wire::meta::FileEnd;
 use wire::{CsToMds, Msg, ReplicaReport};
 
 /// The number of a fence's chunks that one sweep checks.
-const CHECKED_CHUNKS: usize = 256;
+const CHECKED_CHUNKS: usize = 1024;
 
 /// Returns the largest size and the newest time that these replicas have recorded for each file.
 fn file_ends<'a>(state: &State, reports: impl Iterator<Item = &'a ReplicaReport>) -> Vec<FileEnd> {
@@ -39,6 +39,8 @@ pub(crate) struct FenceReply {
     pub session: SessionId,
     pub epoch: LeaseEpoch,
     pub reports: Vec<ReplicaReport>,
+    /// Otherwise the server has more, which it lists on request.
+    pub is_last: bool,
 }
 
 impl Fences {
@@ -51,21 +53,26 @@ impl Fences {
         backlog: &mut Backlog,
         reply: FenceReply,
         is_taking_over: impl Fn(ChunkId) -> bool,
+        fx: &mut Effects,
     ) {
-        let FenceReply { cs, session, epoch, mut reports } = reply;
-        if self.fences.get(&session).is_none_or(|fence| fence.epoch != epoch || fence.acked_by.contains(&cs)) {
-            return;
+        let FenceReply { cs, session, epoch, mut reports, is_last } = reply;
+        let is_open = |fence: &&mut SessionFence| fence.epoch == epoch && !fence.acked_by.contains(&cs);
+        let Some(fence) = self.fences.get_mut(&session).filter(is_open) else { return };
+        if !is_last {
+            let listed_to = fence.listed_to.entry(cs).or_default();
+            let Some(last) = reports.last().filter(|last| last.chunk > *listed_to) else { return };
+            *listed_to = last.chunk;
+            fx.send.push(fence.request(cx, session, cs));
         }
         // After a power loss, a server reports all its replicas. The acknowledgement counts with the last of them.
-        let is_complete = reports.len() <= cx.options.turn_budget;
-        if !is_complete {
+        let is_complete = is_last && reports.len() <= cx.options.turn_budget;
+        if is_last && !is_complete {
             let part = reports.split_off(reports.len() - cx.options.turn_budget);
             let rest = CsToMds::SessionFenced { cs, session, epoch, reports: std::mem::replace(&mut reports, part) };
             backlog.admit(NodeId::Cs(cs), Msg::CsToMds(rest), 0, false);
         }
         let taking: BTreeSet<ChunkId> =
             reports.iter().map(|report| report.chunk).filter(|c| is_taking_over(*c)).collect();
-        let Some(fence) = self.fences.get_mut(&session) else { return };
         fence.acked_by.extend(is_complete.then_some(cs));
         fence.acked_at.entry(cs).or_insert(cx.now);
         let (mut complete, mut listed) = (vec![], vec![]);
@@ -137,6 +144,12 @@ impl Fences {
                 for (cs, _) in servers.iter().filter(|(cs, s)| is_ready_for_fences(s, now) && !has_replied(cs)) {
                     fx.send.push(fence.request(cx, *session, *cs));
                 }
+            }
+            let is_replying = |cs: &CsId| fence.is_recent() || fence.listed_to.contains_key(cs);
+            let mut running = servers.iter().filter(|(_, s)| is_ready_for_fences(s, now));
+            fence.is_under_way = running.any(|(cs, _)| !fence.acked_by.contains(cs) && is_replying(cs));
+            if leases.is_releasing(*session) {
+                continue;
             }
             for _ in 0..fence.chunks.len().min(CHECKED_CHUNKS) {
                 let Some((ino, chunk)) = fence.chunks.next_in_turn() else { break };

@@ -6,13 +6,14 @@ mod finality;
 mod pacing;
 mod retirement;
 mod revoke;
+mod unreached;
 
 pub(crate) use delivery::FenceReply;
 
 use crate::chunk_set::ChunkSet;
 use crate::context::Context;
 use crate::leases::Leases;
-use crate::limits::SESSION_TIMEOUT;
+use crate::limits::{EXAMINED_MAX, SESSION_TIMEOUT};
 use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
 use finality::FinalFences;
@@ -22,7 +23,9 @@ use meta_state::{Command, Session, State};
 use pacing::FencePacing;
 use retirement::Retirement;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, SessionId, View};
+use unreached::{Scan, Unreached};
 use wire::hello::Features;
 use wire::server::WITNESS_LEVEL;
 use wire::share::Sharing;
@@ -35,6 +38,12 @@ pub(crate) struct SessionFence {
     pub acked_by: BTreeSet<CsId>,
     /// When each of those servers acknowledged the fence.
     acked_at: BTreeMap<CsId, Nanos>,
+    /// The last chunk in the reply of each server that has sent a part of it.
+    listed_to: BTreeMap<CsId, ChunkId>,
+    /// A running server is about to acknowledge the fence, as far as the last sweep knows.
+    is_under_way: bool,
+    /// See [`Self::scanned_with`] and [`Self::unreached`].
+    scanned: Option<(usize, Arc<Unreached>)>,
     sent: Nanos,
     /// How often the fence has been sent.
     attempts: u32,
@@ -51,7 +60,7 @@ pub(crate) struct SessionFence {
     /// are unknown.
     pub chunks: ChunkSet,
     /// The files that the session may still write, itself or through a proxy. `None` if they were not declared to this
-    /// leader.
+    /// leader, or are too many.
     pub writable: Option<Vec<InodeId>>,
 }
 
@@ -63,6 +72,9 @@ impl SessionFence {
             reads_until: last_seen + SESSION_TIMEOUT,
             acked_by: BTreeSet::new(),
             acked_at: BTreeMap::new(),
+            listed_to: BTreeMap::new(),
+            is_under_way: true,
+            scanned: None,
             sent: Nanos::ZERO,
             attempts: 0,
             checked: Nanos::ZERO,
@@ -77,8 +89,14 @@ impl SessionFence {
     /// Returns the request that delivers the fence to a server.
     fn request(&self, cx: &Context, session: SessionId, cs: CsId) -> (NodeId, Msg) {
         let (to, epoch, dead) = (NodeId::Cs(cs), self.epoch, self.dead);
-        let is_supported = cx.features_of(to).is_some_and(|features| features.contains(Features::WITNESSES));
-        let request = match is_supported && cx.state.feature_level() >= WITNESS_LEVEL {
+        let features = cx.features_of(to).unwrap_or(Features::NONE);
+        let is_witness = features.contains(Features::WITNESSES) && cx.state.feature_level() >= WITNESS_LEVEL;
+        let (after, limit) = (self.listed_to.get(&cs).copied().unwrap_or_default(), cx.options.turn_budget as u32);
+        let is_large = after.is_some() || cx.state.replicas_on(cs) > limit.into();
+        let request = match is_witness {
+            true if is_large && features.contains(Features::LARGE_FILES) => {
+                MdsToCs::FenceSessionInParts { session, epoch, dead, after, limit }
+            }
             true => MdsToCs::WitnessSession { session, epoch, dead },
             false => MdsToCs::FenceSession { session, epoch, dead },
         };
@@ -93,6 +111,11 @@ impl SessionFence {
     /// Returns true for about a second, in which running servers normally acknowledge the fence.
     pub fn is_recent(&self) -> bool {
         self.attempts < 5
+    }
+
+    /// Returns true if further acknowledgements are about to arrive.
+    pub fn is_under_way(&self) -> bool {
+        self.is_under_way
     }
 
     /// Returns true if the client may still be reading, unaware of the fence.
@@ -112,6 +135,7 @@ pub(crate) struct Fences {
     pacing: FencePacing,
     final_fences: FinalFences,
     retirement: Retirement,
+    scan: Option<Scan>,
 }
 
 impl Fences {
@@ -245,7 +269,10 @@ impl Fences {
     ) {
         if let Some(fence) = self.fences.get_mut(&session) {
             fence.committed = true;
-            fence.writable = writers_for(&cx.state, sessions, session).map(|writers| leases.writable_files(&writers));
+            let are_few =
+                |writers: &Vec<_>| writers.iter().map(|w| leases.lease_count(*w)).sum::<usize>() <= EXAMINED_MAX;
+            let writers = writers_for(&cx.state, sessions, session).filter(are_few);
+            fence.writable = writers.map(|writers| leases.writable_files(&writers));
         }
         leases.release_session(cx, sessions, session);
         sessions.send(session, FromMds::SessionGone { session, term: cx.term() }, fx);

@@ -3,11 +3,12 @@
 use super::is_busy;
 use crate::budget::Budget;
 use crate::context::Context;
-use crate::fences::Fences;
+use crate::fences::{Fences, SessionFence};
 use crate::hold::Hold;
 use crate::joins::Joins;
 use crate::leases::FenceScan;
 use crate::leases::Leases;
+use crate::limits::many_chunks;
 use crate::log::RaftLog;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
@@ -36,6 +37,9 @@ impl ChunkChecks<'_> {
     /// Returns true if the grant has to wait.
     pub fn prepare_grant(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
         let cx = self.cx;
+        if cx.state.is_truncating(ino) || self.awaits_fences(ino) {
+            return true;
+        }
         if !self.leases.has_suspects(ino) && self.takeovers.running_in(ino).count() > TAKEOVERS_WITHOUT_SCAN {
             if want.is_some() {
                 self.takeovers.prioritize(ino);
@@ -66,6 +70,16 @@ impl ChunkChecks<'_> {
             || is_busy(self.leases, self.takeovers, ino)
             || self.joins.blocks_grant(cx, ino, is_for_reader)
             || self.views.changing_in(ino).any(|chunk| self.takeovers.has_running() || is_joining(chunk))
+    }
+
+    /// Returns true if waiting for the servers to acknowledge the fences is quicker than fencing the file's chunks one by one.
+    fn awaits_fences(&mut self, ino: InodeId) -> bool {
+        if !self.fences.values().any(SessionFence::is_under_way) {
+            return false;
+        }
+        let many = many_chunks(self.cx.options.turn_budget);
+        let sample = self.cx.state.file_chunks(ino, 0, 4 * many).inspect(|_| self.budget.charge(1));
+        sample.filter(|(_, chunk, _)| !self.leases.is_last_known(ino, *chunk)).nth(many).is_some()
     }
 
     /// Frozen files are served last. Each still makes progress, because waking them may use up the budget.

@@ -4,11 +4,12 @@ use super::Declarations;
 use crate::context::Context;
 use crate::fences::{Fences, SessionFence};
 use crate::leases::Leases;
-use crate::limits::FEW_CHUNKS;
+use crate::limits::{EXAMINED_MAX, FEW_CHUNKS};
 use crate::requests::OpRequest;
 use crate::takeovers::Takeovers;
 use crate::volumes;
 use meta_state::ChunkRecord;
+use std::sync::Arc;
 use types::{ChunkId, InodeId, SessionId};
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaOp, MetaOutcome};
@@ -45,27 +46,32 @@ impl FileSizes<'_> {
             |chunk: ChunkId| !self.leases.is_last_known(ino, chunk) && !state.lost_chunks().contains(&chunk);
         let listed = self.fences.values().flat_map(|fence| fence.chunks.of_file(ino));
         let (takeovers, suspects) = (self.takeovers.all_in(ino), self.leases.suspects(state, ino));
-        if takeovers.chain(listed).chain(suspects).any(|chunk| is_unknown(chunk) && state.chunk(chunk).is_some()) {
+        if may_have(takeovers.chain(listed).chain(suspects), |chunk| is_unknown(chunk) && state.chunk(chunk).is_some())
+        {
             return false;
         }
         // Every member has all acknowledged writes, so one server's reply to a session fence suffices if its replica is
         // clean and has no tail.
-        let is_unheard = |(_, chunk, record): (u32, ChunkId, ChunkRecord)| {
+        let is_unheard = |chunk: ChunkId, record: ChunkRecord| {
             is_unknown(chunk)
                 && self.fences.values().any(|fence| !record.view.members.iter().any(|m| fence.acked_by.contains(&m.cs)))
         };
         let mut chunks = state.all_chunks(ino).peekable();
-        if chunks.by_ref().take(FEW_CHUNKS).any(is_unheard) {
+        if chunks.by_ref().take(FEW_CHUNKS).any(|(_, chunk, record)| is_unheard(chunk, record)) {
             return false;
         }
         if chunks.peek().is_none() {
             return true;
         }
-        let may_be_unheard =
-            |fence: &&SessionFence| state.replicas().may_have_chunks_within(&fence.servers_without(state));
-        let incomplete: Vec<&SessionFence> = self.fences.values().filter(may_be_unheard).collect();
-        // Waiting for the remaining acknowledgements is cheaper than reading all chunks.
-        incomplete.is_empty() || (!incomplete.iter().any(|fence| fence.is_recent()) && !chunks.any(is_unheard))
+        // Waiting for the remaining acknowledgements or for the scan is cheaper than reading all chunks.
+        let awaits_scan = |fence: &SessionFence| {
+            fence.unreached().is_none() && state.replicas().may_have_chunks_within(&fence.servers_without(state))
+        };
+        let mut scans = Vec::from_iter(self.fences.values().filter_map(SessionFence::unreached));
+        scans.dedup_by_key(|scan| Arc::as_ptr(scan));
+        let candidates = scans.into_iter().flat_map(|scan| scan.of_file(ino));
+        !self.fences.values().any(awaits_scan)
+            && !may_have(candidates, |chunk| state.chunk(chunk).is_some_and(|record| is_unheard(chunk, record)))
     }
 
     /// Returns the file whose size an attribute query has to wait for, because another session is writing it.
@@ -100,4 +106,9 @@ impl FileSizes<'_> {
             self.leases.waiters(ino).any(|waiter| waiter.want == LeaseKind::Write && waiter.session != session);
         !is_awaited && self.leases.writer(ino).map_or_else(|| self.is_known(ino), |(writer, _)| writer == session)
     }
+}
+
+/// Returns true if a chunk satisfies the predicate, or there are too many to tell in one turn.
+fn may_have(chunks: impl Iterator<Item = ChunkId>, predicate: impl Fn(ChunkId) -> bool) -> bool {
+    chunks.enumerate().any(|(nth, chunk)| nth >= EXAMINED_MAX || predicate(chunk))
 }

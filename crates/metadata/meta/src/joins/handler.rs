@@ -171,7 +171,7 @@ impl JoinHandler<'_> {
     fn supervise(&mut self, is_taking_over: impl Fn(ChunkId) -> bool, fx: &mut Effects) {
         let now = self.cx.now;
         let joining: Vec<ChunkId> = self.cx.state.joining().collect();
-        self.joins.supervised.retain(|chunk, _| joining.contains(chunk));
+        self.joins.supervised.retain(|chunk, _| joining.binary_search(chunk).is_ok());
         let mut cancel = vec![];
         let mut resend = vec![];
         let mut recall = vec![];

@@ -1,11 +1,9 @@
-//! What happens to all leases of one session when it attaches, detaches or is blocked.
+//! What happens to all leases of one session when it attaches or detaches.
 
 use super::Leases;
 use super::file::{FileLease, Held};
-use super::share::Ended;
 use crate::context::Context;
 use crate::sessions::Sessions;
-use host::node::Effects;
 use marks::coverage_point;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
@@ -65,23 +63,13 @@ impl Leases {
         revoked
     }
 
-    /// Revokes the leases that the client did not declare. Their grants were lost or are still in flight, or the client
-    /// lost its state. They need a full revocation because a grant may still arrive.
-    pub fn revoke_undeclared(
-        &mut self,
-        cx: &Context,
-        sessions: &Sessions,
+    /// Returns a session's leases from `first` on, oldest first.
+    pub fn leases_from(
+        &self,
         session: SessionId,
-        held: &[HeldLease],
-        fx: &mut Effects,
-    ) {
-        let known: BTreeSet<(InodeId, LeaseEpoch)> = held.iter().map(|h| (h.ino, h.epoch)).collect();
-        let unheld = self.files.leases_of(session).filter(|(epoch, ino)| !known.contains(&(*ino, *epoch)));
-        let unheld: Vec<InodeId> = unheld.map(|(_, ino)| ino).collect();
-        for ino in unheld {
-            coverage_point!("session.lease-unheld");
-            self.revoke(cx, sessions, ino, session, fx);
-        }
+        first: (LeaseEpoch, InodeId),
+    ) -> impl Iterator<Item = (LeaseEpoch, InodeId)> {
+        self.files.leases_from(session, first)
     }
 
     /// Returns the oldest fence that revoked a lease of each session without its acknowledgement.
@@ -123,35 +111,5 @@ impl Leases {
             |ino: &InodeId| self.files.get(ino).and_then(FileLease::writer).is_some_and(|(s, _)| writers.contains(&s));
         let revoked = self.files.active().filter(|(_, f)| f.revoked.iter().any(|d| writers.contains(&d.session)));
         held.filter(is_written).chain(revoked.map(|(ino, _)| ino)).collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    /// Releases everything that a session holds or waits for, once its block is committed.
-    pub fn release_session(&mut self, cx: &Context, sessions: &Sessions, session: SessionId) {
-        let leases: Vec<(LeaseEpoch, InodeId)> = self.files.leases_of(session).collect();
-        if sessions.get(session).is_some_and(|client| !client.dead) {
-            leases.iter().for_each(|(_, ino)| self.track_stale_pages(cx, sessions, *ino, session));
-        }
-        self.openers.remove_session(session);
-        for (_, ino) in &leases {
-            if self.files.remove_holder(*ino, session).is_some_and(|held| held.kind == LeaseKind::Write) {
-                self.lasts.remove_file(*ino);
-            }
-            self.wake(*ino);
-        }
-        for (ino, file) in self.files.active_mut() {
-            // Files that were already fenced chunk by chunk are settled, and other sessions may hold them by now.
-            if file.revoked.iter().any(|revoked| revoked.session == session && !revoked.fenced_all) {
-                file.suspects.insert_all(&cx.state, ino);
-            }
-            // The session will not acknowledge the revocation. The session fence replaces the acknowledgement.
-            let was_involved =
-                file.forget_waits_of(session) | file.last_writer.take_if(|w| w.session == session).is_some();
-            if was_involved || file.has_waiters() {
-                self.dirty.insert(ino);
-            }
-        }
-        for (epoch, ino) in leases {
-            self.end_proxy_leases(cx, ino, session, epoch, Ended::Fenced);
-        }
     }
 }

@@ -117,6 +117,14 @@ impl FileTable {
     pub fn leases_of(&self, session: SessionId) -> impl Iterator<Item = (LeaseEpoch, InodeId)> {
         self.by_session.get(&session).into_iter().flatten().copied()
     }
+    /// Like [`Self::leases_of`], but starts at `first`.
+    pub fn leases_from(
+        &self,
+        session: SessionId,
+        first: (LeaseEpoch, InodeId),
+    ) -> impl Iterator<Item = (LeaseEpoch, InodeId)> {
+        self.by_session.get(&session).into_iter().flat_map(move |leases| leases.range(first..)).copied()
+    }
     pub fn lease_count(&self, session: SessionId) -> usize {
         self.by_session.get(&session).map_or(0, BTreeSet::len)
     }

@@ -13,6 +13,7 @@ mod openers;
 mod queue;
 mod recalls;
 mod reclaim;
+mod releases;
 mod share;
 mod sizes;
 mod suspects;
@@ -36,7 +37,8 @@ use meta_state::ChunkRecord;
 use openers::Openers;
 use replica::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, InodeId, LeaseEpoch, Seq, SessionId, Term};
+use types::{ChunkId, InodeId, LeaseEpoch, Nanos, Seq, SessionId, Term};
+use wire::hello::Features;
 use wire::names::MetaError;
 use wire::{FromMds, LeaseKind};
 
@@ -64,6 +66,8 @@ pub(crate) struct Leases {
     suspect_files: usize,
     /// Number of size queries sent to write proxies so far.
     end_queries: u64,
+    /// The blocked sessions that still have leases, each with the time until which its kernel may serve cached pages.
+    releasing: BTreeMap<SessionId, Nanos>,
 }
 
 impl Leases {
@@ -220,10 +224,14 @@ impl Leases {
 
     /// Sends the chunk's current view to all holders of its file.
     pub fn announce_view(&mut self, cx: &Context, sessions: &Sessions, chunk: ChunkId, fx: &mut Effects) {
-        let Some(ChunkRecord { ino, view, .. }) = cx.state.chunk(chunk) else { return };
+        let Some(ChunkRecord { ino, index, view, .. }) = cx.state.chunk(chunk) else { return };
         self.wake(ino);
         for (session, held) in self.files.get(&ino).into_iter().flat_map(|file| file.holders.iter()) {
             sessions.send(*session, FromMds::ViewUpdate { ino, epoch: held.epoch, chunk, view: view.clone() }, fx);
+            let is_driver = view.joiner.is_some() && held.kind == LeaseKind::Write;
+            if is_driver && sessions.supports(cx, *session, Features::LARGE_FILES) {
+                sessions.send(*session, FromMds::JoinBegun { ino, epoch: held.epoch, index }, fx);
+            }
         }
     }
 

@@ -30,11 +30,12 @@ impl Openers {
         self.files.remove(&(ino, session));
         self.sessions.remove(&(session, ino));
     }
-    /// Removes all entries of a session that has ended.
-    pub fn remove_session(&mut self, session: SessionId) {
-        for ino in self.files_of(session) {
-            self.remove(ino, session);
-        }
+    /// Removes at most `count` entries of a session that has ended, and returns their number.
+    pub fn remove_session(&mut self, session: SessionId, count: usize) -> usize {
+        let all = self.sessions.range((session, InodeId(0))..=(session, InodeId(u64::MAX)));
+        let files = Vec::from_iter(all.map(|(_, ino)| *ino).take(count));
+        files.iter().for_each(|ino| self.remove(*ino, session));
+        files.len()
     }
     /// Removes all entries of a file that lost its last link. The orphan table tracks its openers from now on.
     pub fn remove_file(&mut self, ino: InodeId) {
@@ -44,10 +45,6 @@ impl Openers {
     /// Returns the sessions that may have the file open.
     pub fn of(&self, ino: InodeId) -> impl Iterator<Item = SessionId> {
         self.files.range((ino, SessionId(0))..=(ino, SessionId(u64::MAX))).map(|(_, s)| *s)
-    }
-    fn files_of(&self, session: SessionId) -> Vec<InodeId> {
-        let all = self.sessions.range((session, InodeId(0))..=(session, InodeId(u64::MAX)));
-        all.map(|(_, i)| *i).collect()
     }
 }
 
@@ -63,7 +60,7 @@ mod tests {
         }
         assert_eq!(o.of(InodeId(1)).collect::<Vec<_>>(), [SessionId(1), SessionId(2)]);
         o.remove(InodeId(1), SessionId(2));
-        o.remove_session(SessionId(1));
+        assert_eq!(o.remove_session(SessionId(1), 3), 2);
         assert_eq!(o.of(InodeId(1)).count() + o.of(InodeId(2)).count(), 0);
         o.remove_file(InodeId(3));
         assert!(o.files.is_empty() && o.sessions.is_empty());

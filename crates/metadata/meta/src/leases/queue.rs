@@ -259,12 +259,13 @@ impl Leases {
         epoch: LeaseEpoch,
     ) -> Option<Grant> {
         let incarnation = sessions.get(session)?.incarnation;
-        let meta_state::InodeView { attr, layout, zero, .. } = cx.state.inode(ino)?;
+        let meta_state::InodeView { attr, mut layout, zero, .. } = cx.state.inode(ino)?;
+        layout.min = cx.state.interim_min(ino).unwrap_or(layout.min);
         // Only the reply to `Map` can say that a chunk lies over a stripe.
         let chunks = cx
             .state
             .all_chunks(ino)
-            .take(GRANT_CHUNKS)
+            .take(if cx.state.is_truncating(ino) { 0 } else { GRANT_CHUNKS })
             .filter(|(index, ..)| cx.state.stripes().at(ino, *index).is_none());
         let chunks =
             chunks.filter_map(|(index, chunk, _)| self.chunk_grant(cx, sessions, session, index, chunk)).collect();

@@ -5,12 +5,13 @@ use super::file::{Recalled, Revoked};
 use super::share::Ended;
 use crate::context::Context;
 use crate::limits::{
-    BACKGROUND_RECALLS_MAX, RECALL_RESET_TIMEOUT, RECALL_TIMEOUT, RECALL_UNCACHED_TIMEOUT, RETRY_INTERVAL,
-    REVOKE_TIMEOUT, REVOKE_UNCACHED_TIMEOUT, STALE_PAGES_TIMEOUT,
+    BACKGROUND_RECALLS_MAX, EXAMINED_MAX, GATEWAY_TIMEOUT, RECALL_RESET_TIMEOUT, RECALL_TIMEOUT,
+    RECALL_UNCACHED_TIMEOUT, RETRY_INTERVAL, REVOKE_TIMEOUT, REVOKE_UNCACHED_TIMEOUT, STALE_PAGES_TIMEOUT, many_chunks,
 };
 use crate::log::{OnApply, RaftLog};
 use crate::requests::ReturnedLease;
 use crate::sessions::Sessions;
+use crate::volumes::is_gateway_of;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{Command, EndSource};
@@ -96,7 +97,10 @@ impl Leases {
                 // numbers cannot be trusted and are fetched from the servers instead.
                 coverage_point!("lease.writer-returned");
                 let trusted = epoch.term() == cx.term();
-                for (chunk, last) in lasts {
+                if lasts.len() > EXAMINED_MAX {
+                    self.lasts.remove_file(ino);
+                }
+                for (chunk, last) in lasts.into_iter().take(EXAMINED_MAX) {
                     if trusted { self.set_last_record(ino, chunk, last) } else { self.forget_last_record(ino, chunk) }
                 }
             }
@@ -132,14 +136,7 @@ impl Leases {
     }
 
     /// Revokes one session's lease on a file.
-    pub(super) fn revoke(
-        &mut self,
-        cx: &Context,
-        sessions: &Sessions,
-        ino: InodeId,
-        session: SessionId,
-        fx: &mut Effects,
-    ) {
+    pub fn revoke(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, session: SessionId, fx: &mut Effects) {
         let now = cx.now;
         let fence = self.mint();
         let Some(held) = self.files.remove_holder(ino, session) else { return };
@@ -233,10 +230,12 @@ impl Leases {
         self.wake(ino);
     }
 
-    /// Resends recalls and revocations, and escalates those that are overdue.
-    pub fn sweep(&mut self, cx: &Context, log: &mut RaftLog, sessions: &Sessions, fx: &mut Effects) {
+    /// Resends recalls and revocations, and escalates those that are overdue. Returns the silent gateways of large volumes. Their
+    /// sessions must be ended, because a revocation would have to fence every chunk.
+    pub fn sweep(&mut self, cx: &Context, log: &mut RaftLog, sessions: &Sessions, fx: &mut Effects) -> Vec<SessionId> {
         let now = cx.now;
-        let mut revoke = vec![];
+        let (mut revoke, mut silent_gateways) = (vec![], vec![]);
+        let is_large = |ino| cx.state.count_chunks(ino).0 as usize > many_chunks(cx.options.turn_budget);
         let mut unacknowledged = vec![];
         self.files.set_quiet_aside();
         let recalls = self.files.active().flat_map(|(_, file)| file.holders.values()).filter_map(|held| held.recalled);
@@ -248,7 +247,9 @@ impl Leases {
             let mut is_postponed = false;
             for (session, held) in file.holders.iter_mut() {
                 let Some(recall) = &mut held.recalled else { continue };
-                if recall.sent == Nanos::ZERO && !has_waiters && outstanding >= BACKGROUND_RECALLS_MAX {
+                // A session that is not attached is still declaring its leases, or is losing them all.
+                let is_paced = recall.sent == Nanos::ZERO && !has_waiters && outstanding >= BACKGROUND_RECALLS_MAX;
+                if is_paced || !sessions.is_attached(*session) {
                     (*recall, is_postponed) = (Recalled { sent: Nanos::ZERO, ..Recalled::new(now) }, true);
                     continue;
                 }
@@ -259,7 +260,15 @@ impl Leases {
                     false if !cx.state.may_cache(*session) => RECALL_UNCACHED_TIMEOUT,
                     _ => RECALL_TIMEOUT,
                 };
-                if recall.is_overdue(now, timeout) {
+                if recall.sent == Nanos::ZERO {
+                    recall.last_reply = now;
+                }
+                let is_costly =
+                    now.since(recall.last_reply) >= timeout && is_large(ino) && is_gateway_of(&cx.state, ino, *session);
+                let reset_at = sessions.get(*session).and_then(|client| client.reset).unwrap_or_default();
+                if is_costly && now.since(recall.last_reply.max(reset_at)) >= GATEWAY_TIMEOUT {
+                    silent_gateways.push(*session);
+                } else if recall.is_overdue(now, if is_costly { Nanos::NEVER } else { timeout }) {
                     coverage_point!("lease.recall-ignored");
                     log.note(format!("session {session} did not return its lease on inode {ino} in time; revoking it"));
                     revoke.push(ino);
@@ -305,5 +314,6 @@ impl Leases {
             }
             self.revoke_all(cx, sessions, ino, fx);
         }
+        silent_gateways
     }
 }

@@ -46,6 +46,9 @@ impl Admission<'_> {
         if self.hold.is_active(cx) && !request.op.is_for_operators() {
             return None; // The client repeats the request.
         }
+        if cx.state.awaits_truncation(&request.op) && !cx.state.has_cached_reply(id) {
+            return None;
+        }
         if request.op.needs_details() {
             match details::for_level(&cx.state, &request.op) {
                 Some(op) => request.op = op,

@@ -2,33 +2,33 @@
 
 use super::NodeHandler;
 use crate::fences::SessionFence;
-use crate::limits::{ATTACH_TIMEOUT, FEW_CHUNKS};
+use crate::limits::{ATTACH_TIMEOUT, EXAMINED_MAX, FEW_CHUNKS};
 use host::node::Effects;
 use meta_state::coordination::{Node, NodeChange, timing_bound};
 use meta_state::{AdminState, ChunkRecord, State};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{CsId, Incarnation, Nanos, SessionId};
+use types::{ChunkId, CsId, Incarnation, Nanos, SessionId};
 use wire::coordination::HostId;
 use wire::coordination::query::{FenceDelay, NodeState};
 
 /// A check is repeated after this long, because the chunks may have changed.
 const RECHECK_INTERVAL: Nanos = Nanos::from_secs(1);
 
-/// The latest check of each blocked session's chunks. While servers in several failure domains lack its fence, a
-/// check takes time in proportion to the size of its files.
+/// The latest check of each blocked session's chunks.
 #[derive(Debug, Default)]
 pub(super) struct Coverage(BTreeMap<SessionId, Check>);
 
 #[derive(Debug)]
 struct Check {
-    acknowledgements: usize,
+    /// Their number at the check, and at the scan that it has used.
+    acknowledgements: (usize, Option<usize>),
     at: Nanos,
     unfenced: Option<Vec<CsId>>,
 }
 
 impl Coverage {
     fn update(&mut self, state: &State, session: SessionId, fence: &SessionFence, now: Nanos) {
-        let acknowledgements = fence.acked_by.len();
+        let acknowledgements = (fence.acked_by.len(), fence.scanned_with());
         let is_current =
             |check: &Check| check.acknowledgements == acknowledgements && now.since(check.at) < RECHECK_INTERVAL;
         if !self.0.get(&session).is_some_and(is_current) {
@@ -144,18 +144,20 @@ fn unfenced_replica_set(state: &State, session: SessionId, fence: &SessionFence)
         let servers: BTreeSet<CsId> = chunk.view.members.iter().map(|m| m.cs).collect();
         (!servers.is_empty() && servers.is_subset(&open)).then(|| servers.into_iter().collect())
     };
-    match &fence.writable {
-        _ if !state.replicas().may_have_chunks_within(&open) => None,
-        // Waiting for the remaining acknowledgements is cheaper than reading many chunks.
-        Some(files)
-            if fence.is_recent() && files.iter().flat_map(|ino| state.all_chunks(*ino)).nth(FEW_CHUNKS).is_some() =>
-        {
-            Some(open.iter().copied().collect())
-        }
-        None if fence.is_recent() => Some(open.iter().copied().collect()),
-        Some(files) => {
-            files.iter().flat_map(|ino| state.all_chunks(*ino)).find_map(|(.., chunk)| servers_if_open(chunk))
-        }
-        None => state.replicas().chunks_within(&open, usize::MAX).find_map(|id| servers_if_open(state.chunk(id)?)),
+    if !state.replicas().may_have_chunks_within(&open) {
+        return None;
+    }
+    let all_open = || Some(open.iter().copied().collect());
+    let search = |chunks: &mut dyn Iterator<Item = ChunkId>| {
+        let found = chunks.take(EXAMINED_MAX).find_map(|chunk| servers_if_open(state.chunk(chunk)?));
+        found.or_else(|| chunks.next().and_then(|_| all_open()))
+    };
+    let chunks = || fence.writable.iter().flatten().flat_map(|ino| state.all_chunks(*ino));
+    match (&fence.writable, fence.unreached()) {
+        (Some(_), _) if chunks().nth(FEW_CHUNKS).is_none() => chunks().find_map(|(.., chunk)| servers_if_open(chunk)),
+        (Some(files), Some(scan)) => search(&mut files.iter().flat_map(|ino| scan.of_file(*ino))),
+        (None, Some(scan)) => search(&mut scan.all()),
+        // Waiting for the remaining acknowledgements or for the scan is cheaper than reading many chunks.
+        (_, None) => all_open(),
     }
 }

@@ -1,10 +1,10 @@
-//! Progress of background jobs. There is no work queue, so while work remains the leader repeatedly scans all chunks in
+//! Progress of background jobs. There is no work queue, so while work remains the leader repeatedly scans the chunks in
 //! small batches and counts it. Progress, rate and remaining time are derived from how the counts decrease.
 
 use crate::context::Context;
 use crate::limits::{TICK, full_scan_batch};
 use crate::servers::ChunkServers;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{ChunkId, CsId, Nanos};
 use wire::jobs::{Job, JobReport};
 use wire::server::REPLICA_OVERHEAD_BYTES;
@@ -84,28 +84,49 @@ impl Progress {
     }
 }
 
-/// The progress of all jobs and the state of the current scan.
+/// Which chunks a scan visits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// Those with too few or too many replicas, or one on a leaving server. The indexes list them, so a repair has its estimate
+    /// within seconds in a cluster of any size.
+    Repairs,
+    All,
+}
+
+impl Scope {
+    fn of(job: Job) -> Scope {
+        if matches!(job, Job::Replicate | Job::Release | Job::Trim) { Scope::Repairs } else { Scope::All }
+    }
+}
+
 #[derive(Default)]
-pub(crate) struct Jobs {
-    open: BTreeMap<Job, Progress>,
+struct Scan {
     /// The last chunk scanned, and the work found so far.
     at: ChunkId,
     found: BTreeMap<Job, Remaining>,
     next: Nanos,
     /// Number of scans completed since the last change. The first of them may have started before the change.
     ended: u8,
+}
+
+/// The progress of all jobs and the state of the current scans.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    open: BTreeMap<Job, Progress>,
+    /// One for each [`Scope`].
+    scans: [Scan; 2],
     priority_moves: bool,
 }
 
 impl Jobs {
-    /// Invalidates the counts after a change that the current scan may have missed.
+    /// Invalidates the counts after a change that the current scans may have missed.
     pub(super) fn invalidate_counts(&mut self) {
-        self.ended = 0;
+        self.scans.iter_mut().for_each(|scan| scan.ended = 0);
     }
 
     /// Returns true if the remaining work is not known yet.
     pub fn is_counting(&self) -> bool {
-        self.ended < 2
+        self.scans.iter().any(|scan| scan.ended < 2)
     }
 
     /// Returns the stalled jobs and their idle times. Jobs that yield to others or are slow by design are not checked.
@@ -132,43 +153,41 @@ impl Jobs {
         Job::ALL.into_iter().map(report).filter(|r| r.paused || r.is_open()).collect()
     }
 
-    /// Scans the next batch of chunks.
+    /// Scans the next batches of chunks.
     pub(super) fn count(&mut self, cx: &Context, servers: &ChunkServers, has_placement_scan: bool) {
-        let now = cx.now;
-        if now < self.next {
-            return;
-        }
+        let (now, batch) = (cx.now, full_scan_batch(cx.state.counts().chunks));
         let known = cx.state.degraded().len() + cx.state.surplus().len() + servers.leaving().len() > 0;
-        let any = known
-            || has_placement_scan
-            || self.is_counting()
-            || self.at.is_some()
-            || self.open.keys().any(|j| *j != Job::Scrub);
-        let batch = full_scan_batch(cx.state.counts().chunks);
-        let chunks: Vec<ChunkId> = cx.state.chunks_after(self.at).take(if any { batch } else { 0 }).collect();
-        chunks.iter().for_each(|chunk| count_chunk(cx, servers, *chunk, &mut self.found));
-        (self.at, self.next) = match chunks.get(batch - 1) {
-            Some(last) => (*last, now + TICK),
-            None => {
-                self.end_count(cx, servers);
-                (ChunkId::NONE, now + SCAN_PAUSE)
+        for scope in [Scope::Repairs, Scope::All] {
+            let any = known || has_placement_scan || self.is_counting() || self.open.keys().any(|j| *j != Job::Scrub);
+            let scan = &mut self.scans[scope as usize];
+            let chunks = match scope {
+                _ if now < scan.next => continue,
+                Scope::Repairs => chunks_to_repair(cx, servers, scan.at, batch),
+                Scope::All if any || scan.at.is_some() => cx.state.chunks_after(scan.at).take(batch).collect(),
+                Scope::All => Vec::new(),
+            };
+            chunks.iter().for_each(|chunk| count_chunk(cx, servers, scope, *chunk, &mut scan.found));
+            let last = chunks.get(batch - 1).copied();
+            (scan.at, scan.next) = last.map_or((ChunkId::NONE, now + SCAN_PAUSE), |last| (last, now + TICK));
+            if last.is_none() {
+                self.end_count(cx, servers, scope);
             }
-        };
+        }
     }
 
-    fn end_count(&mut self, cx: &Context, servers: &ChunkServers) {
-        let mut found = std::mem::take(&mut self.found);
-        // Many chunks are candidates for balancing, but only the total deficit has to move.
-        found
-            .entry(Job::Balance)
-            .and_modify(|left| *left = Remaining { bytes: servers.imbalance(cx), ..Remaining::default() });
-        found.insert(Job::Scrub, Remaining { bytes: servers.unscrubbed_bytes(cx), ..Remaining::default() });
+    fn end_count(&mut self, cx: &Context, servers: &ChunkServers, scope: Scope) {
+        let scan = &mut self.scans[scope as usize];
+        let mut found = std::mem::take(&mut scan.found);
+        scan.ended = scan.ended.saturating_add(1);
+        if scope == Scope::All {
+            // Many chunks are candidates for balancing, but only the total deficit has to move.
+            found
+                .entry(Job::Balance)
+                .and_modify(|left| *left = Remaining { bytes: servers.imbalance(cx), ..Remaining::default() });
+            found.insert(Job::Scrub, Remaining { bytes: servers.unscrubbed_bytes(cx), ..Remaining::default() });
+        }
         found.retain(|_, left| left.work() > 0);
-        let moves =
-            |(job, left): (&Job, &Remaining)| *job < Job::Balance && left.stuck < left.replicas && !cx.is_paused(*job);
-        self.priority_moves = found.iter().any(moves);
-        self.ended = self.ended.saturating_add(1);
-        self.open.retain(|job, _| found.contains_key(job));
+        self.open.retain(|job, _| Scope::of(*job) != scope || found.contains_key(job));
         for (job, left) in found {
             let progress = self.open.entry(job).or_default();
             if cx.is_paused(job) {
@@ -177,11 +196,34 @@ impl Jobs {
             }
             progress.record(cx.now, left);
         }
+        let moves = |(job, Progress { left, .. }): (&Job, &Progress)| {
+            *job < Job::Balance && left.stuck < left.replicas && !cx.is_paused(*job)
+        };
+        self.priority_moves = self.open.iter().any(moves);
     }
 }
 
-/// Adds the work that one chunk needs to `found`.
-fn count_chunk(cx: &Context, servers: &ChunkServers, chunk: ChunkId, found: &mut BTreeMap<Job, Remaining>) {
+/// Returns the first `count` chunks of [`Scope::Repairs`] after `after`.
+fn chunks_to_repair(cx: &Context, servers: &ChunkServers, after: ChunkId, count: usize) -> Vec<ChunkId> {
+    let (state, leaving) = (&cx.state, servers.leaving().collect());
+    let overlaps = state.replicas().overlaps([&leaving, &BTreeSet::new()], ChunkId(after.0 + 1));
+    let mut chunks = BTreeSet::from_iter(overlaps.map(|overlap| overlap.chunk).take(count));
+    chunks.extend(state.surplus_after(after).take(count));
+    for spare in 0..usize::from(meta_state::NORM_MAX) {
+        let degraded = state.degraded_after((spare, after)).take_while(|(other, _)| *other == spare);
+        chunks.extend(degraded.map(|(_, chunk)| chunk).take(count));
+    }
+    chunks.into_iter().take(count).collect()
+}
+
+/// Adds the work of a scope's jobs that one chunk needs to `found`.
+fn count_chunk(
+    cx: &Context,
+    servers: &ChunkServers,
+    scope: Scope,
+    chunk: ChunkId,
+    found: &mut BTreeMap<Job, Remaining>,
+) {
     let Some(record) = cx.state.chunk(chunk) else { return };
     let (placing, rule) = (servers.placing(cx), cx.rule_of(chunk));
     let size = placing.replica_bytes(chunk);
@@ -196,13 +238,15 @@ fn count_chunk(cx: &Context, servers: &ChunkServers, chunk: ChunkId, found: &mut
     let (mut stay, go): (Vec<CsId>, Vec<CsId>) =
         record.view.members.iter().map(|m| m.cs).partition(|cs| !servers.is_leaving(*cs));
     let missing = rule.replicas.saturating_sub(stay.len());
-    if missing > 0 {
+    if missing > 0 && scope == Scope::Repairs {
         let source = record.view.members.iter().any(|m| servers.is_running(cx, m.cs));
         let places = if source { placing.choose_excluding(&go, missing, rule, &stay, chunk.0).len() } else { 0 };
         return (0..missing).for_each(|n| add(go.get(n).map_or(Job::Replicate, |cs| cx.job_for(*cs)), n >= places));
     }
-    (rule.replicas..record.view.members.len()).for_each(|_| add(Job::Trim, false));
-    if servers.stable_servers(cx, &record).is_none() {
+    if scope == Scope::Repairs {
+        return (rule.replicas..record.view.members.len()).for_each(|_| add(Job::Trim, false));
+    }
+    if missing > 0 || servers.stable_servers(cx, &record).is_none() {
         return;
     }
     while stay.len() > rule.replicas

@@ -1,11 +1,13 @@
-//! Decides which chunks gain a replica and which lose a surplus one. In order of priority, it handles degraded chunks,
+//! Decides which chunks gain a replica and which lose a surplus one. In order of priority, it handles endangered and degraded chunks,
 //! replicas on leaving or offline servers, replicas that needlessly share a domain or are on the wrong tier, volumes
 //! without a replica on their writer's host, and unbalanced usage.
 
+mod endangered;
 mod homes;
 mod jobs;
 mod planner;
 mod throttle;
+mod transfers;
 mod trim;
 
 use crate::context::Context;
@@ -99,10 +101,8 @@ impl RecoveryHandler<'_> {
     /// Starts the most urgent recovery actions, up to the concurrency limits. Returns the takeovers to start.
     pub fn sweep(&mut self, fx: &mut Effects) -> Vec<(InodeId, ChunkId)> {
         let cx = self.cx;
-        // Unapplied view changes of any kind count too.
-        let in_flight = cx.state.joining().len() + self.views.changes_in_flight();
         let mut scans = std::mem::take(&mut self.recovery.scans);
-        let plan = self.planner().plan(&mut scans, in_flight);
+        let plan = self.planner().plan(&mut scans);
         self.recovery.scans = scans;
         if !plan.joins.is_empty() {
             self.recovery.throttle.charge(plan.joins.len() as u64 * REPLICA_OVERHEAD_BYTES);

@@ -1,14 +1,14 @@
 //! Scans the chunks for missing, misplaced and surplus replicas, and plans the next actions.
 
+use super::endangered::Endangered;
 use super::homes::Homes;
 use super::jobs::Jobs;
+use super::transfers::{Reason, Transfers};
 use super::trim::Surplus;
+use crate::budget::TURN_BUDGET;
 use crate::context::Context;
 use crate::leases::Leases;
-use crate::limits::{
-    BACKGROUND_TAKEOVERS_MAX, DEGRADED_SCAN_BATCH, JOINS_MAX, LEAVING_SCAN_BATCH, MOVES_MAX, SURPLUS_MAX,
-    full_scan_batch,
-};
+use crate::limits::{DEGRADED_SCAN_BATCH, LEAVING_SCAN_BATCH, full_scan_batch, takeovers_max};
 use crate::log::RaftLog;
 use crate::servers::ChunkServers;
 use crate::takeovers::Takeovers;
@@ -26,6 +26,11 @@ pub(super) struct Scans {
     degraded: (usize, ChunkId),
     leaving: BTreeMap<CsId, ChunkId>,
     placement: PlacementScan,
+    endangered: Endangered,
+    /// Chunks of leaving servers whose takeover has been started, so that they can get their replica.
+    prepared: BTreeSet<ChunkId>,
+    /// The joins that have been proposed, and may not have been applied.
+    proposed: Vec<(ChunkId, CsId)>,
 }
 
 impl Scans {
@@ -59,6 +64,9 @@ struct PlacementScan {
 const BUSY_SCAN_INTERVAL: Nanos = Nanos::from_secs(1);
 /// Pause after a placement scan that found nothing to do.
 const IDLE_SCAN_INTERVAL: Nanos = Nanos::from_secs(30);
+/// While fewer joins than this are running, a placement scan waits for a busy server. Otherwise it passes over that many chunks in
+/// each sweep, because others may have idle servers.
+const FEW_JOINS: usize = 24;
 
 /// The actions that one sweep has decided on.
 #[derive(Default)]
@@ -69,26 +77,48 @@ pub(super) struct Plan {
     pub suspects: Vec<ChunkId>,
 }
 
-impl Plan {
-    /// Returns true if the plan already has an action for this chunk.
-    fn contains(&self, chunk: ChunkId) -> bool {
-        self.joins.iter().any(|b| b.0 == chunk)
-            || self.takeovers.iter().any(|t| t.1 == chunk)
-            || self.suspects.contains(&chunk)
+/// A plan that is being made.
+struct Draft<'a> {
+    plan: Plan,
+    transfers: Transfers<'a>,
+    /// How many more takeovers may start in the background. Some may be stuck waiting for servers.
+    takeovers_left: usize,
+    former: FormerMembers,
+}
+
+/// The servers that may have former replicas of degraded chunks.
+struct FormerMembers {
+    all: Vec<CsId>,
+    /// Those that went down only recently.
+    returning: Vec<CsId>,
+}
+
+impl FormerMembers {
+    fn new(cx: &Context, servers: &ChunkServers) -> FormerMembers {
+        let has_tombstones = |cs: &CsId| cx.state.tombstones_from(*cs, Default::default()).next().is_some();
+        if cx.state.degraded().len() == 0 {
+            return FormerMembers { all: Vec::new(), returning: Vec::new() };
+        }
+        let returning = servers.expected_back(cx).into_iter().filter(has_tombstones).collect();
+        FormerMembers { all: servers.ids().filter(has_tombstones).collect(), returning }
     }
-    /// Returns true if another background takeover may start.
-    fn allows_takeover(&self, takeovers: &Takeovers) -> bool {
-        takeovers.running_or_queued() + self.takeovers.len() + self.suspects.len() < BACKGROUND_TAKEOVERS_MAX
+
+    /// Returns how many chunks a scan may examine in one sweep. Each takes a lookup for every server.
+    fn batch(&self) -> usize {
+        (TURN_BUDGET / self.all.len().max(1)).clamp(4, DEGRADED_SCAN_BATCH)
     }
 }
 
-/// The reason why a chunk gets another replica.
+/// What has become of a chunk that should get another replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reason {
-    /// The chunk has too few usable replicas.
-    Repair,
-    /// One of its replicas should move to another server.
-    Move,
+enum Step {
+    Joining,
+    /// It needs a takeover first.
+    Preparing,
+    /// A limit on the joins is reached.
+    Limited,
+    /// It needs none, or cannot get one now.
+    Skipped,
 }
 
 /// What a plan is based on.
@@ -103,79 +133,114 @@ pub(super) struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Continues the scans. `in_flight` is the number of joins and view changes in progress.
-    pub fn plan(&self, scans: &mut Scans, in_flight: usize) -> Plan {
-        let mut plan = Plan::default();
-        let surplus: Vec<ChunkId> = self.cx.state.surplus_after(scans.surplus).take(DEGRADED_SCAN_BATCH).collect();
-        scans.surplus = surplus.last().copied().filter(|_| surplus.len() == DEGRADED_SCAN_BATCH).unwrap_or_default();
+    /// Continues the scans.
+    pub fn plan(&self, scans: &mut Scans) -> Plan {
+        let (cx, servers) = (self.cx, self.servers);
+        scans.proposed.retain(|(chunk, _)| self.views.is_changing(*chunk));
+        let mut draft = Draft {
+            plan: Plan::default(),
+            transfers: Transfers::new(cx, servers, &scans.proposed),
+            takeovers_left: (takeovers_max(servers.len()) / 4).saturating_sub(self.takeovers.running_or_queued()),
+            former: FormerMembers::new(cx, servers),
+        };
+        self.scan_surplus(&mut scans.surplus, &mut draft);
+        if !cx.is_paused(Job::Replicate) {
+            self.scan_endangered(&mut scans.endangered, &mut draft);
+            self.scan_degraded(&mut scans.degraded, &mut draft);
+        }
+        // Moves pause while many chunks have a surplus member that has yet to be dropped.
+        let may_move = cx.state.surplus().len() < takeovers_max(servers.len());
+        self.scan_leaving(scans, may_move, &mut draft);
+        if may_move {
+            self.scan_placement(&mut scans.placement, &mut draft);
+        }
+        scans.proposed.extend(draft.plan.joins.iter().map(|(chunk, _, to)| (*chunk, *to)));
+        draft.plan
+    }
+
+    fn scan_surplus(&self, after: &mut ChunkId, draft: &mut Draft) {
+        let surplus: Vec<ChunkId> = self.cx.state.surplus_after(*after).take(DEGRADED_SCAN_BATCH).collect();
+        *after = surplus.last().copied().filter(|_| surplus.len() == DEGRADED_SCAN_BATCH).unwrap_or_default();
         for chunk in surplus.into_iter().filter(|_| !self.cx.is_paused(Job::Trim)) {
             match self.plan_trim(chunk) {
-                Some(Surplus::Drop(ver, m)) => plan.trims.push((chunk, ver, m)),
-                Some(Surplus::NeedsTakeover) if plan.allows_takeover(self.takeovers) => plan.suspects.push(chunk),
+                Some(Surplus::Drop(ver, m)) => draft.plan.trims.push((chunk, ver, m)),
+                Some(Surplus::NeedsTakeover) if draft.takeovers_left > 0 => {
+                    draft.takeovers_left -= 1;
+                    draft.plan.suspects.push(chunk);
+                }
                 _ => {}
             }
         }
-        let surplus = self.cx.state.surplus().len();
+    }
 
-        let has_capacity = |plan: &Plan, limit: usize| in_flight + plan.joins.len() < limit;
-        // Check the most urgent chunks in every sweep, plus the next batch of the others.
-        let first: Vec<ChunkId> = self.cx.state.degraded().take(DEGRADED_SCAN_BATCH).collect();
-        let rest: Vec<_> = self.cx.state.degraded_after(scans.degraded).take(DEGRADED_SCAN_BATCH).collect();
-        scans.degraded = rest.last().copied().filter(|_| rest.len() == DEGRADED_SCAN_BATCH).unwrap_or_default();
+    fn scan_endangered(&self, endangered: &mut Endangered, draft: &mut Draft) {
+        endangered.scan(self.cx, self.servers);
+        let mut searches = 0..draft.former.batch();
+        for entry @ (_, chunk) in Vec::from_iter(endangered.queue.iter().copied().take(2 * DEGRADED_SCAN_BATCH)) {
+            if searches.is_empty() {
+                return;
+            }
+            let step = self.plan_new_replica(chunk, Reason::Repair, draft, |record, former| {
+                let missing =
+                    || record.is_degraded().then(|| searches.next().and(self.place_missing(chunk, record, former)))?;
+                self.place_replacement(chunk, record).or_else(missing)
+            });
+            if matches!(step, Step::Joining | Step::Skipped) {
+                endangered.queue.remove(&entry);
+            }
+        }
+    }
+
+    /// Checks the most urgent chunks in every sweep, plus the next batch of the others.
+    fn scan_degraded(&self, after: &mut (usize, ChunkId), draft: &mut Draft) {
+        let batch = draft.former.batch();
+        let waiting = self.cx.state.degraded().filter(|chunk| !draft.transfers.contains(*chunk));
+        let first: Vec<ChunkId> = waiting.take(batch).collect();
+        let rest: Vec<_> = self.cx.state.degraded_after(*after).take(batch).collect();
+        *after = rest.last().copied().filter(|_| rest.len() == batch).unwrap_or_default();
         let seen: BTreeSet<ChunkId> = first.iter().copied().collect();
-        let returning = self.servers.expected_back(self.cx);
         let rest = rest.into_iter().map(|(_, chunk)| chunk).filter(|chunk| !seen.contains(chunk));
         for chunk in first.into_iter().chain(rest) {
-            if !has_capacity(&plan, JOINS_MAX) {
-                return plan;
-            }
-            if self.cx.is_paused(Job::Replicate) {
-                break;
-            }
-            self.plan_new_replica(chunk, Reason::Repair, &mut plan, |record| {
-                let members: Vec<CsId> = record.view.members.iter().map(|m| m.cs).collect();
-                // Wait for a restarting server. It needs only a small resync, whereas any other server needs the whole
-                // chunk.
-                if members.len() > 1 && returning.iter().any(|cs| self.cx.state.has_resync_base(*cs, chunk)) {
-                    coverage_point!("recovery.awaited");
-                    return None;
-                }
-                self.servers.place_joiner(self.cx, chunk, &members, self.log.seed(chunk))
+            self.plan_new_replica(chunk, Reason::Repair, draft, |record, former| {
+                self.place_missing(chunk, record, former)
             });
         }
-        scans.leaving.retain(|cs, _| self.servers.is_leaving(*cs));
-        for cs in self.servers.leaving().filter(|cs| !self.cx.is_paused(self.cx.job_for(*cs))) {
-            let from = scans.leaving.entry(cs).or_default();
-            let chunks: Vec<ChunkId> =
-                self.cx.state.chunks_on(cs, ChunkId(from.0 + 1)).take(LEAVING_SCAN_BATCH).collect();
-            let end = chunks.len() < LEAVING_SCAN_BATCH;
+    }
+
+    fn scan_leaving(&self, Scans { leaving, prepared, .. }: &mut Scans, may_move: bool, draft: &mut Draft) {
+        let replace = |chunk: ChunkId, draft: &mut Draft| {
             // Replicas on an offline server are repaired, and those on a running server are moved.
-            let (limit, why) = if self.servers.is_running(self.cx, cs) {
-                (MOVES_MAX, Reason::Move)
-            } else {
-                (JOINS_MAX, Reason::Repair)
+            let members = self.cx.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
+            let mut going = members.iter().map(|member| member.cs).filter(|cs| self.is_being_emptied(*cs)).peekable();
+            let why = match going.peek().is_some() {
+                true if going.any(|cs| !self.servers.is_running(self.cx, cs)) => Reason::Repair,
+                true if may_move => Reason::Move,
+                _ => return Step::Skipped,
             };
-            let mut all = true;
-            for chunk in chunks {
-                if !has_capacity(&plan, limit) || (why == Reason::Move && surplus >= SURPLUS_MAX) {
-                    all = false;
-                    break;
+            self.plan_new_replica(chunk, why, draft, |record, _| self.place_replacement(chunk, record))
+        };
+        prepared.retain(|chunk| matches!(replace(*chunk, draft), Step::Preparing | Step::Limited));
+        leaving.retain(|cs, _| self.servers.is_leaving(*cs));
+        // With many servers, they share the work of a sweep.
+        let batch = (4 * LEAVING_SCAN_BATCH / self.servers.leaving().len().max(1)).clamp(4, 2 * LEAVING_SCAN_BATCH);
+        for cs in self.servers.leaving().filter(|cs| self.is_being_emptied(*cs)) {
+            let from = leaving.entry(cs).or_default();
+            let mut chunks = self.cx.state.chunks_on(cs, *from);
+            for chunk in chunks.by_ref().take(batch) {
+                if replace(chunk, draft) == Step::Preparing && prepared.len() < DEGRADED_SCAN_BATCH {
+                    prepared.insert(chunk);
                 }
-                *from = chunk;
-                self.plan_new_replica(chunk, why, &mut plan, |record| self.place_replacement(chunk, record));
             }
-            if end && all {
-                *from = ChunkId::default();
-            }
+            *from = chunks.next().unwrap_or_default();
         }
-        if surplus < SURPLUS_MAX {
-            self.scan_placement(&mut scans.placement, in_flight, &mut plan);
-        }
-        plan
+    }
+
+    fn is_being_emptied(&self, cs: CsId) -> bool {
+        self.servers.is_leaving(cs) && !self.cx.is_paused(self.cx.job_for(cs))
     }
 
     /// Scans all chunks for better placements when servers were added, volumes have moved or usage is unbalanced.
-    fn scan_placement(&self, scan: &mut PlacementScan, in_flight: usize, plan: &mut Plan) {
+    fn scan_placement(&self, scan: &mut PlacementScan, draft: &mut Draft) {
         let placing = self.servers.placing(self.cx);
         if !scan.running {
             if self.cx.now.since(scan.checked) < BUSY_SCAN_INTERVAL {
@@ -193,19 +258,22 @@ impl Planner<'_> {
         }
         let batch = full_scan_batch(self.cx.state.counts().chunks);
         let chunks: Vec<ChunkId> = self.cx.state.chunks_after(scan.at).take(batch).collect();
-        for chunk in &chunks {
-            if in_flight + plan.joins.len() >= MOVES_MAX {
-                return;
-            }
-            scan.at = *chunk;
-            let record = self.cx.state.chunk(*chunk);
-            if record.is_some_and(|record| self.place_better(*chunk, &record).is_some()) {
+        let mut passed_over = 0;
+        for &chunk in &chunks {
+            let record = self.cx.state.chunk(chunk);
+            if record.is_some_and(|record| self.place_better(chunk, &record).is_some()) {
                 scan.found = true;
-                let begun = plan.joins.len();
-                self.plan_new_replica(*chunk, Reason::Move, plan, |record| self.place_better(*chunk, record));
-                // Reserve the space so that the following placements account for it.
-                plan.joins[begun..].iter().for_each(|(chunk, _, to)| placing.reserve(*to, *chunk));
+                match self.plan_new_replica(chunk, Reason::Move, draft, |record, _| self.place_better(chunk, record)) {
+                    // Reserve the space so that the following placements account for it.
+                    Step::Joining => {
+                        draft.plan.joins.last().into_iter().for_each(|join| placing.reserve(join.2, chunk))
+                    }
+                    Step::Limited if draft.transfers.len() < FEW_JOINS || passed_over == FEW_JOINS => return,
+                    Step::Limited => passed_over += 1,
+                    Step::Preparing | Step::Skipped => {}
+                }
             }
+            scan.at = chunk;
         }
         if chunks.len() < batch {
             scan.running = false;
@@ -213,55 +281,70 @@ impl Planner<'_> {
         }
     }
 
-    /// Plans the next step towards a new replica on the server chosen by `to`, unless the chunk is busy.
+    /// Plans the next step towards a new replica on the server chosen by `to`.
     fn plan_new_replica(
         &self,
         chunk: ChunkId,
         why: Reason,
-        plan: &mut Plan,
-        to: impl FnOnce(&ChunkRecord) -> Option<CsId>,
-    ) {
-        if self.views.is_changing(chunk)
-            || self.takeovers.contains(chunk)
-            || plan.contains(chunk)
-            || self.cx.state.lost_chunks().contains(&chunk)
-        {
-            return;
+        draft: &mut Draft,
+        to: impl FnOnce(&ChunkRecord, &FormerMembers) -> Option<CsId>,
+    ) -> Step {
+        let Draft { plan, transfers, takeovers_left, former } = draft;
+        if transfers.contains(chunk) || self.cx.state.lost_chunks().contains(&chunk) {
+            return Step::Skipped;
         }
-        let Some(record) = self.cx.state.chunk(chunk) else { return };
-        if record.view.joiner.is_some() || record.view.members.len() > usize::from(record.norm) {
-            return;
-        }
+        let Some(record) = self.cx.state.chunk(chunk) else { return Step::Skipped };
         // A running member is needed as the source.
-        if !record.view.members.iter().any(|m| self.servers.is_running(self.cx, m.cs)) {
-            return;
-        }
+        let has_source = record.view.members.iter().any(|m| self.servers.is_running(self.cx, m.cs));
         // A move ends with dropping a member, which requires all remaining members to be healthy.
         let is_healthy = |m: &Member| {
             self.servers.is_leaving(m.cs) || self.servers.is_running(self.cx, m.cs) && self.servers.has_inventory(m.cs)
         };
-        if why == Reason::Move && !record.view.members.iter().all(is_healthy) {
-            return;
+        let may_start = has_source && (why == Reason::Repair || record.view.members.iter().all(is_healthy));
+        if !may_start || record.view.members.len() > usize::from(record.norm) {
+            return Step::Skipped;
         }
-        if self.leases.has_suspects(record.ino) || self.leases.has_revocations(record.ino) {
-            return;
+        let is_planned = plan.takeovers.iter().any(|(_, other)| *other == chunk) || plan.suspects.contains(&chunk);
+        if is_planned || self.views.is_changing(chunk) || self.takeovers.contains(chunk) {
+            return Step::Preparing;
         }
         let written = self.leases.writer(record.ino).is_some();
-        let waited_for = self.leases.first_waiter(record.ino).is_some();
-        if !written && waited_for {
-            return;
+        let waited_for = !written && self.leases.first_waiter(record.ino).is_some();
+        if waited_for || self.leases.has_suspects(record.ino) || self.leases.has_revocations(record.ino) {
+            return Step::Skipped;
         }
         let can_join = written || self.leases.is_last_known(record.ino, chunk);
-        let Some(to) = (can_join || plan.allows_takeover(self.takeovers)).then(|| to(&record)).flatten() else {
-            return;
-        };
-        if can_join {
-            plan.joins.push((chunk, record.view.ver, to));
-        } else if self.leases.has_holders(record.ino) {
-            plan.suspects.push(chunk); // Only readers hold the file. Their leases are recalled for the takeover.
-        } else {
-            plan.takeovers.push((record.ino, chunk));
+        if transfers.is_full(why) {
+            return Step::Limited;
+        } else if !can_join && *takeovers_left == 0 {
+            return Step::Preparing;
         }
+        // A busy server is not replaced by another, which could be a worse place. The next try draws again.
+        let Some(to) = to(&record, former) else { return Step::Skipped };
+        if !transfers.admits(&record, to, why) {
+            return Step::Limited;
+        } else if can_join {
+            transfers.add(chunk, &record, to);
+            plan.joins.push((chunk, record.view.ver, to));
+            return Step::Joining;
+        }
+        *takeovers_left -= 1;
+        match self.leases.has_holders(record.ino) {
+            true => plan.suspects.push(chunk), // Only readers hold the file. Their leases are recalled for the takeover.
+            false => plan.takeovers.push((record.ino, chunk)),
+        }
+        Step::Preparing
+    }
+
+    /// Chooses the server for a degraded chunk's new replica.
+    fn place_missing(&self, chunk: ChunkId, record: &ChunkRecord, former: &FormerMembers) -> Option<CsId> {
+        let members: Vec<CsId> = record.view.members.iter().map(|m| m.cs).collect();
+        // Wait for a restarting server. It needs only a small resync, whereas any other server needs the whole chunk.
+        if members.len() > 1 && former.returning.iter().any(|cs| self.cx.state.has_resync_base(*cs, chunk)) {
+            coverage_point!("recovery.awaited");
+            return None;
+        }
+        self.servers.place_joiner(self.cx, chunk, &members, &former.all, self.log.seed(chunk))
     }
 
     /// Chooses the server that replaces a leaving server's replica.

@@ -254,7 +254,7 @@ impl Reporter<'_> {
             self.cx.state.chunk(chunk).is_some_and(|r| {
                 let members: Vec<CsId> = r.view.members.iter().map(|m| m.cs).collect();
                 r.view.joiner.is_none()
-                    && self.servers.place_joiner(self.cx, chunk, &members, self.log.seed(chunk)).is_none()
+                    && self.servers.place_joiner(self.cx, chunk, &members, &[], self.log.seed(chunk)).is_none()
             })
         };
         let stuck = first.map_or(job.is_some_and(|j| j.stuck == j.copies), has_no_place);

@@ -60,7 +60,7 @@ fn later_overlays(state: &State, survey: &Survey) -> BTreeMap<(InodeId, u32), (A
     let later = survey.chunks_after(ChunkId(state.last_skipped_chunks().start.saturating_sub(1)));
     let overlay = |chunk| {
         let replica = newest(survey.replicas_of(chunk)).filter(|replica| label(replica).is_none())?;
-        Some(((replica.file, overlay_index(replica.ver)?), (age(replica), chunk)))
+        Some(((replica.file, overlay_index(chunk, replica.ver)?), (age(replica), chunk)))
     };
     let mut all = Vec::from_iter(later.filter(|chunk| state.chunk(*chunk).is_none()).filter_map(overlay));
     all.sort();

@@ -211,13 +211,20 @@ impl ChunkServers {
     pub fn invalidate_placement(&mut self) {
         *self.placement_cache.0.get_mut() = None;
     }
-    /// Chooses the server for a new replica. A server with a former replica is preferred, because it needs only a small
-    /// resync.
-    pub fn place_joiner(&self, cx: &Context, chunk: ChunkId, members: &[CsId], seed: u64) -> Option<CsId> {
+    /// Chooses the server for a new replica. One of the `former` servers that still has a replica is preferred, because it
+    /// needs only a small resync.
+    pub fn place_joiner(
+        &self,
+        cx: &Context,
+        chunk: ChunkId,
+        members: &[CsId],
+        former: &[CsId],
+        seed: u64,
+    ) -> Option<CsId> {
         let (placing, rule) = (self.placing(cx), cx.rule_of(chunk));
         let chosen = *placing.choose(1, rule, members, seed).first()?;
-        let former =
-            placing.eligible_servers().filter(|cs| !members.contains(cs) && cx.state.has_resync_base(*cs, chunk));
+        let former = former.iter().copied().filter(|cs| placing.is_eligible(*cs));
+        let former = former.filter(|cs| !members.contains(cs) && cx.state.has_resync_base(*cs, chunk));
         let mut former = former.filter(|cs| rule.allows(self.servers[cs].tier()));
         former
             .find(|cs| placing.with(|cached| cached.table.is_at_least_as_good(rule, members, *cs, chosen)))

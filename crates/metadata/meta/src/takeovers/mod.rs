@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::hold::Hold;
 use crate::joins::Joins;
 use crate::leases::Leases;
-use crate::limits::{DELAYED_TAKEOVERS_MAX, TAKEOVERS_MAX, TICK};
+use crate::limits::{DELAYED_TAKEOVERS_MAX, TICK, takeovers_max};
 use crate::views::Views;
 use marks::coverage_point;
 use queue::TakeoverQueue;
@@ -155,8 +155,9 @@ impl Takeovers {
 
     fn start_queued(&mut self, cx: &Context, leases: &mut Leases, views: &mut Views, joins: &mut Joins) {
         // The limit matters if the queue holds the chunks of a large file that has been deleted.
-        for _ in 0..4 * TAKEOVERS_MAX {
-            if self.running.len() >= TAKEOVERS_MAX || self.delayed.len() >= DELAYED_TAKEOVERS_MAX {
+        let most = takeovers_max(cx.state.replicas().servers().len());
+        for _ in 0..4 * most {
+            if self.running.len() >= most || self.delayed.len() >= DELAYED_TAKEOVERS_MAX {
                 return;
             }
             let Some(chunk) = self.queue.pop() else { return };

@@ -41,10 +41,6 @@ impl Views {
         self.changing.of_file(ino)
     }
 
-    pub fn changes_in_flight(&self) -> usize {
-        self.changing.len()
-    }
-
     pub fn propose_change(
         &mut self,
         cx: &Context,

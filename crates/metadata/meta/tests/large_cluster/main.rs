@@ -1,47 +1,33 @@
 //! Drives the metadata server with many simulated chunk servers and clients. The short test checks the results of work that
 //! is spread over many turns. The benchmark measures the same scenario at full size.
 
+mod copies;
 mod layout;
+mod long_turns;
 mod peers;
+mod rebuild;
 mod world;
 
-use layout::{OFFLINE_AFTER, SERVERS_PER_HOST, Size, server_id};
+use layout::{OFFLINE_AFTER, SMALL, Size, server_id};
 use meta::HostOptions;
 use std::collections::BTreeSet;
-use types::{ChunkId, CsId, InodeId, Nanos, NodeId};
-use wire::names::MetaOp;
+use types::{ChunkId, CsId, Nanos};
 use wire::status::ClusterReport;
-use wire::{LeaseKind, Msg, ToMds};
 use world::{Usage, World};
 
 const IDLE_SECONDS: u64 = 60;
 
-fn wait_for_peers(w: &mut World) {
-    w.run_until("all peers to join the leader", |w| {
-        w.clients.iter().all(|c| c.is_attached || !c.is_up) && w.servers.iter().all(|s| s.is_inventoried || !s.is_up)
-    });
-}
-
-/// Has a client open a file for writing, and waits for the lease.
-fn open(w: &mut World, client: usize, ino: InodeId) {
-    let (session, incarnation) = (w.clients[client].session, w.clients[client].incarnation);
-    let request =
-        ToMds::Meta { session, incarnation, slot: 1, seq: 1, op: MetaOp::Getattr { ino }, want: LeaseKind::Write };
-    w.send(NodeId::Client(incarnation), Msg::ToMds(request));
-    w.run_until("the lease", |w| w.clients[client].leases.contains_key(&ino));
-}
-
 fn take_over_volume(w: &mut World) {
     let (ino, chunks) = (w.files.all[0].ino, w.files.all[0].chunks.clone());
     w.clients[0].is_stuck = true;
-    open(w, 1, ino);
+    w.open(1, ino);
     assert!(w.fenced_chunks.iter().map(|chunk| chunk.0).eq(chunks), "every chunk is fenced before the grant");
     w.clients[0].is_stuck = false;
 }
 
 /// Stops the servers and clients of a host. The first clients stay, because the scenario uses them.
 fn lose_host(w: &mut World, host: usize, size: Size) {
-    w.servers[host * SERVERS_PER_HOST..][..SERVERS_PER_HOST].iter_mut().for_each(|s| s.is_up = false);
+    w.servers[host * size.per_host..][..size.per_host].iter_mut().for_each(|s| s.is_up = false);
     w.clients.iter_mut().skip(host).step_by(size.hosts()).for_each(|c| c.is_up = false);
 }
 
@@ -63,17 +49,9 @@ fn reported_members(r: &ClusterReport) -> [u64; 4] {
 /// Runs the scenario, and returns the usage of each phase.
 fn run(size: Size, w: &mut World) -> Vec<(&'static str, Usage)> {
     let mut phases = Vec::new();
-    let mut phase = |name: &'static str, w: &mut World, body: &dyn Fn(&mut World)| {
-        let started = w.now;
-        body(w);
-        let usage = std::mem::take(&mut w.usage);
-        let (seconds, cpu, turn) =
-            (w.now.since(started).0 as f64 / 1e9, usage.cpu.as_millis(), usage.longest_turn.0 as f64 / 1e6);
-        println!("{name:<28} {seconds:>7.1} s {cpu:>7} ms CPU {:>9} KiB, longest turn {turn:.1} ms", usage.bytes >> 10);
-        phases.push((name, usage));
-    };
+    let mut phase = |name: &'static str, w: &mut World, body: &dyn Fn(&mut World)| phases.push(w.phase(name, body));
     phase("start", w, &|w| {
-        wait_for_peers(w);
+        w.wait_for_peers();
         while w.status().counting {
             w.run_for(1);
         }
@@ -88,7 +66,7 @@ fn run(size: Size, w: &mut World) -> Vec<(&'static str, Usage)> {
     phase("takeover of the volume", w, &take_over_volume);
     phase("change of leader", w, &|w| {
         w.cut_off_leader();
-        wait_for_peers(w);
+        w.wait_for_peers();
         w.run_for(3);
         let leases = w.status().clients.iter().map(|c| c.leases).collect::<Vec<_>>();
         assert!(leases.iter().zip(&w.clients).all(|(leases, client)| *leases == client.leases.len() as u64));
@@ -98,7 +76,7 @@ fn run(size: Size, w: &mut World) -> Vec<(&'static str, Usage)> {
         lose_host(w, host, size);
         w.run_for(3);
         assert_eq!(reported_members(&w.status()), count_members(w));
-        let first = server_id(host * SERVERS_PER_HOST);
+        let first = server_id(host * size.per_host);
         let before = w.state().replicas_on(first);
         // The sessions of the host's clients expire, and the rebuild of its replicas begins.
         for _ in 0..OFFLINE_AFTER - 2 {
@@ -111,18 +89,18 @@ fn run(size: Size, w: &mut World) -> Vec<(&'static str, Usage)> {
     phase("opening the volume meanwhile", w, &|w| {
         let (ino, chunks) = (w.files.all[0].ino, w.files.all[0].chunks.clone());
         w.fenced_chunks.clear();
-        open(w, 0, ino);
+        w.open(0, ino);
         let on_host = w.state().chunks_on(server_id(size.servers - 1), ChunkId::NONE).take_while(|c| c.0 < chunks.end);
         let unfenced: Vec<bool> = on_host.map(|chunk| !w.fenced_chunks.contains(&chunk)).collect();
         assert!(!unfenced.is_empty() && !unfenced.contains(&true), "fenced clients can reach no chunk");
     });
     phase("return after power loss", w, &|w| {
-        for n in host * SERVERS_PER_HOST..size.servers {
-            let mut server = std::mem::replace(&mut w.servers[n], peers::Server::new(n));
+        for n in host * size.per_host..size.servers {
+            let mut server = std::mem::replace(&mut w.servers[n], peers::Server::new(n, size));
             server.restart_after_power_loss(w.state());
             w.servers[n] = server;
         }
-        wait_for_peers(w);
+        w.wait_for_peers();
         let report = w.status();
         assert!(report.healthy < report.chunks, "unclean replicas do not count");
         w.run_until("the replicas to be checked", |w| {
@@ -139,15 +117,14 @@ fn run(size: Size, w: &mut World) -> Vec<(&'static str, Usage)> {
 
 #[test]
 fn work_that_is_spread_over_many_turns_is_complete() {
-    let size = Size { servers: 50, clients: 10, leases_per_client: 20, chunks: 6000, volume_chunks: 1000 };
-    run(size, &mut World::new(size, &HostOptions { turn_budget: 8, ..HostOptions::default() }));
+    run(SMALL, &mut World::new(SMALL, &HostOptions { turn_budget: 8, ..HostOptions::default() }));
 }
 
 #[test]
 fn status_counts_the_chunks_of_several_lost_hosts() {
-    let size = Size { servers: 50, clients: 5, leases_per_client: 2, chunks: 2000, volume_chunks: 1000 };
+    let size = Size { clients: 5, leases_per_client: 2, chunks: 2000, ..SMALL };
     let w = &mut World::new(size, &HostOptions { turn_budget: 2, ..HostOptions::default() });
-    wait_for_peers(w);
+    w.wait_for_peers();
     for host in 0..4 {
         lose_host(w, host, size);
         w.run_for(3);
@@ -159,9 +136,14 @@ fn status_counts_the_chunks_of_several_lost_hosts() {
 #[ignore = "a benchmark that needs a release build and 16 GiB of memory"]
 fn ten_times_the_size_costs_at_most_twelve_times_as_much() {
     let [small, large] = [100, 1000].map(|n| {
-        // The volume has 16 TiB.
-        let size =
-            Size { servers: n, clients: n, leases_per_client: 1000, chunks: n as u64 * 10_000, volume_chunks: 1 << 18 };
+        let size = Size {
+            servers: n,
+            clients: n,
+            leases_per_client: 1000,
+            chunks: n as u64 * 10_000,
+            volume_chunks: 1 << 18,
+            ..SMALL
+        };
         println!("{size:?}");
         let mut world = World::new(size, &HostOptions::default());
         world.turns_take_time = true;

@@ -1,6 +1,6 @@
 //! Scripted chunk servers and clients. They send what the real ones send to the leader, but store no data.
 
-use crate::layout::{Files, client_id, server_address, server_id};
+use crate::layout::{Files, Size, client_id, server_id};
 use meta_state::State;
 use replica::state::ReplicaState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +12,13 @@ use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, ReplicaReport, ToMds};
 
 const INVENTORY_PART: usize = 4096;
 /// The epoch under which the files were written.
-const WRITTEN: LeaseEpoch = LeaseEpoch(1);
+pub const WRITTEN: LeaseEpoch = LeaseEpoch(1);
 
 pub struct Server {
     n: usize,
+    size: Size,
+    /// It reports every chunk of a fenced client, as if it had them all.
+    pub reports_all: bool,
     pub is_up: bool,
     pub is_registered: bool,
     pub is_inventoried: bool,
@@ -27,11 +30,13 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn new(n: usize) -> Server {
+    pub fn new(n: usize, size: Size) -> Server {
         let (incarnation, listed_to, unclean, addresses) =
             (Incarnation(1), ChunkId::NONE, BTreeSet::new(), BTreeSet::new());
         Server {
             n,
+            size,
+            reports_all: false,
             is_up: true,
             is_registered: false,
             is_inventoried: false,
@@ -44,7 +49,7 @@ impl Server {
 
     pub fn restart_after_power_loss(&mut self, state: &State) {
         let unclean = state.chunks_on(server_id(self.n), ChunkId::NONE).collect();
-        *self = Server { incarnation: Incarnation(self.incarnation.0 + 1), unclean, ..Server::new(self.n) };
+        *self = Server { incarnation: Incarnation(self.incarnation.0 + 1), unclean, ..Server::new(self.n, self.size) };
     }
 
     pub fn has_unclean_replicas(&self) -> bool {
@@ -52,22 +57,13 @@ impl Server {
     }
 
     /// Returns the message that is due every half second.
-    pub fn periodic(&self) -> CsToMds {
-        let (cs, incarnation, (addr, host)) = (server_id(self.n), self.incarnation, server_address(self.n));
+    pub fn periodic(&self, resyncing: Vec<(ChunkId, u64)>) -> CsToMds {
+        let (cs, incarnation, (addr, host)) = (server_id(self.n), self.incarnation, self.size.server_address(self.n));
         let space =
             Space { capacity: 20 << 40, allocated: 2 << 40, unclean: self.unclean.len() as u64, ..Space::default() };
         if self.is_registered {
             let (load, last_error, stalled) = (Default::default(), String::new(), Nanos::ZERO);
-            return CsToMds::Heartbeat {
-                cs,
-                incarnation,
-                space,
-                load,
-                last_error,
-                tails: vec![],
-                resyncing: vec![],
-                stalled,
-            };
+            return CsToMds::Heartbeat { cs, incarnation, space, load, last_error, tails: vec![], resyncing, stalled };
         }
         let (boot, lost_memory, proxy) = (BootVerifier(incarnation.0), self.has_unclean_replicas(), Default::default());
         CsToMds::Register { cs, incarnation, boot, lost_memory, addr, host, site: Site::default(), space, proxy }
@@ -85,7 +81,7 @@ impl Server {
 
     fn report(&self, chunk: ChunkId, replica: ReplicaId, files: &Files) -> ReplicaReport {
         let (file, last) = (files.of_chunk(chunk), Seq(5));
-        let (file_end, unclean) = ((chunk.0 + 1 - file.chunks.start) << 26, self.unclean.contains(&chunk));
+        let (file_end, unclean) = ((chunk.0 + 1 - file.chunks.start) << file.chunk_log2, self.unclean.contains(&chunk));
         let empty = replica::member::report(&ReplicaState::new(chunk, replica));
         ReplicaReport {
             written: WRITTEN,
@@ -96,6 +92,33 @@ impl Server {
             file_end,
             unclean,
             ..empty
+        }
+    }
+
+    fn fence(
+        &self,
+        session: SessionId,
+        epoch: LeaseEpoch,
+        (after, limit): (ChunkId, usize),
+        state: &State,
+        files: &Files,
+    ) -> CsToMds {
+        let (cs, own, count) = (server_id(self.n), files.of_client(session.0 as usize - 1), limit.saturating_add(1));
+        let written = own[0].chunks.start.max(after.0 + 1)..own[own.len() - 1].chunks.end;
+        let mut listed = BTreeSet::from_iter(self.unclean.range(ChunkId(after.0 + 1)..).take(count).copied());
+        listed.extend(state.chunks_on(cs, ChunkId(written.start)).take_while(|c| c.0 < written.end).take(count));
+        listed.extend(written.clone().take(if self.reports_all { count } else { 0 }).map(ChunkId));
+        let report = |chunk: &ChunkId| {
+            let writer = if written.contains(&chunk.0) { session } else { SessionId::NONE };
+            ReplicaReport {
+                session: writer,
+                ..self.report(*chunk, state.replica_on(cs, *chunk).unwrap_or_default(), files)
+            }
+        };
+        let reports = listed.iter().take(limit).map(report).collect();
+        match listed.len() <= limit {
+            true => CsToMds::SessionFenced { cs, session, epoch, reports },
+            false => CsToMds::SessionFencedPart { session, epoch, reports },
         }
     }
 
@@ -114,21 +137,11 @@ impl Server {
                 self.addresses.extend(servers.into_iter().map(|(node, _)| node));
                 None
             }
-            MdsToCs::FenceSession { session, epoch, .. } => {
-                let own = files.of_client(session.0 as usize - 1);
-                let (first, end) = (own[0].chunks.start, own[own.len() - 1].chunks.end);
-                let written = state.chunks_on(cs, ChunkId(first)).take_while(|chunk| chunk.0 < end);
-                let report = |chunk: ChunkId| {
-                    let writer = if (first..end).contains(&chunk.0) { session } else { SessionId::NONE };
-                    Some(ReplicaReport { session: writer, ..self.report(chunk, state.replica_on(cs, chunk)?, files) })
-                };
-                let listed: BTreeSet<ChunkId> = written.chain(self.unclean.iter().copied()).collect();
-                Some(CsToMds::SessionFenced {
-                    cs,
-                    session,
-                    epoch,
-                    reports: listed.into_iter().filter_map(report).collect(),
-                })
+            MdsToCs::FenceSession { session, epoch, .. } | MdsToCs::WitnessSession { session, epoch, .. } => {
+                Some(self.fence(session, epoch, (ChunkId::NONE, usize::MAX), state, files))
+            }
+            MdsToCs::FenceSessionInParts { session, epoch, after, limit, .. } => {
+                Some(self.fence(session, epoch, (after, limit as usize), state, files))
             }
             MdsToCs::FenceChunk { chunk, epoch, replica, .. } => {
                 let report = ReplicaReport { promised: epoch, ..self.report(chunk, replica, files) };
@@ -165,13 +178,25 @@ pub struct Client {
     /// The client ignores recalls and revocations.
     pub is_stuck: bool,
     pub leases: BTreeMap<InodeId, LeaseEpoch>,
+    /// The number of its requests, and of the replies to them.
+    pub requests: u32,
+    pub replies: u32,
 }
 
 impl Client {
     pub fn new(n: usize, files: &Files) -> Client {
         let leases = files.of_client(n).iter().map(|file| (file.ino, WRITTEN)).collect();
         let (incarnation, session) = (client_id(n), SessionId(n as u64 + 1));
-        Client { incarnation, session, is_up: true, is_attached: false, is_stuck: false, leases }
+        Client {
+            incarnation,
+            session,
+            is_up: true,
+            is_attached: false,
+            is_stuck: false,
+            leases,
+            requests: 0,
+            replies: 0,
+        }
     }
 
     /// Returns the message that is due every five seconds, or every 150 ms until it is attached.
@@ -187,6 +212,10 @@ impl Client {
 
     pub fn handle(&mut self, message: FromMds) -> Option<ToMds> {
         let Client { incarnation, session, .. } = *self;
+        if let FromMds::MetaOk { outcome, .. } = &message {
+            assert!(outcome.is_ok(), "{outcome:?}");
+            self.replies += 1;
+        }
         match message {
             FromMds::AttachOk { revoked, .. } => {
                 self.is_attached = true;
@@ -209,7 +238,7 @@ impl Client {
             FromMds::InvalidateAttrs { term, number, .. } => {
                 Some(ToMds::InvalidateAck { session, incarnation, term, number })
             }
-            // A join completes at once.
+            // Unless the world models the copies, a join completes at once.
             FromMds::ViewUpdate { ino, epoch, chunk, view } => {
                 let changes = vec![(chunk, view.ver, ViewRequest::Add(view.joiner?))];
                 Some(ToMds::ViewChange { session, incarnation, ino, epoch, changes })

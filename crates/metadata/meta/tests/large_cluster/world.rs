@@ -1,22 +1,27 @@
 //! Runs three metadata servers with the scripted peers in simulated time, and measures each turn of their event loops.
 
+use crate::copies::{Copies, Copy, STEP_MS};
 use crate::layout::{CLUSTER, Files, METADATA_SERVERS, Size, client_id, server_id};
-use crate::peers::{Client, Server};
+use crate::peers::{Client, Server, WRITTEN};
 use host::memory::MemoryDisk;
 use host::node::{Effects, Input, Node};
 use meta::{HostOptions, MetaConfig, MetaServer};
 use meta_state::State;
 use replica::rules::Rules;
 use std::collections::{BTreeSet, VecDeque};
-use types::{ChunkId, Incarnation, MdsId, Nanos, NodeId};
+use types::{ChunkId, Incarnation, InodeId, MdsId, Nanos, NodeId};
 use wire::admin::{AdminMsg, Request};
+use wire::coordination::CoordinationMsg;
+use wire::coordination::query::Answer;
 use wire::health::HealthMsg;
+use wire::hello::Features;
+use wire::names::MetaOp;
 use wire::status::ClusterReport;
-use wire::{Encoded, FromMds, MdsToCs, Msg, ToMds};
+use wire::{Encoded, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
 
 /// The event loop reads from at most this many connections per turn.
 const INPUTS_PER_TURN: usize = 256;
-const OPERATOR: NodeId = NodeId::Client(Incarnation(7));
+pub const OPERATOR: NodeId = NodeId::Client(Incarnation(7));
 
 struct Member {
     server: MetaServer,
@@ -36,6 +41,7 @@ pub struct Usage {
 }
 
 pub struct World {
+    pub size: Size,
     pub now: Nanos,
     pub files: Files,
     pub servers: Vec<Server>,
@@ -44,12 +50,16 @@ pub struct World {
     /// A turn takes as much simulated time as CPU time. The run is then not repeatable.
     pub turns_take_time: bool,
     pub fenced_chunks: BTreeSet<ChunkId>,
+    /// Without it, joins take no time.
+    pub copies: Option<Copies>,
+    /// The latest answer to the operator's query about nodes and fences.
+    pub answer: Option<Answer>,
     members: Vec<Member>,
     leader: usize,
     status: Option<Box<ClusterReport>>,
 }
 
-fn start(id: MdsId, state: State, options: HostOptions, now: Nanos) -> Member {
+fn start(id: MdsId, size: Size, state: State, options: HostOptions, now: Nanos) -> Member {
     let mut disk = MemoryDisk::new();
     let config =
         consensus::Config { cluster: CLUSTER, me: id, voters: METADATA_SERVERS.to_vec(), segment_bytes: 16 << 20 };
@@ -57,7 +67,8 @@ fn start(id: MdsId, state: State, options: HostOptions, now: Nanos) -> Member {
     let open = consensus::OpenOptions { cluster: Some(CLUSTER), seed: id.0.into(), ..Default::default() };
     let (log, _) = consensus::open(&mut disk, &open).unwrap();
     let config = MetaConfig { id, peers: vec![], wall_base: 0, nonce: id.0.into(), rules: Rules::ALL, init: None };
-    let server = MetaServer::with_options(config, options, log, state, now);
+    let mut server = MetaServer::with_options(config, options, log, state, now);
+    (0..size.servers).for_each(|n| server.connected(NodeId::Cs(server_id(n)), Features::SUPPORTED));
     Member { server, disk, inbox: VecDeque::new(), completions: Vec::new(), is_cut_off: false, busy_until: now }
 }
 
@@ -66,11 +77,16 @@ impl World {
         let ((state, files), now) = (size.build(), Nanos::from_secs(1));
         let states = [state.clone(), state.clone(), state];
         let members =
-            METADATA_SERVERS.into_iter().zip(states).map(|(id, state)| start(id, state, options.clone(), now));
+            METADATA_SERVERS.into_iter().zip(states).map(|(id, state)| start(id, size, state, options.clone(), now));
+        let mut clients = Vec::from_iter((0..size.clients).map(|n| Client::new(n, &files)));
+        clients[size.clients - 1].leases.extend(files.empty.iter().map(|ino| (*ino, WRITTEN)));
         World {
+            size,
             now,
-            servers: (0..size.servers).map(Server::new).collect(),
-            clients: (0..size.clients).map(|n| Client::new(n, &files)).collect(),
+            servers: (0..size.servers).map(|n| Server::new(n, size)).collect(),
+            clients,
+            copies: None,
+            answer: None,
             files,
             usage: Usage::default(),
             turns_take_time: false,
@@ -92,6 +108,43 @@ impl World {
 
     pub fn send(&mut self, from: NodeId, message: Msg) {
         self.members.get_mut(self.leader).into_iter().for_each(|m| m.inbox.push_back((from, message.encode())));
+    }
+
+    pub fn wait_for_peers(&mut self) {
+        self.run_until("all peers to join the leader", |w| {
+            w.clients.iter().all(|c| c.is_attached || !c.is_up)
+                && w.servers.iter().all(|s| s.is_inventoried || !s.is_up)
+        });
+    }
+
+    pub fn request(&mut self, client: usize, op: MetaOp, want: LeaseKind) {
+        let Client { session, incarnation, requests, .. } = self.clients[client];
+        self.clients[client].requests += 1;
+        self.send(
+            NodeId::Client(incarnation),
+            Msg::ToMds(ToMds::Meta { session, incarnation, slot: 1, seq: requests + 1, op, want }),
+        );
+    }
+
+    pub fn wait_for_reply(&mut self, client: usize) {
+        self.run_until("a reply", |w| w.clients[client].replies == w.clients[client].requests);
+    }
+
+    /// Has a client open a file for writing, and waits for the lease.
+    pub fn open(&mut self, client: usize, ino: InodeId) {
+        self.request(client, MetaOp::Getattr { ino }, LeaseKind::Write);
+        self.run_until("the lease", |w| w.clients[client].leases.contains_key(&ino));
+    }
+
+    /// Runs one phase of a scenario, prints its usage and returns it.
+    pub fn phase(&mut self, name: &'static str, body: impl FnOnce(&mut World)) -> (&'static str, Usage) {
+        let started = self.now;
+        body(self);
+        let usage = std::mem::take(&mut self.usage);
+        let (seconds, cpu, turn) =
+            (self.now.since(started).0 as f64 / 1e9, usage.cpu.as_millis(), usage.longest_turn.0 as f64 / 1e6);
+        println!("{name:<28} {seconds:>7.1} s {cpu:>7} ms CPU {:>9} KiB, longest turn {turn:.1} ms", usage.bytes >> 10);
+        (name, usage)
     }
 
     /// Cuts the leader off from everything else.
@@ -136,13 +189,17 @@ impl World {
         };
         let (servers, clients) = (due(self.servers.len(), 500), due(self.clients.len(), 5000));
         let servers = servers.filter(|n| self.servers[*n].is_up);
+        let progress = |n| self.copies.as_ref().map(|copies| copies.progress(server_id(n))).unwrap_or_default();
         let mut messages: Vec<_> =
-            servers.map(|n| (NodeId::Cs(server_id(n)), Msg::CsToMds(self.servers[n].periodic()))).collect();
+            servers.map(|n| (NodeId::Cs(server_id(n)), Msg::CsToMds(self.servers[n].periodic(progress(n))))).collect();
         let attaching = due(self.clients.len(), 150).filter(|n| !self.clients[*n].is_attached);
         let clients =
             clients.filter(|n| self.clients[*n].is_attached).chain(attaching).filter(|n| self.clients[*n].is_up);
         messages
             .extend(clients.map(|n| (NodeId::Client(client_id(n)), Msg::ToMds(self.clients[n].periodic(self.now)))));
+        if let Some(copies) = self.copies.as_mut().filter(|_| self.now.as_millis().is_multiple_of(STEP_MS)) {
+            messages.extend(copies.step(self.size));
+        }
         messages.into_iter().for_each(|(from, message)| self.send(from, message));
         for n in 0..self.members.len() {
             for (to, message) in self.turn(n) {
@@ -176,6 +233,21 @@ impl World {
         if m.is_cut_off { Vec::new() } else { fx.send }
     }
 
+    /// Keeps a request to commit a join until the replica has been copied, and returns any other message.
+    fn delay_join(&mut self, client: NodeId, message: Msg) -> Option<Msg> {
+        let (Some(_), Msg::ToMds(ToMds::ViewChange { changes, .. })) = (&self.copies, &message) else {
+            return Some(message);
+        };
+        let (chunk, view) = (changes[0].0, self.state().chunk(changes[0].0)?.view);
+        let mut sources = view.members.iter().map(|member| member.cs);
+        let from = sources.find(|cs| self.servers[(cs.0 - server_id(0).0) as usize].is_up)?;
+        let bytes = 1 << self.files.of_chunk(chunk).chunk_log2;
+        self.copies
+            .as_mut()?
+            .start(chunk, Copy { from, to: view.joiner?.cs, bytes, copied: 0, when_done: (client, message) });
+        None
+    }
+
     fn deliver(&mut self, sender: usize, to: NodeId, message: Msg) {
         let reply = match (to, message) {
             (NodeId::Mds(id), message) => {
@@ -197,7 +269,12 @@ impl World {
             }
             (NodeId::Client(id), Msg::FromMds(message)) => {
                 let client = &mut self.clients[(id.0 - client_id(0).0) as usize];
-                client.is_up.then(|| client.handle(message)).flatten().map(Msg::ToMds)
+                let reply = client.is_up.then(|| client.handle(message)).flatten().map(Msg::ToMds);
+                reply.and_then(|reply| self.delay_join(to, reply))
+            }
+            (OPERATOR, Msg::Coordination(message)) => {
+                self.answer = if let CoordinationMsg::Answer(answer) = *message { Some(answer) } else { None };
+                None
             }
             _ => None,
         };

@@ -1,0 +1,47 @@
+//! Finds the chunks that lack two or more replicas because servers are down, so that they are repaired first. Their views may still
+//! be complete, so the index of degraded chunks does not show them.
+
+use crate::context::Context;
+use crate::servers::ChunkServers;
+use std::collections::BTreeSet;
+use types::{ChunkId, CsId, Nanos};
+
+/// The most chunks that are queued. The next pass finds the others.
+const QUEUE_MAX: usize = 4096;
+const PAUSE: Nanos = Nanos::from_secs(2);
+/// This many chunks cost one unit of a turn's budget.
+const CHUNKS_PER_UNIT: usize = 4;
+
+#[derive(Default)]
+pub(super) struct Endangered {
+    /// With the number of members on running servers.
+    pub queue: BTreeSet<(u8, ChunkId)>,
+    /// Where the running pass continues.
+    cursor: Option<ChunkId>,
+    next_pass: Nanos,
+    /// The number of leaving servers at the start of the latest pass.
+    leaving: usize,
+}
+
+impl Endangered {
+    pub fn scan(&mut self, cx: &Context, servers: &ChunkServers) {
+        if servers.leaving().len() + cx.state.degraded().len() == 0 {
+            return *self = Endangered::default();
+        }
+        let has_changed = std::mem::replace(&mut self.leaving, servers.leaving().len()) != self.leaving;
+        let is_due = has_changed || self.cursor.is_none() && cx.now >= self.next_pass;
+        let Some(from) = is_due.then_some(ChunkId::NONE).or(self.cursor) else { return };
+        let down = BTreeSet::<CsId>::from_iter(servers.ids().filter(|cs| servers.is_dead(cx, *cs)));
+        let mut overlaps = cx.state.replicas().overlaps([&down, &BTreeSet::new()], from);
+        for overlap in overlaps.by_ref().take(CHUNKS_PER_UNIT * cx.options.turn_budget) {
+            let running = overlap.redundancy.members - overlap.members_on[0];
+            if running > 0 && running + 2 <= overlap.redundancy.norm {
+                self.queue.insert((running, overlap.chunk));
+                if self.queue.len() > QUEUE_MAX {
+                    self.queue.pop_last();
+                }
+            }
+        }
+        (self.cursor, self.next_pass) = (overlaps.next().map(|overlap| overlap.chunk), cx.now + PAUSE);
+    }
+}
