@@ -111,6 +111,7 @@ impl Context<'_> {
         true
     }
     pub fn send_deleted(&mut self, reply: NodeId, chunk: ChunkId, replica: ReplicaId) {
+        self.replicas.remember_deletion(chunk, replica);
         self.send(reply, Msg::CsToMds(CsToMds::Deleted { cs: self.cfg.cs, chunk, replica }));
     }
 }

@@ -13,10 +13,13 @@ use chunk_store::{ChunkStore, StoreError};
 use host::node::Effects;
 use replica::read_leases::ReadLeases;
 pub(crate) use replies::Content;
-use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, Nanos, NodeId, Seq, SessionId};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use types::{ChunkId, Nanos, NodeId, ReplicaId, Seq, SessionId};
 pub(crate) use volatile::{ResyncProgress, VersionMode, VolatileState};
 use wire::{Msg, Refusal};
+
+/// The number of confirmed deletions that a server remembers.
+const DELETIONS_REMEMBERED: usize = 4096;
 
 pub(crate) struct Replicas {
     volatile: BTreeMap<ChunkId, VolatileState>,
@@ -24,6 +27,9 @@ pub(crate) struct Replicas {
     advanced: BTreeSet<ChunkId>,
     read_leases: ReadLeases,
     pub version_loads: versions::VersionLoads,
+    /// The latest deletions that were confirmed, oldest first. The leader has dropped their tombstones, so a replica that a late
+    /// join created again would stay until the next inventory.
+    deleted: VecDeque<(ChunkId, ReplicaId)>,
     /// Bytes of writes in flight to the store, per session.
     in_flight: BTreeMap<SessionId, u64>,
     /// The blocked sessions and watermarks from the registration are durable, so requests may be served.
@@ -40,11 +46,22 @@ impl Replicas {
             advanced: BTreeSet::new(),
             read_leases: ReadLeases::new(cfg.now, &cfg.rules),
             version_loads: Default::default(),
+            deleted: VecDeque::new(),
             in_flight: BTreeMap::new(),
             registered: false,
             reconciled: false,
             stopping: false,
         }
+    }
+    /// Whether the deletion of this replica was confirmed recently.
+    pub fn is_deleted(&self, chunk: ChunkId, replica: ReplicaId) -> bool {
+        self.deleted.contains(&(chunk, replica))
+    }
+    fn remember_deletion(&mut self, chunk: ChunkId, replica: ReplicaId) {
+        if self.deleted.len() == DELETIONS_REMEMBERED {
+            self.deleted.pop_front();
+        }
+        self.deleted.push_back((chunk, replica));
     }
     /// Whether the server is registered, has reconciled its inventory and is serving requests.
     pub fn is_ready(&self, storage: &Storage) -> bool {

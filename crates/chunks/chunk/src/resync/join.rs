@@ -29,6 +29,9 @@ impl Resync {
                     self.send_join_state(cx, &requester, None);
                 }
             }
+            Ok(JoinVerdict::Fresh(_)) if cx.replicas.is_deleted(chunk, request.replica) => {
+                self.send_join_state(cx, &requester, Some(Refusal::NoReplica))
+            }
             Ok(JoinVerdict::Fresh(mut fresh)) => {
                 let is_unverified = cx.store().replica(chunk).is_some_and(|old| old.promised.term() < trusted_from);
                 if let Some(base) = fresh.resync_base.as_mut().filter(|_| is_unverified) {

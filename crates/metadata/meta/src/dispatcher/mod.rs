@@ -331,13 +331,13 @@ impl MetaServer {
         self.writer_fencing().sweep(fx);
 
         let MetaServer { cx, log, servers, leader, .. } = self;
-        let Leader { backlog, hold, sessions, leases, fences, takeovers, .. } = leader;
+        let Leader { backlog, hold, sessions, leases, fences, views, takeovers, .. } = leader;
         fences.sweep(cx, log, servers, leases, backlog, |chunk| takeovers.contains(chunk), fx);
         fences.send_paced(cx, servers, leases, backlog, fx);
         fences.sweep_witnesses(cx, log, servers);
         fences.start_scan(cx);
         servers.announce_deaths(cx, sessions.iter().map(|(_, client)| client.incarnation), fx);
-        servers.sweep_deletions(cx, log, hold, fx);
+        servers.sweep_deletions(cx, log, hold, |chunk| takeovers.contains(chunk) || views.is_changing(chunk), fx);
         servers.sweep_reservations(cx, fx);
         if self.salvage().sweep(fx) {
             self.suspects().check_all_servers();

@@ -1,6 +1,7 @@
-//! Asks the chunk servers to delete the replicas that have a tombstone.
+//! Asks the chunk servers to delete the replicas that have a tombstone, and those that were never committed.
 
 use super::ChunkServers;
+use super::inventory::is_wanted;
 use crate::budget::Budget;
 use crate::context::Context;
 use crate::hold::Hold;
@@ -30,9 +31,9 @@ pub(super) struct Deletions {
     confirmed: Vec<Command>,
     /// The chunks and stripes whose content is elsewhere too, which would only crowd the trash, and when each is forgotten.
     redundant: BTreeMap<ChunkId, Nanos>,
-    /// What inventories have listed of chunks without a record, such as abandoned shards, with the time of the last request.
-    /// They have no tombstones, and are requested again until their deletion is confirmed.
-    pub strays: BTreeMap<(CsId, ChunkId, ReplicaId), Nanos>,
+    /// Replicas that are not committed and have no tombstone, such as abandoned shards and the replacements of takeovers. Each is
+    /// examined again some time after this one, until it is committed or its deletion is confirmed.
+    strays: BTreeMap<(CsId, ChunkId, ReplicaId), Nanos>,
 }
 
 impl ChunkServers {
@@ -42,12 +43,28 @@ impl ChunkServers {
         _ = if is_redundant { all.insert(chunk, now + REDUNDANT_TIME) } else { all.remove(&chunk) };
     }
 
+    /// Makes sure that a replica is deleted unless it gets committed.
+    pub fn watch_replica(&mut self, cx: &Context, cs: CsId, chunk: ChunkId, replica: ReplicaId) {
+        let tombstone = cx.state.tombstones_from(cs, (chunk, replica)).next();
+        if tombstone.is_none_or(|(of, id, _)| (of, id) != (chunk, replica)) {
+            self.term.deletions.strays.insert((cs, chunk, replica), cx.now);
+        }
+    }
+
     pub fn record_deletion(&mut self, cs: CsId, chunk: ChunkId, replica: ReplicaId) {
         self.term.deletions.strays.remove(&(cs, chunk, replica));
         self.term.deletions.confirmed.push(Command::Deleted { cs, chunk, replica });
     }
 
-    pub fn sweep_deletions(&mut self, cx: &Context, log: &mut RaftLog, hold: &Hold, fx: &mut Effects) {
+    /// `is_busy` tells whether a chunk's view may be about to change.
+    pub fn sweep_deletions(
+        &mut self,
+        cx: &Context,
+        log: &mut RaftLog,
+        hold: &Hold,
+        is_busy: impl Fn(ChunkId) -> bool,
+        fx: &mut Effects,
+    ) {
         let pass = &mut self.term.deletions;
         for commands in std::mem::take(&mut pass.confirmed).chunks(TOMBSTONES_PER_SERVER) {
             log.propose(cx, &Command::Batch(commands.to_vec()), OnApply::Nothing);
@@ -55,7 +72,8 @@ impl ChunkServers {
         if pass.next_server.is_none() && cx.now >= pass.next_pass {
             (pass.next_server, pass.next_pass) = (Some(CsId::default()), cx.now + PASS_INTERVAL);
             pass.redundant.retain(|_, until| cx.now < *until);
-            pass.repeat_strays(cx, hold, |cs| self.servers.get(&cs).is_some_and(|s| s.is_running(cx.now)), fx);
+            let is_running = |cs| self.servers.get(&cs).is_some_and(|s| s.is_running(cx.now));
+            pass.examine_strays(cx, hold, is_running, is_busy, fx);
         }
         let (mut next, mut budget) = (pass.next_server, Budget::new(cx.options.turn_budget));
         while let Some(from) = next.filter(|_| !budget.is_spent()) {
@@ -76,12 +94,21 @@ impl ChunkServers {
 
 impl Deletions {
     /// A server that is down sends another inventory.
-    fn repeat_strays(&mut self, cx: &Context, hold: &Hold, is_running: impl Fn(CsId) -> bool, fx: &mut Effects) {
+    fn examine_strays(
+        &mut self,
+        cx: &Context,
+        hold: &Hold,
+        is_running: impl Fn(CsId) -> bool,
+        is_busy: impl Fn(ChunkId) -> bool,
+        fx: &mut Effects,
+    ) {
         let overdue = self.strays.extract_if(.., |_, since| cx.now.since(*since) >= STRAY_TIMEOUT);
         for ((cs, chunk, replica), _) in Vec::from_iter(overdue.take(TOMBSTONES_PER_SERVER)) {
-            if is_running(cs) && cx.state.chunk(chunk).is_none() && cx.state.replica_on(cs, chunk) != Some(replica) {
+            if is_running(cs) && cx.state.replica_on(cs, chunk) != Some(replica) {
                 self.strays.insert((cs, chunk, replica), cx.now);
-                self.delete(cx, hold, cs, chunk, replica, fx);
+                if !is_wanted(cx, cs, chunk, replica) && !is_busy(chunk) {
+                    self.delete(cx, hold, cs, chunk, replica, fx);
+                }
             }
         }
     }

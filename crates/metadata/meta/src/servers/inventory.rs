@@ -9,6 +9,19 @@ use host::node::Effects;
 use marks::coverage_point;
 use types::{ChunkId, CsId, Member, ReplicaId};
 
+/// Whether a replica is in its chunk's view, or may still be of use.
+pub(super) fn is_wanted(cx: &Context, cs: CsId, chunk: ChunkId, replica: ReplicaId) -> bool {
+    cx.state.chunk(chunk).is_some_and(|record| {
+        let view = &record.view;
+        let counted = view.members.iter().chain(&view.joiner).any(|m| m.cs == cs && m.replica() == replica);
+        // An uncommitted replacement that overwrote a member may hold the only remaining data. A former member is a useful
+        // resync base while the chunk is degraded.
+        let is_useful =
+            view.on(cs).is_some_and(|m| replica > m.replica()) || record.is_degraded() && view.on(cs).is_none();
+        counted || is_useful || record.is_from_earlier_era(replica)
+    })
+}
+
 impl ChunkServers {
     /// Records the unusable replicas that one part of an inventory lists.
     pub fn record_inventory(&mut self, cs: CsId, part: u32, is_last: bool, unusable: Vec<ChunkId>) {
@@ -82,21 +95,15 @@ impl ChunkServers {
                 self.check_returned(cx, log, cs, *chunk, *replica);
                 continue;
             }
-            let wanted = cx.state.chunk(*chunk).is_some_and(|record| {
-                let view = &record.view;
-                let counted = view.members.iter().chain(&view.joiner).any(|m| m.cs == cs && m.replica() == *replica);
-                // An uncommitted replacement that overwrote a member may hold the only remaining data. A former member
-                // is a useful resync base while the chunk is degraded.
-                let is_useful = view.on(cs).is_some_and(|m| *replica > m.replica())
-                    || record.is_degraded() && view.on(cs).is_none();
-                counted || is_useful || record.is_from_earlier_era(*replica)
-            });
-            if !wanted && !is_busy(*chunk) {
+            if !is_wanted(cx, cs, *chunk, *replica) && !is_busy(*chunk) {
                 unwanted.push((*chunk, *replica));
+            } else if cx.state.chunk(*chunk).is_none_or(|record| record.is_from_earlier_era(*replica)) {
+                continue;
+            }
+            if !hold.is_active(cx) {
+                self.watch_replica(cx, cs, *chunk, *replica);
             }
         }
-        let strays = unwanted.iter().filter(|(chunk, _)| cx.state.chunk(*chunk).is_none() && !hold.is_active(cx));
-        self.term.deletions.strays.extend(strays.map(|(chunk, replica)| ((cs, *chunk, *replica), cx.now)));
         unwanted.into_iter().for_each(|(chunk, replica)| self.term.deletions.delete(cx, hold, cs, chunk, replica, fx));
     }
 

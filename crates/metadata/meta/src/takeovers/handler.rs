@@ -20,7 +20,7 @@ use replica::late_records::SessionFences;
 use replica::takeover::{Action, Servers};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, View};
 use wire::meta::FileEnd;
-use wire::{Msg, ReplicaReport};
+use wire::{MdsToCs, Msg, ReplicaReport};
 
 /// The number of directory entries that are examined to name a file in an event.
 const PATH_BUDGET: usize = 50_000;
@@ -184,7 +184,12 @@ impl TakeoverHandler<'_> {
             let Some(running) = self.takeovers.running.get(&chunk) else { return };
             let (ino, epoch) = (running.ino, running.takeover.epoch());
             match action {
-                Action::Send(cs, message) => fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(message))),
+                Action::Send(cs, message) => {
+                    if let MdsToCs::Replace { replica, .. } = message {
+                        self.servers.watch_replica(cx, cs, chunk, replica);
+                    }
+                    fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(message)))
+                }
                 Action::Change { drop, add, loss } => {
                     let Some(ChunkRecord { view, .. }) = cx.state.chunk(chunk) else { return }; // The next step cleans up.
                     let commands = match loss {

@@ -4,8 +4,10 @@ use super::fixture::{Fixture, ensure, expect_value, setup};
 use crate::actor::{AppOp, SlotId};
 use crate::block::Seen;
 use crate::catalog::Script;
+use crate::cluster::ChunkActor;
 use crate::world::{MS, S, Verdict};
-use wire::{Msg, ToMds};
+use types::InodeId;
+use wire::{CsToMds, DataCtl, Msg, ToMds};
 
 /// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
@@ -35,7 +37,59 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "a server returns after another server has temporarily replaced it",
             return_after_temporary_replacement as Script,
         ),
+        ("join-after-deletion", "a join starts after its replica was deleted", join_after_deletion as Script),
+        (
+            "replacement-left-over",
+            "a takeover's replacement is never committed, and the chunk is freed",
+            left_over as Script,
+        ),
     ]
+}
+
+/// No tombstone names the replacement, and the inventory for the new leader lists it while it may still be needed.
+fn left_over(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let (writer, reader) = (c.clients[0], c.clients[1]);
+    c.settled_write(writer, 0)?;
+    c.driver.read(reader, 0, 0)?;
+    let (members, chunk) = (c.three_members()?, c.first_chunk()?.id);
+    let ([away, _, loses_power], outside) = (members, c.non_member(&members)?);
+    c.kill(&[away, outside]);
+    c.power_cycle(&[loses_power]);
+    c.hold(|_, _, m| matches!(m, Msg::CsToMds(CsToMds::Replaced { .. }) | Msg::Data(DataCtl::JoinStart { .. })));
+    c.driver.run_until("a replacement replica", 30 * S, |s| s.world.held() > 0)?;
+    let leader = c.leader()?;
+    c.kill(&[leader]);
+    c.start(&[leader, away]);
+    c.driver.run_for(5 * S);
+    c.driver.truncate(writer, 0, 0)?;
+    c.driver.run_for(15 * S);
+    let server = c.driver.world.node::<ChunkActor>(loses_power).ok_or("the server is down")?;
+    let left = server.0.replica(chunk).filter(|replica| replica.file != InodeId::NONE);
+    ensure(left.is_none(), format!("the server keeps {left:?} outside its trash"))
+}
+
+/// The tombstone is gone by then, so a replica that the join created would stay until the server's next registration.
+fn join_after_deletion(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let writer = c.clients[0];
+    c.settled_write(writer, 0)?;
+    let (members, chunk) = (c.three_members()?, c.first_chunk()?.id);
+    let joiner = c.non_member(&members)?;
+    let held = c.hold(|_, _, m| matches!(m, Msg::Data(DataCtl::JoinStart { .. })));
+    c.kill(&members[2..]);
+    c.driver.write(writer, 0, 1)?;
+    c.driver.run_until("the join to start", 20 * S, |s| s.world.held() > 0)?;
+    let deletions =
+        c.driver.rule_count(move |m| m.from == joiner && matches!(m.msg, Msg::CsToMds(CsToMds::Deleted { .. })));
+    c.driver.truncate(writer, 0, 0)?;
+    c.driver.run_until("the deletion", 60 * S, |_| deletions.get() > 0)?;
+    c.driver.run_for(S);
+    c.driver.world.remove_rule(held);
+    c.deliver("the start of the join", writer, joiner)?;
+    c.driver.run_for(5 * S);
+    let server = c.driver.world.node::<ChunkActor>(joiner).ok_or("the server is down")?;
+    ensure(server.0.replica(chunk).is_none(), "the deleted replica was created again")
 }
 
 /// While one server is offline, another replaces it and then fails. The members' record of missed writes starts at that
