@@ -10,16 +10,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Step names and arguments for the `sim` binary.
-const SIM_STEPS: [(&str, &str); 11] = [
+const SIM_STEPS: [(&str, &str); 6] = [
     ("seeds", "seeds --count 60"),
     ("large-seeds", "seeds --large --count 6"),
     ("damage", "seeds --damage --count 12"),
-    ("coordination", "seeds --system coordination --count 12"),
-    ("ha", "seeds --system ha --count 8"),
-    ("attachment", "seeds --system attachment --count 20"),
-    ("multipath", "seeds --system multipath --count 8"),
-    ("snapshots", "seeds --system snapshots --count 10"),
-    ("encoding", "seeds --system encoding --count 10"),
+    ("mixed", "seeds --system mixed --count 10"),
     ("writeback", "seeds --system writeback --count 40"),
     ("images", "images --count 3000"),
 ];

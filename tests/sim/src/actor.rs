@@ -26,6 +26,8 @@ pub enum Role {
     Client,
     /// The write proxy, a client that runs inside a chunk server's process.
     WriteProxy,
+    /// An agent, a gateway or another process that only its own workload's faults kill or freeze.
+    Service,
 }
 
 /// The environment given to a process when it starts.

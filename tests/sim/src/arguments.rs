@@ -3,11 +3,8 @@
 use clap::{Args, Parser, Subcommand};
 
 /// The systems that this build can simulate. The first is the default.
-const SYSTEMS: &[&str] = if cfg!(feature = "cluster") {
-    &["cluster", "attachment", "coordination", "encoding", "ha", "multipath", "snapshots", "writeback", "quorum"]
-} else {
-    &["quorum"]
-};
+const SYSTEMS: &[&str] =
+    if cfg!(feature = "cluster") { &["cluster", "mixed", "writeback", "quorum"] } else { &["quorum"] };
 
 /// Deterministic simulator for pstorage.
 #[derive(Parser, Debug)]
@@ -18,7 +15,7 @@ const SYSTEMS: &[&str] = if cfg!(feature = "cluster") {
                   and with 2 on a usage error."
 )]
 pub struct Arguments {
-    /// The system to simulate: the production cluster, its nodes, groups and locks, its HA managers, its directory leases, its snapshots, its erasure coding, or a quorum register that tests the simulator itself
+    /// The system to simulate: files on the production cluster, a mix of all its features, its directory leases, or a quorum register that tests the simulator itself
     #[arg(long, global = true, default_value = SYSTEMS[0], value_parser = SYSTEMS.to_vec())]
     pub system: String,
     #[command(subcommand)]
@@ -37,6 +34,9 @@ pub enum Command {
         /// Print every event
         #[arg(long)]
         trace: bool,
+        /// Print only the events from this simulated time on
+        #[arg(long, value_name = "SECONDS", default_value_t = 0, requires = "trace")]
+        from: u64,
         #[command(flatten)]
         options: RunOptions,
     },
@@ -63,9 +63,12 @@ pub enum Command {
         /// Number of mutants to test in parallel
         #[arg(long, default_value_t = 2)]
         jobs: u64,
-        /// Test only this mutant
-        #[arg(long, value_name = "NAME")]
-        only: Option<String>,
+        /// Test only these mutants
+        #[arg(long, value_name = "NAME", value_delimiter = ',')]
+        only: Vec<String>,
+        /// Try no scenario, to see what the seeds detect by themselves
+        #[arg(long)]
+        seeds_only: bool,
     },
     /// Check that the chunk store and the metadata log recover from crash images
     #[cfg(feature = "images")]
@@ -121,6 +124,10 @@ pub struct RunOptions {
     /// Use production sizes and add bursts of multi-megabyte operations
     #[arg(long)]
     pub large: bool,
+    /// Give every seed of the mixed system these features; a mutant adds its own
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "FEATURE", value_delimiter = ',')]
+    pub with: Vec<sim::cluster::mixed::Feature>,
 }
 
 #[cfg(test)]

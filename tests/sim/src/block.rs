@@ -11,34 +11,47 @@ pub enum Seen {
     Torn(u64, usize),
 }
 
-fn word(value: u64, i: u64) -> u64 {
+/// The bytes in half a block.
+pub const HALF: usize = BLOCK as usize / 2;
+
+/// Each half starts with the value, so that it can be decoded alone.
+fn word(value: u64, i: usize) -> u64 {
+    let i = i as u64;
+    if value == 0 || i.is_multiple_of(HALF as u64 / 8) {
+        return value;
+    }
     value.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left((i % 63) as u32) ^ i.wrapping_mul(0xd6e8_feb8_6659_fd93)
+}
+
+/// Returns the first or second half of the block of `value`.
+pub fn half(value: u64, is_second: bool) -> [u8; HALF] {
+    let mut bytes = [0; HALF];
+    if value != 0 {
+        let (mut at, first) = (0, usize::from(is_second) * HALF / 8);
+        let words = bytes.as_chunks_mut().0;
+        while at < words.len() {
+            words[at] = word(value, first + at).to_le_bytes();
+            at += 1;
+        }
+    }
+    bytes
 }
 
 /// Appends the 4096 bytes of `value` to `out`. Value 0 is the block of zeros.
 pub fn fill(value: u64, out: &mut Vec<u8>) {
-    if value == 0 {
-        out.resize(out.len() + BLOCK as usize, 0);
-        return;
-    }
-    let mut words: [[u8; 8]; BLOCK as usize / 8] = std::array::from_fn(|i| word(value, i as u64).to_le_bytes());
-    words[0] = value.to_le_bytes();
-    out.extend_from_slice(words.as_flattened());
+    [false, true].into_iter().for_each(|is_second| out.extend_from_slice(&half(value, is_second)));
 }
 
 /// Decodes a block. At the end of a file `data` may be short; the rest counts as zeros.
 pub fn read(data: &[u8]) -> Seen {
     let (mut words, have) = ([[0; 8]; BLOCK as usize / 8], data.len().min(BLOCK as usize));
     words.as_flattened_mut()[..have].copy_from_slice(&data[..have]);
-    let word_at = |i: usize| u64::from_le_bytes(words[i]);
-    let value = word_at(0);
-    for i in 1..BLOCK as usize / 8 {
-        let want = if value == 0 { 0 } else { word(value, i as u64) };
-        if word_at(i) != want {
-            return Seen::Torn(value, i * 8);
-        }
+    let value = u64::from_le_bytes(words[0]);
+    if words.as_flattened() == [half(value, false), half(value, true)].as_flattened() {
+        return Seen::Value(value);
     }
-    Seen::Value(value)
+    let mismatch = (0..words.len()).find(|i| u64::from_le_bytes(words[*i]) != word(value, *i));
+    Seen::Torn(value, 8 * mismatch.unwrap_or(0))
 }
 
 /// Decodes `count` blocks. Bytes missing at the end count as zeros.

@@ -19,13 +19,12 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
         #[cfg(feature = "cluster")]
         "cluster" => crate::cluster::scenarios::all(),
         #[cfg(feature = "cluster")]
-        "coordination" => crate::cluster::coordination::scenarios::all(),
-        #[cfg(feature = "cluster")]
-        "multipath" => crate::cluster::coordination::multipath::scenarios::all(),
-        #[cfg(feature = "cluster")]
-        "snapshots" => crate::cluster::snapshots::scenarios::all(),
-        #[cfg(feature = "cluster")]
-        "encoding" => crate::cluster::snapshots::encoding::scenarios::all(),
+        "mixed" => {
+            use crate::cluster::{coordination, mixed, snapshots};
+            let of_nodes = [coordination::scenarios::all(), coordination::multipath::scenarios::all()];
+            let of_files = [snapshots::scenarios::all(), snapshots::encoding::scenarios::all()];
+            [mixed::scenarios::all(), of_nodes.concat(), of_files.concat()].concat()
+        }
         #[cfg(feature = "cluster")]
         "writeback" => crate::cluster::writeback::scenarios::all(),
         _ => Vec::new(),
@@ -35,7 +34,7 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
 /// Returns the scenarios that must fail when this rule is disabled. The mutant search tries them first.
 pub fn scenarios_for_mutant(system: &str, mutant: &str) -> Vec<&'static str> {
     #[cfg(feature = "cluster")]
-    if matches!(system, "cluster" | "encoding" | "snapshots") {
+    if matches!(system, "cluster" | "mixed") {
         use crate::cluster::{scenarios, snapshots};
         let all = scenarios::MUTANT_SCENARIOS.iter().chain(&snapshots::scenarios::MUTANT_SCENARIOS);
         let all = all.chain(&snapshots::encoding::scenarios::MUTANT_SCENARIOS);

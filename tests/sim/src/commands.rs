@@ -2,11 +2,13 @@
 
 use crate::arguments::{Arguments, Command, RunOptions, SeedsArgs};
 use crate::mutants::{self, Limits};
+#[cfg(feature = "cluster")]
+use sim::cluster::mixed::{self, Feature, Mix};
 use sim::coverage::Coverage;
 use sim::quorum::{Bug, Quorum};
 use sim::run::{MAX_ASSUMED_DRIFT, Outcome, Plan, run};
 use sim::system::System;
-use sim::world::MS;
+use sim::world::{MS, S};
 use std::cell::Cell;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,6 +25,9 @@ struct Target {
     system: String,
     mutant: Option<String>,
     plan: Plan,
+    /// The features that every seed of the mixed system has.
+    #[cfg(feature = "cluster")]
+    required: Vec<Feature>,
 }
 
 impl Target {
@@ -35,7 +40,22 @@ impl Target {
         if has_own_workload(&system) && (options.corruption || options.large || options.clocks > 0) {
             return Err(format!("--damage, --large and --clocks do not apply to the {system} system"));
         }
-        let target = Target { system, mutant: options.mutant.clone(), plan };
+        #[cfg(feature = "cluster")]
+        if system != "mixed" && !options.with.is_empty() {
+            return Err("--with applies only to the mixed system".into());
+        }
+        let target = Target {
+            system,
+            mutant: options.mutant.clone(),
+            plan,
+            #[cfg(feature = "cluster")]
+            required: Feature::all()
+                .filter(|feature| {
+                    options.with.contains(feature)
+                        || options.mutant.as_deref().is_some_and(|m| feature.rules().contains(&m))
+                })
+                .collect(),
+        };
         if target.mutant.as_deref().is_some_and(|m| !target.mutants().contains(&m)) {
             return Err(format!(
                 "unknown mutant `{}`; expected one of {:?}",
@@ -106,15 +126,8 @@ impl Target {
                 .concat();
                 return names.filter(|name| !others.contains(name)).collect();
             }
-            "attachment" => return sim::cluster::attachment::RULES.to_vec(),
-            "encoding" => return sim::cluster::snapshots::encoding::RULES.to_vec(),
-            "snapshots" => return sim::cluster::snapshots::RULES.to_vec(),
+            "mixed" => return Feature::all().flat_map(Feature::rules).collect(),
             "writeback" => return sim::cluster::writeback::RULES.to_vec(),
-            "coordination" => {
-                return [meta_state::coordination::CoordinationRules::NAMES, agent::AgentRules::NAMES].concat();
-            }
-            "ha" => return vec!["fences_wait_for_leases"],
-            "multipath" => return multipath::MultipathRules::NAMES.to_vec(),
             _ => {}
         }
         Bug::ALL.iter().map(|b| b.0).collect()
@@ -124,17 +137,16 @@ impl Target {
         #[cfg(feature = "cluster")]
         if has_own_workload(&self.system) {
             let switches = sim::cluster::Switches::without(self.mutant.as_deref()).ok_or("unknown mutant")?;
-            use sim::cluster::coordination;
-            let run = match self.system.as_str() {
-                "attachment" => sim::cluster::attachment::run,
-                "multipath" => coordination::multipath::run,
-                "ha" => coordination::ha::run,
-                "encoding" => sim::cluster::snapshots::encoding::run,
-                "snapshots" => sim::cluster::snapshots::run,
-                "writeback" => sim::cluster::writeback::run,
-                _ => coordination::run,
-            };
-            return Ok(run(seed, switches, listen));
+            if self.system == "writeback" {
+                return Ok(sim::cluster::writeback::run(seed, switches, listen));
+            }
+            let mut outcome = mixed::run(seed, Mix::draw(seed, &self.required, switches), listen);
+            if let Some(failure) = &mut outcome.failure {
+                let with = String::from_iter(self.required.iter().map(|f| format!(" --with {f:?}").to_lowercase()));
+                let replay = format!("seed {seed}; replay with: sim run --system mixed --seed {seed}{with} --trace\n");
+                failure.detail.insert_str(0, &replay);
+            }
+            return Ok(outcome);
         }
         Ok(run(seed, self.make(seed)?.as_mut(), self.plan, listen))
     }
@@ -142,7 +154,7 @@ impl Target {
 
 /// Whether the system has its own workload and faults.
 fn has_own_workload(system: &str) -> bool {
-    matches!(system, "attachment" | "coordination" | "encoding" | "ha" | "multipath" | "snapshots" | "writeback")
+    matches!(system, "mixed" | "writeback")
 }
 
 /// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.
@@ -155,11 +167,14 @@ pub fn execute(Arguments { system, command }: Arguments) -> Result<bool, String>
     }));
     match command {
         Command::Seeds(args) => Ok(seeds(&Target::new(system, &args.options)?, &args)),
-        Command::Run { seed, trace, options } => single(&Target::new(system, &options)?, seed, trace),
-        Command::Mutants { limit, images, jobs, only } => {
+        Command::Run { seed, trace, from, options } => {
+            sim::trace::start_at(from.saturating_mul(S));
+            single(&Target::new(system, &options)?, seed, trace)
+        }
+        Command::Mutants { limit, images, jobs, only, seeds_only } => {
             let target = Target::new(system, &RunOptions::default())?;
-            let limits = Limits { seeds: limit, images };
-            mutants::search(&target.system, target.mutants(), limits, jobs.max(1), only.as_deref())
+            let limits = Limits { seeds: limit, images, seeds_only };
+            mutants::search(&target.system, target.mutants(), limits, jobs.max(1), &only)
         }
         Command::Scenarios { mutant, only, trace } => {
             let target = Target::new(system, &RunOptions { mutant, ..RunOptions::default() })?;

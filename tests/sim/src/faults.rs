@@ -52,7 +52,19 @@ pub enum Fault {
     Release,
     /// Data on a disk is corrupted, or its next write is lost or misdirected.
     Corruption,
+    /// An operator fences a node, or lifts that fence.
+    Fence,
 }
+
+impl Fault {
+    /// Returns all kinds.
+    pub fn all() -> impl Iterator<Item = Fault> {
+        WEIGHTS.into_iter().map(|(fault, _)| fault).chain([Fault::Corruption, Fault::Fence])
+    }
+}
+
+/// The kinds of fault that a run has, each with a factor for its usual frequency.
+pub type Factors = BTreeMap<Fault, u64>;
 
 const WEIGHTS: [(Fault, u64); 19] = [
     (Fault::Kill, 16),
@@ -75,6 +87,9 @@ const WEIGHTS: [(Fault, u64); 19] = [
     (Fault::LoseDisk, 1),
     (Fault::Release, 8),
 ];
+
+/// The weight of corruption in a run of selected kinds.
+const CORRUPTION_WEIGHT: u64 = 20;
 
 /// First ticket for administrative commands. Application tickets are lower.
 const FIRST_ADMIN_TICKET: u64 = 1 << 47;
@@ -109,6 +124,16 @@ impl Faults {
         }
         Faults { gap: rng.range(1_500, 4_000) * MS, weights, rng, admin_commands: 0, counts: BTreeMap::new() }
     }
+    /// Injects only the given kinds, and less often, since the run has other sources of faults.
+    pub fn of_kinds(mut rng: Rng, factors: &Factors) -> Faults {
+        let usual = WEIGHTS.into_iter().chain([(Fault::Corruption, CORRUPTION_WEIGHT)]);
+        let weights = usual.filter_map(|(fault, weight)| Some((fault, weight * factors.get(&fault)?))).collect();
+        Faults { gap: rng.range(1_500, 6_000) * MS, weights, rng, admin_commands: 0, counts: BTreeMap::new() }
+    }
+    /// Whether the run has faults of this kind.
+    pub fn includes(&self, fault: Fault) -> bool {
+        self.weights.iter().any(|(other, weight)| *other == fault && *weight > 0)
+    }
     /// Returns the number of faults injected so far.
     pub fn total(&self) -> u64 {
         self.counts.values().sum()
@@ -132,13 +157,12 @@ impl Faults {
     }
 
     fn inject(&mut self, fault: Fault, world: &mut World, system: &mut dyn System, history: &mut History) -> bool {
-        let up = |world: &World, client: bool| -> Vec<SlotId> {
-            let of = |s: &SlotId| !world.slot(*s).is_part && (world.slot(*s).role == Role::Client) == client;
-            let fits = |s: &SlotId| world.is_up(*s) && of(s);
+        let up = |world: &World, roles: &[Role]| -> Vec<SlotId> {
+            let fits = |s: &SlotId| world.is_up(*s) && roles.contains(&world.slot(*s).role);
             world.all_slots().into_iter().filter(fits).collect()
         };
-        let servers = up(world, false);
-        let clients = up(world, true);
+        let servers = up(world, &[Role::Mds, Role::Cs]);
+        let clients = up(world, &[Role::Client]);
         let everyone = world.all_slots();
         system.observe(world);
         world.note(|| format!("FAULT {fault:?}"));
@@ -263,6 +287,7 @@ impl Faults {
                 return world.submit(client, FIRST_ADMIN_TICKET + self.admin_commands, AppOp::Admin(op));
             }
             Fault::Corruption => return system.corrupt_disk(world, &mut self.rng),
+            Fault::Fence => return false,
             Fault::LoseDisk => {
                 let Some(slot) = self.rng.pick(&servers).copied() else { return false };
                 let before = everyone.iter().any(|s| world.slot(*s).disk_failed);

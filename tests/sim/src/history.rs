@@ -4,6 +4,7 @@ use crate::actor::{AppOp, AppResult, SlotId};
 use crate::block::Seen;
 use crate::check::register::{NEVER, RegisterOp};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// One application operation.
 #[derive(Clone, Debug)]
@@ -38,6 +39,32 @@ pub struct Section {
     pub write: Option<usize>,
     /// The flush of that write, if any.
     pub flush: Option<usize>,
+}
+
+/// A read or write of one block, by a workload that keeps a history of its own kind.
+#[derive(Clone, Debug)]
+pub struct Transfer {
+    /// The file number.
+    pub file: u32,
+    /// The block, counted from the file's start.
+    pub block: u32,
+    /// The value that was read or written.
+    pub value: u64,
+    /// What is known to have happened.
+    pub kind: TransferKind,
+    /// The global times between which it has taken effect, if it has.
+    pub time: Range<u64>,
+}
+
+/// The outcome of a [`Transfer`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransferKind {
+    /// A read that has returned data.
+    Read,
+    /// A write that was acknowledged.
+    Write,
+    /// A write that may have taken effect. Its time ends with a fence, or never; it is empty if the fence came first.
+    Attempt,
 }
 
 /// All operations of a run.

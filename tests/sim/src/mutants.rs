@@ -14,6 +14,8 @@ pub struct Limits {
     pub seeds: u64,
     /// Maximum crash images to try for a store's write-ordering rule.
     pub images: u64,
+    /// No scenario is tried.
+    pub seeds_only: bool,
 }
 
 /// Returns the names of the stores' rule switches, as accepted by `images --mutant`.
@@ -37,14 +39,14 @@ pub fn search(
     names: Vec<&'static str>,
     limits: Limits,
     jobs: u64,
-    only: Option<&str>,
+    only: &[String],
 ) -> Result<bool, String> {
     let program = std::env::current_exe().map_err(|e| format!("failed to locate the sim executable: {e}"))?;
     // Start with the store mutants. They take longest, and would otherwise leave a single CPU busy at the end.
     let mut names: Vec<String> = store_mutants(system).into_iter().chain(names.into_iter().map(String::from)).collect();
-    names.retain(|n| only.is_none_or(|o| o == n));
+    names.retain(|n| only.is_empty() || only.contains(n));
     let mut scripts = Vec::new();
-    for (name, ..) in sim::catalog::scenarios(system) {
+    for (name, ..) in sim::catalog::scenarios(system).into_iter().filter(|_| !limits.seeds_only) {
         match scenario_failure(&program, system, None, name)? {
             None => scripts.push(name),
             Some(why) => println!("skipping scenario {name}, which fails without a mutant: {why}"),

@@ -1,12 +1,11 @@
 //! Runs one seed: builds the system, applies a workload and faults for a simulated minute, lets it recover, and checks
 //! the result.
 
-use crate::actor::{AppOp, AppResult, Role, SlotId};
+use crate::actor::{AppOp, Role, SlotId};
 use crate::check;
 use crate::coverage::Coverage;
 use crate::faults::{Fault, Faults};
 use crate::history::{History, Record};
-use crate::lock_op::{LockOp, LockResult};
 use crate::network::{NetConfig, NetStats};
 use crate::rng::Rng;
 use crate::slot::RATE_MAX;
@@ -15,7 +14,7 @@ use crate::trace::Sink;
 use crate::workload::Workload;
 use crate::world::{MS, S, World};
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The options of a run. Durations are in simulated nanoseconds.
 #[derive(Clone, Copy, Debug)]
@@ -52,9 +51,6 @@ impl Default for Plan {
 pub const MAX_ASSUMED_DRIFT: u64 = 25_000;
 /// Operations must resume within this time after the last fault, provided every chunk has enough clean replicas.
 const RESUME_LIMIT: u64 = 5 * S;
-
-/// Number of reads and of writes that each client must complete after the last fault.
-const MIN_OPS_AFTER_FAULTS: usize = 5;
 
 /// The reason a run failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -276,29 +272,12 @@ impl Run<'_> {
         Ok(false)
     }
 
-    /// Returns true if every client has completed enough reads and writes that began after `from`.
     fn has_io_resumed(&self, from: u64) -> bool {
-        let files = self.system.load().files;
-        let enough = |slot: SlotId, which: fn(&AppOp) -> bool| {
-            let counts = |r: &Record| r.slot == slot && r.start > from && which(&r.op) && r.op.file() < Some(files);
-            self.work.history.since(from, counts) >= MIN_OPS_AFTER_FAULTS
-        };
-        self.world
-            .slots_of(Role::Client)
-            .into_iter()
-            .all(|s| enough(s, |o| matches!(o, AppOp::Write { .. })) && enough(s, |o| matches!(o, AppOp::Read { .. })))
+        self.world.slots_of(Role::Client).into_iter().all(|slot| self.work.has_io_resumed(slot, from))
     }
 
-    /// Returns true if every client has acquired a lock that it requested after `from`.
     fn has_locking_resumed(&self, from: u64) -> bool {
-        let granted = |r: &&Record| {
-            let held = matches!(r.end, Some((_, AppResult::Lock(LockResult::Held { .. }))));
-            held && r.start > from && matches!(r.op, AppOp::Lock { op: LockOp::Set { wait: true, .. }, .. })
-        };
-        let after = self.work.history.records.partition_point(|r| r.start <= from);
-        let with: BTreeSet<SlotId> =
-            self.work.history.records[after..].iter().filter(granted).map(|r| r.slot).collect();
-        self.system.load().counter_file.is_none() || self.world.slots_of(Role::Client).iter().all(|s| with.contains(s))
+        self.world.slots_of(Role::Client).into_iter().all(|slot| self.work.has_locking_resumed(slot, from))
     }
 
     fn stalled(&mut self, what: &str, limit: u64) -> Failure {

@@ -99,6 +99,8 @@ pub struct Slot {
     pub stopping: bool,
     /// The disk has failed permanently, so no process starts here again.
     pub disk_failed: bool,
+    /// The run has no more use for it.
+    pub is_retired: bool,
     /// Its disk.
     pub disk: Disk,
     /// Its shared memory.
@@ -132,6 +134,7 @@ impl Slot {
             frozen_until: 0,
             stopping: false,
             disk_failed: false,
+            is_retired: false,
             disk: Disk::new(),
             ring: MemoryRing::new(ring_size),
             part: None,
@@ -140,6 +143,10 @@ impl Slot {
             ring_size,
             peers: BTreeMap::new(),
         }
+    }
+    /// Whether no process starts here again.
+    pub fn has_ended(&self) -> bool {
+        self.disk_failed || self.is_retired
     }
     /// Installs a newly started process.
     pub fn begin(&mut self, node: Box<dyn Actor>) {

@@ -8,8 +8,8 @@ use crate::world::World;
 /// The files, ranges and operations that the workload may use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Load {
-    /// Number of files, numbered from 0.
-    pub files: u32,
+    /// The numbers of the files.
+    pub files: std::ops::Range<u32>,
     /// Ranges of blocks (first, length) that are used, in every file. Operations stay within one range.
     pub ranges: Vec<(u32, u32)>,
     /// Ranges of file 0 for bursts of multi-megabyte reads and writes; may be empty.

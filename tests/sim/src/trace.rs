@@ -1,9 +1,19 @@
 //! The trace of a run: a hash of all events and, on request, human-readable lines.
 
+use std::cell::Cell;
 use wire::Encoded;
 
 /// Receives trace lines with their global time in nanoseconds.
 pub type Sink = Box<dyn FnMut(u64, &str)>;
+
+thread_local! {
+    static START: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Makes the traces of this thread omit the lines before this global time, which saves formatting them.
+pub fn start_at(time: u64) {
+    START.set(time);
+}
 
 /// Hashes events and forwards trace lines.
 #[derive(Default)]
@@ -35,7 +45,7 @@ impl Trace {
     }
     /// Emits a trace line. It is formatted only if tracing is enabled.
     pub fn line(&mut self, now: u64, line: impl FnOnce() -> String) {
-        if let Some(sink) = &mut self.sink {
+        if let Some(sink) = self.sink.as_mut().filter(|_| now >= START.get()) {
             sink(now, &line());
         }
     }

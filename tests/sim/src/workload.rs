@@ -3,6 +3,7 @@
 
 use crate::actor::{AppOp, AppResult, NameOp, NameResult, Role, SlotId};
 use crate::history::{History, Record};
+use crate::lock_op::{LockOp, LockResult};
 use crate::lock_workload::LockWorkload;
 use crate::rng::Rng;
 use crate::system::{Load, System};
@@ -16,12 +17,15 @@ const SHARED: std::ops::Range<u32> = 1000..1002;
 /// Mean time between two bursts of a client, in nanoseconds.
 const BURST_INTERVAL: u64 = 15_000 * MS;
 
+/// Number of reads and of writes that each client must complete after the last fault.
+const MIN_OPS_AFTER_FAULTS: usize = 5;
+
 #[derive(Default)]
 struct Application {
     generation: u32,
     /// Maps the tickets of pending operations to their history indexes.
     open: BTreeMap<u64, usize>,
-    /// The file that most operations currently target.
+    /// The file that most operations currently target, counted from the first.
     focus: u32,
     /// The directory of the pending namespace operation, if any.
     naming: Option<u32>,
@@ -94,6 +98,31 @@ impl Workload {
     pub fn oldest(&self) -> Option<&Record> {
         let first = self.apps.values().filter_map(|a| a.open.values().next()).min()?;
         self.history.records.get(*first)
+    }
+
+    /// Returns true if this client has completed enough reads and writes that began after `from`.
+    pub fn has_io_resumed(&self, slot: SlotId, from: u64) -> bool {
+        let enough = |which: fn(&AppOp) -> bool| {
+            let is_data = |r: &Record| r.op.file().is_some_and(|file| self.load.files.contains(&file));
+            let counts = |r: &Record| r.slot == slot && r.start > from && which(&r.op) && is_data(r);
+            self.history.since(from, counts) >= MIN_OPS_AFTER_FAULTS
+        };
+        enough(|o| matches!(o, AppOp::Write { .. })) && enough(|o| matches!(o, AppOp::Read { .. }))
+    }
+
+    /// Returns true if this client has acquired a lock that it requested after `from`, or if the workload has no locks.
+    pub fn has_locking_resumed(&self, slot: SlotId, from: u64) -> bool {
+        let is_granted = |r: &Record| {
+            let held = matches!(r.end, Some((_, AppResult::Lock(LockResult::Held { .. }))));
+            held && r.slot == slot && matches!(r.op, AppOp::Lock { op: LockOp::Set { wait: true, .. }, .. })
+        };
+        let after = self.history.records.partition_point(|r| r.start <= from);
+        self.locks.is_none() || self.history.records[after..].iter().any(is_granted)
+    }
+
+    /// Makes the pauses between operations longer, to leave time for other workloads.
+    pub fn slow_down(&mut self, factor: u64) {
+        self.pause *= factor;
     }
 
     /// Returns a value that has not been written before.
@@ -210,7 +239,7 @@ impl Workload {
 
     fn choose(&mut self, slot: SlotId) -> Option<AppOp> {
         let refocus = self.rng.percent(3);
-        let fresh = self.rng.below(u64::from(self.load.files)) as u32;
+        let fresh = self.rng.below(self.load.files.len() as u64) as u32;
         let naming = {
             let app = self.apps.entry(slot).or_default();
             if refocus {
@@ -218,7 +247,7 @@ impl Workload {
             }
             app.naming.is_some()
         };
-        let file = if self.rng.percent(80) { self.apps[&slot].focus } else { fresh };
+        let file = self.load.files.start + if self.rng.percent(80) { self.apps[&slot].focus } else { fresh };
         let (first, length) = *self.rng.pick(&self.load.ranges)?;
         let whole = length >= 16 && self.rng.percent(30);
         let count = if whole { length } else { 1 + self.rng.below(u64::from(length.min(4))) as u32 };

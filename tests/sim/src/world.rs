@@ -145,7 +145,7 @@ impl World {
     }
     /// Returns the hosts that run a server.
     pub fn server_hosts(&self) -> Vec<HostId> {
-        let carries = |h: &HostId| self.slots.iter().any(|s| s.host == *h && s.role != Role::Client);
+        let carries = |h: &HostId| self.slots.iter().any(|s| s.host == *h && matches!(s.role, Role::Mds | Role::Cs));
         (0..self.hosts.len()).map(HostId).filter(carries).collect()
     }
     /// Returns a slot.
@@ -429,7 +429,7 @@ impl World {
     }
     fn start_one(&mut self, slot: SlotId) {
         let host = self.slots[slot.0].host;
-        if self.is_up(slot) || !self.hosts[host.0].power || self.slots[slot.0].disk_failed {
+        if self.is_up(slot) || !self.hosts[host.0].power || self.slots[slot.0].has_ended() {
             return;
         }
         let (now, seed) = (self.now, self.rng.next());
@@ -483,6 +483,11 @@ impl World {
                 self.push(at, Event::Reset { to: peer, from: id });
             }
         }
+    }
+    /// Kills the process, and starts no other in its slot.
+    pub fn retire(&mut self, slot: SlotId) {
+        self.slots[slot.0].is_retired = true;
+        self.kill(slot);
     }
     /// Begins a clean shutdown, and kills the process if that takes more than 5 s.
     pub fn stop(&mut self, slot: SlotId) {

@@ -7,6 +7,7 @@ pub mod coordination;
 mod corruption;
 mod gateway;
 mod locking;
+pub mod mixed;
 mod pages;
 pub mod scenarios;
 mod servers;
@@ -57,7 +58,7 @@ pub struct ClusterConfig {
     pub servers: u32,
     /// If files are erasure coded, the fewest parity shards that they have.
     pub parity: Option<u8>,
-    /// The gateways of the snapshots system may use write proxies.
+    /// The gateways may use write proxies.
     pub shares: bool,
     /// The protocol rules that are enabled.
     pub switches: Switches,
@@ -144,6 +145,8 @@ pub struct Cluster {
     has_degraded_disk: bool,
     /// Number of requests to remove a metadata server so far.
     retired: u32,
+    /// The files whose checkers allow for no lost write. No power loss takes their unflushed writes.
+    spared_files: BTreeSet<u32>,
 }
 /// The set to which metadata servers add ended sessions.
 type EndedSessions = Rc<RefCell<BTreeSet<u64>>>;
@@ -158,6 +161,7 @@ impl Cluster {
             admin_used: false,
             has_degraded_disk: false,
             retired: 0,
+            spared_files: BTreeSet::new(),
         }
     }
     /// Returns the number of workload files: the shared data files plus the counter file.
@@ -283,7 +287,7 @@ impl System for Cluster {
         // The ranges span two chunks: single blocks, a unit boundary, a whole unit, and the chunk boundary.
         let ranges = vec![(0, 3), (14, 4), (32, 16), (sizes.chunk_blocks() - 2, 4)];
         Load {
-            files,
+            files: 0..files,
             ranges,
             bulk: sizes.bulk_ranges(),
             names: true,
@@ -298,11 +302,14 @@ impl System for Cluster {
         // When all replicas are unclean, the best one is chosen only after all have responded. A permanently failed
         // disk therefore leaves the choice to an operator.
         self.survey.chunks().iter().all(|c| {
+            let may_lose_writes = c.is_sync || c.file.is_none_or(|file| !self.spared_files.contains(&file));
             c.members.iter().any(|m| self.survey.is_up_to_date(world, c, *m, hosts))
-                || c.members.iter().all(|m| {
-                    let slot = self.survey.slot(*m);
-                    !self.survey.is_gone(world, m.cs) && !slot.is_some_and(|s| self.survey.corrupted.contains_key(&s))
-                })
+                || may_lose_writes
+                    && c.members.iter().all(|m| {
+                        let slot = self.survey.slot(*m);
+                        !self.survey.is_gone(world, m.cs)
+                            && !slot.is_some_and(|s| self.survey.corrupted.contains_key(&s))
+                    })
         })
     }
 
@@ -374,14 +381,12 @@ impl System for Cluster {
     fn losses(&mut self, world: &mut World, hosts: &[HostId]) -> Vec<(u32, u32, u32)> {
         self.survey.refresh(world, self.files());
         let mut lost = Vec::new();
-        if self.config.durability == Durability::Flush {
-            for c in self.survey.chunks() {
-                if let Some(file) = c.file
-                    && !c.members.iter().any(|m| self.survey.is_up_to_date(world, c, *m, hosts))
-                {
-                    let blocks = self.config.sizes.chunk_blocks();
-                    lost.push((file, c.index * blocks, blocks));
-                }
+        for c in self.survey.chunks().iter().filter(|c| !c.is_sync) {
+            if let Some(file) = c.file
+                && !c.members.iter().any(|m| self.survey.is_up_to_date(world, c, *m, hosts))
+            {
+                let blocks = self.config.sizes.chunk_blocks();
+                lost.push((file, c.index * blocks, blocks));
             }
         }
         self.survey.record_power_loss(world, hosts);
@@ -432,7 +437,7 @@ impl System for Cluster {
     }
 
     fn settled(&mut self, world: &mut World) -> Result<(), String> {
-        if let Some(s) = world.all_slots().into_iter().find(|s| !world.is_up(*s) && !world.slot(*s).disk_failed) {
+        if let Some(s) = world.all_slots().into_iter().find(|s| !world.is_up(*s) && !world.slot(*s).has_ended()) {
             return Err(format!("{} is down", world.slot(s).name));
         }
         self.survey.refresh(world, self.files());

@@ -11,7 +11,7 @@ use crate::world::World;
 use bytes::Bytes;
 use meta_state::{AdminState, ROOT, StripeRecord};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{BLOCK, ChunkId, CsId, InodeId, Member, Seq};
+use types::{BLOCK, ChunkId, CsId, Durability, InodeId, Member, Seq};
 use wire::names::{MetaOp, MetaOutcome};
 
 /// A chunk as recorded by the metadata cluster.
@@ -26,6 +26,8 @@ pub struct Chunk {
     pub index: u32,
     /// Minimum number of members needed to acknowledge a write.
     pub min: u8,
+    /// Its writes are durable when they are acknowledged.
+    pub is_sync: bool,
     /// Members of its view.
     pub members: Vec<Member>,
 }
@@ -99,9 +101,10 @@ impl Survey {
             });
             let retained = state.file_snapshots().after(InodeId::NONE).filter(|(_, file)| file.is_removed);
             for (file, ino) in named.chain(retained.map(|(ino, _)| (None, ino))) {
+                let is_sync = state.inode(ino).is_some_and(|inode| inode.layout.durability == Durability::Sync);
                 for (index, id, record) in state.all_chunks(ino) {
                     let (min, members) = (record.min, record.view.members.clone());
-                    self.chunks.push(Chunk { id, file, ino, index, min, members });
+                    self.chunks.push(Chunk { id, file, ino, index, min, is_sync, members });
                 }
             }
         }

@@ -71,7 +71,7 @@ impl System for Quorum {
     }
     fn load(&self) -> Load {
         Load {
-            files: FILES,
+            files: 0..FILES,
             ranges: vec![(0, 3), (16, 16)],
             bulk: vec![],
             names: false,

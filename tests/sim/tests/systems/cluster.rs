@@ -23,9 +23,3 @@ fn the_same_seed_is_the_same_run() {
     assert_ne!(a.hash, c.hash);
     assert!(a.stats.acknowledged > 100, "{:?}", a.stats);
 }
-
-#[test]
-fn the_same_seed_is_the_same_coordination_run() {
-    let [first, second] = [2, 2].map(|seed| sim::cluster::coordination::run(seed, sim::cluster::Switches::ALL, None));
-    assert_eq!((first.hash, first.stats), (second.hash, second.stats));
-}

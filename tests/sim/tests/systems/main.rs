@@ -2,5 +2,6 @@
 
 mod cluster;
 mod idle;
+mod mixed;
 mod quorum;
 mod rules;

@@ -1,6 +1,7 @@
 //! Checks the guarantees of exclusive volumes against a history.
 
 use super::history::{CONTESTED, History, Interval, Read, Tick, Write};
+use crate::cluster::snapshots::model::INITIAL_VALUE;
 
 pub fn check(history: &History) -> Result<(), String> {
     fenced_writes_fail(history)?;
@@ -58,7 +59,8 @@ fn writers_take_turns(history: &History) -> Result<(), String> {
 /// read.
 fn is_current(history: &History, read: &Read) -> Result<(), String> {
     let is_here = |write: &&Write| write.block == read.block && history.guests[write.guest].volume == read.volume;
-    let (complete, fenced) = match read.value.checked_sub(1).map(|index| history.writes.get(index as usize)) {
+    let index = read.value.checked_sub(1).filter(|_| read.value != INITIAL_VALUE);
+    let (complete, fenced) = match index.map(|index| history.writes.get(index as usize)) {
         None => (0, Tick::MAX),
         Some(write) => {
             let write = write.filter(is_here).ok_or_else(|| format!("{read:?} returned what nobody wrote there"))?;

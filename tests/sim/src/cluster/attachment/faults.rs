@@ -2,15 +2,30 @@
 
 use crate::actor::{Role, SlotId};
 use crate::cluster::MetaActor;
-use crate::faults::Fault;
+use crate::faults::{Factors, Fault};
 use crate::rng::Rng;
 use crate::world::{MS, S, World};
 
-pub fn leader(world: &mut World) -> Option<SlotId> {
+fn leader(world: &mut World) -> Option<SlotId> {
     world.slots_of(Role::Mds).into_iter().find(|slot| world.node::<MetaActor>(*slot).is_some_and(|m| m.0.is_leader()))
 }
 
-pub fn inject(world: &mut World, rng: &mut Rng, gateway: SlotId) -> Fault {
+/// The weights of the kinds.
+const KINDS: [(Fault, u64); 8] = [
+    (Fault::KillClient, 2),
+    (Fault::Kill, 2),
+    (Fault::CutLink, 4),
+    (Fault::Split, 1),
+    (Fault::Isolate, 1),
+    (Fault::CutOneWay, 1),
+    (Fault::FreezeClient, 1),
+    (Fault::FreezeServer, 1),
+];
+
+/// Injects a fault of one of the run's kinds, and returns its kind.
+pub fn inject(world: &mut World, rng: &mut Rng, factors: &Factors, gateway: SlotId) -> Option<Fault> {
+    let times = |(kind, weight)| std::iter::repeat_n(kind, factors.get(&kind).map_or(0, |f| (f * weight) as usize));
+    let fault = *rng.pick(&Vec::from_iter(KINDS.into_iter().flat_map(times)))?;
     let (leader, metadata, chunks) =
         (leader(world).unwrap_or(SlotId(0)), world.slots_of(Role::Mds), world.slots_of(Role::Cs));
     let time = if rng.percent(40) { rng.range(3 * S, 8 * S) } else { rng.range(100 * MS, 2 * S) };
@@ -20,42 +35,26 @@ pub fn inject(world: &mut World, rng: &mut Rng, gateway: SlotId) -> Fault {
             world.network.cut(slot, *other, until);
             world.network.cut(*other, slot, until);
         }
-        Fault::CutLink
     };
-    let restart = |world: &mut World, slot: SlotId, fault| {
+    let restart = |world: &mut World, slot: SlotId| {
         world.kill(slot);
         world.start_later(slot, time / 4);
-        fault
     };
-    let fault = match rng.below(13) {
-        0 | 1 => restart(world, gateway, Fault::KillClient),
-        2 => restart(world, leader, Fault::Kill),
-        3 => restart(world, chunks[rng.below(chunks.len() as u64) as usize], Fault::Kill),
-        4 | 5 => cut(world, gateway, &metadata),
-        6 | 7 => cut(world, gateway, &chunks),
-        8 => {
+    match fault {
+        Fault::KillClient => restart(world, gateway),
+        Fault::Kill if rng.percent(50) => restart(world, leader),
+        Fault::Kill => restart(world, *rng.pick(&chunks)?),
+        Fault::CutLink => cut(world, gateway, if rng.percent(50) { &metadata } else { &chunks }),
+        Fault::Split => {
             // Only the gateway reaches the chunk servers.
             cut(world, leader, &chunks);
             cut(world, gateway, &metadata);
-            Fault::Split
         }
-        9 => {
-            cut(world, leader, &metadata);
-            Fault::Isolate
-        }
-        10 => {
-            world.network.cut(leader, gateway, world.now() + time);
-            Fault::CutOneWay
-        }
-        11 => {
-            world.freeze(gateway, time);
-            Fault::FreezeClient
-        }
-        _ => {
-            world.freeze(leader, time / 3);
-            Fault::FreezeServer
-        }
-    };
+        Fault::Isolate => cut(world, leader, &metadata),
+        Fault::CutOneWay => world.network.cut(leader, gateway, world.now() + time),
+        Fault::FreezeClient => world.freeze(gateway, time),
+        _ => world.freeze(leader, time / 3),
+    }
     world.note(|| format!("FAULT {fault:?}: gateway {gateway:?}, leader {leader:?}, {} ms", time / MS));
-    fault
+    Some(fault)
 }

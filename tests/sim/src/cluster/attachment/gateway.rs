@@ -3,7 +3,7 @@
 use super::history::{EXITED, Read, Shared, Tick, VOLUMES, Write};
 use crate::actor::{Actor, StartContext};
 use crate::block::{self as blocks, Seen};
-use crate::cluster::{CHUNK_BLOCKS, METADATA_SERVERS, Sizes};
+use crate::cluster::{CHUNK_BLOCKS, ClusterConfig, METADATA_SERVERS, Sizes};
 use crate::rng::Rng;
 use crate::world::MS;
 use ::block::{Access, Backend, Error, Event, Handle, Interruption, Reply, Request, User};
@@ -14,9 +14,10 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use types::{BLOCK, ClusterId, MdsId, Nanos, NodeId, SessionId};
 use volume::{Identity, Volumes};
+use wire::coordination::{BootId, Origin};
 use wire::volume::attachment::WriterId;
 
-/// The host of each gateway, which is also its owner. Two gateways share a name.
+/// The host of each gateway, which is also its owner. Two gateways share a host.
 pub const HOSTS: [&str; 3] = ["host1", "host1", "host2"];
 /// The blocks that guests use, in two chunks.
 const BLOCKS: [u32; 4] = [0, 1, CHUNK_BLOCKS, CHUNK_BLOCKS + 1];
@@ -53,17 +54,27 @@ fn has_exited(id: &WriterId) -> bool {
     matches!(id, WriterId::Process { pid, .. } if EXITED.with_borrow(|exited| exited.contains(pid)))
 }
 
-pub fn new_client(ctx: &StartContext, rules: Rules) -> Client {
+pub fn new_client(ctx: &StartContext, rules: Rules, shares: bool) -> Client {
     let mds = (1..=METADATA_SERVERS).map(MdsId).collect();
     let defaults = ClientConfig::new(mds, ctx.incarnation, ctx.wall.saturating_sub_unsigned(ctx.now.0));
-    Client::new(ClientConfig { rules, record_max: Sizes::SMALL.record, shares: true, ..defaults }, ctx.now)
+    Client::new(ClientConfig { rules, record_max: Sizes::SMALL.record, shares, ..defaults }, ctx.now)
 }
 
 impl Gateway {
-    pub fn start(ctx: &StartContext, index: usize, rules: Rules, history: Shared) -> Box<dyn Actor> {
-        let (mut client, mut volumes) = (new_client(ctx, rules), Volumes::new(ClusterId::NONE, ctx.incarnation));
+    /// `node` is the name of its host's node, if that is one.
+    pub fn start(
+        ctx: &StartContext,
+        index: usize,
+        node: Option<String>,
+        config: &ClusterConfig,
+        history: Shared,
+    ) -> Box<dyn Actor> {
+        let rules = config.switches.rules;
+        let (mut client, mut volumes) =
+            (new_client(ctx, rules, config.shares), Volumes::new(ClusterId::NONE, ctx.incarnation));
         volume::configure(&mut client);
-        let (host, boot) = (HOSTS[index].to_owned(), HOSTS[index].as_bytes()[4].into());
+        let (host, boot) = (HOSTS[index].to_owned(), ctx.boot.0.into());
+        client.admission.origin = node.map(|name| Origin { name, boot: Some(BootId(boot)) });
         let (owner, own, format_time) = (host.clone(), WriterId::Unknown, |time: i64| time.to_string());
         let identity =
             Identity { owner, host, client: ctx.incarnation, boot, namespace: 0, own, has_exited, format_time };
@@ -136,7 +147,7 @@ impl Gateway {
         let Some((pid, pending)) = self.pending.remove(&tag) else { return };
         let history = &mut *self.history.borrow_mut();
         let (end, mut connection) = (history.tick(), self.connections.get_mut(&pid));
-        let mut pause = self.rng.below(if history.guests[pid].volume == 0 { 80 * MS } else { 500 * MS });
+        let mut pause = self.rng.below(if history.guests[pid].volume == 0 { 80 * MS } else { 1000 * MS });
         match (pending, result) {
             (Pending::Open, Ok((Some(handle), _))) => {
                 history.guests[pid].admitted.get_or_insert(end);
@@ -151,6 +162,7 @@ impl Gateway {
                 history.reads.push(Read { volume: history.guests[pid].volume, block, start, end, value });
             }
             (_, Ok(other)) => panic!("unexpected reply {other:?}"),
+            (Pending::Write(_), Err(Error::NoSpace)) if history.may_be_full => {}
             (_, Err(error)) => {
                 let guest = &mut history.guests[pid];
                 if guest.admitted.is_some() && !guest.has_exited {
@@ -158,7 +170,7 @@ impl Gateway {
                 } else {
                     history.exit(pid);
                 }
-                pause *= 8;
+                pause *= 4;
                 if let Some(handle) = connection.as_mut().and_then(|c| c.handle.take_if(|_| self.rng.percent(50))) {
                     self.volumes.interrupt(handle, Interruption::ConnectionLost);
                 }

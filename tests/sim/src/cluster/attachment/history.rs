@@ -1,5 +1,6 @@
 //! What guests, readers and the operator have done, in the order of a logical clock.
 
+use crate::history::{Transfer, TransferKind};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -55,6 +56,10 @@ pub struct Interval {
 #[derive(Debug, Default)]
 pub struct History {
     clock: Tick,
+    /// The global time of each tick but the latest ones, starting with the first.
+    times: Vec<u64>,
+    /// A write may fail for lack of space.
+    pub may_be_full: bool,
     /// The index is the process id.
     pub guests: Vec<Guest>,
     pub writes: Vec<Write>,
@@ -79,6 +84,34 @@ impl History {
         self.clock
     }
 
+    /// Records the global time of the ticks since the last call. Returns the last tick before them.
+    pub fn record_time(&mut self, now: u64) -> Tick {
+        let before = self.times.len() as Tick;
+        self.times.resize(self.clock as usize, now);
+        before
+    }
+
+    /// Returns the reads and writes, given the file of each volume.
+    pub fn transfers(&self, files: [u32; VOLUMES.len()]) -> impl Iterator<Item = Transfer> {
+        let time = |tick: Tick| self.times.get(tick as usize - 1).copied().unwrap_or(u64::MAX);
+        let reads = self.reads.iter().map(move |&Read { volume, block, start, end, value }| Transfer {
+            file: files[volume],
+            block,
+            value,
+            kind: TransferKind::Read,
+            time: time(start)..time(end),
+        });
+        let writes = self.writes.iter().zip(1..).map(move |(&Write { guest, block, start, acknowledged }, value)| {
+            let Guest { volume, fenced, .. } = self.guests[guest];
+            let (kind, end) = match acknowledged {
+                Some((end, _)) => (TransferKind::Write, end),
+                None => (TransferKind::Attempt, fenced.unwrap_or(Tick::MAX)),
+            };
+            Transfer { file: files[volume], block, value, kind, time: time(start)..time(end) }
+        });
+        reads.chain(writes)
+    }
+
     pub fn start_guest(&mut self, gateway: usize, volume: usize, is_reader: bool) -> usize {
         let started = self.tick();
         self.guests.push(Guest { gateway, volume, is_reader, started, ..Guest::default() });
@@ -88,6 +121,11 @@ impl History {
     pub fn exit(&mut self, guest: usize) {
         self.guests[guest].has_exited = true;
         EXITED.with_borrow_mut(|exited| exited.insert(guest as u32));
+    }
+
+    /// Returns the guests that have not exited, oldest first.
+    pub fn running(&self) -> impl DoubleEndedIterator<Item = (usize, &Guest)> {
+        self.guests.iter().enumerate().filter(|(_, guest)| !guest.has_exited)
     }
 
     pub fn has_written(&self, guest: usize, since: Tick) -> bool {

@@ -1,15 +1,14 @@
-//! The random faults of nodes and metadata servers.
+//! The random faults that are aimed at nodes and at the metadata leader.
 
 use super::program::Stage;
-use super::{Hosts, NODES};
+use super::{Hosts, NODES, ha, multipath};
 use crate::actor::SlotId;
-use crate::disks::Tear;
-use crate::faults::Fault;
+use crate::faults::{Factors, Fault};
 use crate::world::{MS, S};
 
 /// The targets and the duration of a fault.
 #[derive(Debug)]
-pub struct Draw {
+pub(super) struct Draw {
     pub node: usize,
     /// The leader, more often than not.
     mds: SlotId,
@@ -18,7 +17,7 @@ pub struct Draw {
 }
 
 impl Draw {
-    pub fn new(hosts: &mut Hosts) -> Draw {
+    pub(super) fn new(hosts: &mut Hosts) -> Draw {
         let any = hosts.mds[hosts.rng.below(hosts.mds.len() as u64) as usize];
         let mds = hosts.leader().filter(|_| hosts.rng.percent(60)).unwrap_or(any);
         // Half of the faults last about as long as a lease, or longer.
@@ -31,16 +30,15 @@ impl Draw {
 type Inject = fn(&mut Hosts, &Draw);
 
 /// A fault with its kind, its name and its weight.
-pub type WeightedFault = (Fault, &'static str, u64, Inject);
+pub(super) type WeightedFault = (Fault, &'static str, u64, Inject);
 
-pub const FAULTS: &[WeightedFault] = &[
+const FAULTS: &[WeightedFault] = &[
     (Fault::Kill, "kill a metadata server", 8, |h, d| restart(h, d.mds, d.span)),
     (Fault::KillMany, "kill all metadata servers", 1, |h, d| {
         h.mds.clone().into_iter().for_each(|s| restart(h, s, d.span / 2))
     }),
     (Fault::Stop, "stop a metadata server", 3, |h, d| stop(h, d.mds)),
     (Fault::FreezeServer, "freeze a metadata server", 5, |h, d| h.world.freeze(d.mds, d.span)),
-    (Fault::Power, "power off a metadata server", 3, |h, d| power_cycle(h, d.mds, d.span)),
     (Fault::SlowDisk, "slow down a log", 2, |h, d| h.world.slow_disk(d.mds, 60, d.span)),
     (Fault::Isolate, "isolate a metadata server", 4, |h, d| h.isolate(&[d.mds], d.until)),
     (Fault::Split, "isolate a node with a metadata server", 5, |h, d| {
@@ -60,7 +58,6 @@ pub const FAULTS: &[WeightedFault] = &[
     (Fault::Stop, "stop an agent", 4, |h, d| stop(h, h.nodes[d.node].agent)),
     (Fault::FreezeClient, "freeze an agent", 4, |h, d| h.world.freeze(h.nodes[d.node].agent, d.span)),
     (Fault::FreezeClient, "freeze a node", 8, freeze_node),
-    (Fault::Power, "power off a node", 6, power_cycle_node),
     (Fault::FreezeClient, "freeze a storage client", 3, |h, d| {
         h.nodes[d.node].storage.into_iter().for_each(|s| h.world.freeze(s, d.span))
     }),
@@ -70,10 +67,27 @@ pub const FAULTS: &[WeightedFault] = &[
     (Fault::KillClient, "kill a program", 8, kill_program),
     (Fault::FreezeClient, "freeze a program", 3, freeze_program),
     (Fault::Reset, "evict a program", 3, evict_program),
-    (Fault::Release, "fence a node", 5, |h, d| h.fence(d.node)),
-    (Fault::Release, "unfence a node", 12, unfence),
+    (Fault::Fence, "fence a node", 8, |h, d| h.fence(d.node)),
+    (Fault::Fence, "unfence a node", 12, unfence),
     (Fault::Release, "change the failover budget", 4, change_budget),
 ];
+
+impl Hosts {
+    /// Injects a fault of one of these kinds, and returns its kind.
+    pub fn inject_fault(&mut self, factors: &Factors) -> Option<Fault> {
+        let of_managers = ha::FAULTS.iter().filter(|_| !self.guards.is_empty());
+        let of_gateways = multipath::FAULTS.iter().filter(|_| self.paths.is_some());
+        let mut faults = FAULTS.iter().filter(|_| !self.nodes.is_empty()).chain(of_managers).chain(of_gateways);
+        let weight = |(kind, _, weight, _): &WeightedFault| factors.get(kind).map_or(0, |factor| factor * weight);
+        let mut dice = self.rng.below(faults.clone().map(weight).sum());
+        let (kind, name, _, inject) =
+            faults.find(|fault| dice.checked_sub(weight(fault)).map(|rest| dice = rest).is_none())?;
+        let draw = Draw::new(self);
+        self.world.note(|| format!("FAULT {name}: {draw:?}"));
+        inject(self, &draw);
+        Some(*kind)
+    }
+}
 
 fn restart(hosts: &mut Hosts, slot: SlotId, after: u64) {
     hosts.world.kill(slot);
@@ -86,23 +100,13 @@ fn stop(hosts: &mut Hosts, slot: SlotId) {
     [S, 6 * S].into_iter().for_each(|after| hosts.world.start_later(slot, after));
 }
 
-fn power_cycle(hosts: &mut Hosts, slot: SlotId, span: u64) {
-    let host = hosts.world.slot(slot).host;
-    hosts.world.power_off(host, Tear::Sectors(50));
-    hosts.world.power_on_later(host, span.max(100 * MS));
-}
-
-fn power_cycle_node(hosts: &mut Hosts, draw: &Draw) {
-    power_cycle(hosts, hosts.nodes[draw.node].agent, draw.span);
-}
-
 fn freeze_node(hosts: &mut Hosts, draw: &Draw) {
     let node = &mut hosts.nodes[draw.node];
     node.slots().into_iter().for_each(|slot| hosts.world.freeze(slot, draw.span));
     node.programs().for_each(|program| program.paused_until = draw.until);
 }
 
-pub fn kill_program(hosts: &mut Hosts, draw: &Draw) {
+pub(super) fn kill_program(hosts: &mut Hosts, draw: &Draw) {
     let may_exit =
         |program: &&mut super::program::Program| program.stage == Stage::Running && program.behavior.may_exit();
     let programs = hosts.nodes[draw.node].programs().filter(may_exit);
@@ -117,7 +121,7 @@ fn freeze_program(hosts: &mut Hosts, draw: &Draw) {
 }
 
 /// Spares the disk user, because an eviction does not fence storage.
-pub fn evict_program(hosts: &mut Hosts, draw: &Draw) {
+pub(super) fn evict_program(hosts: &mut Hosts, draw: &Draw) {
     hosts.nodes[draw.node].evict(hosts.rng.below(4) as usize, &mut hosts.world);
 }
 

@@ -2,19 +2,18 @@
 //! of them is frozen and has been fenced, and all must run once the faults have ended.
 
 mod guard;
+mod instances;
 mod worker;
 
-use super::super::{MetaActor, Switches};
-use super::faults::{Draw, FAULTS, WeightedFault};
-use super::seeds::{inject_faults, run_system, use_storage};
-use super::{ENDING_LIMIT, Hosts, MDS, NODES, lock_user};
+use super::super::MetaActor;
+use super::faults::{Draw, WeightedFault};
+use super::{ENDING_LIMIT, Hosts, MDS};
 use crate::faults::Fault;
-use crate::run::Outcome;
-use crate::trace::Sink;
 use crate::world::S;
-pub(super) use guard::Guard;
+pub(super) use guard::{Guard, PID as WORKER_PID};
 use ha_policy::model::{Agent, Configuration, Millis, Operation, Primitive, Resource, Task, set_value};
 use host::node::{Effects, Input, Node};
+pub use instances::{Instances, RESOURCE_FILES};
 use types::{Nanos, NodeId};
 use wire::coordination::query::NodeState;
 use wire::ha::{Edit, HaMsg, Revision};
@@ -22,7 +21,7 @@ use wire::ha::{Edit, HaMsg, Revision};
 /// Fewer than there are nodes, so that one is idle.
 const RESOURCES: [&str; 2] = ["db", "web"];
 
-const HA_FAULTS: &[WeightedFault] = &[
+pub(super) const FAULTS: &[WeightedFault] = &[
     (Fault::KillClient, "restart an agent at once", 12, |h, d| {
         h.world.kill(h.nodes[d.node].agent);
         h.world.start_later(h.nodes[d.node].agent, d.span / 4);
@@ -83,6 +82,7 @@ impl Hosts {
                 self.guards[node].was_fenced = true;
             }
         }
+        self.update_instances();
         for resource in RESOURCES {
             let mut nodes = self.hosts_of(resource);
             nodes.retain(|node| !(self.guards[*node].was_fenced && self.world.is_frozen(self.guards[*node].worker)));
@@ -96,23 +96,16 @@ impl Hosts {
     fn await_resources(&mut self, limit: u64) -> Result<(), String> {
         self.run_until("all resources to run", limit, |hosts| RESOURCES.iter().all(|id| hosts.hosts_of(id).len() == 1))
     }
-}
 
-/// Runs one seed. Even seeds have storage. `listen` receives the trace lines.
-pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
-    let start = || Hosts::new(seed, switches, seed.is_multiple_of(2), listen);
-    run_system("ha", seed, start, |hosts, stats| {
-        hosts.guards = hosts.nodes.iter_mut().map(|node| Guard::new(&mut hosts.world, node)).collect();
-        // A new agent has to release their locks.
-        (0..seed as usize % NODES)
-            .for_each(|node| hosts.add_service(node, |_| Box::new(lock_user::LockUser::default())));
-        hosts.configure("none");
-        hosts.await_resources(20 * S)?;
-        let faults = FAULTS.iter().filter(|fault| fault.1 != "evict a program").chain(HA_FAULTS);
-        inject_faults(hosts, stats, &Vec::from_iter(faults.copied()), use_storage)?;
-        hosts.finish()?;
-        hosts.await_resources(ENDING_LIMIT)?;
-        hosts.checkers.counts.insert("starts", hosts.guards.iter().map(|guard| guard.site.borrow().starts).sum());
-        Ok(())
-    })
+    /// Adds a manager to each node, and waits until the resources run. They use the [`RESOURCE_FILES`].
+    pub fn start_managers(&mut self) -> Result<(), String> {
+        self.guards = self.nodes.iter_mut().map(|node| Guard::new(&mut self.world, node)).collect();
+        self.configure("none");
+        self.await_resources(20 * S)
+    }
+
+    /// Waits until the resources run again.
+    pub fn finish_managers(&mut self) -> Result<(), String> {
+        self.await_resources(ENDING_LIMIT)
+    }
 }

@@ -7,29 +7,33 @@ pub mod scenarios;
 
 use super::super::{Sizes, Switches};
 use super::actors::{Call, Operator};
-use super::faults::{FAULTS, WeightedFault};
+use super::faults::WeightedFault;
+use super::ha::WORKER_PID;
 use super::node::SimulatedNode;
-use super::seeds::{inject_faults, run_system};
-use super::{Hosts, MDS, NODES};
+use super::{Hosts, MDS, NODES, is_eviction};
 use crate::actor::{Actor, AppOp, Role, SlotId, StartContext};
 use crate::check::leases::Pid;
 use crate::check::reservations::{self, Answer, Command, NEXUSES, Operation};
 use crate::faults::Fault;
+use crate::history::Transfer;
 use crate::rng::Rng;
-use crate::run::Outcome;
 use crate::trace::Sink;
 use crate::world::{MS, S, World};
 use gateway::GatewayActor;
+pub use gateway::volume_name;
 use initiator::Initiators;
 use types::Incarnation;
-use wire::coordination::query::{NodeState, Query};
+use wire::coordination::query::Query;
 
-const GATEWAY_FAULTS: &[WeightedFault] = &[
+pub(super) const FAULTS: &[WeightedFault] = &[
     (Fault::KillClient, "kill a gateway", 20, |h, d| h.world.kill(h.gateway(d.node))),
     (Fault::Stop, "stop a gateway", 8, |h, d| h.world.stop(h.gateway(d.node))),
     (Fault::FreezeClient, "freeze a gateway", 16, |h, d| h.world.freeze(h.gateway(d.node), d.span)),
     (Fault::Isolate, "isolate a gateway", 8, |h, d| h.isolate(&[h.gateway(d.node)], d.until + d.span)),
 ];
+
+/// The process ids of gateways lie above those of programs.
+const FIRST_PID: Pid = 1 << 20;
 
 /// The connection between one gateway process and its agent.
 struct Path {
@@ -46,18 +50,28 @@ pub(super) struct Paths {
     paths: Vec<Path>,
     last_pid: Pid,
     initiators: Initiators,
+    /// The file of the logical unit.
+    file: u32,
 }
 
 impl Paths {
+    pub fn end_load(&mut self) {
+        self.initiators.load = None;
+    }
+
+    pub fn transfers(&self) -> impl Iterator<Item = Transfer> {
+        self.initiators.transfers(self.file)
+    }
+
     pub fn run(
         &mut self,
         world: &mut World,
-        nodes: &[SimulatedNode],
+        nodes: &mut [SimulatedNode],
         rng: &mut Rng,
         is_tick: bool,
     ) -> Result<(), String> {
         for (index, (path, node)) in self.paths.iter_mut().zip(nodes).enumerate() {
-            let slot = node.storage.ok_or("a node has no gateway")?;
+            let slot = node.gateway.ok_or("a node has no gateway")?;
             let generation = |slot: SlotId| if world.is_up(slot) { world.slot(slot).generation } else { 0 };
             let (now, mut sockets) = ((generation(slot), generation(node.agent)), node.sockets.borrow_mut());
             let before = std::mem::replace(&mut path.generations, now);
@@ -68,7 +82,9 @@ impl Paths {
                 self.initiators.on_gateway_lost(index);
                 world.wake(node.agent);
             }
-            let input = std::mem::take(&mut sockets.to_programs);
+            node.gateway_pid = (now.0 != 0).then_some(path.pid);
+            let is_for_gateway = |(pid, _): &mut (Pid, _)| (FIRST_PID..WORKER_PID).contains(pid);
+            let input: Vec<_> = sockets.to_programs.extract_if(.., is_for_gateway).collect();
             let is_fenced = world.node::<Operator>(path.fencer).is_some_and(|fencer| fencer.query.is_none());
             let (time, has_fencer) = (world.now(), world.is_up(path.fencer));
             let Some(gateway) = world.node::<GatewayActor>(slot) else {
@@ -109,33 +125,59 @@ impl Paths {
     }
 }
 
+fn add_gateway(world: &mut World, node: &mut SimulatedNode, switches: Switches, shares: bool) {
+    let name = node.name.clone();
+    let start = move |ctx| gateway::start(ctx, &name, switches, shares);
+    let slot = world.add_slot(&format!("gateway of {}", node.name), Role::Service, node.host, 0, Box::new(start));
+    world.allow_exit(slot, Box::new(|why| is_eviction(why) || why.starts_with(gateway::GIVES_UP)));
+    node.gateway = Some(slot);
+}
+
 impl Hosts {
-    /// Starts the cluster, creates the volume, and waits until all gateways serve it.
+    /// Starts a cluster of its own, creates the volume, and waits until all gateways serve it.
     fn with_gateways(seed: u64, switches: Switches, listen: Option<Sink>) -> Result<Hosts, String> {
-        let mut hosts = Hosts::with_clients(seed, switches, Some(gateway::start), listen)?;
-        let (host, world) = (hosts.world.slot(hosts.operator).host, &mut hosts.world);
-        let mut add = |name, factory| world.add_slot(name, Role::Client, host, 0, factory);
+        let equip = |world: &mut World, node: &mut SimulatedNode| add_gateway(world, node, switches, true);
+        let mut hosts = Hosts::with_servers(seed, switches, true, listen, equip)?;
+        let host = hosts.world.slot(hosts.operator).host;
         let open = move |ctx| Ok(super::super::gateway::open(ctx, MDS.to_vec(), switches.rules, Sizes::SMALL, false));
-        let creator = add("creator", Box::new(open));
-        let operator = |ctx: StartContext| Ok(Box::new(Operator::new(ctx.incarnation, MDS.to_vec())) as Box<dyn Actor>);
-        let path = |_| Path { generations: (0, 0), pid: 0, fencer: add("fencer", Box::new(operator)), fencing: None };
-        let paths: Vec<Path> = (0..NODES).map(path).collect();
-        paths.iter().map(|path| path.fencer).chain([creator]).for_each(|slot| world.start(slot));
-        world.submit(creator, hosts.storage.new_ticket(), AppOp::Close { file: 0 });
-        for node in 0..NODES {
-            hosts.world.allow_exit(
-                hosts.gateway(node),
-                Box::new(|why| why.contains("was fenced") || why.starts_with(gateway::GIVES_UP)),
-            );
-        }
-        // The programs that created the lock manager's resources have used the first process ids.
-        hosts.paths = Some(Paths { paths, last_pid: 1000, initiators: Initiators::default() });
+        let creator = hosts.world.add_slot("creator", Role::Service, host, 0, Box::new(open));
+        hosts.connect_gateways(0);
+        hosts.world.start(creator);
+        hosts.world.submit(creator, hosts.storage.new_ticket(), AppOp::Close { file: 0 });
         hosts.until_served()?;
         Ok(hosts)
     }
 
+    /// Serves a file, which is linked under [`volume_name`], from every node. With `shares`, write proxies are used.
+    pub fn start_gateways(&mut self, file: u32, switches: Switches, shares: bool) -> Result<(), String> {
+        self.nodes.iter_mut().for_each(|node| add_gateway(&mut self.world, node, switches, shares));
+        (0..NODES).for_each(|node| self.world.start(self.gateway(node)));
+        self.connect_gateways(file);
+        self.until_served()
+    }
+
+    /// Lets the initiators send random commands. Writes may fail if disks become full.
+    pub fn load_gateways(&mut self, may_be_full: bool) {
+        // With short pauses and few changes, the gateways write through a proxy.
+        let (pause, change_percent) = (self.rng.range(100, 900) * MS, self.rng.range(5, 50) as u32);
+        self.initiators().load = Some(initiator::Load { pause, change_percent, first: 0 });
+        self.initiators().may_be_full = may_be_full;
+    }
+
+    fn connect_gateways(&mut self, file: u32) {
+        let host = self.world.slot(self.operator).host;
+        let operator = |ctx: StartContext| Ok(Box::new(Operator::new(ctx.incarnation, MDS.to_vec())) as Box<dyn Actor>);
+        let path = |_| {
+            let fencer = self.world.add_slot("fencer", Role::Service, host, 0, Box::new(operator));
+            self.world.start(fencer);
+            Path { generations: (0, 0), pid: 0, fencer, fencing: None }
+        };
+        let paths = (0..NODES).map(path).collect();
+        self.paths = Some(Paths { paths, last_pid: FIRST_PID, initiators: Initiators::default(), file });
+    }
+
     fn gateway(&self, node: usize) -> SlotId {
-        self.nodes[node].storage.expect("every node has a gateway")
+        self.nodes[node].gateway.expect("every node has a gateway")
     }
 
     fn initiators(&mut self) -> &mut Initiators {
@@ -144,15 +186,9 @@ impl Hosts {
 
     fn until_served(&mut self) -> Result<(), String> {
         self.run_until("all gateways to serve the unit", 90 * S, |hosts| {
-            let is_held = |row: super::Node| row.is_fenced_by_operator && row.state == NodeState::Fenced;
-            (0..NODES)
-                .find(|node| hosts.node_row(*node).is_some_and(is_held))
-                .into_iter()
-                .for_each(|n| hosts.unfence(n));
-            // An agent that was stopping when the faults ended exits later.
-            (0..NODES).map(|node| hosts.nodes[node].agent).for_each(|agent| hosts.world.start(agent));
+            hosts.readmit_nodes();
             let mut paths = |slot| hosts.world.node::<GatewayActor>(slot).map_or(0, |gateway| gateway.paths());
-            hosts.nodes.iter().flat_map(|node| node.storage).all(|slot| paths(slot) == NODES)
+            hosts.nodes.iter().flat_map(|node| node.gateway).all(|slot| paths(slot) == NODES)
         })
     }
 
@@ -169,13 +205,16 @@ impl Hosts {
         }
     }
 
-    /// Ends the faults and the load, reads everything through every gateway, and checks the history.
+    /// Ends the faults and the load, and checks the logical unit.
     fn finish_paths(&mut self) -> Result<(), String> {
-        self.world.note(|| "FAULTS ENDED".into());
-        self.world.clear_faults();
-        self.world.node::<Operator>(self.operator).into_iter().for_each(|operator| operator.query = None);
-        self.initiators().load = None;
+        self.end_faults();
+        self.end_load();
         self.run_for(S)?;
+        self.finish_gateways()
+    }
+
+    /// Reads everything through every gateway, and checks the history. The gateways then leave.
+    pub fn finish_gateways(&mut self) -> Result<(), String> {
         self.until_served()?;
         self.run_until("the last commands", 60 * S, |hosts| {
             (0..NEXUSES).all(|nexus| hosts.initiators().is_idle(nexus))
@@ -184,41 +223,26 @@ impl Hosts {
         self.execute(0, Command::Register(1))?;
         self.execute(0, Command::Clear { key: 1 })?;
         (0..NEXUSES).try_for_each(|block| self.execute(block, Command::Read { block }).map(drop))?;
-        let history = std::mem::take(&mut self.initiators().history);
+        let history = self.initiators().history_from_zeros();
         history.iter().for_each(|operation| self.checkers.count(describe(operation)));
-        reservations::check(&history).and_then(|()| self.check_states())
+        reservations::check(&history)?;
+        for node in 0..NODES {
+            let gateway = self.gateway(node);
+            self.world.slot_mut(gateway).is_retired = true;
+            self.world.stop(gateway);
+            self.run_until("a gateway to leave", 10 * S, |hosts| !hosts.world.is_up(gateway))?;
+        }
+        self.check_states()
     }
 }
 
 fn describe(operation: &Operation) -> &'static str {
     match (operation.command, &operation.answer) {
-        (_, None) => "commands with an unknown outcome",
-        (_, Some(Answer::Conflict | Answer::Invalid)) => "refused commands",
-        (Command::Write(_), _) => "writes",
-        (Command::Read { .. } | Command::ReadStatus, _) => "reads of data and of the status",
+        (_, None) => "SCSI commands with an unknown outcome",
+        (_, Some(Answer::Conflict | Answer::Invalid)) => "refused SCSI commands",
+        (Command::Write(_), _) => "SCSI writes",
+        (Command::Read { .. } | Command::ReadStatus, _) => "SCSI reads of data and of the status",
         (Command::Preempt { .. }, _) => "preemptions",
         _ => "other reservation changes",
     }
-}
-
-/// Runs one seed. `listen` receives the trace lines.
-pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
-    run_system(
-        "multipath",
-        seed,
-        || Hosts::with_gateways(seed, switches, listen),
-        |hosts, stats| {
-            // With short pauses and few changes, the gateways write through a proxy.
-            let load = initiator::Load {
-                pause: hosts.rng.range(60, 500) * MS,
-                change_percent: hosts.rng.range(5, 50) as u32,
-                first: 0,
-            };
-            hosts.initiators().load = Some(load);
-            let of_hosts = FAULTS.iter().filter(|fault| !fault.1.ends_with("a program"));
-            let faults: Vec<WeightedFault> = of_hosts.chain(GATEWAY_FAULTS).copied().collect();
-            inject_faults(hosts, stats, &faults, |_| {})?;
-            hosts.finish_paths()
-        },
-    )
 }

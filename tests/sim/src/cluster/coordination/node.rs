@@ -26,6 +26,12 @@ pub struct SimulatedNode {
     pub chunk_server: Option<SlotId>,
     /// The HA manager, if the run has them.
     pub worker: Option<SlotId>,
+    /// The iSCSI gateway, if the run has them.
+    pub gateway: Option<SlotId>,
+    /// Its process id, while it runs.
+    pub gateway_pid: Option<Pid>,
+    /// The processes that other workloads have on the host.
+    pub others: Vec<SlotId>,
     pub sockets: Rc<RefCell<Sockets>>,
     pub services: Vec<Service>,
     /// The generations of the agent and the storage client that the programs are using. 0 means that it is down.
@@ -43,9 +49,34 @@ pub struct Environment<'a> {
 }
 
 impl SimulatedNode {
+    pub fn new(name: String, host: HostId, agent: SlotId, sockets: Rc<RefCell<Sockets>>) -> SimulatedNode {
+        let (storage, chunk_server, worker, gateway, gateway_pid, others, services, generations) = Default::default();
+        SimulatedNode {
+            name,
+            host,
+            agent,
+            storage,
+            chunk_server,
+            worker,
+            gateway,
+            gateway_pid,
+            others,
+            sockets,
+            services,
+            generations,
+        }
+    }
+
+    /// Whether one of these processes is still running.
+    pub fn runs_any(&mut self, pids: &[Pid]) -> bool {
+        let gateway = self.gateway_pid;
+        self.programs().map(|program| program.pid).chain(gateway).any(|pid| pids.contains(&pid))
+    }
+
     /// The node's processes in the simulated world.
     pub fn slots(&self) -> Vec<SlotId> {
-        [Some(self.agent), self.storage, self.chunk_server, self.worker].into_iter().flatten().collect()
+        let own = [Some(self.agent), self.storage, self.chunk_server, self.worker, self.gateway];
+        own.into_iter().flatten().chain(self.others.iter().copied()).collect()
     }
 
     pub fn programs(&mut self) -> impl Iterator<Item = &mut Program> {
@@ -54,7 +85,8 @@ impl SimulatedNode {
 
     /// Closes a program's connection from the agent's side.
     pub fn evict(&mut self, service: usize, world: &mut World) {
-        if let Some(program) = self.services[service].program.as_mut().filter(|p| p.stage == Stage::Running) {
+        let program = self.services.get_mut(service).and_then(|service| service.program.as_mut());
+        if let Some(program) = program.filter(|p| p.stage == Stage::Running) {
             program.stage = Stage::CutOff;
             self.sockets.borrow_mut().to_agent.push((program.pid, Call::Evict));
             world.wake(self.agent);
@@ -102,7 +134,7 @@ impl SimulatedNode {
                 let has_session =
                     |s: &SlotId| world.node::<Application>(*s).is_some_and(|a| a.client.session().is_some());
                 let ticket = *program.io.insert(storage.new_ticket());
-                if !self.storage.filter(has_session).is_some_and(|slot| world.submit(slot, ticket, op)) {
+                if !self.storage.filter(has_session).is_some_and(|slot| storage.submit(world, slot, ticket, op)) {
                     program.io_result = Some(AppResult::Failed("the storage client has no session".into()));
                 }
             }

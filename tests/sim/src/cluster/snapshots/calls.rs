@@ -2,7 +2,7 @@
 
 use super::caller::{Caller, Reply};
 use super::model::{Stage, Unchanged};
-use super::{Run, cells};
+use super::{Run, Setting, cells};
 use crate::actor::{AppOp, AppResult, SlotId};
 use crate::block::Seen;
 use crate::history::Record;
@@ -36,7 +36,7 @@ pub struct Pending {
     record: Option<usize>,
 }
 
-impl Run {
+impl<W: Setting> Run<W> {
     /// Returns the ticket, or `None` if the client is not running.
     pub(super) fn submit(&mut self, slot: SlotId, request: Request) -> Option<u64> {
         let (op, ticket) = (self.translate(&request), self.last_ticket + 1);
@@ -85,10 +85,10 @@ impl Run {
         let ino = self.ino(op.file().expect("the operation is on a file"));
         match *op {
             AppOp::Write { block, ref values, buffered, .. } => {
-                ClientOp::Write { ino, offset: cells::bytes(block), data: cells::fill(values), buffered }
+                ClientOp::Write { ino, offset: cells::bytes(block), data: cells::fill(block, values), buffered }
             }
             AppOp::CompareWrite { block, ref expected, ref values, .. } => {
-                let (expected, data) = (cells::fill(expected), cells::fill(values));
+                let (expected, data) = (cells::fill(block, expected), cells::fill(block, values));
                 ClientOp::CompareWrite { ino, offset: cells::bytes(block), expected, data }
             }
             AppOp::Zero { block, count, discard, .. } => {
@@ -105,7 +105,7 @@ impl Run {
     }
 
     /// Runs until `is_done`, or for `time`. Returns whether it is done. The test is made after each reply, and periodically.
-    pub(super) fn run_until(&mut self, time: u64, mut is_done: impl FnMut(&mut Run) -> bool) -> Result<bool, String> {
+    pub(crate) fn run_until(&mut self, time: u64, mut is_done: impl FnMut(&mut Self) -> bool) -> Result<bool, String> {
         let end = self.world.now() + time;
         while !is_done(self) {
             if self.world.now() >= end {
@@ -116,7 +116,7 @@ impl Run {
         Ok(true)
     }
 
-    pub(super) fn run_for(&mut self, time: u64) -> Result<(), String> {
+    pub(crate) fn run_for(&mut self, time: u64) -> Result<(), String> {
         self.run_until(time, |_| false).map(drop)
     }
 
@@ -126,7 +126,7 @@ impl Run {
             if self.world.next_event().is_none_or(|next| next > end) {
                 self.world.run_until(end);
                 break;
-            } else if let Some(alarm) = self.world.step() {
+            } else if let Some(alarm) = self.world.process_event(&mut self.cluster)? {
                 self.on_alarm(alarm);
             }
         }
@@ -145,7 +145,7 @@ impl Run {
     }
 
     /// Waits for an operation. Returns `None` if its client has died, or the operator's patience has ended.
-    pub(super) fn call(&mut self, slot: SlotId, request: Request) -> Result<Option<Reply>, String> {
+    pub(crate) fn call(&mut self, slot: SlotId, request: Request) -> Result<Option<Reply>, String> {
         match self.submit(slot, request) {
             Some(ticket) => self.wait(ticket),
             None => Ok(None),
@@ -168,7 +168,6 @@ impl Run {
             Request::Changes(snapshots) => snapshots.iter().any(|snapshot| model.may_be_deleted(*snapshot)),
             Request::Other(_) => true,
         };
-        self.stats.acknowledged += u64::from(reply.is_ok());
         match (&call.request, reply) {
             (Request::File(_) | Request::Extents(_) | Request::Other(_), _) | (_, Err(_)) if may_be_gone => {}
             (Request::File(op), _) => return self.on_file_reply(call, op, reply),
@@ -191,7 +190,7 @@ impl Run {
                 if data.len() as u64 != end.saturating_sub(cells::bytes(range.start)) {
                     return Err(format!("returned {} bytes", data.len()));
                 }
-                let mut seen = range.clone().zip(cells::decode(data, range.len() as u32));
+                let mut seen = range.clone().zip(cells::decode(data, range.clone()));
                 seen.try_for_each(|(cell, seen)| model.observe(*snapshot, cell, seen))?;
             }
             (Request::SnapshotExtents(snapshot), Ok(ClientAnswer::Extents(extents))) => {
@@ -210,7 +209,7 @@ impl Run {
             (_, Err(error)) if !self.is_justified(*error) => return Err(error.to_string()),
             (_, Err(error)) => AppResult::Failed(error.to_string()),
             (&AppOp::Read { file, block, count }, Ok(ClientAnswer::Data(data))) => {
-                let seen = cells::decode(data, count);
+                let seen = cells::decode(data, block..block + count);
                 for (cell, seen) in (block..).zip(&seen) {
                     let (Seen::Value(value) | Seen::Torn(value, _)) = *seen;
                     self.model.latest.insert((file, cell), value);
@@ -247,7 +246,10 @@ fn is_loss(error: ClientError) -> bool {
 
 fn describe(reply: &Reply) -> String {
     match reply {
-        Ok(ClientAnswer::Data(data)) => format!("{:?}", cells::decode(data, (data.len() as u32).div_ceil(cells::CELL))),
+        Ok(ClientAnswer::Data(data)) => {
+            let values = data.chunks(cells::CELL as usize).filter_map(|cell| cell.first_chunk().copied());
+            format!("{:?}", Vec::from_iter(values.map(u64::from_le_bytes)))
+        }
         other => format!("{other:?}"),
     }
 }

@@ -1,7 +1,7 @@
 //! The model's unit is the *cell*, half a block, so that partial writes are checked too. The block numbers in the history are
 //! those of cells.
 
-use crate::block::Seen;
+use crate::block::{self, Seen};
 use bytes::Bytes;
 use client::Extent;
 use std::ops::Range;
@@ -17,19 +17,20 @@ pub fn bytes(cells: u32) -> u64 {
     u64::from(cells) * u64::from(CELL)
 }
 
-/// Returns the content of consecutive cells. The value 0 stands for zeros.
-pub fn fill(values: &[u64]) -> Bytes {
-    values.iter().map(|value| value.to_le_bytes().repeat(CELL as usize / 8)).collect::<Vec<_>>().concat().into()
+/// Returns the content of consecutive cells. The value 0 stands for zeros, and two cells with one value are a block of it.
+pub fn fill(first: u32, values: &[u64]) -> Bytes {
+    Vec::from_iter((first..).zip(values).map(|(cell, value)| block::half(*value, cell % 2 == 1)))
+        .into_flattened()
+        .into()
 }
 
-/// Decodes `count` cells. Those beyond the end of the data are zeros.
-pub fn decode(data: &[u8], count: u32) -> Vec<Seen> {
-    let stored = data.chunks(CELL as usize).map(|cell| {
-        let value = cell.first_chunk().copied().map_or(u64::MAX, u64::from_le_bytes);
-        let is_whole = cell.len() == CELL as usize && cell[8..] == cell[..cell.len() - 8];
-        if is_whole { Seen::Value(value) } else { Seen::Torn(value, 0) }
+/// Decodes a range of cells. Those beyond the end of the data are zeros.
+pub fn decode(data: &[u8], cells: Range<u32>) -> Vec<Seen> {
+    let stored = data.chunks(CELL as usize).zip(cells.clone()).map(|(bytes, cell)| {
+        let value = bytes.first_chunk().copied().map_or(u64::MAX, u64::from_le_bytes);
+        if bytes == block::half(value, cell % 2 == 1) { Seen::Value(value) } else { Seen::Torn(value, 0) }
     });
-    stored.chain(std::iter::repeat(Seen::Value(0))).take(count as usize).collect()
+    stored.chain(std::iter::repeat(Seen::Value(0))).take(cells.len()).collect()
 }
 
 /// Returns the cells in use that are reported as holes.

@@ -6,19 +6,19 @@ mod calls;
 mod cells;
 mod checker;
 pub mod encoding;
-mod model;
+pub(super) mod model;
 mod operator;
 mod replicas;
 pub mod scenarios;
 mod seeds;
 mod workload;
 
-use super::{Cluster, ClusterConfig, MetaActor, Switches};
+use super::{Cluster, ClusterConfig, MetaActor};
 use crate::actor::{Actor, Role, SlotId};
 use crate::faults::Faults;
 use crate::network::NetConfig;
 use crate::rng::Rng;
-use crate::run::{Failure, Outcome, Stats};
+use crate::run::Failure;
 use crate::system::System;
 use crate::trace::Sink;
 use crate::world::{MS, S, World};
@@ -26,11 +26,13 @@ use caller::{Caller, Kind, Replies, Reply, Revocations};
 use calls::Pending;
 use meta_state::State;
 use model::Model;
+pub(super) use operator::meta;
 use std::collections::BTreeMap;
+use std::ops::DerefMut;
 use std::rc::Rc;
 use types::{InodeId, Scheme};
 
-/// The rules that only this system exercises.
+/// The rules of snapshots and clones.
 pub const RULES: [&str; 10] = [
     "snapshots_wait_for_holders",
     "snapshots_compare_positions",
@@ -54,23 +56,35 @@ const CLIENTS: [Kind; 5] = [
 /// The index of the last client. Those before it run the workload.
 const OPERATOR: usize = 4;
 /// The most files that a run creates.
-const FILES_MAX: u32 = 12;
+const FILES_MAX: u32 = 28;
 /// By then a leader is elected and the servers have registered.
 const START: u64 = 1500 * MS;
 /// Nothing takes longer after the last fault.
-const STALL_LIMIT: u64 = 60 * S;
+pub(super) const STALL_LIMIT: u64 = 60 * S;
 /// Lower alarms are the turns of the clients.
 const ALARM_FAULT: u64 = CLIENTS.len() as u64;
 /// A fault outside the regular series.
 const ALARM_EXTRA_FAULT: u64 = ALARM_FAULT + 1;
+pub(crate) const FIRST_FREE_ALARM: u64 = ALARM_EXTRA_FAULT + 1;
 
-struct Run {
-    world: World,
-    cluster: Cluster,
-    faults: Faults,
-    rng: Rng,
-    model: Model,
-    stats: Stats,
+/// The world of a run, with whatever else runs in it.
+pub(crate) trait Setting: DerefMut<Target = World> {
+    /// Processes the next event. Returns it if it is one of the run's alarms, which are below [`FIRST_FREE_ALARM`].
+    fn process_event(&mut self, cluster: &mut Cluster) -> Result<Option<u64>, String>;
+}
+
+impl Setting for Box<World> {
+    fn process_event(&mut self, _: &mut Cluster) -> Result<Option<u64>, String> {
+        Ok(self.step())
+    }
+}
+
+pub(crate) struct Run<W = Box<World>> {
+    pub world: W,
+    pub cluster: Cluster,
+    pub faults: Faults,
+    pub rng: Rng,
+    pub model: Model,
     clients: Vec<SlotId>,
     replies: Replies,
     revocations: Revocations,
@@ -82,60 +96,19 @@ struct Run {
     patience: u64,
     /// The workload runs, and faults are injected.
     is_under_load: bool,
-    fault_phase: u64,
-    has_faults: bool,
+    pub takes_snapshots: bool,
+    pub has_faults: bool,
     truncates: bool,
     /// The schemes with which files are erasure coded, if any.
-    schemes: Vec<Scheme>,
+    pub schemes: Vec<Scheme>,
     /// The file that each client uses most.
     favourites: [u32; OPERATOR],
     /// Until then the clients hardly pause.
     busy_until: u64,
 }
 
-/// Runs one seed. `listen` receives the trace lines.
-pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
-    marks::take_counts();
-    complete(Run::new(seed, draw_config(seed, switches), listen), "snapshots", seed)
-}
-
-fn draw_config(seed: u64, switches: Switches) -> ClusterConfig {
-    ClusterConfig {
-        switches,
-        waits_for_restarts: seed % 5 < 2,
-        membership_changes: seed.is_multiple_of(7),
-        relays: seed % 11 < 6,
-        caches: seed % 13 < 6,
-        corruption: seed % 17 < 2,
-        turn_budget: (seed % 19 < 4).then_some(1 + seed as usize % 3),
-        ..ClusterConfig::default()
-    }
-}
-
-/// Takes a run through its course, and checks its history.
-fn complete(mut run: Run, system: &str, seed: u64) -> Outcome {
-    let mut result = run.run_seed();
-    // If recovery needs an operator, a stall violates no guarantee.
-    if result.as_ref().is_err_and(|why| why.starts_with("stall")) && run.cluster.needs_operator(&mut run.world) {
-        (run.stats.needs_operator, result) = (true, Ok(()));
-    }
-    run.model.disregard_delayed_writes();
-    let Run { world, model, faults, mut stats, .. } = run;
-    stats
-        .counts
-        .extend(world.counts.iter().filter(|(name, _)| name.starts_with("clones")).map(|(n, c)| (n.clone(), *c)));
-    stats.counts.insert("snapshots".into(), model.snapshots.len() as u64);
-    (stats.faults, stats.losses) = (faults.counts, model.history.losses.len() as u64);
-    (stats.net, stats.time, stats.coverage) = (world.network.stats, world.now(), world.coverage.clone());
-    stats.coverage.collect_points();
-    let failure = checker::check(&model).err().or(result.err().map(|reason| Failure { reason, detail: String::new() }));
-    let replay = format!("seed {seed}; replay with: sim run --system {system} --seed {seed} --trace");
-    let failure = failure.map(|Failure { reason, detail }| Failure { reason, detail: format!("{replay}\n{detail}") });
-    Outcome { seed, failure, stats, hash: world.trace.value() }
-}
-
 /// Returns the state of the running metadata server that has applied the most.
-fn newest_state(world: &mut World) -> Option<&State> {
+pub(super) fn newest_state(world: &mut World) -> Option<&State> {
     let slots = world.slots_of(Role::Mds);
     let applied = |slot| Some((world.node::<MetaActor>(slot)?.0.state().position().index, slot));
     let (_, slot) = slots.into_iter().filter_map(applied).max()?;
@@ -143,13 +116,21 @@ fn newest_state(world: &mut World) -> Option<&State> {
 }
 
 impl Run {
+    /// Starts a run in which nothing else takes part.
     fn new(seed: u64, config: ClusterConfig, listen: Option<Sink>) -> Run {
+        Run::start(seed, ClusterConfig { clients: 0, ..config }, listen, Box::new)
+    }
+}
+
+impl<W: Setting> Run<W> {
+    /// Starts the cluster with the clients of `config` and those of the run.
+    pub(crate) fn start(seed: u64, config: ClusterConfig, listen: Option<Sink>, wrap: impl FnOnce(World) -> W) -> Self {
         let (mut rng, replies) = (Rng::new(seed), Replies::default());
         let mut world = World::new(rng.next(), NetConfig::RELIABLE);
         listen.into_iter().for_each(|sink| world.trace.listen(sink));
-        let mut cluster = Cluster::new(ClusterConfig { clients: 0, files: FILES_MAX, ..config });
+        let mut cluster = Cluster::new(ClusterConfig { files: FILES_MAX, ..config });
         cluster.build(&mut world);
-        cluster.config.clients = CLIENTS.len() as u32;
+        cluster.config.clients += CLIENTS.len() as u32;
         let (mut clients, revocations) = (Vec::new(), Revocations::default());
         for (i, kind) in CLIENTS.into_iter().enumerate() {
             let (host, roster, replies) = (world.add_host(), Rc::clone(&cluster.survey.roster), Rc::clone(&replies));
@@ -167,11 +148,10 @@ impl Run {
         world.run_until(START + MS);
         Run {
             faults: Faults::new(rng.fork(1), config.corruption),
-            world,
+            world: wrap(world),
             cluster,
             rng,
             model: Model::default(),
-            stats: Stats::default(),
             clients,
             replies,
             revocations,
@@ -181,7 +161,7 @@ impl Run {
             last_reply: None,
             patience: STALL_LIMIT,
             is_under_load: false,
-            fault_phase: 14 * S,
+            takes_snapshots: true,
             has_faults: true,
             truncates: false,
             schemes: Vec::new(),
@@ -190,7 +170,17 @@ impl Run {
         }
     }
 
-    fn ino(&self, file: u32) -> InodeId {
+    pub(crate) fn operator(&self) -> SlotId {
+        self.clients[OPERATOR]
+    }
+
+    /// Checks the history. Other workloads' operations must have been imported.
+    pub(crate) fn check_history(&mut self) -> Result<(), Failure> {
+        self.model.disregard_delayed_writes();
+        checker::check(&self.model)
+    }
+
+    pub(crate) fn ino(&self, file: u32) -> InodeId {
         self.model.files[file as usize].ino
     }
 

@@ -2,14 +2,17 @@
 
 use crate::actor::{AppOp, AppResult, SlotId};
 use crate::block::Seen;
-use crate::history::{History, Record};
-use std::collections::BTreeMap;
+use crate::history::{History, Record, Transfer, TransferKind};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use types::InodeId;
 use wire::file_snapshots::SnapshotId;
 
 /// The origin of the records that no client has made.
 const NO_SLOT: SlotId = SlotId(999);
+/// What a file of another workload holds before that begins, apart from zeros. Such workloads write lower values, and the
+/// clients higher ones.
+pub const INITIAL_VALUE: u64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
@@ -20,7 +23,21 @@ pub enum Stage {
     Removed,
 }
 
+/// Who changes a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Writers {
+    /// The run's own clients.
+    Clients,
+    /// Another workload, whose operations are imported at the end. The clients only read it.
+    Others,
+    /// Likewise, and the cluster admits no other writer.
+    Exclusive,
+}
+
 pub struct File {
+    pub writers: Writers,
+    /// The file from whose snapshot it was cloned.
+    pub origin: Option<u32>,
     pub ino: InodeId,
     /// Its session keeps the file while that has no name.
     pub creator: SlotId,
@@ -67,11 +84,20 @@ pub struct Model {
 impl Model {
     pub fn new_values(&mut self, count: usize) -> Vec<u64> {
         self.last_value += count as u64;
-        (self.last_value + 1 - count as u64..=self.last_value).collect()
+        (self.last_value + 1 - count as u64..=self.last_value).map(|value| INITIAL_VALUE + value).collect()
     }
 
     pub fn ready_files(&self) -> Vec<u32> {
         (0..self.files.len() as u32).filter(|file| self.files[*file as usize].stage == Stage::Ready).collect()
+    }
+
+    /// Returns the ready files that the clients change.
+    pub fn own_files(&self) -> Vec<u32> {
+        self.ready_files().into_iter().filter(|file| self.is_own(*file)).collect()
+    }
+
+    pub fn is_own(&self, file: u32) -> bool {
+        self.files[file as usize].writers == Writers::Clients
     }
 
     pub fn may_be_deleted(&self, snapshot: usize) -> bool {
@@ -132,6 +158,56 @@ impl Model {
     /// The leader cannot wait for a mount that does not respond, so its buffered writes may take effect after a snapshot.
     pub fn disregard_delayed_writes(&mut self) {
         self.delayed.iter().for_each(|index| self.history.records[*index].end = None);
+    }
+
+    /// Adds the operations of another workload on whole blocks. Its own checker knows when its buffered writes take effect.
+    pub fn import_records(&mut self, records: &[Record]) {
+        fn doubled<T: Copy>(items: &[T]) -> Vec<T> {
+            items.iter().flat_map(|item| [*item; 2]).collect()
+        }
+        for mut record in records.iter().cloned() {
+            match &mut record.op {
+                AppOp::Write { block, values, .. } | AppOp::CompareWrite { block, values, .. } => {
+                    (*block, *values) = (2 * *block, doubled(values))
+                }
+                AppOp::Read { block, count, .. } | AppOp::Zero { block, count, .. } => {
+                    (*block, *count) = (2 * *block, 2 * *count)
+                }
+                AppOp::Truncate { blocks, .. } => *blocks *= 2,
+                AppOp::Flush { .. } => {}
+                _ => continue,
+            }
+            match (&mut record.op, &mut record.end) {
+                (AppOp::Write { buffered: true, .. }, end) => *end = None,
+                (AppOp::CompareWrite { expected, .. }, _) => *expected = doubled(expected),
+                (_, Some((_, AppResult::Blocks(seen)))) => *seen = doubled(seen),
+                _ => {}
+            }
+            self.history.records.push(record);
+        }
+    }
+
+    /// Adds the transfers of other workloads. The clients' reads must be complete: an attempt that any read has shown counts
+    /// as a write that ended in time.
+    pub fn import_transfers(&mut self, transfers: &[Transfer]) {
+        let (reads, writes): (Vec<_>, Vec<_>) = transfers.iter().partition(|t| t.kind == TransferKind::Read);
+        for &Transfer { file, block, value, ref time, .. } in reads {
+            let seen = AppResult::Blocks(vec![Seen::Value(value); 2]);
+            self.add_record(AppOp::Read { file, block: 2 * block, count: 2 }, time.clone(), seen);
+        }
+        let mut shown = BTreeSet::new();
+        for record in &self.history.records {
+            if let (AppOp::Read { file, .. }, Some((_, AppResult::Blocks(seen)))) = (&record.op, &record.end) {
+                shown.extend(seen.iter().map(|seen| (*file, *seen)));
+            }
+        }
+        for &Transfer { file, block, value, kind, ref time } in writes {
+            let has_had_effect = time.start <= time.end && shown.contains(&(file, Seen::Value(value)));
+            if kind == TransferKind::Write || has_had_effect {
+                let write = AppOp::Write { file, block: 2 * block, values: vec![value; 2], buffered: false };
+                self.add_record(write, time.clone(), AppResult::Done);
+            }
+        }
     }
 
     fn add_record(&mut self, op: AppOp, time: Range<u64>, result: AppResult) {

@@ -2,14 +2,15 @@
 
 use super::calls::Request;
 use super::cells::{self, WINDOWS};
-use super::model::{File, Snapshot, Stage};
-use super::{FILES_MAX, OPERATOR, Run};
+use super::model::{File, INITIAL_VALUE, Snapshot, Stage, Writers};
+use super::{FILES_MAX, OPERATOR, Run, Setting};
 use crate::actor::{AppOp, SlotId};
 use crate::cluster::application::file_name;
 use bytes::Bytes;
 use client::{ClientAnswer, ClientError, ClientOp};
 use meta_state::ROOT;
-use types::{BLOCK, InodeId, Layout};
+use std::ops::Range;
+use types::{BLOCK, Durability, InodeId, Layout};
 use wire::LeaseKind;
 use wire::file_snapshots::{Change, NewSnapshot, Refusal, SnapshotId};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode};
@@ -21,7 +22,7 @@ pub fn meta(op: MetaOp) -> Request {
     Request::Other(ClientOp::Meta { op, want: LeaseKind::None })
 }
 
-impl Run {
+impl<W: Setting> Run<W> {
     /// Returns `None` if the outcome is unknown.
     pub(super) fn change(&mut self, slot: SlotId, change: Change) -> Result<Option<Result<(), Refusal>>, String> {
         Ok(match self.call(slot, meta(MetaOp::ChangeSnapshots(Box::new(change))))? {
@@ -32,14 +33,52 @@ impl Run {
 
     /// Creates a file with a size in cells, as a clone if there is a `base`.
     pub(super) fn create(&mut self, slot: SlotId, size: u32, base: Option<usize>) -> Result<Option<u32>, String> {
+        self.create_with(slot, size, base, Durability::Flush)
+    }
+
+    /// Creates a file that another workload will change, while there are no faults.
+    pub(crate) fn create_for(
+        &mut self,
+        writers: Writers,
+        base: Option<usize>,
+        durability: Durability,
+    ) -> Result<u32, String> {
+        let file = self.create_with(self.operator(), cells::END, base, durability)?.ok_or("failed to create a file")?;
+        self.model.files[file as usize].writers = writers;
+        Ok(file)
+    }
+
+    /// Writes the initial value to some of the cells in use, while there are no faults.
+    pub(crate) fn initialize(&mut self, file: u32) -> Result<(), String> {
+        let write = |cells: Range<u32>| AppOp::Write {
+            file,
+            block: cells.start,
+            values: vec![INITIAL_VALUE; cells.len()],
+            buffered: false,
+        };
+        let writes = Vec::from_iter(WINDOWS.into_iter().filter(|_| self.rng.percent(70)).map(write));
+        let mut steps = writes.into_iter().chain([AppOp::Flush { file }, AppOp::Close { file }]);
+        steps.try_for_each(|op| self.succeed(self.operator(), |_| Request::File(op.clone())))
+    }
+
+    fn create_with(
+        &mut self,
+        slot: SlotId,
+        size: u32,
+        base: Option<usize>,
+        durability: Durability,
+    ) -> Result<Option<u32>, String> {
         let file = self.model.files.len() as u32;
         if file == FILES_MAX || !base.map_or(Ok(true), |base| self.read_snapshot(slot, base))? {
             return Ok(None);
         }
-        self.model.files.push(File { ino: InodeId::NONE, creator: slot, stage: Stage::New, is_clone: base.is_some() });
+        let (writers, origin) = (Writers::Clients, base.map(|base| self.model.snapshots[base].file));
+        let (ino, is_clone) = (InodeId::NONE, base.is_some());
+        self.model.files.push(File { writers, origin, ino, creator: slot, stage: Stage::New, is_clone });
         let (usual, chunk_log2) = (self.cluster.layout(), self.cluster.layout().chunk_log2 + u8::from(file % 4 == 3));
         let new = NewInode { mode: 0o600, uid: 0, gid: 0, mtime: None, exact: true };
-        let layout = Layout { chunk_log2, stripe_log2: chunk_log2, ..usual }.with_encoding(self.draw_encoding());
+        let layout =
+            Layout { chunk_log2, stripe_log2: chunk_log2, durability, ..usual }.with_encoding(self.draw_encoding());
         let (parent, name, layout) = (ROOT, file_name(file), Some(layout));
         let create = match base {
             Some(_) => MetaOp::Tmpfile { parent, new, layout },
@@ -100,7 +139,7 @@ impl Run {
         Change::Take(files.iter().map(new).collect())
     }
 
-    pub(super) fn take(&mut self, slot: SlotId, files: &[u32]) -> Result<bool, String> {
+    pub(crate) fn take(&mut self, slot: SlotId, files: &[u32]) -> Result<bool, String> {
         let (change, take) = (self.begin_take(files), self.model.takes.len() - 1);
         let result = self.change(slot, change)?;
         self.find_snapshots();

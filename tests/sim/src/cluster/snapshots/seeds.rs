@@ -2,9 +2,9 @@
 
 use super::calls::Request;
 use super::cells::{self, WINDOWS};
-use super::model::Stage;
+use super::model::{Stage, Writers};
 use super::workload::SIZES;
-use super::{ALARM_EXTRA_FAULT, ALARM_FAULT, CLIENTS, OPERATOR, Run, STALL_LIMIT, replicas};
+use super::{ALARM_EXTRA_FAULT, ALARM_FAULT, CLIENTS, OPERATOR, Run, STALL_LIMIT, Setting, replicas};
 use crate::actor::{AppOp, SlotId};
 use crate::block::Seen;
 use crate::disks::Tear;
@@ -22,29 +22,33 @@ const PATIENCE: u64 = 2 * S;
 /// The operator removes a file instead of making a clone when this many are in use.
 const READY_FILES_MAX: usize = 5;
 
-impl Run {
-    pub(super) fn run_seed(&mut self) -> Result<(), String> {
+impl<W: Setting> Run<W> {
+    /// Creates the files with which the clients start.
+    pub(crate) fn create_own_files(&mut self) -> Result<(), String> {
         for size in [self.pick(&SIZES).unwrap_or(0), cells::END] {
-            self.create(self.clients[OPERATOR], size, None)?.ok_or("failed to create a file")?;
+            self.create(self.operator(), size, None)?.ok_or("failed to create a file")?;
         }
+        Ok(())
+    }
+
+    /// Runs the clients, the operator's commands and the faults for some time. `observe` is called after each command.
+    pub(crate) fn run_load(&mut self, time: u64, mut observe: impl FnMut(&mut Self)) -> Result<(), String> {
         if self.has_faults {
             self.world.network.config = NetConfig::draw(&mut self.rng);
         }
         (self.is_under_load, self.patience, self.truncates) = (true, PATIENCE, self.rng.percent(60));
         let now = self.world.now();
         (0..OPERATOR as u64).for_each(|client| self.world.alarm(now, client));
-        self.world.alarm(now + S, ALARM_FAULT);
-        while self.world.now() < now + self.fault_phase {
+        self.world.alarm(now + S / 2, ALARM_FAULT);
+        while self.world.now() < now + time {
             let pause = self.rng.below(500 * MS);
             self.run_for(pause)?;
             self.find_snapshots();
             self.command()?;
+            observe(self);
         }
-        self.world.note(|| "FAULTS ENDED".into());
         (self.is_under_load, self.patience) = (false, STALL_LIMIT);
-        self.world.clear_faults();
-        self.verify()?;
-        self.clean_up()
+        Ok(())
     }
 
     fn any_client(&mut self) -> SlotId {
@@ -56,16 +60,18 @@ impl Run {
     fn command(&mut self) -> Result<(), String> {
         let (slot, files, snapshots) = (self.any_client(), self.model.ready_files(), self.model.live_snapshots());
         let (Some(file), snapshot) = (self.pick(&files), self.pick(&snapshots)) else { return Ok(()) };
-        if self.rng.percent(50) {
+        let own = self.model.own_files();
+        if !own.is_empty() && self.rng.percent(40) {
             self.busy_until = self.world.now() + 15 * MS;
             (0..OPERATOR).for_each(|client| _ = self.work(client));
             if self.rng.percent(30) {
-                self.world.alarm(self.world.now() + self.rng.below(8 * MS), ALARM_EXTRA_FAULT);
+                let at = self.world.now() + self.rng.below(8 * MS);
+                self.world.alarm(at, ALARM_EXTRA_FAULT);
             }
             let lead = self.rng.below(4 * MS);
             self.run_for(lead)?;
         }
-        if !self.schemes.is_empty() && self.encoding_command(slot, file)? {
+        if !self.schemes.is_empty() && self.encoding_command(slot, file)? || !self.takes_snapshots {
             return Ok(());
         }
         match (self.rng.below(20), snapshot) {
@@ -75,27 +81,32 @@ impl Run {
                 }
                 self.delete(slot, snapshot)?;
             }
-            (4..7, Some(snapshot)) if files.len() < READY_FILES_MAX => {
+            (4..7, Some(snapshot)) if own.len() < READY_FILES_MAX => {
                 let size = self.pick(&SIZES).unwrap_or(0);
                 if let Some(clone) = self.create(slot, size, Some(snapshot))? {
                     self.favourites[self.rng.below(OPERATOR as u64) as usize] = clone;
                 }
             }
-            (4..8, _) if files.len() > 2 => _ = self.remove(slot, file)?,
-            (8..11, _) if self.model.files[file as usize].is_clone => _ = self.flatten(file)?,
-            (11, _) => {
+            (4..8, _) if own.len() > 2 && own.contains(&file) => _ = self.remove(slot, file)?,
+            (8..11, _) if self.may_flatten(file) => _ = self.flatten(file)?,
+            (11, _) if own.contains(&file) => {
                 let size_limit = Some(self.rng.percent(40).then_some(16 << 10));
                 self.change(slot, Change::Configure { ino: self.ino(file), size_limit, when_full: None })?;
             }
             _ => {
-                let share = if self.rng.percent(40) { 70 } else { 0 };
+                let share = if self.rng.percent(40) { (200 / files.len() as u32).min(70) } else { 0 };
                 let group = Vec::from_iter(files.into_iter().filter(|other| *other == file || self.rng.percent(share)));
-                if self.take(slot, &group)? && self.rng.percent(4) {
+                if self.take(slot, &group)? && self.faults.includes(Fault::PowerAll) && self.rng.percent(8) {
                     self.cut_power();
                 }
             }
         }
         Ok(())
+    }
+
+    fn may_flatten(&self, file: u32) -> bool {
+        let file = &self.model.files[file as usize];
+        file.is_clone && file.writers != Writers::Exclusive
     }
 
     /// All servers lose power, and whatever they have not flushed.
@@ -114,10 +125,10 @@ impl Run {
     }
 
     /// Repeats a step that may fail while the cluster recovers.
-    pub(super) fn insist(
+    pub(crate) fn insist(
         &mut self,
         what: &str,
-        mut step: impl FnMut(&mut Run) -> Result<bool, String>,
+        mut step: impl FnMut(&mut Self) -> Result<bool, String>,
     ) -> Result<(), String> {
         let (limit, mut pause) = (self.world.now() + STALL_LIMIT, 50 * MS);
         while !step(self)? {
@@ -131,7 +142,11 @@ impl Run {
         Ok(())
     }
 
-    fn succeed(&mut self, slot: SlotId, mut request: impl FnMut(&mut Run) -> Request) -> Result<(), String> {
+    pub(crate) fn succeed(
+        &mut self,
+        slot: SlotId,
+        mut request: impl FnMut(&mut Self) -> Request,
+    ) -> Result<(), String> {
         self.insist("complete an operation", |run| {
             let request = request(run);
             Ok(matches!(run.call(slot, request)?, Some(Ok(_))))
@@ -151,12 +166,15 @@ impl Run {
         Ok(())
     }
 
+    pub(crate) fn complete_open_calls(&mut self) -> Result<(), String> {
+        self.insist("complete the open calls", |run| Ok(run.pending.is_empty()))
+    }
+
     /// Checks that everything makes progress, and reads all that exists.
-    pub(super) fn verify(&mut self) -> Result<(), String> {
-        let (operator, files) = (self.clients[OPERATOR], self.model.ready_files());
-        self.remove_wiped_servers()?;
+    pub(crate) fn verify(&mut self) -> Result<(), String> {
+        let (operator, files) = (self.clients[OPERATOR], self.model.own_files());
         // One of them may set a limit.
-        self.insist("complete the open calls", |run| Ok(run.pending.is_empty()))?;
+        self.complete_open_calls()?;
         for &file in &files {
             let unlimited = Change::Configure { ino: self.ino(file), size_limit: Some(None), when_full: None };
             self.insist("lift a limit", |run| Ok(run.change(operator, unlimited.clone())? == Some(Ok(()))))?;
@@ -174,10 +192,10 @@ impl Run {
             }
         }
         self.read_files()?;
-        self.insist("take a snapshot", |run| run.take(operator, &files))?;
-        for client in 0..CLIENTS.len() {
+        self.insist("take a snapshot", |run| run.take(operator, &run.model.ready_files()))?;
+        for client in (0..CLIENTS.len()).filter(|_| !files.is_empty()) {
             let (file, block) = (files[client % files.len()], WINDOWS[client].start);
-            let write = |run: &mut Run| AppOp::Write { file, block, values: run.model.new_values(3), buffered: false };
+            let write = |run: &mut Self| AppOp::Write { file, block, values: run.model.new_values(3), buffered: false };
             self.succeed(self.clients[client], |run| Request::File(write(run)))?;
         }
         self.await_conversions()?;
@@ -234,13 +252,13 @@ impl Run {
     }
 
     /// Deletes all snapshots and then all files, and checks that their space returns.
-    pub(super) fn clean_up(&mut self) -> Result<(), String> {
+    pub(crate) fn clean_up(&mut self) -> Result<(), String> {
         let operator = self.clients[OPERATOR];
         for snapshot in self.shuffled(self.model.snapshots.len()) {
             self.insist("delete a snapshot", |run| run.delete(operator, snapshot))?;
         }
         for file in self.model.ready_files() {
-            if self.model.files[file as usize].is_clone && self.rng.percent(30) {
+            if self.may_flatten(file) && self.rng.percent(30) {
                 self.insist("flatten a clone", |run| run.flatten(file))?;
             }
         }
@@ -259,9 +277,7 @@ impl Run {
             };
             Ok(super::newest_state(&mut run.world).is_some_and(is_empty))
         })?;
-        if !self.schemes.is_empty() {
-            self.await_no_garbage()?;
-        }
+        self.await_no_garbage()?;
         self.cluster.survey.inspect(&mut self.world, &[], 1)
     }
 

@@ -3,7 +3,7 @@
 use super::caller::Kind;
 use super::calls::Request;
 use super::cells::WINDOWS;
-use super::{CLIENTS, Run};
+use super::{CLIENTS, Run, Setting};
 use crate::actor::AppOp;
 use crate::world::MS;
 use std::ops::Range;
@@ -13,17 +13,17 @@ const DEPTH: usize = 4;
 /// The sizes of files, in cells.
 pub const SIZES: [u32; 10] = [0, 1, 3, 32, 81, 512, 513, 1026, 1026, super::cells::END];
 
-impl Run {
+impl<W: Setting> Run<W> {
     /// Lets a client start an operation. Returns the time until its next one.
     pub(super) fn work(&mut self, client: usize) -> u64 {
-        let (slot, files) = (self.clients[client], self.model.ready_files());
+        let (slot, files) = (self.clients[client], self.model.own_files());
         if !files.contains(&self.favourites[client]) || self.rng.percent(3) {
             self.favourites[client] = self.pick(&files).unwrap_or(0);
         }
         let file = if self.rng.percent(85) {
             files.contains(&self.favourites[client]).then_some(self.favourites[client])
         } else {
-            self.pick(&files)
+            self.pick(&self.model.ready_files())
         };
         if let Some(file) = file.filter(|_| self.pending.values().filter(|call| call.slot == slot).count() < DEPTH) {
             let request = self.draw_snapshot_read().unwrap_or_else(|| self.draw_file_op(file, CLIENTS[client]));
@@ -71,6 +71,8 @@ impl Run {
         let cells = self.draw_cells();
         let (block, count) = (cells.start, cells.len() as u32);
         Request::File(match self.rng.below(100) {
+            0..10 if !self.model.is_own(file) => return Request::Extents(file),
+            _ if !self.model.is_own(file) => AppOp::Read { file, block, count },
             0..36 => {
                 let buffered = kind == Kind::Mount && self.rng.percent(75);
                 AppOp::Write { file, block, values: self.model.new_values(cells.len()), buffered }

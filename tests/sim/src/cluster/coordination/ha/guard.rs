@@ -13,7 +13,7 @@ use std::rc::Rc;
 use wire::coordination::local::{FromAgent, LOCAL_VERSION, ToAgent};
 
 /// The process id of every worker. No other program gets one that high.
-const PID: Pid = Pid::MAX;
+pub const PID: Pid = Pid::MAX;
 
 pub struct Guard {
     pub worker: SlotId,
@@ -55,10 +55,7 @@ impl Guard {
         } else {
             Clearance::Refused("a resource may be active".into())
         });
-        if agent
-            .unconfirmed_predecessor()
-            .is_some_and(|old| node.programs().all(|program| !old.pids.contains(&program.pid)))
-        {
+        if agent.unconfirmed_predecessor().is_some_and(|old| !node.runs_any(&old.pids)) {
             agent.confirm_predecessor();
         }
     }

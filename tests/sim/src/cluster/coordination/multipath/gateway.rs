@@ -23,6 +23,11 @@ pub const GIVES_UP: &str = "the gateway gives up";
 const TIMER_INTERVAL: Nanos = Nanos::from_millis(200);
 const OPEN_TAG: u64 = 1 << 62;
 
+/// Returns the name of the volume that the gateways serve.
+pub fn volume_name() -> String {
+    String::from_utf8_lossy(&file_name(0)).into()
+}
+
 struct Requests<'a> {
     last_number: &'a mut u64,
     to_agent: &'a mut Vec<ToAgent>,
@@ -58,9 +63,9 @@ pub struct GatewayActor {
     pub fenced: Vec<Incarnation>,
 }
 
-pub fn start(ctx: StartContext, node: &str, switches: Switches) -> Result<Box<dyn Actor>, String> {
+pub fn start(ctx: StartContext, node: &str, switches: Switches, shares: bool) -> Result<Box<dyn Actor>, String> {
     let usual = ClientConfig::new(MDS.to_vec(), ctx.incarnation, ctx.wall.saturating_sub_unsigned(ctx.now.0));
-    let config = ClientConfig { rules: switches.rules, record_max: Sizes::SMALL.record, shares: true, ..usual };
+    let config = ClientConfig { rules: switches.rules, record_max: Sizes::SMALL.record, shares, ..usual };
     let (mut client, boot) = (Client::new(config, ctx.now), ctx.boot.0.into());
     client.admission.origin = Some(Origin { name: node.into(), boot: Some(BootId(boot)) });
     volume::configure(&mut client);
@@ -185,7 +190,7 @@ impl GatewayActor {
         if now >= self.next_timer {
             self.next_timer = now + TIMER_INTERVAL;
             if self.is_welcome && !self.is_stopping && !std::mem::replace(&mut self.is_opening, true) {
-                self.volumes.open(OPEN_TAG, &String::from_utf8_lossy(&file_name(0)), Access::ReadWrite);
+                self.volumes.open(OPEN_TAG, &volume_name(), Access::ReadWrite);
             }
         }
         for (index, command, data) in std::mem::take(&mut self.commands).into_iter().filter(|_| !self.is_stopping) {

@@ -3,6 +3,8 @@
 use super::gateway::GatewayActor;
 use crate::block::{self as blocks, Seen};
 use crate::check::reservations::{Answer, Command, NEXUSES, Operation, Reservations};
+use crate::cluster::snapshots::model::INITIAL_VALUE;
+use crate::history::{Transfer, TransferKind};
 use crate::rng::Rng;
 use bytes::Bytes;
 use scsi::{Attribute, Buffer, Lun, Response, Status};
@@ -10,6 +12,8 @@ use scsi::{Attribute, Buffer, Lun, Response, Status};
 const TYPES: [u8; 6] = [1, 3, 5, 6, 7, 8];
 const PER_GATEWAY: usize = 2;
 const APTPL: u8 = 1;
+/// The block that each nexus writes. They lie in several shards and in two chunks.
+const BLOCKS: [u16; NEXUSES] = [0, 1, 32, 128, 255, 256];
 
 pub fn name(nexus: usize) -> String {
     format!("iqn.2026-01.sim:host{nexus},i,0x000000000001")
@@ -40,12 +44,34 @@ struct Nexus {
 #[derive(Default)]
 pub struct Initiators {
     pub load: Option<Load>,
-    pub history: Vec<Operation>,
+    /// A write may fail for lack of space.
+    pub may_be_full: bool,
+    history: Vec<Operation>,
     nexuses: [Nexus; NEXUSES],
     last_value: u64,
 }
 
 impl Initiators {
+    /// Returns the history as if the volume had been empty at first.
+    pub fn history_from_zeros(&self) -> Vec<Operation> {
+        let mut history = self.history.clone();
+        let initial = history.iter_mut().filter(|operation| operation.answer == Some(Answer::Value(INITIAL_VALUE)));
+        initial.for_each(|read| read.answer = Some(Answer::Value(0)));
+        history
+    }
+
+    pub fn transfers(&self, file: u32) -> impl Iterator<Item = Transfer> {
+        self.history.iter().filter_map(move |&Operation { nexus, command, start, end, ref answer }| {
+            let (block, value, kind) = match (command, answer) {
+                (Command::Read { block }, Some(Answer::Value(value))) => (block, *value, TransferKind::Read),
+                (Command::Write(value), Some(Answer::Good)) => (nexus, value, TransferKind::Write),
+                (Command::Write(value), None) => (nexus, value, TransferKind::Attempt),
+                _ => return None,
+            };
+            Some(Transfer { file, block: BLOCKS[block].into(), value, kind, time: start..end })
+        })
+    }
+
     pub fn submit(&mut self, nexus: usize, command: Command) {
         (self.nexuses[nexus].queued, self.nexuses[nexus].answer) = (Some(command), None);
     }
@@ -126,6 +152,10 @@ impl Initiators {
             (Status::ReservationConflict, ..) => Some(Answer::Conflict),
             (_, Some((5, 0x26)), _) => Some(Answer::Invalid),
             (_, Some((6, _)), _) => None,
+            (_, Some((7, 0x27)), Command::Write(_)) if self.may_be_full => {
+                (self.history[at].end, nexus.answer) = (now, None);
+                return Ok(());
+            }
             _ => return Err(format!("{command:?} of nexus {index} has failed: {response:?}")),
         };
         if let (Command::Register(key), Some(Answer::Good)) = (command, &nexus.answer) {
@@ -147,7 +177,10 @@ fn encode(nexus: usize, command: Command) -> (scsi::Command, Bytes) {
         let list = [&key.to_be_bytes()[..], &new_key.to_be_bytes(), &[0, 0, 0, 0, APTPL, 0, 0, 0]].concat();
         ([0x5f, action, kind, 0, 0, 0, 0, 0, 24], list)
     };
-    let transfer = |opcode: u8, block: usize| [opcode, 0, 0, 0, 0, 8 * block as u8, 0, 0, 8];
+    let transfer = |opcode: u8, block: usize| {
+        let [high, low] = (8 * BLOCKS[block]).to_be_bytes();
+        [opcode, 0, 0, 0, high, low, 0, 0, 8]
+    };
     let (cdb, data) = match command {
         Command::Register(key) => reserve_out(6, 0, 0, key),
         Command::Reserve { key, kind } => reserve_out(1, kind, key, 0),

@@ -1,6 +1,6 @@
 //! What a healthy cluster must reach without an operator's help.
 
-use super::super::{Run, STALL_LIMIT, newest_state};
+use super::super::{Run, STALL_LIMIT, Setting, newest_state};
 use crate::actor::Role;
 use crate::cluster::ChunkActor;
 use crate::cluster::servers::ENCODING_BYTES_MIN;
@@ -9,9 +9,9 @@ use crate::world::{MS, World};
 use meta_state::{Place, State};
 use types::InodeId;
 
-impl Run {
+impl<W: Setting> Run<W> {
     /// Waits until a check passes.
-    pub(super) fn eventually(&mut self, check: impl Fn(&mut Run) -> Result<(), String>) -> Result<(), String> {
+    pub(super) fn eventually(&mut self, check: impl Fn(&mut Self) -> Result<(), String>) -> Result<(), String> {
         let limit = self.world.now() + 3 * STALL_LIMIT;
         loop {
             match check(self) {

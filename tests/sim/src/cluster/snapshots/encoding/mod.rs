@@ -1,25 +1,22 @@
-//! Erasure coding under faults: the runs of the snapshots system on more servers, while the files are encoded and decoded.
-//! Conversions change nothing that the model can see.
+//! Encodes and decodes the files of a run. Conversions change nothing that the model can see.
 
 mod checks;
 pub mod scenarios;
 
 use super::caller::Caller;
 use super::operator::meta;
-use super::{OPERATOR, Run};
+use super::{OPERATOR, Run, Setting};
 use crate::actor::{Role, SlotId};
-use crate::cluster::{ClusterConfig, Switches};
-use crate::run::Outcome;
+use crate::faults::Fault;
 use crate::system::System;
-use crate::trace::Sink;
-use crate::world::{MS, S};
+use crate::world::MS;
 use client::ClientError;
 use types::{Encoding, NodeId, Scheme};
 use wire::Msg;
 use wire::names::MetaOp;
 use wire::stripes::StripeMsg;
 
-/// The rules that only this system exercises.
+/// The rules of erasure coding.
 pub const RULES: [&str; 8] = [
     "conversions_compare_positions",
     "conversions_wait_for_holders",
@@ -31,7 +28,8 @@ pub const RULES: [&str; 8] = [
     "confirmations_waited_for",
 ];
 
-const SCHEMES: [Scheme; 4] = [
+/// The schemes that runs use, the narrowest first.
+pub const SCHEMES: [Scheme; 4] = [
     Scheme { data: 2, parity: 1 },
     Scheme { data: 2, parity: 2 },
     Scheme { data: 3, parity: 2 },
@@ -40,27 +38,7 @@ const SCHEMES: [Scheme; 4] = [
 /// Further wipes would leave too few ids for the servers that are drained.
 const WIPES_MAX: usize = 2;
 
-/// Runs one seed. `listen` receives the trace lines.
-pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
-    marks::take_counts();
-    // One server is spare.
-    let widest = seed as usize % SCHEMES.len();
-    let schemes = &SCHEMES[widest.min(usize::from(seed % 7 < 4))..=widest];
-    let config = ClusterConfig {
-        servers: SCHEMES[widest].shards() as u32 + 1,
-        parity: Some(schemes[0].parity),
-        membership_changes: false,
-        corruption: seed % 17 < 5,
-        // What shared writers have written is converted only after a minute.
-        shares: seed % 23 < 3,
-        ..super::draw_config(seed, switches)
-    };
-    let (schemes, has_faults) = (schemes.to_vec(), !seed.is_multiple_of(9));
-    let run = Run { schemes, has_faults, fault_phase: 7 * S, ..Run::new(seed, config, listen) };
-    super::complete(run, "encoding", seed)
-}
-
-impl Run {
+impl<W: Setting> Run<W> {
     pub(super) fn draw_encoding(&mut self) -> Option<Encoding> {
         let scheme = self.rng.pick(&self.schemes).copied()?;
         Some(Encoding { scheme, after: self.pick(&[0, 0, 1, 3])? })
@@ -75,7 +53,7 @@ impl Run {
                 self.request_conversion(&[file], self.world.now());
             }
             5..20 => self.request_conversion(&self.model.ready_files(), self.world.now()),
-            20 if self.has_faults => self.wipe_any(slot)?,
+            20 | 21 if self.faults.includes(Fault::LoseDisk) => self.wipe_any(slot)?,
             _ => return Ok(false),
         }
         let lead = self.rng.skewed(150 * MS);
@@ -97,7 +75,7 @@ impl Run {
         self.world.wake(slot);
     }
 
-    fn request_conversion(&mut self, files: &[u32], number: u64) {
+    pub(crate) fn request_conversion(&mut self, files: &[u32], number: u64) {
         let files = files.iter().map(|file| self.ino(*file)).collect();
         self.query(StripeMsg::QueryFiles { files, request: Some(number) }.into());
     }
@@ -117,7 +95,7 @@ impl Run {
         Ok(())
     }
 
-    pub(super) fn remove_wiped_servers(&mut self) -> Result<(), String> {
+    pub(crate) fn remove_wiped_servers(&mut self) -> Result<(), String> {
         let wiped = self.cluster.survey.roster.borrow().wiped.clone();
         wiped.into_iter().try_for_each(|(cs, _)| {
             self.insist("remove a wiped server", |run| {

@@ -151,7 +151,7 @@ pub fn nearly_full(mutant: Option<&str>) -> Result<(), String> {
     let mut run = Run::with_servers(mutant, 3)?;
     let (ino, writer, mut size) = (run.ino(FILE), run.clients[GATEWAY], 0);
     let content =
-        |offset: u64| cells::fill(&Vec::from_iter((0..STEP / cells::CELL).map(|cell| offset + u64::from(cell) + 1)));
+        |offset: u64| cells::fill(0, &Vec::from_iter((0..STEP / cells::CELL).map(|cell| offset + u64::from(cell) + 1)));
     run.configure(FILL_MARGIN.name, "1")?;
     while least_usage(&mut run) < 970 {
         let write = ClientOp::Write { ino, offset: size, data: content(size), buffered: false };
