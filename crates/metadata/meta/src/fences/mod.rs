@@ -31,6 +31,10 @@ use wire::server::WITNESS_LEVEL;
 use wire::share::Sharing;
 use wire::{FromMds, MdsToCs, Msg};
 
+/// Up to this many servers may each reply with as many reports as one turn handles. More share that amount, because their replies
+/// may all be decoded in one turn.
+const WHOLE_PARTS: usize = 16;
+
 /// A session fence in progress. See `docs/internals/protocols/sessions-and-leases.md`.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionFence {
@@ -91,7 +95,9 @@ impl SessionFence {
         let (to, epoch, dead) = (NodeId::Cs(cs), self.epoch, self.dead);
         let features = cx.features_of(to).unwrap_or(Features::NONE);
         let is_witness = features.contains(Features::WITNESSES) && cx.state.feature_level() >= WITNESS_LEVEL;
-        let (after, limit) = (self.listed_to.get(&cs).copied().unwrap_or_default(), cx.options.turn_budget as u32);
+        let awaited = cx.state.replicas().servers().len().saturating_sub(self.acked_by.len());
+        let limit = (WHOLE_PARTS * cx.options.turn_budget).div_ceil(awaited.max(WHOLE_PARTS)) as u32;
+        let after = self.listed_to.get(&cs).copied().unwrap_or_default();
         let is_large = after.is_some() || cx.state.replicas_on(cs) > limit.into();
         let request = match is_witness {
             true if is_large && features.contains(Features::LARGE_FILES) => {

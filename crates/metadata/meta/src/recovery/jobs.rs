@@ -11,6 +11,8 @@ use wire::server::REPLICA_OVERHEAD_BYTES;
 
 /// Pause between the end of one scan and the start of the next.
 const SCAN_PAUSE: Nanos = Nanos::from_millis(500);
+/// The most chunks in one step of a scan while there are repairs.
+const REPAIR_BATCH_MAX: usize = 768;
 /// The window over which the rate is averaged.
 const RATE_WINDOW: Nanos = Nanos::from_secs(120);
 /// Minimum observation time before a rate is reported.
@@ -155,8 +157,10 @@ impl Jobs {
 
     /// Scans the next batches of chunks.
     pub(super) fn count(&mut self, cx: &Context, servers: &ChunkServers, has_placement_scan: bool) {
-        let (now, batch) = (cx.now, full_scan_batch(cx.state.counts().chunks));
+        let (now, full_batch) = (cx.now, full_scan_batch(cx.state.counts().chunks));
         let known = cx.state.degraded().len() + cx.state.surplus().len() + servers.leaving().len() > 0;
+        // The same turn also plans the repairs.
+        let batch = if known { full_batch.min(REPAIR_BATCH_MAX) } else { full_batch };
         for scope in [Scope::Repairs, Scope::All] {
             let any = known || has_placement_scan || self.is_counting() || self.open.keys().any(|j| *j != Job::Scrub);
             let scan = &mut self.scans[scope as usize];
