@@ -550,6 +550,11 @@ impl Links {
     fn reset(&mut self, node: NodeId, sink: &mut impl FnMut(Report)) {
         self.stats.resets += 1;
         sink(Report::Input(Input::Reset(node)));
+        // After an outage, the old connection can end later than its replacement has begun.
+        let newest = self.peers.get(node).and_then(|peer| self.conn(*peer.live.last()?)?.hello.as_ref());
+        if let Some(hello) = newest {
+            sink(Report::Connected(node, hello.features()));
+        }
     }
 
     /// Closes a connection, logs the reason, and notifies the node if the connection was live.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use types::{
     BootVerifier, ChunkId, ClusterId, CsId, Incarnation, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, ViewVer,
 };
-use wire::hello::Hello;
+use wire::hello::{Features, Hello};
 use wire::{DataCtl, DataMsg, Msg, ReplicaReply, ReplicaRequest};
 
 pub const CLUSTER: ClusterId = ClusterId(0x1111);
@@ -107,11 +107,13 @@ impl Node for Echo {
 pub struct Collector {
     pub id: NodeId,
     pub got: Vec<Input>,
+    /// Whether a connection has been reported since the last reset.
+    pub is_connected: bool,
     pub deadline: Nanos,
 }
 impl Collector {
     pub fn new(id: NodeId) -> Collector {
-        Collector { id, got: Vec::new(), deadline: Nanos::NEVER }
+        Collector { id, got: Vec::new(), is_connected: false, deadline: Nanos::NEVER }
     }
     pub fn messages(&self) -> usize {
         self.got.iter().filter(|i| matches!(i, Input::Message(..))).count()
@@ -124,7 +126,11 @@ impl Node for Collector {
     fn id(&self) -> NodeId {
         self.id
     }
+    fn connected(&mut self, _: NodeId, _: Features) {
+        self.is_connected = true;
+    }
     fn input(&mut self, now: Nanos, input: Input, _: &mut Effects) {
+        self.is_connected &= !matches!(input, Input::Reset(_));
         if matches!(input, Input::Time) {
             assert!(now >= self.deadline, "woken too early");
             self.deadline = Nanos::NEVER;

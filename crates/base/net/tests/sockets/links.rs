@@ -242,6 +242,28 @@ fn incompatible_peers_are_refused_and_both_sides_log_the_reason() {
 }
 
 #[test]
+fn a_peer_stays_connected_when_its_older_connection_ends() {
+    let (mut c, _) = config(hello(cs(5), 1));
+    c.listen = vec!["127.0.0.1:0".parse().unwrap()];
+    let mut it = Loop::new(Collector::new(cs(5)), c).unwrap();
+    let addr = it.local_addrs()[0];
+    let peers = [1, 2].map(|messages| {
+        let (mut peer, _) = client_of(1, cs(5), addr);
+        send(&mut peer, cs(5), small(1));
+        until(&mut it, "a message", |it| {
+            peer.turn(Some(Duration::from_millis(1))).unwrap();
+            it.node().messages() == messages
+        });
+        peer
+    });
+    for (closed, peer) in (1..).zip(peers) {
+        drop(peer);
+        until(&mut it, "a reset", |it| it.node().resets() == closed);
+        assert_eq!(it.node().is_connected, closed == 1);
+    }
+}
+
+#[test]
 fn new_incarnation_resets_the_old_one_before_its_first_message() {
     let (mut c, _) = config(hello(client(1), 1));
     c.listen = vec!["127.0.0.1:0".parse().unwrap()];
