@@ -127,7 +127,7 @@ run_postgres() {
 }
 
 # Prints this many bytes that depend on a name.
-content() { head -c "$2" < <(yes "$1"); }
+content() { head -c "$2" < <(yes "$1" || true); }
 
 has_snapshot() { pstorage volume snapshots "${1%@*}" --json | grep -F "\"${1#*@}\"" >/dev/null; }
 

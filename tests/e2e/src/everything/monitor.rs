@@ -20,6 +20,7 @@ struct Probe {
     completed: Instant,
     /// The start of the current outage, without the time that faults explain.
     waiting_since: Instant,
+    /// The current outage, or an error in it, has been reported.
     is_reported: bool,
     longest: Duration,
     operations: u64,
@@ -165,7 +166,8 @@ impl Monitor {
             return result;
         };
         // A workload without a host fails over, which begins with errors.
-        if host.is_some() && !state.is_aborted {
+        let is_new = host.is_some() && !(is_strict && std::mem::replace(&mut probe.is_reported, true));
+        if is_new && !state.is_aborted {
             drop(state);
             let text = format!("{name}: {error:#}");
             if is_strict { self.report(text) } else { self.log(&text) }
@@ -207,9 +209,10 @@ mod tests {
         let fail = |host| monitor.attempt("writer", Some(host), || Err::<(), _>(anyhow!("EIO"))).unwrap_err();
         fail(2);
         assert!(monitor.problems().is_empty() && outages(&monitor, 100).is_empty());
-        fail(3);
+        (0..2).for_each(|_| _ = fail(3));
         assert_eq!(monitor.problems(), ["writer: EIO"]);
-        assert_eq!((outages(&monitor, 150).len(), outages(&monitor, 170).len()), (0, 1));
+        monitor.attempt("writer", Some(3), || Ok(())).unwrap();
+        assert_eq!((outages(&monitor, 50).len(), outages(&monitor, 70).len()), (0, 1));
     }
 
     #[test]
