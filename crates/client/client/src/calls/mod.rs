@@ -39,6 +39,8 @@ pub(crate) enum CallPurpose {
     SetInline { ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64 },
     /// The removal of inline data that has been moved to chunks.
     RemoveInline(InodeId, LeaseEpoch),
+    /// A write proxy's release of a file that has lost its last link.
+    ReleaseOrphan,
     /// A query for the cluster's free space.
     Space,
     /// A report of the sizes of files below a directory with a quota.

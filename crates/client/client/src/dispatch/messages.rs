@@ -1,7 +1,7 @@
 //! Routes messages and broken connections.
 
 use super::Client;
-use crate::calls::plain_reply;
+use crate::calls::{CallPurpose, plain_reply};
 use crate::chunks::MapReply;
 use crate::detours::Suggestion;
 use crate::event::Event;
@@ -14,6 +14,7 @@ use wire::coordination::CoordinationMsg;
 use wire::details::LeaseTerms;
 use wire::integrity::IntegrityMsg;
 use wire::meta::Grant;
+use wire::names::MetaOp;
 use wire::reach::ReachMsg;
 use wire::share::{FirstAttempt, ShareCtl, ShareMsg};
 use wire::{DataCtl, FromMds, Msg};
@@ -159,6 +160,10 @@ impl Client {
             FromMds::Locked { number } => self.lock_handler().on_granted(number),
             FromMds::InvalidateAttrs { term, number, inos } => {
                 self.attr_cache.on_invalidate(term, number, inos, &mut self.session, &mut self.env, fx);
+            }
+            // A write proxy has no application that could have the file open, or release it.
+            FromMds::Orphaned { ino } if self.env.config().is_write_proxy() => {
+                self.calls.call(CallPurpose::ReleaseOrphan, MetaOp::Forget { ino })
             }
             FromMds::Orphaned { ino } => self.env.notify_once(Event::Nameless { ino }),
 

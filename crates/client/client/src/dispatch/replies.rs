@@ -116,6 +116,8 @@ impl Client {
             CallPurpose::RemoveInline(ino, epoch) => {
                 self.on_leased_outcome(ino, epoch, outcome, |writer, o| writer.on_inline_removed(epoch, o));
             }
+            // The leader's next reminder repeats one that has failed.
+            CallPurpose::ReleaseOrphan => {}
             CallPurpose::Space => {
                 let free = if let Ok(MetaOutcome::Statfs { free, .. }) = outcome { Some(free) } else { None };
                 self.data.writes.on_cluster_space(free, &mut self.env);

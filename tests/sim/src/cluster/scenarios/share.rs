@@ -1,15 +1,15 @@
 //! Scenarios in which several clients write one file concurrently through a write proxy.
 
 use super::super::ClusterConfig;
-use super::fixture::{Fixture, expect_value, setup, setup_with};
-use crate::actor::{AppOp, AppResult, ByteOp, Role, SlotId};
+use super::fixture::{Fixture, ensure, expect_value, setup, setup_with};
+use crate::actor::{AppOp, AppResult, ByteOp, NameOp, Role, SlotId};
 use crate::block::Seen;
 use crate::catalog::Script;
 use crate::lock_op::{LockOp, LockResult};
 use crate::world::{MS, S};
-use wire::Msg;
 use wire::locks::{LockFamily, LockKind};
 use wire::share::{ShareCtl, ShareMsg};
+use wire::{FromMds, Msg};
 
 /// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
@@ -73,7 +73,30 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
              does not wait for the proxy",
             read_first as Script,
         ),
+        ("orphan-of-a-proxy", "a removed file is retained for a write proxy, which must release it", orphan as Script),
     ]
+}
+
+/// A new leader retains removed files for every session that has not attached to it.
+fn orphan(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let clients = [c.clients[0], c.clients[1]];
+    let proxy = write_until_shared(&mut c, &clients)?;
+    let reminders =
+        c.driver.rule_count(move |m| m.to == proxy && matches!(m.msg, Msg::FromMds(FromMds::Orphaned { .. })));
+    let (leader, servers) = (c.leader()?, c.driver.world.slots_of(Role::Mds));
+    c.partition(proxy, &servers);
+    c.kill(&[leader]);
+    for op in [NameOp::Create { dir: 0, name: 1 }, NameOp::Remove { dir: 0, name: 1 }] {
+        let index = c.driver.begin(clients[0], AppOp::Name(op))?;
+        c.driver.wait(index)?;
+    }
+    c.heal_partition(proxy, &servers);
+    c.driver.run_until("a reminder of the orphan", 30 * S, |_| reminders.get() > 0)?;
+    c.driver.run_for(S);
+    let before = reminders.get();
+    c.driver.run_for(20 * S);
+    ensure(reminders.get() == before, "the file is still retained for the write proxy")
 }
 
 pub(super) fn is_proxy_request(m: &Msg) -> bool {
