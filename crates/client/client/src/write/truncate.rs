@@ -26,7 +26,10 @@ impl Writer<'_> {
         }
         let keeps_chunks = self.lease.snapshots().newest > 0 && self.env.rules().truncations_discard_first;
         if keeps_chunks && size < self.file.size.planned() && self.file.discarded_for.take() != Some(ticket) {
-            if self.ensure_in_chunks() {
+            // The truncation forgets what an earlier one has left beyond the size, although its chunk stays.
+            if self.file.size.stale_range().is_some() {
+                self.start_zeroing();
+            } else if self.ensure_in_chunks() {
                 self.start_discarding(ticket, size);
             }
             return Start::Wait;

@@ -44,6 +44,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("read-before-bitmap", "that writer first reads the block", |m| lost_bitmap(m, true)),
         ("stale-inherited-read", "a clone's reader is cut off from the leader, and another client writes", stale_read),
         ("truncate-and-extend", "a file with a snapshot loses a chunk's data, and grows again", truncate_and_extend),
+        ("truncate-twice", "a file is truncated before and after its first snapshot, and grows again", truncate_twice),
     ]
 }
 
@@ -327,6 +328,18 @@ fn stale_read(mutant: Option<&str>) -> Result<(), String> {
     run.run_for(200 * MS)?;
     run.world.remove_rule(partition);
     run.wait(read)?;
+    run.check()
+}
+
+fn truncate_twice(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    run.write(GATEWAY, FILE, 1022)?;
+    run.perform(GATEWAY, AppOp::Truncate { file: FILE, blocks: 1022 })?;
+    run.snapshot()?;
+    for blocks in [0, cells::END] {
+        run.perform(GATEWAY, AppOp::Truncate { file: FILE, blocks })?;
+    }
+    run.read(READER, FILE, 1022)?;
     run.check()
 }
 
