@@ -118,8 +118,12 @@ impl EncodingHandler<'_> {
         let settling = commit.settling.get_or_insert_with(|| {
             let mut awaited = BTreeMap::<CsId, Vec<_>>::new();
             for job in commit.jobs.iter().filter_map(|job| self.encoding.jobs.get(*job)) {
-                let Some((chunk, _)) = job.conversion().and_then(|conversion| conversion.place.chunk) else { continue };
-                for member in cx.state.chunk(chunk).into_iter().flat_map(|record| record.view.members) {
+                let Some((chunk, ver)) = job.conversion().and_then(|conversion| conversion.place.chunk) else {
+                    continue;
+                };
+                // A changed view fails the conversion anyway, and the promise would fence the join that has changed it.
+                let unchanged = cx.state.chunk(chunk).filter(|record| record.view.ver == ver);
+                for member in unchanged.into_iter().flat_map(|record| record.view.members) {
                     let replica = Unsettled { chunk, replica: member.replica(), needs_promise: true };
                     awaited.entry(member.cs).or_default().push((replica, job.epoch));
                 }
