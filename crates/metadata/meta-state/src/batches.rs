@@ -55,7 +55,7 @@ impl<K: Kv> State<K> {
             }
             _ => return conflicts,
         };
-        let is_inside = |directory: &InodeId| self.namespace.usage.ancestors(*directory).any(|d| trees.contains(&d));
+        let is_inside = |directory: &InodeId| trees.iter().any(|top| self.namespace.usage.contains(*top, *directory));
         conflicts.extend(leases.directories().filter(is_inside));
         conflicts
     }
@@ -162,10 +162,12 @@ impl<K: Kv> State<K> {
         let inode = namespace::live(&self.kv, update.ino).ok_or(MetaError::NotFound)?;
         self.check_held(session, if inode.kind == FileKind::Dir { update.ino } else { inode.parent })?;
         let is_inline = matches!(update.content, Some(NewContent::Inline(_)));
-        let index = self.position().index + 1;
-        self.chunks.continue_truncation(&mut self.kv, update.ino, if is_inline { usize::MAX } else { 0 }, index);
-        if is_inline && self.chunks.last_stored(&self.kv, update.ino).is_some() {
-            return Err(MetaError::Invalid);
+        if is_inline {
+            let index = self.position().index + 1;
+            self.chunks.continue_truncation(&mut self.kv, update.ino, usize::MAX, index);
+            if self.chunks.last_stored(&self.kv, update.ino).is_some() {
+                return Err(MetaError::Invalid);
+            }
         }
         self.namespace.update(&mut self.kv, inode, update)
     }

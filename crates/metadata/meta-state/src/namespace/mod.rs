@@ -5,6 +5,7 @@ mod attr;
 mod check;
 mod content;
 mod flags;
+mod forest;
 mod links;
 mod ops;
 mod orphan;

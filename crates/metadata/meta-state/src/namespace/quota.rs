@@ -63,6 +63,7 @@ impl Namespace {
         let before = self.limits.0.get(&directory).copied().unwrap_or_default();
         let limit = Usage { bytes: bytes.unwrap_or(before.bytes), files: files.unwrap_or(before.files) };
         self.limits.set(kv, directory, limit);
+        self.usage.set_limited(directory, limit != Usage::default());
         Ok(limit)
     }
     /// Returns the quotas of an inode and of the directories above it, nearest first.
@@ -75,7 +76,7 @@ impl Namespace {
         let quota = |directory| {
             Some(Quota { directory, limit: *self.limits.0.get(&directory)?, used: self.usage.below(directory) })
         };
-        self.usage.ancestors(directory).filter_map(quota)
+        self.usage.limited_from(directory).filter_map(quota)
     }
 
     /// Fails if the operation would exceed a quota. Other errors are left to the operation itself.

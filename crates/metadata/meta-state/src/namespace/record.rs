@@ -226,6 +226,7 @@ impl Namespace {
             k.end(())
         })?;
         x.usage = usage.finish(kv)?;
+        x.limits.directories().for_each(|directory| x.usage.set_limited(directory, true));
         table::read_all::<Dirent, K>(kv, DIRENT, |mut k, _| {
             k.u64()?;
             let name = k.rest();

@@ -38,7 +38,7 @@ impl Namespace {
             return Err(MetaError::NotFound);
         }
         if self.rules.tree {
-            self.check_tree(kv, (from.0, ino, &inode), (to.0, old.as_ref()), mode)?;
+            self.check_tree((from.0, ino, &inode), (to.0, old.as_ref()), mode)?;
         }
         match (old, mode) {
             (Some((same, _)), _) if same == ino && self.rules.two_names => Ok(nothing_removed()),
@@ -54,19 +54,18 @@ impl Namespace {
     }
 
     /// Checks that no directory would become its own descendant.
-    fn check_tree<K: Kv>(
+    fn check_tree(
         &self,
-        kv: &K,
         (from, ino, inode): (InodeId, InodeId, &Inode),
         (to, old): (InodeId, Option<&(InodeId, Inode)>),
         mode: RenameMode,
     ) -> Result<(), MetaError> {
-        if inode.kind == FileKind::Dir && self.is_below(kv, to, ino) {
+        if inode.kind == FileKind::Dir && self.usage.contains(ino, to) {
             return Err(MetaError::Invalid);
         }
         match old {
             // The target is an ancestor of the source, so it is not empty.
-            Some((old, record)) if record.kind == FileKind::Dir && self.is_below(kv, from, *old) => {
+            Some((old, record)) if record.kind == FileKind::Dir && self.usage.contains(*old, from) => {
                 Err(if mode == RenameMode::Exchange { MetaError::Invalid } else { MetaError::NotEmpty })
             }
             _ => Ok(()),
@@ -142,20 +141,5 @@ impl Namespace {
         inode.parent = to.0;
         inode.ctime = time;
         self.rewrite(kv, ino, before, &inode);
-    }
-
-    /// Returns true if directory `ino` is `top` or one of its descendants.
-    fn is_below<K: Kv>(&self, kv: &K, mut ino: InodeId, top: InodeId) -> bool {
-        // Bound the walk by the number of directories, because a corrupt state may contain a cycle.
-        for _ in 0..=self.totals().dirs {
-            if ino == top {
-                return true;
-            }
-            match live(kv, ino) {
-                Some(d) if d.parent != ino => ino = d.parent,
-                _ => return false,
-            }
-        }
-        true
     }
 }

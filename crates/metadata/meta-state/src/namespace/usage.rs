@@ -1,10 +1,11 @@
 //! The bytes and inodes below every directory. They are kept for all directories, so that neither setting a quota nor moving a
-//! tree has to visit that tree. A change costs one step per directory above it.
+//! tree has to visit that tree. No operation takes longer in a deeply nested directory.
 //!
 //! An inode counts in the directory of its newest link. If that directory is removed while the inode lives on, through
 //! another link or because it is open, a row retains the directory's place in the tree until nothing counts there.
 
 use super::ROOT;
+use super::forest::{Forest, Node, Total};
 use super::record::{Footprint, has_details};
 use crate::kv::Kv;
 use crate::table::{self, KeyBuf, REMOVED_DIRECTORY, Row, RowError};
@@ -23,156 +24,141 @@ fn removed_key(directory: InodeId) -> KeyBuf {
     KeyBuf::table(REMOVED_DIRECTORY).u64(directory.0)
 }
 
-/// Like [`Usage`], and wide enough for any number of the largest files.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Total {
-    bytes: u128,
-    files: u64,
+const NOTHING: Total = Total { bytes: 0, files: 0 };
+
+fn weight(inode: Footprint) -> Total {
+    Total { bytes: inode.size.into(), files: 1 }
 }
 
-impl Total {
-    fn of_inode(size: u64) -> Total {
-        Total { bytes: size.into(), files: 1 }
-    }
-    fn plus(self, other: Total) -> Total {
-        Total { bytes: self.bytes.saturating_add(other.bytes), files: self.files.saturating_add(other.files) }
-    }
-    fn minus(self, other: Total) -> Total {
-        Total { bytes: self.bytes.saturating_sub(other.bytes), files: self.files.saturating_sub(other.files) }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Node {
-    parent: InodeId,
-    below: Total,
-    is_removed: bool,
-}
-
-impl Node {
-    fn new(parent: InodeId) -> Node {
-        Node { parent, below: Total::default(), is_removed: false }
-    }
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct UsageTree {
+    forest: Forest,
     nodes: BTreeMap<InodeId, Node>,
+    /// The parents of the removed directories.
+    removed: BTreeMap<InodeId, InodeId>,
+    /// The directories that have a quota. They are marked in the forest.
+    limited: BTreeMap<Node, InodeId>,
 }
 
-/// Builds a [`UsageTree`] from the inodes, in any order and in time proportional to their number.
+/// The shape of the forest's treaps depends on the history, so only the results are compared.
+impl PartialEq for UsageTree {
+    fn eq(&self, other: &UsageTree) -> bool {
+        let describe = |tree: &UsageTree, (&ino, &node): (&InodeId, &Node)| {
+            (ino, tree.forest.total(node), tree.forest.descendants(node), tree.limited_from(ino).next())
+        };
+        let own = self.nodes.iter().map(|entry| describe(self, entry));
+        self.removed == other.removed && own.eq(other.nodes.iter().map(|entry| describe(other, entry)))
+    }
+}
+
+impl Eq for UsageTree {}
+
+/// Builds a [`UsageTree`] from the inodes, in any order.
 #[derive(Default)]
 pub(super) struct UsageLoader {
-    nodes: BTreeMap<InodeId, Node>,
+    /// Each directory with its parent.
+    directories: Vec<(InodeId, InodeId)>,
     direct: BTreeMap<InodeId, Total>,
 }
 
 impl UsageLoader {
     pub fn add(&mut self, ino: InodeId, inode: Footprint) {
-        if inode.is_directory {
-            self.nodes.insert(ino, Node::new(inode.parent));
-        }
+        self.directories.extend(inode.is_directory.then_some((ino, inode.parent)));
         if ino != ROOT {
             let total = self.direct.entry(inode.parent).or_default();
-            *total = total.plus(Total::of_inode(inode.size));
+            *total = Total { bytes: total.bytes + u128::from(inode.size), files: total.files + 1 };
         }
     }
     pub fn finish<K: Kv>(self, kv: &K) -> Result<UsageTree, RowError> {
-        let UsageLoader { mut nodes, direct } = self;
+        let (UsageLoader { mut directories, direct }, mut tree) = (self, UsageTree::default());
         table::read_all::<RemovedDirectory, K>(kv, REMOVED_DIRECTORY, |mut k, row| {
-            nodes.insert(InodeId(k.u64()?), Node { is_removed: true, ..Node::new(row.parent) });
+            tree.removed.insert(InodeId(k.u64()?), row.parent);
             k.end(())
         })?;
-        let mut unfinished_children: BTreeMap<InodeId, u64> = BTreeMap::new();
-        for (ino, node) in &mut nodes {
-            node.below = direct.get(ino).copied().unwrap_or_default();
-            if *ino != ROOT {
-                *unfinished_children.entry(node.parent).or_default() += 1;
-            }
-        }
-        let mut finished: Vec<InodeId> =
-            nodes.keys().filter(|ino| !unfinished_children.contains_key(ino)).copied().collect();
-        while let Some(ino) = finished.pop() {
-            let Some(child) = nodes.get(&ino).copied().filter(|_| ino != ROOT) else { continue };
-            if let (Some(parent), Some(left)) =
-                (nodes.get_mut(&child.parent), unfinished_children.get_mut(&child.parent))
-            {
-                parent.below = parent.below.plus(child.below);
-                *left -= 1;
-                finished.extend((*left == 0).then_some(child.parent));
-            }
-        }
-        Ok(UsageTree { nodes })
+        directories.extend(tree.removed.iter().map(|(ino, parent)| (*ino, *parent)));
+        tree.nodes = directories.iter().map(|(ino, _)| (*ino, tree.forest.insert())).collect();
+        direct.into_iter().for_each(|(directory, total)| tree.update(directory, total, NOTHING));
+        directories.into_iter().for_each(|(ino, parent)| tree.set_parent(ino, parent));
+        Ok(tree)
     }
 }
 
 impl UsageTree {
     /// Returns what is below a directory, or nothing for another inode.
     pub fn below(&self, directory: InodeId) -> Usage {
-        let total = self.total_below(directory);
+        let total = self.nodes.get(&directory).map_or(NOTHING, |node| self.forest.total(*node));
         Usage { bytes: total.bytes.try_into().unwrap_or(u64::MAX), files: total.files }
     }
-    fn total_below(&self, directory: InodeId) -> Total {
-        self.nodes.get(&directory).map_or_else(Total::default, |node| node.below)
+    /// Returns true if `directory` is `top` or one of its descendants.
+    pub(crate) fn contains(&self, top: InodeId, directory: InodeId) -> bool {
+        self.nodes
+            .get(&top)
+            .zip(self.nodes.get(&directory))
+            .is_some_and(|(top, node)| self.forest.contains(*top, *node))
     }
-    /// Returns a directory and those above it. The length is limited because a corrupt state may contain a cycle.
-    pub(crate) fn ancestors(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
-        let parent = |ino: &InodeId| self.nodes.get(ino).map(|node| node.parent).filter(|parent| parent != ino);
-        std::iter::successors(self.nodes.contains_key(&directory).then_some(directory), parent).take(self.nodes.len())
+    /// Returns those with a quota among a directory and the ones above it, nearest first.
+    pub(super) fn limited_from(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
+        let node = self.nodes.get(&directory).filter(|_| !self.limited.is_empty());
+        let marked = node.into_iter().flat_map(|node| self.forest.marked_ancestors(*node));
+        marked.filter_map(|node| self.limited.get(&node).copied())
     }
-    fn update(&mut self, mut directory: InodeId, added: Total, removed: Total) {
-        for _ in 0..self.nodes.len() {
-            let Some(node) = self.nodes.get_mut(&directory) else { return };
-            node.below = node.below.plus(added).minus(removed);
-            if node.parent == directory {
-                return;
-            }
-            directory = node.parent;
+    pub(super) fn set_limited(&mut self, directory: InodeId, is_limited: bool) {
+        let Some(&node) = self.nodes.get(&directory) else { return };
+        self.forest.set_mark(node, is_limited);
+        match is_limited {
+            true => self.limited.insert(node, directory),
+            false => self.limited.remove(&node),
+        };
+    }
+    fn set_parent(&mut self, directory: InodeId, parent: InodeId) {
+        if let Some(node) = self.nodes.get(&directory) {
+            self.forest.set_parent(*node, self.nodes.get(&parent).copied());
         }
+    }
+    fn update(&mut self, directory: InodeId, added: Total, removed: Total) {
+        self.nodes.get(&directory).into_iter().for_each(|node| self.forest.update(*node, added, removed));
     }
     fn subtract<K: Kv>(&mut self, kv: &mut K, mut directory: InodeId, removed: Total) {
-        self.update(directory, Total::default(), removed);
-        while let Some(node) =
-            self.nodes.get(&directory).copied().filter(|node| node.is_removed && node.below.files == 0)
-        {
-            self.nodes.remove(&directory);
+        self.update(directory, NOTHING, removed);
+        while let Some(&parent) = self.removed.get(&directory).filter(|_| self.below(directory).files == 0) {
+            self.removed.remove(&directory);
+            self.forget(directory);
             kv.delete(&removed_key(directory));
-            directory = node.parent;
+            directory = parent;
         }
+    }
+    fn forget(&mut self, directory: InodeId) {
+        self.nodes.remove(&directory).into_iter().for_each(|node| self.forest.remove(node));
     }
 
     pub(super) fn insert(&mut self, ino: InodeId, inode: Footprint) {
         if inode.is_directory {
-            self.nodes.insert(ino, Node::new(inode.parent));
+            self.nodes.insert(ino, self.forest.insert());
+            self.set_parent(ino, inode.parent);
         }
         if ino != ROOT {
-            self.update(inode.parent, Total::of_inode(inode.size), Total::default());
+            self.update(inode.parent, weight(inode), NOTHING);
         }
     }
     pub(super) fn change<K: Kv>(&mut self, kv: &mut K, ino: InodeId, before: Footprint, after: Footprint) {
-        let (old, new) = (Total::of_inode(before.size), Total::of_inode(after.size));
         if before.parent != after.parent {
-            let below = self.total_below(ino);
-            self.nodes.entry(ino).and_modify(|node| node.parent = after.parent);
-            self.update(after.parent, new.plus(below), Total::default());
-            self.subtract(kv, before.parent, old.plus(below));
-        } else if old != new {
-            self.update(after.parent, new, old);
+            self.set_parent(ino, after.parent);
+            self.update(after.parent, weight(after), NOTHING);
+            self.subtract(kv, before.parent, weight(before));
+        } else if before.size != after.size {
+            self.update(after.parent, weight(after), weight(before));
         }
     }
     pub(super) fn remove<K: Kv>(&mut self, kv: &mut K, ino: InodeId, inode: Footprint) {
-        let mut removed = Total::of_inode(inode.size);
-        match self.nodes.get_mut(&ino) {
-            Some(node) if node.below.files > 0 && has_details(kv) => {
-                node.is_removed = true;
-                table::put(kv, &removed_key(ino), &RemovedDirectory { parent: node.parent });
+        if inode.is_directory {
+            self.set_limited(ino, false);
+            if self.below(ino).files > 0 && has_details(kv) {
+                self.removed.insert(ino, inode.parent);
+                table::put(kv, &removed_key(ino), &RemovedDirectory { parent: inode.parent });
+            } else {
+                self.forget(ino);
             }
-            Some(node) => {
-                removed = removed.plus(node.below);
-                self.nodes.remove(&ino);
-            }
-            None => {}
         }
-        self.subtract(kv, inode.parent, removed);
+        self.subtract(kv, inode.parent, weight(inode));
     }
 }
