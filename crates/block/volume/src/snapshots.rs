@@ -20,8 +20,6 @@ use wire::volume::{DIRECTORY, READER_BYTE};
 
 /// The handles, lock keys and tickets of [`Snapshots`] lie above this number.
 pub const FIRST_SNAPSHOT_NUMBER: u64 = 3 << 60;
-/// The most bytes that one extent query covers, which bounds the size of its reply.
-const EXTENTS_RANGE_MAX: u64 = 1 << 30;
 
 /// Returns the identity of a native snapshot of the volume whose file is `ino`.
 pub fn snapshot_device_id(cluster: ClusterId, ino: InodeId, uuid: u128) -> [u8; 16] {
@@ -251,9 +249,7 @@ impl Backend for Snapshots {
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
         let op = match (self.check(handle, &request), request) {
             (Ok(snapshot), Request::Read { offset, length }) => SnapshotOp::Read { snapshot, offset, length },
-            (Ok(snapshot), Request::Extents { offset, length }) => {
-                SnapshotOp::Extents { snapshot, offset, length: length.min(EXTENTS_RANGE_MAX) }
-            }
+            (Ok(snapshot), Request::Extents { offset, length }) => SnapshotOp::Extents { snapshot, offset, length },
             (result, _) => return self.events.push(Event::Completed { tag, result: result.map(|_| Reply::Done) }),
         };
         self.call(ClientOp::Snapshot(op), Purpose::Request(tag));

@@ -223,7 +223,7 @@ pub enum SnapshotOp {
         /// Length in bytes.
         length: u32,
     },
-    /// Lists the data and holes. Returns [`ClientAnswer::Extents`].
+    /// Lists the data and holes. Returns [`ClientAnswer::Extents`], which end 1 GiB after the first chunk in the range.
     Extents {
         /// The snapshot to query.
         snapshot: SnapshotId,
@@ -233,7 +233,7 @@ pub enum SnapshotOp {
         length: u64,
     },
     /// Lists the blocks that may differ from an earlier snapshot, as the data in [`ClientAnswer::Extents`]. Whatever lies
-    /// beyond the end of that one counts as zeros.
+    /// beyond the end of that one counts as zeros. The answer ends like that of `Extents`.
     Changes {
         /// The later snapshot. [`SnapshotId::CURRENT`] is allowed after [`wire::file_snapshots::Change::Settle`], while no
         /// other client writes the file.

@@ -11,13 +11,17 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use testkit::manual_cluster::ManualCluster;
 
 fn open(c: &ManualCluster, name: &str) -> Result<Volume> {
+    open_with(c, name, Access::ReadWrite)
+}
+
+fn open_with(c: &ManualCluster, name: &str, access: Access) -> Result<Volume> {
     let (bootstrap, methods) = (vec![format!("{}:2510", c.address(1))], vec![DiscoveryMethod::List]);
     let link = Link::open_gateway(
         &ClusterSpec { bootstrap, methods, ..ClusterSpec::named("manual") },
         CONNECT_TIMEOUT,
         "test",
     )?;
-    Volume::open_in(ClusterStorage::new(link), name, Access::ReadWrite)
+    Volume::open_in(ClusterStorage::new(link), name, access)
 }
 
 #[test]
@@ -44,27 +48,56 @@ fn a_busy_writer_has_the_chunks_repaired_that_it_does_not_use() -> Result<()> {
     Ok(())
 }
 
+const PIB: u64 = 1 << 50;
+const OFFSETS: [u64; 3] = [3 << 30, 1 << 45, PIB - (1 << 20)];
+
+/// Returns where the data of a volume of 1 PiB starts.
+fn map(volume: &Volume) -> Result<Vec<u64>> {
+    let (mut at, mut allocated) = (0, Vec::new());
+    for _ in 0..20 {
+        for extent in if at < PIB { volume.extents(at, PIB - at)? } else { Vec::new() } {
+            at = extent.offset + extent.length;
+            allocated.extend(extent.allocated.then_some(extent.offset));
+        }
+    }
+    ensure!(at == PIB, "twenty requests have reached only {at}");
+    Ok(allocated)
+}
+
 #[test]
 fn holes_are_skipped_in_a_few_requests() -> Result<()> {
-    let (c, size) = (cluster("holes", 1, 1, "1:1")?, 1 << 50);
+    let c = cluster("holes", 1, 1, "1:1")?;
     c.ok("volume create v --size 1024T")?;
-    let (volume, offsets) = (open(&c, "v")?, [3 << 30, 1 << 45, size - (1 << 20)]);
-    offsets.into_iter().try_for_each(|offset| volume.write_at(offset, vec![7; 4096]))?;
-    let map = || -> Result<Vec<u64>> {
-        let (mut at, mut allocated) = (0, Vec::new());
-        for _ in 0..10 {
-            for extent in if at < size { volume.extents(at, size - at)? } else { Vec::new() } {
-                at = extent.offset + extent.length;
-                allocated.extend(extent.allocated.then_some(extent.offset));
-            }
-        }
-        ensure!(at == size, "ten requests have reached only {at}");
-        Ok(allocated)
-    };
-    assert_eq!(map()?, offsets);
-    volume.discard(4 << 30, size - (5 << 30))?;
-    assert_eq!(map()?, [offsets[0], offsets[2]]);
-    volume.discard(0, size)?;
-    assert_eq!((map()?, &volume.read_at(offsets[2], 4096)?[..]), (vec![], &[0; 4096][..]));
+    let volume = open(&c, "v")?;
+    OFFSETS.into_iter().try_for_each(|offset| volume.write_at(offset, vec![7; 4096]))?;
+    assert_eq!(map(&volume)?, OFFSETS);
+    volume.discard(4 << 30, PIB - (5 << 30))?;
+    assert_eq!(map(&volume)?, [OFFSETS[0], OFFSETS[2]]);
+    volume.discard(0, PIB)?;
+    assert_eq!((map(&volume)?, &volume.read_at(OFFSETS[2], 4096)?[..]), (vec![], &[0; 4096][..]));
+    Ok(())
+}
+
+#[test]
+fn the_holes_of_snapshots_and_clones_are_skipped_and_need_no_chunks() -> Result<()> {
+    let c = cluster("clone-holes", 1, 1, "1:1")?;
+    c.ok("volume create v --size 1024T")?;
+    for (offset, source, clone) in [(OFFSETS[2], "v", "middle"), (OFFSETS[0], "middle", "top")] {
+        let volume = open(&c, source)?;
+        [0, offset].into_iter().try_for_each(|offset| volume.write_at(offset, vec![7; 4096]))?;
+        volume.close()?.close()?;
+        c.sh(&format!("pstorage volume snapshot {source}@s; pstorage volume clone {source}@s {clone}"))?;
+    }
+    let top = open(&c, "top")?;
+    c.ok("volume snapshot top@before")?;
+    top.write_at(OFFSETS[1], vec![8; 4096])?;
+    c.ok("volume snapshot top@after")?;
+    let all = [&[0][..], &OFFSETS].concat();
+    assert_eq!(map(&top)?, all);
+    top.discard(0, PIB)?;
+    assert_eq!((map(&top)?, &top.read_at(OFFSETS[2], 4096)?[..]), (vec![], &[0; 4096][..]));
+    assert_eq!(map(&open_with(&c, "top@after", Access::ReadOnly)?)?, all);
+    assert!(c.ok("volume diff top@before top@after --json")?.contains(&OFFSETS[1].to_string()));
+    assert_eq!(c.json("status")?["report"]["chunks"], 6 + 2, "the discard needs two chunks, over those of the bases");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The dirty bitmaps of a snapshot. It has one for each older snapshot of its volume, under that one's name.
 
-use super::{EXTENTS_RANGE_MAX, Purpose, Snapshots, extents_of, is_absent, unexpected};
+use super::{Purpose, Snapshots, extents_of, is_absent, unexpected};
 use crate::ROOT;
 use crate::attachment::is_session_end;
 use block::{DirtyBitmaps, Error, Event, Extent, Handle, Reply, Request, Tag};
@@ -177,7 +177,7 @@ impl DirtyBitmaps for Snapshots {
         if let Some(extents) = cached {
             return self.events.push(Event::Completed { tag, result: Ok(Reply::Extents(extents)) });
         }
-        let (bitmap, length) = (bitmap.into(), length.min(EXTENTS_RANGE_MAX));
+        let bitmap = bitmap.into();
         self.send_query(BitmapQuery { tag, handle, snapshot, bitmap, offset, length, step: QueryStep::Find });
     }
 }

@@ -56,12 +56,13 @@ impl FileChunks {
 
     /// Returns the offset up to which an operation begun at `since` is known to find nothing stored from `offset` on.
     pub fn skip_hole(&self, lease: &FileLease, offset: u64, since: Nanos) -> u64 {
-        let (log2, is_inherited) = (self.chunk_log2(), lease.base_at(offset).is_some());
+        let log2 = self.chunk_log2();
         let Ok(index) = u32::try_from(offset >> log2) else { return offset };
-        let Some(end) = self.long_hole_at(index, since).filter(|_| !is_inherited) else { return offset };
+        let Some(end) = self.long_hole_at(index, since) else { return offset };
+        let inherited = lease.base_at(offset).map_or(Some(u64::MAX), |base| self.base_holes.hole_end(base, offset));
         // This client may have allocated chunks since.
         let next = self.mapped.range(index..end).next().map_or(end, |(next, _)| *next);
-        offset.max(u64::from(next) << log2)
+        offset.max((u64::from(next) << log2).min(inherited.unwrap_or(offset)))
     }
 }
 

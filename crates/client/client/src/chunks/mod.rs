@@ -1,5 +1,6 @@
 //! The chunks of one leased file: their map, and for each chunk its view and the sequencer that replicates its records.
 
+mod base_holes;
 mod blocks;
 mod map;
 mod position;
@@ -14,6 +15,7 @@ use crate::env::Env;
 use crate::lease::FileLease;
 use crate::servers::ChunkServers;
 use crate::session::Session;
+use base_holes::BaseHoles;
 use blocks::Blocks;
 use map::Mapping;
 use replica::ops::Ops;
@@ -154,6 +156,7 @@ pub(crate) struct FileChunks {
     absent: BTreeMap<u32, Nanos>,
     /// The same for the latest long hole that the leader has reported.
     long_hole: Option<(Range<u32>, Nanos)>,
+    pub base_holes: BaseHoles,
     /// The indexes of chunks that have a joining replica, and may not be mapped.
     announced_joins: BTreeSet<u32>,
     /// The indexes of the chunks that have no usable replica, as reported under the current lease.

@@ -70,6 +70,11 @@ impl Client {
                 let runs = result.map(|(output, _)| if let Output::Runs(runs) = output { runs } else { Vec::new() });
                 self.files_handler().with_file(ino, |file| file.on_shared_blocks(epoch, index, runs));
             }
+            Owner::BaseHole { ino, base, offset } => {
+                // After an error, the base counts as having data.
+                let end = result.map_or(offset, |(_, end)| end);
+                self.files_handler().with_file(ino, |file| file.on_base_hole(base, offset, end));
+            }
         }
     }
 }

@@ -5,13 +5,13 @@
 
 use super::{Fetch, Fetched, Fetcher, Fetches, Found, HEDGE_DELAY, Purpose};
 use crate::bitmap::{Runs, clip};
-use crate::chunks::{ChunkRange, Ready};
+use crate::chunks::{ChunkRange, FileChunks, Ready};
 use crate::env::BUSY_TICK;
 use crate::op::ClientError;
 use crate::snapshots::{CurrentStripe, Goal, JobResult, Order, Output, Owner};
 use host::node::Effects;
 use marks::coverage_point;
-use types::{BLOCK, Nanos};
+use types::{BLOCK, InodeId, Nanos};
 use wire::file_snapshots::Base;
 
 /// The leader's confirmation is renewed when it has less than this left.
@@ -78,6 +78,14 @@ impl Fetches {
     }
     pub fn add_order(&mut self, order: Order) {
         self.orders.push(order);
+    }
+    /// Finds out where the hole at `offset` in a clone's base ends, unless that is known.
+    pub fn search_base(&mut self, chunks: &mut FileChunks, ino: InodeId, base: Base, offset: u64) {
+        if let Some(offset) = chunks.base_holes.begin_search(base, offset) {
+            let (source, runs) = (base.snapshot, std::iter::once(offset..u64::MAX).collect());
+            let owner = Owner::BaseHole { ino, base: source, offset };
+            self.add_order(Order { owner, goal: Goal::Allocated, source, runs, limit: u64::MAX, stripe: None });
+        }
     }
     /// Returns the fetches that have their data, and lack only the proof that it is current.
     pub fn take_unvalidated(&mut self) -> Vec<u64> {

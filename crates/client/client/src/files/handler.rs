@@ -64,23 +64,9 @@ impl FileHandler<'_> {
         let FileHandler {
             file: File { reads: queue, lease, writes, chunks, stalled, .. }, data, calls, ops, env, ..
         } = self;
-        let (size, buffer) = (writes.size(), writes.buffer());
         let config = env.config();
         let is_in_contact = config.keeps_pages && config.may_cache && data.contact.is_valid(env.now(), env);
-        Reader {
-            queue,
-            lease,
-            size,
-            buffer,
-            chunks,
-            is_in_contact,
-            writes,
-            fetches: &mut data.fetches,
-            stalled,
-            calls,
-            ops,
-            env,
-        }
+        Reader { queue, lease, chunks, is_in_contact, writes, fetches: &mut data.fetches, stalled, calls, ops, env }
     }
     pub fn share(&mut self) -> ShareHandler<'_> {
         let FileHandler { file, data: DataPath { slots, .. }, session, ops, env, .. } = self;
@@ -162,6 +148,11 @@ impl FileHandler<'_> {
             self.file.chunks.set_shared(index, runs);
             self.resume();
         }
+    }
+    /// Handles the result of a search in a clone's base.
+    pub fn on_base_hole(&mut self, base: wire::file_snapshots::SnapshotId, offset: u64, end: u64) {
+        self.file.chunks.base_holes.on_found(base, offset, end);
+        self.resume();
     }
     /// Handles the reply to a truncation that was made under the lease `epoch`.
     pub fn on_truncated(&mut self, epoch: LeaseEpoch, ticket: u64, size: u64, outcome: Outcome) {

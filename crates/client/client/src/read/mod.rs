@@ -1,7 +1,7 @@
 //! The read path. An application's read or extent query is clipped to the file size. It is then served from inline
 //! data, or split into fetches whose results are overlaid with the buffered writes.
 
-use crate::buffer::{FileBuffer, Location};
+use crate::buffer::Location;
 use crate::calls::{CallPurpose, Calls, Outcome};
 use crate::chunks::{ChunkRange, FileChunks};
 use crate::env::Env;
@@ -9,7 +9,6 @@ use crate::fetch::{Fetched, Fetches, Found, Purpose, Stalled};
 use crate::lease::FileLease;
 use crate::op::{ClientAnswer, ClientError};
 use crate::operations::{OpKind, Operations};
-use crate::size::FileSize;
 use crate::write::FileWrites;
 use bytes::Bytes;
 use marks::coverage_point;
@@ -65,9 +64,7 @@ pub(crate) enum Missing {
 pub(crate) struct Reader<'a> {
     pub queue: &'a mut ReadQueue,
     pub lease: &'a FileLease,
-    pub size: &'a FileSize,
-    pub buffer: &'a FileBuffer,
-    pub chunks: &'a FileChunks,
+    pub chunks: &'a mut FileChunks,
     /// The front end may serve cached pages, so no other client can be writing (C1).
     pub is_in_contact: bool,
     pub writes: &'a FileWrites,
@@ -82,7 +79,7 @@ impl Reader<'_> {
     /// Starts the queued reads that belong to the current lease. Their fetches are stalled until they are sent.
     pub fn start_reads(&mut self) -> Result<(), Missing> {
         while let Some(ticket) = self.queue.next() {
-            if self.size.visible() > 0 && self.buffer.location() == Location::Unknown {
+            if self.writes.size().visible() > 0 && self.writes.buffer().location() == Location::Unknown {
                 return Err(Missing::Location);
             }
             match self.ops.get(ticket) {
@@ -100,13 +97,13 @@ impl Reader<'_> {
         Ok(())
     }
     fn start_read(&mut self, ticket: u64, since: Nanos, offset: u64, wanted: u32) -> Result<(), Missing> {
-        let in_memory = self.buffer.dirty_inline_content();
+        let in_memory = self.writes.buffer().dirty_inline_content();
         let length = self.clip(ticket, since, (offset, wanted.into()), in_memory.is_some())?;
         if length == 0 {
             self.complete(ticket, Bytes::new());
         } else if let Some(content) = in_memory {
             self.complete(ticket, slice_inline(content, offset, length as usize));
-        } else if self.buffer.is_inline() {
+        } else if self.writes.buffer().is_inline() {
             self.calls.call(CallPurpose::Application(ticket), MetaOp::ReadBody { ino: self.lease.ino() });
         } else {
             self.add_fetches(ticket, offset, length, false);
@@ -114,15 +111,23 @@ impl Reader<'_> {
         Ok(())
     }
     fn start_extent_query(&mut self, ticket: u64, since: Nanos, offset: u64, wanted: u64) -> Result<(), Missing> {
-        let length = self.clip(ticket, since, (offset, wanted), self.buffer.is_inline())?;
-        if self.buffer.is_inline() {
+        let length = self.clip(ticket, since, (offset, wanted), self.writes.buffer().is_inline())?;
+        if self.writes.buffer().is_inline() {
             // Everything beyond the inline size limit is a hole.
             self.ops.add_extents(ticket, [(offset, (offset + length).min(INLINE_MAX as u64).saturating_sub(offset))]);
         } else if length > 0 {
-            self.add_fetches(ticket, offset, length.min(EXTENTS_STEP), true);
+            self.start_extent_step(ticket, offset, offset + length);
         }
         self.ops.finish_if_idle(ticket, self.env.now());
         Ok(())
+    }
+    fn start_extent_step(&mut self, ticket: u64, start: u64, end: u64) {
+        let step_end = end.min(start + EXTENTS_STEP);
+        // If the result comes too late for this step, it serves the next.
+        if let Some(base) = self.lease.base_at(step_end).filter(|_| step_end < end) {
+            self.fetches.search_base(self.chunks, self.lease.ino(), base, step_end);
+        }
+        self.add_fetches(ticket, start, step_end - start, true);
     }
     /// Continues an extent query after the step that ends at `at`.
     fn continue_extent_query(&mut self, ticket: u64, at: u64) {
@@ -131,15 +136,17 @@ impl Reader<'_> {
         };
         let end = offset + length;
         let at = at.min(end);
+        // Within a clone's base, a fetch accepts an old map, and proves instead that the lease is still valid.
+        let since = if self.lease.base_at(at).is_some() { Nanos::ZERO } else { since };
         // Only a fetch waits for data whose chunk has yet to be allocated.
         let next = if self.writes.has_unissued() { at } else { self.chunks.skip_hole(self.lease, at, since).min(end) };
         if at < next {
-            self.ops.add_extents(ticket, self.buffer.extents().ranges(at, next));
+            self.ops.add_extents(ticket, self.writes.buffer().extents().ranges(at, next));
         }
         if may_end_early {
             self.ops.clip_read(ticket, next - offset, LeaseEpoch::NONE);
         } else if next < end {
-            self.add_fetches(ticket, next, (end - next).min(EXTENTS_STEP), true);
+            self.start_extent_step(ticket, next, end);
             self.env.resume(self.lease.ino());
         }
     }
@@ -151,7 +158,7 @@ impl Reader<'_> {
         (offset, wanted): (u64, u64),
         is_from_memory: bool,
     ) -> Result<u64, Missing> {
-        let length = wanted.min(self.size.visible().saturating_sub(offset));
+        let length = wanted.min(self.writes.size().visible().saturating_sub(offset));
         if (length < wanted || is_from_memory) && !self.is_in_contact && !self.chunks.is_confirmed_since(since) {
             return Err(Missing::Confirmation);
         }
@@ -185,7 +192,7 @@ impl Reader<'_> {
     /// Adds the result of a fetch to its operation.
     pub fn on_fetched(&mut self, Fetched { purpose, range, found, .. }: Fetched) {
         let Some(ticket) = purpose.ticket() else { return };
-        let (start, dirty) = (range.file_offset(self.chunks.chunk_log2()), self.buffer.extents());
+        let (start, dirty) = (range.file_offset(self.chunks.chunk_log2()), self.writes.buffer().extents());
         let end = start + u64::from(range.length);
         let (mut error, is_step_end) = (None, matches!(purpose, Purpose::Extents { ends_step: true, .. }));
         match (found, purpose) {

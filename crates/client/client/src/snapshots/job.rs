@@ -9,6 +9,9 @@ use types::{BLOCK, InodeId, LeaseEpoch};
 use wire::file_snapshots::SnapshotId;
 use wire::versions::SnapshotUsage;
 
+/// An application's query for ranges ends this far after its first chunk, which bounds the size of the answer.
+const RANGES_STEP: u64 = 1 << 30;
+
 /// What waits for the result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Owner {
@@ -18,6 +21,8 @@ pub(crate) enum Owner {
     Fetch { id: u64, attempt: u64 },
     /// The writes to a chunk under one lease.
     Writes { ino: InodeId, epoch: LeaseEpoch, index: u32 },
+    /// A clone's search for the end of the hole at `offset` in its base.
+    BaseHole { ino: InodeId, base: SnapshotId, offset: u64 },
 }
 
 #[derive(Clone, Debug)]
@@ -47,7 +52,7 @@ pub(crate) enum Output {
     Usage(Vec<SnapshotUsage>),
 }
 
-/// With the size of the snapshot.
+/// With the size of the snapshot, or the offset at which the job has ended early.
 pub(crate) type JobResult = Result<(Output, u64), ClientError>;
 
 #[derive(Debug)]
@@ -57,6 +62,8 @@ pub(super) struct Job {
     source: SnapshotId,
     size: u64,
     span: Range<u64>,
+    /// Nothing from this offset on is read.
+    pub end: u64,
     /// The parts and requests that have not ended.
     parts: usize,
     /// Each with its offset in the file.
@@ -70,13 +77,23 @@ impl Job {
     pub fn new(owner: Owner, goal: Goal, source: SnapshotId, runs: &[Range<u64>]) -> Job {
         let span = runs.first().zip(runs.last()).map_or(0..0, |(first, last)| first.start..last.end);
         let usage = vec![SnapshotUsage::default(); if let Goal::Usage { live } = &goal { live.len() } else { 0 }];
-        Job { owner, goal, source, size: 0, span, parts: 1, data: Vec::new(), runs: Runs::new(), usage }
+        Job { owner, goal, source, size: 0, span, end: u64::MAX, parts: 1, data: Vec::new(), runs: Runs::new(), usage }
     }
 
     pub fn note_size(&mut self, snapshot: SnapshotId, size: u64) {
         if snapshot == self.source {
             self.size = size;
         }
+    }
+
+    /// Notes that the snapshot or one of its bases has a chunk at `offset`.
+    pub fn note_chunk(&mut self, offset: u64) {
+        let step = match (self.owner, &self.goal) {
+            (Owner::BaseHole { .. }, _) => 0,
+            (Owner::Operation { .. }, Goal::Allocated | Goal::Changed { .. }) => RANGES_STEP,
+            _ => return,
+        };
+        self.end = self.end.min(offset + step);
     }
 
     pub fn begin_part(&mut self) {
@@ -134,7 +151,7 @@ impl Job {
                 Output::Runs(merged)
             }
         };
-        (self.owner, Ok((output, self.size)))
+        (self.owner, Ok((output, self.size.min(self.end))))
     }
 }
 

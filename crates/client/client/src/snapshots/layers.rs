@@ -96,6 +96,12 @@ impl Layer {
         }
     }
 
+    /// Whether a chunk, a stripe or inline data is known to cover this offset.
+    pub fn is_stored(&self, offset: u64) -> bool {
+        let place = u32::try_from(offset >> self.chunk_log2).map(|index| self.place(index));
+        offset == 0 && self.inline.is_some() || matches!(place, Ok(Place::Stored { .. }))
+    }
+
     pub fn bitmap(&self, id: BitmapId) -> Option<&Bitmap> {
         self.bitmaps.get(&(id.holder, id.as_of))
     }

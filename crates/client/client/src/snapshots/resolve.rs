@@ -46,7 +46,10 @@ impl SnapshotReader<'_> {
             if !matches!(job.goal, Goal::Usage { .. }) {
                 part.limit = part.limit.min(layer.size);
             }
+            let start = part.runs.first().map(|run| run.start);
+            start.filter(|at| *at < part.limit && layer.is_stored(*at)).into_iter().for_each(|at| job.note_chunk(at));
         }
+        part.limit = part.limit.min(job.end);
         let Plan { index, origin, own, known, inline, further } = match plan(&reads.layers, &job.goal, &part) {
             Ok(plan) => plan,
             Err(Obstacle::Failed(error)) => return reads.fail(part.job, error),

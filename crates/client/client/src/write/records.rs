@@ -50,7 +50,9 @@ impl Writer<'_> {
         while !self.front_must_wait() {
             let Some(piece) = self.file.pieces.front() else { return };
             let (index, since, blocks) = (piece.index, piece.since, piece.blocks());
-            let allocates = piece.is_data() || self.is_inheritable(blocks);
+            let Some(allocates) = piece.is_data().then_some(true).or_else(|| self.has_inherited_data(blocks)) else {
+                return;
+            };
             match self.chunk_handler().prepare(index, allocates, since, fx) {
                 Ready::Yes => match self.check_snapshots(blocks) {
                     Some(Ok(())) if self.issue_front(fx) => {}

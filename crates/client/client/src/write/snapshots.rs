@@ -21,6 +21,17 @@ impl Writer<'_> {
         self.chunks.below(self.lease, blocks).is_some()
     }
 
+    /// Returns whether zeroing these blocks may have to hide inherited data, or `None` while that is being found out.
+    pub(super) fn has_inherited_data(&mut self, blocks: ChunkRange) -> Option<bool> {
+        let Some(base) = self.chunks.below(self.lease, blocks) else { return Some(false) };
+        if base.snapshot.id == SnapshotId::STRIPES || self.chunks.get(blocks.index).is_some() {
+            return Some(true);
+        }
+        let (ino, start) = (self.ino(), blocks.file_offset(self.chunks.chunk_log2()));
+        self.fetches.search_base(self.chunks, ino, base, start);
+        Some(self.chunks.base_holes.hole_end(base, start)? < start + u64::from(blocks.length))
+    }
+
     /// Returns whether blocks of a chunk that is ready for use can be written, or `None` while that is being found out.
     pub(super) fn check_snapshots(&mut self, blocks: ChunkRange) -> Option<Result<(), ClientError>> {
         if self.is_inheritable(blocks)

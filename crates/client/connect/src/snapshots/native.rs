@@ -14,8 +14,6 @@ use wire::file_snapshots::{Change, Changed, Listing, Query, Refusal, Reply, SNAP
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::versions::SnapshotUsage;
 
-/// The most bytes that one query for changed blocks covers, which bounds the size of its reply.
-const CHANGES_RANGE: u64 = 1 << 30;
 const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const DISCARDS_IN_FLIGHT: usize = 64;
 
@@ -126,8 +124,9 @@ pub fn each_change(
     range: Range<u64>,
     mut visit: impl FnMut(Range<u64>) -> Result<()>,
 ) -> Result<()> {
-    for offset in range.clone().step_by(CHANGES_RANGE as usize) {
-        let op = SnapshotOp::Changes { snapshot, since, offset, length: CHANGES_RANGE.min(range.end - offset) };
+    let mut offset = range.start;
+    while offset < range.end {
+        let op = SnapshotOp::Changes { snapshot, since, offset, length: range.end - offset };
         let ClientAnswer::Extents(extents) = link.run(ClientOp::Snapshot(op))?? else {
             bail!("unexpected reply from the cluster: expected extents");
         };
@@ -135,6 +134,7 @@ pub fn each_change(
             .iter()
             .filter(|e| e.data)
             .try_for_each(|changed| visit(changed.offset..changed.offset + changed.length))?;
+        offset = extents.last().map_or(range.end, |last| last.offset + last.length);
     }
     Ok(())
 }
