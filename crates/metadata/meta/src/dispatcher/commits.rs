@@ -168,7 +168,7 @@ impl MetaServer {
             OnApply::Register { cs, incarnation, lost_memory, is_new } => {
                 if servers.on_registered(cx, members, hold, (cs, incarnation), is_new, outcome, fx) && lost_memory {
                     log.note(format!(
-                        "chunk server {cs} restarted after a host crash or power loss; checking all its replicas"
+                        "chunk server {cs} was last started after a crash or power loss; checking its replicas"
                     ));
                     self.suspects().on_memory_lost(cs);
                 }

@@ -19,6 +19,8 @@ use wire::jobs::Job;
 const CHECK_INTERVAL: Nanos = Nanos::from_secs(1);
 /// How long a server may be unresponsive or a chunk degraded before it is reported. Most such conditions end sooner.
 const REPORT_DELAY: Nanos = Nanos::from_secs(10);
+/// A leader whose check is this late has been frozen, and takes as long to hear from the servers again.
+const STALL: Nanos = Nanos::from_secs(3);
 /// The period over which dropped replicas are summarized in one event.
 const DROP_SUMMARY_WINDOW: Nanos = Nanos::from_secs(5);
 /// Interval for repeating the event that files cannot grow, in nanoseconds.
@@ -87,6 +89,9 @@ impl Monitor {
             let log = cx.state.events(usize::MAX);
             let history = EventHistory::from_log(log.iter().map(|event| (event.time, event.text.as_str())));
             *self = Monitor { term, history, ..Monitor::default() };
+        } else if cx.now.since(self.next) >= STALL {
+            self.next = cx.now + STALL;
+            return Vec::new();
         }
         self.next = cx.now + CHECK_INTERVAL;
         let mut batch = EventBatch { wall: cx.wall_time(), history: std::mem::take(&mut self.history), list: vec![] };

@@ -816,6 +816,16 @@ fn server_outage_is_reported_once() {
     assert_eq!(g.run_monitor(400, &[0, 1])[expected.len() + 1..], [(Kind::CsOffline, of(2))]);
 }
 
+#[test]
+fn a_leader_that_was_frozen_does_not_blame_the_servers() {
+    let mut g = Group::new();
+    g.servers();
+    let before = g.run_monitor(3, &[0, 1, 2]);
+    g.now = g.now + Nanos::from_secs(11);
+    assert_eq!(g.run_monitor(1, &[]), before);
+    assert_eq!(g.run_monitor(10, &[0, 1, 2]), before);
+}
+
 /// The scripted clients advertise no features.
 #[test]
 fn older_clients_cannot_bypass_acls_flags_or_quotas() {
