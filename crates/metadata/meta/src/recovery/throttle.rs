@@ -31,6 +31,8 @@ pub(super) struct Throttle {
     disturbed_until: Nanos,
     /// Some chunks lack replicas. Writes to them are faster than they will be once the replicas have begun to join.
     is_degraded: bool,
+    /// The number of consecutive adjustments that have found the latency too high.
+    overloads: u64,
     next: Nanos,
     /// Bytes used since the last adjustment.
     used: u64,
@@ -46,6 +48,7 @@ impl Default for Throttle {
             baselines: BTreeMap::new(),
             disturbed_until: Nanos::ZERO,
             is_degraded: false,
+            overloads: 0,
             next: Nanos::ZERO,
             used: 0,
             resyncing_servers: 0,
@@ -103,17 +106,21 @@ impl Throttle {
         if self.active && now < self.disturbed_until {
             // The effect is reported seconds later, so the steps get smaller near the target. Holding the rate there
             // keeps time estimates stable.
-            let percent = match (sum / weights) as u64 * 100 / limit {
+            let share = (sum / weights) as u64 * 100 / limit;
+            self.overloads = if share < 75 { 0 } else { self.overloads + 1 };
+            let percent = match share {
                 0..50 if used < self.total_rate() / 2 => 100,
                 0..20 => 120,
                 20..50 => 110,
                 50..75 => 100,
+                // One slow second, such as that of a checkpoint, is in several reports, and happens at any rate.
+                _ if self.overloads <= RECENT_SECS => 94,
                 75..100 => 90,
                 100.. => 75,
             };
             self.rate = (self.rate.saturating_mul(percent) / 100).max(MIN_RATE);
         } else if now >= self.disturbed_until {
-            self.rate = INITIAL_RATE;
+            (self.rate, self.overloads) = (INITIAL_RATE, 0);
         }
     }
 
@@ -167,6 +174,13 @@ mod tests {
         );
         assert_eq!(settled_rate(100, |_| 900_000), Some(MIN_RATE >> 20), "the rate never drops below the minimum");
         assert_eq!((settled_rate(100, |_| 0), settled_rate(0, |_| 5000)), (None, None));
+    }
+
+    #[test]
+    fn occasional_slow_seconds_do_not_hold_the_rate_down() {
+        let reports = std::cell::Cell::new(0);
+        let p99 = |rate| if reports.replace(reports.get() + 1) % 7 < RECENT_SECS { 9000 } else { 1000 + 2 * rate };
+        assert!(matches!(settled_rate(100, p99), Some(100..=500)));
     }
 
     #[test]
