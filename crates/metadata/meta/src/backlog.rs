@@ -1,7 +1,7 @@
 //! Holds back the messages whose cost grows with the cluster. After a change of leader, every client declares its leases
 //! and every chunk server lists its replicas at once. Heartbeats and other small messages overtake those that wait here.
 
-use crate::budget::ENTRIES_PER_UNIT;
+use crate::budget::{ENTRIES_PER_UNIT, TURN_BUDGET};
 use std::collections::{BTreeMap, VecDeque};
 use types::{NodeId, SessionId};
 use wire::{CsToMds, Msg, ToMds};
@@ -39,6 +39,11 @@ fn classify(message: &Msg, peers: usize) -> Option<(Subject, usize)> {
         Msg::CsToMds(CsToMds::Inventory { replicas, .. }) => (Subject::Inventory, replicas.len() / ENTRIES_PER_UNIT),
         _ => return None,
     })
+}
+
+/// Returns true if merely decoding the message has taken about as long as a turn should.
+pub(crate) fn is_huge(message: &Msg) -> bool {
+    matches!(message, Msg::ToMds(ToMds::Attach { held, .. }) if held.len() > ENTRIES_PER_UNIT * TURN_BUDGET)
 }
 
 /// The waiting messages, each with its cost.

@@ -56,6 +56,29 @@ impl Budgets {
     }
 }
 
+/// The periodic work of a turn.
+#[derive(Clone, Copy)]
+pub(crate) enum Routine {
+    Sweep,
+    Count,
+}
+
+/// Moves periodic work out of a turn that is long already.
+#[derive(Default)]
+pub(crate) struct Spacing {
+    pub is_long_turn: bool,
+    was_postponed: [bool; 2],
+}
+
+impl Spacing {
+    /// Never returns true twice in a row, so that nothing starves.
+    pub fn postpones(&mut self, routine: Routine) -> bool {
+        let was_postponed = &mut self.was_postponed[routine as usize];
+        *was_postponed = self.is_long_turn && !*was_postponed;
+        *was_postponed
+    }
+}
+
 /// The large collections of a former leader, which are freed a few entries at a time.
 #[derive(Default)]
 pub(crate) struct Discarded(Vec<Box<dyn Iterator<Item = ()> + Send>>);

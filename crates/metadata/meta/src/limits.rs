@@ -100,11 +100,13 @@ pub const VERIFY_RETRY_INTERVAL: Nanos = Nanos::from_millis(2_000);
 pub const DEGRADED_SCAN_BATCH: usize = 128;
 /// Number of chunks scanned per sweep for each leaving server.
 pub const LEAVING_SCAN_BATCH: usize = 64;
+/// Number of chunks per step of a full scan in a small cluster.
+pub const FULL_SCAN_BATCH_MIN: usize = 256;
 
 /// Returns the number of chunks per step of a full scan, which runs when servers have changed or usage is unbalanced.
 /// Up to two million chunks, a scan takes at most a minute.
 pub fn full_scan_batch(chunks: u64) -> usize {
-    (chunks / 1024).clamp(256, 2048) as usize
+    ((chunks / 1024) as usize).clamp(FULL_SCAN_BATCH_MIN, 2048)
 }
 
 /// Returns the number of files with suspects at which background marking pauses.

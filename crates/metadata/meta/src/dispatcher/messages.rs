@@ -32,6 +32,7 @@ impl MetaServer {
             NodeId::Client(client) if self.redirects.relay(&self.cx, client, &message, fx) => return,
             _ => {}
         }
+        self.spacing.is_long_turn |= crate::backlog::is_huge(&message);
         let peers = self.servers.len() + self.cx.state.counts().sessions as usize;
         let admitted = match self.is_leader() {
             true => self.leader.backlog.admit(from, message, peers, !self.budgets.messages.is_spent()),

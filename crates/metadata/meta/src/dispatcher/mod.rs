@@ -9,7 +9,7 @@ mod waiters;
 
 use crate::attr_caches::AttrCaches;
 use crate::backlog::Backlog;
-use crate::budget::{Budgets, Discarded};
+use crate::budget::{Budgets, Discarded, Routine, Spacing};
 use crate::capacity::Pressure;
 use crate::census::Counting;
 use crate::clients::{Attaches, Origins};
@@ -26,7 +26,7 @@ use crate::ha::Watchers;
 use crate::hold::Hold;
 use crate::joins::{JoinHandler, Joins};
 use crate::leases::Leases;
-use crate::limits::LEADER_STALL_MAX;
+use crate::limits::{FULL_SCAN_BATCH_MIN, LEADER_STALL_MAX, full_scan_batch};
 use crate::log::{OnApply, RaftLog};
 use crate::members::Members;
 use crate::namespace::Namespace;
@@ -79,6 +79,7 @@ pub struct MetaServer {
     leader: Leader,
     next_sweep: Nanos,
     budgets: Budgets,
+    spacing: Spacing,
     /// When to continue the work that the last turn had no budget for.
     resume_at: Nanos,
     discarded: Discarded,
@@ -158,6 +159,7 @@ impl MetaServer {
             leader: Leader::default(),
             next_sweep: now,
             budgets: Budgets::new(cx.options.turn_budget),
+            spacing: Spacing::default(),
             resume_at: Nanos::NEVER,
             discarded: Discarded::default(),
             log,
@@ -235,7 +237,12 @@ impl MetaServer {
     /// Writes events about changes in the cluster if this server is the leader. The host process calls this after each
     /// loop iteration. Returns true if it proposed an event, which the next iteration sends.
     pub fn report_events(&mut self, now: Nanos) -> bool {
+        let postpones = self.spacing.postpones(Routine::Count);
+        self.spacing.is_long_turn = false;
         if !self.is_leader() {
+            return false;
+        } else if postpones {
+            self.resume_at = self.cx.now + Nanos(1);
             return false;
         }
         self.recovery.count_jobs(&self.cx, &self.servers);
@@ -294,7 +301,7 @@ impl MetaServer {
         }
     }
 
-    fn handle_time(&mut self, fx: &mut Effects) {
+    fn handle_time(&mut self, may_sweep: bool, fx: &mut Effects) {
         if self.log.is_stopping() {
             return;
         }
@@ -307,7 +314,8 @@ impl MetaServer {
             self.log.note(format!("the leader has not run for {} s", stall.as_millis() / 1000));
             self.log.raise_term(self.cx.term().0 + 1);
             self.drive_consensus(fx);
-        } else if self.is_leader() && self.cx.now >= self.next_sweep {
+        } else if self.is_leader() && self.cx.now >= self.next_sweep && may_sweep {
+            self.spacing.is_long_turn |= full_scan_batch(self.cx.state.counts().chunks) > FULL_SCAN_BATCH_MIN;
             self.next_sweep = self.cx.now + SWEEP_INTERVAL;
             self.sweep(fx);
         }
@@ -418,8 +426,11 @@ impl Node for MetaServer {
         if self.servers.take_address_news() {
             self.clients().notify_all(fx);
         }
-        self.resume(fx);
-        self.handle_time(fx);
+        let postpones = self.spacing.postpones(Routine::Sweep);
+        if !postpones {
+            self.resume(fx);
+        }
+        self.handle_time(!postpones, fx);
         self.log.step_snapshot(&mut self.cx, fx);
         // A commit may unblock waiters. Serve them now, because the next input may be a long time away.
         for _ in 0..4 {
@@ -441,7 +452,7 @@ impl Node for MetaServer {
         }
         self.log.flush_notes(fx);
         self.leader.routes.divert(fx);
-        let has_work = self.budgets.is_any_spent() || self.leader.takeovers.has_new();
+        let has_work = postpones || self.budgets.is_any_spent() || self.leader.takeovers.has_new();
         self.resume_at = if has_work { self.cx.now + Nanos(1) } else { Nanos::NEVER };
         self.budgets = Budgets::new(self.cx.options.turn_budget);
     }

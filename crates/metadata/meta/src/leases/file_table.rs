@@ -115,7 +115,7 @@ impl FileTable {
 
     /// Returns the session's leases, oldest first.
     pub fn leases_of(&self, session: SessionId) -> impl Iterator<Item = (LeaseEpoch, InodeId)> {
-        self.by_session.get(&session).into_iter().flatten().copied()
+        self.leases_from(session, Default::default())
     }
     /// Like [`Self::leases_of`], but starts at `first`.
     pub fn leases_from(

@@ -1,7 +1,7 @@
 //! The last record of each chunk, where it is known to be on all members. A holder needs it to continue the chunk.
 
 use crate::budget::{Budget, ENTRIES_PER_UNIT};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use types::{ChunkId, InodeId, Seq};
 
@@ -14,7 +14,7 @@ pub(super) struct LastRecords {
     /// A file with more than a few entries is forgotten by moving on to its next generation.
     generations: BTreeMap<InodeId, u32>,
     /// The earlier generations that still have entries.
-    outdated: Vec<(InodeId, u32)>,
+    outdated: BTreeSet<(InodeId, u32)>,
 }
 
 fn all_of((ino, generation): (InodeId, u32)) -> RangeInclusive<Key> {
@@ -46,7 +46,7 @@ impl LastRecords {
         let current = (ino, self.generation(ino));
         if self.remove_some(current, ENTRIES_PER_UNIT) == ENTRIES_PER_UNIT {
             self.generations.insert(ino, current.1 + 1);
-            self.outdated.push(current);
+            self.outdated.insert(current);
         }
     }
 
@@ -55,9 +55,16 @@ impl LastRecords {
     }
 
     pub fn free_outdated(&mut self, budget: &mut Budget) {
-        while let Some(generation) = self.outdated.last().copied().filter(|_| !budget.is_spent()) {
+        while let Some(generation @ (ino, _)) = self.outdated.first().copied().filter(|_| !budget.is_spent()) {
             let removed = self.remove_some(generation, budget.left());
-            self.outdated.truncate(self.outdated.len() - usize::from(removed < budget.left()));
+            if removed < budget.left() {
+                self.outdated.pop_first();
+                let has_entries =
+                    self.entries.range((ino, 0, ChunkId::NONE)..).next().is_some_and(|(key, _)| key.0 == ino);
+                if !has_entries && self.outdated.first().is_none_or(|(next, _)| *next != ino) {
+                    self.generations.remove(&ino);
+                }
+            }
             budget.charge(removed);
         }
     }
@@ -83,5 +90,9 @@ mod tests {
         (0..3).for_each(|_| lasts.free_outdated(&mut Budget::new(TURN_BUDGET)));
         assert_eq!((lasts.entries.len(), lasts.outdated.len()), (1, 0));
         assert_eq!(lasts.get(ino, ChunkId(chunks.end - 1)), Some(Seq(2)));
+        chunks.for_each(|chunk| lasts.insert(ino, ChunkId(chunk), Seq(1)));
+        lasts.remove_file(ino);
+        (0..3).for_each(|_| lasts.free_outdated(&mut Budget::new(TURN_BUDGET)));
+        assert_eq!((lasts.entries.len(), lasts.generations.len()), (0, 0));
     }
 }

@@ -8,7 +8,7 @@ use super::trim::Surplus;
 use crate::budget::TURN_BUDGET;
 use crate::context::Context;
 use crate::leases::Leases;
-use crate::limits::{DEGRADED_SCAN_BATCH, LEAVING_SCAN_BATCH, full_scan_batch, takeovers_max};
+use crate::limits::{DEGRADED_SCAN_BATCH, FULL_SCAN_BATCH_MIN, LEAVING_SCAN_BATCH, full_scan_batch, takeovers_max};
 use crate::log::RaftLog;
 use crate::servers::ChunkServers;
 use crate::takeovers::Takeovers;
@@ -256,7 +256,9 @@ impl Planner<'_> {
             }
             (scan.running, scan.found, scan.at) = (true, false, ChunkId::default());
         }
-        let batch = full_scan_batch(self.cx.state.counts().chunks);
+        // Many transfers take most of a sweep.
+        let is_busy = draft.transfers.len() + self.takeovers.running_or_queued() >= FEW_JOINS;
+        let batch = if is_busy { FULL_SCAN_BATCH_MIN } else { full_scan_batch(self.cx.state.counts().chunks) };
         let chunks: Vec<ChunkId> = self.cx.state.chunks_after(scan.at).take(batch).collect();
         let mut passed_over = 0;
         for &chunk in &chunks {
