@@ -86,14 +86,19 @@ fn verify_record(
     if item.bad.contains(&true) {
         item.fault = Some(format!("payload of record {number} does not match its checksums"));
     }
-    for ((unit, _), (loc, crcs)) in ext.redirects.iter().zip(&units) {
-        if !disk.geo().is_valid_extent(*loc, BLOCKS_PER_UNIT, disk.segments()) {
-            item.fault = Some(format!("record {number} refers to a location outside the data area"));
-            break;
+    let is_valid = |loc: u64| disk.geo().is_valid_extent(loc, BLOCKS_PER_UNIT, disk.segments());
+    let valid = ext.redirects.iter().zip(&units).take_while(|(_, (loc, _))| is_valid(*loc));
+    let valid = Vec::from_iter(valid.map(|((unit, _), (loc, crcs))| (*unit, disk.block_at(*loc), crcs)));
+    if valid.len() < ext.redirects.len().min(units.len()) {
+        item.fault = Some(format!("record {number} refers to a location outside the data area"));
+    }
+    for run in valid.chunk_by(|(_, (file, offset), _), (_, next, _)| *next == (*file, offset + u64::from(UNIT))) {
+        let (file, offset) = run[0].1;
+        let data = dir.read(file, offset, run.len() * UNIT as usize)?;
+        for ((unit, _, crcs), data) in run.iter().zip(data.chunks(UNIT as usize)) {
+            let blocks = (unit * BLOCKS_PER_UNIT..).zip(bad_blocks(data, crcs));
+            item.stale.extend(blocks.filter_map(|(block, is_bad)| is_bad.then_some(block)));
         }
-        let (file, offset) = disk.block_at(*loc);
-        let bad = bad_blocks(&dir.read(file, offset, UNIT as usize)?, crcs);
-        item.stale.extend((unit * BLOCKS_PER_UNIT..).zip(bad).filter_map(|(block, is_bad)| is_bad.then_some(block)));
     }
     Ok(item)
 }
