@@ -104,8 +104,11 @@ impl Hosts {
         self.await_resources(20 * S)
     }
 
-    /// Waits until the resources run again.
+    /// Waits until all managers and resources run again. The resources of a manager that has ended are still being stopped.
     pub fn finish_managers(&mut self) -> Result<(), String> {
+        self.run_until("all managers to run", ENDING_LIMIT, |hosts| {
+            hosts.guards.iter().all(|guard| hosts.world.is_up(guard.worker))
+        })?;
         self.await_resources(ENDING_LIMIT)
     }
 }

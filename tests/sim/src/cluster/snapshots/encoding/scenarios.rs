@@ -15,9 +15,10 @@ use crate::system::System;
 use crate::world::{MS, S};
 use disasters::{Later, given_up, nearly_full, restored};
 use meta_state::StripeRecord;
-use types::{ChunkId, Encoding, Scheme};
+use types::{ChunkId, Encoding, LayoutChange, Scheme};
 use wire::names::MetaOp;
 use wire::stripes::{BuildProgress, StripeMsg, Task};
+use wire::versions::VersionMsg;
 use wire::{FromMds, Msg, ToMds};
 
 const SCHEME: Scheme = Scheme { data: 2, parity: 2 };
@@ -26,6 +27,7 @@ const SCHEME: Scheme = Scheme { data: 2, parity: 2 };
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         ("write-during-build", "a chunk is written after its shards were built", write_during_build as Script),
+        ("join-during-build", "a chunk gets a new replica after its shards were built", join_during_build),
         ("unaware-writer", "a writer that cannot hear the leader has a first record in flight", unaware_writer),
         ("frozen-writer", "a writer's chunk is converted while it is frozen with a write in flight", frozen_writer),
         ("unanswered-sharer", "a shared writer's reply or request is lost before a conversion", unanswered_sharer),
@@ -204,6 +206,34 @@ fn write_during_build(mutant: Option<&str>) -> Result<(), String> {
     run.await_held(is_parity_order)?;
     run.write(GATEWAY, FILE, 0)?;
     run.release(orders);
+    run.convert()?;
+    run.finish()
+}
+
+/// The conversion fails, and must not fence the join.
+fn join_during_build(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_chunk(mutant)?;
+    let (ino, servers) = (run.ino(FILE), run.world.slots_of(Role::Cs));
+    let view = |run: &mut Run| {
+        let state = run.state().ok()?;
+        Some(state.chunk(state.chunk_at(ino, 0)?)?.view)
+    };
+    let replies = run.hold(|m| is_built(m.msg));
+    run.request_conversion(&[FILE], 1);
+    run.await_held(is_built)?;
+    let fetches =
+        run.hold(move |m| servers.contains(&m.from) && servers.contains(&m.to) && stripe_message(m.msg).is_none());
+    let change = LayoutChange { replicas: Some((4, 2)), ..LayoutChange::default() };
+    run.administer(MetaOp::SetLayout { ino, change })?;
+    let is_joining = run.run_until(10 * S, |run| view(run).is_some_and(|view| view.joiner.is_some()))?;
+    ensure(is_joining, "scenario precondition failed: no replica is joining")?;
+    let is_promise =
+        |message: &Msg| matches!(message, Msg::Version(inner) if matches!(**inner, VersionMsg::Settle { .. }));
+    let promises = run.hold(move |m| is_promise(m.msg));
+    run.release(replies);
+    run.run_for(S)?;
+    ensure(run.world.release(true, |_, _, message| is_promise(message)) == 0, "the join was fenced")?;
+    [promises, fetches].into_iter().for_each(|rule| run.release(rule));
     run.convert()?;
     run.finish()
 }
