@@ -13,6 +13,11 @@ const MMAP_THRESHOLD: i32 = 4 << 20;
 /// The heap grows in steps of this many bytes.
 const HEAP_GROWTH: i32 = 1 << 20;
 
+/// Whether the user has asked glibc to retain nothing. The resident size then follows the memory in use, at the cost of speed.
+fn is_retention_off() -> bool {
+    std::env::var_os("MALLOC_TRIM_THRESHOLD_").is_some_and(|bytes| bytes == "0")
+}
+
 /// Configures glibc to retain freed memory. This affects the whole process, so call it once at the start of a daemon or
 /// benchmark, and never from a library.
 ///
@@ -20,6 +25,9 @@ const HEAP_GROWTH: i32 = 1 << 20;
 /// more than a few payloads then incurs page faults: a 4 KiB echo at queue depth 64 takes 4.4 µs of CPU instead of 1.7
 /// µs.
 pub fn keep_freed_memory() {
+    if is_retention_off() {
+        return;
+    }
     #[cfg(target_env = "gnu")]
     for (what, value) in [
         (libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD),
@@ -95,14 +103,16 @@ pub fn allocated_bytes() -> usize {
 pub fn spawn_trim_thread() -> io::Result<()> {
     #[cfg(target_env = "gnu")]
     std::thread::Builder::new().name("memory".into()).spawn(|| {
-        let (mut baseline, mut polls) = (0, 0);
+        let (mut baseline, mut polls, retains_nothing) = (0, 0, is_retention_off());
         loop {
             let used = crate::clock::process_cpu();
             std::thread::sleep(POLL_INTERVAL);
             let now = resident_bytes();
             baseline = baseline.min(now);
             polls += 1;
-            if now >= baseline + TRIM_THRESHOLD as usize || polls >= POLLS_PER_TRIM {
+            if retains_nothing {
+                unlocked(trim_all);
+            } else if now >= baseline + TRIM_THRESHOLD as usize || polls >= POLLS_PER_TRIM {
                 if polls >= POLLS_PER_TRIM && crate::clock::process_cpu().since(used) < IDLE_CPU_TIME {
                     unlocked(trim_all)
                 } else {

@@ -2,7 +2,7 @@
 # part of it. $SERVICES lists the services that the host runs.
 set -Eeuo pipefail
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
-export PATH=/usr/sbin:/usr/bin:/sbin:/bin PSTORAGE_FIND_BY=list PSTORAGE_NO_WATCHDOG=1
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin PSTORAGE_FIND_BY=list PSTORAGE_NO_WATCHDOG=1 MALLOC_TRIM_THRESHOLD_=0
 unset PSTORAGE_CONFIG PSTORAGE_NAME
 MOUNT=/mnt/soak
 

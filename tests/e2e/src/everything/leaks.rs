@@ -6,18 +6,30 @@ use super::status::{self, items};
 use anyhow::{Context, Result, ensure};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use testkit::procfs;
 
-/// A process is checked if it has this many samples.
+/// A process counts in a third of the rounds if it has this many samples there.
 const MIN_SAMPLES: usize = 9;
-/// Memory may grow by a tenth and this much, because allocators and caches keep their peak.
+/// Memory may grow by a tenth and this much, because buffers fill and empty.
 const MEMORY_SLACK_KIB: u64 = 4096;
 /// Connections come and go with the placement of replicas.
 const DESCRIPTOR_SLACK: u64 = 8;
 
-/// The anonymous memory in KiB and the number of descriptors of each process, while the cluster is recovered.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    round: usize,
+    /// Anonymous memory in KiB. The hosts' allocators retain no freed memory.
+    memory: u64,
+    descriptors: u64,
+}
+
+/// The samples of each process by its kind, taken while the cluster is recovered.
 #[derive(Default)]
-pub struct Usage(BTreeMap<(usize, String, Pid), Vec<[u64; 2]>>);
+pub struct Usage {
+    kinds: BTreeMap<String, BTreeMap<(usize, Pid), Vec<Sample>>>,
+    rounds: usize,
+}
 
 impl Usage {
     pub fn sample(&mut self, site: &Site) -> Result<()> {
@@ -25,43 +37,52 @@ impl Usage {
             for process in site.processes(host)?.into_iter().filter(|process| process.is_product) {
                 let descriptors = std::fs::read_dir(format!("/proc/{}/fd", process.pid)).map(Iterator::count);
                 if let (Some(memory), Ok(descriptors)) = (procfs::memory(process.pid, "RssAnon"), descriptors) {
-                    self.0.entry((host, process.kind, process.pid)).or_default().push([memory, descriptors as u64]);
+                    let sample = Sample { round: self.rounds, memory, descriptors: descriptors as u64 };
+                    self.kinds.entry(process.kind).or_default().entry((host, process.pid)).or_default().push(sample);
                 }
             }
         }
+        self.rounds += 1;
         Ok(())
     }
 
-    /// Compares the medians of the first and the last third of each process's samples. Returns the number of processes.
+    /// Compares each process in the last third of the rounds with the largest of its kind in the first third. Its own past would
+    /// not do, because it may have just started then, or have become a leader since. Returns the number of processes.
     pub fn check(&self, site: &Site) -> usize {
-        let long_lived = Vec::from_iter(self.0.iter().filter(|(_, samples)| samples.len() >= MIN_SAMPLES));
-        for ((host, kind, _), samples) in &long_lived {
-            let third = samples.len() / 3;
-            let ([memory, descriptors], [last_memory, last_descriptors]) =
-                (medians(&samples[..third]), medians(&samples[samples.len() - third..]));
-            let text = format!(
-                "{kind} on host{host} went from {memory} to {last_memory} KiB, and from {descriptors} to \
-                 {last_descriptors} descriptors, in {} samples",
-                samples.len()
-            );
-            if last_memory > memory + memory / 10 + MEMORY_SLACK_KIB
-                || last_descriptors > descriptors + DESCRIPTOR_SLACK
-            {
-                site.monitor.report(format!("{text}: {samples:?}"));
-            } else if *host == SPARED_HOST {
-                site.monitor.log(&text);
+        let (third, mut checked) = (self.rounds / 3, 0);
+        for (kind, processes) in &self.kinds {
+            let early = Vec::from_iter(processes.values().map(|samples| within(samples, 0..third)));
+            let memory = early.iter().filter_map(|samples| median(samples, |sample| sample.memory)).max();
+            let descriptors = early.iter().flatten().map(|sample| sample.descriptors).max();
+            for ((host, _), samples) in processes {
+                let late = within(samples, self.rounds - third..self.rounds);
+                let last = median(&late, |sample| sample.memory).zip(median(&late, |sample| sample.descriptors));
+                let Some(((memory, descriptors), last)) = memory.zip(descriptors).zip(last) else { continue };
+                let text = format!(
+                    "{kind} on host{host} has {} KiB and {} descriptors, where its kind had {memory} and {descriptors}",
+                    last.0, last.1
+                );
+                let history = Vec::from_iter(samples.iter().map(|sample| (sample.memory, sample.descriptors)));
+                if last.0 > memory + memory / 10 + MEMORY_SLACK_KIB || last.1 > descriptors + DESCRIPTOR_SLACK {
+                    site.monitor.report(format!("{text}: {history:?}"));
+                } else if *host == SPARED_HOST {
+                    site.monitor.log(&format!("{text}: {history:?}"));
+                }
+                checked += 1;
             }
         }
-        long_lived.len()
+        checked
     }
 }
 
-fn medians(samples: &[[u64; 2]]) -> [u64; 2] {
-    [0, 1].map(|index| {
-        let mut values = Vec::from_iter(samples.iter().map(|sample| sample[index]));
-        values.sort();
-        values[values.len() / 2]
-    })
+fn within(samples: &[Sample], rounds: Range<usize>) -> Vec<Sample> {
+    samples.iter().copied().filter(|sample| rounds.contains(&sample.round)).collect()
+}
+
+fn median(samples: &[Sample], value: impl Fn(&Sample) -> u64) -> Option<u64> {
+    let mut values = Vec::from_iter(samples.iter().map(value));
+    values.sort();
+    (values.len() >= MIN_SAMPLES).then(|| values[values.len() / 2])
 }
 
 /// Deletes all data, and waits until the servers have freed its space.
