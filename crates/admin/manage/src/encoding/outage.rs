@@ -14,7 +14,7 @@ use types::CsId;
 use wire::status::{CsReport, CsState};
 use wire::stripes::StripeLocation;
 
-/// After this long, the stripes that have not been found are judged by the number of hosts.
+/// After this long, the stripes that have not been found are judged by the number of hosts or disks.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 const REMEDY: &str = "Start the servers that are down, end the maintenance of others, or wait for `pstorage jobs wait`; to \
                       accept the outage, use `pstorage maintenance --force`";
@@ -36,10 +36,12 @@ pub(crate) fn check_stop(link: &mut Link, status: &EncodingStatus, servers: &[Cs
         spare_max: if status.shards_to_rebuild > 0 || status.is_counting { survives } else { usize::MAX },
     };
     let (mut leader, started, mut left) = (Leader::of(link)?, Instant::now(), stripe_count(status));
+    let mut has_disk_domain = false;
     let root = Location { path: "/", inode: None }.entry(link)?;
     tree::walk(link, root, |_, entries| {
         for file in leader.file_encodings(&tree::inodes(entries), None)?.iter().filter(|file| file.encoded > 0) {
             left = left.saturating_sub(file.encoded.into());
+            has_disk_domain |= file.layout.domain == 0;
             let is_safe = file.layout.domain > 0 && hosts <= survives;
             if !is_safe && leader.stripes(file.ino)?.iter().any(|stripe| outage.breaks(stripe)) {
                 let path = entries.iter().find(|entry| entry.ino == file.ino).map_or("?", |entry| &entry.path);
@@ -55,10 +57,12 @@ pub(crate) fn check_stop(link: &mut Link, status: &EncodingStatus, servers: &[Cs
             ControlFlow::Continue(())
         })
     })?;
+    // With `failure-domain=disk`, one host may have several shards of a stripe.
+    let (lost, unit) = if has_disk_domain { (stopped.len(), "disk") } else { (hosts, "host") };
     ensure_as!(
         InUse,
-        left == 0 || hosts <= survives || !stopped.iter().any(|server| ids.contains(&server.id)),
-        "stopping these chunk servers may make erasure-coded chunks unreadable: {hosts} more host(s) would be down, and the \
+        left == 0 || lost <= survives || !stopped.iter().any(|server| ids.contains(&server.id)),
+        "stopping these chunk servers may make erasure-coded chunks unreadable: {lost} more {unit}(s) would be down, and the \
          weakest stripe survives {survives}. {REMEDY}"
     );
     Ok(())
