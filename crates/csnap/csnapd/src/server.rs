@@ -25,7 +25,6 @@ use daemon::{logging, notify};
 use gateway::Storage;
 use net::{Loop, SignalFlag};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::mm::{MlockAllFlags, mlockall};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -98,6 +97,7 @@ pub fn serve(at: &ClusterSpec, options: &ServerOptions) -> Result<()> {
     };
     let stop = SignalFlag::install().context("failed to install signal handlers")?;
     lock_memory();
+    host::allocator::spawn_trim_thread().context("failed to start a thread")?;
     notify::ready(&format!("standing by for store {store}"));
     let mut standby = Standby { store, file: file.ino, shared, storage, leader, membership, channel, stop };
     if let Some((process, active)) = standby.wait()? {
@@ -116,7 +116,7 @@ pub fn serve(at: &ClusterSpec, options: &ServerOptions) -> Result<()> {
 /// users than root could lock too little.
 fn lock_memory() {
     if rustix::process::geteuid().is_root()
-        && let Err(e) = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
+        && let Err(e) = host::allocator::lock_memory()
     {
         tracing::warn!("cannot lock the server's memory: {e}");
     }

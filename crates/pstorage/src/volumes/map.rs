@@ -7,7 +7,6 @@ use blockdev::{Config, Driver, Mapped, Mapping, State, Target};
 use connect::cluster::ClusterSpec;
 use connect::snapshots::manage;
 use daemon::notify;
-use rustix::mm::{MlockAllFlags, mlockall};
 use serde_json::json;
 use std::time::Duration;
 use terminal::table::{Cell, Table};
@@ -110,7 +109,7 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
         }
     };
     // The kernel writes dirty pages back through this process, so it must not be paged out.
-    if let Err(e) = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT) {
+    if let Err(e) = host::allocator::lock_memory() {
         tracing::warn!("failed to lock memory: {e}; the device may stall under memory pressure");
     }
     let options = a.gateway.options();

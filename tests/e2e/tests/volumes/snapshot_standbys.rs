@@ -39,6 +39,8 @@ fn a_store_has_two_standbys_and_another_node_replaces_one_that_goes() -> Result<
     let group = format!("csnap/{}", status["stores"][0]["id"].as_str().context("no store")?);
     let first = three_servers(&c, &group, "")?;
     let active = ActiveServer::find(&c, "disk", 0, 3)?;
+    let threads = c.sh(&format!("cat /proc/{}/task/*/comm", active.pid))?;
+    assert!(threads.lines().any(|name| name == "memory"), "no thread returns freed memory: {threads}");
 
     c.stop(&active.node)?;
     let second = three_servers(&c, &group, &active.node)?;
