@@ -13,6 +13,8 @@ use wire::server::REPLICA_OVERHEAD_BYTES;
 const SCAN_PAUSE: Nanos = Nanos::from_millis(500);
 /// The most chunks in one step of a scan while there are repairs.
 const REPAIR_BATCH_MAX: usize = 768;
+/// From this share of data, in millionths, replicas count as having no holes. The servers' figures lag.
+const DENSE: u128 = 750_000;
 /// The window over which the rate is averaged.
 const RATE_WINDOW: Nanos = Nanos::from_secs(120);
 /// Minimum observation time before a rate is reported.
@@ -106,6 +108,8 @@ struct Scan {
     /// The last chunk scanned, and the work found so far.
     at: ChunkId,
     found: BTreeMap<Job, Remaining>,
+    /// The bytes that the scanned replicas on running servers would have without holes.
+    span: u64,
     next: Nanos,
     /// Number of scans completed since the last change. The first of them may have started before the change.
     ended: u8,
@@ -118,6 +122,8 @@ pub(crate) struct Jobs {
     /// One for each [`Scope`].
     scans: [Scan; 2],
     priority_moves: bool,
+    /// The share of data in the replicas, in millionths, if they have many holes. The counts include those.
+    density: Option<u64>,
 }
 
 impl Jobs {
@@ -151,7 +157,14 @@ impl Jobs {
             return Vec::new();
         }
         let idle = Progress::default();
-        let report = |job: Job| self.open.get(&job).unwrap_or(&idle).report(job, cx.is_paused(job));
+        let report = |job: Job| {
+            let report = self.open.get(&job).unwrap_or(&idle).report(job, cx.is_paused(job));
+            let Some(density) = self.density.filter(|_| !matches!(job, Job::Balance | Job::Scrub)) else {
+                return report;
+            };
+            let scale = |bytes: u64| (u128::from(bytes) * u128::from(density)).div_ceil(1_000_000) as u64;
+            JobReport { bytes: scale(report.bytes), rate: scale(report.rate), ..report }
+        };
         Job::ALL.into_iter().map(report).filter(|r| r.paused || r.is_open()).collect()
     }
 
@@ -170,7 +183,7 @@ impl Jobs {
                 Scope::All if any || scan.at.is_some() => cx.state.chunks_after(scan.at).take(batch).collect(),
                 Scope::All => Vec::new(),
             };
-            chunks.iter().for_each(|chunk| count_chunk(cx, servers, scope, *chunk, &mut scan.found));
+            chunks.iter().for_each(|chunk| count_chunk(cx, servers, scope, *chunk, scan));
             let last = chunks.get(batch - 1).copied();
             (scan.at, scan.next) = last.map_or((ChunkId::NONE, now + SCAN_PAUSE), |last| (last, now + TICK));
             if last.is_none() {
@@ -184,6 +197,11 @@ impl Jobs {
         let mut found = std::mem::take(&mut scan.found);
         scan.ended = scan.ended.saturating_add(1);
         if scope == Scope::All {
+            let running = servers.iter().filter(|(cs, _)| servers.is_running(cx, **cs));
+            let allocated: u128 = running.map(|(_, server)| u128::from(server.space.allocated)).sum();
+            if let Some(density) = (allocated * 1_000_000).checked_div(std::mem::take(&mut scan.span).into()) {
+                self.density = (1..DENSE).contains(&density).then_some(density as u64);
+            }
             // Many chunks are candidates for balancing, but only the total deficit has to move.
             found
                 .entry(Job::Balance)
@@ -220,17 +238,20 @@ fn chunks_to_repair(cx: &Context, servers: &ChunkServers, after: ChunkId, count:
     chunks.into_iter().take(count).collect()
 }
 
-/// Adds the work of a scope's jobs that one chunk needs to `found`.
+/// Adds the work of a scope's jobs that one chunk needs to a scan.
 fn count_chunk(
     cx: &Context,
     servers: &ChunkServers,
     scope: Scope,
     chunk: ChunkId,
-    found: &mut BTreeMap<Job, Remaining>,
+    Scan { found, span, .. }: &mut Scan,
 ) {
     let Some(record) = cx.state.chunk(chunk) else { return };
     let (placing, rule) = (servers.placing(cx), cx.rule_of(chunk));
     let size = placing.replica_bytes(chunk);
+    if scope == Scope::All {
+        *span += size * record.view.members.iter().filter(|m| servers.is_running(cx, m.cs)).count() as u64;
+    }
     let filling = record.view.joiner.and_then(|j| servers.get(j.cs)?.resyncing.iter().find(|f| f.0 == chunk));
     let mut copied = filling.map_or(0, |f| f.1);
     let mut add = |job: Job, stuck: bool| {
