@@ -1,7 +1,7 @@
 //! Copies a volume into a disk image.
 
-use crate::image;
 use crate::pipeline::{PIECE, Pipeline, nonzero_runs};
+use crate::{image, sparse};
 use anyhow::{Context, Result};
 use block::Access;
 use connect::cluster::ClusterSpec;
@@ -131,7 +131,7 @@ pub fn export(
         observer.note(&format!("volume `{name}` is in use by {}, so the image may be inconsistent", users.join(", ")));
     }
     let is_closed = |e: &io::Error| options.open_stream.is_some() && e.kind() == io::ErrorKind::BrokenPipe;
-    match write_image(link, &file, path, options, observer) {
+    match write_image(at, link, &file, path, options, observer) {
         Err(e) if e.downcast_ref().is_some_and(is_closed) => {}
         result => result.with_context(|| format!("cannot export volume `{name}` to `{}`", path.display()))?,
     }
@@ -139,6 +139,7 @@ pub fn export(
 }
 
 fn write_image(
+    at: &ClusterSpec,
     link: Link,
     file: &VolumeFile,
     path: &Path,
@@ -158,6 +159,10 @@ fn write_image(
             volume.close()?
         }
         (_, None) => bail_as!(InvalidInput, "a {format} image must be written to a regular file"),
+        (Format::Qcow2, Some((temporary, _))) if size > sparse::LONG_HOLE => {
+            let second_link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("export {}", file.name))?;
+            sparse::export((storage, second_link), file, temporary, observer)?.into_link()
+        }
         (_, Some((temporary, _))) => {
             let (name, uri) = (format.to_string(), image::uri(&file.name));
             let mut arguments = ["-f", "raw", "-O", &name].map(OsStr::new).to_vec();
@@ -166,8 +171,7 @@ fn write_image(
                 arguments.extend(["-o", "force_size=on"].map(OsStr::new));
             }
             arguments.extend([uri.as_ref(), temporary.as_os_str()]);
-            let config = nbd::Config { exports: [file.name.clone()].into(), read_only: true, ..nbd::Config::default() };
-            image::convert(storage, config, &arguments, observer)?.into_link()
+            image::convert(storage, image::read_only(&file.name), &arguments, observer)?.into_link()
         }
     };
     link.close()?;

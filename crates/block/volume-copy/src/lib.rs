@@ -5,6 +5,7 @@ mod export;
 mod image;
 mod import;
 pub mod pipeline;
+mod sparse;
 
 pub use export::{ExportOptions, export};
 pub use import::{ImportOptions, Imported, import};

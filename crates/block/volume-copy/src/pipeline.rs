@@ -64,12 +64,7 @@ impl<'a> Pipeline<'a> {
         mut visit: impl FnMut(u64, Bytes) -> Result<()>,
     ) -> Result<()> {
         while !rest.is_empty() {
-            let Reply::Extents(extents) =
-                self.run(Request::Extents { offset: rest.start, length: rest.end - rest.start })?
-            else {
-                bail!("unexpected reply from the cluster: expected extents");
-            };
-            for extent in extents {
+            for extent in self.extents(rest.clone())? {
                 rest.start = extent.offset + extent.length;
                 if extent.allocated {
                     self.read(extent.offset..rest.start, &mut visit)?;
@@ -77,6 +72,14 @@ impl<'a> Pipeline<'a> {
             }
         }
         self.finish_reads(&mut visit)
+    }
+
+    /// Returns the first extents of a range.
+    pub fn extents(&self, range: Range<u64>) -> Result<Vec<block::Extent>> {
+        match self.run(Request::Extents { offset: range.start, length: range.end - range.start })? {
+            Reply::Extents(extents) => Ok(extents),
+            _ => bail!("unexpected reply from the cluster: expected extents"),
+        }
     }
 
     /// Runs one request beside those in flight.

@@ -7,6 +7,7 @@ use connect::cluster::ClusterSpec;
 use connect::find::DiscoveryMethod;
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::{ClusterStorage, Volume};
+use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use testkit::manual_cluster::ManualCluster;
 
@@ -71,6 +72,12 @@ fn holes_are_skipped_in_a_few_requests() -> Result<()> {
     let volume = open(&c, "v")?;
     OFFSETS.into_iter().try_for_each(|offset| volume.write_at(offset, vec![7; 4096]))?;
     assert_eq!(map(&volume)?, OFFSETS);
+    let image: Value = serde_json::from_str(
+        &c.sh("pstorage volume export v a,b.qcow2 >/dev/null; qemu-img map --output json a,b.qcow2")?,
+    )?;
+    let stored = image.as_array().into_iter().flatten().filter(|extent| extent["data"] == true);
+    assert_eq!(Vec::from_iter(stored.filter_map(|extent| extent["start"].as_u64())), OFFSETS);
+    OFFSETS.iter().try_for_each(|offset| c.sh(&format!("qemu-io -c 'read -P 7 {offset} 4k' a,b.qcow2")).map(drop))?;
     volume.discard(4 << 30, PIB - (5 << 30))?;
     assert_eq!(map(&volume)?, [OFFSETS[0], OFFSETS[2]]);
     volume.discard(0, PIB)?;
@@ -99,5 +106,22 @@ fn the_holes_of_snapshots_and_clones_are_skipped_and_need_no_chunks() -> Result<
     assert_eq!(map(&open_with(&c, "top@after", Access::ReadOnly)?)?, all);
     assert!(c.ok("volume diff top@before top@after --json")?.contains(&OFFSETS[1].to_string()));
     assert_eq!(c.json("status")?["report"]["chunks"], 6 + 2, "the discard needs two chunks, over those of the bases");
+    Ok(())
+}
+
+#[test]
+fn a_repair_does_not_count_holes_as_data() -> Result<()> {
+    let mut c = cluster("sparse-repair", 1, 3, "2:1")?;
+    c.sh("pstorage volume create v --size 1G; pstorage jobs pause release replicate")?;
+    let volume = open(&c, "v")?;
+    (0..16).try_for_each(|n| volume.write_at(n * 64 * MIB as u64, vec![7; 4096]))?;
+    volume.close()?.close()?;
+    let lost = c.id("cs1")?;
+    c.kill("cs1")?;
+    c.ok(&format!("rm-cs {lost}"))?;
+    c.wait_status("a job with less than one chunk of data", |status| {
+        let jobs = status["report"]["jobs"].as_array().into_iter().flatten();
+        jobs.filter(|job| job["copies"].as_u64() > Some(1)).any(|job| job["bytes"].as_u64() < Some(64 << 20))
+    })?;
     Ok(())
 }
