@@ -45,6 +45,9 @@ fn one_survivor_recovers_a_lost_quorum() -> Result<()> {
     let mut c = cluster("recover")?;
     c.create(3, 2, "2:1")?;
     c.put("/known", &pattern(1, MIB))?;
+    // The other two are a quorum without it.
+    let committed = c.applied_by(1)?.max(c.applied_by(2)?);
+    wait_until("the survivor to have the file", TIMEOUT, || c.applied_by(3).is_ok_and(|applied| applied >= committed))?;
     c.stop("mds3")?;
     c.refused("metadata recover -r mds3", "still has working metadata servers")?;
     c.put("/missed", &pattern(2, MIB))?;
