@@ -52,16 +52,16 @@ fn a_busy_writer_has_the_chunks_repaired_that_it_does_not_use() -> Result<()> {
 const PIB: u64 = 1 << 50;
 const OFFSETS: [u64; 3] = [3 << 30, 1 << 45, PIB - (1 << 20)];
 
-/// Returns where the data of a volume of 1 PiB starts.
-fn map(volume: &Volume) -> Result<Vec<u64>> {
+/// Returns where the data of a volume of 1 PiB starts. Fails if that takes more than this many requests.
+fn map(volume: &Volume, requests: usize) -> Result<Vec<u64>> {
     let (mut at, mut allocated) = (0, Vec::new());
-    for _ in 0..20 {
+    for _ in 0..requests {
         for extent in if at < PIB { volume.extents(at, PIB - at)? } else { Vec::new() } {
             at = extent.offset + extent.length;
             allocated.extend(extent.allocated.then_some(extent.offset));
         }
     }
-    ensure!(at == PIB, "twenty requests have reached only {at}");
+    ensure!(at == PIB, "{requests} requests have reached only {at}");
     Ok(allocated)
 }
 
@@ -71,7 +71,7 @@ fn holes_are_skipped_in_a_few_requests() -> Result<()> {
     c.ok("volume create v --size 1024T")?;
     let volume = open(&c, "v")?;
     OFFSETS.into_iter().try_for_each(|offset| volume.write_at(offset, vec![7; 4096]))?;
-    assert_eq!(map(&volume)?, OFFSETS);
+    assert_eq!(map(&volume, 10)?, OFFSETS);
     let image: Value = serde_json::from_str(
         &c.sh("pstorage volume export v a,b.qcow2 >/dev/null; qemu-img map --output json a,b.qcow2")?,
     )?;
@@ -79,9 +79,9 @@ fn holes_are_skipped_in_a_few_requests() -> Result<()> {
     assert_eq!(Vec::from_iter(stored.filter_map(|extent| extent["start"].as_u64())), OFFSETS);
     OFFSETS.iter().try_for_each(|offset| c.sh(&format!("qemu-io -c 'read -P 7 {offset} 4k' a,b.qcow2")).map(drop))?;
     volume.discard(4 << 30, PIB - (5 << 30))?;
-    assert_eq!(map(&volume)?, [OFFSETS[0], OFFSETS[2]]);
+    assert_eq!(map(&volume, 10)?, [OFFSETS[0], OFFSETS[2]]);
     volume.discard(0, PIB)?;
-    assert_eq!((map(&volume)?, &volume.read_at(OFFSETS[2], 4096)?[..]), (vec![], &[0; 4096][..]));
+    assert_eq!((map(&volume, 10)?, &volume.read_at(OFFSETS[2], 4096)?[..]), (vec![], &[0; 4096][..]));
     Ok(())
 }
 
@@ -100,10 +100,10 @@ fn the_holes_of_snapshots_and_clones_are_skipped_and_need_no_chunks() -> Result<
     top.write_at(OFFSETS[1], vec![8; 4096])?;
     c.ok("volume snapshot top@after")?;
     let all = [&[0][..], &OFFSETS].concat();
-    assert_eq!(map(&top)?, all);
+    assert_eq!(map(&top, 20)?, all);
     top.discard(0, PIB)?;
-    assert_eq!((map(&top)?, &top.read_at(OFFSETS[2], 4096)?[..]), (vec![], &[0; 4096][..]));
-    assert_eq!(map(&open_with(&c, "top@after", Access::ReadOnly)?)?, all);
+    assert_eq!((map(&top, 20)?, &top.read_at(OFFSETS[2], 4096)?[..]), (vec![], &[0; 4096][..]));
+    assert_eq!(map(&open_with(&c, "top@after", Access::ReadOnly)?, 20)?, all);
     assert!(c.ok("volume diff top@before top@after --json")?.contains(&OFFSETS[1].to_string()));
     assert_eq!(c.json("status")?["report"]["chunks"], 6 + 2, "the discard needs two chunks, over those of the bases");
     Ok(())
