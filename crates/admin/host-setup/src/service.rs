@@ -2,6 +2,7 @@
 
 mod boot;
 mod direct;
+mod exit;
 mod holder;
 pub mod host;
 pub mod mounts;

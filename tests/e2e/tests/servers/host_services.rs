@@ -13,8 +13,13 @@ pub fn run(name: &str, script: &str) {
     shell.arg(format!("ip link set lo up; mount -t tmpfs shm /dev/shm; PATH=$PATH:/sbin:/usr/sbin\n{script}"));
     shell.current_dir(fx.path("")).env("P", program()).env("SOURCE", testkit::tools::workspace());
     let output = shell.env("PSTORAGE_FIND_BY", "list").env("PSTORAGE_NAME", "host").output().unwrap();
-    let text = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&text));
+    let [text, trace] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let last = &trace[trace.rmatch_indices('\n').nth(20).map_or(0, |(at, _)| at)..];
+    assert!(
+        output.status.success(),
+        "the script ended with {} after:{last}\nits whole output:\n{text}{trace}",
+        output.status
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Manages servers without systemd. They are started in the background and found through their repository locks.
 
 use super::Change;
+use super::exit::Exit;
 use super::state::Server;
 use anyhow::{Context, Result, bail, ensure};
 use daemon::notify;
@@ -53,7 +54,7 @@ pub fn stop(server: &Server) -> Result<Change> {
     let Some(process) = server.process.as_ref().filter(|process| process.is_running()) else {
         return Ok(Change::NotRunning);
     };
-    let pid = process.pid;
+    let (pid, exit) = (process.pid, Exit::of(process.pid));
     signal(pid, Signal::TERM)?;
     let started = Instant::now();
     while process.is_running() {
@@ -66,6 +67,7 @@ pub fn stop(server: &Server) -> Result<Change> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+    exit.wait();
     Ok(Change::Stopped)
 }
 

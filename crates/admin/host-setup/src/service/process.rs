@@ -1,5 +1,6 @@
 //! Finds a service that runs without systemd by its command line. Unlike a pid file, that cannot be stale or missing.
 
+use super::exit::Exit;
 use anyhow::{Context, Result, ensure};
 use connect::service_user::Account;
 use rustix::process::{Pid, Signal, kill_process};
@@ -64,12 +65,14 @@ impl Process {
 
     /// Waits until it has exited.
     pub fn terminate(&self) -> Result<()> {
+        let exit = Exit::of(self.pid);
         self.signal(Signal::TERM)?;
         let started = Instant::now();
         while self.is_running() {
             ensure!(started.elapsed() < STOP_TIMEOUT, "process {} is still running", self.pid);
             std::thread::sleep(POLL_INTERVAL);
         }
+        exit.wait();
         Ok(())
     }
 }

@@ -65,6 +65,10 @@ refused 'belongs to cluster `host`' on a -c other disk add --wipe --yes $disk
 head -c 1M /dev/urandom >file
 on a fs put file /file
 on a service csd stop
+# This server takes long to exit after it has released its lock.
+(cd $point/cs && exec perl -e 'open L, "+>lock"; $SIG{TERM} = sub { close L; sleep 1; exit }; flock L, 2; syswrite L, $$; sleep') &
+await grep -qx $! $point/cs/lock
+on a service csd stop | grep 'has stopped'
 umount $point
 mount --all --fstab a/fstab
 on a service csd start
