@@ -4,7 +4,7 @@
 //! none.
 
 use crate::buffer::{ALIGN, AlignedBuf};
-use crate::disk::{Directory, DiskError, DiskErrorKind, FileId};
+use crate::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId};
 use crate::errno::{custom_error, os_error};
 use crate::iovec;
 use crate::lock::LOCK_NAME;
@@ -498,6 +498,9 @@ impl Directory for RealDirectory {
     }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.remove_file(name)
+    }
+    fn run_all(&mut self, ops: Vec<DiskOp>) -> Vec<DiskDone> {
+        crate::batch::run_all(self, ops)
     }
 }
 

@@ -107,6 +107,31 @@ pub trait Directory {
     }
     /// As [`DiskOp::Remove`].
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
+    /// Executes operations that may be in flight together, and returns their results in the same order.
+    fn run_all(&mut self, ops: Vec<DiskOp>) -> Vec<DiskDone> {
+        ops.into_iter().map(|op| run_blocking(self, op)).collect()
+    }
+}
+
+/// Executes one operation synchronously.
+pub(crate) fn run_blocking(dir: &mut (impl Directory + ?Sized), op: DiskOp) -> DiskDone {
+    let done = match op {
+        DiskOp::Read { file, offset, len } => dir.read(file, offset, len as usize).map(DiskDone::Data),
+        DiskOp::Write { file, mut offset, data } => data
+            .iter()
+            .try_for_each(|p| {
+                dir.write(file, offset, p)?;
+                offset += p.len() as u64;
+                Ok(())
+            })
+            .map(|()| DiskDone::Ok),
+        DiskOp::Flush { file } => dir.flush(file).map(|()| DiskDone::Ok),
+        DiskOp::Create { name, size } => dir.create(&name, size).map(DiskDone::Created),
+        DiskOp::Allocate { file, offset, len } => dir.allocate(file, offset, len).map(|()| DiskDone::Ok),
+        DiskOp::Deallocate { .. } => unreachable!("no space is returned while a store opens"),
+        DiskOp::Remove { name } => dir.remove(&name).map(|()| DiskDone::Ok),
+    };
+    done.unwrap_or_else(DiskDone::Failed)
 }
 
 /// Memory that survives a process crash but not a power loss. In production it is a file in /dev/shm.

@@ -6,6 +6,7 @@
 //! There are two implementations. `memory` is a simulated disk that loses unflushed writes, used by tests and the
 //! simulator. `real`, `directory`, `shm`, `lock`, `clock`, `boot` and `random` use Linux.
 pub mod allocator;
+mod batch;
 pub mod boot;
 pub mod buffer;
 pub mod clock;

@@ -6,14 +6,16 @@
 #![forbid(unsafe_code)]
 
 mod batch;
+mod reader;
 mod record;
 mod scan;
 mod shared;
 mod space;
 
 pub use batch::{BATCH_HEADER_LEN, BATCH_VERSION, BatchHeader, COUNTER_LIMIT, encode_batch, head_bytes};
+pub use reader::Reader;
 pub use record::{RECORD_FIXED_LEN, RecordHead};
-pub use scan::{Scan, ScannedBatch, ScannedRecord, Start, read_at, scan};
+pub use scan::{Scan, ScannedBatch, ScannedRecord, Start, read_batches, scan};
 pub use shared::{RING_DATA_START, RingEntry, SharedLog};
 pub use space::{JOURNAL_DATA_START, Space};
 

@@ -1,9 +1,7 @@
 //! The recovery scan: reads batches in sequence until one is invalid, then searches for evidence that later records
 //! were durable.
 
-use crate::{BatchHeader, RecordHead, Space};
-use bytes::Bytes;
-use host::buffer::AlignedBuf;
+use crate::{BatchHeader, Reader, RecordHead};
 use host::disk::{Directory, DiskError, FileId};
 
 /// The point at which replay begins.
@@ -53,29 +51,16 @@ pub struct Scan {
     pub stop: String,
 }
 
-/// Reads `len` bytes at journal position `pos`, wrapping around if necessary.
-pub fn read_at(dir: &mut dyn Directory, file: FileId, space: &Space, pos: u64, len: usize) -> Result<Bytes, DiskError> {
-    let available = (space.size - pos % space.size) as usize;
-    if len <= available {
-        return dir.read(file, space.offset(pos), len);
-    }
-    let mut b = AlignedBuf::zeroed(len);
-    b[..available].copy_from_slice(&dir.read(file, space.offset(pos), available)?);
-    b[available..].copy_from_slice(&dir.read(file, space.offset(0), len - available)?);
-    Ok(b.freeze())
-}
-
 fn batch_at(
     dir: &mut dyn Directory,
-    file: FileId,
-    space: &Space,
+    reader: &mut Reader,
     pos: u64,
     available: u64,
 ) -> Result<Result<(BatchHeader, Vec<RecordHead>), String>, DiskError> {
     if available < 4096 {
         return Ok(Err("the journal is full".into()));
     }
-    let first = read_at(dir, file, space, pos, 4096)?;
+    let first = reader.read(dir, pos, 4096)?;
     let h = match BatchHeader::peek(&first) {
         Ok(h) => h,
         Err(e) => return Ok(Err(e.to_string())),
@@ -83,19 +68,18 @@ fn batch_at(
     if u64::from(h.head_len) + u64::from(h.body_len) > available {
         return Ok(Err("batch is longer than the remaining journal space".into()));
     }
-    let head = if h.head_len == 4096 { first } else { read_at(dir, file, space, pos, h.head_len as usize)? };
+    let head = if h.head_len == 4096 { first } else { reader.read(dir, pos, h.head_len as usize)? };
     Ok(BatchHeader::decode(&head).map_err(|e| e.to_string()))
 }
 
-/// Reads all batches from `start` in a journal of `size` bytes, then searches every remaining block for batches with
-/// later sequence numbers. Payloads are not verified. Fails only on disk errors.
-pub fn scan(dir: &mut dyn Directory, file: FileId, size: u64, start: Start) -> Result<Scan, DiskError> {
-    let space = Space { size, tail: start.pos, head: start.pos };
+/// Reads all batches from `start` in a journal of `size` bytes. Payloads are not verified. Fails only on disk errors.
+pub fn read_batches(dir: &mut dyn Directory, file: FileId, size: u64, start: Start) -> Result<Scan, DiskError> {
+    let mut reader = Reader::new(file, size);
     let mut s = Scan { batches: Vec::new(), end: start, durable: 0, generation: 0, stop: String::new() };
     let mut open_count = start.open_count;
     loop {
         let available = size - (s.end.pos - start.pos);
-        let (h, heads) = match batch_at(dir, file, &space, s.end.pos, available)? {
+        let (h, heads) = match batch_at(dir, &mut reader, s.end.pos, available)? {
             Ok(x) => x,
             Err(e) => {
                 s.stop = e;
@@ -120,17 +104,23 @@ pub fn scan(dir: &mut dyn Directory, file: FileId, size: u64, start: Start) -> R
         s.batches.push(ScannedBatch { pos: s.end.pos, header: h, records });
         s.end = Start { pos: at, seq: h.seq + 1, record: h.first + u64::from(h.count), open_count };
     }
-    let mut pos = s.end.pos;
+    Ok(s)
+}
+
+/// Like [`read_batches`], and then searches every remaining block for batches with later sequence numbers.
+pub fn scan(dir: &mut dyn Directory, file: FileId, size: u64, start: Start) -> Result<Scan, DiskError> {
+    let (mut s, mut reader) = (read_batches(dir, file, size, start)?, Reader::new(file, size));
+    let Start { mut pos, open_count, .. } = s.end;
     while pos < start.pos + size {
         let step = (1 << 20).min(start.pos + size - pos) as usize;
-        let bytes = read_at(dir, file, &space, pos, step)?;
+        let bytes = reader.read(dir, pos, step)?;
         for i in (0..step).step_by(4096) {
             let Ok(h) = BatchHeader::peek(&bytes[i..]) else { continue };
             let available = start.pos + size - (pos + i as u64);
             if h.seq < s.end.seq || h.open_count < open_count || u64::from(h.head_len) > available {
                 continue;
             }
-            if let Ok((h, _)) = batch_at(dir, file, &space, pos + i as u64, available)? {
+            if let Ok((h, _)) = batch_at(dir, &mut reader, pos + i as u64, available)? {
                 s.durable = s.durable.max(h.durable);
                 s.generation = s.generation.max(h.generation);
             }

@@ -5,7 +5,7 @@ use crate::error::StoreError;
 use crate::formats::page::{self, Page};
 use crate::formats::superblock::{BadSuper, SLOT, Superblock, superblock_offset};
 use crate::formats::unit::Unit;
-use host::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId};
+use host::disk::{Directory, DiskError, DiskErrorKind, FileId};
 use types::{BLOCK, ChunkId};
 
 impl Disk {
@@ -81,25 +81,4 @@ pub(super) fn write_super(dir: &mut dyn Directory, file: FileId, sb: &Superblock
     }
     dir.write(file, superblock_offset(sb.generation), &data)?;
     Ok(dir.flush(file)?)
-}
-
-/// Executes one disk operation synchronously.
-pub(crate) fn run_blocking(dir: &mut dyn Directory, op: DiskOp) -> DiskDone {
-    let done = match op {
-        DiskOp::Read { file, offset, len } => dir.read(file, offset, len as usize).map(DiskDone::Data),
-        DiskOp::Write { file, mut offset, data } => data
-            .iter()
-            .try_for_each(|p| {
-                dir.write(file, offset, p)?;
-                offset += p.len() as u64;
-                Ok(())
-            })
-            .map(|()| DiskDone::Ok),
-        DiskOp::Flush { file } => dir.flush(file).map(|()| DiskDone::Ok),
-        DiskOp::Create { name, size } => dir.create(&name, size).map(DiskDone::Created),
-        DiskOp::Allocate { file, offset, len } => dir.allocate(file, offset, len).map(|()| DiskDone::Ok),
-        DiskOp::Deallocate { .. } => unreachable!("no space is returned during recovery"),
-        DiskOp::Remove { name } => dir.remove(&name).map(|()| DiskDone::Ok),
-    };
-    done.unwrap_or_else(DiskDone::Failed)
 }

@@ -4,7 +4,7 @@ mod blocking;
 mod journal_switch;
 mod open;
 
-pub(crate) use blocking::{read_super, run_blocking};
+pub(crate) use blocking::read_super;
 pub use journal_switch::switch_journal;
 pub use open::format;
 

@@ -119,6 +119,10 @@ impl Merges {
         Merges { depth: depth.max(1), ..Merges::default() }
     }
 
+    pub fn set_depth(&mut self, depth: usize) {
+        self.depth = depth.max(1);
+    }
+
     /// Queues all units that have journal-resident blocks. The records up to `durable` must be durable.
     pub fn queue_all(&mut self, durable: u64, replicas: &ReplicaTable) {
         let location =

@@ -5,7 +5,7 @@
 //! and all later records of that chunk are dropped. If the invalid record was known to be durable, the replica is
 //! marked corrupt.
 
-use super::verify::{Faults, Item, find_faults, read_journal, split_crcs, verify_ring_entry};
+use super::verify::{Faults, Item, find_faults, read_journal, split_crcs, verify_ring_entry, verify_units};
 use super::{OpenReport, mark_corrupt};
 use crate::durability::Durability;
 use crate::error::StoreError;
@@ -15,7 +15,7 @@ use crate::replicas::{OverlayContent, OverlayEntry, ReplicaMut};
 use crate::rules::StoreRules;
 use crate::writes::Applier;
 use host::disk::Directory;
-use journal::{RecordHead, RingEntry, scan};
+use journal::{RecordHead, RingEntry, read_batches, scan};
 use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, Seq};
 use wire::{WriteHeader, WriteKind};
@@ -45,7 +45,9 @@ impl Replayer<'_> {
         rules: StoreRules,
     ) -> Result<(JournalWriter, Durability), StoreError> {
         let (disk, sb) = (self.applier.disk, self.applier.disk.superblock());
-        let found = scan(dir, disk.journal_file(), sb.geometry.journal_bytes, sb.replay)?;
+        // Both slots lose the flag before anything is journaled, so there can be no later batch to search for.
+        let read = if sb.clean { read_batches } else { scan };
+        let found = read(dir, disk.journal_file(), sb.geometry.journal_bytes, sb.replay)?;
         let durable = found.durable.max(sb.covered).max(written);
         if found.generation >= sb.generation {
             // Nothing has been journaled since this open, so a superblock of that generation must have existed and been
@@ -61,9 +63,10 @@ impl Replayer<'_> {
         let (reaches_covered, mut last) = (found.end.record > sb.covered, journal.last_record());
         while reaches_covered && let Some(entry) = ring.remove(&(last + 1)) {
             last += 1;
-            items.push(verify_ring_entry(dir, disk, entry)?);
+            items.push(verify_ring_entry(disk, entry));
             self.report.from_ring += 1;
         }
+        verify_units(dir, &mut items)?;
         self.report.replayed = items.len() as u64;
 
         let mut verdicts = Verdicts { durable, faults: find_faults(&items), truncations: BTreeMap::new() };

@@ -1,16 +1,26 @@
 //! Reads the records of the journal and verifies them against their checksums, without changing the store.
 
-use crate::disk::Disk;
+use crate::disk::{Disk, WRONG_RESULT};
 use crate::error::StoreError;
 use crate::formats::record::Ext;
 use bytes::Bytes;
-use host::disk::Directory;
-use journal::{RecordHead, RingEntry, ScannedBatch, Space, read_at};
+use host::disk::{Directory, DiskDone, DiskOp, FileId};
+use journal::{Reader, RecordHead, RingEntry, ScannedBatch, Space};
 use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, UNIT};
 
 /// For each chunk that has one, the first record that must not be applied, with the reason.
 pub(super) type Faults = BTreeMap<ChunkId, (u64, String)>;
+
+/// The most runs that are read together.
+const READS_MAX: usize = 16;
+
+/// Redirected units that are adjacent on the disk, each with its checksums.
+struct Run {
+    file: FileId,
+    offset: u64,
+    units: Vec<(u32, Vec<u32>)>,
+}
 
 /// A record that has been read and verified in isolation.
 pub(super) struct Item {
@@ -21,6 +31,8 @@ pub(super) struct Item {
     pub ring_payload: Option<Bytes>,
     /// For each inline block, whether it fails its checksum.
     pub bad: Vec<bool>,
+    /// What [`verify_units`] has yet to read.
+    runs: Vec<Run>,
     /// Blocks of redirected units that fail their checksums, because they were never written or a merge has overwritten
     /// them.
     stale: Vec<u32>,
@@ -36,9 +48,9 @@ pub(super) fn read_journal(
     ring: &mut BTreeMap<u64, RingEntry>,
 ) -> Result<Vec<Item>, StoreError> {
     let records = batches.into_iter().flat_map(|batch| (batch.header.first..).zip(batch.records));
-    let mut items = Vec::new();
+    let (mut items, mut reader) = (Vec::new(), Reader::new(disk.journal_file(), space.size));
     for (number, record) in records.filter(|(number, _)| *number >= disk.superblock().replay.record) {
-        let mut payload = read_at(dir, disk.journal_file(), space, record.payload, record.head.payload_len as usize)?;
+        let mut payload = reader.read(dir, record.payload, record.head.payload_len as usize)?;
         if let Some(entry) = ring.remove(&number).filter(|entry| entry.head == record.head && entry.payload != payload)
         {
             // The journal write was in flight when the process died. Complete it from the ring.
@@ -50,38 +62,40 @@ pub(super) fn read_journal(
             }
             payload = entry.payload;
         }
-        items.push(verify_record(dir, disk, number, record.head, &payload)?);
+        items.push(verify_record(disk, number, record.head, &payload));
     }
     Ok(items)
 }
 
 /// Verifies a record that is only in the shared ring.
-pub(super) fn verify_ring_entry(dir: &mut dyn Directory, disk: &Disk, entry: RingEntry) -> Result<Item, StoreError> {
-    let item = verify_record(dir, disk, entry.record, entry.head, &entry.payload)?;
-    Ok(Item { ring_payload: Some(entry.payload), ..item })
+pub(super) fn verify_ring_entry(disk: &Disk, entry: RingEntry) -> Item {
+    let item = verify_record(disk, entry.record, entry.head, &entry.payload);
+    Item { ring_payload: Some(entry.payload), ..item }
 }
 
-/// Verifies a record's payload and redirected units against its checksums.
-fn verify_record(
-    dir: &mut dyn Directory,
-    disk: &Disk,
-    number: u64,
-    head: RecordHead,
-    payload: &[u8],
-) -> Result<Item, StoreError> {
-    let mut item =
-        Item { number, ext: decode(&head), head, ring_payload: None, bad: Vec::new(), stale: Vec::new(), fault: None };
+/// Verifies a record's payload against its checksums, and lists its redirected units.
+fn verify_record(disk: &Disk, number: u64, head: RecordHead, payload: &[u8]) -> Item {
+    let mut item = Item {
+        number,
+        ext: decode(&head),
+        head,
+        ring_payload: None,
+        bad: Vec::new(),
+        runs: Vec::new(),
+        stale: Vec::new(),
+        fault: None,
+    };
     let ext = match &item.ext {
         Ok(ext) => ext,
         Err(e) => {
             item.fault = Some(format!("record {number} has an invalid {e}"));
-            return Ok(item);
+            return item;
         }
     };
     let (inline, units) = split_crcs(ext, &item.head.crcs);
     item.bad = bad_blocks(payload, &inline);
     if number <= disk.superblock().covered {
-        return Ok(item);
+        return item;
     }
     if item.bad.contains(&true) {
         item.fault = Some(format!("payload of record {number} does not match its checksums"));
@@ -93,14 +107,34 @@ fn verify_record(
         item.fault = Some(format!("record {number} refers to a location outside the data area"));
     }
     for run in valid.chunk_by(|(_, (file, offset), _), (_, next, _)| *next == (*file, offset + u64::from(UNIT))) {
-        let (file, offset) = run[0].1;
-        let data = dir.read(file, offset, run.len() * UNIT as usize)?;
-        for ((unit, _, crcs), data) in run.iter().zip(data.chunks(UNIT as usize)) {
-            let blocks = (unit * BLOCKS_PER_UNIT..).zip(bad_blocks(data, crcs));
-            item.stale.extend(blocks.filter_map(|(block, is_bad)| is_bad.then_some(block)));
+        let ((file, offset), units) = (run[0].1, run.iter().map(|(unit, _, crcs)| (*unit, crcs.to_vec())).collect());
+        item.runs.push(Run { file, offset, units });
+    }
+    item
+}
+
+/// Reads the redirected units of all records, and notes their stale blocks.
+pub(super) fn verify_units(dir: &mut dyn Directory, items: &mut [Item]) -> Result<(), StoreError> {
+    let runs = items.iter_mut().enumerate().flat_map(|(n, item)| item.runs.drain(..).map(move |run| (n, run)));
+    for batch in Vec::from_iter(runs).chunks(READS_MAX) {
+        let read = |(_, run): &(_, Run)| DiskOp::Read {
+            file: run.file,
+            offset: run.offset,
+            len: run.units.len() as u32 * UNIT,
+        };
+        for ((n, run), done) in batch.iter().zip(dir.run_all(batch.iter().map(read).collect())) {
+            let data = match done {
+                DiskDone::Data(data) => data,
+                DiskDone::Failed(error) => return Err(error.into()),
+                DiskDone::Ok | DiskDone::Created(_) => unreachable!("{WRONG_RESULT}"),
+            };
+            for ((unit, crcs), data) in run.units.iter().zip(data.chunks(UNIT as usize)) {
+                let blocks = (unit * BLOCKS_PER_UNIT..).zip(bad_blocks(data, crcs));
+                items[*n].stale.extend(blocks.filter_map(|(block, is_bad)| is_bad.then_some(block)));
+            }
         }
     }
-    Ok(item)
+    Ok(())
 }
 
 /// Returns the first record of each chunk that must not be applied, with the reason.

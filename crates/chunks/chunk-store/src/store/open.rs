@@ -5,7 +5,7 @@ use super::ChunkStore;
 use crate::cache::Cache;
 use crate::checkpoint::Checkpoints;
 use crate::config::OpenOptions;
-use crate::disk::{Disk, run_blocking};
+use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::formats::superblock::Superblock;
 use crate::growth::{Grower, Growth};
@@ -22,6 +22,9 @@ use crate::throttle::Throttle;
 use crate::versions::Versions;
 use crate::writes::Applier;
 use host::disk::{Directory, DiskError, DiskErrorKind, Ring};
+
+/// No request competes with the merges of a recovery, so this many times as many run at once.
+const RECOVERY_DEPTH_FACTOR: usize = 32;
 
 /// Opens and recovers the store. `ring` is the store's shared memory on this host, with any content left by the
 /// previous process. The recovery rules are in `docs/internals/formats/chunk-store.md`.
@@ -51,7 +54,7 @@ pub fn open(
         lifecycle: Lifecycle::default(),
         reserved: ReservedSpace::default(),
         reads: Reads::new(),
-        merges: Merges::new(options.merge_depth),
+        merges: Merges::new(options.merge_depth * RECOVERY_DEPTH_FACTOR),
         growth: Growth::new(options.max_files),
         migration: Migration::default(),
         checkpoints: Checkpoints::new(options.rules),
@@ -80,6 +83,7 @@ pub fn open(
     }
     store.replicas.begin_incarnation();
     store.checkpoint_after_replay(dir, &mut report)?;
+    store.merges.set_depth(options.merge_depth);
     store.durability.finish_recovery();
     store.lifecycle.finish_recovery();
 
@@ -111,8 +115,9 @@ impl ChunkStore {
         let mut fx = Effects::default();
         self.checkpoint(Ticket(0), &mut fx)?;
         while !fx.ops.is_empty() {
-            for (tag, op) in std::mem::take(&mut fx.ops) {
-                self.complete(tag, run_blocking(dir, op), &mut fx);
+            let (tags, ops): (Vec<_>, Vec<_>) = std::mem::take(&mut fx.ops).into_iter().unzip();
+            for (tag, done) in tags.into_iter().zip(dir.run_all(ops)) {
+                self.complete(tag, done, &mut fx);
             }
         }
         self.growth.unblock();
