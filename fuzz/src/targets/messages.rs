@@ -49,7 +49,7 @@ fn frames() -> Vec<Vec<u8>> {
         Msg::ToMds(ToMds::Attach {
             incarnation,
             session,
-            held: vec![],
+            held: Default::default(),
             ends: vec![],
             may_cache: true,
             sharing: Sharing::SharedWriter,

@@ -15,6 +15,7 @@ pub mod file_snapshots;
 pub mod frame;
 pub mod ha;
 pub mod health;
+pub mod held_leases;
 pub mod hello;
 pub mod integrity;
 pub mod jobs;

@@ -2,6 +2,7 @@
 
 use crate::details::{ByteQuota, DetailedReply, LeaseTerms};
 use crate::file_snapshots::SnapshotTerms;
+use crate::held_leases::HeldLeases;
 use crate::load::Load;
 use crate::names::{Attr, MetaError, MetaOp, MetaOutcome};
 use crate::share::Sharing;
@@ -161,7 +162,7 @@ pub enum ToMds {
         incarnation: Incarnation,
         /// `NONE` opens a new session.
         session: SessionId,
-        held: Vec<HeldLease>,
+        held: HeldLeases,
         /// File sizes that the leader has not confirmed yet, for files written under held or revoked leases.
         ends: Vec<FileEnd>,
         /// The client's kernel may cache pages under a lease.

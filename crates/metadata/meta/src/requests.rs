@@ -3,7 +3,7 @@
 use types::{ChunkId, Incarnation, InodeId, LeaseEpoch, OpId, Seq, SessionId};
 use wire::LeaseKind;
 use wire::access::Scope;
-use wire::meta::HeldLease;
+use wire::held_leases::HeldLeases;
 use wire::names::{MetaError, MetaOp, MetaOutcome, Remover};
 use wire::share::Sharing;
 
@@ -108,7 +108,7 @@ impl MapRequest {
 /// The values that a client reports when it attaches.
 #[derive(Clone, Debug)]
 pub(crate) struct Attaching {
-    pub held: Vec<HeldLease>,
+    pub held: HeldLeases,
     pub stamp: u64,
     pub sharing: Sharing,
     pub description: String,

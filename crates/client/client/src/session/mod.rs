@@ -226,7 +226,7 @@ impl Session {
         let attach = ToMds::Attach {
             incarnation: self.incarnation,
             session: self.id,
-            held,
+            held: held.into_iter().collect(),
             ends,
             may_cache: config.may_cache,
             description: config.about.clone(),

@@ -10,21 +10,24 @@ use host::node::Effects;
 use marks::coverage_point;
 use std::collections::BTreeMap;
 use types::{Incarnation, InodeId, LeaseEpoch, SessionId};
+use wire::held_leases::{HeldLeases, Unpacked};
 use wire::meta::{FileEnd, HeldLease};
 
 /// One `Attach` that is being handled.
 #[derive(Debug)]
 pub(super) struct Declaration {
     pub session: SessionId,
-    /// Its leases are sorted by file.
+    /// Without its leases.
     pub who: Attaching,
     pub ends: Vec<FileEnd>,
     pub is_first: bool,
     pub is_disconnected: bool,
     /// The declared leases that the session has lost.
     pub revoked: Vec<HeldLease>,
-    /// The number of declared leases that have been recorded.
-    recorded: usize,
+    /// The declared leases that have yet to be recorded.
+    unrecorded: Unpacked,
+    /// Sorted once it is complete.
+    recorded: Vec<(InodeId, LeaseEpoch)>,
     /// Where the search for undeclared leases continues. A delayed duplicate has none, because it lacks the later grants.
     next_known: Option<(LeaseEpoch, InodeId)>,
     /// The client cannot have declared a later lease.
@@ -64,7 +67,7 @@ impl Declaration {
         mut who: Attaching,
         ends: Vec<FileEnd>,
     ) -> Self {
-        who.held.sort_unstable_by_key(|lease| (lease.ino, lease.epoch));
+        let unrecorded = std::mem::take(&mut who.held).into_iter();
         let known = sessions.get(session);
         let next_known = known.is_none_or(|known| known.stamp < who.stamp).then(Default::default);
         let (is_first, newest) = (known.is_none(), leases.newest());
@@ -75,7 +78,8 @@ impl Declaration {
             is_first,
             is_disconnected: false,
             revoked: Vec::new(),
-            recorded: 0,
+            recorded: Vec::with_capacity(unrecorded.len()),
+            unrecorded,
             next_known,
             newest,
         }
@@ -83,7 +87,7 @@ impl Declaration {
 
     /// Takes the result from an earlier declaration of the same leases.
     pub fn repeating(self, revoked: Vec<HeldLease>) -> Self {
-        Declaration { revoked, recorded: self.who.held.len(), next_known: None, ..self }
+        Declaration { revoked, unrecorded: HeldLeases::default().into_iter(), next_known: None, ..self }
     }
 
     /// Returns true when it is complete.
@@ -95,14 +99,16 @@ impl Declaration {
         budget: &mut Budget,
         fx: &mut Effects,
     ) -> bool {
-        let (session, held) = (self.session, &self.who.held);
-        let part = &held[self.recorded..held.len().min(self.recorded + budget.left())];
-        self.revoked.extend(leases.redeclare(cx, sessions, session, part, self.is_first));
-        self.recorded += part.len();
+        let (session, part) = (self.session, Vec::from_iter(self.unrecorded.by_ref().take(budget.left())));
+        self.revoked.extend(leases.redeclare(cx, sessions, session, &part, self.is_first));
+        self.recorded.extend(part.iter().map(|lease| (lease.ino, lease.epoch)));
         budget.charge(part.len());
-        let Some(first) = self.next_known.filter(|_| self.recorded == held.len()) else {
-            return self.recorded == held.len();
-        };
+        let is_recorded = self.unrecorded.len() == 0;
+        let Some(first) = self.next_known.filter(|_| is_recorded) else { return is_recorded };
+        if !part.is_empty() {
+            // Clients declare most of them in order, which a stable sort makes use of.
+            self.recorded.sort();
+        }
         let mut known = leases.leases_from(session, first).take_while(|(epoch, _)| *epoch <= self.newest);
         let part = Vec::from_iter(known.by_ref().take(budget.left()));
         self.next_known = known.next();
@@ -111,7 +117,7 @@ impl Declaration {
         // The grant of an undeclared lease was lost or is still in flight, or the client lost its state. It needs a full
         // revocation, because the grant may still arrive.
         for (epoch, ino) in part {
-            if held.binary_search_by_key(&(ino, epoch), |lease| (lease.ino, lease.epoch)).is_err() {
+            if self.recorded.binary_search(&(ino, epoch)).is_err() {
                 coverage_point!("session.lease-unheld");
                 leases.revoke(cx, sessions, ino, session, fx);
             }

@@ -103,7 +103,7 @@ impl<'a> ScopedClient<'a> {
     pub fn restrict(&self, message: &mut ToMds) -> bool {
         match message {
             ToMds::Attach { held, ends, sharing, .. } => {
-                held.retain(|lease| self.may_lease(lease.kind, lease.ino));
+                *held = held.iter().filter(|lease| self.may_lease(lease.kind, lease.ino)).collect();
                 ends.retain(|end| self.may_report(end));
                 // A write proxy does not check scopes.
                 *sharing = Sharing::No;

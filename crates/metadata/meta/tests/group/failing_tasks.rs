@@ -50,7 +50,7 @@ impl Cluster {
         c.client_sends(Msg::ToMds(ToMds::Attach {
             incarnation: CLIENT,
             session,
-            held: vec![],
+            held: Default::default(),
             ends: vec![],
             may_cache: false,
             sharing: wire::share::Sharing::No,

@@ -98,7 +98,7 @@ impl Group {
             ToMds::Attach {
                 incarnation: c,
                 session,
-                held: vec![],
+                held: Default::default(),
                 ends: vec![],
                 may_cache: false,
                 sharing: Sharing::No,
@@ -355,7 +355,7 @@ fn next_writer_waits_for_an_unresponsive_holders_cached_pages() {
     for (caches, want) in [(true, LeaseKind::Read), (true, LeaseKind::Write), (false, LeaseKind::Write)] {
         let mut g = Group::new();
         let holder = Incarnation(104);
-        let (session, held, ends) = (SessionId::NONE, vec![], vec![]);
+        let (session, held, ends) = (SessionId::NONE, Default::default(), vec![]);
         g.send(
             holder,
             ToMds::Attach {
@@ -394,7 +394,7 @@ fn next_writer_waits_for_an_unresponsive_holders_cached_pages() {
 fn waiting_truncation_does_not_outlive_its_lease() {
     let mut g = Group::new();
     let cacher = Incarnation(104);
-    let (session, held, ends) = (SessionId::NONE, vec![], vec![]);
+    let (session, held, ends) = (SessionId::NONE, Default::default(), vec![]);
     g.send(
         cacher,
         ToMds::Attach {
@@ -414,7 +414,7 @@ fn waiting_truncation_does_not_outlive_its_lease() {
     assert_eq!(attr(g.call(A, body)).size, 5);
     // The next leader does not know what the caching client has cached, and that client never attaches.
     g.restart_until_leader();
-    let (session, held) = (g.sessions[&A], vec![HeldLease { ino, kind: LeaseKind::Write, epoch }]);
+    let (session, held) = (g.sessions[&A], [HeldLease { ino, kind: LeaseKind::Write, epoch }].into_iter().collect());
     g.send(
         A,
         ToMds::Attach {

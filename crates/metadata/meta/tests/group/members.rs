@@ -132,7 +132,7 @@ impl Group {
         let leader = self.leader().expect("no leader");
         self.clients += 1;
         let c = Incarnation(self.clients);
-        let (session, held, ends) = (SessionId::NONE, vec![], vec![]);
+        let (session, held, ends) = (SessionId::NONE, Default::default(), vec![]);
         let attach = ToMds::Attach {
             incarnation: c,
             session,

@@ -30,7 +30,7 @@ impl Session {
         let attach = ToMds::Attach {
             incarnation,
             session,
-            held,
+            held: held.into_iter().collect(),
             ends: vec![],
             may_cache: false,
             sharing,
