@@ -47,7 +47,8 @@ impl Usage {
     }
 
     /// Compares each process in the last third of the rounds with the largest of its kind in the first third. Its own past would
-    /// not do, because it may have just started then, or have become a leader since. Returns the number of processes.
+    /// not do, because it may have just started then, or have become a leader since. Such a change happens once, so a process must
+    /// also not grow from each third to the next. Returns the number of processes.
     pub fn check(&self, site: &Site) -> usize {
         let (third, mut checked) = (self.rounds / 3, 0);
         for (kind, processes) in &self.kinds {
@@ -63,7 +64,7 @@ impl Usage {
                     last.0, last.1
                 );
                 let history = Vec::from_iter(samples.iter().map(|sample| (sample.memory, sample.descriptors)));
-                if last.0 > memory + memory / 10 + MEMORY_SLACK_KIB || last.1 > descriptors + DESCRIPTOR_SLACK {
+                if has_grown(memory, last.0) || last.1 > descriptors + DESCRIPTOR_SLACK || self.keeps_growing(samples) {
                     site.monitor.report(format!("{text}: {history:?}"));
                 } else if *host == SPARED_HOST {
                     site.monitor.log(&format!("{text}: {history:?}"));
@@ -73,6 +74,17 @@ impl Usage {
         }
         checked
     }
+
+    fn keeps_growing(&self, samples: &[Sample]) -> bool {
+        let third = self.rounds / 3;
+        let thirds = [0..third, third..self.rounds - third, self.rounds - third..self.rounds];
+        let medians = thirds.map(|rounds| median(&within(samples, rounds), |sample| sample.memory));
+        matches!(medians, [Some(first), Some(second), Some(last)] if has_grown(first, second) && has_grown(second, last))
+    }
+}
+
+fn has_grown(before: u64, after: u64) -> bool {
+    after > before + before / 10 + MEMORY_SLACK_KIB
 }
 
 fn within(samples: &[Sample], rounds: Range<usize>) -> Vec<Sample> {

@@ -148,9 +148,12 @@ impl Soak {
         operator::scrub(&site)?;
         leaks::check_space(&site)?;
         leaks::check_processes(&site)?;
-        Ok(format!(
-            "{faults} faults in {seconds} s; memory and descriptors of {processes} processes were flat; {figures}"
-        ))
+        let usage = match processes {
+            0 if seconds >= 3600 => anyhow::bail!("no process has enough samples of its memory and descriptors"),
+            0 => "the run was too short to check memory and descriptors".into(),
+            _ => format!("memory and descriptors of {processes} processes were flat"),
+        };
+        Ok(format!("{faults} faults in {seconds} s; {usage}; {figures}"))
     }
 
     /// Upgrades one host after another. Two hosts fail while the releases are mixed.
