@@ -13,13 +13,16 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const SOCKET: &str = "nbd.sock";
-/// The options with which a QEMU block driver reaches that socket.
-pub const FILE_OPTIONS: &str = "file.driver=nbd,file.server.type=unix,file.server.path=nbd.sock";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the name under which [`convert`] makes a volume available.
 pub fn uri(volume: &str) -> String {
     format!("nbd+unix:///{volume}?socket={SOCKET}")
+}
+
+/// Returns the options with which a QEMU block driver reaches the same socket.
+pub fn file_options() -> String {
+    format!("file.driver=nbd,file.server.type=unix,file.server.path={SOCKET}")
 }
 
 pub fn read_only(volume: &str) -> Config {

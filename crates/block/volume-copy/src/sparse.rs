@@ -35,7 +35,7 @@ pub fn export(
     let volume = Volume::open_in(ClusterStorage::new(second_link), &file.name, Access::ReadOnly)?;
     for Range { start, end } in sections(&Pipeline::new(&volume, observer), file.size)? {
         let section = format!("driver=raw,offset={start},size={}", end - start);
-        let source = with_option(&format!("{section},{},file.export", image::FILE_OPTIONS), file.name.as_ref());
+        let source = with_option(&format!("{section},{},file.export", image::file_options()), file.name.as_ref());
         let target = with_option(&format!("{section},file.driver=qcow2,file.file.filename"), path.as_os_str());
         let mut arguments = ["-n", "--target-is-zero", "--image-opts", "--target-image-opts"].map(OsStr::new).to_vec();
         arguments.extend([&*source, &*target]);

@@ -301,8 +301,8 @@ mod tests {
 
     #[test]
     fn it_agrees_with_a_forest_of_parent_pointers() {
-        let (mut forest, mut model, mut draws) = (Forest::default(), BTreeMap::new(), (1..).map(priority));
-        let mut below = |limit: usize| (draws.next().unwrap() >> 32) as usize % limit;
+        let (mut forest, mut model, mut rng) = (Forest::default(), BTreeMap::new(), types::rng::Rng::new(1));
+        let mut below = |limit: usize| rng.index(limit);
         model.insert(forest.insert(), Plain::default());
         for _ in 0..5000 {
             let [node, other] = [(); 2].map(|()| *model.keys().nth(below(model.len())).unwrap());
