@@ -46,6 +46,8 @@ pub enum Request {
     /// and there is none. Replied to with [`Reply::Pending`] until it is done, and then with [`Reply::Files`], which
     /// lists the files that still have unreadable chunks.
     AcceptLoss { files: Vec<InodeId>, allow_zeros: bool },
+    /// Like `AcceptLoss` with zeros, but does not keep the remaining data shards of lost stripes.
+    DropShards { files: Vec<InodeId> },
 }
 
 /// Proves access to a metadata server's directory. A cluster with a password relies on the host's key instead.

@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 14;
+pub const FEATURE_LEVEL: u8 = 15;
 /// The feature level from which changes of very large files are applied in steps.
 pub const LARGE_FILES_LEVEL: u16 = 14;
 
@@ -121,6 +121,8 @@ impl Features {
     pub const ERASURE_CODING: Features = Features((crate::stripes::ENCODING_LEVEL as u64) << 32);
     /// Session fences whose reply comes in parts, [`crate::FromMds::MappedHole`] and [`crate::FromMds::JoinBegun`].
     pub const LARGE_FILES: Features = Features((LARGE_FILES_LEVEL as u64) << 32);
+    /// [`crate::admin::Request::DropShards`].
+    pub const STRIPE_SALVAGE: Features = Features((crate::stripes::STRIPE_SALVAGE_LEVEL as u64) << 32);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)

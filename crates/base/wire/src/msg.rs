@@ -287,6 +287,9 @@ impl Msg {
             Msg::MdsToCs(MdsToCs::SessionsEnded(_) | MdsToCs::Registered { .. }) => Features::ENDED_SESSIONS,
             Msg::Health(m) => m.required_features(),
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
+            Msg::Admin(m) if matches!(**m, AdminMsg::Request(crate::admin::Request::DropShards { .. })) => {
+                Features::STRIPE_SALVAGE
+            }
             Msg::Admin(_) => Features::ADMIN,
             Msg::Access(_) | Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::OutOfScope), .. }) => {
                 Features::ACCESS

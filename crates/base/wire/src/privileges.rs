@@ -205,7 +205,8 @@ impl Request {
             | Self::ReadBackup { .. }
             | Self::RestoreReport { .. }
             | Self::UnreadableFiles { .. }
-            | Self::AcceptLoss { .. } => true,
+            | Self::AcceptLoss { .. }
+            | Self::DropShards { .. } => true,
             Self::Status => false,
         }
     }

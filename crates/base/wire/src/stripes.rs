@@ -14,6 +14,8 @@ use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, ReplicaId, Scheme};
 
 /// The feature level from which files can be erasure coded.
 pub const ENCODING_LEVEL: u16 = 13;
+/// The feature level from which the remaining data shards of a lost stripe can be salvaged.
+pub const STRIPE_SALVAGE_LEVEL: u16 = 15;
 /// The replica ids that one allocation reserves. The id of a shard is a multiple of this, plus its number, plus 1.
 pub const REPLICA_ID_STEP: u32 = 32;
 /// The most replicas in one [`StripeMsg::Inspect`], and the most stripes in other lists.

@@ -77,12 +77,18 @@ impl Survey {
         offset / BLOCK..(offset + length) / BLOCK
     }
 
+    /// Without its bitmap, a clone's stripe counts as having marked all its data.
+    fn has_lost_bitmap(&self, holder: Holder) -> bool {
+        holder == Holder::Stripe && self.source.is_clone && self.source.has_lost(self.bitmap_blocks().start)
+    }
+
     fn examine(&mut self, snapshot: u32) {
         self.facts.insert(snapshot, Default::default());
         let bitmap = self.bitmap_blocks();
         for holder in &self.holders {
             self.todo.push_back((*holder, Query::Allocated { snapshot, blocks: 0..bitmap.start }));
-            if self.source.is_clone || *holder == Holder::Chunk && self.source.stripe.is_some() {
+            let has_bitmap = self.source.is_clone || *holder == Holder::Chunk && self.source.stripe.is_some();
+            if has_bitmap && !self.has_lost_bitmap(*holder) {
                 self.todo.push_back((*holder, Query::Blocks { snapshot, blocks: bitmap.clone().collect() }));
             }
         }
@@ -103,7 +109,11 @@ impl Survey {
                 self.facts_of(snapshots.start, holder).changed = runs.into_iter().collect();
             }
             (Query::Allocated { snapshot, .. }, SurveyReply::Runs(runs)) => {
-                self.facts_of(*snapshot, holder).allocated = runs.into_iter().collect();
+                let (has_lost_bitmap, facts) = (self.has_lost_bitmap(holder), self.facts_of(*snapshot, holder));
+                facts.allocated = runs.into_iter().collect();
+                if has_lost_bitmap {
+                    facts.marked = facts.allocated.clone();
+                }
             }
             (Query::Blocks { snapshot, .. }, SurveyReply::Data(bitmap)) => {
                 self.facts_of(*snapshot, holder).marked = BlockSet::from_bitmap(bitmap);
@@ -143,6 +153,8 @@ impl Survey {
             };
             // A discard of inherited blocks changes only the bitmap.
             let changed = chunk.changed.union(&stripe.changed).union(&chunk.marked.difference(&later_chunk.marked));
+            let changed =
+                if self.has_lost_bitmap(Holder::Stripe) { changed.union(&area.clone().into()) } else { changed };
             let changed = changed.within(0..if *is_clone { area.end } else { area.start });
             if !changed.is_empty() {
                 bitmap.retain(|(block, _)| changed.contains(*block));

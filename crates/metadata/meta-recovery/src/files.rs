@@ -11,7 +11,9 @@ use wire::admin::{AffectedFile, FileProblem, Reply, Request};
 
 /// The number of files in one request to accept a loss.
 const FILES_PER_REQUEST: usize = 1024;
+/// The longest time without progress.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(600);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct RestoreReport {
     /// The time to which the metadata was restored, if it was, in nanoseconds since the Unix epoch.
@@ -24,6 +26,16 @@ pub struct RestoreReport {
 pub enum Selection<'a> {
     All,
     Paths(&'a [String]),
+}
+
+/// What zeros may replace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Zeros {
+    Refused,
+    /// What has no replica or shard left.
+    Allowed,
+    /// Also the remaining shards of lost stripes.
+    ForWholeStripes,
 }
 
 pub struct Accepted {
@@ -57,24 +69,24 @@ pub fn unreadable(leader: &mut Leader) -> Result<Vec<AffectedFile>> {
     list(leader, |after| Request::UnreadableFiles { after })
 }
 
-/// Replaces lost chunks with their best remaining replica, or with zeros if `allow_zeros` is set, once `observer` has
+/// Replaces lost chunks with their best remaining replica, or with zeros, once `observer` has
 /// confirmed. This cannot be undone.
 pub fn accept_loss(
     at: &ClusterSpec,
     selection: Selection<'_>,
-    allow_zeros: bool,
+    zeros: Zeros,
     observer: &dyn Observer,
 ) -> Result<Accepted> {
     let mut leader = open(at)?;
     // An empty request checks the feature level and the state of the cluster.
-    accept(&mut leader, &[], allow_zeros)?;
+    accept(&mut leader, &[], zeros, observer)?;
     let files = select(at, selection, unreadable(&mut leader)?)?;
     if !files.is_empty() {
         observer.confirm(&format!("Accept the loss of data in {} files?", files.len()))?;
     }
     let mut lost = Vec::new();
     for batch in files.chunks(FILES_PER_REQUEST) {
-        let still_lost = accept(&mut leader, batch, allow_zeros)?;
+        let still_lost = accept(&mut leader, batch, zeros, observer)?;
         lost.extend(batch.iter().filter(|file| still_lost.contains(&file.ino)).cloned());
     }
     Ok(Accepted { readable: files.len() - lost.len(), lost })
@@ -112,15 +124,26 @@ fn select(at: &ClusterSpec, selection: Selection<'_>, unreadable: Vec<AffectedFi
 }
 
 /// Returns the files that still have lost chunks afterwards.
-fn accept(leader: &mut Leader, files: &[AffectedFile], allow_zeros: bool) -> Result<Vec<InodeId>> {
-    let request = Request::AcceptLoss { files: files.iter().map(|file| file.ino).collect(), allow_zeros };
-    let started = Instant::now();
+fn accept(leader: &mut Leader, files: &[AffectedFile], zeros: Zeros, observer: &dyn Observer) -> Result<Vec<InodeId>> {
+    let files = files.iter().map(|file| file.ino).collect();
+    let request = match zeros {
+        Zeros::ForWholeStripes => Request::DropShards { files },
+        _ => Request::AcceptLoss { files, allow_zeros: zeros == Zeros::Allowed },
+    };
+    let (mut progressed_at, mut counted_at, mut fewest) = (Instant::now(), Instant::now(), u64::MAX);
     loop {
+        if counted_at.elapsed() > PROGRESS_INTERVAL {
+            let lost = leader.status(&Request::Status)?.lost_chunks;
+            if lost < fewest {
+                observer.status(&format!("{lost} chunks are still lost"));
+                (progressed_at, fewest) = (Instant::now(), lost);
+            }
+            counted_at = Instant::now();
+        }
         match leader.request(&request)? {
-            Reply::Pending if started.elapsed() > ACCEPT_TIMEOUT => bail!(
-                "timed out waiting for the chunk servers to list their replicas; see `pstorage status`, then run the \
-                 command again"
-            ),
+            Reply::Pending if progressed_at.elapsed() > ACCEPT_TIMEOUT => {
+                bail!("timed out waiting for the chunk servers; see `pstorage status`, then run the command again")
+            }
             Reply::Pending => std::thread::sleep(POLL_INTERVAL),
             Reply::Files(left) => return Ok(left.iter().map(|file| file.ino).collect()),
             _ => bail!("unexpected reply from the cluster: expected a list of files"),

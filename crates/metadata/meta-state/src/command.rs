@@ -508,6 +508,7 @@ impl Command {
             Command::ChangeSnapshots { .. } | Command::Op { op: MetaOp::ChangeSnapshots(_), .. } => {
                 wire::file_snapshots::SNAPSHOT_LEVEL
             }
+            Command::Encoding(crate::EncodingChange::Salvage { .. }) => wire::stripes::STRIPE_SALVAGE_LEVEL,
             Command::Encoding(_) | Command::Op { op: MetaOp::SetEncoding { .. }, .. } => wire::stripes::ENCODING_LEVEL,
             Command::Access { .. } => wire::access::ACCESS_LEVEL,
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,

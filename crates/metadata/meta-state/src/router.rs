@@ -358,6 +358,9 @@ impl<K: Kv> State<K> {
             Command::Encoding(change) => {
                 let layout = change.replicated_file().and_then(|ino| namespace::get(kv, ino)).map(|file| file.layout);
                 let outcome = self.chunks.change_encoding(kv, change, layout, index);
+                if let (Some(_), crate::EncodingChange::Salvage { place, .. }) = (&outcome, change) {
+                    self.on_stripe_salvaged(*place);
+                }
                 outcome.unwrap_or(Outcome::Refused(Refused::Argument("change of the encoding")))
             }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),

@@ -97,6 +97,15 @@ impl<K: Kv> State<K> {
         events::record(kv, time, messages::restore_started(mds));
     }
 
+    pub(crate) fn on_stripe_salvaged(&mut self, crate::Place { ino, index, .. }: crate::Place) {
+        if let Some(chunk) = self.chunk_at(ino, index) {
+            self.snapshots.mark_damaged(&mut self.kv, ino, chunk);
+        }
+        if namespace::live(&self.kv, ino).is_some() {
+            restores::report(&mut self.kv, ino, FileProblem::Salvaged);
+        }
+    }
+
     /// Applies a step at log index `index`. Returns false if it had no effect.
     pub(crate) fn apply_salvage(&mut self, step: &SalvageStep, index: u64, time: i64) -> bool {
         let kv = &mut self.kv;

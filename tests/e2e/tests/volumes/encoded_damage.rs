@@ -1,4 +1,4 @@
-//! Encoded data that is corrupt beyond repair, discarded or deleted.
+//! Encoded data that is corrupt beyond repair, lost, discarded or deleted.
 
 use crate::snapshots::io;
 use crate::{MIB, cluster};
@@ -58,6 +58,83 @@ fn a_block_that_cannot_be_decoded_fails_alone_and_does_not_stop_the_rebuild() ->
     c.sh("pstorage encode --volume v --now --wait; pstorage volume export -q v copy")?;
     ensure!(std::fs::read(c.path("copy"))? == expected, "the volume has other content");
     c.wait_status("safe data", |status| status["safe"].as_str().is_some_and(|safe| safe.starts_with("yes"))).map(drop)
+}
+
+/// Gives up all servers but the one with this data shard of `v`, and accepts the loss.
+fn keep_only(c: &mut ManualCluster, shard: usize, options: &str) -> Result<()> {
+    for server in [server_of(c, 1 - shard)?, server_of(c, 2)?] {
+        c.kill(&server)?;
+        c.ok(&format!("rm-cs --force {}", c.id(&server)?))?;
+    }
+    wait_until("the loss", TIMEOUT, || {
+        c.run("metadata lost").is_ok_and(|all| all.stdout.contains("no usable replica"))
+    })?;
+    c.refused("metadata accept-loss /.volumes/v", "--zeros")?;
+    c.ok(&format!("metadata accept-loss {options} /.volumes/v"))?;
+    ensure!(c.run("metadata report")?.stdout.contains("/.volumes/v"), "the volume is not reported");
+    Ok(())
+}
+
+fn ensure_content(c: &ManualCluster, volume: &str, expected: &[u8]) -> Result<()> {
+    c.sh(&format!("rm -f copy; pstorage volume export -q {volume} copy"))?;
+    let found = std::fs::read(c.path("copy"))?;
+    let first = found.iter().zip(expected).position(|(found, expected)| found != expected);
+    ensure!(found == expected, "{volume} has other content from byte {first:?} on");
+    Ok(())
+}
+
+#[test]
+fn accepting_a_loss_keeps_the_remaining_data_shard_and_later_writes() -> Result<()> {
+    let mut c = cluster("encoded-salvage", 1, 3, "3:1")?;
+    c.sh("head -c 1M /dev/urandom >image; pstorage volume import -q v image --format raw --encoding 2+1 --yes")?;
+    c.sh("pstorage volume snapshot v@before; pstorage encode --volume v --now --wait")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    io(&c, "v", "-c 'write -P 7 4k 4k' -c 'write -P 7 600k 4k'")?;
+    let (mut expected, survivor) = (std::fs::read(c.path("image"))?, server_of(&c, 1)?);
+    c.stop(&survivor)?;
+    corrupt(&c, &survivor, &expected[700 << 10..704 << 10])?;
+    c.start(&survivor)?;
+    keep_only(&mut c, 1, "--zeros")?;
+
+    [0..512 << 10, 700 << 10..704 << 10].into_iter().for_each(|lost| expected[lost].fill(0));
+    ensure_content(&c, "v@before", &expected)?;
+    ensure!(
+        c.json("volume snapshots v")?.to_string().contains(r#""damaged":true"#),
+        "the snapshot is not marked as damaged"
+    );
+    io(&c, "v", "-c 'read -P 7 4k 4k' -c 'write -P 7 8k 4k'")?;
+    [4 << 10..12 << 10, 600 << 10..604 << 10].into_iter().for_each(|written| expected[written].fill(7));
+    ensure_content(&c, "v", &expected)
+}
+
+#[test]
+fn a_clone_keeps_its_remaining_data_when_its_bitmap_is_lost() -> Result<()> {
+    let mut c = cluster("encoded-clone-salvage", 1, 3, "3:1")?;
+    c.sh("head -c 1M /dev/urandom >image; pstorage volume import -q base image --format raw")?;
+    c.sh(
+        "pstorage volume snapshot base@s; pstorage volume clone base@s v; pstorage volume set v --encoding 2+1 --yes",
+    )?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    io(&c, "v", "-c 'write -P 7 256k 516k'")?;
+    c.ok("volume snapshot v@s")?;
+    io(&c, "v", "-c 'write -P 8 252k 8k'")?;
+    c.ok("encode --volume v --now --wait")?;
+    // The second shard has the blocks from 400 to 800 KiB, and the bitmap.
+    keep_only(&mut c, 0, "--zeros")?;
+
+    let mut expected = std::fs::read(c.path("image"))?;
+    expected[256 << 10..400 << 10].fill(7);
+    expected[400 << 10..772 << 10].fill(0);
+    ensure_content(&c, "v@s", &expected)?;
+    expected[252 << 10..260 << 10].fill(8);
+    ensure_content(&c, "v", &expected)
+}
+
+#[test]
+fn the_remaining_shards_can_be_dropped() -> Result<()> {
+    let (mut c, _) = with_stripe("encoded-drop", 3)?;
+    keep_only(&mut c, 1, "--zeros --drop-shards")?;
+    ensure_content(&c, "v", &vec![0; MIB])
 }
 
 #[test]

@@ -40,6 +40,20 @@ pub struct Source {
     pub is_clone: bool,
 }
 
+impl Source {
+    /// Whether its stripe has too few shards to be decoded. The leader orders that only once an operator has accepted the loss.
+    pub fn is_salvage(&self) -> bool {
+        let shards = |stripe: &StripeLocation| stripe.servers.iter().filter(|cs| cs.is_some()).count();
+        self.stripe.as_ref().is_some_and(|stripe| shards(stripe) < stripe.geometry.scheme.data.into())
+    }
+
+    /// Whether a salvage lacks the stripe's shard with this block.
+    pub fn has_lost(&self, block: u32) -> bool {
+        let server = self.stripe.as_ref().and_then(|stripe| stripe.servers.get(stripe.geometry.shard_of(block)));
+        self.is_salvage() && server == Some(&CsId::NONE)
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Task {
     /// A data shard of a new stripe.

@@ -73,15 +73,21 @@ pub enum EncodingChange {
         chunk: ChunkId,
         view: View,
     },
+    /// Like `Decode`, for a stripe that is lost. The file is reported, and its snapshots are marked as damaged. Feature level 15.
+    Salvage {
+        place: Place,
+        members: Vec<Member>,
+        ver: ViewVer,
+    },
 }
 
 impl EncodingChange {
     /// Returns the file that gets a replicated chunk.
     pub(crate) fn replicated_file(&self) -> Option<InodeId> {
         match *self {
-            EncodingChange::Decode { place: Place { ino, .. }, .. } | EncodingChange::AdoptOverlay { ino, .. } => {
-                Some(ino)
-            }
+            EncodingChange::Decode { place: Place { ino, .. }, .. }
+            | EncodingChange::Salvage { place: Place { ino, .. }, .. }
+            | EncodingChange::AdoptOverlay { ino, .. } => Some(ino),
             _ => None,
         }
     }
@@ -128,6 +134,10 @@ impl Chunks {
                 self.stripes.put(kv, id, &record);
             }
             EncodingChange::Decode { place, ref members, ver } => self.decode(kv, place, &layout?, members, ver, at)?,
+            EncodingChange::Salvage { place, ref members, ver } => {
+                self.lost.contains(&place.stripe?).then_some(())?;
+                self.decode(kv, place, &layout?, members, ver, at)?;
+            }
             EncodingChange::MoveShards { stripe, ref shards } => self.move_shards(kv, stripe, shards, at)?,
             EncodingChange::SkipReplicaIds { stripe } => self.begin_era_of(kv, stripe)?,
             EncodingChange::AdoptOverlay { ino, index, chunk, ref view } => {

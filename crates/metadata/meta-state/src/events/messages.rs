@@ -206,6 +206,8 @@ messages! {
     chunks_lost(count): Lost, "{count} chunks have no usable replica, and reading them fails; see `pstorage metadata lost`";
     loss_accepted(replaced, zeroed): Lost,
         "an operator accepted the loss of data: {replaced} chunks use an older replica, and {zeroed} read as zeros";
+    stripe_loss_accepted(stripes): Lost,
+        "an operator accepted the loss of data: {stripes} stripes keep their remaining data shards, and get zeros for the others";
 
     // Volumes. `client` is the host and purpose of the process that reported the event.
     volume_created(volume, size, client): Volume, "volume {volume} of {size} bytes was created from {client}";

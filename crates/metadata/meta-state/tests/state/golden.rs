@@ -529,3 +529,29 @@ fn level_13_format_is_stable() {
     assert!(s.stripe(kept).unwrap().servers().eq([servers[3], servers[1], servers[2]]));
     assert_eq!((s.stripe(decoded), s.count_chunks(ino), s.inodes_with_encoding()), (None, (2, 2), 1));
 }
+
+#[test]
+fn level_15_format_is_stable() {
+    use crate::stripes::{members, new_stripe};
+    use meta_state::{EncodingChange, SalvageStep};
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 15 });
+    let (ino, servers) = (crate::file_snapshots::file(&mut w, "cold"), w.cs.clone());
+    w.apply(Command::AllocChunks { ino, chunks: vec![(0, servers[..3].to_vec())] });
+    let Outcome::Reserved { chunk, .. } = w.apply(Command::Encoding(EncodingChange::ReserveStripe)) else { panic!() };
+    w.apply(Command::Encoding(new_stripe(w.state.place(ino, 0), chunk, &servers[..3])));
+    let (place, members) = (w.state.place(ino, 0), members(&servers[..1], 64));
+    let salvage = Command::Encoding(EncodingChange::Salvage { place, members, ver: ViewVer(2) });
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-15.bin");
+    if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+        std::fs::write(&path, salvage.encode()).unwrap();
+    }
+    assert!(std::fs::read(&path).unwrap() == salvage.encode(), "the encoding of a command changed");
+    assert!(
+        matches!(w.apply(salvage.clone()), Outcome::Refused(_)),
+        "zeros must not replace shards that have returned"
+    );
+    w.apply(Command::Salvage { step: SalvageStep::SetLost { chunk, is_lost: true }, time: 0 });
+    assert_eq!(w.apply(salvage), Outcome::Done);
+    assert_eq!((w.state.stripe(chunk), w.state.lost_chunks().len(), w.state.reported_file_count()), (None, 0, 1));
+}

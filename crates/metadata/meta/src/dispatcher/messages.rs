@@ -5,6 +5,7 @@ use crate::fences::FenceReply;
 use crate::reporting;
 use crate::requests::{Attaching, MapRequest, OpRequest, Restriction, ReturnedLease};
 use crate::risks::Cluster;
+use crate::salvage::Zeros;
 use crate::servers;
 use crate::servers::{Heartbeat, Registration};
 use crate::volumes;
@@ -398,8 +399,21 @@ impl MetaServer {
                 self.leader.encoding.unreadable_files(),
                 after,
             )),
-            Request::AcceptLoss { files, allow_zeros } => self.salvage().accept_loss(files, allow_zeros),
+            Request::AcceptLoss { files, allow_zeros } => self.accept_loss(&files, allow_zeros),
+            Request::DropShards { files } => self.salvage().accept_loss(files, Zeros::ForWholeStripes),
         })
+    }
+
+    /// The lost chunks come first, because some may lie over the stripes that are salvaged then.
+    fn accept_loss(&mut self, files: &[types::InodeId], allow_zeros: bool) -> Reply {
+        let is_salvaging = allow_zeros && self.leader.encoding.is_salvaging(files);
+        if let Some(reply) = is_salvaging.then(|| self.encoding().salvage(files)).flatten() {
+            return reply;
+        }
+        match self.salvage().accept_loss(files.to_vec(), if allow_zeros { Zeros::Allowed } else { Zeros::Refused }) {
+            reply @ Reply::Files(_) if allow_zeros => self.encoding().salvage(files).unwrap_or(reply),
+            reply => reply,
+        }
     }
 
     /// Routes a parent process's report that a node has died.

@@ -99,7 +99,7 @@ impl EncodingHandler<'_> {
             (tally.counts.unreadable, tally.stuck) = (tally.counts.unreadable + 1, tally.stuck + to_rebuild as u64);
             tally.survives = Some(0);
             tally.unreadable_files.extend((tally.unreadable_files.len() < FILES_MAX).then_some(record.ino));
-            let gone = all().filter(|fault| matches!(fault, Fault::Missing | Fault::GivenUp)).count();
+            let gone = all().filter(|fault| fault.is_gone()).count();
             if gone > record.scheme().parity.into() {
                 self.log.propose_lost_mark(self.cx, stripe, true);
             }

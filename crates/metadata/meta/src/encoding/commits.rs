@@ -5,6 +5,7 @@
 
 use super::EncodingHandler;
 use super::jobs::{Conversion, Failure, Job, Kind, Phase};
+use super::salvage::taking_part;
 use host::node::Effects;
 use marks::coverage_point;
 use std::collections::{BTreeMap, BTreeSet};
@@ -123,7 +124,7 @@ impl EncodingHandler<'_> {
                 };
                 // A changed view fails the conversion anyway, and the promise would fence the join that has changed it.
                 let unchanged = cx.state.chunk(chunk).filter(|record| record.view.ver == ver);
-                for member in unchanged.into_iter().flat_map(|record| record.view.members) {
+                for member in unchanged.iter().flat_map(|_| taking_part(cx, self.servers, chunk, job.is_salvage())) {
                     let replica = Unsettled { chunk, replica: member.replica(), needs_promise: true };
                     awaited.entry(member.cs).or_default().push((replica, job.epoch));
                 }
@@ -171,8 +172,11 @@ impl EncodingHandler<'_> {
         let was_trimmed = cx.state.file_snapshots().get(job.ino).is_some_and(|file| file.trim_round != *trim_round);
         let wanted = cx.state.inode(job.ino).and_then(|file| file.layout.encoding()).map(|encoding| encoding.scheme);
         match job.kind {
+            _ if source.is_salvage() && source.stripe.iter().any(|stripe| self.has_shard_returned(stripe)) => {
+                return Err(Failure::Overtaken);
+            }
             Kind::Encode(_, scheme) if wanted == Some(scheme) && self.old_client(job.ino).is_none() => {}
-            Kind::Decode(..) if wanted.is_none() && !was_trimmed => {}
+            Kind::Decode(..) if (wanted.is_none() || source.is_salvage()) && !was_trimmed => {}
             _ => return Err(Failure::Overtaken),
         }
         let Some((chunk, _)) = place.chunk.filter(|_| cx.rules.conversions_compare_positions) else { return Ok(()) };

@@ -3,6 +3,7 @@
 use super::EncodingHandler;
 use super::health::{readable_servers, server_faults, spare};
 use super::jobs::{Conversion, Failure, Job, Kind, Phase};
+use super::salvage::taking_part;
 use super::scan::{Candidate, Goal, goal};
 use crate::servers::shard_targets::{Needed, Targets};
 use crate::volumes;
@@ -48,6 +49,7 @@ impl EncodingHandler<'_> {
                 }
                 Err(Obstacle::Outdated) => {}
                 Err(Obstacle::Passing(reason)) => self.skip(&candidate, reason),
+                Err(Obstacle::Lasting(reason)) if candidate.goal == Goal::Salvage => self.skip(&candidate, &reason),
                 Err(Obstacle::Lasting(reason)) => {
                     let ino = candidate.place.ino;
                     self.encoding.scan.candidates.retain(|other| other.place.ino != ino || other.is_requested());
@@ -69,20 +71,29 @@ impl EncodingHandler<'_> {
         let (cx, &Candidate { place, inspection, .. }) = (self.cx, candidate);
         let (ino, index) = (place.ino, place.index);
         let file = cx.state.inode(ino).ok_or(Obstacle::Outdated)?;
+        let is_salvage = candidate.goal == Goal::Salvage;
         if self.encoding.jobs.conversions().any(|job| (job.ino, job.index) == (ino, index)) {
             return Err(Obstacle::Outdated);
-        } else if cx.state.place(ino, index) != place || goal(cx, &file, place) != Some(candidate.goal) {
+        } else if cx.state.place(ino, index) != place || !is_salvage && goal(cx, &file, place) != Some(candidate.goal) {
             return Err(Obstacle::Passing("it has changed meanwhile"));
-        } else if let Some(client) = self.old_client(ino).filter(|_| candidate.goal != Goal::Replicas) {
+        } else if let Some(client) = self.old_client(ino).filter(|_| matches!(candidate.goal, Goal::Stripe(_))) {
             return Err(Obstacle::Lasting(format!("{client} uses it with an older release; upgrade that client")));
         }
-        place.chunk.map_or(Ok(()), |(chunk, _)| self.check_chunk(ino, chunk))?;
+        place.chunk.map_or(Ok(()), |(chunk, _)| self.check_chunk(ino, chunk, is_salvage))?;
         let (old, snapshotted) =
             (place.stripe.and_then(|stripe| cx.state.stripe(stripe)), cx.state.file_snapshots().get(ino));
         let stripe = match place.stripe.zip(old.as_ref()) {
             Some((id, record)) => {
                 let faults = self.encoding.health.of(&server_faults(cx, self.servers), id, record);
-                spare(record, &faults).ok_or(Obstacle::Passing("too few of its shards are available"))?;
+                let is_awaited = faults.iter().flatten().any(|fault| !fault.is_readable() && !fault.is_gone());
+                match (spare(record, &faults), is_salvage) {
+                    (None, false) => return Err(Obstacle::Passing("too few of its shards are available")),
+                    (None, true) if is_awaited => {
+                        return Err(Obstacle::Passing("a server with one of its shards is down"));
+                    }
+                    (Some(_), true) => return Err(Obstacle::Outdated),
+                    _ => {}
+                }
                 Some(wire::stripes::StripeLocation {
                     servers: readable_servers(record, &faults),
                     ..record.location(id)
@@ -118,19 +129,21 @@ impl EncodingHandler<'_> {
             Conversion { place, source, inspection, trim_round: snapshotted.map_or(0, |file| file.trim_round) };
         let (kind, chunk) = match (candidate.goal, old) {
             (Goal::Stripe(scheme), _) => (Kind::Encode(conversion, scheme), ChunkId::NONE),
-            (Goal::Replicas, Some(old)) => (Kind::Decode(conversion, old.origin), old.origin.chunk),
-            (Goal::Replicas, None) => return Err(Obstacle::Outdated),
+            (Goal::Replicas | Goal::Salvage, Some(old)) => (Kind::Decode(conversion, old.origin), old.origin.chunk),
+            (Goal::Replicas | Goal::Salvage, None) => return Err(Obstacle::Outdated),
         };
         Ok(Job::new(self.leases.mint(), (ino, index), kind, chunk, write, &servers))
     }
 
-    fn check_chunk(&self, ino: InodeId, chunk: ChunkId) -> Result<(), Obstacle> {
+    fn check_chunk(&self, ino: InodeId, chunk: ChunkId, is_salvage: bool) -> Result<(), Obstacle> {
         let (cx, record) = (self.cx, self.cx.state.chunk(chunk).ok_or(Obstacle::Outdated)?);
         let is_recent = |time: i64| cx.wall_time().abs_diff(time) < LOSS_RETENTION.0;
         if cx.state.lost_chunks().contains(&chunk) {
             Err(Obstacle::Passing("one of its chunks is lost"))
         } else if record.view.joiner.is_some()
-            || !record.view.members.iter().all(|member| self.servers.is_running(cx, member.cs))
+            || !taking_part(cx, self.servers, chunk, is_salvage)
+                .iter()
+                .all(|member| self.servers.is_running(cx, member.cs))
         {
             Err(Obstacle::Passing("one of its replicas is down or being copied"))
         } else if cx.state.losses(ino).any(|loss| loss.chunk == chunk && is_recent(loss.time)) {
@@ -161,8 +174,13 @@ impl EncodingHandler<'_> {
             {
                 chosen.iter_mut().filter(|cs| **cs == from).for_each(|cs| *cs = to);
             }
-            let text = || format!("fewer than {norm} running chunk servers have space for its replicas");
-            return if chosen.len() == norm { Ok(chosen) } else { Err(no_space(text())) };
+            return match (goal, chosen.len()) {
+                (Goal::Salvage, 0) => Err(no_space("no running chunk server has space for it".into())),
+                (Goal::Replicas, count) if count < norm => {
+                    Err(no_space(format!("fewer than {norm} running chunk servers have space for its replicas")))
+                }
+                _ => Ok(chosen),
+            };
         };
         let (count, targets) = (scheme.shards(), Targets::new(cx, self.servers, layout, scheme.shards()));
         let choose = |bytes, is_urgent| targets.choose(count, &[], &[], Needed { bytes, is_urgent }, seed);
@@ -184,6 +202,14 @@ impl EncodingHandler<'_> {
     pub(super) fn on_conversion_ended(&mut self, job: &Job, result: Result<(), Failure>) {
         self.end_commit(job);
         self.servers.set_redundant(self.cx.now, job.chunk, result.is_err());
+        if job.is_salvage() {
+            let (now, salvages) = (self.cx.now, &mut self.encoding.salvages);
+            match &result {
+                Ok(()) => salvages.on_success(job.ino),
+                Err(Failure::Overtaken) => salvages.on_problem(now, job.ino, "it keeps changing"),
+                Err(Failure::Other(reason)) => salvages.on_problem(now, job.ino, reason),
+            }
+        }
         match (result, &job.kind) {
             (Ok(()), Kind::Encode(conversion, _) | Kind::Decode(conversion, _)) => {
                 let replaced =

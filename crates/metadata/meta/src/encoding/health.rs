@@ -31,6 +31,10 @@ impl Fault {
         matches!(self, Fault::Damaged | Fault::Draining)
     }
 
+    pub fn is_gone(self) -> bool {
+        matches!(self, Fault::Missing | Fault::GivenUp)
+    }
+
     pub fn needs_rebuild(self) -> bool {
         !matches!(self, Fault::Suspended | Fault::Awaited)
     }

@@ -115,6 +115,10 @@ impl Job {
         }
     }
 
+    pub fn is_salvage(&self) -> bool {
+        self.conversion().is_some_and(|conversion| conversion.source.is_salvage())
+    }
+
     fn is_in_place(&self) -> bool {
         matches!(self.kind, Kind::Rebuild { old, .. } if old.cs == self.members[0].cs)
     }
@@ -201,6 +205,9 @@ impl Job {
                     has_ops,
                 };
                 EncodingChange::Encode(Box::new(new))
+            }
+            Kind::Decode(Conversion { place, source, .. }, origin) if source.is_salvage() => {
+                EncodingChange::Salvage { place: *place, members, ver: origin.ver.next() }
             }
             Kind::Decode(Conversion { place, .. }, origin) => {
                 EncodingChange::Decode { place: *place, members, ver: origin.ver.next() }

@@ -1,7 +1,7 @@
 //! The leader's part in erasure coding. See `docs/internals/protocols/erasure-coding.md`.
 //!
-//! The [`Scan`] finds the chunks to convert, for the layouts and for operators' [`Requests`]. The [`Census`] finds the stripes
-//! that lack shards, and the [`Mover`] those that are badly placed. All three become [`Jobs`], which have chunk servers build
+//! The [`Scan`] finds the chunks to convert, for the layouts and for operators' [`Requests`] and [`Salvages`]. The [`Census`] finds
+//! the stripes that lack shards, and the [`Mover`] those that are badly placed. All become [`Jobs`], which have chunk servers build
 //! shards or replicas. [`Commits`] puts the result of a conversion in place while its file has no lease holders.
 
 mod census;
@@ -13,6 +13,7 @@ mod moves;
 mod repairs;
 mod report;
 mod requests;
+mod salvage;
 mod scan;
 
 pub(crate) use report::change_event;
@@ -32,6 +33,7 @@ use moves::Mover;
 use repairs::Repairs;
 use report::Problems;
 use requests::Requests;
+use salvage::Salvages;
 use scan::Scan;
 use std::collections::BTreeSet;
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, ReplicaId};
@@ -44,6 +46,7 @@ pub(crate) struct Encoding {
     repairs: Repairs,
     mover: Mover,
     requests: Requests,
+    salvages: Salvages,
     scan: Scan,
     jobs: Jobs,
     commits: Commits,
@@ -116,6 +119,7 @@ impl EncodingHandler<'_> {
         self.count_stripes();
         self.report_transitions();
         self.find_moves(fx);
+        self.find_salvages(fx);
         self.scan(fx);
         self.start_work(fx);
     }

@@ -116,8 +116,10 @@ impl EncodingHandler<'_> {
         fx: &mut Effects,
     ) {
         // A block is given up only if all of these have been read, so they include the servers that may return.
-        let is_gone = |fault: &Option<Fault>| matches!(fault, Some(Fault::Missing | Fault::GivenUp));
-        let servers = record.servers().zip(faults).map(|(cs, fault)| if is_gone(fault) { CsId::NONE } else { cs });
+        let servers = record
+            .servers()
+            .zip(faults)
+            .map(|(cs, fault)| if fault.is_some_and(Fault::is_gone) { CsId::NONE } else { cs });
         let (old, servers) = (record.shards[shard], servers.collect());
         let kind = Kind::Rebuild { shard, old, servers };
         let job = Job::new(self.leases.mint(), (record.ino, record.index), kind, stripe, record.write, &[to]);

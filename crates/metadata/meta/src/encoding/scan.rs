@@ -1,6 +1,7 @@
 //! Finds the chunks that are not stored as their layout wants, and asks a replica of each when it was last written.
 
 use super::EncodingHandler;
+use super::salvage::taking_part;
 use crate::context::Context;
 use host::node::Effects;
 use meta_state::{InodeView, Place, StripeRecord, encodable_indexes};
@@ -33,6 +34,8 @@ const GARBAGE_DIVISOR: u32 = 16;
 pub(super) enum Goal {
     Stripe(Scheme),
     Replicas,
+    /// Replicas with what is left of a lost stripe.
+    Salvage,
 }
 
 #[derive(Clone, Debug)]
@@ -47,6 +50,10 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
+    pub fn for_salvage(place: Place) -> Candidate {
+        Candidate { place, goal: Goal::Salvage, quiet: None, source: None, inspection: Inspection::default() }
+    }
+
     pub fn is_requested(&self) -> bool {
         self.quiet.is_none()
     }
@@ -194,14 +201,14 @@ impl EncodingHandler<'_> {
         (scan.due, scan.next_due) = (scan.due.min(due), scan.next_due.min(due));
     }
 
-    fn inspect(&mut self, found: Vec<Candidate>, fx: &mut Effects) {
+    pub(super) fn inspect(&mut self, found: Vec<Candidate>, fx: &mut Effects) {
         let (cx, mut by_server) = (self.cx, BTreeMap::<CsId, Vec<Candidate>>::new());
         for mut candidate in found {
             let Some((chunk, _)) = candidate.place.chunk else {
                 self.enqueue(candidate);
                 continue;
             };
-            let members = cx.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
+            let members = taking_part(cx, self.servers, chunk, candidate.goal == Goal::Salvage);
             let member = members.get(self.log.seed(chunk) as usize % members.len().max(1));
             let running = member
                 .and_then(|member| Some((*member, self.servers.get(member.cs).filter(|s| s.is_running(cx.now))?)));
@@ -259,6 +266,9 @@ impl EncodingHandler<'_> {
 
     /// Leaves a chunk for a later pass, for a reason that should soon go away.
     pub(super) fn skip(&mut self, candidate: &Candidate, reason: &str) {
+        if candidate.goal == Goal::Salvage {
+            return self.encoding.salvages.on_problem(self.cx.now, candidate.place.ino, reason);
+        }
         self.encoding.requests.on_problem(candidate.place.ino, reason);
         self.rescan_within(Nanos::from_secs(5));
     }

@@ -30,9 +30,12 @@ pub struct AcceptLoss {
     /// Take all files that have lost chunks.
     #[arg(long)]
     all: bool,
-    /// Replace a chunk with zeros if no replica of it is left.
+    /// Replace a chunk with zeros if no replica of it is left. An erasure-coded one keeps its remaining data shards.
     #[arg(long)]
     zeros: bool,
+    /// Replace those shards too, for example if there is no space to copy them.
+    #[arg(long, requires = "zeros")]
+    drop_shards: bool,
     /// Do not ask for confirmation on a terminal.
     #[arg(short, long)]
     yes: bool,
@@ -104,8 +107,13 @@ pub fn lost(at: &ClusterSpec, a: &List) -> Result<ExitCode> {
 
 pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
     let selection = if a.all { Selection::All } else { Selection::Paths(&a.paths) };
+    let zeros = match (a.zeros, a.drop_shards) {
+        (false, _) => files::Zeros::Refused,
+        (true, false) => files::Zeros::Allowed,
+        (true, true) => files::Zeros::ForWholeStripes,
+    };
     let Accepted { readable, lost: left } =
-        files::accept_loss(at, selection, a.zeros, &Terminal::default().assuming_yes(a.yes))?;
+        files::accept_loss(at, selection, zeros, &Terminal::default().assuming_yes(a.yes))?;
     match a.json {
         true => println!("{}", json!({ "readable": readable, "lost": left.iter().map(file_json).collect::<Value>() })),
         false => println!("{readable} files are readable again. `metadata report` lists them."),

@@ -51,6 +51,8 @@ fn query_source(source: &Source, holder: Holder, query: Query, id: u64, attempt:
     let location = source.stripe.as_ref()?;
     let first =
         if let Query::Blocks { blocks, .. } = &query { location.geometry.shard_of(*blocks.first()?) } else { 0 };
+    // Without decoding, only one server has the blocks.
+    let attempt = if source.is_salvage() && matches!(query, Query::Blocks { .. }) { 0 } else { attempt };
     let (stripe, servers) = (location.stripe, location.servers.clone());
     let to = in_turn(&servers, first, attempt)?;
     Some((to, StripeMsg::Query { stripe, servers, is_degraded: attempt % 2 == 1, id, query }.into()))
@@ -137,8 +139,20 @@ impl Fetches {
         self.0.remove(&id).map(|_| piece)
     }
 
+    /// Returns the piece that a request reads from a stripe, and whether it has no attempt left.
+    pub fn stripe_piece(&self, id: u64) -> Option<(&Piece, bool)> {
+        let Request { need: Need::Piece(piece), attempts, .. } = self.0.get(&id)? else { return None };
+        matches!(piece.origin, Origin::Source { holder: Holder::Stripe, .. })
+            .then_some((piece, *attempts == ATTEMPTS_MAX))
+    }
+
     pub fn retry(&mut self, now: Nanos, id: u64, problem: String) {
         self.0.entry(id).and_modify(|request| (request.due, request.problem) = (now + RETRY_DELAY, problem));
+    }
+
+    /// Repeats a request once the server has tried again to open its shard.
+    pub fn retry_slowly(&mut self, now: Nanos, id: u64) {
+        self.retry(now + TIMEOUT, id, "a shard cannot be read".into());
     }
 
     /// Returns the need that a reply satisfies. Otherwise the request is repeated.

@@ -93,7 +93,14 @@ pub(super) fn of_replica(source: &Source, Surveyed { contents, parts }: &Surveye
     let (mut pieces, zeros) = (VecDeque::new(), Bytes::from(vec![0; PIECE_BLOCKS * BLOCK as usize]));
     for part in parts {
         let version = Some(part.snapshot).filter(|snapshot| *snapshot != SnapshotId::CURRENT);
-        pieces.extend(of_part(part, old_geometry(source), version, Some));
+        pieces.extend(of_part(part, old_geometry(source), version, Some).into_iter().map(
+            |piece| match &piece.origin {
+                Origin::Source { holder: Holder::Stripe, blocks, .. } if source.has_lost(blocks[0]) => {
+                    Piece { origin: Origin::Known(zeros.slice(..blocks.len() * BLOCK as usize)), ..piece }
+                }
+                _ => piece,
+            },
+        ));
     }
     for old in &contents.old {
         pieces.extend(Vec::from_iter(old.holes.blocks()).chunks(PIECE_BLOCKS).map(|blocks| {

@@ -28,6 +28,8 @@ const VERIFY_UNITS: u32 = 8;
 const ROUNDS_MAX: u32 = 3;
 /// A rebuild fails beyond this many blocks that cannot be decoded.
 const LOST_MAX: usize = 1024;
+/// A salvage fails beyond this many blocks that cannot be read.
+const UNREADABLE_MAX: usize = 64;
 
 enum Stage {
     Surveying(Box<Survey>),
@@ -54,6 +56,8 @@ pub(super) struct Running {
     repaired: Option<u32>,
     /// The positions that cannot be decoded. They do not keep the rest of a shard from being rebuilt.
     lost: Vec<u32>,
+    /// The number of blocks that a salvage could not read.
+    unreadable: usize,
     failure: Option<String>,
 }
 
@@ -78,6 +82,7 @@ impl Running {
             rounds: 0,
             repaired,
             lost: Vec::new(),
+            unreadable: 0,
             failure,
         }
     }
@@ -103,11 +108,18 @@ impl Running {
         self.failure = Some(reason.into());
     }
 
+    fn is_salvage(&self) -> bool {
+        matches!(&self.order.task, Task::Decode { source, .. } if source.is_salvage())
+    }
+
     pub fn awaits(&self, id: u64) -> bool {
         self.fetches.contains(id)
     }
 
     pub fn on_reply(&mut self, cx: &mut Context, from: CsId, id: u64, reply: VersionMsg) {
+        if self.is_salvage() && self.skip_corruption(cx.now, id, &reply).is_some() {
+            return;
+        }
         let Some(need) = self.fetches.on_reply(cx, from, id, &reply) else { return };
         self.progress += 1;
         match (need, reply, &mut self.stage) {
@@ -149,6 +161,33 @@ impl Running {
                 self.fetched.push_back((piece, (zeros.to_vec().into(), vec![!checksum::crc32c(&zeros)])));
             }
         }
+        Some(())
+    }
+
+    /// Replaces the blocks of a shard that stay corrupt or unreadable with zeros. Returns `None` if the reply is handled as usual.
+    fn skip_corruption(&mut self, now: Nanos, id: u64, reply: &VersionMsg) -> Option<()> {
+        let (piece, is_last) = self.fetches.stripe_piece(id)?;
+        let (count, mut data) = (piece.positions.len(), vec![0; piece.positions.len() * BLOCK as usize]);
+        match reply {
+            VersionMsg::Data(read) if is_last && read.payload.len() == data.len() => {
+                let blocks = read.payload.chunks(BLOCK as usize).zip(&read.crcs).zip(data.chunks_mut(BLOCK as usize));
+                let intact = blocks.filter(|((block, crc), _)| checksum::crc32c(block) == **crc);
+                intact.for_each(|((block, _), copy)| copy.copy_from_slice(block));
+            }
+            // The server does not say whether one block is unreadable, or the whole shard.
+            VersionMsg::Refused { refusal: Refusal::BadCrc, .. } if self.unreadable < UNREADABLE_MAX => match count {
+                2.. => return self.narrow_down(id),
+                _ if is_last => self.unreadable += 1,
+                _ => {
+                    self.fetches.retry_slowly(now, id);
+                    return Some(());
+                }
+            },
+            _ => return None,
+        }
+        let Need::Piece(piece) = self.fetches.take(id)? else { return None };
+        let crcs = checksum::crc32c_of_blocks(&data, BLOCK);
+        self.fetched.push_back((piece, (data.into(), crcs)));
         Some(())
     }
 
