@@ -74,8 +74,8 @@ impl MetaServer {
 
     pub(super) fn salvage(&mut self) -> SalvageHandler<'_> {
         let MetaServer { cx, log, servers, leader, .. } = self;
-        let Leader { hold, leases, views, takeovers, encoding, salvage, .. } = leader;
-        SalvageHandler { cx, log, hold, servers, leases, views, takeovers, encoding, salvage }
+        let Leader { hold, leases, views, takeovers, salvage, .. } = leader;
+        SalvageHandler { cx, log, hold, servers, leases, views, takeovers, salvage }
     }
 
     pub(super) fn nodes(&mut self) -> NodeHandler<'_> {

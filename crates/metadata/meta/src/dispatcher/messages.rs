@@ -5,7 +5,6 @@ use crate::fences::FenceReply;
 use crate::reporting;
 use crate::requests::{Attaching, MapRequest, OpRequest, Restriction, ReturnedLease};
 use crate::risks::Cluster;
-use crate::salvage::Zeros;
 use crate::servers;
 use crate::servers::{Heartbeat, Registration};
 use crate::volumes;
@@ -400,7 +399,7 @@ impl MetaServer {
                 after,
             )),
             Request::AcceptLoss { files, allow_zeros } => self.accept_loss(&files, allow_zeros),
-            Request::DropShards { files } => self.salvage().accept_loss(files, Zeros::ForWholeStripes),
+            Request::DropShards { files } => self.salvage().accept_loss(files, true, &Default::default()),
         })
     }
 
@@ -410,7 +409,9 @@ impl MetaServer {
         if let Some(reply) = is_salvaging.then(|| self.encoding().salvage(files)).flatten() {
             return reply;
         }
-        match self.salvage().accept_loss(files.to_vec(), if allow_zeros { Zeros::Allowed } else { Zeros::Refused }) {
+        let kept =
+            self.leader.encoding.salvageable(&self.cx, &self.servers, |_| true).map(|(stripe, _)| stripe).collect();
+        match self.salvage().accept_loss(files.to_vec(), allow_zeros, &kept) {
             reply @ Reply::Files(_) if allow_zeros => self.encoding().salvage(files).unwrap_or(reply),
             reply => reply,
         }

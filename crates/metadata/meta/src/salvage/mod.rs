@@ -11,7 +11,6 @@ mod volumes;
 pub(crate) use lost::is_given_up;
 
 use crate::context::Context;
-use crate::encoding::Encoding;
 use crate::hold::Hold;
 use crate::leases::Leases;
 use crate::log::{OnApply, RaftLog};
@@ -59,19 +58,10 @@ struct Reconciling {
     is_proposed: bool,
 }
 
-/// What zeros may replace.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Zeros {
-    Refused,
-    /// Chunks without a replica, and stripes without a data shard.
-    Allowed,
-    ForWholeStripes,
-}
-
 /// An operator's request to accept the loss of chunks.
 #[derive(Debug)]
 struct Accepting {
-    request: (Vec<InodeId>, Zeros),
+    request: (Vec<InodeId>, bool),
     chunks: BTreeSet<ChunkId>,
     survey: Survey,
     is_proposed: bool,
@@ -128,7 +118,6 @@ pub(crate) struct SalvageHandler<'a> {
     pub leases: &'a mut Leases,
     pub views: &'a mut Views,
     pub takeovers: &'a mut Takeovers,
-    pub encoding: &'a Encoding,
     pub salvage: &'a mut Salvage,
 }
 
@@ -208,8 +197,8 @@ impl SalvageHandler<'_> {
         reconciling
     }
 
-    /// Serves a request to accept the loss of the chunks of `files`.
-    pub fn accept_loss(&mut self, files: Vec<InodeId>, zeros: Zeros) -> Reply {
+    /// Serves a request to accept the loss of the chunks of `files`. The stripes in `kept` stay lost.
+    pub fn accept_loss(&mut self, files: Vec<InodeId>, allow_zeros: bool, kept: &BTreeSet<ChunkId>) -> Reply {
         if self.cx.state.feature_level() < SALVAGE_LEVEL {
             return Reply::Refused(meta_state::Refused::Level(SALVAGE_LEVEL).to_string());
         }
@@ -229,7 +218,7 @@ impl SalvageHandler<'_> {
                 .chain(stripes)
                 .filter(|c| self.cx.state.lost_chunks().contains(c))
         };
-        let request = (files, zeros);
+        let request = (files, allow_zeros);
         match self.salvage.accepting.take_if(|accepting| accepting.is_applied) {
             Some(done) if done.request == request && done.chunks.len() < ACCEPT_MAX => {
                 let left: Vec<InodeId> = request.0.into_iter().filter(|ino| lost_of(*ino).next().is_some()).collect();
@@ -243,11 +232,12 @@ impl SalvageHandler<'_> {
             done => {
                 // A request with many chunks continues where its last round ended.
                 let after = done.filter(|done| done.request == request).and_then(|done| done.chunks.last().copied());
-                let mut all: BTreeSet<ChunkId> =
-                    request.0.iter().flat_map(|ino| lost_of(*ino)).filter(|c| Some(*c) > after).collect();
-                self.encoding
-                    .salvageable(self.cx, self.servers, |_| zeros == Zeros::Allowed)
-                    .for_each(|(stripe, _)| _ = all.remove(&stripe));
+                let all: BTreeSet<ChunkId> = request
+                    .0
+                    .iter()
+                    .flat_map(|ino| lost_of(*ino))
+                    .filter(|c| Some(*c) > after && !kept.contains(c))
+                    .collect();
                 let chunks: BTreeSet<ChunkId> = all.into_iter().take(ACCEPT_MAX).collect();
                 let survey = Survey::new(self.leases.mint().0, Some(chunks.clone()), self.cx.now);
                 self.salvage.accepting =
@@ -282,9 +272,7 @@ impl SalvageHandler<'_> {
             // The shards that are left cannot form a view.
             let found = if stripe.is_some() { &[] } else { accepting.survey.replicas_of(chunk) };
             let ino = record.map(|record| record.ino).or(stripe.map(|stripe| stripe.ino));
-            let Some((step, ino)) = plan::accept(chunk, found, accepting.request.1 != Zeros::Refused).zip(ino) else {
-                continue;
-            };
+            let Some((step, ino)) = plan::accept(chunk, found, accepting.request.1).zip(ino) else { continue };
             zeroed += usize::from(matches!(step, SalvageStep::Unmap { .. }));
             steps.extend([step, SalvageStep::Report { ino, problem: FileProblem::Salvaged }]);
             changed.push(chunk);
