@@ -135,7 +135,7 @@ fn accept(leader: &mut Leader, files: &[AffectedFile], zeros: Zeros, observer: &
         if counted_at.elapsed() > PROGRESS_INTERVAL {
             let lost = leader.status(&Request::Status)?.lost_chunks;
             if lost < fewest {
-                observer.status(&format!("{lost} chunks are still lost"));
+                observer.status(&format!("the cluster still has {lost} lost chunks"));
                 (progressed_at, fewest) = (Instant::now(), lost);
             }
             counted_at = Instant::now();

@@ -205,9 +205,9 @@ messages! {
         "chunk server {cs} has seen newer metadata than this cluster has, so files are unavailable; see `pstorage status`";
     chunks_lost(count): Lost, "{count} chunks have no usable replica, and reading them fails; see `pstorage metadata lost`";
     loss_accepted(replaced, zeroed): Lost,
-        "an operator accepted the loss of data: {replaced} chunks use an older replica, and {zeroed} read as zeros";
+        "an operator accepted the loss of data: {replaced} chunks use an older replica or stripe, and {zeroed} read as zeros";
     stripe_loss_accepted(stripes): Lost,
-        "an operator accepted the loss of data: {stripes} stripes keep their remaining data shards, and get zeros for the others";
+        "an operator accepted the loss of data in {stripes} stripes; trying to copy their remaining data shards";
 
     // Volumes. `client` is the host and purpose of the process that reported the event.
     volume_created(volume, size, client): Volume, "volume {volume} of {size} bytes was created from {client}";

@@ -3,7 +3,7 @@
 use super::EncodingHandler;
 use super::health::{readable_servers, server_faults, spare};
 use super::jobs::{Conversion, Failure, Job, Kind, Phase};
-use super::salvage::taking_part;
+use super::salvage::{IS_WRITTEN, taking_part};
 use super::scan::{Candidate, Goal, goal};
 use crate::servers::shard_targets::{Needed, Targets};
 use crate::volumes;
@@ -206,7 +206,7 @@ impl EncodingHandler<'_> {
             let (now, salvages) = (self.cx.now, &mut self.encoding.salvages);
             match &result {
                 Ok(()) => salvages.on_success(job.ino),
-                Err(Failure::Overtaken) => salvages.on_problem(now, job.ino, "it keeps changing"),
+                Err(Failure::Overtaken) => salvages.on_problem(now, job.ino, IS_WRITTEN),
                 Err(Failure::Other(reason)) => salvages.on_problem(now, job.ino, reason),
             }
         }

@@ -22,6 +22,10 @@ const RETRY_DELAY: Nanos = Nanos::from_secs(1);
 /// The request is refused if a file still has a problem after this long without a success.
 const PATIENCE: Nanos = Nanos::from_secs(20);
 
+/// The problem of a stripe whose chunk keeps changing.
+pub(super) const IS_WRITTEN: &str = "it is being written; stop its guest or program, and run the command again";
+const OTHER_REMEDY: &str = "run the command again when that is fixed, or give the shards up with --drop-shards";
+
 #[derive(Default)]
 struct File {
     asked_at: Nanos,
@@ -88,12 +92,12 @@ impl EncodingHandler<'_> {
         let salvages = &mut self.encoding.salvages.0;
         let problem = files.iter().find_map(|ino| {
             let reason = salvages.get(ino)?.lasting_problem.as_ref()?;
-            Some(format!("failed to copy the remaining shards of {}: {reason}", label(&cx.state, *ino)))
+            let problem = format!("failed to copy the remaining shards of {}: {reason}", label(&cx.state, *ino));
+            Some(if reason == IS_WRITTEN { problem } else { format!("{problem}; {OTHER_REMEDY}") })
         });
         let is_too_old = cx.state.feature_level() < STRIPE_SALVAGE_LEVEL;
-        let problem = is_too_old.then(|| Refused::Level(STRIPE_SALVAGE_LEVEL).to_string()).or(problem);
         let refusal =
-            problem.map(|problem| format!("{problem}; try again afterwards, or give the shards up with --drop-shards"));
+            is_too_old.then(|| format!("{}; {OTHER_REMEDY}", Refused::Level(STRIPE_SALVAGE_LEVEL))).or(problem);
         if count == 0 || refusal.is_some() {
             salvages.retain(|ino, _| !files.contains(ino));
             return refusal.filter(|_| count > 0).map(Reply::Refused);

@@ -271,9 +271,11 @@ impl SalvageHandler<'_> {
             let (record, stripe) = (self.cx.state.chunk(chunk), self.cx.state.stripe(chunk));
             // The shards that are left cannot form a view.
             let found = if stripe.is_some() { &[] } else { accepting.survey.replicas_of(chunk) };
+            // A chunk that lies over a stripe leaves the stripe's older content.
+            let is_overlay = record.as_ref().is_some_and(|r| self.cx.state.stripes().at(r.ino, r.index).is_some());
             let ino = record.map(|record| record.ino).or(stripe.map(|stripe| stripe.ino));
             let Some((step, ino)) = plan::accept(chunk, found, accepting.request.1).zip(ino) else { continue };
-            zeroed += usize::from(matches!(step, SalvageStep::Unmap { .. }));
+            zeroed += usize::from(matches!(step, SalvageStep::Unmap { .. }) && !is_overlay);
             steps.extend([step, SalvageStep::Report { ino, problem: FileProblem::Salvaged }]);
             changed.push(chunk);
         }
