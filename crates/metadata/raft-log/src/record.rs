@@ -263,7 +263,8 @@ pub(crate) fn decode_batch(head: &BatchHead, bytes: &Bytes, checked: bool) -> Re
     if checked && !matches {
         return Err(BadBatch::Corrupt);
     }
-    let mut body = Bytes::from(plain).slice(BATCH_HEAD..end);
+    // The entries stay in memory until the next snapshot, and must not keep the padding there.
+    let mut body = Bytes::copy_from_slice(&plain[BATCH_HEAD..end]);
     let mut records = Vec::new();
     while !body.is_empty() {
         let (r, n) = Record::decode(&body).map_err(BadBatch::Malformed)?;
@@ -274,4 +275,20 @@ pub(crate) fn decode_batch(head: &BatchHead, bytes: &Bytes, checked: bool) -> Re
         return Err(BadBatch::Malformed("the number of records in a batch does not match its header"));
     }
     Ok(records)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decoded_entry_does_not_retain_its_block() {
+        let id = Identity { cluster: types::ClusterId(1), owner: types::MdsId(1) };
+        let entry = LogEntry { index: 2, term: 1, kind: 0, data: Bytes::from_static(b"small") };
+        let bytes = write_buffer(None, id, 1, 1, 0, &[Record::Entry(entry)]);
+        let head = BatchHead::decode(id, 1, 0, &bytes).unwrap();
+        let Some(Record::Entry(entry)) = decode_batch(&head, &bytes, true).unwrap().pop() else { panic!("no entry") };
+        let data = entry.data.try_into_mut().unwrap();
+        assert!(data == b"small"[..] && data.capacity() < 64, "{} bytes are retained", data.capacity());
+    }
 }
