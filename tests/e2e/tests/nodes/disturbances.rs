@@ -39,14 +39,14 @@ fn expect_undisturbed(c: &ManualCluster) -> Result<()> {
     expect_no_fence(c)
 }
 
-/// Spares the other processes of the agent's process group.
-fn signal_agent(c: &mut ManualCluster, node: &str, signal: Signal) -> Result<()> {
-    Ok(testkit::process::send_signal(Pid::from_raw(c.process(node)?.pid().cast_signed()), signal)?)
+/// Spares the other processes of its process group.
+fn signal_only(c: &mut ManualCluster, name: &str, signal: Signal) -> Result<()> {
+    Ok(testkit::process::send_signal(Pid::from_raw(c.process(name)?.pid().cast_signed()), signal)?)
 }
 
 /// Ends the agent of `b` with a signal, and starts another that has to adopt the service.
 fn replace_agent(c: &mut ManualCluster, signal: Signal) -> Result<()> {
-    signal_agent(c, "b", signal)?;
+    signal_only(c, "b", signal)?;
     finish(c, "b")?;
     start(c, "b", &format!("agent --simulated --restart-on-interrupt --node b -a {}", c.address(2)), "has joined")?;
     expect_undisturbed(c).with_context(|| format!("after {signal}"))
@@ -74,7 +74,7 @@ fn a_new_agent_adopts_the_services() -> Result<()> {
     c.sh(&end)?;
 
     // Without a new agent, the service gets time to stop, and moves.
-    signal_agent(&mut c, "b", Signal::SIGKILL)?;
+    signal_only(&mut c, "b", Signal::SIGKILL)?;
     wait_json(&c, "ha status", |s| s["resources"][0]["state"] == "running" && s["resources"][0]["node"] == "a")?;
     ensure!(c.path("stopped").exists());
     expect_no_fence(&c)
@@ -86,12 +86,17 @@ fn neither_a_new_agent_nor_a_new_mount_serves_a_holder_that_has_survived() -> Re
     let mount = has_device("/dev/fuse").then(|| c.mount("mnt")).transpose()?;
     hold(&mut c, "holder", "x", "setsid sh -c 'echo $$ >pid; exec sleep 99' & echo $PPID >guard; wait")?;
     wait_until("the process ids", TIMEOUT, || c.sh("test -s pid; test -s guard").is_ok())?;
-    let holder = c.process("holder")?.pid();
-    c.sh(&format!("kill -STOP {holder} $(cat guard); kill -9 {holder} $(cat guard)"))?;
-    signal_agent(&mut c, "a", Signal::SIGKILL)?;
+    // Each would end the command if it outlived the other. Stopping the guard would not prevent that, because the kernel
+    // continues the members of an orphaned process group.
+    signal_only(&mut c, "holder", Signal::SIGSTOP)?;
+    c.sh("kill -9 $(cat guard)")?;
+    signal_only(&mut c, "holder", Signal::SIGKILL)?;
+    signal_only(&mut c, "a", Signal::SIGKILL)?;
     finish(&mut c, "a")?;
     start_agent(&mut c, "a")?;
-    ensure!(is_running(&c, "pid")? && c.ok("get-event")?.contains("node a is fenced"));
+    ensure!(is_running(&c, "pid")?, "the command has not survived");
+    let events = c.ok("get-event")?;
+    ensure!(events.contains("node a is fenced"), "{events}");
     let waited = mount.as_ref().map(|_| Ok(c.process("mnt")?.wait_for("has lost the lock", 0, TIMEOUT)?));
     c.sh("kill $(cat pid)")?;
     let Some((mount, waited)): Option<(_, Result<()>)> = mount.zip(waited) else { return Ok(()) };
@@ -114,7 +119,7 @@ fn a_stopping_agent_waits_for_a_slow_service() -> Result<()> {
     add_service(&c, "sleep $(cat delay); touch stopped")?;
     // Longer than other programs get.
     std::fs::write(c.path("delay"), "14")?;
-    signal_agent(&mut c, "b", Signal::SIGTERM)?;
+    signal_only(&mut c, "b", Signal::SIGTERM)?;
     let (code, output) = finish(&mut c, "b")?;
     ensure!(code == Some(0) && c.path("stopped").exists(), "{output}");
     std::fs::write(c.path("delay"), "0")?;
@@ -148,7 +153,7 @@ fn a_node_that_stands_by_is_not_fenced_and_frozen_services_survive_without_a_quo
 
     // An agent can be stopped without a quorum too.
     c.kill("mds1")?;
-    signal_agent(&mut c, "b", Signal::SIGTERM)?;
+    signal_only(&mut c, "b", Signal::SIGTERM)?;
     finish(&mut c, "b")?;
     ensure!(!is_running(&c, "pid")?);
     Ok(())
@@ -190,7 +195,7 @@ fn a_node_without_its_agent_demotes_and_stops_in_order() -> Result<()> {
     ensure!(status["warnings"].to_string().contains("freeze has no effect on a node that runs app"), "{status}");
 
     c.sh("rm -f calls")?;
-    signal_agent(&mut c, "a", Signal::SIGKILL)?;
+    signal_only(&mut c, "a", Signal::SIGKILL)?;
     let calls = || std::fs::read_to_string(c.path("calls")).unwrap_or_default();
     wait_until("the stops", TIMEOUT, || calls().contains("stop db") && calls().contains("stop app"))?;
     ensure!(calls() == "stop app\ndemote db\nstop db\n", "{}", calls());
