@@ -42,12 +42,14 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health, h
         "" => format!("{} ({})", c.id, c.addr),
         host => format!("{} ({}) on {host}", c.id, c.addr),
     };
-    let dead_cs: Vec<String> = r.cs.iter().filter(|c| !c.alive).map(describe).collect();
+    let (given_up, dead_cs): (Vec<_>, Vec<_>) =
+        r.cs.iter().filter(|c| !c.alive).partition(|c| c.state == CsState::Releasing);
+    let list = |servers: &[&CsReport]| Vec::from_iter(servers.iter().copied().map(describe)).join(", ");
     let dead_mds: Vec<String> =
         r.mds.iter().filter(|m| !m.alive && !m.leaving).map(|m| format!("{} ({})", m.id, m.addr)).collect();
     let alive = r.cs.iter().filter(|c| c.alive).count();
     let mut next = vec![];
-    let mut healthy = r.blocked + r.degraded + r.standby == 0 && dead_cs.is_empty() && health.failing.is_empty();
+    let mut healthy = r.blocked + r.degraded + r.standby == 0 && alive == r.cs.len() && health.failing.is_empty();
     if r.norm == 1 {
         next.push(format!(
             "[single-replica] data has only one replica: once you have three chunk servers, run `pstorage -c \
@@ -119,7 +121,14 @@ pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health, h
         next.push(format!(
             "[cs-unreachable] chunk servers {} are not responding: run `service pstorage-csd start` on their hosts, \
              replace a dead disk there with `pstorage -c {name} disk replace ID PATH`, or remove them with `rm-cs ID`",
-            dead_cs.join(", ")
+            list(&dead_cs)
+        ));
+    }
+    if !given_up.is_empty() {
+        next.push(format!(
+            "[cs-unreachable] chunk servers {} are not responding and are being removed: they leave the list once their \
+             replicas have been replaced",
+            list(&given_up)
         ));
     }
     next.extend(repair_blockers(name, r));
@@ -309,6 +318,17 @@ mod tests {
     }
     fn fill(r: &mut ClusterReport, servers: usize, allocated: u64) {
         r.cs.iter_mut().take(servers).for_each(|c| (c.allocated, c.free) = (allocated, holds(allocated).free));
+    }
+
+    #[test]
+    fn removal_is_advised_only_for_servers_that_are_not_being_removed() {
+        let mut r = ClusterReport { norm: 2, min: 1, ..ClusterReport::default() };
+        r.cs = vec![cs(1025, true), cs(1026, false), CsReport { state: CsState::Releasing, ..cs(1027, false) }];
+        let advice = |r: &ClusterReport| evaluate("x", r).next.into_iter().find(|line| line.contains("rm-cs"));
+        assert!(advice(&r).is_some_and(|line| line.contains("1026") && !line.contains("1027")));
+        r.cs.remove(1);
+        let verdict = evaluate("x", &r);
+        assert!(advice(&r).is_none() && !verdict.healthy && verdict.next[0].contains("1027"), "{:?}", verdict.next);
     }
 
     #[test]
