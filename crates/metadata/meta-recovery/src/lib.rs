@@ -11,6 +11,7 @@
 
 mod backup;
 mod backup_file;
+pub mod clones;
 pub mod files;
 mod rebuild;
 mod restore;

@@ -101,9 +101,18 @@ impl<K: Kv> State<K> {
         if let Some(chunk) = self.chunk_at(ino, index) {
             self.snapshots.mark_damaged(&mut self.kv, ino, chunk);
         }
-        if namespace::live(&self.kv, ino).is_some() {
-            restores::report(&mut self.kv, ino, FileProblem::Salvaged);
+        self.report_file(ino, FileProblem::Salvaged);
+    }
+
+    /// Returns false if the report has not changed.
+    fn report_file(&mut self, ino: InodeId, problem: FileProblem) -> bool {
+        // Accepting a loss is the only change that makes an entry less severe.
+        let replaces = |old| problem > old || problem == FileProblem::Salvaged;
+        let is_due = namespace::live(&self.kv, ino).is_some() && restores::problem(&self.kv, ino).is_none_or(replaces);
+        if is_due {
+            restores::report(&mut self.kv, ino, problem);
         }
+        is_due
     }
 
     /// Applies a step at log index `index`. Returns false if it had no effect.
@@ -144,15 +153,7 @@ impl<K: Kv> State<K> {
                 }
                 true
             }
-            SalvageStep::Report { ino, problem } => {
-                // Accepting a loss is the only change that makes an entry less severe.
-                let replaces = |old| problem > old || problem == FileProblem::Salvaged;
-                let is_due = namespace::live(kv, ino).is_some() && restores::problem(kv, ino).is_none_or(replaces);
-                if is_due {
-                    restores::report(kv, ino, problem);
-                }
-                is_due
-            }
+            SalvageStep::Report { ino, problem } => self.report_file(ino, problem),
             SalvageStep::RaiseTruncateGen { ino, truncate_gen } => {
                 self.namespace.raise_truncate_gen(kv, ino, truncate_gen)
             }

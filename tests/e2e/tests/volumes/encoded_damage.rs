@@ -4,8 +4,10 @@ use crate::snapshots::io;
 use crate::{MIB, cluster};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
+use testkit::snapshots::Writer;
 
 /// Returns a cluster with a volume `v` of one 2+1 stripe, and the volume's content.
 fn with_stripe(test: &str, servers: usize) -> Result<(ManualCluster, Vec<u8>)> {
@@ -60,15 +62,21 @@ fn a_block_that_cannot_be_decoded_fails_alone_and_does_not_stop_the_rebuild() ->
     c.wait_status("safe data", |status| status["safe"].as_str().is_some_and(|safe| safe.starts_with("yes"))).map(drop)
 }
 
-/// Gives up all servers but the one with this data shard of `v`, and accepts the loss.
-fn keep_only(c: &mut ManualCluster, shard: usize, options: &str) -> Result<()> {
-    for server in [server_of(c, 1 - shard)?, server_of(c, 2)?] {
-        c.kill(&server)?;
-        c.ok(&format!("rm-cs --force {}", c.id(&server)?))?;
-    }
+/// Gives up all servers but the one with this data shard of `v`. Returns the command that has given them up.
+fn give_up_all_but(c: &mut ManualCluster, shard: usize) -> Result<String> {
+    let [data, parity] = [server_of(c, 1 - shard)?, server_of(c, 2)?];
+    c.kill(&format!("{data} {parity}"))?;
+    let command = format!("rm-cs --force {} {}", c.id(&data)?, c.id(&parity)?);
+    c.ok(&command)?;
     wait_until("the loss", TIMEOUT, || {
         c.run("metadata lost").is_ok_and(|all| all.stdout.contains("no usable replica"))
     })?;
+    Ok(command)
+}
+
+/// Like [`give_up_all_but`], and accepts the loss.
+fn keep_only(c: &mut ManualCluster, shard: usize, options: &str) -> Result<()> {
+    give_up_all_but(c, shard)?;
     c.refused("metadata accept-loss /.volumes/v", "--zeros")?;
     c.ok(&format!("metadata accept-loss {options} /.volumes/v"))?;
     ensure!(c.run("metadata report")?.stdout.contains("/.volumes/v"), "the volume is not reported");
@@ -128,6 +136,57 @@ fn a_clone_keeps_its_remaining_data_when_its_bitmap_is_lost() -> Result<()> {
     ensure_content(&c, "v@s", &expected)?;
     expected[252 << 10..260 << 10].fill(8);
     ensure_content(&c, "v", &expected)
+}
+
+#[test]
+fn a_loss_is_accepted_while_a_guest_writes_the_chunk() -> Result<()> {
+    let mut c = cluster("encoded-busy-salvage", 1, 3, "3:1")?;
+    c.sh("truncate -s 1M image; head -c 15M /dev/urandom >>image")?;
+    c.sh(
+        "pstorage volume import -q v image --format raw --encoding 2+1 --yes; pstorage encode --volume v --now --wait",
+    )?;
+    give_up_all_but(&mut c, 0)?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    // The writer reads the first MiB, and a block of a lost stripe can be read once it has been written.
+    io(&c, "v", "-c 'write -P 0 0 1M'")?;
+    let writer = Writer::start(&c.path("nbd.sock"), "v", MIB, Duration::ZERO)?;
+    writer.wait_for_progress()?;
+    c.ok("metadata accept-loss --zeros /.volumes/v")?;
+    writer.wait_for_progress()?;
+    writer.finish()?.1.verify(&c.path("nbd.sock"), "v")?;
+
+    c.ok("volume export -q v copy")?;
+    let mut expected = std::fs::read(c.path("image"))?;
+    // The data shards take turns after each MiB.
+    expected.chunks_mut(MIB).skip(1).step_by(2).for_each(|lost| lost.fill(0));
+    ensure!(std::fs::read(c.path("copy"))?[MIB..] == expected[MIB..], "the volume has other content");
+    Ok(())
+}
+
+#[test]
+fn a_loss_is_reported_with_its_clones_and_again_after_a_restore() -> Result<()> {
+    let mut c = cluster("encoded-salvage-report", 1, 3, "3:1")?;
+    c.sh("head -c 1M /dev/urandom >image; pstorage volume import -q v image --format raw --encoding 2+1 --yes")?;
+    c.sh("pstorage volume snapshot v@s; pstorage volume clone v@s child; pstorage volume create other --size 1M")?;
+    c.sh("pstorage volume snapshot child@s; pstorage volume clone child@s grandchild")?;
+    c.sh("pstorage encode --volume v --now --wait; pstorage metadata backup backup")?;
+    let give_up = give_up_all_but(&mut c, 0)?;
+    let lost = c.run("metadata lost")?.stdout;
+    ensure!(lost.contains("may be affected too: child, grandchild."), "{lost}");
+    c.ok("metadata accept-loss --zeros /.volumes/v")?;
+
+    c.kill("mds1")?;
+    c.sh("rm -r mds1; pstorage metadata restore backup -r mds1")?;
+    c.start("mds1")?;
+    c.ok(&give_up)?;
+    c.wait_status("the restore to finish", |status| status["metadata"]["restore"]["is_finished"] == true)?;
+    let report = c.json("metadata report")?;
+    ensure!(report["files"][0]["path"] == "/.volumes/v" && report["files"][0]["problem"] == "salvaged", "{report}");
+    assert_eq!(report["clones"], serde_json::json!(["child", "grandchild"]));
+    assert_eq!(c.json("volume snapshots v")?["snapshots"][0]["damaged"], true);
+    let mut expected = std::fs::read(c.path("image"))?;
+    expected[MIB / 2..].fill(0);
+    ensure_content(&c, "grandchild", &expected)
 }
 
 #[test]

@@ -146,6 +146,17 @@ fn a_deleted_clone_whose_replicas_still_exist_is_not_taken_for_a_flattened_one()
 }
 
 #[test]
+fn the_clones_of_an_offline_volume_are_listed() -> Result<()> {
+    let mut c = start_cluster("offline-clones")?;
+    c.sh("pstorage volume create gold --size 4M; pstorage volume create other --size 4M")?;
+    io(&c, "gold", &["write -P 1 0 4M"])?;
+    c.sh("pstorage volume snapshot --engine csnap gold@a; pstorage volume clone gold@a c")?;
+    c.kill("cs1")?;
+    let lost = || c.run("metadata lost --json").map_or_else(|e| e.to_string(), |output| output.stdout);
+    wait_until("the clone", TIMEOUT, || lost().contains(r#""clones":["c"]"#)).map(drop).with_context(lost)
+}
+
+#[test]
 fn a_clone_whose_later_chunk_is_on_an_unknown_server_does_not_read_zeros() -> Result<()> {
     let mut c = start_cluster("restore-unknown-server")?;
     c.ok("volume create gold --size 4M")?;

@@ -409,8 +409,10 @@ impl MetaServer {
         if let Some(reply) = is_salvaging.then(|| self.encoding().salvage(files)).flatten() {
             return reply;
         }
-        let kept =
-            self.leader.encoding.salvageable(&self.cx, &self.servers, |_| true).map(|(stripe, _)| stripe).collect();
+        let kept = match self.leader.salvage.is_surveying() {
+            true => Default::default(),
+            false => self.leader.encoding.salvageable(&self.cx, &self.servers, |_| true).map(|(id, _)| id).collect(),
+        };
         match self.salvage().accept_loss(files.to_vec(), allow_zeros, &kept) {
             reply @ Reply::Files(_) if allow_zeros => self.encoding().salvage(files).unwrap_or(reply),
             reply => reply,

@@ -152,7 +152,10 @@ impl MetaServer {
 
     /// Continues the commits of erasure coding, which wait for their files in the same way.
     pub(super) fn serve_conversions(&mut self, fx: &mut Effects) {
-        if self.leader.encoding.has_commits() {
+        if self.leader.encoding.has_frozen_files() {
+            if self.encoding().poll_early_freeze().is_some_and(|ino| self.vacate(ino, fx).is_none()) {
+                self.encoding().on_vacated_early(fx);
+            }
             for ino in self.encoding().poll_commits() {
                 let obstacle = self.vacate(ino, fx);
                 self.encoding().advance_commit(ino, obstacle, fx);

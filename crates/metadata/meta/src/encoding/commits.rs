@@ -58,7 +58,7 @@ impl Commits {
 impl EncodingHandler<'_> {
     /// Freezes the files whose conversions are due.
     pub(super) fn start_commits(&mut self, fx: &mut Effects) {
-        let (cx, super::Encoding { jobs, scan, commits, .. }) = (self.cx, &mut *self.encoding);
+        let (cx, super::Encoding { jobs, scan, commits, early_freeze, .. }) = (self.cx, &mut *self.encoding);
         let (is_hurried, mut built) =
             (std::mem::take(&mut commits.is_hurried), BTreeMap::<InodeId, Vec<(LeaseEpoch, Nanos)>>::new());
         for job in jobs.conversions() {
@@ -71,7 +71,10 @@ impl EncodingHandler<'_> {
                 || scan.pending().any(|candidate| candidate.place.ino == ino);
             let is_old = built.iter().any(|(_, since)| cx.now.since(*since) >= BATCH_TIME);
             let is_due = is_hurried || is_old || !has_more || built.len() >= BATCH_MAX || !self.leases.has_holders(ino);
-            if is_due && !self.leases.is_frozen(ino) {
+            let has_built =
+                |place| built.iter().filter_map(|(job, _)| jobs.get(*job)).any(|job| (job.ino, job.index) == place);
+            let is_taken_over = early_freeze.take_if(|freeze| has_built(freeze.place)).is_some();
+            if is_taken_over || is_due && !self.leases.is_frozen(ino) {
                 self.leases.freeze(cx, self.sessions, ino, fx);
                 let (jobs, until) = (built.into_iter().map(|(job, _)| job).collect(), Some(cx.now + FREEZE_MAX));
                 commits.files.insert(ino, Commit { jobs, until, settling: None, obstacle: "" });

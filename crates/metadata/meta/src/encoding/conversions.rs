@@ -3,7 +3,7 @@
 use super::EncodingHandler;
 use super::health::{readable_servers, server_faults, spare};
 use super::jobs::{Conversion, Failure, Job, Kind, Phase};
-use super::salvage::{IS_WRITTEN, taking_part};
+use super::salvage::taking_part;
 use super::scan::{Candidate, Goal, goal};
 use crate::servers::shard_targets::{Needed, Targets};
 use crate::volumes;
@@ -203,12 +203,7 @@ impl EncodingHandler<'_> {
         self.end_commit(job);
         self.servers.set_redundant(self.cx.now, job.chunk, result.is_err());
         if job.is_salvage() {
-            let (now, salvages) = (self.cx.now, &mut self.encoding.salvages);
-            match &result {
-                Ok(()) => salvages.on_success(job.ino),
-                Err(Failure::Overtaken) => salvages.on_problem(now, job.ino, IS_WRITTEN),
-                Err(Failure::Other(reason)) => salvages.on_problem(now, job.ino, reason),
-            }
+            self.encoding.salvages.on_ended(self.cx.now, job, &result);
         }
         match (result, &job.kind) {
             (Ok(()), Kind::Encode(conversion, _) | Kind::Decode(conversion, _)) => {

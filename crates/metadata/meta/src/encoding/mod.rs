@@ -7,6 +7,7 @@
 mod census;
 mod commits;
 mod conversions;
+mod early_freeze;
 mod health;
 mod jobs;
 mod moves;
@@ -25,6 +26,7 @@ use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use census::Census;
 use commits::Commits;
+use early_freeze::EarlyFreeze;
 use health::ShardHealth;
 use host::node::Effects;
 use jobs::{Ended, Jobs};
@@ -47,6 +49,7 @@ pub(crate) struct Encoding {
     mover: Mover,
     requests: Requests,
     salvages: Salvages,
+    early_freeze: Option<EarlyFreeze>,
     scan: Scan,
     jobs: Jobs,
     commits: Commits,
@@ -91,8 +94,8 @@ impl Encoding {
         self.health.on_inventory(&cx.state, cs, part, all, unusable);
     }
 
-    pub fn has_commits(&self) -> bool {
-        !self.commits.is_empty()
+    pub fn has_frozen_files(&self) -> bool {
+        !self.commits.is_empty() || self.early_freeze.is_some()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Decodes the lost stripes whose loss an operator has accepted, so that their remaining data shards are kept.
 
 use super::health::{Fault, server_faults};
+use super::jobs::{Failure, Job};
 use super::scan::{Candidate, Goal};
 use super::{Encoding, EncodingHandler};
 use crate::context::Context;
@@ -22,7 +23,7 @@ const RETRY_DELAY: Nanos = Nanos::from_secs(1);
 /// The request is refused if a file still has a problem after this long without a success.
 const PATIENCE: Nanos = Nanos::from_secs(20);
 
-/// The problem of a stripe whose chunk keeps changing.
+/// The problem of a stripe that cannot be copied while its file is frozen.
 pub(super) const IS_WRITTEN: &str = "it is being written; stop its guest or program, and run the command again";
 const OTHER_REMEDY: &str = "run the command again when that is fixed, or give the shards up with --drop-shards";
 
@@ -33,6 +34,8 @@ struct File {
     /// The time of the first problem since the last success.
     failing_since: Option<Nanos>,
     lasting_problem: Option<String>,
+    /// The indexes at which a copy was overtaken. The next one is made while the file is frozen.
+    written: BTreeSet<u32>,
 }
 
 /// The files that an operator is waiting for.
@@ -47,8 +50,20 @@ impl Salvages {
         }
     }
 
-    pub fn on_success(&mut self, ino: InodeId) {
-        self.0.entry(ino).and_modify(|file| file.failing_since = None);
+    pub fn on_ended(&mut self, now: Nanos, job: &Job, result: &Result<(), Failure>) {
+        let Some(file) = self.0.get_mut(&job.ino) else { return };
+        match result {
+            Ok(()) => {
+                file.failing_since = None;
+                // Its users get their turn between two freezes.
+                if file.written.remove(&job.index) {
+                    file.retry_at = now + RETRY_DELAY;
+                }
+            }
+            Err(Failure::Overtaken) if file.written.insert(job.index) => {}
+            Err(Failure::Overtaken) => self.on_problem(now, job.ino, "it has changed meanwhile"),
+            Err(Failure::Other(reason)) => self.on_problem(now, job.ino, reason),
+        }
     }
 }
 
@@ -119,14 +134,28 @@ impl EncodingHandler<'_> {
     pub(super) fn find_salvages(&mut self, fx: &mut Effects) {
         let cx = self.cx;
         self.encoding.salvages.0.retain(|_, file| cx.now.since(file.asked_at) < REQUEST_TIMEOUT);
-        let Encoding { salvages, scan, jobs, .. } = &*self.encoding;
-        if salvages.0.is_empty() || scan.pending().any(|candidate| candidate.goal == Goal::Salvage) {
+        let Encoding { salvages, scan, jobs, early_freeze, .. } = &*self.encoding;
+        let is_waiting = early_freeze.is_some() || scan.pending().any(|candidate| candidate.goal == Goal::Salvage);
+        if salvages.0.is_empty() || is_waiting {
             return;
         }
         let is_due = |ino| salvages.0.get(&ino).is_some_and(|file| file.retry_at <= cx.now);
         let places = self.encoding.salvageable(cx, self.servers, is_due).map(|(_, record)| (record.ino, record.index));
         let idle = places.filter(|place| jobs.conversions().all(|job| (job.ino, job.index) != *place));
-        let found = idle.take(BATCH).map(|(ino, index)| Candidate::for_salvage(cx.state.place(ino, index))).collect();
+        let (mut found, mut written) = (Vec::new(), None);
+        for (ino, index) in idle {
+            match salvages.0.get(&ino).is_some_and(|file| file.written.contains(&index)) {
+                true => _ = written.get_or_insert((ino, index)),
+                false => found.push(Candidate::for_salvage(cx.state.place(ino, index))),
+            }
+            if found.len() == BATCH {
+                break;
+            }
+        }
+        // They come last, so that a frozen file does not wait for other copies.
+        if let Some(place) = written.filter(|_| found.is_empty() && !jobs.iter().any(Job::is_salvage)) {
+            self.freeze_early(place, fx);
+        }
         self.inspect(found, fx);
     }
 }

@@ -86,6 +86,11 @@ impl Salvage {
         }
     }
 
+    /// Whether a request to accept a loss is in progress, so that no further one is taken up.
+    pub fn is_surveying(&self) -> bool {
+        self.accepting.as_ref().is_some_and(|accepting| !accepting.is_applied)
+    }
+
     pub fn own_session(&self, cx: &Context) -> Option<SessionId> {
         self.reconciling.as_ref()?.marking.as_ref()?.session(cx)
     }

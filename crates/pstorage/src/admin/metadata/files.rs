@@ -3,6 +3,7 @@
 use crate::observer::Terminal;
 use anyhow::{Result, bail};
 use connect::cluster::ClusterSpec;
+use connect::observer::Observer;
 use meta_recovery::files::{self, Accepted, RestoreReport, Selection};
 use overview::metadata::{describe, file_json};
 use serde_json::{Value, json};
@@ -53,29 +54,41 @@ fn explanation(problem: FileProblem) -> (&'static str, &'static str) {
         FileProblem::Offline => {
             ("offline", "a chunk has no reachable replica; start its servers, or give them up with `rm-cs --force`")
         }
-        FileProblem::Salvaged => ("salvaged", "a chunk comes from an older replica, or was replaced with zeros"),
+        FileProblem::Salvaged => {
+            ("salvaged", "a chunk may come from an older replica, or have been replaced with zeros")
+        }
         FileProblem::Lost => {
             ("lost", "a chunk has no usable replica; delete the file, restore it, or run `metadata accept-loss`")
         }
     }
 }
 
-fn print_files(files: &[AffectedFile]) {
+/// Returns `None` if they are unknown. The files are listed in any case.
+fn find_clones(at: &ClusterSpec, files: &[AffectedFile]) -> Option<Vec<String>> {
+    let warn = |e: &_| Terminal::default().warn(&format!("cannot tell whether clones read from these files: {e:#}"));
+    meta_recovery::clones::of(at, files).inspect_err(warn).ok()
+}
+
+fn print_files(files: &[AffectedFile], clones: Option<Vec<String>>) {
     files.iter().for_each(|file| println!("{:<11} {}", explanation(file.problem).0, describe(file)));
     let problems: std::collections::BTreeSet<FileProblem> = files.iter().map(|file| file.problem).collect();
     if !problems.is_empty() {
         println!();
     }
     problems.into_iter().map(explanation).for_each(|(name, meaning)| println!("{name}: {meaning}"));
+    if let Some(clones) = clones.filter(|clones| !clones.is_empty()) {
+        println!("\nThese clones read from the files, and may be affected too: {}.", clones.join(", "));
+    }
 }
 
 pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
     let mut leader = files::open(at)?;
     let RestoreReport { as_of, files } = files::restore_report(&mut leader)?;
     let volumes = if as_of.is_some() { overview::restore::findings(at, &mut leader)? } else { Vec::new() };
+    let clones = find_clones(at, &files);
     if a.json {
         let files: Value = files.iter().map(file_json).collect();
-        println!("{}", json!({ "restored_as_of": as_of, "files": files, "volumes": volumes }));
+        println!("{}", json!({ "restored_as_of": as_of, "files": files, "volumes": volumes, "clones": clones }));
         return Ok(());
     }
     if let Some(time) = as_of.map(units::time) {
@@ -87,7 +100,7 @@ pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
         );
     }
     println!("{} files may be stale or incomplete.", files.len());
-    print_files(&files);
+    print_files(&files, clones);
     if !volumes.is_empty() {
         println!();
     }
@@ -97,10 +110,13 @@ pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
 
 pub fn lost(at: &ClusterSpec, a: &List) -> Result<ExitCode> {
     let files = files::unreadable(&mut files::open(at)?)?;
+    let clones = find_clones(at, &files);
     match (a.json, files.is_empty()) {
-        (true, _) => println!("{}", json!({ "files": files.iter().map(file_json).collect::<Value>() })),
+        (true, _) => {
+            println!("{}", json!({ "files": files.iter().map(file_json).collect::<Value>(), "clones": clones }))
+        }
         (false, true) => println!("No file has a lost or offline chunk."),
-        (false, false) => print_files(&files),
+        (false, false) => print_files(&files, clones),
     }
     Ok(if files.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }
@@ -116,6 +132,7 @@ pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
         files::accept_loss(at, selection, zeros, &Terminal::default().assuming_yes(a.yes))?;
     match a.json {
         true => println!("{}", json!({ "readable": readable, "lost": left.iter().map(file_json).collect::<Value>() })),
+        false if readable == 1 => println!("1 file is readable again. `metadata report` lists it."),
         false => println!("{readable} files are readable again. `metadata report` lists them."),
     }
     if let Some(first) = left.first() {
