@@ -1,4 +1,4 @@
-//! Finds the volumes that share the damage of other files, because they are clones of them.
+//! Finds the files that share the damage of other files, because they are clones of them.
 
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
@@ -11,13 +11,21 @@ use wire::admin::{AffectedFile, FileProblem};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the names of the volumes that read from a snapshot of one of the damaged files, directly or through other clones.
+fn is_damaged_base(file: &AffectedFile) -> bool {
+    match file.problem {
+        FileProblem::Lost | FileProblem::Salvaged => true,
+        // An outage can affect too many files to ask about each. Volumes and their stores are in hidden directories, or in
+        // none if they are kept only for their clones.
+        FileProblem::Offline => file.path.as_ref().is_none_or(|path| path.starts_with(b"/.")),
+        // Writes after a backup have not changed its snapshots.
+        FileProblem::Modified | FileProblem::Unconfirmed => false,
+    }
+}
+
+/// Names the files that read from a snapshot of a damaged one, directly or through other clones: volumes by their names, and
+/// the others by their inode numbers.
 pub fn of(at: &ClusterSpec, files: &[AffectedFile]) -> Result<Vec<String>> {
-    // Volumes and snapshot stores are in hidden directories, and a deleted volume that is kept for its clones is in none.
-    let may_be_base = |file: &&AffectedFile| file.path.as_ref().is_none_or(|path| path.starts_with(b"/."));
-    // Writes after a backup, known or not, have not changed its snapshots.
-    let damaged = files.iter().filter(|file| !matches!(file.problem, FileProblem::Modified | FileProblem::Unconfirmed));
-    let mut bases = Vec::from_iter(damaged.filter(may_be_base).map(|file| file.ino));
+    let mut bases = Vec::from_iter(files.iter().filter(|file| is_damaged_base(file)).map(|file| file.ino));
     if bases.is_empty() {
         return Ok(Vec::new());
     }
@@ -36,6 +44,7 @@ pub fn of(at: &ClusterSpec, files: &[AffectedFile]) -> Result<Vec<String>> {
         }
         bases.extend(found.into_iter().filter(|clone| clones.insert(*clone)));
     }
-    let named = volumes.iter().filter(|volume| clones.contains(&volume.ino));
-    Ok(named.map(|volume| terminal::escape::bytes(&volume.name)).collect())
+    let named = volumes.iter().filter(|volume| clones.remove(&volume.ino));
+    let names = Vec::from_iter(named.map(|volume| terminal::escape::bytes(&volume.name)));
+    Ok(names.into_iter().chain(clones.iter().map(|ino| format!("inode {ino}"))).collect())
 }

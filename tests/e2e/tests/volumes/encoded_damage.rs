@@ -183,7 +183,6 @@ fn a_loss_is_reported_with_its_clones_and_again_after_a_restore() -> Result<()> 
     let report = c.json("metadata report")?;
     ensure!(report["files"][0]["path"] == "/.volumes/v" && report["files"][0]["problem"] == "salvaged", "{report}");
     assert_eq!(report["clones"], serde_json::json!(["child", "grandchild"]));
-    assert_eq!(c.json("volume snapshots v")?["snapshots"][0]["damaged"], true);
     let mut expected = std::fs::read(c.path("image"))?;
     expected[MIB / 2..].fill(0);
     ensure_content(&c, "grandchild", &expected)

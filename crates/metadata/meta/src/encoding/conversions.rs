@@ -36,7 +36,8 @@ impl EncodingHandler<'_> {
         loop {
             let all = || self.encoding.jobs.conversions();
             let building = all().filter(|job| matches!(job.phase, Phase::Reserving | Phase::Building)).count();
-            let has_capacity = building < most && all().count() < BUILT_MAX;
+            let is_awaited = self.encoding.scan.candidates.front().is_some_and(|next| self.encoding.is_awaited(next));
+            let has_capacity = is_awaited || building < most && all().count() < BUILT_MAX;
             let Some(candidate) = self.encoding.scan.candidates.pop_front_if(|_| has_capacity) else { return };
             match self.plan_conversion(&candidate) {
                 Ok(job) => {

@@ -6,8 +6,8 @@ use super::scan::Candidate;
 use host::node::Effects;
 use types::{InodeId, Nanos};
 
-/// Half of the time after which a Linux guest gives up a request to a SCSI disk.
-const FREEZE_MAX: Nanos = Nanos::from_secs(15);
+/// With the commit, it is as long as a snapshot's freeze. After 10 s, a waiting write could get an iSCSI gateway fenced.
+const FREEZE_MAX: Nanos = Nanos::from_secs(7);
 
 /// It ends when the commit of the copy takes the frozen file over.
 #[derive(Clone, Copy)]
@@ -16,6 +16,13 @@ pub(super) struct EarlyFreeze {
     until: Nanos,
     /// The holders have left, and the copy has been requested.
     is_copying: bool,
+}
+
+impl super::Encoding {
+    /// Whether the candidate's file is frozen until it has been copied.
+    pub(super) fn is_awaited(&self, candidate: &Candidate) -> bool {
+        self.early_freeze.is_some_and(|freeze| freeze.place == (candidate.place.ino, candidate.place.index))
+    }
 }
 
 impl EncodingHandler<'_> {

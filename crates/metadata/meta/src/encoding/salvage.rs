@@ -61,7 +61,7 @@ impl Salvages {
                 }
             }
             Err(Failure::Overtaken) if file.written.insert(job.index) => {}
-            Err(Failure::Overtaken) => self.on_problem(now, job.ino, "it has changed meanwhile"),
+            Err(Failure::Overtaken) => self.on_problem(now, job.ino, IS_WRITTEN),
             Err(Failure::Other(reason)) => self.on_problem(now, job.ino, reason),
         }
     }
@@ -152,7 +152,7 @@ impl EncodingHandler<'_> {
                 break;
             }
         }
-        // They come last, so that a frozen file does not wait for other copies.
+        // They come last, so that a frozen file does not compete with other copies.
         if let Some(place) = written.filter(|_| found.is_empty() && !jobs.iter().any(Job::is_salvage)) {
             self.freeze_early(place, fx);
         }

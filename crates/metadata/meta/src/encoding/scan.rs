@@ -255,11 +255,11 @@ impl EncodingHandler<'_> {
     }
 
     fn enqueue(&mut self, candidate: Candidate) {
-        let candidates = &mut self.encoding.scan.candidates;
-        let at = if candidate.is_requested() {
-            candidates.partition_point(Candidate::is_requested)
-        } else {
-            candidates.len()
+        let (is_awaited, candidates) = (self.encoding.is_awaited(&candidate), &mut self.encoding.scan.candidates);
+        let at = match candidate.is_requested() {
+            true if is_awaited => 0,
+            true => candidates.partition_point(Candidate::is_requested),
+            false => candidates.len(),
         };
         candidates.insert(at, candidate);
     }

@@ -6,9 +6,9 @@ use super::plan::{adopt_writes, usable_view};
 use super::survey::{Found, Survey, choose_view, newest};
 use meta_state::{Command, EncodingChange, NewStripe, Place, Restore, SalvageStep, State, overlay_index};
 use std::collections::BTreeMap;
-use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Scheme, Seq, View, ViewVer};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Scheme, Seq, View};
 use wire::admin::{FileProblem, ReplicaSummary};
-use wire::stripes::{Built, LastWrite, STRIPE_SALVAGE_LEVEL, ShardLabel, shard_id, shard_number};
+use wire::stripes::{Built, LastWrite, ShardLabel, shard_id, shard_number};
 
 /// Orders the contents that a chunk has had.
 type Age = (LeaseEpoch, i64);
@@ -52,7 +52,13 @@ pub(super) fn reconcile(state: &State, restore: &Restore, survey: &Survey, time:
         }
     }
     let plan = Plan { state, restore, survey, overlays: later_overlays(state, survey), time };
-    places.into_iter().flat_map(|((ino, index), later)| plan.of(state.place(ino, index), later)).collect()
+    let mut commands =
+        Vec::from_iter(places.into_iter().flat_map(|((ino, index), later)| plan.of(state.place(ino, index), later)));
+    // The report of a salvage replaces any other, and a file may have lost stripes too.
+    commands.sort_by_key(|command| {
+        matches!(command, Command::Salvage { step: SalvageStep::Report { problem: FileProblem::Lost, .. }, .. })
+    });
+    commands
 }
 
 /// Returns the newest chunk that was laid over each place after the backup.
@@ -85,41 +91,28 @@ impl Plan<'_> {
         let overlay =
             self.overlays.get(&(place.ino, place.index)).filter(|(age, _)| bare.is_some_and(|bare| *age > bare));
         let newest_age = known.max(bare).max(overlay.map(|(age, _)| *age));
-        if let Some((members, ver)) = self.decoded(place, newest_age) {
-            return self.decode(place, members, ver);
+        if let Some(change) = self.decoded(place, newest_age) {
+            return [self.report_salvage(place), vec![Command::Encoding(change)]].concat();
         }
         let stripe = match later {
             Some((_, stripe)) => {
-                self.adopt(place, stripe).map(|commands| [commands, self.report_salvage(place)].concat())
+                self.adopt(place, stripe).map(|commands| [self.report_salvage(place), commands].concat())
             }
             None => place.stripe.and_then(|stripe| self.relocate(stripe)),
         };
         stripe.into_iter().flatten().chain(overlay.and_then(|(_, chunk)| self.adopt_overlay(place, *chunk))).collect()
     }
 
-    /// Returns the stripe of the backup if its successor may have been made from too few shards. Replicas do not tell.
-    fn possibly_salvaged(&self, place: Place) -> Option<ChunkId> {
-        let (stripe, record) = (place.stripe?, self.state.stripe(place.stripe?)?);
-        let remaining = record.servers().filter(|cs| self.survey.has_listed(*cs)).count();
-        (remaining < record.scheme().data.into() || self.state.lost_chunks().contains(&stripe)).then_some(stripe)
-    }
-
+    /// Reports the file if the successor of its stripe may have been made from too few shards, which replicas do not tell. It
+    /// has to precede the conversion, after which the next leader would not know the stripe. Snapshots are not marked as
+    /// damaged, because that cannot be undone.
     fn report_salvage(&self, place: Place) -> Vec<Command> {
+        let Some(record) = place.stripe.and_then(|stripe| self.state.stripe(stripe)) else { return Vec::new() };
+        let remaining = record.servers().filter(|cs| self.survey.has_listed(*cs)).count();
         let step = SalvageStep::Report { ino: place.ino, problem: FileProblem::Salvaged };
-        Vec::from_iter(self.possibly_salvaged(place).map(|_| Command::Salvage { step, time: self.time }))
-    }
-
-    fn decode(&self, place: Place, members: Vec<Member>, ver: ViewVer) -> Vec<Command> {
-        match self.possibly_salvaged(place).filter(|_| self.state.feature_level() >= STRIPE_SALVAGE_LEVEL) {
-            Some(chunk) => vec![
-                Command::Salvage { step: SalvageStep::SetLost { chunk, is_lost: true }, time: self.time },
-                Command::Encoding(EncodingChange::Salvage { place, members, ver }),
-            ],
-            None => {
-                let change = Command::Encoding(EncodingChange::Decode { place, members, ver });
-                [vec![change], self.report_salvage(place)].concat()
-            }
-        }
+        let is_possible = remaining < record.scheme().data.into()
+            || place.stripe.is_some_and(|stripe| self.state.lost_chunks().contains(&stripe));
+        Vec::from_iter(is_possible.then_some(Command::Salvage { step, time: self.time }))
     }
 
     /// The chunks are reconciled afterwards.
@@ -147,9 +140,9 @@ impl Plan<'_> {
         Some(newest_age)
     }
 
-    /// Returns the view for a stripe whose origin has replicas again, if they are newer than the `other` content that was
+    /// Returns the change for a stripe whose origin has replicas again, if they are newer than the `other` content that was
     /// found. The chunks are reconciled afterwards.
-    fn decoded(&self, place: Place, other: Option<Age>) -> Option<(Vec<Member>, ViewVer)> {
+    fn decoded(&self, place: Place, other: Option<Age>) -> Option<EncodingChange> {
         let record = self.state.stripe(place.stripe?)?;
         let found = Vec::from_iter(
             self.survey.replicas_of(record.origin.chunk).iter().copied().filter(|(_, r)| r.written > record.epoch),
@@ -160,7 +153,7 @@ impl Plan<'_> {
         let best = newest(&found)?;
         let is_written = best.last > record.origin.last.max(Seq(1));
         let is_newer = other.is_none_or(|other| age(best) > other && (is_written || best.mtime > other.1));
-        is_newer.then_some((view.members, ver))
+        is_newer.then_some(EncodingChange::Decode { place, members: view.members, ver })
     }
 
     fn adopt(&self, place: Place, stripe: ChunkId) -> Option<Vec<Command>> {

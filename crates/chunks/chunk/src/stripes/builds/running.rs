@@ -112,6 +112,17 @@ impl Running {
         matches!(&self.order.task, Task::Decode { source, .. } if source.is_salvage())
     }
 
+    /// A salvage is exempt from the rate limit, because its data cannot be read meanwhile and its file may be frozen.
+    fn is_blocked(&self, cx: &Context, resync: &Resync) -> bool {
+        !self.is_salvage() && resync.rate_limit().blocked_until(cx.now).is_some()
+    }
+
+    fn charge(&self, cx: &Context, resync: &mut Resync, bytes: u64) {
+        if !self.is_salvage() {
+            resync.charge(cx.now, bytes);
+        }
+    }
+
     pub fn awaits(&self, id: u64) -> bool {
         self.fetches.contains(id)
     }
@@ -336,7 +347,7 @@ impl Running {
         }
         let record_max = cx.store().usage().journal_size / (2 * PIECES_MAX as u64);
         while self.fetches.len() + self.storing < PIECES_MAX
-            && resync.rate_limit().blocked_until(cx.now).is_none()
+            && !self.is_blocked(cx, resync)
             && let Some(mut piece) = self.todo.pop_front()
         {
             let bytes = (piece.positions.len() as u64 * u64::from(BLOCK)).min(record_max);
@@ -351,7 +362,7 @@ impl Running {
                 Origin::Source { .. } => 1,
                 Origin::Shards => self.manifest.as_ref().map_or(1, |manifest| manifest.geometry().scheme.data),
             };
-            resync.charge(cx.now, u64::from(sources) * piece.positions.len() as u64 * u64::from(BLOCK));
+            self.charge(cx, resync, u64::from(sources) * piece.positions.len() as u64 * u64::from(BLOCK));
             self.fetches.add(gathers.ids.next(), Need::Piece(piece));
         }
         let is_copied = self.todo.is_empty() && self.fetches.len() + self.storing == 0;
@@ -408,19 +419,19 @@ impl Running {
 
     /// Reads the next units from the disk. After the last, it completes the replica or writes what is wrong again.
     fn verify(&mut self, cx: &mut Context, resync: &mut Resync) -> Result<bool, String> {
-        let Build { chunk, epoch, .. } = self.order;
+        let (&Build { chunk, epoch, .. }, is_blocked) = (&self.order, self.is_blocked(cx, resync));
         let Stage::Verifying { stored, next_unit, bad } = &mut self.stage else { return Ok(false) };
         let current = stored.within(next_unit.saturating_mul(BLOCKS_PER_UNIT)..u32::MAX).blocks().next();
         let versions = || cx.store().next_stored(chunk, *next_unit, 1).filter(|next| next.chunk == chunk);
         if let Some(unit) = current.map(|block| block / BLOCKS_PER_UNIT).or_else(|| Some(versions()?.unit)) {
-            if resync.rate_limit().blocked_until(cx.now).is_none() {
+            if !is_blocked {
                 let work = Work::Stripe(StripeWork::Build(chunk, epoch));
                 let started = cx
                     .storage
                     .start(work, |store, ticket, fx| store.scrub_units(ticket, chunk, unit, VERIFY_UNITS, false, fx));
                 started.map_err(|error| error.to_string())?;
-                resync.charge(cx.now, (VERIFY_UNITS * types::UNIT).into());
                 (*next_unit, self.storing) = (unit + VERIFY_UNITS, self.storing + 1);
+                self.charge(cx, resync, (VERIFY_UNITS * types::UNIT).into());
             }
             return Ok(false);
         }
