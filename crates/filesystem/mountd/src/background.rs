@@ -48,11 +48,11 @@ pub(crate) fn spawn(part: &str, more_options: &str, variable: Option<(&str, Stri
 
 /// Reports readiness to the waiting parent and detaches from the terminal.
 pub(crate) fn detach(ready_line: &str) {
+    // The caller's working directory could not be unmounted otherwise.
+    let _ = std::env::set_current_dir("/");
     println!("{ready_line}");
     let _ = std::io::stdout().flush();
     let _ = rustix::process::setsid();
-    // The caller's working directory could not be unmounted otherwise.
-    let _ = std::env::set_current_dir("/");
     if let Ok(null) = File::options().read(true).write(true).open("/dev/null") {
         let _ = rustix::stdio::dup2_stdin(&null);
         let _ = rustix::stdio::dup2_stdout(&null);

@@ -49,7 +49,7 @@ pub(crate) fn attempt(site: &Site) {
 pub fn send(site: &Site) -> Result<()> {
     let worker = Incarnation(std::fs::read_to_string(path(site))?.parse()?);
     let identity = ProbeIdentity::with_key(worker);
-    let found = find::find(&site.at, identity, Duration::ZERO)?;
+    let found = find::find(&site.at, identity, TIMEOUT)?;
     let (_, address) =
         found.mds.iter().find(|(id, _)| Some(*id) == found.leader).context("there is no metadata leader")?;
     let addresses = found.address_book.expand_metadata_servers(vec![peer_address(*address)]);

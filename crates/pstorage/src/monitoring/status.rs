@@ -22,6 +22,8 @@ use wire::status::{ClusterReport, CsState};
 /// `pstorage stat` lists all of them among the clients.
 const GATEWAYS_SHOWN: usize = 8;
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Show whether data is safe and available, and what to do next.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
@@ -56,14 +58,14 @@ fn chunk_states(r: &ClusterReport) -> String {
 /// Fetches the leader's report, and whether connections are encrypted.
 fn fetch_report(at: &ClusterSpec) -> Result<(Snapshot, bool)> {
     // Opening a session takes a commit, which proves that the leader has a working quorum.
-    let (snapshot, sealed) = match Link::open(at, Duration::from_secs(5)) {
+    let (snapshot, sealed) = match Link::open(at, CONNECT_TIMEOUT) {
         Ok(link) => {
             let found = (Monitor::of(at, &link.group).poll_with_space()?, link.key().is_some());
             link.close().map(|()| found)?
         }
         Err(e) if e.is::<SessionDenial>() => {
             eprintln!("pstorage: {e}");
-            (Monitor::open(at, Duration::ZERO)?.poll_with_space()?, connect::keys::find(at.name()?)?.is_some())
+            (Monitor::open(at, CONNECT_TIMEOUT)?.poll_with_space()?, connect::keys::find(at.name()?)?.is_some())
         }
         Err(e) => return Err(e),
     };
