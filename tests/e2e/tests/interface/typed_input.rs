@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::Command;
-use testkit::loopback::free_port;
 use testkit::process::wait_until;
 
 const SMALL: &str = "-s 0.125G --segment 8M --ring 1MiB --cache 1 --map-cache 2m";
@@ -76,7 +75,8 @@ fn a_cluster_is_found_from_files_in_any_form() {
 fn free_ports(count: u16) -> u16 {
     let is_free =
         |first: &u16| (*first..first + count).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok());
-    std::iter::repeat_with(|| free_port(Ipv4Addr::LOCALHOST).unwrap().port()).find(is_free).unwrap()
+    // Below the ephemeral range, from which the connections of other tests take their ports.
+    (20_000 + (std::process::id() % 1000) as u16 * 10..32_000).find(is_free).unwrap()
 }
 
 #[test]

@@ -15,7 +15,7 @@ const BUDGET_MS: u32 = 12_000;
 fn add_service(c: &ManualCluster, on_term: &str) -> Result<()> {
     let dir = c.path("").display().to_string();
     let script = format!(
-        "cd {dir}; trap '{on_term}; exit' TERM; echo $$ >pid; echo >>starts; while :; do sleep 999 & wait; done"
+        "cd {dir}; trap '{on_term}; exit' TERM; echo >>starts; echo $$ >pid; while :; do sleep 999 & wait; done"
     );
     std::fs::write(c.path("svc"), script)?;
     wait_json(c, "node list", |list| list["nodes"][1]["state"] == "online")?;
@@ -23,6 +23,8 @@ fn add_service(c: &ManualCluster, on_term: &str) -> Result<()> {
         wait_json(c, "ha status", |status| status["nodes"][1]["state"] == "online")?;
         c.ok("ha move svc b")?;
     }
+    // A start counts as done before the script has got anywhere.
+    wait_until("the service's script", TIMEOUT, || is_running(c, "pid").unwrap_or(false))?;
     c.sh("rm -f starts stopped").map(drop)
 }
 

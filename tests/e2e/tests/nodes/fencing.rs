@@ -22,7 +22,9 @@ fn a_fenced_node_stays_out_and_its_queued_writes_never_land() -> Result<()> {
     writeln!(commands, "write -P 2 0 4k")?;
     drop(commands);
     c.kill("cs1 cs2")?;
-    c.refused("node fence b --timeout 1", "none of the chunk servers 1025, 1026 has confirmed")?;
+    // The timeout names an earlier step until the fence has been committed.
+    let cause = "none of the chunk servers 1025, 1026 has confirmed";
+    testkit::process::wait_until(cause, TIMEOUT, || c.refused("node fence b --timeout 1", cause).is_ok())?;
     c.start("cs1")?;
     c.ok("node fence b")?;
     c.refused("fs ls / --node b", "run `pstorage node unfence b`")?;

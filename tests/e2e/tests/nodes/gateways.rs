@@ -121,6 +121,7 @@ fn a_node_gets_no_resources_until_its_gateways_have_returned() -> Result<()> {
     ensure!(c.sh(&format!("iscsi-ls -s iscsi://{portal}"))?.contains("Lun:0"));
     let _old_guest = UnixStream::connect(c.path("vhost.sock"))?;
     wait_for(&mut c, "vhost", &format!("refused process {},", std::process::id()), 1)?;
-    c.sh(r#"perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new("vhost.sock") or die; sleep 1'"#)?;
+    let guest = r#"exec perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new("vhost.sock") or die; sleep 999'"#;
+    c.spawn_command("new-guest", c.shell(guest))?;
     wait_for(&mut c, "vhost", "a front end has connected", 1)
 }

@@ -182,7 +182,7 @@ fn pacemakers_tools_manage_an_imported_promotable_clone_with_alerts() -> Result<
         c.stop(node)?;
         let mut agent = c.command(&format!("agent --simulated --node {node} -a {}", c.address(1)));
         agent.env("OCF_ROOT", c.path("ocf"));
-        c.spawn_command(node, agent)?;
+        c.spawn_command(node, agent)?.wait_for("has joined", 0, TIMEOUT)?;
     }
     let primitive = |id: &str| {
         format!(

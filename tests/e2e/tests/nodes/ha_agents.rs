@@ -372,7 +372,9 @@ fn a_service_that_fails_its_health_check_is_restarted() -> Result<()> {
     let dir = c.path("").display().to_string();
     nodes.install(
         "server",
-        &format!("#!/bin/sh\ncd {dir}; echo >>starts; sleep 0.5; echo 204 >status; touch ready; exec sleep 999"),
+        &format!(
+            "#!/bin/sh\ncd {dir}; rm -f ready; echo >>starts; sleep 0.5; echo 204 >status; touch ready; exec sleep 999"
+        ),
     )?;
     let checks = format!(
         "--check-tcp {server} --check-http 'http://{server}/health?full' --check-command 'test -e {dir}/ready'"
@@ -387,7 +389,7 @@ fn a_service_that_fails_its_health_check_is_restarted() -> Result<()> {
         nodes.take_calls()?;
     }
     let closed = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-    c.refused(&format!("ha add deaf --check-tcp {closed} --start-timeout 1s -- sleep 999"), "cannot connect to")?;
+    c.refused(&format!("ha add deaf --check-tcp {closed} --start-timeout 4s -- sleep 999"), "cannot connect to")?;
     for (option, text) in [("--check-tcp :80", "HOST:PORT"), ("--check-http https://localhost/", "for HTTPS")] {
         ensure!(c.run(&format!("ha add other {option} -- true"))?.stderr.contains(text));
     }

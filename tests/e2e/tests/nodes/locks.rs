@@ -41,7 +41,8 @@ fn commands_exclude_each_other_and_never_outlive_their_lock() -> Result<()> {
     c.sh(&format!("kill -9 {reader}"))?;
     ensure!(finish(&mut c, "writer")?.0 == Some(0), "the lock was granted while the reader's process was running");
 
-    hold(&mut c, "other", "--node b y", "trap 'echo got TERM' TERM; while :; do sleep 0.1; done")?;
+    hold(&mut c, "other", "--node b y", "trap 'echo got TERM' TERM; echo trapped; while :; do sleep 0.1; done")?;
+    c.process("other")?.wait_for("trapped", 0, TIMEOUT)?;
     let other = c.process("other")?.pid();
     for count in 0..2 {
         c.sh(&format!("kill {other}"))?;

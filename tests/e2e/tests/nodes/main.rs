@@ -66,6 +66,10 @@ fn finish(c: &mut ManualCluster, name: &str) -> Result<(Option<i32>, String)> {
 
 /// Whether the process whose id a script has written to `file` still runs.
 fn is_running(c: &ManualCluster, file: &str) -> Result<bool> {
-    let stat = format!("/proc/{}/stat", std::fs::read_to_string(c.path(file))?.trim());
-    Ok(std::fs::read_to_string(stat).is_ok_and(|stat| !stat.contains(") Z ")))
+    let pid = std::fs::read_to_string(c.path(file))?;
+    // The script has yet to write it, or was killed first.
+    if pid.is_empty() {
+        return Ok(false);
+    }
+    Ok(std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).is_ok_and(|stat| !stat.contains(") Z ")))
 }

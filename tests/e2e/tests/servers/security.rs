@@ -123,6 +123,10 @@ fn password_change_times_out_without_a_metadata_server() {
     let mut change = change.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // The command reads the password only after it has connected to the cluster.
     wait_until("the command to connect to the cluster", TIMEOUT, || sessions(&fx) > before).unwrap();
+    let (call, reading_stdin) = (format!("/proc/{}/syscall", change.id()), format!("{} 0x0 ", nix::libc::SYS_read));
+    // Some kernels do not tell.
+    let is_reading = || std::fs::read_to_string(&call).ok().is_none_or(|call| call.starts_with(&reading_stdin));
+    wait_until("the command to read the password", TIMEOUT, is_reading).unwrap();
     fx.process("mds").kill9().unwrap();
     writeln!(change.stdin.take().unwrap(), "new password").unwrap();
     let ended = wait_until("the command to exit", 4 * TIMEOUT, || change.try_wait().unwrap().is_some());

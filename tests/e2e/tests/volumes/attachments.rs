@@ -39,6 +39,17 @@ fn wait_for_owner(c: &ManualCluster, volume: &str, owner: Option<&str>) -> Resul
     Ok(wait_until("the owner", TIMEOUT, || c.json(&format!("volume info {volume}")).is_ok_and(is_it)).map(drop)?)
 }
 
+/// Waits until a process that has closed `v` no longer has its claim. Another gateway would wait only briefly for that.
+fn wait_released(c: &ManualCluster, pid: u32) -> Result<()> {
+    let is_released = |info: String| !info.contains(&format!("process {pid}"));
+    Ok(wait_until("the release", TIMEOUT, || c.ok("volume info v").is_ok_and(is_released)).map(drop)?)
+}
+
+fn quit(c: &ManualCluster, guest: QemuIo) -> Result<()> {
+    let pid = guest.pid();
+    guest.quit().and_then(|()| wait_released(c, pid))
+}
+
 #[test]
 fn the_first_writer_owns_a_volume_until_it_closes_it() -> Result<()> {
     let mut c = start("owner-first")?;
@@ -251,12 +262,13 @@ fn an_iscsi_target_and_a_vhost_user_front_end_are_writers() -> Result<()> {
     let first = guest(&c, "one", "v")?;
     let _refused = UnixStream::connect(c.path("vhost.sock"))?;
     c.process("vhost")?.wait_for("refused a front end: the volume is owned by one", 0, TIMEOUT)?;
-    first.quit()?;
+    quit(&c, first)?;
     let front_end = UnixStream::connect(c.path("vhost.sock"))?;
     c.process("vhost")?.wait_for("a front end has connected", 0, TIMEOUT)?;
     ensure!(guest(&c, "one", "v").is_err());
     // The process lives on, as QEMU does after a disk has been unplugged.
     drop(front_end);
+    wait_released(&c, std::process::id())?;
     guest(&c, "one", "v")?.run("read -P 2 0 4k").map(drop)
 }
 
@@ -295,7 +307,7 @@ fn a_mapped_device_is_a_writer() -> Result<()> {
     let c = start("owner-map")?;
     let first = guest(&c, "one", "v")?;
     c.refused("map v --owner host", "owned by one")?;
-    first.quit()?;
+    quit(&c, first)?;
     c.sh(r#"trap 'pstorage unmap --force v || true' EXIT
         dev=$(pstorage map v --owner host)
         write() { head -c 4096 /dev/zero | tr '\0' "$1" | dd of="$dev" bs=4k oflag=direct; }

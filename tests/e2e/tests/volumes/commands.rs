@@ -26,6 +26,7 @@ fn volumes_are_created_changed_and_protected_while_attached() -> Result<()> {
     let io = |commands: &str| format!("qemu-io -f raw -d unmap 'nbd+unix:///a?socket=nbd.sock' {commands}");
     c.sh(&io("-c 'write -P 7 1G 3M' -c 'discard 1G 1M' -c 'read -P 0 1G 1M'"))?;
     assert_eq!(used(&c, "a")?, Some(2 << 20));
+    wait_until("the release", TIMEOUT, || c.json("volume info a").is_ok_and(|info| info["attached"] == false))?;
 
     c.spawn_command("guest", c.shell(&format!("exec {}", io("-c 'sleep 600000'"))))?;
     wait_until("the attachment", TIMEOUT, || c.json("volume info a").is_ok_and(|info| info["attached"] == true))?;
