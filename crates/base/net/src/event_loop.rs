@@ -25,6 +25,9 @@ use wire::Msg;
 use wire::hello::Hello;
 use wire::load::{Load, Meter};
 
+/// The space for messages that is kept between iterations. One after a stall can produce megabytes of them.
+const SPARE_MESSAGES: usize = 1024;
+
 /// The configuration of a [`Loop`].
 pub struct LoopConfig {
     /// The `Hello` that this process sends. `hello.node` is the node's own id.
@@ -465,6 +468,7 @@ impl<N: Node> Loop<N> {
         }
         if !*needs_settle {
             // No effects were added meanwhile, so reuse the vectors' capacity in the next iteration.
+            effects.send.shrink_to(SPARE_MESSAGES);
             *fx = effects;
         }
     }

@@ -23,6 +23,8 @@ const STALL_TIMEOUT: Nanos = Nanos::from_secs(5);
 const BACKLOG_FACTOR: usize = 8;
 /// Acknowledged frames are released at least once per this many bytes sent.
 const RELEASE_INTERVAL: u64 = 1 << 20;
+/// An empty queue keeps space for this many frames. It would otherwise stay as large as its greatest backlog.
+const SPARE_FRAMES: usize = 128;
 
 /// Seals a frame. The payload is encrypted into a copy, because the original may be shared.
 pub(crate) fn seal(sealer: &mut Sealer, frame: &Encoded) -> Encoded {
@@ -132,6 +134,9 @@ impl SendQueue {
         let acknowledged = self.sent.saturating_sub(unacknowledged as u64);
         retained.frames.drain(..retained.frames.partition_point(|(end, _)| *end <= acknowledged));
         retained.released_at = self.sent;
+        if retained.frames.is_empty() {
+            retained.frames.shrink_to(SPARE_FRAMES);
+        }
     }
     /// Returns the retained messages, oldest first, and stops retaining.
     pub(crate) fn take_retained(&mut self) -> impl Iterator<Item = Encoded> + use<> {
@@ -200,6 +205,8 @@ impl SendQueue {
             self.done = 0;
             self.pieces.pop_front();
         }
+        self.pieces.shrink_to(2 * SPARE_FRAMES);
+        self.unsealed.shrink_to(SPARE_FRAMES);
     }
 }
 
@@ -234,6 +241,16 @@ mod tests {
             q.forget_acknowledged(unacknowledged);
             assert_eq!(q.take_retained().flat_map(|f| f.head).collect::<Vec<u8>>(), expected.as_bytes());
         }
+    }
+
+    #[test]
+    fn the_space_of_a_backlog_is_freed() {
+        let mut q = SendQueue::default();
+        q.start_retaining();
+        (0..10_000).for_each(|_| q.push_message(Encoded { head: Bytes::from_static(b"a"), payload: Bytes::new() }));
+        q.advance(10_000);
+        q.forget_acknowledged(0);
+        assert!(q.pieces.capacity() + q.retained.unwrap().frames.capacity() < 1000);
     }
 
     #[test]
