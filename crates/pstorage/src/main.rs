@@ -170,8 +170,10 @@ fn main() -> ExitCode {
         Ok(args) => args,
         Err(e) => return invocation.finish(Ok(invocation.report_usage(&e))),
     };
-    // Not for a metadata server: walking a heap of millions of blocks locks it for long enough to cause an election.
-    if matches!(args.command, Command::Csd(_) | Command::Mount(_))
+    // For a metadata server only on request: walking a heap of millions of blocks locks it for long enough to cause an
+    // election.
+    let is_requested = matches!(args.command, Command::Mdsd(_)) && host::allocator::is_retention_off();
+    if (is_requested || matches!(args.command, Command::Csd(_) | Command::Mount(_)))
         && let Err(e) = host::allocator::spawn_trim_thread()
     {
         eprintln!("pstorage: freed memory will not be returned to the system: {e}");

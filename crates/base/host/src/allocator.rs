@@ -14,7 +14,7 @@ const MMAP_THRESHOLD: i32 = 4 << 20;
 const HEAP_GROWTH: i32 = 1 << 20;
 
 /// Whether the user has asked glibc to retain nothing. The resident size then follows the memory in use, at the cost of speed.
-fn is_retention_off() -> bool {
+pub fn is_retention_off() -> bool {
     std::env::var_os("MALLOC_TRIM_THRESHOLD_").is_some_and(|bytes| bytes == "0")
 }
 
