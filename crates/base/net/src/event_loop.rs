@@ -495,3 +495,33 @@ impl<N: Node> std::os::fd::AsFd for Loop<N> {
         self.links.epoll()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{ClusterId, Incarnation};
+    use wire::coordination::{CoordinationMsg, Epoch};
+
+    struct Burst;
+
+    impl Node for Burst {
+        fn id(&self) -> NodeId {
+            NodeId::Mds(MdsId(1))
+        }
+        fn input(&mut self, _: Nanos, _: Input, _: &mut Effects) {}
+        fn settle(&mut self, _: Nanos, fx: &mut Effects) {
+            fx.send.extend((0..10_000).map(|n| (NodeId::Mds(MdsId(2)), CoordinationMsg::Ended(Epoch(n)).into())));
+        }
+        fn deadline(&self) -> Nanos {
+            Nanos::NEVER
+        }
+    }
+
+    #[test]
+    fn the_space_of_a_burst_of_messages_is_freed() {
+        let hello = Hello::new(ClusterId(1), "test", Burst.id(), Incarnation(1));
+        let mut event_loop = Loop::new(Burst, LoopConfig::new(hello)).unwrap();
+        event_loop.settle().unwrap();
+        assert_eq!((event_loop.stats().dropped, event_loop.fx.send.capacity()), (10_000, SPARE_MESSAGES));
+    }
+}
