@@ -23,7 +23,7 @@ fn is_damaged_base(file: &AffectedFile) -> bool {
 }
 
 /// Names the files that read from a snapshot of a damaged one, directly or through other clones: volumes by their names, and
-/// the others by their inode numbers.
+/// the others by their paths in `files`, or else by their inode numbers.
 pub fn of(at: &ClusterSpec, files: &[AffectedFile]) -> Result<Vec<String>> {
     let mut bases = Vec::from_iter(files.iter().filter(|file| is_damaged_base(file)).map(|file| file.ino));
     if bases.is_empty() {
@@ -46,5 +46,7 @@ pub fn of(at: &ClusterSpec, files: &[AffectedFile]) -> Result<Vec<String>> {
     }
     let named = volumes.iter().filter(|volume| clones.remove(&volume.ino));
     let names = Vec::from_iter(named.map(|volume| terminal::escape::bytes(&volume.name)));
-    Ok(names.into_iter().chain(clones.iter().map(|ino| format!("inode {ino}"))).collect())
+    let listed = files.iter().filter_map(|file| file.path.as_ref().filter(|_| clones.remove(&file.ino)));
+    let paths = Vec::from_iter(listed.map(|path| terminal::escape::bytes(path)));
+    Ok(names.into_iter().chain(paths).chain(clones.iter().map(|ino| format!("inode {ino}"))).collect())
 }

@@ -110,14 +110,24 @@ fn select(at: &ClusterSpec, selection: Selection<'_>, unreadable: Vec<AffectedFi
     };
     let mut link = Link::open(at, Duration::from_secs(10))?;
     let mut find = |path: &String| {
-        let ino =
-            transfer::path::attributes(&mut link, path).context("give a path inside the cluster, not on a mount")?.ino;
+        // A deleted file that is kept for its clones has no path.
+        let unnamed = unreadable.iter().find(|file| file.path.is_none() && format!("inode {}", file.ino) == *path);
+        let ino = match unnamed {
+            Some(file) => file.ino,
+            None => {
+                transfer::path::attributes(&mut link, path)
+                    .context("give a path inside the cluster, not on a mount")?
+                    .ino
+            }
+        };
         match unreadable.iter().find(|file| file.ino == ino) {
             Some(file) if file.problem == FileProblem::Lost => Ok(file.clone()),
             Some(_) => bail!(
                 "`{path}` is waiting for its chunk servers; start them, or give them up with `pstorage rm-cs --force ID`"
             ),
-            None => bail!("`{path}` has no lost chunks; `pstorage metadata lost` lists the files that do"),
+            None => bail!(
+                "`{path}` has no lost chunks of its own; `pstorage metadata lost` lists the files that do, and their clones"
+            ),
         }
     };
     paths.iter().map(&mut find).collect()

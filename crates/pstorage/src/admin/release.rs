@@ -24,7 +24,8 @@ pub struct RmCs {
     #[arg(short = 'U', long)]
     undo: bool,
     /// Proceed even if the other servers lack the space, or are too few, to hold all replicas. Replicas that cannot be
-    /// moved stay on the server, which is not removed until they can.
+    /// moved stay on the server, which is not removed until they can. A server that is down is given up: reads of
+    /// data that only it has then fail.
     #[arg(short, long, conflicts_with = "undo")]
     force: bool,
     /// Ids of the chunk servers.

@@ -189,6 +189,22 @@ fn a_loss_is_reported_with_its_clones_and_again_after_a_restore() -> Result<()> 
 }
 
 #[test]
+fn the_loss_of_a_deleted_base_is_accepted_by_its_inode_number() -> Result<()> {
+    let mut c = cluster("deleted-base", 1, 1, "1:1")?;
+    c.put("/base", &vec![7; MIB])?;
+    c.sh("pstorage fs clone /base /clone; pstorage fs rm /base")?;
+    c.kill("cs1")?;
+    c.ok(&format!("rm-cs --force {}", c.id("cs1")?))?;
+    let lost = || c.run("metadata lost").map_or_else(|e| e.to_string(), |output| output.stdout);
+    let are_both_lost = || lost().lines().filter(|line| line.starts_with("lost ")).count() == 2;
+    wait_until("the loss", TIMEOUT, are_both_lost).with_context(lost)?;
+    ensure!(lost().contains("may be affected too: /clone."), "{}", lost());
+    c.sh(r#"pstorage metadata accept-loss --zeros "$(pstorage metadata lost | grep -o 'inode [0-9]*')""#)?;
+    ensure!(!lost().contains("inode") && lost().contains("/clone"), "{}", lost());
+    Ok(())
+}
+
+#[test]
 fn the_remaining_shards_can_be_dropped() -> Result<()> {
     let (mut c, _) = with_stripe("encoded-drop", 3)?;
     keep_only(&mut c, 1, "--zeros --drop-shards")?;

@@ -19,6 +19,8 @@ const BATCH_MAX: usize = 64;
 const FREEZE_MAX: Nanos = Nanos::from_secs(1);
 const RESEND_INTERVAL: Nanos = Nanos::from_millis(200);
 
+pub(super) const LEASE_NOT_RETURNED: &str = "a client did not return its lease in time";
+
 type Position = (LeaseEpoch, Seq);
 
 struct Settling {
@@ -113,7 +115,7 @@ impl EncodingHandler<'_> {
     pub fn advance_commit(&mut self, ino: InodeId, obstacle: Option<&'static str>, fx: &mut Effects) {
         let cx = self.cx;
         // The deleted replicas will forget their fences, so a former holder must know that it has lost its lease.
-        let unaware = (!self.leases.is_unheld(ino)).then_some("a client did not return its lease in time");
+        let unaware = (!self.leases.is_unheld(ino)).then_some(LEASE_NOT_RETURNED);
         let Some(commit) = self.encoding.commits.files.get_mut(&ino) else { return };
         if let Some(obstacle) = obstacle.or(unaware).filter(|_| cx.rules.conversions_wait_for_holders) {
             (commit.obstacle, commit.settling) = (obstacle, None);

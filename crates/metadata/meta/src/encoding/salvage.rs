@@ -1,5 +1,6 @@
 //! Decodes the lost stripes whose loss an operator has accepted, so that their remaining data shards are kept.
 
+use super::commits::LEASE_NOT_RETURNED;
 use super::health::{Fault, server_faults};
 use super::jobs::{Failure, Job};
 use super::scan::{Candidate, Goal};
@@ -22,6 +23,8 @@ const REQUEST_TIMEOUT: Nanos = Nanos::from_secs(5);
 const RETRY_DELAY: Nanos = Nanos::from_secs(1);
 /// The request is refused if a file still has a problem after this long without a success.
 const PATIENCE: Nanos = Nanos::from_secs(20);
+/// The same for the lease of a client that may have died, which ends with its session.
+const LEASE_PATIENCE: Nanos = Nanos::from_secs(90);
 
 /// The problem of a stripe that cannot be copied while its file is frozen.
 pub(super) const IS_WRITTEN: &str = "it is being written; stop its guest or program, and run the command again";
@@ -45,7 +48,8 @@ pub(super) struct Salvages(BTreeMap<InodeId, File>);
 impl Salvages {
     pub fn on_problem(&mut self, now: Nanos, ino: InodeId, reason: &str) {
         if let Some(file) = self.0.get_mut(&ino) {
-            let is_lasting = now.since(*file.failing_since.get_or_insert(now)) >= PATIENCE;
+            let patience = if reason == LEASE_NOT_RETURNED { LEASE_PATIENCE } else { PATIENCE };
+            let is_lasting = now.since(*file.failing_since.get_or_insert(now)) >= patience;
             (file.lasting_problem, file.retry_at) = (is_lasting.then(|| reason.into()), now + RETRY_DELAY);
         }
     }

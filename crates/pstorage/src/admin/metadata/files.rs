@@ -25,7 +25,7 @@ pub struct List {
 A chunk is lost once all its servers have been removed with `rm-cs` while they are down, or if a restore finds no replica of
 it. A remaining replica may lack recent writes. The step cannot be undone, even if the lost servers return.")]
 pub struct AcceptLoss {
-    /// Paths inside the cluster, as `metadata lost` prints them.
+    /// Paths inside the cluster, or 'inode N', as `metadata lost` prints them.
     #[arg(value_name = "PATH", required_unless_present = "all", conflicts_with = "all")]
     paths: Vec<String>,
     /// Take all files that have lost chunks.
@@ -55,7 +55,7 @@ fn explanation(problem: FileProblem) -> (&'static str, &'static str) {
             ("offline", "a chunk has no reachable replica; start its servers, or give them up with `rm-cs --force`")
         }
         FileProblem::Salvaged => {
-            ("salvaged", "a chunk may come from an older replica, or have been replaced with zeros")
+            ("salvaged", "parts of it, and of its snapshots, may come from an older replica or be zeros")
         }
         FileProblem::Lost => {
             ("lost", "a chunk has no usable replica; delete the file, restore it, or run `metadata accept-loss`")
@@ -99,7 +99,7 @@ pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
             "So are iSCSI targets, CHAP accounts, reservations and the HA configuration; repeat later changes to them."
         );
     }
-    println!("{} files may be stale or incomplete.", files.len());
+    println!("{} {} may be stale or incomplete.", files.len(), if files.len() == 1 { "file" } else { "files" });
     print_files(&files, clones);
     if !volumes.is_empty() {
         println!();
@@ -134,6 +134,9 @@ pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
         true => println!("{}", json!({ "readable": readable, "lost": left.iter().map(file_json).collect::<Value>() })),
         false if readable == 1 => println!("1 file is readable again. `metadata report` lists it."),
         false => println!("{readable} files are readable again. `metadata report` lists them."),
+    }
+    if readable > 0 && !a.json {
+        println!("Run `metadata backup` now. Restoring an older backup could lose later writes to these files.");
     }
     if let Some(first) = left.first() {
         bail!(
