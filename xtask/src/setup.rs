@@ -42,6 +42,7 @@ const TESTS: &[Requirement] = &[
     ("certtool", "gnutls-bin", "certificates for NBD tests"),
     ("/usr/lib/ocf/resource.d/heartbeat/IPaddr2", "resource-agents", "HA tests"),
     ("redis-server", "redis-server", "HA tests"),
+    ("faketime", "faketime", "wrong clocks on test hosts"),
 ];
 const END_TO_END: &[Requirement] = &[
     ("/usr/share/postgresql-common/supported-versions", "postgresql", "database tests"),
@@ -73,7 +74,6 @@ const END_TO_END: &[Requirement] = &[
     ("corosync", "corosync", "comparing HA outages"),
     ("pacemakerd", "pacemaker", "comparing HA outages"),
     ("crm_mon", "pacemaker-cli-utils", "comparing HA outages"),
-    ("/usr/share/doc/libfaketime/copyright", "libfaketime", "clock jumps on test hosts"),
     ("tmux", "tmux", "terminal tests"),
     ("/usr/share/doc/python3-venv", "python3-venv", "REST API tests"),
     ("promtool", "prometheus", "alert tests"),

@@ -423,6 +423,7 @@ impl CoordinationMsg {
         match self {
             CoordinationMsg::Query(query) => query.required_features(),
             CoordinationMsg::Answer(query::Answer::Version(_)) => Features::SERVICES,
+            CoordinationMsg::Answer(query::Answer::WasUnfenced(_)) => query::LIFTED_FENCES,
             CoordinationMsg::Predecessor(_) | CoordinationMsg::Succeed { .. } => Features::NODE_RECOVERY,
             _ => Features::COORDINATION,
         }

@@ -293,7 +293,8 @@ impl Query {
             | Self::Spaces
             | Self::Resources { .. }
             | Self::FenceClient { .. }
-            | Self::DirectoryVersion { .. } => false,
+            | Self::DirectoryVersion { .. }
+            | Self::WasUnfenced { .. } => false,
         }
     }
 }

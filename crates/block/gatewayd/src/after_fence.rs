@@ -176,6 +176,7 @@ impl Return {
         );
         let predecessor = Predecessor { cutoff, addresses: self.addresses, has_socket: self.socket.is_some() };
         let mut command = notify::replacement();
+        rejoin::pass_on(&mut command);
         if let Some(socket) = &self.socket {
             command.stdin(socket.as_fd().try_clone_to_owned()?);
         }

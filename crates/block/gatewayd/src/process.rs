@@ -73,6 +73,7 @@ pub(crate) fn turn(gateway: &mut Gateway<impl Server, ClusterStorage>, limit: Du
 fn open_link(at: &ClusterSpec, purpose: &str) -> Result<Link> {
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, purpose)
         .map_err(|e| if e.is::<SessionDenial>() { Fenced(e).into() } else { e })?;
+    agentd::rejoin::note_session(&mut link);
     link.learn_failed_servers();
     Ok(link)
 }

@@ -5,15 +5,37 @@ use anyhow::{Context, Result};
 use connect::cluster::{ClusterSpec, config_dirs};
 use connect::leader::Leader;
 use connect::link::Link;
+use connect::monitor::Connection;
 use host::clock;
 use std::fs::{File, TryLockError};
 use std::path::PathBuf;
+use std::process::Command;
+use std::sync::OnceLock;
 use std::time::Duration;
-use types::Nanos;
-use wire::coordination::query::NodeState;
+use types::{Nanos, SessionId};
+use wire::coordination::query::{Answer, NodeState, Query};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Passes the first session on to the process image that replaces a fenced one.
+const SESSION_VARIABLE: &str = "PSTORAGE_FIRST_SESSION";
+
+static FIRST_SESSION: OnceLock<SessionId> = OnceLock::new();
+
+/// Notes that this process has opened a session. The first one tells the leader when the process started.
+pub fn note_session(link: &mut Link) {
+    FIRST_SESSION.get_or_init(|| link.event_loop().node().session());
+}
+
+fn first_session() -> Option<SessionId> {
+    let inherited = std::env::var(SESSION_VARIABLE).ok().and_then(|id| id.parse().ok());
+    inherited.map(SessionId).or(FIRST_SESSION.get().copied())
+}
+
+/// Prepares the command that replaces this process, which may have to [`wait`] again before it gets a session of its own.
+pub fn pass_on(replacement: &mut Command) {
+    replacement.envs(first_session().map(|session| (SESSION_VARIABLE, session.0.to_string())));
+}
 
 /// Returns true once this process's node is online again, and no command is left that has lost its lock in the fence. Returns
 /// false after a fence by an operator, which may be for programs that nothing else stops, and once `must_stop`. `action` says
@@ -45,6 +67,19 @@ pub fn wait(at: &ClusterSpec, action: &str, mut must_stop: impl FnMut() -> bool)
 /// Whether an operator has fenced the node and admitted it again since this process was started, perhaps while it was out of
 /// reach.
 fn was_unfenced(at: &ClusterSpec, node: &str) -> Result<bool> {
+    if let Some(since) = first_session() {
+        let query = Query::WasUnfenced { node: node.into(), since };
+        let ask = |leader: &mut Connection| leader.query_nodes(query.clone());
+        if let Answer::WasUnfenced(Some(answer)) = Leader::open(at)?.call(Connection::serves_nodes, ask)? {
+            return Ok(answer);
+        }
+    }
+    has_unfence_event(at, node)
+}
+
+/// Below feature level 16, only the event log records an unfence. The result is wrong if the log has dropped that event, or if
+/// this host's clock differs from the leader's.
+fn has_unfence_event(at: &ClusterSpec, node: &str) -> Result<bool> {
     let started = gateway::process_start(std::process::id()).map(|time| time + gateway::PROCESS_START_UNIT);
     let started = clock::wall_base().saturating_add(started.unwrap_or_default().as_nanos().try_into()?);
     let (events, text) = (Link::open_for_queries(at, CONNECT_TIMEOUT)?.events(0)?, format!("node {node} was unfenced"));

@@ -57,6 +57,7 @@ impl Remount {
     fn replace_process(&self, failure: &str) -> Result<()> {
         tracing::warn!("the node has rejoined after a fence, so `{}` is mounted again", self.point.display());
         let mut command = notify::replacement();
+        rejoin::pass_on(&mut command);
         command.env(VARIABLE, failure).current_dir(&self.directory);
         let added = fuse::mount::current_flags(&self.point).map_or(MountFlags::empty(), |now| now - self.flags);
         command.args(RESTRICTIONS.iter().filter(|(_, flag)| added.contains(*flag)).flat_map(|(name, _)| ["-o", name]));

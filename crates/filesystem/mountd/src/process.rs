@@ -90,6 +90,7 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
         remount.follow(&failure, &|| false)?;
     }
     let mut link = link?;
+    agentd::rejoin::note_session(&mut link);
     if after_fence::earlier_failure().is_some() && !remount.is_dead() {
         tracing::info!("not mounting again, because the dead mount has been removed in the meantime");
         return link.close();

@@ -6,6 +6,7 @@ mod dlm;
 mod groups;
 mod ha;
 mod holdings;
+mod lifted_fences;
 mod nodes;
 mod origins;
 mod rules;
@@ -15,6 +16,7 @@ pub use command::{CoordinationCommand, NodeChange};
 pub use dlm::Dlm;
 pub use groups::Groups;
 pub use ha::{HaCommand, HaStore};
+pub use lifted_fences::was_unfenced;
 pub use nodes::{Node, Nodes};
 pub use origins::Origins;
 pub use rules::CoordinationRules;
@@ -92,6 +94,7 @@ impl Coordination {
     /// Reads and validates every row of these parts.
     pub(crate) fn open<K: Kv>(kv: &K) -> Result<Coordination, RowError> {
         streams::open(kv)?;
+        lifted_fences::open(kv)?;
         let (nodes, origins, groups, dlm) = (Nodes::open(kv)?, Origins::open(kv)?, Groups::open(kv)?, Dlm::open(kv)?);
         Ok(Coordination { nodes, origins, groups, dlm, ha: HaStore::open(kv)?, rules: CoordinationRules::ALL })
     }
@@ -332,6 +335,9 @@ impl Coordination {
                 messages::node_fenced(&name)
             }
             (NodeChange::Unfence, NodeState::Fenced) => {
+                if node.is_fenced_by_operator {
+                    lifted_fences::record(kv, &name);
+                }
                 (node.state, node.is_fenced_by_operator) = (NodeState::Offline, false);
                 messages::node_unfenced(&name)
             }

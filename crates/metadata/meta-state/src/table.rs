@@ -105,6 +105,8 @@ pub const KEY: u8 = 44;
 pub const STRIPE: u8 = 45;
 /// A change that has not reached all its chunks: [kind u8][ino or cs]. Feature level 14.
 pub const UNFINISHED: u8 = 46;
+/// The latest fence by an operator that was lifted from a node: [name]. Feature level 16.
+pub const LIFTED_FENCE: u8 = 47;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -2,13 +2,18 @@
 
 use crate::{cluster, finish, hold, start_agent, wait_json};
 use anyhow::{Context, Result, ensure};
+use connect::cluster::ClusterSpec;
+use connect::find::DiscoveryMethod;
+use connect::link::Link;
 use nix::sys::signal::Signal;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
-use testkit::manual_cluster::{ManualCluster, TIMEOUT};
-use testkit::process::wait_until;
+use testkit::library_client::ROOT;
+use testkit::manual_cluster::{ManualCluster, NAME, TIMEOUT};
+use testkit::process::{Process, wait_until};
+use wire::names::MetaOp;
 
 const BUDGET_MS: u32 = 9000;
 const RETURNS: &str = "refuses this host's earlier guests";
@@ -91,6 +96,61 @@ fn an_nbd_gateway_returns_for_new_guests_only() -> Result<()> {
     c.ok("node fence b")?;
     ensure!(finish(&mut c, "nbd")?.0 == Some(77));
     Ok(())
+}
+
+/// Lets a gateway miss an operator's fence and its end, and checks that the gateway exits instead of returning.
+fn miss_a_fence(c: &mut ManualCluster, meanwhile: impl FnOnce(&ManualCluster) -> Result<()>) -> Result<()> {
+    c.process("nbd")?.signal(Signal::SIGSTOP)?;
+    c.sh("pstorage --node a node fence b; pstorage --node a node unfence b")?;
+    wait_json(c, "node list", |list| list["nodes"][1]["state"] == "online")?;
+    meanwhile(c)?;
+    c.process("nbd")?.signal(Signal::SIGCONT)?;
+    let gateway = c.process("nbd")?;
+    let mut has_decided = || gateway.try_wait().is_ok_and(|exit| exit.is_some()) || has_returned(gateway);
+    wait_until("the gateway to exit", TIMEOUT, &mut has_decided)?;
+    ensure!(!has_returned(gateway), "the gateway has returned after an operator's fence");
+    ensure!(finish(c, "nbd")?.0 == Some(77));
+    Ok(())
+}
+
+fn has_returned(gateway: &Process) -> bool {
+    gateway.output().is_ok_and(|output| output.contains(RETURNS))
+}
+
+/// Starts an NBD gateway on node `b` whose wall clock is off by `offset`, in the syntax of `faketime`.
+fn start_gateway_with_clock(c: &mut ManualCluster, offset: &str) -> Result<()> {
+    let library = c.sh("faketime -m -f +0 printenv LD_PRELOAD")?;
+    let mut command = c.command("nbd --node b --socket nbd.sock");
+    command.env("LD_PRELOAD", library.trim()).env("FAKETIME", offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    Ok(c.spawn_command("nbd", command)?.wait_for("Serving", 0, TIMEOUT)?)
+}
+
+#[test]
+fn wrong_clocks_do_not_decide_whether_a_gateway_returns() -> Result<()> {
+    let mut c = cluster("gateway-clocks", 1, 1, BUDGET_MS)?;
+    start_gateway_with_clock(&mut c, "+1h")?;
+    miss_a_fence(&mut c, |_| Ok(()))?;
+
+    // That fence is older than the next gateway, although this one's clock says otherwise.
+    start_gateway_with_clock(&mut c, "-1h")?;
+    fail_node(&mut c)?;
+    c.process("b")?.signal(Signal::SIGCONT)?;
+    wait_for(&mut c, "nbd", RETURNS, 1)
+}
+
+#[test]
+fn a_gateway_stays_away_after_a_fence_that_the_event_log_has_dropped() -> Result<()> {
+    let mut c = cluster("gateway-log", 1, 1, BUDGET_MS)?;
+    c.start_gateway("nbd", "nbd --node b --socket nbd.sock")?;
+    miss_a_fence(&mut c, |c| {
+        let (bootstrap, methods) = (vec![format!("{}:2510", c.address(1))], vec![DiscoveryMethod::List]);
+        let mut link = Link::open(&ClusterSpec { bootstrap, methods, ..ClusterSpec::named(NAME) }, TIMEOUT)?;
+        for turn in 0..1100 {
+            link.meta(MetaOp::SetQuota { ino: ROOT, bytes: None, files: Some(1_000_000 + turn) })??;
+        }
+        ensure!(link.events(0)?.iter().all(|event| !event.text.contains("unfenced")), "the log still has the event");
+        link.close()
+    })
 }
 
 #[test]

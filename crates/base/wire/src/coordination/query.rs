@@ -6,7 +6,12 @@ use super::{Epoch, HostId, Owner, Timing};
 use crate::hello::Features;
 use core::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
-use types::{CsId, Incarnation};
+use types::{CsId, Incarnation, SessionId};
+
+/// The feature level from which the state records the fences that operators have lifted.
+pub const LIFTED_FENCES_LEVEL: u16 = 16;
+/// [`Query::WasUnfenced`] and its answer.
+pub const LIFTED_FENCES: Features = Features((LIFTED_FENCES_LEVEL as u64) << 32);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Query {
@@ -53,12 +58,19 @@ pub enum Query {
     DirectoryVersion {
         name: String,
     },
+    /// Asks whether an operator has lifted an operator's fence of the node since this session was opened. The answer is
+    /// `WasUnfenced`.
+    WasUnfenced {
+        node: String,
+        since: SessionId,
+    },
 }
 
 impl Query {
     pub fn required_features(&self) -> Features {
         match self {
             Query::FenceClient { .. } | Query::DirectoryVersion { .. } => Features::SERVICES,
+            Query::WasUnfenced { .. } => LIFTED_FENCES,
             _ => Features::COORDINATION,
         }
     }
@@ -79,6 +91,8 @@ pub enum Answer {
     Resources(Vec<ResourceInfo>),
     /// Differs after a file was added or removed, or an attribute has changed. `None` if there is no file.
     Version(Option<u64>),
+    /// `None` below [`LIFTED_FENCES_LEVEL`].
+    WasUnfenced(Option<bool>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -53,7 +53,7 @@ impl Msg {
             Msg::Admin(message) => (**message == AdminMsg::Request(Request::Status)).then_some(Rights::MONITOR),
             Msg::Coordination(message) => match **message {
                 CoordinationMsg::Origin(_) => Some(Rights::NONE),
-                CoordinationMsg::Query(Query::Overview) => Some(Rights::MONITOR),
+                CoordinationMsg::Query(Query::Overview | Query::WasUnfenced { .. }) => Some(Rights::MONITOR),
                 _ => None,
             },
             Msg::ToMds(ToMds::Remove { .. }) => None,

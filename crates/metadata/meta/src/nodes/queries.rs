@@ -3,7 +3,7 @@
 use super::NodeHandler;
 use crate::log::OnApply;
 use host::node::Effects;
-use meta_state::coordination::{CoordinationCommand, Dlm, Node, NodeChange};
+use meta_state::coordination::{CoordinationCommand, Dlm, Node, NodeChange, was_unfenced};
 use meta_state::{ROOT, State};
 use std::collections::BTreeMap;
 use wire::coordination::locks::SpaceId;
@@ -52,6 +52,9 @@ impl NodeHandler<'_> {
                 Ok(self.advance_client_fence(client, fx).map_or(Answer::Done, |delay| Answer::Pending(Some(delay))))
             }
             Query::DirectoryVersion { name } => Ok(Answer::Version(directory_version(&self.cx.state, name))),
+            Query::WasUnfenced { node, since } => {
+                Ok(Answer::WasUnfenced(was_unfenced(self.cx.state.kv(), &node, since)))
+            }
         };
         result.unwrap_or_else(Answer::Refused)
     }
