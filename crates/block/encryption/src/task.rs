@@ -132,6 +132,15 @@ impl Task {
         self.start()
     }
 
+    /// Ends a part that changes nothing. With FUA, the earlier request that has put its content there must be durable.
+    fn skip_part(&mut self) -> Step {
+        if !self.request.is_fua() {
+            return self.next_part(Reply::Done);
+        }
+        self.state = State::Direct;
+        Step::Submit(Request::Flush)
+    }
+
     fn modify(&mut self, cipher: &Cipher, offset: u64, stored: Bytes) -> Step {
         let mut sectors = stored.to_vec();
         cipher.decrypt(offset, &mut sectors);
@@ -145,6 +154,8 @@ impl Task {
                     None => part.copy_from_slice(data),
                 }
             }
+            // Writing these zeros would allocate space in a hole.
+            _ if part.iter().all(|byte| *byte == 0) => return self.skip_part(),
             _ => part.fill(0),
         }
         cipher.encrypt(offset, &mut sectors);

@@ -151,6 +151,25 @@ fn two_gateways_that_write_one_sector_keep_each_others_bytes() {
 }
 
 #[test]
+fn unaligned_zeroing_stores_nothing_in_a_hole() {
+    let mut device = Device(vec![0; 8192]);
+    let mut gateway = Gateway::new(&device);
+    for fua in [false, true] {
+        for request in
+            [Request::Discard { offset: 100, length: 5000, fua }, Request::WriteZeroes { offset: 500, length: 20, fua }]
+        {
+            assert_eq!(gateway.run(&mut device, request), Ok(Reply::Done));
+        }
+    }
+    assert!(device.0.iter().all(|byte| *byte == 0));
+
+    // The zeros may come from a discard that is not durable yet.
+    gateway.submit(0, Request::WriteZeroes { offset: 1, length: 1, fua: true });
+    gateway.step(&mut device);
+    assert_eq!(gateway.below.pop_front(), Some((0, Request::Flush)));
+}
+
+#[test]
 fn the_largest_read_need_not_be_aligned() {
     let mut device = Device(vec![0; TRANSFER_MAX as usize + 512]);
     let (mut gateway, mut expected) = (Gateway::new(&device), vec![0; TRANSFER_MAX as usize]);
