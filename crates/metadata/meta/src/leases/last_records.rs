@@ -40,6 +40,7 @@ impl LastRecords {
 
     pub fn remove(&mut self, ino: InodeId, chunk: ChunkId) {
         self.entries.remove(&(ino, self.generation(ino), chunk));
+        self.drop_unused_generation(ino);
     }
 
     pub fn remove_file(&mut self, ino: InodeId) {
@@ -47,6 +48,18 @@ impl LastRecords {
         if self.remove_some(current, ENTRIES_PER_UNIT) == ENTRIES_PER_UNIT {
             self.generations.insert(ino, current.1 + 1);
             self.outdated.insert(current);
+        } else {
+            self.drop_unused_generation(ino);
+        }
+    }
+
+    /// A file needs its generation only while it has entries or outdated generations.
+    fn drop_unused_generation(&mut self, ino: InodeId) {
+        let is_unused = self.generations.contains_key(&ino)
+            && self.entries.range((ino, 0, ChunkId::NONE)..).next().is_none_or(|(key, _)| key.0 != ino)
+            && self.outdated.range((ino, 0)..=(ino, u32::MAX)).next().is_none();
+        if is_unused {
+            self.generations.remove(&ino);
         }
     }
 
@@ -59,11 +72,7 @@ impl LastRecords {
             let removed = self.remove_some(generation, budget.left());
             if removed < budget.left() {
                 self.outdated.pop_first();
-                let has_entries =
-                    self.entries.range((ino, 0, ChunkId::NONE)..).next().is_some_and(|(key, _)| key.0 == ino);
-                if !has_entries && self.outdated.first().is_none_or(|(next, _)| *next != ino) {
-                    self.generations.remove(&ino);
-                }
+                self.drop_unused_generation(ino);
             }
             budget.charge(removed);
         }
@@ -94,5 +103,22 @@ mod tests {
         lasts.remove_file(ino);
         (0..3).for_each(|_| lasts.free_outdated(&mut Budget::new(TURN_BUDGET)));
         assert_eq!((lasts.entries.len(), lasts.generations.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_file_that_was_large_once_leaves_nothing_behind() {
+        let ino = InodeId(2);
+        let removals: [fn(&mut LastRecords, InodeId); 2] =
+            [LastRecords::remove_file, |lasts, ino| lasts.remove(ino, ChunkId(1))];
+        for remove in removals {
+            let mut lasts = LastRecords::default();
+            (1..=2 * ENTRIES_PER_UNIT as u64).for_each(|chunk| lasts.insert(ino, ChunkId(chunk), Seq(1)));
+            lasts.remove_file(ino);
+            lasts.insert(ino, ChunkId(1), Seq(2));
+            lasts.free_outdated(&mut Budget::new(TURN_BUDGET));
+            assert_eq!((lasts.get(ino, ChunkId(1)), lasts.outdated.len()), (Some(Seq(2)), 0));
+            remove(&mut lasts, ino);
+            assert_eq!((lasts.entries.len(), lasts.generations.len()), (0, 0));
+        }
     }
 }
