@@ -50,6 +50,10 @@ impl<K: Kv> State<K> {
     pub fn quotas(&self, ino: InodeId) -> Vec<Quota> {
         self.namespace.quotas(&self.kv, ino)
     }
+    /// Returns a test of whether a directory has a quota or lies above one. Creating it takes time for each quota.
+    pub fn quota_path_test(&self) -> impl Fn(InodeId) -> bool {
+        self.namespace.usage.quota_path_test()
+    }
     /// Returns the restrictions that come with a write lease on a file.
     pub fn lease_terms(&self, ino: InodeId) -> LeaseTerms {
         let (flags, snapshots) = (self.namespace.flags.get(ino), self.snapshots.terms(ino));

@@ -70,6 +70,10 @@ on guest "$P" volume send vm@one >stream
 on guest "$P" volume info vm
 on guest "$P" csnap status
 
+admin fs mkdir -p /projects/teams/web
+admin fs mkdir /projects/other
+admin set-attr -p /projects/teams/web quota-bytes=1M
+
 before=$(configuration)
 for host in vmhost guest; do
 	while read -r command; do refused on $host "$P" $command; done <<-END
@@ -108,6 +112,10 @@ for host in vmhost guest; do
 		fs rm /.volumes/plain
 		fs mv /.iscsi /moved
 		fs put one.img /.volumes/new
+		fs mv /projects/teams/web /projects/teams/old
+		fs mv /projects /old
+		fs mv -T /projects/other /projects/teams/web
+		fs rm -r /projects/teams/web
 	END
 done
 
@@ -117,6 +125,12 @@ on guest "$P" mount -o metadata=writeback guest.mnt
 for mount in vmhost.mnt guest.mnt; do
 	mkdir $mount/$mount
 	echo text >$mount/$mount/file
+	for directory in projects projects/teams projects/teams/web; do
+		mkdir $mount/$directory/$mount
+		mv $mount/$directory/$mount $mount/$directory/renamed
+		rmdir $mount/$directory/renamed
+	done
+	chmod "$(stat -c %a $mount)" $mount
 	store=$(echo $mount/.snapshots/*)
 	while read -r command; do refused $command; done <<-END
 		rm $mount/.volumes/plain
@@ -128,6 +142,13 @@ for mount in vmhost.mnt guest.mnt; do
 		truncate -s 0 $mount/.volumes/plain
 		dd if=/dev/zero of=$mount/.volumes/plain bs=4k count=1 seek=100000 conv=notrunc,fsync
 		chmod 777 $mount/.volumes
+		chmod 1770 $mount
+		chown 1 $mount
+		setfacl -m u:1:rwx $mount
+		setfattr -n user.note -v 1 $mount
+		mv $mount/projects/teams $mount/projects/old
+		mv $mount/projects/teams/web $mount/projects/teams/old
+		rmdir $mount/projects/teams/web
 		setfattr -x trusted.pstorage.target $mount/.iscsi/open
 		setfattr -x trusted.pstorage.snapshots $mount/.volumes/vm
 		setfattr -n trusted.pstorage.status -v 1 $store

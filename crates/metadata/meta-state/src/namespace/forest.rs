@@ -3,6 +3,7 @@
 //! Each node has an opening and a closing token, with those of its descendants in between. The tokens of one tree form a
 //! treap, in which each token holds the sums over its subtree.
 
+use std::collections::BTreeSet;
 use std::ops::{Add, Sub};
 
 /// The bytes and inodes that a node holds. It is wide enough for any number of the largest files.
@@ -136,6 +137,16 @@ impl Forest {
     pub fn contains(&self, top: Node, node: Node) -> bool {
         let [first, at, last] = [top.opening(), node.opening(), top.closing()].map(|token| self.locate(token));
         first.0 == at.0 && (first.1.tokens..last.1.tokens).contains(&at.1.tokens)
+    }
+
+    /// Returns a test of whether a node is one of `nodes` or an ancestor of one. Each call takes logarithmic time.
+    pub fn ancestor_test(&self, nodes: impl Iterator<Item = Node>) -> impl Fn(Node) -> bool {
+        let position = |token| {
+            let (tree, before) = self.locate(token);
+            (tree, before.tokens)
+        };
+        let openings = BTreeSet::from_iter(nodes.map(|node| position(node.opening())));
+        move |top| openings.range(position(top.opening())..position(top.closing())).next().is_some()
     }
 
     pub fn set_mark(&mut self, node: Node, is_marked: bool) {

@@ -102,6 +102,11 @@ impl UsageTree {
         let marked = node.into_iter().flat_map(|node| self.forest.marked_ancestors(*node));
         marked.filter_map(|node| self.limited.get(&node).copied())
     }
+    /// Returns a test of whether a directory or one of its descendants has a quota.
+    pub(crate) fn quota_path_test(&self) -> impl Fn(InodeId) -> bool {
+        let is_ancestor = self.forest.ancestor_test(self.limited.keys().copied());
+        move |directory| !self.limited.is_empty() && self.nodes.get(&directory).is_some_and(|node| is_ancestor(*node))
+    }
     pub(super) fn set_limited(&mut self, directory: InodeId, is_limited: bool) {
         let Some(&node) = self.nodes.get(&directory) else { return };
         self.forest.set_mark(node, is_limited);

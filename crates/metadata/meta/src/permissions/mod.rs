@@ -23,7 +23,7 @@ use wire::LeaseKind;
 use wire::directories::{Batch, DirectoryMsg, REQUESTS_MAX};
 use wire::file_snapshots::Change;
 use wire::hello::Features;
-use wire::names::{MetaError, MetaOp, MetaOutcome, SetAttr};
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
 use wire::volume::{
     DIRECTORY, OPENER_XATTR, PROCESS_XATTR_PREFIX, SESSIONS_XATTR_PREFIX, TARGET_XATTR, TARGETS_DIRECTORY,
 };
@@ -80,16 +80,18 @@ impl<'a> Permissions<'a> {
         false
     }
 
-    /// Keeps the root and the reserved directories from being leased, because a holder accepts changes without asking.
+    /// Keeps the root, the reserved directories and the paths to quotas from being leased, because a holder accepts changes
+    /// without asking.
     pub fn restrict_batch(&self, client: Incarnation, session: SessionId, batch: &mut Batch, fx: &mut Effects) {
         let state = &self.cx.state;
         batch.acquire.truncate(REQUESTS_MAX);
-        batch
-            .acquire
-            .retain(|ino| state.covering_directory(*ino).is_some_and(|d| d != ROOT && !self.reserved.is_directory(d)));
-        // A leader of an older release may have granted them.
-        let is_held = |directory: &InodeId| state.directory_leases().holder_of(*directory) == Some(session);
-        let directories: Vec<InodeId> = self.reserved.directories().chain([ROOT]).filter(is_held).collect();
+        let leads_to_quota = state.quota_path_test();
+        let is_protected = |directory: InodeId| {
+            directory == ROOT || self.reserved.is_directory(directory) || leads_to_quota(directory)
+        };
+        batch.acquire.retain(|ino| state.covering_directory(*ino).is_some_and(|directory| !is_protected(directory)));
+        // A leader of an older release may have granted them, and a quota may be newer than the lease.
+        let directories = Vec::from_iter(state.directory_leases().held_by(session).filter(|held| is_protected(*held)));
         if !directories.is_empty() {
             fx.send.push((NodeId::Client(client), DirectoryMsg::Recall { directories }.into()));
         }
@@ -130,6 +132,8 @@ impl<'a> Permissions<'a> {
     fn allows(&self, request: &OpRequest) -> bool {
         let is_ordinary = |ino: &InodeId| !self.reserved.contains(*ino);
         let is_ordinary_entry = |parent: &InodeId, name: &[u8]| !self.reserved.contains_entry(*parent, name);
+        let is_movable =
+            |parent: &InodeId, name: &[u8]| is_ordinary_entry(parent, name) && !self.leads_to_quota(*parent, name);
         let has_size = |ino: &InodeId, size: u64| self.cx.state.inode(*ino).is_some_and(|i| i.attr.size == size);
         match &request.op {
             MetaOp::Create { parent, name, .. }
@@ -137,20 +141,21 @@ impl<'a> Permissions<'a> {
             | MetaOp::Symlink { parent, name, .. }
             | MetaOp::Mknod { parent, name, .. }
             | MetaOp::MakeNode { parent, name, .. }
-            | MetaOp::Unlink { parent, name, .. }
-            | MetaOp::Rmdir { parent, name } => is_ordinary_entry(parent, name),
+            | MetaOp::Unlink { parent, name, .. } => is_ordinary_entry(parent, name),
+            MetaOp::Rmdir { parent, name } => is_movable(parent, name),
             MetaOp::Link { ino, parent, name } => is_ordinary(ino) && is_ordinary_entry(parent, name),
             MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
-                is_ordinary_entry(parent, name) && is_ordinary_entry(to_parent, to_name)
+                is_movable(parent, name) && is_movable(to_parent, to_name)
             }
-            MetaOp::Tmpfile { parent: ino, .. }
-            | MetaOp::MakeTmpfile { parent: ino, .. }
-            | MetaOp::SetAcl { ino, .. } => is_ordinary(ino),
-            // The root directory has the cluster's default layout, and its flags apply to the reserved names.
-            MetaOp::SetLayout { ino, .. }
+            MetaOp::Tmpfile { parent: ino, .. } | MetaOp::MakeTmpfile { parent: ino, .. } => is_ordinary(ino),
+            // The root directory has the cluster's default layout, and its flags and permissions apply to the reserved names.
+            MetaOp::SetAcl { ino, .. }
+            | MetaOp::SetLayout { ino, .. }
             | MetaOp::SetTier { ino, .. }
             | MetaOp::SetEncoding { ino, .. }
             | MetaOp::SetFlags { ino, .. } => is_ordinary(ino) && *ino != ROOT,
+            MetaOp::Setattr { ino: ROOT, set } => self.keeps_root_permissions(set),
+            MetaOp::Setxattr { ino: ROOT, .. } | MetaOp::Removexattr { ino: ROOT, .. } => false,
             MetaOp::Setattr { ino, set } => {
                 is_ordinary(ino) || *set == SetAttr { atime: set.atime, mtime: set.mtime, ..SetAttr::default() }
             }
@@ -201,6 +206,22 @@ impl<'a> Permissions<'a> {
             | MetaOp::EndSession { .. }
             | MetaOp::SetQuota { .. } => false,
         }
+    }
+
+    /// Whether the entry is a directory that has a quota or lies above one. A new directory in its place would have no quota.
+    fn leads_to_quota(&self, parent: InodeId, name: &[u8]) -> bool {
+        let state = &self.cx.state;
+        let entry = state.query(&MetaOp::Lookup { parent, name: name.into() });
+        matches!(entry, Ok(MetaOutcome::Attr { attr, .. }) if attr.kind == FileKind::Dir && state.quota_path_test()(attr.ino))
+    }
+
+    /// A mount with the option `uid`, `gid` or `mode` sets these whenever it starts, so repeating them is allowed.
+    fn keeps_root_permissions(&self, set: &SetAttr) -> bool {
+        self.cx.state.inode(ROOT).is_some_and(|root| {
+            set.mode.is_none_or(|mode| mode == root.attr.mode)
+                && set.uid.is_none_or(|uid| uid == root.attr.uid)
+                && set.gid.is_none_or(|gid| gid == root.attr.gid)
+        })
     }
 
     /// Whether an extended attribute of a reserved file is one in which a gateway records its own state.
