@@ -21,6 +21,7 @@
 
 mod acl;
 mod copy;
+pub mod endangered;
 mod entries;
 mod get;
 mod list_partial;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use types::{Durability, INLINE_MAX, InodeId, Layout};
 use wire::LeaseKind;
-use wire::names::{DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime};
+use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime};
 
 /// Options of [`put`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,23 +62,7 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &PutOptions, obser
     }
     let started = Instant::now();
     let absolute = absolute(source)?;
-    let own = absolute.file_name().map(|n| n.to_string_lossy().into_owned());
-    let target = match path::find(link, target)? {
-        Some((a, _))
-            if a.kind == FileKind::Dir
-                && !how.exact
-                && !(how.resume && is_partial_upload_of(link, a.ino, &absolute)?) =>
-        {
-            let own = own.with_context(|| {
-                format!("`{}` has no file name; specify the full target path with -T", source.display())
-            })?;
-            format!("{}/{own}", target.trim_end_matches('/'))
-        }
-        Some((a, _)) if a.kind == FileKind::Dir && !meta.is_dir() => {
-            bail!("cannot overwrite directory `{target}` with non-directory `{}`", source.display())
-        }
-        _ => target.to_string(),
-    };
+    let target = resolve_target(link, source, target, how)?;
     crate::target::check_replaceable(link, &target)?;
     let (parent, name) = path::parent(link, &target)?;
     let name = name.to_vec();
@@ -121,6 +105,34 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &PutOptions, obser
         elapsed: started.elapsed(),
     })
 }
+
+/// Returns the path that `source` gets in the cluster.
+pub(crate) fn resolve_target(link: &mut Link, source: &Path, target: &str, how: &PutOptions) -> Result<String> {
+    let absolute = absolute(source)?;
+    let own = absolute.file_name().map(|n| n.to_string_lossy().into_owned());
+    Ok(match path::find(link, target)? {
+        Some((a, _))
+            if a.kind == FileKind::Dir
+                && !how.exact
+                && !(how.resume && is_partial_upload_of(link, a.ino, &absolute)?) =>
+        {
+            let own = own.with_context(|| {
+                format!("`{}` has no file name; specify the full target path with -T", source.display())
+            })?;
+            format!("{}/{own}", target.trim_end_matches('/'))
+        }
+        Some((a, _)) if a.kind == FileKind::Dir && !source.symlink_metadata().is_ok_and(|meta| meta.is_dir()) => {
+            bail!("cannot overwrite directory `{target}` with non-directory `{}`", source.display())
+        }
+        _ => target.to_string(),
+    })
+}
+
+/// Whether a resumed upload takes the file in the cluster for a complete upload of the local one.
+pub(crate) fn is_same_version(uploaded: &Attr, local: &Metadata) -> bool {
+    (uploaded.size, uploaded.mtime) == (local.len(), mtime(local))
+}
+
 /// Whether `dir` was created by an incomplete upload of the directory `source`.
 fn is_partial_upload_of(link: &mut Link, dir: InodeId, source: &Path) -> Result<bool> {
     let mark = path::read_record(link, dir)?;
@@ -356,7 +368,7 @@ impl Put<'_> {
         }
         let Some(e) = self.existing_files.as_ref().and_then(|t| t.1.get(name)) else { return Ok(false) };
         let a = path::current_attr(self.to.link, e)?;
-        if (a.size, a.mtime) != (m.len(), mtime(m)) {
+        if !is_same_version(&a, m) {
             return Ok(false);
         }
         let new = new_inode(m);

@@ -4,7 +4,7 @@ use crate::{MIB, cluster};
 use anyhow::Result;
 use serde_json::json;
 use testkit::http::Client;
-use testkit::manual_cluster::{TIMEOUT, pattern};
+use testkit::manual_cluster::{NAME, TIMEOUT, pattern};
 use testkit::process::wait_until;
 
 #[test]
@@ -56,4 +56,38 @@ fn files_have_snapshots_and_clones_whatever_their_paths_contain() -> Result<()> 
         c.json("status").is_ok_and(|status| status["report"]["chunks"] == 0)
     })?;
     Ok(())
+}
+
+#[test]
+fn commands_warn_or_ask_before_they_delete_snapshots_with_their_file() -> Result<()> {
+    let c = cluster("snapshot-guard", 1, 1, "1:1")?;
+    c.sh("mkdir -p tree/sub; echo a >tree/sub/a; echo b >tree/b; pstorage fs put -qr tree /; pstorage fs cp -qr /tree /copy")?;
+    c.sh("pstorage fs put -q tree/b /tree/sub/own; pstorage fs snapshot /tree/sub/own@kept")?;
+    let warning = "deletes the file \"/tree/sub/a\" with its 2 snapshots";
+    let take = || c.sh("pstorage fs snapshot /tree/sub/a@one; pstorage fs snapshot /tree/sub/a@two");
+    for command in [
+        "put tree/b /tree/sub/a",
+        "put tree/sub/a /tree/sub",
+        "put -r tree /",
+        "cp /copy/b /tree/sub/a",
+        "cp -rT /copy /tree",
+        "mv /copy/sub/a /tree/sub",
+    ] {
+        take()?;
+        let output = c.run(&format!("fs {command}"))?;
+        assert!(output.status.success() && output.stderr.contains(warning), "{command}: {}", output.stderr);
+        assert_eq!(output.stderr.matches("warning").count(), 1, "{command}: {}", output.stderr);
+    }
+    c.ok("fs put -r tree /")?;
+    take()?;
+    for harmless in ["put -r --resume tree /", "put tree/b /tree/b", "mv -n /copy/b /tree/sub/a", "rm /tree"] {
+        assert!(!c.run(&format!("fs {harmless}"))?.stderr.contains("warning"), "{harmless}");
+    }
+
+    let on_terminal =
+        |answer: &str| c.sh(&format!("echo {answer} | script -qc \"$0 -c {NAME} fs rm -r /tree\" /dev/null"));
+    assert!(on_terminal("n")?.contains("cancelled; nothing was changed"));
+    assert_eq!(c.json("fs snapshots /tree/sub/a")?["snapshots"].as_array().map(Vec::len), Some(2));
+    assert!(on_terminal("y")?.contains(warning));
+    c.refused("fs ls /tree", "no such file")
 }

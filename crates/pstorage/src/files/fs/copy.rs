@@ -1,11 +1,13 @@
 //! `fs cp` and `fs mv`.
 
 use super::progress;
+use super::snapshot_guard::Consent;
 use crate::observer::Terminal;
 use anyhow::{Result, bail};
 use connect::link::Link;
 use serde_json::json;
 use terminal::compat;
+use transfer::endangered::{self, Endangered};
 use transfer::{CopyOptions, RenameOptions};
 
 /// Copy files and directories within the cluster, preserving holes, mode, owner, modification time and hard links.
@@ -32,6 +34,8 @@ pub struct Cp {
     /// Print a summary as JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    pub consent: Consent,
     /// Paths in the cluster. The last one is the target.
     #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"])]
     paths: Vec<String>,
@@ -53,9 +57,27 @@ pub struct Mv {
     /// Print the moved paths as JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    pub consent: Consent,
     /// Paths in the cluster. The last one is the target.
     #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"])]
     paths: Vec<String>,
+}
+
+impl Cp {
+    pub fn endangered(&self, link: &mut Link) -> Result<Vec<Endangered>> {
+        let Some((target, sources)) = self.paths.split_last() else { return Ok(Vec::new()) };
+        endangered::by_copy_or_move(link, sources, target, self.no_target_directory, self.recursive || self.archive)
+    }
+}
+
+impl Mv {
+    pub fn endangered(&self, link: &mut Link) -> Result<Vec<Endangered>> {
+        let Some((target, sources)) = self.paths.split_last().filter(|_| !self.no_replace) else {
+            return Ok(Vec::new());
+        };
+        endangered::by_copy_or_move(link, sources, target, self.no_target_directory, false)
+    }
 }
 
 pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {

@@ -5,6 +5,7 @@ mod list_partial;
 pub mod progress;
 mod show;
 mod snapshot;
+mod snapshot_guard;
 mod usage;
 
 use crate::observer::Terminal;
@@ -13,11 +14,12 @@ use clap::Subcommand;
 use connect::cluster::ClusterSpec;
 use connect::link::Link;
 use serde_json::json;
+use snapshot_guard::Consent;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
 use terminal::{compat, output, units};
-use transfer::{GetOptions, PutOptions, Summary};
+use transfer::{GetOptions, PutOptions, Summary, endangered};
 
 /// Work with files in the cluster without mounting it.
 #[derive(clap::Args)]
@@ -53,6 +55,8 @@ enum FsCommand {
         /// Resume an interrupted upload, keeping unchanged data that was already transferred.
         #[arg(long)]
         resume: bool,
+        #[command(flatten)]
+        consent: Consent,
         /// Local file or directory.
         source: PathBuf,
         /// Path in the cluster. If it is an existing directory, the source is placed inside it.
@@ -120,6 +124,8 @@ enum FsCommand {
         /// Remove directories and their contents.
         #[arg(short, long)]
         recursive: bool,
+        #[command(flatten)]
+        consent: Consent,
         /// Paths in the cluster.
         #[arg(required = true)]
         paths: Vec<String>,
@@ -154,6 +160,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn fs(at: &ClusterSpec, a: Fs) -> Result<()> {
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    if warn_of_deleted_snapshots(&mut link, &a.command) {
+        // The session would expire while the user decides.
+        link.close()?;
+        snapshot_guard::confirm()?;
+        link = Link::open(at, CONNECT_TIMEOUT)?;
+    }
     if matches!(a.command, FsCommand::Put { .. } | FsCommand::Get { .. } | FsCommand::Cp(_)) {
         link.stop_on_signals()?;
     }
@@ -172,9 +184,34 @@ pub fn fs(at: &ClusterSpec, a: Fs) -> Result<()> {
     done.and(closed)
 }
 
+/// Returns whether the user must confirm the command. If the search fails, the command itself reports the cause.
+fn warn_of_deleted_snapshots(link: &mut Link, command: &FsCommand) -> bool {
+    let (consent, found) = match command {
+        FsCommand::Put { no_target_directory, resume, source, target, consent, .. } => {
+            let how = PutOptions { exact: *no_target_directory, resume: *resume, ..PutOptions::default() };
+            (consent, endangered::by_put(link, source, target, &how))
+        }
+        FsCommand::Cp(a) => (&a.consent, a.endangered(link)),
+        FsCommand::Mv(a) => (&a.consent, a.endangered(link)),
+        FsCommand::Rm { recursive, paths, consent } => (consent, endangered::by_remove(link, paths, *recursive)),
+        _ => return false,
+    };
+    consent.warn(&found.unwrap_or_default())
+}
+
 fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
     match c {
-        FsCommand::Put { recursive, durability, no_target_directory: exact, resume, source, target, quiet, json } => {
+        FsCommand::Put {
+            recursive,
+            durability,
+            no_target_directory: exact,
+            resume,
+            source,
+            target,
+            quiet,
+            json,
+            ..
+        } => {
             let durability = durability.as_deref().map(crate::setup::make::parse_durability).transpose()?;
             let how = PutOptions { recursive, durability, exact, resume };
             let s = transfer::put(link, &source, &target, &how, &Terminal::default().quiet(quiet || json))?;
@@ -207,7 +244,9 @@ fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
             output::write_raw(data);
             while_output_is_open()
         }),
-        FsCommand::Rm { recursive, paths } => paths.iter().try_for_each(|path| transfer::remove(link, path, recursive)),
+        FsCommand::Rm { recursive, paths, .. } => {
+            paths.iter().try_for_each(|path| transfer::remove(link, path, recursive))
+        }
         FsCommand::Mkdir { parents, path } => transfer::mkdir(link, &path, parents),
         FsCommand::Info { json, path } => show::info(link, &path, json),
     }
