@@ -30,6 +30,13 @@ fn an_unusable_disk_does_not_hide_the_other_servers() {
 }
 
 #[test]
+fn the_first_steps_of_the_readme_work_as_printed() {
+    if can_mount() {
+        run("readme", include_str!("readme.sh"));
+    }
+}
+
+#[test]
 fn purging_keeps_the_key_while_data_may_need_it() {
     if has_root() {
         run("purge", include_str!("purge.sh"));
