@@ -14,7 +14,7 @@ const SIM_STEPS: [(&str, &str); 6] = [
     ("seeds", "seeds --count 60"),
     ("large-seeds", "seeds --large --count 6"),
     ("damage", "seeds --damage --count 12"),
-    ("mixed", "seeds --system mixed --count 10"),
+    ("mixed", "seeds --system mixed --count 68"),
     ("writeback", "seeds --system writeback --count 40"),
     ("images", "images --count 3000"),
 ];
