@@ -107,6 +107,7 @@ const TESTS: &[(&str, Run)] = &[
     ("volume-exclusive", EndToEnd("volume-exclusive")),
     ("volume-faults", EndToEnd("volume-faults --seconds 600")),
     ("volume-guest", EndToEnd("volume-guest")),
+    ("volume-stress", EndToEnd("volume-stress --seconds 1200")),
     ("volume-power-loss", EndToEnd("volume-power-loss --rounds 3")),
     ("volume-snapshots", EndToEnd("volume-snapshots")),
     ("restore-seeds", Cargo("test --package e2e --test volumes -- --ignored --nocapture restore")),

@@ -156,6 +156,9 @@ enum Command {
     /// Native snapshots, clones, flattens and rollbacks match a model while chunk servers are killed and replaced.
     #[command(name = "native-snapshots")]
     NativeSnapshots(Flags),
+    /// Bursts of requests of all kinds and sizes keep every byte, take at most 10 s, and stay within the documented memory.
+    #[command(name = "volume-stress")]
+    VolumeStress(Flags),
     /// A guest on an exclusive volume migrates, and writes nothing once it has been frozen and replaced.
     #[command(name = "volume-exclusive")]
     VolumeExclusive(Flags),
@@ -322,6 +325,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::SnapshotUpgrade(flags) => run_test(name, flags, volumes::snapshot_upgrade::run),
         Command::NativeSnapshots(flags) => run_test(name, flags, volumes::native_snapshots::run),
         Command::VolumeSnapshots(flags) => run_test(name, flags, volumes::snapshots::run),
+        Command::VolumeStress(flags) => run_test(name, flags, volumes::stress::run),
         Command::VolumeExclusive(flags) => run_test(name, flags, volumes::exclusive::run),
         Command::VolumeGuest(flags) => run_test(name, flags, volumes::guests::run),
         Command::VolumePowerLoss(flags) => run_test(name, flags, volumes::power_loss::run),

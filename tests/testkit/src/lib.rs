@@ -36,6 +36,7 @@ pub mod range_locks;
 pub mod released;
 pub mod rng;
 pub mod snapshots;
+pub mod stress;
 pub mod timestamps;
 pub mod tools;
 pub mod verify_load;

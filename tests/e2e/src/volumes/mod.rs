@@ -15,6 +15,7 @@ pub mod power_loss;
 pub mod snapshot_hosts;
 pub mod snapshot_upgrade;
 pub mod snapshots;
+pub mod stress;
 
 use anyhow::Result;
 use testkit::arguments::Arguments;

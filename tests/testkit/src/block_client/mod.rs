@@ -6,7 +6,7 @@ mod nbd;
 mod vhost_user;
 
 pub use iscsi::{IscsiClient, Outcome, Reply};
-pub use nbd::NbdClient;
+pub use nbd::{NbdClient, NbdReceiver, NbdSender};
 pub use vhost_user::VhostClient;
 
 use anyhow::{Context, Result};

@@ -16,6 +16,7 @@ const CMD_WRITE: u16 = 1;
 const CMD_DISC: u16 = 2;
 const CMD_FLUSH: u16 = 3;
 const CMD_TRIM: u16 = 4;
+const CMD_WRITE_ZEROES: u16 = 6;
 const CMD_FLAG_FUA: u16 = 1;
 
 /// A connection to one export.
@@ -25,7 +26,38 @@ pub struct NbdClient<S = UnixStream> {
     in_flight: BTreeMap<u16, u32>,
 }
 
+/// The half of a split connection that submits requests. It never receives.
+pub type NbdSender = NbdClient;
+
+/// The half of a split connection that receives replies.
+pub struct NbdReceiver(Channel<UnixStream>);
+
+impl NbdReceiver {
+    /// Like [`BlockClient::receive`]. `length_of` returns the length of the data in the reply to a request in flight.
+    pub fn receive(&mut self, length_of: impl FnOnce(u16) -> Option<usize>) -> Result<(u16, Vec<u8>)> {
+        receive_reply(&mut self.0, length_of)
+    }
+}
+
+fn receive_reply(
+    channel: &mut Channel<impl Read + Write>,
+    length_of: impl FnOnce(u16) -> Option<usize>,
+) -> Result<(u16, Vec<u8>)> {
+    let reply = channel.receive(16)?;
+    let (magic, error, tag) = (number(&reply[..4]), number(&reply[4..8]), number(&reply[14..]) as u16);
+    let length = length_of(tag).filter(|_| magic == SIMPLE_REPLY_MAGIC);
+    let length = length.with_context(|| format!("unexpected NBD reply {reply:02x?}"))?;
+    ensure!(error == 0, "an NBD request failed with error {error}");
+    Ok((tag, channel.receive(length)?))
+}
+
 impl NbdClient {
+    /// Splits an idle connection for two threads. One thread would block if the server waited for it to take large replies.
+    pub fn split(self) -> Result<(NbdSender, NbdReceiver)> {
+        let receiver = NbdReceiver(Channel::new(self.channel.socket.get_ref().try_clone()?));
+        Ok((self, receiver))
+    }
+
     /// Connects and opens `export`.
     pub fn connect(socket: &Path, export: &str) -> Result<NbdClient> {
         let socket =
@@ -50,6 +82,16 @@ impl<S: Read + Write> NbdClient<S> {
     /// Like [`BlockClient::submit`], for a discard.
     pub fn submit_discard(&mut self, tag: u16, offset: u64, length: u32) {
         self.queue(tag, (CMD_TRIM, 0), offset, length, &[]);
+    }
+
+    /// Like [`BlockClient::submit`], for writing zeros.
+    pub fn submit_write_zeroes(&mut self, tag: u16, offset: u64, length: u32) {
+        self.queue(tag, (CMD_WRITE_ZEROES, 0), offset, length, &[]);
+    }
+
+    /// Sends the queued requests now.
+    pub fn send(&mut self) -> Result<()> {
+        self.channel.send()
     }
 
     /// Logs out, so that the server releases the export at once.
@@ -78,11 +120,6 @@ impl<S: Read + Write> BlockClient for NbdClient<S> {
     }
 
     fn receive(&mut self) -> Result<(u16, Vec<u8>)> {
-        let reply = self.channel.receive(16)?;
-        let (magic, error, tag) = (number(&reply[..4]), number(&reply[4..8]), number(&reply[14..]) as u16);
-        let length = self.in_flight.remove(&tag).filter(|_| magic == SIMPLE_REPLY_MAGIC);
-        let length = length.with_context(|| format!("unexpected NBD reply {reply:02x?}"))?;
-        ensure!(error == 0, "an NBD request failed with error {error}");
-        Ok((tag, self.channel.receive(length as usize)?))
+        receive_reply(&mut self.channel, |tag| self.in_flight.remove(&tag).map(|length| length as usize))
     }
 }

@@ -4,13 +4,14 @@ mod image;
 mod volumes;
 
 pub use image::{dirty_ranges, uri};
+pub use volumes::command;
 
 use crate::manual_cluster::ManualCluster;
 use crate::snapshots::{Expected, Writer};
 use anyhow::Result;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
-use volumes::{Operation, SIZE, Volumes, command};
+use volumes::{Operation, SIZE, Volumes};
 
 /// The longest time from one kill to the next.
 const ROUND_MAX: Duration = Duration::from_secs(20);

@@ -13,7 +13,8 @@ pub const SIZE: u64 = 1 << 30;
 const SECTORS: u64 = SIZE / SECTOR;
 /// Most requests fall into this many sectors around each quarter of the volume, which is a boundary of chunks.
 const HOT_SECTORS: u64 = 2048;
-const BATCH: u16 = 24;
+/// The requests that are in flight together, as in the queue of a guest.
+const BATCH: u16 = 128;
 const VOLUMES_MAX: usize = 4;
 const SNAPSHOTS_MAX: usize = 5;
 /// No deeper clones are made.
@@ -136,7 +137,7 @@ impl Volumes {
         Operation::MIX[self.pick(Operation::MIX.len())]
     }
 
-    /// Sends a batch of writes and discards to any volume, and calls `meanwhile` while they are in flight.
+    /// Sends a batch of writes, discards and zeroing to any volume, and calls `meanwhile` while they are in flight.
     pub fn write_during(
         &mut self,
         c: &mut ManualCluster,
@@ -154,7 +155,7 @@ impl Volumes {
         let mut client = NbdClient::connect(&c.path("nbd.sock"), &self.all[volume].current.name)?;
         for tag in 0..BATCH {
             let (is_discard, number) = (self.rng.one_in(6), self.number());
-            let longest = match (self.rng.one_in(40), is_discard) {
+            let longest = match (self.rng.one_in(100), is_discard) {
                 (true, true) => SECTORS / 3,
                 (true, false) => 2 * HOT_SECTORS,
                 (false, _) => 64,
@@ -163,7 +164,10 @@ impl Volumes {
             let (offset, length) = (sectors.start * SECTOR, (sectors.end - sectors.start) * SECTOR);
             if is_discard {
                 image.discard(sectors);
-                client.submit_discard(tag, offset, length as u32);
+                match self.rng.one_in(3) {
+                    true => client.submit_write_zeroes(tag, offset, length as u32),
+                    false => client.submit_discard(tag, offset, length as u32),
+                }
             } else {
                 client.submit(
                     tag,

@@ -11,6 +11,8 @@ use testkit::rng::Rng;
 /// Half a chunk of a snapshot store.
 const BLOCK: usize = 8192;
 const READ_BLOCKS: usize = 32;
+/// A range is written or discarded in up to this many concurrent requests.
+const QUEUE_DEPTH: usize = 128;
 const VOLUMES_MAX: usize = 6;
 const REFUSALS: [&str; 4] = ["it is a clone", "it has snapshots", "has clones", "not a clone"];
 
@@ -85,18 +87,21 @@ impl Model {
         let first = self.below(content.len());
         let longest = [3, 100, content.len()][self.below(3)];
         let blocks = first..content.len().min(first + 1 + self.below(longest));
-        let (offset, length) = (first * BLOCK, blocks.len() * BLOCK);
         println!("{name}: blocks {blocks:?} get {}", if is_discard { 0 } else { self.counter });
-        if is_discard {
-            self.c.sh(&format!(
-                "qemu-io -f raw -d unmap 'nbd+unix:///{name}?socket=nbd.sock' -c 'write -z -u {offset} {length}'"
-            ))?;
-        } else {
-            let mut client = NbdClient::connect(&self.c.path("nbd.sock"), name)?;
-            let data: Vec<u8> = blocks.clone().flat_map(|index| block_of(self.counter, index)).collect();
-            client.run(Request::Write { offset: offset as u64, data: &data, fua: false })?;
-            client.run(Request::Flush)?;
+        let mut client = NbdClient::connect(&self.c.path("nbd.sock"), name)?;
+        let piece_blocks = blocks.len().div_ceil(QUEUE_DEPTH);
+        let pieces = blocks.clone().step_by(piece_blocks).map(|first| first..blocks.end.min(first + piece_blocks));
+        for (tag, piece) in (0..).zip(pieces.clone()) {
+            let (offset, length) = ((piece.start * BLOCK) as u64, (piece.len() * BLOCK) as u32);
+            if is_discard {
+                client.submit_discard(tag, offset, length);
+            } else {
+                let data: Vec<u8> = piece.flat_map(|index| block_of(self.counter, index)).collect();
+                client.submit(tag, Request::Write { offset, data: &data, fua: false });
+            }
         }
+        (0..pieces.len()).try_for_each(|_| client.receive().map(drop))?;
+        client.run(Request::Flush)?;
         content[blocks].fill(if is_discard { 0 } else { self.counter });
         self.disks[disk].set(content);
         Ok(())
