@@ -25,6 +25,7 @@ mod snapshot_standbys;
 mod snapshots;
 mod snapshots_convert;
 mod snapshots_native;
+mod stress;
 
 use anyhow::Result;
 use testkit::manual_cluster::ManualCluster;
