@@ -10,6 +10,7 @@ use zeroize::Zeroizing;
 
 pub const HEADER_VERSION: u8 = 1;
 const CIPHER: &str = "aes-xts-plain64";
+const RECEIVED: &str = "stream";
 const KEY_BYTES: usize = 64;
 const TAG_BYTES: usize = 16;
 
@@ -42,6 +43,8 @@ pub struct Header {
     /// Counts from 1, and rises whenever the wrapping key changes.
     pub generation: u64,
     pub id: KeyId,
+    /// It came with a stream, so `key` is a name of the sender's site, which this site may use for another key.
+    pub is_received: bool,
     salt: [u8; 32],
     wrapped: [u8; KEY_BYTES + TAG_BYTES],
 }
@@ -72,7 +75,7 @@ impl Header {
         body.copy_from_slice(&*key.0);
         let sealed = wrapping.seal_in_place_separate_tag(nonce, Aad::empty(), body).expect("the message is short");
         tag.copy_from_slice(sealed.as_ref());
-        Ok(Header { key: secret.name, generation, id: key.id(), salt, wrapped })
+        Ok(Header { key: secret.name, generation, id: key.id(), is_received: false, salt, wrapped })
     }
 
     pub fn unlock(&self, secret: &Secret) -> Result<VolumeKey, Error> {
@@ -86,6 +89,15 @@ impl Header {
     /// Returns the header that holds the same volume key under another wrapping key.
     pub fn rewrap(&self, old: &Secret, new: &Secret) -> Result<Header, Error> {
         Header::wrap(&self.unlock(old)?, new, self.generation.saturating_add(1))
+    }
+
+    pub fn into_received(self) -> Header {
+        Header { is_received: true, ..self }
+    }
+
+    /// Whether this is the received header `other`, except that it does not say where it came from.
+    pub fn is_unmarked_copy_of(&self, other: &Header) -> bool {
+        !self.is_received && self.clone().into_received() == *other
     }
 
     /// Parses `NAME=VALUE` words. Other words are ignored.
@@ -102,6 +114,7 @@ impl Header {
             key: value("key=")?.parse().map_err(|_| Error::Corrupt)?,
             generation: value("generation=")?.parse().map_err(|_| Error::Corrupt)?,
             id: KeyId(hex(value("id=")?)?),
+            is_received: value("origin=").is_ok_and(|origin| origin == RECEIVED),
             salt: hex(value("salt=")?)?,
             wrapped: hex(value("wrapped=")?)?,
         })
@@ -111,9 +124,10 @@ impl Header {
 /// The stored form.
 impl fmt::Display for Header {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Header { key, generation, id, salt, wrapped } = self;
+        let Header { key, generation, id, is_received, salt, wrapped } = self;
         let [id, salt, wrapped] = [&id.0[..], salt, wrapped].map(|bytes| HEXLOWER.encode(bytes));
         write!(f, "version={HEADER_VERSION} cipher={CIPHER} key={key} generation={generation} ")?;
-        write!(f, "id={id} salt={salt} wrapped={wrapped}")
+        write!(f, "id={id} salt={salt} wrapped={wrapped}")?;
+        if *is_received { write!(f, " origin={RECEIVED}") } else { Ok(()) }
     }
 }

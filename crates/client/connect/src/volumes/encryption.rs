@@ -8,7 +8,7 @@ use crate::link::Link;
 use crate::snapshots::registry;
 use crate::{bail_as, ensure_as};
 use anyhow::{Context, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::InodeId;
 use wire::names::{MetaError, MetaOp, XattrMode};
 use wire::volume::{ENCRYPTION_LEVEL, ENCRYPTION_XATTR, VolumeEvent};
@@ -56,20 +56,38 @@ pub fn encrypt(link: &mut Link, ino: InodeId, key: KeyName) -> Result<()> {
 /// may have printed an error message, and nothing could open the volume later.
 fn wrap(link: &mut Link, ino: InodeId, key: KeyName, make: impl FnOnce(&Secret) -> Result<Header>) -> Result<()> {
     let (secret, mut leader) = (keyring().load(key)?, Leader::open(&link.at)?);
-    let is_enough =
-        |all: &BTreeMap<_, String>| all.values().filter(|name| *name == key.as_str()).count() >= KEY_SAMPLES;
-    let all = leader.call(|_| true, |leader| leader.encryption_keys_until(is_enough).map(Some))?;
-    let others = all.into_iter().filter(|(_, name)| name == key.as_str()).take(KEY_SAMPLES);
-    // One may have been deleted or rekeyed since.
-    let headers = others.filter_map(|(ino, _)| header(link, ino).ok().flatten().filter(|header| header.key == key));
-    let opens: Vec<bool> = headers.map(|header| header.unlock(&secret).is_ok()).collect();
     ensure_as!(
         InvalidInput,
-        opens.is_empty() || opens.contains(&true),
+        is_known_key(&mut leader, link, &secret)?,
         "this host's encryption key `{key}` differs from the one that other volumes have under that name; install theirs, or give \
          this key another name"
     );
     store_header(&mut leader, link, ino, &make(&secret)?)
+}
+
+/// Whether a key opens one of the first volumes that this site has wrapped under its name, or there are none.
+fn is_known_key(leader: &mut Leader, link: &mut Link, secret: &Secret) -> Result<bool> {
+    let (key, mut failures, mut tried) = (secret.name, 0, BTreeSet::new());
+    // The first volumes usually decide. All are listed only if some of those have been received.
+    for wanted in [KEY_SAMPLES, usize::MAX] {
+        let count = |all: &BTreeMap<_, String>| all.values().filter(|name| *name == key.as_str()).count();
+        let all = leader.call(|_| true, |leader| leader.encryption_keys_until(|all| count(all) >= wanted).map(Some))?;
+        let is_complete = count(&all) < wanted;
+        for (ino, _) in all.into_iter().filter(|(ino, name)| name == key.as_str() && tried.insert(*ino)) {
+            // One may have been deleted or rekeyed since.
+            let own = header(link, ino).ok().flatten().filter(|header| header.key == key && !header.is_received);
+            match own.map(|header| header.unlock(secret)) {
+                Some(Ok(_)) => return Ok(true),
+                Some(Err(_)) if failures + 1 == KEY_SAMPLES => return Ok(false),
+                Some(Err(_)) => failures += 1,
+                None => {}
+            }
+        }
+        if is_complete {
+            break;
+        }
+    }
+    Ok(failures == 0)
 }
 
 /// Whether this host has the key that opens a header.
@@ -81,8 +99,11 @@ pub fn can_unlock(header: &Header) -> bool {
 pub fn rewrap(link: &mut Link, ino: InodeId, key: KeyName) -> Result<Option<KeyName>> {
     let Some(old) = header(link, ino)? else { return Ok(None) };
     if old.key != key {
-        let old_secret = keyring().load(old.key)?;
-        wrap(link, ino, key, |secret| Ok(old.rewrap(&old_secret, secret)?))?;
+        wrap(link, ino, key, |secret| match old.rewrap(secret, secret) {
+            // A site that uses the old name for another key has the sender's key under the new name.
+            Ok(renamed) => Ok(renamed),
+            Err(_) => Ok(old.rewrap(&keyring().load(old.key)?, secret)?),
+        })?;
     }
     Ok(Some(old.key))
 }
