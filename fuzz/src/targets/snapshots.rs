@@ -18,8 +18,20 @@ pub fn all() -> Vec<Target> {
 
 fn streams() -> Vec<Vec<u8>> {
     let encode = |(base, encryption): (Option<(u128, String)>, Option<String>)| {
-        let (mut bytes, header) =
-            (Vec::new(), Header { uuid: 2, name: "b".into(), size: 1 << 20, created: 3, base, start: 0, encryption });
+        let (mut bytes, header) = (
+            Vec::new(),
+            Header {
+                uuid: 2,
+                name: "b".into(),
+                size: 1 << 20,
+                created: 3,
+                base,
+                start: 0,
+                encryption,
+                is_damaged: false,
+                has_damaged_base: false,
+            },
+        );
         let mut encoder = Encoder::new(&mut bytes, &header)?;
         encoder.data(7, b"raw")?;
         encoder.zeros(100..5000)?;

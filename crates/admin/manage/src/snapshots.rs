@@ -5,6 +5,7 @@
 
 use crate::volumes::{Settings, VolumeFile, warn_if_full};
 use crate::{Cluster, Result};
+use csnap_admin::snapshots::damage;
 use csnap_admin::{convert, diff, receive, rollback, send, snapshots};
 use iscsi_cluster::store::refuse_if_lun;
 use std::io::{BufRead, Write};
@@ -33,13 +34,17 @@ impl Snapshots<'_> {
 
     /// Takes snapshots of up to 64 volumes at one instant, also while they are in use. Returns each with its volume's name.
     pub fn take(&self, names: &[&str]) -> Result<Vec<(String, Snapshot)>> {
-        self.0.with_link(|link| snapshots::take(link, names, self.1))
+        self.take_with_uuids(names, |random| random)
     }
 
     /// Like [`Self::take`], for a program that must recognise its own snapshots later. `uuid` turns a random number into the
     /// UUID of each, which must be as good as unique, and not zero.
     pub fn take_with_uuids(&self, names: &[&str], uuid: impl Fn(u128) -> u128) -> Result<Vec<(String, Snapshot)>> {
-        self.0.with_link(|link| snapshots::take_with_uuids(link, names, self.1, &uuid))
+        self.0.with_link(|link| {
+            let taken = snapshots::take_with_uuids(link, names, self.1, &uuid)?;
+            taken.iter().for_each(|(volume, _)| damage::warn_if_damaged(link, volume, self.0.observer()));
+            Ok(taken)
+        })
     }
 
     pub fn list(&self, volume: &str) -> Result<VolumeSnapshots> {
@@ -72,6 +77,17 @@ impl Snapshots<'_> {
         Ok(snapshots::flatten(&self.0.at, volume, self.0.observer())?)
     }
 
+    /// Whether a volume or `VOLUME@NAME` has lost data, or was made from data that has.
+    pub fn is_damaged(&self, name: &str) -> Result<bool> {
+        self.0.with_link(|link| connect::snapshots::damage::is_device_damaged(link, name))
+    }
+
+    /// Declares the current content of a damaged volume intact, so that its later snapshots are not marked. Returns false if it
+    /// was not damaged.
+    pub fn clear_damage(&self, volume: &str) -> Result<bool> {
+        self.0.with_link(|link| damage::clear(link, volume, self.0.observer()))
+    }
+
     /// Returns a detached volume to the content of a snapshot. All its snapshots stay.
     pub fn rollback(&self, snapshot: &str) -> Result<VolumeFile> {
         Ok(rollback::rollback(&self.0.at, snapshot, self.0.observer())?)
@@ -97,7 +113,7 @@ impl Snapshots<'_> {
     /// detached volume itself. Returns the size of the newer of the two.
     pub fn diff(&self, first: &str, second: &str, mut visit: impl FnMut(Range<u64>)) -> Result<u64> {
         self.0.with_link(|link| {
-            diff::diff(link, first, second, |bytes| {
+            diff::diff(link, first, second, self.0.observer(), |bytes| {
                 visit(bytes);
                 Ok(())
             })

@@ -11,6 +11,7 @@ use crate::{Cluster, ErrorKind, Observer, Result};
 use connect::ensure_as;
 use connect::inventory::Inventory;
 use connect::link::Link;
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::{manage, registry, rewrite};
 use connect::volumes::{self, encryption};
 use iscsi_cluster::store::refuse_if_lun;
@@ -31,7 +32,7 @@ pub use owners::Migration;
 pub use provisioning::{Content, NativeSnapshot, VolumeState};
 pub use size::{NewSize, parse_bandwidth, parse_new_size, parse_size};
 pub use volume::Limits;
-pub use volume_copy::{ExportOptions, ImportOptions, Imported};
+pub use volume_copy::{ExportOptions, Exported, ImportOptions, Imported};
 pub use wire::volume::VolumeSummary;
 pub use wire::volume::attachment::{AccessMode, Attachment, Owner};
 
@@ -70,6 +71,8 @@ pub struct VolumeDetails {
     pub clone_of: Option<String>,
     /// Why the volume cannot be attached, and how to go on.
     pub incomplete: Option<String>,
+    /// Why its content is damaged, and how to go on.
+    pub damage: Option<String>,
     /// `None` unless it is exclusive and has a writer.
     pub locality: Option<Locality>,
 }
@@ -168,14 +171,15 @@ impl Volumes<'_> {
                 Some(clone) => Some(manage::base_of(link, clone).unwrap_or_else(|_| "unknown".into())),
                 None => csnap_admin::native_base_of(link, info.summary.ino)?,
             };
-            Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text))))
+            let damage = DamageState::of(link, info.summary.ino)?.explain(name);
+            Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text)), damage))
         });
         // A fenced node gets no session, but may still look at volumes.
-        let (clone_of, incomplete) = state.unwrap_or_else(|e| {
-            self.0.observer.warn(&format!("cannot tell whether the volume is a clone or incomplete: {e:#}"));
-            (None, None)
+        let (clone_of, incomplete, damage) = state.unwrap_or_else(|e| {
+            self.0.observer.warn(&format!("cannot tell whether the volume is a clone, incomplete or damaged: {e:#}"));
+            (None, None, None)
         });
-        Ok(VolumeDetails { locality: inventory.locality(&info.summary)?, info, clone_of, incomplete })
+        Ok(VolumeDetails { locality: inventory.locality(&info.summary)?, info, clone_of, incomplete, damage })
     }
 
     /// Like [`Self::list`], but it measures only the first `limit` of the volumes whose names are selected.
@@ -200,7 +204,7 @@ impl Volumes<'_> {
     }
 
     /// Copies a volume or `VOLUME@NAME` into a disk image. Formats other than raw need `qemu-img`.
-    pub fn export(&self, name: &str, path: &Path, options: &ExportOptions) -> Result<VolumeFile> {
+    pub fn export(&self, name: &str, path: &Path, options: &ExportOptions) -> Result<Exported> {
         Ok(volume_copy::export(&self.0.at, name, path, options, self.0.observer())?)
     }
 

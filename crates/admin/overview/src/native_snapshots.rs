@@ -61,8 +61,8 @@ fn problems_of(file: &FileSummary, volume: Option<&String>) -> impl Iterator<Ite
     });
     let damaged = (file.damaged > 0).then(|| {
         format!(
-            "{} snapshots of {subject} have lost a chunk, so they and their clones may show wrong content; {listing} marks them. \
-             Check the clones, and delete the snapshots",
+            "{} snapshots of {subject} have lost data or were taken of data that has, so they and their clones may show wrong content; {listing} marks them. \
+             Check the content, run `pstorage volume clear-damage` or `metadata clear-damage`, and delete the snapshots",
             file.damaged
         )
     });
@@ -120,7 +120,11 @@ impl NativeSnapshots {
     pub fn add_metrics(&self, m: &mut Metrics) {
         m.single_gauge("snapshots", "Native snapshots of volumes and files.", self.snapshots as f64);
         m.single_gauge("snapshots_retained", "Deleted snapshots that remain for their clones.", self.retained as f64);
-        m.single_gauge("snapshots_damaged", "Native snapshots that have lost a chunk.", self.damaged as f64);
+        m.single_gauge(
+            "snapshots_damaged",
+            "Native snapshots that have lost data, or were taken of data that has.",
+            self.damaged as f64,
+        );
         m.single_gauge("clones", "Volumes and files that read from a native snapshot.", self.clones as f64);
         m.single_gauge(
             "files_trimming",

@@ -109,7 +109,7 @@ pub fn volume_json(volume: &str, all: &VolumeSnapshots) -> Value {
     let mut json = listing_json(&all.listing);
     (json["volume"], json["engine"]) = (json!(volume), json!(all.engine.map(Engine::name)));
     (json["is_clone"], json["incomplete"]) = (json!(all.is_clone), json!(all.incomplete.is_some()));
-    json["resume"] = json!(all.resume);
+    (json["resume"], json["damaged"]) = (json!(all.resume), json!(all.damage.is_some()));
     json
 }
 
@@ -136,7 +136,10 @@ pub fn listing_lines(Listing { snapshots, retained, schedules, native_space }: &
         format!("Retained: `{}` is deleted, and remains for its clones: {}.", snapshot.name, clones.join(", "))
     }));
     lines.extend(snapshots.iter().chain(retained).filter(|info| info.is_damaged).map(|info| {
-        format!("Damaged: `{}` has lost a chunk, so it may show other content than it did.", info.snapshot.name)
+        format!(
+            "Damaged: `{}` has lost data, or was taken of data that has, so parts of it may be wrong.",
+            info.snapshot.name
+        )
     }));
     lines.extend(
         schedules.iter().map(|s| format!("Schedule: every {}, keeping {}.", interval_text(s.interval), s.keep)),

@@ -1,9 +1,11 @@
 //! Native snapshots and clones of files, and thus of volumes. See `docs/internals/protocols/native-snapshots.md`.
 
 mod change;
+mod damage;
 mod query;
 
 pub use change::{Change, Changed, NewSnapshot, Refusal};
+pub use damage::{DAMAGE_LEVEL, Damage, EXCEPTIONS_MAX};
 pub use query::{FileSummary, Listed, Listing, MAP_INDEXES, MappedChunk, Query, Reply, SnapshotMap};
 
 use crate::volume::READER_BYTE;
@@ -77,7 +79,7 @@ pub struct Snapshot {
     pub schedule: Option<u64>,
     /// It has been deleted, and remains only for its clones.
     pub is_deleted: bool,
-    /// The loss of one of its chunks has been accepted, so it may show other content than it did.
+    /// The loss of one of its chunks has been accepted, or it was taken of damaged content.
     pub is_damaged: bool,
 }
 

@@ -123,6 +123,8 @@ impl Features {
     pub const LARGE_FILES: Features = Features((LARGE_FILES_LEVEL as u64) << 32);
     /// [`crate::admin::Request::DropShards`].
     pub const STRIPE_SALVAGE: Features = Features((crate::stripes::STRIPE_SALVAGE_LEVEL as u64) << 32);
+    /// The query and the change of [`crate::file_snapshots::Damage`].
+    pub const DAMAGE: Features = Features((crate::file_snapshots::DAMAGE_LEVEL as u64) << 32);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)

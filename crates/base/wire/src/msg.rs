@@ -312,6 +312,7 @@ impl Msg {
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_attachments() => {
                 Features::ATTACHMENTS
             }
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_damage() => Features::DAMAGE,
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_file_snapshots() => {
                 Features::FILE_SNAPSHOTS
             }

@@ -494,6 +494,14 @@ impl MetaOp {
     pub fn needs_file_snapshots(&self) -> bool {
         matches!(self, MetaOp::Snapshots(_) | MetaOp::ChangeSnapshots(_))
     }
+    /// Whether only a leader with [`crate::hello::Features::DAMAGE`] knows the operation.
+    pub fn needs_damage(&self) -> bool {
+        match self {
+            MetaOp::Snapshots(query) => matches!(**query, file_snapshots::Query::Damage { .. }),
+            MetaOp::ChangeSnapshots(change) => matches!(**change, file_snapshots::Change::SetDamage { .. }),
+            _ => false,
+        }
+    }
     /// Returns the directory in which the operation creates an inode, and the name unless it is a temporary file.
     pub fn creation(&self) -> Option<(InodeId, Option<&[u8]>)> {
         match self {

@@ -5,18 +5,18 @@ use crate::{image, sparse};
 use anyhow::{Context, Result};
 use block::Access;
 use connect::cluster::ClusterSpec;
-use connect::link::{CONNECT_TIMEOUT, Link};
+use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::{Observer, Progress};
-use connect::snapshots::manage;
+use connect::snapshots::{damage, manage};
 use connect::volumes::VolumeFile;
 use connect::{ClusterStorage, Volume, volumes};
 use connect::{bail_as, ensure_as};
 use disk_image::Format;
 use rustix::fs::{OFlags, SeekFrom, seek};
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Default)]
@@ -26,6 +26,16 @@ pub struct ExportOptions<'a> {
     /// Opens a stream that is written instead of the path, such as standard output. Its reader may close it early.
     pub open_stream: Option<&'a dyn Fn() -> Result<File>>,
 }
+
+#[derive(Clone, Debug)]
+pub struct Exported {
+    pub volume: VolumeFile,
+    /// The volume or snapshot has lost data, or was made from data that has.
+    pub is_damaged: bool,
+}
+
+/// The permission bits of users who are neither the owner nor in the group.
+const OTHERS: u32 = 0o007;
 
 /// Where the image goes. It is written in ascending order.
 struct Destination {
@@ -38,7 +48,8 @@ struct Destination {
 }
 
 impl Destination {
-    fn open(path: &Path, size: u64, options: &ExportOptions) -> Result<Destination> {
+    /// With `is_secret`, a new file is only for its owner, and one that is replaced loses the permissions of other users.
+    fn open(path: &Path, size: u64, is_secret: bool, options: &ExportOptions) -> Result<Destination> {
         let stream = |file| Ok(Destination { file, paths: None, written: 0 });
         if let Some(open) = options.open_stream {
             return stream(open()?);
@@ -62,13 +73,16 @@ impl Destination {
         let target = std::fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
         let directory = target.with_file_name(format!(".pstorage-export-{:016x}", host::random::nonzero_u64()?));
         let temporary = directory.join(target.file_name().context("the path does not name a file")?);
-        std::fs::create_dir(&directory)?;
-        let file = File::create_new(&temporary).inspect_err(|_| drop(std::fs::remove_dir(&directory)))?;
+        DirBuilder::new().mode(0o700).create(&directory)?;
+        let mode = if is_secret { 0o600 } else { 0o666 };
+        let file = File::options().read(true).write(true).create_new(true).mode(mode).open(&temporary);
+        let file = file.inspect_err(|_| drop(std::fs::remove_dir(&directory)))?;
         let destination = Destination { file, paths: Some((temporary, target)), written: 0 };
         if let Some(existing) = existing {
             // Only root can give a file away.
             let _ = std::os::unix::fs::fchown(&destination.file, Some(existing.uid()), Some(existing.gid()));
-            destination.file.set_permissions(existing.permissions())?;
+            let mode = if is_secret { existing.mode() & !OTHERS } else { existing.mode() };
+            destination.file.set_permissions(Permissions::from_mode(mode))?;
         }
         Ok(destination)
     }
@@ -123,7 +137,15 @@ pub fn export(
     path: &Path,
     options: &ExportOptions,
     observer: &dyn Observer,
-) -> Result<VolumeFile> {
+) -> Result<Exported> {
+    // An image cannot carry the mark. The question comes before the session, which would expire while the user decides.
+    let is_damaged =
+        || with_link(at, |link| manage::get_device(link, name).and_then(|_| damage::is_device_damaged(link, name)));
+    let was_damaged = is_damaged()?;
+    if was_damaged {
+        observer.warn(&damage::describe(name));
+        observer.confirm("The image will not show that. Export it anyway?")?;
+    }
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("export {name}"))?;
     let file = manage::get_device(&mut link, name)?;
     let users = volumes::lock_holders(&mut link, file.ino)?;
@@ -135,19 +157,31 @@ pub fn export(
         Err(e) if e.downcast_ref().is_some_and(is_closed) => {}
         result => result.with_context(|| format!("cannot export volume `{name}` to `{}`", path.display()))?,
     }
-    Ok(file)
+    // The image is complete, even if its snapshot has been deleted since.
+    let is_damaged = was_damaged || is_damaged().unwrap_or(false);
+    if is_damaged && !was_damaged {
+        observer
+            .warn(&format!("{}. That happened during the export, so the image may be wrong", damage::describe(name)));
+    }
+    Ok(Exported { volume: file, is_damaged })
 }
 
 fn write_image(
     at: &ClusterSpec,
-    link: Link,
+    mut link: Link,
     file: &VolumeFile,
     path: &Path,
     options: &ExportOptions,
     observer: &dyn Observer,
 ) -> Result<()> {
     let (format, size) = (options.format.unwrap_or_else(|| Format::of_extension(path)), file.size);
-    let mut destination = Destination::open(path, size, options)?;
+    let is_secret = volumes::encryption::header(&mut link, file.ino)?.is_some();
+    let mut destination = Destination::open(path, size, is_secret, options)?;
+    // The shell creates the file to which standard output is redirected.
+    if is_secret && destination.file.metadata().is_ok_and(|file| file.is_file() && file.mode() & OTHERS != 0) {
+        observer
+            .warn("other users can read the file that gets the plain text; run `chmod 600` on it, or set `umask 077`");
+    }
     observer.enable_cancellation()?;
     let storage = ClusterStorage::new(link);
     let link = match (format, &destination.paths) {

@@ -7,7 +7,7 @@ mod import;
 pub mod pipeline;
 mod sparse;
 
-pub use export::{ExportOptions, export};
+pub use export::{ExportOptions, Exported, export};
 pub use import::{ImportOptions, Imported, import};
 
 use connect::link::Link;

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod channel;
+pub mod damage;
 pub(crate) mod devices;
 pub mod disk;
 pub mod engine;

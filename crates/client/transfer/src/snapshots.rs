@@ -6,6 +6,7 @@ use crate::target::{Destination, resolve_destination};
 use anyhow::{Context, Result};
 use connect::error::{ErrorKind, OrError};
 use connect::link::Link;
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::{native, registry};
 use connect::{bail_as, ensure_as};
 use types::InodeId;
@@ -60,6 +61,8 @@ pub struct FileSnapshots {
 pub struct Cloned {
     pub path: String,
     pub size: u64,
+    /// Its base has lost data, or was made from data that has.
+    pub is_damaged: bool,
 }
 
 fn refuse_reserved(path: &str) -> Result<()> {
@@ -130,6 +133,15 @@ pub fn delete(link: &mut Link, name: SnapshotName) -> Result<Snapshot> {
     deleted.map(|_| snapshot).with_context(|| format!("cannot delete snapshot `{name}`"))
 }
 
+/// Declares a damaged file's current content intact. Returns false if it was not damaged.
+pub fn clear_damage(link: &mut Link, path: &str) -> Result<bool> {
+    let is_volume = path::components(path)?.first() == Some(&DIRECTORY.as_bytes());
+    ensure_as!(InvalidInput, !is_volume, "`{path}` belongs to the volumes; use `pstorage volume clear-damage`");
+    let ino = ordinary_file(link, path)?.ino;
+    let cleared = DamageState::of(link, ino)?.clear(link, ino, &[], "replace it with a copy from `pstorage fs cp`");
+    cleared.with_context(|| format!("cannot clear the damage of `{path}`"))
+}
+
 /// Splits `FILE[@NAME]` into a path and a snapshot's name, by what exists.
 pub fn resolve_source<'a>(link: &mut Link, source: &'a str) -> Result<(&'a str, Option<&'a str>)> {
     let Ok(split) = SnapshotName::parse(source) else { return Ok((source, None)) };
@@ -193,7 +205,7 @@ fn create_clone(link: &mut Link, source: &Attr, base: &Snapshot, to: Destination
         .with_context(|| format!("cannot create `{}`", to.display_path))?;
     native::create_first_replicas(link, ino);
     link.meta(MetaOp::Link { ino, parent: to.parent, name: to.name.clone() })?.map_err(failure)?;
-    Ok(Cloned { path: to.display_path, size: base.size })
+    Ok(Cloned { path: to.display_path, size: base.size, is_damaged: base.is_damaged })
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use connect::leader::Leader;
 use connect::link::Link;
 use connect::monitor::Connection;
 use connect::snapshots::admin::StoreAdmin;
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::manage::{self, Found, Member};
 use connect::snapshots::{registry, rewrite};
 use connect::volumes::{self, VolumeFile};
@@ -31,7 +32,7 @@ pub struct SnapshotInfo {
     /// The bytes that deleting only this snapshot would free. A csnap store knows them only for its oldest.
     pub frees: Option<u64>,
     pub is_open: bool,
-    /// The loss of one of its chunks has been accepted, so it may show other content than it did.
+    /// The loss of one of its chunks has been accepted, or it was taken of damaged content.
     pub is_damaged: bool,
     /// The volumes that read from it.
     pub clones: Vec<String>,
@@ -96,6 +97,8 @@ pub(crate) fn all_volumes(leader: &mut Leader) -> Result<Vec<VolumeSummary>> {
 
 pub fn list(link: &mut Link, mut admin: StoreAdmin) -> Result<Listing> {
     let (status, volumes) = (admin.status(Some(link))?, all_volumes(&mut admin.leader)?);
+    let origin = status.origin.map(|device| volume::inode_of(link.cluster, device));
+    let damage = origin.map(|ino| DamageState::of(link, ino)).transpose()?.unwrap_or_default();
     let describe = |(snapshot, used): (&Snapshot, &u64)| {
         let is_clone = |v: &&VolumeSummary| {
             status.catalog.clones_of(snapshot.id).any(|c| c.device == volume::device_id(link.cluster, v.ino))
@@ -104,7 +107,8 @@ pub fn list(link: &mut Link, mut admin: StoreAdmin) -> Result<Listing> {
             volumes.iter().filter(is_clone).map(|volume| String::from_utf8_lossy(&volume.name).into()).collect();
         let is_oldest = status.catalog.live().next().is_some_and(|oldest| oldest.id == snapshot.id);
         let (used, frees, is_open) = (Some(*used), is_oldest.then_some(*used), status.in_use.contains(&snapshot.id));
-        SnapshotInfo { snapshot: snapshot.clone(), used, frees, is_open, is_damaged: false, clones }
+        let is_damaged = damage.includes_csnap_snapshot(snapshot.uuid);
+        SnapshotInfo { snapshot: snapshot.clone(), used, frees, is_open, is_damaged, clones }
     };
     let live = status.catalog.snapshots.iter().zip(&status.snapshot_bytes).filter(|(s, _)| !s.is_deleted);
     Ok(Listing { snapshots: live.map(describe).collect(), schedules: status.catalog.schedules, ..Listing::default() })

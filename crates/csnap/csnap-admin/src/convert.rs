@@ -14,6 +14,7 @@ use connect::cluster::ClusterSpec;
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::{Observer, Progress};
 use connect::snapshots::admin::StoreAdmin;
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::engine::Engine;
 use connect::snapshots::registry;
 use connect::snapshots::rewrite::{self, Untouched};
@@ -114,6 +115,10 @@ pub fn convert(
     for Original { history: History { file, .. }, untouched, .. } in &originals {
         volumes::lock_detached(&mut link, file, "convert")?;
         untouched.check(&mut link, file).with_context(|| format!("cannot convert volume `{}`", file.name))?;
+    }
+    for Original { history, .. } in &originals {
+        let is_unchanged = DamageState::of(&mut link, history.file.ino)? == history.damage;
+        ensure_as!(Busy, is_unchanged, "volume `{}` has lost data in the meantime; run this again", history.file.name);
     }
     let mut converted = Vec::new();
     for (Original { history, .. }, volume) in originals.iter().zip(copies).rev() {

@@ -4,6 +4,7 @@ use crate::history::History;
 use anyhow::{Result, bail};
 use connect::ensure_as;
 use connect::link::Link;
+use connect::observer::Observer;
 use connect::snapshots::manage;
 use connect::snapshots::rewrite::{self, Untouched};
 use connect::{ClusterStorage, Volume, volumes};
@@ -32,7 +33,13 @@ impl<F: FnMut(Range<u64>) -> Result<()>> Joiner<F> {
 
 /// Visits the ranges in order, and returns the size of the newer state. `first` is `VOLUME@NAME`. `second` is another snapshot
 /// of the volume, for which `@NAME` is enough, or the volume itself if it is not attached.
-pub fn diff(link: &mut Link, first: &str, second: &str, visit: impl FnMut(Range<u64>) -> Result<()>) -> Result<u64> {
+pub fn diff(
+    link: &mut Link,
+    first: &str,
+    second: &str,
+    observer: &dyn Observer,
+    visit: impl FnMut(Range<u64>) -> Result<()>,
+) -> Result<u64> {
     let (volume, first) = manage::parse_name(first)?;
     let (other, second) = second.split_once('@').map_or((second, None), |(other, name)| (other, Some(name)));
     let is_same = other == volume || other.is_empty() && second.is_some();
@@ -45,6 +52,8 @@ pub fn diff(link: &mut Link, first: &str, second: &str, visit: impl FnMut(Range<
         (first, Some(second)) if first.id > second.id => (second, Some(first)),
         in_order => in_order,
     };
+    std::iter::once(&old).chain(&new).for_each(|snapshot| history.warn_if_damaged(snapshot, observer));
+    history.damage.explain(volume).filter(|_| new.is_none()).inspect(|text| observer.warn(text));
     let untouched = new.is_none().then(|| Untouched::watch(link, &file, "compare")).transpose()?;
     let (size, mut joiner) = (new.as_ref().map_or(file.size, |new| new.size), Joiner { pending: 0..0, visit });
     history.each_change(link, (&old, new.as_ref()), 0..old.size, |changed| joiner.add(changed.bytes))?;

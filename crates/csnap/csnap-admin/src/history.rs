@@ -9,6 +9,7 @@ use connect::leader::Leader;
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::Observer;
 use connect::snapshots::admin::StoreAdmin;
+use connect::snapshots::damage::{self, DamageState};
 use connect::snapshots::manage::{self, Found};
 use connect::snapshots::native::{each_change, list};
 use connect::volumes::VolumeFile;
@@ -35,8 +36,9 @@ pub(crate) struct History {
     pub file: VolumeFile,
     /// Oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// The ids of those that have lost a chunk.
-    pub damaged: Vec<u32>,
+    /// The ids of those that are damaged.
+    damaged: Vec<u32>,
+    pub damage: DamageState,
     /// `None` unless the volume has a csnap store.
     pub store: Option<(StoreAdmin, Status)>,
     /// Outside these ranges, the volume is known never to have been written.
@@ -45,16 +47,19 @@ pub(crate) struct History {
 
 impl History {
     pub fn of(link: &mut Link, file: &VolumeFile) -> Result<History> {
+        // It is read first, so that a loss which the snapshots do not show yet makes a later change of the mark fail.
+        let damage = DamageState::of(link, file.ino)?;
         let Some(mut admin) = manage::store_of(link, file)? else {
             let all = list(link, file.ino)?.snapshots.into_iter().map(|listed| listed.snapshot);
             let live = Vec::from_iter(all.filter(|snapshot| !snapshot.is_deleted));
             let damaged = live.iter().filter(|snapshot| snapshot.is_damaged).map(|snapshot| snapshot.id).collect();
             let snapshots = live.into_iter().map(native::describe).collect();
-            return Ok(History { file: file.clone(), snapshots, damaged, store: None, written: None });
+            return Ok(History { file: file.clone(), snapshots, damaged, damage, store: None, written: None });
         };
         let status = admin.status(Some(link))?;
-        let snapshots = status.catalog.live().cloned().collect();
-        Ok(History { file: file.clone(), snapshots, damaged: Vec::new(), store: Some((admin, status)), written: None })
+        let snapshots = Vec::from_iter(status.catalog.live().cloned());
+        let damaged = snapshots.iter().filter(|s| damage.includes_csnap_snapshot(s.uuid)).map(|s| s.id).collect();
+        Ok(History { file: file.clone(), snapshots, damaged, damage, store: Some((admin, status)), written: None })
     }
 
     /// Makes later searches skip the parts of the volume that have no chunks. It must not be written from now on.
@@ -79,11 +84,36 @@ impl History {
         found.or_error(ErrorKind::NotFound, || manage::describe_missing(&self.file.name, name))
     }
 
-    pub fn warn_if_damaged(&self, Snapshot { id, name, .. }: &Snapshot, observer: &dyn Observer) {
-        if self.damaged.contains(id) {
-            let volume = &self.file.name;
-            observer.warn(&format!("`{volume}@{name}` has lost a chunk, so it may show other content than it did"));
+    pub fn is_damaged(&self, snapshot: &Snapshot) -> bool {
+        self.damaged.contains(&snapshot.id)
+    }
+
+    pub fn warn_if_damaged(&self, snapshot: &Snapshot, observer: &dyn Observer) {
+        if self.is_damaged(snapshot) {
+            observer.warn(&damage::describe(&format!("{}@{}", self.file.name, snapshot.name)));
         }
+    }
+
+    /// Returns the UUIDs of the snapshots, if they are in a csnap store.
+    pub fn csnap_uuids(&self) -> Vec<u128> {
+        self.snapshots.iter().filter(|_| self.store.is_some()).map(|snapshot| snapshot.uuid).collect()
+    }
+
+    /// Gives the volume the mark of the content that is about to replace its own. The volume must be marked as incomplete, and
+    /// the caller holds its change lock. If a chunk is lost during the rewrite, the volume is marked again.
+    pub fn mark_rewrite(&self, link: &mut Link, is_damaged: bool) -> Result<()> {
+        self.damage.set(link, self.file.ino, is_damaged, &self.csnap_uuids()).map(drop)
+    }
+
+    /// Whether the record of the changes between two states of the volume may have been lost with a chunk.
+    fn may_lack_changes(&self, link: &mut Link, from: &Snapshot, to: Option<&Snapshot>) -> Result<bool> {
+        if self.is_damaged(from) || self.store.is_some() || !self.damage.has_lost_chunks() {
+            return Ok(self.is_damaged(from));
+        }
+        // A chunk that was allocated after `from` leaves a hole. That differs from `from` only if the base is no longer behind it.
+        let id = |id| SnapshotId { ino: self.file.ino, id };
+        let later = id(to.map_or(SnapshotId::CURRENT, |to| to.id));
+        Ok(damage::native_base(link, id(from.id))? != damage::native_base(link, later)?)
     }
 
     /// Opens a snapshot in a session of its own.
@@ -117,12 +147,12 @@ impl History {
         range: Range<u64>,
         mut visit: impl FnMut(Changed) -> Result<()>,
     ) -> Result<()> {
+        if self.may_lack_changes(link, from, to)? {
+            return if range.is_empty() { Ok(()) } else { visit(Changed { bytes: range, was_zero: false }) };
+        }
         let Some((admin, Status { chunk_size, .. })) = &mut self.store else {
             let ino = self.file.ino;
-            // The record of changes was lost with the chunk.
-            if self.damaged.contains(&from.id) {
-                return if range.is_empty() { Ok(()) } else { visit(Changed { bytes: range, was_zero: false }) };
-            } else if to.is_none() {
+            if to.is_none() {
                 native::change(link, &Change::Settle { ino })?;
             }
             let later = SnapshotId { ino, id: to.map_or(SnapshotId::CURRENT, |to| to.id) };

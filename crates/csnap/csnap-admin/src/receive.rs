@@ -10,6 +10,7 @@ use connect::cluster::ClusterSpec;
 use connect::error::{ErrorKind, OrError};
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::Observer;
+use connect::snapshots::damage::{self, DamageState};
 use connect::snapshots::engine::Engine;
 use connect::snapshots::manage;
 use connect::snapshots::rewrite::{self, Progress, Rewrite, Untouched};
@@ -30,6 +31,7 @@ const CHECKPOINT_BYTES: u64 = 256 << 20;
 pub struct Received {
     pub volume: VolumeFile,
     pub snapshot: String,
+    pub is_damaged: bool,
 }
 
 /// The volume that gets the streams.
@@ -84,7 +86,12 @@ fn receive_one(
         }
     }
     finish(&mut link, &file, &header, to.engine).with_context(|| resumable(header.size))?;
-    link.close().map(|()| Received { volume: file, snapshot: header.name })
+    let name = format!("{}@{}", to.name, header.name);
+    let is_damaged = damage::is_device_damaged(&mut link, &name)?;
+    if is_damaged {
+        observer.warn(&damage::describe(&name));
+    }
+    link.close().map(|()| Received { volume: file, snapshot: header.name, is_damaged })
 }
 
 /// Returns the volume, marked as incomplete. Nothing is changed unless the stream applies to it.
@@ -98,6 +105,10 @@ fn prepare(
     let start = Progress { uuid: header.uuid, name: header.name.clone(), base, offset: 0 };
     let not_started = "the stream is a resumed one, but its start has not been received; send it without --resume";
     let key = header.encryption.as_ref().map(|text| encryption::Header::decode(text.as_bytes())).transpose()?;
+    let key = key.map(encryption::Header::into_received);
+    if header.is_damaged {
+        damage::check_available(&mut link).context("the stream's snapshot is damaged")?;
+    }
     let existing = volumes::find(&mut link, to.name)?;
     let engine = Engine::required(&mut link, existing.as_slice(), to.engine)?;
     engine.map_or_else(|| Engine::preferred(&mut link), Ok)?.check_available(&mut link)?;
@@ -112,6 +123,7 @@ fn prepare(
         let file = volumes::prepare(&mut link, to.name, header.size)?;
         key.iter().try_for_each(|key| encryption::set_header(&mut link, file.ino, key))?;
         (to.configure)(&mut link, &file)?;
+        DamageState::default().require(&mut link, file.ino, header.is_damaged, &[])?;
         Rewrite::Receive(start.clone()).record(&mut link, file.ino)?;
         volumes::publish(&mut link, &file)?;
         return volumes::get_for_change(&mut link, to.name).map(|file| (link, file, start));
@@ -132,7 +144,18 @@ fn prepare(
             "the stream starts too late; send it with --resume {}",
             progress.offset
         );
+        let history = History::of(&mut link, &file)?;
+        let base = history.snapshots.iter().find(|old| old.uuid == progress.base);
+        base.map(|base| check_base(&history, base, header)).transpose()?;
+        let start_again = base.map_or("delete it".into(), |base| format!("roll it back to `{}`", base.name));
+        ensure_as!(
+            InvalidInput,
+            header.is_damaged || !history.damage.is_damaged(),
+            "it has lost data, which may include the part of the stream that it has; {start_again}, and send the stream \
+             without --resume"
+        );
         rewrite.begin(&mut link, &file, "change")?;
+        history.mark_rewrite(&mut link, header.is_damaged)?;
     } else {
         let Some((base, base_name)) = &header.base else {
             bail_as!(Exists, "it already exists; send only the changes with --from, or choose another name")
@@ -149,6 +172,7 @@ fn prepare(
         }
         let base =
             history.snapshots.iter().find(|old| old.uuid == *base).or_error(ErrorKind::NotFound, no_base)?.clone();
+        check_base(&history, &base, header)?;
         let is_unchanged;
         let untouched = Untouched::watch(&mut link, &file, "change")?;
         (link, is_unchanged) = equals_snapshot(link, &mut history, &base, observer)?;
@@ -160,11 +184,16 @@ fn prepare(
             base.name
         );
         untouched.begin(&Rewrite::Receive(progress.clone()), &mut link, &file, "change")?;
+        history.mark_rewrite(&mut link, header.is_damaged)?;
     }
     // After a rekey, the sender may destroy the old wrapping key. A site that has its own must not lose access, though.
     let is_followed = |(key, own): &(encryption::Header, encryption::Header)| {
         key.generation > own.generation && (encryption::can_unlock(key) || !encryption::can_unlock(own))
     };
+    // Release 0.3 did not record that a key came with a stream.
+    if let Some(key) = key.as_ref().filter(|key| own_key.as_ref().is_some_and(|own| own.is_unmarked_copy_of(key))) {
+        encryption::set_header(&mut link, file.ino, key)?;
+    }
     if let Some((key, own)) = key.zip(own_key).filter(is_followed) {
         encryption::set_header(&mut link, file.ino, &key)?;
         observer.note(&format!("volume `{}` now needs encryption key `{}` instead of `{}`", to.name, key.key, own.key));
@@ -176,6 +205,24 @@ fn prepare(
         file.size = header.size;
     }
     Ok((link, file, progress))
+}
+
+/// Fails if the stream leaves out data for which the receiver's copy of the base cannot be trusted.
+fn check_base(history: &History, base: &Snapshot, header: &Header) -> Result<()> {
+    if !history.is_damaged(base) || header.has_damaged_base {
+        return Ok(());
+    }
+    let volume = &history.file.name;
+    let intact = history.snapshots.iter().rfind(|other| !history.is_damaged(other));
+    let shortcut = intact.map_or(String::new(), |Snapshot { name, .. }| {
+        format!("run `pstorage volume rollback {volume}@{name}` and send with --from @{name}, or ")
+    });
+    bail_as!(
+        InvalidInput,
+        "its copy of the stream's base `{}` is damaged, so the changes would not give the sender's snapshot; {shortcut}send a \
+         full stream, without --from, to a new volume",
+        base.name
+    )
 }
 
 /// Compares the chunks that were written since a snapshot, because a rollback writes them too.

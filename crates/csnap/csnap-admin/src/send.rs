@@ -1,13 +1,13 @@
 //! Writes a snapshot, or its differences from an older one, as a stream.
 
 use crate::history::History;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use connect::cluster::ClusterSpec;
 use connect::ensure_as;
 use connect::link::with_link;
 use connect::observer::{Observer, Progress};
-use connect::snapshots::manage;
+use connect::snapshots::{damage, manage};
 use connect::volumes;
 use csnap_stream::{Encoder, Header};
 use std::io::{BufWriter, Write};
@@ -71,12 +71,21 @@ pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observe
             base.as_ref().is_none_or(|base| base.size <= new.size),
             "the volume was truncated between the two snapshots; send a full stream"
         );
-        let changes = base.as_ref().map(|base| history.changes(link, (base, Some(&new)), resume)).transpose();
+        let intact_base = base.clone().filter(|base| !history.is_damaged(base));
+        let changes = intact_base.map(|base| history.changes(link, (&base, Some(&new)), resume)).transpose();
         let changes = changes.with_context(|| format!("cannot send `{volume}@{name}`"))?;
         let key = volumes::encryption::header(link, history.file.ino)?;
         Ok((history, new, base, changes.unwrap_or_default(), key))
     })?;
-    history.warn_if_damaged(&new, observer);
+    let marks = |history: &History| (history.is_damaged(&new), base.as_ref().is_some_and(|b| history.is_damaged(b)));
+    let (is_damaged, has_damaged_base) = marks(&history);
+    if is_damaged {
+        let what = damage::describe(&format!("{volume}@{name}"));
+        observer.warn(&format!("{what}. The receiver marks its copy too; one of release 0.3 refuses the stream"));
+    }
+    if let Some(base) = from.filter(|_| has_damaged_base) {
+        observer.note(&format!("`{volume}@{base}` is damaged, so the stream has all data instead of the changes"));
+    }
     let source = history.open(at, &new)?;
     observer.enable_cancellation()?;
     let header = Header {
@@ -87,20 +96,41 @@ pub fn send(at: &ClusterSpec, selection: &Selection, output: impl Write, observe
         base: base.as_ref().map(|base| (base.uuid, base.name.clone())),
         start: resume,
         encryption: key.map(|key| key.to_string()),
+        is_damaged,
+        has_damaged_base,
     };
     let (mut reads, bar) = (Pipeline::new(&source, observer), Progress::start(observer, "sending", new.size));
     let transfer = || {
         let mut encoder = Encoder::new(BufWriter::new(output), &header)?;
-        let mut add = |offset, data: Bytes, clears| {
+        let mut add = |offset, data: Bytes| {
             bar.set_position(offset);
-            encode(&mut encoder, offset, &data, clears)
+            encode(&mut encoder, offset, &data, true)
         };
         for changed in changes {
-            reads.read(changed.bytes, &mut |offset, data| add(offset, data, true))?;
+            reads.read(changed.bytes, &mut add)?;
         }
-        reads.finish_reads(&mut |offset, data| add(offset, data, true))?;
-        let known = base.map_or(0, |base| base.size);
-        reads.read_allocated(known.max(resume)..new.size, |offset, data| add(offset, data, false))?;
+        reads.finish_reads(&mut add)?;
+        let known = base.as_ref().map_or(0, |base| base.size).max(resume);
+        if has_damaged_base {
+            let mut position = resume;
+            reads.read_allocated(resume..known, |offset, data| {
+                bar.set_position(offset);
+                encoder.zeros(position..offset)?;
+                position = offset + data.len() as u64;
+                encode(&mut encoder, offset, &data, true)
+            })?;
+            encoder.zeros(position..known)?;
+        }
+        reads.read_allocated(known..new.size, |offset, data| {
+            bar.set_position(offset);
+            encode(&mut encoder, offset, &data, false)
+        })?;
+        // Without its end, the receiver takes no snapshot of the stream.
+        let latest = with_link(at, |link| History::of(link, &history.file))?;
+        ensure!(
+            marks(&latest).0 == is_damaged && (has_damaged_base || !marks(&latest).1),
+            "it has lost data in the meantime; roll the receiving volume back or delete it, and send the stream again"
+        );
         encoder.finish()?;
         anyhow::Ok(())
     };

@@ -1,5 +1,7 @@
 //! Takes, lists, deletes and schedules the snapshots of volumes, and makes and flattens their clones.
 
+pub mod damage;
+
 use crate::catalog::{self, Listing};
 use crate::history::History;
 use crate::interval::{INTERVAL_MAX, interval_text};
@@ -11,6 +13,7 @@ use connect::error::{ErrorKind, OrError};
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::{Observer, Progress};
 use connect::snapshots::admin::{StoreAdmin, unexpected};
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::engine::Engine;
 use connect::snapshots::manage::{self, Member};
 use connect::snapshots::native::{create_first_replicas, error_of, list as list_native};
@@ -25,7 +28,7 @@ use std::collections::BTreeMap;
 use terminal::units;
 use volume_copy::Configure;
 use volume_copy::pipeline::Pipeline;
-use wire::file_snapshots::{Change, GROUP_MAX, NewSnapshot, Refusal, SnapshotId};
+use wire::file_snapshots::{Change, DAMAGE_LEVEL, GROUP_MAX, NewSnapshot, Refusal, SnapshotId};
 use wire::volume::SnapshotEvent;
 
 /// The snapshots of a volume, and what else concerns its content.
@@ -37,6 +40,8 @@ pub struct VolumeSnapshots {
     pub is_clone: bool,
     /// Why the volume cannot be attached, and how to go on.
     pub incomplete: Option<String>,
+    /// Why the current content is damaged, and how to go on.
+    pub damage: Option<String>,
     /// The offset at which an interrupted stream continues.
     pub resume: Option<u64>,
 }
@@ -117,6 +122,7 @@ pub fn list(link: &mut Link, name: &str) -> Result<VolumeSnapshots> {
         listing,
         is_clone: marks.clone.is_some() || list_native(link, ino)?.base.is_some(),
         incomplete: marks.incomplete.map(|operation| rewrite::explain(name, &operation)),
+        damage: DamageState::of(link, ino)?.explain(name),
         resume: if let Some(Rewrite::Receive(progress)) = rewrite { Some(progress.offset) } else { None },
     })
 }
@@ -230,7 +236,6 @@ pub fn clone(
     observer: &dyn Observer,
 ) -> Result<VolumeFile> {
     let (history, snapshot) = get_for_change(link, base)?;
-    history.warn_if_damaged(&snapshot, observer);
     let History { file: origin, store, .. } = history;
     let file = volumes::prepare(link, name, snapshot.size)?;
     // A clone reads its base's cipher text, so it has the same key.
@@ -253,6 +258,7 @@ pub fn clone(
     }
     volumes::publish(link, &file)?;
     manage::report(link, &origin.name, SnapshotEvent::Cloned { name: snapshot.name, clone: file.name.clone() });
+    damage::warn_if_damaged(link, name, observer);
     Ok(file)
 }
 
@@ -261,6 +267,7 @@ pub fn flatten(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<
     let file = volumes::get(&mut link, name)?;
     let (record, base) = (registry::marks(&mut link, file.ino)?.clone, list_native(&mut link, file.ino)?.base);
     ensure_as!(InvalidInput, record.is_some() || base.is_some(), "volume `{name}` is not a clone");
+    let was_damaged = DamageState::of(&mut link, file.ino)?.has_damaged_base();
     volumes::attachment::allow_maintenance(&mut link, file.ino)?;
     let device = connect::replacement::identity(&mut link, file.ino)?;
     let mut storage = ClusterStorage::raw(link).for_maintenance();
@@ -288,11 +295,19 @@ pub fn flatten(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<
     }
     ensure!(volumes::get_for_change(&mut link, name)?.ino == file.ino, "volume `{name}` was replaced in the meantime");
     if let Some((mut admin, id)) = store {
+        // For a native clone, the commit that removes the base does this.
+        let damage = DamageState::of(&mut link, file.ino)?;
+        damage.has_damaged_base().then(|| damage.set(&mut link, file.ino, true, &[])).transpose()?;
         registry::change_marks(&mut link, file.ino, |marks| marks.clone = None)?;
         admin.call(Some(&mut link), Admin::EndClone(id, CloneState::Deleted))?;
     } else {
         native::change(&mut link, &Change::RemoveBase { ino: file.ino })?;
     }
     manage::report(&mut link, name, SnapshotEvent::Flattened);
+    if was_damaged && !DamageState::of(&mut link, file.ino)?.is_damaged() {
+        let what = connect::snapshots::damage::describe(name);
+        observer.warn(&format!("volume {what}. Below feature level {DAMAGE_LEVEL}, the cluster cannot record that"));
+    }
+    damage::warn_if_damaged(&mut link, name, observer);
     link.close().map(|()| file)
 }

@@ -5,12 +5,16 @@ use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
-pub const STREAM_VERSION: u8 = 2;
+/// Only the stream of a damaged snapshot has this version, so that a receiver which would drop the mark refuses it.
+pub const STREAM_VERSION: u8 = 3;
+const ENCRYPTED_VERSION: u8 = 2;
 /// The stream of a plain volume keeps this version, which older releases can receive.
 const PLAIN_VERSION: u8 = 1;
 /// The most data in one record, in bytes.
 pub const RECORD_MAX: usize = 1 << 20;
 const MAGIC: &[u8; 7] = b"PSTSEND";
+/// Follows the name of a damaged base. Release 0.3 only prints that name, so it can still receive the stream.
+const DAMAGED_BASE_SUFFIX: &str = " (damaged)";
 const FRAME_LEN: usize = 21;
 const SIZE_MAX: u64 = 1 << 50;
 
@@ -37,6 +41,12 @@ pub struct Header {
     /// The encryption header of the volume, if the data is cipher text. It follows the other fields in version 2.
     #[serde(skip)]
     pub encryption: Option<String>,
+    /// The snapshot has lost data, or was made from data that has.
+    #[serde(skip)]
+    pub is_damaged: bool,
+    /// The sender's base is damaged, so the records cover all of it, and the receiver's content does not matter.
+    #[serde(skip)]
+    pub has_damaged_base: bool,
 }
 
 /// Records ascend and do not overlap.
@@ -84,8 +94,12 @@ pub struct Encoder<W> {
 
 impl<W: Write> Encoder<W> {
     pub fn new(mut out: W, header: &Header) -> io::Result<Encoder<W>> {
+        let suffix = if header.has_damaged_base { DAMAGED_BASE_SUFFIX } else { "" };
+        let base = header.base.as_ref().map(|(uuid, name)| (*uuid, format!("{name}{suffix}")));
+        let header = &Header { base, ..header.clone() };
         let (version, body) = match &header.encryption {
-            Some(encryption) => (STREAM_VERSION, postcard::to_allocvec(&(header, encryption))),
+            encryption if header.is_damaged => (STREAM_VERSION, postcard::to_allocvec(&(header, encryption, true))),
+            Some(encryption) => (ENCRYPTED_VERSION, postcard::to_allocvec(&(header, encryption))),
             None => (PLAIN_VERSION, postcard::to_allocvec(header)),
         };
         out.write_all(&[&MAGIC[..], &[version]].concat())?;
@@ -136,23 +150,28 @@ impl<R: Read> Decoder<R> {
     pub fn new(mut input: R) -> Result<(Decoder<R>, Header), Error> {
         let mut start = [0; 8];
         input.read_exact(&mut start)?;
-        let is_encrypted = match start.strip_prefix(MAGIC) {
-            Some([PLAIN_VERSION]) => false,
-            Some([STREAM_VERSION]) => true,
+        let version = match start.strip_prefix(MAGIC) {
+            Some([version @ PLAIN_VERSION..=STREAM_VERSION]) => *version,
             Some([version]) => return Err(Error::Version(*version)),
             _ => return Err(Error::NotAStream),
         };
         let mut decoder = Decoder { input, crc: 0, rest: 0..0 };
         let (kind::HEADER, 0, 0, body) = decoder.record()? else { return Err(Error::Corrupt("it has no header")) };
-        let decoded = match is_encrypted {
-            true => postcard::take_from_bytes::<(Header, String)>(&body)
+        let decoded = match version {
+            PLAIN_VERSION => postcard::take_from_bytes(&body),
+            ENCRYPTED_VERSION => postcard::take_from_bytes::<(Header, String)>(&body)
                 .map(|((header, encryption), rest)| (Header { encryption: Some(encryption), ..header }, rest)),
-            false => postcard::take_from_bytes(&body),
+            _ => postcard::take_from_bytes::<(Header, Option<String>, bool)>(&body)
+                .map(|((header, encryption, is_damaged), rest)| (Header { encryption, is_damaged, ..header }, rest)),
         };
-        let header = match decoded {
+        let mut header = match decoded {
             Ok((header, [])) if (1..=SIZE_MAX).contains(&header.size) && header.start <= header.size => header,
             _ => return Err(Error::Corrupt("its header is invalid")),
         };
+        if let Some((_, name)) = header.base.as_mut().filter(|(_, name)| name.ends_with(DAMAGED_BASE_SUFFIX)) {
+            name.truncate(name.len() - DAMAGED_BASE_SUFFIX.len());
+            header.has_damaged_base = true;
+        }
         decoder.rest = header.start..header.size;
         Ok((decoder, header))
     }
@@ -209,6 +228,8 @@ mod tests {
             base: Some((1, "a".into())),
             start: 10,
             encryption: None,
+            is_damaged: false,
+            has_damaged_base: false,
         };
         let mut stream = Vec::new();
         let mut encoder = Encoder::new(&mut stream, &header).unwrap();
@@ -252,6 +273,25 @@ mod tests {
         for stream in [stream, std::fs::read(path).unwrap()] {
             assert_eq!(decode(&stream).unwrap(), (header.clone(), vec![Record::Zeros(512..1024)]));
         }
+    }
+
+    #[test]
+    fn only_a_damaged_snapshot_needs_the_newest_version() {
+        let encode = |header: &Header| {
+            let mut stream = Vec::new();
+            Encoder::new(&mut stream, header).unwrap().finish().unwrap();
+            assert_eq!(decode(&stream).unwrap().0, *header);
+            stream
+        };
+        let header = Header { has_damaged_base: true, ..sample().0 };
+        assert_eq!(encode(&header)[7], 1);
+        assert_eq!(encode(&Header { is_damaged: true, ..sample().0 })[7], 3);
+        let header = Header { is_damaged: true, encryption: Some("version=1 key=a".into()), ..header };
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/stream-3.bin");
+        if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+            std::fs::write(path, encode(&header)).unwrap();
+        }
+        assert_eq!(std::fs::read(path).unwrap(), encode(&header));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use super::schedule::Scheduler;
 use anyhow::Result;
 use connect::leader::Leader;
 use connect::link::{CONNECT_TIMEOUT, Link};
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::registry::{self, Report};
 use connect::snapshots::restore::{self, Losses};
 use connect::snapshots::{manage, presence};
@@ -84,6 +85,8 @@ struct Worker {
     scheduler: Scheduler,
     /// What the last restore has cost the store, and when that was read.
     losses: Option<(Losses, Instant)>,
+    /// Which of the origin's snapshots are damaged, and when that was read.
+    marks: Option<(DamageState, Instant)>,
     last_error: String,
 }
 
@@ -100,6 +103,7 @@ impl Worker {
             fencing,
             scheduler,
             losses: None,
+            marks: None,
             last_error: String::new(),
         }
     }
@@ -132,12 +136,13 @@ impl Worker {
     fn on_status(&mut self, status: &Status, stamp: Stamp) -> Result<()> {
         let origin = status.origin.map(|device| volume::inode_of(self.link.cluster, device));
         let damage = self.restore_damage(status, origin)?;
+        let marked = origin.and_then(|ino| self.marked_snapshots(status, ino));
         let report = Report {
             stamp: stamp.max(self.published.stamp),
             origin: origin.map(|ino| ino.0),
             problem: match (status.problem.clone(), damage) {
                 (Some(problem), Some(damage)) => Some(format!("{problem}; its {damage}")),
-                (problem, damage) => problem.or(damage).or_else(|| self.scheduler.failure.clone()),
+                (problem, damage) => problem.or(damage).or_else(|| self.scheduler.failure.clone()).or(marked),
             },
             snapshots: status.catalog.live().count() as u64,
             clones: status.catalog.clones.iter().filter(|clone| clone.state == CloneState::Linked).count() as u64,
@@ -158,6 +163,22 @@ impl Worker {
         }
         let problem = origin.and_then(|ino| self.scheduler.tick(ino, &status.catalog));
         problem.map_or(Ok(()), |problem| self.log(SnapshotEvent::Problem(problem)))
+    }
+
+    /// Describes the snapshots that are marked as damaged. If the query fails, its last result stands.
+    fn marked_snapshots(&mut self, status: &Status, origin: InodeId) -> Option<String> {
+        if self.marks.as_ref().is_none_or(|(_, read)| read.elapsed() >= PUBLISH_INTERVAL) {
+            let state = DamageState::of(&mut self.link, origin).ok().or(self.marks.take().map(|(state, _)| state));
+            self.marks = Some((state.unwrap_or_default(), Instant::now()));
+        }
+        let (state, _) = self.marks.as_ref()?;
+        let count = status.catalog.live().filter(|snapshot| state.includes_csnap_snapshot(snapshot.uuid)).count();
+        (count > 0).then(|| {
+            format!(
+                "snapshots include {count} damaged ones, so they and their clones may show wrong content; `pstorage volume \
+                 snapshots` marks them and says how to go on"
+            )
+        })
     }
 
     /// Describes the snapshots that a restore of the metadata may have damaged, until they are checked or deleted.

@@ -505,6 +505,7 @@ impl Command {
             Command::EndFencing { .. } | Command::Op { op: MetaOp::ChangeAttachment { .. }, .. } => {
                 wire::volume::attachment::ATTACHMENT_LEVEL
             }
+            Command::Op { op, .. } if op.needs_damage() => wire::file_snapshots::DAMAGE_LEVEL,
             Command::ChangeSnapshots { .. } | Command::Op { op: MetaOp::ChangeSnapshots(_), .. } => {
                 wire::file_snapshots::SNAPSHOT_LEVEL
             }

@@ -1,6 +1,7 @@
 //! The native snapshots of files, and the bases of clones. See `docs/internals/protocols/native-snapshots.md`.
 
 mod change;
+pub(crate) mod damage;
 mod query;
 
 use crate::kv::Kv;
@@ -73,6 +74,7 @@ pub(crate) fn is_retained<K: Kv>(kv: &K, ino: InodeId) -> bool {
 impl FileSnapshots {
     /// Reads and validates every row of this module.
     pub(crate) fn open<K: Kv>(kv: &K) -> Result<FileSnapshots, RowError> {
+        damage::open(kv)?;
         let mut all = FileSnapshots::default();
         table::read_all::<SnapshottedFile, K>(kv, SNAPSHOTTED_FILE, |mut key, file| {
             let ino = InodeId(key.u64()?);
@@ -192,6 +194,9 @@ impl FileSnapshots {
 
     /// Keeps a clone from inheriting anything beyond the size to which it was truncated. Returns like [`Self::remove_file`].
     pub(crate) fn on_truncated<K: Kv>(&mut self, kv: &mut K, ino: InodeId, size: u64) -> Vec<InodeId> {
+        if size == 0 {
+            damage::on_emptied(kv, ino);
+        }
         let mut freed = Vec::new();
         match self.terms(ino).base.filter(|base| size < base.size) {
             Some(_) if size == 0 => self.remove_base(kv, ino, &mut freed),

@@ -4,6 +4,7 @@
 use crate::chunks::{self, FIRST_CS};
 use crate::command::SalvageStep;
 use crate::events::{self, messages};
+use crate::file_snapshots::damage;
 use crate::kv::Kv;
 use crate::restores::{self, Restore};
 use crate::router::State;
@@ -109,6 +110,9 @@ impl<K: Kv> State<K> {
         // Accepting a loss is the only change that makes an entry less severe.
         let replaces = |old| problem > old || problem == FileProblem::Salvaged;
         let is_due = namespace::live(&self.kv, ino).is_some() && restores::problem(&self.kv, ino).is_none_or(replaces);
+        if is_due && problem == FileProblem::Salvaged {
+            damage::record_loss(&mut self.kv, ino);
+        }
         if is_due {
             restores::report(&mut self.kv, ino, problem);
         }

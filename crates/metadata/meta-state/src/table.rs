@@ -107,6 +107,8 @@ pub const STRIPE: u8 = 45;
 pub const UNFINISHED: u8 = 46;
 /// The latest fence by an operator that was lifted from a node: [name]. Feature level 16.
 pub const LIFTED_FENCE: u8 = 47;
+/// Whether a file's content is damaged: [ino]. Feature level 16.
+pub const FILE_DAMAGE: u8 = 48;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

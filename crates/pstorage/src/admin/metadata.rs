@@ -1,6 +1,7 @@
 //! `metadata`: backups of the metadata, and recovery from disasters.
 
 mod backup;
+mod damage;
 mod files;
 mod rebuild;
 mod restore;
@@ -36,6 +37,7 @@ enum Command {
     #[command(after_help = "Example:\n  pstorage -c mycl metadata lost")]
     Lost(files::List),
     AcceptLoss(files::AcceptLoss),
+    ClearDamage(damage::ClearDamage),
 }
 
 pub fn metadata(at: &ClusterSpec, a: &Metadata) -> Result<ExitCode> {
@@ -48,6 +50,7 @@ pub fn metadata(at: &ClusterSpec, a: &Metadata) -> Result<ExitCode> {
         Command::Report(a) => files::report(at, a),
         Command::Lost(a) => return files::lost(at, a),
         Command::AcceptLoss(a) => files::accept_loss(at, a),
+        Command::ClearDamage(a) => damage::clear_damage(at, a),
     };
     done.map(|()| ExitCode::SUCCESS)
 }

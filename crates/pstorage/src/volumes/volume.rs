@@ -167,6 +167,7 @@ The clone may be in use. An interrupted command can be run again.")]
         quiet: bool,
     },
     Rollback(snapshot::Rollback),
+    ClearDamage(snapshot::ClearDamage),
     Diff(snapshot::Diff),
     Send(transfer::Send),
     Receive(transfer::Receive),
@@ -209,6 +210,7 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Schedule(schedule) => snapshot::schedule(&cluster, schedule)?,
         Command::Clone(clone) => snapshot::clone(&cluster, clone)?,
         Command::Rollback(rollback) => snapshot::rollback(at, rollback)?,
+        Command::ClearDamage(clear) => snapshot::clear_damage(&cluster, clear)?,
         Command::Diff(diff) => return snapshot::diff(&cluster, diff, a.json),
         Command::Convert(convert) => snapshot::convert(at, convert)?,
         Command::Flatten { name, quiet } => {

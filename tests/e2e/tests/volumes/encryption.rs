@@ -142,6 +142,41 @@ fn a_host_without_the_right_key_is_refused_and_disturbs_nothing() -> Result<()> 
 }
 
 #[test]
+fn a_received_volume_does_not_decide_what_the_name_of_its_key_means_here() -> Result<()> {
+    let c = with_key(cluster("encryption-two-sites", 1, 1, "1:1")?)?;
+    c.sh("head -c 64K /dev/urandom >image; pstorage volume import -q v image --format raw --encrypt")?;
+    c.sh("pstorage volume snapshot v@s; pstorage volume send v@s >stream; pstorage volume delete v --with-snapshots")?;
+    // From here on, the cluster is the second site, which has its own key `default`.
+    c.sh(&format!("mv {KEYS}/default {KEYS}/first-site"))?;
+    add_key(&c, "default")?;
+    c.sh("for n in 1 2 3 4; do pstorage volume receive v$n <stream; done; pstorage volume clone v1@s clone")?;
+    c.ok("volume create own --size 1M --encrypt")?;
+    c.sh("pstorage volume rekey v1 --encryption-key first-site; pstorage volume export -q v1 copy; cmp image copy")?;
+    add_key(&c, "default")?;
+    c.refused("volume create other --size 1M --encrypt", "differs from the one that other volumes have")
+}
+
+#[test]
+fn other_users_cannot_read_the_export_of_an_encrypted_volume() -> Result<()> {
+    let c = with_key(cluster("encryption-export-mode", 1, 1, "1:1")?)?;
+    c.sh("pstorage volume create v --size 1M --encrypt; pstorage volume snapshot v@s")?;
+    c.ok("volume create plain --size 1M")?;
+    let mode = |volume, file| c.sh(&format!("umask 022; pstorage volume export -q {volume} {file}; stat -c %a {file}"));
+    let cases = [
+        ("v", "a.img", 600),
+        ("v@s", "a.qcow2", 600),
+        ("v", "a.vmdk", 600),
+        ("plain", "b.img", 644),
+        ("v", "b.img", 640),
+    ];
+    for (volume, file, expected) in cases {
+        assert_eq!(mode(volume, file)?.lines().last(), Some(expected.to_string().as_str()), "{volume} to {file}");
+    }
+    ensure!(c.sh("umask 022; pstorage volume export -q v - 2>&1 >c.img")?.contains("other users can read"));
+    Ok(())
+}
+
+#[test]
 fn images_keep_their_content_and_their_holes() -> Result<()> {
     let c = with_key(cluster("encryption-images", 1, 1, "1:1")?)?;
     let image = [pattern(1, MIB), vec![0; 6 * MIB], pattern(2, MIB + 100)].concat();

@@ -1,5 +1,7 @@
 //! Snapshots, clones and streams, and their servers on volumes and on shared files.
 
+mod damage;
+
 use crate::{MIB, cluster};
 use anyhow::Result;
 use nix::sys::signal::Signal;

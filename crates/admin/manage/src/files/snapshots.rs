@@ -19,6 +19,11 @@ impl Files<'_> {
         self.0.with_link(|link| snapshots::delete(link, name))
     }
 
+    /// Declares a damaged file's current content intact. Its snapshots keep their marks. Returns false if it was not damaged.
+    pub fn clear_damage(&self, path: &str) -> Result<bool> {
+        self.0.with_link(|link| snapshots::clear_damage(link, path))
+    }
+
     /// Creates `target` with the mode and owner of `path`, and with the content of its `snapshot` or else its current content.
     pub fn create_clone(&self, path: &str, snapshot: Option<&str>, target: &str) -> Result<Cloned> {
         self.0.with_link(|link| snapshots::clone(link, path, snapshot, target))

@@ -1,6 +1,6 @@
 //! The changes of snapshots and clones, and their results.
 
-use super::{DEPTH_MAX, FullPolicy, GROUP_MAX, SCHEDULES_MAX, SNAPSHOTS_MAX, Snapshot, SnapshotId};
+use super::{DEPTH_MAX, Damage, FullPolicy, GROUP_MAX, SCHEDULES_MAX, SNAPSHOTS_MAX, Snapshot, SnapshotId};
 use serde::{Deserialize, Serialize};
 use types::InodeId;
 
@@ -58,6 +58,11 @@ pub enum Change {
         ino: InodeId,
         round: u64,
     },
+    /// Replaces the record of the file's damage. Feature level 16.
+    SetDamage {
+        ino: InodeId,
+        damage: Box<Damage>,
+    },
 }
 
 impl Change {
@@ -71,6 +76,7 @@ impl Change {
             | Change::RemoveBase { ino }
             | Change::SetSchedule { ino, .. }
             | Change::Configure { ino, .. }
+            | Change::SetDamage { ino, .. }
             | Change::SetFull { ino, .. }
             | Change::FinishTrim { ino, .. } => vec![*ino],
         }

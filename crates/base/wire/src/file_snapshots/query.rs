@@ -1,6 +1,6 @@
 //! The queries about snapshots and clones, and their replies.
 
-use super::{Base, Settings, Snapshot, SnapshotId};
+use super::{Base, Damage, Settings, Snapshot, SnapshotId};
 use crate::stripes::StripeLocation;
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, InodeId, Member};
@@ -28,12 +28,16 @@ pub enum Query {
         snapshot: SnapshotId,
         first: u32,
     },
+    /// Tells whether the file's current content is damaged. It needs [`crate::hello::Features::DAMAGE`].
+    Damage {
+        ino: InodeId,
+    },
 }
 
 impl Query {
     pub fn file(&self) -> InodeId {
         match self {
-            Query::List { ino } | Query::Find { ino, .. } | Query::Clones { ino } => *ino,
+            Query::List { ino } | Query::Find { ino, .. } | Query::Clones { ino } | Query::Damage { ino } => *ino,
             Query::Map { snapshot, .. } => snapshot.ino,
         }
     }
@@ -48,6 +52,11 @@ pub enum Reply {
     Map(SnapshotMap),
     /// Replaces `Map` if it covers stripes. A chunk at the index of a stripe lies over it.
     MapWithStripes(SnapshotMap, Vec<StripeLocation>),
+    Damage {
+        own: Damage,
+        /// The file is a native clone, and reads from a damaged snapshot.
+        has_damaged_base: bool,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

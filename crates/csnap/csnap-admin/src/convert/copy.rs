@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 use block::{Access, Reply, Request};
 use connect::link::{CONNECT_TIMEOUT, Link};
 use connect::observer::{Observer, Progress};
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::native::{create_first_replicas, error_of};
 use connect::volumes::{self, VolumeFile};
 use connect::{ClusterStorage, Volume, replacement};
@@ -52,6 +53,7 @@ impl<'a> Copier<'a> {
         let (ino, snapshots, mut previous) = (copy.file.ino, history.snapshots.clone(), None);
         for snapshot in &snapshots {
             link = self.advance(link, history, (previous, Some(snapshot)), &mut copy.file)?;
+            mark(&mut link, &copy.file, history.is_damaged(snapshot))?;
             let Snapshot { name, uuid, created, schedule, priority, .. } = snapshot.clone();
             let new = NewSnapshot { ino, name, uuid, created: Some(created), schedule };
             for taken in native::change(&mut link, &Change::Take(vec![new]))? {
@@ -63,6 +65,7 @@ impl<'a> Copier<'a> {
             previous = Some(snapshot);
         }
         link = self.advance(link, history, (previous, None), &mut copy.file)?;
+        mark(&mut link, &copy.file, history.damage.is_damaged())?;
         native::change(&mut link, &Change::Settle { ino })?;
         self.copies.push(copy);
         Ok(link)
@@ -144,6 +147,15 @@ impl<'a> Copier<'a> {
         while writes.pop()?.is_some() {}
         Ok(())
     }
+}
+
+/// Gives a copy the mark of the content that it has now. A clone of a damaged snapshot has it already.
+fn mark(link: &mut Link, file: &VolumeFile, is_damaged: bool) -> Result<()> {
+    let state = DamageState::of(link, file.ino)?;
+    if state.has_damaged_base() || state.is_damaged() == is_damaged {
+        return Ok(());
+    }
+    state.require(link, file.ino, is_damaged, &[])
 }
 
 fn union(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {

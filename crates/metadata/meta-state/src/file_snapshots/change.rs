@@ -1,6 +1,6 @@
 //! Applies the changes of snapshots and clones.
 
-use super::{SnapshotRow, row, rows, snapshot_key};
+use super::{SnapshotRow, damage, row, rows, snapshot_key};
 use crate::kv::Kv;
 use crate::router::State;
 use crate::salvage::IDS_PER_MS;
@@ -49,6 +49,7 @@ impl<K: Kv> State<K> {
             }
             Change::SetPriority(snapshot, _) => self.visible_row(*snapshot).map(drop),
             Change::Settle { .. } | Change::Configure { .. } => Ok(()),
+            Change::SetDamage { ino, damage } => damage::check_change(&self.kv, *ino, damage),
             Change::SetFull { ino, .. } | Change::FinishTrim { ino, .. } => {
                 ensure(self.snapshots.get(*ino).is_some(), Refusal::NoFile)
             }
@@ -115,7 +116,11 @@ impl<K: Kv> State<K> {
                 self.snapshots.delete(&mut self.kv, snapshot, &mut freed);
             }
             Change::SetBase { ino, base } => self.set_base(ino, base, place)?,
-            Change::RemoveBase { ino } => self.snapshots.remove_base(&mut self.kv, ino, &mut freed),
+            Change::RemoveBase { ino } => {
+                self.snapshots.on_flattened(&mut self.kv, ino);
+                self.snapshots.remove_base(&mut self.kv, ino, &mut freed);
+            }
+            Change::SetDamage { ino, ref damage } => damage::set(&mut self.kv, ino, damage),
             Change::SetSchedule { ino, interval, keep } => self.set_schedule(ino, interval, keep),
             Change::SetPriority(snapshot, priority) => {
                 let mut row = self.visible_row(snapshot)?;
@@ -148,7 +153,7 @@ impl<K: Kv> State<K> {
             priority: 0,
             schedule: new.schedule,
             is_deleted: false,
-            is_damaged: false,
+            is_damaged: self.snapshots.passes_on_damage(&self.kv, new.ino),
         };
         let (own, base) = (SnapshotId { ino: new.ino, id }, self.snapshots.terms(new.ino).base);
         let inline = inode.inline_data.map(|data| data.0).filter(|data| !data.is_empty());

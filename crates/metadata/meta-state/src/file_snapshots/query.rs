@@ -1,6 +1,6 @@
 //! Answers the queries about snapshots and clones.
 
-use super::{FileSnapshots, row, rows};
+use super::{FileSnapshots, damage, row, rows};
 use crate::kv::Kv;
 use crate::namespace;
 use crate::router::State;
@@ -67,6 +67,10 @@ impl<K: Kv> State<K> {
                 let mut clones = Vec::from_iter(own.map(|(base, user)| (base.id, user.ino)));
                 clones.dedup();
                 Ok(Reply::Clones(clones))
+            }
+            Query::Damage { .. } => {
+                let has_damaged_base = self.snapshots.has_damaged_base(&self.kv, ino);
+                Ok(Reply::Damage { own: damage::get(&self.kv, ino), has_damaged_base })
             }
             Query::Map { snapshot, first } => {
                 let (size, base, inline, newest) = match row(&self.kv, snapshot) {

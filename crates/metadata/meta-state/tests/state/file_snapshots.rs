@@ -1,9 +1,12 @@
 //! Tests the rows of native snapshots and clones.
 
 use crate::world::{World, unlink};
-use meta_state::{Command, RestoreRequest, State};
+use meta_state::{Command, RestoreRequest, SalvageStep, State};
 use types::{InodeId, LeaseEpoch, MdsId, Term};
-use wire::file_snapshots::{Change, Changed, DEPTH_MAX, NewSnapshot, Refusal, SNAPSHOT_LEVEL, SnapshotId};
+use wire::admin::FileProblem;
+use wire::file_snapshots::{
+    Change, Changed, DAMAGE_LEVEL, DEPTH_MAX, Damage, NewSnapshot, Query, Refusal, Reply, SNAPSHOT_LEVEL, SnapshotId,
+};
 use wire::names::{MetaOp, MetaOutcome, SetAttr};
 
 const SIZE: u64 = 3 << 20;
@@ -145,4 +148,63 @@ fn ids_are_not_reused_after_a_restore() {
             *highest = id + 1000;
         }
     }
+}
+
+fn salvage(w: &mut World, ino: InodeId) {
+    w.apply(Command::Salvage { step: SalvageStep::Report { ino, problem: FileProblem::Salvaged }, time: 1 });
+}
+
+fn damage(w: &World, ino: InodeId) -> (Damage, bool) {
+    match w.state.query(&MetaOp::Snapshots(Box::new(Query::Damage { ino }))) {
+        Ok(MetaOutcome::Snapshots(reply)) => match *reply {
+            Reply::Damage { own, has_damaged_base } => (own, has_damaged_base),
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+fn marks(w: &World, ino: InodeId) -> Vec<bool> {
+    w.state.snapshots_of(ino).map(|snapshot| snapshot.is_damaged).collect()
+}
+
+#[test]
+fn snapshots_and_flattened_clones_inherit_damage_from_its_feature_level_on() {
+    let mut w = world();
+    let ino = file(&mut w, "a");
+    salvage(&mut w, ino);
+    take(&mut w, ino, "old");
+    w.apply(Command::FeatureLevel { level: DAMAGE_LEVEL });
+    let base = take(&mut w, ino, "new");
+    assert_eq!(marks(&w, ino), [false, true]);
+
+    let child = clone(&mut w, base, "child").unwrap();
+    assert_eq!(damage(&w, child), (Damage::default(), true));
+    take(&mut w, child, "linked");
+    change(&mut w, Change::RemoveBase { ino: child }).unwrap();
+    take(&mut w, child, "flattened");
+    assert_eq!(marks(&w, child), [true, true]);
+    assert_eq!(Vec::from_iter(w.state.reported_files(InodeId::NONE).map(|(ino, _)| ino)), [ino, child]);
+    assert_eq!(State::load(&w.state.snapshot()).unwrap().hash(), w.state.hash());
+}
+
+#[test]
+fn damage_is_cleared_only_by_a_command_that_knows_the_latest_loss() {
+    let mut w = world();
+    w.apply(Command::FeatureLevel { level: DAMAGE_LEVEL });
+    let ino = file(&mut w, "a");
+    let cleared =
+        |w: &World| Change::SetDamage { ino, damage: Box::new(Damage { is_damaged: false, ..damage(w, ino).0 }) };
+    salvage(&mut w, ino);
+    let outdated = cleared(&w);
+    salvage(&mut w, ino);
+    assert!(matches!(change(&mut w, outdated), Err(Refusal::Busy(_))));
+    let current = cleared(&w);
+    change(&mut w, current).unwrap();
+    take(&mut w, ino, "x");
+    assert_eq!((marks(&w, ino), w.state.reported_file_count()), (vec![false], 0));
+
+    salvage(&mut w, ino);
+    w.op(MetaOp::Truncate { ino, size: 0, epoch: LeaseEpoch(1), end: SIZE, zeroed: true }).unwrap();
+    assert!(!damage(&w, ino).0.is_damaged, "an empty file has no damaged content");
 }

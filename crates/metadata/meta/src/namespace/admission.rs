@@ -17,7 +17,7 @@ use host::node::Effects;
 use types::NodeId;
 use wire::LeaseKind;
 use wire::details::REPORTED_SIZES_MAX;
-use wire::file_snapshots::SNAPSHOT_LEVEL;
+use wire::file_snapshots::{DAMAGE_LEVEL, SNAPSHOT_LEVEL};
 use wire::locks::LockResult;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::stripes::ENCODING_LEVEL;
@@ -111,6 +111,9 @@ pub(super) fn lacks_lease(leases: &Leases, request: &OpRequest) -> bool {
 fn check_snapshots(cx: &Context, request: &OpRequest) -> Option<MetaError> {
     match &request.op {
         MetaOp::ChangeSnapshots(_) if cx.state.feature_level() < SNAPSHOT_LEVEL => Some(MetaError::LevelTooLow),
+        MetaOp::ChangeSnapshots(_) if request.op.needs_damage() && cx.state.feature_level() < DAMAGE_LEVEL => {
+            Some(MetaError::LevelTooLow)
+        }
         MetaOp::ChangeSnapshots(change) => change.is_from_leader().then_some(MetaError::Invalid),
         MetaOp::Setxattr { ino, name, .. } if name == MARKS_XATTR.as_bytes() => {
             volumes::is_hidden_from(cx, request.client, *ino, LeaseKind::Write).then_some(MetaError::Unsupported)

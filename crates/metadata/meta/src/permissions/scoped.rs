@@ -290,6 +290,9 @@ impl<'a> ScopedClient<'a> {
             | Change::Configure { .. } => Rights::SNAPSHOT,
             Change::SetBase { base, .. } if !self.may(Rights::READ, base.ino) => return false,
             Change::SetBase { .. } | Change::RemoveBase { .. } => Rights::MANAGE,
+            // A rollback or a stream replaces the mark with the content.
+            Change::SetDamage { .. } if self.has(Rights::SNAPSHOT) && self.has(Rights::WRITE) => Rights::WRITE,
+            Change::SetDamage { .. } => Rights::MANAGE,
             Change::SetFull { .. } | Change::FinishTrim { .. } => return false,
         };
         change.files().into_iter().all(|ino| self.may(rights, ino))

@@ -69,7 +69,7 @@ pub(super) fn changes_terms(state: &State, change: &Change) -> bool {
         Change::Take(_) | Change::Settle { .. } | Change::SetBase { .. } | Change::RemoveBase { .. } => true,
         Change::Configure { .. } | Change::SetFull { .. } => true,
         Change::FinishTrim { ino, .. } => state.names_deleted_snapshot(*ino),
-        Change::Delete(_) | Change::SetSchedule { .. } | Change::SetPriority(..) => false,
+        Change::Delete(_) | Change::SetSchedule { .. } | Change::SetPriority(..) | Change::SetDamage { .. } => false,
     }
 }
 

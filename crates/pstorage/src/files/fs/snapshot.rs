@@ -1,7 +1,10 @@
 //! `fs snapshot`, `fs snapshots` and `fs clone`.
 
+use crate::observer::Terminal;
 use anyhow::Result;
 use connect::link::Link;
+use connect::snapshots::damage;
+use manage::Observer;
 use overview::file_snapshots::{listing_json, listing_lines, snapshot_json};
 use serde_json::json;
 use terminal::units;
@@ -72,6 +75,10 @@ pub fn take(link: &mut Link, a: &Take) -> Result<()> {
         true => ("deleted", names.iter().map(|name| snapshots::delete(link, *name)).collect::<Result<_>>()?),
         false => ("took", snapshots::take(link, &names)?),
     };
+    for (name, _) in names.iter().zip(&all).filter(|(_, snapshot)| snapshot.is_damaged && !a.delete) {
+        let remedy = format!("Check the file, and run `pstorage metadata clear-damage {}`", name.path);
+        Terminal::default().warn(&format!("{}. {remedy}", damage::describe(&name.to_string())));
+    }
     if a.json {
         let all = names.iter().zip(&all).map(|(name, snapshot)| snapshot_json(name.path, snapshot));
         println!("{}", json!({ "snapshots": Vec::from_iter(all) }));
@@ -96,9 +103,15 @@ pub fn clone(link: &mut Link, a: &MakeClone) -> Result<()> {
         false => snapshots::resolve_source(link, &a.source)?,
     };
     let cloned = snapshots::clone(link, path, snapshot, &a.target)?;
+    if cloned.is_damaged {
+        Terminal::default().warn(&damage::describe(&cloned.path));
+    }
     match a.json {
         true => {
-            println!("{}", json!({ "path": cloned.path, "size": cloned.size, "source": path, "snapshot": snapshot }))
+            println!(
+                "{}",
+                json!({ "path": cloned.path, "size": cloned.size, "source": path, "snapshot": snapshot, "damaged": cloned.is_damaged })
+            )
         }
         false => println!("created the clone {} of {}", cloned.path, units::bytes(cloned.size)),
     }

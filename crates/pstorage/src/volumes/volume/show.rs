@@ -34,8 +34,13 @@ pub fn list(volumes: &[VolumeInfo], as_json: bool) {
 
 pub fn info(details: VolumeDetails, as_json: bool) {
     let json = details_json(&details);
-    let VolumeDetails { info: VolumeInfo { name, summary: volume, usage, limits }, clone_of, incomplete, locality } =
-        details;
+    let VolumeDetails {
+        info: VolumeInfo { name, summary: volume, usage, limits },
+        clone_of,
+        incomplete,
+        damage,
+        locality,
+    } = details;
     if as_json {
         return println!("{json}");
     }
@@ -79,6 +84,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         ("encryption key", volume.encryption_key.as_ref().map(|key| escape::text(key).to_string())),
         ("clone of", clone_of),
         ("incomplete", incomplete),
+        ("damaged", damage),
     ]
     .into_iter()
     .filter_map(|(label, value)| Some((label, value?)));

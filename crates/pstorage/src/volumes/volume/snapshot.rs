@@ -1,4 +1,4 @@
-//! `volume snapshot`, `snapshots`, `schedule`, `clone`, `rollback`, `diff` and `convert`.
+//! `volume snapshot`, `snapshots`, `schedule`, `clone`, `rollback`, `clear-damage`, `diff` and `convert`.
 
 use super::Outcome;
 use super::settings::NewSettings;
@@ -91,6 +91,18 @@ pub struct Rollback {
     yes: bool,
 }
 
+/// Declare the content of a damaged volume intact, after you have checked or repaired it.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl volume clear-damage vm1
+
+A volume is damaged after `metadata accept-loss`, or if it was cloned, rolled back or received from a damaged snapshot. Its new
+snapshots are then marked as damaged too. This command changes no data, and the existing snapshots keep their marks. A clone of a
+damaged snapshot must be flattened first. The volume may be attached.")]
+pub struct ClearDamage {
+    name: String,
+}
+
 /// List the ranges that have changed between two snapshots, without reading them.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
@@ -169,6 +181,7 @@ pub fn list(cluster: &Cluster, name: &str, as_json: bool) -> Result<()> {
         listing_lines(&all.listing).iter().for_each(|line| println!("{line}"));
         all.incomplete
             .inspect(|why| println!("The volume cannot be attached. Unless a command is still at work, {why}."));
+        all.damage.inspect(|why| println!("The {why}."));
     }
     Ok(())
 }
@@ -194,6 +207,15 @@ pub fn clone(cluster: &Cluster, a: &MakeClone) -> Result<Outcome> {
         &file,
         format!("Created volume `{}` of {} from `{}`.", file.name, units::bytes(file.size), a.snapshot),
     ))
+}
+
+pub fn clear_damage(cluster: &Cluster, ClearDamage { name }: &ClearDamage) -> Result<Outcome> {
+    let was_damaged = cluster.snapshots().clear_damage(name)?;
+    let text = match was_damaged {
+        true => format!("Volume `{name}` is no longer marked as damaged. Its existing snapshots keep their marks."),
+        false => format!("Volume `{name}` is not marked as damaged."),
+    };
+    Ok(Outcome { text, json: json!({ "name": name, "was_damaged": was_damaged }) })
 }
 
 pub fn rollback(at: &ClusterSpec, a: &Rollback) -> Result<Outcome> {

@@ -7,7 +7,7 @@ use crate::observer::{Terminal, cluster};
 use anyhow::{Result, ensure};
 use manage::ClusterSpec;
 use manage::snapshots::{Received, Selection};
-use manage::volumes::{ExportOptions, Format, ImportOptions, Imported};
+use manage::volumes::{ExportOptions, Exported, Format, ImportOptions, Imported};
 use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
@@ -58,7 +58,8 @@ pub struct Import {
 
 The disk in the image has the volume's size, and holes stay holes. An existing file is replaced only once the new one is complete.
 The format follows the file's extension, and is raw otherwise. Formats other than raw need qemu-img. Export a snapshot of a
-volume that is in use. The volume's limits apply to the export too. The image of an encrypted volume is plain text.")]
+volume that is in use. The volume's limits apply to the export too. The image of an encrypted volume is plain text, so a new
+file gets mode 600. A damaged volume or snapshot is exported with a warning, and on a terminal only after a question.")]
 pub struct Export {
     name: String,
     /// The image file or block device, or - for standard output.
@@ -66,6 +67,9 @@ pub struct Export {
     /// The format of the image.
     #[arg(short, long, ignore_case = true)]
     format: Option<Format>,
+    /// Do not ask before exporting damaged data. Without a terminal, the command never does.
+    #[arg(short, long)]
+    yes: bool,
     /// Do not show a progress bar.
     #[arg(short, long)]
     quiet: bool,
@@ -79,7 +83,7 @@ pub struct Export {
   pstorage -c mycl volume send vm1@monday > vm1-monday.stream
 
 Streams are compressed and checksummed. If one is interrupted, `volume receive` prints the option that resumes it. An encrypted
-volume is sent as cipher text, so neither side needs its key.")]
+volume is sent as cipher text, so neither side needs its key. The stream of a damaged snapshot carries the mark to the receiver.")]
 pub struct Send {
     #[arg(value_name = "VOLUME@NAME")]
     snapshot: String,
@@ -101,7 +105,7 @@ pub struct Send {
 
 A full stream creates the volume. An incremental one needs a volume that is not attached, and whose content is that of the stream's
 base. Either ends with a snapshot of the same name as the one that was sent. Until then the volume cannot be attached.
-Several streams may follow each other.")]
+Several streams may follow each other. An incremental stream is refused if only the receiver's copy of its base is damaged.")]
 pub struct Receive {
     name: String,
     #[command(flatten)]
@@ -137,10 +141,13 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
 
 pub fn export(at: &ClusterSpec, a: &Export, as_json: bool) -> Result<()> {
     let options = ExportOptions { format: a.format, open_stream: is_stdout(&a.file).then_some(&open_stdout) };
-    let file = Terminal::default().quiet(a.quiet).manage(at).volumes().export(&a.name, &a.file, &options)?;
+    let cluster = Terminal::default().quiet(a.quiet).assuming_yes(a.yes).manage(at);
+    let Exported { volume: file, is_damaged } = cluster.volumes().export(&a.name, &a.file, &options)?;
     if options.open_stream.is_none() {
         let text = format!("Exported volume `{}` of {} to `{}`.", a.name, units::bytes(file.size), a.file.display());
-        Outcome::of(&file, text).print(as_json);
+        let mut outcome = Outcome::of(&file, text);
+        outcome.json["damaged"] = is_damaged.into();
+        outcome.print(as_json);
     }
     Ok(())
 }
@@ -155,10 +162,10 @@ pub fn receive(at: &ClusterSpec, a: &Receive, as_json: bool) -> Result<()> {
     volume::check_name(&a.name)?;
     at.name()?;
     ensure!(!io::stdin().is_terminal(), "standard input is a terminal; pipe `pstorage volume send` into it");
-    let print = |Received { volume, snapshot }| {
+    let print = |Received { volume, snapshot, is_damaged }| {
         let text = format!("Received snapshot `{}@{snapshot}` of {}.", a.name, units::bytes(volume.size));
         let mut outcome = Outcome::of(&volume, text);
-        outcome.json["snapshot"] = snapshot.into();
+        (outcome.json["snapshot"], outcome.json["damaged"]) = (snapshot.into(), is_damaged.into());
         outcome.print(as_json);
     };
     Ok(cluster(at).snapshots().with_engine(a.choice.engine).receive(

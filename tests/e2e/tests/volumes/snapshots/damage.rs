@@ -1,0 +1,183 @@
+//! The mark of damaged data follows that data through snapshots, clones, rollbacks, streams and conversions.
+
+use super::io;
+use crate::{MIB, cluster};
+use anyhow::{Result, ensure};
+use testkit::manual_cluster::{ManualCluster, TIMEOUT};
+use testkit::process::wait_until;
+use testkit::snapshots::start_agents;
+
+/// Returns a cluster in which `cs2` is the only server of tier 1, so that a test chooses what is lost with it.
+fn with_doomed_server(test: &str, engine: &str) -> Result<ManualCluster> {
+    let mut c = cluster(test, 1, 1, "1:1")?;
+    c.ok(&format!("make-cs -a {} -r cs2 --host h2 -t 1 --journal 72 --segment 16 --ring 4 --cache 4", c.address(1)))?;
+    c.start("cs2")?;
+    c.wait_healthy(1, 2)?;
+    c.ok("set-attr -p / chunk-size=1M")?;
+    if engine == "csnap" {
+        start_agents(&mut c, 120_000)?;
+    }
+    c.start_gateway("nbd", "nbd --socket nbd.sock").map(|()| c)
+}
+
+fn lose_server(c: &mut ManualCluster, paths: &[&str]) -> Result<()> {
+    c.kill("cs2")?;
+    c.ok(&format!("rm-cs --force {}", c.id("cs2")?))?;
+    let is_lost = |all: &str, path: &str| all.lines().any(|line| line.starts_with("lost ") && line.contains(path));
+    wait_until("the loss", TIMEOUT, || {
+        c.run("metadata lost").is_ok_and(|all| paths.iter().all(|path| is_lost(&all.stdout, path)))
+    })?;
+    c.ok("metadata accept-loss --zeros --all").map(drop)
+}
+
+/// Returns the names of a volume's damaged snapshots, followed by `now` if its current content is damaged.
+fn damaged(c: &ManualCluster, volume: &str) -> Result<String> {
+    let listing = c.json(&format!("volume snapshots {volume}"))?;
+    let snapshots = listing["snapshots"].as_array().into_iter().flatten().filter(|s| s["damaged"] == true);
+    let names = snapshots.filter_map(|s| s["name"].as_str()).chain((listing["damaged"] == true).then_some("now"));
+    Ok(Vec::from_iter(names).join(" "))
+}
+
+fn warns(c: &ManualCluster, command: &str) -> Result<bool> {
+    Ok(c.sh(&format!("pstorage {command} 2>&1 >output"))?.contains("is damaged"))
+}
+
+fn ensure_equal(c: &ManualCluster, first: &str, second: &str) -> Result<()> {
+    c.sh(&format!("pstorage volume export -q {first} a.img; pstorage volume export -q {second} b.img; cmp a.img b.img"))
+        .map(drop)
+}
+
+/// Creates `v` with data on the doomed server, and its snapshot `one`. A csnap store stays on the other server.
+fn create_on_doomed_server(c: &ManualCluster, engine: &str) -> Result<()> {
+    c.sh(&format!("pstorage volume create v --size 2M; pstorage volume snapshot --engine {engine} v@empty"))?;
+    c.ok("volume set v --tier 1")?;
+    io(c, "v", "-c 'write -P 1 0 2M'")?;
+    c.sh("pstorage volume snapshot v@one; pstorage volume send v@one >one.stream").map(drop)
+}
+
+fn a_damaged_base_is_refused(engine: &str) -> Result<()> {
+    let mut c = with_doomed_server(&format!("damaged-base-{engine}"), engine)?;
+    c.sh("pstorage volume create v --size 2M; pstorage volume snapshot v@empty")?;
+    io(&c, "v", "-c 'write -P 1 0 2M'")?;
+    c.sh(&format!("pstorage volume send v@empty | pstorage volume receive copy --engine {engine}"))?;
+    c.sh("pstorage volume snapshot v@one; pstorage volume send --from @empty v@one >one.stream")?;
+    c.sh("pstorage volume receive copy --tier 1 <one.stream")?;
+    lose_server(&mut c, &["/.volumes/copy"])?;
+    io(&c, "v", "-c 'write -P 2 0 4k'")?;
+    c.sh("pstorage volume snapshot v@two; pstorage volume send --from @one v@two >two.stream")?;
+
+    let error = c.sh("pstorage volume receive copy <two.stream").expect_err("the base is damaged").to_string();
+    ensure!(error.contains("base `one` is damaged") && error.contains("send a full stream"), "{error}");
+    assert_eq!(c.json("volume snapshots copy")?["incomplete"], false);
+    if engine == "native" {
+        // That snapshot is older than the lost chunks.
+        ensure!(error.contains("volume rollback copy@empty"), "{error}");
+        c.ok("volume rollback copy@empty")?;
+        c.sh("pstorage volume send --from @empty v@two | pstorage volume receive copy")?;
+        assert_eq!(damaged(&c, "copy")?, "one");
+        ensure_equal(&c, "v@two", "copy@two")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_stream_is_refused_if_its_native_base_is_damaged() -> Result<()> {
+    a_damaged_base_is_refused("native")
+}
+
+#[test]
+fn a_stream_is_refused_if_its_csnap_base_is_damaged() -> Result<()> {
+    a_damaged_base_is_refused("csnap")
+}
+
+fn the_mark_follows_the_data(engine: &str) -> Result<()> {
+    let mut c = with_doomed_server(&format!("damage-{engine}"), engine)?;
+    create_on_doomed_server(&c, engine)?;
+    c.ok("volume clone v@one early")?;
+    c.sh(&format!("pstorage volume receive backup --engine {engine} <one.stream"))?;
+    lose_server(&mut c, &["/.volumes/v"])?;
+    c.ok("volume delete v@empty")?;
+    assert_eq!([damaged(&c, "v")?, damaged(&c, "early")?], ["one now", "now"]);
+    for command in ["snapshot v@two", "export v a.img", "export v@one a.img", "export early a.img", "diff v@one @two"] {
+        ensure!(warns(&c, &format!("volume {command}"))?, "`{command}` does not warn");
+    }
+    assert_eq!(c.json("volume export v@two a.img")?["damaged"], true);
+    assert_eq!(c.json("volume diff v@one @two")?["changed"], 2 * MIB);
+
+    ensure!(warns(&c, "volume clone v@two late")?);
+    c.refused("volume clear-damage late", "pstorage volume flatten late")?;
+    ensure!(warns(&c, "volume flatten late")?);
+    c.ok("volume snapshot late@s")?;
+    assert_eq!(damaged(&c, "late")?, "s now");
+    ensure!(c.ok("metadata report")?.contains("/.volumes/late"));
+
+    ensure!(warns(&c, "volume send --from @one v@two")? && c.sh("mv output two.stream").is_ok());
+    ensure!(warns(&c, "volume receive backup <two.stream")?);
+    assert_eq!(damaged(&c, "backup")?, "two now");
+
+    // Once the volume is repaired, its backups continue from the damaged snapshot.
+    io(&c, "v", "-c 'write -P 3 0 1M'")?;
+    c.ok("volume clear-damage v")?;
+    ensure!(!warns(&c, "volume snapshot v@three")? && !c.ok("metadata report")?.contains("/.volumes/v\n"));
+    c.sh("pstorage volume send --from @two v@three | pstorage volume receive backup")?;
+    assert_eq!([damaged(&c, "v")?, damaged(&c, "backup")?], ["one two", "two"]);
+    ensure_equal(&c, "v@three", "backup@three")?;
+
+    ensure!(warns(&c, "volume rollback backup@two")?);
+    c.ok("volume snapshot backup@four")?;
+    assert_eq!(damaged(&c, "backup")?, "two four now");
+    ensure!(!warns(&c, "volume rollback backup@one")?);
+    c.sh("pstorage volume snapshot backup@five; pstorage volume convert -q backup")?;
+    assert_eq!(damaged(&c, "backup")?, "two four");
+    Ok(())
+}
+
+#[test]
+fn the_mark_follows_the_data_of_native_snapshots() -> Result<()> {
+    the_mark_follows_the_data("native")
+}
+
+#[test]
+fn the_mark_follows_the_data_of_csnap_snapshots() -> Result<()> {
+    the_mark_follows_the_data("csnap")
+}
+
+#[test]
+fn a_stream_is_not_resumed_after_its_first_part_was_lost() -> Result<()> {
+    let mut c = with_doomed_server("damage-resume", "native")?;
+    c.sh("head -c 3M /dev/urandom >image; pstorage volume import -q v image --format raw")?;
+    c.sh("pstorage volume snapshot v@s; pstorage volume send v@s >stream")?;
+    ensure!(c.sh("head -c 2500K stream | pstorage volume receive copy --tier 1").is_err());
+    lose_server(&mut c, &["/.volumes/copy"])?;
+    let error = c.sh("pstorage volume receive copy <stream").expect_err("the first part is lost").to_string();
+    ensure!(error.contains("it has lost data") && error.contains("delete it"), "{error}");
+    Ok(())
+}
+
+#[test]
+fn a_rollback_restores_what_a_flattened_clone_has_lost() -> Result<()> {
+    let mut c = with_doomed_server("damage-flattened", "native")?;
+    c.sh("head -c 2M /dev/urandom >image; pstorage volume import -q base image --format raw")?;
+    c.sh("pstorage volume snapshot base@s; pstorage volume clone base@s v; pstorage volume snapshot v@before")?;
+    // The first chunk exists already, and must not move.
+    c.sh("pstorage jobs pause trim; pstorage jobs pause relocate; pstorage volume set v --tier 1")?;
+    c.ok("volume flatten v")?;
+    lose_server(&mut c, &["/.volumes/v"])?;
+    assert_eq!(damaged(&c, "v")?, "now");
+    c.ok("volume rollback v@before")?;
+    assert_eq!(damaged(&c, "v")?, "");
+    ensure_equal(&c, "base@s", "v")
+}
+
+#[test]
+fn an_ordinary_file_passes_its_mark_on_until_it_is_cleared() -> Result<()> {
+    let mut c = with_doomed_server("damage-file", "native")?;
+    c.sh("pstorage fs mkdir /d; pstorage set-attr -p /d tier=1")?;
+    c.put("/d/f", &vec![7; MIB])?;
+    lose_server(&mut c, &["/d/f"])?;
+    ensure!(warns(&c, "fs snapshot /d/f@s")? && warns(&c, "fs clone /d/f /clone")?);
+    c.refused("metadata clear-damage /clone", "clone of a damaged snapshot")?;
+    c.ok("metadata clear-damage /d/f")?;
+    ensure!(!warns(&c, "fs snapshot /d/f@t")? && warns(&c, "fs clone /d/f@s /second")?);
+    Ok(())
+}
