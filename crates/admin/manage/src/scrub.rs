@@ -1,21 +1,24 @@
 //! Manual scrubs, which verify stored data against its checksums and repair corruption.
 
 mod path;
+mod sources;
 
 use crate::{Cluster, Result};
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use client::{ClientAnswer, ClientOp};
 use connect::link::Link;
 use connect::monitor::Monitor;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use types::CsId;
 use wire::admin::AffectedFile;
 use wire::integrity::ScrubStats;
-use wire::status::ClusterReport;
+use wire::status::{ClusterReport, CsReport};
 
 pub use path::{MissingServer, PathProgress, PathReport, Total};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Chunk servers report once a second. The counters of a new one may really be all zero.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The counters of the chunk servers since they started.
@@ -23,11 +26,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 pub struct ScrubStatus {
     /// The number of the latest manual scrub, or 0.
     pub run: u64,
+    /// Every server that has data has completed it.
     pub is_complete: bool,
     pub totals: ScrubStats,
     pub servers: Vec<(CsId, ScrubStats)>,
     /// Files with a chunk that has no usable replica.
     pub unreadable: Vec<AffectedFile>,
+    /// The servers with data that are down, and have not completed the scrub.
+    pub missing: Vec<MissingServer>,
 }
 
 impl ScrubStatus {
@@ -51,7 +57,7 @@ impl Scrub<'_> {
     pub fn start(&self, on_progress: Option<&mut dyn FnMut(u64)>) -> Result<ScrubStatus> {
         self.0.require_server_key()?;
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
-            let report = link.status()?;
+            let report = wait_for_reports(link)?;
             let ClientAnswer::Scrubbing(run) = link.run(ClientOp::Scrub)?? else {
                 bail!("unexpected reply from the cluster: expected a scrub number")
             };
@@ -60,17 +66,43 @@ impl Scrub<'_> {
         })
     }
 
-    /// Scrubs every replica of the files at and below a path in the cluster.
+    /// Scrubs every replica and shard of the files at and below a path in the cluster, with their snapshot stores and their bases.
     pub fn path(&self, path: &str, mut on_progress: impl FnMut(&PathProgress)) -> Result<PathReport> {
         self.0.with_link_within(CONNECT_TIMEOUT, |link| path::inspect(link, path, &mut on_progress))
     }
 }
 
+/// Waits briefly until the leader has the counters of all running servers, from which it takes the number of the next scrub.
+fn wait_for_reports(link: &mut Link) -> anyhow::Result<Box<ClusterReport>> {
+    let started = Instant::now();
+    loop {
+        let report = link.status()?;
+        let is_silent = |c: &CsReport| c.alive && c.copies > 0 && c.integrity == ScrubStats::default();
+        if !report.cs.iter().any(is_silent) || started.elapsed() >= REPORT_TIMEOUT {
+            return Ok(report);
+        }
+        link.sleep(POLL_INTERVAL)?;
+    }
+}
+
 fn describe(link: &Link, report: &ClusterReport, run: u64) -> anyhow::Result<ScrubStatus> {
-    let unreadable =
-        Monitor::of(&link.at, &link.group).poll()?.metadata.map(|status| status.unreadable).unwrap_or_default();
+    let metadata = Monitor::of(&link.at, &link.group).poll()?.metadata;
+    // A leader of release 0.1 does not list the files.
+    ensure!(
+        metadata.is_some() || report.offline == 0,
+        "{} chunks have no reachable replica; see `pstorage status`",
+        report.offline
+    );
+    let (unreadable, missing) = (metadata.map(|status| status.unreadable).unwrap_or_default(), missing(report, run));
     let servers = report.cs.iter().map(|server| (server.id, server.integrity)).collect();
-    Ok(ScrubStatus { run, is_complete: is_complete(report, run), totals: sum(report), servers, unreadable })
+    let is_complete = is_complete(report, run) && missing.is_empty();
+    Ok(ScrubStatus { run, is_complete, totals: sum(report), servers, unreadable, missing })
+}
+
+/// Returns the servers whose replicas and shards the scrub numbered `run` cannot verify.
+fn missing(r: &ClusterReport, run: u64) -> Vec<MissingServer> {
+    let down = r.cs.iter().filter(|c| !c.alive && c.copies > 0 && c.integrity.run < run);
+    down.map(|c| MissingServer { id: c.id, address: Some(c.addr.clone()), chunks: c.copies }).collect()
 }
 
 fn follow(link: &mut Link, run: u64, on_progress: &mut dyn FnMut(u64)) -> anyhow::Result<Box<ClusterReport>> {
@@ -123,7 +155,6 @@ fn sum(r: &ClusterReport) -> ScrubStats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wire::status::CsReport;
 
     fn cs(alive: bool, integrity: ScrubStats) -> CsReport {
         let state = if alive { wire::status::CsState::Active } else { wire::status::CsState::Inactive };
@@ -142,5 +173,13 @@ mod tests {
         r.current = false;
         assert!(!is_complete(&r, 3), "a stale report does not prove completion");
         assert_eq!(sum(&r).found, 3);
+    }
+
+    #[test]
+    fn a_server_that_is_down_is_missing_while_it_has_data_that_was_not_scrubbed() {
+        let server = |alive, copies, run| CsReport { copies, ..cs(alive, ScrubStats { run, ..ScrubStats::default() }) };
+        let cs = vec![server(true, 1, 0), server(false, 0, 0), server(false, 2, 3), server(false, 7, 2)];
+        let missing = missing(&ClusterReport { cs, ..ClusterReport::default() }, 3);
+        assert_eq!(Vec::from_iter(missing.iter().map(|server| server.chunks)), [7]);
     }
 }

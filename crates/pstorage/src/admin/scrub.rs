@@ -5,15 +5,13 @@ use crate::observer::cluster;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use manage::Cluster;
-use manage::scrub::{PathProgress, ScrubStatus, Total};
+use manage::scrub::{MissingServer, PathProgress, ScrubStatus, Total};
 use serde_json::json;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use terminal::compat;
 use terminal::exit::UNHEALTHY;
-use types::CsId;
-use wire::integrity::ScrubStats;
 
 /// Verify stored data against its checksums now, in addition to the continuous background scrub.
 #[derive(clap::Args)]
@@ -23,10 +21,11 @@ use wire::integrity::ScrubStats;
   pstorage -c mycl scrub /share /vm.img   scrub all replicas of these paths and wait for completion
 
 Every chunk server verifies all its blocks and on-disk structures against their checksums, and compares its replicas with those
-on other servers. Corrupt data is repaired from another replica. With paths, the figures cover only this scrub, and servers that
-do not respond are listed.
+on other servers. Corrupt data is repaired from another replica. A path includes everything that reading it needs: its
+snapshots, its snapshot store, and the bases of a clone. With paths, the figures cover only this scrub.
 
-Exit code 3 means that some data is unrecoverable, is awaiting repair, or could not be scrubbed.")]
+Exit code 3 means that some data is unrecoverable, is awaiting repair, or could not be scrubbed because its server is down. Exit
+code 0 proves that the data is intact only with --wait or with paths.")]
 pub struct Scrub {
     /// Start a manual scrub of the whole cluster.
     #[arg(long)]
@@ -67,20 +66,22 @@ fn scrub_all(cluster: &Cluster, a: &Scrub) -> Result<bool> {
     if shows_progress {
         eprintln!();
     }
-    let (ScrubStatus { run, is_complete, totals, servers, unreadable }, healthy) = (&status, status.is_healthy());
+    let (ScrubStatus { run, is_complete, totals, servers, unreadable, missing }, healthy) =
+        (&status, status.is_healthy());
     if a.json {
         let cs: Vec<_> = servers.iter().map(|(id, integrity)| json!({ "id": id.0, "integrity": integrity })).collect();
         let unreadable: Vec<_> = unreadable.iter().map(overview::metadata::file_json).collect();
-        let v = json!({ "run": run, "complete": is_complete, "healthy": healthy, "totals": totals, "cs": cs, "unreadable": unreadable });
+        let v = json!({ "run": run, "complete": is_complete, "healthy": healthy, "totals": totals, "cs": cs, "unreadable": unreadable, "missing": missing_json(missing) });
         println!("{}", compat::json("scrub", v));
     } else {
-        print(*run, *is_complete, totals);
+        print(&status);
+        print_missing(missing, "it is down; start it, or wait until its data is re-replicated, and scrub again");
         if !unreadable.is_empty() {
             println!("Files with a chunk that has no usable replica (`pstorage metadata lost` lists all):");
             unreadable.iter().for_each(|file| println!("  {}", overview::metadata::describe(file)));
         }
     }
-    Ok(healthy)
+    Ok(healthy && (*is_complete || !a.wait))
 }
 
 /// Returns whether the scrub is complete and has left no corruption.
@@ -98,29 +99,35 @@ fn scrub_path(cluster: &Cluster, path: &str, as_json: bool) -> Result<bool> {
     })?;
     bar.finish_and_clear();
     let (complete, healthy) = (report.is_complete(), report.is_healthy());
-    let missing = report.missing.iter().map(|cs| (cs.id, cs.address.as_deref().unwrap_or("?"), cs.chunks));
     if as_json {
-        let missing: Vec<_> = missing.map(|(cs, address, chunks)| missing_json(cs, address, chunks)).collect();
+        let missing = missing_json(&report.missing);
         let v = json!({ "path": path, "complete": complete, "healthy": healthy, "totals": report.totals, "missing": missing });
         println!("{}", compat::json("scrub", v));
     } else {
         print_path(path, &report.totals);
-        for (cs, address, n) in missing {
-            println!(
-                "  NOT SCRUBBED               {n} chunks on chunk server {cs} at {address}: it did not respond, or its replicas kept changing"
-            );
-        }
+        print_missing(&report.missing, "it did not respond, or its replicas kept changing");
     }
     Ok(complete && healthy)
 }
 
-/// Describes a chunk server whose replicas could not be scrubbed.
-fn missing_json(cs: CsId, address: &str, chunks: u64) -> serde_json::Value {
-    json!({ "cs": cs.0, "address": address, "chunks": chunks })
+/// Describes the chunk servers whose replicas could not be scrubbed.
+fn missing_json(all: &[MissingServer]) -> serde_json::Value {
+    let describe = |cs: &MissingServer| json!({ "cs": cs.id.0, "address": cs.address.as_deref().unwrap_or("?"), "chunks": cs.chunks });
+    all.iter().map(describe).collect()
+}
+
+fn print_missing(all: &[MissingServer], why: &str) {
+    for MissingServer { id, address, chunks } in all {
+        let address = address.as_deref().unwrap_or("?");
+        println!("  NOT SCRUBBED               {chunks} chunks on chunk server {id} at {address}: {why}");
+    }
 }
 
 fn print_path(path: &str, t: &Total) {
     println!("{path}: scrubbed {} files, {} chunks, {} replicas", t.files, t.chunks, t.replicas);
+    if t.dependencies > 0 {
+        println!("  bases and snapshot stores  {}", t.dependencies);
+    }
     print_blocks([t.checked, t.corrupt, t.repaired, t.superseded, t.pending, t.lost]);
     println!("  chunks compared            {} ({} differed)", t.compared, t.differing);
     if t.not_compared > 0 {
@@ -130,12 +137,19 @@ fn print_path(path: &str, t: &Total) {
         );
     }
     println!("  replicas unusable          {}", t.discarded_replicas);
+    if t.unreadable_chunks > 0 {
+        println!("  chunks UNREADABLE          {}: see `pstorage metadata lost`", t.unreadable_chunks);
+    }
+    if t.differing > 0 {
+        println!("Replicas differed. `pstorage get-event` tells whether they are being repaired; then scrub again.");
+    }
 }
 
-fn print(run: u64, finished: bool, i: &ScrubStats) {
-    match (run, finished) {
+fn print(ScrubStatus { run, is_complete, totals: i, missing, .. }: &ScrubStatus) {
+    match (run, is_complete) {
         (0, _) => println!("No manual scrub has been requested. Background scrubbing is running."),
         (n, true) => println!("Scrub {n} is complete."),
+        (n, false) if !missing.is_empty() => println!("Scrub {n} is incomplete, because some chunk servers are down."),
         (n, false) => println!("Scrub {n} is in progress; `pstorage status` shows its progress."),
     }
     println!("Totals since the servers started:");
@@ -160,6 +174,7 @@ mod tests {
 
     #[test]
     fn missing_servers_keep_their_released_json_keys() {
-        assert_eq!(missing_json(CsId(1025), "a", 2), json!({ "cs": 1025, "address": "a", "chunks": 2 }));
+        let server = MissingServer { id: types::CsId(1025), address: Some("a".into()), chunks: 2 };
+        assert_eq!(missing_json(&[server]), json!([{ "cs": 1025, "address": "a", "chunks": 2 }]));
     }
 }

@@ -1,5 +1,7 @@
 //! Encoded data that is corrupt beyond repair, lost, discarded or deleted.
 
+mod scrub;
+
 use crate::snapshots::io;
 use crate::{MIB, cluster};
 use anyhow::{Context, Result, ensure};

@@ -1,18 +1,18 @@
-//! Scrubs every replica and shard of a file or directory tree.
+//! Scrubs every replica and shard of a file or directory tree, and of the files from which those read.
 
-use anyhow::{Context, Result, bail};
-use client::{ClientAnswer, ClientError, ClientOp};
-use connect::leader::Leader;
+use super::sources::{self, Dependencies, Located};
+use anyhow::{Result, bail};
+use client::{ClientAnswer, ClientOp};
 use connect::link::Link;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use transfer::path::{DirReader, attributes};
 use types::{ChunkId, CsId, InodeId, Member, ReplicaId};
-use wire::LeaseKind;
+use wire::file_snapshots::SnapshotId;
 use wire::integrity::{ChunkScrub, ReplicaComparison};
-use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
-use wire::stripes::{shard_id, shard_number};
+use wire::names::FileKind;
+use wire::stripes::shard_number;
 
 /// Maximum number of replicas scrubbed concurrently.
 const MAX_IN_FLIGHT: usize = 64;
@@ -27,7 +27,11 @@ pub struct Total {
     pub files: u64,
     /// Files that were removed during the scrub.
     pub removed_files: u64,
+    /// The bases of clones and the snapshot stores that were scrubbed in addition.
+    pub dependencies: u64,
     pub chunks: u64,
+    /// Chunks and stripes that are lost, or have too few usable replicas or shards.
+    pub unreadable_chunks: u64,
     pub replicas: u64,
     pub checked: u64,
     pub corrupt: u64,
@@ -85,7 +89,8 @@ impl PathReport {
     }
 
     pub fn is_healthy(&self) -> bool {
-        self.totals.lost == 0 && self.totals.pending == 0
+        let Total { lost, pending, unreadable_chunks, differing, .. } = self.totals;
+        lost + pending + unreadable_chunks + differing == 0
     }
 }
 
@@ -95,14 +100,16 @@ struct Chunk {
     bytes: u64,
     /// For a stripe, the ids tell only the number of each shard.
     members: Vec<Member>,
-    is_stripe: bool,
+    data_shards: Option<u8>,
     /// Replicas that have been scrubbed. `unresponsive` holds the servers that did not reply.
     done: BTreeSet<Member>,
     unresponsive: BTreeSet<CsId>,
+    /// Those of `done` that are unclean or corrupt as a whole.
+    unusable: BTreeSet<Member>,
 }
 impl Chunk {
     fn is_member(&self, member: Member, found: ReplicaId) -> bool {
-        match self.is_stripe {
+        match self.data_shards.is_some() {
             true => found.0 > 0 && shard_number(found) == shard_number(member.replica()),
             false => found == member.replica(),
         }
@@ -112,6 +119,11 @@ impl Chunk {
         let left = |m: &&Member| !self.done.contains(m) && !self.unresponsive.contains(&m.cs);
         self.members.iter().filter(left).copied().collect()
     }
+    /// Whether too few members can serve reads, even if those that could not be scrubbed are intact.
+    fn is_unreadable(&self) -> bool {
+        let usable = self.members.iter().filter(|member| !self.unusable.contains(member)).count();
+        usable < self.data_shards.unwrap_or(1).into()
+    }
     /// Returns the servers whose replicas could not be scrubbed.
     fn missing(&self) -> impl Iterator<Item = CsId> {
         self.members.iter().filter(|m| !self.done.contains(m)).map(|m| m.cs)
@@ -120,7 +132,7 @@ impl Chunk {
 
 struct Inspection<'a> {
     link: &'a mut Link,
-    leader: Leader,
+    dependencies: Dependencies,
     on_progress: &'a mut dyn FnMut(&PathProgress),
     bytes_done: u64,
     bytes_found: u64,
@@ -134,7 +146,7 @@ struct Inspection<'a> {
 pub(super) fn inspect(link: &mut Link, path: &str, on_progress: &mut dyn FnMut(&PathProgress)) -> Result<PathReport> {
     let top = attributes(link, path)?;
     let mut i = Inspection {
-        leader: Leader::of(link)?,
+        dependencies: Dependencies::default(),
         link,
         on_progress,
         bytes_done: 0,
@@ -145,9 +157,10 @@ pub(super) fn inspect(link: &mut Link, path: &str, on_progress: &mut dyn FnMut(&
     };
     if top.kind == FileKind::Dir {
         i.scrub_tree(top.ino)?;
-    } else {
+    } else if top.kind == FileKind::File {
         i.scrub_files(vec![top.ino])?;
     }
+    i.scrub_dependencies()?;
     i.report()
 }
 
@@ -173,15 +186,28 @@ impl Inspection<'_> {
         self.scrub_files(files)
     }
 
-    /// Scrubs all chunks of these files, including members that join during the scrub.
     fn scrub_files(&mut self, files: Vec<InodeId>) -> Result<()> {
         self.total.files += files.len() as u64;
-        let mut known: BTreeMap<ChunkId, Chunk> = BTreeMap::new();
-        let mut open = files;
+        self.dependencies.add_files(self.link, &files)?;
+        self.total.removed_files += self.scrub_sources(files.into_iter().map(SnapshotId::current).collect())?;
+        Ok(())
+    }
+
+    /// Scrubs the bases and snapshot stores from which the scrubbed files read.
+    fn scrub_dependencies(&mut self) -> Result<()> {
+        let sources = std::mem::take(&mut self.dependencies).into_sources();
+        self.total.dependencies = sources.len() as u64;
+        sources.chunks(FILES_PER_BATCH).try_for_each(|batch| self.scrub_sources(batch.to_vec()).map(drop))
+    }
+
+    /// Scrubs all chunks of these sources, including members that join during the scrub. Returns the number of sources that
+    /// had been removed.
+    fn scrub_sources(&mut self, mut open: Vec<SnapshotId>) -> Result<u64> {
+        let (mut known, mut removed) = (BTreeMap::<ChunkId, Chunk>::new(), 0);
         for round in 0..MAX_ROUNDS {
             let gone = self.locate(&mut open, &mut known)?;
             if round == 0 {
-                self.total.removed_files += gone;
+                removed = gone;
                 self.total.chunks += known.len() as u64;
             }
             let left: Vec<(ChunkId, Member)> =
@@ -194,51 +220,28 @@ impl Inspection<'_> {
         for cs in known.values().flat_map(Chunk::missing) {
             *self.missing.entry(cs).or_default() += 1;
         }
-        Ok(())
+        self.total.unreadable_chunks += known.values().filter(|chunk| chunk.is_unreadable()).count() as u64;
+        Ok(removed)
     }
-    /// Fetches the chunks and views of `files`, and drops files that were removed or have no chunks. Returns the number
-    /// of removed files.
-    fn locate(&mut self, files: &mut Vec<InodeId>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<u64> {
-        let ask =
-            |link: &mut Link, ino| link.submit(ClientOp::Meta { op: MetaOp::Info { ino }, want: LeaseKind::None });
-        let encodings = self.leader.file_encodings(files, None)?;
-        let may_have_stripes = encodings.iter().filter(|file| file.encoded > 0 || file.layout.encoding().is_some());
-        let may_have_stripes = BTreeSet::from_iter(may_have_stripes.map(|file| file.ino));
-        let requests: Vec<(InodeId, u64)> = files.drain(..).map(|ino| (ino, ask(self.link, ino))).collect();
-        let (mut gone, mut found) = (0, BTreeSet::new());
-        for (ino, t) in requests {
-            match self.link.wait(t)? {
-                Ok(ClientAnswer::Meta(MetaOutcome::Info { attr, layout, chunks, .. })) => {
-                    let stripes = if may_have_stripes.contains(&ino) { self.leader.stripes(ino)? } else { Vec::new() };
-                    if !chunks.is_empty() || !stripes.is_empty() {
-                        files.push(ino);
-                    }
-                    let size = layout.chunk_bytes();
-                    let bytes = |index: u32| attr.size.saturating_sub(u64::from(index) * size).min(size);
-                    for (index, chunk, view) in chunks {
-                        self.update_view(known.entry(chunk).or_default(), view.members, bytes(index));
-                        found.insert(chunk);
-                    }
-                    for stripe in stripes {
-                        let shards = stripe.servers.iter().enumerate().filter(|(_, cs)| cs.is_some());
-                        let shards = shards.map(|(number, cs)| Member::new(*cs, shard_id(0, number))).collect();
-                        let chunk = known.entry(stripe.stripe).or_insert(Chunk { is_stripe: true, ..Chunk::default() });
-                        self.update_view(chunk, shards, bytes(stripe.index) / u64::from(stripe.geometry.scheme.data));
-                        found.insert(stripe.stripe);
-                    }
-                }
-                Err(ClientError::Meta(MetaError::NotFound)) => gone += 1,
-                Ok(o) => bail!("unexpected reply from the cluster for inode {ino}: {o:?}"),
-                Err(e) => return Err(e).with_context(|| format!("failed to query inode {ino}")),
+
+    /// Fetches the chunks and views of `sources`, and drops those that were removed or have no chunks. Returns the number of
+    /// removed ones.
+    fn locate(&mut self, sources: &mut Vec<SnapshotId>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<u64> {
+        let (all, mut gone, mut found) = (sources::locate(self.link, sources)?, 0, BTreeSet::new());
+        for (source, located) in std::mem::take(sources).into_iter().zip(all) {
+            gone += u64::from(located.is_none());
+            let located = located.unwrap_or_default();
+            sources.extend((!located.is_empty()).then_some(source));
+            for Located { id, members, data_shards, bytes } in located {
+                let chunk = known.entry(id).or_default();
+                (chunk.members, chunk.data_shards, chunk.bytes) = (members, data_shards, bytes);
+                self.bytes_found += chunk.remaining().len() as u64 * bytes;
+                found.insert(id);
             }
         }
-        // Chunks that have since been truncated or removed have no members left to scrub.
-        known.iter_mut().filter(|k| !found.contains(k.0)).for_each(|k| k.1.members.clear());
+        // The others have since been truncated, removed or converted.
+        known.retain(|id, _| found.contains(id));
         Ok(gone)
-    }
-    fn update_view(&mut self, chunk: &mut Chunk, members: Vec<Member>, bytes: u64) {
-        (chunk.members, chunk.bytes) = (members, bytes);
-        self.bytes_found += chunk.remaining().len() as u64 * bytes;
     }
 
     /// Scrubs these replicas with bounded concurrency.
@@ -261,6 +264,8 @@ impl Inspection<'_> {
                 let ClientAnswer::Inspected { look, silent } = a? else { bail!("unexpected reply to a scrub request") };
                 let Some(chunk) = known.get_mut(&id) else { continue };
                 self.bytes_done += chunk.bytes;
+                // A scrub that has stalled has not read everything, unless it only waits for repairs.
+                let silent = silent || !look.ended && look.pending == 0;
                 if silent {
                     chunk.unresponsive.insert(m.cs);
                 }
@@ -272,6 +277,7 @@ impl Inspection<'_> {
                 // matters.
                 if !silent && is_member {
                     chunk.done.insert(m);
+                    chunk.unusable.extend(look.given_up.then_some(m));
                 }
             }
         }
@@ -293,6 +299,18 @@ impl Inspection<'_> {
 mod tests {
     use super::*;
     use types::ReplicaId;
+
+    #[test]
+    fn a_chunk_needs_one_usable_replica_and_a_stripe_its_number_of_data_shards() {
+        let members = Vec::from([1, 2, 3].map(|n| Member::new(CsId(n), ReplicaId(n))));
+        let is_unreadable = |data_shards, unusable: usize| {
+            let unusable = members[..unusable].iter().copied().collect();
+            Chunk { members: members.clone(), data_shards, unusable, ..Chunk::default() }.is_unreadable()
+        };
+        assert_eq!([is_unreadable(None, 2), is_unreadable(None, 3)], [false, true]);
+        assert_eq!([is_unreadable(Some(2), 1), is_unreadable(Some(2), 2)], [false, true]);
+        assert!(Chunk::default().is_unreadable(), "a lost chunk has no members");
+    }
 
     #[test]
     fn new_replicas_are_scrubbed_and_removed_ones_are_not_reported_missing() {

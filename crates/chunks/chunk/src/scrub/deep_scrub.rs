@@ -13,6 +13,8 @@ const MANUAL_UNITS_PER_READ: u32 = 16;
 const SAVE_POSITION_INTERVAL: Nanos = Nanos::from_secs(600);
 /// Delay before retrying a structure check that overlapped a checkpoint.
 const STRUCTURE_RETRY_DELAY: Nanos = Nanos::from_millis(50);
+/// A manual scrub ends although repairs are open if none has ended for this long. They may be waiting for a server that is down.
+const REPAIR_STALL_TIMEOUT: Nanos = Nanos::from_secs(30);
 
 impl Scrubber {
     /// Starts the next scrub read if one is due.
@@ -39,16 +41,17 @@ impl Scrubber {
             Stage::Structures(what) => self.check_structures(cx, what),
             Stage::Idle => {
                 self.stage = Stage::Structures(Structure::Super);
-                self.pass_bytes = 0;
+                (self.pass_bytes, self.pass_started_at) = (0, Some(cx.now));
             }
             Stage::Data => self.check_next_units(cx),
         }
     }
-    /// Starts a newly requested manual scrub from the beginning, abandoning any scrub in progress.
+    /// Starts a newly requested manual scrub from the beginning, abandoning any scrub in progress. One that a restart has
+    /// interrupted starts again too, because what it had found was only in memory.
     fn begin_manual_scrub(&mut self, cx: &mut Context) {
         let mark = cx.store().scrub_progress();
-        if self.requested_run > mark.run && mark.requested != self.requested_run {
-            let requested = self.requested_run;
+        let requested = self.requested_run.max(mark.requested);
+        if requested > mark.run && (mark.requested != requested || self.pass_started_at.is_none()) {
             cx.storage.store_mut().set_scrub_progress(ScrubProgress {
                 chunk: ChunkId::NONE,
                 unit: 0,
@@ -56,7 +59,7 @@ impl Scrubber {
                 ..mark
             });
             self.counts.asked = requested;
-            self.pass_bytes = 0;
+            (self.pass_bytes, self.pass_started_at, self.awaited_repairs) = (0, Some(cx.now), None);
             self.stage = Stage::Structures(Structure::Super);
             self.clock.make_due(cx.now);
         }
@@ -95,7 +98,7 @@ impl Scrubber {
         let Some(s) = cx.store().next_stored(mark.chunk, mark.unit, most) else { return self.finish_pass(cx) };
         self.check_units(cx, s.chunk, s.unit, s.units, false, false);
         if s.chunk != mark.chunk && super::is_shard(cx, s.chunk) {
-            self.shards.visited.push(s.chunk);
+            self.shards.unchecked.insert(s.chunk);
         }
         if Area::of(s.unit * BLOCKS_PER_UNIT) == Area::VersionIndex {
             self.queue_version_repair(s.chunk, std::iter::empty());
@@ -162,6 +165,8 @@ impl Scrubber {
         let mark = ScrubProgress { chunk: ChunkId::NONE, unit: 0, passes: mark.passes + 1, ..mark };
         cx.storage.store_mut().set_scrub_progress(mark);
         self.counts.passes = mark.passes;
+        // What is still corrupt has been found again, and has either failed since or is being repaired.
+        self.failed_version_repairs.retain(|_, failure| self.pass_started_at.is_none_or(|start| failure.at >= start));
         // The checkpoint also retires old journal records. The scrub does not check journal blocks that have since been
         // overwritten, yet a restart would replay them. A restart itself leaves no such records.
         if mark.requested != 0 || cx.now.since(self.position_saved_at) >= self.pace.pass_interval {
@@ -175,13 +180,26 @@ impl Scrubber {
             self.light.start_full_pass(cx.now);
         }
     }
-    /// Ends a manual scrub once every corrupt block that it found is repaired or declared unrecoverable.
+    /// Ends a manual scrub once every corrupt block that it found is repaired or declared unrecoverable, or once the repairs
+    /// have stalled. The report then counts those as pending.
     fn finish_manual_scrub(&mut self, cx: &mut Context) {
-        if !self.suspects.is_empty()
-            || !self.version_repairs.is_empty()
-            || self.repairs.values().any(|m| m.is_pending())
-        {
+        let is_searching = self.version_repairs.values().any(|repair| repair.known_blocks() == 0);
+        if !self.suspects.is_empty() || !self.shards.suspects.is_empty() {
             return;
+        }
+        let open = self.count_open_repairs(cx) + self.shards.unchecked.len() as u64 + u64::from(is_searching);
+        let (fewest, since) = self.awaited_repairs.filter(|(fewest, _)| *fewest <= open).unwrap_or((open, cx.now));
+        self.awaited_repairs = Some((fewest, since));
+        if open > 0 && cx.now.since(since) < REPAIR_STALL_TIMEOUT {
+            return;
+        }
+        // What could not be examined counts as awaiting repair.
+        if !self.shards.unchecked.is_empty() {
+            return self.shards.suspects.extend(std::mem::take(&mut self.shards.unchecked));
+        }
+        for (chunk, _) in self.version_repairs.iter().filter(|(_, repair)| repair.known_blocks() == 0) {
+            let failure = self.failed_version_repairs.entry(*chunk).or_default();
+            (failure.pending, failure.at) = (failure.pending.max(1), cx.now);
         }
         let mark = cx.store().scrub_progress();
         cx.storage.store_mut().set_scrub_progress(ScrubProgress { run: mark.requested, requested: 0, ..mark });

@@ -1,10 +1,11 @@
 //! On-demand scrubs of single chunks. The replica is read in full, repaired and compared with the other members. An
 //! inspection lasts as long as the client that requested it polls for progress.
 
-use super::{Scrubber, replica_position};
+use super::Scrubber;
 use crate::replicas::Context;
+use chunk_store::Area;
 use std::collections::BTreeMap;
-use types::{BLOCK, ChunkId, MdsId, Nanos, NodeId, ReplicaId};
+use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, MdsId, Nanos, NodeId, ReplicaId};
 use wire::Msg;
 use wire::integrity::{ChunkScrub, IntegrityMsg, ReplicaComparison};
 
@@ -17,8 +18,8 @@ const UNITS_PER_READ: u32 = 16;
 /// Number of comparison attempts before the result is `NotNow`.
 const COMPARE_MAX: u32 = 4;
 const COMPARE_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
-/// How long an inspection waits for the repair of a shard, which is up to the leader.
-const SHARD_REPAIR_TIMEOUT: Nanos = Nanos::from_secs(10);
+/// How long an inspection that has read a shard waits for its repair, which is up to the leader.
+const SHARD_REPAIR_TIMEOUT: Nanos = Nanos::from_secs(20);
 
 /// One inspection in progress.
 #[derive(Debug)]
@@ -30,8 +31,9 @@ struct Inspection {
     checked: u64,
     /// Corrupt blocks and their expected checksums.
     bad: BTreeMap<u32, u32>,
-    /// Until when it waits, if the corrupt blocks are those of a shard that has not been repaired yet.
-    shard_repair_due: Option<Nanos>,
+    started_at: Nanos,
+    /// Until when it waits for the repair of a shard. It is set once all units have been read.
+    shard_repair_due: Nanos,
     is_shard: bool,
     compared: ReplicaComparison,
     tries: u32,
@@ -53,9 +55,6 @@ pub(super) struct Inspections {
 impl Inspections {
     pub fn has_bad_blocks(&self, chunk: ChunkId) -> bool {
         self.all.values().any(|inspection| inspection.chunk == chunk && !inspection.bad.is_empty())
-    }
-    pub fn on_shard_repaired(&mut self, stripe: ChunkId) {
-        self.all.values_mut().filter(|l| l.chunk == stripe).for_each(|l| l.shard_repair_due = None);
     }
     pub fn deadline(&self) -> Nanos {
         let one = |l: &Inspection| match (l.unit, l.compared) {
@@ -86,7 +85,8 @@ impl Scrubber {
                     unit: Some(0),
                     checked: 0,
                     bad: BTreeMap::new(),
-                    shard_repair_due: None,
+                    started_at: cx.now,
+                    shard_repair_due: Nanos::NEVER,
                     is_shard,
                     // No other server has the same content as a shard.
                     compared: if is_shard { ReplicaComparison::Elsewhere } else { ReplicaComparison::Open },
@@ -96,6 +96,7 @@ impl Scrubber {
                     polled_at: cx.now,
                 };
                 all.insert(key, new);
+                self.shards.unchecked.extend(is_shard.then_some(chunk));
                 self.inspection_progress(cx, key)
             }
         };
@@ -106,7 +107,9 @@ impl Scrubber {
         let Some(l) = self.inspections.all.get(&key) else {
             return ChunkScrub { life: incarnation, ..ChunkScrub::default() };
         };
-        let usable = replica_position(cx, l.chunk).is_some_and(|s| s.replica == l.replica);
+        // An idle replica keeps the flag of a finished join, and serves reads with it.
+        let usable =
+            cx.store().replica(l.chunk).is_some_and(|c| c.replica == l.replica && !c.unclean && !c.is_incomplete());
         let repairs = self.repairs.get(&l.chunk).filter(|_| usable);
         let mut progress = ChunkScrub {
             life: incarnation,
@@ -117,9 +120,9 @@ impl Scrubber {
             compared: l.compared,
             ..ChunkScrub::default()
         };
-        for (block, crc) in &l.bad {
-            let open =
-                repairs.is_some_and(|m| m.blocks.get(block) == Some(crc)) || usable && l.shard_repair_due.is_some();
+        let is_repaired_by_block = |block: u32| !usable || !l.is_shard && Area::of(block) == Area::Current;
+        for (block, crc) in l.bad.iter().filter(|(block, _)| is_repaired_by_block(**block)) {
+            let open = repairs.is_some_and(|m| m.blocks.get(block) == Some(crc));
             let stored = usable && cx.store().stored_crc(l.chunk, *block) == Some(*crc);
             *match (open, stored) {
                 (true, _) if repairs.is_some_and(|m| m.lost.contains(block)) => &mut progress.lost,
@@ -128,10 +131,30 @@ impl Scrubber {
                 (false, false) => &mut progress.overtaken,
             } += 1;
         }
+        let others = l.bad.keys().filter(|block| !is_repaired_by_block(**block)).count() as u64;
+        let is_open = usable && self.add_joint_repair(l, others, &mut progress);
         let known = l.compared != ReplicaComparison::Open || !usable;
-        let is_overdue = l.shard_repair_due.is_some_and(|due| cx.now >= due);
-        progress.ended = l.unit.is_none() && (progress.pending == 0 || is_overdue) && known;
+        let is_overdue = l.is_shard && cx.now >= l.shard_repair_due;
+        progress.ended = l.unit.is_none() && (progress.pending == 0 && !is_open || is_overdue) && known;
         progress
+    }
+
+    /// Adds the state of the `found` corrupt blocks of a shard or of a replica's versions, which are repaired together. These
+    /// can also lack blocks that no read finds. Returns whether that repair, or the search for such blocks, is still running.
+    fn add_joint_repair(&self, l: &Inspection, found: u64, progress: &mut ChunkScrub) -> bool {
+        let (is_open, lost, pending) = if l.is_shard {
+            let is_open = self.shards.is_undecided(l.chunk);
+            if is_open { (true, 0, found.max(1)) } else { (false, self.shards.lost_in(l.chunk), 0) }
+        } else if let Some(repair) = self.version_repairs.get(&l.chunk) {
+            (true, 0, found.max(repair.known_blocks()))
+        } else {
+            let failure = self.failed_version_repairs.get(&l.chunk).filter(|failure| failure.at >= l.started_at);
+            failure.map_or((false, 0, 0), |failure| (false, failure.lost, failure.pending))
+        };
+        progress.found += (lost + pending).saturating_sub(found);
+        progress.mended += found.saturating_sub(lost + pending);
+        (progress.lost, progress.pending) = (progress.lost + lost, progress.pending + pending);
+        is_open
     }
 
     /// Starts the next inspection read if one is due, and returns whether it did. No other scrub read may be in flight.
@@ -147,10 +170,17 @@ impl Scrubber {
                     l.unit = Some(s.unit + s.units);
                     self.inspections.reading = Some(*key);
                     self.check_units(cx, s.chunk, s.unit, s.units, false, false);
+                    if Area::of(s.unit * BLOCKS_PER_UNIT) == Area::VersionIndex {
+                        self.queue_version_repair(s.chunk, std::iter::empty());
+                    }
                     return true;
                 }
                 // Units that failed the check have already been rechecked block by block when this runs.
-                None => (l.unit, l.compare_at) = (None, cx.now),
+                None => {
+                    (l.unit, l.compare_at, l.shard_repair_due) = (None, cx.now, cx.now + SHARD_REPAIR_TIMEOUT);
+                    self.failed_version_repairs
+                        .retain(|chunk, failure| *chunk != l.chunk || failure.at >= l.started_at);
+                }
             }
         }
         false
@@ -172,9 +202,6 @@ impl Scrubber {
         }
         for l in inspections.all.values_mut().filter(|l| l.chunk == chunk) {
             l.bad.extend(bad.iter().map(|b| (b.block, b.crc)));
-            if l.is_shard && !bad.is_empty() {
-                l.shard_repair_due.get_or_insert(now + SHARD_REPAIR_TIMEOUT);
-            }
         }
     }
 

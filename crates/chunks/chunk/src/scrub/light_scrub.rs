@@ -34,6 +34,7 @@ pub(super) struct LightScrub {
     /// Chunks whose members have been requested from the leader, with the deadline for the reply.
     locating: BTreeMap<ChunkId, Nanos>,
     comparisons: BTreeMap<ChunkId, Comparison>,
+    /// The chunks whose replicas differ without a majority, with the position of the local one at that time.
     reported: BTreeMap<ChunkId, ReplicaPosition>,
     uneven: BTreeMap<ChunkId, Uneven>,
 }
@@ -74,6 +75,14 @@ impl LightScrub {
     /// Whether no manual pass is running and no comparison is pending.
     pub fn is_idle(&self) -> bool {
         !self.manual && self.locating.is_empty() && self.comparisons.is_empty() && self.uneven.is_empty()
+    }
+    /// Returns the number of chunks whose replicas differ without a majority, and have not been written since.
+    pub fn count_differing(&mut self, cx: &Context) -> u64 {
+        self.reported.retain(|chunk, at| {
+            let stored = cx.store().replica(*chunk);
+            stored.is_some_and(|c| (c.replica, c.written, c.last) == (at.replica, at.written, at.last))
+        });
+        self.reported.len() as u64
     }
     pub fn deadline(&self) -> Nanos {
         let open = self.comparisons.values().map(|a| a.until).chain(self.locating.values().copied()).min();
@@ -182,6 +191,7 @@ impl Scrubber {
         let own = members.iter().any(|m| m.cs == me && Some(m.replica()) == replica);
         let first = members.iter().map(|m| m.cs).min() == Some(me);
         if !own || !first || members.len() < 2 {
+            self.light.reported.remove(&chunk);
             return self.record_inspection_comparison(cx.now, chunk, ReplicaComparison::Elsewhere);
         }
         let id = self.allocate_id();
@@ -231,7 +241,8 @@ impl Scrubber {
             self.counts.compared += 1;
         }
         match verdict {
-            Verdict::Later | Verdict::Uneven | Verdict::Same => {}
+            Verdict::Later | Verdict::Uneven => {}
+            Verdict::Same => _ = self.light.reported.remove(&chunk),
             Verdict::Outvoted(odd) => {
                 self.counts.differing += 1;
                 for h in odd {

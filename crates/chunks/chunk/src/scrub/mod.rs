@@ -73,11 +73,16 @@ pub(crate) struct Scrubber {
     /// Number of the newest manual scrub, as reported by the leader.
     requested_run: u64,
     pass_bytes: u64,
+    /// When this incarnation began the current pass, unless it has only continued it.
+    pass_started_at: Option<Nanos>,
+    /// While a manual scrub waits for repairs: the fewest that were open so far, and since when.
+    awaited_repairs: Option<(u64, Nanos)>,
     /// When the scrub position was last made durable.
     position_saved_at: Nanos,
     repairs: Repairs,
     repairs_due: Nanos,
     version_repairs: BTreeMap<ChunkId, version_repair::VersionRepair>,
+    failed_version_repairs: BTreeMap<ChunkId, version_repair::Failure>,
     next_id: u64,
     repair_replies: BTreeMap<u64, PendingRepairReply>,
     /// The chunk of each [`ScrubTask::LoadMap`].
@@ -103,10 +108,13 @@ impl Scrubber {
             shards: ShardFindings::default(),
             requested_run: 0,
             pass_bytes: 0,
+            pass_started_at: None,
+            awaited_repairs: None,
             position_saved_at: now,
             repairs: Repairs::new(),
             repairs_due: Nanos::NEVER,
             version_repairs: BTreeMap::new(),
+            failed_version_repairs: BTreeMap::new(),
             next_id: 0,
             repair_replies: BTreeMap::new(),
             map_loads: Vec::new(),
@@ -213,7 +221,7 @@ impl Scrubber {
                 }
             }
             (IntegrityMsg::SuspectedCorruption { chunk, .. }, _) if is_shard(cx, chunk) => {
-                self.shards.suspects.push(chunk)
+                self.shards.suspect(cx, chunk)
             }
             (IntegrityMsg::SuspectedCorruption { chunk, offset, length }, _) if is_valid_range(offset, length) => {
                 for unit in offset / UNIT..(offset + length).div_ceil(UNIT) {
@@ -303,6 +311,21 @@ impl Scrubber {
         }
     }
 
+    /// Returns the number of blocks that no server has intact.
+    fn count_lost(&mut self, cx: &Context) -> u64 {
+        self.failed_version_repairs.retain(|chunk, _| cx.store().replica(*chunk).is_some_and(|c| !c.unclean));
+        let versions: u64 = self.failed_version_repairs.values().map(|failure| failure.lost).sum();
+        let current: u64 = self.repairs.values().map(|m| m.lost.len() as u64).sum();
+        current + versions + self.shards.count_lost(cx)
+    }
+
+    /// Returns the number of blocks for which it is not known yet whether they can be repaired. A shard counts as one.
+    fn count_open_repairs(&mut self, cx: &Context) -> u64 {
+        let versions: u64 = self.version_repairs.values().map(version_repair::VersionRepair::known_blocks).sum();
+        let current: u64 = self.repairs.values().map(repair_state::Repair::count_pending).sum();
+        current + versions + self.shards.count_undecided(cx)
+    }
+
     /// Sends the integrity counters and pending events to the leader.
     fn report_integrity(&mut self, cx: &mut Context, leader: Option<MdsId>) {
         self.events.flush(cx.now, cx.cfg.cs);
@@ -315,11 +338,11 @@ impl Scrubber {
         };
         let events = self.events.pending();
         self.report_at = cx.now + if events.is_empty() { REPORT_INTERVAL } else { EVENT_REPORT_INTERVAL };
-        let repairs = &self.repairs;
-        let lost: u64 = repairs.values().map(|m| m.lost.len() as u64).sum();
-        let all: u64 = repairs.values().map(|m| m.blocks.len() as u64).sum();
+        let (lost, failed) = (self.count_lost(cx), self.failed_version_repairs.values().map(|failure| failure.pending));
+        let unresolved = failed.sum::<u64>() + self.light.count_differing(cx);
+        let pending = self.count_open_repairs(cx) + unresolved;
         let c = &mut self.counts;
-        (c.lost, c.pending) = (lost + self.shards.count_lost(cx), all - lost);
+        (c.lost, c.pending) = (lost, pending);
         c.done = (self.pass_bytes.saturating_mul(1000)
             / cx.store().usage().allocated_blocks.max(1)
             / u64::from(types::BLOCK))

@@ -25,7 +25,7 @@ impl Scrubber {
     /// Queues corrupt blocks of one unit of `chunk` for repair.
     pub(super) fn queue_repair(&mut self, cx: &mut Context, chunk: ChunkId, bad: &[BadBlock]) {
         if super::is_shard(cx, chunk) {
-            return self.shards.suspects.push(chunk);
+            return self.shards.suspect(cx, chunk);
         } else if cx.store().replica(chunk).is_none_or(|c| c.unclean) {
             return; // An unclean replica is not served and will be replaced anyway.
         } else if bad.iter().any(|b| Area::of(b.block) != Area::Current) {

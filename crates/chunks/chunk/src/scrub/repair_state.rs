@@ -105,9 +105,9 @@ impl Repair {
         }
         new
     }
-    /// Whether any block is neither repaired nor declared unrecoverable.
-    pub fn is_pending(&self) -> bool {
-        self.blocks.keys().any(|b| !self.lost.contains(b))
+    /// Returns the number of blocks that are neither repaired nor declared unrecoverable.
+    pub fn count_pending(&self) -> u64 {
+        (self.blocks.len() - self.lost.len()) as u64
     }
 
     /// Returns what to do at `now`. If that is a request, it gets the id `id`.
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!((cs, asked.len()), (CsId(3), 5));
         m.blocks.clear();
         m.on_reply(CsId(3), stands(1), stands(1), &[]);
-        assert!(!m.is_pending());
+        assert_eq!(m.count_pending(), 0);
     }
 
     #[test]

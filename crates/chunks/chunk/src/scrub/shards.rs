@@ -4,7 +4,7 @@ use super::Scrubber;
 use crate::replicas::Context;
 use crate::stripes::Rebuilt;
 use replica::state::ReplicaState;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::ChunkId;
 use wire::events::Kind;
 
@@ -12,8 +12,10 @@ use wire::events::Kind;
 pub(super) struct ShardFindings {
     /// These may be corrupt.
     pub suspects: Vec<ChunkId>,
-    /// The scrub has begun to read these. Only their manifests tell whether blocks are missing.
-    pub visited: Vec<ChunkId>,
+    /// A scrub has begun to read these, and their manifests have yet to tell whether blocks are missing.
+    pub unchecked: BTreeSet<ChunkId>,
+    /// The suspects that the leader has not had rebuilt yet. Until then it is unknown whether their blocks can be decoded.
+    undecided: BTreeSet<ChunkId>,
     /// The number of blocks in each that cannot be decoded.
     lost: BTreeMap<ChunkId, u32>,
 }
@@ -23,19 +25,43 @@ impl ShardFindings {
         self.lost.retain(|stripe, _| is_shard(cx, *stripe));
         self.lost.values().copied().map(u64::from).sum()
     }
+
+    /// Returns the number of shards that await a repair. Each has at least one suspect block.
+    pub fn count_undecided(&mut self, cx: &Context) -> u64 {
+        self.undecided.retain(|stripe| is_complete_shard(cx, *stripe));
+        self.undecided.len() as u64
+    }
+
+    /// A shard that is being built is verified before it counts.
+    pub fn suspect(&mut self, cx: &Context, stripe: ChunkId) {
+        self.suspects.extend(is_complete_shard(cx, stripe).then_some(stripe));
+    }
+
+    pub fn is_undecided(&self, stripe: ChunkId) -> bool {
+        self.undecided.contains(&stripe) || self.suspects.contains(&stripe) || self.unchecked.contains(&stripe)
+    }
+
+    pub fn lost_in(&self, stripe: ChunkId) -> u64 {
+        self.lost.get(&stripe).copied().map_or(0, u64::from)
+    }
 }
 
 pub(super) fn is_shard(cx: &Context, chunk: ChunkId) -> bool {
     cx.store().replica(chunk).is_some_and(ReplicaState::is_shard)
 }
 
+fn is_complete_shard(cx: &Context, chunk: ChunkId) -> bool {
+    cx.store().replica(chunk).is_some_and(|stored| stored.is_shard() && !stored.is_incomplete())
+}
+
 impl Scrubber {
     pub fn take_suspect_shards(&mut self) -> Vec<ChunkId> {
+        self.shards.undecided.extend(&self.shards.suspects);
         std::mem::take(&mut self.shards.suspects)
     }
 
     pub fn take_visited_shards(&mut self) -> Vec<ChunkId> {
-        std::mem::take(&mut self.shards.visited)
+        std::mem::take(&mut self.shards.unchecked).into_iter().collect()
     }
 
     pub fn on_shard_rebuilt(&mut self, cx: &mut Context, &Rebuilt { stripe, repaired, lost }: &Rebuilt) {
@@ -45,9 +71,7 @@ impl Scrubber {
             self.events.record_repair(cx.now, stripe, 0, repaired.into());
             cx.log(format!("repaired {repaired} corrupt blocks in the shard of stripe {stripe}"));
         }
-        if repaired > 0 && lost == 0 {
-            self.inspections.on_shard_repaired(stripe);
-        }
+        self.shards.undecided.remove(&stripe);
         let known = if lost > 0 { self.shards.lost.insert(stripe, lost) } else { self.shards.lost.remove(&stripe) };
         let newly_lost = lost.saturating_sub(known.unwrap_or(0));
         if newly_lost > 0 {

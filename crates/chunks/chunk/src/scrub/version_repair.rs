@@ -28,6 +28,23 @@ pub(super) struct VersionRepair {
     pub due: Nanos,
 }
 
+impl VersionRepair {
+    /// Returns the number of blocks that are known to be corrupt. It is 0 for the routine search for lost versions.
+    pub fn known_blocks(&self) -> u64 {
+        (self.blocks.len() as u64).max((self.has_corrupt_index || self.request.is_some()).into())
+    }
+}
+
+/// What the repairs of a replica's versions have left corrupt. It counts until a later scrub of the replica finds nothing.
+#[derive(Debug, Default)]
+pub(super) struct Failure {
+    /// The blocks that no other replica has.
+    pub lost: u64,
+    /// The blocks that the store could not replace.
+    pub pending: u64,
+    pub at: Nanos,
+}
+
 impl Scrubber {
     /// Repairs these blocks of a replica's version area, and any versions that it has recorded as lost.
     pub(super) fn queue_version_repair(&mut self, chunk: ChunkId, blocks: impl Iterator<Item = u32>) {
@@ -73,7 +90,11 @@ impl Scrubber {
                 Ok(Some(pause)) => repair.due = cx.now + pause,
                 Err(StoreError::CorruptVersions(_)) => (repair.has_corrupt_index, repair.reply) = (true, None),
                 // The next scrub finds the corruption again.
-                Err(_) => continue,
+                Err(_) => {
+                    let failure = self.failed_version_repairs.entry(chunk).or_default();
+                    (failure.pending, failure.at) = (failure.pending.max(repair.known_blocks()).max(1), cx.now);
+                    continue;
+                }
             }
             self.version_repairs.insert(chunk, repair);
         }
@@ -144,6 +165,8 @@ impl Scrubber {
                 );
                 cx.log(text.clone());
                 self.events.push(Kind::Lost, cx.cfg.cs, text);
+                let failure = self.failed_version_repairs.entry(chunk).or_default();
+                (failure.lost, failure.at) = (failure.lost.max(wanted.len() as u64), cx.now);
                 return Ok(None);
             }
         }

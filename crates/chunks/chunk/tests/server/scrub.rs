@@ -202,6 +202,7 @@ fn two_differing_replicas_are_reported_and_neither_is_abandoned() {
     let reported = w.events.iter().filter(|n| n.contains("no majority agrees")).count();
     assert_eq!((reported, w.reports[&CsId(1)].differing), (1, 2), "{:?}", w.events);
     assert!(!w.replica(1).unclean && !w.replica(2).unclean);
+    assert_eq!(w.reports[&CsId(1)].pending, 1, "the scrub must not look successful");
 }
 
 #[test]
@@ -211,6 +212,38 @@ fn a_tail_does_not_count_as_a_difference() {
     scrub(&mut w);
     let r = w.reports[&CsId(1)];
     assert_eq!((r.compared, r.differing), (0, 0), "{r:?}");
+}
+
+#[test]
+fn a_scrub_whose_repairs_have_stalled_ends_with_pending_blocks() {
+    let mut w = filled(20);
+    w.partitioned = vec![CsId(2), CsId(3)];
+    flip(&mut w, 1, 9);
+    w.scrub_run += 1;
+    w.run(ms(45_000));
+    let r = w.reports[&CsId(1)];
+    assert_eq!((r.pending, r.lost, r.run), (1, 0, w.scrub_run), "{r:?}");
+}
+
+#[test]
+fn a_restart_does_not_hide_what_a_running_scrub_has_found() {
+    let mut w = filled(8);
+    // The rest of the scrub takes long enough to be interrupted.
+    for (seq, cs) in (9..200).flat_map(|seq| [(seq, 1), (seq, 2), (seq, 3)]) {
+        w.deliver(HOLDER, cs, Msg::Write(write(req(cs, 1, seq - 1), seq, seq as u32 * 32, 1, 100)));
+    }
+    (1..=3).for_each(|cs| w.restart_cleanly(cs));
+    (1..=3).for_each(|cs| flip(&mut w, cs, 2));
+    w.scrub_run += 1;
+    let has_begun = |w: &World| w.procs[&CsId(1)].log.iter().any(|line| line.contains("checksum mismatch"));
+    while !has_begun(&w) {
+        w.run(ms(1));
+    }
+    w.restart_cleanly(1);
+    while w.reports[&CsId(1)].run < w.scrub_run {
+        w.run(ms(100));
+    }
+    assert_eq!(w.reports[&CsId(1)].lost, 1);
 }
 
 #[test]
@@ -264,7 +297,7 @@ fn a_failed_flush_stops_one_server_with_its_cause_and_the_others_continue() {
 }
 
 /// Polls an inspection of [`CHUNK`] on server `cs` until it ends.
-fn inspect(w: &mut World, cs: u32, id: u64) -> integrity::ChunkScrub {
+pub fn inspect(w: &mut World, cs: u32, id: u64) -> integrity::ChunkScrub {
     for _ in 0..100 {
         w.deliver(HOLDER, cs, Msg::Integrity(IntegrityMsg::ScrubChunk { chunk: CHUNK, id }));
         let said = |x: (CsId, NodeId, Msg)| match x.2 {

@@ -1,7 +1,7 @@
 //! Tests that chunk servers keep, copy, repair and remove the old content that snapshots need.
 
 use crate::harness::*;
-use crate::scrub::{flip, scrub};
+use crate::scrub::{flip, inspect, scrub};
 use types::{BLOCK, CsId, Member, NodeId, ReplicaId, Seq};
 use wire::versions::{Query, Version, VersionMsg};
 use wire::{DataCtl, Msg, Refusal, ReplicaRequest};
@@ -150,4 +150,18 @@ fn a_scrub_repairs_a_corrupt_version() {
     let report = w.reports[&CsId(1)];
     assert_eq!((report.found, report.mended, report.lost), (1, 1, 0), "{report:?}");
     assert_eq!(read(&mut w, 1, 3), Ok(AT_3));
+}
+
+#[test]
+fn a_version_that_no_replica_has_is_lost_for_scrubs_and_inspections() {
+    let mut w = written(3);
+    (1..=3).for_each(|cs| w.restart_cleanly(cs));
+    w.run(ms(1500));
+    (1..=3).for_each(|cs| flip(&mut w, cs, 10));
+    for _ in 0..2 {
+        scrub(&mut w);
+        assert_eq!((w.reports[&CsId(1)].lost, w.reports[&CsId(1)].pending), (1, 0));
+    }
+    let progress = inspect(&mut w, 1, 1);
+    assert_eq!((progress.found, progress.mended, progress.lost), (1, 0, 1));
 }

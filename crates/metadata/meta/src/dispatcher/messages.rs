@@ -154,7 +154,7 @@ impl MetaServer {
                     false => self.clients().open(client, who, may_cache, fx),
                 };
             }
-            ToMds::Scrub { id } => return servers::request_scrub(&self.cx, &mut self.log, client, id),
+            ToMds::Scrub { id } => return servers::request_scrub(&self.cx, &self.servers, &mut self.log, client, id),
             ToMds::Status { .. } | ToMds::Events { .. } | ToMds::Death { .. } => return,
             ToMds::Renew { session, incarnation, .. }
             | ToMds::Detach { session, incarnation }

@@ -34,8 +34,10 @@ impl Report {
 }
 
 /// Starts a manual scrub of all data for a client.
-pub(crate) fn request_scrub(cx: &Context, log: &mut RaftLog, client: Incarnation, id: u64) {
-    let value = (cx.scrub_run() + 1).to_string();
+pub(crate) fn request_scrub(cx: &Context, servers: &ChunkServers, log: &mut RaftLog, client: Incarnation, id: u64) {
+    // After a restore, the chunk servers have completed scrubs that the metadata does not know, and would skip those numbers.
+    let known = servers.reports.values().map(|report| report.integrity.run.max(report.integrity.asked));
+    let value = known.fold(cx.scrub_run(), u64::max).saturating_add(1).to_string();
     log.propose(cx, &Command::SetSetting { key: SCRUB_RUN_KEY.into(), value }, OnApply::Scrub { client, id });
 }
 
