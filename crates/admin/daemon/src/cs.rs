@@ -164,6 +164,10 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
     let mut coders = crate::coders::Coders::new();
     run(&mut event_loop, &banner, |event_loop| {
+        let send_queues = event_loop.send_queues();
+        if event_loop.node_mut().set_send_queues(&send_queues) {
+            event_loop.apply(Effects::default());
+        }
         coders.exchange(event_loop);
         observer.tick(event_loop);
         hardware.tick(event_loop);

@@ -216,6 +216,10 @@ impl<N: Node> Loop<N> {
     pub fn connections(&self) -> usize {
         self.links.connections()
     }
+    /// The peers with long send queues, each with the bytes that its connection has not taken yet.
+    pub fn send_queues(&self) -> Vec<(NodeId, u64)> {
+        self.links.send_queues().collect()
+    }
     /// The `Hello` and remote address of `node`, or `None` if it is not connected.
     pub fn peer(&self, node: NodeId) -> Option<(&Hello, Option<SocketAddr>)> {
         self.links.peer(node)

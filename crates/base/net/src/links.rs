@@ -2,6 +2,7 @@
 //! broken connections.
 
 mod auth;
+mod congestion;
 mod dial;
 mod negotiation;
 mod parallel;
@@ -129,6 +130,8 @@ pub(crate) struct Links {
     free: Vec<usize>,
     /// Connections with something to send.
     dirty: Vec<u64>,
+    /// Connections with a long send queue.
+    congested: BTreeSet<u64>,
     peers: Peers,
     resolver: Resolver,
     timers: BTreeSet<(Nanos, Timer)>,
@@ -184,6 +187,7 @@ impl Links {
             generation: 0,
             free: Vec::new(),
             dirty: Vec::new(),
+            congested: BTreeSet::new(),
             peers: Peers::default(),
             timers: BTreeSet::new(),
             scratch: vec![0; SCRATCH_LEN],
@@ -561,6 +565,7 @@ impl Links {
     fn close(&mut self, token: u64, why: CloseReason, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(mut conn) = self.take(token) else { return };
         self.free.push(index(token));
+        self.congested.remove(&token);
         if conn.is_replaced {
             return socket::discard_unsent(&conn.transport);
         }
@@ -727,6 +732,7 @@ impl Links {
             if conn.queue.retains_much() {
                 conn.forget_acknowledged();
             }
+            self.note_queue(&conn);
             let wants_write = is_connecting || (!conn.queue.is_empty() && !conn.is_replaced);
             let changed = std::mem::replace(&mut conn.wants_write, wants_write) != wants_write;
             let updated = if changed { self.update_interest(&mut conn) } else { Ok(()) };

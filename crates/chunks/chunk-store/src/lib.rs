@@ -84,4 +84,4 @@ pub use request::{BadBlock, Done, Effects, Extent, Structure, Ticket, UnitRange,
 pub use rules::StoreRules;
 pub use store::{ChunkStore, open};
 pub use survey::{LiveBlock, Survey, survey};
-pub use versions::{Removal, VersionIndex};
+pub use versions::{READ_AHEAD_MAX, Removal, VersionIndex};

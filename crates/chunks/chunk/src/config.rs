@@ -1,5 +1,6 @@
 //! The startup configuration of a chunk server.
 
+use crate::bounds::Bounds;
 use crate::pace::Pace;
 use replica::rules::Rules;
 use types::{BootVerifier, ClusterId, CsId, Incarnation, MdsId, Nanos};
@@ -42,6 +43,8 @@ pub struct ChunkConfig {
     pub max_files: u32,
     /// Bytes each session may have in flight towards this server.
     pub credit: u64,
+    /// The limits on the work of all clients together.
+    pub bounds: Bounds,
     /// Scrub periods and rate limits.
     pub pace: Pace,
     /// Incarnation and address of the co-located write proxy. The incarnation is `NONE` if there is no proxy.
@@ -70,6 +73,7 @@ impl ChunkConfig {
             disk_free: None,
             max_files: u32::MAX,
             credit: 32 << 20,
+            bounds: Bounds::default(),
             pace: Pace::default(),
             write_proxy: (Incarnation::NONE, String::new()),
         }

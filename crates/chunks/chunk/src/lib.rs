@@ -6,8 +6,9 @@
 //!
 //! - `storage` owns the store, its pending operations, its errors and the trash.
 //! - `replicas` tracks what the store has completed for each replica, admits requests and builds replies.
+//! - `read_load` counts the memory of reads and of their replies.
 //! - `versions` serves and trims the old content that snapshots need.
-//! - `requests` serves the writes, reads and flushes of lease holders.
+//! - `requests` serves the writes, reads and flushes of lease holders, and queues requests beyond the [`Bounds`].
 //! - `resync` fetches data for joins, merges and replacements, and serves it to other servers.
 //! - `stripes` serves and builds the shards of erasure-coded chunks.
 //! - `fences` blocks former lease holders.
@@ -16,12 +17,14 @@
 //! - `scrub` finds and repairs corruption.
 #![forbid(unsafe_code)]
 
+mod bounds;
 mod config;
 mod fences;
 mod link;
 mod pace;
 mod paths;
 mod permits;
+mod read_load;
 mod replicas;
 mod requests;
 mod resync;
@@ -33,6 +36,7 @@ mod validation;
 mod versions;
 mod work;
 
+pub use bounds::{Bounds, PendingWork};
 pub use config::ChunkConfig;
 pub use pace::Pace;
 pub use server::ChunkServer;

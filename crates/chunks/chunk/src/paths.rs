@@ -1,6 +1,7 @@
 //! Checks the paths to other chunk servers for the leader, and relays between a server and a client that cannot reach it.
 //! See `docs/internals/protocols/reachability.md`.
 
+use crate::read_load::ReadLoad;
 use crate::replicas::Context;
 use std::collections::BTreeMap;
 use types::{CsId, Incarnation, MdsId, Nanos, NodeId};
@@ -24,7 +25,7 @@ pub(crate) struct Paths {
 
 impl Paths {
     /// Returns a message for this server with its original sender, and passes any other on.
-    pub fn receive(&mut self, cx: &mut Context, from: NodeId, message: Msg) -> Option<(NodeId, Msg)> {
+    pub fn receive(&mut self, cx: &mut Context, load: &ReadLoad, from: NodeId, message: Msg) -> Option<(NodeId, Msg)> {
         let Msg::Forwarded(mut forwarded) = message else {
             if let NodeId::Client(client) = from
                 && !self.routes.is_empty()
@@ -38,7 +39,7 @@ impl Paths {
         match from {
             NodeId::Client(sender) if server != cx.cfg.cs => {
                 forwarded.client = sender;
-                cx.send(NodeId::Cs(server), Msg::Forwarded(forwarded));
+                load.forward(cx, NodeId::Cs(server), Msg::Forwarded(forwarded));
             }
             NodeId::Cs(via) if server == cx.cfg.cs => {
                 if self.routes.insert(client, Route { via, used_at: cx.now }).is_none() {
@@ -46,7 +47,9 @@ impl Paths {
                 }
                 return Some((NodeId::Client(client), forwarded.message));
             }
-            NodeId::Cs(sender) if sender == server => cx.send(NodeId::Client(client), Msg::Forwarded(forwarded)),
+            NodeId::Cs(sender) if sender == server => {
+                load.forward(cx, NodeId::Client(client), Msg::Forwarded(forwarded))
+            }
             _ => {}
         }
         None

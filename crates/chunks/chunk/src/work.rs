@@ -1,7 +1,7 @@
 //! What to do when a store operation completes. The component that starts an operation attaches a [`Work`] to it, and the
 //! server routes the completion by that.
 
-use types::{ChunkId, LeaseEpoch, NodeId, ReplicaId, Seq, SessionId};
+use types::{BLOCK, ChunkId, LeaseEpoch, NodeId, ReplicaId, Seq, SessionId};
 use wire::integrity::IntegrityMsg;
 use wire::versions::VersionMsg;
 use wire::{Refusal, ReplicaRequest};
@@ -52,6 +52,7 @@ pub(crate) enum Work {
         chunk: ChunkId,
         replica: ReplicaId,
         id: u64,
+        blocks: usize,
     },
     /// A change of a replica's versions that nothing waits for, or with a `reply` the flush that ends a trim.
     ChangeVersions {
@@ -61,6 +62,20 @@ pub(crate) enum Work {
     MarkAllUnclean,
     Scrub(ScrubTask),
     Stripe(StripeWork),
+}
+
+impl Work {
+    /// For a read on behalf of another node, returns that node and the bytes of the reply.
+    pub fn read_for_peer(&self) -> Option<(NodeId, u64)> {
+        match self {
+            Work::Read { read, .. } | Work::PeerRead { read, .. } => Some((read.requester.node, read.length.into())),
+            Work::ReadVersions { reply, blocks, .. }
+            | Work::Stripe(StripeWork::Read(ShardRead { reply, blocks, .. })) => {
+                Some((*reply, *blocks as u64 * u64::from(BLOCK)))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// What to do when a change to a replica has been stored.
@@ -197,6 +212,8 @@ pub(crate) struct ShardRead {
     pub reply: NodeId,
     pub stripe: ChunkId,
     pub id: u64,
+    /// The number of blocks in the reply.
+    pub blocks: usize,
     /// The ascending numbers of the reply's blocks that are not read, because they are holes.
     pub holes: Vec<usize>,
 }

@@ -175,7 +175,7 @@ impl Durability {
     }
 
     /// Returns the number up to which all records have completed all their writes.
-    fn written_through(&self, journal: &JournalWriter) -> u64 {
+    pub fn written_through(&self, journal: &JournalWriter) -> u64 {
         self.unit_write_records.first().map_or(journal.journaled(), |first| journal.journaled().min(first - 1))
     }
 

@@ -7,7 +7,7 @@ use crate::formats::record::{is_valid_range, span_of};
 use crate::formats::versions::{DATA_AREA, INDEX_AREA, Version};
 use crate::replicas::Replica;
 use crate::request::{Effects, Ticket};
-use crate::versions::{Content, Edit, Removal, VersionIndex, Versions};
+use crate::versions::{Content, Edit, Removal, VersionIndex, Versions, whole_units};
 use crate::writes::Change;
 use bytes::Bytes;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
@@ -22,10 +22,34 @@ impl ChunkStore {
     /// write would not wait for that; otherwise call it again after further completions. It may be called for writes that
     /// are not the next. The first call upgrades the store to format 3.
     ///
+    /// The caller should keep the [`Self::old_content_of`] of the writes that it has prepared below
+    /// [`READ_AHEAD_MAX`](crate::READ_AHEAD_MAX). Beyond that, they evict each other's content.
+    ///
     /// Errors: `NoReplica`, `BadRequest`, `CorruptVersions`, `Stopped`, `Failed`.
     pub fn prepare_write(&mut self, h: &WriteHeader, fx: &mut Effects) -> Result<bool, StoreError> {
         self.lifecycle.check_usable()?;
         Ok(h.snapshot == 0 || self.needed_versions(h, fx)?.is_some())
+    }
+
+    /// Returns an upper bound on the bytes that [`Self::prepare_write`] reads for a write.
+    pub fn old_content_of(&self, h: &WriteHeader) -> u64 {
+        let replica = self.replicas.get(h.chunk).filter(|_| h.snapshot != 0 && is_valid_range(h.offset, h.length));
+        replica.map_or(0, |replica| replica.bytes_in(whole_units(span_of(h))).min(h.length.into()))
+    }
+
+    /// Returns true if old content in the range of a write is being read. It is much cheaper than [`Self::prepare_write`].
+    pub fn is_reading_old_content(&self, h: &WriteHeader) -> bool {
+        is_valid_range(h.offset, h.length) && self.versions.is_reading_old_content(h.chunk, span_of(h))
+    }
+
+    /// Returns the memory of the old content that [`Self::prepare_write`] has read or is reading.
+    pub fn read_ahead_bytes(&self) -> u64 {
+        self.versions.read_ahead_bytes()
+    }
+
+    /// Returns the bytes of versions that have been accepted, and that the disk has yet to write.
+    pub fn unwritten_version_bytes(&self) -> u64 {
+        self.versions.unwritten.bytes(self.durability.written_through(&self.journal))
     }
 
     /// Reads the index of a replica's versions. Completes with [`Done::Ok`](crate::Done::Ok), or fails with `CorruptVersions`.
@@ -231,8 +255,15 @@ impl ChunkStore {
         let (edit, free_from) = self.plan_addition(h.chunk, versions)?;
         change.extend(edit.extents());
         self.accept(ticket, change, durable, fx)?;
-        self.versions.on_edited(h.chunk, edit, free_from);
+        self.on_versions_added(h.chunk, edit, free_from);
         Ok(())
+    }
+
+    /// Handles an edit that has become the last record.
+    fn on_versions_added(&mut self, chunk: ChunkId, edit: Edit, free_from: u32) {
+        let written = self.durability.written_through(&self.journal);
+        self.versions.unwritten.add(self.journal.last_record(), edit.content_bytes(), written);
+        self.versions.on_edited(chunk, edit, free_from);
     }
 
     fn versions_per_record(&self) -> usize {
@@ -253,7 +284,7 @@ impl ChunkStore {
         for part in versions.chunks(self.versions_per_record()) {
             let (edit, free_from) = self.plan_addition(chunk, part.to_vec())?;
             self.submit(Change::of_version_area(chunk, edit.extents()), fx)?;
-            self.versions.on_edited(chunk, edit, free_from);
+            self.on_versions_added(chunk, edit, free_from);
         }
         Ok(())
     }

@@ -171,6 +171,10 @@ impl Edit {
         extents
     }
 
+    pub fn content_bytes(&self) -> u64 {
+        self.data.len() as u64 * u64::from(BLOCK)
+    }
+
     /// Updates the index once the store has accepted the record.
     pub fn apply(self, index: &mut VersionIndex) {
         index.apply(self.blocks, &self.added, &self.removed);

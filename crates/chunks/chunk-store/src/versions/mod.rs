@@ -7,6 +7,7 @@ mod assembly;
 mod edit;
 mod index;
 mod old_blocks;
+mod unwritten;
 
 pub use edit::Removal;
 pub(crate) use edit::{Content, Edit};
@@ -21,8 +22,11 @@ use assembly::Assembly;
 use old_blocks::OldBlocks;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use types::{BLOCK, ChunkId};
+use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
+use unwritten::UnwrittenContent;
 
+/// The most bytes of old content that [`crate::ChunkStore::prepare_write`] keeps in memory, unless one write needs more.
+pub const READ_AHEAD_MAX: u64 = 64 << 20;
 /// The tickets of this component's reads start here.
 const FIRST_TICKET: u64 = 1 << 63;
 
@@ -51,6 +55,11 @@ enum Purpose {
     },
 }
 
+/// Returns the blocks of the units that a span touches.
+pub(crate) fn whole_units(span: Span) -> Range<u32> {
+    span.first / BLOCKS_PER_UNIT * BLOCKS_PER_UNIT..span.end().next_multiple_of(BLOCKS_PER_UNIT)
+}
+
 #[derive(Default)]
 pub(crate) struct Versions {
     cached: BTreeMap<ChunkId, Cached>,
@@ -58,6 +67,7 @@ pub(crate) struct Versions {
     memory_max: usize,
     clock: u64,
     old: OldBlocks,
+    pub unwritten: UnwrittenContent,
     requests: BTreeMap<Ticket, Assembly>,
     reads: BTreeMap<u64, (ChunkId, Purpose)>,
     read_count: u64,
@@ -66,7 +76,15 @@ pub(crate) struct Versions {
 
 impl Versions {
     pub fn new(memory_max: usize) -> Versions {
-        Versions { memory_max, ..Versions::default() }
+        Versions { memory_max, old: OldBlocks::new(READ_AHEAD_MAX as usize), ..Versions::default() }
+    }
+
+    pub fn read_ahead_bytes(&self) -> u64 {
+        self.old.bytes()
+    }
+
+    pub fn is_reading_old_content(&self, chunk: ChunkId, span: Span) -> bool {
+        self.old.is_reading(chunk, span.first..span.end())
     }
 
     /// Returns the index of a replica if all of it is in memory.
@@ -173,11 +191,15 @@ impl Versions {
             cached.index.shrink();
         }
         // Zeroing a hole changes nothing.
-        let changes = |block: &u32| !cached.index.is_preserved(*block) && (span.data || replica.has_data(*block));
-        let blocks: Vec<u32> = (span.first..span.end()).filter(changes).collect();
+        let range = span.first..span.end();
+        let mut blocks = if span.data { range.clone().collect() } else { replica.data_blocks(whole_units(span)) };
+        blocks.retain(|block| range.contains(block) && !cached.index.is_preserved(*block));
         self.count_memory(chunk);
         let is_missing = |block: &&u32| replica.has_data(**block) && !self.old.is_requested(chunk, **block);
         let missing: Vec<u32> = blocks.iter().filter(is_missing).copied().collect();
+        if !missing.is_empty() && !self.old.make_space(missing.len(), chunk, range) {
+            return Ok(None);
+        }
         for run in missing.chunk_by(|a, b| a + 1 == *b) {
             self.read_old_blocks(chunk, run[0]..run[0] + run.len() as u32);
         }
@@ -263,19 +285,17 @@ impl Versions {
         match (self.reads.remove(&read), done) {
             (None, _) => {}
             (Some((chunk, Purpose::Index)), done) => self.on_index_read(read, chunk, done, fx),
-            (Some((chunk, Purpose::OldBlocks(blocks))), Done::Read { data, crcs }) => {
-                for ((block, crc), at) in blocks.zip(crcs).zip((0..).step_by(BLOCK as usize)) {
-                    self.old
-                        .on_read(read, chunk, block, || Content::verified(data.slice(at..at + BLOCK as usize), crc));
-                }
+            (Some((_, Purpose::OldBlocks(_))), Done::Read { data, crcs }) => {
+                let block = |nth: usize| data.slice(nth * BLOCK as usize..(nth + 1) * BLOCK as usize);
+                self.old.on_read(read, |nth| Content::verified(block(nth), crcs[nth]));
             }
             // The write must not fail for that. Other replicas still have the version.
-            (Some((chunk, Purpose::OldBlocks(blocks))), _) if blocks.len() == 1 => {
-                self.old.on_read(read, chunk, blocks.start, || Content::Lost);
+            (Some((_, Purpose::OldBlocks(blocks))), _) if blocks.len() == 1 => {
+                self.old.on_read(read, |_| Content::Lost)
             }
-            (Some((chunk, Purpose::OldBlocks(blocks))), _) => {
-                let awaiting = self.old.take_awaiting(read, chunk, blocks);
-                awaiting.into_iter().for_each(|block| self.read_old_blocks(chunk, block..block + 1));
+            (Some((chunk, Purpose::OldBlocks(_))), _) => {
+                let needed = self.old.on_read_failed(read);
+                needed.into_iter().for_each(|block| self.read_old_blocks(chunk, block..block + 1));
             }
             (Some((_, Purpose::Request { ticket, at })), done) => {
                 self.requests.entry(ticket).and_modify(|assembly| assembly.on_read(at, done));

@@ -14,8 +14,9 @@ const RETRY_INTERVAL: Nanos = Nanos::from_millis(100);
 /// A permit of this age is still used, so that I/O continues without a leader, but the leader is asked again.
 const RENEWAL_AGE: Nanos = Nanos::from_secs(30);
 const UNUSED_AGE: Nanos = Nanos::from_secs(600);
-/// Beyond these limits for one client, its requests are dropped.
+/// Beyond this many held requests of one client, its requests are dropped.
 const HELD_MAX: usize = 4096;
+/// The same for the requests of all clients together, except for each client's first.
 const HELD_BYTES_MAX: usize = 64 << 20;
 
 type Subject = (ChunkId, Option<u32>);
@@ -128,9 +129,11 @@ impl Permits {
     }
 
     pub fn hold(&mut self, from: Incarnation, key: &str, message: Msg) {
+        let waiting = self.waiting.iter().filter_map(|client| self.clients.get(client));
+        let has_space = waiting.map(|client| client.held_bytes).sum::<usize>() < HELD_BYTES_MAX;
         let client = self.clients.entry(from).or_insert_with(|| Client { key: key.into(), ..Client::default() });
         let unanswered = subjects_of(&message);
-        if !unanswered.is_empty() && client.held.len() < HELD_MAX && client.held_bytes < HELD_BYTES_MAX {
+        if !unanswered.is_empty() && client.held.len() < HELD_MAX && (has_space || client.held.is_empty()) {
             client.add(Held { message, unanswered, after: self.last_id });
             self.waiting.insert(from);
         }

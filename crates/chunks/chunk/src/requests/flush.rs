@@ -9,6 +9,10 @@ use replica::state::ReplicaState;
 use types::{NodeId, Seq};
 use wire::{CsToMds, DataCtl, Msg, Refusal, ReplicaRequest};
 
+/// While the unanswered flush requests name this many replicas, further ones are dropped, like lost ones. Clients repeat them
+/// for as long as a disk hangs.
+const PARTS_MAX: usize = 1 << 17;
+
 impl Requests {
     pub fn flush(&mut self, cx: &mut Context, from: NodeId, requests: &[ReplicaRequest], id: u64) {
         let mut parts = Vec::with_capacity(requests.len());
@@ -23,9 +27,15 @@ impl Requests {
         }
         let job = FlushJob { reply: Some((from, id)), parts };
         if job.parts.iter().any(|(_, last)| last.is_ok()) {
-            self.flushes.push(job);
+            self.queue_flush(job);
         } else {
             send_reply(cx, &job);
+        }
+    }
+    pub(super) fn queue_flush(&mut self, job: FlushJob) {
+        if self.flush_parts < PARTS_MAX {
+            self.flush_parts += job.parts.len();
+            self.flushes.push(job);
         }
     }
     /// Confirms replicas to the leader after the next flush.
@@ -52,8 +62,9 @@ impl Requests {
             }
         }
     }
-    pub fn on_flushed(cx: &mut Context, ticket: Ticket, jobs: Vec<FlushJob>, verifications: Vec<VerifyJob>) {
+    pub fn on_flushed(&mut self, cx: &mut Context, ticket: Ticket, jobs: Vec<FlushJob>, verifications: Vec<VerifyJob>) {
         for job in jobs {
+            self.flush_parts -= job.parts.len();
             for (requester, last) in &job.parts {
                 // A joining replica lacks blocks below its `last`, so nothing counts as durable until it is complete.
                 if let (Ok(last), Some(volatile)) = (last, cx.replicas.get(requester.chunk))

@@ -1,5 +1,6 @@
 //! The requests that change no data: reads, allocation and state queries, read leases and notices of stable records.
 
+use crate::read_load::ReadLoad;
 use crate::replicas::{Content, Context};
 use crate::validation::is_valid_range;
 use crate::work::{AfterPatch, Read, Requester, Work};
@@ -9,7 +10,7 @@ use types::NodeId;
 use wire::versions::VersionMsg;
 use wire::{DataCtl, DataMsg, Msg, Refusal, ReplicaRequest};
 
-pub(crate) fn start(cx: &mut Context, request: &ReplicaRequest, read: Read) {
+pub(crate) fn start(cx: &mut Context, load: &mut ReadLoad, request: &ReplicaRequest, read: Read) {
     let Read { offset, length, .. } = read;
     if !is_valid_range(offset, length) {
         let from = read.requester.node;
@@ -17,8 +18,7 @@ pub(crate) fn start(cx: &mut Context, request: &ReplicaRequest, read: Read) {
     }
     let started = cx.accept(request, Access::Read).and_then(|verdict| {
         let work = Work::Read { read, grants_read_lease: verdict.grants_read_lease };
-        cx.storage
-            .start(work, |store, ticket, fx| store.read(ticket, request.chunk, offset, length, false, fx))
+        load.start(cx, work, |store, ticket, fx| store.read(ticket, request.chunk, offset, length, false, fx))
             .map_err(|error| cx.on_store_error(&error))
     });
     if let Err(Some(refusal)) = started {

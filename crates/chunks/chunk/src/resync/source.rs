@@ -1,6 +1,7 @@
 //! The source side of a resync: serves a replica's allocated ranges, data and digests to another server.
 
 use super::digests::page_digests;
+use crate::read_load::ReadLoad;
 use crate::replicas::{Content, Context};
 use crate::validation::is_valid_range;
 use crate::work::{PullKind, Read, Requester, Work};
@@ -37,7 +38,14 @@ pub(crate) fn list_extents(
 }
 
 /// Starts to read data or digests for the replica `to`.
-pub(crate) fn start_read(cx: &mut Context, request: &ReplicaRequest, to: ReplicaId, read: Read, wanted: PullKind) {
+pub(crate) fn start_read(
+    cx: &mut Context,
+    load: &mut ReadLoad,
+    request: &ReplicaRequest,
+    to: ReplicaId,
+    read: Read,
+    wanted: PullKind,
+) {
     let would_lose_versions = read.id & FETCHES_VERSIONS == 0 && cx.has_versions(request.chunk);
     let read = Read { id: u64::from(to.0) << 32 | read.id & u64::from(u32::MAX), ..read };
     let Read { offset, length, .. } = read;
@@ -51,8 +59,7 @@ pub(crate) fn start_read(cx: &mut Context, request: &ReplicaRequest, to: Replica
     }
     let started = cx.accept(request, Access::PeerRead).and_then(|_| {
         let work = Work::PeerRead { read, wanted };
-        cx.storage
-            .start(work, |store, ticket, fx| store.read(ticket, request.chunk, offset, length, true, fx))
+        load.start(cx, work, |store, ticket, fx| store.read(ticket, request.chunk, offset, length, true, fx))
             .map_err(|error| cx.on_store_error(&error))
     });
     if let Err(Some(refusal)) = started {

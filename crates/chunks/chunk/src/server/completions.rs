@@ -2,7 +2,7 @@
 
 use super::Router;
 use crate::replicas::{Content, Context};
-use crate::requests::{Requests, read};
+use crate::requests::read;
 use crate::resync::source;
 use crate::versions;
 use crate::work::{AfterPatch, AfterServerState, Read, StripeWork, Work};
@@ -15,6 +15,7 @@ impl Router {
         while let Some(completions) = cx.storage.take_completions() {
             for (ticket, done) in completions {
                 if let Some(work) = cx.storage.finish(ticket) {
+                    self.read_load.on_completed(&work);
                     self.on_completion(cx, ticket, work, done);
                 }
             }
@@ -42,7 +43,7 @@ impl Router {
                 self.resync.compare_piece(&cx.cfg.rules, chunk, to, piece, &theirs, own);
             }
             (Work::LoadVersions(chunk), done) => cx.replicas.version_loads.on_loaded(chunk, done),
-            (Work::ReadVersions { reply, chunk, replica, id }, done) => {
+            (Work::ReadVersions { reply, chunk, replica, id, .. }, done) => {
                 versions::finish_read(cx, reply, (chunk, replica), id, done)
             }
             // Only reads may fail without ending the server.
@@ -61,7 +62,7 @@ impl Router {
                     AfterPatch::Resync(_) | AfterPatch::Nothing => {}
                 }
             }
-            (Work::Flush(jobs, verifications), _) => Requests::on_flushed(cx, ticket, jobs, verifications),
+            (Work::Flush(jobs, verifications), _) => self.requests.on_flushed(cx, ticket, jobs, verifications),
             (Work::PullFlush { chunk, to, last }, _) => self.resync.on_flushed(cx, chunk, to, last, ticket),
             (Work::ServerState(then), _) => match then {
                 AfterServerState::Nothing => {}

@@ -25,8 +25,18 @@ use wire::{DataCtl, MdsToCs, Msg, ReplicaRequest};
 
 impl Router {
     pub(super) fn on_message(&mut self, cx: &mut Context, from: NodeId, message: Msg) {
-        if let Some((from, message)) = self.paths.receive(cx, from, message) {
-            self.route(cx, from, message);
+        match self.paths.receive(cx, &self.read_load, from, message) {
+            Some((from, read)) if self.requests.must_queue_read(&self.read_load, &cx.cfg.bounds, from, &read) => {
+                self.requests.queue_read(from, read)
+            }
+            Some((from, message)) => self.route(cx, from, message),
+            None => {}
+        }
+    }
+
+    pub(super) fn start_queued_reads(&mut self, cx: &mut Context) {
+        while let Some((from, read)) = self.requests.next_read(&self.read_load, &cx.cfg.bounds) {
+            self.route(cx, from, read);
         }
     }
 
@@ -38,7 +48,7 @@ impl Router {
             }
             (Msg::Relay(relayed), NodeId::Client(_) | NodeId::Cs(_)) => {
                 self.scrubber.note_client_request(cx.now);
-                self.requests.on_relayed_write(cx, from, *relayed);
+                self.requests.on_relayed_write(cx, &self.read_load, from, *relayed);
             }
             (Msg::Data(control), _) => self.on_data_control(cx, from, control),
             (Msg::ReplicaData(piece), _) => self.resync.on_source_data(cx, from, piece),
@@ -55,7 +65,7 @@ impl Router {
                     if matches!(from, NodeId::Client(_)) {
                         self.scrubber.note_client_request(cx.now);
                     }
-                    self.stripes.on_message(cx, from, message);
+                    self.stripes.on_message(cx, &mut self.read_load, from, message);
                 }
             },
             (Msg::Repair(reply), _) => self.scrubber.on_repair_reply(cx, from, reply),
@@ -100,7 +110,7 @@ impl Router {
         match (message, from) {
             (VersionMsg::Query { chunk, replica, id, query }, _) => {
                 self.scrubber.note_client_request(cx.now);
-                self.versions.on_query(cx, Request { from, chunk, replica, id, query });
+                self.versions.on_query(cx, &mut self.read_load, Request { from, chunk, replica, id, query });
             }
             (VersionMsg::State { ans, report }, _) => self.resync.on_source_state(cx, from, &ans, report, true),
             (VersionMsg::Trim { chunk, replica, live, highest, round }, NodeId::Mds(_)) => {
@@ -151,7 +161,7 @@ impl Router {
         match control {
             DataCtl::Read { req, id, offset, length } => {
                 self.scrubber.note_client_request(cx.now);
-                read::start(cx, &req, range(&req, id, offset, length));
+                read::start(cx, &mut self.read_load, &req, range(&req, id, offset, length));
             }
             DataCtl::Allocation { req, id, offset, length } => {
                 read::allocation(cx, &req, range(&req, id, offset, length))
@@ -173,11 +183,16 @@ impl Router {
 
             DataCtl::ListExtents { req, to, since } => source::list_extents(cx, from, &req, to, since),
             DataCtl::ReplicaRead { req, to, id, offset, length } => {
-                source::start_read(cx, &req, to, range(&req, id, offset, length), PullKind::Bytes)
+                source::start_read(cx, &mut self.read_load, &req, to, range(&req, id, offset, length), PullKind::Bytes)
             }
-            DataCtl::PageDigests { req, to, id, offset, length } => {
-                source::start_read(cx, &req, to, range(&req, id, offset, length), PullKind::Digests)
-            }
+            DataCtl::PageDigests { req, to, id, offset, length } => source::start_read(
+                cx,
+                &mut self.read_load,
+                &req,
+                to,
+                range(&req, id, offset, length),
+                PullKind::Digests,
+            ),
 
             DataCtl::Ack(_)
             | DataCtl::FlushAck { .. }

@@ -3,14 +3,16 @@
 mod completions;
 mod messages;
 
+use crate::bounds::PendingWork;
 use crate::config::ChunkConfig;
 use crate::fences::Fences;
 use crate::link::{self, MdsLink};
 use crate::pace::Pace;
 use crate::paths::Paths;
 use crate::permits::Permits;
+use crate::read_load::ReadLoad;
 use crate::replicas::{Context, Replicas};
-use crate::requests::Requests;
+use crate::requests::{self, Requests};
 use crate::resync::Resync;
 use crate::scrub::Scrubber;
 use crate::storage::Storage;
@@ -30,7 +32,7 @@ use wire::load::Load;
 use wire::server::Space;
 use wire::settings::TRASH_HOURS;
 
-/// Retry interval for writes that are waiting for space, in case no disk completion triggers a retry.
+/// Retry interval for requests that are waiting, in case no disk completion triggers a retry.
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(10);
 
 /// A chunk server.
@@ -49,6 +51,7 @@ pub struct ChunkServer {
 
 /// The components that work on a [`Context`]. It routes messages and store completions to them.
 struct Router {
+    read_load: ReadLoad,
     versions: Versions,
     requests: Requests,
     resync: Resync,
@@ -91,6 +94,7 @@ impl ChunkServer {
             storage: Storage::new(store, cfg.disk_free),
             replicas: Replicas::new(&cfg),
             router: Router {
+                read_load: ReadLoad::default(),
                 versions: Versions::default(),
                 requests: Requests::default(),
                 resync: Resync::default(),
@@ -129,6 +133,19 @@ impl ChunkServer {
     /// Sets the recent disk load, which the process that runs this node measures.
     pub fn set_load(&mut self, load: Load) {
         self.router.link.set_load(load);
+    }
+    /// Reports the bytes that wait in the send queues of the network. Call it after each turn, so that a peer which takes its
+    /// replies slowly gets no further ones. Returns true if a waiting read may start, and the next turn is due at once.
+    pub fn set_send_queues(&mut self, queues: &[(NodeId, u64)]) -> bool {
+        self.router.read_load.set_unsent(queues);
+        !self.storage.has_failed()
+            && self.router.requests.next_reader(&self.router.read_load, &self.cfg.bounds).is_some()
+    }
+    /// The work that counts against [`ChunkConfig::bounds`].
+    pub fn pending_work(&self) -> PendingWork {
+        let (writes, reads) =
+            (requests::bytes_in_store(self.store(), &self.replicas), self.router.read_load.in_store());
+        PendingWork { writes, reads, ..self.router.requests.pending_work() }
     }
     /// The non-default cluster settings for chunk servers, as (name, value) pairs.
     pub fn settings(&self) -> &[(String, String)] {
@@ -205,13 +222,13 @@ impl ChunkServer {
     pub fn is_ready(&self) -> bool {
         self.replicas.is_ready(&self.storage)
     }
-    /// Whether no store operation, pull or queued write is pending.
+    /// Whether no store operation, pull or queued request is pending.
     pub fn is_idle(&self) -> bool {
         self.storage.is_idle()
             && self.router.versions.is_idle()
             && self.router.resync.is_idle()
             && self.router.stripes.is_idle()
-            && !self.router.requests.has_queued_writes()
+            && !self.router.requests.has_queued()
     }
 }
 
@@ -260,6 +277,7 @@ impl Node for ChunkServer {
             self.router.end_turn(cx);
             self.router.paths.reroute(cx, first_sent);
         }
+        self.router.read_load.end_turn();
         if let Some(reason) = cx.storage.check_failure() {
             let reason = format!("{}: {reason}", NodeId::Cs(cx.cfg.cs));
             if !std::mem::replace(&mut self.failure_reported, true) {
@@ -287,7 +305,7 @@ impl Node for ChunkServer {
         if !self.replicas.is_stopping() {
             deadline = deadline.min(postpone(link.deadline()));
         }
-        if requests.has_queued_writes() || !self.router.versions.is_idle() {
+        if requests.has_queued() || !self.router.versions.is_idle() {
             deadline = deadline.min(now + RETRY_INTERVAL);
         }
         deadline = deadline.min(self.router.permits.deadline(now)).min(self.router.stripes.deadline(now, resync));
@@ -303,10 +321,13 @@ impl Router {
     fn end_turn(&mut self, cx: &mut Context) {
         let is_running = !cx.replicas.is_stopping();
         self.requests.retry_writes(cx);
+        self.requests.send_notices(cx);
         self.requests.start_flush(cx);
         self.resync.step(cx);
-        self.versions.step(cx);
+        self.versions.step(cx, &mut self.read_load);
         self.step_stripes(cx);
+        // The reads that those components have kept waiting arrived earlier.
+        self.start_queued_reads(cx);
         if is_running && cx.storage.has_trash() {
             cx.storage.purge_trash(cx.wall(), self.link.settings().map(|settings| TRASH_HOURS.value_in(settings)));
         }
@@ -326,7 +347,7 @@ impl Router {
     fn step_stripes(&mut self, cx: &mut Context) {
         self.scrubber.take_suspect_shards().into_iter().for_each(|stripe| self.stripes.suspect(stripe));
         self.scrubber.take_visited_shards().into_iter().for_each(|stripe| self.stripes.check_manifest(cx, stripe));
-        for shard in self.stripes.step(cx, self.link.leader(), &mut self.resync) {
+        for shard in self.stripes.step(cx, &mut self.read_load, self.link.leader(), &mut self.resync) {
             self.scrubber.on_shard_rebuilt(cx, &shard);
         }
     }

@@ -2,6 +2,7 @@
 
 use super::coder::{Coded, Coder};
 use super::{Blocks, Ids};
+use crate::bounds::Bounds;
 use crate::replicas::Context;
 use crate::work::ShardRead;
 use marks::coverage_point;
@@ -20,8 +21,6 @@ const PATIENCE_PER_BLOCK: u64 = 100_000;
 const PATIENCES_MAX: u64 = 20;
 /// How long a server that has not answered is asked last.
 const SLOW_SERVER_PENALTY: Nanos = Nanos::from_secs(10);
-/// Queries are dropped, like lost ones, while this many blocks are being gathered. Each needs memory for all data shards.
-const BLOCKS_MAX: usize = 8192;
 
 pub(super) struct Wanted {
     pub stripe: ChunkId,
@@ -32,6 +31,13 @@ pub(super) struct Wanted {
     pub positions: Vec<u32>,
     /// Otherwise the target's own server is the last resort.
     pub prefers_target: bool,
+}
+
+impl Wanted {
+    /// The memory that decoding takes: that of all data shards, and the result.
+    fn bytes(&self) -> u64 {
+        self.positions.len() as u64 * u64::from(BLOCK) * (u64::from(self.scheme.data) + 1)
+    }
 }
 
 pub(super) enum Purpose {
@@ -54,6 +60,7 @@ pub(super) struct Gathers {
     pub coder: Coder,
     running: BTreeMap<u64, Gathering>,
     blocks: usize,
+    bytes: u64,
     /// Until when each is asked last.
     slow_servers: BTreeMap<CsId, Nanos>,
     finished: Vec<Gathered>,
@@ -62,17 +69,19 @@ pub(super) struct Gathers {
 impl Gathers {
     pub fn new(ids: Ids) -> Gathers {
         let (coder, running, slow_servers, finished) = Default::default();
-        Gathers { ids, coder, running, blocks: 0, slow_servers, finished }
+        Gathers { ids, coder, running, blocks: 0, bytes: 0, slow_servers, finished }
     }
 
     pub fn is_empty(&self) -> bool {
         self.running.is_empty() && self.finished.is_empty()
     }
 
+    /// Whether queries have to wait. Builds limit their own requests.
+    pub fn is_full(&self, bounds: &Bounds) -> bool {
+        self.bytes >= bounds.reads
+    }
+
     pub fn start(&mut self, cx: &mut Context, wanted: Wanted, purpose: Purpose) {
-        if self.blocks >= BLOCKS_MAX && matches!(purpose, Purpose::Query(_)) {
-            return;
-        }
         self.slow_servers.retain(|_, until| cx.now < *until);
         let Wanted { scheme, ref servers, target, prefers_target, .. } = wanted;
         let mut candidates =
@@ -84,6 +93,7 @@ impl Gathers {
         });
         let (id, gather) = (self.ids.next(), Gather::new(scheme, target, wanted.positions.len(), candidates));
         self.blocks += wanted.positions.len();
+        self.bytes += wanted.bytes();
         self.running.insert(id, Gathering { wanted, purpose, gather: Some(gather) });
         self.advance(cx, id);
     }
@@ -128,6 +138,7 @@ impl Gathers {
     fn finish(&mut self, id: u64, result: Result<Blocks, Refusal>) {
         if let Some(Gathering { wanted, purpose, .. }) = self.running.remove(&id) {
             self.blocks -= wanted.positions.len();
+            self.bytes -= wanted.bytes();
             self.finished.push((wanted.stripe, purpose, result));
         }
     }

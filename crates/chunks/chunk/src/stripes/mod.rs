@@ -11,6 +11,7 @@ mod shards;
 
 pub use coder::{Coded, Coding};
 
+use crate::read_load::ReadLoad;
 use crate::replicas::Context;
 use crate::resync::Resync;
 use crate::work::StripeWork;
@@ -18,13 +19,14 @@ use builds::Builds;
 use bytes::Bytes;
 use chunk_store::Done;
 use gathers::{Gathers, Purpose};
+use queries::id_of;
 use shards::Shards;
 use std::collections::VecDeque;
 use types::{ChunkId, CsId, Incarnation, MdsId, Nanos, NodeId, Term};
 use wire::stripes::StripeMsg;
 use wire::versions::{VersionData, VersionMsg};
 
-/// The most requests that wait for a manifest. Further ones are dropped, like lost ones.
+/// The most requests that wait for a manifest, or for their turn to read or decode. Further ones are dropped, like lost ones.
 const WAITING_MAX: usize = 1024;
 /// The interval at which the timeouts of requests are checked.
 const POLL_INTERVAL: Nanos = Nanos::from_millis(20);
@@ -89,7 +91,7 @@ impl Stripes {
     }
 
     /// A [`StripeMsg::Build`] must be from the current term.
-    pub fn on_message(&mut self, cx: &mut Context, from: NodeId, message: StripeMsg) {
+    pub fn on_message(&mut self, cx: &mut Context, load: &mut ReadLoad, from: NodeId, message: StripeMsg) {
         match (message, from) {
             (StripeMsg::Inspect { id, replicas }, NodeId::Mds(_)) if cx.replicas.is_ready(cx.storage) => {
                 let replicas =
@@ -101,12 +103,20 @@ impl Stripes {
             }
             (request @ StripeMsg::Query { .. }, _)
             | (request @ (StripeMsg::ReadShard { .. } | StripeMsg::ReadManifest { .. }), NodeId::Cs(_)) => {
-                let is_served = queries::serve(cx, &mut self.shards, &mut self.gathers, from, &request);
-                if !is_served && self.waiting.len() < WAITING_MAX {
-                    self.waiting.push_back((from, request));
+                let is_repeated =
+                    self.waiting.iter().any(|(other, same)| *other == from && id_of(same) == id_of(&request));
+                if !is_repeated {
+                    self.serve(cx, load, from, request);
                 }
             }
             _ => {}
+        }
+    }
+
+    fn serve(&mut self, cx: &mut Context, load: &mut ReadLoad, from: NodeId, request: StripeMsg) {
+        let is_served = queries::serve(cx, load, &mut self.shards, &mut self.gathers, from, &request);
+        if !is_served && self.waiting.len() < WAITING_MAX {
+            self.waiting.push_back((from, request));
         }
     }
 
@@ -156,20 +166,26 @@ impl Stripes {
         _ = self.shards.get(cx, stripe);
     }
 
-    pub fn step(&mut self, cx: &mut Context, leader: Option<MdsId>, resync: &mut Resync) -> Vec<Rebuilt> {
+    pub fn step(
+        &mut self,
+        cx: &mut Context,
+        load: &mut ReadLoad,
+        leader: Option<MdsId>,
+        resync: &mut Resync,
+    ) -> Vec<Rebuilt> {
         self.is_due = false;
         self.shards.report_damage(cx, leader);
         if self.is_idle() && !self.builds.has_results() {
             return Vec::new();
-        }
-        for (from, request) in std::mem::take(&mut self.waiting) {
-            self.on_message(cx, from, request);
         }
         for (stripe, purpose, result) in self.gathers.step(cx) {
             match purpose {
                 Purpose::Query(read) => queries::reply(cx, &read, result),
                 Purpose::Build(id) => self.builds.on_gathered(cx, stripe, id, result),
             }
+        }
+        for (from, request) in std::mem::take(&mut self.waiting) {
+            self.serve(cx, load, from, request);
         }
         let rebuilt = self.builds.step(cx, &mut self.gathers, resync);
         rebuilt.iter().for_each(|shard| self.shards.on_rebuilt(shard.stripe));

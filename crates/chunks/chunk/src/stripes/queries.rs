@@ -3,12 +3,13 @@
 use super::Blocks;
 use super::gathers::{Gathers, Purpose, Wanted};
 use super::shards::Shards;
+use crate::read_load::ReadLoad;
 use crate::replicas::Context;
 use crate::work::{ShardRead, StripeWork, Work};
 use bytes::Bytes;
 use chunk_store::{Done, StoreError, Version};
 use stripe::Manifest;
-use types::{BLOCK, CsId, NodeId};
+use types::{BLOCK, ChunkId, CsId, NodeId};
 use wire::Refusal;
 use wire::file_snapshots::SnapshotId;
 use wire::stripes::StripeMsg;
@@ -16,31 +17,37 @@ use wire::versions::{Query, READ_MAX, TRIMMED_BLOCK, VersionData, VersionMsg};
 
 const BLOCK_BYTES: usize = BLOCK as usize;
 
+/// Returns the stripe and the id of a request.
+pub(super) fn id_of(request: &StripeMsg) -> Option<(ChunkId, u64)> {
+    match *request {
+        StripeMsg::Query { stripe, id, .. }
+        | StripeMsg::ReadShard { stripe, id, .. }
+        | StripeMsg::ReadManifest { stripe, id } => Some((stripe, id)),
+        _ => None,
+    }
+}
+
 /// Returns false if the request has to be repeated in a later turn.
 pub(super) fn serve(
     cx: &mut Context,
+    load: &mut ReadLoad,
     shards: &mut Shards,
     gathers: &mut Gathers,
     from: NodeId,
     request: &StripeMsg,
 ) -> bool {
-    let (StripeMsg::Query { stripe, id, .. }
-    | StripeMsg::ReadShard { stripe, id, .. }
-    | StripeMsg::ReadManifest { stripe, id }) = *request
-    else {
-        return true;
-    };
-    let read = ShardRead { reply: from, stripe, id, holes: Vec::new() };
+    let Some((stripe, id)) = id_of(request) else { return true };
+    let read = ShardRead { reply: from, stripe, id, blocks: 0, holes: Vec::new() };
     let served = cx.check_available().and_then(|()| {
         let Some((own, manifest)) = shards.get(cx, stripe)? else { return Ok(false) };
         match request {
             StripeMsg::ReadShard { shard, positions, .. } if usize::from(*shard) == own => {
-                read_own(cx, read.clone(), positions)
+                read_own(cx, load, ShardRead { blocks: positions.len(), ..read.clone() }, positions)
             }
             StripeMsg::ReadShard { .. } => Err(Refusal::NoReplica),
             StripeMsg::Query { servers, is_degraded, query, .. } => {
                 let local = LocalShard { own, manifest, servers, is_degraded: *is_degraded };
-                local.answer(cx, gathers, read.clone(), query)
+                local.answer(cx, load, gathers, read.clone(), query)
             }
             _ => {
                 let data = Bytes::from(manifest.encode());
@@ -63,7 +70,14 @@ struct LocalShard<'a> {
 }
 
 impl LocalShard<'_> {
-    fn answer(&self, cx: &mut Context, gathers: &mut Gathers, read: ShardRead, query: &Query) -> Result<bool, Refusal> {
+    fn answer(
+        &self,
+        cx: &mut Context,
+        load: &mut ReadLoad,
+        gathers: &mut Gathers,
+        read: ShardRead,
+        query: &Query,
+    ) -> Result<bool, Refusal> {
         let (contents, chunk, id) = (self.manifest.contents(), read.stripe, read.id);
         let runs = |set: stripe::BlockSet| VersionMsg::Runs { chunk, id, runs: set.runs().to_vec() };
         let answer = match query {
@@ -75,7 +89,7 @@ impl LocalShard<'_> {
             {
                 VersionMsg::Deleted { chunk, id }
             }
-            Query::Blocks { snapshot, blocks } => return self.read(cx, gathers, read, *snapshot, blocks),
+            Query::Blocks { snapshot, blocks } => return self.read(cx, load, gathers, read, *snapshot, blocks),
             Query::Allocated { snapshot, blocks } => runs(contents.allocated(*snapshot, blocks.clone())),
             Query::Changed { snapshots, blocks } => runs(contents.changed(snapshots.clone(), blocks.clone())),
             Query::Usage { live } if live.is_sorted() => VersionMsg::Usage { chunk, id, usage: contents.usage(live) },
@@ -90,6 +104,7 @@ impl LocalShard<'_> {
     fn read(
         &self,
         cx: &mut Context,
+        load: &mut ReadLoad,
         gathers: &mut Gathers,
         mut read: ShardRead,
         snapshot: u32,
@@ -100,6 +115,10 @@ impl LocalShard<'_> {
         if blocks.len() > READ_MAX || blocks.iter().any(|block| geometry.shard_of(*block) != target) {
             return Err(Refusal::Failed);
         }
+        if !load.admits(read.reply, &cx.cfg.bounds) {
+            return Ok(false);
+        }
+        read.blocks = blocks.len();
         let mut positions = Vec::with_capacity(blocks.len());
         for (number, block) in blocks.iter().enumerate() {
             match self.manifest.position(snapshot, *block) {
@@ -110,7 +129,9 @@ impl LocalShard<'_> {
         if positions.is_empty() {
             reply(cx, &read, Ok(Blocks::default()));
         } else if target == self.own && !self.is_degraded {
-            return read_own(cx, read, &positions);
+            return read_own(cx, load, read, &positions);
+        } else if gathers.is_full(&cx.cfg.bounds) {
+            return Ok(false);
         } else {
             let mut servers = self.servers.to_vec();
             servers.resize(geometry.scheme.shards(), CsId::NONE);
@@ -127,7 +148,10 @@ impl LocalShard<'_> {
 }
 
 /// The checksums go with the data, and the receiver verifies them.
-fn read_own(cx: &mut Context, read: ShardRead, positions: &[u32]) -> Result<bool, Refusal> {
+fn read_own(cx: &mut Context, load: &mut ReadLoad, read: ShardRead, positions: &[u32]) -> Result<bool, Refusal> {
+    if !load.admits(read.reply, &cx.cfg.bounds) {
+        return Ok(false);
+    }
     let (stripe, work) = (read.stripe, Work::Stripe(StripeWork::Read(read)));
     let first = *positions.first().ok_or(Refusal::Failed)?;
     if positions.len() > READ_MAX || positions.iter().any(|position| *position >= TRIMMED_BLOCK) {
@@ -135,15 +159,14 @@ fn read_own(cx: &mut Context, read: ShardRead, positions: &[u32]) -> Result<bool
     }
     let started = if positions.iter().zip(first..).all(|(position, next)| *position == next) {
         let (offset, length) = (first * BLOCK, positions.len() as u32 * BLOCK);
-        cx.storage.start(work, |store, ticket, fx| store.read(ticket, stripe, offset, length, false, fx)).map(|()| true)
+        load.start(cx, work, |store, ticket, fx| store.read(ticket, stripe, offset, length, false, fx)).map(|()| true)
     } else {
         // A shard has no versions, so this reads its scattered blocks.
         let wanted =
             Vec::from_iter(positions.iter().map(|block| Version { block: *block, snapshot: SnapshotId::CURRENT }));
         cx.load_versions(stripe).and_then(|is_loaded| match is_loaded {
-            true => cx
-                .storage
-                .start(work, |store, ticket, fx| store.read_versions(ticket, stripe, &wanted, fx))
+            true => load
+                .start(cx, work, |store, ticket, fx| store.read_versions(ticket, stripe, &wanted, fx))
                 .map(|()| true),
             false => Ok(false),
         })

@@ -6,6 +6,7 @@ mod trim;
 
 pub(crate) use trim::TrimRequest;
 
+use crate::read_load::ReadLoad;
 use crate::replicas::Context;
 use crate::work::Work;
 use chunk_store::{Done, Version};
@@ -16,7 +17,7 @@ use types::{BLOCK, ChunkId, NodeId, ReplicaId};
 use wire::Refusal;
 use wire::versions::{LIST_MAX, Query, READ_MAX, TRIMMED_BLOCK, VersionData, VersionMsg};
 
-/// The most queries that wait for an index. Further ones are dropped, like lost ones.
+/// The most queries that wait for an index, or after that for their turn to read. Further ones are dropped, like lost ones.
 const WAITING_MAX: usize = 1024;
 
 pub(crate) struct Request {
@@ -39,25 +40,33 @@ impl Versions {
         self.waiting.is_empty() && self.trims.is_empty() && self.settles.is_empty()
     }
 
-    pub fn on_query(&mut self, cx: &mut Context, request: Request) {
-        match answer(cx, &self.trims, &request) {
+    pub fn on_query(&mut self, cx: &mut Context, load: &mut ReadLoad, request: Request) {
+        let is_same =
+            |other: &Request| (other.from, other.chunk, other.id) == (request.from, request.chunk, request.id);
+        if !self.waiting.iter().any(is_same) {
+            self.serve(cx, load, request);
+        }
+    }
+
+    fn serve(&mut self, cx: &mut Context, load: &mut ReadLoad, request: Request) {
+        match answer(cx, load, &self.trims, &request) {
             Ok(false) if self.waiting.len() < WAITING_MAX => self.waiting.push_back(request),
             Ok(_) => {}
             Err(refusal) => refuse(cx, request.from, request.chunk, request.id, refusal),
         }
     }
 
-    pub fn step(&mut self, cx: &mut Context) {
+    pub fn step(&mut self, cx: &mut Context, load: &mut ReadLoad) {
         for request in std::mem::take(&mut self.waiting) {
-            self.on_query(cx, request);
+            self.serve(cx, load, request);
         }
         self.settles.step(cx);
         self.trims.step(cx);
     }
 }
 
-/// Returns false if the index has to be read first.
-fn answer(cx: &mut Context, trims: &Trims, request: &Request) -> Result<bool, Refusal> {
+/// Returns false if the request has to be repeated in a later turn.
+fn answer(cx: &mut Context, load: &mut ReadLoad, trims: &Trims, request: &Request) -> Result<bool, Refusal> {
     let &Request { from, chunk, replica, id, ref query } = request;
     cx.check_available()?;
     cx.member(chunk).admit_version_query(replica)?;
@@ -76,10 +85,10 @@ fn answer(cx: &mut Context, trims: &Trims, request: &Request) -> Result<bool, Re
         Query::Changed { snapshots, .. } if is_deleted(snapshots.start) || is_deleted(snapshots.end) => {
             VersionMsg::Deleted { chunk, id }
         }
-        Query::Read(wanted) => return start_read(cx, request, wanted),
+        Query::Read(wanted) => return start_read(cx, load, request, wanted),
         Query::Blocks { snapshot, blocks } => {
             let wanted = Vec::from_iter(blocks.iter().map(|block| Version { block: *block, snapshot: *snapshot }));
-            return start_read(cx, request, &wanted);
+            return start_read(cx, load, request, &wanted);
         }
         Query::List { ranges, first_snapshot, after } => {
             let is_wanted = |version: &Version| version.snapshot >= *first_snapshot && covers(ranges, version.block);
@@ -101,13 +110,15 @@ fn answer(cx: &mut Context, trims: &Trims, request: &Request) -> Result<bool, Re
     Ok(true)
 }
 
-fn start_read(cx: &mut Context, request: &Request, wanted: &[Version]) -> Result<bool, Refusal> {
+fn start_read(cx: &mut Context, load: &mut ReadLoad, request: &Request, wanted: &[Version]) -> Result<bool, Refusal> {
     let &Request { from: reply, chunk, replica, id, .. } = request;
     if wanted.len() > READ_MAX {
         return Err(Refusal::Failed);
+    } else if !load.admits(reply, &cx.cfg.bounds) {
+        return Ok(false);
     }
-    let work = Work::ReadVersions { reply, chunk, replica, id };
-    let started = cx.storage.start(work, |store, ticket, fx| store.read_versions(ticket, chunk, wanted, fx));
+    let work = Work::ReadVersions { reply, chunk, replica, id, blocks: wanted.len() };
+    let started = load.start(cx, work, |store, ticket, fx| store.read_versions(ticket, chunk, wanted, fx));
     started.map(|()| true).map_err(|error| cx.on_store_error(&error).unwrap_or(Refusal::Failed))
 }
 
