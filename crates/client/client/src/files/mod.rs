@@ -97,6 +97,10 @@ impl File {
     pub fn buffer(&self) -> &FileBuffer {
         self.writes.buffer()
     }
+    /// See [`FileWrites::long_zeroings`].
+    pub fn long_zeroings(&self) -> impl Iterator<Item = u64> {
+        self.writes.long_zeroings()
+    }
     /// Whether some of the content is only in this client's memory.
     pub fn has_unwritten(&self) -> bool {
         self.writes.has_unwritten()

@@ -50,7 +50,7 @@ struct Flush {
     ticket: u64,
     kind: FlushKind,
     files: BTreeSet<InodeId>,
-    /// Unfinished writes that were submitted before the flush.
+    /// Unfinished writes that were submitted before the flush, except for long zeroings.
     before: BTreeSet<u64>,
     /// Files with dirty data, each with the dirty mark up to which it must be written out first.
     unwritten: BTreeMap<InodeId, u64>,
@@ -146,7 +146,12 @@ impl<'a> FlushHandler<'a> {
             buffer.is_dirty().then_some((*ino, buffer.dirty_mark()))
         };
         let unwritten = files.iter().filter_map(dirty_mark).collect();
-        let before = self.modifications_of(&files).collect();
+        let mut before: BTreeSet<u64> = self.modifications_of(&files).collect();
+        if kind == FlushKind::Durable {
+            // They have not been acknowledged, and can take minutes.
+            let zeroings = files.iter().filter_map(|ino| self.file(*ino)).flat_map(File::long_zeroings);
+            zeroings.for_each(|ticket| _ = before.remove(&ticket));
+        }
         self.flushes.push(Flush { before, unwritten, ..Flush::new(ticket, kind, files) });
     }
     /// Returns the tickets of the operations that modify these files.

@@ -25,6 +25,9 @@ use wire::share::{RecordLocation, ShareCtl, ShareError, ShareMsg, ShareOp, Share
 const ACTIVE_WINDOW: Nanos = Nanos::from_secs(1);
 /// The proxy ends its session after being idle for this long.
 const IDLE_TIMEOUT: Nanos = Nanos::from_secs(10);
+/// While the requests in progress have this much data, further ones are dropped, and their shared writers resend them. Each
+/// writer may have one request beyond it, so that the proxy does not appear dead.
+const BYTES_MAX: u64 = 64 << 20;
 
 /// A shared writer's request in progress.
 #[derive(Debug)]
@@ -36,6 +39,8 @@ struct Request {
     attempt: u32,
     truncate_gen: u32,
     kind: Kind,
+    /// The data that it writes or reads.
+    bytes: u64,
     /// A record has been issued for it.
     issued: bool,
     /// Where it was written.
@@ -60,6 +65,8 @@ pub(crate) struct WriteProxy {
     requests: BTreeMap<u64, Request>,
     /// The ticket of the request that is using each slot.
     tickets: BTreeMap<(SessionId, u16), u64>,
+    /// The data of those requests.
+    bytes: u64,
     history: SlotHistory,
     /// For each file, the time of each session's last request.
     active: BTreeMap<InodeId, BTreeMap<SessionId, Nanos>>,
@@ -90,6 +97,11 @@ impl WriteProxy {
             running.from = from;
             return None; // The request is already in progress.
         }
+        if self.bytes >= BYTES_MAX && self.tickets.range((op.session, 0)..=(op.session, u16::MAX)).next().is_some() {
+            return None;
+        }
+        let bytes =
+            if let ShareOp::Read { length, .. } = action { u64::from(*length) } else { message.payload.len() as u64 };
         let kind = match action {
             ShareOp::Write { offset } => Kind::Write(*offset),
             ShareOp::CompareWrite { offset } => Kind::CompareWrite(*offset),
@@ -98,7 +110,8 @@ impl WriteProxy {
             ShareOp::Flush { .. } => Kind::Flush,
         };
         let (issued, placed, needs_own_lease) = (false, None, false);
-        let request = Request { from, ino, share, op, attempt, truncate_gen, kind, issued, placed, needs_own_lease };
+        let request =
+            Request { from, ino, share, op, attempt, truncate_gen, kind, bytes, issued, placed, needs_own_lease };
         let has_two_halves = message.payload.len().is_multiple_of(2) && !message.payload.is_empty();
         if matches!(kind, Kind::CompareWrite(_)) && !has_two_halves {
             request.reply(ShareReply::Failed(ShareError::Invalid), Bytes::new(), fx);
@@ -112,6 +125,7 @@ impl WriteProxy {
         }
         self.active.entry(ino).or_default().insert(op.session, env.now());
         let ticket = env.allocate_id();
+        self.bytes += bytes;
         self.requests.insert(ticket, request);
         self.tickets.insert(slot, ticket);
         Some(ticket)
@@ -152,6 +166,7 @@ impl WriteProxy {
     /// Removes a request and frees its slot, unless a later operation is using that.
     fn remove(&mut self, ticket: u64) -> Option<Request> {
         let request = self.requests.remove(&ticket)?;
+        self.bytes -= request.bytes;
         let slot = (request.op.session, request.op.slot);
         if self.tickets.get(&slot) == Some(&ticket) {
             self.tickets.remove(&slot);

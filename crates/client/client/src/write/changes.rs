@@ -1,7 +1,7 @@
 //! Starts queued changes in submission order, once nothing earlier blocks them. Each turns into pieces, buffered bytes
-//! or a metadata call.
+//! or a metadata call. Only a long zeroing can be overtaken; see [`super::zeroing`].
 
-use super::piece::{Piece, ZERO_MAX, one_record, split_write, split_zeros};
+use super::piece::{Piece, one_record, split_write, split_zeros};
 use super::writeout::Room;
 use super::{Change, QueuedChange, Writer};
 use crate::op::{ClientAnswer, ClientError};
@@ -13,15 +13,14 @@ use marks::coverage_point;
 use types::{InodeId, Nanos, OpId};
 use wire::names::MetaError;
 
-/// A longer range is zeroed in steps of this size, so that memory use does not grow with the size of a sparse file.
-const ZERO_STEP: u64 = 1024 * ZERO_MAX as u64;
-
 /// The result of trying to start the change at the front of the queue.
 pub(super) enum Start {
     /// The change was started and leaves the queue.
     Started,
     /// The change cannot start yet.
     Wait,
+    /// The change zeroes a long range, and waits for the previous step.
+    WaitForStep,
     /// The change is waiting for buffer space, which a write-out of this file would free.
     WaitForWriteOut(InodeId),
     /// The operation ends with this result and changes nothing.
@@ -60,7 +59,8 @@ impl Writer<'_> {
                         self.finish_part(ticket, None);
                     }
                 }
-                Start::Wait => break,
+                Start::WaitForStep if self.overtake_zeroings() => {}
+                Start::Wait | Start::WaitForStep => break,
                 Start::WaitForWriteOut(oldest) => return Some(oldest),
                 Start::Finished(result) => {
                     self.file.pop_change();
@@ -72,10 +72,10 @@ impl Writer<'_> {
     }
     /// Issues the pieces of the changes that have started.
     pub fn issue_changes(&mut self, fx: &mut Effects) {
-        // A change that runs in steps starts its next step once the pieces of the previous one have been issued.
-        let awaits_step = self.file.next_change().is_some_and(|next| next.has_started) && !self.file.pieces.is_empty();
+        let awaits_step = self.file.has_unissued_step();
         self.issue_pieces(fx);
-        if awaits_step && self.file.pieces.is_empty() {
+        // The next step of a long zeroing starts once the pieces of the previous one have been issued.
+        if !self.file.has_unissued_step() && self.file.stepping.take().is_some() && awaits_step {
             self.resume();
         }
     }
@@ -226,12 +226,8 @@ impl Writer<'_> {
     ) -> Start {
         self.write_out();
         let size = self.file.size.planned();
-        let step_end = (offset + 1).next_multiple_of(ZERO_STEP);
-        if end - offset > ZERO_STEP && step_end < end.min(size) {
-            if self.file.pieces.is_empty() {
-                self.start_zero_step(end.min(size));
-            }
-            return Start::Wait;
+        if !self.advance_zeroing(offset, end) {
+            return Start::WaitForStep;
         }
         if keep_size && end > size && !self.ensure_size_confirmed(since, fx) {
             return Start::Wait;
@@ -247,20 +243,6 @@ impl Writer<'_> {
         }
         self.finish_if_idle(ticket);
         Start::Started
-    }
-    /// Starts one step of the first queued change, which zeroes a long range up to `end`. The rest stays in the queue.
-    fn start_zero_step(&mut self, end: u64) {
-        let Some(queued) = self.file.changes.front_mut() else { return };
-        let Change::Zero { offset, length, discard, .. } = &mut queued.change else { return };
-        let (ticket, since, discard) = (queued.ticket, queued.since, *discard);
-        let last_start = ((end - 1) / ZERO_STEP).saturating_sub(1) * ZERO_STEP;
-        let start = self.chunks.skip_hole(self.lease, *offset, since).min(last_start).max(*offset);
-        let step_end = (start + 1).next_multiple_of(ZERO_STEP);
-        (*offset, *length) = (step_end, *length - (step_end - *offset));
-        if !std::mem::replace(&mut queued.has_started, true) {
-            self.ops.add_parts(ticket, 1);
-        }
-        self.add_zeros(ticket, since, start, step_end, discard);
     }
     /// Queues zero pieces for `start..end`, which must lie within the file. Returns the number of pieces.
     pub(super) fn add_zeros(&mut self, ticket: u64, since: Nanos, start: u64, end: u64, discard: bool) -> usize {

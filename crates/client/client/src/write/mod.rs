@@ -14,6 +14,7 @@ mod snapshots;
 mod stage;
 mod truncate;
 mod writeout;
+mod zeroing;
 
 pub(crate) use queue::{Change, PriorAttempt, QueuedChange};
 
@@ -117,6 +118,8 @@ pub(crate) struct FileWrites {
     /// Queued changes in submission order.
     changes: VecDeque<QueuedChange>,
     pieces: VecDeque<Piece>,
+    /// The long zeroing that has last added pieces, until they have been issued.
+    stepping: Option<u64>,
     /// The stage in progress. Queued changes wait for it.
     stage: Option<Stage>,
     /// The truncation whose data has been discarded under the current lease.
@@ -148,6 +151,7 @@ impl FileWrites {
             buffer: FileBuffer::new(ino, record_max),
             changes: VecDeque::new(),
             pieces: VecDeque::new(),
+            stepping: None,
             stage: None,
             discarded_for: None,
             in_flight: 0,

@@ -161,7 +161,9 @@ impl Writer<'_> {
             return true;
         }
         self.path.in_flight.insert(token, in_flight);
-        self.path.in_flight.occupy(token, if piece.is_data() { blocks.length } else { 0 });
+        // Zeroing costs the servers as much as writing does if they have to preserve the old content.
+        let moves_data = piece.is_data() || self.lease.snapshots().newest != 0;
+        self.path.in_flight.occupy(token, if moves_data { blocks.length } else { 0 });
         let file_end = piece.file_end.unwrap_or(piece.end(self.chunks.chunk_log2()));
         match piece.content {
             // Everything beyond the end of the file is already zero.
