@@ -258,10 +258,12 @@ fn a_store_that_was_removed_later_fails_writes_until_it_is_given_up() -> Result<
     c.sh("pstorage volume snapshot --engine csnap v@a; pstorage metadata backup backup")?;
     // The chunk server deletes the replicas some time after the metadata has dropped them, and then reports less space.
     let allocated = |status: &Value| status["report"]["cs"][0]["allocated"].as_u64().unwrap_or(0);
-    c.wait_status("the space of the store", |status| allocated(status) > 4 << 20)?;
+    // The volume and the store each have two pages of block map, at 8 KiB each, if a checkpoint has run since they were written.
+    let volume_only = 4 << 20..=(4 << 20) + (32 << 10);
+    c.wait_status("the space of the store", |status| allocated(status) > *volume_only.end())?;
     c.ok("volume delete v@a")?;
     io(&c, "v", &["write -P 2 0 1M"])?;
-    let deleted = c.wait_status("the deletion of the store", |status| allocated(status) == 4 << 20);
+    let deleted = c.wait_status("the deletion of the store", |status| volume_only.contains(&allocated(status)));
     deleted.with_context(|| format!("{:?}", c.sh("pstorage stat; pstorage fs ls -l /.snapshots; tail -n 9 ?.log")))?;
     restore(&mut c)?;
 
