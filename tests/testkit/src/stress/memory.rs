@@ -53,7 +53,9 @@ impl MemoryLimits {
     pub fn check(&self) -> Result<()> {
         for (name, process) in self.lock().iter_mut() {
             let Some(pid) = process.pid else { continue };
-            let peak = procfs::memory(pid, "VmHWM").with_context(|| format!("{name} has exited"))? << 10;
+            let read = |field| procfs::memory(pid, field).with_context(|| format!("{name} has exited"));
+            // The pages of the program are shared, and their number depends on how it was built.
+            let peak = read("VmHWM")?.saturating_sub(read("RssFile")?) << 10;
             process.peak = process.peak.max(peak);
             ensure!(peak <= process.limit, "{name} has used {} MiB, but may use {}", peak / MIB, process.limit / MIB);
         }

@@ -100,6 +100,8 @@ impl Worker<'_> {
 
     fn run_snapshots_and_clones(self) -> Result<Totals> {
         let mut volume = Volume::create(self.c, "snapshotted", "", self.scale.snapshotted_bytes, None)?;
+        // A chunk server works on all chunks at once, and the data of a large disk lies in many.
+        self.c.ok("set-attr -p /.volumes/snapshotted chunk-size=4M")?;
         self.repeat(|worker, burst| {
             let snapshot = worker.load_after_snapshot(&mut volume, burst)?;
             let mut clone = snapshot.create_clone(worker.c, "cloned")?;
