@@ -103,6 +103,22 @@ pub const RETURN_SPACE: Setting = Setting {
     range: (0, 1),
     description: "1 lets a chunk server return the space of empty segments to its file system. 0 keeps it allocated.",
 };
+/// Limits the space that only operations which free space may use. See [`emergency_reserve`].
+pub const RESERVE_LIMIT: Setting = Setting {
+    name: "cs.space.reserve",
+    default: 1024,
+    range: (0, 1 << 20),
+    description: "The most MiB that a chunk server keeps for discards and erasure coding when it is too full for writes. \
+         It keeps at most 4 % of its space.",
+};
+
+/// Returns the bytes of a chunk server's emergency reserve, given the value of [`RESERVE_LIMIT`]. Except on a tiny disk, the
+/// reserve lies within the default [`FILL_MARGIN`].
+pub fn emergency_reserve(capacity: u64, limit_mib: u64) -> u64 {
+    const TINY_DISK_RESERVE: u64 = 64 << 20;
+    (capacity / 25).max(TINY_DISK_RESERVE.min(capacity / 10)).min(limit_mib << 20)
+}
+
 const fn pause_setting(name: &'static str) -> Setting {
     Setting {
         name,
@@ -227,13 +243,14 @@ pub const STORE_UPGRADE: &str = "cs.store.upgrade";
 pub const STORE_UPGRADE_LEVEL: u16 = 4;
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 30] = [
+pub const ALL: [Setting; 31] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
     PAUSED[5],
     SCRUB_DAYS,
     RETURN_SPACE,
+    RESERVE_LIMIT,
     TRASH_HOURS,
     FILL_MARGIN,
     FREE_MARGIN,

@@ -68,6 +68,16 @@ impl Balance {
     }
 }
 
+/// The replicas or shards of which one may be moved.
+#[derive(Clone, Copy)]
+pub struct Replicas<'a> {
+    pub members: &'a [CsId],
+    /// The member that must stay.
+    pub kept: Option<CsId>,
+    /// Returns the size of a member's replica.
+    pub bytes: &'a dyn Fn(CsId) -> u64,
+}
+
 /// Returns `of` × `n` / `d`, or 0 if `d` is 0.
 fn mul_div(of: u64, n: u64, d: u64) -> u64 {
     (u128::from(of) * u128::from(n)).checked_div(u128::from(d)).map_or(0, |x| u64::try_from(x).unwrap_or(u64::MAX))
@@ -84,13 +94,14 @@ impl Table {
         at.max_by_key(beyond).map(|i| self.server(i).cs)
     }
     /// Picks a move `(from, to)` that improves the balance: from the member furthest above its share to an `open`
-    /// server below its share, in a domain that has no other replica. `kept` stays. Returns `None` if no such move is found.
+    /// server below its share, in a domain that has no other replica. Returns `None` if no such move is found.
+    ///
+    /// The destination must end up less full than the source was. Otherwise the new replica would be dropped or moved back.
     pub fn rebalance(
         &self,
         balance: &Balance,
         domain: Domain,
-        members: &[CsId],
-        kept: Option<CsId>,
+        Replicas { members, kept, bytes }: Replicas,
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Option<(CsId, CsId)> {
@@ -102,7 +113,7 @@ impl Table {
         let surplus = |i: &usize| mul_div(self.server(*i).used - balance.shares[*i], 1 << 32, self.server(*i).capacity);
         let from = at.iter().copied().filter(over).max_by_key(surplus)?;
         let others: Vec<usize> = at.iter().copied().filter(|i| *i != from).collect();
-        let all = balance.total_deficit();
+        let (all, moved) = (balance.total_deficit(), bytes(self.server(from).cs));
         let mut rng = Rng::new(seed);
         for _ in 0..16 {
             if all == 0 {
@@ -110,7 +121,11 @@ impl Table {
             }
             let x = rng.scaled_below(all);
             let i = balance.deficit_sums.partition_point(|b| *b <= x) - 1;
-            if !at.contains(&i) && !self.shares_domain(domain, &others, i) && open(self.server(i).cs) {
+            let to = self.server(i);
+            let improves = mul_div((to.used + moved).saturating_sub(balance.shares[i]), 1 << 32, to.capacity)
+                + (1 << 32) / SURPLUS_DIVISOR
+                <= surplus(&from);
+            if improves && !at.contains(&i) && !self.shares_domain(domain, &others, i) && open(to.cs) {
                 return Some((self.server(from).cs, self.server(i).cs));
             }
         }

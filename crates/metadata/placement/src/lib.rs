@@ -14,7 +14,7 @@ mod table;
 mod tests;
 mod tiers;
 
-pub use balance::Balance;
+pub use balance::{Balance, Replicas};
 pub use table::{Server, Site, Table};
 pub use tiers::{Rule, Tiers};
 use types::CsId;

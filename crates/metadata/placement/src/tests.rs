@@ -122,7 +122,8 @@ fn rebalance(all: &mut [Place], chunks: &mut [Vec<CsId>], replicas: usize, d: Do
         for members in chunks.iter_mut() {
             let t = table(all);
             let level = Balance::new(&t, d, replicas);
-            let Some((from, to)) = t.rebalance(&level, d, members, None, |_| true, rng.scaled_below(u64::MAX)) else {
+            let replicas = Replicas { members, kept: None, bytes: &|_| CHUNK };
+            let Some((from, to)) = t.rebalance(&level, d, replicas, |_| true, rng.scaled_below(u64::MAX)) else {
                 continue;
             };
             let kept = members.iter().filter(|cs| **cs != from).copied();
@@ -284,4 +285,16 @@ fn spread_counts_distinct_domains() {
     let l = Balance::new(&t, Domain::Host, 2);
     assert_eq!(t.fullest(&l, &[a, b, c]), Some(b));
     assert_eq!(t.fullest(&l, &[stranger]), None);
+}
+
+#[test]
+fn a_chunk_that_is_larger_than_the_imbalance_stays() {
+    let place = |n: u32, chunks: u64| Place {
+        site: ["0", "0", "0", &n.to_string()].map(String::from),
+        server: Server { cs: CsId(n), capacity: 8 * CHUNK, used: chunks * CHUNK },
+    };
+    for (count, moves) in [(1, 0), (2, 1), (3, 1)] {
+        let (mut all, mut chunks) = ([place(1, count), place(2, 0)], vec![vec![CsId(1)]; count as usize]);
+        assert_eq!(rebalance(&mut all, &mut chunks, 1, Domain::Host, &mut Rng::new(1)), moves * CHUNK, "{count}");
+    }
 }

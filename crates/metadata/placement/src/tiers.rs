@@ -1,7 +1,7 @@
 //! Tier-aware placement. The priorities are separate failure domains first, the requested tier second, and balance
 //! third.
 
-use crate::{Balance, DOMAINS, Domain, Server, Site, Table};
+use crate::{Balance, DOMAINS, Domain, Replicas, Server, Site, Table};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use types::{CsId, Layout, TIERS};
@@ -152,13 +152,12 @@ impl Tiers {
     pub fn rebalance(
         &mut self,
         rule: Rule,
-        members: &[CsId],
-        kept: Option<CsId>,
+        replicas: Replicas,
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Option<CsId> {
         let (table, level) = self.balance(rule);
-        table.rebalance(level, rule.domain, members, kept, open, seed).map(|(_, to)| to)
+        table.rebalance(level, rule.domain, replicas, open, seed).map(|(_, to)| to)
     }
     /// Returns the total deficit in bytes over all tiers, for files spread as `rule` requires. 0 means sufficiently
     /// balanced.

@@ -74,7 +74,8 @@ impl EncodingHandler<'_> {
         let (from, to) = match placing.relocate(targets.rule, &all, seed) {
             Some(better) => Some(better).filter(|_| !cx.is_paused(Job::Relocate))?,
             None => {
-                let to = placing.rebalance(targets.rule, &all, None, seed).filter(|_| !cx.is_paused(Job::Balance))?;
+                let to = placing.rebalance_shards(targets.rule, &all, shard_bytes(record), seed);
+                let to = to.filter(|_| !cx.is_paused(Job::Balance))?;
                 (placing.worst(targets.rule, &[&all[..], &[to]].concat(), None)?, to)
             }
         };

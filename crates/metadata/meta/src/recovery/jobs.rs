@@ -288,7 +288,7 @@ fn count_chunk(
         stay.push(to);
         add(Job::Relocate, false);
     }
-    if placing.rebalance(rule, &stay, cx.home_of(record.ino), chunk.0).is_some() {
+    if placing.rebalance(chunk, rule, &stay, cx.home_of(record.ino), chunk.0).is_some() {
         add(Job::Balance, false);
     }
 }

@@ -268,7 +268,7 @@ impl Planner<'_> {
                 match self.plan_new_replica(chunk, Reason::Move, draft, |record, _| self.place_better(chunk, record)) {
                     // Reserve the space so that the following placements account for it.
                     Step::Joining => {
-                        draft.plan.joins.last().into_iter().for_each(|join| placing.reserve(join.2, chunk))
+                        draft.plan.joins.last().into_iter().for_each(|join| placing.record_move(chunk, join.2))
                     }
                     Step::Limited if draft.transfers.len() < FEW_JOINS || passed_over == FEW_JOINS => return,
                     Step::Limited => passed_over += 1,
@@ -374,7 +374,7 @@ impl Planner<'_> {
         {
             return Some(to).filter(|_| !self.cx.is_paused(Job::Relocate));
         }
-        let to = placing.rebalance(rule, &members, self.cx.home_of(record.ino), self.log.seed(chunk));
+        let to = placing.rebalance(chunk, rule, &members, self.cx.home_of(record.ino), self.log.seed(chunk));
         let to = to.filter(|_| self.may_balance())?;
         coverage_point!("recovery.rebalance");
         Some(to)

@@ -9,6 +9,7 @@ mod identity;
 mod integrity;
 mod inventory;
 mod leaving;
+mod move_history;
 mod peer_checks;
 mod placing;
 mod registration;
@@ -40,7 +41,7 @@ use types::{ChunkId, CsId, Incarnation, Nanos, NodeId, ReplicaId, SessionId};
 use wire::health::DiskReport;
 use wire::load::Load;
 use wire::server::{Site, Space};
-use wire::settings::{FILL_MARGIN, FREE_MARGIN};
+use wire::settings::{FILL_MARGIN, FREE_MARGIN, RESERVE_LIMIT, emergency_reserve};
 use wire::{FromMds, Msg};
 
 /// The leader's view of a chunk server.
@@ -173,7 +174,9 @@ struct TermState {
 /// Returns the bytes that new replicas must leave free on a server with this capacity.
 fn reserved_bytes(cx: &Context, capacity: u64) -> u64 {
     let share = u128::from(capacity) * u128::from(cx.setting(&FILL_MARGIN)) / 100;
-    (share as u64).max(cx.setting(&FREE_MARGIN) << 20).min(capacity)
+    // The writes to the last chunks that were placed must not run into the emergency reserve.
+    let emergency = emergency_reserve(capacity, cx.setting(&RESERVE_LIMIT)) / 4 * 5;
+    (share as u64).max(cx.setting(&FREE_MARGIN) << 20).max(emergency).min(capacity)
 }
 
 impl ChunkServers {

@@ -1,9 +1,10 @@
 //! Chooses servers for replicas by passing the leader's view of the chunk servers to [`placement`].
 
+use super::move_history::MoveHistory;
 use super::{ChunkServers, Server};
 use crate::context::Context;
 use meta_state::{ROOT, State};
-use placement::{Domain, Rule, Tiers};
+use placement::{Domain, Replicas, Rule, Tiers};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Nanos};
@@ -19,9 +20,12 @@ struct CachedTable {
     table: Tiers,
 }
 
-/// The cached placement table, which is rebuilt when it is stale.
 #[derive(Default)]
-pub(super) struct PlacementCache(RefCell<Option<CachedTable>>);
+pub(super) struct PlacementCache {
+    /// It is rebuilt when it is stale.
+    table: RefCell<Option<CachedTable>>,
+    moves: RefCell<MoveHistory>,
+}
 
 /// A view of the current servers for placement decisions.
 #[derive(Clone, Copy)]
@@ -98,9 +102,27 @@ impl Placing<'_> {
         self.servers.get(&cs).is_some_and(|server| server.host == host)
     }
     /// Returns the server to which one of these replicas should move to improve the balance. One on `home` stays.
-    pub fn rebalance(&self, rule: Rule, members: &[CsId], home: Option<&str>, seed: u64) -> Option<CsId> {
-        let kept = self.local_member(members, home);
-        self.with(|cached| cached.table.rebalance(rule, members, kept, |cs| self.is_eligible(cs), seed))
+    pub fn rebalance(
+        &self,
+        chunk: ChunkId,
+        rule: Rule,
+        members: &[CsId],
+        home: Option<&str>,
+        seed: u64,
+    ) -> Option<CsId> {
+        // The file's size says too much for a sparse chunk.
+        let average = |server: &Server| server.space.allocated / server.replicas.max(1);
+        let bytes = |cs| self.replica_bytes(chunk).min(self.servers.get(&cs).map_or(u64::MAX, average));
+        let replicas = Replicas { members, kept: self.local_member(members, home), bytes: &bytes };
+        let mut moves = self.cache.moves.borrow_mut();
+        moves.expire(self.now);
+        let is_open = |cs| self.is_eligible(cs) && !moves.contains(chunk, cs);
+        self.with(|cached| cached.table.rebalance(rule, replicas, is_open, seed))
+    }
+    /// Like [`Self::rebalance`], for shards of this size.
+    pub fn rebalance_shards(&self, rule: Rule, members: &[CsId], bytes: u64, seed: u64) -> Option<CsId> {
+        let replicas = Replicas { members, kept: None, bytes: &|_| bytes };
+        self.with(|cached| cached.table.rebalance(rule, replicas, |cs| self.is_eligible(cs), seed))
     }
     /// Returns the servers' total deficit in bytes for files with this rule. 0 means sufficiently balanced.
     pub fn total_deficit(&self, rule: Rule) -> u64 {
@@ -144,9 +166,11 @@ impl Placing<'_> {
         });
         awaited.count()
     }
-    /// Reserves space on a server for a new replica of this chunk that has not been proposed yet.
-    pub fn reserve(&self, cs: CsId, chunk: ChunkId) {
-        self.reserve_bytes(cs, self.replica_bytes(chunk));
+    /// Records a move that has not been proposed yet, and reserves space for it.
+    pub fn record_move(&self, chunk: ChunkId, to: CsId) {
+        self.reserve_bytes(to, self.replica_bytes(chunk));
+        let members = self.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
+        self.cache.moves.borrow_mut().record(self.now, chunk, members.iter().map(|member| member.cs).chain([to]));
     }
     pub fn reserve_bytes(&self, cs: CsId, bytes: u64) {
         self.with(|cached| cached.table.reserve(cs, bytes));
@@ -160,7 +184,7 @@ impl Placing<'_> {
         })
     }
     fn with<T>(&self, f: impl FnOnce(&mut CachedTable) -> T) -> T {
-        let mut places = self.cache.0.borrow_mut();
+        let mut places = self.cache.table.borrow_mut();
         let good =
             |cached: &CachedTable| self.now.since(cached.at) < REFRESH_INTERVAL && cached.servers == self.servers.len();
         let made = match places.take().filter(good) {
@@ -209,7 +233,7 @@ impl ChunkServers {
     }
     /// Discards the placement table after a change of servers, their capacities or their replicas.
     pub fn invalidate_placement(&mut self) {
-        *self.placement_cache.0.get_mut() = None;
+        *self.placement_cache.table.get_mut() = None;
     }
     /// Chooses the server for a new replica. One of the `former` servers that still has a replica is preferred, because it
     /// needs only a small resync.
