@@ -67,8 +67,10 @@ impl MapHandler<'_> {
             let (rule, seed) = (self.cx.rule(&layout), request.ino.0.rotate_left(32) ^ u64::from(i));
             let placing = self.servers.placing(self.cx);
             let mut servers = placing.choose_near(self.cx.home_of(request.ino), rule, seed);
-            // Encoded data must stay writable, and above all discardable, for as long as replicated data does.
-            if servers.len() < layout.min.into() && self.cx.state.stripes().at(request.ino, i).is_some() {
+            // Encoded and inherited data must stay writable, and above all discardable, for as long as replicated data does.
+            let inherits =
+                || self.cx.state.stripes().at(request.ino, i).is_some() || self.cx.state.is_clone(request.ino);
+            if servers.len() < layout.min.into() && inherits() {
                 servers = placing.choose_urgent(rule.replicas, rule, &[], seed);
             }
             chunks.push((i, servers));

@@ -1,5 +1,5 @@
-//! Blocks that are set aside for writes with [`wire::flags::RESERVED`]. They are allocated but unmapped, so nothing about them
-//! is stored.
+//! Blocks that are set aside, either for writes with [`wire::flags::RESERVED`] or as the emergency reserve. They are allocated
+//! but unmapped, so nothing about them is stored.
 
 use super::FreeSpace;
 use super::alloc::Alloc;

@@ -1,5 +1,6 @@
 //! The `ChunkStore` type. It owns the components, routes I/O completions to them, and runs their background work in order.
 
+mod emergency;
 mod handlers;
 mod open;
 mod queries;
@@ -29,6 +30,7 @@ use crate::space::{FreeSpace, ReservedSpace};
 use crate::throttle::Throttle;
 use crate::versions::Versions;
 use bytes::Bytes;
+use emergency::EmergencyReserve;
 use host::disk::{DiskDone, DiskError, Tag};
 
 /// All replicas on one disk. See the crate documentation for an overview.
@@ -38,6 +40,7 @@ pub struct ChunkStore {
     cache: Cache,
     space: FreeSpace,
     reserved: ReservedSpace,
+    emergency: EmergencyReserve,
     journal: JournalWriter,
     durability: Durability,
     leaves: Leaves,
@@ -162,6 +165,7 @@ impl ChunkStore {
         }
         self.durability.start_round_if_due(&self.journal, &mut self.disk, fx);
         self.fill_reservation();
+        self.fill_emergency_reserve();
         self.grower().start_if_due(fx);
     }
 

@@ -53,6 +53,7 @@ pub fn open(
     let mut store = ChunkStore {
         lifecycle: Lifecycle::default(),
         reserved: ReservedSpace::default(),
+        emergency: Default::default(),
         reads: Reads::new(),
         merges: Merges::new(options.merge_depth * RECOVERY_DEPTH_FACTOR),
         growth: Growth::new(options.max_files),

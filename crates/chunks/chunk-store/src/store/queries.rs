@@ -119,12 +119,12 @@ impl ChunkStore {
 
 /// Disk space.
 impl ChunkStore {
-    /// Returns the capacity and space usage.
+    /// Returns the capacity and space usage. The emergency reserve is part of the capacity, and neither allocated nor free.
     pub fn usage(&self) -> Usage {
         let usage = self.growth.usage(&self.disk, &self.space);
         Usage {
             capacity_blocks: usage.capacity_blocks - self.reserved.blocks(),
-            allocated_blocks: usage.allocated_blocks - self.reserved.blocks(),
+            allocated_blocks: usage.allocated_blocks - self.reserved.blocks() - self.emergency.blocks(),
             journal_used: self.journal.used(),
             journal_size: self.journal.space().size,
             journal_blocks: self.replicas.overlay_blocks(),

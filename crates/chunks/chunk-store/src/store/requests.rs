@@ -138,6 +138,7 @@ impl ChunkStore {
     pub(super) fn submit(&mut self, mut change: Change, fx: &mut Effects) -> Result<(), StoreError> {
         let admitted = match change.may_use_reservation {
             true => self.admit_with_reservation(&mut change),
+            false if self.emergency.is_open() => self.admit_with_emergency_reserve(&mut change),
             false => self.admission().admit(&mut change),
         };
         match admitted {

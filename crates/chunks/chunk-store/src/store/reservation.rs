@@ -24,8 +24,8 @@ impl ChunkStore {
         self.reserved.is_depleted()
     }
 
-    fn reserve_map(&mut self) {
-        self.leaves.set_reserved_bytes(self.reserved.blocks() * MAP_BYTES_PER_BLOCK);
+    pub(super) fn reserve_map(&mut self) {
+        self.leaves.set_reserved_bytes(self.reserved.blocks() * MAP_BYTES_PER_BLOCK + self.emergency.map_bytes());
     }
 
     pub(super) fn fill_reservation(&mut self) {

@@ -1,7 +1,7 @@
-//! Tests the space that is reserved for metadata write-back.
+//! Tests the space that is reserved for metadata write-back, and the emergency reserve.
 
 use crate::bench::{Bench, CHUNK};
-use chunk_store::{StoreError, Ticket};
+use chunk_store::{Extent, StoreError, Ticket};
 use types::{BLOCK, LeaseEpoch, UNIT};
 use wire::{WriteHeader, flags};
 
@@ -48,4 +48,26 @@ fn reserved_space_is_free_again_after_its_release_or_a_restart() {
     assert_eq!(Bench::open(&b.disk, 1 << 20).usage().allocated_blocks, u64::from(used) * 16);
     b.run(|s, fx| s.reserve_space(0, fx));
     assert_eq!(fill(&mut b, used, 16, 0), 16);
+}
+
+#[test]
+fn the_emergency_reserve_serves_requests_only_while_it_is_open_and_is_refilled_first() {
+    let mut b = Bench::new(1 << 20);
+    b.run(|s, fx| s.set_emergency_reserve(RESERVED, fx));
+    let used = fill(&mut b, 0, 16, flags::RESERVED);
+    assert_eq!(b.store.emergency_reserve_bytes(), RESERVED);
+    assert_eq!(b.store.usage().allocated_blocks, u64::from(used) * 16);
+    b.store.open_emergency_reserve(RESERVED / 4);
+    assert_eq!(fill(&mut b, used, 16, 0), 12);
+    b.store.close_emergency_reserve();
+    let discard = |b: &mut Bench, units: std::ops::Range<u32>| {
+        let (offset, length) = (units.start * UNIT, units.len() as u32 * UNIT);
+        let hole = Extent { offset, length, crcs: Vec::new(), payload: None };
+        b.run(|s, fx| s.patch(Ticket(3), CHUNK, None, vec![hole], true, fx).unwrap());
+        b.checkpoint();
+    };
+    discard(&mut b, 0..12);
+    assert_eq!((fill(&mut b, 0, 16, 0), b.store.emergency_reserve_bytes()), (0, RESERVED));
+    discard(&mut b, 12..15);
+    assert_eq!(fill(&mut b, 0, 16, 0), 3);
 }

@@ -1,15 +1,24 @@
 //! Submits changes of replicas to the store, and records their completion.
 
 use super::{Context, Replicas};
+use crate::storage::ReserveUse;
 use crate::work::{AfterPatch, Requester, Work};
 use bytes::Bytes;
 use chunk_store::{Extent, StoreError, Ticket};
 use marks::coverage_point;
 use replica::state::ReplicaState;
 use types::{ChunkId, NodeId, ReplicaId, Seq, SessionId, Term};
-use wire::{CsToMds, Msg, WriteHeader, flags};
+use wire::{CsToMds, Msg, WriteHeader, WriteKind, flags};
 
 impl Context<'_> {
+    /// Runs changes that may use the emergency reserve if there is a `purpose`.
+    pub fn with_reserve<T>(&mut self, purpose: Option<ReserveUse>, run: impl FnOnce(&mut Self) -> T) -> T {
+        purpose.into_iter().for_each(|purpose| self.storage.open_reserve(purpose));
+        let result = run(self);
+        self.storage.close_reserve();
+        result
+    }
+
     /// Submits a change to a replica. `ends` is the replica's new last record, if the change moves it.
     pub fn patch(
         &mut self,
@@ -43,10 +52,13 @@ impl Context<'_> {
     ) -> Result<(), StoreError> {
         let (chunk, session) = (header.chunk, header.session);
         // Initialize the volatile state first, so that it starts from the stored state rather than from this write.
-        self.volatile(chunk);
+        let follows_zeroing = self.volatile(chunk).is_some_and(|volatile| volatile.ends_with_zeroing);
         let bytes = payload.len() as u64; // Zero writes have no payload and use no credit.
-        let (ticket, ()) = self.storage.submit(|store, ticket, fx| store.write(ticket, header, crcs, payload, fx))?;
+        let (ticket, ()) = self.with_reserve(ReserveUse::of_write(header, follows_zeroing), |cx| {
+            cx.storage.submit(|store, ticket, fx| store.write(ticket, header, crcs, payload, fx))
+        })?;
         let Some(volatile) = self.volatile(chunk) else { return Err(StoreError::NoReplica(chunk)) };
+        volatile.ends_with_zeroing = header.kind != WriteKind::Data;
         volatile.submitted(ticket.0, Some(header.seq), header.has_flag(flags::DURABLE));
         if let Some(resync) = &mut volatile.resync {
             resync.insert_range(header.offset, header.length);

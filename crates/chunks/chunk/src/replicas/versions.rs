@@ -1,6 +1,7 @@
 //! Reaches the versions of replicas, whose index the store reads on demand.
 
 use super::Context;
+use crate::storage::ReserveUse;
 use crate::work::Work;
 use bytes::Bytes;
 use chunk_store::{Done, Removal, StoreError, Version};
@@ -60,7 +61,9 @@ impl Context<'_> {
 
     /// Records a trim in the replica's index. Returns false if that has to be repeated in a later turn.
     pub fn record_trim(&mut self, chunk: ChunkId, live: &[u32], highest: u32) -> Result<bool, StoreError> {
-        let recorded = self.storage.submit(|store, _, fx| store.record_trim(chunk, live, highest, fx));
+        let recorded = self.with_reserve(Some(ReserveUse::Trim), |cx| {
+            cx.storage.submit(|store, _, fx| store.record_trim(chunk, live, highest, fx))
+        });
         self.unless_temporary(recorded.map(|_| true))
     }
 

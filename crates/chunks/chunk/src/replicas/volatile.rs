@@ -86,11 +86,14 @@ pub(crate) struct VolatileState {
     pending_acks: BTreeMap<NodeId, PendingAck>,
     /// Set if this incarnation began the join or replacement that is resyncing the replica.
     pub(super) resync: Option<ResyncProgress>,
+    /// The last write record was a discard or zeroing.
+    pub(super) ends_with_zeroing: bool,
 }
 
 impl VolatileState {
     pub(super) fn new(replica: ReplicaId, held: Seq, durable: Seq) -> VolatileState {
-        VolatileState { replica, held, durable, queue: VecDeque::new(), pending_acks: BTreeMap::new(), resync: None }
+        let (queue, pending_acks) = Default::default();
+        VolatileState { replica, held, durable, queue, pending_acks, resync: None, ends_with_zeroing: false }
     }
     /// Records that a change was submitted to the store.
     pub(super) fn submitted(&mut self, ticket: u64, ends: Option<Seq>, durable: bool) {

@@ -1,15 +1,19 @@
 //! The chunk store with its pending operations. It turns the store's errors into refusals, and accounts for its space.
 
 mod disk_report;
+mod reserve;
 mod space;
 mod trash;
 mod upkeep;
+
+pub(crate) use reserve::ReserveUse;
 
 use crate::work::{AfterServerState, Work};
 use chunk_store::{ChunkStore, Done, StoreError, Ticket};
 use disk_report::DiskReporter;
 use host::disk::{DiskDone, DiskOp, Tag};
 use replica::state::ServerState;
+use reserve::ReserveSize;
 use std::collections::BTreeMap;
 use trash::Trash;
 use types::{ChunkId, Nanos};
@@ -23,6 +27,7 @@ pub(crate) struct Storage {
     pending: BTreeMap<Ticket, Work>,
     trash: Trash,
     upkeep: UpkeepTimers,
+    reserve: ReserveSize,
     /// Bytes by which the store may still grow. `None` if not measured.
     disk_free: Option<u64>,
     disk_reporter: DiskReporter,
@@ -36,20 +41,23 @@ pub(crate) struct Storage {
 
 impl Storage {
     pub fn new(store: ChunkStore, disk_free: Option<u64>) -> Storage {
-        Storage {
+        let mut storage = Storage {
             trash: Trash::from_store(&store),
             store,
             effects: chunk_store::Effects::default(),
             last_ticket: 0,
             pending: BTreeMap::new(),
             upkeep: UpkeepTimers::default(),
+            reserve: ReserveSize::default(),
             disk_free,
             disk_reporter: DiskReporter::default(),
             oldest_request: None,
             last_error: String::new(),
             has_logged_growth_error: false,
             failure: None,
-        }
+        };
+        storage.on_disk_measured();
+        storage
     }
     pub fn store(&self) -> &ChunkStore {
         &self.store
@@ -102,6 +110,7 @@ impl Storage {
     /// Ends an event loop turn. The journal batch is written, unless `hold_batch` is set.
     pub fn end_turn(&mut self, hold_batch: bool) {
         self.store.hold_batches(hold_batch);
+        self.resize_reserve();
         self.store.idle(&mut self.effects);
     }
     /// Returns the operations that have completed, if there are any. Each is then passed to [`Self::finish`].

@@ -12,6 +12,7 @@ impl Storage {
     pub fn set_disk_free(&mut self, bytes: u64) {
         self.disk_free = Some(bytes);
         self.store.report_disk_free(bytes);
+        self.on_disk_measured();
     }
     pub fn set_disk_id(&mut self, id: Option<DiskId>) {
         self.disk_reporter.id = id;
@@ -20,7 +21,7 @@ impl Storage {
     pub fn reserve_space(&mut self, bytes: u64) {
         self.store.reserve_space(bytes, &mut self.effects);
     }
-    fn growable_blocks(&self, usage: &Usage) -> Option<u64> {
+    pub(super) fn growable_blocks(&self, usage: &Usage) -> Option<u64> {
         self.disk_free.map(|free| self.store.blocks_to_gain(free)).or(usage.growable_blocks)
     }
     /// Returns how many more bytes the store could accept, if it grew and emptied its trash.

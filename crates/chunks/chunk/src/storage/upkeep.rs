@@ -2,7 +2,7 @@
 
 use super::Storage;
 use types::Nanos;
-use wire::settings::{RETURN_SPACE, STORE_UPGRADE};
+use wire::settings::{RESERVE_LIMIT, RETURN_SPACE, STORE_UPGRADE};
 
 /// Space is returned once it has not been needed for this long.
 const RETURN_INTERVAL: Nanos = Nanos::from_secs(20);
@@ -25,6 +25,7 @@ impl Storage {
 
     /// Call it for each heartbeat reply.
     pub fn apply_settings(&mut self, now: Nanos, settings: &[(String, String)]) {
+        self.set_reserve_limit(RESERVE_LIMIT.value_in(settings));
         if settings.iter().any(|(name, _)| name == STORE_UPGRADE) {
             self.store.upgrade(&mut self.effects);
         }

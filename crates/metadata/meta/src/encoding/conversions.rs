@@ -5,10 +5,9 @@ use super::health::{readable_servers, server_faults, spare};
 use super::jobs::{Conversion, Failure, Job, Kind, Phase};
 use super::salvage::taking_part;
 use super::scan::{Candidate, Goal, goal};
-use crate::servers::shard_targets::{Needed, Targets};
 use crate::volumes;
 use marks::coverage_point;
-use types::{BLOCK, ChunkId, CsId, InodeId, Layout, Nanos, Seq};
+use types::{ChunkId, InodeId, Nanos, Seq};
 use wire::hello::Features;
 use wire::stripes::Source;
 
@@ -19,9 +18,11 @@ const BUILT_MAX: usize = 256;
 /// A writer learns of a power loss with its next lease, from a row that the conversion removes.
 const LOSS_RETENTION: Nanos = Nanos::from_secs(600);
 
-enum Obstacle {
+pub(super) enum Obstacle {
     /// It can start once the running conversions have freed space.
     Space,
+    /// The cluster is too full for it, but perhaps not for the file's other chunks.
+    Full(String),
     /// It needs no conversion, or has one.
     Outdated,
     /// It should soon go away.
@@ -50,7 +51,10 @@ impl EncodingHandler<'_> {
                 }
                 Err(Obstacle::Outdated) => {}
                 Err(Obstacle::Passing(reason)) => self.skip(&candidate, reason),
-                Err(Obstacle::Lasting(reason)) if candidate.goal == Goal::Salvage => self.skip(&candidate, &reason),
+                Err(Obstacle::Lasting(reason) | Obstacle::Full(reason)) if candidate.goal == Goal::Salvage => {
+                    self.skip(&candidate, &reason)
+                }
+                Err(Obstacle::Full(reason)) => self.report_problem(candidate.place.ino, reason),
                 Err(Obstacle::Lasting(reason)) => {
                     let ino = candidate.place.ino;
                     self.encoding.scan.candidates.retain(|other| other.place.ino != ino || other.is_requested());
@@ -117,15 +121,7 @@ impl EncodingHandler<'_> {
             is_clone: cx.state.is_clone(ino),
         };
         let write = old.as_ref().filter(|_| !is_written).map_or(inspection.write, |old| old.write);
-        let bytes =
-            inspection.bytes + old.as_ref().map_or(0, |old| u64::from(old.built.content_blocks) * u64::from(BLOCK));
-        let seed = self.log.seed(ChunkId(ino.0.rotate_left(32) ^ u64::from(index)));
-        let choose = |bytes| self.choose_builders(ino, &file.layout, candidate.goal, bytes, seed);
-        let servers = match choose(bytes) {
-            // Only the builders learn how much is left, and this is how a full cluster gets that space back.
-            Err(Obstacle::Lasting(_)) if candidate.has_only_discards(cx) => choose(0),
-            chosen => chosen,
-        }?;
+        let servers = self.choose_builders(candidate, &file.layout, old.as_ref())?;
         let conversion =
             Conversion { place, source, inspection, trim_round: snapshotted.map_or(0, |file| file.trim_round) };
         let (kind, chunk) = match (candidate.goal, old) {
@@ -154,54 +150,9 @@ impl EncodingHandler<'_> {
         }
     }
 
-    fn choose_builders(
-        &self,
-        ino: InodeId,
-        layout: &Layout,
-        goal: Goal,
-        bytes: u64,
-        seed: u64,
-    ) -> Result<Vec<CsId>, Obstacle> {
-        let (cx, is_alone) = (self.cx, self.encoding.jobs.conversions().next().is_none());
-        let no_space = |text: String| if is_alone { Obstacle::Lasting(text) } else { Obstacle::Space };
-        let Goal::Stripe(scheme) = goal else {
-            let (norm, targets) =
-                (usize::from(layout.norm), Targets::new(cx, self.servers, layout, layout.norm.into()));
-            let is_open = |cs| targets.accepts(cs, Needed { bytes, is_urgent: false });
-            let placing = self.servers.placing(cx);
-            let mut chosen = placing.choose_among(is_open, norm, targets.rule, &[], seed);
-            if let Some((from, to)) =
-                placing.localize(targets.rule, &chosen, cx.home_of(ino), seed).filter(|(_, to)| is_open(*to))
-            {
-                chosen.iter_mut().filter(|cs| **cs == from).for_each(|cs| *cs = to);
-            }
-            return match (goal, chosen.len()) {
-                (Goal::Salvage, 0) => Err(no_space("no running chunk server has space for it".into())),
-                (Goal::Replicas, count) if count < norm => {
-                    Err(no_space(format!("fewer than {norm} running chunk servers have space for its replicas")))
-                }
-                _ => Ok(chosen),
-            };
-        };
-        let (count, targets) = (scheme.shards(), Targets::new(cx, self.servers, layout, scheme.shards()));
-        let choose = |bytes, is_urgent| targets.choose(count, &[], &[], Needed { bytes, is_urgent }, seed);
-        let shard = bytes.div_ceil(scheme.data.into()) + u64::from(BLOCK);
-        // Encoding frees space, so one chunk at a time may use the margin.
-        choose(shard, false).or_else(|| choose(shard, true).filter(|_| is_alone)).ok_or_else(|| {
-            match (targets.domains(CsId::NONE), choose(0, true)) {
-                (domains, _) if domains < count => Obstacle::Lasting(format!(
-                    "{scheme} needs {count} failure domains, and there are {domains}; add servers or choose a smaller scheme"
-                )),
-                (_, None) if self.servers.iter().any(|(_, server)| !server.is_running(cx.now)) => {
-                    Obstacle::Passing("too few chunk servers are running")
-                }
-                _ => no_space(format!("fewer than {count} failure domains have space for a shard; delete files or add disks")),
-            }
-        })
-    }
-
     pub(super) fn on_conversion_ended(&mut self, job: &Job, result: Result<(), Failure>) {
         self.end_commit(job);
+        self.encoding.last_conversion_at = Some(self.cx.now);
         self.servers.set_redundant(self.cx.now, job.chunk, result.is_err());
         if job.is_salvage() {
             self.encoding.salvages.on_ended(self.cx.now, job, &result);

@@ -4,6 +4,7 @@
 //! the stripes that lack shards, and the [`Mover`] those that are badly placed. All become [`Jobs`], which have chunk servers build
 //! shards or replicas. [`Commits`] puts the result of a conversion in place while its file has no lease holders.
 
+mod builders;
 mod census;
 mod commits;
 mod conversions;
@@ -38,7 +39,7 @@ use requests::Requests;
 use salvage::Salvages;
 use scan::Scan;
 use std::collections::BTreeSet;
-use types::{ChunkId, CsId, InodeId, LeaseEpoch, ReplicaId};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, ReplicaId};
 use wire::stripes::{BuildProgress, ENCODING_LEVEL, StripeMsg};
 
 #[derive(Default)]
@@ -54,6 +55,8 @@ pub(crate) struct Encoding {
     jobs: Jobs,
     commits: Commits,
     problems: Problems,
+    /// When the last conversion has ended. The servers report the space that it has used and freed some time later.
+    last_conversion_at: Option<Nanos>,
 }
 
 impl Encoding {

@@ -27,6 +27,10 @@ const RETRY_TIME: Nanos = Nanos::from_secs(60);
 /// The longest quiet period in seconds while less than [`LOW_SPACE_DIVISOR`] of the cluster is free.
 const LOW_SPACE_AFTER: u32 = 600;
 const LOW_SPACE_DIVISOR: u64 = 10;
+/// The same while the cluster is full.
+const FULL_AFTER: u32 = 60;
+/// The longest pause between two passes while space is low. A pass finds the stripes of deleted snapshots.
+const LOW_SPACE_PAUSE: Nanos = Nanos::from_secs(10);
 /// A stripe is encoded again once this part of it may belong only to deleted snapshots.
 const GARBAGE_DIVISOR: u32 = 16;
 
@@ -105,8 +109,13 @@ pub(super) fn goal(cx: &Context, file: &InodeView, place: Place) -> Option<Goal>
 }
 
 fn has_garbage(cx: &Context, record: &StripeRecord) -> bool {
+    garbage_blocks(cx, record) > record.built.content_blocks / GARBAGE_DIVISOR
+}
+
+/// Returns the blocks of a stripe that may belong only to deleted snapshots.
+pub(super) fn garbage_blocks(cx: &Context, record: &StripeRecord) -> u32 {
     let deleted = record.built.old_blocks.iter().filter(|(snapshot, _)| !cx.state.has_snapshot(record.ino, *snapshot));
-    deleted.map(|(_, blocks)| blocks).sum::<u32>() > record.built.content_blocks / GARBAGE_DIVISOR
+    deleted.map(|(_, blocks)| blocks).sum()
 }
 
 /// Appends the candidates of a file from the index `first` on. Returns the index at which to continue.
@@ -171,10 +180,14 @@ impl EncodingHandler<'_> {
 
     fn continue_pass(&mut self, found: &mut Vec<Candidate>) {
         let (cx, (total, free)) = (self.cx, self.servers.default_space(self.cx));
-        let quiet_max = if free < total / LOW_SPACE_DIVISOR { LOW_SPACE_AFTER } else { u32::MAX };
+        let (quiet_max, pause) = match free {
+            _ if free >= total / LOW_SPACE_DIVISOR => (u32::MAX, PAUSE.1),
+            0 => (FULL_AFTER, LOW_SPACE_PAUSE),
+            _ => (LOW_SPACE_AFTER, LOW_SPACE_PAUSE),
+        };
         let super::Encoding { scan, problems, .. } = &mut *self.encoding;
         if scan.cursor.is_none() {
-            (scan.started_at, scan.next_due) = (cx.now, cx.now + PAUSE.1);
+            (scan.started_at, scan.next_due) = (cx.now, cx.now + pause);
             scan.cursor = cx.state.next_stored_file(InodeId::NONE).map(|ino| (ino, 0));
         }
         let mut budget = BATCH;

@@ -7,6 +7,7 @@ use meta_state::StripeRecord;
 use placement::{Domain, Rule};
 use types::{CsId, Layout, Scheme};
 use wire::names::{MetaError, MetaOp};
+use wire::settings::{RESERVE_LIMIT, emergency_reserve};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Targets<'a> {
@@ -19,7 +20,7 @@ pub(crate) struct Targets<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Needed {
     pub bytes: u64,
-    /// It may use the margin that is kept free of new replicas.
+    /// It may use the margin that is kept free of new replicas, except for the emergency reserve.
     pub is_urgent: bool,
 }
 
@@ -55,17 +56,25 @@ impl<'a> Targets<'a> {
     }
 
     pub fn accepts(&self, cs: CsId, needed: Needed) -> bool {
+        self.accepts_leaving(cs, needed.bytes, |server| match needed.is_urgent {
+            true => self.emergency_reserve(server),
+            false => server.reserved,
+        })
+    }
+
+    fn emergency_reserve(&self, server: &Server) -> u64 {
+        emergency_reserve(server.space.capacity, self.cx.setting(&RESERVE_LIMIT))
+    }
+
+    /// Whether a server can take a shard, and still has `kept` bytes unallocated afterwards.
+    fn accepts_leaving(&self, cs: CsId, bytes: u64, kept: impl Fn(&Server) -> u64) -> bool {
         self.servers.get(cs).is_some_and(|server| {
-            let free = if needed.is_urgent {
-                server.space.capacity.saturating_sub(server.space.allocated)
-            } else {
-                server.free()
-            };
+            let free = server.space.capacity.saturating_sub(server.space.allocated).saturating_sub(kept(server));
             self.is_in_use(cs, server)
                 && server.is_running(self.cx.now)
                 && !server.is_slow(self.cx.now)
                 && self.servers.has_inventory(cs)
-                && free >= needed.bytes.max(1)
+                && free >= bytes.max(1)
         })
     }
 
@@ -78,7 +87,26 @@ impl<'a> Targets<'a> {
         needed: Needed,
         seed: u64,
     ) -> Option<Vec<CsId>> {
-        let is_open = |cs| !avoided.contains(&cs) && self.accepts(cs, needed);
+        self.choose_among(|cs| !avoided.contains(&cs) && self.accepts(cs, needed), count, occupied, seed)
+    }
+
+    /// Chooses the servers for a new stripe that may use their emergency reserves. The `holders` of what it replaces get their
+    /// reserve back. Other servers do not, so they must keep a part for discards.
+    pub fn choose_with_reserves(&self, bytes: u64, holders: &[CsId], seed: u64) -> Option<Vec<CsId>> {
+        let is_holder = |cs| holders.contains(&cs) && self.accepts_leaving(cs, bytes, |_| 0);
+        let is_open =
+            |cs| is_holder(cs) || self.accepts_leaving(cs, bytes, |server| self.emergency_reserve(server) / 4);
+        self.choose_among(is_holder, self.rule.replicas, &[], seed)
+            .or_else(|| self.choose_among(is_open, self.rule.replicas, &[], seed))
+    }
+
+    fn choose_among(
+        &self,
+        is_open: impl Fn(CsId) -> bool,
+        count: usize,
+        occupied: &[CsId],
+        seed: u64,
+    ) -> Option<Vec<CsId>> {
         let chosen = self.servers.placing(self.cx).choose_among(is_open, count, self.rule, occupied, seed);
         (self.spread(&[occupied, &chosen].concat()) == self.spread(occupied) + count).then_some(chosen)
     }

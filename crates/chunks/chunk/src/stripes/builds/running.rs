@@ -5,6 +5,7 @@ use super::fetch::{Fetches, Need};
 use super::pieces::{self, Origin, Piece};
 use crate::replicas::Context;
 use crate::resync::Resync;
+use crate::storage::ReserveUse;
 use crate::stripes::gathers::Gathers;
 use crate::stripes::shards::allocated;
 use crate::stripes::{Blocks, Rebuilt};
@@ -331,7 +332,10 @@ impl Running {
     /// Returns false if it has to be repeated in a later turn.
     fn patch(&mut self, cx: &mut Context, state: Option<ReplicaState>, extents: Vec<Extent>) -> Result<bool, String> {
         let is_durable = state.as_ref().is_some_and(|state| !state.is_incomplete()) && cx.cfg.rules.builds_are_durable;
-        match cx.patch(self.order.chunk, state, extents, is_durable, None, AfterPatch::Build(self.order.epoch)) {
+        let Build { chunk, epoch, ref task, .. } = self.order;
+        let purpose = (!matches!(task, Task::Decode { .. })).then_some(ReserveUse::Shard);
+        match cx.with_reserve(purpose, |cx| cx.patch(chunk, state, extents, is_durable, None, AfterPatch::Build(epoch)))
+        {
             Ok(()) => self.storing += 1,
             Err(error) => return retry_or_fail(cx, &error),
         }
