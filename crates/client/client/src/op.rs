@@ -252,6 +252,16 @@ pub enum SnapshotOp {
         /// The ids of all its snapshots in ascending order, including deleted ones that clones need.
         live: Vec<u32>,
     },
+    /// Lists the blocks that a file's replicas hold now, as the data in [`ClientAnswer::Extents`]. Blocks that are only in a
+    /// stripe or in a clone's base count as holes. The answer ends like that of `Extents`.
+    Replicated {
+        /// The file.
+        ino: InodeId,
+        /// Byte offset.
+        offset: u64,
+        /// Length in bytes.
+        length: u64,
+    },
 }
 
 /// The action of a lock request.

@@ -115,10 +115,14 @@ impl FileChunks {
             .any(|(marked, record)| *record > sequencer.done() && range.overlaps(marked.offset, marked.length))
     }
 
+    /// Whether the chunk has no records, and so no replicas that could answer a query.
+    pub fn is_unwritten(&self, index: u32) -> bool {
+        self.sequencer(index).is_some_and(|sequencer| sequencer.done() == Seq(0))
+    }
+
     /// Returns true if the caller must find out which blocks a snapshot shares.
     pub fn begin_loading_shared(&mut self, index: u32) -> bool {
-        // A chunk without records shares nothing, and has no replicas that could say so.
-        let is_new = self.sequencer(index).is_some_and(|sequencer| sequencer.done() == Seq(0));
+        let is_new = self.is_unwritten(index) && self.stripe(index).is_none();
         let must_load = self.blocks_mut(index).is_some_and(|blocks| blocks.shared.begin());
         if must_load && is_new {
             self.set_shared(index, Ok(Runs::new()));

@@ -5,6 +5,7 @@ mod blocks;
 mod map;
 mod position;
 mod replication;
+mod stripe_data;
 mod stripes;
 
 pub(crate) use map::{MapReply, Mapped};
@@ -22,6 +23,7 @@ use replica::ops::Ops;
 use replica::sequencer::Sequencer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use stripe_data::StripeData;
 use types::{ChunkId, CsId, Layout, LeaseEpoch, Nanos, Seq, View};
 use wire::stripes::StripeLocation;
 use wire::{CompletedOp, WriteMsg};
@@ -157,6 +159,7 @@ pub(crate) struct FileChunks {
     /// The same for the latest long hole that the leader has reported.
     long_hole: Option<(Range<u32>, Nanos)>,
     pub base_holes: BaseHoles,
+    pub stripe_data: StripeData,
     /// The indexes of chunks that have a joining replica, and may not be mapped.
     announced_joins: BTreeSet<u32>,
     /// The indexes of the chunks that have no usable replica, as reported under the current lease.

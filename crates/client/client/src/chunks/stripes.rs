@@ -3,6 +3,7 @@
 
 use super::{ChunkRange, FileChunks};
 use crate::lease::FileLease;
+use crate::snapshots::CurrentStripe;
 use types::{ChunkId, Nanos};
 use wire::file_snapshots::{Base, SnapshotId};
 use wire::stripes::StripeLocation;
@@ -10,6 +11,12 @@ use wire::stripes::StripeLocation;
 impl FileChunks {
     pub fn stripe(&self, index: u32) -> Option<&StripeLocation> {
         self.stripes.get(&index)
+    }
+
+    /// Returns what a read of the stripe at `index` needs to know about it.
+    pub fn current_stripe(&self, lease: &FileLease, index: u32) -> Option<CurrentStripe> {
+        let (location, base) = (self.stripe(index)?.clone(), lease.snapshots().base);
+        Some(CurrentStripe { location, chunk_log2: self.chunk_log2(), base })
     }
 
     /// Returns what the first of these blocks can be inherited from. That is final only once the map is known at its index.

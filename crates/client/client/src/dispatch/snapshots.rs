@@ -30,6 +30,9 @@ impl Client {
             SnapshotOp::Usage { ino, live } if live.is_sorted() => {
                 (Goal::Usage { live }, SnapshotId::current(ino), 0, END_MAX)
             }
+            SnapshotOp::Replicated { ino, offset, length } => {
+                (Goal::Replicated, SnapshotId::current(ino), offset, length)
+            }
             _ => return self.ops.report(ticket, Err(ClientError::Meta(MetaError::Invalid))),
         };
         self.ops.begin_measured(ticket, OpKind::Call, 1, work, self.env.now());
@@ -69,6 +72,10 @@ impl Client {
             Owner::Writes { ino, epoch, index } => {
                 let runs = result.map(|(output, _)| if let Output::Runs(runs) = output { runs } else { Vec::new() });
                 self.files_handler().with_file(ino, |file| file.on_shared_blocks(epoch, index, runs));
+            }
+            Owner::StripeData { ino, stripe } => {
+                let runs = if let Ok((Output::Runs(runs), _)) = result { Some(runs) } else { None };
+                self.files_handler().with_file(ino, |file| file.on_stripe_data(stripe, runs));
             }
             Owner::BaseHole { ino, base, offset } => {
                 // After an error, the base counts as having data.

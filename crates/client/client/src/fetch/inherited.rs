@@ -8,7 +8,7 @@ use crate::bitmap::{Runs, clip};
 use crate::chunks::{ChunkRange, FileChunks, Ready};
 use crate::env::BUSY_TICK;
 use crate::op::ClientError;
-use crate::snapshots::{CurrentStripe, Goal, JobResult, Order, Output, Owner};
+use crate::snapshots::{Goal, JobResult, Order, Output, Owner};
 use host::node::Effects;
 use marks::coverage_point;
 use types::{BLOCK, InodeId, Nanos};
@@ -144,11 +144,7 @@ impl Fetcher<'_> {
         let goal = if fetch.purpose.is_extents() { Goal::Allocated } else { Goal::Data };
         fetch.inherited = Some(Box::new(Inherited { runs: runs.clone(), is_whole, attempt, output: None }));
         let owner = Owner::Fetch { id, attempt };
-        let stripe = self.chunks.stripe(fetch.range.index).map(|location| CurrentStripe {
-            location: location.clone(),
-            chunk_log2: self.chunks.chunk_log2(),
-            base: self.lease.snapshots().base,
-        });
+        let stripe = self.chunks.current_stripe(self.lease, fetch.range.index);
         self.fetches.orders.push(Order { owner, goal, source: base.snapshot, runs, limit: base.size, stripe });
         if is_whole {
             self.request_proof(id, fx);

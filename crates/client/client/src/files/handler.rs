@@ -154,6 +154,11 @@ impl FileHandler<'_> {
         self.file.chunks.base_holes.on_found(base, offset, end);
         self.resume();
     }
+    /// Handles the ranges in which a stripe has data. `None` means that they could not be listed.
+    pub fn on_stripe_data(&mut self, stripe: types::ChunkId, runs: Option<Runs>) {
+        self.file.chunks.stripe_data.on_listed(stripe, runs);
+        self.resume();
+    }
     /// Handles the reply to a truncation that was made under the lease `epoch`.
     pub fn on_truncated(&mut self, epoch: LeaseEpoch, ticket: u64, size: u64, outcome: Outcome) {
         // A later lease comes with the new terms.

@@ -1,11 +1,12 @@
 //! One read of a snapshot, and the results of its parts so far.
 
+use super::hidden::{Fact, HiddenBlocks, merge};
 use super::requests::Answer;
-use crate::bitmap::{Runs, clip, push_run};
+use crate::bitmap::{Runs, clip};
 use crate::op::ClientError;
 use bytes::Bytes;
 use std::ops::Range;
-use types::{BLOCK, InodeId, LeaseEpoch};
+use types::{BLOCK, ChunkId, InodeId, LeaseEpoch};
 use wire::file_snapshots::SnapshotId;
 use wire::versions::SnapshotUsage;
 
@@ -23,6 +24,8 @@ pub(crate) enum Owner {
     Writes { ino: InodeId, epoch: LeaseEpoch, index: u32 },
     /// A clone's search for the end of the hole at `offset` in its base.
     BaseHole { ino: InodeId, base: SnapshotId, offset: u64 },
+    /// The discards of blocks in a stripe that has no chunk over it.
+    StripeData { ino: InodeId, stripe: ChunkId },
 }
 
 #[derive(Clone, Debug)]
@@ -30,11 +33,13 @@ pub(crate) enum Goal {
     Data,
     /// The ranges that have data.
     Allocated,
+    /// The ranges that the replicas hold, without stripes and bases.
+    Replicated,
     /// The ranges that may differ from this earlier snapshot.
     Changed {
         since: u32,
     },
-    /// The ranges that a write would have to copy for this snapshot.
+    /// The ranges that a write would turn into old content of this snapshot.
     Shared {
         snapshot: u32,
     },
@@ -71,13 +76,15 @@ pub(super) struct Job {
     /// In any order.
     runs: Runs,
     usage: Vec<SnapshotUsage>,
+    hidden: HiddenBlocks,
 }
 
 impl Job {
     pub fn new(owner: Owner, goal: Goal, source: SnapshotId, runs: &[Range<u64>]) -> Job {
         let span = runs.first().zip(runs.last()).map_or(0..0, |(first, last)| first.start..last.end);
         let usage = vec![SnapshotUsage::default(); if let Goal::Usage { live } = &goal { live.len() } else { 0 }];
-        Job { owner, goal, source, size: 0, span, end: u64::MAX, parts: 1, data: Vec::new(), runs: Runs::new(), usage }
+        let (data, runs, hidden) = Default::default();
+        Job { owner, goal, source, size: 0, span, end: u64::MAX, parts: 1, data, runs, usage, hidden }
     }
 
     pub fn note_size(&mut self, snapshot: SnapshotId, size: u64) {
@@ -90,7 +97,7 @@ impl Job {
     pub fn note_chunk(&mut self, offset: u64) {
         let step = match (self.owner, &self.goal) {
             (Owner::BaseHole { .. }, _) => 0,
-            (Owner::Operation { .. }, Goal::Allocated | Goal::Changed { .. }) => RANGES_STEP,
+            (Owner::Operation { .. }, Goal::Allocated | Goal::Replicated | Goal::Changed { .. }) => RANGES_STEP,
             _ => return,
         };
         self.end = self.end.min(offset + step);
@@ -124,10 +131,7 @@ impl Job {
                     .iter()
                     .for_each(|run| self.add_data(run.start, data.split_to((run.end - run.start) as usize), limit));
             }
-            Answer::Runs(blocks) => {
-                let offset = |block: u32| origin + u64::from(block) * u64::from(BLOCK);
-                self.add_runs(blocks.into_iter().flat_map(|run| clip(wanted, offset(run.start)..offset(run.end))));
-            }
+            Answer::Runs(blocks) => self.add_runs(to_bytes(blocks, origin, wanted)),
             Answer::Usage(usage) => {
                 for (sum, part) in self.usage.iter_mut().zip(usage) {
                     (sum.overwritten, sum.exclusive) =
@@ -137,22 +141,36 @@ impl Job {
         }
     }
 
+    /// Like [`Self::add`], for a fact about hidden blocks.
+    pub fn add_hidden(&mut self, answer: Answer, origin: u64, wanted: &[Range<u64>], snapshot: u32, fact: Fact) {
+        if let Answer::Runs(blocks) = answer {
+            self.hidden.add(snapshot, fact, to_bytes(blocks, origin, wanted));
+        }
+    }
+
     pub fn finish(mut self) -> (Owner, JobResult) {
         let output = match self.goal {
             Goal::Data => Output::Data(assemble(self.span, self.data)),
-            Goal::Usage { .. } => Output::Usage(self.usage),
-            Goal::Allocated | Goal::Changed { .. } | Goal::Shared { .. } => {
-                self.runs.sort_unstable_by_key(|run| run.start);
-                let mut merged = Runs::new();
-                for run in self.runs {
-                    let covered = merged.last().map_or(0, |last| last.end);
-                    push_run(&mut merged, run.start.max(covered)..run.end);
+            Goal::Usage { live } => {
+                let bytes = |runs: &Runs| runs.iter().map(|run| run.end - run.start).sum::<u64>();
+                for (number, (usage, snapshot)) in self.usage.iter_mut().zip(live).enumerate() {
+                    let (hidden, with_previous) = self.hidden.take(snapshot);
+                    usage.overwritten += bytes(&hidden);
+                    usage.exclusive += bytes(&hidden) - if number > 0 { bytes(&with_previous) } else { 0 };
                 }
-                Output::Runs(merged)
+                Output::Usage(self.usage)
             }
+            Goal::Shared { snapshot } => Output::Runs(merge([self.runs, self.hidden.take(snapshot).0].concat())),
+            Goal::Allocated | Goal::Replicated | Goal::Changed { .. } => Output::Runs(merge(self.runs)),
         };
         (self.owner, Ok((output, self.size.min(self.end))))
     }
+}
+
+/// Returns the parts of `wanted` within some blocks of the chunk that starts at `origin`.
+fn to_bytes(blocks: Vec<Range<u32>>, origin: u64, wanted: &[Range<u64>]) -> impl Iterator<Item = Range<u64>> {
+    let offset = move |block: u32| origin + u64::from(block) * u64::from(BLOCK);
+    blocks.into_iter().flat_map(move |run| clip(wanted, offset(run.start)..offset(run.end)))
 }
 
 fn assemble(span: Range<u64>, pieces: Vec<(u64, Bytes)>) -> Bytes {

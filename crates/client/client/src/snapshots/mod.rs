@@ -4,6 +4,7 @@
 //! A *job* is split into *parts* that each concern one snapshot. A part waits for the snapshot's chunk map and bitmaps, and then
 //! becomes requests to chunk servers, and further parts for the snapshot's own base.
 
+mod hidden;
 mod job;
 mod layers;
 mod requests;
@@ -167,6 +168,8 @@ impl SnapshotReader<'_> {
             match used {
                 _ if is_lost => self.deliver(used, Err(ClientError::DataLost)),
                 Use::Bitmap(bitmap) => self.reads.release(Missing::Bitmap(bitmap), Ok(())),
+                // The new stripe counts these blocks itself, and a write under the same lease has no use for them.
+                Use::Hidden { job, .. } => self.reads.end_part(job),
                 Use::Part { job, runs, limit, .. } => {
                     coverage_point!("client.snapshot-converted");
                     self.reads.ready.push_front(Part { job, source: snapshot, runs, limit });
@@ -206,7 +209,13 @@ impl SnapshotReader<'_> {
                 let result = result.map(|answer| self.reads.layers.set_bitmap(bitmap, &answer));
                 self.reads.release(Missing::Bitmap(bitmap), result);
             }
-            (Use::Part { job, .. }, Err(error)) => self.reads.fail(job, error),
+            // Writes name a deleted snapshot until it has been trimmed.
+            (Use::Hidden { job, .. }, Err(ClientError::SnapshotDeleted)) => self.reads.end_part(job),
+            (Use::Part { job, .. } | Use::Hidden { job, .. }, Err(error)) => self.reads.fail(job, error),
+            (Use::Hidden { job, origin, runs, snapshot, fact }, Ok(answer)) => {
+                self.reads.jobs.entry(job).and_modify(|job| job.add_hidden(answer, origin, &runs, snapshot, fact));
+                self.reads.end_part(job);
+            }
             (Use::Part { job, origin, runs, limit }, Ok(answer)) => {
                 self.reads.jobs.entry(job).and_modify(|job| job.add(answer, origin, &runs, limit));
                 self.reads.end_part(job);

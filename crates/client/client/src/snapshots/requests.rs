@@ -2,6 +2,7 @@
 //!
 //! A read of a stripe goes to the shard that has its blocks. Any other shard's server has to decode them.
 
+use super::hidden::Fact;
 use super::layers::{BitmapId, Chunk, Layers, Place, page_of};
 use crate::bitmap::Runs;
 use crate::env::{BUSY_TICK, Env};
@@ -47,12 +48,20 @@ pub(super) enum Use {
         runs: Runs,
         limit: u64,
     },
+    /// A fact about blocks of a stripe that a chunk over it hides, or could hide.
+    Hidden {
+        job: u64,
+        origin: u64,
+        runs: Runs,
+        snapshot: u32,
+        fact: Fact,
+    },
     Bitmap(BitmapId),
 }
 
 impl Use {
     pub fn job(&self) -> Option<u64> {
-        if let Use::Part { job, .. } = self { Some(*job) } else { None }
+        if let Use::Part { job, .. } | Use::Hidden { job, .. } = self { Some(*job) } else { None }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Turns the first chunk of a part into requests, and into parts for the rest and for the snapshot's base.
 
+use super::hidden::Fact;
 use super::layers::{BitmapId, Chunk, Layer, Missing, Place, page_of};
 use super::requests::{Request, Use};
 use super::{Goal, Part, SnapshotReader};
@@ -24,6 +25,8 @@ struct Plan {
     origin: u64,
     /// What to ask the chunk and the stripe about.
     own: Vec<(ChunkId, Option<Geometry>, Runs)>,
+    /// What to ask a stripe about the ranges that a snapshot may share.
+    hidden: Vec<(ChunkId, u32, Fact, Runs)>,
     /// Ranges that belong to the result without asking.
     known: Runs,
     inline: Option<Bytes>,
@@ -50,7 +53,7 @@ impl SnapshotReader<'_> {
             start.filter(|at| *at < part.limit && layer.is_stored(*at)).into_iter().for_each(|at| job.note_chunk(at));
         }
         part.limit = part.limit.min(job.end);
-        let Plan { index, origin, own, known, inline, further } = match plan(&reads.layers, &job.goal, &part) {
+        let Plan { index, origin, own, hidden, known, inline, further } = match plan(&reads.layers, &job.goal, &part) {
             Ok(plan) => plan,
             Err(Obstacle::Failed(error)) => return reads.fail(part.job, error),
             Err(Obstacle::Missing(missing)) => return self.wait(missing, part, fx),
@@ -68,6 +71,13 @@ impl SnapshotReader<'_> {
                 let request = Request::new(used, part.source, index, holder, query);
                 reads.requests.send(request, &mut reads.layers, self.servers, self.env, fx);
             }
+        }
+        for (stripe, snapshot, fact, runs) in hidden {
+            let query = fact.query(snapshot, block_span(origin, &runs));
+            job.begin_part();
+            let used = Use::Hidden { job: part.job, origin, runs, snapshot, fact };
+            let request = Request::new(used, part.source, index, stripe, query);
+            reads.requests.send(request, &mut reads.layers, self.servers, self.env, fx);
         }
         reads.end_part(part.job);
     }
@@ -136,9 +146,29 @@ fn plan(layers: &super::Layers, goal: &Goal, part: &Part) -> Result<Plan, Obstac
             plan.known.extend(marked.split(plan.origin, &runs).0);
         }
         chunk.take_if(|chunk| chunk.is_lost && matches!(goal, Goal::Usage { .. }));
-        stripe.take_if(|stripe| {
-            stripe.is_lost && matches!(goal, Goal::Usage { .. }) || matches!(goal, Goal::Shared { .. })
-        });
+        stripe.take_if(|stripe| stripe.is_lost && !matches!(goal, Goal::Changed { .. }));
+        match (goal, chunk, stripe) {
+            // The chunks get a part each, so that they wait for their bitmaps at the same time.
+            (Goal::Usage { .. }, Some(_), Some(_)) if plan.further.iter().any(|rest| !rest.runs.is_empty()) => {
+                plan.further.push(Part { runs, ..*part });
+                return Ok(plan);
+            }
+            (Goal::Usage { live }, Some(chunk), Some(stripe)) => {
+                for (number, snapshot) in live.iter().enumerate() {
+                    let next = live.get(number + 1).copied().unwrap_or(SnapshotId::CURRENT);
+                    let marked = bitmap(chunk, next)?.difference(bitmap(chunk, *snapshot)?);
+                    let previous = number.checked_sub(1).map(|previous| live[previous]);
+                    plan.ask_about_hidden(stripe, *snapshot, previous, marked.split(plan.origin, &runs).0);
+                }
+            }
+            (Goal::Shared { snapshot }, _, Some(stripe)) => {
+                let marked = chunk.map(|chunk| bitmap(chunk, SnapshotId::CURRENT)).transpose()?;
+                let unmarked = marked.map_or_else(|| runs.clone(), |marked| marked.split(plan.origin, &runs).1);
+                plan.ask_about_hidden(stripe, *snapshot, None, unmarked);
+            }
+            _ => {}
+        }
+        stripe.take_if(|_| matches!(goal, Goal::Shared { .. } | Goal::Replicated));
         chunk.into_iter().chain(stripe).try_for_each(|holder| plan.ask(holder, runs.clone()))?;
         return Ok(plan);
     }
@@ -176,6 +206,17 @@ impl Plan {
         }
         Ok(())
     }
+
+    fn ask_about_hidden(&mut self, stripe: &Chunk, snapshot: u32, previous: Option<u32>, runs: Runs) {
+        let facts = [Fact::Allocated, Fact::ChangedLater].into_iter().chain(previous.map(Fact::ChangedSince));
+        self.hidden.extend(facts.filter(|_| !runs.is_empty()).map(|fact| (stripe.id, snapshot, fact, runs.clone())));
+    }
+}
+
+/// Returns the blocks from the start of the first range to the end of the last. Their chunk starts at `origin`.
+fn block_span(origin: u64, runs: &[Range<u64>]) -> Range<u32> {
+    let block = |offset: u64| ((offset - origin) / BLOCK_BYTES) as u32;
+    runs.first().zip(runs.last()).map_or(0..0, |(first, last)| block(first.start)..block(last.end))
 }
 
 /// Returns the id under which chunk servers know the content.
@@ -195,7 +236,7 @@ fn queries(goal: &Goal, snapshot: u32, geometry: Option<Geometry>, origin: u64, 
     let Some(span) = runs.first().zip(runs.last()).map(|(first, last)| first.start..last.end) else {
         return Vec::new();
     };
-    let blocks = block(span.start)..block(span.end);
+    let blocks = block_span(origin, &runs);
     let query = match goal {
         Goal::Data => {
             let step = READ_MAX as u64 * BLOCK_BYTES;
@@ -205,7 +246,7 @@ fn queries(goal: &Goal, snapshot: u32, geometry: Option<Geometry>, origin: u64, 
             let reads = groups.filter(|runs| !runs.is_empty());
             return reads.map(|runs| (Query::Blocks { snapshot, blocks: blocks(&runs) }, runs)).collect();
         }
-        Goal::Allocated => Query::Allocated { snapshot, blocks },
+        Goal::Allocated | Goal::Replicated => Query::Allocated { snapshot, blocks },
         Goal::Changed { since } => Query::Changed { snapshots: *since..snapshot, blocks },
         Goal::Shared { snapshot } => Query::Shared { snapshot: *snapshot },
         Goal::Usage { live } => Query::Usage { live: live.clone() },

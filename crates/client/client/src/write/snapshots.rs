@@ -24,12 +24,28 @@ impl Writer<'_> {
     /// Returns whether zeroing these blocks may have to hide inherited data, or `None` while that is being found out.
     pub(super) fn has_inherited_data(&mut self, blocks: ChunkRange) -> Option<bool> {
         let Some(base) = self.chunks.below(self.lease, blocks) else { return Some(false) };
-        if base.snapshot.id == SnapshotId::STRIPES || self.chunks.get(blocks.index).is_some() {
+        if self.chunks.get(blocks.index).is_some() {
             return Some(true);
         }
         let (ino, start) = (self.ino(), blocks.file_offset(self.chunks.chunk_log2()));
+        if let Some(stripe) = self.chunks.stripe(blocks.index).map(|location| location.stripe) {
+            if self.chunks.stripe_data.begin_listing(stripe) {
+                self.query_chunk(blocks.index, Owner::StripeData { ino, stripe }, Goal::Allocated, true);
+            }
+            return self.chunks.stripe_data.has_data(stripe, start..start + u64::from(blocks.length));
+        }
         self.fetches.search_base(self.chunks, ino, base, start);
         Some(self.chunks.base_holes.hole_end(base, start)? < start + u64::from(blocks.length))
+    }
+
+    /// Starts a query about all blocks at `index`, or with `only_stripe` about the stripe there.
+    fn query_chunk(&mut self, index: u32, owner: Owner, goal: Goal, only_stripe: bool) {
+        let (stripe, log2) =
+            (self.chunks.current_stripe(self.lease, index).filter(|_| only_stripe), self.chunks.chunk_log2());
+        let id = if stripe.is_some() { SnapshotId::STRIPES } else { SnapshotId::CURRENT };
+        let runs = std::iter::once(u64::from(index) << log2..(u64::from(index) + 1) << log2).collect();
+        let source = SnapshotId { ino: self.ino(), id };
+        self.fetches.add_order(Order { owner, goal, source, runs, limit: u64::MAX, stripe });
     }
 
     /// Returns whether blocks of a chunk that is ready for use can be written, or `None` while that is being found out.
@@ -47,15 +63,7 @@ impl Writer<'_> {
         if self.chunks.begin_loading_shared(index) {
             let (owner, goal) =
                 (Owner::Writes { ino, epoch: self.lease.epoch()?, index }, Goal::Shared { snapshot: terms.newest });
-            let runs = std::iter::once(u64::from(index) << log2..u64::from(index + 1) << log2).collect();
-            self.fetches.add_order(Order {
-                owner,
-                goal,
-                source: SnapshotId::current(ino),
-                runs,
-                limit: u64::MAX,
-                stripe: None,
-            });
+            self.query_chunk(index, owner, goal, self.chunks.is_unwritten(index));
         }
         let start = blocks.file_offset(log2);
         Some(self.chunks.shared(index)?.and_then(|shared| {

@@ -4,6 +4,7 @@
 //! [`SpaceMeter`] work in the background, and hand their changes to it.
 
 mod freezes;
+mod hidden;
 mod schedules;
 mod settling;
 mod space;
@@ -218,10 +219,9 @@ impl SnapshotHandler<'_> {
             VersionMsg::Trimmed { chunk, replica, round } => {
                 trimmer.on_trimmed(self.cx, self.servers, chunk, (types::Member::new(cs, replica), round), fx)
             }
-            VersionMsg::Measured { id, bytes } => meter
-                .on_measured(self.cx, self.servers, cs, id, bytes)
+            reply => meter
+                .on_reply(self.cx, self.servers, cs, reply)
                 .or_else(|| meter.sweep(self.cx, self.servers, self.leases, |ino| freezes.has_own_job(ino), fx)),
-            _ => return,
         };
         self.submit(changes, fx);
     }

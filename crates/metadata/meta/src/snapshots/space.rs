@@ -1,5 +1,6 @@
 //! Measures the old content of the files that are being written under a limit, a quota or a policy, and enforces these.
 
+use super::hidden::HiddenContent;
 use crate::context::Context;
 use crate::leases::Leases;
 use crate::servers::ChunkServers;
@@ -39,6 +40,7 @@ struct Measurement {
 #[derive(Default)]
 pub(super) struct SpaceMeter {
     running: Option<Measurement>,
+    hidden: HiddenContent,
     last_id: u64,
     /// The file that was measured last in this cycle.
     cursor: InodeId,
@@ -102,13 +104,15 @@ impl SpaceMeter {
         let Some((ino, _)) = files.after(self.cursor).filter(is_due).find(|(ino, _)| !is_busy(*ino)) else {
             self.under_quotas.retain(|ino, _| files.terms(*ino).newest > 0);
             self.stamps.retain(|ino, _| files.terms(*ino).newest > 0);
+            self.hidden.retain(|ino| files.terms(ino).newest > 0);
             self.cursor = InodeId(0);
             return None;
         };
         let times = cx.state.inode(ino).map(|inode| (inode.attr.mtime, inode.attr.ctime));
         let has_writer = leases.writer(ino).is_some() || self.stamps.get(&ino).is_some_and(|old| old.times != times);
+        let is_whole = self.hidden.start(cx, servers, ino, fx);
         // One that is being written is measured once more afterwards.
-        match files.get(ino).filter(|file| leases.writer(ino).is_none() && !file.needs_trim) {
+        match files.get(ino).filter(|file| is_whole && leases.writer(ino).is_none() && !file.needs_trim) {
             Some(file) => self.stamps.insert(ino, Stamp::of(cx, ino, file)),
             None => self.stamps.remove(&ino),
         };
@@ -117,14 +121,11 @@ impl SpaceMeter {
         self.conclude(cx)
     }
 
-    pub fn on_measured(
-        &mut self,
-        cx: &Context,
-        servers: &ChunkServers,
-        cs: CsId,
-        id: u64,
-        bytes: u64,
-    ) -> Option<Change> {
+    pub fn on_reply(&mut self, cx: &Context, servers: &ChunkServers, cs: CsId, reply: VersionMsg) -> Option<Change> {
+        let VersionMsg::Measured { id, bytes } = reply else {
+            self.hidden.on_reply(reply);
+            return self.conclude(cx);
+        };
         let running = self.running.as_mut().filter(|running| running.id == id)?;
         if running.awaited.remove(&cs) {
             running.bytes += bytes;
@@ -135,7 +136,8 @@ impl SpaceMeter {
 
     fn conclude(&mut self, cx: &Context) -> Option<Change> {
         let Measurement { ino, bytes, has_writer, fills_server, .. } =
-            self.running.take_if(|running| running.awaited.is_empty())?;
+            self.running.take_if(|running| running.awaited.is_empty() && self.hidden.is_complete())?;
+        let bytes = bytes + self.hidden.bytes(ino);
         let file = cx.state.file_snapshots().get(ino)?;
         let is_over = file.settings.size_limit.is_some_and(|limit| bytes > limit) | self.exceeds_quota(cx, ino, bytes);
         let lacks_space = has_writer && fills_server && cx.now >= self.next_drop;
