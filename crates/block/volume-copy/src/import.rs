@@ -19,6 +19,8 @@ use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The size with which the file for a stream starts. It doubles when the stream goes beyond it.
+const STREAM_GROWTH_MIN: u64 = 1 << 30;
 
 #[derive(Clone, Debug, Default)]
 pub struct ImportOptions {
@@ -127,21 +129,23 @@ fn fill(
     // Ctrl-C also ends `qemu-img`, whose failure then says nothing about the image.
     observer.check_cancelled()?;
     let disk = disk?;
-    let room = match &disk {
-        // A stream gets all the room there is, and the file is cut to size afterwards.
-        Disk::Raw(raw) => raw.size().unwrap_or(SIZE_MAX),
-        Disk::Image(image) => image.size,
+    let known_size = match &disk {
+        Disk::Raw(raw) => raw.size(),
+        Disk::Image(image) => Some(image.size),
     };
-    ensure_as!(InvalidInput, room > 0, "the disk in the image is empty");
-    ensure_as!(InvalidInput, room <= SIZE_MAX, "it is larger than the largest volume, 1 PiB");
+    ensure_as!(InvalidInput, known_size != Some(0), "the disk in the image is empty");
     // An encrypted sector cannot be cut.
     let unit = if volumes::encryption::header(&mut link, file.ino)?.is_some() { SECTOR } else { 1 };
-    let room = room.next_multiple_of(unit);
-    volumes::set_size(&mut link, file, room)?;
-    let mut storage = ClusterStorage::new(link);
-    storage.volumes().adopt(&file.name, file.ino, room);
+    match known_size {
+        Some(size) => {
+            check_size(size)?;
+            volumes::set_size(&mut link, file, size.next_multiple_of(unit))?;
+        }
+        None => grow_for_stream(&mut link, file, SECTOR)?,
+    }
+    let storage = adopt(link, file);
     let (mut link, size) = match disk {
-        Disk::Raw(raw) => copy(storage, &file.name, raw, observer)?,
+        Disk::Raw(raw) => copy(storage, file, raw, observer)?,
         Disk::Image(image) => (convert(storage, &file.name, &image, observer)?, image.size),
     };
     // The first step drops the footer of a VHD that came as a stream.
@@ -150,6 +154,29 @@ fn fill(
     }
     observer.check_cancelled()?;
     Ok((link, size))
+}
+
+fn check_size(size: u64) -> Result<()> {
+    ensure_as!(InvalidInput, size <= SIZE_MAX, "it is larger than the largest volume, 1 PiB");
+    Ok(())
+}
+
+fn adopt(link: Link, file: &VolumeFile) -> ClusterStorage {
+    let mut storage = ClusterStorage::new(link);
+    storage.volumes().adopt(&file.name, file.ino, file.size);
+    storage
+}
+
+/// Enlarges a file to at least `needed` bytes. A quota counts its size, so it takes less in advance if that is all there is.
+fn grow_for_stream(link: &mut Link, file: &mut VolumeFile, needed: u64) -> Result<()> {
+    check_size(needed)?;
+    let mut advance = needed.max(STREAM_GROWTH_MIN);
+    loop {
+        match volumes::set_size(link, file, (needed + advance).next_multiple_of(SECTOR).min(SIZE_MAX)) {
+            Err(error) if advance > 0 && ErrorKind::of(&error) == ErrorKind::NoSpace => advance /= 4,
+            result => return result,
+        }
+    }
 }
 
 /// Runs `work` while another thread renews the link's session.
@@ -169,16 +196,33 @@ fn keep_session<T>(link: &mut Link, work: impl FnOnce() -> T) -> Result<T> {
     })
 }
 
-fn copy(storage: ClusterStorage, name: &str, mut disk: RawDisk<'_>, observer: &dyn Observer) -> Result<(Link, u64)> {
-    let volume = Volume::open_in(storage, name, Access::ReadWrite)?;
-    let mut pipeline = Pipeline::new(&volume, observer);
-    while let Some((offset, piece)) = disk.read(PIECE as usize)? {
-        let piece = Bytes::from(piece);
-        for run in nonzero_runs(&piece) {
-            pipeline.push(Request::Write { offset: offset + run.start as u64, data: piece.slice(run), fua: false })?;
+fn copy(
+    storage: ClusterStorage,
+    file: &mut VolumeFile,
+    mut disk: RawDisk<'_>,
+    observer: &dyn Observer,
+) -> Result<(Link, u64)> {
+    let mut volume = Volume::open_in(storage, &file.name, Access::ReadWrite)?;
+    let mut next = disk.read(PIECE as usize)?;
+    loop {
+        let mut pipeline = Pipeline::new(&volume, observer);
+        while let Some((offset, piece)) = next.take_if(|(offset, piece)| *offset + piece.len() as u64 <= file.size) {
+            let piece = Bytes::from(piece);
+            for run in nonzero_runs(&piece) {
+                pipeline.push(Request::Write {
+                    offset: offset + run.start as u64,
+                    data: piece.slice(run),
+                    fua: false,
+                })?;
+            }
+            next = disk.read(PIECE as usize)?;
         }
+        while pipeline.pop()?.is_some() {}
+        let Some((offset, piece)) = &next else { break };
+        let mut link = volume.close()?;
+        grow_for_stream(&mut link, file, offset + piece.len() as u64)?;
+        volume = Volume::open_in(adopt(link, file), &file.name, Access::ReadWrite)?;
     }
-    while pipeline.pop()?.is_some() {}
     observer.end_progress();
     let summary = disk.finish()?;
     summary.warning.inspect(|warning| observer.warn(&warning.to_string()));
