@@ -15,6 +15,7 @@ pub mod recover;
 pub mod rollback;
 pub mod send;
 pub mod snapshots;
+mod space;
 pub mod stores;
 
 pub use native::listing::{NativeSpace, base_of as native_base_of};

@@ -1,23 +1,24 @@
 //! Writes a snapshot's content back to its volume. These are ordinary writes, so newer snapshots stay.
 
 use crate::history::{Changed, History};
+use crate::space::{Demand, Ranges, WINDOW, allocated, span, split};
 use crate::{native, snapshots};
 use anyhow::{Context, Result};
 use block::{Access, Request};
 use bytes::Bytes;
 use connect::cluster::ClusterSpec;
+use connect::ensure_as;
 use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::Observer;
 use connect::snapshots::manage;
 use connect::snapshots::rewrite::{self, Rewrite, Untouched};
 use connect::volumes::{self, VolumeFile};
 use connect::{ClusterStorage, Volume};
-use connect::{bail_as, ensure_as};
+use csnap::protocol::overlap;
 use csnap_store::Snapshot;
 use std::ops::Range;
 use terminal::units;
 use volume_copy::pipeline::{Pipeline, nonzero_runs};
-use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::SnapshotEvent;
 
 /// A longer discard would delay a cancellation.
@@ -45,18 +46,35 @@ fn bytes_to_copy(link: &mut Link, history: &mut History, target: &Snapshot) -> R
     Ok(changed_since(target)?.saturating_sub(preserved))
 }
 
-/// Returns the space for a volume's new data, if the cluster reports it for that tier.
-fn free_space(link: &mut Link, file: &VolumeFile) -> Result<Option<u64>> {
-    Ok(match (link.meta(MetaOp::Statfs)??, link.meta(MetaOp::Getattr { ino: volume::ROOT })??) {
-        (MetaOutcome::Statfs { free, .. }, MetaOutcome::Attr { layout, .. }) if layout.tier == file.layout.tier => {
-            free.saturating_mul(layout.norm.into()).checked_div(file.layout.norm.into())
-        }
-        _ => None,
-    })
+/// Visits for one window after the other the ranges that have to be written, and those that have to be discarded.
+fn each_window(
+    source: &Volume,
+    changes: &[Changed],
+    mut visit: impl FnMut(Ranges, Ranges) -> Result<()>,
+) -> Result<()> {
+    let (mut rest, mut position) = (changes, 0);
+    while let Some(first) = rest.first() {
+        let start = position.max(first.bytes.start);
+        let window = start..(start + 1).next_multiple_of(WINDOW);
+        let within = || rest.iter().take_while(|changed| changed.bytes.start < window.end);
+        let clip = |changed: &Changed| overlap(&changed.bytes, &window);
+        let unknown = Ranges::from_iter(within().filter(|changed| !changed.was_zero).map(clip));
+        let (writes, mut discards) = split(&unknown, &allocated(source, span(&unknown))?);
+        discards.extend(within().filter(|changed| changed.was_zero).map(clip));
+        discards.sort_unstable_by_key(|range| range.start);
+        visit(writes, discards)?;
+        (rest, position) = (&rest[rest.partition_point(|changed| changed.bytes.end <= window.end)..], window.end);
+    }
+    Ok(())
 }
 
 /// A rollback that ran out of space would leave the volume out of service.
-fn check_space(link: &mut Link, history: &mut History, target: &Snapshot) -> Result<()> {
+fn check_space(
+    link: &mut Link,
+    history: &mut History,
+    (target, source): (&Snapshot, &Volume),
+    changes: &[Changed],
+) -> Result<()> {
     let (copies, file) = (bytes_to_copy(link, history, target)?, &history.file);
     let (needed, limit, what) = match &history.store {
         // The tree and the journal need some space too.
@@ -76,14 +94,10 @@ fn check_space(link: &mut Link, history: &mut History, target: &Snapshot) -> Res
         units::bytes(needed),
         file.name
     );
-    if let Some(free) = free_space(link, file)?.filter(|free| *free <= copies) {
-        bail_as!(
-            NoSpace,
-            "the cluster has only {} free, which may be too little; add space, or delete newer snapshots",
-            units::bytes(free)
-        );
-    }
-    Ok(())
+    let mut demand = Demand::new(link, file)?;
+    demand.add_elsewhere(if history.store.is_some() { copies } else { 0 });
+    each_window(source, changes, |writes, discards| demand.add(link, &writes, &discards))?;
+    demand.check(link, if copies > 0 { ", or delete the newer snapshots" } else { "" })
 }
 
 /// Returns a volume to its snapshot `VOLUME@NAME`, once the observer has confirmed it.
@@ -99,22 +113,23 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
     history.warn_if_damaged(&snapshot, observer);
     let mut changes = history
         .skip_unwritten(at)
-        .and_then(|()| check_space(&mut link, &mut history, &snapshot))
         .and_then(|()| history.changes(&mut link, (&snapshot, None), 0))
         .with_context(|| format!("cannot roll back volume `{volume}`"))?;
+    let added = history.written_parts(snapshot.size..file.size);
+    changes.extend(added.into_iter().map(|bytes| Changed { bytes, was_zero: true }));
     let source = history.open(at, &snapshot)?;
+    check_space(&mut link, &mut history, (&snapshot, &source), &changes)
+        .with_context(|| format!("cannot roll back volume `{volume}`"))?;
     untouched.begin(&Rewrite::Rollback(snapshot.name.clone()), &mut link, &file, "roll back")?;
     let rewrite = || {
         if file.size < snapshot.size {
             volumes::set_size(&mut link, &mut file, snapshot.size)?;
         }
-        let added = history.written_parts(snapshot.size..file.size);
-        changes.extend(added.into_iter().map(|bytes| Changed { bytes, was_zero: true }));
         let mut storage = ClusterStorage::raw(link);
         storage.keep_snapshots();
         let target = open_for_rewrite(storage, volume)?;
         observer.enable_cancellation()?;
-        copy_ranges(&source, &target, changes, observer)?;
+        copy_ranges(&source, &target, &changes, observer)?;
         target.close()
     };
     let mut link = rewrite().with_context(|| {
@@ -148,16 +163,14 @@ pub(crate) fn write_sparsely(writes: &mut Pipeline<'_>, start: u64, data: &Bytes
     discard(writes, position..start + data.len() as u64)
 }
 
-/// Gives these ranges of `target` the content of `source`.
-fn copy_ranges(source: &Volume, target: &Volume, changes: Vec<Changed>, observer: &dyn Observer) -> Result<()> {
+/// Gives these ranges of `target` the content of `source`. The discards come first, because the writes may need their space.
+fn copy_ranges(source: &Volume, target: &Volume, changes: &[Changed], observer: &dyn Observer) -> Result<()> {
     let (mut reads, mut writes) = (Pipeline::new(source, observer), Pipeline::new(target, observer));
-    for Changed { bytes, was_zero } in changes {
-        match was_zero {
-            true => discard(&mut writes, bytes)?,
-            false => reads.read(bytes, &mut |offset, data| write_sparsely(&mut writes, offset, &data))?,
-        }
-    }
-    reads.finish_reads(&mut |offset, data| write_sparsely(&mut writes, offset, &data))?;
+    each_window(source, changes, |_, holes| holes.into_iter().try_for_each(|bytes| discard(&mut writes, bytes)))?;
+    while writes.pop()?.is_some() {}
+    let mut write = |offset, data| write_sparsely(&mut writes, offset, &data);
+    each_window(source, changes, |data, _| data.into_iter().try_for_each(|bytes| reads.read(bytes, &mut write)))?;
+    reads.finish_reads(&mut write)?;
     while writes.pop()?.is_some() {}
     Ok(())
 }

@@ -15,9 +15,10 @@ use std::ops::ControlFlow;
 use terminal::units;
 use types::InodeId;
 use wire::LeaseKind;
-use wire::names::{FileKind, MetaError, MetaOp};
+use wire::details::Space;
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::status::{CsReport, CsState};
-use wire::stripes::{ENCODING_LEVEL, StripeMsg};
+use wire::stripes::{ENCODING_LEVEL, FileEncoding, StripeMsg};
 
 /// Maximum number of changes in flight.
 const MAX_IN_FLIGHT: usize = 64;
@@ -41,6 +42,9 @@ impl<'a> Setter<'a> {
         };
         let (change, new) = (self.change, self.change.of(old));
         self.check_layout(&old, &new, what)?;
+        if let Some(file) = self.file_encoding_if(ino, is_decoded(&old, &new))? {
+            check_decoding(link, ino, &new, decoding_growth(&file, &new), what)?;
+        }
         let (scheme, is_moved) = (scheme_to_check(&old, &new), is_moved(&old, &new));
         if !is_moved {
             self.check_domains(ino, scheme, &new, what)?;
@@ -69,14 +73,19 @@ impl<'a> Setter<'a> {
 
     /// Checks the encoding that everything below a directory would get.
     pub fn check_tree(&mut self, link: &mut Link, root: Entry) -> Result<()> {
-        if self.change.encoding.flatten().is_none() {
+        if self.change.encoding.is_none() {
             return Ok(());
         }
-        tree::walk(link, root, |_, entries| {
+        let (top, mut growth) = (format!("`{}`", root.path), 0);
+        tree::walk(link, root, |link, entries| {
             for file in self.leader.file_encodings(&tree::inodes(entries), None)? {
                 let Some(entry) = entries.iter().find(|entry| entry.ino == file.ino) else { continue };
                 let (new, what) = (self.change_for(entry).of(file.layout), format!("`{}`", entry.path));
                 self.check_layout(&file.layout, &new, &what)?;
+                if is_decoded(&file.layout, &new) && decoding_growth(&file, &new) > 0 {
+                    growth += decoding_growth(&file, &new);
+                    check_decoding(link, file.ino, &new, growth, &top)?;
+                }
                 let scheme = scheme_to_check(&file.layout, &new).filter(|_| !is_moved(&file.layout, &new));
                 if let Some(scheme) = scheme.filter(|scheme| (file.domains as usize) < scheme.shards()) {
                     return Err(too_few_domains(scheme, &new, file.domains as usize, &what));
@@ -151,14 +160,43 @@ impl<'a> Setter<'a> {
         }
     }
 
-    /// Returns `None` if this host's key is not told. A scoped one is told only about volumes that have a name.
     fn domains(&mut self, ino: InodeId) -> Result<Option<usize>> {
+        Ok(self.file_encoding_if(ino, true)?.map(|file| file.domains as usize))
+    }
+
+    /// Returns `None` if this host's key is not told. A scoped one is told only about volumes that have a name.
+    fn file_encoding_if(&mut self, ino: InodeId, is_needed: bool) -> Result<Option<FileEncoding>> {
         let query = StripeMsg::QueryFiles { files: vec![ino], request: None };
-        if keys::check_message(self.leader.name(), &query.into()).is_err() {
+        if !is_needed || keys::check_message(self.leader.name(), &query.into()).is_err() {
             return Ok(None);
         }
-        Ok(self.leader.file_encoding(ino)?.map(|file| file.domains as usize))
+        self.leader.file_encoding(ino)
     }
+}
+
+fn is_decoded(old: &Layout, new: &Layout) -> bool {
+    old.encoding().is_some() && new.encoding().is_none()
+}
+
+/// Returns the bytes by which a file's replicas are larger than its shards.
+fn decoding_growth(file: &FileEncoding, new: &Layout) -> u64 {
+    (file.content_bytes * u64::from(new.norm)).saturating_sub(file.stored_bytes)
+}
+
+/// A decoding that lacks space would fill the cluster, and then stop half way.
+fn check_decoding(link: &mut Link, ino: InodeId, new: &Layout, growth: u64, what: &str) -> Result<()> {
+    let Ok(MetaOutcome::Space(Space { free, .. })) = link.meta(MetaOp::Space { ino })? else { return Ok(()) };
+    let free = free.saturating_mul(layout::get(link, ino)?.1.norm.into());
+    ensure_as!(
+        NoSpace,
+        growth <= free,
+        "cannot decode {what}: {} replicas need at least {} more disk space than the shards, but the cluster has only {} free; \
+         delete data or add disks",
+        new.norm,
+        units::bytes(growth),
+        units::bytes(free)
+    );
+    Ok(())
 }
 
 /// Says so if the layout's encoding survives fewer failures than its replicas.

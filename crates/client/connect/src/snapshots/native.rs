@@ -122,11 +122,38 @@ pub fn each_change(
     link: &mut Link,
     (since, snapshot): (u32, SnapshotId),
     range: Range<u64>,
+    visit: impl FnMut(Range<u64>) -> Result<()>,
+) -> Result<()> {
+    each_extent(link, |offset, length| SnapshotOp::Changes { snapshot, since, offset, length }, range, visit)
+}
+
+/// Visits in order the parts of `range` that a file's replicas hold. See [`SnapshotOp::Replicated`].
+pub fn each_replicated(
+    link: &mut Link,
+    ino: InodeId,
+    range: Range<u64>,
+    visit: impl FnMut(Range<u64>) -> Result<()>,
+) -> Result<()> {
+    each_extent(link, |offset, length| SnapshotOp::Replicated { ino, offset, length }, range, visit)
+}
+
+/// Locates a file's current chunks from the index `first` on. Returns `None` if the cluster is too old for that.
+pub fn current_map(link: &mut Link, ino: InodeId, first: u32) -> Result<Option<wire::file_snapshots::SnapshotMap>> {
+    Ok(match query(link, Query::Map { snapshot: SnapshotId::current(ino), first })? {
+        Some(Reply::Map(map) | Reply::MapWithStripes(map, _)) => Some(map),
+        _ => None,
+    })
+}
+
+fn each_extent(
+    link: &mut Link,
+    op: impl Fn(u64, u64) -> SnapshotOp,
+    range: Range<u64>,
     mut visit: impl FnMut(Range<u64>) -> Result<()>,
 ) -> Result<()> {
     let mut offset = range.start;
     while offset < range.end {
-        let op = SnapshotOp::Changes { snapshot, since, offset, length: range.end - offset };
+        let op = op(offset, range.end - offset);
         let ClientAnswer::Extents(extents) = link.run(ClientOp::Snapshot(op))?? else {
             bail!("unexpected reply from the cluster: expected extents");
         };
