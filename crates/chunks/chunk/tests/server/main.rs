@@ -1,5 +1,6 @@
 //! Tests of chunk servers with a scripted leader and scripted clients.
 
+mod bursts;
 mod harness;
 mod holder;
 mod permits;
