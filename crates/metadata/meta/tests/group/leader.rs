@@ -589,8 +589,9 @@ fn statfs_divides_reported_space_by_the_replica_count() {
         g.register(n, 15_000 * n);
     }
     let replicas = u64::from(LAYOUT.norm);
-    let free: u64 = (0..4).map(|n| 95_000 - 15_000 * n).sum();
-    assert_eq!(ask(&mut g), (380_000 / replicas, free / replicas, 1));
+    // On servers this small, the emergency reserve makes the margin an eighth.
+    let free: u64 = (0..4).map(|n| 87_500 - 15_000 * n).sum();
+    assert_eq!(ask(&mut g), (350_000 / replicas, free / replicas, 1));
     // Once all servers have timed out, no space is available.
     g.advance(60);
     assert_eq!(ask(&mut g), (0, 0, 1));

@@ -10,7 +10,7 @@ use types::{CsId, InodeId, Scheme};
 use wire::Msg;
 use wire::admin::{AdminMsg, Reply};
 use wire::names::MetaOp;
-use wire::settings::{FILL_MARGIN, TRASH_HOURS};
+use wire::settings::{FILL_MARGIN, RESERVE_LIMIT, TRASH_HOURS};
 
 /// What happens after a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -152,6 +152,8 @@ pub fn nearly_full(mutant: Option<&str>) -> Result<(), String> {
     let (ino, writer, mut size) = (run.ino(FILE), run.clients[GATEWAY], 0);
     let content =
         |offset: u64| cells::fill(0, &Vec::from_iter((0..STEP / cells::CELL).map(|cell| offset + u64::from(cell) + 1)));
+    // The servers fill up as those of an older release do, so their emergency reserves will be incomplete.
+    run.configure(RESERVE_LIMIT.name, "0")?;
     run.configure(FILL_MARGIN.name, "1")?;
     while least_usage(&mut run) < 970 {
         let write = ClientOp::Write { ino, offset: size, data: content(size), buffered: false };
@@ -161,6 +163,7 @@ pub fn nearly_full(mutant: Option<&str>) -> Result<(), String> {
         run.run_for(20 * MS)?;
     }
     run.configure(FILL_MARGIN.name, &FILL_MARGIN.default.to_string())?;
+    run.configure(RESERVE_LIMIT.name, &RESERVE_LIMIT.default.to_string())?;
     run.run_for(2 * S)?;
     run.want(Some(Scheme { data: 2, parity: 1 }))?;
     run.configure(wire::settings::ENCODING_PAUSED.name, "0")?;
