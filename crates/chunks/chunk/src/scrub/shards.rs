@@ -26,10 +26,11 @@ impl ShardFindings {
         self.lost.values().copied().map(u64::from).sum()
     }
 
-    /// Returns the number of shards that await a repair. Each has at least one suspect block.
+    /// Returns the number of shards that await a repair. Each has at least one suspect block. One with lost blocks does not
+    /// count, because every read of those makes it suspect again.
     pub fn count_undecided(&mut self, cx: &Context) -> u64 {
         self.undecided.retain(|stripe| is_complete_shard(cx, *stripe));
-        self.undecided.len() as u64
+        self.undecided.iter().filter(|stripe| !self.lost.contains_key(stripe)).count() as u64
     }
 
     /// A shard that is being built is verified before it counts.
@@ -38,7 +39,8 @@ impl ShardFindings {
     }
 
     pub fn is_undecided(&self, stripe: ChunkId) -> bool {
-        self.undecided.contains(&stripe) || self.suspects.contains(&stripe) || self.unchecked.contains(&stripe)
+        let is_suspect = self.undecided.contains(&stripe) || self.suspects.contains(&stripe);
+        (is_suspect || self.unchecked.contains(&stripe)) && !self.lost.contains_key(&stripe)
     }
 
     pub fn lost_in(&self, stripe: ChunkId) -> u64 {

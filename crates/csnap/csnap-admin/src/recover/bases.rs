@@ -5,6 +5,7 @@ use crate::native::{self, flatten};
 use anyhow::Result;
 use block::{Access, Error};
 use connect::link::{CONNECT_TIMEOUT, Link, with_link};
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::native::list;
 use connect::{ClusterStorage, Volume, volumes};
 use std::ops::Range;
@@ -65,6 +66,7 @@ impl Recovery<'_> {
             start = gap.end;
         }
         let mut link = writer.close()?;
+        DamageState::of(&mut link, file.ino)?.set(&mut link, file.ino, true, &[])?;
         native::change(&mut link, &Change::RemoveBase { ino: file.ino })?;
         self.note(&mut link, name, format!("it is no longer a clone, and has zeros for up to {size} of its base"));
         link.close()

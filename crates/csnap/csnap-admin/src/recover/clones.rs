@@ -8,6 +8,7 @@ use block::{Access, Error, Request};
 use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::{Observer, Progress};
 use connect::snapshots::admin::{StoreAdmin, unexpected};
+use connect::snapshots::damage::DamageState;
 use connect::snapshots::registry::{self, Report};
 use connect::snapshots::{manage, restore};
 use connect::volumes::{self, VolumeFile};
@@ -170,6 +171,10 @@ impl Recovery<'_> {
                 registry::marks(link, file.ino)?.clone == Some((store, id)),
                 "`{name}` was changed in the meantime"
             );
+            let damage = DamageState::of(link, file.ino)?;
+            if lost > 0 || damage.has_damaged_base() {
+                damage.set(link, file.ino, true, &[])?;
+            }
             admin.call(Some(link), Admin::EndClone(id, CloneState::Flattened))?;
             registry::change_marks(link, file.ino, |marks| marks.clone = None)?;
             admin.call(Some(link), Admin::EndClone(id, CloneState::Deleted))?;
