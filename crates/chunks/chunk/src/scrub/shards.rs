@@ -62,8 +62,14 @@ impl Scrubber {
         std::mem::take(&mut self.shards.suspects)
     }
 
-    pub fn take_visited_shards(&mut self) -> Vec<ChunkId> {
-        std::mem::take(&mut self.shards.unchecked).into_iter().collect()
+    /// `is_intact` tells whether a shard has the blocks that its manifest lists, or returns `None` while that is being read.
+    pub fn check_manifests(&mut self, mut is_intact: impl FnMut(ChunkId) -> Option<bool>) {
+        let ShardFindings { unchecked, suspects, .. } = &mut self.shards;
+        unchecked.retain(|stripe| {
+            let verdict = is_intact(*stripe);
+            suspects.extend((verdict == Some(false)).then_some(*stripe));
+            verdict.is_none()
+        });
     }
 
     pub fn on_shard_rebuilt(&mut self, cx: &mut Context, &Rebuilt { stripe, repaired, lost }: &Rebuilt) {

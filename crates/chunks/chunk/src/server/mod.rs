@@ -345,8 +345,8 @@ impl Router {
     }
 
     fn step_stripes(&mut self, cx: &mut Context) {
+        self.scrubber.check_manifests(|stripe| self.stripes.check_manifest(cx, stripe));
         self.scrubber.take_suspect_shards().into_iter().for_each(|stripe| self.stripes.suspect(stripe));
-        self.scrubber.take_visited_shards().into_iter().for_each(|stripe| self.stripes.check_manifest(cx, stripe));
         for shard in self.stripes.step(cx, &mut self.read_load, self.link.leader(), &mut self.resync) {
             self.scrubber.on_shard_rebuilt(cx, &shard);
         }

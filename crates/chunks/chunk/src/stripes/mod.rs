@@ -161,9 +161,9 @@ impl Stripes {
         self.shards.suspect(stripe);
     }
 
-    /// Suspects the local shard unless it has the blocks that its manifest lists.
-    pub fn check_manifest(&mut self, cx: &mut Context, stripe: ChunkId) {
-        _ = self.shards.get(cx, stripe);
+    /// Returns whether the local shard has the blocks that its manifest lists and is not suspect, or `None` until that is known.
+    pub fn check_manifest(&mut self, cx: &mut Context, stripe: ChunkId) -> Option<bool> {
+        self.shards.check(cx, stripe)
     }
 
     pub fn step(

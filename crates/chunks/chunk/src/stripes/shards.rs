@@ -68,6 +68,19 @@ impl Shards {
         }
     }
 
+    /// See [`super::Stripes::check_manifest`]. A shard that has gone has nothing wrong with it.
+    pub fn check(&mut self, cx: &mut Context, stripe: ChunkId) -> Option<bool> {
+        if self.damaged.contains(&stripe) {
+            return Some(false);
+        }
+        match self.get(cx, stripe) {
+            Ok(manifest) => manifest.map(|_| true),
+            Err(Refusal::NoReplica) => Some(true),
+            Err(Refusal::Starting) => None,
+            Err(_) => Some(false),
+        }
+    }
+
     fn read(&mut self, cx: &mut Context, stripe: ChunkId, blocks: u32) -> Result<(), Refusal> {
         let work = Work::Stripe(StripeWork::LoadManifest(stripe));
         let started =
