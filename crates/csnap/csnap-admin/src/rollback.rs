@@ -10,8 +10,8 @@ use connect::cluster::ClusterSpec;
 use connect::ensure_as;
 use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::Observer;
-use connect::snapshots::manage;
 use connect::snapshots::rewrite::{self, Rewrite, Untouched};
+use connect::snapshots::{damage, manage};
 use connect::volumes::{self, VolumeFile};
 use connect::{ClusterStorage, Volume};
 use csnap::protocol::overlap;
@@ -103,14 +103,15 @@ fn check_space(
 /// Returns a volume to its snapshot `VOLUME@NAME`, once the observer has confirmed it.
 pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<VolumeFile> {
     let volume = manage::parse_name(name)?.0;
-    with_link(at, |link| manage::get_device(link, name))?;
+    if with_link(at, |link| manage::get_device(link, name).and_then(|_| damage::is_device_damaged(link, name)))? {
+        observer.warn(&format!("{}. A rollback makes the volume damaged too", damage::describe(name)));
+    }
     observer.confirm(&format!("Discard what volume `{volume}` holds now, and return it to `{name}`?"))?;
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let (mut history, snapshot) = snapshots::get_for_change(&mut link, name)?;
     let mut file = history.file.clone();
     // Once the snapshot is open, this command would be listed among the users.
     let untouched = Untouched::watch(&mut link, &file, "roll back")?;
-    history.warn_if_damaged(&snapshot, observer);
     let mut changes = history
         .skip_unwritten(at)
         .and_then(|()| history.changes(&mut link, (&snapshot, None), 0))
@@ -122,6 +123,7 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
         .with_context(|| format!("cannot roll back volume `{volume}`"))?;
     untouched.begin(&Rewrite::Rollback(snapshot.name.clone()), &mut link, &file, "roll back")?;
     let rewrite = || {
+        history.mark_rewrite(&mut link, history.is_damaged(&snapshot))?;
         if file.size < snapshot.size {
             volumes::set_size(&mut link, &mut file, snapshot.size)?;
         }
