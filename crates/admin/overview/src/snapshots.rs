@@ -137,7 +137,7 @@ pub fn listing_lines(Listing { snapshots, retained, schedules, native_space }: &
     }));
     lines.extend(snapshots.iter().chain(retained).filter(|info| info.is_damaged).map(|info| {
         format!(
-            "Damaged: `{}` has lost data, or was taken of data that has, so parts of it may be wrong.",
+            "Damaged: `{}` has lost data, or was taken of data that has, so parts of it may be wrong. Check its clones, and delete it.",
             info.snapshot.name
         )
     }));

@@ -5,9 +5,8 @@ use anyhow::{Context, Result};
 use connect::link::Link;
 use connect::observer::Observer;
 use connect::snapshots::damage::DamageState;
-use connect::snapshots::{manage, rewrite};
+use connect::snapshots::rewrite;
 use connect::volumes;
-use wire::volume::SnapshotEvent;
 
 /// Warns if a volume is damaged. The caller's operation has succeeded by now, so a failed query is only a warning too.
 pub fn warn_if_damaged(link: &mut Link, volume: &str, observer: &dyn Observer) {
@@ -31,10 +30,6 @@ pub fn clear(link: &mut Link, name: &str, observer: &dyn Observer) -> Result<boo
         .damage
         .clear(link, file.ino, &history.csnap_uuids(), &flatten)
         .with_context(|| format!("cannot clear the damage of volume `{name}`"))?;
-    if was_damaged {
-        let text = "an operator has declared its damaged content intact; its older snapshots keep their marks";
-        manage::report(link, name, SnapshotEvent::Problem(text.into()));
-    }
     if history.damage.has_damaged_store() {
         observer.warn(&format!(
             "the snapshot store of volume `{name}` has lost data, so all its snapshots are damaged, including new ones; flatten \
