@@ -20,6 +20,8 @@ use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 
 /// A replica's state lists its recent writes.
 const STATE_GROWTH_PER_RECORD: usize = 32;
+/// With a very small journal, this many overlay entries start a checkpoint.
+const OVERLAY_LIMIT_MIN: u64 = 1024;
 
 /// Why a change was not admitted. Nothing of it has been applied.
 pub(crate) enum Rejection {
@@ -59,6 +61,9 @@ impl Admission<'_> {
         }
         self.check_journal(change, state_bytes, data_blocks)?;
         let Ext { remove, spans, .. } = &change.ext;
+        if spans.iter().any(|span| !span.data) {
+            self.check_overlay()?;
+        }
         let may_change_cold = !self.checkpoints.is_waiting_for_pages() && !self.pages.is_backlog_full();
         if !may_change_cold && self.replicas.get(chunk).is_some_and(|replica| replica.clears_cold_page(*remove, spans))
         {
@@ -113,6 +118,17 @@ impl Admission<'_> {
             return Err(Rejection::JournalFull);
         }
         Ok(())
+    }
+
+    /// A zeroed block in a unit that keeps other data takes an entry in the overlay, but next to no space in the journal. Such
+    /// entries therefore need a limit of their own: as many as if they had data.
+    fn check_overlay(&mut self) -> Result<(), Rejection> {
+        let limit = (self.journal.space().size / u64::from(BLOCK)).max(OVERLAY_LIMIT_MIN);
+        let blocks = self.replicas.overlay_blocks();
+        if blocks >= limit && self.checkpoints.is_idle() {
+            self.checkpoints.request();
+        }
+        if blocks < 2 * limit { Ok(()) } else { Err(Rejection::JournalFull) }
     }
 
     /// Estimates the bytes that a change adds to the leaves in format 2.

@@ -45,6 +45,20 @@ fn zeroed_blocks_stay_zero_while_their_unit_moves() {
     assert!(moments > 5);
 }
 
+/// Each of these records takes one block of the journal at most, but leaves 15 blocks for the next merge.
+#[test]
+fn zeroed_blocks_start_a_checkpoint_long_before_the_journal_is_full() {
+    let mut b = Bench::with_segments(1 << 20, 16);
+    (0..150).for_each(|unit| b.write(16 * unit, 16, 7));
+    b.checkpoint();
+    for unit in 0..150 {
+        let zeros = Extent { offset: unit * 16 * 4096, length: 15 * 4096, crcs: vec![], payload: None };
+        b.run(|store, fx| store.patch(Ticket(9), CHUNK, None, vec![zeros], true, fx).unwrap());
+        assert!(b.store.usage().journal_blocks < 1024 + 15, "unit {unit}: {:?}", b.store.usage());
+    }
+    assert_eq!(b.first_bytes(14, 3), [0, 7, 0]);
+}
+
 /// A read fetches a block, but completes only after the block has been overwritten and a checkpoint requested. If the
 /// merge did not wait for the read, the old content would enter the cache after the merge.
 #[test]

@@ -14,13 +14,16 @@ pub struct Bench {
 }
 impl Bench {
     pub fn new(overlay_bytes: usize) -> Bench {
+        Bench::with_segments(overlay_bytes, 4)
+    }
+    pub fn with_segments(overlay_bytes: usize, segments: u32) -> Bench {
         let disk = MemoryDisk::new();
         let config = StoreConfig {
             cluster: ClusterId(9),
             cs: CsId(1025),
             journal_bytes: 4 << 20,
             segment_bytes: 1 << 20,
-            max_segments: Some(4),
+            max_segments: Some(segments),
         };
         format(&mut disk.clone(), &config).unwrap();
         let store = Self::open(&disk, overlay_bytes);
