@@ -332,6 +332,7 @@ impl Msg {
             Msg::FromMds(m) if m.needs_details() => Features::INODE_DETAILS,
             Msg::ToMds(ToMds::Remove { .. }) => Features::STICKY_CHECK,
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
+            Msg::Version(m) if matches!(**m, VersionMsg::Prune { .. } | VersionMsg::Pruned { .. }) => Features::BASES,
             Msg::Version(_) => Features::BLOCK_VERSIONS,
             Msg::Write(write) if write.header.snapshot > 0 => Features::BLOCK_VERSIONS,
             Msg::Relay(relayed) if relayed.write.header.snapshot > 0 => Features::BLOCK_VERSIONS,

@@ -223,9 +223,11 @@ impl VolumeMsg {
             | Self::Usage(..)
             | Self::Attachments(..)
             | Self::Snapshotted(..)
+            | Self::Bases { .. }
             | Self::Encrypted { .. }
             | Self::Incomplete { .. } => true,
             Self::ListAttachments { .. } | Self::ListSnapshotted { .. } | Self::ListEncrypted { .. } => false,
+            Self::ListBases { .. } => false,
             Self::List { .. } | Self::ListChunks { .. } | Self::QueryUsage(..) | Self::ListIncomplete { .. } => false,
         }
     }

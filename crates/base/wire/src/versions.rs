@@ -1,5 +1,6 @@
 //! The versions of blocks that chunk servers keep for snapshots. See `docs/internals/protocols/block-versions.md`.
 
+use crate::bases::{PruneFindings, PruneStep};
 use crate::{Msg, Refusal, ReplicaReply, ReplicaReport};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -163,6 +164,20 @@ pub enum VersionMsg {
     Measured {
         id: u64,
         bytes: u64,
+    },
+    /// MDS → CS: a step in pruning a chunk of a retained file whose newest snapshot is `snapshot`. A late one is harmless.
+    Prune {
+        chunk: ChunkId,
+        replica: ReplicaId,
+        id: u64,
+        snapshot: u32,
+        step: PruneStep,
+    },
+    /// CS → MDS: the step is durable. The first and the last step have findings.
+    Pruned {
+        chunk: ChunkId,
+        id: u64,
+        findings: Option<PruneFindings>,
     },
 }
 

@@ -86,6 +86,10 @@ pub enum VolumeMsg {
     ListEncrypted { after: Vec<u8> },
     /// The reply, with the name of each volume's wrapping key. A page may be empty although the listing continues.
     Encrypted { volumes: Vec<(InodeId, String)>, next: Option<Vec<u8>> },
+    /// Client → leader: lists the retained files above this one, and the live bases that their clones exceed in redundancy.
+    ListBases { after: InodeId },
+    /// The reply. A page may be empty although the listing continues after `next`.
+    Bases { bases: Vec<crate::bases::BaseSummary>, next: Option<InodeId> },
 }
 
 impl VolumeMsg {
@@ -104,6 +108,7 @@ impl VolumeMsg {
             VolumeMsg::ListEncrypted { .. }
             | VolumeMsg::Encrypted { .. }
             | VolumeMsg::Report(VolumeEvent::Rekeyed { .. }) => Features::ENCRYPTION,
+            VolumeMsg::ListBases { .. } | VolumeMsg::Bases { .. } => Features::BASES,
             _ => Features::VOLUMES,
         }
     }

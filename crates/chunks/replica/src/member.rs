@@ -150,12 +150,20 @@ impl ReplicaContext<'_> {
             coverage_point!("member.refuse.stale-view");
             return Err(Refusal::StaleView);
         }
+        if matches!(access, Access::Write { .. } | Access::Read) && self.lacks_current_content() {
+            return Err(Refusal::BadCrc);
+        }
         let act = match access {
             Access::Write { seq } => self.append(c, req, seq),
             _ => Act::Serve,
         };
         let read_lease = !matches!(access, Access::PeerRead) && req.session != SessionId::GROUP;
         Ok(Verdict { create: false, becomes_member, act, grants_read_lease: read_lease && agrees })
+    }
+
+    /// Whether the replica or shard has been pruned. Only restored metadata lets a client ask for its current content.
+    pub fn lacks_current_content(&self) -> bool {
+        self.replica.is_some_and(|c| c.prune_mark().is_some()) && self.rules.pruned_content_refused
     }
 
     /// Checks a request for the versions of blocks. Only a replica that is complete and clean has them all.

@@ -277,6 +277,8 @@ marks::switches! {
     snapshots_flushed,
     /// A replica records which snapshots a trim has found deleted, and refuses to serve them.
     trims_recorded,
+    /// A pruned replica or shard refuses to serve the current content of its file.
+    pruned_content_refused,
     /// Writes name a deleted snapshot until all replicas have recorded its deletion.
     deletions_recorded_first,
     /// A write to a clone is acknowledged only after the record that marks its blocks as written.

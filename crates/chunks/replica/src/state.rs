@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, InodeId, LeaseEpoch, ReplicaId, Seq, SessionId, ViewVer};
 pub use wire::RecordRange;
+use wire::bases::PruneMark;
 use wire::server::EndedSessions;
 use wire::{ReplicaReport, WriteHeader, flags};
 
@@ -145,6 +146,16 @@ impl ReplicaState {
         wire::stripes::ShardLabel::is_in(self.last)
     }
 
+    /// Returns the mark of a replica or shard that has only the content of snapshots.
+    pub fn prune_mark(&self) -> Option<PruneMark> {
+        PruneMark::of(self.file_end)
+    }
+
+    /// Pruning changes blocks without a record, so a former member that returns has to compare all of them.
+    pub fn set_prune_mark(&mut self, mark: PruneMark) {
+        (self.file_end, self.last_full_ver, self.missed) = (mark.file_end(), UNKNOWN_VERSION, None);
+    }
+
     /// Applies an accepted write of seq `last` + 1. The caller has checked that it is the next one.
     pub fn apply_write(&mut self, h: &WriteHeader) {
         assert!(h.seq == self.last.next(), "records must be applied in sequence without gaps");
@@ -189,7 +200,8 @@ impl ReplicaState {
     /// Adopts the file and its size from the newest record of `source`.
     pub fn adopt_file_end(&mut self, source: &ReplicaReport) {
         self.file = source.file;
-        self.file_end = source.file_end;
+        // The source may have reported before this replica was pruned.
+        self.file_end = if self.prune_mark().is_some() { self.file_end } else { source.file_end };
         self.mtime = source.mtime;
         self.truncate_gen = source.truncate_gen;
     }

@@ -1,6 +1,7 @@
 //! Requests to the metadata servers that need no session.
 
 pub mod access;
+mod bases;
 pub mod leader;
 pub mod monitor;
 pub mod quorum;

@@ -381,14 +381,8 @@ pub fn delete(link: &mut Link, file: &VolumeFile) -> Result<()> {
     lock_detached(link, file, "delete")?;
     let marks = crate::snapshots::manage::remove_empty_store(link, file)?;
     let parent = create_directory(link, DIRECTORY)?;
-    let retained = crate::snapshots::native::list(link, file.ino)?.snapshots.pop().map(|listed| listed.snapshot);
-    link.meta(MetaOp::Unlink { parent, name: file.name.clone().into(), keep: retained.is_some() })??;
+    link.meta(MetaOp::Unlink { parent, name: file.name.clone().into(), keep: false })??;
     link.report(VolumeEvent::Deleted { volume: file.name.clone() });
-    if let Some(newest) = retained {
-        // The volume is gone in any case, and the rest of its space returns with its last clone.
-        _ = crate::snapshots::native::discard_changes(link, file, &newest);
-        _ = link.meta(MetaOp::Forget { ino: file.ino });
-    }
     crate::snapshots::manage::forget_clone(link, &marks);
     Ok(())
 }

@@ -138,6 +138,7 @@ impl<K: Kv> State<K> {
             }
             let context = OpContext { session, time: *time, chunks: ChunkInfo::default() };
             let done = self.namespace.apply(&mut self.kv, &op, &context)?;
+            done.unlinked.into_iter().for_each(|ino| self.record_removal(ino, &op, *time));
             match done.unlinked {
                 Some(ino) if keep => self.namespace.add_orphan(&mut self.kv, session, ino),
                 Some(ino) => self.discard(ino, index, gone),

@@ -29,6 +29,7 @@ impl<K: Kv> State<K> {
         self.check_directory_leases()?;
         self.locks.check(&self.kv)?;
         self.snapshots.check(&self.kv)?;
+        self.check_bases()?;
         self.coordination.check(&self.kv)?;
         if let Some((session, _)) =
             self.coordination.origins.iter().find(|(s, _)| sessions::get(&self.kv, *s).is_none())
@@ -61,7 +62,10 @@ impl<K: Kv> State<K> {
                 return Err(format!("inode {ino}: pending zero range {:?} is not in any chunk", inode.zero));
             }
             for (index, chunk, c) in self.all_chunks(ino).take_while(|_| self.interim_min(ino).is_none()) {
-                if (c.norm, c.min) != (inode.layout.norm, c.effective_min(inode.layout.min)) {
+                // A base that is being removed has lost its protection, but its chunks keep their counts.
+                let is_raised = c.norm > inode.layout.norm && self.inode(ino).is_none();
+                let has_norm = is_raised || c.norm == self.protection(ino).layout_of(chunk, inode.layout).norm;
+                if !has_norm || c.min != c.effective_min(inode.layout.min) {
                     return Err(format!("chunk {chunk} at {ino}:{index} has different replica counts than its file"));
                 }
             }

@@ -452,6 +452,13 @@ pub enum Command {
     },
     /// A step in erasure coding. Feature level 13.
     Encoding(crate::EncodingChange),
+    /// A change that the leader makes to a base of clones. Feature level 16.
+    ChangeBase {
+        /// The change.
+        change: crate::BaseChange,
+        /// Nanoseconds since 1970.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -511,6 +518,7 @@ impl Command {
             }
             Command::Encoding(crate::EncodingChange::Salvage { .. }) => wire::stripes::STRIPE_SALVAGE_LEVEL,
             Command::Encoding(_) | Command::Op { op: MetaOp::SetEncoding { .. }, .. } => wire::stripes::ENCODING_LEVEL,
+            Command::ChangeBase { .. } => wire::bases::BASES_LEVEL,
             Command::Access { .. } => wire::access::ACCESS_LEVEL,
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,
@@ -539,6 +547,7 @@ impl Command {
             | Command::Ha { time, .. }
             | Command::ChangeSnapshots { time, .. }
             | Command::Access { time, .. }
+            | Command::ChangeBase { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

@@ -2,6 +2,7 @@
 
 mod change;
 pub(crate) mod damage;
+mod lineage;
 mod query;
 
 use crate::kv::Kv;

@@ -10,6 +10,7 @@
 
 mod access;
 mod attachments;
+mod bases;
 mod batches;
 mod check;
 mod chunks;
@@ -37,6 +38,7 @@ mod trust;
 
 pub use access::{AccessChange, AccessProgress};
 pub use attachments::{AttachmentRules, Attachments};
+pub use bases::{BaseChange, Protection, Removal, RetainedContent};
 pub use chunks::{
     AdminState, CHANGED_CHUNKS_MAX, ChunkRecord, EncodingChange, Loss, MINT_MAX, NewStripe, Origin, Overlap, Place,
     Redundancy, ReplicaIndex, Server, StripeRecord, StripeTotals, Stripes, encodable_indexes, is_first_view,

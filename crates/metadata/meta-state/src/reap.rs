@@ -82,6 +82,7 @@ impl<K: Kv> State<K> {
         self.attachments.remove_file(&mut self.kv, ino);
         restores::forget(&mut self.kv, ino);
         crate::file_snapshots::damage::forget(&mut self.kv, ino);
+        crate::bases::forget(&mut self.kv, ino);
         if self.chunks.free_some(&mut self.kv, ino, 0, REMOVE_CHUNKS_MAX, index) < REMOVE_CHUNKS_MAX {
             self.namespace.remove(&mut self.kv, ino);
         } else {

@@ -82,6 +82,7 @@ impl<K: Kv> State<K> {
         crate::access::open(&kv)?;
         events::open(&kv)?;
         restores::open(&kv)?;
+        crate::bases::open(&kv)?;
         let namespace = Namespace::open(&kv)?;
         let chunks = Chunks::open(&kv)?;
         let sessions = Sessions::open(&kv)?;
@@ -363,6 +364,9 @@ impl<K: Kv> State<K> {
                 }
                 outcome.unwrap_or(Outcome::Refused(Refused::Argument("change of the encoding")))
             }
+            Command::ChangeBase { change, time } => {
+                done(self.change_base(change, index, *time).ok_or(Refused::Argument("change of a base")))
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }
@@ -538,6 +542,7 @@ impl<K: Kv> State<K> {
             }
         }
         if let Some(ino) = done.unlinked {
+            self.record_removal(ino, r.op, r.time);
             self.add_orphan_refs(ino, r);
             if !self.namespace.is_orphan(ino) {
                 self.discard(ino, r.index, gone);

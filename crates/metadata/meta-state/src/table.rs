@@ -109,6 +109,8 @@ pub const UNFINISHED: u8 = 46;
 pub const LIFTED_FENCE: u8 = 47;
 /// Whether a file's content is damaged: [ino]. Feature level 16.
 pub const FILE_DAMAGE: u8 = 48;
+/// What the clones of a file require of it, and its name if it has been deleted: [ino]. Feature level 16.
+pub const BASE: u8 = 49;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -110,7 +110,7 @@ impl Context {
     /// Returns the placement rule for the file that contains this chunk.
     pub fn rule_of(&self, chunk: ChunkId) -> Rule {
         let file = self.state.chunk(chunk).and_then(|c| self.state.inode(c.ino));
-        self.rule(&file.map(|i| i.layout).unwrap_or_default())
+        self.rule(&file.map(|i| self.state.protection(i.attr.ino).layout_of(chunk, i.layout)).unwrap_or_default())
     }
 
     /// Returns the host that should have a replica of each of the file's chunks: that of an exclusive volume's writer.

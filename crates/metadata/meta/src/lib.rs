@@ -29,6 +29,7 @@
 
 mod attr_caches;
 mod backlog;
+mod bases;
 mod budget;
 mod capacity;
 mod census;

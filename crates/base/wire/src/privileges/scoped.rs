@@ -39,6 +39,7 @@ impl Msg {
                 | VolumeMsg::ListIncomplete { .. }
                 | VolumeMsg::ListAttachments { .. }
                 | VolumeMsg::ListSnapshotted { .. }
+                | VolumeMsg::ListBases { .. }
                 | VolumeMsg::ListEncrypted { .. }
                 | VolumeMsg::Store(StoreMsg::List { .. }) => Some(Rights::NONE),
                 _ => None,

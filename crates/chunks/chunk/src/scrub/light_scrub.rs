@@ -277,7 +277,8 @@ impl Scrubber {
 pub(super) fn replica_digest(cx: &Context, chunk: ChunkId) -> (Option<ReplicaPosition>, u64) {
     let quiet =
         !cx.replicas.has_changes_in_flight(chunk) && cx.store().has_map(chunk) && !cx.store().has_lost_units(chunk);
-    match cx.store().replica(chunk).filter(|c| quiet && !c.unclean && !c.is_incomplete()) {
+    let is_pruning = cx.store().replica(chunk).is_some_and(|c| c.prune_mark() == Some(wire::bases::PruneMark::Pruning));
+    match cx.store().replica(chunk).filter(|c| quiet && !is_pruning && !c.unclean && !c.is_incomplete()) {
         Some(c) => {
             let position = ReplicaPosition { replica: c.replica, written: c.written, last: c.last };
             (Some(position), digest(cx.store().blocks(chunk).into_iter()))

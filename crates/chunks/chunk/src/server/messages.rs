@@ -7,7 +7,7 @@ use crate::paths;
 use crate::replicas::Context;
 use crate::requests::read;
 use crate::resync::{MergeCommand, ReplaceCommand, source};
-use crate::versions::{Request, TrimRequest};
+use crate::versions::{PruneRequest, Request, TrimRequest};
 use crate::work::{PullKind, Read, Requester, VerifyJob};
 use replica::member::Access;
 use types::{MdsId, NodeId};
@@ -115,6 +115,9 @@ impl Router {
             (VersionMsg::State { ans, report }, _) => self.resync.on_source_state(cx, from, &ans, report, true),
             (VersionMsg::Trim { chunk, replica, live, highest, round }, NodeId::Mds(_)) => {
                 self.versions.trims.add(chunk, TrimRequest { reply: from, replica, live, highest, round })
+            }
+            (VersionMsg::Prune { chunk, replica, id, snapshot, step }, NodeId::Mds(_)) => {
+                self.versions.prunes.add(chunk, PruneRequest { reply: from, replica, id, snapshot, step })
             }
             (VersionMsg::Settle { epoch, replicas }, NodeId::Mds(_)) => {
                 self.versions.settles.add(from, epoch, replicas)

@@ -78,6 +78,7 @@ impl LocalShard<'_> {
         read: ShardRead,
         query: &Query,
     ) -> Result<bool, Refusal> {
+        crate::versions::check_content(cx, read.stripe, query)?;
         let (contents, chunk, id) = (self.manifest.contents(), read.stripe, read.id);
         let runs = |set: stripe::BlockSet| VersionMsg::Runs { chunk, id, runs: set.runs().to_vec() };
         let answer = match query {

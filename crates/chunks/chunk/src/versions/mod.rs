@@ -1,20 +1,24 @@
 //! Serves the versions of blocks to readers of snapshots and to other servers, and removes those that no snapshot needs.
 
+mod prune;
 mod runs;
 mod settle;
 mod trim;
 
+pub(crate) use prune::PruneRequest;
 pub(crate) use trim::TrimRequest;
 
 use crate::read_load::ReadLoad;
 use crate::replicas::Context;
 use crate::work::Work;
 use chunk_store::{Done, Version};
+use prune::Prunes;
 use settle::Settles;
 use std::collections::VecDeque;
 use trim::Trims;
 use types::{BLOCK, ChunkId, NodeId, ReplicaId};
 use wire::Refusal;
+use wire::file_snapshots::SnapshotId;
 use wire::versions::{LIST_MAX, Query, READ_MAX, TRIMMED_BLOCK, VersionData, VersionMsg};
 
 /// The most queries that wait for an index, or after that for their turn to read. Further ones are dropped, like lost ones.
@@ -32,12 +36,13 @@ pub(crate) struct Request {
 pub(crate) struct Versions {
     waiting: VecDeque<Request>,
     pub trims: Trims,
+    pub prunes: Prunes,
     pub settles: Settles,
 }
 
 impl Versions {
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.trims.is_empty() && self.settles.is_empty()
+        self.waiting.is_empty() && self.trims.is_empty() && self.prunes.is_empty() && self.settles.is_empty()
     }
 
     pub fn on_query(&mut self, cx: &mut Context, load: &mut ReadLoad, request: Request) {
@@ -62,6 +67,7 @@ impl Versions {
         }
         self.settles.step(cx);
         self.trims.step(cx);
+        self.prunes.step(cx);
     }
 }
 
@@ -70,6 +76,7 @@ fn answer(cx: &mut Context, load: &mut ReadLoad, trims: &Trims, request: &Reques
     let &Request { from, chunk, replica, id, ref query } = request;
     cx.check_available()?;
     cx.member(chunk).admit_version_query(replica)?;
+    check_content(cx, chunk, query)?;
     match cx.load_versions(chunk) {
         Ok(true) => {}
         Ok(false) => return Ok(false),
@@ -108,6 +115,19 @@ fn answer(cx: &mut Context, load: &mut ReadLoad, trims: &Trims, request: &Reques
     };
     cx.send(from, reply.into());
     Ok(true)
+}
+
+/// Refuses a query for the current content of a replica or shard that has been pruned.
+pub(crate) fn check_content(cx: &Context, chunk: ChunkId, query: &Query) -> Result<(), Refusal> {
+    match query {
+        Query::Blocks { snapshot: SnapshotId::CURRENT, .. }
+        | Query::Allocated { snapshot: SnapshotId::CURRENT, .. }
+            if cx.member(chunk).lacks_current_content() =>
+        {
+            Err(Refusal::Failed)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn start_read(cx: &mut Context, load: &mut ReadLoad, request: &Request, wanted: &[Version]) -> Result<bool, Refusal> {

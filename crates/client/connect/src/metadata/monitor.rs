@@ -51,6 +51,8 @@ pub struct Snapshot {
     pub stores: Vec<StoreSummary>,
     /// The files that have native snapshots or are clones. Filled in along with the volumes, if the leader's release has them.
     pub snapshotted: Option<Vec<FileSummary>>,
+    /// The retained files, and the live bases whose clones are more redundant. Filled in likewise.
+    pub bases: Option<Vec<wire::bases::BaseSummary>>,
     /// `None` without a leader, or below the feature level that nodes need.
     pub nodes: Option<Overview>,
     /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
@@ -141,6 +143,10 @@ impl Connection {
 
     pub fn serves_encoding(&self) -> bool {
         self.features.contains(Features::ERASURE_CODING)
+    }
+
+    pub fn serves_bases(&self) -> bool {
+        self.features.contains(Features::BASES)
     }
 
     pub fn serves_tokens(&self) -> bool {
@@ -441,6 +447,10 @@ impl Monitor {
         if let Some(leader) = self.leader.as_mut().filter(|c| c.features.contains(Features::FILE_SNAPSHOTS)) {
             snapshot.snapshotted = leader.snapshotted().ok();
             self.leader.take_if(|_| snapshot.snapshotted.is_none());
+        }
+        if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_bases()) {
+            snapshot.bases = leader.bases().ok().flatten();
+            self.leader.take_if(|_| snapshot.bases.is_none());
         }
         // A scoped key may not ask whether a directory has changed.
         let is_scoped = keys::is_scoped(self.at.name()?);

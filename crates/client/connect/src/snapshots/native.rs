@@ -3,7 +3,6 @@
 use crate::bail_as;
 use crate::error::ErrorKind;
 use crate::link::Link;
-use crate::volumes::VolumeFile;
 use crate::volumes::creation_error;
 use anyhow::{Result, bail};
 use client::{ClientAnswer, ClientOp, SnapshotOp};
@@ -15,7 +14,6 @@ use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::versions::SnapshotUsage;
 
 const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-const DISCARDS_IN_FLIGHT: usize = 64;
 
 /// Returns `None` if the file or snapshot does not exist, or if the leader is too old to have any.
 fn query(link: &mut Link, query: Query) -> Result<Option<Reply>> {
@@ -163,31 +161,5 @@ fn each_extent(
             .try_for_each(|changed| visit(changed.offset..changed.offset + changed.length))?;
         offset = extents.last().map_or(range.end, |last| last.offset + last.length);
     }
-    Ok(())
-}
-
-/// Frees what a deleted volume has written since its newest snapshot, which remains for clones. These blocks need no copy.
-pub(crate) fn discard_changes(link: &mut Link, file: &VolumeFile, newest: &Snapshot) -> Result<()> {
-    let (ino, shared) = (file.ino, newest.size.next_multiple_of(types::BLOCK.into()).min(file.size));
-    let mut ranges = Vec::from_iter((shared < file.size).then_some(shared..file.size));
-    each_change(link, (newest.id, SnapshotId::current(ino)), 0..shared, |range| {
-        ranges.push(range);
-        Ok(())
-    })?;
-    for batch in ranges.chunks(DISCARDS_IN_FLIGHT) {
-        let discard = |range: &Range<u64>| {
-            link.submit(ClientOp::Zero {
-                ino,
-                offset: range.start,
-                length: range.end - range.start,
-                discard: true,
-                keep_size: true,
-            })
-        };
-        for ticket in Vec::from_iter(batch.iter().map(discard)) {
-            link.wait(ticket)??;
-        }
-    }
-    link.run(ClientOp::Close { ino })??;
     Ok(())
 }

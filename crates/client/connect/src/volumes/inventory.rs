@@ -68,6 +68,11 @@ impl Inventory {
         self.leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))
     }
 
+    /// See [`Leader::bases`].
+    pub fn bases(&mut self) -> Result<Vec<wire::bases::BaseSummary>> {
+        self.leader.bases().map(Option::unwrap_or_default)
+    }
+
     pub fn usage(&mut self, volume: &VolumeSummary) -> Result<Usage> {
         let replicated = self.replicated(volume.ino, volume.layout.chunk_bytes())?;
         let encoded = self.leader.file_encoding(volume.ino)?;

@@ -143,8 +143,9 @@ impl Chunks {
             EncodingChange::AdoptOverlay { ino, index, chunk, ref view } => {
                 let is_free = self.stripes.at(ino, index).is_some() && mapped(kv, ino, index).is_none();
                 (is_free && is_unused(kv, chunk)).then_some(())?;
+                let layout = crate::bases::protection(kv, ino).layout_of(chunk, layout?);
                 let record =
-                    chunk_record(kv, (ino, index), &layout?, view.clone(), next_era(counter_after(&view.members)?))?;
+                    chunk_record(kv, (ino, index), &layout, view.clone(), next_era(counter_after(&view.members)?))?;
                 self.map(kv, chunk, &record);
             }
             EncodingChange::Discard { chunk, ref members } => {
@@ -203,7 +204,8 @@ impl Chunks {
         let old = stripe(kv, place.stripe?)?;
         (ver > old.origin.ver && self.place(kv, ino, index) == place).then_some(())?;
         let view = View { ver, members: members.to_vec(), joiner: None };
-        let record = chunk_record(kv, (ino, index), layout, view, old.next_replica_id.max(counter_after(members)?))?;
+        let layout = crate::bases::protection(kv, ino).layout_of(old.origin.chunk, *layout);
+        let record = chunk_record(kv, (ino, index), &layout, view, old.next_replica_id.max(counter_after(members)?))?;
         self.clear_place(kv, place, at);
         self.map(kv, old.origin.chunk, &record);
         Some(())

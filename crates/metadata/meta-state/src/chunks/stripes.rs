@@ -148,7 +148,7 @@ impl Stripes {
     }
 
     /// Adds a stripe, or replaces its record.
-    pub(super) fn put<K: Kv>(&mut self, kv: &mut K, id: ChunkId, record: &StripeRecord) {
+    pub(crate) fn put<K: Kv>(&mut self, kv: &mut K, id: ChunkId, record: &StripeRecord) {
         self.remove(kv, id);
         self.index(id, record);
         table::put(kv, &key(id), record);

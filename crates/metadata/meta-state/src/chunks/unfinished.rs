@@ -130,9 +130,11 @@ impl Chunks {
             Some((next, _)) => table::put(kv, &key(Change::Layout(ino)), &Progress { next, ..from }),
             None => _ = kv.delete(&key(Change::Layout(ino))),
         }
+        let protection = crate::bases::protection(kv, ino);
         for (_, chunk) in chunks {
             let Some(before) = get(kv, chunk) else { continue };
-            let after = ChunkRecord { norm: layout.norm, min: before.effective_min(layout.min), ..before.clone() };
+            let norm = protection.layout_of(chunk, *layout).norm;
+            let after = ChunkRecord { norm, min: before.effective_min(layout.min), ..before.clone() };
             if after != before {
                 self.write(kv, chunk, Some(&before), &after);
             }

@@ -243,6 +243,10 @@ messages! {
     snapshot_schedule_failed(volume, error): SnapshotStore, "a scheduled snapshot of {volume} has failed: {error}";
     snapshots_full(volume): SnapshotStore, "the snapshots of {volume} have reached their size limit or quota, so writes that need a \
          copy fail; delete a snapshot or raise the limit";
+    base_replicas_raised(file, replicas): VolumeSnapshot, "the chunks of {file} that clones read get {replicas} replicas, like those \
+         clones";
+    base_decoded(file): VolumeSnapshot, "the retained data of {file} is being decoded, because its erasure coding survives fewer \
+         failures than its clones";
     snapshot_problem(volume, problem): SnapshotStore, "the snapshot store of {volume} has a problem: {problem}";
     gateway_started(client): Gateway, "gateway {client} has started";
     gateway_stopped(client): Gateway, "gateway {client} has stopped";

@@ -267,7 +267,12 @@ impl Namespace {
         Ok(())
     }
 
-    fn set_encoding<K: Kv>(&mut self, kv: &mut K, ino: InodeId, encoding: Option<Encoding>) -> Result<(), MetaError> {
+    pub(crate) fn set_encoding<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        ino: InodeId,
+        encoding: Option<Encoding>,
+    ) -> Result<(), MetaError> {
         let mut inode = live(kv, ino).ok_or(MetaError::NotFound)?;
         let before = inode.footprint();
         inode.layout = inode.layout.with_encoding(encoding);

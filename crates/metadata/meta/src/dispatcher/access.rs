@@ -80,6 +80,8 @@ impl MetaServer {
                     VolumeMsg::ListSnapshotted { after } => {
                         VolumeMsg::Snapshotted(leader.snapshots.summaries(&cx.state, after, includes))
                     }
+                    // A retained file is in no scope.
+                    VolumeMsg::ListBases { .. } => VolumeMsg::Bases { bases: Vec::new(), next: None },
                     VolumeMsg::ListChunks { ino, .. } if includes(ino) => return self.receive(from, message, fx),
                     VolumeMsg::ListChunks { .. } => VolumeMsg::Chunks { chunks: Vec::new(), next: None },
                     VolumeMsg::Store(StoreMsg::List { .. }) => VolumeMsg::Store(StoreMsg::Stores(Vec::new())),

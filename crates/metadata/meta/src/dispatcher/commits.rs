@@ -17,7 +17,7 @@ use crate::volumes;
 use consensus::Apply;
 use host::node::Effects;
 use marks::coverage_point;
-use meta_state::Outcome;
+use meta_state::{BaseChange, Command, Outcome};
 use types::Term;
 use wire::FromMds;
 use wire::file_snapshots::Refusal;
@@ -116,6 +116,19 @@ impl MetaServer {
             }
             (then, _) => then,
         };
+        match command {
+            Command::ChangeBase { change: BaseChange::Protect { ino, .. }, .. } => {
+                self.recovery.on_placement_changed();
+                self.leader.encoding.on_encoding_changed(ino);
+            }
+            Command::ChangeBase { change: BaseChange::PruneStripe { stripe, .. }, .. } => self
+                .cx
+                .state
+                .stripe(stripe)
+                .into_iter()
+                .for_each(|record| self.leader.encoding.on_encoding_changed(record.ino)),
+            _ => {}
+        }
         self.namespace().drop_removed_inodes(&outcome, fx);
         if let Outcome::Coordination(changes) = &outcome {
             self.nodes().on_applied(changes, fx);

@@ -1,6 +1,7 @@
 //! Lends each handler the components that it works on.
 
 use super::{Leader, MetaServer};
+use crate::bases::BaseHandler;
 use crate::clients::{ClientHandler, SessionEndings};
 use crate::directories::{BatchReplies, DirectoryHandler};
 use crate::displaced::WriterFencing;
@@ -65,6 +66,11 @@ impl MetaServer {
         let MetaServer { cx, log, servers, volume_events: events, leader, .. } = self;
         let Leader { sessions, leases, snapshots, .. } = leader;
         SnapshotHandler { cx, log, servers, sessions, leases, events, snapshots }
+    }
+
+    pub(super) fn bases(&mut self) -> BaseHandler<'_> {
+        let MetaServer { cx, log, servers, leader: Leader { takeovers, bases, .. }, .. } = self;
+        BaseHandler { cx, log, servers, takeovers, bases }
     }
 
     pub(super) fn encoding(&mut self) -> EncodingHandler<'_> {

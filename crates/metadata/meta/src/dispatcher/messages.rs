@@ -75,6 +75,9 @@ impl MetaServer {
                     let page = leader.snapshots.summaries(&cx.state, after, |_| true);
                     fx.send.push((from, VolumeMsg::Snapshotted(page).into()));
                 }
+                VolumeMsg::ListBases { after } if cx.is_leader() => {
+                    fx.send.push((from, leader.bases.list(cx, after).into()))
+                }
                 message => volumes::handle(cx, log, &leader.sessions, &mut self.volume_events, client, message, fx),
             },
             (NodeId::Client(client), Msg::Coordination(message)) => match *message {
@@ -122,6 +125,9 @@ impl MetaServer {
             (NodeId::Cs(cs), Msg::Version(message)) if cx.is_leader() => {
                 if let VersionMsg::Settled { epoch, positions } = &*message {
                     self.encoding().on_settled(cs, *epoch, positions);
+                }
+                if matches!(*message, VersionMsg::Pruned { .. } | VersionMsg::Runs { .. }) {
+                    self.bases().on_server_message(cs, (*message).clone(), fx);
                 }
                 self.snapshots().on_server_message(cs, *message, fx)
             }
@@ -365,8 +371,9 @@ impl MetaServer {
             (NodeId::Cs(cs), AdminMsg::Horizon(horizon)) if cx.is_leader() => {
                 leader.hold.check_horizon(cx, log, cs, horizon, leader.leases.newest());
             }
-            (NodeId::Cs(cs), AdminMsg::Replicas { survey, after, replicas }) => {
-                leader.salvage.on_replicas(cx, cs, (survey, after), replicas, fx);
+            (NodeId::Cs(cs), AdminMsg::Replicas { survey, after, mut replicas }) => {
+                self.bases().on_survey(&mut replicas);
+                self.leader.salvage.on_replicas(&self.cx, cs, (survey, after), replicas, fx);
             }
             _ => {}
         }

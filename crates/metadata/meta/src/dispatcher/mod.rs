@@ -9,6 +9,7 @@ mod waiters;
 
 use crate::attr_caches::AttrCaches;
 use crate::backlog::Backlog;
+use crate::bases::Bases;
 use crate::budget::{Budgets, Discarded, Routine, Spacing};
 use crate::capacity::Pressure;
 use crate::census::Counting;
@@ -108,6 +109,7 @@ struct Leader {
     directories: Directories,
     namespace: Namespace,
     snapshots: Snapshots,
+    bases: Bases,
     encoding: Encoding,
     salvage: Salvage,
     watchers: Watchers,
@@ -384,6 +386,7 @@ impl MetaServer {
         }
         self.leader.fences.retire_sessions(&self.cx, &mut self.log);
         self.snapshots().sweep(fx);
+        self.bases().sweep(fx);
         self.encoding().sweep(fx);
     }
 }

@@ -5,10 +5,9 @@ use super::health::{readable_servers, server_faults, spare};
 use super::jobs::{Conversion, Failure, Job, Kind, Phase};
 use super::salvage::taking_part;
 use super::scan::{Candidate, Goal, goal};
-use crate::volumes;
+use crate::bases::old_clients;
 use marks::coverage_point;
 use types::{ChunkId, InodeId, Nanos, Seq};
-use wire::hello::Features;
 use wire::stripes::Source;
 
 /// The least and the most conversions that are being built. In between, there is one for every six servers.
@@ -64,12 +63,9 @@ impl EncodingHandler<'_> {
         }
     }
 
-    /// Returns the description of a client that uses the file, and could not read it once it is encoded.
+    /// Returns the description of a client that reads from the file, and could not read it once it is encoded.
     pub(super) fn old_client(&self, ino: InodeId) -> Option<&str> {
-        let users = volumes::attached_sessions(&self.cx.state, ino).chain(self.leases.holders(ino));
-        let mut connected = users.filter(|user| self.sessions.is_connected(*user));
-        let old = connected.find(|user| !self.sessions.supports(self.cx, *user, Features::ERASURE_CODING))?;
-        Some(self.sessions.description(old))
+        old_clients::find_reader(self.cx, self.sessions, self.leases, ino).map(|old| self.sessions.description(old))
     }
 
     fn plan_conversion(&mut self, candidate: &Candidate) -> Result<Job, Obstacle> {

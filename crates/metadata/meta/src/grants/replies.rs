@@ -78,7 +78,7 @@ pub(crate) fn check_lease(
         return Ok(());
     } else if want != LeaseKind::Read && !volumes::may_write(cx, ino, session) {
         return Err(MetaError::Exclusive);
-    } else if crate::volumes::is_hidden_from(cx, client, ino, want) {
+    } else if volumes::is_hidden_from(cx, client, ino, want) || crate::bases::has_lost_content(&cx.state, ino) {
         // An older gateway would repeat the request for ever after `Unsupported`.
         return Err(MetaError::NotPermitted);
     }

@@ -53,9 +53,13 @@ impl Recovery {
             op,
             MetaOp::SetLayout { .. } | MetaOp::SetTier { .. } | MetaOp::Configure { .. } | MetaOp::ReleaseCs { .. }
         ) {
-            self.jobs.invalidate_counts();
-            self.scans.request_placement_scan();
+            self.on_placement_changed();
         }
+    }
+
+    pub fn on_placement_changed(&mut self) {
+        self.jobs.invalidate_counts();
+        self.scans.request_placement_scan();
     }
 
     /// Adjusts the rate limit to the clients' latency. It also applies to the `builders` of shards.

@@ -110,7 +110,11 @@ impl SnapshotHandler<'_> {
         cx.state.check_snapshot_change(change, request.as_ref().map_or(SessionId::NONE, |request| request.session))?;
         let Change::Take(all) = change else { return Ok(()) };
         for ino in all.iter().map(|new| new.ino) {
-            if request.is_none() && volumes::marks(&cx.state, ino).is_some_and(|marks| marks.incomplete.is_some()) {
+            if crate::bases::has_lost_content(&cx.state, ino) {
+                return Err(Refusal::NoFile);
+            } else if request.is_none()
+                && volumes::marks(&cx.state, ino).is_some_and(|marks| marks.incomplete.is_some())
+            {
                 return Err(Refusal::Busy("the volume is incomplete".into()));
             }
             // Such a client could no longer write.

@@ -9,6 +9,7 @@ pub(crate) use attachments::may_write;
 pub(crate) use scoped::entries_in_scope;
 pub(crate) use stores::{bypasses_snapshots, check_removal, lookup, marks, xattr};
 
+use crate::bases::old_clients;
 use crate::context::Context;
 use crate::log::RaftLog;
 use crate::sessions::{Attached, Sessions};
@@ -19,6 +20,7 @@ use types::rate_limit::FixedWindow;
 use types::{Incarnation, InodeId, Nanos, NodeId, SessionId};
 use wire::LeaseKind;
 use wire::access::Scope;
+use wire::file_snapshots::SnapshotId;
 use wire::hello::Features;
 use wire::locks::{LockFamily, LockKind};
 use wire::names::{DirEntry, FileKind, MetaOp, MetaOutcome};
@@ -55,6 +57,7 @@ pub(crate) fn handle(
         | VolumeMsg::ListChunks { .. }
         | VolumeMsg::ListAttachments { .. }
         | VolumeMsg::ListSnapshotted { .. }
+        | VolumeMsg::ListBases { .. }
         | VolumeMsg::ListEncrypted { .. }
         | VolumeMsg::Store(_)
             if !cx.is_leader() =>
@@ -105,7 +108,7 @@ pub(crate) fn is_hidden_from(cx: &Context, client: Incarnation, ino: InodeId, wa
     let terms = cx.state.file_snapshots().terms(ino);
     let needs_snapshots = terms.base.is_some() || terms.newest > 0 && want != LeaseKind::Read;
     needs_snapshots && !cx.client_supports(client, Features::FILE_SNAPSHOTS)
-        || cx.state.stripes().has_any_in(ino) && !cx.client_supports(client, Features::ERASURE_CODING)
+        || old_clients::is_unreadable(cx, client, SnapshotId::current(ino))
 }
 
 fn is_responding(client: &Attached, now: Nanos) -> bool {

@@ -5,8 +5,10 @@ use crate::replicas::Context;
 use crate::stripes::gathers::{Gathers, Purpose, Wanted};
 use crate::validation::matches_crcs;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use stripe::Holder;
 use types::{BLOCK, ChunkId, CsId, Nanos, NodeId, Scheme};
+use wire::bases::PruneMark;
 use wire::integrity::IntegrityMsg;
 use wire::stripes::{Build, Source, StripeMsg, Task, shard_number};
 use wire::versions::{Query, VersionData, VersionMsg};
@@ -56,6 +58,18 @@ fn query_source(source: &Source, holder: Holder, query: Query, id: u64, attempt:
     let (stripe, servers) = (location.stripe, location.servers.clone());
     let to = in_turn(&servers, first, attempt)?;
     Some((to, StripeMsg::Query { stripe, servers, is_degraded: attempt % 2 == 1, id, query }.into()))
+}
+
+/// In a conversion of pruned content, the newest snapshot takes the place of the current content, which then needs no space.
+fn without_pruned(order: &Build, source: &Source, mut query: Query) -> Query {
+    if let Some(newest) = source.snapshots.last().filter(|_| PruneMark::of(order.write.file_end).is_some())
+        && let Query::Blocks { snapshot, .. }
+        | Query::Allocated { snapshot, .. }
+        | Query::Changed { snapshots: Range { end: snapshot, .. }, .. } = &mut query
+    {
+        *snapshot = (*snapshot).min(*newest);
+    }
+    query
 }
 
 impl Need {
@@ -118,7 +132,8 @@ impl Fetches {
                     in_turn(&servers, first, attempt).map(|cs| (cs, StripeMsg::ReadManifest { stripe, id }.into()))
                 }
                 (Task::Encode { source, .. } | Task::Decode { source, .. }, need, _) => {
-                    need.query().and_then(|(holder, query)| query_source(source, holder, query, id, attempt))
+                    let query = need.query().map(|(holder, query)| (holder, without_pruned(order, source, query)));
+                    query.and_then(|(holder, query)| query_source(source, holder, query, id, attempt))
                 }
             };
             let (to, message) = message.ok_or("no server has its data")?;
