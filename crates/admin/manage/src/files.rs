@@ -83,7 +83,7 @@ impl Files<'_> {
         })
     }
 
-    /// Returns the number of files and directories whose layout has changed. Their replicas follow in the background.
+    /// Returns the number of files and directories whose layout has changed, including retained ones. Their replicas follow in the background.
     pub fn set_attributes(
         &self,
         file: Location,
@@ -108,7 +108,7 @@ impl Files<'_> {
                 false => change.check_quiet_period(layout::get(link, ino)?.1, &what)?,
             }
             let changed = match setter.apply(link, ino, &what)? {
-                Ok(()) if is_tree => setter.apply_below(link, root)?,
+                Ok(()) if is_tree => setter.apply_below(link, root.clone())?,
                 Ok(()) => 1,
                 Err(MetaError::Invalid)
                     if change.chunk_log2.is_some() && layout::get(link, ino)?.0 == FileKind::File =>
@@ -121,6 +121,9 @@ impl Files<'_> {
                 }
                 Err(e) => return Err(ErrorKind::from(&e).error(format!("`{path}`: {e}"))),
             };
+            let reached = is_tree || root.kind == FileKind::File;
+            let changed =
+                changed + if reached { crate::retained::follow_clones(link, root, change, observer)? } else { 0 };
             if let (Ok((_, wanted)), Ok(report)) = (layout::get(link, ino), link.status()) {
                 layout::warnings(change, &wanted, &report.cs).iter().for_each(|warning| observer.note(warning));
             }

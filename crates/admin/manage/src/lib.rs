@@ -31,6 +31,7 @@ pub mod hosts;
 pub mod jobs;
 pub mod layout;
 pub mod nodes;
+pub mod retained;
 pub mod scrub;
 pub mod servers;
 pub mod snapshots;

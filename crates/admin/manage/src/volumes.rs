@@ -75,6 +75,8 @@ pub struct VolumeDetails {
     pub damage: Option<String>,
     /// `None` unless it is exclusive and has a writer.
     pub locality: Option<Locality>,
+    /// The replicas of the chunks that its clones read, if the clones require more than the volume has by itself.
+    pub replicas_for_clones: Option<u8>,
 }
 
 #[derive(Clone, Debug)]
@@ -109,7 +111,12 @@ impl Volumes<'_> {
         self.0.with_link(|link| {
             ensure_as!(InvalidInput, !settings.is_empty(), "nothing to change; see `pstorage volume set --help`");
             let file = volumes::get_for_change(link, name)?;
-            settings.apply(link, &file, self.0.observer()).map(|()| file)
+            settings.apply(link, &file, self.0.observer())?;
+            if !settings.layout.is_empty() {
+                let entry = Location { path: name, inode: Some(file.ino) }.entry(link)?;
+                crate::retained::follow_clones(link, entry, settings.layout, self.0.observer())?;
+            }
+            Ok(file)
         })
     }
 
@@ -179,7 +186,17 @@ impl Volumes<'_> {
             self.0.observer.warn(&format!("cannot tell whether the volume is a clone, incomplete or damaged: {e:#}"));
             (None, None, None)
         });
-        Ok(VolumeDetails { locality: inventory.locality(&info.summary)?, info, clone_of, incomplete, damage })
+        let own = inventory.bases()?.into_iter().find(|base| base.ino == info.summary.ino);
+        let replicas_for_clones =
+            own.map(|base| base.applied.replicas).filter(|count| *count > info.summary.layout.norm);
+        Ok(VolumeDetails {
+            locality: inventory.locality(&info.summary)?,
+            replicas_for_clones,
+            info,
+            clone_of,
+            incomplete,
+            damage,
+        })
     }
 
     /// Like [`Self::list`], but it measures only the first `limit` of the volumes whose names are selected.

@@ -16,6 +16,7 @@ pub mod nodes;
 pub mod page;
 pub mod resources;
 pub mod restore;
+pub mod retained;
 pub mod risks;
 pub mod servers;
 pub mod snapshots;

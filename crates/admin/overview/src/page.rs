@@ -39,6 +39,9 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
     if let Some(line) = NativeSnapshots::of(snapshot).and_then(|all| all.line()) {
         let _ = write!(out, "<div>Snapshots: {}</div>", markup(&line));
     }
+    if let Some(line) = crate::retained::Retained::of(snapshot).and_then(|all| all.line()) {
+        let _ = write!(out, "<div>Retained: {}</div>", markup(&line));
+    }
     let stores = Stores::of(snapshot);
     if let Some(line) = stores.line() {
         let _ = write!(out, "<h2>Snapshots</h2><div>{}</div>", markup(&line));

@@ -2,6 +2,7 @@
 
 use crate::encryption::DiskEncryption;
 use crate::native_snapshots::NativeSnapshots;
+use crate::retained::Retained;
 use crate::servers::{evaluate_servers, full_servers};
 use crate::stores::Stores;
 use crate::volumes::Totals;
@@ -20,6 +21,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(name, ha, &mut verdict));
     Stores::of(snapshot).evaluate(&mut verdict);
     NativeSnapshots::of(snapshot).iter().for_each(|all| all.evaluate(&mut verdict));
+    Retained::of(snapshot).iter().for_each(|all| all.evaluate(&mut verdict));
     snapshot.incomplete_volumes.iter().for_each(|all| volumes::evaluate(all, &mut verdict));
     if let Some(status) = &snapshot.metadata {
         metadata::evaluate(name, &snapshot.report, status, &mut verdict);
@@ -40,6 +42,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["ha"] = json!(resources::status_of(snapshot).as_ref().map(ha_cli::status_json));
     out["snapshot_stores"] = json!(Stores::of(snapshot));
     out["native_snapshots"] = json!(NativeSnapshots::of(snapshot));
+    out["retained"] = json!(Retained::of(snapshot));
     out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(snapshot, all)));
     out["erasure_coding"] = json!(stripes::of(snapshot).map(stripes::to_json));
     out["disks"] = disks::to_json(&disks::of(snapshot));

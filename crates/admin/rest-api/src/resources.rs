@@ -4,6 +4,7 @@ pub mod attachments;
 pub mod encoding;
 pub mod operations;
 pub mod policies;
+pub mod retained;
 pub mod settings;
 pub mod snapshots;
 pub mod target_state;

@@ -1,7 +1,7 @@
 //! The table of routes.
 
 use crate::caller::Needs;
-use crate::resources::{attachments, encoding, operations, policies, snapshots, targets, transfers, volumes};
+use crate::resources::{attachments, encoding, operations, policies, retained, snapshots, targets, transfers, volumes};
 use crate::route::Route;
 use manage::access::Rights;
 use std::sync::LazyLock;
@@ -49,6 +49,8 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "Upload a raw image. It creates the volume or replaces its content, but only once it is complete.";
         "POST /recovery", recover_volumes, UNSCOPED, operations::recover,
             "Make volumes usable again after a restore of the metadata.";
+        "GET /retained", list_retained, UNSCOPED, retained::list,
+            "List the deleted volumes and files that remain for their clones.";
         "GET /space", get_space, READ, volumes::space,
             "Show the cluster's free space.";
     }

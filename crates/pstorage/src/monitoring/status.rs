@@ -7,6 +7,7 @@ use connect::link::Link;
 use connect::monitor::{Monitor, Snapshot};
 use connect::quorum::NoQuorum;
 use overview::native_snapshots::NativeSnapshots;
+use overview::retained::Retained;
 use overview::status::{evaluate, outage_json, to_json};
 use overview::stores::Stores;
 use overview::volumes::Totals;
@@ -149,6 +150,7 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     }
     NativeSnapshots::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  snapshots: {line}"));
     Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));
+    Retained::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  retained:  {line}"));
     if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
         println!("  nodes:     {}", nodes::summary(nodes));
     }

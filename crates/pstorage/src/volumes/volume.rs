@@ -66,6 +66,18 @@ USED is the data in one replica, and in erasure-coded chunks. It is marked with 
 asked, or while recent writes hide parts of such chunks."
     )]
     List,
+    /// List the deleted volumes and files that remain for their clones.
+    #[command(after_help = "Examples:
+  pstorage -c mycl volume retained
+  pstorage -c mycl volume retained --json | jq '.retained[].clones'
+
+A deleted volume or file is retained until no clone reads from its snapshots. Delete or flatten the clones, and delete their earlier
+snapshots, to free it. Whatever those snapshots do not contain is freed in the background, and USED is marked with <= until then. USED
+is the data in one replica, and in erasure-coded chunks.
+
+Retained data has at least the replicas and the failure domain of its clones. `volume set` and `set-attr` give it an attribute as soon
+as all its clones have that attribute.")]
+    Retained,
     /// Show one volume in detail.
     #[command(after_help = "Example:\n  pstorage -c mycl volume info vm1")]
     Info {
@@ -129,7 +141,8 @@ import the image with --encrypt.")]
   pstorage -c mycl volume delete vm1
   pstorage -c mycl volume delete debian --with-snapshots
 
-Space returns in the background. The clones of a native snapshot keep their content, and the space that it needs."
+Space returns in the background. The clones of a native snapshot keep their content, and the space that it needs; see
+`pstorage volume retained`."
     )]
     Delete {
         name: String,
@@ -195,7 +208,8 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
     let cluster = cluster(at);
     let volumes = cluster.volumes();
     let outcome = match &a.command {
-        Command::List => return Ok(volumes.list().map(|all| show::list(&all, a.json))?),
+        Command::List => return show::list(&volumes, a.json),
+        Command::Retained => return Ok(volumes.retained().map(|all| show::retained(&all, a.json))?),
         Command::Info { name } => return Ok(volumes.info(name).map(|details| show::info(details, a.json))?),
         Command::Attach(attach) => owners::attach(&volumes, attach)?,
         Command::Detach(detach) => owners::detach(&volumes, detach)?,

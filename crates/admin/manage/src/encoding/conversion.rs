@@ -86,8 +86,8 @@ impl EncodingReport {
 }
 
 impl Files<'_> {
-    /// Reports how much of a file or directory tree is erasure coded. A conversion needs a server key, and continues if the
-    /// call is interrupted. A file that could not be converted is part of the report; see [`EncodingReport::check`].
+    /// Reports how much of a file or directory tree is erasure coded, with the retained data that its clones read. A conversion
+    /// needs a server key, and continues if the call is interrupted. A file that could not be converted is part of the report; see [`EncodingReport::check`].
     pub fn encode(&self, file: Location, conversion: Conversion) -> Result<EncodingReport> {
         let request = match conversion {
             Conversion::None => None,
@@ -122,7 +122,7 @@ struct State {
 impl Run<'_> {
     fn convert(&mut self, link: &mut Link, root: Entry, conversion: Conversion) -> anyhow::Result<()> {
         super::require_support(&mut self.leader)?;
-        tree::walk(link, root, |link, entries| {
+        crate::retained::walk(link, root, |link, entries| {
             let files = entries.iter().filter(|entry| entry.kind == FileKind::File);
             let files =
                 files.filter(|file| !file.has_other_names || self.state.seen.insert(file.ino)).cloned().collect();

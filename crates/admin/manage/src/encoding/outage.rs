@@ -38,7 +38,7 @@ pub(crate) fn check_stop(link: &mut Link, status: &EncodingStatus, servers: &[Cs
     let (mut leader, started, mut left) = (Leader::of(link)?, Instant::now(), stripe_count(status));
     let mut has_disk_domain = false;
     let root = Location { path: "/", inode: None }.entry(link)?;
-    tree::walk(link, root, |_, entries| {
+    crate::retained::walk(link, root, |_, entries| {
         for file in leader.file_encodings(&tree::inodes(entries), None)?.iter().filter(|file| file.encoded > 0) {
             left = left.saturating_sub(file.encoded.into());
             has_disk_domain |= file.layout.domain == 0;

@@ -63,6 +63,8 @@ pub struct VolumeDetails {
     is_clone: bool,
     /// The `VOLUME@NAME` from which a clone reads, unless that is outside the token's scope.
     clone_of: Option<String>,
+    /// The replicas of the chunks that its clones read, if the clones have more than `replicas`.
+    replicas_for_clones: Option<u8>,
     /// Why the volume cannot be attached, and how to go on.
     incomplete: Option<String>,
     /// About this request, such as that the cluster is full.
@@ -101,6 +103,7 @@ pub fn details(call: &Call, name: &str) -> Result<VolumeDetails, Error> {
         volume: found.info.into(),
         is_clone: found.clone_of.is_some(),
         clone_of: found.clone_of.filter(|base| call.caller.sees(volume_of(base))),
+        replicas_for_clones: found.replicas_for_clones,
         incomplete: found.incomplete,
         warnings: call.monitor.status().warnings,
     })

@@ -1,6 +1,8 @@
-//! Shows volumes: `volume list` and `volume info`.
+//! Shows volumes: `volume list`, `volume retained` and `volume info`.
 
-use manage::volumes::{Attachment, Owner, Usage, VolumeDetails, VolumeInfo};
+use manage::ErrorKind;
+use manage::retained::RetainedFile;
+use manage::volumes::{Attachment, Owner, Usage, VolumeDetails, VolumeInfo, Volumes};
 use overview::volumes::{details_json, list_json, table, users};
 use terminal::escape;
 use terminal::table::{Cell, Table};
@@ -10,10 +12,33 @@ fn used(usage: Usage) -> String {
     format!("{}{}", if usage.is_exact { "" } else { "<= " }, units::bytes(usage.bytes))
 }
 
-pub fn list(volumes: &[VolumeInfo], as_json: bool) {
+pub fn list(cluster: &Volumes, as_json: bool) -> anyhow::Result<()> {
+    let volumes = cluster.list()?;
+    let retained = match cluster.retained() {
+        Err(e) if e.kind() == ErrorKind::Unsupported => None,
+        result => Some(result?),
+    };
     if as_json {
-        println!("{}", list_json(volumes));
-    } else if volumes.is_empty() {
+        let mut json = list_json(&volumes);
+        json["retained"] = retained.as_deref().map(overview::retained::to_json).into();
+        println!("{json}");
+    } else {
+        print_table(&volumes);
+        retained.as_deref().and_then(overview::retained::footer).iter().for_each(|line| println!("\n{line}"));
+    }
+    Ok(())
+}
+
+pub fn retained(files: &[RetainedFile], as_json: bool) {
+    match (as_json, files.is_empty()) {
+        (true, _) => println!("{}", serde_json::json!({ "retained": overview::retained::to_json(files) })),
+        (false, true) => println!("No deleted volume or file remains for clones."),
+        (false, false) => overview::retained::table(files).print(),
+    }
+}
+
+fn print_table(volumes: &[VolumeInfo]) {
+    if volumes.is_empty() {
         println!("No volumes. Create one with `pstorage volume create NAME --size 10G`.");
     } else {
         let summaries = Vec::from_iter(volumes.iter().map(|volume| volume.summary.clone()));
@@ -40,6 +65,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         incomplete,
         damage,
         locality,
+        replicas_for_clones,
     } = details;
     if as_json {
         return println!("{json}");
@@ -82,6 +108,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
             overview::stripes::attributes(&volume.layout).map(|(scheme, after)| format!("{scheme} after {after}")),
         ),
         ("encryption key", volume.encryption_key.as_ref().map(|key| escape::text(key).to_string())),
+        ("for clones", replicas_for_clones.map(|count| format!("{count} replicas of the chunks that they read"))),
         ("clone of", clone_of),
         ("incomplete", incomplete),
         ("damaged", damage),

@@ -1,0 +1,182 @@
+//! Retained files: deleted volumes and files that remain for the clones of their snapshots. They are in no directory, so
+//! operations reach them through those clones.
+
+use crate::Observer;
+use crate::encoding::Setter;
+use crate::files::tree::{self, Entry};
+use crate::layout::{Change, FailureDomain, Layout};
+use crate::volumes::Volumes;
+use anyhow::Result;
+use connect::error::{ErrorKind, OrError};
+use connect::leader::Leader;
+use connect::link::Link;
+use connect::monitor::Connection;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use types::InodeId;
+use wire::names::{FileKind, MetaError};
+use wire::volume::DIRECTORY;
+
+pub use wire::bases::BaseSummary;
+
+#[derive(Clone, Debug)]
+pub struct RetainedFile {
+    pub summary: BaseSummary,
+    /// The names of the volumes that read from it at any depth. Other files are named by their inodes.
+    pub clones: Vec<String>,
+}
+
+/// Returns the name that a base has or had as a volume.
+pub fn volume_name(base: &BaseSummary) -> Option<&str> {
+    base.path.as_deref()?.strip_prefix('/')?.strip_prefix(DIRECTORY)?.strip_prefix('/')
+}
+
+/// Names a retained file in messages.
+pub fn label(base: &BaseSummary) -> String {
+    match volume_name(base).or(base.path.as_deref()) {
+        Some(name) => format!("inode {} (deleted {})", base.ino, terminal::escape::text(name)),
+        None => format!("inode {} (deleted)", base.ino),
+    }
+}
+
+impl Volumes<'_> {
+    /// Lists the deleted volumes and files that remain for their clones, by inode number. A scoped key is shown none.
+    pub fn retained(&self) -> crate::Result<Vec<RetainedFile>> {
+        let mut leader = Leader::open(&self.0.at)?;
+        let mut bases = leader.bases()?.or_error(ErrorKind::Unsupported, || {
+            "the metadata leader runs a release that does not list retained data; upgrade the metadata servers first".to_owned()
+        })?;
+        bases.retain(|base| base.is_retained);
+        let volumes = match bases.is_empty() {
+            true => Vec::new(),
+            false => leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))?,
+        };
+        let names =
+            BTreeMap::from_iter(volumes.iter().map(|volume| (volume.ino, String::from_utf8_lossy(&volume.name))));
+        let describe = |summary: BaseSummary| {
+            let name = |ino: &InodeId| names.get(ino).map_or_else(|| format!("inode {ino}"), |name| name.to_string());
+            let mut clones = Vec::from_iter(summary.clones.iter().map(|(ino, _)| name(ino)));
+            clones.sort();
+            RetainedFile { summary, clones }
+        };
+        Ok(bases.into_iter().map(describe).collect())
+    }
+}
+
+/// Visits a tree as [`tree::walk`] does. Returns the retained files from which the visited files read, unless `visit` breaks.
+fn find_bases(
+    link: &mut Link,
+    root: Entry,
+    mut bases: Vec<BaseSummary>,
+    mut visit: impl FnMut(&mut Link, &[Entry]) -> Result<ControlFlow<()>>,
+) -> Result<Vec<BaseSummary>> {
+    let mut unseen = BTreeSet::from_iter(bases.iter().flat_map(|base| &base.clones).map(|(ino, _)| *ino));
+    let mut flow = ControlFlow::Continue(());
+    tree::walk(link, root, |link, entries| {
+        entries.iter().for_each(|entry| _ = unseen.remove(&entry.ino));
+        visit(link, entries).inspect(|result| flow = *result)
+    })?;
+    bases.retain(|base| flow.is_continue() && base.clones.iter().any(|(ino, _)| !unseen.contains(ino)));
+    Ok(bases)
+}
+
+/// Returns none if the leader's release does not list them.
+fn list(link: &Link) -> Result<Vec<BaseSummary>> {
+    Ok(Leader::of(link)?.bases()?.into_iter().flatten().filter(|base| base.is_retained).collect())
+}
+
+/// Like [`tree::walk`], but ends with the retained files from which the files of the tree read.
+pub(crate) fn walk(
+    link: &mut Link,
+    root: Entry,
+    mut visit: impl FnMut(&mut Link, &[Entry]) -> Result<ControlFlow<()>>,
+) -> Result<()> {
+    let entry = |base: &BaseSummary| Entry {
+        ino: base.ino,
+        kind: FileKind::File,
+        size: base.size,
+        has_other_names: false,
+        path: label(base),
+    };
+    let all = list(link)?;
+    for batch in find_bases(link, root, all, &mut visit)?.chunks(wire::stripes::FILES_MAX) {
+        if visit(link, &Vec::from_iter(batch.iter().map(entry)))?.is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Takes a change that a file or tree has received to the retained files from which it reads. Returns the number of changed
+/// files. The clones have changed by now, so a refusal is only a warning.
+pub(crate) fn follow_clones(link: &mut Link, root: Entry, change: Change, observer: &dyn Observer) -> Result<u64> {
+    let part = |base: &BaseSummary| shared_part(change, &base.layout, &base.clones);
+    let (mut due, mut done) = (list(link)?, 0);
+    due.retain(|base| !part(base).is_empty());
+    if due.is_empty() {
+        return Ok(0);
+    }
+    for base in find_bases(link, root, due, |_, _| Ok(ControlFlow::Continue(())))? {
+        let (change, what) = (part(&base), format!("the retained {}", label(&base)));
+        match Setter::new(link, change, observer)?.apply(link, base.ino, &what) {
+            Ok(Ok(())) => done += 1,
+            Ok(Err(MetaError::NotFound)) => {}
+            Ok(Err(e)) => observer.warn(&format!("cannot set {change} on {what}: {e}")),
+            Err(e) => observer.warn(&format!("cannot set {change} on {what}: {e:#}")),
+        }
+    }
+    Ok(done)
+}
+
+/// Returns the attributes of a change that all clones of a retained file have now, and the file lacks. Its data serves all
+/// these clones, so it does not follow one of them against the others.
+fn shared_part(change: Change, base: &Layout, clones: &[(InodeId, Layout)]) -> Change {
+    fn shared<T: PartialEq>(
+        new: Option<T>,
+        base: &Layout,
+        clones: &[(InodeId, Layout)],
+        of: fn(&Layout) -> Option<T>,
+    ) -> Option<T> {
+        (of(base) != new && clones.iter().all(|(_, clone)| of(clone) == new)).then_some(new).flatten()
+    }
+    let mut part = Change {
+        replicas: shared(change.replicas, base, clones, |layout| Some((layout.norm, layout.min))),
+        tier: shared(change.tier, base, clones, |layout| Some(layout.tier)),
+        failure_domain: shared(change.failure_domain, base, clones, FailureDomain::of),
+        encoding: shared(change.encoding, base, clones, |layout| {
+            Some(layout.encoding().map(|encoding| encoding.scheme))
+        }),
+        encode_after: shared(change.encode_after, base, clones, |layout| {
+            layout.encoding().map(|encoding| encoding.after)
+        }),
+        // The clones have the same encoding.
+        allows_less_redundancy: true,
+        ..Change::default()
+    };
+    if part.of(*base).encoding().is_none() {
+        part.encode_after = None;
+    }
+    part
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retained_data_takes_the_attributes_on_which_all_its_clones_agree() {
+        let parse = |text: &str| Change::parse(&Vec::from_iter(text.split(' ').map(String::from))).unwrap();
+        let (base, change) =
+            (Layout::default(), parse("replicas=3:2 tier=1 encoding=4+2 encode-after=1h chunk-size=1M"));
+        let part = |other: &str| {
+            let clones = [change.of(base), parse(other).of(base)].map(|layout| (InodeId(2), layout));
+            shared_part(change, &base, &clones).to_string()
+        };
+        assert_eq!(
+            part("replicas=3:2 tier=1 encoding=4+2 encode-after=1h"),
+            "replicas=3:2 tier=1 encoding=4+2 encode-after=1h"
+        );
+        assert_eq!(part("replicas=3:1 tier=1"), "tier=1");
+        assert_eq!(part("encoding=2+2 encode-after=1h"), "");
+    }
+}
