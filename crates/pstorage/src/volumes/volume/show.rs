@@ -15,16 +15,18 @@ fn used(usage: Usage) -> String {
 pub fn list(cluster: &Volumes, as_json: bool) -> anyhow::Result<()> {
     let volumes = cluster.list()?;
     let retained = match cluster.retained() {
-        Err(e) if e.kind() == ErrorKind::Unsupported => None,
-        result => Some(result?),
+        Err(e) if e.kind() == ErrorKind::Unsupported => Vec::new(),
+        result => result?,
     };
     if as_json {
         let mut json = list_json(&volumes);
-        json["retained"] = retained.as_deref().map(overview::retained::to_json).into();
+        if !retained.is_empty() {
+            json["retained"] = overview::retained::to_json(&retained);
+        }
         println!("{json}");
     } else {
         print_table(&volumes);
-        retained.as_deref().and_then(overview::retained::footer).iter().for_each(|line| println!("\n{line}"));
+        overview::retained::footer(&retained).iter().for_each(|line| println!("\n{line}"));
     }
     Ok(())
 }
