@@ -11,10 +11,12 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub const METADATA_SERVER: u64 = 64 * MIB;
-/// With the small cache and ring of [`crate::manual_cluster::ManualCluster::add_cs`].
-pub const CHUNK_SERVER: u64 = 400 * MIB;
-pub const GATEWAY: u64 = 600 * MIB;
+/// The process, and what it needs to start.
+pub const METADATA_SERVER: u64 = (20 + 50) * MIB;
+/// The cache and ring of [`crate::manual_cluster::ManualCluster::add_cs`], small writes, and two busy volumes.
+pub const CHUNK_SERVER: u64 = (4 + 4 + 128 + 2 * 150) * MIB;
+/// The process, the requests of all connections, and those that two threads have at the chunk servers.
+pub const GATEWAY: u64 = (20 + 256 + 2 * 96) * MIB;
 /// The resource limit also counts thread stacks and other memory that is mapped but never touched.
 const UNTOUCHED: u64 = 512 * MIB;
 

@@ -134,7 +134,7 @@ impl Worker<'_> {
 pub fn run(c: &mut ManualCluster, seed: u64, scale: Scale) -> Result<String> {
     c.create(1, 3, "3:2")?;
     c.sh("mkdir etc/encryption-keys; umask 077; head -c 32 /dev/urandom | base64 >etc/encryption-keys/default")?;
-    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock --threads 2")?;
     let limits = MemoryLimits::default();
     let processes = [("mds1", memory::METADATA_SERVER), ("nbd", memory::GATEWAY)];
     for (name, limit) in processes.into_iter().chain(["cs1", "cs2", "cs3"].map(|name| (name, memory::CHUNK_SERVER))) {
