@@ -53,7 +53,7 @@ pub struct Snapshot {
     /// The bytes that deleting it would free, if that is known.
     frees: Option<u64>,
     in_use: bool,
-    /// It has lost a chunk, so it may show other content than it did.
+    /// It has lost data, or was taken of data that has, so parts of it may be zeros or outdated.
     damaged: bool,
     /// The volumes in the token's scope that read from it.
     clones: Vec<String>,

@@ -67,6 +67,8 @@ pub struct VolumeDetails {
     replicas_for_clones: Option<u8>,
     /// Why the volume cannot be attached, and how to go on.
     incomplete: Option<String>,
+    /// It has lost data, or was made from data that has. Its new snapshots are damaged too.
+    damaged: bool,
     /// About this request, such as that the cluster is full.
     warnings: Vec<String>,
 }
@@ -105,6 +107,7 @@ pub fn details(call: &Call, name: &str) -> Result<VolumeDetails, Error> {
         clone_of: found.clone_of.filter(|base| call.caller.sees(volume_of(base))),
         replicas_for_clones: found.replicas_for_clones,
         incomplete: found.incomplete,
+        damaged: found.damage.is_some(),
         warnings: call.monitor.status().warnings,
     })
 }
