@@ -96,6 +96,7 @@ impl Target {
                 let shape = ClusterConfig {
                     upgrade_at,
                     turn_budget,
+                    tight_bounds: seed % 23 < 7 && sizes.bulk == 0,
                     membership_changes,
                     switches,
                     clients,

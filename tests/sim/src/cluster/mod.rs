@@ -3,6 +3,7 @@
 
 mod application;
 pub mod attachment;
+mod bounds;
 pub mod coordination;
 mod corruption;
 mod gateway;
@@ -84,6 +85,8 @@ pub struct ClusterConfig {
     pub upgrade_at: Option<u64>,
     /// If set, metadata servers do this little per turn, and spread their work as those of a large cluster do.
     pub turn_budget: Option<usize>,
+    /// Chunk servers accept so little work that requests have to wait, and clients of volumes send bursts.
+    pub tight_bounds: bool,
     /// Sizes of chunks, records and journals.
     pub sizes: Sizes,
 }
@@ -111,6 +114,7 @@ impl Default for ClusterConfig {
             caches: false,
             upgrade_at: None,
             turn_budget: None,
+            tight_bounds: false,
             sizes: Sizes::SMALL,
         }
     }

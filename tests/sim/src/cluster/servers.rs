@@ -1,8 +1,9 @@
 //! Metadata servers and chunk servers as actors, and the initial state of the metadata cluster.
 
+use super::bounds::{self, BoundsChecker};
 use super::{ClusterConfig, EndedSessions, METADATA_SERVERS, SUCCESSORS, Sizes};
 use crate::actor::{Actor, StartContext};
-use chunk::{ChunkConfig, ChunkServer, Pace};
+use chunk::{Bounds, ChunkConfig, ChunkServer, Pace};
 use client::{Client, ClientConfig};
 use host::disk::Directory;
 use host::disk_load::DiskLoad;
@@ -144,8 +145,8 @@ const FAST_SCRUB: Pace = Pace {
     pass_interval: Nanos::from_secs(1),
 };
 
-/// A chunk server, its disk load meter, and the time at which the load was last passed to it.
-pub struct ChunkActor(pub ChunkServer, DiskLoad, Nanos);
+/// A chunk server, its disk load meter, the time at which the load was last passed to it, and the checker of its bounds.
+pub struct ChunkActor(pub ChunkServer, DiskLoad, Nanos, BoundsChecker);
 
 /// Starts a chunk server, formatting its disk if it is empty.
 pub fn start_chunk_server(
@@ -168,7 +169,9 @@ pub fn start_chunk_server(
         };
         chunk_store::format(&mut disk, &config).map_err(|e| e.to_string())?;
     }
+    let bounds = if cluster_config.tight_bounds { bounds::TIGHT } else { Bounds::default() };
     let cfg = ChunkConfig {
+        bounds,
         addr: format!("cs{}", cs.0),
         host: format!("host{host}"),
         site: wire::server::Site { tier, ..Default::default() },
@@ -183,7 +186,12 @@ pub fn start_chunk_server(
         ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(ctx.incarnation), ctx.boot, ctx.now)
     };
     let server = ChunkServer::open(&mut disk, Some(Box::new(ctx.ring)), cfg).map_err(|e| e.to_string())?;
-    Ok(Box::new(ChunkActor(server, DiskLoad::new(ctx.now), ctx.now)))
+    Ok(Box::new(ChunkActor(
+        server,
+        DiskLoad::new(ctx.now),
+        ctx.now,
+        BoundsChecker::new(bounds, cluster_config.sizes.record),
+    )))
 }
 
 /// Starts the write proxy of a chunk server and stores its incarnation in `proxy_id`.
@@ -261,10 +269,13 @@ impl Node for ChunkActor {
         if let Input::Disk(tag, _) = &input {
             self.1.record_completion(now, *tag);
         }
+        let is_request = BoundsChecker::is_request(&input);
         self.0.input(now, input, fx);
+        self.3.check(&self.0, is_request, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.0.settle(now, fx);
+        self.3.check(&self.0, false, fx);
         fx.disk.iter().for_each(|(tag, op)| self.1.record_start(now, *tag, op));
         if now.since(self.2) >= Nanos::from_secs(1) {
             self.2 = now;

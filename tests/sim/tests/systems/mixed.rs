@@ -42,6 +42,21 @@ fn the_files_of_every_workload_are_encoded_and_get_snapshots_while_in_use() {
     panic!("no run had {missing:?}");
 }
 
+#[test]
+fn bursts_reach_each_bound_of_the_chunk_servers() {
+    let bounds = ["writes", "old content", "reads", "a write was queued"];
+    let mut missing = BTreeSet::from_iter(bounds.map(|bound| format!("bound reached: {bound}")));
+    for seed in 1..=20 {
+        let outcome = run(seed, Mix::with_features(seed, &[Feature::Volumes, Feature::Snapshots], Switches::ALL), None);
+        assert_eq!(outcome.failure, None, "seed {seed}");
+        missing.retain(|what| !outcome.stats.counts.contains_key(what));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no run had {missing:?}");
+}
+
 /// `sim mutants --system mixed --seeds-only` tries all rules. These are detected within a few seeds.
 #[test]
 fn the_seeds_detect_a_mutant_of_each_feature() {

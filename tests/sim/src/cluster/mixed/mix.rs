@@ -119,6 +119,7 @@ impl Mix {
             relays: rng.percent(50),
             caches: rng.percent(50),
             turn_budget: rng.percent(25).then(|| rng.range(1, 4) as usize),
+            tight_bounds: rng.percent(35),
             ..mix.config
         };
         mix

@@ -1,6 +1,7 @@
 //! Native snapshots and clones under faults. Four clients use several files, of which an operator takes snapshots and makes
 //! clones. A snapshot counts as a read of all its blocks during the command, and a clone starts with what its base has shown.
 
+mod bursts;
 mod caller;
 mod calls;
 mod cells;

@@ -1,5 +1,6 @@
 //! Scripted cases, at least one for each rule. The model of the random runs checks them.
 
+use super::bursts::discard_burst;
 use super::calls::Request;
 use super::operator::meta;
 
@@ -45,6 +46,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("stale-inherited-read", "a clone's reader is cut off from the leader, and another client writes", stale_read),
         ("truncate-and-extend", "a file with a snapshot loses a chunk's data, and grows again", truncate_and_extend),
         ("truncate-twice", "a file is truncated before and after its first snapshot, and grows again", truncate_twice),
+        ("discard-burst", "a write and a flush follow long discards after a snapshot", |m| discard_burst(m, false)),
+        ("discard-burst-on-clone", "the discards are for a clone", |m| discard_burst(m, true)),
+        ("discard-burst-without-window", "their client does not limit its requests", |_| {
+            discard_burst(Some("requests_are_bounded"), false)
+        }),
     ]
 }
 

@@ -8,8 +8,10 @@ use crate::actor::AppOp;
 use crate::world::MS;
 use std::ops::Range;
 
-/// The most operations that a client has in flight.
+/// The most operations that a client has in flight, apart from a burst.
 const DEPTH: usize = 4;
+/// The share of a client's turns that start a burst, in runs with tight bounds.
+const BURST_PERCENT: u32 = 4;
 /// The sizes of files, in cells.
 pub const SIZES: [u32; 10] = [0, 1, 3, 32, 81, 512, 513, 1026, 1026, super::cells::END];
 
@@ -26,8 +28,12 @@ impl<W: Setting> Run<W> {
             self.pick(&self.model.ready_files())
         };
         if let Some(file) = file.filter(|_| self.pending.values().filter(|call| call.slot == slot).count() < DEPTH) {
-            let request = self.draw_snapshot_read().unwrap_or_else(|| self.draw_file_op(file, CLIENTS[client]));
-            self.submit(slot, request);
+            if self.cluster.config.tight_bounds && self.model.is_own(file) && self.rng.percent(BURST_PERCENT) {
+                self.submit_burst(slot, file);
+            } else {
+                let request = self.draw_snapshot_read().unwrap_or_else(|| self.draw_file_op(file, CLIENTS[client]));
+                self.submit(slot, request);
+            }
         }
         match self.world.now() < self.busy_until || self.rng.percent(40) {
             true => self.rng.skewed(6 * MS) + MS / 4,
