@@ -44,11 +44,13 @@ impl ReadLoad {
     /// Whether another read may start for `peer`. A peer that takes no replies stops only its own reads.
     pub fn admits(&self, peer: NodeId, bounds: &Bounds) -> bool {
         let total = self.started.total + self.unsent.total;
-        if total < bounds.reads / 2 {
+        if total < bounds.reads {
             return true;
         }
+        // A peer's share is twice a client's window. Otherwise the first reads that it repeats would be queued, and answered
+        // after newer requests, which makes it repeat more of them.
         let own = self.started.of(peer) + self.unsent.of(peer);
-        self.in_store < bounds.reads && (own == 0 || (own < bounds.reads / 2 && total < 2 * bounds.reads))
+        self.in_store < bounds.reads && (own == 0 || (own < bounds.reads && total < 2 * bounds.reads))
     }
 
     /// Sends a message that only passes through this server, unless the send queues are full. Its origin then resends it.

@@ -9,11 +9,18 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use types::ChunkId;
 
+/// The most indexes that are read at once. The store cannot evict one before it is complete.
+const LOADS_MAX: usize = 16;
+
 /// The indexes that are being read, and the errors that no caller has been told yet.
 #[derive(Default)]
 pub(crate) struct VersionLoads(BTreeMap<ChunkId, Option<StoreError>>);
 
 impl VersionLoads {
+    fn is_full(&self) -> bool {
+        self.0.values().filter(|error| error.is_none()).count() >= LOADS_MAX
+    }
+
     pub fn on_loaded(&mut self, chunk: ChunkId, done: Done) {
         match done {
             Done::Failed(error) => self.0.insert(chunk, Some(error)),
@@ -31,10 +38,14 @@ impl Context<'_> {
 
     /// Returns true if the replica's index is in memory, where it stays for this turn. Otherwise call it again in a later turn.
     pub fn load_versions(&mut self, chunk: ChunkId) -> Result<bool, StoreError> {
+        if self.store().versions(chunk).is_some() {
+            return Ok(true);
+        }
+        let is_full = self.replicas.version_loads.is_full();
         match self.replicas.version_loads.0.entry(chunk) {
-            _ if self.storage.store().versions(chunk).is_some() => {}
             Entry::Occupied(load) if load.get().is_some() => return load.remove().map_or(Ok(false), Err),
             Entry::Occupied(_) => {}
+            Entry::Vacant(_) if is_full => {}
             Entry::Vacant(load) => {
                 self.storage
                     .start(Work::LoadVersions(chunk), |store, ticket, fx| store.load_versions(ticket, chunk, fx))?;

@@ -156,7 +156,7 @@ fn the_reads_of_many_clients_share_one_bound() {
 #[test]
 fn a_client_that_takes_no_replies_stops_only_its_own_reads() {
     let mut w = filled(1);
-    w.node(1).set_send_queues(&[(client(0), 32 * MIB)]);
+    w.node(1).set_send_queues(&[(client(0), 64 * MIB)]);
     (0..2).for_each(|number| w.deliver(client(number), 1, read(1, 0)));
     let readers =
         |w: &mut World| Vec::from_iter(w.take().into_iter().filter(|m| matches!(m.2, Msg::Read(_))).map(|m| m.1));
