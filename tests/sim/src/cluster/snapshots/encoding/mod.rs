@@ -17,7 +17,7 @@ use wire::names::MetaOp;
 use wire::stripes::StripeMsg;
 
 /// The rules of erasure coding.
-pub const RULES: [&str; 8] = [
+pub const RULES: [&str; 9] = [
     "conversions_compare_positions",
     "conversions_wait_for_holders",
     "conversions_await_builds",
@@ -26,6 +26,7 @@ pub const RULES: [&str; 8] = [
     "stripes_keep_versions",
     "overlays_are_merged",
     "confirmations_waited_for",
+    "pruned_content_refused",
 ];
 
 /// The schemes that runs use, the narrowest first.

@@ -1,5 +1,6 @@
 //! Scripted cases, at least one for each rule. The model of the random runs checks them.
 
+mod bases;
 mod disasters;
 
 use super::super::caller::Caller;
@@ -45,11 +46,30 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("restore-moved", "from before most shards have moved", |m| restored(m, Later::Moved)),
         ("given-up", "too many servers are given up, return, and are given up for good", given_up),
         ("nearly-full", "a cluster that is 97% full is encoded", nearly_full),
+        (
+            "old-client-of-clone",
+            "a template gets an encoding while a client without that feature reads it",
+            bases::old_client,
+        ),
+        (
+            "single-replica-base",
+            "a clone gets three replicas after its template with one was deleted",
+            bases::single_replica,
+        ),
+        (
+            "interrupted-prune",
+            "a member dies before it discards the blocks of a deleted template",
+            bases::interrupted_prune,
+        ),
+        ("restore-pruned", "the metadata is restored from before a template was deleted", |m| {
+            bases::restore_after_prune(m, false)
+        }),
+        ("restore-pruned-stripe", "that template is encoded", |m| bases::restore_after_prune(m, true)),
     ]
 }
 
 /// Pairs each rule with a scenario that fails without it.
-pub const MUTANT_SCENARIOS: [(&str, &str); 8] = [
+pub const MUTANT_SCENARIOS: [(&str, &str); 10] = [
     ("conversions_compare_positions", "write-during-build"),
     ("conversions_wait_for_holders", "unaware-writer"),
     ("conversions_await_builds", "late-parity"),
@@ -58,6 +78,8 @@ pub const MUTANT_SCENARIOS: [(&str, &str); 8] = [
     ("stripes_keep_versions", "snapshot-reader"),
     ("overlays_are_merged", "snapshot-reader"),
     ("confirmations_waited_for", "stale-stripe-read"),
+    ("pruned_content_refused", "restore-pruned"),
+    ("pruned_content_refused", "restore-pruned-stripe"),
 ];
 
 fn ensure(holds: bool, otherwise: &str) -> Result<(), String> {
