@@ -108,7 +108,7 @@ fn unit_of(setting: &Setting) -> Unit {
         BACKUP_INTERVAL => Unit::Time(duration::SECOND),
         TRASH_HOURS => Unit::Time(duration::HOUR),
         SCRUB_DAYS => Unit::Time(duration::DAY),
-        FREE_MARGIN | MEMORY_LIMIT | INLINE_BUDGET => Unit::Mebibytes,
+        FREE_MARGIN | RESERVE_LIMIT | MEMORY_LIMIT | INLINE_BUDGET => Unit::Mebibytes,
         FILL_MARGIN | LATENCY_GROWTH => Unit::Percent,
         Setting { range: (0, 1), .. } => Unit::Switch,
         _ => Unit::Number,

@@ -17,5 +17,6 @@ pub mod send;
 pub mod snapshots;
 mod space;
 pub mod stores;
+mod undo_receive;
 
 pub use native::listing::{NativeSpace, base_of as native_base_of};

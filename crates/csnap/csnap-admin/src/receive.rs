@@ -3,6 +3,7 @@
 use crate::history::{Changed, History};
 use crate::rollback::open_for_rewrite;
 use crate::snapshots;
+use crate::undo_receive::undo_if_full;
 use anyhow::{Context, Result};
 use block::Request;
 use connect::ClusterStorage;
@@ -74,10 +75,11 @@ fn receive_one(
     let resumable = |offset| {
         format!("volume `{}` is incomplete; to continue, send the stream again with --resume {offset}", to.name)
     };
+    let start = progress.clone();
     loop {
         let (recorded, result);
-        (link, result) =
-            apply(link, &file, &mut decoder, progress.offset, observer).with_context(|| resumable(progress.offset))?;
+        (link, result) = apply(link, &file, &mut decoder, progress.offset, observer)
+            .map_err(|error| undo_if_full(at, &file, &start, error.context(resumable(progress.offset))))?;
         (recorded, progress.offset) =
             (progress.offset, if matches!(result.end, Ok(true)) { header.size } else { result.offset });
         Rewrite::Receive(progress.clone()).record(&mut link, file.ino).with_context(|| resumable(recorded))?;

@@ -6,11 +6,12 @@ use crate::catalog::{self, Listing};
 use crate::history::History;
 use crate::interval::{INTERVAL_MAX, interval_text};
 use crate::native;
+use crate::space::check_flatten;
 use anyhow::{Context, Result, ensure};
 use block::Access;
 use connect::cluster::ClusterSpec;
 use connect::error::{ErrorKind, OrError};
-use connect::link::{CONNECT_TIMEOUT, Link};
+use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::{Observer, Progress};
 use connect::snapshots::admin::{StoreAdmin, unexpected};
 use connect::snapshots::damage::DamageState;
@@ -275,6 +276,8 @@ pub fn flatten(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<
     let volume = Volume::open_in(storage, name, Access::ReadWrite)?;
     observer.enable_cancellation()?;
     ensure!(volume.info().id == device, "volume `{name}` was replaced in the meantime");
+    with_link(at, |link| check_flatten(link, &file, &volume, base.map_or(file.size, |base| base.size)))
+        .with_context(|| format!("cannot flatten volume `{name}`"))?;
     match base {
         Some(base) => native::flatten::copy_inherited(&volume, 0..base.size, observer),
         None => {

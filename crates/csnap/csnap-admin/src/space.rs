@@ -4,6 +4,7 @@
 //! volumes can still take the space while the operation runs.
 
 use crate::diff::each_allocated;
+use crate::native::change_patiently;
 use anyhow::Result;
 use connect::link::Link;
 use connect::snapshots::native;
@@ -11,10 +12,11 @@ use connect::volumes::VolumeFile;
 use connect::{Volume, bail_as, ensure_as};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::{Duration, Instant};
 use terminal::units;
 use types::{CsId, UNIT};
 use wire::details::Space;
-use wire::file_snapshots::SnapshotId;
+use wire::file_snapshots::{Change, SnapshotId};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::settings::{RESERVE_LIMIT, emergency_reserve};
 
@@ -22,6 +24,8 @@ use wire::settings::{RESERVE_LIMIT, emergency_reserve};
 pub(crate) const WINDOW: u64 = 1 << 30;
 /// The block map takes less than this part of the space of new data.
 const OVERHEAD_DIVISOR: u64 = 64;
+/// A clone that is in use can get a chunk that never has replicas to answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Ascending ranges of bytes that do not overlap.
 pub(crate) type Ranges = Vec<Range<u64>>;
@@ -65,7 +69,7 @@ pub(crate) struct Demand<'a> {
     file: &'a VolumeFile,
     /// The native snapshot for which changes keep old content.
     newest: Option<u32>,
-    /// False if the cluster is too old to list the blocks of a file.
+    /// False if the cluster is too old to list the blocks of a file, or a client of the file is.
     is_known: bool,
     /// For each chunk index.
     added: BTreeMap<u32, u64>,
@@ -77,7 +81,9 @@ pub(crate) struct Demand<'a> {
 impl<'a> Demand<'a> {
     pub fn new(link: &mut Link, file: &'a VolumeFile) -> Result<Demand<'a>> {
         let newest = native::list(link, file.ino)?.snapshots.last().map(|listed| listed.snapshot.id);
-        let is_known = native::current_map(link, file.ino, u32::MAX)?.is_some();
+        // Settling creates the replicas of chunks that were never written. Without them, no server would answer a query.
+        let is_known = native::current_map(link, file.ino, u32::MAX)?.is_some()
+            && change_patiently(link, &Change::Settle { ino: file.ino }).is_ok_and(|result| result.is_ok());
         Ok(Demand { file, newest, is_known, added: BTreeMap::new(), freed: BTreeMap::new(), elsewhere: 0 })
     }
 
@@ -161,6 +167,26 @@ impl<'a> Demand<'a> {
         }
         Ok(members)
     }
+}
+
+/// Fails if a clone has no space for what it inherits in its first `size` bytes. A native one rewrites its own blocks too, which
+/// its snapshots then keep.
+pub(crate) fn check_flatten(link: &mut Link, file: &VolumeFile, volume: &Volume, size: u64) -> Result<()> {
+    let (mut demand, mut start) = (Demand::new(link, file)?, 0);
+    while start < size {
+        // A hole may span many windows.
+        let hole =
+            volume.extents(start, size - start)?.first().filter(|first| !first.allocated).map(|hole| hole.length);
+        let end = size.min(start + hole.unwrap_or(WINDOW));
+        if hole.is_none() {
+            let data = allocated(volume, start..end)?;
+            link.set_deadline(Some(Instant::now() + QUERY_TIMEOUT));
+            demand.add(link, &data, &[])?;
+            link.set_deadline(None);
+        }
+        start = end;
+    }
+    demand.check(link, "")
 }
 
 /// Adds the lengths of ranges to the sums of their chunks.
