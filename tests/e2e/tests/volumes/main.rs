@@ -5,12 +5,14 @@ mod commands;
 mod csi;
 mod dirty_bitmaps;
 mod encoded_damage;
+mod encoded_space;
 mod encryption;
 mod erasure_coding;
 mod file_snapshots;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;
+mod full_cluster;
 mod images;
 mod iscsi;
 mod large;
