@@ -1,5 +1,7 @@
 //! The volume commands on native snapshots, in clusters without agents.
 
+mod retained;
+
 use crate::snapshots::{io, names};
 use crate::{MIB, cluster, empty_cluster, used};
 use anyhow::Result;

@@ -50,7 +50,7 @@ fn build() -> World {
 }
 
 /// Loads the named golden snapshot and asserts that `w` produces exactly the same bytes.
-fn load_golden(name: &str, w: &World) -> State {
+pub fn load_golden(name: &str, w: &World) -> State {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     let bytes = w.state.snapshot();
     if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {

@@ -1,5 +1,6 @@
 //! Tests the replicated state through its commands and queries.
 
+mod bases;
 mod coordination;
 mod details;
 mod file_snapshots;
