@@ -7,6 +7,7 @@ mod discovery;
 mod files;
 mod images;
 mod iscsi;
+mod ledger;
 mod messages;
 mod nbd;
 mod requests;
@@ -41,6 +42,7 @@ pub fn all() -> Vec<Target> {
     all.extend(nbd::all());
     all.extend(snapshots::all());
     all.extend(stripes::all());
+    all.extend(ledger::all());
     all.extend(images::all());
     all.extend(rings::all());
     all

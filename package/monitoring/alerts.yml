@@ -32,7 +32,7 @@ groups:
           description: "Start the metadata servers that `pstorage status` lists."
 
       - alert: PstorageDataLost
-        expr: max by (cluster) (pstorage_warning{code=~"lost|lost-chunks"})
+        expr: max by (cluster) (pstorage_warning{code=~"lost|lost-chunks|quarantined"})
         labels:
           severity: critical
         annotations:
@@ -184,7 +184,7 @@ groups:
       - alert: PstorageWarning
         expr: >-
           max by (cluster, code) (pstorage_warning{
-            code!~"lost|lost-chunks|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader|offline-chunks",
+            code!~"lost|lost-chunks|quarantined|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader|offline-chunks",
             code!~"cs-unreachable|mds-unreachable|cs-slow|disk-failing|node-down|ha-down|maintenance|cleanup|stripes-unreadable"
           })
         for: 15m

@@ -28,6 +28,7 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/volumes.md", "crates/iscsi/iscsi/src/config.rs", "VERSION"),
     ("docs/internals/formats/snapshot-store.md", "crates/csnap/csnap-store/src/page.rs", "FORMAT"),
     ("docs/internals/formats/encrypted-volumes.md", "crates/block/encryption/src/header.rs", "HEADER_VERSION"),
+    ("docs/internals/formats/ledger.md", "crates/base/wire/src/admin/ledger.rs", "LEDGER_VERSION"),
     ("docs/internals/formats/stripe.md", "crates/chunks/stripe/src/manifest.rs", "MANIFEST_VERSION"),
     ("docs/internals/formats/snapshot-stream.md", "crates/csnap/csnap-stream/src/lib.rs", "STREAM_VERSION"),
     ("docs/internals/formats/repository.md", "crates/admin/daemon/src/repo.rs", "REPO_VERSION"),

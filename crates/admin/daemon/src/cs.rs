@@ -3,6 +3,7 @@
 use crate::file_limit::FileLimit;
 use crate::file_watch::FileWatch;
 use crate::hardware;
+use crate::ledger_file::LedgerFile;
 use crate::observe::Observer;
 use crate::options::HostOptions;
 use crate::paths::StoredPaths;
@@ -133,6 +134,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     };
     let mut node = ChunkServer::open(&mut disk.directory(), Some(ring), cfg)
         .map_err(|e| crate::journal::explain(dir, &desc, &e))?;
+    let mut ledger_file = LedgerFile::open(dir, &mut node);
     node.set_disk_exhausted(space.is_exhausted());
     file_limit.log_changes(cs, &node, space.free());
     if space.is_copy_on_write() {
@@ -169,6 +171,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
             event_loop.apply(Effects::default());
         }
         coders.exchange(event_loop);
+        ledger_file.exchange(event_loop);
         observer.tick(event_loop);
         hardware.tick(event_loop);
         if space.is_copy_on_write() && space_checked.elapsed() >= COW_CHECK {

@@ -15,6 +15,7 @@ mod file_limit;
 mod file_watch;
 mod hardware;
 pub mod journal;
+mod ledger_file;
 pub mod logging;
 mod mds;
 pub mod notify;

@@ -71,6 +71,9 @@ fn initial_trust_state(authority: &[u8], password: &[u8]) -> Result<AuthoritySta
     let (authority, password) = (authority.to_vec(), password.to_vec());
     build_trust_state(ReplicatedTrust { number: 1, since: 1, authority, password, ..ReplicatedTrust::default() })
 }
+fn is_restoring(state: &State) -> bool {
+    state.restore().is_some_and(|restore| !restore.is_finished)
+}
 fn trust_state_of(state: &State) -> Result<Option<AuthorityState>> {
     let Some(t) = state.trust() else { return Ok(None) };
     let before = state.previous_trust();
@@ -82,6 +85,7 @@ fn trust_state_of(state: &State) -> Result<Option<AuthorityState>> {
         before: before.and_then(|b| b.authority).map(|a| a.0),
         password: t.password.0,
         revoked: state.revoked().collect(),
+        is_restoring: is_restoring(state),
     };
     build_trust_state(agreed).map(Some)
 }
@@ -155,6 +159,8 @@ pub struct TrustWatcher {
     /// Version numbers of the trust state, this host's key in memory, and its key on disk. Peers are notified when any
     /// of them changes.
     versions: (u64, u64, u64),
+    /// A restore had not finished when the trust state was last passed on.
+    was_restoring: bool,
     change: PasswordChange,
     /// Whether the event that the state is older than the host key has been logged.
     stale_state_reported: bool,
@@ -165,6 +171,7 @@ impl TrustWatcher {
         TrustWatcher {
             name: name.into(),
             versions: (0, 0, 0),
+            was_restoring: false,
             change: PasswordChange::default(),
             stale_state_reported: false,
             next_key_survey: Nanos::ZERO,
@@ -174,8 +181,9 @@ impl TrustWatcher {
         let number = event_loop.node().state().trust_version();
         let (key, saved) = event_loop.keeper().map_or((0, 0), |k| (k.key().facts.number, k.saved_version()));
         let known = (number, key, saved);
-        if number > 0 && known != self.versions {
-            self.versions = known;
+        let has_restore_ended = self.was_restoring && !is_restoring(event_loop.node().state());
+        if number > 0 && (known != self.versions || has_restore_ended) {
+            (self.versions, self.was_restoring) = (known, is_restoring(event_loop.node().state()));
             match trust_state_of(event_loop.node().state()) {
                 Ok(Some(trust_state)) => event_loop.set_authority_state(trust_state),
                 Ok(None) => {}

@@ -99,6 +99,12 @@ fn check_files(name: &str, s: &MetadataStatus, v: &mut Verdict) {
             "[lost-chunks] reading parts{files} fails; {list}. Bring their servers back, restore or delete the files, or \
              run `pstorage -c {name} metadata accept-loss`"
         ));
+    } else if let Some(files) = Some(names(FileProblem::Lost)).filter(|files| !files.is_empty()) {
+        (v.safe, v.healthy) = ("no: a restore of the metadata has quarantined files".into(), false);
+        v.next.push(format!(
+            "[quarantined] reading {files} fails, because data was deleted or lost after the restored backup; {list}. \
+             Restore or delete the files, or run `pstorage -c {name} metadata accept-loss --zeros PATH`"
+        ));
     }
     let offline = names(FileProblem::Offline);
     if !offline.is_empty() {

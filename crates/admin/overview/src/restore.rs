@@ -28,6 +28,19 @@ pub fn findings(at: &ClusterSpec, leader: &mut Leader) -> Result<Vec<Finding>> {
             RestoreFault::parse(&volume.operation).map(|f| Finding { volume: name.to_string(), problem: problem(f) }),
         );
     }
+    for volume in cluster.volumes.iter().flatten() {
+        let name = String::from_utf8_lossy(&volume.name);
+        let file = cluster.snapshotted.iter().flatten().find(|file| file.ino == volume.ino && file.damaged > 0);
+        let problem = file.map(|file| {
+            format!(
+                "{} of its snapshots have lost data or were deleted after the backup; delete those that `pstorage volume \
+                 snapshots {name}` marks as damaged",
+                file.damaged
+            )
+        });
+        findings.extend(problem.map(|problem| Finding { volume: name.to_string(), problem }));
+    }
+    findings.sort();
     if cluster.stores.is_empty() {
         return Ok(findings);
     }

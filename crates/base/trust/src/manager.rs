@@ -35,6 +35,8 @@ pub struct ReplicatedTrust {
     pub password: Vec<u8>,
     /// Revoked hosts, each with the version at which it was revoked.
     pub revoked: Vec<(String, u64)>,
+    /// A restore has not finished, so revocations may be missing.
+    pub is_restoring: bool,
 }
 
 /// The trust state that only metadata servers have: the authority, the password record and the policy.
@@ -44,6 +46,8 @@ pub struct AuthorityState {
     before: Option<Authority>,
     /// Certificates with a lower version are not renewed, because revocations that old are no longer recorded.
     min_renewable: u64,
+    /// A renewal would let a certificate escape a revocation that is yet to be restored.
+    defers_renewals: bool,
     password: Record,
 }
 impl AuthorityState {
@@ -64,6 +68,7 @@ impl AuthorityState {
             authority,
             before,
             min_renewable: a.before_since,
+            defers_renewals: a.is_restoring,
             password: Record::decode(&a.password)?,
         })
     }
@@ -298,7 +303,8 @@ impl TrustManager {
                 Ok(None)
             }
             TrustMsg::Renew { public } => {
-                let Some(g) = &self.authority_state else { return Ok(None) };
+                // The peer asks again with the next policy message.
+                let Some(g) = self.authority_state.as_ref().filter(|g| !g.defers_renewals) else { return Ok(None) };
                 let theirs = &mut proved.theirs;
                 if admission::is_revoked(theirs, &g.policy) {
                     return Err(Refusal::Revoked(theirs.host.clone()));

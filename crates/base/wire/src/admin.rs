@@ -1,6 +1,9 @@
 //! Administration of the metadata cluster: upgrades, backups and recovery. Requests need no session and are idempotent.
 //! These messages belong to [`Features::ADMIN`](crate::hello::Features::ADMIN).
 
+pub mod corrections;
+pub mod ledger;
+
 use crate::hello::Release;
 use crate::snapshot::PieceRequest;
 use serde::{Deserialize, Serialize};
@@ -24,6 +27,8 @@ pub enum AdminMsg {
     ListReplicas { survey: u64, after: ChunkId },
     /// CS → MDS: the reply, in order of chunk id. An empty list ends the listing.
     Replicas { survey: u64, after: ChunkId, replicas: Vec<ReplicaSummary> },
+    /// Between the leader and a chunk server. It needs [`ledger::LEDGER`].
+    Ledger(ledger::LedgerMsg),
 }
 
 /// An operator's request. Only the leader serves it, except for a backup.
@@ -203,7 +208,7 @@ pub enum FileProblem {
     Offline,
     /// A chunk was taken from a replica that may lack writes, or was replaced with zeros.
     Salvaged,
-    /// A chunk has no usable replica, and reading it fails.
+    /// Reading fails, because a chunk has no usable replica or a restore has quarantined the file.
     Lost,
 }
 

@@ -204,6 +204,7 @@ impl MetaError {
             MetaError::NotPermitted
             | MetaError::ClientOnlyKey
             | MetaError::OutOfScope
+            | MetaError::Quarantined
             | MetaError::Exclusive
             | MetaError::CrossQuota
             | MetaError::LevelTooLow => MetaError::Unsupported,

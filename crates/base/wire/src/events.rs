@@ -107,6 +107,8 @@ kinds! {
     CsFailed = "cs-failed", Cs, Err;
     /// The store of a chunk server was corrupted while the server was down.
     CsCorrupt = "cs-damaged", Cs, Warn;
+    /// A chunk server cannot read or write its ledger, which a restore of the metadata needs.
+    LedgerFailed = "ledger-failed", Cs, Warn;
     /// A chunk server runs on an older copy of its store; its replicas are checked and repaired.
     CsRestored = "cs-restored", Cs, Warn;
     /// A second process with the id of a running chunk server was refused.

@@ -290,6 +290,8 @@ impl Msg {
             Msg::Admin(m) if matches!(**m, AdminMsg::Request(crate::admin::Request::DropShards { .. })) => {
                 Features::STRIPE_SALVAGE
             }
+            Msg::Admin(m) if matches!(**m, AdminMsg::Ledger(_)) => crate::admin::ledger::LEDGER,
+            Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::Quarantined), .. }) => crate::admin::ledger::LEDGER,
             Msg::Admin(_) => Features::ADMIN,
             Msg::Access(_) | Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::OutOfScope), .. }) => {
                 Features::ACCESS

@@ -779,6 +779,12 @@ pub enum MetaError {
          list` on a storage host shows what it allows"
     )]
     OutOfScope,
+    /// A restore has quarantined the file or snapshot. It is never the result of a logged operation.
+    #[error(
+        "it is quarantined, because it or its base was deleted or lost data after the backup from which the metadata was \
+         restored; see `pstorage metadata report`. Delete it, or accept a loss with `pstorage metadata accept-loss --zeros`"
+    )]
+    Quarantined,
 }
 
 impl MetaOutcome {

@@ -191,6 +191,7 @@ impl AdminMsg {
             Self::Reply(..)
             | Self::Member(..)
             | Self::Horizon(..)
+            | Self::Ledger(..)
             | Self::ListReplicas { .. }
             | Self::Replicas { .. } => true,
         }

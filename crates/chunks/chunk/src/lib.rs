@@ -13,6 +13,7 @@
 //! - `stripes` serves and builds the shards of erasure-coded chunks.
 //! - `fences` blocks former lease holders.
 //! - `paths` checks and relays for clients that cannot reach a server.
+//! - `ledger` keeps what a restore of the metadata must not undo.
 //! - `link` registers with the metadata cluster and sends heartbeats.
 //! - `scrub` finds and repairs corruption.
 #![forbid(unsafe_code)]
@@ -20,6 +21,7 @@
 mod bounds;
 mod config;
 mod fences;
+mod ledger;
 mod link;
 mod pace;
 mod paths;

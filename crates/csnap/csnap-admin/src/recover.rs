@@ -78,6 +78,11 @@ impl Recovery<'_> {
                 "it keeps what its unfinished rollback, stream or import had written; check it, or roll it back";
             self.note(&mut link, name, action.into());
         }
+        if fault.lacks_writes {
+            let action =
+                "it has its earlier content where later writes are missing; check its file systems, or roll it back";
+            self.note(&mut link, name, action.into());
+        }
         if fault.has_reservations {
             let action = "its LUN has the reservations of the backup, which `pstorage iscsi list` shows";
             self.note(&mut link, name, action.into());

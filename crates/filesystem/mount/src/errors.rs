@@ -19,6 +19,7 @@ pub(crate) fn of_meta(e: MetaError) -> Errno {
         MetaError::NotPermitted => Errno::PERM,
         MetaError::ClientOnlyKey | MetaError::OutOfScope => Errno::ACCESS,
         MetaError::Exclusive => Errno::BUSY,
+        MetaError::Quarantined => Errno::IO,
         MetaError::QuotaExceeded => Errno::DQUOT,
         MetaError::CrossQuota => Errno::XDEV,
         MetaError::TooLarge => Errno::FBIG,

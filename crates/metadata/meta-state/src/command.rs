@@ -112,6 +112,8 @@ pub enum SalvageStep {
         /// The highest inode id in a replica.
         last_inode: InodeId,
     },
+    /// Feature level 16.
+    Correct(wire::admin::corrections::Correction),
 }
 
 /// The origin of a report about a file's size.
@@ -489,6 +491,7 @@ impl Command {
     pub fn required_level(&self) -> u16 {
         match self {
             Command::Batch(list) => list.iter().map(Command::required_level).max().unwrap_or(0),
+            Command::Salvage { step: SalvageStep::Correct(_), .. } => wire::admin::ledger::LEDGER_LEVEL,
             Command::RecordEvent { .. }
             | Command::SetMdsAddress { .. }
             | Command::SkipChunkIds { .. }

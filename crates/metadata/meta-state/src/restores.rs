@@ -75,6 +75,7 @@ pub fn reported<K: Kv>(kv: &K, after: InodeId) -> impl Iterator<Item = (InodeId,
 
 /// Validates every row of this module.
 pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
+    crate::salvage::corrections::open(kv)?;
     let key = system_key(system::RESTORE);
     kv.get(&key).map(|value| table::decode::<Restore>(&key, &value)).transpose()?;
     table::read_all::<Reported, K>(kv, REPORTED_FILE, |mut k, _| {

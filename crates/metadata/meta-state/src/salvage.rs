@@ -1,6 +1,8 @@
 //! Disaster recovery across the modules: turning old metadata into the start of a new history, and the steps that
 //! reconcile it with the chunk servers. See `docs/internals/protocols/restore.md`.
 
+pub(crate) mod corrections;
+
 use crate::chunks::{self, FIRST_CS};
 use crate::command::SalvageStep;
 use crate::events::{self, messages};
@@ -54,6 +56,7 @@ impl<K: Kv> State<K> {
     /// the lost history may have used. It runs offline, and not as a command.
     pub fn begin_restore(&mut self, request: &RestoreRequest<'_>) {
         let RestoreRequest { mds, addr, term, time } = *request;
+        self.record_backup_stamp();
         let skip = |kv: &K, counter, first| (table::counter(kv, counter, first) + SKIPPED_IDS_MIN).max(clock_id(time));
         let mut restore = Restore {
             as_of: self.position().time,
@@ -158,6 +161,7 @@ impl<K: Kv> State<K> {
                 true
             }
             SalvageStep::Report { ino, problem } => self.report_file(ino, problem),
+            SalvageStep::Correct(ref correction) => self.apply_correction(correction, time),
             SalvageStep::RaiseTruncateGen { ino, truncate_gen } => {
                 self.namespace.raise_truncate_gen(kv, ino, truncate_gen)
             }

@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 50] = [
+    const KNOWN: [u8; 51] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -308,6 +308,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::LIFTED_FENCE,
         table::FILE_DAMAGE,
         table::BASE,
+        table::QUARANTINE,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

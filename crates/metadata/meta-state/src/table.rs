@@ -111,6 +111,8 @@ pub const LIFTED_FENCE: u8 = 47;
 pub const FILE_DAMAGE: u8 = 48;
 /// What the clones of a file require of it, and its name if it has been deleted: [ino]. Feature level 16.
 pub const BASE: u8 = 49;
+/// What a restore has quarantined of a file: [ino]. Feature level 16.
+pub const QUARANTINE: u8 = 50;
 
 /// Rows of [`SYSTEM`].
 pub mod system {
@@ -156,6 +158,8 @@ pub mod system {
     pub const LAST_GROUP_PORT: u8 = 24;
     /// The highest failover budget under which a node lease may still run.
     pub const FAILOVER_BUDGET: u8 = 25;
+    /// The stamp of the state from which the latest restore began. Feature level 16.
+    pub const BACKUP_STAMP: u8 = 26;
 }
 
 /// Exclusive upper bound of id counters. A 64-bit id is a 12-bit shard above a 52-bit counter, and this Raft group is

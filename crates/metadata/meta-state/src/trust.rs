@@ -133,6 +133,17 @@ pub fn revoke<K: Kv>(kv: &mut K, host: &str) -> Result<(), MetaError> {
     Ok(())
 }
 
+/// Repeats a revocation of a lost history, with the version that it had there. Returns false if it changes nothing. It may
+/// exceed [`REVOKED_MAX`], because the lost history may have dropped older revocations.
+pub(crate) fn revoke_below<K: Kv>(kv: &mut K, host: &str, version: u64) -> bool {
+    let is_new = |kv: &K| table::get::<Counter, K>(kv, &key(host)).is_none_or(|old| old.0 < version);
+    let is_due = (1..=HOST_MAX).contains(&host.len()) && is_new(kv) && revoked(kv).count() < 2 * REVOKED_MAX;
+    let Some(t) = get(kv).filter(|_| is_due && version < table::COUNTER_END) else { return false };
+    put(kv, &Trust { version: t.version.max(version) + 1, ..t });
+    table::put(kv, &key(host), &Counter(version));
+    true
+}
+
 /// Raises the version to at least `lowest`, so that later revocations cover the certificates of a lost history.
 pub(crate) fn skip_versions<K: Kv>(kv: &mut K, lowest: u64) {
     if let Some(t) = get(kv) {

@@ -132,6 +132,9 @@ pub(crate) fn reply_message(
 ) -> FromMds {
     let outcome = match outcome {
         Err(MetaError::Exclusive) if !cx.client_supports(client, Features::ATTACHMENTS) => Err(MetaError::NotPermitted),
+        Err(MetaError::Quarantined) if !cx.client_supports(client, wire::admin::ledger::LEDGER) => {
+            Err(MetaError::NotPermitted)
+        }
         other => other,
     };
     if !is_aware(cx, client) {

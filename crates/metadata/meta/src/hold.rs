@@ -16,7 +16,7 @@ pub(crate) struct Hold {
     is_restoring: bool,
     /// The highest chunk id that a chunk server has announced during a restore.
     last_chunk: ChunkId,
-    /// Chunk servers that have asked to register during a restore. It waits for them, however long they take.
+    /// Chunk servers that a ledger names, or that have asked to register during a restore. It waits for them.
     announced: BTreeSet<CsId>,
     /// Chunk servers that have ids which the metadata has not issued.
     ahead: BTreeSet<CsId>,
@@ -54,6 +54,11 @@ impl Hold {
     /// Returns the servers that the restore in progress has to wait for, although the metadata may not know them.
     pub fn announced_servers(&self) -> impl Iterator<Item = CsId> {
         self.announced.iter().copied().filter(|_| self.is_restoring)
+    }
+
+    /// Makes the restore in progress wait for these servers too.
+    pub fn expect_servers(&mut self, servers: impl Iterator<Item = CsId>) {
+        self.announced.extend(servers);
     }
 
     pub fn last_announced_chunk(&self) -> ChunkId {

@@ -10,6 +10,7 @@
 //!   tracks the servers and changes the Raft membership, and [`capacity`] limits the size of the state.
 //! - Chunk servers: [`observations`] collects facts for the monitor, [`hold`] stops the cluster while its metadata is
 //!   out of date, and [`servers`] is the registry, which also places replicas.
+//! - Disasters: [`ledger`] has the chunk servers keep what a restore must not undo.
 //! - Sessions: [`sessions`] tracks the attached clients, [`volumes`] and [`details`] hold the rules for special files,
 //!   [`attr_caches`] and [`leases`] record what the clients cache and hold, [`fences`] ends sessions against their
 //!   will, and [`displaced`] stops those that have lost an exclusive volume.
@@ -49,6 +50,7 @@ mod ha;
 mod hold;
 mod joins;
 mod leases;
+mod ledger;
 mod limits;
 mod log;
 mod maps;

@@ -99,6 +99,13 @@ fn a_scoped_key_manages_and_serves_its_volumes_and_no_others() {
 }
 
 #[test]
+fn a_restore_keeps_later_revocations() {
+    if testkit::prerequisite::can_mount() {
+        crate::host_services::run("restored-revocations", include_str!("restored_revocations.sh"));
+    }
+}
+
+#[test]
 fn a_restore_ends_tokens_and_gives_a_lost_key_no_scope() {
     if testkit::prerequisite::can_mount() {
         crate::host_services::run("restored-keys", include_str!("restored_keys.sh"));

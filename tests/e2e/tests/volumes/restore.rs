@@ -1,6 +1,7 @@
 //! Volumes, snapshots, clones and LUNs across a restore of the metadata.
 
 mod encoded;
+mod ledger;
 mod model;
 mod native;
 
@@ -167,8 +168,13 @@ fn a_clone_whose_later_chunk_is_on_an_unknown_server_does_not_read_zeros() -> Re
     // A server that is being drained gets no new chunk.
     c.sh(&format!("pstorage jobs pause; pstorage rm-cs {}", c.id("cs1")?))?;
     io(&c, "c", &["write -P 2 1M 1M"])?;
-    c.kill("cs2")?;
-    restore(&mut c)?;
+    let later = c.id("cs2")?;
+    c.kill("cs2 mds1")?;
+    c.sh("rm -r mds1; pstorage metadata restore backup -r mds1")?;
+    c.start("mds1")?;
+    wait_until("the removal of the server", TIMEOUT, || c.ok(&format!("rm-cs --force {later}")).is_ok())?;
+    await_restore(&mut c)?;
+    restart_gateway(&mut c)?;
 
     ensure!(io(&c, "c", &["read 1M 4k"]).is_err());
     expect_advice(&c, "pstorage volume recover c")?;

@@ -12,12 +12,13 @@ use host::shm::SHM_DIR;
 use std::path::{Path, PathBuf};
 
 /// The files of a repository outside its subdirectories. A repository may be a mount point with other content.
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "mds.json",
     "cs.json",
     host::lock::LOCK_NAME,
     connect::known_paths::FILE,
     connect::leader::TOKEN_FILE,
+    crate::ledger_file::FILE,
     space::BALLAST,
     syslog::POSITION_FILE,
     trust_setup::FILE,

@@ -22,6 +22,8 @@ pub struct RestoreFault {
     pub rewrite_is_outdated: bool,
     /// The volume is a LUN with reservations, which may have changed since the backup.
     pub has_reservations: bool,
+    /// The volume may have only a part of the writes from after the backup.
+    pub lacks_writes: bool,
 }
 
 impl RestoreFault {
@@ -34,6 +36,7 @@ impl RestoreFault {
             clone_has_gaps: words.contains(&"clone"),
             rewrite_is_outdated: words.contains(&"rewrite"),
             has_reservations: words.contains(&"reservations"),
+            lacks_writes: words.contains(&"writes"),
         })
     }
 
@@ -48,6 +51,7 @@ impl RestoreFault {
             ("clone", self.clone_has_gaps),
             ("rewrite", self.rewrite_is_outdated),
             ("reservations", self.has_reservations),
+            ("writes", self.lacks_writes),
         ];
         join(Self::PREFIX, &flags, None)
     }
@@ -58,6 +62,7 @@ impl RestoreFault {
             (self.clone_has_gaps, "the clone may have been written, flattened or deleted after that backup"),
             (self.rewrite_is_outdated, "a rollback, stream or import that was unfinished in that backup has continued"),
             (self.has_reservations, "its SCSI reservations are those of that backup, and may admit a fenced initiator"),
+            (self.lacks_writes, "some of the writes from after that backup may be missing"),
         ];
         let causes: Vec<&str> = causes.into_iter().filter(|(applies, _)| *applies).map(|(_, cause)| cause).collect();
         format!(
@@ -121,8 +126,13 @@ mod tests {
 
     #[test]
     fn the_stored_texts_do_not_change() {
-        let fault = RestoreFault { clone_has_gaps: true, rewrite_is_outdated: true, has_reservations: true };
-        assert_eq!(fault.text(), "restored:clone,rewrite,reservations");
+        let fault = RestoreFault {
+            clone_has_gaps: true,
+            rewrite_is_outdated: true,
+            has_reservations: true,
+            lacks_writes: true,
+        };
+        assert_eq!(fault.text(), "restored:clone,rewrite,reservations,writes");
         assert_eq!(RestoreFault::parse(&fault.text()), Some(fault));
         let clones = vec![InodeId(4), InodeId(9)];
         let findings = StoreFindings {

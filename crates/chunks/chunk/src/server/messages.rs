@@ -96,12 +96,14 @@ impl Router {
                     }
                 }
             }
-            (Msg::Admin(message), NodeId::Mds(_)) => {
-                if let AdminMsg::ListReplicas { survey, after } = *message {
+            (Msg::Admin(message), NodeId::Mds(_)) => match *message {
+                AdminMsg::ListReplicas { survey, after } => {
                     let replicas = listing::page(cx.store(), after);
                     cx.send(from, AdminMsg::Replicas { survey, after, replicas }.into());
                 }
-            }
+                AdminMsg::Ledger(message) => self.ledger.on_message(cx.now, from, message, cx.fx),
+                _ => {}
+            },
             _ => {}
         }
     }

@@ -6,6 +6,7 @@ mod messages;
 use crate::bounds::PendingWork;
 use crate::config::ChunkConfig;
 use crate::fences::Fences;
+use crate::ledger::LocalLedger;
 use crate::link::{self, MdsLink};
 use crate::pace::Pace;
 use crate::paths::Paths;
@@ -25,6 +26,7 @@ use host::node::{Effects, Input, Node};
 use replica::state::ReplicaState;
 use types::{ChunkId, Incarnation, MdsId, Nanos, NodeId, Seq};
 use wire::Msg;
+use wire::admin::ledger::Ledger;
 use wire::events::Kind;
 use wire::health::DiskId;
 use wire::integrity::ScrubStats;
@@ -59,6 +61,7 @@ struct Router {
     fences: Fences,
     paths: Paths,
     permits: Permits,
+    ledger: LocalLedger,
     link: MdsLink,
     scrubber: Scrubber,
     /// The store has completed its shutdown.
@@ -102,6 +105,7 @@ impl ChunkServer {
                 fences: Fences::default(),
                 paths: Paths::default(),
                 permits: Permits::default(),
+                ledger: LocalLedger::default(),
                 link: MdsLink::new(&cfg, report.memory_lost || report.replicas_lost),
                 scrubber,
                 stopped: false,
@@ -189,6 +193,17 @@ impl ChunkServer {
     /// The next turn uses the result.
     pub fn on_coded(&mut self, coded: Coded) {
         self.router.stripes.coder().on_coded(coded);
+    }
+    /// Sets the ledger that was read from its file. From then on, the caller must write what [`Self::take_ledger_to_write`]
+    /// returns, and call [`Self::on_ledger_written`]; otherwise the ledger is only in memory.
+    pub fn set_ledger(&mut self, ledger: Ledger) {
+        self.router.ledger = LocalLedger::from_file(ledger);
+    }
+    pub fn take_ledger_to_write(&mut self, now: Nanos) -> Option<Vec<u8>> {
+        self.router.ledger.start_write(now)
+    }
+    pub fn on_ledger_written(&mut self, now: Nanos, is_durable: bool, fx: &mut Effects) {
+        self.router.ledger.on_written(now, is_durable, fx);
     }
     /// Whether the shutdown is complete and the process may exit.
     pub fn is_stopped(&self) -> bool {

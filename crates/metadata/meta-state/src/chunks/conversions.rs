@@ -141,12 +141,8 @@ impl Chunks {
             EncodingChange::MoveShards { stripe, ref shards } => self.move_shards(kv, stripe, shards, at)?,
             EncodingChange::SkipReplicaIds { stripe } => self.begin_era_of(kv, stripe)?,
             EncodingChange::AdoptOverlay { ino, index, chunk, ref view } => {
-                let is_free = self.stripes.at(ino, index).is_some() && mapped(kv, ino, index).is_none();
-                (is_free && is_unused(kv, chunk)).then_some(())?;
-                let layout = crate::bases::protection(kv, ino).layout_of(chunk, layout?);
-                let record =
-                    chunk_record(kv, (ino, index), &layout, view.clone(), next_era(counter_after(&view.members)?))?;
-                self.map(kv, chunk, &record);
+                self.stripes.at(ino, index)?;
+                self.adopt_chunk(kv, (ino, index), &layout?, chunk, view)?;
             }
             EncodingChange::Discard { chunk, ref members } => {
                 (chunk.0 < table::counter(kv, system::NEXT_CHUNK, 1)).then_some(())?;
@@ -208,6 +204,21 @@ impl Chunks {
         let record = chunk_record(kv, (ino, index), &layout, view, old.next_replica_id.max(counter_after(members)?))?;
         self.clear_place(kv, place, at);
         self.map(kv, old.origin.chunk, &record);
+        Some(())
+    }
+
+    /// Adds a chunk of a lost history at an index where its file has none.
+    pub fn adopt_chunk<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        (ino, index): (InodeId, u32),
+        layout: &Layout,
+        chunk: ChunkId,
+        view: &View,
+    ) -> Option<()> {
+        (mapped(kv, ino, index).is_none() && is_unused(kv, chunk)).then_some(())?;
+        let record = chunk_record(kv, (ino, index), layout, view.clone(), next_era(counter_after(&view.members)?))?;
+        self.map(kv, chunk, &record);
         Some(())
     }
 

@@ -85,6 +85,10 @@ messages! {
     cs_adopted(cs): Restore, "chunk server {cs} is newer than the restored metadata and was added again";
     restore_started(mds): Restore,
         "the metadata was restored on metadata server {mds}; files are unavailable until all chunk servers have listed their replicas";
+    revocation_restored(host): HostRevoked, "the key of host {host} was revoked after the backup, and stays revoked";
+    quarantined(file, cause): Restore,
+        "the restore has quarantined all or a part of {file}, because {cause} after the backup; see `pstorage metadata report`";
+    quarantine_released(files): Lost, "an operator accepted the loss of data in {files} quarantined files";
     restore_finished(files, chunks): Restore,
         "the restore has finished: {files} files may be stale or incomplete, and {chunks} chunks are lost; see `pstorage metadata report`";
 

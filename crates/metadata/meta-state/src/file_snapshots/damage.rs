@@ -2,6 +2,8 @@
 //!
 //! Below [`DAMAGE_LEVEL`], an accepted loss leaves only an entry in the report of salvaged files, so that entry counts as well.
 
+mod quarantine;
+
 use super::{FileSnapshots, row};
 use crate::kv::Kv;
 use crate::restores;
@@ -26,6 +28,7 @@ fn is_salvaged<K: Kv>(kv: &K, ino: InodeId) -> bool {
 
 /// Validates every row of this module.
 pub(super) fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
+    quarantine::open(kv)?;
     table::read_all::<Damage, K>(kv, FILE_DAMAGE, |mut key, damage| {
         key.u64()?;
         key.end(()).filter(|()| damage.exceptions.len() <= EXCEPTIONS_MAX)
@@ -53,7 +56,7 @@ pub(super) fn check_change<K: Kv>(kv: &K, ino: InodeId, new: &Damage) -> Result<
 /// Replaces a file's record. The report lists the file for as long as it is damaged.
 pub(super) fn set<K: Kv>(kv: &mut K, ino: InodeId, damage: &Damage) {
     if *damage == Damage::default() {
-        forget(kv, ino);
+        kv.delete(&key(ino));
     } else {
         table::put(kv, &key(ino), damage);
     }
@@ -81,6 +84,7 @@ pub(super) fn on_emptied<K: Kv>(kv: &mut K, ino: InodeId) {
 }
 
 pub(crate) fn forget<K: Kv>(kv: &mut K, ino: InodeId) {
+    quarantine::forget(kv, ino);
     kv.delete(&key(ino));
 }
 

@@ -68,6 +68,7 @@ impl MetaServer {
         self.cx.leadership = Some(Leadership { term, since: self.cx.now });
         let (cx, mut leases) = (&self.cx, Leases::new(term));
         self.servers.begin_term(cx);
+        self.ledger.begin_term();
         self.leader = Leader {
             hold: Hold::new(&cx.state),
             attr_caches: AttrCaches::new(cx),
@@ -99,6 +100,7 @@ impl MetaServer {
 
     fn on_applied(&mut self, Applied { index, command, outcome, then }: Applied, fx: &mut Effects) {
         self.members.on_applied(&command);
+        self.ledger.on_applied(&self.cx, &command, &outcome);
         for waiter in self.cx.state.take_granted() {
             // This does nothing on followers, which have no attached sessions.
             self.leader.sessions.send(waiter.session, FromMds::Locked { number: waiter.number }, fx);

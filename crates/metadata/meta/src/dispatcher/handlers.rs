@@ -63,9 +63,9 @@ impl MetaServer {
     }
 
     pub(super) fn snapshots(&mut self) -> SnapshotHandler<'_> {
-        let MetaServer { cx, log, servers, volume_events: events, leader, .. } = self;
+        let MetaServer { cx, log, servers, ledger, volume_events: events, leader, .. } = self;
         let Leader { sessions, leases, snapshots, .. } = leader;
-        SnapshotHandler { cx, log, servers, sessions, leases, events, snapshots }
+        SnapshotHandler { cx, log, servers, ledger, sessions, leases, events, snapshots }
     }
 
     pub(super) fn bases(&mut self) -> BaseHandler<'_> {

@@ -11,6 +11,7 @@ use crate::volumes;
 use host::node::Effects;
 use marks::coverage_point;
 use types::{CsId, Incarnation, NodeId, SessionId};
+use wire::admin::ledger::LedgerMsg;
 use wire::admin::{AdminMsg, Reply, Request};
 use wire::coordination::CoordinationMsg;
 use wire::directories::DirectoryMsg;
@@ -371,6 +372,10 @@ impl MetaServer {
             (NodeId::Cs(cs), AdminMsg::Horizon(horizon)) if cx.is_leader() => {
                 leader.hold.check_horizon(cx, log, cs, horizon, leader.leases.newest());
             }
+            (NodeId::Cs(cs), AdminMsg::Ledger(LedgerMsg::Page { survey, after, entries })) => {
+                leader.salvage.on_ledger(cx, cs, (survey, after), entries, fx);
+            }
+            (NodeId::Cs(cs), AdminMsg::Ledger(LedgerMsg::Stored { id })) => self.ledger.on_stored(cs, id),
             (NodeId::Cs(cs), AdminMsg::Replicas { survey, after, mut replicas }) => {
                 self.bases().on_survey(&mut replicas);
                 self.leader.salvage.on_replicas(&self.cx, cs, (survey, after), replicas, fx);

@@ -27,6 +27,7 @@ use crate::ha::Watchers;
 use crate::hold::Hold;
 use crate::joins::{JoinHandler, Joins};
 use crate::leases::Leases;
+use crate::ledger::Publisher;
 use crate::limits::{FULL_SCAN_BATCH_MIN, LEADER_STALL_MAX, full_scan_batch};
 use crate::log::{OnApply, RaftLog};
 use crate::members::Members;
@@ -70,6 +71,7 @@ pub struct MetaServer {
     members: Members,
     observations: Observations,
     servers: ChunkServers,
+    ledger: Publisher,
     volume_events: EventBudget,
     quota_warnings: QuotaWarnings,
     origins: Origins,
@@ -151,6 +153,7 @@ impl MetaServer {
             members: Members::new(&cx, &log),
             observations: Observations::default(),
             servers: ChunkServers::default(),
+            ledger: Publisher::default(),
             volume_events: EventBudget::default(),
             redirects: Redirects::default(),
             quota_warnings: QuotaWarnings::default(),
@@ -385,6 +388,7 @@ impl MetaServer {
             takeovers.start(&self.cx, hold, leases, views, joins, ino, chunk);
         }
         self.leader.fences.retire_sessions(&self.cx, &mut self.log);
+        self.ledger.sweep(&self.cx, &self.servers, fx);
         self.snapshots().sweep(fx);
         self.bases().sweep(fx);
         self.encoding().sweep(fx);

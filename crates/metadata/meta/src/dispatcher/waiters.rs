@@ -34,6 +34,9 @@ impl MetaServer {
         if is_unreadable || crate::volumes::encryption::is_hidden_query(&self.cx, client, op) {
             outcome = Err(wire::names::MetaError::Unsupported);
         }
+        if !op.is_write() {
+            outcome = crate::volumes::quarantine::check_operation(&self.cx.state, op).map_or(outcome, Err);
+        }
         let mut grant = None;
         if let Ok(MetaOutcome::Attr { attr, .. }) = &outcome
             && want != LeaseKind::None

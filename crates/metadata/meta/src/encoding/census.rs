@@ -66,6 +66,10 @@ impl EncodingHandler<'_> {
     }
 
     pub(super) fn count_stripes(&mut self) {
+        // A restore has yet to find the stripes that have replaced these, so it must not take them for lost.
+        if self.cx.state.restore().is_some_and(|restore| !restore.is_finished) {
+            return;
+        }
         let servers = server_faults(self.cx, self.servers);
         let is_due = self.cx.now >= self.encoding.census.due || !self.is_count_current(&servers);
         let (mut tally, mut from) = match self.encoding.census.running.take() {

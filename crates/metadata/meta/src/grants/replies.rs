@@ -73,6 +73,7 @@ pub(crate) fn check_lease(
     ino: InodeId,
     want: LeaseKind,
 ) -> Result<(), MetaError> {
+    volumes::quarantine::check_current(&cx.state, ino)?;
     // A write proxy acts only for sessions that have passed this check.
     if sessions.sharing(session) == Sharing::WriteProxy {
         return Ok(());

@@ -96,6 +96,7 @@ impl Admission<'_> {
             .or_else(|| volumes::check_removal(&cx.state, op))
             .or_else(|| volumes::attachments::check(&cx.state, op))
             .or_else(|| check_snapshots(cx, request))
+            .or_else(|| volumes::quarantine::check_operation(&cx.state, op))
             .or_else(|| crate::bases::old_clients::check_open(cx, request.client, op))
             .or_else(|| volumes::encryption::check_change(cx, request.client, op))
             .or_else(|| is_unaware.then(|| details::check_unaware(&cx.state, op, request.want))?)

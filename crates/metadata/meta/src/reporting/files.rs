@@ -31,8 +31,8 @@ fn down(cx: &Context, servers: &ChunkServers) -> BTreeSet<CsId> {
     servers.ids().filter(|cs| !servers.is_running(cx, *cs)).collect()
 }
 
-/// Returns the next files that have a lost chunk, or a chunk without a reachable replica. Those in `encoded` have a stripe
-/// with too few reachable shards.
+/// Returns the next files that are quarantined, or have a chunk that is lost or has no reachable replica. Those in `encoded`
+/// have a stripe with too few reachable shards.
 pub(crate) fn unreadable_files(
     cx: &Context,
     servers: &ChunkServers,
@@ -55,6 +55,8 @@ pub(crate) fn unreadable_files(
     files.extend(encoded.take(PAGE_FILES).map(|ino| (*ino, FileProblem::Offline)));
     let lost = cx.state.files_with_lost_chunks(after).take_while(|ino| scanned_to.is_none_or(|last| *ino <= last));
     files.extend(lost.take(PAGE_FILES).map(|ino| (ino, FileProblem::Lost)));
+    let quarantined = cx.state.quarantined_files(after).take_while(|ino| scanned_to.is_none_or(|last| *ino <= last));
+    files.extend(quarantined.take(PAGE_FILES).map(|ino| (ino, FileProblem::Lost)));
     let files = with_paths(cx, files.into_iter().take(PAGE_FILES));
     FilePage { next: files.last().map(|file| file.ino).or(scanned_to), files }
 }
@@ -71,6 +73,7 @@ pub(super) fn unreadable_examples(
     let mut files: BTreeMap<InodeId, FileProblem> = offline.map(|r| (r.ino, FileProblem::Offline)).collect();
     files.extend(encoded.iter().take(count).map(|ino| (*ino, FileProblem::Offline)));
     files.extend(cx.state.files_with_lost_chunks(InodeId::NONE).take(count).map(|ino| (ino, FileProblem::Lost)));
+    files.extend(cx.state.quarantined_files(InodeId::NONE).take(count).map(|ino| (ino, FileProblem::Lost)));
     with_paths(cx, files.into_iter().take(count))
 }
 

@@ -2,6 +2,7 @@
 
 use super::SalvageHandler;
 use crate::context::Context;
+use crate::ledger::given_up_key;
 use crate::limits::LEAVING_SCAN_BATCH;
 use crate::log::OnApply;
 use crate::servers::ChunkServers;
@@ -22,11 +23,6 @@ pub(super) struct LostScan {
     /// A chunk was marked since the last event.
     has_news: bool,
     next_event: Nanos,
-}
-
-/// Returns the internal setting that tells a server that was given up from one that is merely being drained.
-fn given_up_key(cs: CsId) -> String {
-    format!("given-up.{}", cs.0)
 }
 
 pub(super) fn is_silent(cx: &Context, servers: &ChunkServers, cs: CsId) -> bool {

@@ -1,9 +1,12 @@
 //! Disaster recovery on the leader: reconciles restored metadata with the chunk servers, and accepts the loss of
 //! chunks. See `docs/internals/protocols/restore.md`.
 
+mod corrections;
+mod history;
 mod lost;
 mod marking;
 mod plan;
+mod restoring;
 mod stripes;
 mod survey;
 mod volumes;
@@ -19,17 +22,15 @@ use crate::takeovers::Takeovers;
 use crate::views::Views;
 use host::node::Effects;
 use lost::LostScan;
-use marking::Marking;
 use meta_state::{Command, Restore, SalvageStep, messages};
+use restoring::Restoring;
 use std::collections::BTreeSet;
 use survey::Survey;
-use types::{ChunkId, CsId, Incarnation, InodeId, Nanos, NodeId, SessionId};
+use types::{ChunkId, CsId, InodeId, NodeId, SessionId};
+use wire::admin::corrections::Correction;
+use wire::admin::ledger::{Entry, Subject};
 use wire::admin::{FileProblem, ReplicaSummary, Reply, RestoreStatus};
 
-/// How long a restore waits for further chunk servers that the restored metadata does not know.
-const UNKNOWN_SERVERS_WAIT: Nanos = Nanos::from_secs(5);
-/// The number of chunks that one sweep reconciles.
-const RECONCILE_BATCH: usize = 2048;
 /// The number of chunks whose loss one request accepts. The rest is left for a further request.
 const ACCEPT_MAX: usize = 4096;
 /// The feature level that has the commands of this module.
@@ -40,22 +41,9 @@ const SALVAGE_LEVEL: u16 = 2;
 pub(crate) struct Salvage {
     /// Files were unavailable at the last sweep.
     was_held: bool,
-    reconciling: Option<Reconciling>,
+    restoring: Option<Restoring>,
     accepting: Option<Accepting>,
     lost: LostScan,
-}
-
-/// The progress of a restore in this term.
-#[derive(Debug)]
-struct Reconciling {
-    survey: Survey,
-    /// Set once the survey is complete, to whether the conversions since the backup have been committed.
-    has_stripes: Option<bool>,
-    /// Set after that. It needs the views of the backup, so it comes before the chunks.
-    marking: Option<Marking>,
-    /// The last chunk that was reconciled, once the marking is complete.
-    cursor: Option<ChunkId>,
-    is_proposed: bool,
 }
 
 /// An operator's request to accept the loss of chunks.
@@ -78,11 +66,25 @@ impl Salvage {
         page: Vec<ReplicaSummary>,
         fx: &mut Effects,
     ) {
-        let Salvage { reconciling, accepting, .. } = self;
-        if let Some(survey) = reconciling.as_mut().map(|r| &mut r.survey).or(accepting.as_mut().map(|a| &mut a.survey))
-        {
+        let Salvage { restoring, accepting, .. } = self;
+        if let Some(survey) = restoring.as_mut().map(|r| &mut r.survey).or(accepting.as_mut().map(|a| &mut a.survey)) {
             survey.accept(cs, request, page);
             fx.send.extend(survey.request(cs, cx.now).map(|next| (NodeId::Cs(cs), next.into())));
+        }
+    }
+
+    /// Handles a page of a chunk server's ledger, and requests the next one.
+    pub fn on_ledger(
+        &mut self,
+        cx: &Context,
+        cs: CsId,
+        request: (u64, Option<Subject>),
+        page: Vec<Entry>,
+        fx: &mut Effects,
+    ) {
+        if let Some(Restoring { history, .. }) = &mut self.restoring {
+            history.accept(cs, request, page);
+            fx.send.extend(history.request(cs, cx.now).map(|next| (NodeId::Cs(cs), next.into())));
         }
     }
 
@@ -92,16 +94,16 @@ impl Salvage {
     }
 
     pub fn own_session(&self, cx: &Context) -> Option<SessionId> {
-        self.reconciling.as_ref()?.marking.as_ref()?.session(cx)
+        self.restoring.as_ref()?.own_session(cx)
     }
 
     pub fn on_stripes_restored(&mut self) {
-        self.reconciling.iter_mut().for_each(|reconciling| reconciling.has_stripes = Some(true));
+        self.restoring.iter_mut().for_each(|restoring| restoring.is_waiting = false);
     }
 
     pub fn restore_status(&self, cx: &Context, hold: &Hold, servers: &ChunkServers) -> Option<RestoreStatus> {
         let Restore { as_of, is_finished, .. } = cx.state.restore()?;
-        let survey = self.reconciling.as_ref().map(|r| &r.survey);
+        let survey = self.restoring.as_ref().map(|r| &r.survey);
         let awaited = if is_finished { vec![] } else { awaited(cx, hold, servers, survey) };
         Some(RestoreStatus { as_of, is_finished, awaited, reported_files: cx.state.reported_file_count() })
     }
@@ -132,17 +134,11 @@ impl SalvageHandler<'_> {
     pub fn sweep(&mut self, fx: &mut Effects) -> bool {
         let cx = self.cx;
         let restore = self.hold.refresh_restore(cx).filter(|_| self.hold.servers_ahead(cx).next().is_none());
-        let (reconciling, accepting) = (self.salvage.reconciling.take(), self.salvage.accepting.take());
+        let (restoring, accepting) = (self.salvage.restoring.take(), self.salvage.accepting.take());
         if let Some(restore) = restore {
-            let new = || Reconciling {
-                survey: Survey::new(self.leases.mint().0, None, cx.now),
-                has_stripes: None,
-                marking: None,
-                cursor: None,
-                is_proposed: false,
-            };
-            let reconciling = reconciling.unwrap_or_else(new);
-            self.salvage.reconciling = Some(self.step_restore(&restore, reconciling, fx));
+            let mut restoring = restoring.unwrap_or_else(|| Restoring::new(cx, self.leases.mint().0));
+            self.step_restore(&restore, &mut restoring, fx);
+            self.salvage.restoring = Some(restoring);
         }
         self.salvage.accepting = accepting.map(|accepting| self.step_accepting(accepting, fx));
         let is_held = self.hold.is_active(cx);
@@ -161,45 +157,6 @@ impl SalvageHandler<'_> {
         let running = self.servers.ids().filter(|cs| self.servers.is_running(self.cx, *cs));
         fx.send.extend(running.filter_map(|cs| Some((NodeId::Cs(cs), survey.request(cs, self.cx.now)?.into()))));
         awaited(self.cx, self.hold, self.servers, Some(survey)).is_empty()
-    }
-
-    fn step_restore(&mut self, restore: &Restore, mut reconciling: Reconciling, fx: &mut Effects) -> Reconciling {
-        if reconciling.has_stripes.is_none()
-            && self.poll(&mut reconciling.survey, fx)
-            && self.cx.now.since(reconciling.survey.grown_at) >= UNKNOWN_SERVERS_WAIT
-        {
-            let commands = stripes::reconcile(&self.cx.state, restore, &reconciling.survey, self.cx.wall_time());
-            let mut batches = commands.chunks(RECONCILE_BATCH).peekable();
-            while let Some(batch) = batches.next() {
-                let then = if batches.peek().is_none() { OnApply::StripesRestored } else { OnApply::Nothing };
-                self.log.propose(self.cx, &Command::Batch(batch.to_vec()), then);
-            }
-            reconciling.has_stripes = Some(commands.is_empty());
-        }
-        if reconciling.marking.is_none() && reconciling.has_stripes == Some(true) {
-            let operations = volumes::mark(&self.cx.state, restore, &reconciling.survey);
-            reconciling.marking = Some(Marking::new(Incarnation(self.leases.mint().0), operations));
-        }
-        if reconciling.marking.as_mut().is_some_and(|marking| marking.advance(self.cx, self.log)) {
-            reconciling.cursor.get_or_insert(ChunkId::NONE);
-        }
-        let Some(after) = reconciling.cursor.filter(|_| !reconciling.is_proposed) else { return reconciling };
-        let (known, listed) = (self.cx.state.chunks_after(after), reconciling.survey.chunks_after(after));
-        let next: BTreeSet<ChunkId> = known.take(RECONCILE_BATCH).chain(listed.take(RECONCILE_BATCH)).collect();
-        let batch: Vec<ChunkId> = next.into_iter().take(RECONCILE_BATCH).collect();
-        let time = self.cx.wall_time();
-        let commands = |chunk: &ChunkId| plan::reconcile(&self.cx.state, restore, *chunk, &reconciling.survey, time);
-        let mut commands: Vec<Command> = batch.iter().flat_map(commands).collect();
-        let is_last = batch.len() < RECONCILE_BATCH;
-        if is_last {
-            let last_chunk = self.hold.last_announced_chunk().max(batch.last().copied().unwrap_or(after));
-            let step = SalvageStep::FinishRestore { last_chunk, last_inode: reconciling.survey.last_inode };
-            commands.push(Command::Salvage { step, time });
-        }
-        if commands.is_empty() || self.log.propose(self.cx, &Command::Batch(commands), OnApply::Nothing) {
-            (reconciling.cursor, reconciling.is_proposed) = (batch.last().copied().or(reconciling.cursor), is_last);
-        }
-        reconciling
     }
 
     /// Serves a request to accept the loss of the chunks of `files`. The stripes in `kept` stay lost.
@@ -226,7 +183,9 @@ impl SalvageHandler<'_> {
         let request = (files, allow_zeros);
         match self.salvage.accepting.take_if(|accepting| accepting.is_applied) {
             Some(done) if done.request == request && done.chunks.len() < ACCEPT_MAX => {
-                let left: Vec<InodeId> = request.0.into_iter().filter(|ino| lost_of(*ino).next().is_some()).collect();
+                let is_lost =
+                    |ino: &InodeId| lost_of(*ino).next().is_some() || self.cx.state.quarantine(*ino).is_lost();
+                let left: Vec<InodeId> = request.0.into_iter().filter(is_lost).collect();
                 return Reply::Files(
                     left.into_iter()
                         .map(|ino| wire::admin::AffectedFile { ino, path: None, problem: FileProblem::Lost })
@@ -284,7 +243,18 @@ impl SalvageHandler<'_> {
             steps.extend([step, SalvageStep::Report { ino, problem: FileProblem::Salvaged }]);
             changed.push(chunk);
         }
+        // Quarantined content may have zeros where it had data.
+        let (files, allow_zeros) = &accepting.request;
+        let released =
+            Vec::from_iter(files.iter().filter(|ino| *allow_zeros && self.cx.state.quarantine(**ino).awaits_release()));
+        for &&ino in &released {
+            let release = SalvageStep::Correct(Correction::Release { ino });
+            steps.extend([release, SalvageStep::Report { ino, problem: FileProblem::Salvaged }]);
+        }
         let mut commands: Vec<Command> = steps.into_iter().map(|step| Command::Salvage { step, time }).collect();
+        if !released.is_empty() {
+            commands.push(Command::RecordEvent { time, record: messages::quarantine_released(released.len()) });
+        }
         if !changed.is_empty() {
             commands
                 .push(Command::RecordEvent { time, record: messages::loss_accepted(changed.len() - zeroed, zeroed) });

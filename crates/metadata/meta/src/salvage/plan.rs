@@ -3,13 +3,44 @@
 use super::survey::{Found, Survey, choose_view, newest};
 use meta_state::{ChunkRecord, Command, EndSource, InodeView, RebuiltView, Restore, SalvageStep, State};
 use std::collections::BTreeSet;
-use types::{ChunkId, SessionId};
+use types::{ChunkId, CsId, SessionId};
 use wire::admin::{FileProblem, ReplicaSummary};
 use wire::meta::FileEnd;
 use wire::names::Attr;
 
+/// The servers that were given up, and may have had writes from after the backup.
+pub(super) struct Absent<'a> {
+    all: &'a BTreeSet<CsId>,
+    /// The number of those that were added after the backup.
+    later: usize,
+}
+
+impl<'a> Absent<'a> {
+    pub fn new(state: &State, all: &'a BTreeSet<CsId>) -> Absent<'a> {
+        let is_later = |cs: &&CsId| state.server(**cs).is_none_or(|server| !server.incarnation.is_some());
+        Absent { all, later: all.iter().filter(is_later).count() }
+    }
+
+    pub fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Whether they suffice to have written a chunk without its other members. The only replica of a chunk cannot be
+    /// replaced while its server is down.
+    pub fn may_have_written(&self, record: &ChunkRecord) -> bool {
+        let members = record.view.members.iter().filter(|member| self.all.contains(&member.cs)).count();
+        members + if record.norm > 1 { self.later } else { 0 } >= record.min.into()
+    }
+}
+
 /// Returns the commands that make a restored chunk record match the replicas that were found.
-pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey: &Survey, time: i64) -> Vec<Command> {
+pub(super) fn reconcile(
+    state: &State,
+    restore: &Restore,
+    chunk: ChunkId,
+    (survey, absent): (&Survey, &Absent<'_>),
+    time: i64,
+) -> Vec<Command> {
     let found = survey.replicas_of(chunk);
     let step = |step| Command::Salvage { step, time };
     let report = |ino, problem| step(SalvageStep::Report { ino, problem });
@@ -34,8 +65,7 @@ pub(super) fn reconcile(state: &State, restore: &Restore, chunk: ChunkId, survey
     let mut commands = Vec::new();
     let ids = |members: &[types::Member]| members.iter().copied().collect::<BTreeSet<_>>();
     let is_same = ids(&view.members) == ids(&record.view.members) && view.highest_ver < record.view.ver;
-    let unlisted = record.view.members.iter().filter(|m| !survey.has_listed(m.cs)).count();
-    if unlisted >= record.min.into() && view.members.iter().all(|m| record.view.has(*m)) {
+    if absent.may_have_written(&record) && view.members.iter().all(|m| record.view.has(*m)) {
         commands.push(report(record.ino, FileProblem::Unconfirmed));
     }
     if !is_same || !view.obsolete.is_empty() || state.lost_chunks().contains(&chunk) {

@@ -2,6 +2,7 @@
 //! Such a conversion deletes what the backup knows, even if the file was never written. Also finds the chunks that have been
 //! laid over stripes since. Performs no I/O.
 
+use super::history::History;
 use super::plan::{adopt_writes, usable_view};
 use super::survey::{Found, Survey, choose_view, newest};
 use meta_state::{Command, EncodingChange, NewStripe, Place, Restore, SalvageStep, State, overlay_index};
@@ -38,7 +39,18 @@ fn is_readable(scheme: Scheme, found: &[Found]) -> bool {
     shards_of(found).len() >= scheme.data.into()
 }
 
-pub(super) fn reconcile(state: &State, restore: &Restore, survey: &Survey, time: i64) -> Vec<Command> {
+/// Whether enough shards of a known stripe were listed to read it.
+pub(super) fn is_found(state: &State, survey: &Survey, stripe: ChunkId) -> bool {
+    state.stripe(stripe).is_some_and(|record| is_readable(record.scheme(), survey.replicas_of(stripe)))
+}
+
+pub(super) fn reconcile(
+    state: &State,
+    restore: &Restore,
+    survey: &Survey,
+    history: &History,
+    time: i64,
+) -> Vec<Command> {
     // Each place of a known stripe, and the newest unknown stripe that can be read for each place.
     let mut places = BTreeMap::from_iter(state.stripes().from((InodeId::NONE, 0)).map(|(place, _)| (place, None)));
     for stripe in survey.chunks_after(ChunkId::NONE).filter(|chunk| state.stripe(*chunk).is_none()) {
@@ -51,7 +63,8 @@ pub(super) fn reconcile(state: &State, restore: &Restore, survey: &Survey, time:
             *best = Some((age(shard), stripe)).max(*best);
         }
     }
-    let plan = Plan { state, restore, survey, overlays: later_overlays(state, survey), time };
+    let plan =
+        Plan { state, restore, survey, overlays: later_overlays(state, survey), has_ledger: history.is_known(), time };
     let mut commands =
         Vec::from_iter(places.into_iter().flat_map(|((ino, index), later)| plan.of(state.place(ino, index), later)));
     // The report of a salvage replaces any other, and a file may have lost stripes too.
@@ -78,6 +91,8 @@ struct Plan<'a> {
     restore: &'a Restore,
     survey: &'a Survey,
     overlays: BTreeMap<(InodeId, u32), (Age, ChunkId)>,
+    /// A ledger has recorded the accepted losses.
+    has_ledger: bool,
     time: i64,
 }
 
@@ -94,6 +109,11 @@ impl Plan<'_> {
         if let Some(change) = self.decoded(place, newest_age) {
             return [self.report_salvage(place), vec![Command::Encoding(change)]].concat();
         }
+        // A chunk keeps its writes even if the stripe below it is lost.
+        let is_over_lost = later.is_none() && known.is_none() && place.chunk.is_none();
+        let over_lost =
+            self.overlays.get(&(place.ino, place.index)).filter(|(age, _)| is_over_lost && Some(*age) > oldest);
+        let overlay = overlay.or(over_lost);
         let stripe = match later {
             Some((_, stripe)) => {
                 self.adopt(place, stripe).map(|commands| [self.report_salvage(place), commands].concat())
@@ -103,11 +123,11 @@ impl Plan<'_> {
         stripe.into_iter().flatten().chain(overlay.and_then(|(_, chunk)| self.adopt_overlay(place, *chunk))).collect()
     }
 
-    /// Reports the file if the successor of its stripe may have been made from too few shards, which replicas do not tell. It
-    /// has to precede the conversion, after which the next leader would not know the stripe. Snapshots are not marked as
-    /// damaged, because that cannot be undone.
+    /// Without a ledger, reports the file if the successor of its stripe may have been made from too few shards, which replicas
+    /// do not tell. It has to precede the conversion, after which the next leader would not know the stripe.
     fn report_salvage(&self, place: Place) -> Vec<Command> {
-        let Some(record) = place.stripe.and_then(|stripe| self.state.stripe(stripe)) else { return Vec::new() };
+        let record = place.stripe.filter(|_| !self.has_ledger).and_then(|stripe| self.state.stripe(stripe));
+        let Some(record) = record else { return Vec::new() };
         let remaining = record.servers().filter(|cs| self.survey.has_listed(*cs)).count();
         let step = SalvageStep::Report { ino: place.ino, problem: FileProblem::Salvaged };
         let is_possible = remaining < record.scheme().data.into()

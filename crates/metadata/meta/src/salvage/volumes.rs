@@ -3,13 +3,15 @@
 //! A snapshot or clone consists of several files, and each of them comes back with a different part of what was written
 //! after the backup. The marks keep such a volume or store from being used until that has been dealt with.
 
+use super::plan::Absent;
 use super::stripes::is_of_known_place;
 use super::survey::Survey;
 use crate::volumes::{files_in, marks, xattr};
 use meta_state::coordination::Dlm;
-use meta_state::{AdminState, ChunkRecord, Restore, State};
+use meta_state::{ChunkRecord, Restore, State, overlay_index};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, InodeId};
+use types::{ChunkId, CsId, InodeId};
+use wire::admin::ReplicaSummary;
 use wire::names::{MetaOp, XattrMode};
 use wire::volume::{
     DIRECTORY, IDENTITY_XATTR, MARKS_XATTR, Marks, OPENER_XATTR, RestoreFault, STORES_DIRECTORY, StoreFindings,
@@ -35,27 +37,86 @@ impl Changes {
     }
 }
 
-struct Comparison<'a> {
-    state: &'a State,
+pub(super) struct Comparison<'a> {
+    pub state: &'a State,
     restore: &'a Restore,
     survey: &'a Survey,
     with_unknown_chunks: BTreeSet<InodeId>,
-    unlisted_servers: usize,
+    absent: Absent<'a>,
 }
 
-impl Comparison<'_> {
+/// Returns the number of indexes within a file's size.
+fn indexes(state: &State, ino: InodeId) -> u64 {
+    let inode = state.inode(ino).filter(|inode| !inode.inline);
+    inode.map_or(0, |inode| inode.attr.size.div_ceil(inode.layout.chunk_bytes()))
+}
+
+/// Whether a file has neither a chunk nor a stripe at some index within its size.
+pub(super) fn has_holes(state: &State, ino: InodeId) -> bool {
+    let is_stored = |index| state.chunk_at(ino, index).is_some() || state.stripes().at(ino, index).is_some();
+    !(0..indexes(state, ino)).all(|index| u32::try_from(index).is_ok_and(is_stored))
+}
+
+/// Whether a write within a file's size could have needed a new chunk.
+fn lacks_chunks(state: &State, ino: InodeId) -> bool {
+    !(0..indexes(state, ino)).all(|index| u32::try_from(index).is_ok_and(|index| state.chunk_at(ino, index).is_some()))
+}
+
+impl<'a> Comparison<'a> {
+    pub fn new(
+        state: &'a State,
+        restore: &'a Restore,
+        survey: &'a Survey,
+        absent: &'a BTreeSet<CsId>,
+    ) -> Comparison<'a> {
+        // A chunk over a known stripe has been adopted by now, unless a later stripe has its writes.
+        let is_merged = |r: &ReplicaSummary| {
+            let place = overlay_index(r.chunk, r.ver).map(|index| state.place(r.file, index));
+            place.is_some_and(|place| place.chunk.is_some() || place.stripe.is_some())
+        };
+        let later = survey.chunks_after(ChunkId(state.last_skipped_chunks().start.saturating_sub(1)));
+        let later = later.filter(|chunk| state.chunk(*chunk).is_none()).flat_map(|chunk| survey.replicas_of(chunk));
+        let unknown = later.filter(|(_, r)| !is_of_known_place(state, r) && !is_merged(r));
+        let with_unknown_chunks = unknown.map(|(_, r)| r.file).collect();
+        Comparison { state, restore, survey, with_unknown_chunks, absent: Absent::new(state, absent) }
+    }
+
+    /// Whether the file is known to have everything that was written to it.
+    pub fn has_all_writes(&self, ino: InodeId) -> bool {
+        let changes = self.changes(ino);
+        !changes.may_lack_writes() && !changes.may_be_stale
+    }
+
+    /// Returns the files other than volumes and stores that may have had chunks which the metadata does not know.
+    pub fn suspect_files(&self) -> Vec<InodeId> {
+        let mut files = self.with_unknown_chunks.clone();
+        if self.absent.count() > 0 {
+            let listed =
+                self.survey.chunks_after(ChunkId::NONE).filter_map(|chunk| self.survey.replicas_of(chunk).first());
+            let listed = BTreeSet::from_iter(listed.map(|(_, r)| r.file));
+            files.extend(listed.into_iter().filter(|ino| self.may_have_gaps(*ino)));
+        }
+        for (_, ino) in [DIRECTORY, STORES_DIRECTORY].into_iter().flat_map(|directory| files_in(self.state, directory))
+        {
+            files.remove(&ino);
+        }
+        files.into_iter().collect()
+    }
+
+    fn may_have_gaps(&self, ino: InodeId) -> bool {
+        self.state.inode(ino).is_some_and(|inode| self.absent.count() >= inode.layout.min.into())
+    }
+
     fn changes(&self, ino: InodeId) -> Changes {
         let Some(inode) = self.state.inode(ino) else { return Changes::default() };
-        let has_gaps = self.with_unknown_chunks.contains(&ino);
-        let may_have_gaps = self.unlisted_servers >= inode.layout.min.into();
+        let (has_gaps, may_have_gaps) = (self.with_unknown_chunks.contains(&ino), self.may_have_gaps(ino));
         let mut changes = Changes { is_modified: has_gaps, has_gaps, may_have_gaps, ..Changes::default() };
         for (_, chunk, record) in self.state.all_chunks(ino) {
             let found = self.survey.replicas_of(chunk);
             changes.is_modified |= found.iter().any(|(_, r)| super::plan::is_modified(self.restore, &inode.attr, r));
             changes.has_lost_chunk |= super::plan::usable_view(&record, found).is_none();
             changes.was_removed |= self.was_removed(chunk, &record);
-            let unlisted = record.view.members.iter().filter(|member| !self.survey.has_listed(member.cs)).count();
-            changes.may_be_stale |= !found.is_empty() && unlisted >= record.min.into();
+            changes.may_be_stale |= !found.is_empty() && self.absent.may_have_written(&record);
         }
         for (_, stripe) in self.state.stripes().in_file(ino, 0) {
             let found = self.survey.replicas_of(stripe);
@@ -100,14 +161,8 @@ fn identity(state: &State, ino: InodeId) -> u128 {
 }
 
 /// Returns the operations that mark volumes and stores. The result is the same if some of them have been applied.
-pub(super) fn mark(state: &State, restore: &Restore, survey: &Survey) -> Vec<MetaOp> {
-    let later = survey.chunks_after(ChunkId(state.last_skipped_chunks().start.saturating_sub(1)));
-    let later = later.filter(|chunk| state.chunk(*chunk).is_none());
-    let later = later.flat_map(|chunk| survey.replicas_of(chunk)).filter(|(_, r)| !is_of_known_place(state, r));
-    let with_unknown_chunks = later.map(|(_, r)| r.file).collect();
-    let is_unlisted = |cs| !survey.has_listed(cs) && state.admin_state(cs) != AdminState::Dropped;
-    let unlisted_servers = state.servers().filter(|(cs, _)| is_unlisted(*cs)).count();
-    let comparison = Comparison { state, restore, survey, with_unknown_chunks, unlisted_servers };
+pub(super) fn mark(comparison: &Comparison<'_>) -> Vec<MetaOp> {
+    let Comparison { state, restore, .. } = *comparison;
     let (reserved, mut operations) = (reserved_volumes(state), Vec::new());
     let mut set = |ino, name: &str, value: Vec<u8>| {
         if xattr(state, ino, name).unwrap_or_default() != value {
@@ -125,7 +180,10 @@ pub(super) fn mark(state: &State, restore: &Restore, survey: &Survey) -> Vec<Met
             // A guest that is still running has cached what the volume no longer has. This fails its open handles.
             set(ino, OPENER_XATTR, format!("restore-{}", restore.first_new_chunk.0).into_bytes());
         }
-        set(ino, MARKS_XATTR, mark_volume(old, changes, reserved.contains(&identity(state, ino))).encode());
+        let lacks_writes =
+            changes.may_be_stale || (changes.has_gaps || changes.may_have_gaps) && lacks_chunks(state, ino);
+        let has_reservations = reserved.contains(&identity(state, ino));
+        set(ino, MARKS_XATTR, mark_volume(old, changes, lacks_writes, has_reservations).encode());
     }
     for (name, ino) in files_in(state, STORES_DIRECTORY) {
         let Some(store) = hexadecimal(&name) else { continue };
@@ -149,14 +207,15 @@ pub(super) fn mark(state: &State, restore: &Restore, survey: &Survey) -> Vec<Met
     operations
 }
 
-fn mark_volume(old: Marks, changes: Changes, has_reservations: bool) -> Marks {
+fn mark_volume(old: Marks, changes: Changes, lacks_writes: bool, has_reservations: bool) -> Marks {
     let clone_has_gaps = old.clone.is_some() && changes.may_lack_writes();
     let is_outdated = old.incomplete.is_some() && (changes.is_modified || changes.may_lack_writes());
-    if !(clone_has_gaps || is_outdated || has_reservations) {
+    if !(clone_has_gaps || is_outdated || lacks_writes || has_reservations) {
         return old;
     }
     let mut fault = RestoreFault::replacing(old.incomplete.as_deref());
     fault.clone_has_gaps |= clone_has_gaps;
+    fault.lacks_writes |= lacks_writes && !clone_has_gaps;
     fault.has_reservations |= has_reservations;
     Marks { incomplete: Some(fault.text()), ..old }
 }

@@ -13,6 +13,7 @@ mod trims;
 use crate::context::Context;
 use crate::details;
 use crate::leases::Leases;
+use crate::ledger::Publisher;
 use crate::log::{OnApply, RaftLog};
 use crate::requests::OpRequest;
 use crate::servers::ChunkServers;
@@ -80,6 +81,7 @@ pub(crate) struct SnapshotHandler<'a> {
     pub cx: &'a Context,
     pub log: &'a mut RaftLog,
     pub servers: &'a ChunkServers,
+    pub ledger: &'a Publisher,
     pub sessions: &'a Sessions,
     pub leases: &'a mut Leases,
     pub events: &'a mut EventBudget,
@@ -116,6 +118,9 @@ impl SnapshotHandler<'_> {
                 && volumes::marks(&cx.state, ino).is_some_and(|marks| marks.incomplete.is_some())
             {
                 return Err(Refusal::Busy("the volume is incomplete".into()));
+            }
+            if cx.state.quarantine(ino).covers_current() {
+                return Err(Refusal::Busy("a restore of the metadata has quarantined it".into()));
             }
             // Such a client could no longer write.
             let users =
@@ -235,7 +240,8 @@ impl SnapshotHandler<'_> {
         let Snapshots { freezes, trimmer, scheduler, meter } = &mut *self.snapshots;
         let is_busy = |ino| freezes.has_own_job(ino);
         let mut changes = scheduler.due(self.cx, freezes.len(), is_busy);
-        changes.extend(trimmer.sweep(self.cx, self.servers, is_busy, fx));
+        let must_wait = |ino| is_busy(ino) || self.ledger.is_unconfirmed(self.cx, ino);
+        changes.extend(trimmer.sweep(self.cx, self.servers, must_wait, fx));
         changes.extend(meter.sweep(self.cx, self.servers, self.leases, is_busy, fx));
         self.submit(changes, fx);
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod attachments;
 pub(crate) mod encryption;
+pub(crate) mod quarantine;
 mod scoped;
 mod stores;
 

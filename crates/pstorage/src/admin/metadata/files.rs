@@ -23,7 +23,8 @@ pub struct List {
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  pstorage -c mycl metadata accept-loss --zeros /vm/disk1.img\n
 A chunk is lost once all its servers have been removed with `rm-cs` while they are down, or if a restore finds no replica of
-it. A remaining replica may lack recent writes. The step cannot be undone, even if the lost servers return.")]
+it. A remaining replica may lack recent writes. The step cannot be undone, even if the lost servers return.\n
+With --zeros, the command also releases a file that a restore has quarantined, unless it was deleted after the backup.")]
 pub struct AcceptLoss {
     /// Paths inside the cluster, or 'inode N', as `metadata lost` prints them.
     #[arg(value_name = "PATH", required_unless_present = "all", conflicts_with = "all")]
@@ -58,7 +59,9 @@ fn explanation(problem: FileProblem) -> (&'static str, &'static str) {
             ("salvaged", "parts of it, and of its snapshots, may come from an older replica or be zeros")
         }
         FileProblem::Lost => {
-            ("lost", "a chunk has no usable replica; delete the file, restore it, or run `metadata accept-loss`")
+            let meaning = "a chunk has no usable replica, or a restore has quarantined the file; delete the file, restore \
+                           it, or run `metadata accept-loss`";
+            ("lost", meaning)
         }
     }
 }
@@ -136,11 +139,14 @@ pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
         false => println!("{readable} files are readable again. `metadata report` lists them."),
     }
     if readable > 0 && !a.json {
-        println!("Run `metadata backup` now. Restoring an older backup could lose later writes to these files.");
+        println!(
+            "Run `metadata backup` now. After restoring an older backup, you would have to accept the loss again."
+        );
     }
     if let Some(first) = left.first() {
         bail!(
-            "{} has chunks without any replica (files in all: {}); add --zeros to fill them with zeros",
+            "{} has chunks without any replica, or is quarantined (files in all: {}); add --zeros to accept zeros there. \
+             If it was deleted after the restored backup, clone the snapshot that you need, and delete it again",
             describe(first),
             left.len()
         );

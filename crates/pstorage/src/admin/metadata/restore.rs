@@ -81,7 +81,7 @@ fn finish(dir: &Path, restored: &Restored, json: bool) -> Result<()> {
     }
     kept.iter().for_each(|kept| println!("The previous store is kept in {}.", kept.display()));
     println!("Metadata server {id} at {address} is now the only member of cluster `{name}`.");
-    println!("Any join tokens have ended, and keys that were revoked later are valid again; see `pstorage key list`.");
+    println!("Any join tokens have ended. Later revocations return from the chunk servers; check `pstorage key list`.");
     println!("Start all chunk servers before it. Files are unavailable until each has listed its replicas.");
     service::register_new_server(Kind::Mds, name, id.0, dir);
     println!(

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
   pstorage -c mycl volume recover --all
   pstorage -c mycl volume recover vm1 --accept-loss
 
-`status` and `metadata report` name the volumes that need this. A clone gets back what it held at the backup wherever its later
+`status` and `metadata report` name the volumes that need this. A volume gets back what it held at the backup wherever its later
 writes are missing. A LUN keeps the reservations of the backup, so first stop the initiators that have been fenced since. Without
 --accept-loss, the command gives up no snapshot and puts in no zeros. Restart the volume's guest afterwards.")]
 pub struct Recover {
