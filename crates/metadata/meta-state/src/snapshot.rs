@@ -325,7 +325,8 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         let what = r.u8().and_then(|what| r.end(what));
         match what {
             // The owning module validates these rows.
-            Some(system::CLUSTER | system::TRUST | system::PREVIOUS_TRUST | system::RESTORE) => {}
+            Some(system::CLUSTER | system::TRUST | system::PREVIOUS_TRUST | system::RESTORE | system::BACKUP_STAMP) => {
+            }
             Some(system::APPLIED) => {
                 table::decode::<Applied>(&k, &v)?;
             }

@@ -33,6 +33,7 @@ as admin key revoke stolen
 as admin key revoke --force laptop
 echo password | as readmitted auth-node -P --client-only --host laptop
 # A trim waits until the chunk server has stored its ledger.
+as admin volume snapshot a@kept
 as admin volume snapshot a@s
 as admin volume delete a@s
 await has 'volume snapshots a' '.space.reclaiming == 0'

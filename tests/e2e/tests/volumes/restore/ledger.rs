@@ -9,6 +9,8 @@ use testkit::process::wait_until;
 fn start(test: &str, servers: usize, replicas: &str) -> Result<ManualCluster> {
     let mut c = cluster(test, 1, servers, replicas)?;
     c.sh("pstorage set-attr -p / chunk-size=1M; pstorage volume create empty --size 1M")?;
+    // Only a volume with a snapshot shows whether it is being trimmed.
+    c.ok("volume snapshot empty@kept")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     Ok(c)
 }
@@ -63,6 +65,7 @@ fn a_deleted_snapshot_of_an_encoded_volume_is_marked_and_the_others_are_not() ->
     let mut c = start("ledger-snapshot", 3, "2:1")?;
     c.ok("volume create v --size 2M --encoding 2+1")?;
     io(&c, "v", &["write -P 1 0 2M"])?;
+    c.ok("volume snapshot v@kept")?;
     c.sh("pstorage volume snapshot v@gone; pstorage encode --volume v --now --wait")?;
     c.ok("volume create other --size 1M --encoding 2+1")?;
     io(&c, "other", &["write -P 1 0 1M"])?;
