@@ -10,6 +10,7 @@ mod stripes;
 
 pub(crate) use map::{MapReply, Mapped};
 pub(crate) use position::POSITION_TIMEOUT;
+pub(crate) use stripes::CurrentStripe;
 
 use crate::config::COMPARE_MAX;
 use crate::env::Env;

@@ -3,10 +3,18 @@
 
 use super::{ChunkRange, FileChunks};
 use crate::lease::FileLease;
-use crate::snapshots::CurrentStripe;
 use types::{ChunkId, Nanos};
 use wire::file_snapshots::{Base, SnapshotId};
 use wire::stripes::StripeLocation;
+
+/// The stripe that a lease holder reads, as [`SnapshotId::STRIPES`]. Only the holder knows which is current. If the leader no
+/// longer has it, the job fails with `LeaseLost`.
+#[derive(Debug)]
+pub(crate) struct CurrentStripe {
+    pub location: StripeLocation,
+    pub chunk_log2: u8,
+    pub base: Option<Base>,
+}
 
 impl FileChunks {
     pub fn stripe(&self, index: u32) -> Option<&StripeLocation> {

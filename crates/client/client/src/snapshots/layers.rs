@@ -1,8 +1,8 @@
 //! What is known about each snapshot: its size and base, where its chunks and stripes are, and which blocks of them are its own.
 
-use super::CurrentStripe;
 use super::requests::Answer;
 use crate::bitmap::Bitmap;
+use crate::chunks::CurrentStripe;
 use std::collections::BTreeMap;
 use types::{ChunkId, Member, Nanos};
 use wire::file_snapshots::{Base, MAP_INDEXES, MappedChunk, SnapshotId, SnapshotMap};

@@ -14,6 +14,7 @@ pub(crate) use job::{Goal, JobResult, Output, Owner};
 
 use crate::bitmap::Runs;
 use crate::calls::{CallPurpose, Calls, Outcome};
+use crate::chunks::CurrentStripe;
 use crate::env::Env;
 use crate::op::{ClientError, to_client_error};
 use crate::servers::ChunkServers;
@@ -25,9 +26,8 @@ use requests::{Answer, Requests, Use};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use types::CsId;
-use wire::file_snapshots::{Base, Query, Reply, SnapshotId};
+use wire::file_snapshots::{Query, Reply, SnapshotId};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
-use wire::stripes::StripeLocation;
 use wire::versions::VersionMsg;
 
 /// The most parts that are resolved before the client turns to other work.
@@ -44,15 +44,6 @@ pub(crate) struct Order {
     /// Everything from this offset on counts as a hole.
     pub limit: u64,
     pub stripe: Option<CurrentStripe>,
-}
-
-/// The stripe that a lease holder reads, as [`SnapshotId::STRIPES`]. Only the holder knows which is current. If the leader no
-/// longer has it, the job fails with `LeaseLost`.
-#[derive(Debug)]
-pub(crate) struct CurrentStripe {
-    pub location: StripeLocation,
-    pub chunk_log2: u8,
-    pub base: Option<Base>,
 }
 
 #[derive(Debug)]
