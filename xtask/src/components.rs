@@ -7,7 +7,8 @@ use std::path::Path;
 const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/chunks/chunk",
-        "pace config validation work storage replicas versions requests resync stripes fences paths permits ledger link scrub server",
+        "bounds pace config validation work storage replicas read_load versions requests resync stripes fences paths permits \
+         ledger link scrub server",
     ),
     (
         "crates/chunks/chunk-store",
@@ -23,7 +24,7 @@ const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/metadata/meta",
         "limits budget backlog config chunk_set context requests log divergence members capacity observations hold \
-         servers ledger sessions volumes details attr_caches leases fences displaced views joins takeovers suspects maps grants \
+         servers ledger sessions volumes details attr_caches leases fences displaced views joins takeovers bases suspects maps grants \
          directories namespace snapshots clients recovery salvage encoding ha nodes relays permissions tokens census risks reporting dispatcher",
     ),
 ];

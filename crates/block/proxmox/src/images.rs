@@ -177,7 +177,11 @@ impl Images<'_> {
         };
         let options = ExportOptions { format: Some(Format::Raw), open_stream: Some(&open) };
         let exported = self.cluster.volumes().export(&name, Path::new("-"), &options)?;
-        ensure_as!(Busy, exported.volume.size == size, "volume `{name}` was resized during its export; export it again");
+        ensure_as!(
+            Busy,
+            exported.volume.size == size,
+            "volume `{name}` was resized during its export; export it again"
+        );
         Ok(())
     }
 

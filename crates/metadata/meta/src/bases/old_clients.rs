@@ -4,6 +4,7 @@
 use crate::context::Context;
 use crate::leases::Leases;
 use crate::sessions::Sessions;
+use crate::volumes::is_unreadable;
 use meta_state::State;
 use types::{Incarnation, InodeId, SessionId};
 use wire::file_snapshots::SnapshotId;
@@ -30,14 +31,6 @@ pub(crate) fn find_reader(cx: &Context, sessions: &Sessions, leases: &Leases, in
 fn lockers(state: &State, ino: InodeId) -> impl Iterator<Item = SessionId> {
     let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
     held.iter().filter(|lock| lock.end > ATTACHED_BYTE).map(|lock| lock.owner.session)
-}
-
-/// Whether reading a snapshot or a current content may involve a stripe that the client could not read.
-pub(crate) fn is_unreadable(cx: &Context, client: Incarnation, content: SnapshotId) -> bool {
-    !cx.client_supports(client, Features::ERASURE_CODING)
-        && std::iter::once(content.ino)
-            .chain(cx.state.base_files(content))
-            .any(|ino| cx.state.stripes().has_any_in(ino))
 }
 
 /// Refuses the lock with which an old client opens a snapshot or a csnap clone that has stripes. It then fails at once, and not

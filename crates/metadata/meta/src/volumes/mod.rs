@@ -10,7 +10,6 @@ pub(crate) use attachments::may_write;
 pub(crate) use scoped::entries_in_scope;
 pub(crate) use stores::{bypasses_snapshots, check_removal, lookup, marks, xattr};
 
-use crate::bases::old_clients;
 use crate::context::Context;
 use crate::log::RaftLog;
 use crate::sessions::{Attached, Sessions};
@@ -109,7 +108,15 @@ pub(crate) fn is_hidden_from(cx: &Context, client: Incarnation, ino: InodeId, wa
     let terms = cx.state.file_snapshots().terms(ino);
     let needs_snapshots = terms.base.is_some() || terms.newest > 0 && want != LeaseKind::Read;
     needs_snapshots && !cx.client_supports(client, Features::FILE_SNAPSHOTS)
-        || old_clients::is_unreadable(cx, client, SnapshotId::current(ino))
+        || is_unreadable(cx, client, SnapshotId::current(ino))
+}
+
+/// Whether reading a snapshot or a current content may involve a stripe that the client could not read.
+pub(crate) fn is_unreadable(cx: &Context, client: Incarnation, content: SnapshotId) -> bool {
+    !cx.client_supports(client, Features::ERASURE_CODING)
+        && std::iter::once(content.ino)
+            .chain(cx.state.base_files(content))
+            .any(|ino| cx.state.stripes().has_any_in(ino))
 }
 
 fn is_responding(client: &Attached, now: Nanos) -> bool {
