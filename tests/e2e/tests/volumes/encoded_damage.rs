@@ -182,7 +182,7 @@ fn a_loss_is_reported_with_its_clones_and_again_after_a_restore() -> Result<()> 
     c.start("mds1")?;
     c.ok(&give_up)?;
     c.wait_status("the restore to finish", |status| status["metadata"]["restore"]["is_finished"] == true)?;
-    c.refused("volume export -q grandchild copy", "accept-loss")?;
+    c.refused("volume export -q v@s copy", "accept-loss")?;
     c.sh("pstorage metadata accept-loss --zeros /.volumes/v; pstorage volume recover --all")?;
     let report = c.json("metadata report")?;
     ensure!(report["files"][0]["path"] == "/.volumes/v" && report["files"][0]["problem"] == "salvaged", "{report}");

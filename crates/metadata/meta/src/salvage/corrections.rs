@@ -60,8 +60,7 @@ pub(super) fn of_history(comparison: &Comparison<'_>, history: &History, time: i
             }
             Fact::Deleted { .. } => (Quarantine { is_deleted: true, ..Quarantine::default() }, "it was deleted"),
             Fact::LossAccepted { damaged, .. } => {
-                let intact = state.snapshots_of(ino).filter(|snapshot| !snapshot.is_damaged);
-                let damaged = intact.map(|snapshot| snapshot.id).filter(|id| damaged.contains(id)).collect();
+                let damaged = damaged.iter().copied().filter(|id| state.has_snapshot(ino, *id)).collect();
                 (Quarantine { damaged, ..current.clone() }, "it lost data")
             }
             Fact::Flattened { .. } if state.file_snapshots().terms(ino).base.is_none() => continue,
