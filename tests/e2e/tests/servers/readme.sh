@@ -21,9 +21,13 @@ until grep -q ' is ready ' ../dev.log; do
 	sleep 0.1
 done
 
-# The reader waits for the gateway, and fences the node that the output has named.
+# A second may be too short on a busy machine, so each pause lasts until what the reader waits for has happened.
 sleep() {
-	until test -S ../tmp/pstorage-nbd.sock; do command sleep 0.1; done
+	if pstorage -c dev node list | grep fenced; then
+		until pstorage -c dev ha status | grep 'clock.*dev-host[23]'; do command sleep 0.1; done
+	else
+		until test -S ../tmp/pstorage-nbd.sock; do command sleep 0.1; done
+	fi
 }
 . ../steps.sh
 
