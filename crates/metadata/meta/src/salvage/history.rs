@@ -85,7 +85,9 @@ impl History {
 
     /// Returns the servers that may have data from after the backup, and have not listed it.
     pub fn absent_servers(&self, state: &State, has_listed: impl Fn(CsId) -> bool) -> BTreeSet<CsId> {
-        let known = state.servers().map(|(cs, _)| cs).filter(|cs| state.admin_state(*cs) != AdminState::Dropped);
+        // A server that was created but had not started at the backup counts only if a ledger names it.
+        let started = state.servers().filter(|(_, server)| server.incarnation.is_some()).map(|(cs, _)| cs);
+        let known = started.filter(|cs| state.admin_state(*cs) != AdminState::Dropped);
         let mut absent = BTreeSet::from_iter(known);
         for entry in self.cluster_entries() {
             match entry.fact {
