@@ -586,11 +586,11 @@ fn statfs_divides_reported_space_by_the_replica_count() {
     assert_eq!(ask(&mut g), (0, 0, 1));
     for n in 0..4u64 {
         assert!(matches!(g.call(A, MetaOp::NewCs { nonce: 50 + n }), Ok(MetaOutcome::Cs(..))));
-        g.register(n, 15_000 * n);
+        g.register(n, 10_000 * n);
     }
     let replicas = u64::from(LAYOUT.norm);
     // On servers this small, the emergency reserve makes the margin an eighth.
-    let free: u64 = (0..4).map(|n| 87_500 - 15_000 * n).sum();
+    let free: u64 = (0..4).map(|n| 87_500 - 10_000 * n).sum();
     assert_eq!(ask(&mut g), (350_000 / replicas, free / replicas, 1));
     // Once all servers have timed out, no space is available.
     g.advance(60);
