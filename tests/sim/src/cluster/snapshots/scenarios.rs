@@ -12,6 +12,8 @@ use crate::cluster::{ClusterConfig, Switches};
 use crate::system::System;
 use crate::world::{Envelope, MS, S, Verdict};
 use meta_state::State;
+use wire::admin::AdminMsg;
+use wire::admin::ledger::LedgerMsg;
 use wire::file_snapshots::Change;
 use wire::names::MetaOp;
 use wire::versions::VersionMsg;
@@ -40,7 +42,10 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("trim-on-full-disks", "the replicas have no space to record a deletion", trim_on_full_disks),
         ("new-chunk-at-limit", "a file whose snapshots have reached their limit gets a new chunk", new_chunk_at_limit),
         ("write-before-trim", "a block is overwritten before the replicas know of a deletion", write_before_trim),
-        ("restore-after-deletion", "restored metadata lists a snapshot that has been trimmed", restore_after_deletion),
+        ("restore-after-deletion", "restored metadata lists a snapshot that has been trimmed", |m| {
+            restore_after_deletion(m, false)
+        }),
+        ("restore-without-ledger", "no chunk server's ledger has that deletion", |m| restore_after_deletion(m, true)),
         ("lost-bitmap", "a clone's writer dies when only the data of its write has arrived", |m| lost_bitmap(m, false)),
         ("read-before-bitmap", "that writer first reads the block", |m| lost_bitmap(m, true)),
         ("stale-inherited-read", "a clone's reader is cut off from the leader, and another client writes", stale_read),
@@ -61,7 +66,7 @@ pub const MUTANT_SCENARIOS: [(&str, &str); 11] = [
     ("settled_replicas_promise", "late-record"),
     ("snapshots_flushed", "power-loss"),
     ("trims_recorded", "read-after-trim"),
-    ("trims_recorded", "restore-after-deletion"),
+    ("trims_recorded", "restore-without-ledger"),
     ("deletions_recorded_first", "write-before-trim"),
     ("clone_writes_await_bitmaps", "lost-bitmap"),
     ("clone_reads_await_bitmaps", "read-before-bitmap"),
@@ -123,6 +128,15 @@ impl Run {
 
     pub(super) fn hold(&mut self, is_held: impl Fn(&Envelope) -> bool + 'static) -> u32 {
         self.world.add_rule(Box::new(move |message| if is_held(message) { Verdict::Hold } else { Verdict::Pass }))
+    }
+
+    /// Keeps further facts from the chunk servers, so that only the replicas can protect a restore.
+    pub(super) fn lose_ledger_entries(&mut self) {
+        let is_entry = |message: &Msg| match message {
+            Msg::Admin(message) => matches!(**message, AdminMsg::Ledger(LedgerMsg::Store { .. })),
+            _ => false,
+        };
+        self.world.add_rule(Box::new(move |m| if is_entry(m.msg) { Verdict::Drop } else { Verdict::Pass }));
     }
 
     /// Restarts the clients, and the first metadata server alone from a backup.
@@ -285,8 +299,11 @@ fn write_before_trim(mutant: Option<&str>) -> Result<(), String> {
     run.check()
 }
 
-fn restore_after_deletion(mutant: Option<&str>) -> Result<(), String> {
+fn restore_after_deletion(mutant: Option<&str>, loses_ledger: bool) -> Result<(), String> {
     let mut run = Run::with_file(mutant)?;
+    if loses_ledger {
+        run.lose_ledger_entries();
+    }
     let deleted = run.snapshot()?;
     run.write(GATEWAY, FILE, 0)?;
     let kept = run.snapshot()?;

@@ -18,6 +18,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("sync-then-death", "a holder dies just after a sync", sync_then_death),
         ("link-then-death", "a holder dies just after an ordinary change that follows a local one", link_then_death),
         ("recall-with-backlog", "a directory is recalled while several batches are waiting", recall_with_backlog),
+        ("recall-behind-full-batches", "those batches are full of renames", recall_behind_full_batches),
         ("slow-handover", "a directory is recalled while a new file waits for its lease", slow_handover),
         (
             "close-after-chmod",
@@ -178,6 +179,17 @@ fn recall_with_backlog(mutant: Option<&str>) -> Result<(), String> {
     let replace = Op::Rename { from: (LEASED, b'n'), to: (LEASED, b'a') };
     s.run(s.holder, &[create(LEASED, b'a', 2), create(LEASED, b'n', 4), replace, create(LEASED, b'n', 6), replace])?;
     s.run(s.holder, &[Op::Create { name: (LEASED, b'z'), tag: 8, is_directory: true }])?;
+    s.run(s.other, &[Op::List { tag: LEASED }])?;
+    s.end_with_rollback_of(0)
+}
+
+/// The renames wait for nothing, so they fill the batch in flight, a sealed one and the open one.
+fn recall_behind_full_batches(mutant: Option<&str>) -> Result<(), String> {
+    let mut s = Stage::new(mutant)?;
+    s.drop_from_holder(800 * MS, |message| matches!(message, Msg::Directory(_)));
+    let (a, b) = ((LEASED, b'a'), (LEASED, b'b'));
+    s.run(s.holder, &[Op::Create { name: a, tag: 2, is_directory: true }])?;
+    s.run(s.holder, &[Op::Rename { from: a, to: b }, Op::Rename { from: b, to: a }].repeat(280))?;
     s.run(s.other, &[Op::List { tag: LEASED }])?;
     s.end_with_rollback_of(0)
 }

@@ -152,6 +152,7 @@ pub(super) fn restore_after_prune(mutant: Option<&str>, is_encoded: bool) -> Res
         run.configure(wire::settings::ENCODING_PAUSED.name, "0")?;
     }
     let (backup, ino) = (run.state()?.clone(), run.ino(FILE));
+    run.lose_ledger_entries();
     run.remove(run.clients[OPERATOR], FILE)?;
     run.await_pruned()?;
     run.read_clone()?;
