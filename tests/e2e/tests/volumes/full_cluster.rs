@@ -3,6 +3,7 @@
 use crate::snapshots::io;
 use crate::{MIB, empty_cluster};
 use anyhow::{Result, ensure};
+use serde_json::Value;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::process::wait_until;
 
@@ -16,13 +17,14 @@ fn small_cluster(test: &str, servers: usize) -> Result<ManualCluster> {
     c.start_gateway("nbd", "nbd --socket nbd.sock").map(|()| c)
 }
 
-/// Writes into one large chunk until the servers refuse, so that not even their margins are left.
+/// Writes into one large chunk until a server refuses, so that not even its margin is left. That refusal ends the writes, so the
+/// other servers may keep a little space.
 fn fill(c: &ManualCluster) -> Result<()> {
     let error = io(c, "filler", "-c 'write -P 9 0 100M'").err().map(|e| e.to_string()).unwrap_or_default();
     ensure!(error.contains("No space"), "the cluster does not fill up: {error}");
-    let is_full = |server: &serde_json::Value| server["free"] == 0;
-    c.wait_status("no free space", |s| s["report"]["cs"].as_array().is_some_and(|all| all.iter().all(is_full)))
-        .map(drop)
+    let has = |list: &Value, key: &str, value: Value| list.as_array().into_iter().flatten().any(|x| x[key] == value);
+    let is_full = |s: &Value| has(&s["warnings"], "code", "full".into()) && has(&s["report"]["cs"], "free", 0.into());
+    c.wait_status("no free space", is_full).map(drop)
 }
 
 fn wait_for_space(c: &ManualCluster, mib: usize) -> Result<()> {
