@@ -194,8 +194,9 @@ fn behind_a_backlog(mutant: Option<&str>) -> Result<(), String> {
     c.settled_write(b, 0)?;
     let complaints = complaints(&mut c);
     // Queued writes take turns by file, so the other client waits only for a checkpoint. That must take over a second.
+    // From about 290 on, a single disk operation takes so long that the server rightly appears unresponsive.
     for slot in c.cs.clone() {
-        c.driver.world.slow_disk(slot, 300, 60 * S);
+        c.driver.world.slow_disk(slot, 270, 60 * S);
     }
     // Partial units go through the journal, which fills up.
     let write = |unit: u64| ByteOp::Write { at: Some(unit << 16), data: vec![1; 60 << 10], buffered: false };
