@@ -14,7 +14,7 @@ use meta_state::{Command, MemoryKv, Outcome, State};
 use replica::rules::Rules;
 use std::any::Any;
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ClusterId, CsId, Incarnation, Layout, MdsId, Nanos, NodeId, OpId, SessionId};
 use wire::Msg;
 use wire::admin::{AdminMsg, Request};
@@ -70,9 +70,9 @@ pub fn initial_state(layout: Layout, servers: u32, cluster_config: &ClusterConfi
     state.snapshot()
 }
 
-/// A metadata server, the set to which it reports ended sessions, the sessions that it has reported, and the
-/// operator who upgrades the cluster.
-pub struct MetaActor(pub MetaServer, EndedSessions, BTreeSet<u64>, Upgrade);
+/// A metadata server, the set to which it reports ended sessions, the sessions that it has reported, the
+/// operator who upgrades the cluster, and the features of the peers that pose as another release.
+pub struct MetaActor(pub MetaServer, EndedSessions, BTreeSet<u64>, Upgrade, BTreeMap<NodeId, Features>);
 
 /// The simulated upgrade.
 struct Upgrade {
@@ -131,7 +131,7 @@ pub fn start_metadata_server(
     let server = MetaServer::with_options(cfg, host, log, state, ctx.now);
     let at = cluster_config.upgrade_at.unwrap_or(0);
     let upgrade = Upgrade { at, next_try: ctx.now, sends_whole_snapshots: at % 2 == 1 };
-    Ok(Box::new(MetaActor(server, over, BTreeSet::new(), upgrade)))
+    Ok(Box::new(MetaActor(server, over, BTreeSet::new(), upgrade, BTreeMap::new())))
 }
 
 /// A pace that runs a deep scrub and a light scrub every few seconds.
@@ -227,8 +227,17 @@ impl MetaActor {
     }
 }
 
+impl MetaActor {
+    /// Makes the server take a peer for one with these features, whatever it advertises later.
+    pub fn assume_features(&mut self, peer: NodeId, features: Features) {
+        self.4.insert(peer, features);
+        self.connected(peer, features);
+    }
+}
+
 impl Node for MetaActor {
     fn connected(&mut self, peer: NodeId, features: Features) {
+        let features = self.4.get(&peer).copied().unwrap_or(features);
         let hidden = if self.3.sends_whole_snapshots && !self.is_upgraded() {
             Features::SNAPSHOT_PIECES
         } else {

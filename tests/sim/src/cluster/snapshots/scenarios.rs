@@ -224,6 +224,10 @@ fn revoked_record(mutant: Option<&str>, reached: usize) -> Result<(), String> {
         run.world.kill(slot);
         run.world.start_later(slot, MS);
     }
+    // An idle client might attach too late. The end of its session would fence the chunk before the snapshot has examined it.
+    for client in run.clients.clone() {
+        run.submit(client, meta(MetaOp::Statfs));
+    }
     run.world.remove_rule(fences);
     run.wait(take)?;
     run.find_snapshots();

@@ -71,7 +71,7 @@ impl Run {
 
     fn advertise(&mut self, client: NodeId, features: Features) {
         for slot in self.world.slots_of(Role::Mds) {
-            self.world.node::<MetaActor>(slot).into_iter().for_each(|server| server.0.connected(client, features));
+            self.world.node::<MetaActor>(slot).into_iter().for_each(|server| server.assume_features(client, features));
         }
     }
 
