@@ -70,9 +70,17 @@ pub fn initial_state(layout: Layout, servers: u32, cluster_config: &ClusterConfi
     state.snapshot()
 }
 
-/// A metadata server, the set to which it reports ended sessions, the sessions that it has reported, the
-/// operator who upgrades the cluster, and the features of the peers that pose as another release.
-pub struct MetaActor(pub MetaServer, EndedSessions, BTreeSet<u64>, Upgrade, BTreeMap<NodeId, Features>);
+pub struct MetaActor(pub MetaServer, MetaEnvironment);
+
+/// What the simulator keeps beside a metadata server.
+struct MetaEnvironment {
+    ended_sessions: EndedSessions,
+    /// The sessions that this server has added to `ended_sessions`.
+    reported_sessions: BTreeSet<u64>,
+    upgrade: Upgrade,
+    /// The features of the peers that pose as another release.
+    assumed_features: BTreeMap<NodeId, Features>,
+}
 
 /// The simulated upgrade.
 struct Upgrade {
@@ -131,7 +139,11 @@ pub fn start_metadata_server(
     let server = MetaServer::with_options(cfg, host, log, state, ctx.now);
     let at = cluster_config.upgrade_at.unwrap_or(0);
     let upgrade = Upgrade { at, next_try: ctx.now, sends_whole_snapshots: at % 2 == 1 };
-    Ok(Box::new(MetaActor(server, over, BTreeSet::new(), upgrade, BTreeMap::new())))
+    let (reported_sessions, assumed_features) = Default::default();
+    Ok(Box::new(MetaActor(
+        server,
+        MetaEnvironment { ended_sessions: over, reported_sessions, upgrade, assumed_features },
+    )))
 }
 
 /// A pace that runs a deep scrub and a light scrub every few seconds.
@@ -219,26 +231,27 @@ impl MetaActor {
     }
     /// Requests the newest feature level, as `upgrade finalize` does, until the leader has committed it.
     fn upgrade(&mut self, now: Nanos) {
-        if self.0.is_leader() && now >= self.3.next_try && self.0.applied() >= self.3.at && !self.is_upgraded() {
-            self.3.next_try = now + FINALIZE_RETRY_INTERVAL;
+        if self.0.is_leader()
+            && now >= self.1.upgrade.next_try
+            && self.0.applied() >= self.1.upgrade.at
+            && !self.is_upgraded()
+        {
+            self.1.upgrade.next_try = now + FINALIZE_RETRY_INTERVAL;
             let request: Msg = AdminMsg::Request(Request::Finalize { level: FEATURE_LEVEL }).into();
             self.0.input(now, Input::Message(OPERATOR, request), &mut Effects::default());
         }
     }
-}
-
-impl MetaActor {
     /// Makes the server take a peer for one with these features, whatever it advertises later.
     pub fn assume_features(&mut self, peer: NodeId, features: Features) {
-        self.4.insert(peer, features);
+        self.1.assumed_features.insert(peer, features);
         self.connected(peer, features);
     }
 }
 
 impl Node for MetaActor {
     fn connected(&mut self, peer: NodeId, features: Features) {
-        let features = self.4.get(&peer).copied().unwrap_or(features);
-        let hidden = if self.3.sends_whole_snapshots && !self.is_upgraded() {
+        let features = self.1.assumed_features.get(&peer).copied().unwrap_or(features);
+        let hidden = if self.1.upgrade.sends_whole_snapshots && !self.is_upgraded() {
             Features::SNAPSHOT_PIECES
         } else {
             Features::NONE
@@ -255,7 +268,7 @@ impl Node for MetaActor {
         self.upgrade(now);
         self.0.settle(now, fx);
         let blocked = self.0.state().blocked().map(|(s, _)| s.0);
-        self.1.borrow_mut().extend(blocked.filter(|s| self.2.insert(*s)));
+        self.1.ended_sessions.borrow_mut().extend(blocked.filter(|s| self.1.reported_sessions.insert(*s)));
     }
     fn deadline(&self) -> Nanos {
         self.0.deadline()

@@ -79,6 +79,18 @@ pub enum Fact {
         index: u32,
         chunk: ChunkId,
     },
+    Restored(Fork),
+}
+
+/// A restore, after which the cluster has run without knowing any later snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Fork {
+    /// The time of the last change in the restored metadata, in nanoseconds since 1970.
+    pub as_of: i64,
+    /// The newest chunk id that the restored metadata had allocated.
+    pub newest_old_chunk: ChunkId,
+    /// The first chunk id of the new history.
+    pub first_new_chunk: ChunkId,
 }
 
 /// What a fact is about. A newer fact replaces an older one with the same subject.
@@ -91,6 +103,8 @@ pub enum Subject {
     Base(InodeId),
     Loss(InodeId),
     Chunk(InodeId, u32),
+    /// By the first chunk id of its history.
+    Restore(ChunkId),
 }
 
 impl Fact {
@@ -103,12 +117,13 @@ impl Fact {
             Fact::Flattened { ino } => Subject::Base(ino),
             Fact::LossAccepted { ino, .. } => Subject::Loss(ino),
             Fact::Chunk { ino, index, .. } => Subject::Chunk(ino, index),
+            Fact::Restored(fork) => Subject::Restore(fork.first_new_chunk),
         }
     }
 
     pub fn file(&self) -> Option<InodeId> {
         match *self {
-            Fact::Server { .. } | Fact::Revoked { .. } => None,
+            Fact::Server { .. } | Fact::Revoked { .. } | Fact::Restored(_) => None,
             Fact::Snapshots { ino, .. }
             | Fact::Deleted { ino }
             | Fact::Flattened { ino }
@@ -282,6 +297,12 @@ mod tests {
         (2..5).for_each(|n| _ = ledger.merge(entry(0, 10 - n, Fact::Deleted { ino: InodeId(n) })));
         assert_eq!(ledger.shrink_to(2), [4, 3].map(|n| Subject::Deletion(InodeId(n))));
         assert_eq!(ledger.entries(None).count(), 2);
+    }
+
+    #[test]
+    fn the_fact_of_a_restore_has_a_fixed_form() {
+        let fork = Fork { as_of: 3, newest_old_chunk: ChunkId(4), first_new_chunk: ChunkId(5) };
+        assert_eq!(postcard::to_allocvec(&Fact::Restored(fork)).unwrap(), [7, 6, 4, 5]);
     }
 
     #[test]

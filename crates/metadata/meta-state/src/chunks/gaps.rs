@@ -25,6 +25,12 @@ pub(super) fn is_skipped<K: Kv>(kv: &K, chunk: ChunkId) -> bool {
     last_up_to(kv, chunk.0).is_some_and(|gap| gap.contains(&chunk.0))
 }
 
+/// Returns the newest id below `next` that was not skipped.
+pub fn newest_before<K: Kv>(kv: &K, next: ChunkId) -> ChunkId {
+    let gap = last_up_to(kv, next.0.saturating_sub(1)).filter(|gap| gap.end >= next.0);
+    ChunkId(gap.map_or(next.0, |gap| gap.start).saturating_sub(1))
+}
+
 /// Returns the ids that were skipped last, which is an empty range if none were.
 pub fn last_skipped<K: Kv>(kv: &K) -> std::ops::Range<u64> {
     last_up_to(kv, u64::MAX).unwrap_or(u64::MAX..u64::MAX)

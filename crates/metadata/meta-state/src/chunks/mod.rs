@@ -21,7 +21,7 @@ pub use admin_state::{AdminState, admin_state_since, serving};
 pub use alloc::{MINT_MAX, check_placement};
 pub use by_server::{Overlap, Redundancy, ReplicaIndex};
 pub use conversions::{EncodingChange, NewStripe, Place};
-pub use gaps::{last_skipped, skip_ids};
+pub use gaps::{last_skipped, newest_before, skip_ids};
 pub use index::Chunks;
 pub use overlays::{encodable_indexes, is_first_view, overlay_index};
 pub use record::{

@@ -5,9 +5,9 @@ use crate::events::{self, messages};
 use crate::kv::Kv;
 use crate::router::State;
 use crate::table::{self, Row, RowError, system, system_key};
-use crate::{access, namespace, trust};
+use crate::{access, chunks, namespace, trust};
 use wire::admin::corrections::Correction;
-use wire::admin::ledger::{LEDGER_LEVEL, Stamp};
+use wire::admin::ledger::{Fork, LEDGER_LEVEL, Stamp};
 
 impl Row for Stamp {}
 
@@ -27,6 +27,13 @@ impl<K: Kv> State<K> {
     /// [`LEDGER_LEVEL`].
     pub fn backup_stamp(&self) -> Stamp {
         table::get(&self.kv, &system_key(system::BACKUP_STAMP)).unwrap_or_default()
+    }
+
+    /// Returns where this history has left the earlier one, once its restore has finished.
+    pub fn fork(&self) -> Option<Fork> {
+        let restore = self.restore().filter(|restore| restore.is_finished)?;
+        let newest_old_chunk = chunks::newest_before(&self.kv, restore.first_new_chunk);
+        Some(Fork { as_of: restore.as_of, newest_old_chunk, first_new_chunk: restore.first_new_chunk })
     }
 
     /// Call this before a restore changes anything. An unfinished one keeps its starting point.

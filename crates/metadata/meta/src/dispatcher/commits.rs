@@ -218,7 +218,7 @@ impl MetaServer {
         }
         match done.op {
             MetaOp::ChangeAttachment { ino, .. } => self.writer_fencing().on_changed(ino, fx),
-            MetaOp::ChangeSnapshots(_) => self.snapshots().on_op_applied(done.id),
+            MetaOp::ChangeSnapshots(ref change) => self.snapshots().on_op_applied(done.id, change, &outcome),
             MetaOp::SetEncoding { ino, encoding }
                 if matches!(outcome, Outcome::Op { result: Ok(_), replayed: false, .. }) =>
             {

@@ -34,6 +34,8 @@ struct Term {
     delivery: Delivery,
     /// The trust version whose revocations have been collected.
     trust_version: u64,
+    /// The latest restore has been collected, if there was one.
+    has_fork: bool,
     /// The trim round of each file whose deleted snapshots have been collected.
     rounds: BTreeMap<InodeId, u64>,
     cursor: InodeId,
@@ -78,6 +80,11 @@ impl Publisher {
             return;
         }
         self.collect_servers_and_keys(cx, servers);
+        if !std::mem::replace(&mut self.term.has_fork, true)
+            && let Some(fork) = cx.state.fork()
+        {
+            self.add(cx, Fact::Restored(fork));
+        }
         self.collect_deleted_snapshots(cx);
         let running = servers.iter().filter(|(_, server)| server.is_running(cx.now));
         let running = Vec::from_iter(running.map(|(cs, server)| (*cs, server.incarnation)));

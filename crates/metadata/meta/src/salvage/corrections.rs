@@ -50,6 +50,26 @@ fn replace(state: &State, survey: &Survey, (ino, index): (InodeId, u32), chunk: 
 pub(super) fn of_history(comparison: &Comparison<'_>, history: &History, time: i64) -> Vec<Command> {
     let (state, mut commands, mut events) = (comparison.state, Vec::new(), 0..EVENTS_MAX);
     let current = Quarantine { has_current: true, ..Quarantine::default() };
+    let mut add = |commands: &mut Vec<Command>, ino, more, cause: &str| {
+        let added = quarantine(state, ino, more, time);
+        let has_event = !added.is_empty() && events.next().is_some();
+        commands.extend(added);
+        commands.extend(
+            has_event.then(|| Command::RecordEvent { time, record: messages::quarantined(label(state, ino), cause) }),
+        );
+    };
+    // Writes under an older backup have kept no content for the snapshots that it lacks.
+    for fork in comparison.older_restores(history) {
+        for ino in comparison.files_changed_after(fork) {
+            let damaged = state.snapshots_after_chunk(ino, fork.newest_old_chunk).collect();
+            add(
+                &mut commands,
+                ino,
+                Quarantine { damaged, ..Quarantine::default() },
+                "an older backup was restored and the file was written",
+            );
+        }
+    }
     for fact in history.file_facts() {
         let Some(ino) = fact.file().filter(|ino| state.inode(*ino).is_some()) else { continue };
         let (more, cause) = match fact {
@@ -72,12 +92,7 @@ pub(super) fn of_history(comparison: &Comparison<'_>, history: &History, time: i
             Fact::Flattened { .. } if state.stripes().has_any_in(ino) => (current.clone(), "it was flattened"),
             _ => continue,
         };
-        let added = quarantine(state, ino, more, time);
-        let has_event = !added.is_empty() && events.next().is_some();
-        commands.extend(added);
-        commands.extend(
-            has_event.then(|| Command::RecordEvent { time, record: messages::quarantined(label(state, ino), cause) }),
-        );
+        add(&mut commands, ino, more, cause);
     }
     commands
 }

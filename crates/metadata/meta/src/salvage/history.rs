@@ -5,7 +5,9 @@ use meta_state::{AdminState, Command, SalvageStep, State};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, Nanos};
 use wire::admin::corrections::Correction;
-use wire::admin::ledger::{Entry, Fact, LEDGER_LEVEL, Ledger, LedgerMsg, ServerState, Stamp, Subject, WEIGHT_MAX};
+use wire::admin::ledger::{
+    Entry, Fact, Fork, LEDGER_LEVEL, Ledger, LedgerMsg, ServerState, Stamp, Subject, WEIGHT_MAX,
+};
 
 /// The servers of a large cluster have different parts of the ledger.
 const MERGED_WEIGHT_MAX: usize = 8 * WEIGHT_MAX;
@@ -72,7 +74,15 @@ impl History {
     }
 
     fn cluster_entries(&self) -> impl Iterator<Item = &Entry> {
-        self.ledger.entries(None).take_while(|entry| entry.fact.file().is_none())
+        self.ledger.entries(None).filter(|entry| entry.fact.file().is_none())
+    }
+
+    /// Returns the later restores of metadata from before `as_of`.
+    pub fn older_restores(&self, as_of: i64) -> impl Iterator<Item = Fork> {
+        self.cluster_entries().filter_map(move |entry| match entry.fact {
+            Fact::Restored(fork) if fork.first_new_chunk.0 > self.backup.history && fork.as_of < as_of => Some(fork),
+            _ => None,
+        })
     }
 
     /// Returns the servers that were in service when the history ended.

@@ -3,15 +3,17 @@
 //! A snapshot or clone consists of several files, and each of them comes back with a different part of what was written
 //! after the backup. The marks keep such a volume or store from being used until that has been dealt with.
 
-use super::plan::Absent;
+use super::history::History;
+use super::plan::{self, Absent};
 use super::stripes::is_of_known_place;
 use super::survey::Survey;
 use crate::volumes::{files_in, marks, xattr};
 use meta_state::coordination::Dlm;
-use meta_state::{ChunkRecord, Restore, State, overlay_index};
+use meta_state::{ChunkRecord, Restore, State, clock_id, overlay_index};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, CsId, InodeId};
+use types::{ChunkId, CsId, InodeId, SessionId};
 use wire::admin::ReplicaSummary;
+use wire::admin::ledger::Fork;
 use wire::names::{MetaOp, XattrMode};
 use wire::volume::{
     DIRECTORY, IDENTITY_XATTR, MARKS_XATTR, Marks, OPENER_XATTR, RestoreFault, STORES_DIRECTORY, StoreFindings,
@@ -103,6 +105,24 @@ impl<'a> Comparison<'a> {
         files.into_iter().collect()
     }
 
+    /// Returns the restores of older backups that have happened since this backup was made.
+    pub fn older_restores(&self, history: &History) -> Vec<Fork> {
+        history.older_restores(self.restore.as_of).collect()
+    }
+
+    /// Returns the files that were written or converted in the history that began with `fork`, or in a later one.
+    pub fn files_changed_after(&self, fork: Fork) -> BTreeSet<InodeId> {
+        // Sessions follow the clock only at a restore, so those of the backup's own history stay below this one.
+        let first_session = self.restore.first_lost_session.max(SessionId(clock_id(self.restore.as_of)));
+        let is_changed = |r: &&ReplicaSummary| match r.session {
+            _ if r.chunk >= fork.first_new_chunk => true,
+            SessionId::GROUP => self.state.inode(r.file).is_some_and(|i| plan::is_modified(self.restore, &i.attr, r)),
+            session => session >= first_session,
+        };
+        let replicas = self.survey.chunks_after(ChunkId::NONE).flat_map(|chunk| self.survey.replicas_of(chunk));
+        replicas.map(|(_, r)| r).filter(is_changed).map(|r| r.file).collect()
+    }
+
     fn may_have_gaps(&self, ino: InodeId) -> bool {
         self.state.inode(ino).is_some_and(|inode| self.absent.count() >= inode.layout.min.into())
     }
@@ -113,14 +133,14 @@ impl<'a> Comparison<'a> {
         let mut changes = Changes { is_modified: has_gaps, has_gaps, may_have_gaps, ..Changes::default() };
         for (_, chunk, record) in self.state.all_chunks(ino) {
             let found = self.survey.replicas_of(chunk);
-            changes.is_modified |= found.iter().any(|(_, r)| super::plan::is_modified(self.restore, &inode.attr, r));
-            changes.has_lost_chunk |= super::plan::usable_view(&record, found).is_none();
+            changes.is_modified |= found.iter().any(|(_, r)| plan::is_modified(self.restore, &inode.attr, r));
+            changes.has_lost_chunk |= plan::usable_view(&record, found).is_none();
             changes.was_removed |= self.was_removed(chunk, &record);
             changes.may_be_stale |= !found.is_empty() && self.absent.may_have_written(&record);
         }
         for (_, stripe) in self.state.stripes().in_file(ino, 0) {
             let found = self.survey.replicas_of(stripe);
-            changes.is_modified |= found.iter().any(|(_, r)| super::plan::is_modified(self.restore, &inode.attr, r));
+            changes.is_modified |= found.iter().any(|(_, r)| plan::is_modified(self.restore, &inode.attr, r));
             changes.has_lost_chunk |= self.state.lost_chunks().contains(&stripe);
         }
         changes

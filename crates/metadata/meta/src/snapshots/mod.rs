@@ -21,7 +21,7 @@ use crate::sessions::Sessions;
 use crate::volumes::{self, EventBudget};
 use freezes::{Freezes, Job, Progress};
 use host::node::Effects;
-use meta_state::{Command, EventRecord, State, messages};
+use meta_state::{Command, EventRecord, Outcome, State, messages};
 use schedules::Scheduler;
 use space::SpaceMeter;
 use trims::Trimmer;
@@ -175,9 +175,15 @@ impl SnapshotHandler<'_> {
         (servers.len() >= usize::from(layout.min)).then_some(servers)
     }
 
-    pub fn on_op_applied(&mut self, op: OpId) {
+    pub fn on_op_applied(&mut self, op: OpId, change: &Change, outcome: &Outcome) {
         if let Some(id) = self.snapshots.freezes.of_operation(op) {
             self.snapshots.freezes.finish(self.leases, id);
+        }
+        if let Change::SetDamage { ino, damage } = change
+            && let Outcome::Op { result: Ok(MetaOutcome::SnapshotsChanged(result)), replayed: false, .. } = outcome
+            && result.is_ok()
+        {
+            self.report(*ino, if damage.is_damaged { messages::damage_marked } else { messages::damage_cleared });
         }
     }
 

@@ -198,3 +198,30 @@ fn a_server_from_after_the_backup_is_awaited_and_what_it_may_have_had_is_marked(
     io(&c, "thin", &["read -P 1 0 1M", "read -P 0 1M 1M"])?;
     wait_healthy(&c).map(drop)
 }
+
+#[test]
+fn writes_under_an_older_backup_do_not_change_the_snapshots_of_a_newer_one() -> Result<()> {
+    let mut c = start("restore-older-then-newer", 1, "1:1")?;
+    for volume in ["written", "idle"] {
+        c.ok(&format!("volume create {volume} --size 1M"))?;
+        io(&c, volume, &["write -P 1 0 1M"])?;
+    }
+    c.sh("pstorage volume snapshot written@old; pstorage volume create other --size 1M")?;
+    io(&c, "other", &["write 0 4k"])?;
+    c.sh("pstorage metadata backup backup; pstorage volume snapshot written@new idle@new")?;
+    c.ok("metadata backup newer")?;
+    // The newer backup's own history has kept the content of its snapshots.
+    io(&c, "idle", &["write -P 2 0 4k"])?;
+    restore(&mut c)?;
+    io(&c, "written", &["write -P 3 0 1M"])?;
+    flush_ledger(&c)?;
+    c.sh("mv newer backup")?;
+    restore(&mut c)?;
+
+    ensure_unreadable(&c, "written@new", "0 4k")?;
+    ["written@old", "idle@new"].into_iter().try_for_each(|name| io(&c, name, &["read -P 1 0 1M"]).map(drop))?;
+    io(&c, "written", &["read -P 3 0 1M"])?;
+    ensure!(c.ok("get-event")?.contains("an older backup was restored"));
+    c.ok("volume delete written@new")?;
+    wait_healthy(&c).map(drop)
+}

@@ -204,6 +204,8 @@ impl Model {
     /// Reads a disk, and checks that each block has held its content. A block that cannot be read is `None`.
     fn read(&self, name: &str, disk: usize, size: usize) -> Result<Vec<Option<u32>>> {
         let Ok(mut client) = NbdClient::connect(&self.c.path("nbd.sock"), name) else { return Ok(vec![None; size]) };
+        let largest = self.disks[disk].held.len();
+        ensure!(size <= largest, "`{name}` has {size} blocks, but has had at most {largest}");
         let mut content = Vec::new();
         for first in (0..size).step_by(READ_BLOCKS) {
             let request = Request::Read { offset: (first * BLOCK) as u64, length: (READ_BLOCKS * BLOCK) as u32 };
