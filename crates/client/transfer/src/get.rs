@@ -1,6 +1,7 @@
 //! Downloads files from the cluster. Blocks of zeros become holes.
 
 use crate::acl::GroupPermissions;
+use crate::damage_checks::DamageChecks;
 use crate::partial_download::{PartialFile, PartialTree, Version};
 use crate::partial_upload::{MIN_RESUMABLE_SIZE, PREFIX, mtime};
 use crate::path;
@@ -57,6 +58,7 @@ struct Get<'a> {
     jobs: BTreeMap<u64, Job>,
     tickets: BTreeMap<u64, u64>,
     next_job: u64,
+    damage: DamageChecks,
     /// For files with several hard links: the first local path. The remaining links are queued in `links`.
     linked: BTreeMap<InodeId, PathBuf>,
     links: Vec<(InodeId, PathBuf)>,
@@ -97,6 +99,7 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &GetOptions, obser
         jobs: BTreeMap::new(),
         tickets: BTreeMap::new(),
         next_job: 1,
+        damage: DamageChecks::default(),
         linked: BTreeMap::new(),
         links: vec![],
         meter,
@@ -215,6 +218,7 @@ impl Get<'_> {
         let (part, from) = PartialFile::open(&to, attr.size, recorded, self.resume, self.meter.observer)?;
         self.resumed_bytes += from;
         self.meter.advance(from);
+        self.damage.start(self.link, &attr, &to);
         let id = self.next_job;
         self.next_job += 1;
         let mut job = Job { attr, path: to, part, from, next: from, in_flight: BTreeMap::new() };
@@ -254,10 +258,13 @@ impl Get<'_> {
         job.part.finish()
     }
     fn drain(&mut self, leave: usize) -> Result<()> {
-        while self.jobs.len() > leave {
+        while self.jobs.len().max(self.damage.in_flight()) > leave {
             self.link.poll(Duration::from_millis(100))?;
             for (t, a) in self.link.take_completed() {
-                let Some(id) = self.tickets.remove(&t) else { continue };
+                let Some(id) = self.tickets.remove(&t) else {
+                    self.damage.on_completed(t, a, self.meter.observer);
+                    continue;
+                };
                 let Some(mut job) = self.jobs.remove(&id) else { continue };
                 let at = job.in_flight.remove(&t).unwrap_or(0);
                 let show = job.path.display().to_string();

@@ -21,6 +21,7 @@
 
 mod acl;
 mod copy;
+mod damage_checks;
 pub mod endangered;
 mod entries;
 mod get;

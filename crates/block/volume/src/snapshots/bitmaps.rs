@@ -7,8 +7,8 @@ use block::{DirtyBitmaps, Error, Event, Extent, Handle, Reply, Request, Tag};
 use client::{ClientAnswer, ClientError, ClientOp, SnapshotOp};
 use std::collections::BTreeMap;
 use wire::LeaseKind;
-use wire::file_snapshots::{self, Listing, Query, SnapshotId};
-use wire::names::{MetaOp, MetaOutcome};
+use wire::file_snapshots::{self, Base, Listing, Query, SnapshotId};
+use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::DIRECTORY;
 
 /// The most extents in a reply.
@@ -46,6 +46,18 @@ pub(super) struct BitmapQuery {
 #[derive(Debug)]
 enum QueryStep {
     Find,
+    /// A lost chunk that was allocated after the older snapshot leaves a hole, and no record of the change. The hole differs from
+    /// that snapshot only if the volume was flattened in between.
+    Losses {
+        since: u32,
+    },
+    OlderBase {
+        since: u32,
+    },
+    NewerBase {
+        since: u32,
+        older: Option<Base>,
+    },
     Compare {
         since: u32,
     },
@@ -107,34 +119,63 @@ impl Snapshots {
 
     fn send_query(&mut self, query: BitmapQuery) {
         let BitmapQuery { snapshot, offset, length, .. } = query;
+        let ask = |query| meta(MetaOp::Snapshots(Box::new(query)));
         let op = match query.step {
+            QueryStep::Losses { .. } => ask(Query::Damage { ino: snapshot.ino }),
+            QueryStep::OlderBase { since } => {
+                ask(Query::Map { snapshot: SnapshotId { id: since, ..snapshot }, first: u32::MAX })
+            }
+            QueryStep::NewerBase { .. } => ask(Query::Map { snapshot, first: u32::MAX }),
             QueryStep::Compare { since } => ClientOp::Snapshot(SnapshotOp::Changes { snapshot, since, offset, length }),
             QueryStep::Find | QueryStep::Confirm { .. } => {
-                meta(MetaOp::Snapshots(Box::new(Query::Find { ino: snapshot.ino, name: query.bitmap.clone() })))
+                ask(Query::Find { ino: snapshot.ino, name: query.bitmap.clone() })
             }
         };
         self.call(op, Purpose::QueryBitmap(query));
     }
 
+    /// Answers a query whose record of changes was lost with a chunk.
+    fn report_all_changed(&mut self, query: BitmapQuery) {
+        let all = Extent { offset: query.offset, length: query.length, allocated: true };
+        self.events.push(Event::Completed { tag: query.tag, result: Ok(Reply::Extents(vec![all])) });
+    }
+
     pub(super) fn resume_query(&mut self, mut query: BitmapQuery, result: Result<ClientAnswer, ClientError>) {
-        let found = match &result {
-            Ok(ClientAnswer::Meta(MetaOutcome::Snapshots(reply))) => match &**reply {
-                // The record of changes was lost with a chunk, so everything counts as changed.
-                file_snapshots::Reply::Find(found) if found.is_damaged && found.id < query.snapshot.id => {
-                    let all = Extent { offset: query.offset, length: query.length, allocated: true };
-                    return self
-                        .events
-                        .push(Event::Completed { tag: query.tag, result: Ok(Reply::Extents(vec![all])) });
-                }
-                file_snapshots::Reply::Find(found) => Some(found.id).filter(|id| *id < query.snapshot.id),
-                _ => None,
-            },
+        use file_snapshots::Reply::{Damage, Find, Map, MapWithStripes};
+        let reply = match &result {
+            Ok(ClientAnswer::Meta(MetaOutcome::Snapshots(reply))) => Some(&**reply),
             _ => None,
         };
-        let result = match (std::mem::replace(&mut query.step, QueryStep::Find), result, found) {
-            (QueryStep::Find, _, Some(since)) => {
-                return self.send_query(BitmapQuery { step: QueryStep::Compare { since }, ..query });
+        let next = match (&query.step, reply) {
+            (_, Some(Find(found))) if found.is_damaged && found.id < query.snapshot.id => {
+                return self.report_all_changed(query);
             }
+            (QueryStep::Find, Some(Find(found))) if found.id < query.snapshot.id => {
+                Some(QueryStep::Losses { since: found.id })
+            }
+            (&QueryStep::Losses { since }, Some(Damage { own, .. })) => {
+                Some(if own.losses > 0 { QueryStep::OlderBase { since } } else { QueryStep::Compare { since } })
+            }
+            // A leader of release 0.3 keeps no count of losses.
+            (&QueryStep::Losses { since }, _) if matches!(result, Err(ClientError::Meta(MetaError::LevelTooLow))) => {
+                Some(QueryStep::Compare { since })
+            }
+            (&QueryStep::OlderBase { since }, Some(Map(map) | MapWithStripes(map, _))) => {
+                Some(QueryStep::NewerBase { since, older: map.base })
+            }
+            (&QueryStep::NewerBase { since, older }, Some(Map(map) | MapWithStripes(map, _))) => {
+                if older != map.base {
+                    return self.report_all_changed(query);
+                }
+                Some(QueryStep::Compare { since })
+            }
+            _ => None,
+        };
+        if let Some(step) = next {
+            return self.send_query(BitmapQuery { step, ..query });
+        }
+        let found = if let Some(Find(found)) = reply { Some(found.id) } else { None };
+        let result = match (std::mem::replace(&mut query.step, QueryStep::Find), result, found) {
             (QueryStep::Compare { since }, Ok(ClientAnswer::Extents(all)), _) => {
                 let step = QueryStep::Confirm { since, extents: extents_of(&all) };
                 return self.send_query(BitmapQuery { step, ..query });

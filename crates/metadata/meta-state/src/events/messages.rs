@@ -88,6 +88,8 @@ messages! {
     revocation_restored(host): HostRevoked, "the key of host {host} was revoked after the backup, and stays revoked";
     quarantined(file, cause): Restore,
         "the restore has quarantined all or a part of {file}, because {cause} after the backup; see `pstorage metadata report`";
+    damage_marked(file): Lost, "{file} was marked as damaged, because its new content has lost data";
+    damage_cleared(file): Lost, "{file} is no longer marked as damaged";
     quarantine_released(files): Lost, "an operator accepted the loss of data in {files} quarantined files";
     restore_finished(files, chunks): Restore,
         "the restore has finished: {files} files may be stale or incomplete, and {chunks} chunks are lost; see `pstorage metadata report`";

@@ -208,3 +208,33 @@ fn damage_is_cleared_only_by_a_command_that_knows_the_latest_loss() {
     w.op(MetaOp::Truncate { ino, size: 0, epoch: LeaseEpoch(1), end: SIZE, zeroed: true }).unwrap();
     assert!(!damage(&w, ino).0.is_damaged, "an empty file has no damaged content");
 }
+
+#[test]
+fn the_formats_of_damage_and_quarantines_are_stable() {
+    use wire::admin::corrections::{Correction, Quarantine};
+    let mut w = world();
+    w.apply(Command::FeatureLevel { level: DAMAGE_LEVEL });
+    let ino = file(&mut w, "a");
+    let ids = ["x", "y"].map(|name| vec![take(&mut w, ino, name).id]);
+    salvage(&mut w, ino);
+    let [damaged, deleted] = ids;
+    let quarantine = Quarantine { has_current: true, is_deleted: false, damaged, deleted };
+    let members = crate::stripes::members(&w.cs[..3], 64);
+    let view = types::View { ver: types::ViewVer(2), members, joiner: None };
+    let corrections = [
+        Correction::Revoke { name: "host".into(), version: 3 },
+        Correction::AdoptChunk { ino, index: 1, chunk: types::ChunkId(9), view },
+        Correction::Release { ino },
+        Correction::Quarantine { ino, quarantine: quarantine.clone() },
+    ];
+    let commands = corrections.map(|correction| Command::Salvage { step: SalvageStep::Correct(correction), time: 5 });
+    let encoded = commands.each_ref().map(Command::encode).concat();
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-corrections.bin");
+    if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+        std::fs::write(&path, &encoded).unwrap();
+    }
+    assert!(std::fs::read(&path).unwrap() == encoded, "the encoding of a command changed");
+    let [.., last] = commands;
+    w.apply(last);
+    assert_eq!(crate::golden::load_golden("snapshot-quarantine.bin", &w).quarantine(ino), quarantine);
+}

@@ -4,6 +4,7 @@ use super::io;
 use crate::{MIB, cluster};
 use anyhow::{Result, ensure};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
+use testkit::native_snapshots::dirty_ranges;
 use testkit::process::wait_until;
 use testkit::snapshots::start_agents;
 
@@ -164,8 +165,11 @@ fn a_rollback_restores_what_a_flattened_clone_has_lost() -> Result<()> {
     c.ok("volume flatten v")?;
     lose_server(&mut c, &["/.volumes/v"])?;
     assert_eq!(damaged(&c, "v")?, "now");
+    c.ok("volume snapshot v@after")?;
+    let changed = dirty_ranges(&c, "v@after", "before")?;
+    assert_eq!(changed.iter().map(|range| range.end - range.start).sum::<u64>(), 2 * MIB as u64);
     c.ok("volume rollback v@before")?;
-    assert_eq!(damaged(&c, "v")?, "");
+    assert_eq!(damaged(&c, "v")?, "after");
     ensure_equal(&c, "base@s", "v")
 }
 
@@ -177,7 +181,11 @@ fn an_ordinary_file_passes_its_mark_on_until_it_is_cleared() -> Result<()> {
     lose_server(&mut c, &["/d/f"])?;
     ensure!(warns(&c, "fs snapshot /d/f@s")? && warns(&c, "fs clone /d/f /clone")?);
     c.refused("metadata clear-damage /clone", "clone of a damaged snapshot")?;
+    ensure!(warns(&c, "fs get /d/f copy")? && warns(&c, "fs get -r / tree")?);
     c.ok("metadata clear-damage /d/f")?;
+    let is_logged = || c.ok("get-event").is_ok_and(|log| log.contains("/d/f is no longer marked as damaged"));
+    wait_until("the event", TIMEOUT, is_logged)?;
+    ensure!(!warns(&c, "fs get /d/f second-copy")?);
     ensure!(!warns(&c, "fs snapshot /d/f@t")? && warns(&c, "fs clone /d/f@s /second")?);
     Ok(())
 }

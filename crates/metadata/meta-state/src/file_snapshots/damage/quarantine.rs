@@ -1,10 +1,10 @@
 //! The content that a restore could not prove to be what it was. It cannot be read until it is deleted or released.
 
-use crate::file_snapshots::{row, snapshot_key};
+use crate::file_snapshots::{row, rows, snapshot_key};
 use crate::kv::Kv;
 use crate::router::State;
 use crate::table::{self, KeyBuf, KeyReader, QUARANTINE, Row, RowError, prefix_end};
-use types::InodeId;
+use types::{ChunkId, InodeId};
 use wire::admin::corrections::Quarantine;
 use wire::file_snapshots::SnapshotId;
 
@@ -43,6 +43,11 @@ impl<K: Kv> State<K> {
         let rows = self.kv.range(&key(InodeId(after.0.saturating_add(1))), prefix_end(&[QUARANTINE]).as_deref());
         rows.filter_map(|(key, _)| KeyReader::new(&key).u64().map(InodeId))
             .filter(|ino| self.quarantine(*ino).is_lost())
+    }
+
+    /// Returns the ids of a file's snapshots that were taken when `chunk` had been allocated.
+    pub fn snapshots_after_chunk(&self, ino: InodeId, chunk: ChunkId) -> impl Iterator<Item = u32> {
+        rows(&self.kv, ino).filter(move |row| row.newest_chunk >= chunk).map(|row| row.snapshot.id)
     }
 
     /// Adds to a file's quarantine. Its snapshots in there, and those that read from them, are marked as damaged.
