@@ -7,6 +7,13 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+/// A connection that holds this many bytes starts no further request.
+const CONNECTION_BYTES: usize = 32 << 20;
+/// Once all connections together hold this many bytes, each is limited to [`RESERVED_BYTES`].
+const SHARED_BYTES: usize = 256 << 20;
+/// A connection that holds less may always start a request, so clients that never read cannot starve it.
+const RESERVED_BYTES: usize = 1 << 20;
+
 struct Inbox<T> {
     arrived: Mutex<Vec<T>>,
     waker: Waker,
@@ -17,6 +24,8 @@ struct Shared<T> {
     placement: Mutex<Placement>,
     /// The bytes that all connections hold.
     held: AtomicUsize,
+    /// The number of connections that hold at least [`RESERVED_BYTES`].
+    busy: AtomicUsize,
     /// Each connection has a further reference.
     connections: Arc<()>,
 }
@@ -40,7 +49,8 @@ impl<T> Member<T> {
     pub fn group(count: usize) -> io::Result<Vec<Member<T>>> {
         let inbox = |_| Ok(Inbox { arrived: Mutex::default(), waker: Waker::new()? });
         let (inboxes, placement) = ((0..count).map(inbox).collect::<io::Result<_>>()?, Placement::new(count).into());
-        let shared = Arc::new(Shared { inboxes, placement, held: 0.into(), connections: Arc::default() });
+        let shared =
+            Arc::new(Shared { inboxes, placement, held: 0.into(), busy: 0.into(), connections: Arc::default() });
         Ok((0..count).map(|index| Member { index, shared: shared.clone() }).collect())
     }
 
@@ -70,8 +80,12 @@ impl<T> Member<T> {
         Arc::strong_count(&self.shared.connections) - 1
     }
 
-    pub fn held(&self) -> usize {
-        self.shared.held.load(Ordering::Relaxed)
+    /// Returns the bytes that a connection may hold, which holds `own` at present.
+    pub fn allowance(&self, own: usize) -> usize {
+        let (held, busy) = (self.shared.held.load(Ordering::Relaxed), self.shared.busy.load(Ordering::Relaxed));
+        // Without an equal share as a limit, the first connections would take again whatever they free.
+        let share = SHARED_BYTES / busy.max(1);
+        SHARED_BYTES.saturating_sub(held - own).min(share).clamp(RESERVED_BYTES, CONNECTION_BYTES)
     }
 
     /// Records that a connection holds `new` bytes instead of `old`.
@@ -79,11 +93,33 @@ impl<T> Member<T> {
         if old != new {
             self.shared.held.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
         }
+        match (old >= RESERVED_BYTES, new >= RESERVED_BYTES) {
+            (false, true) => _ = self.shared.busy.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.shared.busy.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
     }
 }
 
 impl<T> AsFd for Member<T> {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.shared.inboxes[self.index].waker.as_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_that_start_later_get_an_equal_share() {
+        let (member, mut held) = (Member::<()>::group(1).unwrap().remove(0), [0; 16]);
+        for _ in 0..3 {
+            for own in &mut held {
+                let allowed = member.allowance(*own);
+                member.update_held(std::mem::replace(own, allowed), allowed);
+            }
+        }
+        assert_eq!(held, [SHARED_BYTES / 16; 16]);
     }
 }

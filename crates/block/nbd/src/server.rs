@@ -13,12 +13,6 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A connection that holds this many bytes starts no further request.
-const CONNECTION_BYTES: usize = 32 << 20;
-/// Once all connections together hold this many bytes, each is limited to [`RESERVED_BYTES`].
-const SHARED_BYTES: usize = 256 << 20;
-/// A connection that holds less may always start a request, so clients that never read cannot starve it.
-const RESERVED_BYTES: usize = 1 << 20;
 const ACCEPTS_PER_TURN: usize = 32;
 /// How long the listeners rest after an error such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
@@ -33,7 +27,7 @@ struct Client {
     is_attached: bool,
     /// Whether the client is in [`NbdServer::runnable`].
     is_scheduled: bool,
-    /// The client's part of [`Member::held`].
+    /// The bytes of its requests, as last given to [`Member::update_held`].
     held: usize,
     /// The client's entry in [`NbdServer::deadlines`].
     deadline: Option<Instant>,
@@ -222,8 +216,7 @@ impl NbdServer {
 
     fn run(&mut self, backend: &mut dyn Backend, id: ConnectionId, now: Instant) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        let allowance =
-            SHARED_BYTES.saturating_sub(self.group.held() - client.held).clamp(RESERVED_BYTES, CONNECTION_BYTES);
+        let allowance = self.group.allowance(client.held);
         let tls = self.config.tls.as_ref();
         client.connection.run(&mut Context { backend, poller: &self.poller, tls, now, allowance });
         client.is_scheduled = client.connection.is_runnable();

@@ -19,6 +19,16 @@ const LISTED_BLOCK_BYTES: u64 = 8;
 /// Each message with the bytes that it reads.
 pub(super) type ReadQueue = FairQueue<NodeId, (Msg, u64)>;
 
+/// A sender numbers each kind of read separately.
+enum Kind {
+    Data,
+    Replica,
+    Digests,
+    Versions,
+    Stripe,
+    Shard,
+}
+
 fn blocks_of(query: &Query) -> Option<usize> {
     match query {
         Query::Read(versions) => Some(versions.len()),
@@ -30,21 +40,25 @@ fn blocks_of(query: &Query) -> Option<usize> {
 /// If a message asks for data, returns what identifies it among its sender's, and the number of blocks.
 fn describe(message: &Msg) -> Option<(Key, u64)> {
     let (chunk, id, kind, blocks) = match message {
-        Msg::Data(DataCtl::Read { req, id, length, .. }) => (req.chunk, id, 0, (length / BLOCK) as usize),
-        Msg::Data(DataCtl::ReplicaRead { req, id, length, .. }) => (req.chunk, id, 1, (length / BLOCK) as usize),
-        Msg::Data(DataCtl::PageDigests { req, id, length, .. }) => (req.chunk, id, 2, (length / BLOCK) as usize),
+        Msg::Data(DataCtl::Read { req, id, length, .. }) => (req.chunk, id, Kind::Data, (length / BLOCK) as usize),
+        Msg::Data(DataCtl::ReplicaRead { req, id, length, .. }) => {
+            (req.chunk, id, Kind::Replica, (length / BLOCK) as usize)
+        }
+        Msg::Data(DataCtl::PageDigests { req, id, length, .. }) => {
+            (req.chunk, id, Kind::Digests, (length / BLOCK) as usize)
+        }
         Msg::Version(message) => match &**message {
-            VersionMsg::Query { chunk, id, query, .. } => (*chunk, id, 3, blocks_of(query)?),
+            VersionMsg::Query { chunk, id, query, .. } => (*chunk, id, Kind::Versions, blocks_of(query)?),
             _ => return None,
         },
         Msg::Stripe(message) => match &**message {
-            StripeMsg::Query { stripe, id, query, .. } => (*stripe, id, 4, blocks_of(query)?),
-            StripeMsg::ReadShard { stripe, id, positions, .. } => (*stripe, id, 5, positions.len()),
+            StripeMsg::Query { stripe, id, query, .. } => (*stripe, id, Kind::Stripe, blocks_of(query)?),
+            StripeMsg::ReadShard { stripe, id, positions, .. } => (*stripe, id, Kind::Shard, positions.len()),
             _ => return None,
         },
         _ => return None,
     };
-    Some(((chunk, [*id, kind]), blocks as u64))
+    Some(((chunk, [*id, kind as u64]), blocks as u64))
 }
 
 impl Requests {
