@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 pub const FIRST_RELEASE: &str = "a4571e1";
 /// The commit of release 0.2.0, which is at feature level 6.
 pub const SECOND_RELEASE: &str = "0c78f791";
+/// The commit of release 0.3.0, which is at feature level 15.
+pub const THIRD_RELEASE: &str = "f275ac54";
 
 /// Returns the `pstorage` binary of `commit`, building it on first use.
 pub fn binary(commit: &str) -> Result<PathBuf> {

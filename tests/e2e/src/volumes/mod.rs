@@ -12,6 +12,7 @@ mod manual;
 pub mod multipath;
 pub mod native_snapshots;
 pub mod power_loss;
+mod retained_upgrade;
 pub mod snapshot_hosts;
 pub mod snapshot_upgrade;
 pub mod snapshots;

@@ -16,7 +16,7 @@ const MIB: usize = 1 << 20;
 const DEVICES: [&str; 7] = ["gold", "gold@one", "gold@two", "web", "web@one", "db", "nested"];
 
 pub fn run(a: &Arguments) -> Result<String> {
-    run_parts(a, &[("convert", upgrade_and_convert)])
+    run_parts(a, &[("convert", upgrade_and_convert), ("retained", super::retained_upgrade::run)])
 }
 
 fn write(c: &ManualCluster, volume: &str, offset: usize, data: &[u8]) -> Result<()> {
