@@ -193,6 +193,23 @@ impl ManualCluster {
     pub fn kill(&mut self, names: &str) -> Result<()> {
         names.split(' ').try_for_each(|name| self.process(name)?.kill9().map(drop).context("failed to kill"))
     }
+    /// Kills all processes, and makes the chunk servers take that for a power loss. Their files keep even unflushed data.
+    pub fn cut_power(&mut self) {
+        self.running.clear();
+        self.remove_rings();
+    }
+    /// Removes the chunk servers' shared memory.
+    fn remove_rings(&self) {
+        let descriptions =
+            fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path().join("cs.json"));
+        let descriptions = descriptions.filter_map(|path| serde_json::from_slice::<Value>(&fs::read(path).ok()?).ok());
+        for id in descriptions.filter_map(|description| description["cluster_id"].as_str().map(String::from)) {
+            let rings = fs::read_dir(host::shm::SHM_DIR).into_iter().flatten().flatten();
+            rings
+                .filter(|ring| ring.file_name().to_string_lossy().starts_with(&id))
+                .for_each(|ring| _ = fs::remove_file(ring.path()));
+        }
+    }
     /// Mounts the cluster on the new directory `name`.
     pub fn mount(&mut self, name: &str) -> Result<PathBuf> {
         let point = self.path(name);
@@ -242,15 +259,7 @@ impl Drop for ManualCluster {
         // Errors only mean that there is nothing left to clean up.
         self.mounts.iter().for_each(|point| _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::MNT_FORCE));
         self.running.clear();
-        let descriptions =
-            fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path().join("cs.json"));
-        let descriptions = descriptions.filter_map(|path| serde_json::from_slice::<Value>(&fs::read(path).ok()?).ok());
-        for id in descriptions.filter_map(|description| description["cluster_id"].as_str().map(String::from)) {
-            let rings = fs::read_dir(host::shm::SHM_DIR).into_iter().flatten().flatten();
-            rings
-                .filter(|ring| ring.file_name().to_string_lossy().starts_with(&id))
-                .for_each(|ring| _ = fs::remove_file(ring.path()));
-        }
+        self.remove_rings();
         if !self.keeps_files {
             let _ = fs::remove_dir_all(&self.dir);
         }

@@ -28,7 +28,7 @@ pub fn reports_no_space(server: &CsReport) -> bool {
     let error = server.trouble.to_ascii_lowercase();
     server.alive
         && !has_disk_failed(server)
-        && ["no space", "no free map leaves"].iter().any(|text| error.contains(text))
+        && ["no space", "no free map leaves", "reserved for other uses"].iter().any(|text| error.contains(text))
 }
 
 /// Returns the servers that refuse writes for lack of space. A server reports the error once, but stays in
@@ -384,6 +384,7 @@ mod tests {
             ("no space for 8 blocks (0 free, 0 available soon); retry later or add a disk", "full", "[cs-full]"),
             ("no free map leaves; remove copies or add a disk", "full", "[cs-full]"),
             ("the store cannot grow: No space left on device", "full", "[cs-full]"),
+            ("the store cannot grow: 9 bytes are free and 8 are reserved for other uses", "full", "[cs-full]"),
             ("the store cannot grow: Too many open files", "failed", "[cs-error]"),
             ("disk failed: No space left on device", "failed", "[cs-error]"),
         ];

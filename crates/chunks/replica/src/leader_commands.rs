@@ -4,7 +4,7 @@
 use crate::member::{ReplicaContext, lost_report, report};
 use crate::ops::Ops;
 use crate::rules::Rules;
-use crate::state::{Joining, RECENT_MAX, ReplicaState, TAIL_MAX, UNKNOWN_VERSION};
+use crate::state::{Joining, RECENT_MAX, ReplicaState, ResyncBase, TAIL_MAX, UNKNOWN_VERSION};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use marks::coverage_point;
@@ -63,7 +63,7 @@ pub enum ReplaceVerdict {
     Done,
     /// The local content becomes the new replica. Store this state durably.
     Adopt(ReplicaState),
-    /// Durably replace the local replica with this empty one, then copy everything from the source.
+    /// Durably replace the local replica with this incomplete one, then fetch whatever differs from the source.
     Rebuild(ReplicaState),
 }
 
@@ -179,6 +179,9 @@ impl ReplicaContext<'_> {
 
     /// Checks a replacement. A server never returns to an older replica id, and destroys only the replica that it is
     /// told to.
+    ///
+    /// A `source` on this server makes the local content the new replica. If it names the superseded replica, even corrupt content
+    /// is taken, because no other is left. If it names the new replica, only intact content is; release 0.3 refuses that.
     pub fn check_replace(
         &self,
         chunk: ChunkId,
@@ -205,7 +208,8 @@ impl ReplicaContext<'_> {
                 coverage_point!("replace.not-superseded");
                 return ReplaceVerdict::Fail;
             }
-            if adopts {
+            let keeps = source == Member::new(me, replica) && supersedes == c.replica && !c.corrupt;
+            if adopts || keeps {
                 if c.is_incomplete() {
                     coverage_point!("replace.successor-half-filled");
                     return ReplaceVerdict::Fail;
@@ -246,6 +250,9 @@ impl ReplicaContext<'_> {
         fresh.recent = None;
         fresh.last_full_ver = UNKNOWN_VERSION;
         fresh.joining = Some(Joining { base: Seq(0), copied: false });
+        // A full server has no space for a second copy, and might not get back what it frees.
+        let has_base = self.replica.is_some_and(|c| !c.corrupt) && self.rules.fresh_is_empty;
+        fresh.resync_base = has_base.then(ResyncBase::unknown);
         ReplaceVerdict::Rebuild(fresh)
     }
 

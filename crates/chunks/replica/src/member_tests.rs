@@ -303,6 +303,13 @@ fn replacements_destroy_only_what_they_name() {
     let ReplaceVerdict::Adopt(s) = judge(Some(&bad), 9, 9, 3, own) else { panic!() };
     assert_eq!((s.replica, s.unclean, s.last, s.written, s.promised), (ReplicaId(9), false, Seq(5), ep(4), ep(9)));
     assert_eq!(judge(Some(&s), 9, 9, 3, own), ReplaceVerdict::Done);
+    let (if_intact, corrupt) = (Member::new(CsId(1), ReplicaId(9)), ReplicaState { corrupt: true, ..bad.clone() });
+    assert_eq!(judge(Some(&bad), 9, 9, 3, if_intact), ReplaceVerdict::Adopt(s));
+    for (stored, supersedes) in [(Some(&corrupt), 3), (Some(&bad), 4), (None, 3)] {
+        assert_eq!(judge(stored, 9, 9, supersedes, if_intact), ReplaceVerdict::Fail);
+    }
+    let has_base = |c: &ReplicaState| matches!(judge(Some(c), 9, 9, 3, source), ReplaceVerdict::Rebuild(s) if s.resync_base.is_some());
+    assert!(has_base(&bad) && !has_base(&corrupt));
     let r = state_after_replace(ReplicaId(9), ep(9), &report(&replica()));
     assert_eq!((r.last, r.stable, r.written, r.tail.len()), (Seq(5), Seq(3), ep(4), 2));
 }

@@ -97,6 +97,8 @@ marks::switches! {
     fresh_is_empty,
     /// If all members that replied are unclean, the takeover waits for the unresponsive ones.
     all_reply_before_reset,
+    /// If all members are unclean, only those that end where the promoted one does keep their content without a comparison.
+    only_equal_replicas_are_kept,
     /// The winner has the highest (written epoch, `last`), and two members are equal only if both values match.
     written_epoch_decides,
     /// If the metadata cluster does not know a chunk's last record, all members are queried and must agree.

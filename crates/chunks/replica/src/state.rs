@@ -50,6 +50,13 @@ pub struct ResyncBase {
     pub regions: Regions,
 }
 
+impl ResyncBase {
+    /// Content in which any page may differ.
+    pub fn unknown() -> ResyncBase {
+        ResyncBase { ver: ViewVer(0), regions: Regions::default() }
+    }
+}
+
 /// The replica id of a deleted chunk whose content is retained in the trash. Real ids never reach this value.
 pub const TRASHED: ReplicaId = ReplicaId(u32::MAX);
 
@@ -230,7 +237,7 @@ impl ReplicaState {
     /// Describes this replica as the base for a join on the same server. If it went through a power loss or was never a
     /// member, any page may differ. Returns `None` if it is corrupt.
     pub fn as_resync_base(&self, rules: &Rules) -> Option<ResyncBase> {
-        let unknown = ResyncBase { ver: ViewVer(0), regions: Regions::default() };
+        let unknown = ResyncBase::unknown();
         match self.joining {
             _ if self.corrupt => None,
             _ if self.unclean && rules.unclean_are_compared => Some(unknown),

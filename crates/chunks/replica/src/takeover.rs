@@ -2,6 +2,8 @@
 //! `docs/internals/protocols/replication.md`). There is one [`Takeover`] per chunk and fence. The metadata leader runs
 //! it and carries out its actions.
 
+mod replacement;
+
 use crate::late_records::{self, SessionFences};
 use crate::rules::Rules;
 use crate::state::RecordRange;
@@ -10,6 +12,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 use marks::coverage_point;
+use replacement::Target;
 use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, ReplicaId, Seq, SessionId, View};
 use wire::{MdsToCs, ReplicaReport};
 
@@ -70,7 +73,7 @@ enum Phase {
         all_unclean: bool,
     },
     /// If every member is unclean, the survivor alone takes its new replica id first. Then the new view is committed
-    /// and the others copy from the survivor. This order destroys nothing that the committed view still depends on.
+    /// and the others follow the survivor. This order destroys nothing that the committed view still depends on.
     Replacing {
         targets: Vec<(Target, Member)>,
         survivor: Option<CsId>,
@@ -86,13 +89,6 @@ enum Phase {
     },
     Over,
 }
-/// The server for a new replica, and the existing replica there that it may destroy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Target {
-    cs: CsId,
-    supersedes: ReplicaId,
-}
-
 /// Records that a takeover under epoch `to` advanced members from (`was`, `last`) to (`to`, `last`) without changing
 /// their content. A member that was unresponsive then and still ends at (`was`, `last`) has the same content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,9 +110,6 @@ pub struct Retry {
     /// The only replica that could not apply a repeated merge, for example because it cannot reach the others.
     straggler: Option<ReplicaId>,
 }
-
-/// Stands for any replica on a server outside the view. Such a replica is older than the new one and safe to destroy.
-const OUTSIDE: ReplicaId = ReplicaId(u32::MAX);
 
 /// The leader's knowledge of chunk servers, queried at every step.
 pub trait Servers: SessionFences {
@@ -334,53 +327,6 @@ impl Takeover {
         waiting.remove(&cs);
         if waiting.is_empty() { self.finish() } else { vec![] }
     }
-    /// Handles a `Replaced` reply.
-    pub fn on_replaced(
-        &mut self,
-        cs: CsId,
-        epoch: LeaseEpoch,
-        report: ReplicaReport,
-        ok: bool,
-        now: Nanos,
-    ) -> Vec<Action> {
-        if epoch != self.epoch {
-            return vec![];
-        }
-        let Phase::Replacing { targets, survivor, committed } = self.phase.clone() else { return vec![] };
-        let is_reported = |(t, m): &&(Target, Member)| t.cs == cs && m.replica() == report.replica;
-        let Some((_, m)) = targets.iter().find(is_reported) else { return vec![] };
-        if !ok || report.unclean {
-            coverage_point!("takeover.replacement-failed");
-            return self.restart("failed to create a replacement replica");
-        }
-        let first = !self.clean.contains_key(&m.cs);
-        self.clean.insert(m.cs, report);
-        self.since = if first { now } else { self.since };
-        let made = |m: &Member| self.clean.get(&m.cs).is_some_and(|r| r.replica == m.replica());
-        if survivor.is_some() && !committed {
-            coverage_point!("takeover.successor-selected");
-            // The survivor has its new id. After the commit it is the only clean member, and the others are rebuilt
-            // from it.
-            let w = self.winner();
-            let loss = Some((w.written, w.last));
-            self.to_rebuild = targets.iter().filter(|(_, m)| !made(m)).copied().collect();
-            self.phase = Phase::Committing;
-            let (drop, add) = (self.view.members.clone(), targets.iter().map(|(_, m)| *m).collect());
-            return vec![Action::Change { drop, add, loss }];
-        }
-        if !targets.iter().all(|(_, m)| made(m)) {
-            return vec![];
-        }
-        if committed {
-            return self.merge(now);
-        }
-        coverage_point!("takeover.replaced");
-        let add: Vec<Member> = targets.iter().map(|(_, m)| *m).collect();
-        let keep: BTreeSet<ReplicaId> = self.clean.values().map(|r| r.replica).collect();
-        let drop = self.view.members.iter().filter(|m| !keep.contains(&m.replica())).copied().collect();
-        self.phase = Phase::Committing;
-        vec![Action::Change { drop, add, loss: None }]
-    }
     /// Handles the commit of the view change.
     pub fn on_committed(&mut self, view: View, now: Nanos) -> Vec<Action> {
         if self.phase != Phase::Committing {
@@ -398,19 +344,6 @@ impl Takeover {
         self.since = now;
         self.sent = Nanos::ZERO;
         self.send_replaces(&targets, None, now)
-    }
-    /// Handles the commit of the new replica ids.
-    pub fn on_ids_allocated(&mut self, ids: &[ReplicaId], now: Nanos) -> Vec<Action> {
-        let Phase::AllocatingIds { targets, all_unclean } = self.phase.clone() else { return vec![] };
-        if ids.len() != targets.len() {
-            return self.restart("fewer replica ids were allocated than requested");
-        }
-        let targets = targets.iter().zip(ids).map(|(t, id)| (*t, Member::new(t.cs, *id))).collect();
-        let survivor = if all_unclean { self.survivor() } else { None };
-        self.phase = Phase::Replacing { targets, survivor, committed: false };
-        self.since = now;
-        self.sent = Nanos::ZERO;
-        vec![]
     }
     /// Handles a refused commit, which means that the view has changed concurrently.
     pub fn on_commit_refused(&mut self) -> Vec<Action> {
@@ -712,89 +645,5 @@ impl Takeover {
                 Action::Send(m.cs, msg)
             })
             .collect()
-    }
-
-    /// Starts replacing replicas when fewer than `min` are clean.
-    fn replace_missing(&mut self, silent: &[Member], servers: &dyn Servers) -> Vec<Action> {
-        // Where the view's replica is lost, the server may hold an older one, which may be destroyed as well.
-        let replica_on = |cs: CsId| self.unclean.get(&cs).map_or(ReplicaId::NONE, |r| r.replica);
-        let (targets, all_unclean): (Vec<Target>, bool) = if self.clean.is_empty() {
-            // Every member is unclean. Wait for all members to reply, then promote the best one.
-            if !silent.is_empty() && self.rules.all_reply_before_reset || self.survivor().is_none() {
-                coverage_point!("takeover.waits-for-silent");
-                return vec![];
-            }
-            let all = self.view.members.iter().map(|m| Target { cs: m.cs, supersedes: replica_on(m.cs) });
-            (all.collect(), true)
-        } else {
-            if !servers.have_holders_stopped() && self.rules.holders_leave_first {
-                coverage_point!("takeover.waits-for-holders");
-                self.waiting_for_holders = true;
-                return vec![];
-            }
-            let missing = self.min - self.clean.len();
-            let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs));
-            let silent = silent.iter().filter(|_| !self.rules.silent_not_replaced);
-            let silent = silent.map(|m| Target { cs: m.cs, supersedes: m.replica() });
-            let mut list: Vec<Target> =
-                silent.chain(unclean.map(|cs| Target { cs, supersedes: replica_on(cs) })).collect();
-            list.truncate(missing);
-            let members: Vec<CsId> = self.view.members.iter().map(|m| m.cs).collect();
-            let outside = servers.choose(missing - list.len(), &members);
-            list.extend(outside.into_iter().map(|cs| Target { cs, supersedes: OUTSIDE }));
-            if list.len() < missing {
-                coverage_point!("takeover.too-few-servers");
-                return vec![];
-            }
-            (list, false)
-        };
-        let n = u32::try_from(targets.len()).expect("views are small");
-        self.phase = Phase::AllocatingIds { targets, all_unclean };
-        vec![Action::AllocateIds(n)]
-    }
-    /// Chooses the replica to promote when every member is unclean: the complete one with the highest position, or
-    /// one that lacks only its unacknowledged records. If there is none, a member whose initial replica never reached its
-    /// disk proves that nothing was ever flushed, and the chunk restarts empty.
-    fn survivor(&self) -> Option<CsId> {
-        let whole = self.unclean.iter().filter(|(_, r)| !r.absent && !r.joining);
-        let best = whole.max_by_key(|(_, r)| (r.written, r.last)).map(|(cs, best)| {
-            let shorter = self.unclean.iter().filter(|(other, _)| self.can_undo(**other, best));
-            *shorter.min_by_key(|(_, r)| r.last).map_or(cs, |(other, _)| other)
-        });
-        let initial = |cs: CsId| self.view.on(cs).is_some_and(|m| m.replica() <= self.initial_max);
-        let never = self.unclean.iter().find(|(cs, r)| r.absent && initial(**cs)).map(|(cs, _)| *cs);
-        best.or(never)
-    }
-    fn send_replaces(&mut self, targets: &[(Target, Member)], survivor: Option<CsId>, now: Nanos) -> Vec<Action> {
-        if self.sent != Nanos::ZERO && now.since(self.sent) < RETRY_INTERVAL {
-            return vec![];
-        }
-        self.sent = now;
-        let (chunk, mut out) = (self.chunk, vec![]);
-        for (t, m) in targets {
-            if self.clean.get(&m.cs).is_some_and(|r| r.replica == m.replica()) {
-                continue;
-            }
-            let source = match survivor {
-                Some(cs) if cs == t.cs => {
-                    let nothing = self.unclean.get(&cs).is_some_and(|r| r.absent);
-                    Member::new(cs, if nothing { ReplicaId::NONE } else { t.supersedes })
-                }
-                Some(_) => continue,
-                None => {
-                    let winner = self.winner().replica;
-                    let Some(w) = self.view.members.iter().find(|m| m.replica() == winner) else { continue };
-                    *w
-                }
-            };
-            let supersedes = match t.supersedes {
-                OUTSIDE => ReplicaId(m.replica().0 - 1),
-                _ if source.cs == t.cs => source.replica(),
-                known => known,
-            };
-            let msg = MdsToCs::Replace { chunk, epoch: self.epoch, replica: m.replica(), supersedes, source };
-            out.push(Action::Send(t.cs, msg));
-        }
-        out
     }
 }

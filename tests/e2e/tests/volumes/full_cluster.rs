@@ -54,6 +54,29 @@ fn a_rollback_runs_if_it_fits_and_is_otherwise_refused() -> Result<()> {
 }
 
 #[test]
+fn a_full_cluster_returns_after_a_power_cut() -> Result<()> {
+    let mut c = empty_cluster("full-power-cut")?;
+    let servers = ["cs1", "cs2", "cs3"];
+    servers.into_iter().try_for_each(|name| c.limit_disk(name, 200))?;
+    c.create(1, servers.len(), "2:2")?;
+    c.sh("pstorage set-attr -p / chunk-size=4M; pstorage volume create v --size 80M")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    io(&c, "v", "-c 'write -P 1 0 80M'")?;
+    c.ok("volume snapshot v@good")?;
+    // Every chunk gets old blocks, until all servers are full.
+    let offsets = (0..4).flat_map(|part| (0..20).map(move |chunk| chunk * 4 + part));
+    let writes = offsets.map(|mib| io(&c, "v", &format!("-c 'write -P 2 {mib}M 1M'")));
+    ensure!(writes.filter(Result::is_err).count() > 10, "the cluster does not fill up");
+    c.cut_power();
+    ["mds1"].into_iter().chain(servers).try_for_each(|name| c.start(name))?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    io(&c, "v", "-c 'read -P 2 0 1M' -c 'read 0 80M'")?;
+    io(&c, "v@good", "-c 'read -P 1 0 80M'")?;
+    c.ok("volume rollback v@good")?;
+    io(&c, "v", "-c 'read -P 1 0 80M'").map(drop)
+}
+
+#[test]
 fn snapshots_and_clones_can_be_discarded_and_deleted() -> Result<()> {
     let c = small_cluster("full-discard", 1)?;
     c.ok("volume create v --size 32M")?;

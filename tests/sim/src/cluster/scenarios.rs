@@ -327,6 +327,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("tails_are_missed", "case-18-resync-over-diverged-tail"),
     ("missed_since_member", "return-after-temporary-replacement"),
     ("all_reply_before_reset", "case-17-clean-but-silent"),
+    ("only_equal_replicas_are_kept", "total-power-loss-keeps-equal-replicas"),
     ("written_epoch_decides", "case-09-one-number-two-records"),
     ("same_position_required", "case-09-one-number-two-records"),
     ("absent_is_lost", "new-chunk-lost-everywhere"),

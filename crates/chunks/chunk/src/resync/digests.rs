@@ -1,4 +1,4 @@
-//! Digest-based resync, for a join whose resync base may differ anywhere. The source and the joining replica both read
+//! Digest-based resync, for a replica whose resync base may differ anywhere. The source and the joining replica both read
 //! each piece, and only pages whose digests differ cross the network.
 //!
 //! Reusing a page is equivalent to fetching it at the moment the source read it: a block of the joining replica changes

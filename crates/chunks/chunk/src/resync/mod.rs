@@ -12,6 +12,7 @@ pub(crate) mod source;
 mod versions;
 
 use crate::replicas::{Context, VersionMode};
+use crate::storage::ReserveUse;
 use crate::work::{AfterPatch, ResyncStep, Work};
 use chunk_store::{Extent, StoreError, Ticket};
 use marks::coverage_point;
@@ -125,9 +126,11 @@ impl Resync {
         if pull.is_join() && self.rate_limit.blocked_until(cx.now).is_some() {
             return;
         }
+        let reserve = reserve_use(cx, pull);
         let Some((source, versions)) = pull.current().zip(pull.versions.as_mut()) else { return };
         self.last_piece_id = self.last_piece_id.wrapping_add(1);
-        let result = match versions.step(cx, source, self.last_piece_id.into()) {
+        let id = self.last_piece_id.into();
+        let result = match cx.with_reserve(reserve, |cx| versions.step(cx, source, id)) {
             Ok(Progress::Waiting) => Ok(()),
             Ok(Progress::Complete) => return self.flush_fetched(cx, chunk),
             Ok(Progress::SourceFailed) => pull.next_source(),
@@ -237,6 +240,12 @@ impl Resync {
             }
         }
     }
+}
+
+/// A server without an old replica of the chunk would get nothing back for its reserve.
+fn reserve_use(cx: &Context, pull: &Pull) -> Option<ReserveUse> {
+    let has_base = cx.store().replica(pull.chunk).is_some_and(|stored| stored.resync_base.is_some());
+    (has_base && matches!(pull.purpose, Purpose::Replace { .. })).then_some(ReserveUse::Replacement)
 }
 
 /// Makes a replica that is being resynced leave its versions to the next pull.

@@ -2,7 +2,7 @@
 
 use super::pull::Purpose;
 use super::source::split_request_id;
-use super::{Resync, note_fetched};
+use super::{Resync, note_fetched, reserve_use};
 use crate::replicas::Context;
 use crate::validation::{as_cs, matches_crcs};
 use crate::work::{AfterPatch, ResyncStep};
@@ -71,7 +71,8 @@ impl Resync {
             pull.stored(id);
             return None;
         }
-        let stored = cx.patch(chunk, None, extents, false, None, AfterPatch::Resync(ResyncStep::Piece(id)));
+        let (reserve, then) = (reserve_use(cx, pull), AfterPatch::Resync(ResyncStep::Piece(id)));
+        let stored = cx.with_reserve(reserve, |cx| cx.patch(chunk, None, extents, false, None, then));
         match stored.map_err(|error| cx.on_store_error(&error)) {
             Ok(()) => {
                 pull.storing(id);

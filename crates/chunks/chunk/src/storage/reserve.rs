@@ -18,6 +18,8 @@ pub(crate) enum ReserveUse {
     SnapshotCopy { chunk: ChunkId, bytes: u64 },
     /// A discard marks its blocks in the bitmap of a clone, or of a chunk over a stripe.
     Bitmap,
+    /// A replacement rewrites what differs in the server's old replica. The chunk is unavailable until it has finished.
+    Replacement,
     /// The record of a snapshot's deletion.
     Trim,
     /// The leader orders a shard that needs the reserve only if its stripe replaces something larger.
@@ -98,7 +100,7 @@ impl Storage {
                 }
                 target / 4
             }
-            ReserveUse::Bitmap => target / 8,
+            ReserveUse::Bitmap | ReserveUse::Replacement => target / 8,
             ReserveUse::Trim | ReserveUse::Shard => 0,
         };
         self.store.open_emergency_reserve(kept);

@@ -113,7 +113,7 @@ fn discard_while_offline(mutant: Option<&str>) -> Result<(), String> {
     rejoin_after_power_loss(mutant, |_| Ok(()), discard).map(drop)
 }
 
-/// A replacement replica starts empty and compares no digests.
+/// A replacement replica must not keep the data that its source has discarded.
 fn discard_lost_by_two(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup_with(ClusterConfig::default(), mutant)?;
     [32, 64].into_iter().try_for_each(|block| c.driver.write(c.clients[0], 0, block).map(drop))?;

@@ -2,15 +2,15 @@
 
 use super::super::survey::Chunk;
 use super::super::{Cluster, ClusterConfig, MetaActor, Switches};
-use crate::actor::{Role, SlotId};
+use crate::actor::{AppOp, Role, SlotId};
 use crate::block::Seen;
 use crate::disks::Tear;
 use crate::scenario::Driver;
 use crate::world::{MS, S, Verdict};
 use std::collections::BTreeMap;
 use types::{CsId, Member};
-use wire::Msg;
 use wire::events::Kind;
+use wire::{DataCtl, Msg};
 
 /// A running cluster and the slots of its processes.
 pub struct Fixture {
@@ -158,6 +158,20 @@ impl Fixture {
         self.driver.power_off(&hosts, Tear::None);
         self.driver.run_for(S);
         hosts.into_iter().for_each(|h| self.driver.world.power_on(h));
+    }
+    /// Kills `writer` and powers all servers off, during a flush that has reached all members except `lagging`.
+    pub fn power_cycle_during_flush(&mut self, writer: SlotId, lagging: &[SlotId]) -> Result<(), String> {
+        let lagging = lagging.to_vec();
+        let rule = self.driver.rule(move |m| match m.msg {
+            Msg::Data(DataCtl::Flush { .. }) if lagging.contains(&m.to) => Verdict::Drop,
+            _ => Verdict::Pass,
+        });
+        self.driver.begin(writer, AppOp::Flush { file: 0 })?;
+        self.driver.run_for(100 * MS);
+        self.kill(&[writer]);
+        self.power_cycle_all();
+        self.driver.world.remove_rule(rule);
+        Ok(())
     }
     /// Kills the processes in these slots.
     pub fn kill(&mut self, slots: &[SlotId]) {

@@ -1,11 +1,11 @@
 //! Scenarios in which one or all hosts lose power.
 
-use super::fixture::{expect_value, setup};
+use super::fixture::{ensure, expect_value, setup};
 use crate::actor::{AppOp, AppResult, SlotId};
 use crate::catalog::Script;
 use crate::disks::Tear;
 use crate::world::{MS, S};
-use wire::{CsToMds, Msg};
+use wire::{CsToMds, DataCtl, Msg};
 
 /// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
@@ -25,6 +25,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "all hosts lose power, and the leader dies while the authoritative replica is being copied to \
              the others",
             total_power_loss_then_leader_dies as Script,
+        ),
+        (
+            "total-power-loss-keeps-equal-replicas",
+            "all hosts lose power, and only the member that has lost writes fetches data: the blocks that they changed",
+            total_power_loss_keeps_equal_replicas as Script,
         ),
         (
             "case-08-replacement-never-committed",
@@ -106,6 +111,26 @@ fn unflushed_records_lost(mutant: Option<&str>) -> Result<(), String> {
     c.driver.finish()
 }
 
+fn total_power_loss_keeps_equal_replicas(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let (writer, reader) = (c.clients[0], c.clients[1]);
+    (0..8).try_for_each(|page| c.driver.write(writer, 0, page * 16).map(drop))?;
+    c.driver.flush(writer, 0)?;
+    // The first write is in no tail, so a merge would not repair it.
+    let value = c.settled_write(writer, 0)?;
+    c.settled_write(writer, 1)?;
+    let [.., lagging] = c.three_members()?;
+    let fetched = c.driver.rule_count(|m| matches!(m.msg, Msg::ReplicaData(_)));
+    let compared =
+        c.driver.rule_count(move |m| matches!(m.msg, Msg::Data(DataCtl::PageDigests { .. })) && m.from != lagging);
+    c.power_cycle_during_flush(writer, &[lagging])?;
+    expect_value("read of a write that two members have flushed", c.driver.read(reader, 0, 0)?, value)?;
+    c.until_three_members("all members", 20 * S)?;
+    ensure(fetched.get() == 2, format!("{} pieces were fetched for two blocks", fetched.get()))?;
+    ensure(compared.get() == 0, "a replica that lacks nothing was compared")?;
+    c.driver.finish()
+}
+
 /// All members are unclean, so one is chosen as authoritative and the others are committed as members and rebuilt from
 /// it. A leader elected midway gets replies from half-empty replicas that the view names. It must count neither those
 /// nor replies to the previous leader.
@@ -113,10 +138,11 @@ fn total_power_loss_then_leader_dies(mutant: Option<&str>) -> Result<(), String>
     let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let value = c.settled_write(writer, 0)?;
-    let other = c.settled_write(writer, 1)?;
     c.driver.flush(writer, 0)?;
-    c.power_cycle_all();
-    c.kill(&[writer]);
+    // Members that lack nothing would not be rebuilt.
+    let other = c.settled_write(writer, 1)?;
+    let [_, second, third] = c.three_members()?;
+    c.power_cycle_during_flush(writer, &[second, third])?;
     let pieces = c.hold(|_, _, m| matches!(m, Msg::ReplicaData(_)));
     let index = c.driver.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
     c.driver.run_until("a rebuild to start", 60 * S, |s| s.world.held() > 0)?;

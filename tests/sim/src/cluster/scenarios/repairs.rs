@@ -85,6 +85,8 @@ fn outdated_replica_in_view(mutant: Option<&str>) -> Result<(), String> {
     c.driver.flush(writer, 0)?;
     let seen = c.driver.read(reader, 0, 0)?;
     expect_value("read after the lease handover", seen, value)?;
+    // Members that lack nothing would not be rebuilt.
+    c.settled_write(writer, 1)?;
     let members = c.three_members()?;
     let outside = c.non_member(&members)?;
     // Leave only members as targets, and let only the authoritative replica's own replacement through.
@@ -94,7 +96,7 @@ fn outdated_replica_in_view(mutant: Option<&str>) -> Result<(), String> {
         move |to: SlotId, source: types::CsId| cs.iter().position(|s| *s == to) == Some((source.0 - FIRST_CS) as usize);
     let rule =
         c.hold(move |_, to, m| matches!(m, Msg::MdsToCs(MdsToCs::Replace { source, .. }) if !own(to, source.cs)));
-    c.power_cycle_all();
+    c.power_cycle_during_flush(writer, &members[1..])?;
     c.until_held("the rebuild from the authoritative replica", 60 * S)?;
     c.kill(&[outside]);
     c.driver.world.remove_rule(rule);
@@ -121,6 +123,9 @@ fn interrupted_resync(mutant: Option<&str>) -> Result<(), String> {
     c.driver.run_for(S);
     c.start(&servers);
     c.driver.run_for(3 * S);
+    // Members that lack nothing would not be rebuilt.
+    c.settled_write(writer, 1)?;
+    let [_, second, third] = c.three_members()?;
     let filled = Rc::new(Cell::new(None));
     let first = filled.clone();
     let rule = c.hold(move |_, to, m| {
@@ -129,7 +134,7 @@ fn interrupted_resync(mutant: Option<&str>) -> Result<(), String> {
         }
         matches!(m, Msg::ReplicaData(_)) && first.get() == Some(to)
     });
-    c.power_cycle_all();
+    c.power_cycle_during_flush(writer, &[second, third])?;
     c.until_held("a rebuild to start", 60 * S)?;
     let half = filled.get().ok_or("no replica is being rebuilt")?;
     c.driver.world.stop(half);
