@@ -1,6 +1,7 @@
 //! Copies files within the cluster. Data passes through this host, many files at a time, in bounded memory.
 
 use crate::acl::GroupPermissions;
+use crate::damage_checks;
 use crate::partial_upload::{ATTRIBUTE, PREFIX};
 use crate::path;
 use crate::progress::{Meter, Summary};
@@ -11,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientError, ClientOp};
 use connect::link::Link;
 use connect::observer::Observer;
+use connect::snapshots::damage;
 use connect::volumes::encryption;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -234,7 +236,21 @@ impl Copy<'_> {
         xattrs.extend(header.filter(|_| !self.archive).map(|header| (ENCRYPTION_XATTR.into(), header)));
         self.to.meter.add_total(attr.size);
         let (new, atime) = (new_inode(&attr), self.archive.then_some(attr.atime));
-        self.to.begin(NewFile { display_path: show, parent, name, new, atime, xattrs, layout: None, content: what })
+        let is_damaged = damage_checks::is_damaged(self.to.link, &attr)?;
+        if is_damaged {
+            self.to.meter.observer.warn(&damage::describe(&show));
+        }
+        self.to.begin(NewFile {
+            display_path: show,
+            parent,
+            name,
+            new,
+            atime,
+            xattrs,
+            is_damaged,
+            layout: None,
+            content: what,
+        })
     }
     /// Without this attribute, the copy of an encrypted volume would be served as a plain one that holds cipher text.
     fn read_encryption_header(&mut self, attr: &Attr) -> Result<Option<Vec<u8>>> {

@@ -347,6 +347,7 @@ impl Put<'_> {
             new,
             atime: None,
             xattrs: vec![],
+            is_damaged: false,
             layout: self.layout,
             content: what,
         };

@@ -3,6 +3,7 @@
 //! Many files are in flight at once, each as a small state machine driven by replies. A file gets its final name only
 //! after it is complete and flushed.
 
+use crate::damage_checks;
 use crate::partial_upload::{self, Record};
 use crate::path;
 use crate::progress::Meter;
@@ -47,6 +48,8 @@ pub struct NewFile {
     /// Access time to set, if any.
     pub atime: Option<i64>,
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The content comes from a damaged file, and gets the same mark.
+    pub is_damaged: bool,
     /// Layout to use instead of the inherited one.
     pub layout: Option<Layout>,
     pub content: Content,
@@ -82,6 +85,7 @@ enum Request {
     ProgressFlush(u64),
     ProgressRecord(u64),
     Attribute,
+    DamageMark,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
@@ -380,6 +384,10 @@ impl<'a> Uploader<'a> {
                 a?;
                 job.attributes -= 1;
             }
+            Request::DamageMark => {
+                damage_checks::check_marked(a)?;
+                job.attributes -= 1;
+            }
         }
         self.advance(id, job)
     }
@@ -503,6 +511,10 @@ impl<'a> Uploader<'a> {
             job.attributes += 1;
             let op = MetaOp::Setxattr { ino: job.ino, name, value, mode: XattrMode::Either };
             self.submit_meta(id, Request::Attribute, op);
+        }
+        if job.file.is_damaged {
+            job.attributes += 1;
+            self.submit_meta(id, Request::DamageMark, damage_checks::mark_op(job.ino));
         }
         self.advance(id, job)
     }

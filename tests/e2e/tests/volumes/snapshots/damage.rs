@@ -182,6 +182,7 @@ fn an_ordinary_file_passes_its_mark_on_until_it_is_cleared() -> Result<()> {
     ensure!(warns(&c, "fs snapshot /d/f@s")? && warns(&c, "fs clone /d/f /clone")?);
     c.refused("metadata clear-damage /clone", "clone of a damaged snapshot")?;
     ensure!(warns(&c, "fs get /d/f copy")? && warns(&c, "fs get -r / tree")?);
+    ensure!(warns(&c, "fs cp /d/f /copy")? && warns(&c, "fs get /copy copy-of-copy")?);
     c.ok("metadata clear-damage /d/f")?;
     let is_logged = || c.ok("get-event").is_ok_and(|log| log.contains("/d/f is no longer marked as damaged"));
     wait_until("the event", TIMEOUT, is_logged)?;
