@@ -60,6 +60,14 @@ fn problems_of(file: &FileSummary, volume: Option<&String>) -> impl Iterator<Ite
         )
     });
     let damaged = (file.damaged > 0).then(|| {
+        if volume.is_none() && file.path.is_none() {
+            return format!(
+                "{} snapshots of the deleted file with inode {} have lost data or were taken of data that has, so their clones may show \
+                 wrong content; `pstorage volume retained` lists the clones. Delete each damaged one, or check it and run \
+                 `pstorage volume flatten` and `volume clear-damage`",
+                file.damaged, file.ino
+            );
+        }
         format!(
             "{} snapshots of {subject} have lost data or were taken of data that has, so they and their clones may show wrong content; {listing} marks them. \
              Check the content, run `pstorage volume clear-damage` or `metadata clear-damage`, and delete the snapshots",
@@ -163,6 +171,9 @@ mod tests {
         let [(DAMAGED, damaged), (SCHEDULE_FAILED, failed)] = Vec::from_iter(verdict.warnings())[..] else { panic!() };
         assert!(damaged.contains("`pstorage fs snapshots /f2`") && failed.contains("volume `disk` has failed: busy"));
         assert_eq!(verdict.level(), crate::Level::Degraded);
+
+        let verdict = evaluate(&[FileSummary { damaged: 1, path: None, ..file(2) }]);
+        assert!(verdict.next[0].contains("`pstorage volume retained`"), "{:?}", verdict.next);
 
         let verdict = evaluate(&Vec::from_iter((1..=7).map(|ino| FileSummary { is_full: true, ..file(ino) })));
         assert!(verdict.next[0].contains("csnap resize disk") && verdict.next[1].contains("quota"));

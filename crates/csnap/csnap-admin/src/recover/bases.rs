@@ -57,8 +57,9 @@ impl Recovery<'_> {
             return Ok(());
         }
         let size = units::bytes(lost.iter().map(|range| range.end - range.start).sum());
-        let problem =
-            format!("it cannot read its base in up to {size}, probably because that was deleted after the backup");
+        let problem = format!(
+            "it cannot read its base in up to {size}, probably because it or its base was deleted after the backup"
+        );
         self.require_consent(name, &problem, "keeps its own data, and gives it zeros for what it has inherited there")?;
         let (writer, mut start) = (open(Access::ReadWrite)?, 0);
         for gap in lost.into_iter().chain(std::iter::once(base.size..base.size)) {

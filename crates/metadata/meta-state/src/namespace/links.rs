@@ -84,9 +84,10 @@ impl Namespace {
     /// Decrements the link count of a non-directory. The inode remains even at zero links; the caller decides whether
     /// it becomes an orphan or is removed.
     pub(super) fn drop_link<K: Kv>(&mut self, kv: &mut K, ino: InodeId, mut inode: Inode, time: i64) -> Applied {
+        let before = inode.footprint();
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = time;
-        self.rewrite(kv, ino, inode.footprint(), &inode);
+        self.rewrite(kv, ino, before, &inode);
         let unlinked = (inode.nlink == 0).then_some(ino);
         Applied { unlinked, ..Applied::of(MetaOutcome::Removed { gone: Some(inode.attr(ino)) }) }
     }

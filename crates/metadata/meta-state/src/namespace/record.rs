@@ -94,7 +94,8 @@ impl Inode {
     /// Returns the part of the layout that decides where replicas go, if the inode can get chunks or pass its layout on.
     fn redundancy(&self) -> Option<[u8; 4]> {
         let Layout { norm, min, tier, domain, .. } = self.layout;
-        matches!(self.kind, FileKind::File | FileKind::Dir).then_some([norm, min, tier, domain])
+        // A deleted file can remain for its clones, but gets no new data.
+        (self.nlink > 0 && matches!(self.kind, FileKind::File | FileKind::Dir)).then_some([norm, min, tier, domain])
     }
     /// Returns what the inode contributes to the totals that change with its content or place.
     pub(super) fn footprint(&self) -> Footprint {

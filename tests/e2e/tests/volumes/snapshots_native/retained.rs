@@ -110,3 +110,15 @@ fn status_warns_of_a_template_whose_encoding_survives_less_than_its_clones() -> 
     c.ok("volume set vm --encoding 2+1 --yes")?;
     c.wait_status("the warning to end", |status| !has_warning(status)).map(drop)
 }
+
+#[test]
+fn a_deleted_template_with_one_replica_is_no_risk_for_new_data() -> Result<()> {
+    let c = with_clone("retained-risk", 3, "3:2")?;
+    c.ok("volume create single --size 8M --replicas 1:1")?;
+    io(&c, "single", "-c 'write -P 1 0 1M'")?;
+    c.sh("pstorage volume snapshot single@a; pstorage volume clone single@a other --replicas 3:2")?;
+    let has_risk = |status: &Value| status["warnings"].to_string().contains("written from now on");
+    c.wait_status("the risk", has_risk)?;
+    c.ok("volume delete single --with-snapshots")?;
+    c.wait_status("the risk to end", |status| !has_risk(status)).map(drop)
+}
