@@ -11,6 +11,8 @@ const FILES: u64 = 16;
 
 /// Maps the volume, and runs a script in which `$device` is its device. The directory `mnt` is unmounted afterwards.
 fn with_device(c: &ManualCluster, limits: &MemoryLimits, volume: &str, script: &str) -> Result<()> {
+    // The log would otherwise name the previous daemon's device, and the script could map the volume before this daemon does.
+    std::fs::write(c.path("map.log"), "")?;
     let mut daemon = Process::start("map", c.command(&format!("map --foreground {volume}")), &c.path("map.log"))?;
     let result = daemon.wait_for("/dev/", 0, TIMEOUT).map_err(anyhow::Error::from).and_then(|()| {
         limits.add("map", daemon.pid(), memory::GATEWAY)?;

@@ -63,30 +63,25 @@ impl Worker<'_> {
 
     fn load(&mut self, volume: &mut Volume, burst: Burst) -> Result<()> {
         let totals = volume.load(self.c, &self.rng, burst, self.scale.requests)?;
-        self.count(&format!("{burst:?} on `{}`", volume.name), totals)?;
+        self.count(&format!("{burst:?} on `{}`", volume.name), totals);
         self.verify(volume)
     }
 
     fn fill(&mut self, volume: &mut Volume) -> Result<()> {
         let totals = volume.fill(self.c)?;
-        self.count(&format!("filling `{}`", volume.name), totals)
+        self.count(&format!("filling `{}`", volume.name), totals);
+        Ok(())
     }
 
     fn verify(&mut self, volume: &mut Volume) -> Result<()> {
         let totals = volume.verify(self.c)?;
-        self.count(&format!("reading `{}`", volume.name), totals)
+        self.count(&format!("reading `{}`", volume.name), totals);
+        Ok(())
     }
 
-    fn count(&mut self, what: &str, totals: Totals) -> Result<()> {
+    fn count(&mut self, what: &str, totals: Totals) {
         println!("        {what}: {totals}");
-        let limit = self.scale.wait_limit.unwrap_or(Duration::MAX);
-        ensure!(
-            totals.longest_wait <= limit,
-            "{what}: a request took {:.1?}, but the limit is {limit:?}",
-            totals.longest_wait
-        );
         self.totals += totals;
-        Ok(())
     }
 
     /// Loads a volume that has a new snapshot of all its data, and checks that the snapshot has not changed.
@@ -154,5 +149,9 @@ pub fn run(c: &mut ManualCluster, seed: u64, scale: Scale) -> Result<String> {
     totals += second?;
     c.wait_healthy(1, 3)?;
     limits.check()?;
-    Ok(format!("{totals}; peak memory: {}", limits.describe_peaks()))
+    // A slow request does not end the run early, so that the data and the memory are still checked for its whole length.
+    let summary = format!("{totals}; peak memory: {}", limits.describe_peaks());
+    let limit = scale.wait_limit.unwrap_or(Duration::MAX);
+    ensure!(totals.longest_wait <= limit, "a request took longer than {limit:?}: {summary}");
+    Ok(summary)
 }
