@@ -3,11 +3,12 @@
 use crate::history::{Changed, History};
 use crate::space::{Demand, Ranges, WINDOW, allocated, span, split};
 use crate::{native, snapshots};
-use anyhow::{Context, Result};
-use block::{Access, Request};
+use anyhow::{Context, Result, bail};
+use block::{Access, Reply, Request};
 use bytes::Bytes;
 use connect::cluster::ClusterSpec;
 use connect::ensure_as;
+use connect::error::ErrorKind;
 use connect::link::{CONNECT_TIMEOUT, Link, with_link};
 use connect::observer::Observer;
 use connect::snapshots::rewrite::{self, Rewrite, Untouched};
@@ -131,7 +132,12 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
         storage.keep_snapshots();
         let target = open_for_rewrite(storage, volume)?;
         observer.enable_cancellation()?;
-        copy_ranges(&source, &target, &changes, observer)?;
+        match copy_ranges(&source, &target, &changes, observer) {
+            Err(error) if ErrorKind::of(&error) == ErrorKind::NoSpace => {
+                copy_differences(&source, &target, &changes, observer)?
+            }
+            result => result?,
+        }
         target.close()
     };
     let mut link = rewrite().with_context(|| {
@@ -171,6 +177,27 @@ fn copy_ranges(source: &Volume, target: &Volume, changes: &[Changed], observer: 
     each_window(source, changes, |_, holes| holes.into_iter().try_for_each(|bytes| discard(&mut writes, bytes)))?;
     while writes.pop()?.is_some() {}
     let mut write = |offset, data| write_sparsely(&mut writes, offset, &data);
+    each_window(source, changes, |data, _| data.into_iter().try_for_each(|bytes| reads.read(bytes, &mut write)))?;
+    reads.finish_reads(&mut write)?;
+    while writes.pop()?.is_some() {}
+    Ok(())
+}
+
+/// Like [`copy_ranges`], but leaves out the blocks that are equal already.
+///
+/// A write that one replica has refused for lack of space is undone on the others, which keep their copy for the snapshot. They
+/// list its blocks as changed, and the full replica would refuse them again.
+fn copy_differences(source: &Volume, target: &Volume, changes: &[Changed], observer: &dyn Observer) -> Result<()> {
+    let (mut reads, mut writes) = (Pipeline::new(source, observer), Pipeline::new(target, observer));
+    each_window(source, changes, |_, holes| holes.into_iter().try_for_each(|bytes| discard(&mut writes, bytes)))?;
+    let mut write = |offset, data: Bytes| {
+        let Reply::Data(current) = writes.run(Request::Read { offset, length: data.len() as u32 })? else {
+            bail!("unexpected reply from the cluster: expected data");
+        };
+        let differences = Vec::from_iter(data.iter().zip(&current).map(|(wanted, current)| wanted ^ current));
+        let mut runs = nonzero_runs(&differences).into_iter();
+        runs.try_for_each(|run| write_sparsely(&mut writes, offset + run.start as u64, &data.slice(run)))
+    };
     each_window(source, changes, |data, _| data.into_iter().try_for_each(|bytes| reads.read(bytes, &mut write)))?;
     reads.finish_reads(&mut write)?;
     while writes.pop()?.is_some() {}
