@@ -5,6 +5,7 @@ mod direct;
 mod exit;
 mod holder;
 pub mod host;
+mod mount_order;
 pub mod mounts;
 mod process;
 mod state;

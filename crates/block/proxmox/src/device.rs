@@ -18,7 +18,8 @@ const UBLK_GROWTH: [u32; 2] = [6, 16];
 /// At shutdown, systemd stops the guests, then their devices, and then the servers and the network.
 const SCOPE_ORDER: [&str; 2] = [
     "--property=Before=pve-guests.service pve-ha-lrm.service",
-    "--property=After=network-online.target pstorage-host.service pstorage-mdsd.service pstorage-csd.service",
+    "--property=After=network-online.target pstorage-host.service pstorage-servers.target \
+     pstorage-mdsd.service pstorage-csd.service",
 ];
 
 pub fn find(cluster: &str, volume: &str) -> Result<Option<Mapping>> {

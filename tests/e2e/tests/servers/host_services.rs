@@ -2,8 +2,9 @@
 //! `make-report` and purging the package.
 
 use crate::fixture::{Fixture, program};
+use std::path::Path;
 use std::process::Command;
-use testkit::prerequisite::{can_mount, has_device, has_root};
+use testkit::prerequisite::{can_mount, has, has_device, has_root};
 
 /// Runs a script in namespaces of its own, so that no mount or process outlives it.
 pub fn run(name: &str, script: &str) {
@@ -40,6 +41,13 @@ fn the_first_steps_of_the_readme_work_as_printed() {
 fn purging_keeps_the_key_while_data_may_need_it() {
     if has_root() {
         run("purge", include_str!("purge.sh"));
+    }
+}
+
+#[test]
+fn systemd_keeps_the_order_of_the_units_when_one_fails_or_crashes() {
+    if has_root() && has("systemd", Path::new("/lib/systemd/systemd").exists()) {
+        run("unit-order", include_str!("unit_order.sh"));
     }
 }
 

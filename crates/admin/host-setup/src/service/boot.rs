@@ -33,13 +33,14 @@ fn registrar() -> Option<(PathBuf, &'static Registrar)> {
 }
 
 fn unit(program: &Path) -> String {
-    let program = systemd::quote(program);
+    let (program, guests) = (systemd::quote(program), super::mount_order::GUEST_UNITS);
     format!(
         "# Written by `pstorage init` or `pstorage join`.
 [Unit]
 Description=pstorage services of this host
 Wants=network-online.target
 After=network-online.target local-fs.target
+Before={guests}
 
 [Service]
 Type=oneshot

@@ -1,11 +1,10 @@
 //! Manages servers through systemd. A generator creates one unit for each repository registered on this host.
 
-use super::mounts::FS_TYPE;
+use super::mount_order;
 use anyhow::{Context, Result, bail, ensure};
 use connect::cluster::{BOOTSTRAP_LIST, check_name, config_dir_override, config_dirs};
 use connect::observer::Observer;
 use daemon::registry::{self, Entry, Kind};
-use fuse::mountinfo::unescape;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -14,7 +13,6 @@ use std::process::Command;
 /// Directories in which packages and administrators install units.
 const UNITS: [&str; 4] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
-const FSTAB: &str = "/etc/fstab";
 /// With `Requires`, one disk that stays locked would keep the servers of the others down.
 const UNLOCK_DROP_IN: &str = "[Unit]\nWants=pstorage-unlock.service\nAfter=pstorage-unlock.service\n";
 /// The units that have a mount namespace of their own.
@@ -136,11 +134,10 @@ pub fn generate(normal: &Path, observer: &dyn Observer) -> Result<()> {
         }
     }
     protect_cluster_configuration(normal)?;
-    let fstab = input::config::decode(&std::fs::read(FSTAB).unwrap_or_default());
-    for point in mounts(&fstab, observer) {
+    let fstab = input::config::decode(&std::fs::read(mount_order::FSTAB).unwrap_or_default());
+    for (point, order) in mount_order::drop_ins(&fstab, observer) {
         let dir = normal.join(format!("{}.mount.d", escape(Path::new(&point))));
         std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
-        let order = "[Unit]\nAfter=pstorage-mdsd.service pstorage-csd.service\n";
         std::fs::write(dir.join("50-pstorage.conf"), order)
             .context("failed to write the ordering drop-in for a mount")?;
     }
@@ -176,25 +173,6 @@ fn journal_drop_in(home: &Path) -> String {
     format!("[Unit]\nRequiresMountsFor=\"{path}\"\n[Service]\nReadWritePaths=\"-{path}\"\nTimeoutStartSec=infinity\n")
 }
 
-/// Returns the pstorage mount points in fstab that have `_netdev`. They must start after this host's servers and stop
-/// before them.
-fn mounts(fstab: &str, observer: &dyn Observer) -> Vec<String> {
-    let mut out = vec![];
-    for line in fstab.lines().filter(|l| !l.trim_start().starts_with('#')) {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        if let [_, point, FS_TYPE, options, ..] = fields[..] {
-            match options.split(',').any(|o| o == "_netdev") {
-                true => out.push(String::from_utf8_lossy(&unescape(point.as_bytes())).into_owned()),
-                // Without `_netdev` the mount is ordered before the network, so it cannot wait for the servers.
-                false => observer.note(&format!(
-                    "{FSTAB}: `{point}` needs the option _netdev, or it will be mounted before the network is up"
-                )),
-            }
-        }
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,12 +188,5 @@ mod tests {
         ] {
             assert_eq!(escape(Path::new(path)), name, "{path}");
         }
-    }
-
-    #[test]
-    fn mounts_of_fstab_that_wait_for_the_network() {
-        let fstab = "# pstorage://a /no fuse.pstorage _netdev 0 0\nUUID=1 / ext4 defaults 0 1\n\
-                     pstorage://a /mnt/a\\040b fuse.pstorage rw,nofail,_netdev 0 0\npstorage://b /b fuse.pstorage rw\n";
-        assert_eq!(mounts(fstab, &connect::observer::Unattended), ["/mnt/a b"]);
     }
 }

@@ -43,8 +43,7 @@ pub fn call(site: &Site, call: &Call) -> Outcome {
             Ok(if call.task == Task::Stop { CallResult::OK } else { absent })
         }
         Task::Start => unit.take_over().and_then(|()| unit.systemctl("start")).and_then(|_| unit.settled_state()),
-        // While the manager's own unit is stopping, the order would hold this stop back.
-        Task::Stop => unit.hand_back().and_then(|()| unit.systemctl("stop")).map(|_| CallResult::OK),
+        Task::Stop => unit.hand_back().and_then(|()| unit.stop()).map(|_| CallResult::OK),
         _ => Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
     }
 }
@@ -96,6 +95,14 @@ impl<'a> Unit<'a> {
 
     fn systemctl(&self, words: &str) -> Result<String, CallResult> {
         self.run(&Vec::from_iter(words.split(' ').chain(["--", &self.name])))
+    }
+
+    /// While the manager's own unit is stopping, systemd would hold back the stop of any unit that is ordered before it,
+    /// such as a gateway, until the manager has exited.
+    fn stop(&self) -> Result<String, CallResult> {
+        let manager = self.run(&["show", "--property=ActiveState", "--value", "pstorage-ha.service"]);
+        let is_manager_stopping = manager.is_ok_and(|state| state.trim() == "deactivating");
+        self.systemctl(if is_manager_stopping { "stop --job-mode=ignore-dependencies" } else { "stop" })
     }
 
     fn state(&self) -> Result<State, CallResult> {
