@@ -13,6 +13,7 @@ pub mod disk_id;
 pub mod disk_registry;
 mod file_limit;
 mod file_watch;
+pub mod former_members;
 mod hardware;
 pub mod journal;
 mod ledger_file;

@@ -2,6 +2,7 @@
 
 use crate::file_limit::FileLimit;
 use crate::file_watch::FileWatch;
+use crate::former_members::FormerMembers;
 use crate::observe::Observer;
 use crate::options::HostOptions;
 use crate::paths::StoredPaths;
@@ -82,6 +83,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let found = desc.born.is_empty().then(|| trust_setup::init_command(init(), dir)).transpose()?;
     let secured = desc.secured || state.trust_version() > 0;
     let trust = if secured { Some(trust_setup::load_host_key(&desc, cluster, &state, dir)?) } else { None };
+    let mut former_members = FormerMembers::check(dir, &desc.cluster, cluster, &state)?;
     let incarnation_id = new_incarnation()?;
     let cfg = MetaConfig {
         id: me,
@@ -144,6 +146,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
                 return event_loop.apply(Effects { fatal, ..Effects::default() });
             }
             backups.poll(event_loop.node_mut());
+            former_members.update(event_loop.node().state());
             stored_paths.update(event_loop);
             paths::report_outages(event_loop);
             let (applied, disk, mut fx) = (event_loop.node().applied(), event_loop.disk_load(), Effects::default());

@@ -72,7 +72,7 @@ impl Observation {
     fn current(&self) -> Result<&Snapshot, NoQuorum> {
         match &self.result {
             Ok(snapshot) if snapshot.report.current => Ok(snapshot),
-            Ok(snapshot) => Err(NoQuorum::from_report(&self.name, &snapshot.report)),
+            Ok(snapshot) => Err(NoQuorum::from_snapshot(&self.name, snapshot)),
             Err(e) => Err(NoQuorum::all_down(&self.name, find::unreachable_addresses(e))),
         }
     }

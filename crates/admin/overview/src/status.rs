@@ -58,6 +58,7 @@ pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
     let mut out = Verdict::of_outage(outage).to_json();
     out["quorum"] = json!(false);
     out["mds"] = json!(outage.members);
+    out["auth_failures"] = json!(outage.auth_failures);
     out["error"] = json!({ "kind": "failure", "message": error });
     out
 }

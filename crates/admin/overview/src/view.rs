@@ -56,7 +56,7 @@ pub fn healthy_chunks(r: &ClusterReport) -> u64 {
 pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) -> Vec<String> {
     let r = &*snapshot.report;
     if !r.current {
-        let outage = NoQuorum::from_report(name, r);
+        let outage = NoQuorum::from_snapshot(name, snapshot);
         return [format!("Cluster '{name}': unknown: {}", outage.cause())]
             .into_iter()
             .chain(outage.remedies())

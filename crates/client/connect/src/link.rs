@@ -105,8 +105,8 @@ impl Link {
                 return Err(denial.clone().into());
             }
             if started.elapsed() > timeout {
-                let report = Monitor::of(at, &link.group).poll_servers()?.report;
-                return Err(NoQuorum::from_report(at.name()?, &report).into());
+                let snapshot = Monitor::of(at, &link.group).poll_servers()?;
+                return Err(NoQuorum::from_snapshot(at.name()?, &snapshot).into());
             }
             link.poll(Duration::from_millis(50))?;
         }

@@ -175,6 +175,10 @@ pub(crate) fn from_log(e: &LogEntry) -> Result<pb::Entry, &'static str> {
 pub fn is_vote_request(m: &RaftMessage) -> bool {
     [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote].iter().any(|kind| *kind as u8 == m.kind)
 }
+/// Returns true for the messages that only a leader sends. A leader without a quorum steps down within an election timeout.
+pub fn is_from_leader(m: &RaftMessage) -> bool {
+    [MessageType::MsgAppend, MessageType::MsgHeartbeat].iter().any(|kind| *kind as u8 == m.kind)
+}
 /// Returns true for the message types that are sent between servers; the wire uses the library's numbering. Proposals
 /// and reads are never forwarded, and the remaining types are internal to the library.
 fn is_network_message(kind: MessageType) -> bool {

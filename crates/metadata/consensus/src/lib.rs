@@ -17,7 +17,7 @@ mod ram;
 mod receiver;
 mod sender;
 
-pub use convert::is_vote_request;
+pub use convert::{is_from_leader, is_vote_request};
 pub use drive::{Consensus, Retain};
 pub use effects::{Apply, ConsensusError, Entry, MessageError, NotLeader, Out, Refused, Role, SnapshotError};
 pub use group::{MemberChange, Membership};

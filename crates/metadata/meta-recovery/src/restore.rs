@@ -3,10 +3,10 @@
 use crate::backup_file;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use connect::cluster::{ClusterSpec, MDS_PORT, client_address, parse_address};
+use connect::known;
 use connect::observer::Observer;
-use connect::probe::{self, ProbeIdentity};
-use connect::{keys, known};
 use consensus::Identity;
+use daemon::former_members;
 use daemon::repo::{self, MdsRepo, REPO_VERSION};
 use host::lock::DirectoryLock;
 use host::real::{Options, RealDisk};
@@ -45,6 +45,13 @@ struct Source {
     highest_term: u64,
 }
 
+impl Source {
+    /// Returns the peer addresses of all members.
+    fn addresses(&self) -> Vec<SocketAddr> {
+        self.state.members().filter_map(|(_, member)| member.addr.parse().ok()).collect()
+    }
+}
+
 /// Turns the stopped server in `dir` into a one-member cluster, once `observer` has confirmed. `address` is its new
 /// `ADDR[:PORT]`, if that changes.
 pub fn recover(at: &ClusterSpec, dir: &Path, address: Option<&str>, observer: &dyn Observer) -> Result<Restored> {
@@ -59,6 +66,7 @@ pub fn recover(at: &ClusterSpec, dir: &Path, address: Option<&str>, observer: &d
 
     // The old store is replaced in one step, and kept.
     let (store, new, as_of) = (repo::store_dir(dir), dir.join("store.new"), source.state.position().time);
+    let former = source.addresses();
     let replace = || -> Result<()> {
         if new.exists() {
             fs::remove_dir_all(&new)?; // Left by an interrupted run.
@@ -73,7 +81,7 @@ pub fn recover(at: &ClusterSpec, dir: &Path, address: Option<&str>, observer: &d
         .context("failed to write the new store; nothing was changed")?;
     let kept = crate::set_aside(&new, "store.before-recovery")?;
     repo::write(dir, "mds.json", &desc)?;
-    finish(dir, desc, as_of, Some(kept))
+    finish(dir, desc, &former, as_of, Some(kept))
 }
 
 /// Like [`recover`], but creates the repository `dir` from the backup `file`.
@@ -97,11 +105,12 @@ pub fn restore(
     );
     repo::create_repository_dir(dir)?;
     let store = repo::store_dir(dir);
+    let former = source.addresses();
     let create = || format(&store, source, &desc).and_then(|()| repo::write(dir, "mds.json", &desc));
     create()
         .inspect_err(|_| drop(fs::remove_dir_all(&store)))
         .with_context(|| format!("failed to create `{}`", dir.display()))?;
-    finish(dir, desc, as_of, None)
+    finish(dir, desc, &former, as_of, None)
 }
 
 /// Applies all entries of a log, including those that the server does not know to be committed: they may have been.
@@ -154,23 +163,22 @@ fn prepare(at: &ClusterSpec, source: &Source, address: Option<&str>, observer: &
     })
 }
 
-/// Fails if a former member still reports a leader, because two histories would then run side by side.
+/// Fails if a former member may still have a leader, because two histories would then run side by side.
 fn refuse_if_running(name: &str, source: &Source) -> Result<()> {
-    let addresses: Vec<SocketAddr> =
-        source.state.members().filter_map(|(_, member)| member.addr.parse().ok()).collect();
-    let identity = ProbeIdentity::with_key(keys::client_id(name)?);
-    let answers = probe::probe_all(name, &addresses, identity).into_iter().filter_map(|(_, answer)| answer.ok());
-    let running: Vec<String> = answers
-        .filter(|info| info.cluster == source.origin.cluster && (info.leader.is_some() || info.needs_auth))
-        .map(|info| info.probed_address.to_string())
-        .collect();
-    if !running.is_empty() {
+    let running = former_members::find_running(name, source.origin.cluster, &source.addresses())?;
+    let addresses = former_members::list(&running);
+    if let Some(why) = running.iter().find_map(|server| server.failure.as_ref()) {
         bail!(
-            "cluster `{name}` still has working metadata servers at {}. To replace a damaged server, run `pstorage \
-             metadata rebuild -r DIR`. To go back to older metadata, stop them first",
-            running.join(", ")
+            "cluster `{name}` still has running metadata servers at {addresses}, which may have a quorum, but this host cannot \
+             ask them ({why}). Check this host's clock and key; nothing needs to be recovered. To go back to older metadata, \
+             stop them first"
         );
     }
+    ensure!(
+        running.is_empty(),
+        "cluster `{name}` still has working metadata servers at {addresses}. To replace a damaged server, run `pstorage \
+         metadata rebuild -r DIR`. To go back to older metadata, stop them first"
+    );
     Ok(())
 }
 
@@ -196,8 +204,9 @@ fn format(store: &Path, source: Source, desc: &MdsRepo) -> Result<()> {
     )?)
 }
 
-fn finish(dir: &Path, desc: MdsRepo, as_of: i64, kept: Option<PathBuf>) -> Result<Restored> {
+fn finish(dir: &Path, desc: MdsRepo, former: &[SocketAddr], as_of: i64, kept: Option<PathBuf>) -> Result<Restored> {
     let (id, address) = (MdsId(desc.id), desc.peers[0].1.parse()?);
+    former_members::record(dir, former)?;
     known::replace(&desc.cluster, repo::cluster_id(dir, &desc.cluster_id)?, &[(id, client_address(address))]);
     Ok(Restored { cluster: desc.cluster, id, address, as_of, kept })
 }

@@ -126,7 +126,7 @@ pub fn stat(at: &ClusterSpec, a: &Stat) -> Result<()> {
     lines.extend(tables.iter().flat_map(table_lines));
     lines.iter().for_each(|line| println!("{line}"));
     if !r.current {
-        return Err(NoQuorum::from_report(name, r).into());
+        return Err(NoQuorum::from_snapshot(name, &snapshot).into());
     }
     Ok(())
 }

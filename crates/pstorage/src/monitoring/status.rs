@@ -71,7 +71,7 @@ fn fetch_report(at: &ClusterSpec) -> Result<(Snapshot, bool)> {
         Err(e) => return Err(e),
     };
     if !snapshot.report.current {
-        return Err(NoQuorum::from_report(at.name()?, &snapshot.report).into());
+        return Err(NoQuorum::from_snapshot(at.name()?, &snapshot).into());
     }
     Ok((snapshot, sealed))
 }
@@ -103,7 +103,12 @@ fn print_outage(name: &str, outage: &NoQuorum, error: &anyhow::Error, as_json: b
     println!("\n  MDS  address                state");
     for m in &outage.members {
         let id = m.id.map_or("?".into(), |id| id.to_string());
-        println!("  {id:<4} {:<22} {}", m.addr, if m.alive { "running" } else { "not responding" });
+        let state = match (m.alive, outage.has_auth_failure(m)) {
+            (true, _) => "running",
+            (false, true) => "running, but authentication fails",
+            (false, false) => "not responding",
+        };
+        println!("  {id:<4} {:<22} {state}", m.addr);
     }
 }
 

@@ -71,6 +71,55 @@ fn one_survivor_recovers_a_lost_quorum() -> Result<()> {
 }
 
 #[test]
+fn a_recovered_server_gives_way_to_a_working_quorum() -> Result<()> {
+    let mut c = cluster("give-way")?;
+    c.create(3, 1, "1:1")?;
+    c.stop("mds3")?;
+    c.put("/missed", &pattern(2, MIB))?;
+    c.stop("cs1")?;
+    c.kill("mds1 mds2")?;
+    c.ok("metadata recover -r mds3")?;
+    let exits_with = |process: &mut testkit::process::Process, text| {
+        ensure!(!process.wait(TIMEOUT)?.success() && process.output()?.contains(text), "{}", process.output()?);
+        Ok(())
+    };
+
+    c.start("mds3")?;
+    ["mds1", "mds2"].into_iter().try_for_each(|name| c.start(name))?;
+    exits_with(c.process("mds3")?, "its former peers have a working quorum")?;
+    exits_with(c.spawn("mds3")?, "still has running metadata servers")?;
+
+    c.start("cs1")?;
+    c.ok(&format!("-b {} metadata rebuild -r mds3", c.address(1)))?;
+    c.start("mds3")?;
+    c.wait_healthy(3, 1)?;
+    c.verify("/missed", &pattern(2, MIB))
+}
+
+#[test]
+fn a_working_quorum_ignores_a_server_that_has_finished_a_recovery() -> Result<()> {
+    let mut c = cluster("two-histories")?;
+    c.create(3, 1, "1:1")?;
+    c.stop("mds3")?;
+    c.put("/missed", &pattern(2, MIB))?;
+    c.stop("cs1")?;
+    c.kill("mds1 mds2")?;
+    c.ok("metadata recover -r mds3")?;
+    c.start("mds3")?;
+    c.ok(&format!("rm-cs --force {}", c.id("cs1")?))?;
+    wait_until("the new history to take over", TIMEOUT, || !c.path("mds3/former-members").exists())?;
+    c.stop("mds3")?;
+
+    ["mds1", "mds2", "cs1"].into_iter().try_for_each(|name| c.start(name))?;
+    c.verify("/missed", &pattern(2, MIB))?;
+    c.start("mds3")?;
+    let has_ignored = |log| fs::read_to_string(c.path(log)).is_ok_and(|text| text.contains("and is ignored"));
+    wait_until("the leader to ignore the notice", TIMEOUT, || has_ignored("mds1.log") || has_ignored("mds2.log"))?;
+    c.stop("mds3")?;
+    c.verify("/missed", &pattern(2, MIB))
+}
+
+#[test]
 fn a_second_recovered_survivor_does_not_take_over() -> Result<()> {
     let mut c = cluster("survivors")?;
     c.create(3, 1, "1:1")?;

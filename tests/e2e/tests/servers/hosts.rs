@@ -199,3 +199,24 @@ fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
     ensure!(client["role"] == "client" && client["metadata_servers"] == json!([]), "{client}");
     o.expect_output(2, "pstorage host remove host3", 1, "permission denied").map(drop)
 }
+
+#[test]
+fn a_host_that_missed_a_password_change_is_not_told_to_recover() -> Result<()> {
+    if !has_root() {
+        return Ok(());
+    }
+    let files = Fixture::new("stale-key");
+    let mut o = Operator::with_system_directories(program(), &files.path(""), 3)?;
+    let token = token_in(&o.run_ok(1, "pstorage init mycl --disk /srv/a")?)?;
+    (2..=3).try_for_each(|host| o.run_ok(host, &format!("pstorage join {token}")).map(drop))?;
+    o.retry(1, r#"test $(pstorage stat --json | grep -o '"voter":true' | wc -l) = 3"#)?;
+    o.run_ok(3, "pstorage service host stop")?;
+    o.run_ok(1, "echo new password | pstorage auth-node --change-password -P")?;
+
+    let mds = "/var/lib/pstorage/clusters/mycl/mds";
+    o.expect_output(3, &format!("pstorage metadata recover -r {mds}"), 1, "this host cannot ask them")?;
+    o.run_ok(3, "pstorage service mdsd start")?;
+    let status = o.expect_output(3, "pstorage status", 1, "[auth-failed]")?;
+    assert!(!status.contains("metadata recover") && !status.contains("not responding"), "{status}");
+    Ok(())
+}

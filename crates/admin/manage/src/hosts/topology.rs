@@ -151,10 +151,10 @@ impl Watcher {
             self.version = version;
         }
         let snapshot = self.leader.monitor().poll()?;
-        let report = snapshot.report;
-        if !report.current {
-            return Err(anyhow::Error::from(NoQuorum::from_report(self.cluster.name()?, &report)).into());
+        if !snapshot.report.current {
+            return Err(anyhow::Error::from(NoQuorum::from_snapshot(self.cluster.name()?, &snapshot)).into());
         }
+        let report = snapshot.report;
         let silent = report.mds.iter().filter(|server| !server.alive).map(|server| server.id);
         self.silent_since = silent.map(|id| (id, silent_before.remove(&id).unwrap_or_else(Instant::now))).collect();
         let lost = self.silent_since.iter().filter(|(_, since)| since.elapsed() >= LOST_AFTER).map(|(id, _)| *id);

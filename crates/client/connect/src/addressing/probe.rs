@@ -13,6 +13,8 @@ use wire::hello::{Hello, Security};
 use wire::{FromMds, Msg, ToMds};
 
 const STEP_TIMEOUT: Duration = Duration::from_millis(700);
+/// The time for each step of a probe after which a server counts as down rather than slow.
+pub const PATIENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A metadata cluster, as described by one of its members.
 #[derive(Clone)]
@@ -102,11 +104,21 @@ pub fn probe_all(
     addresses: &[SocketAddr],
     identity: ProbeIdentity,
 ) -> Receiver<(SocketAddr, Result<ClusterInfo>)> {
+    probe_all_within(name, addresses, identity, STEP_TIMEOUT)
+}
+
+/// Like [`probe_all`], with a time limit for each step.
+pub fn probe_all_within(
+    name: &str,
+    addresses: &[SocketAddr],
+    identity: ProbeIdentity,
+    step: Duration,
+) -> Receiver<(SocketAddr, Result<ClusterInfo>)> {
     let (sender, answers) = channel();
     for a in addresses {
         let (a, name, thread_sender) = (*a, name.to_owned(), sender.clone());
         // The receiver is dropped once the caller has seen enough replies.
-        let ask = move || drop(thread_sender.send((a, probe_either_port(&name, a, identity))));
+        let ask = move || drop(thread_sender.send((a, probe_either_port(&name, a, identity, step))));
         if let Err(e) = std::thread::Builder::new().name("probe".into()).spawn(ask) {
             let _ = sender.send((a, Err(e.into())));
         }
@@ -245,23 +257,23 @@ pub(crate) fn exchange_hellos(
 }
 
 /// `status` shows the upper port of each metadata server, so people pass that one too.
-fn probe_either_port(name: &str, given: SocketAddr, identity: ProbeIdentity) -> Result<ClusterInfo> {
-    probe_one(name, given, identity).or_else(|e| {
+fn probe_either_port(name: &str, given: SocketAddr, identity: ProbeIdentity, step: Duration) -> Result<ClusterInfo> {
+    probe_one(name, given, identity, step).or_else(|e| {
         if given.port() == MDS_PORT || !matches!(e.downcast_ref(), Some(ConnectionError::Io(_))) {
             return Err(e);
         }
-        probe_one(name, peer_address(given), identity).map_err(|second| match second.downcast_ref() {
+        probe_one(name, peer_address(given), identity, step).map_err(|second| match second.downcast_ref() {
             Some(ConnectionError::Io(_)) => e,
             _ => second,
         })
     })
 }
 
-fn probe_one(name: &str, lower: SocketAddr, identity: ProbeIdentity) -> Result<ClusterInfo> {
+fn probe_one(name: &str, lower: SocketAddr, identity: ProbeIdentity, step: Duration) -> Result<ClusterInfo> {
     // A server replies on the newest connection of a client. With a shared id, a slow probe would exchange replies with
     // a probe of the server's other address, or with the caller's own connection.
     let identity = ProbeIdentity { me: Incarnation(host::random::nonzero_u64()?), ..identity };
-    let (line, hello) = handshake(name, &[lower], identity, STEP_TIMEOUT)?;
+    let (line, hello) = handshake(name, &[lower], identity, step)?;
     let cluster = hello.cluster;
     let Some(mut line) = line else {
         return Ok(ClusterInfo {

@@ -93,7 +93,7 @@ impl Leader {
     ) -> Result<T> {
         let started = Instant::now();
         loop {
-            let report = if self.monitor.leader().is_none() { Some(self.monitor.poll_servers()?.report) } else { None };
+            let snapshot = if self.monitor.leader().is_none() { Some(self.monitor.poll_servers()?) } else { None };
             if let Some(leader) = self.monitor.leader().filter(|c| !is_supported(c)) {
                 bail_as!(
                     Unsupported,
@@ -109,10 +109,10 @@ impl Leader {
                 Some(Err(e)) => Some(e),
             };
             self.monitor.forget_leader();
-            match (error, report) {
+            match (error, snapshot) {
                 _ if started.elapsed() < LEADER_TIMEOUT => std::thread::sleep(POLL_INTERVAL),
                 (Some(e), _) => return Err(e),
-                (None, Some(report)) => return Err(NoQuorum::from_report(&self.name, &report).into()),
+                (None, Some(snapshot)) => return Err(NoQuorum::from_snapshot(&self.name, &snapshot).into()),
                 (None, None) => {}
             }
         }

@@ -1,12 +1,13 @@
 //! Polls the metadata servers for the cluster's state. It has bounded timeouts, and needs a session only to read disk records
 //! that have changed, so it also works without a quorum or with all servers down.
 
-use crate::cluster::{ClusterSpec, parse_bootstrap};
+use crate::cluster::{ClusterSpec, client_address, parse_bootstrap};
 use crate::link::Link;
 use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
+use crate::quorum::AuthFailure;
 use crate::{disks, ensure_as, find, keys, known};
 use anyhow::{Result, bail, ensure};
-use net::{AddressBook, BlockingConnection};
+use net::{AddressBook, BlockingConnection, ConnectionError};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -67,6 +68,8 @@ pub struct Snapshot {
     pub encrypted_mds: std::collections::BTreeSet<types::MdsId>,
     /// Whether `pstorage init` has created the cluster. Filled in by [`Monitor::poll_with_space`].
     pub has_host_records: bool,
+    /// Without a leader, the servers that are running although `report.mds` cannot show them as alive.
+    pub auth_failures: Vec<AuthFailure>,
 }
 
 /// Fails if this host's key may not read the state of the whole cluster.
@@ -500,7 +503,7 @@ impl Monitor {
         }
         drop(sender);
         let deadline = Instant::now() + 2 * TIMEOUT;
-        let (mut followers, mut errors) = (vec![], vec![]);
+        let (mut followers, mut errors, mut auth_failures) = (vec![], vec![], vec![]);
         while let Ok((address, reply)) = replies.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             match reply {
                 Ok((snapshot, connection)) if snapshot.report.current => {
@@ -508,7 +511,13 @@ impl Monitor {
                     return Ok(snapshot);
                 }
                 Ok((snapshot, _)) => followers.push(snapshot),
-                Err(e) => errors.push(format!("{address}: {e:#}")),
+                Err(e) => {
+                    if let Some(ConnectionError::Refused(reason)) = e.downcast_ref() {
+                        let addr = client_address(address).to_string();
+                        auth_failures.push(AuthFailure { addr, reason: reason.clone() });
+                    }
+                    errors.push(format!("{address}: {e:#}"));
+                }
             }
         }
         // The server of a host that was removed while it was down would report that the others have failed.
@@ -523,7 +532,8 @@ impl Monitor {
         for mds in &mut newest.report.mds {
             (mds.alive, mds.leader) = (answered.contains(&mds.id), false);
         }
-        Ok(newest)
+        auth_failures.sort_by(|a, b| a.addr.cmp(&b.addr));
+        Ok(Snapshot { auth_failures, ..newest })
     }
 
     fn start_search(&mut self) {

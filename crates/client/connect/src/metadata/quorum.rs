@@ -1,5 +1,6 @@
 //! Explains why a cluster has no leader: which metadata servers are down, and what to do.
 
+use crate::monitor::Snapshot;
 use serde::Serialize;
 use std::fmt;
 use std::net::SocketAddr;
@@ -25,12 +26,21 @@ impl fmt::Display for Member {
     }
 }
 
+/// A metadata server that is running, but has failed to authenticate this host, or the reverse.
+#[derive(Clone, Debug, Serialize)]
+pub struct AuthFailure {
+    /// Its address for clients, as in [`Member::addr`].
+    pub addr: String,
+    pub reason: String,
+}
+
 /// The cluster cannot serve requests because it has no working leader.
 #[derive(Debug, thiserror::Error)]
-#[error("cluster `{cluster}` has no leader ({}); {}", self.cause(), self.remedies().join("; "))]
+#[error("cluster `{cluster}` has no leader{} ({}); {}", self.scope(), self.cause(), self.remedies().join("; "))]
 pub struct NoQuorum {
     cluster: String,
     pub members: Vec<Member>,
+    pub auth_failures: Vec<AuthFailure>,
 }
 
 impl NoQuorum {
@@ -39,13 +49,27 @@ impl NoQuorum {
         let members = report.mds.iter();
         let members =
             members.map(|m| Member { id: Some(m.id), addr: m.addr.clone(), alive: m.alive, voter: Some(m.voter) });
-        NoQuorum { cluster: cluster.into(), members: members.collect() }
+        NoQuorum { cluster: cluster.into(), members: members.collect(), auth_failures: Vec::new() }
+    }
+
+    /// Like [`Self::from_report`], and also tells the servers that refuse this host from those that are down.
+    pub fn from_snapshot(cluster: &str, snapshot: &Snapshot) -> NoQuorum {
+        NoQuorum { auth_failures: snapshot.auth_failures.clone(), ..NoQuorum::from_report(cluster, &snapshot.report) }
+    }
+
+    pub fn has_auth_failure(&self, member: &Member) -> bool {
+        self.auth_failures.iter().any(|failure| failure.addr == member.addr)
+    }
+
+    /// The servers that refuse this host may have a leader.
+    fn scope(&self) -> &'static str {
+        if self.auth_failures.is_empty() { "" } else { " that this host can use" }
     }
 
     /// Builds the error for a cluster in which none of these peer addresses responds.
     pub fn all_down(cluster: &str, addresses: &[SocketAddr]) -> NoQuorum {
         let member = |a: &SocketAddr| Member { id: None, addr: a.to_string(), alive: false, voter: None };
-        NoQuorum { cluster: cluster.into(), members: addresses.iter().map(member).collect() }
+        NoQuorum { cluster: cluster.into(), members: addresses.iter().map(member).collect(), auth_failures: Vec::new() }
     }
 
     /// Returns the number of responding voters and the number that a quorum needs.
@@ -56,7 +80,10 @@ impl NoQuorum {
 
     pub fn cause(&self) -> String {
         let (up, needed) = self.votes();
-        if !self.members.iter().any(|m| m.alive) {
+        if !self.auth_failures.is_empty() {
+            let count = self.auth_failures.len();
+            format!("authentication fails between this host and {count} of the running metadata servers")
+        } else if !self.members.iter().any(|m| m.alive) {
             "no metadata server is responding".into()
         } else if up < needed {
             format!("no quorum: {needed} voting metadata servers are required, but only {up} can be reached")
@@ -65,14 +92,26 @@ impl NoQuorum {
         }
     }
 
+    fn authentication_remedy(&self) -> Option<String> {
+        let reason = &self.auth_failures.first()?.reason;
+        let addresses = Vec::from_iter(self.auth_failures.iter().map(|failure| failure.addr.as_str())).join(", ");
+        Some(format!(
+            "[auth-failed] the metadata servers at {addresses} are running, but authentication fails ({reason}): compare the \
+             hosts' clocks with `date -u`, and if they agree, run `pstorage -c {} auth-node` on the host with the outdated key",
+            self.cluster
+        ))
+    }
+
     /// The next steps, with codes like the other warnings of `status`.
     pub fn remedies(&self) -> Vec<String> {
         let (up, needed) = self.votes();
         // Only voters restore a quorum.
-        let down = self.members.iter().filter(|m| !m.alive && m.voter != Some(false));
+        let down = self.members.iter().filter(|m| !m.alive && m.voter != Some(false) && !self.has_auth_failure(m));
         let down: Vec<String> = down.map(Member::to_string).collect();
-        let mut steps = vec![];
-        if up >= needed {
+        let mut steps = Vec::from_iter(self.authentication_remedy());
+        // Nothing is known about the quorum then, and a recovery would start a second history beside a working one.
+        let is_known = steps.is_empty();
+        if is_known && up >= needed {
             steps.push(
                 "[no-leader] try again in a few seconds; if it persists, check the network between the metadata servers, their disks \
                  and their logs"
@@ -83,20 +122,20 @@ impl NoQuorum {
             steps.push(format!(
                 "[{}] metadata servers {} are not responding: run `service pstorage-mdsd start` on their \
                  hosts, or check the network to them",
-                if up < needed { "no-quorum" } else { "mds-unreachable" },
+                if is_known && up < needed { "no-quorum" } else { "mds-unreachable" },
                 down.join(", ")
             ));
         } else if self.members.is_empty() {
             steps.push("[no-quorum] run `service pstorage-mdsd start` on the hosts of the metadata servers".into());
         }
-        if up < needed && self.members.len() == 2 {
+        if is_known && up < needed && self.members.len() == 2 {
             steps.push(
                 "[no-witness] two hosts cannot tell a failed peer from a broken network, so the locks and groups on the \
                  remaining one have stopped; once both run, add a witness with `pstorage make-mds` on a third machine"
                     .into(),
             );
         }
-        if up > 0 && up < needed {
+        if is_known && up > 0 && up < needed {
             steps.push(
                 "[lost-quorum] only if those servers are lost for good: stop a surviving server and run `pstorage metadata \
                  recover -r DIR` on it"
@@ -104,5 +143,26 @@ impl NoQuorum {
             );
         }
         steps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the codes for three voters, of which only the first answers and `refusing` others refuse this host.
+    fn codes(refusing: usize) -> Vec<String> {
+        let member = |n| Member { id: Some(MdsId(n)), addr: format!("a{n}"), alive: n == 1, voter: Some(true) };
+        let failure = |n| AuthFailure { addr: format!("a{n}"), reason: "expired".into() };
+        let auth_failures = (2..).take(refusing).map(failure).collect();
+        let outage = NoQuorum { cluster: "c".into(), members: (1..=3).map(member).collect(), auth_failures };
+        outage.remedies().iter().map(|step| step.split(' ').next().unwrap().into()).collect()
+    }
+
+    #[test]
+    fn a_recovery_is_offered_only_if_no_server_refuses_this_host() {
+        assert_eq!(codes(0), ["[no-quorum]", "[lost-quorum]"]);
+        assert_eq!(codes(1), ["[auth-failed]", "[mds-unreachable]"]);
+        assert_eq!(codes(2), ["[auth-failed]"]);
     }
 }

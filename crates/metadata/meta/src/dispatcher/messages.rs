@@ -53,7 +53,11 @@ impl MetaServer {
                 log.receive_transfer(peer, transfer, fx)
             }
             (NodeId::Mds(peer), Msg::Integrity(message)) => match message {
-                IntegrityMsg::Removed => members.handle_removed(cx, peer, fx),
+                IntegrityMsg::Removed => {
+                    let has_chunk_servers = servers.values().any(|server| server.is_running(cx.now));
+                    let is_serving = cx.is_leader() && has_chunk_servers && !leader.hold.is_active(cx);
+                    members.handle_removed(cx, log, peer, is_serving, fx)
+                }
                 IntegrityMsg::Vitals(vitals) if cx.is_peer(peer) => members.record_vitals(cx, peer, vitals, fx),
                 IntegrityMsg::Event { text } if cx.is_leader() && cx.is_peer(peer) => log.propose_event_line(cx, text),
                 message => self.digests.handle(cx, log, peer, message, fx),

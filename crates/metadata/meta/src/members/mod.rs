@@ -3,6 +3,7 @@
 //! still form a quorum.
 
 mod addresses;
+mod histories;
 mod planner;
 mod reports;
 
@@ -11,6 +12,7 @@ use crate::limits::{MDS_SWAP_TIMEOUT, MDS_TIMEOUT, STARTUP_VOTE_DELAY, TICK};
 use crate::log::{OnApply, RaftLog};
 use addresses::Addresses;
 use consensus::{MemberChange, Membership};
+use histories::QuorumContact;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{Command, messages};
@@ -38,6 +40,7 @@ pub(crate) struct Members {
     /// True if this server has ever been a member of the Raft group.
     was_member: bool,
     last_seen: BTreeMap<MdsId, Nanos>,
+    quorum_contact: QuorumContact,
     addresses: Addresses,
     /// The addresses that clients were last told.
     published: Vec<(MdsId, String)>,
@@ -59,6 +62,7 @@ impl Members {
             started: cx.now,
             was_member: log.raft().membership().contains(cx.id),
             last_seen: BTreeMap::new(),
+            quorum_contact: QuorumContact::default(),
             addresses: Addresses::new(cx.id, &cx.options.addresses),
             published: Vec::new(),
             is_dirty: true,
@@ -112,11 +116,20 @@ impl Members {
         fx: &mut Effects,
     ) {
         if cx.state.has_member_left(from) && !log.raft().membership().contains(from) {
+            if histories::is_tentative(&cx.state) {
+                if consensus::is_from_leader(&message) {
+                    fx.fatal = Some(superseded_message(cx, from));
+                }
+                return;
+            }
             // The removed server would otherwise keep requesting votes.
             coverage_point!("members.notified-of-removal");
             return fx.send.push((NodeId::Mds(from), Msg::Integrity(IntegrityMsg::Removed)));
         }
         self.last_seen.insert(from, cx.now);
+        if consensus::is_from_leader(&message) && cx.other_leader() == Some(from) {
+            self.quorum_contact.record(from, cx.now);
+        }
         let has_just_started = cx.now < self.started + STARTUP_VOTE_DELAY;
         if consensus::is_vote_request(&message) && has_just_started && cx.rules.restarted_do_not_vote {
             coverage_point!("group.mute");
@@ -125,10 +138,23 @@ impl Members {
         log.receive(from, message, fx);
     }
 
-    /// Handles a peer's notification that this server was removed.
-    pub fn handle_removed(&self, cx: &Context, by: MdsId, fx: &mut Effects) {
-        if cx.is_peer(by) {
+    /// Handles a peer's notification that this server was removed. `is_serving` says that it leads, is not held, and has
+    /// running chunk servers.
+    pub fn handle_removed(&mut self, cx: &Context, log: &mut RaftLog, by: MdsId, is_serving: bool, fx: &mut Effects) {
+        if !cx.is_peer(by) {
+            return;
+        }
+        if is_serving {
+            self.quorum_contact.record(cx.id, cx.now);
+        }
+        let is_leaving = cx.state.member(cx.id).is_none_or(|member| member.leaving);
+        if is_leaving || self.quorum_contact.accepts_removal(by, cx.now) {
             fx.fatal = Some(removed_message(cx.id));
+        } else if is_serving && self.quorum_contact.is_unreported(by) {
+            log.note(format!(
+                "metadata server {by} takes this leader for removed, probably after `metadata recover` or `metadata restore`, \
+                 and is ignored. Stop it, and run `pstorage metadata rebuild` on its host"
+            ));
         }
     }
 
@@ -259,6 +285,15 @@ fn removed_message(me: MdsId) -> String {
     format!(
         "metadata server {me} has left the group of metadata servers permanently. Its directory is no \
          longer needed; run `make-mds` to create a new server"
+    )
+}
+
+fn superseded_message(cx: &Context, leader: MdsId) -> String {
+    format!(
+        "metadata server {} was recovered or restored, but its former peers have a working quorum, which server {leader} \
+         leads. To keep their newer metadata, run `pstorage -b ADDR metadata rebuild -r {}` with the address of one of them. To \
+         go back to the older metadata, stop them first",
+        cx.id, cx.options.directory
     )
 }
 
