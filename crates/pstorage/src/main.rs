@@ -205,7 +205,9 @@ fn main() -> ExitCode {
     }
     let result = match args.command {
         Command::Hosts(a) => {
-            a.run(&host_cli::Context { at: &at, new_observer: observer::shared, read_password: auth::read_password })
+            let context =
+                host_cli::Context { at: &at, new_observer: observer::shared, read_password: auth::read_password };
+            return invocation.finish(a.run(&context));
         }
         Command::MakeMds(a) => make::make_mds(&at, a),
         Command::MakeCs(a) => make::make_cs(&at, a),

@@ -3,7 +3,7 @@
 import { get, path } from "./api.js";
 import { action } from "./dialogs.js";
 import { addHostButton, devices, replaceButton, smartHealth } from "./disks.js";
-import { UNKNOWN, badge, bar, button, bytes, card, compareNames, count, duration, empty, filter, h, latency, matches, message, note, number, rates, sentence, table, usageTone, utc } from "./ui.js";
+import { UNKNOWN, alert, badge, bar, button, bytes, card, compareNames, count, duration, empty, filter, h, latency, matches, message, note, number, rates, sentence, table, usageTone, utc } from "./ui.js";
 
 const DISK_STATES = {
   active: ["good", "Active"],
@@ -50,7 +50,11 @@ function maintenanceButton(host, servers) {
     return button("End maintenance", host, action({ method: "DELETE", route, title: `End the maintenance of ${host}`, text, verb: "End" }));
   }
   const text = "Its chunk servers keep running. If you stop them, their data is not re-replicated until maintenance ends.";
-  return button("Start maintenance", host, action({ route, title: `Put ${host} into maintenance`, text, verb: "Start" }));
+  return button("Start maintenance", host, async () => {
+    const { obstacles } = await get(path`hosts/${host}/ok-to-stop`).catch(error => ({ obstacles: [{ message: `The check has failed: ${error.message}` }] }));
+    const content = obstacles.map(obstacle => alert("warn", `Do not stop this host now. ${sentence(obstacle.message)}.`));
+    await action({ route, title: `Put ${host} into maintenance`, text, content, verb: "Start", isDangerous: obstacles.length > 0 })();
+  });
 }
 
 /** A server that does not respond has only old figures. */

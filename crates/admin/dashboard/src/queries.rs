@@ -5,7 +5,8 @@ use crate::error::Error;
 use crate::http::Failure;
 use manage::Cluster;
 use manage::events::{Filter, Kind, Severity, parse_kind, parse_severity};
-use overview::{disks, jobs, snapshots, targets, volumes};
+use manage::servers::Obstacle;
+use overview::{changes, disks, jobs, snapshots, targets, volumes};
 use serde_json::{Value, json};
 use terminal::compat::{self, EVENT_KINDS};
 use terminal::units;
@@ -20,6 +21,7 @@ pub enum Query {
     Placement(String),
     Jobs,
     Disks,
+    OkToStop(String),
     /// The parameters stay as they were sent, because a time may be relative.
     Events(Vec<(EventParameter, String)>),
 }
@@ -54,6 +56,11 @@ impl Query {
             Query::Placement(name) => ha_cli::placement_json(name, &cluster.ha().explain(check_text(name)?)?),
             Query::Jobs => jobs::to_json(&cluster.jobs().status()?),
             Query::Disks => json!({ "disks": disks::to_json(&cluster.disks().list()?) }),
+            // A query may need no login.
+            Query::OkToStop(host) => changes::stop_check_json(
+                &cluster.servers().check_stop(&[check_text(host)?])?,
+                Obstacle::without_file_name,
+            ),
             Query::Events(parameters) => {
                 let events = cluster.events().list(&event_filter(parameters)?)?;
                 json!({ "events": events.iter().map(|event| compat::json("events", event)).collect::<Value>() })

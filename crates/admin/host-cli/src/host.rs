@@ -1,14 +1,18 @@
-//! `host`: lists and removes hosts. `host-manager`: runs this host's manager.
+//! `host`: lists and removes hosts, and checks whether they may stop. `host-manager`: runs this host's manager.
 
 use crate::{Context, show_progress};
 use anyhow::{Context as _, Result, ensure};
 use host_setup::host_config::HostConfig;
+use manage::servers::{Obstacle, STOP_REMEDY};
 use serde_json::{Value, json};
+use std::process::ExitCode;
+use terminal::exit::UNHEALTHY;
 
-/// List and remove hosts.
+/// List and remove hosts, and check whether they may stop.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage host list
+  pstorage host ok-to-stop host2
   pstorage host remove host3
 
 `pstorage join` adds a host.")]
@@ -31,6 +35,20 @@ enum Command {
 A host is `degraded` if its agent or some of its servers do not respond, and `removing` until `host remove` has completed."
     )]
     List,
+    /// Check whether hosts may stop now without interrupting the cluster.
+    #[command(after_help = "Examples:
+  pstorage host ok-to-stop host2
+  until pstorage host ok-to-stop host2; do sleep 10; done
+
+It checks that the cluster keeps its quorum, that all files stay readable and writable, and that new data can be stored. Hosts that
+are in maintenance count as stopped. It changes nothing, and does not consider the guests and services on the hosts.
+
+Exit codes: 0 they may stop; 3 they may not; 1 the check has failed.")]
+    OkToStop {
+        /// Host names, or the ids of single chunk servers.
+        #[arg(value_name = "HOST|ID", required = true)]
+        which: Vec<String>,
+    },
     /// Remove a host, running or dead, with its servers, its node and its key.
     #[command(
         visible_alias = "rm",
@@ -57,8 +75,9 @@ there is a place for them."
 }
 
 impl Host {
-    pub fn run(&self, context: &Context<'_>) -> Result<()> {
+    pub fn run(&self, context: &Context<'_>) -> Result<ExitCode> {
         match &self.command {
+            Command::OkToStop { which } => return self.ok_to_stop(context, which),
             Command::List => {
                 let hosts = context.cluster().hosts().list()?;
                 match self.json {
@@ -86,7 +105,21 @@ impl Host {
                 }
             }
         }
-        Ok(())
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn ok_to_stop(&self, context: &Context<'_>, which: &[String]) -> Result<ExitCode> {
+        let check = context.cluster().servers().check_stop(&Vec::from_iter(which.iter().map(String::as_str)))?;
+        if self.json {
+            println!("{}", overview::changes::stop_check_json(&check, Obstacle::to_string));
+        } else if check.obstacles.is_empty() {
+            println!("{} may stop now.", which.join(", "));
+        } else {
+            println!("Do not stop {} now:", which.join(", "));
+            check.obstacles.iter().for_each(|obstacle| println!("  [{}] {obstacle}", obstacle.code()));
+            println!("{STOP_REMEDY}.");
+        }
+        Ok(if check.obstacles.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
     }
 }
 

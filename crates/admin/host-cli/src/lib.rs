@@ -14,6 +14,8 @@ mod progress;
 mod setup;
 mod token;
 
+use std::process::ExitCode;
+
 pub use context::Context;
 pub use progress::show_progress;
 
@@ -30,15 +32,16 @@ pub enum Command {
 }
 
 impl Command {
-    pub fn run(&self, context: &Context<'_>) -> anyhow::Result<()> {
-        match self {
+    pub fn run(&self, context: &Context<'_>) -> anyhow::Result<ExitCode> {
+        let result = match self {
             Command::Init(command) => command.run(context),
             Command::Join(command) => command.run(context),
-            Command::Host(command) => command.run(context),
+            Command::Host(command) => return command.run(context),
             Command::HostManager(command) => command.run(context),
             Command::Disk(command) => command.run(context),
             Command::Token(command) => command.run(context),
             Command::Key(command) => command.run(context),
-        }
+        };
+        result.map(|()| ExitCode::SUCCESS)
     }
 }

@@ -1,21 +1,25 @@
 //! Chunk servers: their removal, their maintenance, and the shutdown of all hosts.
 
+mod planned_stop;
 mod power;
+mod stop_check;
 
 use crate::encoding;
 use crate::jobs::{self, Job, JobReport};
 use crate::{Cluster, ErrorKind, Result};
 use anyhow::bail;
-use connect::ensure_as;
 use connect::leader::Leader;
 use connect::link::Link;
+use connect::{bail_as, ensure_as};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use terminal::units;
 use wire::names::{MetaError, MetaOp};
 use wire::status::{ClusterReport, CsReport, CsState};
 
+pub use planned_stop::Obstacle;
 pub use power::{ShutDown, StartedUp};
+pub use stop_check::StopCheck;
 pub use types::CsId;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,6 +27,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// What to do about any [`Obstacle`].
+pub const STOP_REMEDY: &str =
+    "Start the servers that are down, end the maintenance of others, or wait for `pstorage jobs wait`";
 
 /// What [`Servers::cancel_drain`] has changed.
 #[derive(Clone, Debug, Default)]
@@ -124,13 +131,20 @@ impl Servers<'_> {
         })
     }
 
-    /// Keeps the data of servers from being re-replicated, however long they are offline. Each of `which` is the id of a
-    /// server or the name of a host. It fails if stopping them, with those in maintenance, would make stripes unreadable.
+    /// Finds what would be interrupted if these stopped now, along with the servers in maintenance. Each of `which` is the
+    /// name of a host or the id of a chunk server. Nothing is changed.
+    pub fn check_stop(&self, which: &[&str]) -> Result<StopCheck> {
+        let (name, hosts) = (self.0.name()?, self.0.hosts().list()?);
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| stop_check::check(link, name, &hosts, which))
+    }
+
+    /// Keeps the data of servers from being re-replicated, however long they are offline. It fails if [`Self::check_stop`]
+    /// finds that stripes would be unreadable. For any other obstacle, the observer is warned and has to confirm.
     pub fn start_maintenance(&self, which: &[&str]) -> Result<Maintenance> {
         self.change_maintenance(which, true, |cs| MetaOp::MaintainCs { cs })
     }
 
-    /// Like [`Self::start_maintenance`], whatever happens to the stripes.
+    /// Like [`Self::start_maintenance`], without the check.
     pub fn force_maintenance(&self, which: &[&str]) -> Result<Maintenance> {
         self.change_maintenance(which, false, |cs| MetaOp::MaintainCs { cs })
     }
@@ -139,29 +153,28 @@ impl Servers<'_> {
         Ok(self.change_maintenance(which, false, |cs| MetaOp::KeepCs { cs })?.servers)
     }
 
+    fn confirm_stop(&self, which: &[&str]) -> Result<()> {
+        let (obstacles, observer) = (self.check_stop(which)?.obstacles, self.0.observer());
+        if let Some(obstacle) = obstacles.iter().find(|obstacle| obstacle.is_about_stripes()) {
+            bail_as!(InUse, "{obstacle}. {STOP_REMEDY}; to accept the outage, use `pstorage maintenance --force`");
+        } else if obstacles.is_empty() {
+            return Ok(());
+        }
+        let (names, all) = (which.join(", "), Vec::from_iter(obstacles.iter().map(Obstacle::to_string)).join("; "));
+        observer.warn(&format!("do not stop {names} now, because {all}. {STOP_REMEDY}"));
+        Ok(observer.confirm("Start the maintenance anyway?")?)
+    }
+
     fn change_maintenance(&self, which: &[&str], is_checked: bool, op: fn(CsId) -> MetaOp) -> Result<Maintenance> {
         let name = self.0.name()?;
+        let select = |link: &mut Link| select_for_maintenance(name, &*link.status()?, which);
+        let ids = self.0.with_link_within(CONNECT_TIMEOUT, select)?;
+        // No session is open meanwhile, because it would expire during a question.
+        if is_checked {
+            self.confirm_stop(which)?;
+        }
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
-    let report = link.status()?;
-    let mut ids: Vec<CsId> = vec![];
-    for word in which {
-        let named: Vec<_> = report.cs.iter().filter(|c| c.host == *word || c.id.0.to_string() == *word).collect();
-        ensure_as!(NotFound,
-            !named.is_empty(),
-            "cluster `{name}` has no chunk server or host `{word}`; see `pstorage -c {name} stat`"
-        );
-        let before = ids.len();
-        ids.extend(named.iter().filter(|c| c.state != CsState::Releasing).map(|c| c.id));
-        ensure_as!(InUse,
-            ids.len() > before,
-            "`{word}` is being removed; cancel that first with `pstorage -c {name} rm-cs -U {}`",
-            named[0].id
-        );
-    }
-            let stripes = Leader::of(link)?.encoding_status()?;
-            if is_checked {
-                encoding::check_stop(link, &stripes, &report.cs, &ids)?;
-            }
+            let (report, stripes) = (link.status()?, Leader::of(link)?.encoding_status()?);
             for cs in ids.iter().copied() {
                 if let Err(e) = link.meta(op(cs))? {
                     return Err(ErrorKind::from(&e).error(format!(
@@ -173,6 +186,27 @@ impl Servers<'_> {
             Ok(Maintenance { servers: ids, is_degraded: weak_chunks + encoding::incomplete_stripes(&stripes) > 0 })
         })
     }
+}
+
+fn select_for_maintenance(name: &str, report: &ClusterReport, which: &[&str]) -> anyhow::Result<Vec<CsId>> {
+    let mut ids: Vec<CsId> = vec![];
+    for word in which {
+        let named: Vec<_> = report.cs.iter().filter(|c| c.host == *word || c.id.0.to_string() == *word).collect();
+        ensure_as!(
+            NotFound,
+            !named.is_empty(),
+            "cluster `{name}` has no chunk server or host `{word}`; see `pstorage -c {name} stat`"
+        );
+        let before = ids.len();
+        ids.extend(named.iter().filter(|c| c.state != CsState::Releasing).map(|c| c.id));
+        ensure_as!(
+            InUse,
+            ids.len() > before,
+            "`{word}` is being removed; cancel that first with `pstorage -c {name} rm-cs -U {}`",
+            named[0].id
+        );
+    }
+    Ok(ids)
 }
 
 /// Joins ids as they appear in messages.

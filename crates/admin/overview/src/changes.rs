@@ -2,8 +2,9 @@
 
 use crate::servers::format_ids;
 use anyhow::Result;
-use manage::servers::{Cancelled, CsId, Maintenance};
+use manage::servers::{Cancelled, CsId, Maintenance, Obstacle, StopCheck};
 use manage::volumes::{Resized, VolumeFile};
+use serde_json::{Value, json};
 use terminal::units;
 
 pub fn describe_created(volume: &VolumeFile) -> String {
@@ -65,4 +66,13 @@ pub fn describe_maintenance(
 
 pub fn describe_maintenance_ended(ids: &[CsId]) -> String {
     format!("Maintenance ended for chunk servers: {}.", format_ids(ids))
+}
+
+/// The result of `host ok-to-stop`. `describe` gives the message for an obstacle.
+pub fn stop_check_json(check: &StopCheck, describe: fn(&Obstacle) -> String) -> Value {
+    let obstacle = |obstacle: &Obstacle| json!({ "code": obstacle.code(), "message": describe(obstacle) });
+    json!({
+        "ok_to_stop": check.obstacles.is_empty(), "obstacles": check.obstacles.iter().map(obstacle).collect::<Value>(),
+        "chunk_servers": check.chunk_servers, "metadata_servers": check.metadata_servers,
+    })
 }

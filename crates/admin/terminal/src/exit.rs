@@ -30,8 +30,8 @@ pub const CODES: [(u8, &str); 8] = [
     (2, "Usage error: the arguments are invalid and nothing was done."),
     (
         UNHEALTHY,
-        "The cluster responds but is not healthy (status, scrub, csnap); a disk lost flushed data (hwflush-check); \
-         or a requested server or mount is not running (service).",
+        "The cluster responds but is not healthy (status, scrub, csnap); hosts may not stop now (host ok-to-stop); \
+         a disk lost flushed data (hwflush-check); or a requested server or mount is not running (service).",
     ),
     (NOT_CONFIGURED, "No server of the requested kind is configured on this host (service)."),
     (HELPER_FAILED, "Mounting failed when called by mount(8)."),

@@ -15,12 +15,14 @@ use overview::changes::{describe_maintenance, describe_maintenance_ended};
 
 Servers in maintenance keep serving requests while they run. While they are offline, their chunks have one replica fewer, and
 when they return they resync the writes that they missed. A chunk that is down to one replica is re-replicated without waiting.
-The command refuses servers without which erasure-coded chunks could not be read.")]
+
+The command first makes the check of `pstorage host ok-to-stop`. If stopping would interrupt the cluster, it warns, and on a
+terminal asks. It refuses servers without which erasure-coded chunks could not be read.")]
 pub struct Maintenance {
     /// End maintenance. If the servers stay down, their data is re-replicated after `mds.wd.offline_tout` as usual.
     #[arg(long)]
     end: bool,
-    /// Proceed even if stopping the servers would make erasure-coded chunks unreadable.
+    /// Do not check whether the servers may stop.
     #[arg(long, conflicts_with = "end")]
     force: bool,
     /// Chunk server ids or host names, as shown by `stat`.

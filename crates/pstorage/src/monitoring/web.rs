@@ -41,9 +41,10 @@ of unreadable files. Actions always need a login, with the cluster password or a
 
 The REST API below /api/v2/ manages volumes, snapshots, attachments and iSCSI targets. `pstorage web openapi` describes it.
 
-Below /api/v1/, GET serves status, history, events, jobs, volumes, volumes/NAME, volumes/NAME/snapshots, iscsi/targets, ha and
-ha/resources/NAME/placement. POST to volumes, volumes/NAME/resize, volumes/NAME/snapshots or ha/resources/NAME/move runs that
-action. POST begins, and DELETE ends, session, maintenance/HOST, chunk-servers/ID/drain, ha/nodes/NAME/standby and jobs/NAME/pause.")]
+Below /api/v1/, GET serves status, history, events, jobs, volumes, volumes/NAME, volumes/NAME/snapshots, iscsi/targets, ha,
+ha/resources/NAME/placement and hosts/NAME/ok-to-stop. POST to volumes, volumes/NAME/resize, volumes/NAME/snapshots or
+ha/resources/NAME/move runs that action. POST begins, and DELETE ends, session, maintenance/HOST, chunk-servers/ID/drain,
+ha/nodes/NAME/standby and jobs/NAME/pause.")]
 pub struct Web {
     /// Listen address. The default port is 2520.
     #[arg(long, value_name = "ADDR[:PORT]", default_value = "127.0.0.1:2520", value_parser = Listen::parse)]

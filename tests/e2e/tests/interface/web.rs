@@ -52,7 +52,8 @@ fn actions_need_a_valid_token_and_the_same_origin() -> Result<()> {
     assert_eq!(call(&anonymous, "GET events?kind=volume&lines=1", 200)["events"][0]["type"], "volume");
 
     let state = || call(&anonymous, "GET status", 200)["report"]["cs"][0]["state"].take();
-    call(&script, "POST maintenance/h1", 200);
+    assert_eq!(call(&anonymous, "GET hosts/h1/ok-to-stop", 200)["ok_to_stop"], false);
+    assert!(call(&script, "POST maintenance/h1", 200)["warnings"].to_string().contains("do not stop h1 now"));
     assert_eq!(state(), "maintenance");
     call(&script, "DELETE maintenance/h1", 200);
     assert_eq!(state(), "active");

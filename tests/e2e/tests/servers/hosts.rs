@@ -150,14 +150,34 @@ fn a_cluster_grows_and_replaces_hosts_under_load() -> Result<()> {
         .map(drop)
 }
 
+/// One of three hosts may stop, but not a second one.
+fn check_planned_stops(o: &mut Operator) -> Result<()> {
+    o.retry(1, "pstorage host ok-to-stop host2")?;
+    let first = o.expect_output(1, "pstorage maintenance host2", 0, "in maintenance")?;
+    ensure!(!first.contains("do not stop"), "{first}");
+    let second = o.run(1, "pstorage host ok-to-stop host3 --json")?;
+    let check: Value = serde_json::from_str(&second.stdout)?;
+    let codes = Vec::from_iter(check["obstacles"].as_array().into_iter().flatten().map(|obstacle| &obstacle["code"]));
+    ensure!(second.status.code() == Some(3) && json!(codes) == json!(["quorum", "replicas", "new-chunks"]), "{check}");
+    o.expect_output(
+        1,
+        "pstorage maintenance host3",
+        0,
+        "warning: do not stop host3 now, because the cluster would lose",
+    )?;
+    o.run_ok(1, "pstorage maintenance --end host2 host3").map(drop)
+}
+
 fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
     o.expect_output(2, "pstorage init mycl --disk /srv/a", 1, "is running at 192.168.0.1")?;
     o.expect_output(2, join, 0, "the cluster stops if the host of the voting metadata server fails")?;
     ensure!(hosts(o)? == "host1 up 1, host2 up 0", "two hosts must have one voter");
+    o.expect_output(2, "pstorage host ok-to-stop host1", 3, "[quorum]")?;
     o.run_ok(1, "pstorage volume snapshot vm1@early")?;
     o.run_ok(3, join)?;
     o.retry(1, "pstorage get-attr -p /old/file | grep replicas=3:2; pstorage volume info vm1 | grep 3:2")?;
     expect_healthy(o)?;
+    check_planned_stops(o)?;
     o.expect_output(2, "pstorage host remove host1", 1, "cannot remove host `host1`")?;
     o.expect_output(1, "pstorage host remove host1", 1, "it is this host")?;
 

@@ -3,10 +3,10 @@
 use super::{EncodingStatus, stripe_count};
 use crate::files::Location;
 use crate::files::tree;
+use crate::servers::Obstacle;
 use anyhow::Result;
 use connect::leader::Leader;
 use connect::link::Link;
-use connect::{bail_as, ensure_as};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -16,16 +16,19 @@ use wire::stripes::StripeLocation;
 
 /// After this long, the stripes that have not been found are judged by the number of hosts or disks.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
-const REMEDY: &str = "Start the servers that are down, end the maintenance of others, or wait for `pstorage jobs wait`; to \
-                      accept the outage, use `pstorage maintenance --force`";
 
-/// Fails if a stripe that can be read now could not be without the servers `ids` and those in maintenance.
-pub(crate) fn check_stop(link: &mut Link, status: &EncodingStatus, servers: &[CsReport], ids: &[CsId]) -> Result<()> {
+/// Returns an obstacle if a stripe that can be read now could not be without the servers `ids` and those in maintenance.
+pub(crate) fn check_stop(
+    link: &mut Link,
+    status: &EncodingStatus,
+    servers: &[CsReport],
+    ids: &[CsId],
+) -> Result<Option<Obstacle>> {
     let running = || servers.iter().filter(|server| server.alive);
     let stopped =
         Vec::from_iter(running().filter(|server| ids.contains(&server.id) || server.state == CsState::Maintenance));
     let Some(survives) = status.survives.map(usize::from).filter(|survives| stopped.len() > *survives) else {
-        return Ok(());
+        return Ok(None);
     };
     let hosts = BTreeSet::from_iter(stopped.iter().map(|server| &server.host)).len();
     let outage = Outage {
@@ -36,7 +39,7 @@ pub(crate) fn check_stop(link: &mut Link, status: &EncodingStatus, servers: &[Cs
         spare_max: if status.shards_to_rebuild > 0 || status.is_counting { survives } else { usize::MAX },
     };
     let (mut leader, started, mut left) = (Leader::of(link)?, Instant::now(), stripe_count(status));
-    let mut has_disk_domain = false;
+    let (mut has_disk_domain, mut broken) = (false, None);
     let root = Location { path: "/", inode: None }.entry(link)?;
     crate::retained::walk(link, root, |_, entries| {
         for file in leader.file_encodings(&tree::inodes(entries), None)?.iter().filter(|file| file.encoded > 0) {
@@ -45,10 +48,8 @@ pub(crate) fn check_stop(link: &mut Link, status: &EncodingStatus, servers: &[Cs
             let is_safe = file.layout.domain > 0 && hosts <= survives;
             if !is_safe && leader.stripes(file.ino)?.iter().any(|stripe| outage.breaks(stripe)) {
                 let path = entries.iter().find(|entry| entry.ino == file.ino).map_or("?", |entry| &entry.path);
-                bail_as!(
-                    InUse,
-                    "stopping these chunk servers would make erasure-coded chunks of `{path}` unreadable. {REMEDY}"
-                );
+                broken = Some(Obstacle::Stripes { file: path.into() });
+                return Ok(ControlFlow::Break(()));
             }
         }
         Ok(if left == 0 || started.elapsed() > SEARCH_TIME {
@@ -59,13 +60,8 @@ pub(crate) fn check_stop(link: &mut Link, status: &EncodingStatus, servers: &[Cs
     })?;
     // With `failure-domain=disk`, one host may have several shards of a stripe.
     let (lost, unit) = if has_disk_domain { (stopped.len(), "disk") } else { (hosts, "host") };
-    ensure_as!(
-        InUse,
-        left == 0 || lost <= survives || !stopped.iter().any(|server| ids.contains(&server.id)),
-        "stopping these chunk servers may make erasure-coded chunks unreadable: {lost} more {unit}(s) would be down, and the \
-         weakest stripe survives {survives}. {REMEDY}"
-    );
-    Ok(())
+    let is_safe = left == 0 || lost <= survives || !stopped.iter().any(|server| ids.contains(&server.id));
+    Ok(broken.or((!is_safe).then_some(Obstacle::UncheckedStripes { lost, unit, survives })))
 }
 
 struct Outage<'a> {
