@@ -49,7 +49,7 @@ struct Formatting {
     /// Format a device even if it has partitions, a file system or another signature. One that is in use is still refused.
     #[arg(long)]
     wipe: bool,
-    /// Do not ask before formatting. Without a terminal, formatting needs this.
+    /// Do not ask before formatting, or about a doubtful disk. Without a terminal, formatting needs this.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -178,7 +178,7 @@ impl Disk {
                 let mut disks = disk::check(name, paths, formatting.wipe)?;
                 formatting.encryption.key().map(|key| disk::encrypt(&mut disks, key)).transpose()?;
                 disk::warn_of_plain_disks(name, &disks, &*observer);
-                disk::confirm(&disks, formatting.yes)?;
+                disk::confirm(&disks, formatting.yes, &*observer)?;
                 let options = AddOptions { address: *address, tier: *tier, no_password: *no_password };
                 let add =
                     |disk| Ok(self.report_added(disk, disk::add(at, disk, &options, &context.program()?, &*observer)?));
@@ -188,7 +188,7 @@ impl Disk {
                 let old = resolve(name, old)?;
                 let replacement = Replacement::check(at, old, new, formatting.wipe, formatting.encryption.key())?;
                 disk::warn_of_plain_disks(name, std::slice::from_ref(&replacement.disk), &*observer);
-                disk::confirm(std::slice::from_ref(&replacement.disk), formatting.yes)?;
+                disk::confirm(std::slice::from_ref(&replacement.disk), formatting.yes, &*observer)?;
                 let added =
                     self.report_added(&replacement.disk, replacement.add_disk(&context.program()?, &*observer)?);
                 json!({ "added": [added], "removed": self.remove(context, &[old])? })

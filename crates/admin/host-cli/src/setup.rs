@@ -21,7 +21,7 @@ struct HostArgs {
     /// Format a device although it has a file system, partitions or another signature.
     #[arg(long)]
     wipe: bool,
-    /// Format devices without asking.
+    /// Format devices, and continue after warnings, without asking.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]

@@ -1,11 +1,13 @@
 //! Turns directories and block devices into chunk servers, replaces them, and watches their health.
 //!
-//! [`check`] changes nothing, [`confirm`] asks before devices are formatted, and [`add`] does the work. After an interruption,
+//! [`check`] changes nothing, [`confirm`] asks about doubtful disks and before devices are formatted,
+//! and [`add`] does the work. After an interruption,
 //! the same calls complete it.
 
 mod add;
 mod block_device;
 mod check;
+mod doubts;
 mod fstab;
 mod inventory;
 mod luks;
@@ -21,6 +23,7 @@ pub mod unlock;
 
 pub use add::{AddOptions, Added, add};
 pub use check::{Disk, check, confirm, encrypt};
+pub use doubts::device_meant_by;
 pub(crate) use luks::check_usable as check_can_encrypt;
 pub use release::{find_local, release};
 pub use replace::Replacement;

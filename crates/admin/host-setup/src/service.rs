@@ -13,8 +13,8 @@ pub(crate) mod supervisor;
 mod systemd;
 
 pub use state::{Fault, Server};
-pub(crate) use systemd::forget_failures;
 pub use systemd::generate;
+pub(crate) use systemd::{forget_failures, has_mount_unit};
 
 use anyhow::{Context, Result, bail};
 use connect::observer::Observer;

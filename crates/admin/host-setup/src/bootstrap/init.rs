@@ -43,7 +43,7 @@ pub fn init(
     problems.finish(observer)?;
     let checked = checked.context("the checks have failed")?;
     disk::warn_of_plain_disks(name, &checked.disks, observer);
-    disk::confirm(&checked.disks, options.assumes_yes)?;
+    disk::confirm(&checked.disks, options.assumes_yes, observer)?;
     let config = &checked.config;
     prepare_metadata_directory(config, options, observer)?;
     let has_repository = || config.mds_repository().join(Kind::Mds.config_file()).try_exists();

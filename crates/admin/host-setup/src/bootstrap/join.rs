@@ -40,7 +40,7 @@ pub fn join(
     };
     let mut checked = check()?;
     disk::warn_of_plain_disks(name, &checked.disks, observer);
-    disk::confirm(&checked.disks, options.assumes_yes)?;
+    disk::confirm(&checked.disks, options.assumes_yes, observer)?;
     let config = checked.config.clone();
     observer.status(&format!("joining cluster `{name}` as `{}` at {}", config.name, config.address));
     match HostConfig::read()? {
@@ -48,7 +48,7 @@ pub fn join(
             // A device that was this host's disk until now has to be formatted.
             if rejoin(at, token, &earlier, program, observer)? {
                 checked.disks = check()?.disks;
-                disk::confirm(&checked.disks, options.assumes_yes)?;
+                disk::confirm(&checked.disks, options.assumes_yes, observer)?;
             }
         }
         None => redeem(token)?,

@@ -1,11 +1,12 @@
 //! Decides whether a path can become a chunk server, without changing anything.
 
 use super::block_device::{self, BlockDevice, Signature};
-use super::luks;
 use super::mount_table::MountTable;
+use super::{doubts, luks};
 use crate::service::{self, mounts::FS_TYPE};
 use anyhow::{Context, Result};
 use connect::disks::Device;
+use connect::observer::Observer;
 use connect::volumes::encryption::KeyName;
 use connect::{bail_as, ensure_as};
 use daemon::disk_registry::{self, Entry, Stage};
@@ -31,6 +32,8 @@ pub struct Disk {
     pub(super) entry: Option<Entry>,
     /// Formatting encrypts it with this key.
     pub(super) key: Option<KeyName>,
+    /// Why a new disk may be a mistake.
+    doubt: Option<String>,
 }
 
 impl Disk {
@@ -120,15 +123,18 @@ pub fn encrypt(disks: &mut [Disk], key: KeyName) -> Result<()> {
     if disks.iter().any(Disk::needs_formatting) { luks::check_usable(key).map(drop) } else { Ok(()) }
 }
 
-/// Asks once before devices are formatted. Without a terminal, it needs `yes`.
-pub fn confirm(disks: &[Disk], yes: bool) -> Result<()> {
+/// Warns of doubtful disks, and asks once before they are used or devices are formatted. Without a terminal, formatting needs
+/// `yes`.
+pub fn confirm(disks: &[Disk], yes: bool, observer: &dyn Observer) -> Result<()> {
+    let doubts = disks.iter().filter_map(|disk| Some(format!("`{}` {}", disk.path.display(), disk.doubt.as_ref()?)));
+    let has_doubts = doubts.inspect(|doubt| observer.warn(doubt)).count() > 0;
     let describe = |disk: &Disk| match &disk.signatures[..] {
         [] => disk.to_string(),
         signatures => format!("{disk}, which has {}", list(signatures)),
     };
     let devices = Vec::from_iter(disks.iter().filter(|disk| disk.needs_formatting()).map(describe)).join(" and ");
     if devices.is_empty() {
-        return Ok(());
+        return terminal::confirm::confirm("Store data there anyway?", yes || !has_doubts);
     }
     ensure_as!(
         InvalidInput,
@@ -198,8 +204,8 @@ fn examine_device(device: BlockDevice, wipe: bool) -> Result<Disk> {
     let details = [model, serial.map(|serial| format!("serial number {serial}")), Some(units::bytes(bytes))];
     let description =
         format!("{} ({})", device.path.display(), Vec::from_iter(details.into_iter().flatten()).join(", "));
-    let disk =
-        Disk { path: device.path.clone(), description, device: Some(device.clone()), signatures, entry, key: None };
+    let (path, doubt) = (device.path.clone(), doubts::about_device(&device).filter(|_| entry.is_none()));
+    let disk = Disk { path, description, device: Some(device.clone()), signatures, entry, key: None, doubt };
     // An interrupted command may have left its own LUKS device open.
     let is_own = disk.entry.as_ref().and_then(|entry| luks::opened(entry.uuid.as_ref()?)).is_some();
     if disk.needs_formatting()
@@ -229,20 +235,25 @@ fn examine_device(device: BlockDevice, wipe: bool) -> Result<Disk> {
     Ok(disk)
 }
 
-fn examine_directory(cluster: &str, path: &Path) -> Result<Disk> {
-    let absolute = std::path::absolute(path)?;
+fn examine_directory(cluster: &str, given: &Path) -> Result<Disk> {
+    let absolute = std::path::absolute(given)?;
     let ancestor = existing_ancestor(&absolute);
     let missing = absolute.strip_prefix(ancestor)?;
     let existing = ancestor.canonicalize()?;
     let path: PathBuf = existing.components().chain(missing.components()).collect();
     let is_missing = path != existing;
     ensure_as!(InvalidInput, !(is_missing && path.ends_with("PATH")), "replace `PATH` with a directory or a device");
+    if is_missing && let Some(device) = doubts::device_meant_by(given) {
+        let (device, path) = (device.display(), path.display());
+        bail_as!(InvalidInput, "to use the device, write `{device}`; to use a directory, create `{path}` first");
+    }
     let is_in_dev = path.starts_with("/dev") && !path.starts_with("/dev/shm");
     ensure_as!(NotFound, !(is_in_dev && is_missing), "there is no such device; `lsblk` lists the devices");
     ensure_as!(InvalidInput, existing.is_dir() && !is_in_dev, "it is neither a directory nor a block device");
     ensure_as!(InvalidInput, missing.iter().all(|name| name != ".."), "`..` follows a directory that does not exist");
     ensure_as!(InvalidInput, path.to_str().is_some(), "its name is not valid UTF-8");
-    let is_on_cluster = MountTable::read()?.holding(&path).is_some_and(|mount| mount.kind == FS_TYPE);
+    let mounts = MountTable::read()?;
+    let is_on_cluster = mounts.holding(&path).is_some_and(|mount| mount.kind == FS_TYPE);
     ensure_as!(InvalidInput, !is_on_cluster, "it is on a pstorage mount; specify a local disk");
     access(&existing, Access::WRITE_OK).with_context(|| format!("cannot write to `{}`", existing.display()))?;
 
@@ -272,5 +283,8 @@ fn examine_directory(cluster: &str, path: &Path) -> Result<Disk> {
     }
     // An entry without a repository and without a registered server is obsolete.
     let entry = entry.filter(|_| is_unfinished || path.join(Kind::Cs.config_file()).exists());
-    Ok(Disk { description: path.display().to_string(), path, device: None, signatures: Vec::new(), entry, key: None })
+    let is_new = entry.is_none() && !path.join(Kind::Cs.config_file()).exists();
+    let doubt = doubts::about_directory(given, &path, &existing, &mounts).filter(|_| is_new);
+    let description = path.display().to_string();
+    Ok(Disk { description, path, device: None, signatures: Vec::new(), entry, key: None, doubt })
 }

@@ -32,6 +32,10 @@ pub fn is_installed(unit: &str) -> bool {
     find_unit(unit).is_some()
 }
 
+pub fn has_mount_unit(point: &Path) -> bool {
+    is_installed(&format!("{}.mount", escape(point)))
+}
+
 pub fn is_running() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }

@@ -8,6 +8,12 @@ touch full/data
 refused 'not empty (it has `data`)' on a disk add --wipe --yes full
 refused 'neither a directory nor a block device' on a disk add disk.img
 refused 'no such device' on a disk add "${disk}missing"
+refused "to use the device, write .$disk." on a disk add --yes ${disk#/dev/}
+test ! -e ${disk#/dev/}
+echo n | script -qc "PSTORAGE_CONFIG=$PWD/a $P disk add /dev/shm/cs" /dev/null >asked
+grep 'is in memory' asked
+grep cancelled asked
+test ! -e /dev/shm/cs
 refused 'minimum is 1.0 GiB' on a disk add --yes $small
 refused 'same disk' on a disk add --yes $disk $disk
 refused 'one contains the other' on a disk add new new/inner
