@@ -102,6 +102,10 @@ impl Invocation {
     /// Reports the result of the command.
     pub fn finish(&self, result: anyhow::Result<ExitCode>) -> ExitCode {
         result.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|e| {
+            // Some commands check their arguments further than the parser can.
+            if let Some(usage) = e.downcast_ref() {
+                return self.report_usage(usage);
+            }
             self.print_json_error("failure", &format!("{e:#}"));
             eprintln!("pstorage: {e:#}");
             exit::failed(&e, self.is_mount_helper())

@@ -45,7 +45,10 @@ impl HostArgs {
 
 /// Create a cluster on this host, and print the command for the other hosts.
 #[derive(clap::Args)]
-#[command(mut_arg("disks", |disks| disks.required(true)), after_help = "Examples:
+#[command(mut_arg("disks", |disks| disks.required(true)))]
+#[command(
+    override_usage = "pstorage init [OPTIONS] <NAME> --disk <PATH>...",
+    after_help = "Examples:
   pstorage init mycl --disk /dev/sdb /dev/sdc
   pstorage init mycl --address 10.0.0.1 --disk /disk1/pstorage -p
 
@@ -57,10 +60,11 @@ Traffic is encrypted, and new volumes are exclusive. All data gets two replicas 
 unless you have changed the replicas of `/`. The cluster keeps three metadata servers, or five from seven hosts on. With
 --encrypt, the metadata is in a LUKS image, which takes a quarter of the free space of /var/lib/pstorage, up to 32 GiB.
 
-The password is needed only for `auth-node` and the dashboard. By default it is random, and stored in /etc/pstorage/NAME.password.")]
+The password is needed only for `auth-node` and the dashboard. By default it is random, and stored in /etc/pstorage/NAME.password."
+)]
 pub struct Init {
-    /// The name of the new cluster.
-    name: String,
+    /// The name of the new cluster. It may also follow the disks.
+    name: Option<String>,
     #[command(flatten)]
     host: HostArgs,
     /// Prompt for the cluster password, and do not store it.
@@ -95,12 +99,26 @@ pub struct Join {
 }
 
 impl Init {
+    /// `--disk` takes all arguments that follow it, so the last of them may be the name.
+    fn name_and_options(&self) -> Result<(String, HostOptions)> {
+        let mut options = self.host.options();
+        let is_name = |last: &mut PathBuf| {
+            last.to_str().is_some_and(|name| connect::cluster::check_name(name).is_ok())
+                && host_setup::disk::device_meant_by(last).is_none()
+        };
+        let has_several = options.disks.len() > 1;
+        let last = || Some(options.disks.pop_if(|last| has_several && is_name(last))?.display().to_string());
+        let missing = "the cluster's name is missing; write `pstorage init NAME --disk PATH`\n";
+        let name = self.name.clone().or_else(last);
+        Ok((name.ok_or_else(|| clap::Error::raw(clap::error::ErrorKind::MissingRequiredArgument, missing))?, options))
+    }
+
     pub fn run(&self, context: &Context<'_>) -> Result<()> {
-        let at = ClusterSpec { name: Some(self.name.clone()), ..context.at.clone() };
-        let read =
-            || (context.read_password)(self.password_stdin, &format!("Password for cluster {}", self.name), true);
+        let (name, options) = self.name_and_options()?;
+        let at = ClusterSpec { name: Some(name.clone()), ..context.at.clone() };
+        let read = || (context.read_password)(self.password_stdin, &format!("Password for cluster {name}"), true);
         let password = if self.password || self.password_stdin { Password::Read(&read) } else { Password::Random };
-        let ready = bootstrap::init(&at, &self.host.options(), password, &context.program()?, &*context.observer())?;
+        let ready = bootstrap::init(&at, &options, password, &context.program()?, &*context.observer())?;
         let token = Cluster::new(at).tokens().create(&TokenOptions::default())?;
         let password_file = Some(ready.config.password_file()).filter(|path| path.exists());
         if self.host.json {
@@ -109,7 +127,7 @@ impl Init {
             println!("{out}");
             return Ok(());
         }
-        println!("Cluster `{}` is running.", self.name);
+        println!("Cluster `{name}` is running.");
         print_services(&ready);
         password_file.iter().for_each(|path| println!("  password:    in {}, for root only", path.display()));
         print_risks(&ready);

@@ -124,7 +124,8 @@ fn a_cluster_grows_and_replaces_hosts_under_load() -> Result<()> {
     assert!(["10.9.9.9", "full", "nonsense"].iter().all(|word| output.contains(word)), "{output}");
     assert_eq!(o.run_ok(1, "rm /etc/pstorage/location; find /etc/pstorage /var/lib -mindepth 1")?, "");
 
-    let token = token_in(&o.run_ok(1, "pstorage init mycl --disk /srv/a")?)?;
+    o.expect_output(1, "pstorage init --disk /srv/a /srv/b", 2, "name is missing")?;
+    let token = token_in(&o.run_ok(1, "pstorage init --disk /srv/a mycl")?)?;
     o.expect_output(1, "pstorage status", 0, "[too-few-hosts] data has one replica")?;
     let early_data = "head -c 1M /dev/urandom >data; pstorage fs mkdir /old; pstorage fs put data /old/file
         pstorage volume create vm1 --size 128M
