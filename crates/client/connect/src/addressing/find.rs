@@ -1,17 +1,19 @@
 //! Finds the metadata servers of a cluster by name.
 //!
 //! Locally stored addresses are probed first. If none responds, DNS and then multicast are queried while the local
-//! addresses are retried. A reply is accepted only if it comes from the expected cluster.
+//! addresses are retried. A reply is accepted only if it comes from the expected cluster. A server that has not
+//! replied in time may only be slow, so a probe with a longer timeout runs beside the retries.
 
 use crate::cluster::{ClusterSpec, bootstrap_list, parse_bootstrap, read_config};
-use crate::probe::{AmbiguousName, ClusterInfo, ProbeIdentity, Rejected, Unreachable, probe};
+use crate::probe::{AmbiguousName, ClusterInfo, ProbeIdentity, Rejected, Unreachable};
+use crate::probe::{PATIENT_TIMEOUT, STEP_TIMEOUT, probe, probe_within};
 use crate::{known, local_servers};
 use anyhow::{Result, anyhow};
 use discovery::dns::resolver::Resolver;
 use discovery::dns::{Conf, conf, search};
 use discovery::{Candidate, zeroconf};
 use std::net::SocketAddr;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
 use std::time::{Duration, Instant};
 use types::ClusterId;
 
@@ -125,7 +127,9 @@ impl Search<'_> {
         let started = Instant::now();
         let mut network: Option<Receiver<Result<ClusterInfo>>> = None;
         let mut network_error: Option<anyhow::Error> = None;
+        let (mut patient, mut was_patient): (Option<Receiver<Result<ClusterInfo>>>, bool) = (None, false);
         loop {
+            let probed_at = Instant::now();
             let local_error = match self.local_addresses[..] {
                 [] => None,
                 _ => match probe(self.name, &self.local_addresses, self.expected_id, self.identity) {
@@ -134,6 +138,14 @@ impl Search<'_> {
                     Err(e) => Some(e),
                 },
             };
+            match patient.as_ref().map(Receiver::try_recv) {
+                Some(Ok(Ok(g))) => return Ok(g),
+                Some(Ok(Err(e))) if e.is::<AmbiguousName>() => return Err(e),
+                Some(Err(TryRecvError::Empty)) => {}
+                Some(_) => (patient, was_patient) = (None, true),
+                None if probed_at.elapsed() >= STEP_TIMEOUT => patient = Some(self.start_patient_probe()),
+                None => {}
+            }
             match network.get_or_insert_with(|| self.start_network_search()).recv_timeout(RETRY_INTERVAL) {
                 Ok(Ok(g)) => return Ok(g),
                 Ok(Err(e)) if e.is::<AmbiguousName>() => return Err(e),
@@ -142,7 +154,7 @@ impl Search<'_> {
                 Err(RecvTimeoutError::Disconnected) => std::thread::sleep(RETRY_INTERVAL),
             }
             let Some(tried) = &network_error else { continue };
-            let timed_out = started.elapsed() >= timeout;
+            let timed_out = started.elapsed() >= timeout && (was_patient || patient.is_none());
             match local_error {
                 Some(e) if timed_out || e.is::<Rejected>() => return Err(with_network_errors(e, tried)),
                 Some(_) => {}
@@ -157,22 +169,30 @@ impl Search<'_> {
         }
     }
 
+    /// Probes the local addresses with a long timeout on a separate thread.
+    fn start_patient_probe(&self) -> Receiver<Result<ClusterInfo>> {
+        let (name, addresses) = (self.name.to_owned(), self.local_addresses.clone());
+        let (want, identity) = (self.expected_id, self.identity);
+        in_background(move || probe_within(&name, &addresses, want, identity, PATIENT_TIMEOUT))
+    }
+
     /// Starts DNS and multicast discovery on a separate thread.
     fn start_network_search(&self) -> Receiver<Result<ClusterInfo>> {
-        let (sender, receiver) = channel();
         // A cluster with only loopback addresses is local to this host, so the network cannot know it.
         let own = !self.local_addresses.is_empty() && self.local_addresses.iter().all(|a| a.ip().is_loopback());
         let methods = if own { vec![] } else { self.methods.to_vec() };
         let (name, want, identity) = (self.name.to_owned(), self.expected_id, self.identity);
-        let ask = {
-            let sender = sender.clone();
-            move || drop(sender.send(search_network(&name, &methods, want, identity)))
-        };
-        if let Err(e) = std::thread::Builder::new().name("find".into()).spawn(ask) {
-            let _ = sender.send(Err(e.into()));
-        }
-        receiver
+        in_background(move || search_network(&name, &methods, want, identity))
     }
+}
+
+fn in_background(search: impl FnOnce() -> Result<ClusterInfo> + Send + 'static) -> Receiver<Result<ClusterInfo>> {
+    let (sender, receiver) = channel();
+    let thread_sender = sender.clone();
+    if let Err(e) = std::thread::Builder::new().name("find".into()).spawn(move || drop(thread_sender.send(search()))) {
+        let _ = sender.send(Err(e.into()));
+    }
+    receiver
 }
 
 /// Adds the results of network discovery, if it ran, to the error `e`.
@@ -286,7 +306,7 @@ impl DiscoveryError {
         if addresses.is_empty() {
             return Ok(None);
         }
-        match probe(&self.name, &addresses, want, identity) {
+        match probe_within(&self.name, &addresses, want, identity, PATIENT_TIMEOUT) {
             Ok(g) => Ok(Some(g)),
             Err(e) if e.is::<AmbiguousName>() => Err(e),
             Err(e) => {
@@ -302,4 +322,36 @@ impl DiscoveryError {
 /// Returns the addresses that discovery found for exactly this name.
 fn addresses(clues: &[Candidate], name: &str) -> Vec<SocketAddr> {
     clues.iter().filter(|c| c.name == name).flat_map(|c| c.addresses.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::peer_address;
+    use std::io::Write;
+    use std::net::TcpListener;
+    use types::{Incarnation, MdsId, NodeId};
+    use wire::Msg;
+    use wire::hello::{Hello, Security};
+
+    #[test]
+    fn a_server_that_is_slower_than_the_first_probe_is_found() {
+        let (listener, cluster) = (TcpListener::bind("127.0.0.1:0").unwrap(), ClusterId(7));
+        let local_addresses = vec![peer_address(listener.local_addr().unwrap())];
+        let mut hello = Hello::new(cluster, "slow", NodeId::Mds(MdsId(1)), Incarnation(1));
+        hello.security = Security::Sealed;
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let frame = Msg::Hello(Box::new(hello.clone())).encode();
+                std::thread::spawn(move || {
+                    std::thread::sleep(STEP_TIMEOUT * 2);
+                    _ = stream.write_all(&frame.head).and_then(|()| stream.write_all(&frame.payload));
+                    _ = std::io::copy(&mut stream, &mut std::io::sink());
+                });
+            }
+        });
+        let identity = ProbeIdentity::without_key(Incarnation(2));
+        let search = Search { name: "slow", local_addresses, expected_id: None, methods: &[], identity };
+        assert_eq!(search.run(Duration::ZERO).unwrap().cluster, cluster);
+    }
 }

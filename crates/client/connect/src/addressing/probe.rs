@@ -12,7 +12,8 @@ use types::{ClusterId, Incarnation, MdsId, NodeId};
 use wire::hello::{Hello, Security};
 use wire::{FromMds, Msg, ToMds};
 
-const STEP_TIMEOUT: Duration = Duration::from_millis(700);
+/// The time for each step of a first probe. It is short, because a dead host must not delay the search.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_millis(700);
 /// The time for each step of a probe after which a server counts as down rather than slow.
 pub const PATIENT_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -135,10 +136,21 @@ pub fn probe(
     want: Option<ClusterId>,
     identity: ProbeIdentity,
 ) -> Result<ClusterInfo> {
-    let answers = probe_all(name, addresses, identity);
+    probe_within(name, addresses, want, identity, STEP_TIMEOUT)
+}
+
+/// Like [`probe`], with a time limit for each step. Once one server has replied, the others get only the usual time.
+pub(crate) fn probe_within(
+    name: &str,
+    addresses: &[SocketAddr],
+    want: Option<ClusterId>,
+    identity: ProbeIdentity,
+    step: Duration,
+) -> Result<ClusterInfo> {
+    let answers = probe_all_within(name, addresses, identity, step);
     // Each step of a probe has its own timeout. This deadline bounds a server that sends its reply in many small
     // pieces.
-    let until = Instant::now() + STEP_TIMEOUT * 4;
+    let mut until = Instant::now() + step * 4;
     let mut open = addresses.to_vec();
     let mut groups: Vec<ClusterInfo> = vec![];
     let mut why = vec![];
@@ -162,6 +174,9 @@ pub fn probe(
             Ok(g) => {
                 // Other members of the same cluster would give the same reply.
                 open.retain(|o| !g.has_member(*o));
+                if step > STEP_TIMEOUT {
+                    until = until.min(Instant::now() + STEP_TIMEOUT);
+                }
                 if groups.iter().all(|known| known.cluster != g.cluster) {
                     groups.push(g);
                 }
