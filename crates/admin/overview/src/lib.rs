@@ -14,6 +14,7 @@ pub mod metrics;
 pub mod native_snapshots;
 pub mod nodes;
 pub mod page;
+mod racks;
 pub mod resources;
 pub mod restore;
 pub mod retained;

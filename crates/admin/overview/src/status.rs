@@ -27,6 +27,10 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
         metadata::evaluate(name, &snapshot.report, status, &mut verdict);
     }
     snapshot.risks.iter().for_each(|all| risks::evaluate(name, &snapshot.report, all, &mut verdict));
+    snapshot
+        .default_layout
+        .iter()
+        .for_each(|root| crate::racks::evaluate(name, &snapshot.report.cs, root, &mut verdict));
     crate::hosts::evaluate(name, snapshot, &mut verdict);
     verdict
 }

@@ -363,3 +363,21 @@ fn time_stamps_follow_a_corrected_clock() {
     server.unwrap();
     client.transpose().unwrap();
 }
+
+#[test]
+fn ignored_racks_are_reported_until_the_advice_is_followed() -> anyhow::Result<()> {
+    let files = Fixture::new("racks");
+    let mut c = testkit::manual_cluster::ManualCluster::new(&files.path("cluster"), crate::fixture::program())?;
+    c.create(1, 2, "2:1")?;
+    std::fs::write(c.path("etc/location"), "0.0.b\n")?;
+    c.add_cs(3)?;
+    let advice = |status: &serde_json::Value| {
+        let warning = status["warnings"].as_array()?.iter().find(|warning| warning["code"] == "racks-ignored")?;
+        Some(warning["message"].as_str()?.split('`').nth(1)?.to_owned())
+    };
+    c.sh(&advice(&c.wait_status("the warning", |status| advice(status).is_some())?)
+        .unwrap()
+        .replace("-c manual ", ""))?;
+    assert_eq!(advice(&c.json("status")?), None);
+    Ok(())
+}

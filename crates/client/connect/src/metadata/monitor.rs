@@ -66,6 +66,8 @@ pub struct Snapshot {
     pub disks: BTreeMap<CsId, disks::Record>,
     /// The metadata servers whose repositories are known to be encrypted. Filled in along with the disks.
     pub encrypted_mds: std::collections::BTreeSet<types::MdsId>,
+    /// The layout of `/`. Filled in by [`Monitor::poll_with_space`] if a chunk server has a location.
+    pub default_layout: Option<types::Layout>,
     /// Whether `pstorage init` has created the cluster. Filled in by [`Monitor::poll_with_space`].
     pub has_host_records: bool,
     /// Without a leader, the servers that are running although `report.mds` cannot show them as alive.
@@ -454,6 +456,12 @@ impl Monitor {
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_bases()) {
             snapshot.bases = leader.bases().ok().flatten();
             self.leader.take_if(|_| snapshot.bases.is_none());
+        }
+        let has_locations = snapshot.report.cs.iter().any(|cs| cs.site.location.iter().any(|name| !name.is_empty()));
+        if let Some(leader) = self.leader.as_mut().filter(|c| has_locations && c.serves_encoding()) {
+            let layout = leader.default_layout(self.at.name()?);
+            self.leader.take_if(|_| layout.is_err());
+            snapshot.default_layout = layout.ok().flatten();
         }
         // A scoped key may not ask whether a directory has changed.
         let is_scoped = keys::is_scoped(self.at.name()?);

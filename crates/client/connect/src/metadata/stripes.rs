@@ -4,13 +4,23 @@ use crate::keys;
 use crate::leader::Leader;
 use crate::monitor::Connection;
 use anyhow::Result;
-use types::InodeId;
+use types::{InodeId, Layout};
 use wire::Msg;
 use wire::stripes::{EncodingStatus, FILES_MAX, FileEncoding, StripeLocation, StripeMsg};
 
 impl Connection {
     fn query_stripes(&mut self, query: StripeMsg) -> Result<StripeMsg> {
         self.call(query.into(), |reply| if let Msg::Stripe(reply) = reply { Some(*reply) } else { None })
+    }
+
+    /// Returns the layout of `/`, or `None` if the server is not the leader or this host's key may not ask.
+    pub(crate) fn default_layout(&mut self, cluster: &str) -> Result<Option<Layout>> {
+        let query = StripeMsg::QueryFiles { files: vec![volume::ROOT], request: None };
+        if keys::is_scoped(cluster) || keys::check_message(cluster, &query.clone().into()).is_err() {
+            return Ok(None);
+        }
+        let StripeMsg::Files(files) = self.query_stripes(query)? else { return Ok(None) };
+        Ok(files.first().map(|root| root.layout))
     }
 
     /// Returns `None` if the server is not the leader.
