@@ -76,6 +76,8 @@ enum EnrolFailure {
     NotReady(String),
     /// The key is not valid by this host's clock. Another server's may be, if it is this server's clock that is wrong.
     Clock(String),
+    /// Another server may accept it, if this one was down while the password changed.
+    WrongPassword(anyhow::Error),
     /// No other server would succeed either.
     Fatal(anyhow::Error),
 }
@@ -149,7 +151,7 @@ impl KeyRequest<'_> {
                 Some(EnrolError::Refused(RejectReason::Unavailable)) => {
                     EnrolFailure::NotReady(format!("{address}: {e}"))
                 }
-                _ if is_wrong_password(&e) => EnrolFailure::Fatal(anyhow::anyhow!(
+                _ if is_wrong_password(&e) => EnrolFailure::WrongPassword(anyhow::anyhow!(
                     "authentication of host {} to cluster `{}` failed: {e}; try again, or set a new \
                          password with `auth-node --change-password` on a host that has a key",
                     self.host,
@@ -166,11 +168,12 @@ impl KeyRequest<'_> {
     fn try_servers(&mut self, addresses: &[SocketAddr]) -> Result<Key> {
         let mut until = None;
         loop {
-            let (mut errors, mut starting, mut clock) = (vec![], false, None);
+            let (mut errors, mut starting, mut clock, mut wrong_password) = (vec![], false, None, None);
             for address in addresses {
                 match self.try_server(*address) {
                     Ok(key) => return Ok(key),
                     Err(EnrolFailure::Fatal(e)) => return Err(e),
+                    Err(EnrolFailure::WrongPassword(e)) => wrong_password = Some(e),
                     Err(EnrolFailure::Clock(why)) => clock = Some(why),
                     Err(EnrolFailure::TryNext(why)) => errors.push(why),
                     Err(EnrolFailure::NotReady(why)) => {
@@ -181,6 +184,9 @@ impl KeyRequest<'_> {
             }
             if let Some(why) = clock {
                 bail!("no key is valid here, because {why}, and run the command again");
+            }
+            if let Some(e) = wrong_password {
+                return Err(e);
             }
             if !starting || Instant::now() > *until.get_or_insert_with(|| Instant::now() + REPLY_TIMEOUT) {
                 bail!(
@@ -216,7 +222,7 @@ pub fn authenticate(
     let me = Incarnation(host::random::nonzero_u64()?);
     let asked = find::find(at, ProbeIdentity::without_key(me), REPLY_TIMEOUT)?.probed_address;
     let others = match at.bootstrap[..] {
-        [] => find::local_addresses(name, &at.methods, []),
+        [] => find::local_addresses(name, &at.methods, known::read(name).into_iter().flat_map(|known| known.mds)),
         _ => parse_bootstrap(&at.bootstrap)?,
     };
     let addresses: Vec<_> = std::iter::once(asked).chain(others.into_iter().filter(|o| *o != asked)).collect();

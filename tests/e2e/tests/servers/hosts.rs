@@ -239,5 +239,8 @@ fn a_host_that_missed_a_password_change_is_not_told_to_recover() -> Result<()> {
     o.run_ok(3, "pstorage service mdsd start")?;
     let status = o.expect_output(3, "pstorage status", 1, "[auth-failed]")?;
     assert!(!status.contains("metadata recover") && !status.contains("not responding"), "{status}");
-    Ok(())
+
+    // Its own server, which usually answers first, still has the old password.
+    o.run_ok(3, "for try in 1 2 3; do echo new password | pstorage auth-node -P; done; pstorage service host start")?;
+    o.retry(3, "pstorage host list | grep 'host3 *up'").map(drop)
 }
