@@ -207,7 +207,7 @@ impl Proxmox {
             return monitor::run(at, &guests);
         }
         let id = self.storage.context("name the storage with --storage")?;
-        let node = self.pve_node.unwrap_or_else(|| connect::host_name().split('.').take(1).collect());
+        let node = self.pve_node.unwrap_or_else(|| connect::system_host_name().split('.').take(1).collect());
         let storage = Storage { prefix: self.prefix.unwrap_or_else(|| id.clone()), id, node };
         volume::check_name(&storage.prefix)?;
         let cluster = Cluster::new(at.clone()).with_observer(observer.clone()).with_timeout(CLUSTER_TIMEOUT);

@@ -33,7 +33,17 @@ pub use volumes::blocking::{Completion, Volume};
 pub use volumes::storage::ClusterStorage;
 pub use volumes::{inventory, replacement};
 
-/// Returns this host's name.
+/// Returns this host's name in its cluster. After `init` or `join`, that is the name in `host.json`, so that a host does not
+/// count as a second one when its system name changes.
 pub fn host_name() -> String {
+    let read = |dir: std::path::PathBuf| {
+        let config: serde_json::Value = serde_json::from_slice(&std::fs::read(dir.join("host.json")).ok()?).ok()?;
+        config["name"].as_str().map(String::from)
+    };
+    cluster::config_dirs().into_iter().find_map(read).unwrap_or_else(system_host_name)
+}
+
+/// Returns the name that `hostname` prints.
+pub fn system_host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -200,7 +200,7 @@ fn identity(cluster: &str, name: String, given: &[IpAddr], found: &ClusterInfo) 
     store_name(cluster, &name);
     // A further node on the same machine must not fence the sessions of the first.
     let is_first = node::stored_name(cluster).is_none_or(|stored| stored == name);
-    let host_name = if is_first { connect::host_name() } else { String::new() };
+    let host_name = if is_first { connect::system_host_name() } else { String::new() };
     let routed = found
         .all_peer_addresses()
         .into_iter()

@@ -137,7 +137,7 @@ impl Csi {
                     rustix::process::geteuid().is_root(),
                     "only root can create block devices; run the command as root"
                 );
-                let id = prefix.node_id(&name.clone().unwrap_or_else(connect::host_name))?;
+                let id = prefix.node_id(&name.clone().unwrap_or_else(connect::system_host_name))?;
                 let daemons = Daemons::new(at, cgroups.as_deref())?;
                 let driver = driver.or_else(blockdev::driver_for_growth);
                 let node = Arc::new(Node { cluster, prefix, id, driver, daemons, in_progress });

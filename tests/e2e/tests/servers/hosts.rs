@@ -91,6 +91,19 @@ fn the_getting_started_page_builds_a_cluster_that_returns_after_a_reboot() -> Re
     Ok(())
 }
 
+#[test]
+fn a_host_whose_name_changes_still_counts_once() -> Result<()> {
+    if !has_root() {
+        return Ok(());
+    }
+    let files = Fixture::new("renamed");
+    let mut o = Operator::with_system_directories(program(), &files.path(""), 1)?;
+    o.run_ok(1, "pstorage init mycl --disk /srv/a")?;
+    o.run_ok(1, "unshare -u sh -c 'hostname host1.example.com; pstorage disk add /srv/b'")?;
+    assert_eq!(o.run_ok(1, "pstorage stat --json | jq -r '.cs[].host'")?, "host1\nhost1\n");
+    Ok(())
+}
+
 /// Reads, writes and flushes until `stop` is set, and verifies every read. Returns the number of writes.
 fn load(mut disk: NbdClient, stop: &AtomicBool) -> Result<usize> {
     let content = |write: usize| (write as u32 + 1).to_le_bytes().repeat(BLOCK / 4);

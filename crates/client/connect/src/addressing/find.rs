@@ -45,7 +45,7 @@ const TRANSFER_KEY: &str = "/etc/pstorage/transfer.key";
 /// Reads this host's resolver configuration and zone transfer key.
 pub fn dns_config() -> Conf {
     let text = read_config("/etc/resolv.conf".as_ref()).unwrap_or_default();
-    let mut c = Conf::parse(&text, &crate::host_name());
+    let mut c = Conf::parse(&text, &crate::system_host_name());
     // Only root may be able to read the key, and others can do without zone transfers.
     if let Ok(Some(text)) = input::config::read(TRANSFER_KEY.as_ref()) {
         c.key = conf::parse_key(&text);
