@@ -88,6 +88,8 @@ With a storage token, the host gets the same services as from `init`, and a meta
 With a client's token, it gets only the agent and the NBD gateway. The address defaults to the one that leads to the cluster.
 Nothing is changed unless the checks pass. After an interruption, repeat the command.
 
+After a host's address has changed, run the command there again. Its servers move to the new address, and keep their data.
+
 In a cluster that `make-mds -I` has created, the metadata servers and the replicas stay as they are."
 )]
 pub struct Join {

@@ -3,6 +3,7 @@
 mod checks;
 mod init;
 mod join;
+mod renumber;
 
 pub use init::{Password, init};
 pub use join::join;

@@ -255,5 +255,13 @@ fn a_host_that_missed_a_password_change_is_not_told_to_recover() -> Result<()> {
 
     // Its own server, which usually answers first, still has the old password.
     o.run_ok(3, "for try in 1 2 3; do echo new password | pstorage auth-node -P; done; pstorage service host start")?;
-    o.retry(3, "pstorage host list | grep 'host3 *up'").map(drop)
+    o.retry(3, "pstorage host list | grep 'host3 *up'")?;
+
+    // It keeps its metadata server at another address.
+    let servers = "pstorage stat --json | jq -c '[.mds[] | select(.alive) | .id]'";
+    let (before, token) = (o.run_ok(1, servers)?, token_in(&o.run_ok(1, "pstorage token create")?)?);
+    o.run_ok(3, "ip address add 192.168.0.33/24 dev $(ip -j route get 192.168.0.1 | jq -r '.[0].dev')")?;
+    o.run_ok(3, &format!("pstorage join {token} --address 192.168.0.33"))?;
+    o.retry(1, &format!("pstorage stat --json | grep 192.168.0.33:2511; test $({servers}) = '{}'", before.trim()))
+        .map(drop)
 }

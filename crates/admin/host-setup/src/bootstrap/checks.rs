@@ -70,7 +70,9 @@ pub fn host(
         ))),
         _ => disks(cluster, options, problems),
     };
-    let given = options.address.or(earlier.as_ref().map(|config| config.address));
+    // Only `join` can move a host to another address.
+    let is_kept = |address: &IpAddr| servers.is_empty() || UdpSocket::bind((*address, 0)).is_ok();
+    let given = options.address.or(earlier.as_ref().map(|config| config.address).filter(is_kept));
     let address = match given {
         Some(address) => problems.check(usable_address(address, server)),
         None if servers.is_empty() => problems.check(default_address()),
@@ -98,8 +100,13 @@ pub fn host(
     }
     let registered = problems.check(registry::read())?.into_iter().filter(|entry| entry.cluster == cluster);
     let kinds: Vec<Kind> = registered.map(|entry| entry.kind).collect();
-    if let Some(earlier) = earlier.filter(|earlier| earlier.address != address && !kinds.is_empty()) {
-        problems.0.push(format!("this host's servers have the address {}; omit --address", earlier.address));
+    if let Some(earlier) =
+        earlier.filter(|earlier| earlier.address != address && !kinds.is_empty() && servers.is_empty())
+    {
+        problems.0.push(format!(
+            "this host's servers have the address {}; omit --address, or change it with `pstorage join`",
+            earlier.address
+        ));
     }
     if config.is_storage_host() {
         let mds = [config.mds_address(), client_address(config.mds_address())];

@@ -1,6 +1,7 @@
 //! Adds this host to a cluster with a token.
 
 use super::checks::{self, Problems};
+use super::renumber::renumber;
 use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, set_default_umask};
 use crate::service::host::{self, HostService};
@@ -49,6 +50,9 @@ pub fn join(
             if rejoin(at, token, &earlier, program, observer)? {
                 checked.disks = check()?.disks;
                 disk::confirm(&checked.disks, options.assumes_yes, observer)?;
+            }
+            if earlier.address != config.address {
+                renumber(&earlier, &config, program, observer)?;
             }
         }
         None => redeem(token)?,
