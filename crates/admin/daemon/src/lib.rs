@@ -38,6 +38,6 @@ mod write_proxy;
 
 pub use cs::csd;
 pub use mds::mdsd;
-pub use options::{check_chunk_server_ports, file_name as options_file};
+pub use options::{check_chunk_server_ports, chunk_server_ports, file_name as options_file};
 pub use process::{Daemon, stop_with_parent};
 pub use user::switch_dashboard;

@@ -29,6 +29,11 @@ pub fn check_chunk_server_ports(address: IpAddr, servers: usize) -> anyhow::Resu
     (0..2 * servers).try_for_each(|_| reservations.take().map(drop))
 }
 
+/// Returns the ports from which this host's chunk servers choose.
+pub fn chunk_server_ports() -> Vec<u16> {
+    HostOptions::from_files(Kind::Cs, true, warn).ports.ports().collect()
+}
+
 fn warn(path: &Path, why: &str) {
     eprintln!("pstorage: ignoring `{}` {why}", path.display());
 }

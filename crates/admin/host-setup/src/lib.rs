@@ -28,6 +28,7 @@ pub mod disk;
 pub mod host_config;
 pub mod manager;
 pub mod mds;
+mod reachability;
 pub mod service;
 pub mod ssd;
 pub mod token;

@@ -133,6 +133,7 @@ impl<'a> Manager<'a> {
         if record.state != RecordState::Active {
             return Ok(record.state);
         }
+        crate::reachability::answer(&self.cluster, &self.config.name, &topology)?;
         // A few hosts are enough for the work that any could do.
         let next_replicas = topology.next_replicas().filter(|_| !host.mds.is_empty());
         let is_settled = self.metadata.reconcile(watcher, &topology);

@@ -5,12 +5,14 @@
 
 mod inventory;
 pub mod membership;
+mod port_checks;
 mod records;
 mod removal;
 pub mod replicas;
 mod topology;
 
 pub use inventory::{Host, HostState, assemble};
+pub use port_checks::PortCheck;
 pub use records::{FailureDomains, Policy, Record, RecordState};
 pub use topology::{Topology, Watcher};
 
@@ -71,6 +73,11 @@ impl Hosts<'_> {
             link.meta(MetaOp::Configure { changes: vec![exclusive, writeback], version: None })??;
             records::write_policy(link, &Policy { replicas: replicas::FIRST })
         })
+    }
+
+    /// Starts, answers or, with `None`, ends the check of a joining host's ports. Fails if the cluster has no policy.
+    pub fn set_port_check(&self, host: &str, check: Option<&PortCheck>) -> Result<()> {
+        self.0.with_link(|link| port_checks::write(link, host, check))
     }
 
     /// Excludes other changes of the records and of the metadata servers. Fails if the cluster has no policy.

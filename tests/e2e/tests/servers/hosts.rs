@@ -265,3 +265,23 @@ fn a_host_that_missed_a_password_change_is_not_told_to_recover() -> Result<()> {
     o.retry(1, &format!("pstorage stat --json | grep 192.168.0.33:2511; test $({servers}) = '{}'", before.trim()))
         .map(drop)
 }
+
+#[test]
+fn join_finds_a_firewall_in_either_direction() -> Result<()> {
+    if !has_root() {
+        return Ok(());
+    }
+    let files = Fixture::new("firewall");
+    let mut o = Operator::with_system_directories(program(), &files.path(""), 2)?;
+    let join = format!("pstorage join {}", token_in(&o.run_ok(1, "pstorage init mycl --disk /srv/a")?)?);
+    let wall = "nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }
+        add rule inet wall in iif != lo tcp dport 2700-2999 reject with tcp reset'";
+    (1..=2).try_for_each(|host| o.run_ok(host, wall).map(drop))?;
+    let output = o.expect_output(2, &join, 0, "this host cannot reach 192.168.0.1:2")?;
+    assert!(output.contains("host host1 cannot reach 192.168.0.2:2700") && !output.contains(":251"), "{output}");
+
+    (1..=2).try_for_each(|host| o.run_ok(host, "nft delete table inet wall").map(drop))?;
+    let output = o.expect_output(2, &join, 0, "has joined")?;
+    assert!(!output.contains("cannot reach") && !output.contains("tested"), "{output}");
+    Ok(())
+}

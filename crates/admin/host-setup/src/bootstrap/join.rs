@@ -5,7 +5,7 @@ use super::renumber::renumber;
 use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, set_default_umask};
 use crate::service::host::{self, HostService};
-use crate::{auth, disk, manager, token};
+use crate::{auth, disk, manager, reachability, token};
 use anyhow::{Context, Result, bail};
 use connect::cluster::ClusterSpec;
 use connect::observer::Observer;
@@ -57,9 +57,24 @@ pub fn join(
         }
         None => redeem(token)?,
     }
+    check_network(at, &config, options, observer)?;
     prepare_metadata_directory(&config, options, observer)?;
     config.write()?;
     finish(at, checked, program, observer)
+}
+
+fn check_network(at: &ClusterSpec, config: &HostConfig, options: &HostOptions, observer: &dyn Observer) -> Result<()> {
+    let untested = |e: &anyhow::Error| observer.note(&format!("the network was not tested: {e:#}"));
+    let problems = reachability::check(at, config, observer).inspect_err(untested).unwrap_or_default();
+    if problems.is_empty() {
+        return Ok(());
+    }
+    observer.warn(&format!(
+        "{}. Writes can hang until that is corrected: let every storage host's firewall admit the TCP ports 2510, 2511 and 2700 \
+         to 2999, and give all hosts and switches the same MTU",
+        problems.join(", and ")
+    ));
+    if options.assumes_yes { Ok(()) } else { observer.confirm("Join anyway?") }
 }
 
 /// The servers that the token names may have stopped since its creation. Any other address is as safe, because the token

@@ -112,7 +112,7 @@ pub fn write_policy(link: &mut Link, policy: &Policy) -> Result<()> {
     write(link, POLICY_FILE, policy)
 }
 
-fn policy_file(link: &mut Link) -> Result<InodeId> {
+pub(super) fn policy_file(link: &mut Link) -> Result<InodeId> {
     find(link, POLICY_FILE)?.context("the cluster was not created with `pstorage init`")
 }
 

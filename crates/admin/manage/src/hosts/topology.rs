@@ -1,7 +1,7 @@
 //! Observes a cluster's hosts, and prepares the input for the decisions about metadata servers and replicas.
 
 use super::membership::{self, Candidate, Condition, Member, Step};
-use super::{Host, HostState, Policy, Record, assemble, records, replicas};
+use super::{Host, HostState, Policy, PortCheck, Record, assemble, port_checks, records, replicas};
 use crate::{Cluster, Result};
 use connect::ensure_as;
 use connect::leader::Leader;
@@ -25,6 +25,8 @@ pub struct Topology {
     pub hosts: Vec<Host>,
     /// `None` if the cluster is never reconfigured automatically.
     pub policy: Option<Policy>,
+    /// By the name of the joining host.
+    pub port_checks: Vec<(String, PortCheck)>,
     metadata: Option<MetadataStatus>,
     lost: Vec<MdsId>,
 }
@@ -113,6 +115,7 @@ pub struct Watcher {
     version: Option<u64>,
     policy: Option<Policy>,
     records: BTreeMap<String, Record>,
+    port_checks: Vec<(String, PortCheck)>,
     silent_since: BTreeMap<MdsId, Instant>,
 }
 
@@ -125,6 +128,7 @@ impl Watcher {
             version,
             policy,
             records,
+            port_checks: Vec::new(),
             silent_since,
         })
     }
@@ -146,8 +150,11 @@ impl Watcher {
         let mut silent_before = std::mem::take(&mut self.silent_since);
         let version = self.current_version()?;
         if version != self.version {
-            (self.policy, self.records) =
-                self.cluster.with_link(|link| Ok((records::read_policy(link)?, records::read_all(link)?)))?;
+            (self.policy, self.records, self.port_checks) = self.cluster.with_link(|link| {
+                let policy = records::read_policy(link)?;
+                let checks = if policy.is_some() { port_checks::read_all(link)? } else { Vec::new() };
+                Ok((policy, records::read_all(link)?, checks))
+            })?;
             self.version = version;
         }
         let snapshot = self.leader.monitor().poll()?;
@@ -160,6 +167,7 @@ impl Watcher {
         let lost = self.silent_since.iter().filter(|(_, since)| since.elapsed() >= LOST_AFTER).map(|(id, _)| *id);
         let nodes = snapshot.nodes.map(|overview| overview.nodes).unwrap_or_default();
         let hosts = assemble(&report, &nodes, &self.records);
-        Ok(Topology { report, hosts, policy: self.policy, metadata: snapshot.metadata, lost: lost.collect() })
+        let (policy, port_checks) = (self.policy, self.port_checks.clone());
+        Ok(Topology { report, hosts, policy, port_checks, metadata: snapshot.metadata, lost: lost.collect() })
     }
 }

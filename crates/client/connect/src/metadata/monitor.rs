@@ -158,6 +158,10 @@ impl Connection {
         self.features.contains(Features::ACCESS)
     }
 
+    pub fn serves_pings(&self) -> bool {
+        self.features.contains(Features::WITNESSES)
+    }
+
     pub fn serves_ha(&self) -> bool {
         self.features.contains(Features::HA)
     }

@@ -1,0 +1,52 @@
+//! Lets a joining host ask the others to connect to it. The request and its result are an extended attribute of the policy
+//! file, so the host managers notice them like any change of the records, and earlier releases ignore them.
+
+use super::records;
+use anyhow::{Result, bail};
+use connect::link::Link;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
+
+const PREFIX: &str = "trusted.pstorage.ports.";
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PortCheck {
+    /// The host echoes what it receives at these addresses.
+    Requested(Vec<SocketAddr>),
+    /// The host `by` has tried them.
+    Answered { by: String, failures: Vec<String> },
+}
+
+pub(super) fn write(link: &mut Link, host: &str, check: Option<&PortCheck>) -> Result<()> {
+    let (ino, name) = (records::policy_file(link)?, format!("{PREFIX}{host}").into_bytes());
+    // A late answer must not bring back a request that has ended.
+    let mode = if matches!(check, Some(PortCheck::Requested(_))) { XattrMode::Either } else { XattrMode::Replace };
+    let op = match check {
+        Some(check) => MetaOp::Setxattr { ino, name, value: serde_json::to_vec(check)?, mode },
+        None => MetaOp::Removexattr { ino, name },
+    };
+    match link.meta(op)? {
+        Ok(_) | Err(MetaError::NoAttr) => Ok(()),
+        Err(e) => Err(e.into()),
+    }
+}
+
+/// Returns the checks with the names of their hosts.
+pub(super) fn read_all(link: &mut Link) -> Result<Vec<(String, PortCheck)>> {
+    let (ino, mut all) = (records::policy_file(link)?, Vec::new());
+    let MetaOutcome::List(names) = link.meta(MetaOp::Listxattr { ino })?? else {
+        bail!("unexpected reply from the cluster: expected a list of attributes")
+    };
+    for name in names {
+        let Some(host) = name.strip_prefix(PREFIX.as_bytes()).map(|host| String::from_utf8_lossy(host).into_owned())
+        else {
+            continue;
+        };
+        if let Ok(MetaOutcome::Body(json)) = link.meta(MetaOp::Getxattr { ino, name })? {
+            all.extend(serde_json::from_slice(&json).ok().map(|check| (host, check)));
+        }
+    }
+    Ok(all)
+}
