@@ -43,6 +43,8 @@ const TESTS: &[Requirement] = &[
     ("/usr/lib/ocf/resource.d/heartbeat/IPaddr2", "resource-agents", "HA tests"),
     ("redis-server", "redis-server", "HA tests"),
     ("faketime", "faketime", "wrong clocks on test hosts"),
+    ("/lib/systemd/systemd", "systemd", "testing the order of the units"),
+    ("jq", "jq", "reading JSON in scripts"),
 ];
 const END_TO_END: &[Requirement] = &[
     ("/usr/share/postgresql-common/supported-versions", "postgresql", "database tests"),
