@@ -19,7 +19,7 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/hello.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
     ("docs/internals/formats/shared-memory.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
     ("docs/internals/formats/ha.md", "crates/ha/ha/src/documents.rs", "DOCUMENT_VERSION"),
-    ("docs/internals/formats/dashboard.md", "crates/admin/dashboard/src/tokens.rs", "VERSION"),
+    ("docs/internals/formats/dashboard.md", "crates/admin/manage/src/web_tokens/list.rs", "VERSION"),
     ("docs/internals/formats/dashboard.md", "crates/admin/dashboard/src/history.rs", "VERSION"),
     ("docs/internals/formats/key-file.md", "crates/base/trust/src/authority.rs", "VERSION"),
     ("docs/internals/formats/enrolment.md", "crates/base/trust/src/password.rs", "VERSION"),

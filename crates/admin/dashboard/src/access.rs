@@ -4,10 +4,12 @@
 //! every other port of the host.
 
 use crate::http::{Failure, Request};
-use crate::tokens::{self, Token, TokenFile};
+use crate::observer::Observer;
+use crate::tokens::{Found, Tokens};
 use crate::{Cluster, PasswordFailure, lock};
 use input::address::Address;
 use manage::access::{Rights, Scope};
+use manage::web_tokens::{self as tokens, WebToken};
 use serde::Deserialize;
 use std::collections::VecDeque;
 use std::fmt;
@@ -24,7 +26,7 @@ const SESSIONS_MAX: usize = 1024;
 pub enum User {
     /// The password with this [id](Cluster::password_id).
     Password(Vec<u8>),
-    Token(Token),
+    Token(WebToken),
 }
 
 impl User {
@@ -83,7 +85,8 @@ pub enum Readers {
 
 pub struct Access {
     cluster: Arc<Cluster>,
-    tokens: TokenFile,
+    observer: Arc<Observer>,
+    tokens: Arc<Tokens>,
     readers: Readers,
     sessions: Mutex<VecDeque<Session>>,
     throttle: Mutex<Throttle>,
@@ -92,9 +95,9 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn new(cluster: Arc<Cluster>, tokens: TokenFile, readers: Readers) -> Access {
+    pub fn new(cluster: Arc<Cluster>, observer: Arc<Observer>, tokens: Arc<Tokens>, readers: Readers) -> Access {
         let (sessions, throttle, password_check) = Default::default();
-        Access { cluster, tokens, readers, sessions, throttle, password_check }
+        Access { cluster, observer, tokens, readers, sessions, throttle, password_check }
     }
 
     /// Returns `None` for a request without credentials. Invalid ones are an error even where none are needed.
@@ -105,19 +108,19 @@ impl Access {
         let session = lock(&self.sessions).iter().find(is_current).map(|session| session.user.clone());
         let user = match session {
             Some(User::Password(id)) => self.cluster.password_id().filter(|now| *now == id).map(User::Password),
-            Some(User::Token(token)) => self.find_token(&token.sha256)?,
-            None => self.find_token(&hash)?,
+            Some(User::Token(token)) => self.find_token(&token.sha256, request)?,
+            None => self.find_token(&hash, request)?,
         };
-        user.map(Some)
-            .ok_or_else(|| Failure::new(401, "the token is unknown or revoked, or the session has ended; log in again"))
+        user.map(Some).ok_or_else(|| {
+            Failure::new(401, "the token is unknown, expired or revoked, or the session has ended; log in again")
+        })
     }
 
-    fn find_token(&self, hash: &str) -> Result<Option<User>, Failure> {
-        let tokens = self.tokens.list().map_err(|e| {
-            tracing::warn!("{e:#}");
-            Failure::new(500, "the tokens cannot be read; see the log of `pstorage web`")
-        })?;
-        Ok(tokens.into_iter().find(|token| token.sha256 == hash).map(User::Token))
+    fn find_token(&self, hash: &str, request: &Request) -> Result<Option<User>, Failure> {
+        match self.tokens.find(hash, &self.observer)? {
+            Some(Found { doubt: Some(why), .. }) if !is_diagnostic(request) => Err(Failure::new(503, why)),
+            found => Ok(found.map(|found| User::Token(found.token))),
+        }
     }
 
     pub fn require_user(&self, request: &Request) -> Result<User, Failure> {
@@ -153,7 +156,8 @@ impl Access {
             let message = format!("too many failed logins; try again in {seconds} s");
             Failure { retry_after: Some(seconds), ..Failure::new(429, message) }
         })?;
-        let user = self.verify(credentials).inspect_err(|e| tracing::warn!("{from}: login failed: {}", e.message))?;
+        let user =
+            self.verify(credentials, request).inspect_err(|e| tracing::warn!("{from}: login failed: {}", e.message))?;
         lock(&self.throttle).record_success(from);
         tracing::info!("{from}: logged in with the {user}");
         let secret = tokens::new_secret().map_err(|e| Failure::new(500, format!("{e:#}")))?;
@@ -163,11 +167,11 @@ impl Access {
         Ok((secret, user))
     }
 
-    fn verify(&self, credentials: Credentials) -> Result<User, Failure> {
+    fn verify(&self, credentials: Credentials, request: &Request) -> Result<User, Failure> {
         match (credentials.password, credentials.token) {
             (None, Some(token)) => self
-                .find_token(&tokens::hash(token.trim()))?
-                .ok_or_else(|| Failure::new(401, "the token is unknown or revoked")),
+                .find_token(&tokens::hash(token.trim()), request)?
+                .ok_or_else(|| Failure::new(401, "the token is unknown, expired or revoked")),
             (Some(password), None) => {
                 let no_password = "the cluster has no password; log in with a token from `pstorage web token create`";
                 let id = self.cluster.password_id().ok_or_else(|| Failure::new(401, no_password))?;
@@ -194,6 +198,13 @@ impl Access {
 fn bearer(request: &Request) -> Option<&str> {
     let (scheme, secret) = request.header("authorization")?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| secret.trim())
+}
+
+/// Whether the request only helps to find out what is wrong. A token that may have been revoked can do no more than that.
+fn is_diagnostic(request: &Request) -> bool {
+    const PATHS: [&str; 6] = ["/", "/metrics", "/status.json", "/api/v1/status", "/api/v1/history", "/api/v1/events"];
+    let path = request.path.as_str();
+    path == "/api/v1/session" || request.is_read() && (PATHS.contains(&path) || path.starts_with("/api/v2/operations"))
 }
 
 fn require_private(request: &Request) -> Result<(), Failure> {

@@ -16,7 +16,7 @@ mod queries;
 mod rest;
 mod routes;
 mod runner;
-pub mod tokens;
+mod tokens;
 
 pub use cluster::Cluster;
 pub use http_server::Tls;
@@ -38,7 +38,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Reading needs a login too.
     pub requires_login: bool,
-    pub tokens: tokens::TokenFile,
+    /// A token that only this server accepts, besides those of the cluster.
+    pub own_token: Option<manage::web_tokens::WebToken>,
     /// The directory in which the charts' history survives restarts.
     pub state_dir: Option<PathBuf>,
 }
@@ -52,7 +53,7 @@ pub struct Dashboard {
 
 impl Dashboard {
     pub fn start(cluster: Arc<Cluster>, config: Config) -> Result<Dashboard> {
-        let Config { listen, tls, requires_login, tokens, state_dir } = config;
+        let Config { listen, tls, requires_login, own_token, state_dir } = config;
         let socket = TcpListener::bind(listen).with_context(|| format!("failed to listen on {listen}"))?;
         let (scheme, address) = (if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
         let readers = match requires_login {
@@ -60,15 +61,18 @@ impl Dashboard {
             false if listen.ip().to_canonical().is_loopback() => Readers::ThisHost,
             false => Readers::All,
         };
+        let observer = Arc::new(Observer::new(cluster.clone(), state_dir)?);
+        let tokens = Arc::new(tokens::Tokens::new(cluster.management(), own_token));
         let site = Arc::new(Site {
-            observer: Observer::new(cluster.clone(), state_dir)?,
-            access: Access::new(cluster.clone(), tokens, readers),
+            access: Access::new(cluster.clone(), observer.clone(), tokens.clone(), readers),
+            observer,
             rest: rest_api::Api::default(),
             runner: Runner::new(cluster.management()),
             cluster,
         });
         let (sampled, served) = (site.clone(), site.clone());
         std::thread::Builder::new().name("history".into()).spawn(move || sampled.observer.record_history())?;
+        std::thread::Builder::new().name("tokens".into()).spawn(move || tokens.keep_current())?;
         let serve = move || http::serve(socket, tls, |request| served.respond(request));
         std::thread::Builder::new().name("http".into()).spawn(serve)?;
         Ok(Dashboard { scheme, address, site })

@@ -13,7 +13,11 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
         true => return Err(Error::wrong_method("GET")),
         false => {}
     }
-    let (found, user) = (rest_api::find(request)?, site.access.require_user(request)?);
+    let found = rest_api::find(request)?;
+    let user = site.access.require_user(request).map_err(|failure| match failure.status {
+        503 => Error::of(ErrorKind::NoQuorum, failure.message),
+        _ => failure.into(),
+    })?;
     let name = format!("{} ({user})", request.peer.ip);
     let caller = Caller { name: name.clone(), scope: user.scope().cloned() };
     let (description, result) = match site.rest.prepare(found, request, caller) {

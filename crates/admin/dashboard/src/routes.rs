@@ -36,7 +36,7 @@ const ASSETS: [(&str, &str, &str); 12] = [
 
 pub struct Site {
     pub cluster: Arc<Cluster>,
-    pub observer: Observer,
+    pub observer: Arc<Observer>,
     pub access: Access,
     pub runner: Runner,
     pub rest: rest_api::Api,

@@ -1,110 +1,86 @@
-//! API tokens. Only their hashes are stored; see `docs/internals/formats/dashboard.md`.
+//! Finds the token of a request in the cluster's list or, while the leader cannot confirm that list, in this host's copy.
 
-use anyhow::{Context, Result, bail, ensure};
-use data_encoding::HEXLOWER;
-use manage::access::Scope;
-use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use crate::http::Failure;
+use crate::observer::Observer;
+use crate::{lock, unix_seconds};
+use manage::ErrorKind;
+use manage::web_tokens::{TokenWatcher, WebToken};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-const VERSION: u32 = 1;
-const FILE: &str = "web-tokens.json";
-/// Lets people and secret scanners recognise a token.
-const PREFIX: &str = "pst_";
-const NAME_MAX: usize = 64;
+/// How much older than the start of an outage this host's copy can be.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Token {
-    pub name: String,
-    /// Seconds since the Unix epoch.
-    pub created: u64,
-    pub(crate) sha256: String,
-    /// `None` allows everything.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<Scope>,
+pub struct Found {
+    pub token: WebToken,
+    /// Why it is unknown whether the token has been revoked.
+    pub doubt: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    version: u32,
-    tokens: Vec<Token>,
-    /// An earlier release would take these for tokens without a scope if they were among the others.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    scoped_tokens: Vec<Token>,
+pub struct Tokens {
+    cluster: manage::Cluster,
+    watcher: Mutex<TokenWatcher>,
+    /// The servers refuse this host's key, as after a password change that the host has missed.
+    is_refused: AtomicBool,
+    /// See [`crate::Config::own_token`].
+    own: Option<WebToken>,
 }
 
-/// The tokens of one cluster on this host. The file is read for every request, so a revocation applies at once.
-pub struct TokenFile {
-    dir: PathBuf,
-}
-
-impl TokenFile {
-    /// `dir` is the cluster's configuration directory.
-    pub fn new(dir: &Path) -> TokenFile {
-        TokenFile { dir: dir.into() }
+impl Tokens {
+    pub fn new(cluster: manage::Cluster, own: Option<WebToken>) -> Tokens {
+        let watcher = Mutex::new(cluster.web_tokens().watch());
+        Tokens { cluster, watcher, is_refused: AtomicBool::new(false), own }
     }
 
-    pub fn list(&self) -> Result<Vec<Token>> {
-        let path = self.dir.join(FILE);
-        let bytes = match fs::read(&path) {
-            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            read => read.with_context(|| format!("failed to read `{}`; run as its owner", path.display()))?,
+    /// Returns the valid token with this hash.
+    pub fn find(&self, hash: &str, observer: &Observer) -> Result<Option<Found>, Failure> {
+        let pick = |tokens: &[WebToken]| {
+            tokens.iter().find(|token| token.sha256 == hash && !token.has_expired(unix_seconds())).cloned()
         };
-        match serde_json::from_slice(&bytes) {
-            Ok(Stored { version: VERSION, tokens, scoped_tokens })
-                if scoped_tokens.iter().all(|t| t.scope.is_some()) =>
-            {
-                Ok([tokens, scoped_tokens].concat())
+        let certain = |token: Option<WebToken>| Ok(token.map(|token| Found { token, doubt: None }));
+        let unreadable = |e: manage::Error| {
+            tracing::warn!("{e:#}");
+            Failure::new(500, "the tokens cannot be read; see the log of `pstorage web`")
+        };
+        let stored = self.cluster.web_tokens();
+        if let own @ Some(_) = pick(self.own.as_slice()) {
+            return certain(own);
+        } else if stored.are_local().map_err(unreadable)? {
+            return certain(pick(&stored.last_known().map_err(unreadable)?));
+        }
+        // Without a leader, the watcher would take many seconds to fail.
+        let doubt = match observer.outage() {
+            Some(outage) => outage,
+            None => match lock(&self.watcher).current() {
+                Ok(tokens) => return certain(pick(tokens)),
+                Err(e) => terminal::escape::text(&format!("the token cannot be checked: {e:#}")).into_owned(),
+            },
+        };
+        if self.is_refused.load(Ordering::Relaxed) {
+            let why = "the cluster refuses the key of the dashboard's host, so no token is valid; run `pstorage status` there";
+            return Err(Failure::new(401, why));
+        }
+        Ok(pick(&stored.last_known().map_err(unreadable)?).map(|token| Found { token, doubt: Some(doubt) }))
+    }
+
+    /// Runs for the life of the process.
+    pub fn keep_current(&self) {
+        let mut last_failure = None;
+        loop {
+            let error = lock(&self.watcher).current().err();
+            let failure = error.as_ref().map(manage::Error::kind);
+            let is_refused = error.as_ref().is_some_and(manage::Error::is_key_refused);
+            // An outage does not make a refused key valid again.
+            if failure != Some(ErrorKind::NoQuorum) {
+                self.is_refused.store(is_refused, Ordering::Relaxed);
             }
-            _ => bail!("`{}` is corrupt or from a newer release; removing it revokes all tokens", path.display()),
+            // The status reports an outage.
+            if let Some(e) = error.filter(|e| failure != last_failure && e.kind() != ErrorKind::NoQuorum) {
+                tracing::warn!("cannot read the cluster's web tokens: {e:#}");
+            }
+            last_failure = failure;
+            std::thread::sleep(REFRESH_INTERVAL);
         }
     }
-
-    /// Returns the secret, which cannot be recovered later.
-    pub fn create(&self, name: &str, scope: Option<Scope>) -> Result<String> {
-        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"._-@".contains(&b);
-        ensure!(
-            (1..=NAME_MAX).contains(&name.len()) && name.bytes().all(is_allowed),
-            "invalid token name `{name}`: use 1 to {NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_`, `-` and `@`"
-        );
-        scope.iter().try_for_each(Scope::check)?;
-        let secret = new_secret()?;
-        self.update(|tokens| {
-            ensure!(
-                tokens.iter().all(|t| t.name != name),
-                "token `{name}` already exists; revoke it, or choose another name"
-            );
-            tokens.push(Token { name: name.into(), created: crate::unix_seconds(), sha256: hash(&secret), scope });
-            Ok(secret)
-        })
-    }
-
-    /// Returns whether the token existed.
-    pub fn revoke(&self, name: &str) -> Result<bool> {
-        self.update(|tokens| Ok(tokens.extract_if(.., |token| token.name == name).count() > 0))
-    }
-
-    fn update<T>(&self, change: impl FnOnce(&mut Vec<Token>) -> Result<T>) -> Result<T> {
-        let failed =
-            || format!("failed to write `{}`; run as the user that runs `pstorage web`", self.dir.join(FILE).display());
-        let directory = fs::create_dir_all(&self.dir).and_then(|()| File::open(&self.dir)).with_context(failed)?;
-        // Otherwise a concurrent `create` could undo a revocation.
-        directory.lock().with_context(failed)?;
-        let mut tokens = self.list()?;
-        let result = change(&mut tokens)?;
-        let (tokens, scoped_tokens) = tokens.into_iter().partition(|token| token.scope.is_none());
-        let text = serde_json::to_string_pretty(&Stored { version: VERSION, tokens, scoped_tokens })? + "\n";
-        connect::service_user::replace_file(&self.dir.join(FILE), text.as_bytes(), 0o600).with_context(failed)?;
-        Ok(result)
-    }
-}
-
-pub(crate) fn new_secret() -> Result<String> {
-    Ok(format!("{PREFIX}{:032x}{:032x}", host::random::nonzero_u128()?, host::random::nonzero_u128()?))
-}
-
-/// Secrets are random, so a fast hash is enough, and the timing of a comparison of hashes reveals nothing useful.
-pub(crate) fn hash(secret: &str) -> String {
-    HEXLOWER.encode(&trust::digest(secret.as_bytes()))
 }

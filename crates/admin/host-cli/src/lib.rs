@@ -18,6 +18,7 @@ use std::process::ExitCode;
 
 pub use context::Context;
 pub use progress::show_progress;
+pub use token::{Lifetime, parse_lifetime};
 
 /// The program lists these among its own commands.
 #[derive(clap::Subcommand)]

@@ -32,8 +32,9 @@ enum HostRole {
     Client,
 }
 
+/// How long a token is valid. `None` means for ever.
 #[derive(Clone, Copy)]
-struct Lifetime(Option<Duration>);
+pub struct Lifetime(pub Option<Duration>);
 
 #[derive(clap::Subcommand)]
 enum Command {
@@ -67,7 +68,7 @@ tokens. For a key that reaches only some volumes, see `pstorage key create`.")]
     },
 }
 
-fn parse_lifetime(text: &str) -> Result<Lifetime, String> {
+pub fn parse_lifetime(text: &str) -> Result<Lifetime, String> {
     match text.trim() {
         "never" => Ok(Lifetime(None)),
         time => input::duration::positive_seconds(time).map(|seconds| Lifetime(Some(Duration::from_secs(seconds)))),

@@ -256,7 +256,7 @@ pub fn is_password(at: &ClusterSpec, password: &[u8]) -> Result<bool> {
     }
 }
 
-/// Changes the password, and waits until the old keys are no longer valid.
+/// Changes the password, and waits until the old keys and tokens are no longer valid.
 pub fn change_password(
     at: &ClusterSpec,
     read_password: impl FnOnce() -> Result<Vec<u8>>,
@@ -271,6 +271,16 @@ pub fn change_password(
         );
     };
     let password = read_password()?;
+    // A dashboard that has the new key ends the tokens too, so a failure must not hold up the change.
+    let record_password = || {
+        if let Err(e) = manage::Cluster::new(at.clone()).web_tokens().record_password() {
+            observer
+                .warn(&format!("failed to update the web tokens: {e:#}; check `pstorage web token list` afterwards"));
+        }
+    };
+    if before.facts.role == Role::Server {
+        record_password();
+    }
     let authority = Secret(Authority::generate(link.cluster)?.encode());
     let op = MetaOp::ChangePassword { authority, password: Secret(Record::new(&password)?.encode()) };
     let Some(done) = link.meta_with_timeout(PASSWORD_CHANGE_TIMEOUT, op)? else {
@@ -313,6 +323,7 @@ pub fn change_password(
         }
         link.poll(Duration::from_millis(50))?;
     }
+    record_password();
     link.close()
 }
 

@@ -19,6 +19,12 @@ impl Error {
             (_, Some(_)) => ErrorKind::InvalidInput,
         }
     }
+
+    /// Whether this host's key is the cause. A fenced node is denied its sessions with a valid key.
+    pub fn is_key_refused(&self) -> bool {
+        let is_fenced = self.0.chain().any(|cause| cause.is::<wire::coordination::SessionDenial>());
+        self.kind() == ErrorKind::PermissionDenied && !is_fenced
+    }
 }
 
 fn kind_of_target_error(error: &TargetError) -> ErrorKind {

@@ -39,6 +39,7 @@ pub mod stores;
 pub mod targets;
 pub mod upgrade;
 pub mod volumes;
+pub mod web_tokens;
 
 pub use connect::cluster::ClusterSpec;
 pub use connect::error::ErrorKind;
@@ -144,6 +145,10 @@ impl Cluster {
 
     pub fn tokens(&self) -> access::Tokens<'_> {
         access::Tokens(self)
+    }
+
+    pub fn web_tokens(&self) -> web_tokens::WebTokens<'_> {
+        web_tokens::WebTokens(self)
     }
 
     pub fn keys(&self) -> access::Keys<'_> {

@@ -24,7 +24,7 @@
 //! - Erasure coding: [`encoding`] turns quiet chunks into stripes and back, and repairs and moves their shards.
 //! - Agents: [`ha`] serves the HA store, and [`nodes`] serves node leases, service groups and the lock manager.
 //! - Operators: [`census`] counts chunks by state, [`risks`] finds single points of failure, and [`reporting`] builds
-//!   reports and writes events.
+//!   reports and writes events. [`web_tokens`] recognises the dashboard's list of tokens.
 //! - The [`dispatcher`] owns all components and routes inputs to them.
 #![forbid(unsafe_code)]
 
@@ -73,6 +73,7 @@ mod takeovers;
 mod tokens;
 mod views;
 mod volumes;
+mod web_tokens;
 
 pub use config::{HostOptions, MetaConfig};
 pub use dispatcher::MetaServer;

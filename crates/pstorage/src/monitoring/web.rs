@@ -1,26 +1,23 @@
-//! `web`: runs the dashboard, and manages its tokens.
+//! `web`: runs the dashboard.
 
-use crate::volumes::volume::Outcome;
+mod token;
+
 use anyhow::{Context, Result, ensure};
-use connect::cluster::{ClusterSpec, config_dirs};
+use connect::cluster::ClusterSpec;
 use daemon::{logging, notify};
-use dashboard::tokens::{Token, TokenFile};
 use dashboard::{Cluster, Config, Dashboard, Tls};
 use host_setup::auth;
 use input::address::Address;
-use manage::access::{Rights, Scope};
-use serde_json::json;
+use manage::web_tokens::{self, WebTokenOptions};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use terminal::table::{Cell, Table};
-use terminal::units;
 
 pub const DEFAULT_PORT: u16 = 2520;
 /// Interval between checks for a signal.
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The token that `dev` replaces at each start.
+/// The token that `dev` generates at each start.
 const DEV_TOKEN: &str = "pstorage-dev";
 
 /// Serve the dashboard, its JSON API and the cluster's Prometheus metrics.
@@ -67,16 +64,19 @@ pub struct Web {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Manage the tokens for logging in to the dashboard and its API on this host.
+    /// Manage the tokens for logging in to the dashboard and its API.
     #[command(after_help = "Examples:
   pstorage -c mycl web token create alice
   pstorage -c mycl web token list
   pstorage -c mycl web token revoke alice
 
-A token is valid until it is revoked. Run these commands as the user that runs `pstorage web`.")]
+Tokens belong to the cluster, and work on the dashboard of every storage host. A token ends when it expires, when it is revoked,
+or when the cluster password changes. While the cluster has no quorum, tokens still show the status and the events.
+
+A host without a server key has tokens of its own. There, run these commands as the user that runs `pstorage web`.")]
     Token {
         #[command(subcommand)]
-        command: TokenCommand,
+        command: token::Command,
         /// Print JSON.
         #[arg(long, global = true)]
         json: bool,
@@ -86,40 +86,6 @@ A token is valid until it is revoked. Run these commands as the user that runs `
         after_help = "Example:\n  pstorage web openapi > pstorage.json\n\nThe server has it at /api/v2/openapi.json."
     )]
     Openapi,
-}
-
-#[derive(clap::Subcommand)]
-enum TokenCommand {
-    /// Create a token and print it. It cannot be shown again.
-    #[command(after_help = "Examples:
-  TOKEN=$(pstorage -c mycl web token create alice)
-  pstorage -c mycl web token create team-a --volumes 'team-a-*' --allow manage,snapshot
-  pstorage -c mycl web token create prometheus --allow monitor
-
-Without --volumes and --allow, a token allows everything. The rights of a scoped token are:
-  read      List and download the volumes and their snapshots.
-  write     Read, and with snapshot also roll back.
-  snapshot  Read, and take, schedule and delete snapshots.
-  manage    Write, and create, import, clone, resize, rename, attach and delete volumes.
-  monitor   Read the status, the metrics and the events of the whole cluster, which name all its volumes.
-
-A scoped token reaches its volumes below /api/v2/, and no iSCSI target. Unless the server runs with --require-login, clients
-without any token can still list all volumes below /api/v1/.")]
-    Create {
-        name: String,
-        /// Limit it to these volumes, in whose names `*` stands for any text. Repeat the option, or separate patterns with commas.
-        #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
-        volumes: Vec<String>,
-        /// Limit it to these rights, separated by commas. With --volumes, the default is read,write.
-        #[arg(long, value_name = "RIGHTS")]
-        allow: Option<Rights>,
-    },
-    /// List the names and scopes of the tokens.
-    #[command(visible_alias = "ls", after_help = "Example:\n  pstorage -c mycl web token list")]
-    List,
-    /// Revoke a token, and end the sessions that were opened with it.
-    #[command(after_help = "Example:\n  pstorage -c mycl web token revoke alice")]
-    Revoke { name: String },
 }
 
 #[derive(Clone)]
@@ -145,7 +111,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 
 pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     if let Some(Command::Token { command, json }) = &a.command {
-        return manage_tokens(at, command, *json);
+        return token::run(at, command, *json);
     } else if let Some(Command::Openapi) = a.command {
         terminal::output::write_raw(dashboard::openapi_document().as_bytes());
         return Ok(());
@@ -166,8 +132,8 @@ pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     );
     let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     let hangup = net::HangupFlag::install().context("failed to install signal handlers")?;
-    let (tokens, state_dir) = (token_file(name)?, a.state_dir.clone());
-    let config = Config { listen, tls: tls.clone(), requires_login: a.require_login, tokens, state_dir };
+    let state_dir = a.state_dir.clone();
+    let config = Config { listen, tls: tls.clone(), requires_login: a.require_login, own_token: None, state_dir };
     let dashboard = Dashboard::start(Arc::new(Cluster::open(at, auth::is_password)?), config)?;
     if is_exposed && !a.require_login {
         eprintln!(
@@ -198,69 +164,11 @@ pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
 
 /// Starts the dashboard of a development cluster. Also returns an address that logs in.
 pub fn start_for_dev(at: &ClusterSpec, listen: SocketAddr, dir: &Path) -> Result<(Dashboard, String)> {
-    let tokens = token_file(at.name()?)?;
-    tokens.revoke(DEV_TOKEN)?;
-    let secret = tokens.create(DEV_TOKEN, None)?;
-    let config = Config { listen, tls: None, requires_login: false, tokens, state_dir: Some(dir.into()) };
+    manage::Cluster::new(at.clone()).web_tokens().discard_old(DEV_TOKEN)?;
+    let (token, secret) = web_tokens::generate(DEV_TOKEN, &WebTokenOptions::default())?;
+    let config =
+        Config { listen, tls: None, requires_login: false, own_token: Some(token), state_dir: Some(dir.into()) };
     let dashboard = Dashboard::start(Arc::new(Cluster::open(at, auth::is_password)?), config)?;
     let url = format!("{}/#token={secret}", dashboard.url(None));
     Ok((dashboard, url))
-}
-
-fn token_file(cluster: &str) -> Result<TokenFile> {
-    let dir = config_dirs().into_iter().next().context("no configuration directory; set HOME or XDG_CONFIG_HOME")?;
-    Ok(TokenFile::new(&dir.join("clusters").join(cluster)))
-}
-
-/// Returns the patterns and the rights.
-fn describe(scope: &Option<Scope>) -> (Option<Vec<&str>>, Option<Vec<&str>>) {
-    scope.as_ref().map(|scope| (scope.volumes.iter().map(String::as_str).collect(), scope.rights.names())).unzip()
-}
-
-fn manage_tokens(at: &ClusterSpec, command: &TokenCommand, as_json: bool) -> Result<()> {
-    let tokens = token_file(at.name()?)?;
-    match command {
-        TokenCommand::Create { name, volumes, allow } => {
-            // A misspelt cluster would get a token that works nowhere.
-            connect::monitor::Monitor::open_even_if_down(at)?;
-            let scope = (allow.is_some() || !volumes.is_empty()).then(|| Scope {
-                volumes: volumes.iter().map(|pattern| pattern.trim().into()).collect(),
-                rights: allow.unwrap_or(Rights::WRITE),
-            });
-            let (secret, (volumes, allow)) = (tokens.create(name, scope.clone())?, describe(&scope));
-            let json = json!({ "name": name, "token": secret, "volumes": volumes, "allow": allow });
-            Outcome { json, text: secret }.print(as_json);
-        }
-        TokenCommand::Revoke { name } => {
-            let is_known = tokens.list()?.iter().any(|token| token.name == *name);
-            ensure!(is_known, "this host has no token `{name}`; `pstorage web token list` shows the existing ones");
-            tokens.revoke(name)?;
-            Outcome { text: format!("Revoked token `{name}`."), json: json!({ "name": name }) }.print(as_json);
-        }
-        TokenCommand::List => {
-            let created = |token: &Token| units::time(token.created.cast_signed().saturating_mul(1_000_000_000));
-            let all = tokens.list()?;
-            if as_json {
-                let to_json = |token: &Token| {
-                    let (volumes, allow) = describe(&token.scope);
-                    json!({ "name": token.name, "created": created(token), "volumes": volumes, "allow": allow })
-                };
-                println!("{}", json!({ "tokens": Vec::from_iter(all.iter().map(to_json)) }));
-            } else if all.is_empty() {
-                println!("No tokens. Create one with `pstorage web token create NAME`.");
-            } else {
-                let list = |items: Option<Vec<&str>>| match items {
-                    Some(items) => Cell::text(if items.is_empty() { "-".into() } else { items.join(",") }),
-                    None => Cell::text("(all)"),
-                };
-                let row = |token: &Token| {
-                    let (volumes, allow) = describe(&token.scope);
-                    vec![Cell::text(&token.name), Cell::text(created(token)), list(volumes), list(allow)]
-                };
-                Table { columns: &["TOKEN", "CREATED", "VOLUMES", "RIGHTS"], rows: all.iter().map(row).collect() }
-                    .print();
-            }
-        }
-    }
-    Ok(())
 }

@@ -67,8 +67,8 @@ fn change_password(at: &ClusterSpec, name: &str, stdin: bool) -> Result<()> {
         &Terminal::default(),
     )?;
     println!(
-        "The password of cluster `{name}` was changed. Connected hosts receive new keys automatically. On \
-         every other host, run\n  pstorage -c {name} auth-node"
+        "The password of cluster `{name}` was changed, and all tokens have ended. Connected hosts receive new keys \
+         automatically. On every other host, run\n  pstorage -c {name} auth-node"
     );
     Ok(())
 }

@@ -138,9 +138,8 @@ fn a_scoped_token_reaches_only_its_volumes() -> Result<()> {
     let monitor = anonymous.with_token(&create("monitor --allow monitor")?);
     c.refused("web token create wrong --allow manage", "at least one pattern")?;
     assert_eq!(c.json("web token list")?["tokens"][1]["volumes"], json!(["a-*"]));
-    // An earlier release reads only this list, and gives its tokens all rights.
-    let stored: Value = serde_json::from_slice(&std::fs::read(c.path("etc/clusters/manual/web-tokens.json"))?)?;
-    assert_eq!(stored["tokens"].as_array().map(Vec::len), Some(1));
+    // An earlier release would ignore the scope or the expiry of a token in this file.
+    assert!(!c.path("etc/clusters/manual/web-tokens.json").exists());
 
     c.sh("pstorage volume create secret --size 1M; pstorage volume snapshot secret@s; pstorage volume clone secret@s a-1")?;
     call(&team, r#"POST volumes/a-1/snapshots {"name": "s"}"#, 201);

@@ -35,7 +35,7 @@ fn actions_need_a_valid_token_and_the_same_origin() -> Result<()> {
     let token = c.ok("web token create script")?;
     let script = anonymous.with_token(&token);
     c.refused("web token create script", "already exists")?;
-    assert!(!std::fs::read_to_string(c.path("etc/clusters/manual/web-tokens.json"))?.contains(token.trim()));
+    assert!(!std::fs::read_to_string(c.path("etc/clusters/manual/web-token-list.json"))?.contains(token.trim()));
 
     let create = r#"POST volumes {"name": "vm1", "size": "1G"}"#;
     assert_eq!(call(&anonymous, create, 401)["error"]["kind"], "login");

@@ -99,6 +99,13 @@ fn a_scoped_key_manages_and_serves_its_volumes_and_no_others() {
 }
 
 #[test]
+fn web_tokens_belong_to_the_cluster_and_end_with_its_password() {
+    if testkit::prerequisite::can_mount() {
+        crate::host_services::run("web-tokens", include_str!("web_tokens.sh"));
+    }
+}
+
+#[test]
 fn a_restore_keeps_later_revocations() {
     if testkit::prerequisite::can_mount() {
         crate::host_services::run("restored-revocations", include_str!("restored_revocations.sh"));

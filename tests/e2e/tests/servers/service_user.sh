@@ -60,7 +60,7 @@ $P web --state-dir /var/lib/pstorage-web/host >web.log 2>&1 &
 until grep Serving web.log; do kill -0 $!; sleep 0.1; done
 test "$(stat -c %u /proc/$!)" = $user
 $P web token create alice
-test "$(stat -c %u:%a $cluster/web-tokens.json)" = $user:600
+test "$(stat -c %u:%a $cluster/web-token-list.json)" = $user:600
 kill $!
 wait $!
 test -z "$(find pstorage-web/host -user 0)"

@@ -215,6 +215,7 @@ impl MetaServer {
         self.quota_warnings.on_applied(&self.cx, &mut self.log, &done.op);
         if let Outcome::Op { result: Ok(_), .. } = &outcome {
             crate::reporting::log_failing_disk(&self.cx, &mut self.log, &done.op);
+            crate::web_tokens::log_changes(&self.cx, &mut self.log, &done.op);
         }
         match done.op {
             MetaOp::ChangeAttachment { ino, .. } => self.writer_fencing().on_changed(ino, fx),

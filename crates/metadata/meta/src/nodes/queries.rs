@@ -2,6 +2,7 @@
 
 use super::NodeHandler;
 use crate::log::OnApply;
+use crate::web_tokens::{self, WEB_TOKENS_FILE};
 use host::node::Effects;
 use meta_state::coordination::{CoordinationCommand, Dlm, Node, NodeChange, was_unfenced};
 use meta_state::{ROOT, State};
@@ -10,6 +11,7 @@ use wire::coordination::locks::SpaceId;
 use wire::coordination::query::{Answer, FenceDelay, NodeInfo, NodeState, Overview, Phase, Query, ResourceInfo};
 use wire::coordination::{BATCH_REQUESTS_MAX, COORDINATION_LEVEL, HostId, Refusal};
 use wire::names::{MetaOp, MetaOutcome};
+use wire::volume::HOSTS_DIRECTORY;
 
 /// A page of a listing ends once it has about this many bytes.
 const PAGE_BYTES: usize = 256 << 10;
@@ -166,8 +168,15 @@ fn page<T>(mut items: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Ve
 }
 
 /// Mixes the inode numbers and change times of a directory's entries.
+///
+/// The file of the web tokens has a version of its own, because any version of its directory means that hosts have records.
 fn directory_version(state: &State, name: String) -> Option<u64> {
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    let tokens = web_tokens::file(state);
+    if name.split_once('/') == Some((HOSTS_DIRECTORY, WEB_TOKENS_FILE)) {
+        return tokens.map(|file| file.ino.0.wrapping_mul(MULTIPLIER) ^ file.ctime.cast_unsigned());
+    }
+    let tokens = tokens.map(|file| file.ino);
     let Ok(MetaOutcome::Attr { attr, .. }) = state.query(&MetaOp::Lookup { parent: ROOT, name: name.into() }) else {
         return None;
     };
@@ -175,7 +184,8 @@ fn directory_version(state: &State, name: String) -> Option<u64> {
     for _ in 0..VERSION_PAGES_MAX {
         let page = state.query(&MetaOp::Readdir { ino: attr.ino, after, limit: 1024 });
         let Ok(MetaOutcome::Names { mut entries, .. }) = page else { break };
-        for number in entries.iter().flat_map(|entry| [entry.attr.ino.0, entry.attr.ctime.cast_unsigned()]) {
+        let counted = entries.iter().filter(|entry| Some(entry.attr.ino) != tokens);
+        for number in counted.flat_map(|entry| [entry.attr.ino.0, entry.attr.ctime.cast_unsigned()]) {
             version = Some((version.unwrap_or(0u64) ^ number).wrapping_mul(MULTIPLIER).rotate_left(32));
         }
         let Some(last) = entries.pop() else { break };

@@ -285,3 +285,22 @@ fn a_chunk_server_serves_only_the_chunks_and_snapshots_in_the_scope() {
     cluster.run("key revoke write");
     assert!(server.is_closed_by_server() && session.leader.is_closed_by_server());
 }
+
+#[test]
+fn a_client_only_key_neither_reads_nor_writes_the_web_tokens() {
+    let cluster = Cluster::start("web-token-keys");
+    cluster.run("web token create alice");
+    let address = client_address(cluster.0.address(0));
+    let session = |role: &str| {
+        let token = cluster.token(&format!("--role {role}"));
+        Session::open(address, &connect::access::redeem(&token, role, trust::key::NewKey::generate()).unwrap(), vec![])
+    };
+    let (mut storage, mut client) = (session("storage"), session("client"));
+    let hosts = storage.lookup(ROOT, ".hosts");
+    let (ino, name) = (storage.lookup(hosts, ".web-tokens"), Vec::from("system.pstorage.web-tokens"));
+    let get = MetaOp::Getxattr { ino, name: name.clone() };
+    let Ok(MetaOutcome::Body(value)) = storage.run(get.clone(), LeaseKind::None) else { panic!("there is no list") };
+    assert_eq!(client.run(get, LeaseKind::None), Err(MetaError::NoAttr));
+    let set = MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either };
+    assert_eq!(client.run(set, LeaseKind::None), Err(MetaError::ClientOnlyKey));
+}
