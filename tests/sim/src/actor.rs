@@ -204,6 +204,8 @@ pub enum AdminOp {
     EndSession(u64),
     /// Sets the failover budget, in milliseconds.
     SetFailoverBudget(u64),
+    /// Sets the wait for a chunk server after a power loss, in seconds.
+    SetPowerLossWait(u64),
     /// Limits the bytes in the whole cluster.
     SetQuota(u64),
     /// Sets the flags of this inode.

@@ -104,7 +104,7 @@ kinds! {
     Msg::CsToMds(CsToMds::Inventory { .. }) => "Inventory",
     Msg::CsToMds(CsToMds::Heartbeat { .. }) => "Heartbeat",
     Msg::CsToMds(CsToMds::SessionFenced { .. } | CsToMds::SessionFencedPart { .. }) => "SessionFenced",
-    Msg::CsToMds(CsToMds::Fenced { .. } | CsToMds::FencedWitness { .. }) => "Fenced",
+    Msg::CsToMds(CsToMds::Fenced { .. } | CsToMds::FencedWitness { .. } | CsToMds::FencedAfterPowerLoss { .. }) => "Fenced",
     Msg::CsToMds(CsToMds::MarkedClean { .. }) => "MarkedClean",
     Msg::MdsToCs(MdsToCs::MarkClean { .. }) => "MarkClean",
     Msg::Integrity(IntegrityMsg::Report { .. }) => "Report",

@@ -14,6 +14,7 @@ pub mod metrics;
 pub mod native_snapshots;
 pub mod nodes;
 pub mod page;
+pub mod power_loss;
 mod racks;
 pub mod resources;
 pub mod restore;

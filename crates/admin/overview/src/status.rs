@@ -26,6 +26,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     if let Some(status) = &snapshot.metadata {
         metadata::evaluate(name, &snapshot.report, status, &mut verdict);
     }
+    crate::power_loss::evaluate(name, &snapshot.report, &snapshot.waiting, &mut verdict);
     snapshot.risks.iter().for_each(|all| risks::evaluate(name, &snapshot.report, all, &mut verdict));
     snapshot
         .default_layout
@@ -46,6 +47,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["ha"] = json!(resources::status_of(snapshot).as_ref().map(ha_cli::status_json));
     out["snapshot_stores"] = json!(Stores::of(snapshot));
     out["native_snapshots"] = json!(NativeSnapshots::of(snapshot));
+    out["power_loss"] = crate::power_loss::to_json(&snapshot.waiting);
     out["retained"] = json!(Retained::of(snapshot));
     out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(snapshot, all)));
     out["erasure_coding"] = json!(stripes::of(snapshot).map(stripes::to_json));

@@ -31,6 +31,16 @@ pub enum AdminMsg {
     Ledger(ledger::LedgerMsg),
 }
 
+impl AdminMsg {
+    pub(crate) fn is_about_power_loss(&self) -> bool {
+        matches!(
+            self,
+            AdminMsg::Request(Request::WaitingChunks | Request::ContinueWithout { .. })
+                | AdminMsg::Reply(Reply::Waiting(_))
+        )
+    }
+}
+
 /// An operator's request. Only the leader serves it, except for a backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -53,6 +63,10 @@ pub enum Request {
     AcceptLoss { files: Vec<InodeId>, allow_zeros: bool },
     /// Like `AcceptLoss` with zeros, but does not keep the remaining data shards of lost stripes.
     DropShards { files: Vec<InodeId> },
+    /// Replied to with [`Reply::Waiting`].
+    WaitingChunks,
+    /// Lets chunks continue without these servers after a power loss. Replied to with [`Reply::Waiting`].
+    ContinueWithout { servers: Vec<CsId> },
 }
 
 /// Proves access to a metadata server's directory. A cluster with a password relies on the host's key instead.
@@ -83,6 +97,7 @@ pub enum Reply {
     Backup(Vec<u8>),
     Files(Vec<AffectedFile>),
     Page(FilePage),
+    Waiting(Vec<crate::power_loss::WaitingChunks>),
 }
 
 /// A part of a listing.

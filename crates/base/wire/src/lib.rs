@@ -28,6 +28,7 @@ mod msg;
 pub mod names;
 pub mod node_relay;
 pub mod paths;
+pub mod power_loss;
 mod privileges;
 pub mod raft;
 pub mod reach;

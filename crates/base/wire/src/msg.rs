@@ -290,6 +290,8 @@ impl Msg {
             Msg::Admin(m) if matches!(**m, AdminMsg::Request(crate::admin::Request::DropShards { .. })) => {
                 Features::STRIPE_SALVAGE
             }
+            Msg::Admin(m) if m.is_about_power_loss() => crate::power_loss::POWER_LOSS,
+            Msg::CsToMds(CsToMds::FencedAfterPowerLoss { .. }) => crate::power_loss::POWER_LOSS,
             Msg::Admin(m) if matches!(**m, AdminMsg::Ledger(_)) => crate::admin::ledger::LEDGER,
             Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::Quarantined), .. }) => crate::admin::ledger::LEDGER,
             Msg::Admin(_) => Features::ADMIN,
@@ -336,6 +338,9 @@ impl Msg {
             Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
             Msg::Version(m) if matches!(**m, VersionMsg::Prune { .. } | VersionMsg::Pruned { .. }) => Features::BASES,
             Msg::Version(_) => Features::BLOCK_VERSIONS,
+            // Servers of that level have all other features of writes.
+            Msg::Write(write) if write.header.has_flag(crate::flags::LOCAL) => crate::power_loss::POWER_LOSS,
+            Msg::Relay(relayed) if relayed.write.header.has_flag(crate::flags::LOCAL) => crate::power_loss::POWER_LOSS,
             Msg::Write(write) if write.header.snapshot > 0 => Features::BLOCK_VERSIONS,
             Msg::Relay(relayed) if relayed.write.header.snapshot > 0 => Features::BLOCK_VERSIONS,
             Msg::Write(write) if write.header.has_flag(crate::flags::RESERVED) => Features::RESERVED_SPACE,

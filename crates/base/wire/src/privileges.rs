@@ -207,8 +207,9 @@ impl Request {
             | Self::RestoreReport { .. }
             | Self::UnreadableFiles { .. }
             | Self::AcceptLoss { .. }
-            | Self::DropShards { .. } => true,
-            Self::Status => false,
+            | Self::DropShards { .. }
+            | Self::ContinueWithout { .. } => true,
+            Self::Status | Self::WaitingChunks => false,
         }
     }
 }

@@ -207,6 +207,14 @@ pub enum CsToMds {
     },
     /// The reply to `FenceSessionInParts`, unless it is the last. The list continues after the last chunk in `reports`.
     SessionFencedPart { session: SessionId, epoch: LeaseEpoch, reports: Vec<ReplicaReport> },
+    /// `FencedWitness` for a replica that is unclean from a power loss alone, and so has every flushed write.
+    FencedAfterPowerLoss {
+        epoch: LeaseEpoch,
+        report: ReplicaReport,
+        sessions: Vec<SessionId>,
+        /// The sessions whose unflushed writes it may have lost. `NONE` stands for unknown ones.
+        writers: Vec<SessionId>,
+    },
 }
 
 /// Messages from a metadata server to a chunk server.

@@ -155,6 +155,14 @@ pub const RESTART_TIMEOUT: Setting = Setting {
          re-replicated on other servers. Chunks with a single remaining replica are re-replicated without \
          delay.",
 };
+/// How long a chunk waits for a server after a power loss that has also ended its writers.
+pub const POWER_LOSS_WAIT: Setting = Setting {
+    name: "mds.power_loss.wait",
+    default: 0,
+    range: (0, 86_400),
+    description: "Seconds that a file waits for a chunk server that has not returned from a power loss, if its writer's \
+         host has restarted too. It then continues without the writes that were not flushed. 0 waits for `metadata continue`.",
+};
 /// The number of offline hosts above which recovery is suspended.
 pub const MAX_OFFLINE_HOSTS: Setting = Setting {
     name: "mds.wd.max_offline_cs_hosts",
@@ -242,8 +250,15 @@ pub const STORE_UPGRADE: &str = "cs.store.upgrade";
 /// The feature level of the chunk store's format 2.
 pub const STORE_UPGRADE_LEVEL: u16 = 4;
 
+/// Not a setting, but sent to chunk servers along with theirs from [`WRITE_INTENTS_LEVEL`] on. They then store write intents.
+///
+/// [`WRITE_INTENTS_LEVEL`]: crate::power_loss::WRITE_INTENTS_LEVEL
+pub const WRITE_INTENTS: &str = "cs.write.intents";
+/// Likewise for clients, which may then use [`crate::flags::LOCAL`].
+pub const LOCAL_WRITES: &str = "client.write.local";
+
 /// All settings, sorted by name.
-pub const ALL: [Setting; 31] = [
+pub const ALL: [Setting; 32] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
@@ -270,6 +285,7 @@ pub const ALL: [Setting; 31] = [
     PAUSED[2],
     PAUSED[0],
     PAUSED[4],
+    POWER_LOSS_WAIT,
     LATENCY_GROWTH,
     MAX_OFFLINE_HOSTS,
     OFFLINE_TIMEOUT,

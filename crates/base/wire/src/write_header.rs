@@ -43,8 +43,10 @@ pub mod flags {
     pub const DEGRADED: u8 = 8;
     /// The write may use the space that is reserved for metadata write-back. Never stored in a journal.
     pub const RESERVED: u8 = 16;
+    /// Only programs on the sender's host learn that the write has completed. Never stored in a journal.
+    pub const LOCAL: u8 = 32;
     /// All flags that this version knows. A header with any other flag is rejected.
-    pub const KNOWN: u8 = DURABLE | MEMBER | REDIRECTED | DEGRADED | RESERVED;
+    pub const KNOWN: u8 = DURABLE | MEMBER | REDIRECTED | DEGRADED | RESERVED | LOCAL;
 }
 
 /// A decoded write header. Offsets and lengths are block-aligned.

@@ -39,6 +39,8 @@ pub struct Options {
     pub owner: Option<String>,
     /// The iSCSI target that it serves, which counts as the writer of its volumes.
     pub target: Option<String>,
+    /// All its clients run on this host.
+    pub is_local: bool,
 }
 
 /// The line with which a gateway reports that it is ready, in both forms.
@@ -84,7 +86,7 @@ impl Options {
         daemon::stop_with_parent(self.exit_with_parent)?;
         host::open_files::raise_limit();
         host::allocator::spawn_trim_thread().context("failed to start a thread")?;
-        open_link(at, purpose)
+        open_link(at, purpose).map(|link| link.with_local(self.is_local))
     }
 
     /// Opens up to `count` further sessions, for [`Threads`]. A gateway also works with fewer.
@@ -102,7 +104,10 @@ impl Options {
             let attempts: Vec<_> = (0..count.min(allowed)).map(start).collect();
             let results = attempts.into_iter().map(|attempt| attempt?.join().expect("opening a session has panicked"));
             let warn = |e: &anyhow::Error| tracing::warn!("the gateway runs with one thread fewer: {e:#}");
-            results.filter_map(|result| result.inspect_err(warn).ok()).collect()
+            results
+                .filter_map(|result| result.inspect_err(warn).ok())
+                .map(|link| link.with_local(self.is_local))
+                .collect()
         })
     }
 

@@ -68,7 +68,7 @@ pub fn import(
     at.name()?;
     let failed = || format!("cannot import `{}`", path.display());
     let input = Input::open(path).with_context(failed)?;
-    let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("import {name}"))?;
+    let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("import {name}"))?.with_local(true);
     let (mut file, old_size) = prepare(&mut link, name, configure)?;
     let (mut link, size) = fill(link, &mut file, old_size.unwrap_or(0), input, options, observer)
         .map_err(|e| kind_of(&e).error(format!("{}: {e:#}; {}", failed(), aftermath(&e, old_size.is_some()))))?;

@@ -60,6 +60,8 @@ pub(crate) enum Work {
     },
     Stop,
     MarkAllUnclean,
+    /// A flush that began at this time, after which the intents that were idle can go.
+    FlushForIntents(types::Nanos),
     Scrub(ScrubTask),
     Stripe(StripeWork),
 }
@@ -107,6 +109,7 @@ pub(crate) enum AfterServerState {
     ChunkFence(ChunkId, LeaseEpoch),
     SessionFence(SessionId, LeaseEpoch),
     Registered,
+    Intent(replica::intents::Intent),
 }
 
 /// The fields of a request that are needed to reply to it.

@@ -121,7 +121,9 @@ impl ReplicaContext<'_> {
         last: Seq,
     ) -> ClearVerdict {
         let is_empty = (written, last) == (LeaseEpoch::NONE, Seq(0)) && replica.is_some();
-        if self.replica.is_none() && is_empty && !self.witnessed_sessions(chunk, true).is_empty() {
+        let has_lost_nothing = self.has_lost_nothing(chunk);
+        if self.replica.is_none() && is_empty && (has_lost_nothing || !self.witnessed_sessions(chunk, true).is_empty())
+        {
             let fresh = Box::new(ReplicaState { promised: epoch, ..ReplicaState::new(chunk, replica) });
             return if self.reconciled { ClearVerdict::Store(fresh) } else { ClearVerdict::Ignore };
         }
@@ -132,7 +134,7 @@ impl ReplicaContext<'_> {
         if !c.unclean {
             return if epoch == c.promised { ClearVerdict::Known } else { ClearVerdict::Fail };
         }
-        if c.corrupt || c.joining.is_some() || (c.written, c.last) != (written, last) {
+        if c.corrupt || c.joining.is_some() && !has_lost_nothing || (c.written, c.last) != (written, last) {
             return ClearVerdict::Fail;
         }
         ClearVerdict::Store(Box::new(ReplicaState { promised: epoch, unclean: false, ..c.clone() }))

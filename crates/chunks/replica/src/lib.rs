@@ -4,11 +4,13 @@
 //! - [`leader_commands`] decides how a replica handles commands from the metadata leader.
 //! - [`sequencer`] orders and replicates the writes of a lease holder.
 //! - [`takeover`] recovers a chunk from a failed lease holder.
+//! - [`intents`] tells which writes a server may have lost with its memory.
 //! - [`state`] defines the durable replica state that all of them use.
 #![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 extern crate alloc;
 
+pub mod intents;
 pub mod late_records;
 pub mod leader_commands;
 pub mod lineage;

@@ -97,6 +97,14 @@ marks::switches! {
     fresh_is_empty,
     /// If all members that replied are unclean, the takeover waits for the unresponsive ones.
     all_reply_before_reset,
+    /// A write is acknowledged from memory only after an intent that covers it is durable.
+    intents_precede_writes,
+    /// The intents of a store that was restored or damaged prove nothing.
+    only_power_loss_is_trusted,
+    /// A replica that has finished its resync makes each record durable until it learns that it is a member.
+    joiners_are_durable,
+    /// A chunk gives up unflushed writes by itself only if the hosts of their writers have restarted.
+    writers_have_restarted,
     /// If all members are unclean, only those that end where the promoted one does keep their content without a comparison.
     only_equal_replicas_are_kept,
     /// The winner has the highest (written epoch, `last`), and two members are equal only if both values match.

@@ -342,7 +342,7 @@ impl Sequencer {
         h.stamp = now.0;
         let member = if self.view.has(to) { flags::MEMBER } else { 0 };
         let short = if self.is_degraded() { flags::DEGRADED } else { 0 };
-        h.flags = h.flags & (flags::DURABLE | flags::RESERVED) | member | short;
+        h.flags = h.flags & (flags::DURABLE | flags::RESERVED | flags::LOCAL) | member | short;
         Some(msg)
     }
 

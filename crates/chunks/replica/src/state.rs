@@ -300,6 +300,9 @@ pub struct ServerState {
     /// feature level 7, it is stored after `ended`.
     #[serde(skip)]
     pub witnessed: BTreeMap<SessionId, Witnessed>,
+    /// `None` below feature level 16. Otherwise it is stored after `witnessed`.
+    #[serde(skip)]
+    pub intents: Option<crate::intents::WriteIntents>,
 }
 
 /// Identifies the replicas that were intact when a session's block became durable. The block made all earlier records

@@ -2,7 +2,10 @@
 //! `docs/internals/protocols/replication.md`). There is one [`Takeover`] per chunk and fence. The metadata leader runs
 //! it and carries out its actions.
 
+mod power_loss;
 mod replacement;
+
+pub use power_loss::Wait;
 
 use crate::late_records::{self, SessionFences};
 use crate::rules::Rules;
@@ -60,6 +63,8 @@ pub enum Action {
         /// The winner's report, which gives the file size.
         winner: ReplicaReport,
     },
+    /// The takeover ends here, and has to start again when the cause has changed.
+    Wait(Wait),
     /// The takeover cannot finish under this epoch and must restart with a higher one.
     Restart(&'static str),
 }
@@ -123,6 +128,8 @@ pub trait Servers: SessionFences {
     fn is_removed(&self, cs: CsId) -> bool;
     /// Whether no other server can have become the leader before the newest clean reply arrived.
     fn is_leader_confirmed(&self) -> bool;
+    /// Whether the chunk may give up the unflushed writes that it would wait for.
+    fn may_give_up(&self, wait: &Wait) -> bool;
 }
 
 /// A takeover of one chunk under one epoch.
@@ -143,6 +150,8 @@ pub struct Takeover {
     unclean: BTreeMap<CsId, ReplicaReport>,
     /// For unclean replicas, the blocked sessions of which they have lost no record.
     witnessed: BTreeMap<CsId, Vec<SessionId>>,
+    /// For unclean replicas that have every flushed write, the sessions whose unflushed writes they may lack.
+    lost_writers: BTreeMap<CsId, Vec<SessionId>>,
     /// When unclean replicas were first and last asked to become clean.
     clearing: Option<(Nanos, Nanos)>,
     /// Replicas of the committed view that still have to be rebuilt.
@@ -157,6 +166,7 @@ pub struct Takeover {
     ended: BTreeSet<SessionId>,
     /// Only an unresponsive member can tell whether such records arrived in time.
     waiting_for_witness: bool,
+    needs_silent_members: bool,
     retry: Retry,
 }
 
@@ -188,6 +198,7 @@ impl Takeover {
             clean: BTreeMap::new(),
             unclean: BTreeMap::new(),
             witnessed: BTreeMap::new(),
+            lost_writers: BTreeMap::new(),
             clearing: None,
             to_rebuild: Vec::new(),
             suspects: Vec::new(),
@@ -195,6 +206,7 @@ impl Takeover {
             waiting_for_holders: false,
             ended: BTreeSet::new(),
             waiting_for_witness: false,
+            needs_silent_members: false,
             retry: Retry::default(),
         }
     }
@@ -263,8 +275,16 @@ impl Takeover {
         }
     }
 
-    /// Handles a `Fenced` reply. The replica has lost no record of the `witnessed` sessions.
-    pub fn on_fenced(&mut self, cs: CsId, epoch: LeaseEpoch, mut report: ReplicaReport, witnessed: Vec<SessionId>) {
+    /// Handles a `Fenced` reply. The replica has lost no record of the `witnessed` sessions. It has `lost_writers` if it is
+    /// unclean from a power loss alone.
+    pub fn on_fenced(
+        &mut self,
+        cs: CsId,
+        epoch: LeaseEpoch,
+        mut report: ReplicaReport,
+        witnessed: Vec<SessionId>,
+        mut lost_writers: Option<Vec<SessionId>>,
+    ) {
         let Some(m) = self.view.on(cs) else { return };
         if epoch != self.epoch || self.phase != Phase::Fence || report.chunk != self.chunk {
             return;
@@ -274,6 +294,7 @@ impl Takeover {
                 coverage_point!("takeover.uncommitted-replacement");
                 // An uncommitted replacement has overwritten the member. Treat it as unclean: it serves nothing, and
                 // its content matters only if no clean replica is left.
+                lost_writers = (lost_writers.is_some() || !report.unclean).then(|| vec![SessionId::NONE]);
                 report.unclean = true;
             } else if report.replica.is_some() {
                 report.unclean = true;
@@ -290,6 +311,8 @@ impl Takeover {
             self.clean.remove(&cs);
             self.unclean.insert(cs, report);
             self.witnessed.insert(cs, witnessed);
+            self.lost_writers.remove(&cs);
+            self.lost_writers.extend(lost_writers.map(|writers| (cs, writers)));
         } else if !self.unclean.contains_key(&cs) {
             self.clean.insert(cs, report);
         }
@@ -480,6 +503,7 @@ impl Takeover {
                 }
             }
         }
+        self.needs_silent_members = false;
         let waited = now.since(self.since);
         let heard = |m: &Member| self.clean.contains_key(&m.cs) || self.unclean.contains_key(&m.cs);
         let silent: Vec<Member> = self.view.members.iter().filter(|m| !heard(m)).copied().collect();
@@ -528,20 +552,20 @@ impl Takeover {
         self.rules.merges_are_confirmed && !self.clean.values().all(|r| self.equals_winner(r))
     }
 
-    /// Asks unclean members to become clean if they end at or beyond the best clean one, or lack only records that they
-    /// have refused. They have every acknowledged write, so the view need not change. Returns the messages to send while
+    /// Asks unclean members to become clean if they have lost nothing, end at or beyond the best clean one, or lack only records
+    /// that they have refused. They have every acknowledged write, so the view need not change. Returns the messages to send while
     /// waiting for them, or `None` if there are none or they timed out.
     fn clear_complete_replicas(&mut self, now: Nanos) -> Option<Vec<Action>> {
-        let best = self.best_clean().map(|r| (r.written, r.last))?;
+        let best = self.best_clean().map(|r| (r.written, r.last));
         // The position before the previous seal is equivalent to the position after it. A replica that outranks a clean
         // member lacks nothing either, because no write was acknowledged without that member.
-        let before = self.sealed.filter(|s| (s.to, s.last) == best).map(|s| (s.was, s.last));
-        let outranks = |at| at >= best && (at == best || self.rules.silent_outranked);
+        let before = self.sealed.filter(|s| Some((s.to, s.last)) == best).map(|s| (s.was, s.last));
+        let outranks = |at| best.is_some_and(|best| at >= best && (at == best || self.rules.silent_outranked));
         let stands = |r: &ReplicaReport| outranks((r.written, r.last)) || Some((r.written, r.last)) == before;
         let equal = |r: &ReplicaReport| r.unclean && !r.absent && !r.joining && !r.corrupt && stands(r);
         let of = |m: &Member| {
             let r = self.unclean.get(&m.cs).filter(|r| r.replica == m.replica())?;
-            (equal(r) || self.may_yet_undo(m)).then_some((*m, r.written, r.last))
+            (equal(r) || self.has_lost_nothing(m.cs) || self.may_yet_undo(m)).then_some((*m, r.written, r.last))
         };
         let equals: Vec<(Member, LeaseEpoch, Seq)> = self.view.members.iter().filter_map(of).collect();
         let (since, sent) = self.clearing.unwrap_or((now, Nanos::ZERO));

@@ -75,11 +75,18 @@ pub struct MountOptions {
 impl Link {
     /// Connects to the cluster and waits up to `timeout` for a session.
     pub fn open(at: &ClusterSpec, timeout: Duration) -> Result<Link> {
-        Self::open_as(at, timeout, MountOptions::default(), &host_name())
+        Self::open_as(at, timeout, MountOptions::default(), &host_name()).map(|link| link.with_local(true))
+    }
+    /// See [`Client::set_local`]. Only a link from [`Self::open_gateway`] is not local from the start.
+    #[must_use]
+    pub fn with_local(mut self, is_local: bool) -> Link {
+        self.event_loop().node_mut().set_local(is_local);
+        self
     }
     /// Like [`Self::open`], for a mount on `point`.
     pub fn open_mount(at: &ClusterSpec, timeout: Duration, options: MountOptions, point: &Path) -> Result<Link> {
         Self::open_as(at, timeout, options, &format!("{} {}", host_name(), point.display()))
+            .map(|link| link.with_local(true))
     }
     /// Like [`Self::open`], for a process that serves volumes. `purpose` follows the host name in listings.
     pub fn open_gateway(at: &ClusterSpec, timeout: Duration, purpose: &str) -> Result<Link> {

@@ -13,6 +13,7 @@ mod backup;
 mod backup_file;
 pub mod clones;
 pub mod files;
+pub mod power_loss;
 mod rebuild;
 mod restore;
 

@@ -46,6 +46,14 @@ impl ChunkSet {
         self.by_file.range(all_of(ino)).map(|(_, chunk)| *chunk)
     }
 
+    /// Returns each file once, in ascending order.
+    pub fn files(&self) -> impl Iterator<Item = InodeId> {
+        let after = |ino: &InodeId| {
+            self.by_file.range((InodeId(ino.0.checked_add(1)?), ChunkId::NONE)..).next().map(|key| key.0)
+        };
+        std::iter::successors(self.by_file.first().map(|(ino, _)| *ino), after)
+    }
+
     /// Returns the chunks one after another, and then starts over.
     pub fn next_in_turn(&mut self) -> Option<(InodeId, ChunkId)> {
         let (chunk, ino) = self.files.range(self.cursor..).next().or_else(|| self.files.first_key_value())?;

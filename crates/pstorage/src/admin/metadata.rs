@@ -3,6 +3,7 @@
 mod backup;
 mod damage;
 mod files;
+mod power_loss;
 mod rebuild;
 mod restore;
 
@@ -36,6 +37,7 @@ enum Command {
     /// List the files that cannot be read because a chunk has no usable or no reachable replica.
     #[command(after_help = "Example:\n  pstorage -c mycl metadata lost")]
     Lost(files::List),
+    Continue(power_loss::Continue),
     AcceptLoss(files::AcceptLoss),
     ClearDamage(damage::ClearDamage),
 }
@@ -49,6 +51,7 @@ pub fn metadata(at: &ClusterSpec, a: &Metadata) -> Result<ExitCode> {
         Command::Restore(a) => restore::restore(at, a),
         Command::Report(a) => files::report(at, a),
         Command::Lost(a) => return files::lost(at, a),
+        Command::Continue(a) => power_loss::continue_without_servers(at, a),
         Command::AcceptLoss(a) => files::accept_loss(at, a),
         Command::ClearDamage(a) => damage::clear_damage(at, a),
     };

@@ -112,7 +112,7 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
     if let Err(e) = host::allocator::lock_memory() {
         tracing::warn!("failed to lock memory: {e}; the device may stall under memory pressure");
     }
-    let options = a.gateway.options();
+    let options = a.gateway.options(true);
     let mut link = options.connect(at, &format!("map {}", a.name))?;
     manage::get_device(&mut link, &a.name)?;
     let mut is_announced = false;

@@ -90,7 +90,8 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
     let threads = if config.exports.is_empty() { threads } else { threads.min(config.exports.len()) };
     let serve = |own: &mut Return| {
         let mut listeners = addresses.iter().map(|address| own.listen_tcp(*address)).collect::<Result<Vec<_>>>()?;
-        let (options, actual) = (a.gateway.options(), Vec::from_iter(listeners.iter().filter_map(Listener::address)));
+        let actual = Vec::from_iter(listeners.iter().filter_map(Listener::address));
+        let options = a.gateway.options(actual.iter().all(|address| address.ip().is_loopback()));
         let purpose = format!("nbd {}", describe(&actual));
         let mut link = own.connect(&options, &purpose)?;
         a.export.iter().try_for_each(|volume| manage::get_device(&mut link, volume).map(drop))?;

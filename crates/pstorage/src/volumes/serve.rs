@@ -25,7 +25,8 @@ pub struct GatewayArgs {
 }
 
 impl GatewayArgs {
-    pub fn options(&self) -> gatewayd::Options {
+    /// `is_local` means that all clients of the gateway run on its host.
+    pub fn options(&self, is_local: bool) -> gatewayd::Options {
         let GatewayArgs { owner, log, metrics, exit_with_parent, json } = self;
         gatewayd::Options {
             log: log.clone(),
@@ -34,6 +35,7 @@ impl GatewayArgs {
             json: *json,
             owner: owner.clone(),
             target: None,
+            is_local,
         }
     }
 }

@@ -36,7 +36,7 @@ pub fn vhost_user(at: &ClusterSpec, a: &VhostUser) -> Result<()> {
 }
 
 fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
-    let options = a.gateway.options();
+    let options = a.gateway.options(true);
     let mut link = own.connect(&options, &format!("vhost-user {}", a.name))?;
     manage::get_device(&mut link, &a.name)?;
     let read_only =

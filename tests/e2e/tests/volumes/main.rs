@@ -20,6 +20,7 @@ mod libvirt_hook;
 mod management;
 mod multipath;
 mod nbd;
+mod power_cut;
 mod proxmox;
 mod restore;
 mod snapshot_model;

@@ -15,6 +15,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use types::{BLOCK, CsId, InodeId, LayoutChange, MdsId, Nanos, NodeId};
 use wire::LeaseKind;
+use wire::coordination::{BootId, Origin};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
 
 /// First ticket for this module's internal operations. Application tickets are lower.
@@ -81,7 +82,11 @@ pub fn open(
         shares: !pages,
         ..ClientConfig::new(mds, ctx.incarnation, wall_base)
     };
-    Ok(Box::new(start(cfg, ctx.now)))
+    let mut application = start(cfg, ctx.now);
+    let origin = Origin { name: format!("host-of-{:?}", ctx.slot), boot: Some(BootId(ctx.boot.0.into())) };
+    application.client.admission.origin = Some(origin);
+    application.client.set_local(true);
+    Ok(Box::new(application))
 }
 
 /// Starts a client with this configuration.
@@ -178,6 +183,10 @@ pub fn translate_admin_op(what: AdminOp) -> ClientOp {
         AdminOp::EndSession(session) => MetaOp::EndSession { session: types::SessionId(session) },
         AdminOp::SetFailoverBudget(ms) => {
             let changes = vec![(wire::settings::FAILOVER_BUDGET.name.into(), ms.to_string())];
+            MetaOp::Configure { changes, version: None }
+        }
+        AdminOp::SetPowerLossWait(seconds) => {
+            let changes = vec![(wire::settings::POWER_LOSS_WAIT.name.into(), seconds.to_string())];
             MetaOp::Configure { changes, version: None }
         }
         AdminOp::SetQuota(bytes) => MetaOp::SetQuota { ino: ROOT, bytes: Some(bytes), files: None },

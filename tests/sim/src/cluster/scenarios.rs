@@ -16,6 +16,7 @@ mod joins;
 mod layouts;
 mod locks;
 mod maintenance;
+mod missing_host;
 mod names;
 mod pages;
 mod power;
@@ -44,6 +45,7 @@ use std::rc::Rc;
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     let mut all = takeover::all();
     all.extend(power::all());
+    all.extend(missing_host::all());
     all.extend(joins::all());
     all.extend(content::all());
     all.extend(names::all());
@@ -327,6 +329,10 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("tails_are_missed", "case-18-resync-over-diverged-tail"),
     ("missed_since_member", "return-after-temporary-replacement"),
     ("all_reply_before_reset", "case-17-clean-but-silent"),
+    ("intents_precede_writes", "power-loss-after-first-write"),
+    ("writers_have_restarted", "power-loss-spares-member-and-writer"),
+    ("only_power_loss_is_trusted", "restored-members-wait-for-the-third"),
+    ("joiners_are_durable", "flush-while-join-is-committed"),
     ("only_equal_replicas_are_kept", "total-power-loss-keeps-equal-replicas"),
     ("written_epoch_decides", "case-09-one-number-two-records"),
     ("same_position_required", "case-09-one-number-two-records"),

@@ -76,22 +76,27 @@ pub(crate) fn take_ops(rest: &[u8]) -> Option<Ops> {
     if rest.is_empty() { Some(Ops::default()) } else { decode_trailing_ops(rest) }
 }
 
-/// Appends the ended and the witnessed sessions of `server`, if any, to `bytes`. There are none below feature levels 3
-/// and 7.
-pub(crate) fn with_ended(bytes: Vec<u8>, server: &ServerState) -> Vec<u8> {
-    let encoded = match (server.witnessed.is_empty(), server.ended.below.is_some()) {
-        (true, false) => Ok(bytes),
-        (true, true) => postcard::to_extend(&server.ended, bytes),
-        (false, _) => postcard::to_extend(&(&server.ended, &server.witnessed), bytes),
+/// Appends the ended sessions, the witnessed sessions and the write intents of `server` to `bytes`, up to the last section that it
+/// has. They exist from feature levels 3, 7 and 16.
+pub(crate) fn with_sections(bytes: Vec<u8>, server: &ServerState) -> Vec<u8> {
+    let encoded = match (&server.intents, server.witnessed.is_empty(), server.ended.below.is_some()) {
+        (None, true, false) => Ok(bytes),
+        (None, true, true) => postcard::to_extend(&server.ended, bytes),
+        (None, false, _) => postcard::to_extend(&(&server.ended, &server.witnessed), bytes),
+        (Some(intents), ..) => postcard::to_extend(&(&server.ended, &server.witnessed, intents), bytes),
     };
-    encoded.expect("postcard can serialize every set of sessions")
+    encoded.expect("postcard can serialize every section")
 }
 
-/// Decodes what [`with_ended`] appended into `server`. Returns `None` if it is malformed or would not have been stored.
-pub(crate) fn decode_trailing_ended(rest: &[u8], server: &mut ServerState) -> Option<()> {
+/// Decodes what [`with_sections`] appended into `server`. Returns `None` if it is malformed or would not have been stored.
+pub(crate) fn decode_sections(rest: &[u8], server: &mut ServerState) -> Option<()> {
     let (ended, rest) = postcard::take_from_bytes::<EndedSessions>(rest).ok()?;
     match postcard::take_from_bytes::<BTreeMap<_, _>>(rest) {
         Ok((witnessed, [])) if !witnessed.is_empty() => server.witnessed = witnessed,
+        Ok((witnessed, rest)) => {
+            let Ok((intents, [])) = postcard::take_from_bytes(rest) else { return None };
+            (server.witnessed, server.intents) = (witnessed, Some(intents));
+        }
         _ if rest.is_empty() && ended.below.is_some() => {}
         _ => return None,
     }
@@ -118,7 +123,7 @@ impl Ext {
             match (&mut e.state, &mut e.server) {
                 _ if rest.is_empty() => {}
                 (Some(s), _) => s.ops = decode_trailing_ops(rest).ok_or("extension length")?,
-                (None, Some(s)) => decode_trailing_ended(rest, s).ok_or("extension length")?,
+                (None, Some(s)) => decode_sections(rest, s).ok_or("extension length")?,
                 (None, None) => return Err("extension length"),
             }
             e
@@ -164,7 +169,7 @@ impl Ext {
         let bytes = postcard::to_allocvec(self);
         let bytes = bytes.expect("postcard can serialize every extension into a growable vector");
         let bytes = self.state.iter().fold(bytes, with_ops);
-        self.server.iter().fold(bytes, with_ended)
+        self.server.iter().fold(bytes, with_sections)
     }
     /// Returns the number of data blocks in all spans.
     pub fn data_blocks(&self) -> u32 {

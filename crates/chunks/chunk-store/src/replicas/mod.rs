@@ -16,6 +16,7 @@ pub(crate) use overlay::{OverlayContent, OverlayEntry};
 pub use totals::ReplicaTotals;
 
 use crate::formats::leaf::Key;
+use ::replica::intents::WriteIntents;
 use ::replica::lineage::{Lineage, is_tracked};
 use ::replica::state::{ReplicaState, ServerState, TRASHED};
 use overlay::OverlayIndex;
@@ -147,6 +148,14 @@ impl ReplicaTable {
         }
         let chunks: Vec<ChunkId> = self.replicas.keys().copied().collect();
         chunks.into_iter().for_each(|chunk| self.mark_unclean(chunk, is_corrupt));
+    }
+
+    /// Changes the server's write intents, if it has any, with the next checkpoint.
+    pub fn update_intents(&mut self, update: impl FnOnce(&mut WriteIntents)) {
+        let Some(intents) = &mut self.server.intents else { return };
+        let before = intents.clone();
+        update(intents);
+        self.changed_states.extend((*intents != before).then_some(ChunkId::NONE));
     }
 
     /// Drops the data of redirected units from memory once `record` has written them.

@@ -22,6 +22,7 @@ use crate::throttle::Throttle;
 use crate::versions::Versions;
 use crate::writes::Applier;
 use host::disk::{Directory, DiskError, DiskErrorKind, Ring};
+use types::ChunkId;
 
 /// No request competes with the merges of a recovery, so this many times as many run at once.
 const RECOVERY_DEPTH_FACTOR: usize = 32;
@@ -77,6 +78,13 @@ pub fn open(
     if report.memory_lost || report.replicas_lost {
         store.replicas.mark_all_unclean(report.replicas_lost);
     }
+    store.replicas.update_intents(|intents| {
+        intents.on_opened(report.memory_lost);
+        // A corrupt record of the server's state may have added an intent.
+        if report.replicas_lost || report.corrupt.contains(&ChunkId::NONE) {
+            intents.distrust();
+        }
+    });
     if !options.rules.marks_before_memory {
         store
             .disk

@@ -11,6 +11,7 @@ use crate::request::{Effects, Extent, Structure, Ticket};
 use crate::scrub::repair_extents;
 use crate::writes::{Change, Rejection};
 use bytes::Bytes;
+use replica::intents::WriteIntents;
 use replica::state::{ReplicaState, ServerState};
 use types::{BLOCK, ChunkId, UNIT};
 use wire::{ReplicaRequest, WriteHeader, flags};
@@ -186,10 +187,11 @@ impl ChunkStore {
         }
     }
 
-    /// Marks every replica unclean. Completes when the marks are durable.
+    /// Marks every replica unclean, because it may lack flushed writes. Completes when the marks are durable.
     pub fn mark_all_unclean(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
         self.lifecycle.check_usable()?;
         self.replicas.mark_all_unclean(false);
+        self.replicas.update_intents(WriteIntents::distrust);
         self.checkpoint(ticket, fx)
     }
 }

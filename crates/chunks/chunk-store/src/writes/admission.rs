@@ -7,7 +7,7 @@ use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::formats::leaf::STATE_MAX;
 use crate::formats::page::SMALL_UNITS;
-use crate::formats::record::{Ext, with_ops};
+use crate::formats::record::{Ext, with_ops, with_sections};
 use crate::growth::{Growth, Limits};
 use crate::journal_writer::JournalWriter;
 use crate::leaves::Leaves;
@@ -166,5 +166,5 @@ fn replica_state_size(state: &ReplicaState) -> usize {
 }
 
 fn server_state_size(server: &ServerState) -> usize {
-    postcard::to_allocvec(server).map_or(usize::MAX, |bytes| bytes.len())
+    postcard::to_allocvec(server).map_or(usize::MAX, |bytes| with_sections(bytes, server).len())
 }

@@ -44,7 +44,8 @@ impl Change {
             return Err(StoreError::BadRequest("payload length or checksum count does not match the range"));
         }
         let may_use_reservation = header.has_flag(flags::RESERVED);
-        let header = WriteHeader { flags: header.flags & !(flags::REDIRECTED | flags::RESERVED), ..*header };
+        let header =
+            WriteHeader { flags: header.flags & !(flags::REDIRECTED | flags::RESERVED | flags::LOCAL), ..*header };
         Ok(Change {
             header,
             ext: Ext { spans: vec![span], ..Ext::default() },

@@ -53,8 +53,13 @@ impl Fences {
             FenceVerdict::Report(report) => {
                 // An older replica in the place of a lost one proves nothing about that one.
                 let is_described = report.absent == cx.store().replica(fence.chunk).is_none();
-                let sessions = is_described.then(|| cx.member(fence.chunk).witnessed_sessions(fence.chunk, initial));
-                return send_fenced(cx, fence.reply, fence.epoch, report, sessions.unwrap_or_default());
+                let described = is_described.then(|| cx.member(fence.chunk));
+                let sessions = described.map_or(Vec::new(), |own| own.witnessed_sessions(fence.chunk, initial));
+                let Some(writers) = described.and_then(|own| own.lost_writers(fence.chunk, initial)) else {
+                    return send_fenced(cx, fence.reply, fence.epoch, report, sessions);
+                };
+                let reply = CsToMds::FencedAfterPowerLoss { epoch: fence.epoch, report, sessions, writers };
+                return cx.send(fence.reply, Msg::CsToMds(reply));
             }
             FenceVerdict::Store(state) => Some(state),
             FenceVerdict::Known => None,

@@ -51,6 +51,8 @@ impl Context<'_> {
         payload: Bytes,
     ) -> Result<(), StoreError> {
         let (chunk, session) = (header.chunk, header.session);
+        let is_raised = !header.has_flag(flags::DURABLE) && self.needs_durability(header);
+        let header = if is_raised { &WriteHeader { flags: header.flags | flags::DURABLE, ..*header } } else { header };
         // Initialize the volatile state first, so that it starts from the stored state rather than from this write.
         let follows_zeroing = self.volatile(chunk).is_some_and(|volatile| volatile.ends_with_zeroing);
         let bytes = payload.len() as u64; // Zero writes have no payload and use no credit.

@@ -3,6 +3,7 @@
 
 mod admission;
 mod changes;
+mod intents;
 mod replies;
 mod versions;
 mod volatile;
@@ -27,6 +28,7 @@ pub(crate) struct Replicas {
     advanced: BTreeSet<ChunkId>,
     read_leases: ReadLeases,
     pub version_loads: versions::VersionLoads,
+    pub intents: intents::Intents,
     /// The latest deletions that were confirmed, oldest first. The leader has dropped their tombstones, so a replica that a late
     /// join created again would stay until the next inventory.
     deleted: VecDeque<(ChunkId, ReplicaId)>,
@@ -46,6 +48,7 @@ impl Replicas {
             advanced: BTreeSet::new(),
             read_leases: ReadLeases::new(cfg.now, &cfg.rules),
             version_loads: Default::default(),
+            intents: Default::default(),
             deleted: VecDeque::new(),
             in_flight: BTreeMap::new(),
             registered: false,

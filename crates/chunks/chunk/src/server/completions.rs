@@ -66,6 +66,7 @@ impl Router {
             (Work::PullFlush { chunk, to, last }, _) => self.resync.on_flushed(cx, chunk, to, last, ticket),
             (Work::ServerState(then), _) => match then {
                 AfterServerState::Nothing => {}
+                AfterServerState::Intent(intent) => cx.replicas.intents.on_stored(intent),
                 AfterServerState::ChunkFence(chunk, epoch) => self.fences.on_chunk_fence_stored(chunk, epoch),
                 AfterServerState::SessionFence(session, epoch) => {
                     self.fences.on_session_fence_stored(cx, session, epoch)
@@ -80,6 +81,7 @@ impl Router {
                 reply.into_iter().for_each(|(to, message)| cx.send(to, message.into()))
             }
             (Work::MarkAllUnclean, _) => self.link.on_marked_unclean(),
+            (Work::FlushForIntents(began), _) => cx.replicas.intents.on_flushed(began),
             (Work::Stop, _) => self.stopped = true,
         }
     }

@@ -32,7 +32,7 @@ use wire::health::DiskId;
 use wire::integrity::ScrubStats;
 use wire::load::Load;
 use wire::server::Space;
-use wire::settings::TRASH_HOURS;
+use wire::settings::{TRASH_HOURS, WRITE_INTENTS};
 
 /// Retry interval for requests that are waiting, in case no disk completion triggers a retry.
 const RETRY_INTERVAL: Nanos = Nanos::from_millis(10);
@@ -346,6 +346,7 @@ impl Router {
         if is_running && cx.storage.has_trash() {
             cx.storage.purge_trash(cx.wall(), self.link.settings().map(|settings| TRASH_HOURS.value_in(settings)));
         }
+        cx.sweep_intents(|| self.link.settings().is_some_and(|all| all.iter().any(|(name, _)| name == WRITE_INTENTS)));
         self.requests.end_turn(cx);
         self.route_completions(cx);
         self.fences.step(cx);

@@ -92,17 +92,18 @@ impl Takeover {
     }
     /// Starts replacing replicas when fewer than `min` are clean.
     pub(super) fn replace_missing(&mut self, silent: &[Member], servers: &dyn Servers) -> Vec<Action> {
-        // Where the view's replica is lost, the server may hold an older one, which may be destroyed as well.
-        let replica_on = |cs: CsId| self.unclean.get(&cs).map_or(ReplicaId::NONE, |r| r.replica);
         let (targets, all_unclean): (Vec<Target>, bool) = if self.clean.is_empty() {
-            // Every member is unclean. Wait for all members to reply, then promote the best one.
-            if !silent.is_empty() && self.rules.all_reply_before_reset || self.survivor().is_none() {
+            // Every member that has replied is unclean, so the best one is promoted.
+            self.needs_silent_members = silent.iter().all(|m| servers.is_dead(m.cs));
+            let waiting = if self.survivor().is_none() { Some(vec![]) } else { self.wait_for_silent(silent, servers) };
+            if let Some(actions) = waiting {
                 coverage_point!("takeover.waits-for-silent");
-                return vec![];
+                return actions;
             }
-            let all = self.view.members.iter().map(|m| Target {
+            let stays = |m: &&Member| !silent.contains(m) || !self.rules.all_reply_before_reset;
+            let all = self.view.members.iter().filter(stays).map(|m| Target {
                 cs: m.cs,
-                supersedes: replica_on(m.cs),
+                supersedes: self.replica_on(m.cs),
                 is_equal: self.equals_survivor(m.cs),
             });
             (all.collect(), true)
@@ -116,7 +117,7 @@ impl Takeover {
             let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs));
             let silent = silent.iter().filter(|_| !self.rules.silent_not_replaced);
             let silent = silent.map(|m| Target::new(m.cs, m.replica()));
-            let mut list: Vec<Target> = silent.chain(unclean.map(|cs| Target::new(cs, replica_on(cs)))).collect();
+            let mut list: Vec<Target> = silent.chain(unclean.map(|cs| Target::new(cs, self.replica_on(cs)))).collect();
             list.truncate(missing);
             let members: Vec<CsId> = self.view.members.iter().map(|m| m.cs).collect();
             let outside = servers.choose(missing - list.len(), &members);
@@ -130,6 +131,10 @@ impl Takeover {
         let n = u32::try_from(targets.len()).expect("views are small");
         self.phase = Phase::AllocatingIds { targets, all_unclean };
         vec![Action::AllocateIds(n)]
+    }
+    /// Where the view's replica is lost, the server may hold an older one, which may be destroyed as well.
+    fn replica_on(&self, cs: CsId) -> ReplicaId {
+        self.unclean.get(&cs).map_or(ReplicaId::NONE, |r| r.replica)
     }
     /// Chooses the replica to promote when every member is unclean: the complete one with the highest position, or
     /// one that lacks only its unacknowledged records. If there is none, a member whose initial replica never reached its

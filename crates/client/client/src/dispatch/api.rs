@@ -81,6 +81,11 @@ impl Client {
     pub fn session(&self) -> types::SessionId {
         self.session.id()
     }
+    /// Declares whether only programs on this host use the client. If they have all ended in a power loss, the cluster need not
+    /// wait for its unflushed writes. The default is false.
+    pub fn set_local(&mut self, is_local: bool) {
+        self.session.set_local(is_local);
+    }
     /// The cluster settings for clients as (name, value) pairs, from the last renewal.
     pub fn settings(&self) -> &[(String, String)] {
         self.session.settings()

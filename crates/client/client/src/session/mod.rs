@@ -73,6 +73,10 @@ pub(crate) struct Session {
     /// It was taken over from a client that was killed, so it ends with a report of that death.
     is_inherited: bool,
     settings: Vec<(String, String)>,
+    /// Only programs on this host use the client.
+    is_local: bool,
+    /// All chunk servers know [`wire::flags::LOCAL`].
+    may_mark_local: bool,
 }
 
 impl Session {
@@ -100,6 +104,8 @@ impl Session {
             detached: false,
             is_inherited: false,
             settings: Vec::new(),
+            is_local: false,
+            may_mark_local: false,
         }
     }
 
@@ -266,7 +272,17 @@ impl Session {
         fx.address.extend(servers);
     }
     pub fn set_settings(&mut self, settings: Vec<(String, String)>) {
+        self.may_mark_local = settings.iter().any(|(name, _)| name == wire::settings::LOCAL_WRITES);
         self.settings = settings;
+    }
+
+    pub fn set_local(&mut self, is_local: bool) {
+        self.is_local = is_local;
+    }
+
+    /// Whether writes get [`wire::flags::LOCAL`].
+    pub fn marks_writes_local(&self) -> bool {
+        self.is_local && self.may_mark_local
     }
     /// Replaces the list of metadata servers with those among the leader's list of all servers.
     fn replace_servers(&mut self, nodes: &[(NodeId, String)]) {

@@ -228,9 +228,10 @@ impl Writer<'_> {
             Content::Zero { .. } | Content::Edge { .. } => (WriteKind::Zero, Bytes::new()),
         };
         let reserved = if self.file.uses_reservation { flags::RESERVED } else { 0 };
+        let local = if self.session.marks_writes_local() { flags::LOCAL } else { 0 };
         let header = WriteHeader {
             kind,
-            flags: reserved | if is_durable { flags::DURABLE } else { 0 },
+            flags: reserved | local | if is_durable { flags::DURABLE } else { 0 },
             offset,
             length,
             file_end: size.issued(),

@@ -60,6 +60,8 @@ pub struct Snapshot {
     pub ha: Option<Update>,
     /// `None` without a leader, or if its release does not assess them.
     pub risks: Option<Risks>,
+    /// The chunks that wait for servers after a power loss.
+    pub waiting: Vec<wire::power_loss::WaitingChunks>,
     /// `None` without a leader, or if its release has no erasure coding.
     pub encoding: Option<EncodingStatus>,
     /// What the hosts have published about their disks. Filled in by [`Monitor::poll_with_space`].
@@ -120,7 +122,11 @@ impl Connection {
         };
         let risks = self.features.contains(Features::RISKS).then(|| self.risks()).transpose()?.flatten();
         let encoding = self.serves_encoding().then(|| self.encoding_status()).transpose()?.flatten();
-        Ok(Snapshot { report, health, metadata, nodes, risks, encoding, ..Snapshot::default() })
+        let waiting = match self.serves_waiting_chunks().then(|| self.request(Request::WaitingChunks)).transpose()? {
+            Some(Reply::Waiting(waiting)) => waiting,
+            _ => Vec::new(),
+        };
+        Ok(Snapshot { report, health, metadata, nodes, risks, waiting, encoding, ..Snapshot::default() })
     }
 
     fn risks(&mut self) -> Result<Option<Risks>> {
@@ -152,6 +158,10 @@ impl Connection {
 
     pub fn serves_bases(&self) -> bool {
         self.features.contains(Features::BASES)
+    }
+
+    pub fn serves_waiting_chunks(&self) -> bool {
+        self.features.contains(wire::power_loss::POWER_LOSS)
     }
 
     pub fn serves_tokens(&self) -> bool {

@@ -165,6 +165,8 @@ messages! {
     writes_lost(chunk, inode, last): Lost,
         "chunk {chunk} of inode {inode}: all its servers lost their memory in a crash or power loss; unflushed writes after \
          record {last} are lost";
+    continuing_without(server): Lost,
+        "an operator let chunks continue without chunk server {server}, and gave up the unflushed writes that only it may hold";
     space_low(percent, used, capacity): SpaceLow,
         "the cluster is {percent} % full: {used} of {capacity}. Add chunk servers or remove files; a disk accepts no new \
          replicas once it is 95 % full";

@@ -164,8 +164,11 @@ impl ClientHandler<'_> {
 
     fn send_renewal(&mut self, session: SessionId, settled: LeaseEpoch, stamp: u64, fx: &mut Effects) {
         let servers = self.sessions.next_addresses(self.cx, self.members, self.servers, session);
-        let hint = self.pressure.is_inline_full().then(|| (wire::settings::INLINE_IS_FULL.into(), "1".into()));
-        let settings = self.cx.state.settings().filter(|(name, _)| name.starts_with("client.")).chain(hint).collect();
+        let inline = self.pressure.is_inline_full().then_some(wire::settings::INLINE_IS_FULL);
+        let has_intents = self.cx.state.feature_level() >= wire::power_loss::WRITE_INTENTS_LEVEL;
+        let hints = inline.into_iter().chain(has_intents.then_some(wire::settings::LOCAL_WRITES));
+        let hints = hints.map(|name| (name.into(), "1".into()));
+        let settings = self.cx.state.settings().filter(|(name, _)| name.starts_with("client.")).chain(hints).collect();
         self.sessions.send(session, FromMds::RenewOk { term: self.cx.term(), settled, servers, settings, stamp }, fx);
     }
 

@@ -185,6 +185,7 @@ impl MetaServer {
                     log.note(format!(
                         "chunk server {cs} was last started after a crash or power loss; checking its replicas"
                     ));
+                    self.leader.takeovers.waiting.on_server_returned(self.cx.now);
                     self.suspects().on_memory_lost(cs);
                 }
             }

@@ -342,10 +342,13 @@ impl MetaServer {
                 fences.handle_reply(cx, log, leases, backlog, reply, |chunk| takeovers.contains(chunk), fx);
             }
             CsToMds::Fenced { cs, epoch, report, .. } if cs == from => {
-                self.takeovers().on_fenced(cs, epoch, report, Vec::new(), fx)
+                self.takeovers().on_fenced(cs, epoch, report, Vec::new(), None, fx)
             }
             CsToMds::FencedWitness { epoch, report, sessions } => {
-                self.takeovers().on_fenced(from, epoch, report, sessions, fx)
+                self.takeovers().on_fenced(from, epoch, report, sessions, None, fx)
+            }
+            CsToMds::FencedAfterPowerLoss { epoch, report, sessions, writers } => {
+                self.takeovers().on_fenced(from, epoch, report, sessions, Some(writers), fx)
             }
             CsToMds::MarkedClean { cs, epoch, ok, report } if cs == from => {
                 self.takeovers().on_marked_clean(cs, epoch, ok, report, fx)
@@ -416,6 +419,11 @@ impl MetaServer {
             )),
             Request::AcceptLoss { files, allow_zeros } => self.accept_loss(&files, allow_zeros),
             Request::DropShards { files } => self.salvage().accept_loss(files, true, &Default::default()),
+            Request::WaitingChunks => Reply::Waiting(reporting::waiting_chunks(cx, &self.leader.takeovers.waiting)),
+            Request::ContinueWithout { servers } => {
+                self.takeovers().continue_without(&servers);
+                Reply::Waiting(reporting::waiting_chunks(&self.cx, &self.leader.takeovers.waiting))
+            }
         })
     }
 

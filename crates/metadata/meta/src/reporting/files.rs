@@ -78,7 +78,7 @@ pub(super) fn unreadable_examples(
 }
 
 /// Adds the paths. The page ends early when the budget runs out, unless that happens for its first file.
-fn with_paths(cx: &Context, files: impl Iterator<Item = (InodeId, FileProblem)>) -> Vec<AffectedFile> {
+pub(super) fn with_paths(cx: &Context, files: impl Iterator<Item = (InodeId, FileProblem)>) -> Vec<AffectedFile> {
     let (mut budget, mut page) = (PATH_BUDGET, Vec::new());
     for (ino, problem) in files {
         let path = cx.state.path_of(ino, &mut budget);

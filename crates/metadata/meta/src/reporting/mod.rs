@@ -8,12 +8,14 @@ mod health;
 mod metadata;
 mod monitor;
 mod status;
+mod waiting;
 
 pub(crate) use disks::log_failing_disk;
 pub(crate) use files::{reported_files, unreadable_files};
 pub(crate) use metadata::MetadataReporter;
 pub(crate) use monitor::Monitor;
 pub(crate) use status::send_events;
+pub(crate) use waiting::waiting_chunks;
 
 use crate::context::Context;
 use crate::fences::Fences;

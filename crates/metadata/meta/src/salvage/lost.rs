@@ -54,6 +54,7 @@ impl SalvageHandler<'_> {
         let given_up: Vec<CsId> =
             self.cx.state.releasing().filter(|cs| is_given_up(self.cx, self.servers, *cs)).collect();
         for cs in given_up {
+            self.takeovers.waiting.consent(self.cx.now, cs);
             let from = self.salvage.lost.cursors.get(&cs).copied().unwrap_or(ChunkId::NONE);
             let batch: Vec<ChunkId> = self.cx.state.chunks_on(cs, from).take(LEAVING_SCAN_BATCH).collect();
             let is_lost = |chunk: &ChunkId| {
@@ -61,10 +62,13 @@ impl SalvageHandler<'_> {
                     is_given_up(self.cx, self.servers, member.cs)
                         || (self.servers.is_running(self.cx, member.cs) && self.servers.is_unusable(member.cs, *chunk))
                 };
-                self.cx
-                    .state
-                    .chunk(*chunk)
-                    .is_some_and(|r| r.view.on(cs).is_some() && r.view.members.iter().all(is_gone))
+                let Some(record) = self.cx.state.chunk(*chunk) else { return false };
+                // Only a takeover can tell whether unclean replicas have every flushed write.
+                let running = record.view.members.iter().filter(|m| self.servers.is_running(self.cx, m.cs)).count();
+                let may_continue = running >= usize::from(record.min)
+                    && !self.hold.is_active(self.cx)
+                    && !self.takeovers.needs_silent_members(*chunk);
+                record.view.on(cs).is_some() && record.view.members.iter().all(is_gone) && !may_continue
             };
             let lost: Vec<ChunkId> = batch.iter().copied().filter(is_lost).collect();
             lost.into_iter().for_each(|chunk| self.log.propose_lost_mark(self.cx, chunk, true));

@@ -12,8 +12,9 @@ use host::node::Effects;
 use meta_state::{AdminState, Command, Outcome, RegisterResult, SESSION_RETIREMENT_LEVEL, State};
 use types::{ChunkId, CsId, Incarnation, Nanos, NodeId};
 use wire::load::Load;
+use wire::power_loss::WRITE_INTENTS_LEVEL;
 use wire::server::{EndedSessions, Site, Space};
-use wire::settings::{STORE_UPGRADE, STORE_UPGRADE_LEVEL};
+use wire::settings::{STORE_UPGRADE, STORE_UPGRADE_LEVEL, WRITE_INTENTS};
 use wire::{MdsToCs, Msg};
 
 /// The fields of [`wire::CsToMds::Register`].
@@ -142,8 +143,10 @@ impl ChunkServers {
             server.suspicion.record_stall(cx.now, stalled);
         }
         self.share_free_space(cx, cs, incarnation);
-        let upgrade = (cx.state.feature_level() >= STORE_UPGRADE_LEVEL).then(|| (STORE_UPGRADE.into(), "1".into()));
-        let settings = cx.state.settings().filter(|(name, _)| name.starts_with("cs.")).chain(upgrade).collect();
+        let upgrade = (cx.state.feature_level() >= STORE_UPGRADE_LEVEL).then_some(STORE_UPGRADE);
+        let intents = (cx.state.feature_level() >= WRITE_INTENTS_LEVEL).then_some(WRITE_INTENTS);
+        let hints = upgrade.into_iter().chain(intents).map(|name| (name.into(), "1".into()));
+        let settings = cx.state.settings().filter(|(name, _)| name.starts_with("cs.")).chain(hints).collect();
         let (term, low_water) = (cx.term(), cx.state.low_water());
         let reply = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, rate_limit };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(reply)));

@@ -1,6 +1,6 @@
 //! Steps the running takeovers on replies, commits and timeouts.
 
-use super::{DelayedTakeover, Running, Takeovers};
+use super::{DelayedTakeover, Running, Takeovers, Waiting};
 use crate::context::Context;
 use crate::fences::Fences;
 use crate::hold::Hold;
@@ -17,7 +17,7 @@ use marks::coverage_point;
 use meta_state::{AdminState, ChunkRecord, Command, EndSource, Outcome, ViewChange, ViewResult, messages};
 use placement::Rule;
 use replica::late_records::SessionFences;
-use replica::takeover::{Action, Servers};
+use replica::takeover::{Action, Servers, Wait};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, View};
 use wire::meta::FileEnd;
 use wire::{MdsToCs, Msg, ReplicaReport};
@@ -43,6 +43,10 @@ pub(crate) struct TakeoverHandler<'a> {
 impl TakeoverHandler<'_> {
     /// Starts the takeovers that are due, and steps all that are running.
     pub fn sweep(&mut self, fx: &mut Effects) {
+        for (ino, chunk) in self.takeovers.waiting.release(self.cx, self.servers) {
+            self.takeovers.queue.chunks.insert(ino, chunk);
+            self.leases.wake(ino);
+        }
         self.takeovers.start_queued(self.cx, self.leases, self.views, self.joins);
         self.takeovers.restart_due(self.cx, self.leases, self.views, self.joins);
         self.takeovers.new = self.takeovers.running.keys().copied().collect();
@@ -57,13 +61,24 @@ impl TakeoverHandler<'_> {
         }
     }
 
-    /// Handles a server's reply to a chunk fence. The replica has lost no record of the `witnessed` sessions.
+    /// Records an operator's consent that chunks continue without those of these servers that do not run.
+    pub fn continue_without(&mut self, servers: &[CsId]) {
+        let cx = self.cx;
+        for cs in servers.iter().filter(|cs| self.servers.get(**cs).is_some() && !self.servers.is_running(cx, **cs)) {
+            if self.takeovers.waiting.consent(cx.now, *cs) {
+                self.log.record_event(cx, messages::continuing_without(cs));
+            }
+        }
+    }
+
+    /// Handles a server's reply to a chunk fence. See [`replica::takeover::Takeover::on_fenced`].
     pub fn on_fenced(
         &mut self,
         cs: CsId,
         epoch: LeaseEpoch,
         report: ReplicaReport,
         witnessed: Vec<SessionId>,
+        lost_writers: Option<Vec<SessionId>>,
         fx: &mut Effects,
     ) {
         let chunk = report.chunk;
@@ -83,7 +98,7 @@ impl TakeoverHandler<'_> {
         if !report.unclean && !running.takeover.has_clean_reply(cs) {
             running.replied_at = self.cx.now;
         }
-        running.takeover.on_fenced(cs, epoch, report, witnessed);
+        running.takeover.on_fenced(cs, epoch, report, witnessed, lost_writers);
         self.step(chunk, fx);
     }
 
@@ -169,8 +184,8 @@ impl TakeoverHandler<'_> {
         let holders_gone = self.leases.is_unheld(ino) && fences_acked;
         let (rule, seed) = (cx.rule_of(chunk), running.takeover.epoch().0);
         let is_leader_confirmed = self.log.was_leader_at(cx, running.replied_at);
-        let (servers, fences) = (&*self.servers, self.fences);
-        let known = ServersFor { cx, servers, fences, rule, seed, holders_gone, is_leader_confirmed };
+        let (servers, fences, waiting) = (&*self.servers, self.fences, &self.takeovers.waiting);
+        let known = ServersFor { cx, servers, fences, waiting, rule, seed, holders_gone, is_leader_confirmed };
         let actions = running.takeover.step(cx.now, &known);
         if running.takeover.has_no_replica() && !actions.is_empty() {
             self.log.propose_lost_mark(cx, chunk, true);
@@ -231,6 +246,11 @@ impl TakeoverHandler<'_> {
                 Action::Done { last, winner } => {
                     let (size, mtime, truncate_gen) = (winner.file_end, winner.mtime, winner.truncate_gen);
                     self.finish(chunk, last, FileEnd { ino, epoch, size, mtime, truncate_gen, zeroed: false });
+                }
+                Action::Wait(wait) => {
+                    self.takeovers.running.remove(&chunk);
+                    self.takeovers.waiting.insert(ino, chunk, wait);
+                    return self.takeovers.start_queued(cx, self.leases, self.views, self.joins);
                 }
                 Action::Restart(why) => return self.schedule_restart(chunk, why),
             }
@@ -306,6 +326,7 @@ struct ServersFor<'a> {
     cx: &'a Context,
     servers: &'a ChunkServers,
     fences: &'a Fences,
+    waiting: &'a Waiting,
     rule: Rule,
     seed: u64,
     holders_gone: bool,
@@ -331,6 +352,10 @@ impl Servers for ServersFor<'_> {
 
     fn is_leader_confirmed(&self) -> bool {
         self.is_leader_confirmed
+    }
+
+    fn may_give_up(&self, wait: &Wait) -> bool {
+        self.waiting.end_of(self.cx, wait).is_some_and(|end| end <= self.cx.now)
     }
 }
 

@@ -2,8 +2,10 @@
 
 mod handler;
 mod queue;
+mod waiting;
 
 pub(crate) use handler::TakeoverHandler;
+pub(crate) use waiting::Waiting;
 
 use crate::budget::Discarded;
 use crate::context::Context;
@@ -37,7 +39,7 @@ struct DelayedTakeover {
     retry: Retry,
 }
 
-/// The takeovers that are queued, running or scheduled to restart.
+/// The takeovers that are queued, running, waiting or scheduled to restart.
 #[derive(Default)]
 pub(crate) struct Takeovers {
     queue: TakeoverQueue,
@@ -45,6 +47,7 @@ pub(crate) struct Takeovers {
     /// Running takeovers that have not sent their first messages yet.
     new: Vec<ChunkId>,
     delayed: BTreeMap<ChunkId, DelayedTakeover>,
+    pub waiting: Waiting,
     /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
     /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
     seals: BTreeMap<ChunkId, Seal>,
@@ -57,12 +60,20 @@ pub(crate) struct Takeovers {
 impl Takeovers {
     /// Ends the term. Freeing millions of entries at once would stall the event loop.
     pub fn discard(self, discarded: &mut Discarded) {
-        discarded.add(self.queue.chunks.into_entries());
+        discarded.add(self.queue.chunks.into_entries().chain(self.waiting.into_entries()));
     }
 
-    /// Returns true if a takeover of the chunk is running, queued or scheduled to restart.
+    /// Returns true if a takeover of the chunk is running, queued, waiting or scheduled to restart.
     pub fn contains(&self, chunk: ChunkId) -> bool {
-        self.running.contains_key(&chunk) || self.delayed.contains_key(&chunk) || self.queue.chunks.contains(&chunk)
+        self.running.contains_key(&chunk)
+            || self.delayed.contains_key(&chunk)
+            || self.queue.chunks.contains(&chunk)
+            || self.waiting.chunks().contains(&chunk)
+    }
+
+    /// Whether the chunk's takeover has found that it cannot finish without unresponsive members.
+    pub fn needs_silent_members(&self, chunk: ChunkId) -> bool {
+        self.running.get(&chunk).is_some_and(|running| running.takeover.needs_silent_members())
     }
 
     pub fn is_running(&self, chunk: ChunkId) -> bool {
@@ -100,9 +111,10 @@ impl Takeovers {
         self.running.iter().filter(move |(_, running)| running.ino == ino).map(|(chunk, _)| *chunk)
     }
 
-    /// Returns the file's chunks with a takeover that is running or scheduled to restart.
+    /// Returns the file's chunks with a takeover that is running, waiting or scheduled to restart.
     pub fn started_in(&self, ino: InodeId) -> impl Iterator<Item = ChunkId> {
         self.running_in(ino)
+            .chain(self.waiting.chunks().of_file(ino))
             .chain(self.delayed.iter().filter(move |(_, delayed)| delayed.ino == ino).map(|(chunk, _)| *chunk))
     }
 
@@ -131,6 +143,7 @@ impl Takeovers {
         self.running.remove(&chunk);
         self.delayed.remove(&chunk);
         self.queue.chunks.remove(&chunk);
+        self.waiting.remove(chunk);
         views.forget_unwanted(chunk);
     }
 

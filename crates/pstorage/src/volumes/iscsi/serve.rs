@@ -32,6 +32,6 @@ pub fn serve(at: &ClusterSpec, a: &Serve) -> Result<()> {
     let (target, portals) = (a.target.clone(), a.portal.clone());
     iscsi_gateway::serve(
         at,
-        &iscsi_gateway::Options { target, portals, insecure: a.insecure, gateway: a.gateway.options() },
+        &iscsi_gateway::Options { target, portals, insecure: a.insecure, gateway: a.gateway.options(false) },
     )
 }

@@ -1,6 +1,7 @@
 //! Scenarios in which replicas diverge and recovery must decide which one to trust.
 
-use super::fixture::{expect_value, setup};
+use super::super::ClusterConfig;
+use super::fixture::{expect_value, setup, setup_with};
 use crate::actor::{AppOp, ByteOp, SlotId};
 use crate::catalog::Script;
 use crate::disks::Tear;
@@ -115,8 +116,10 @@ fn power_loss_after_join(mutant: Option<&str>) -> Result<(), String> {
 /// A chunk lost on all members looks as if it had never been written. Its writer's flush must still report the loss,
 /// even if another client has reused the same record numbers since.
 fn new_chunk_lost_everywhere(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = setup(mutant)?;
+    let mut c = setup_with(ClusterConfig { servers: 3, ..ClusterConfig::default() }, mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);
+    // Each server makes its first write to a file durable.
+    c.settled_write(writer, 0)?;
     // Use the second chunk, because the first is created with the file and queried before it is written.
     c.driver.write(writer, 0, 256)?;
     c.power_cycle_all();

@@ -34,24 +34,36 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 /// At the time of the power loss, an unflushed write is in the memory of two servers, and for a while the leader
 /// considers both healthy.
 fn old_replica_removed_last(mutant: Option<&str>) -> Result<(), String> {
+    let mut attempts = (1..=5).map(|elections| move_only_replica(elections, mutant));
+    attempts
+        .find(|done| *done != Ok(false))
+        .ok_or("scenario precondition failed: the leader is on the new replica's host")?
+        .map(drop)
+}
+
+/// Returns false if the leader is on the new replica's host after this many elections.
+fn move_only_replica(elections: u32, mutant: Option<&str>) -> Result<bool, String> {
     let mut c = setup_with(ClusterConfig { norm: 1, min: 1, ..ClusterConfig::default() }, mutant)?;
     let writer = c.clients[0];
     c.settled_write(writer, 0)?;
     let old = c.members()?[0];
-    // Force an election so that the leader is not on the new replica's host.
-    let leader = c.leader()?;
-    c.kill(&[leader]);
-    c.start(&[leader]);
-    c.driver.run_for(5 * S);
+    for _ in 0..elections {
+        let leader = c.leader()?;
+        c.kill(&[leader]);
+        c.start(&[leader]);
+        c.driver.run_for(5 * S);
+    }
     c.release(old)?;
     c.driver.run_until("a second replica", 20 * S, has_two_members)?;
     let newcomer =
         c.members()?.into_iter().find(|s| *s != old).ok_or("no new replica was created on another server")?;
+    // The first write to a file is durable, and so are those that the new replica gets before it knows of the commit.
+    (0..2).try_for_each(|_| c.driver.write(writer, 0, 0).map(drop))?;
     let value = c.driver.write(writer, 0, 0)?;
     let host = c.driver.world.slot(newcomer).host;
     let leader = c.leader()?;
     if c.driver.world.slot(leader).host == host {
-        return Err("scenario precondition failed: the leader is on the new replica's host".into());
+        return Ok(false);
     }
     c.driver.power_off(&[host], Tear::None);
     c.driver.run_for(S);
@@ -61,7 +73,7 @@ fn old_replica_removed_last(mutant: Option<&str>) -> Result<(), String> {
     c.until_left(old)?;
     let seen = c.driver.read(writer, 0, 0)?;
     expect_value("read from the new replica", seen, value)?;
-    c.driver.finish()
+    c.driver.finish().map(|()| true)
 }
 fn has_two_members(s: &mut crate::scenario::Driver<super::super::Cluster>) -> bool {
     super::fixture::first_chunk(s).is_some_and(|c| c.members.len() == 2)

@@ -241,6 +241,8 @@ fn retired(mutant: Option<&str>) -> Result<(), String> {
         let of = |s: &mut ChunkActor| (s.0.store().server().blocked.len(), s.0.store().position());
         c.cs.clone().into_iter().filter_map(|slot| c.driver.world.node(slot).map(of)).collect()
     };
+    // The servers first remove their write intents.
+    c.driver.run_for(15 * S);
     let before = stores(&mut c);
     ensure(before.iter().all(|s| s.0 == 0), format!("chunk servers still have entries: {before:?}"))?;
     c.driver.run_for(3 * S);

@@ -102,6 +102,11 @@ impl Fixture {
         self.driver.run_for(200 * MS);
         Ok(value)
     }
+    /// Like [`Self::settled_write`], but the members hold the value only in memory. The first write to an idle file is durable.
+    pub fn unflushed_write(&mut self, client: SlotId, block: u32) -> Result<u64, String> {
+        self.settled_write(client, block)?;
+        self.settled_write(client, block)
+    }
     /// Drops all future writes from `from` to the servers in `lacks`. Returns the rule's id.
     pub fn lose_writes(&mut self, from: SlotId, lacks: &[SlotId]) -> u32 {
         let lacks = lacks.to_vec();

@@ -36,6 +36,8 @@ fn periodic_flush(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup_with(ClusterConfig { pages: true, ..ClusterConfig::default() }, mutant)?;
     let (reader, mount) = (c.clients[0], c.clients[1]);
     let flushes = c.driver.rule_count(move |m| m.from == mount && is_flush(m.msg));
+    // The first write to a file is durable.
+    c.driver.write(mount, 0, 0)?;
     let value = c.driver.write(mount, 0, 0)?;
     c.driver.run_for(5 * S + 600 * MS);
     ensure(flushes.get() == 3, format!("{} flush requests instead of one per replica", flushes.get()))?;
@@ -70,7 +72,7 @@ fn flushed_writes(mutant: Option<&str>) -> Result<(), String> {
 fn unrelated_reset(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let writer = c.clients[0];
-    c.settled_write(writer, 0)?;
+    c.unflushed_write(writer, 0)?;
     let members = c.three_members()?;
     let outsider = c.non_member(&members)?;
     let rule = c.hold(|_, _, m| is_flush(m));

@@ -13,6 +13,11 @@ use wire::{CsToMds, DataCtl, Msg, ToMds};
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
+            "flush-while-join-is-committed",
+            "a flush that the writer sends only to the old members is durable on the new one too",
+            flush_while_join_is_committed as Script,
+        ),
+        (
             "case-02-joiner-behind-at-commit",
             "a joining replica has finished its resync but lacks a write that was acknowledged meanwhile",
             joiner_behind_at_commit as Script,
@@ -50,7 +55,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 fn left_over(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
-    c.settled_write(writer, 0)?;
+    c.unflushed_write(writer, 0)?;
     c.driver.read(reader, 0, 0)?;
     let (members, chunk) = (c.three_members()?, c.first_chunk()?.id);
     let ([away, _, loses_power], outside) = (members, c.non_member(&members)?);
@@ -250,5 +255,26 @@ fn joiner_without_a_record(mutant: Option<&str>) -> Result<(), String> {
             other => return Err(format!("block {block}, written before the join: {other:?}")),
         }
     }
+    c.driver.finish()
+}
+
+/// A takeover after a power loss relies on every member having every flushed write.
+fn flush_while_join_is_committed(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let writer = c.clients[0];
+    let (_, joiner, copying) = begin_join(&mut c)?;
+    let commit = c.hold(move |from, _, m| from == writer && matches!(m, Msg::ToMds(ToMds::ViewChange { .. })));
+    c.driver.world.remove_rule(copying);
+    c.driver.world.release(true, |_, to, _| to == joiner);
+    c.until_held("the request to commit the join", 5 * S)?;
+    (0..2).try_for_each(|block| c.driver.write(writer, 0, block).map(drop))?;
+    c.driver.flush(writer, 0)?;
+    c.driver.world.remove_rule(commit);
+    c.driver.world.release(true, |_, _, _| true);
+    c.until_three_members("the commit", 5 * S)?;
+    let chunk = c.first_chunk()?.id;
+    let ends = c.driver.world.node::<ChunkActor>(joiner).and_then(|server| server.0.ends(chunk));
+    let (last, _, durable) = ends.ok_or("the new member has no replica")?;
+    ensure(durable == last, format!("the new member has flushed {durable} of {last} records"))?;
     c.driver.finish()
 }

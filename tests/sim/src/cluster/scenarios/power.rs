@@ -1,6 +1,7 @@
 //! Scenarios in which one or all hosts lose power.
 
-use super::fixture::{ensure, expect_value, setup};
+use super::super::ClusterConfig;
+use super::fixture::{ensure, expect_value, setup, setup_with};
 use crate::actor::{AppOp, AppResult, SlotId};
 use crate::catalog::Script;
 use crate::disks::Tear;
@@ -201,7 +202,7 @@ fn replacement_never_committed(mutant: Option<&str>) -> Result<(), String> {
 /// A flush must report every loss that affects it, even if the chunk resumes at the same record as after the previous
 /// loss.
 fn two_losses_that_end_alike(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = setup(mutant)?;
+    let mut c = setup_with(ClusterConfig { servers: 3, ..ClusterConfig::default() }, mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);
     let value = c.settled_write(writer, 0)?;
     c.driver.flush(writer, 0)?;
@@ -211,6 +212,8 @@ fn two_losses_that_end_alike(mutant: Option<&str>) -> Result<(), String> {
     c.start(&c.cs.clone());
     c.driver.run_for(4 * S);
     for round in 0..2 {
+        // Each server makes its first write to a file durable, so one to the second chunk goes ahead.
+        c.settled_write(writer, 256)?;
         c.settled_write(writer, 0)?;
         c.power_cycle_all();
         // No client requests the file before the writer has attached to the new leader, so its session survives.

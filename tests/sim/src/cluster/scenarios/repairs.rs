@@ -124,7 +124,7 @@ fn interrupted_resync(mutant: Option<&str>) -> Result<(), String> {
     c.start(&servers);
     c.driver.run_for(3 * S);
     // Members that lack nothing would not be rebuilt.
-    c.settled_write(writer, 1)?;
+    c.unflushed_write(writer, 1)?;
     let [_, second, third] = c.three_members()?;
     let filled = Rc::new(Cell::new(None));
     let first = filled.clone();

@@ -29,13 +29,13 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     ]
 }
 
-fn stop(c: &mut Fixture, slot: SlotId) -> Result<(), String> {
+pub(super) fn stop(c: &mut Fixture, slot: SlotId) -> Result<(), String> {
     c.driver.world.stop(slot);
     c.driver.run_until("a clean shutdown", 10 * S, |s| !s.world.is_up(slot))
 }
 
 /// Restores a backup. The ring is cleared as by a reboot, because it would reveal the rollback.
-fn restore(c: &mut Fixture, member: SlotId, backup: MemoryDisk) {
+pub(super) fn restore(c: &mut Fixture, member: SlotId, backup: MemoryDisk) {
     let slot = c.driver.world.slot_mut(member);
     (slot.disk.memory, slot.ring) = (backup, MemoryRing::new(slot.ring_size));
 }

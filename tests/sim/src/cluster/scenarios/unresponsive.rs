@@ -43,7 +43,7 @@ fn member_unresponsive_to_all(mutant: Option<&str>) -> Result<(), String> {
 fn brief_disk_stall(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let writer = c.clients[0];
-    c.settled_write(writer, 0)?;
+    c.unflushed_write(writer, 0)?;
     let (before, [_, slow, _]) = (c.first_chunk()?.members, c.three_members()?);
     let since = c.driver.world.now();
     c.driver.world.slot_mut(slow).disk.stuck_until = since + 5 * S;
@@ -51,7 +51,7 @@ fn brief_disk_stall(mutant: Option<&str>) -> Result<(), String> {
     ensure(c.first_chunk()?.members == before, "the view has changed")?;
     ensure(c.driver.world.now() >= since + 5 * S, "the flush did not wait for the disk")?;
     // A disk that stays stalled is dropped from the view.
-    c.settled_write(writer, 0)?;
+    c.unflushed_write(writer, 0)?;
     c.driver.world.slot_mut(slow).disk.stuck_until = since + 20 * S;
     c.driver.flush(writer, 0)?;
     ensure(c.driver.world.now() < since + 14 * S, "the flush waited too long for a stalled disk")?;
