@@ -15,7 +15,7 @@ export const LEVELS = {
 const RANGES = { "15m": "15 min", "1h": "1 hour", "1d": "1 day", "7d": "7 days", "30d": "30 days" };
 /** The page that shows more about a warning, by its code. */
 const RELATED_PAGES = [
-  [/^(cs-|mds-|node-|too-few-cs|maintenance|no-quorum|space-low|full)/, "hosts", "the hosts"],
+  [/^(host-|cs-|mds-|node-|too-few-cs|maintenance|no-quorum|space-low|full)/, "hosts", "the hosts"],
   [/^ha-/, "ha", "the resources"],
   [/^(paused|failing|no-placement|no-shard-placement|stripes-degraded)/, "jobs", "the jobs"],
   [/^(lost|encoding-failed)$/, "events", "the events"],
@@ -53,14 +53,19 @@ function nextSteps({ warnings, level, healthy }) {
     if (healthy) return answer(question, "good", "Nothing", h("p", "There are no warnings."));
     return answer(question, LEVELS[level][0], "Watch the repair", h("p", h("a", { href: "#/jobs" }, "Background jobs"), " shows its progress."));
   }
+  const consequences = cause => {
+    const own = warnings.filter(warning => warnings[warning.cause] === cause);
+    return own.length > 0 && h("details", h("summary", "Consequences"), own.map(warning => h("p", message(`${warning.message}.`))));
+  };
+  const causes = warnings.filter(warning => warning.cause === null);
   const step = ([code, all]) => {
     const [, page, name] = RELATED_PAGES.find(([pattern]) => pattern.test(code)) ?? [];
-    const shown = all.slice(0, WARNINGS_PER_CODE_MAX).map(warning => h("p", message(`${warning.message}.`)));
+    const shown = all.slice(0, WARNINGS_PER_CODE_MAX).flatMap(warning => [h("p", message(`${warning.message}.`)), consequences(warning)]);
     const rest = all.length > shown.length && note(`and ${all.length - shown.length} more of this kind`);
     return h("li", shown, h("div", rest, page && h("a", { href: `#/${page}` }, `Show ${name}`), h("span.tag", code)));
   };
   const headline = { critical: "Act now", degraded: "Act soon" }[level] ?? "Check the warnings";
-  return answer(question, LEVELS[level][0], headline, h("ol", [...Map.groupBy(warnings, warning => warning.code)].map(step)));
+  return answer(question, LEVELS[level][0], headline, h("ol", [...Map.groupBy(causes, warning => warning.code)].map(step)));
 }
 
 function tiles({ report, coordination, volumes, ha }) {

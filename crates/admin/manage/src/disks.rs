@@ -16,7 +16,7 @@ use wire::status::{CsReport, CsState};
 
 pub use connect::disks::requests::Candidate;
 pub use connect::disks::{Device, Health, Record};
-pub use removal::NewDisk;
+pub use removal::{NewDisk, is_removable};
 
 /// How long a host may take to begin a request, and to finish it.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
@@ -187,9 +187,7 @@ fn unexpected(reply: &Reply) -> crate::Error {
 fn check(link: &mut Link, ids: &[CsId], new: Option<&NewDisk>) -> anyhow::Result<Vec<Disk>> {
     let layout = volumes::by_inode(link, volume::ROOT)?.layout;
     let stripes = connect::leader::Leader::of(link)?.encoding_status()?;
-    let (all, offline_chunks) = (list(link)?, link.status()?.offline + stripes.counts.unreadable);
-    removal::check(&all, ids, new, &layout, offline_chunks)?;
-    let shards = stripes.schemes.iter().map(|(scheme, _)| scheme.shards()).max().unwrap_or(0);
-    removal::check_shards(&all, ids, new, shards, layout.domain > 0)?;
+    let all = list(link)?;
+    removal::check_all(&all, ids, new, &layout, link.status()?.offline, Some(&stripes))?;
     Ok(all.into_iter().filter(|disk| ids.contains(&disk.server.id)).collect())
 }

@@ -11,7 +11,7 @@ mod removal;
 pub mod replicas;
 mod topology;
 
-pub use inventory::{Host, HostState, assemble};
+pub use inventory::{Host, HostState, assemble, is_silent};
 pub use port_checks::PortCheck;
 pub use records::{FailureDomains, Policy, Record, RecordState};
 pub use topology::{Topology, Watcher};
@@ -38,8 +38,7 @@ impl Hosts<'_> {
         }
         // A scoped key cannot read the records.
         let snapshot = Leader::open(&self.0.at)?.monitor().poll()?;
-        let nodes = snapshot.nodes.map(|overview| overview.nodes).unwrap_or_default();
-        Ok(assemble(&snapshot.report, &nodes, &BTreeMap::new()))
+        Ok(assemble(&snapshot.report, snapshot.nodes.as_ref(), &BTreeMap::new()))
     }
 
     pub fn watch(&self) -> Result<Watcher> {

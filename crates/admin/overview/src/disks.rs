@@ -1,8 +1,9 @@
 //! The disks of the chunk servers, and their SMART health.
 
-use crate::Verdict;
-use crate::servers::has_disk_failed;
+use crate::advice::Advice;
+use crate::servers::{format_ids, has_disk_failed};
 use crate::view::state_of;
+use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use manage::disks::{Device, Disk, Health};
 use serde_json::{Value, json};
@@ -81,6 +82,10 @@ pub fn lines(disks: &[Disk]) -> Vec<String> {
     if (1..disks.len()).contains(&encrypted) {
         lines.push("Warning: only some disks are encrypted, and the others can get replicas of any data.".into());
     }
+    let down = Vec::from_iter(disks.iter().filter(|disk| !disk.server.alive).map(|disk| disk.server.id));
+    if !down.is_empty() {
+        lines.push(format!("Not responding: {}; see `pstorage status`.", format_ids(&down)));
+    }
     let mut by_reason = BTreeMap::<_, Vec<String>>::new();
     for disk in disks {
         if let (health, Some(reason)) = disk.health() {
@@ -96,14 +101,14 @@ pub fn lines(disks: &[Disk]) -> Vec<String> {
 }
 
 /// Warns of failing disks. The cluster stays healthy, because their replicas are still intact.
-pub(crate) fn evaluate(cluster: &str, disks: &[Disk], verdict: &mut Verdict) {
+pub(crate) fn evaluate(advice: Advice, disks: &[Disk], verdict: &mut Verdict) {
     for disk in disks.iter().filter(|disk| disk.server.state != CsState::Releasing) {
         for device in disk.devices().iter().filter(|device| device.health == Health::Failing) {
             let (id, host, reason) = (disk.server.id, disk.host(), device.reason.as_deref().unwrap_or_default());
-            verdict.next.push(format!(
-                "[disk-failing] {device} of chunk server {id} on {host} is failing: {reason}. Run `pstorage -c {cluster} disk \
-                 replace {id} PATH` on that host"
-            ));
+            let finding = format!("{device} of chunk server {id} on {host} is failing: {reason}");
+            let remedy = format!("Before it fails, {}", advice.replace_disk(&disk.server));
+            let failed = Some(id).filter(|_| has_disk_failed(&disk.server));
+            verdict.warn(Warning::new("disk-failing", finding).advise(remedy).about_servers(failed));
         }
     }
 }

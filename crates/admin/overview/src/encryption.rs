@@ -1,6 +1,6 @@
 //! Which servers keep their data on encrypted disks.
 
-use crate::Verdict;
+use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use terminal::prometheus::{Metrics, label};
 
@@ -66,10 +66,13 @@ impl DiskEncryption {
             self.cs.name_plain("chunk server").into_iter().chain(self.mds.name_plain("metadata server")),
         );
         if self.line().is_some() && !plain.is_empty() {
-            verdict.next.push(format!(
-                "[encryption-mixed] some disks are encrypted, but not those of {}; use `pstorage disk replace --encrypt` for a \
+            verdict.warn(Warning::new(
+                "encryption-mixed",
+                format!(
+                    "some disks are encrypted, but not those of {}; use `pstorage disk replace --encrypt` for a \
                  chunk server, and `pstorage host remove` and `join --encrypt` for a metadata server",
-                plain.join(" and ")
+                    plain.join(" and ")
+                ),
             ));
         }
     }

@@ -1,8 +1,11 @@
 //! Presents hosts in `host list`, `status` and the metrics.
 
 use crate::Verdict;
+use crate::advice::Advice;
+use crate::servers::has_disk_failed;
+use crate::warning::{Part, Warning};
 use connect::monitor::Snapshot;
-use manage::hosts::{Host, HostState, assemble, replicas};
+use manage::hosts::{Host, assemble, replicas};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use terminal::prometheus::{Metrics, label};
@@ -73,8 +76,19 @@ pub fn to_json(host: &Host) -> Value {
     })
 }
 
-fn hosts_of(snapshot: &Snapshot) -> Vec<Host> {
-    assemble(&snapshot.report, snapshot.nodes.as_ref().map_or(&[], |overview| &overview.nodes), &BTreeMap::new())
+pub(crate) fn hosts_of(snapshot: &Snapshot) -> Vec<Host> {
+    assemble(&snapshot.report, snapshot.nodes.as_ref(), &BTreeMap::new())
+}
+
+/// The storage hosts on which nothing responds. One process that has stopped is no evidence against its host, unless `join` has
+/// set that up.
+pub(crate) fn down_hosts(snapshot: &Snapshot) -> Vec<Host> {
+    let is_down = |host: &Host| {
+        let servers = host.mds.len() + host.cs.iter().filter(|cs| !has_disk_failed(cs)).count();
+        let has_evidence = snapshot.has_host_records || servers + usize::from(host.node.is_some()) > 1;
+        host.is_storage_host() && !host.is_responding() && has_evidence
+    };
+    hosts_of(snapshot).into_iter().filter(is_down).collect()
 }
 
 /// Says what is at risk in a cluster that `init` has created, until it has three replicas.
@@ -83,7 +97,7 @@ pub fn describe_risk(report: &ClusterReport) -> Option<String> {
         return None;
     }
     let join = |hosts| {
-        format!("Add {hosts} with `pstorage token create` and `pstorage join`, and all data gets three replicas")
+        format!("Add {hosts} with the command that `pstorage token create` prints, and all data gets three replicas")
     };
     let has_quorum_of_three = report.mds.iter().filter(|server| server.voter).count() >= 3;
     Some(match (report.norm, replicas::usable_hosts(report)) {
@@ -100,29 +114,31 @@ pub fn describe_risk(report: &ClusterReport) -> Option<String> {
     })
 }
 
-pub(crate) fn evaluate(cluster: &str, snapshot: &Snapshot, verdict: &mut Verdict) {
-    if !snapshot.has_host_records {
-        return;
+pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
+    if let Some(risk) = describe_risk(&advice.snapshot.report).filter(|_| advice.has_joined_hosts()) {
+        verdict.warnings.retain(|warning| !SUPERSEDED.contains(&&*warning.code));
+        verdict.warnings.insert(0, Warning::new("too-few-hosts", risk));
     }
-    if let Some(risk) = describe_risk(&snapshot.report) {
-        let has_code = |line: &str, code: &str| line.starts_with(&format!("[{code}] "));
-        let is_about_metadata = |line: &str| has_code(line, "single-point-of-failure") && line.contains("make-mds");
-        verdict.next.retain(|line| !SUPERSEDED.iter().any(|code| has_code(line, code)) && !is_about_metadata(line));
-        verdict.next.insert(0, format!("[too-few-hosts] {risk}"));
-    }
-    for host in hosts_of(snapshot).iter().filter(|host| host.is_storage_host() && host.state() == HostState::Down) {
-        let name = escape::text(&host.name);
-        let step = format!(
-            "[host-down] host {name} is down: start it or, if it is lost, let another host join and run `pstorage -c {cluster} \
-             host remove {name}`"
+    for host in down_hosts(advice.snapshot) {
+        let remedy = format!(
+            "Start it or, if it is running, check its network and run {}. If it is lost, {}",
+            advice.start_host(&host),
+            advice.remove_host(&host)
         );
-        verdict.next.insert(0, step);
+        verdict.warn(
+            Warning::new("host-down", format!("host {} is down", escape::text(&host.name)))
+                .advise(remedy)
+                .about_servers(host.cs.iter().map(|cs| cs.id))
+                .about(host.mds.iter().map(|mds| Part::MetadataServer(mds.id)))
+                .about([Part::Node(host.name.clone())]),
+        );
     }
 }
 
 pub(crate) fn add_metrics(m: &mut Metrics, snapshot: &Snapshot) {
     let hosts = hosts_of(snapshot);
-    let each =
-        hosts.iter().map(|host| (label("host", &host.name) + &label("role", role(host)), f64::from(host.is_running())));
+    let each = hosts
+        .iter()
+        .map(|host| (label("host", &host.name) + &label("role", role(host)), f64::from(host.is_responding())));
     m.gauge("host_up", "1 if the host's agent or any of its servers responds.", each);
 }

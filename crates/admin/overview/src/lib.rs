@@ -3,6 +3,8 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+mod advice;
+mod affected;
 pub mod changes;
 pub mod disks;
 pub mod encryption;
@@ -31,5 +33,7 @@ pub mod top;
 mod verdict;
 pub mod view;
 pub mod volumes;
+mod warning;
 
 pub use verdict::{Level, Verdict};
+pub use warning::Warning;

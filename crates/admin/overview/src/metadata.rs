@@ -1,14 +1,14 @@
 //! Evaluates the leader's metadata status: versions, sizes, lagging servers and disaster recovery.
 
-use crate::Verdict;
+use crate::advice::Advice;
 use crate::servers::format_ids;
+use crate::{Verdict, Warning};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use terminal::{escape, units};
 use types::NodeId;
 use wire::admin::{AffectedFile, FileProblem, MemberStatus, MetadataStatus};
 use wire::hello::FEATURE_LEVEL;
-use wire::status::ClusterReport;
 
 /// The share of the memory limit at which `status` starts to warn, in percent.
 const MEMORY_WARNING_PERCENT: u64 = 80;
@@ -16,45 +16,54 @@ const MEMORY_WARNING_PERCENT: u64 = 80;
 const LAG_WARNING: u64 = 16_384;
 
 /// Adds the findings about the metadata to a verdict.
-pub fn evaluate(name: &str, r: &ClusterReport, s: &MetadataStatus, v: &mut Verdict) {
+pub(crate) fn evaluate(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
+    let (name, r) = (advice.cluster, &advice.snapshot.report);
     check_memory(name, s, v);
     s.members.iter().filter(|m| r.mds.iter().any(|x| x.id == m.id && x.alive)).for_each(|m| check_member(m, v));
-    check_files(name, s, v);
+    check_files(advice, s, v);
     check_versions(name, s, v);
     let (held, step) = if !s.servers_ahead.is_empty() {
-        let step = format!(
-            "[metadata-behind] chunk servers {} have seen newer metadata, so a metadata directory was probably restored \
-             from a copy. If newer metadata servers exist, start those instead and restart the chunk servers. Otherwise \
-             stop all metadata servers, check the clock, and run `pstorage metadata recover -r DIR` on one",
+        let finding = format!(
+            "chunk servers {} have seen newer metadata, so a metadata directory was probably restored from a copy",
             format_ids(&s.servers_ahead)
         );
-        ("the metadata is older than the data", step)
+        let remedy = "If newer metadata servers exist, start those instead and restart the chunk servers. Otherwise check the \
+                      clock, run `pstorage service mdsd stop` on all hosts, and then `pstorage metadata recover -r DIR` and \
+                      `pstorage service mdsd start` on one, where `pstorage list-services` shows DIR";
+        let warning = Warning::new("metadata-behind", finding).advise(remedy);
+        ("the metadata is older than the data", warning.about_servers(s.servers_ahead.iter().copied()))
     } else if let Some(restore) = s.restore.as_ref().filter(|restore| !restore.is_finished) {
+        let ids = format_ids(&restore.awaited);
         let step = match restore.awaited[..] {
-            [] => "[restoring] no action needed: the restored metadata is being compared with the chunk servers".into(),
-            _ => format!(
-                "[restoring] waiting for chunk servers {} to list their replicas: start or restart them with this \
-                 release. Only if they are gone for good, give them up with `pstorage -c {name} rm-cs --force ID`",
-                format_ids(&restore.awaited)
-            ),
+            [] => Warning::new("restoring", "no action needed: the restored metadata is being compared with the chunk servers"),
+            _ => Warning::new("restoring", format!("waiting for chunk servers {ids} to list their replicas"))
+                .advise(format!(
+                    "Run `pstorage service csd restart` on their hosts, with this release. Only if they are gone for good, give \
+                     them up with {}",
+                    advice.command(&format!("rm-cs --force {}", ids.replace(',', "")))
+                ))
+                .about_servers(restore.awaited.iter().copied()),
         };
         ("the restore has not finished", step)
     } else {
         return;
     };
     (v.safe, v.available, v.healthy) = (format!("unknown: {held}"), format!("no: {held}"), false);
-    v.next.insert(0, step);
+    v.warn(step);
 }
 
 fn check_memory(name: &str, s: &MetadataStatus, v: &mut Verdict) {
     let (used, limit) = (s.usage.memory, s.usage.memory_limit);
     let figures = format!("the metadata uses {} of its limit of {}", units::bytes(used), units::bytes(limit));
-    let remedy = format!("delete files, or raise the limit with `pstorage -c {name} set-config mds.memory.limit=MIB`");
+    let mib = used.max(limit).div_ceil(1 << 20) * 2;
+    let remedy = format!(
+        "delete files or, if the hosts have the memory, raise the limit with `pstorage -c {name} set-config mds.memory.limit={mib}`"
+    );
     if used >= limit {
         v.limit("no files can be created because the metadata is at its memory limit");
-        v.next.push(format!("[metadata-full] {figures}: {remedy}"));
+        v.warn(Warning::new("metadata-full", format!("{figures}: {remedy}")));
     } else if used >= limit / 100 * MEMORY_WARNING_PERCENT {
-        v.next.push(format!("[metadata-memory] {figures}, at which creating files fails: {remedy}"));
+        v.warn(Warning::new("metadata-memory", format!("{figures}, at which creating files fails: {remedy}")));
     }
 }
 
@@ -62,31 +71,31 @@ fn check_member(m: &MemberStatus, v: &mut Verdict) {
     let (id, report) = (m.id, &m.report);
     let is_behind = m.needs_snapshot || m.lag.is_some_and(|lag| lag > LAG_WARNING);
     if m.is_stuck {
-        v.next.push(format!(
-            "[mds-behind] metadata server {id} needs a snapshot that is too large for its release: upgrade it"
+        v.warn(Warning::new(
+            "mds-behind",
+            format!("metadata server {id} needs a snapshot that is too large for its release: upgrade it"),
         ));
     } else if is_behind {
-        v.next.push(format!(
-            "[mds-behind] metadata server {id} has not caught up ({}): keep the other servers running",
-            lag(m)
+        v.warn(Warning::new(
+            "mds-behind",
+            format!("metadata server {id} has not caught up ({}): keep the other servers running", lag(m)),
         ));
     }
     if !report.snapshot_error.is_empty() {
-        v.next.push(format!(
-            "[snapshot-failing] the log of metadata server {id} keeps growing: {}",
+        v.warn(Warning::new("snapshot-failing", format!("the log of metadata server {id} keeps growing: {}. Correct that on its host; the server tries again by itself",
             report.snapshot_error
-        ));
+        )));
     }
     if !report.backup_error.is_empty() {
-        v.next.push(format!(
-            "[backup-failing] the automatic backup of metadata server {id} failed: {}",
+        v.warn(Warning::new("backup-failing", format!("the automatic backup of metadata server {id} failed: {}. Correct that on its host; the server tries again by itself",
             report.backup_error
-        ));
+        )));
     }
     v.healthy &= !is_behind && report.snapshot_error.is_empty();
 }
 
-fn check_files(name: &str, s: &MetadataStatus, v: &mut Verdict) {
+fn check_files(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
+    let name = advice.cluster;
     let names =
         |problem| s.unreadable.iter().filter(|f| f.problem == problem).map(describe).collect::<Vec<_>>().join(", ");
     let list = format!("`pstorage -c {name} metadata lost` lists all files");
@@ -95,24 +104,28 @@ fn check_files(name: &str, s: &MetadataStatus, v: &mut Verdict) {
         let files = Some(names(FileProblem::Lost))
             .filter(|names| !names.is_empty())
             .map_or(String::new(), |names| format!(" of {names}"));
-        v.next.push(format!(
-            "[lost-chunks] reading parts{files} fails; {list}. Bring their servers back, restore or delete the files, or \
-             run `pstorage -c {name} metadata accept-loss`"
+        v.warn(Warning::new(
+            "lost-chunks",
+            format!(
+                "reading parts{files} fails; {list}. Bring their servers back, restore or delete the files, or \
+             accept the loss with `pstorage -c {name} metadata accept-loss --all --zeros`"
+            ),
         ));
     } else if let Some(files) = Some(names(FileProblem::Lost)).filter(|files| !files.is_empty()) {
         (v.safe, v.healthy) = ("no: a restore of the metadata has quarantined files".into(), false);
-        v.next.push(format!(
-            "[quarantined] reading {files} fails, because data was deleted or lost after the restored backup; {list}. \
-             Restore or delete the files, or run `pstorage -c {name} metadata accept-loss --zeros PATH`"
+        v.warn(Warning::new(
+            "quarantined",
+            format!(
+                "reading {files} fails, because data was deleted or lost after the restored backup; {list}. \
+             Restore or delete the files, or run `pstorage -c {name} metadata accept-loss --zeros PATH` for each"
+            ),
         ));
     }
     let offline = names(FileProblem::Offline);
     if !offline.is_empty() {
-        let level = if s.level < 2 { ", which needs `upgrade finalize` to take effect on reads" } else { "" };
-        v.next.push(format!(
-            "[offline-chunks] reads of {offline} wait for their chunk servers; {list}. Start the servers, or give them \
-             up with `pstorage -c {name} rm-cs --force ID`{level}"
-        ));
+        let remedy = format!("Start the chunk servers that are down; {list}");
+        let warning = Warning::new("offline-chunks", format!("reads of {offline} wait for their chunk servers"));
+        v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     }
 }
 
@@ -121,14 +134,17 @@ fn check_versions(name: &str, s: &MetadataStatus, v: &mut Verdict) {
     let releases: BTreeSet<_> = servers.filter_map(|p| p.support).map(|support| support.release).collect();
     if releases.len() > 1 {
         let releases: Vec<String> = releases.iter().map(ToString::to_string).collect();
-        v.next.push(format!(
-            "[mixed-versions] the servers run releases {}; see `pstorage -c {name} upgrade status`",
-            releases.join(" and ")
+        v.warn(Warning::new(
+            "mixed-versions",
+            format!("the servers run releases {}; see `pstorage -c {name} upgrade status`", releases.join(" and ")),
         ));
     } else if s.level < FEATURE_LEVEL && s.blockers(FEATURE_LEVEL).next().is_none() {
-        v.next.push(format!(
-            "[upgrade-pending] all servers are upgraded: run `pstorage -c {name} upgrade finalize` once you no longer \
+        v.warn(Warning::new(
+            "upgrade-pending",
+            format!(
+                "all servers are upgraded: run `pstorage -c {name} upgrade finalize` once you no longer \
              need to roll back"
+            ),
         ));
     }
 }
@@ -195,12 +211,14 @@ mod tests {
         let mut status =
             MetadataStatus { level: FEATURE_LEVEL, members: vec![member], usage, ..MetadataStatus::default() };
         change(&mut status);
-        let mut v = Verdict { safe: "yes".into(), available: "yes".into(), next: vec![], healthy: true };
-        evaluate("x", &ClusterReport { mds, ..ClusterReport::default() }, &status, &mut v);
+        let mut v = Verdict { safe: "yes".into(), available: "yes".into(), warnings: vec![], healthy: true };
+        let mut snapshot = connect::monitor::Snapshot::default();
+        snapshot.report.mds = mds;
+        evaluate(Advice { cluster: "x", snapshot: &snapshot }, &status, &mut v);
         v
     }
     fn summary(v: Verdict) -> (bool, String) {
-        (v.healthy, v.next.iter().filter_map(|line| line.split(' ').next()).collect())
+        (v.healthy, v.warnings.iter().map(|warning| format!("[{}]", warning.code)).collect())
     }
 
     #[test]

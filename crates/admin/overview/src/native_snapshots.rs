@@ -1,7 +1,8 @@
 //! The native snapshots and clones of a cluster in `status`, the dashboard and the metrics.
 
-use crate::Verdict;
+use crate::advice::quote;
 use crate::volumes::name_of;
+use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use std::collections::BTreeMap;
 use terminal::escape;
@@ -11,9 +12,9 @@ use wire::file_snapshots::FileSummary;
 
 /// The most files that get a warning of each kind.
 const WARNINGS_MAX: usize = 5;
-const SCHEDULE_FAILED: &str = "snapshot-schedule";
-const FULL: &str = "snapshots-full";
-const DAMAGED: &str = "snapshot-damaged";
+const SCHEDULE_FAILED_CODE: &str = "snapshot-schedule";
+const FULL_CODE: &str = "snapshots-full";
+const DAMAGED_CODE: &str = "snapshot-damaged";
 
 #[derive(serde::Serialize)]
 pub struct Problem {
@@ -44,7 +45,7 @@ fn problems_of(file: &FileSummary, volume: Option<&String>) -> impl Iterator<Ite
     let path = file.path.as_ref().map(|path| escape::bytes(path.as_bytes()).to_string());
     let (subject, listing) = match (volume, path) {
         (Some(name), _) => (format!("volume `{name}`"), format!("`pstorage volume snapshots {name}`")),
-        (None, Some(path)) => (format!("`{path}`"), format!("`pstorage fs snapshots {path}`")),
+        (None, Some(path)) => (format!("`{path}`"), format!("`pstorage fs snapshots {}`", quote(&path))),
         (None, None) => (format!("the file with inode {}", file.ino), "`pstorage fs snapshots`".into()),
     };
     let more_space = volume.map_or("raise the directory's quota with `pstorage set-attr`".into(), |name| {
@@ -68,15 +69,21 @@ fn problems_of(file: &FileSummary, volume: Option<&String>) -> impl Iterator<Ite
                 file.damaged, file.ino
             );
         }
+        let clear = match volume {
+            Some(name) => format!("volume clear-damage {name}"),
+            None => format!("metadata clear-damage {}", quote(file.path.as_deref().unwrap_or_default())),
+        };
         format!(
             "{} snapshots of {subject} have lost data or were taken of data that has, so they and their clones may show wrong content; {listing} marks them. \
-             Check the content, run `pstorage volume clear-damage` or `metadata clear-damage`, and delete the snapshots",
+             Check the content, run `pstorage {clear}`, and delete the snapshots",
             file.damaged
         )
     });
-    [(SCHEDULE_FAILED, failed), (FULL, full), (DAMAGED, damaged)].into_iter().filter_map(move |(code, message)| {
-        Some(Problem { code, volume: volume.cloned(), path: file.path.clone(), message: message? })
-    })
+    [(SCHEDULE_FAILED_CODE, failed), (FULL_CODE, full), (DAMAGED_CODE, damaged)].into_iter().filter_map(
+        move |(code, message)| {
+            Some(Problem { code, volume: volume.cloned(), path: file.path.clone(), message: message? })
+        },
+    )
 }
 
 impl NativeSnapshots {
@@ -114,13 +121,16 @@ impl NativeSnapshots {
 
     pub fn evaluate(&self, verdict: &mut Verdict) {
         verdict.healthy &= self.problems.is_empty();
-        for code in [DAMAGED, FULL, SCHEDULE_FAILED] {
-            verdict.next.extend(self.problems(code).take(WARNINGS_MAX).map(|p| format!("[{code}] {}", p.message)));
+        for code in [DAMAGED_CODE, FULL_CODE, SCHEDULE_FAILED_CODE] {
+            verdict.warnings.extend(self.problems(code).take(WARNINGS_MAX).map(|p| Warning::new(code, &p.message)));
             if let more @ 1.. = self.problems(code).skip(WARNINGS_MAX).count() {
-                verdict.next.push(format!("[{code}] {more} more files have this problem; `status --json` lists them"));
+                verdict.warn(Warning::new(
+                    code,
+                    format!("{more} more files have this problem; `status --json` lists them"),
+                ));
             }
         }
-        if let count @ 1.. = self.problems(FULL).count() {
+        if let count @ 1.. = self.problems(FULL_CODE).count() {
             verdict.limit(&format!("writes to {count} files with full snapshots fail"));
         }
     }
@@ -160,7 +170,8 @@ mod tests {
             path: Some(format!("/f{ino}")),
         };
         let evaluate = |files: &[FileSummary]| {
-            let mut verdict = Verdict { safe: "yes".into(), available: "yes".into(), next: Vec::new(), healthy: true };
+            let mut verdict =
+                Verdict { safe: "yes".into(), available: "yes".into(), warnings: Vec::new(), healthy: true };
             NativeSnapshots::new(files, &BTreeMap::from([(InodeId(1), "disk".into())])).evaluate(&mut verdict);
             verdict
         };
@@ -168,15 +179,16 @@ mod tests {
 
         let verdict =
             evaluate(&[FileSummary { failure: Some("busy".into()), ..file(1) }, FileSummary { damaged: 1, ..file(2) }]);
-        let [(DAMAGED, damaged), (SCHEDULE_FAILED, failed)] = Vec::from_iter(verdict.warnings())[..] else { panic!() };
+        let [damaged, failed] = &verdict.lines()[..] else { panic!() };
+        assert!(damaged.starts_with("[snapshot-damaged]") && failed.starts_with("[snapshot-schedule]"));
         assert!(damaged.contains("`pstorage fs snapshots /f2`") && failed.contains("volume `disk` has failed: busy"));
         assert_eq!(verdict.level(), crate::Level::Degraded);
 
         let verdict = evaluate(&[FileSummary { damaged: 1, path: None, ..file(2) }]);
-        assert!(verdict.next[0].contains("`pstorage volume retained`"), "{:?}", verdict.next);
+        assert!(verdict.lines()[0].contains("`pstorage volume retained`"), "{:?}", verdict.lines());
 
         let verdict = evaluate(&Vec::from_iter((1..=7).map(|ino| FileSummary { is_full: true, ..file(ino) })));
-        assert!(verdict.next[0].contains("csnap resize disk") && verdict.next[1].contains("quota"));
-        assert!(verdict.next[WARNINGS_MAX].contains("2 more") && verdict.available.contains("7 files"));
+        assert!(verdict.lines()[0].contains("csnap resize disk") && verdict.lines()[1].contains("quota"));
+        assert!(verdict.lines()[WARNINGS_MAX].contains("2 more") && verdict.available.contains("7 files"));
     }
 }

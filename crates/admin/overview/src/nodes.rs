@@ -1,13 +1,15 @@
 //! Presents nodes, groups and locks in `node list`, `status`, the web page and the metrics.
 
 use crate::Verdict;
+use crate::advice::{Advice, on_host, quote};
+use crate::warning::{Part, Warning};
 use connect::leader::explain_delay;
+use manage::hosts::is_silent;
 use serde_json::{Value, json};
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
 use terminal::units;
-use wire::coordination::query::{NodeInfo, NodeState, Overview};
-use wire::status::ClusterReport;
+use wire::coordination::query::{FenceDelay, NodeInfo, NodeState, Overview};
 
 const COLUMNS: &[&str] = &["ID", "NAME", "STATE", "SINCE", "SESSIONS", "GROUPS", "LOCKS", "ADDRESSES"];
 const STATES: [(NodeState, &str); 5] = [
@@ -17,12 +19,6 @@ const STATES: [(NodeState, &str); 5] = [
     (NodeState::Fencing, "fencing"),
     (NodeState::Fenced, "fenced"),
 ];
-
-/// Whether the node is a member whose programs have had to stop, or soon will.
-fn is_silent(o: &Overview, node: &NodeInfo) -> bool {
-    let interval = o.timing.heartbeat_interval().as_millis();
-    node.state == NodeState::Online && node.silent_ms.is_some_and(|ms| ms > 5 * interval)
-}
 
 /// Whether the node is a member from which the current leader has not heard yet.
 fn is_unconfirmed(node: &NodeInfo) -> bool {
@@ -86,37 +82,58 @@ pub fn summary(o: &Overview) -> String {
     let detail = |n: u64, what: &str| if n > 0 { format!(" ({n} {what})") } else { String::new() };
     let (changing, waiting) = (detail(o.changing_groups, "changing"), detail(o.waiting_locks, "waiting"));
     let unconfirmed = detail(o.nodes.iter().filter(|node| is_unconfirmed(node)).count() as u64, "unconfirmed");
-    format!("{}{unconfirmed}; {} service groups{changing}, {} locks{waiting}", states.join(", "), o.groups, o.locks)
+    let silent = detail(o.nodes.iter().filter(|node| is_silent(o, node)).count() as u64, "not responding");
+    format!(
+        "{}{silent}{unconfirmed}; {} service groups{changing}, {} locks{waiting}",
+        states.join(", "),
+        o.groups,
+        o.locks
+    )
 }
 
 /// Adds the findings about the nodes to a verdict.
-pub fn evaluate(cluster: &str, report: &ClusterReport, o: &Overview, verdict: &mut Verdict) {
-    let names = |is_listed: &dyn Fn(&NodeInfo) -> bool| {
-        let names: Vec<&str> = o.nodes.iter().filter(|node| is_listed(node)).map(|node| &*node.name).collect();
-        (!names.is_empty()).then(|| names.join(", "))
-    };
-    for (node, delay) in o.nodes.iter().filter_map(|node| Some((node, node.fence_delay.as_ref()?))) {
-        verdict.limit(&format!("the locks and groups of node {} wait for its fence", node.name));
-        verdict.next.push(format!("[fencing] node {} is not fenced yet, because {}", node.name, explain_delay(delay)));
+pub(crate) fn evaluate(advice: Advice, o: &Overview, verdict: &mut Verdict) {
+    let hosts = crate::hosts::hosts_of(advice.snapshot);
+    for node in &o.nodes {
+        let (name, word, part) = (&node.name, quote(&node.name), [Part::Node(node.name.clone())]);
+        if let Some(delay) = &node.fence_delay {
+            verdict.limit(&format!("the locks and groups of node {name} wait for its fence"));
+            let cause = explain_delay(delay).replace("fence NODE", &format!("fence {word}"));
+            let warning = Warning::new("fencing", format!("node {name} is not fenced yet, because {cause}"));
+            // A fence that waits for chunk servers has a remedy of its own.
+            verdict.warn(if matches!(delay, FenceDelay::ChunkServers(_)) {
+                warning
+            } else {
+                warning.about(part.clone())
+            });
+        }
+        let has_servers = hosts.iter().any(|host| host.name == *name && host.is_storage_host());
+        let has_failed = matches!(node.state, NodeState::Failed | NodeState::Fenced) && !node.fenced_by_operator;
+        let is_down = has_failed || is_silent(o, node);
+        // `join` makes the agent part of a storage host, so `host list` shows that host as degraded without it.
+        if is_down || (node.state == NodeState::Offline && has_servers && advice.has_joined_hosts()) {
+            verdict.healthy &= !is_down;
+            let mut remedy = format!("Check its network, and run {} {}", advice.start_agent(), on_host(name));
+            if has_failed && !has_servers {
+                let noun = if advice.has_joined_hosts() { "host" } else { "node" };
+                remedy += &format!(". If the host is gone, run {}", advice.command(&format!("{noun} remove {word}")));
+            }
+            verdict.warn(Warning::new("node-down", format!("no agent responds on {name}")).advise(remedy).about(part));
+        }
+        if node.state == NodeState::Fenced && node.fenced_by_operator {
+            let unfence = advice.command(&format!("node unfence {word}"));
+            verdict
+                .warn(Warning::new("node-fenced", format!("an operator has fenced {name}: {unfence} lifts the fence")));
+        }
     }
-    let has_failed =
-        |node: &NodeInfo| matches!(node.state, NodeState::Failed | NodeState::Fenced) && !node.fenced_by_operator;
-    if let Some(names) = names(&|node| has_failed(node) || is_silent(o, node)) {
-        verdict.healthy = false;
-        verdict.next.push(format!(
-            "[node-down] no agent responds on {names}: run `service pstorage-agent start` there or check \
-             the network; `pstorage -c {cluster} node remove NODE` forgets a host that is gone"
-        ));
-    }
-    if let Some(names) = names(&|node| node.state == NodeState::Fenced && node.fenced_by_operator) {
-        verdict.next.push(format!(
-            "[node-fenced] an operator has fenced {names}: `pstorage -c {cluster} node unfence NODE` lifts a fence"
-        ));
-    }
-    if o.nodes.len() > 1 && report.mds.iter().filter(|mds| mds.voter).count() < 3 {
-        verdict.next.push(format!(
-            "[no-witness] with fewer than three voting metadata servers, losing the host of one stops the locks and groups \
-             on all nodes: run `pstorage -c {cluster} make-mds` on more hosts; any third machine can be a witness"
+    if o.nodes.len() > 1 && advice.snapshot.report.mds.iter().filter(|mds| mds.voter).count() < 3 {
+        verdict.warn(Warning::new(
+            "no-witness",
+            format!(
+                "with fewer than three voting metadata servers, losing the host of one stops the locks and groups on all nodes: \
+                 {}; any third machine can be a witness",
+                advice.add_metadata_servers()
+            ),
         ));
     }
 }

@@ -20,7 +20,7 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         let _ = write!(out, "<div>Failures: {}</div>", markup(&risks::summary(snapshot, all)));
     }
     if r.current {
-        for warning in status::evaluate(name, snapshot).next {
+        for warning in status::evaluate(name, snapshot).lines() {
             let _ = write!(out, "<div class=warn>{}</div>", markup(&warning));
         }
     }

@@ -1,42 +1,53 @@
 //! The chunks that wait for unresponsive servers after a power loss, in `status` and the metrics.
 
 use crate::Verdict;
+use crate::advice::Advice;
+use crate::hosts::down_hosts;
 use crate::metadata::{describe, file_json};
 use crate::servers::format_ids;
+use crate::warning::Warning;
 use serde_json::{Value, json};
 use terminal::prometheus::Metrics;
 use wire::admin::AffectedFile;
 use wire::power_loss::WaitingChunks;
-use wire::status::ClusterReport;
 
 /// The most files that a warning names.
 const FILES_SHOWN: usize = 10;
 
-/// Names a volume as such, and any other file by its path.
-pub fn name_of(file: &AffectedFile) -> String {
-    let path = describe(file);
-    match path.strip_prefix("/.volumes/").filter(|name| !name.contains('/')) {
-        Some(volume) => format!("volume {volume}"),
-        None => path,
-    }
+fn volume_of(file: &AffectedFile) -> Option<String> {
+    describe(file).strip_prefix("/.volumes/").filter(|name| !name.contains('/')).map(String::from)
 }
 
-fn warning(name: &str, waiting: &WaitingChunks) -> String {
+/// Names a volume as such, and any other file by its path.
+pub fn name_of(file: &AffectedFile) -> String {
+    volume_of(file).map_or_else(|| describe(file), |volume| format!("volume {volume}"))
+}
+
+fn warning(advice: Advice, waiting: &WaitingChunks) -> Warning {
     let mut files = Vec::from_iter(waiting.files.iter().take(FILES_SHOWN).map(name_of));
     files.extend((waiting.has_more_files || waiting.files.len() > FILES_SHOWN).then(|| "more files".into()));
-    let next = match waiting.continues_in {
+    let hosts = down_hosts(advice.snapshot).into_iter();
+    let hosts = hosts.filter(|host| host.cs.iter().any(|cs| waiting.servers.contains(&cs.id)));
+    let start = match Vec::from_iter(hosts.map(|host| terminal::escape::text(&host.name).into_owned())).join(" and ") {
+        names if names.is_empty() => "Run `pstorage service csd start` on their hosts".into(),
+        names => format!("Start {names}"),
+    };
+    let remedy = match waiting.continues_in {
         Some(seconds) => format!("No action is needed: I/O continues without those writes in {seconds} s"),
         None => format!(
-            "Start the servers, or give those writes up with `pstorage -c {name} metadata continue`, as if a local disk \
-             had lost power"
+            "{start}, or give those writes up with {}, as if a local disk had lost power",
+            advice.command("metadata continue")
         ),
     };
-    format!(
-        "[power-loss] I/O to {} waits after a power loss. All flushed writes are there, but chunk servers {} have not \
-         returned and may hold later ones. {next}",
+    let finding = format!(
+        "I/O to {} waits after a power loss. All flushed writes are there, but chunk servers {} have not returned and may \
+         hold later ones",
         files.join(", "),
         format_ids(&waiting.servers)
-    )
+    );
+    let mut warning = Warning::new("power-loss", finding).advise(remedy).about_servers(waiting.servers.iter().copied());
+    warning.volumes = waiting.files.iter().filter_map(volume_of).collect();
+    warning
 }
 
 fn count(all: &[WaitingChunks]) -> u64 {
@@ -44,13 +55,14 @@ fn count(all: &[WaitingChunks]) -> u64 {
 }
 
 /// Call it after the chunks and the metadata have been evaluated, because it explains some of their findings.
-pub fn evaluate(name: &str, report: &ClusterReport, all: &[WaitingChunks], verdict: &mut Verdict) {
+pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
+    let (report, all) = (&advice.snapshot.report, &advice.snapshot.waiting);
     let chunks = count(all);
     if chunks == 0 {
         return;
     }
     if chunks >= report.offline {
-        verdict.next.retain(|warning| !warning.starts_with("[offline-chunks]"));
+        verdict.warnings.retain(|warning| warning.code != "offline-chunks");
         if !verdict.safe.starts_with("no") {
             verdict.safe = format!("unknown: {chunks} chunks have all flushed writes, but may lack later ones");
         }
@@ -59,7 +71,7 @@ pub fn evaluate(name: &str, report: &ClusterReport, all: &[WaitingChunks], verdi
         verdict.limit(&format!("reads and writes of {chunks} chunks wait after a power loss"));
     }
     verdict.healthy = false;
-    verdict.next.splice(0..0, all.iter().map(|waiting| warning(name, waiting)));
+    verdict.warnings.extend(all.iter().map(|waiting| warning(advice, waiting)));
 }
 
 pub fn to_json(all: &[WaitingChunks]) -> Value {

@@ -1,6 +1,6 @@
 //! Reports racks that the hosts declare but the placement ignores.
 
-use crate::Verdict;
+use crate::{Verdict, Warning};
 use std::collections::{BTreeMap, BTreeSet};
 use terminal::escape;
 use types::Layout;
@@ -23,13 +23,16 @@ fn shared_rack(servers: &[CsReport], layout: &Layout) -> Option<String> {
 }
 
 pub(crate) fn evaluate(cluster: &str, servers: &[CsReport], layout: &Layout, verdict: &mut Verdict) {
-    verdict.next.extend(shared_rack(servers, layout).map(|rack| {
-        format!(
-            "[racks-ignored] the placement ignores the hosts' racks, so several replicas of a chunk can be on {}: run `pstorage \
+    if let Some(rack) = shared_rack(servers, layout) {
+        verdict.warn(Warning::new(
+            "racks-ignored",
+            format!(
+                "the placement ignores the hosts' racks, so several replicas of a chunk can be on {}: run `pstorage \
              -c {cluster} set-attr -p -R / failure-domain=rack`",
-            escape::text(&rack)
-        )
-    }));
+                escape::text(&rack)
+            ),
+        ));
+    }
 }
 
 #[cfg(test)]

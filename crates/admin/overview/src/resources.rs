@@ -1,6 +1,7 @@
 //! HA resources in `status`, on the web page and in the metrics.
 
-use crate::Verdict;
+use crate::advice::Advice;
+use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use ha::View;
 use ha::status::{Service, State, Status};
@@ -34,15 +35,29 @@ pub fn table(status: &Status) -> Table {
     Table { columns: &["RESOURCE", "STATE", "NODE"], rows: status.services.iter().map(row).collect() }
 }
 
-pub fn evaluate(cluster: &str, status: &Status, verdict: &mut Verdict) {
+pub(crate) fn evaluate(advice: Advice, status: &Status, verdict: &mut Verdict) {
     let down: Vec<&str> = status.services.iter().filter(|s| s.state >= State::Failed).map(|s| &*s.name).collect();
     if !down.is_empty() {
         verdict.healthy = false;
         let names = down.join(", ");
-        verdict.next.push(format!("[ha-down] HA resources are down ({names}): run `pstorage -c {cluster} ha status`"));
+        let cleanup = advice.command(&format!("ha cleanup {}", down[0]));
+        let remedy = format!("{} shows why. Once that is corrected, run {cleanup}", advice.command("ha status"));
+        verdict.warn(Warning::new("ha-down", format!("HA resources are down ({names})")).advise(remedy));
     }
-    let own = status.warnings.iter().filter(|(code, _)| code.starts_with("ha-"));
-    verdict.next.extend(own.map(|(code, message)| format!("[{code}] {message}")));
+    for (code, message) in status.warnings.iter().filter(|(code, _)| code.starts_with("ha-")) {
+        verdict.warn(match *code {
+            "ha-no-manager" => Warning::new(code, format!("{message}, with {}", advice.start_agent())),
+            "ha-evaluation" | "ha-no-freeze" | "ha-no-fence-device" | "ha-unseen-node" => {
+                let (export, import) = (advice.command("ha export"), advice.command("ha import --replace FILE"));
+                Warning::new(code, message)
+                    .advise(format!("{export} prints the configuration, and {import} loads the edited one"))
+            }
+            "ha-unreadable" => {
+                Warning::new(code, message).advise("If a newer release has written it, upgrade this host")
+            }
+            _ => Warning::new(code, message),
+        });
+    }
 }
 
 pub fn add_metrics(m: &mut Metrics, status: &Status) {

@@ -1,6 +1,6 @@
 //! Retained data in `volume retained`, `status` and the metrics, and the bases that are less redundant than their clones.
 
-use crate::Verdict;
+use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use manage::layout::FailureDomain;
 use manage::retained::{BaseSummary, RetainedFile, label, volume_name};
@@ -10,7 +10,7 @@ use terminal::table::{Cell, Table};
 use terminal::{escape, units};
 use wire::bases::BASES_LEVEL;
 
-const LESS_REDUNDANT: &str = "base-less-redundant";
+const LESS_REDUNDANT_CODE: &str = "base-less-redundant";
 /// The most bases that get a warning of their own.
 const WARNINGS_MAX: usize = 5;
 /// The most clones that a row of the table names.
@@ -75,11 +75,12 @@ impl Retained {
 
     pub fn evaluate(&self, verdict: &mut Verdict) {
         let warnings = self.less_redundant.iter().take(WARNINGS_MAX);
-        verdict.next.extend(warnings.map(|message| format!("[{LESS_REDUNDANT}] {message}")));
+        verdict.warnings.extend(warnings.map(|message| Warning::new(LESS_REDUNDANT_CODE, message)));
         if let more @ 1.. = self.less_redundant.len().saturating_sub(WARNINGS_MAX) {
-            verdict
-                .next
-                .push(format!("[{LESS_REDUNDANT}] {more} more files have this problem; `status --json` lists them"));
+            verdict.warn(Warning::new(
+                LESS_REDUNDANT_CODE,
+                format!("{more} more files have this problem; `status --json` lists them"),
+            ));
         }
     }
 

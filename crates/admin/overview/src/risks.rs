@@ -1,6 +1,8 @@
 //! Describes what the failure of one more disk or host would do, and which networks have failed.
 
-use crate::Verdict;
+use crate::advice::Advice;
+use crate::warning::Part;
+use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -88,9 +90,10 @@ pub fn summary(snapshot: &Snapshot, risks: &Risks) -> String {
     parts.join("; ")
 }
 
-fn remedy_for_new_chunks(cluster: &str, NewChunks { layout, cause, .. }: NewChunks) -> String {
+fn remedy_for_new_chunks(advice: Advice, NewChunks { layout, cause, .. }: NewChunks) -> String {
     let Layout { norm, min, tier, .. } = layout;
-    let set = |what: &str| format!("run `pstorage -c {cluster} set-attr -p -R PATH {what}` on the files that matter");
+    let set =
+        |what: &str| format!("run {} on the files that matter", advice.command(&format!("set-attr -p -R PATH {what}")));
     let tier = if tier == 0 { String::new() } else { format!(" on tier {tier}") };
     match cause {
         Cause::OneReplica => format!("Files with replicas=1 have no second replica: {}", set("replicas=3:2")),
@@ -107,7 +110,7 @@ fn remedy_for_new_chunks(cluster: &str, NewChunks { layout, cause, .. }: NewChun
             )
         }
         Cause::UnavailableServers => {
-            "Bring back the chunk servers that are down, full or slow, or add one on another host".into()
+            format!("Bring back the chunk servers that are down, full or slow, or {}", advice.add_host())
         }
         Cause::SharedDisk => {
             "Several replicas share that disk: give each chunk server its own for data and journal, or add chunk servers on \
@@ -115,8 +118,11 @@ fn remedy_for_new_chunks(cluster: &str, NewChunks { layout, cause, .. }: NewChun
                 .into()
         }
         Cause::TooFewHosts => format!(
-            "Files with replicas={norm}:{min}{tier} depend on one host, because too few hosts have chunk servers for them: add \
-             one{tier} on another host with `pstorage -c {cluster} make-cs -r DIR`"
+            "Files with replicas={norm}:{min}{tier} depend on one host, because too few hosts have chunk servers for them: {}",
+            match layout.tier {
+                0 => advice.add_host(),
+                tier => format!("run {} on another host", advice.command(&format!("disk add --tier {tier} PATH"))),
+            }
         ),
     }
 }
@@ -158,7 +164,8 @@ fn describe_server(r: &ClusterReport, server: NodeId) -> String {
 }
 
 /// Adds one warning for each remedy. None of them makes the cluster unhealthy.
-pub(crate) fn evaluate(cluster: &str, r: &ClusterReport, risks: &Risks, verdict: &mut Verdict) {
+pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
+    let (cluster, r) = (advice.cluster, &*advice.snapshot.report);
     if !risks.unreachable.is_empty() {
         let mut servers: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
         risks
@@ -166,40 +173,44 @@ pub(crate) fn evaluate(cluster: &str, r: &ClusterReport, risks: &Risks, verdict:
             .iter()
             .for_each(|(id, ip)| servers.entry((*ip).into()).or_default().push(describe_server(r, *id)));
         let addresses = servers.into_iter().map(|(ip, servers)| format!("{ip} ({})", join(servers, ", "))).collect();
-        verdict.next.push(format!(
-            "[network-down] a redundant network has failed: running servers are unreachable at {}. Check their links and the \
+        verdict.warn(Warning::new(
+            "network-down",
+            format!(
+                "a redundant network has failed: running servers are unreachable at {}. Check their links and the \
              switch, and the link of metadata server {}, which does the probing",
-            join(addresses, ", "),
-            r.answered_by
+                join(addresses, ", "),
+                r.answered_by
+            ),
         ));
     }
-    let mut by_remedy: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    // The flag is set if servers that are unavailable are to blame.
+    let mut by_remedy: BTreeMap<(String, bool), Vec<String>> = BTreeMap::new();
     for point in distinct(risks, |p| Some((effect_on_chunks(p)?, p.cs.clone()))).filter(|p| !p.is_only_one) {
         let remedy = match point.new_chunks {
             // `single-replica` has said so.
             Some(NewChunks { cause: Cause::OneReplica, .. }) if r.norm == 1 => continue,
-            Some(new) => remedy_for_new_chunks(cluster, new),
-            None if r.cs.iter().all(|server| server.alive) => format!(
-                "These chunks have no replica to spare, or several in one failure domain, and writes would wait for new ones: \
-                 see `pstorage -c {cluster} jobs`, and if that has nothing to do, add hosts or free space"
-            ),
-            None => format!(
-                "These chunks lack replicas or have several in one failure domain: start the chunk servers that are down, and \
-                 wait for `pstorage -c {cluster} jobs`"
+            Some(new) => (remedy_for_new_chunks(advice, new), new.cause == Cause::UnavailableServers),
+            None => (
+                format!(
+                    "These chunks have no replica to spare, or several in one failure domain, and writes would wait for new \
+                     ones: see `pstorage -c {cluster} jobs`, and if that has nothing to do, add hosts or free space"
+                ),
+                true,
             ),
         };
         by_remedy.entry(remedy).or_default().push(describe_chunks(point));
     }
-    // `mds-unreachable` says when one more failure would stop the cluster.
-    let has_all_voters = r.mds.iter().all(|m| m.alive || !m.voter);
-    for point in distinct(risks, |p| Some((p.metadata?, p.mds.clone()))).filter(|p| has_all_voters && !p.is_only_one) {
-        let remedy = format!(
-            "The metadata must not depend on one host: run three metadata servers on different ones, using `pstorage -c {cluster} make-mds` and `rm-mds`"
-        );
-        by_remedy.entry(remedy).or_default().push(describe_metadata(point));
+    // `mds-unreachable` says when one more failure would stop the cluster, and `too-few-hosts` when hosts have yet to join.
+    let is_growing = advice.has_joined_hosts() && crate::hosts::describe_risk(r).is_some();
+    let is_news = r.mds.iter().all(|m| m.alive || !m.voter) && !is_growing;
+    for point in distinct(risks, |p| Some((p.metadata?, p.mds.clone()))).filter(|p| is_news && !p.is_only_one) {
+        let remedy = format!("The metadata must not depend on one host: {}", advice.add_metadata_servers());
+        by_remedy.entry((remedy, false)).or_default().push(describe_metadata(point));
     }
-    let warning = |(remedy, effects)| format!("[single-point-of-failure] {}. {remedy}", join(effects, "; "));
-    verdict.next.extend(by_remedy.into_iter().map(warning));
+    for ((remedy, is_consequence), effects) in by_remedy {
+        let servers = advice.unavailable_servers().into_iter().filter(|_| is_consequence).map(Part::ChunkServer);
+        verdict.warn(Warning::new("single-point-of-failure", join(effects, "; ")).advise(remedy).about(servers));
+    }
 }
 
 fn server_id(server: NodeId) -> (&'static str, u64) {

@@ -1,7 +1,10 @@
 //! Evaluates a leader's report on the servers, the chunks and the free space.
 
 use crate::Verdict;
+use crate::advice::{Advice, on_host};
+use crate::warning::{Part, Warning};
 use std::collections::BTreeSet;
+use terminal::escape;
 use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsReport, CsState};
@@ -37,157 +40,165 @@ pub fn full_servers<'a>(r: &'a ClusterReport, health: &'a Health) -> impl Iterat
     r.cs.iter().filter(|c| reports_no_space(c) || health.out_of_space.contains(&c.id))
 }
 
-pub(crate) fn evaluate_servers(name: &str, r: &ClusterReport, health: &Health, has_host_records: bool) -> Verdict {
-    let describe = |c: &CsReport| match c.host.as_str() {
-        "" => format!("{} ({})", c.id, c.addr),
-        host => format!("{} ({}) on {host}", c.id, c.addr),
-    };
-    let (given_up, dead_cs): (Vec<_>, Vec<_>) =
-        r.cs.iter().filter(|c| !c.alive).partition(|c| c.state == CsState::Releasing);
-    let list = |servers: &[&CsReport]| Vec::from_iter(servers.iter().copied().map(describe)).join(", ");
-    let dead_mds: Vec<String> =
-        r.mds.iter().filter(|m| !m.alive && !m.leaving).map(|m| format!("{} ({})", m.id, m.addr)).collect();
-    let alive = r.cs.iter().filter(|c| c.alive).count();
-    let mut next = vec![];
-    let mut healthy = r.blocked + r.degraded + r.standby == 0 && alive == r.cs.len() && health.failing.is_empty();
+fn describe(server: &CsReport) -> String {
+    match server.host.as_str() {
+        "" => format!("{} ({})", server.id, server.addr),
+        host => format!("{} ({}) on {}", server.id, server.addr, escape::text(host)),
+    }
+}
+
+pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
+    let (r, health) = (&*advice.snapshot.report, &advice.snapshot.health);
+    let is_whole = r.blocked + r.degraded + r.standby == 0 && r.cs.iter().all(|c| c.alive);
+    let healthy = is_whole && health.failing.is_empty();
+    let mut v = Verdict { safe: safety(r, health), available: "yes".into(), warnings: Vec::new(), healthy };
     if r.norm == 1 {
-        next.push(format!(
-            "[single-replica] data has only one replica: once you have three chunk servers, run `pstorage -c \
-             {name} set-attr -p -R / replicas=3:2`"
+        let raise = advice.command("set-attr -p -R / replicas=3:2");
+        v.warn(Warning::new(
+            "single-replica",
+            format!("data has only one replica: once you have three chunk servers, run {raise}"),
         ));
     }
-    let safe = safety(r, health);
-    let lost: u64 = r.cs.iter().map(|c| c.integrity.lost).sum();
-    let safe = if lost > 0 {
-        healthy = false;
-        next.push(
-            "[lost] `pstorage get-event` lists the affected chunks; restore those files from a backup, or \
-             bring back a server that has them"
-                .into(),
-        );
-        format!("no: {lost} blocks are corrupt in every replica; other data: {safe}")
-    } else {
-        safe
-    };
-    let mut limits = vec![];
+    if let lost @ 1.. = r.cs.iter().map(|c| c.integrity.lost).sum::<u64>() {
+        (v.safe, v.healthy) =
+            (format!("no: {lost} blocks are corrupt in every replica; other data: {}", v.safe), false);
+        let list = advice.command("get-event");
+        v.warn(Warning::new(
+            "lost",
+            format!("{list} lists the affected chunks; restore those files from a backup, or bring back a server that has them"),
+        ));
+    }
     if r.offline > 0 {
-        limits.push(format!("writes to {} chunks are blocked, as are reads of {} of them", r.blocked, r.offline));
+        v.limit(&format!("writes to {} chunks are blocked, as are reads of {} of them", r.blocked, r.offline));
     } else if r.blocked > 0 {
-        limits.push(format!("writes to {} chunks are blocked", r.blocked));
+        v.limit(&format!("writes to {} chunks are blocked", r.blocked));
     }
     if health.failing.iter().any(|f| f.task == Task::Takeover) {
-        limits.push("some files are unavailable because a takeover keeps failing".into());
+        v.limit("some files are unavailable because a takeover keeps failing");
     }
-    let too_few = alive < usize::from(r.min);
-    if too_few {
-        next.push(format!(
-            "[too-few-cs] start chunk servers: {alive} running, {} required for a new chunk, {} missing; run \
-             `service pstorage-csd start` on their hosts",
-            r.min,
-            usize::from(r.min) - alive
-        ));
-    } else if let Some(limit) = lack_of_space(r, health) {
-        limits.push(limit);
-        next.push(match health.shortage.filter(|shortage| lacks_hosts(r, shortage)) {
-            Some(Shortage { needed, tier, .. }) => format!(
-                "[too-few-cs] a write in the last minute needed {needed} replicas on tier {tier}, which has fewer running \
-                 hosts: start or add chunk servers, or lower the replicas of that file or volume"
-            ),
-            None => format!(
-                "[full] no space is left for new data: delete files, or add a disk with `pstorage -c {name} \
-                 disk add PATH`"
-            ),
-        });
-    } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= USAGE_WARNING_PERCENT) {
-        next.push(format!(
-            "[space-low] {percent} % of the space is used: delete files soon, or add a disk with `pstorage \
-             -c {name} disk add PATH`"
-        ));
-    }
-    healthy &= !too_few && limits.is_empty();
-    let available = match limits[..] {
-        _ if too_few && alive == 1 => format!("no: 1 chunk server is running, but a write needs {}", r.min),
-        _ if too_few => format!("no: {alive} chunk servers are running, but a write needs {}", r.min),
-        [] => "yes".into(),
-        _ => format!("partly: {}", limits.join("; ")),
-    };
+    check_space(advice, &mut v);
     for f in &health.failing {
-        next.push(format!(
-            "[failing] {}. Check the logs of the chunk servers; `pstorage -c {name} make-report` collects them",
-            f.detail
-        ));
+        let remedy = format!("Check the logs of the chunk servers; {} collects them", advice.command("make-report"));
+        v.warn(Warning::new("failing", &f.detail).advise(remedy));
     }
-    if !dead_cs.is_empty() {
-        next.push(format!(
-            "[cs-unreachable] chunk servers {} are not responding: run `service pstorage-csd start` on their hosts, \
-             replace a dead disk there with `pstorage -c {name} disk replace ID PATH`, or remove them with `rm-cs ID`",
-            list(&dead_cs)
-        ));
-    }
-    if !given_up.is_empty() {
-        next.push(format!(
-            "[cs-unreachable] chunk servers {} are not responding and are being removed: they leave the list once their \
-             replicas have been replaced",
-            list(&given_up)
-        ));
-    }
-    next.extend(repair_blockers(name, r));
-    if !dead_mds.is_empty() {
-        healthy = false;
-        let voters = r.mds.iter().filter(|m| m.voter).count();
-        let run = r.mds.iter().filter(|m| m.voter && m.alive).count();
-        let spare = run.saturating_sub(voters / 2 + 1);
-        let remedy = match has_host_records {
-            true => "after five minutes they move to hosts that have none",
-            false => "replace them using `make-mds` and `rm-mds`",
-        };
-        next.push(format!(
-            "[mds-unreachable] metadata servers {} are not responding: start them, or {remedy}; {}",
-            dead_mds.join(", "),
-            if spare == 0 { "one more failure stops the cluster" } else { "the others still form a quorum" }
-        ));
-    }
-    for c in r.cs.iter().filter(|c| c.state == CsState::Slow) {
-        next.push(format!(
-            "[cs-slow] chunk server {} ({}) is slow and is being avoided: check its disk, or drain it with \
-             `pstorage -c {name} rm-cs {0}`",
-            c.id, c.addr
-        ));
-    }
-    let full: Vec<String> = full_servers(r, health).map(describe).collect();
-    if !full.is_empty() {
-        healthy = false;
-        next.push(format!(
-            "[cs-full] chunk servers {} are full and refuse writes: delete files, free space on their disks, or add a \
-             disk with `pstorage -c {name} disk add PATH`",
-            full.join(", ")
-        ));
-    }
-    for c in r.cs.iter().filter(|c| !c.trouble.is_empty() && !reports_no_space(c)) {
-        healthy = false;
-        let remedy = if has_disk_failed(c) {
-            format!(
-                "check its disk on {}, and if it is lost, run `pstorage -c {name} disk replace {1} PATH` there, or `pstorage -c \
-                 {name} rm-cs {1}`",
-                c.host, c.id
-            )
-        } else {
-            format!("see `pstorage -c {name} get-event`")
-        };
-        next.push(format!("[cs-error] chunk server {}: {}; {remedy}", c.id, c.trouble));
-    }
+    r.cs.iter().for_each(|server| check_chunk_server(advice, server, &mut v));
+    check_repair(advice, &mut v);
+    check_metadata_servers(advice, &mut v);
     for c in &r.cleanups {
-        let servers: Vec<String> = c.servers.iter().map(|s| s.to_string()).collect();
-        let waits = match (servers.is_empty(), c.chunks) {
-            (false, _) => format!("chunk servers {} have yet to fence it", servers.join(", ")),
+        let waits = match (c.servers.is_empty(), c.chunks) {
+            (false, _) => format!("chunk servers {} have yet to fence it", format_ids(&c.servers)),
             (true, n) => format!("{n} chunks that it wrote last are being recovered"),
         };
-        next.push(format!(
-            "[cleanup] a client has gone away (session {}) and its locks were released; {waits}",
-            c.session.0
-        ));
+        let finding = format!("a client has gone away (session {}) and its locks were released; {waits}", c.session.0);
+        let servers = if c.servers.is_empty() { advice.unreadable_servers() } else { c.servers.clone() };
+        v.warn(Warning::new("cleanup", finding).advise("No action is needed").about_servers(servers));
     }
-    Verdict { safe, available, next, healthy }
+    v
+}
+
+/// Checks whether new data can be written.
+fn check_space(advice: Advice, v: &mut Verdict) {
+    let (r, health) = (&*advice.snapshot.report, &advice.snapshot.health);
+    let (alive, add_disk) = (r.cs.iter().filter(|c| c.alive).count(), advice.command("disk add PATH"));
+    let full = Vec::from_iter(full_servers(r, health));
+    if alive < usize::from(r.min) {
+        let running = if alive == 1 { "1 chunk server is".into() } else { format!("{alive} chunk servers are") };
+        (v.available, v.healthy) = (format!("no: {running} running, but a write needs {}", r.min), false);
+        let warning = Warning::new("too-few-cs", format!("{running} running, but a new chunk needs {}", r.min));
+        v.warn(
+            warning.advise(format!("Add a chunk server with {add_disk}")).about_servers(advice.unreadable_servers()),
+        );
+    } else if let Some(limit) = lack_of_space(r, health) {
+        v.limit(&limit);
+        // The space that is left may be on servers that are down.
+        let with_space = r.cs.iter().filter(|c| !c.alive || c.free > 0).count();
+        let is_outage = health.out_of_space.is_empty() && alive < r.cs.len() && with_space >= usize::from(r.min);
+        let down = advice.unreadable_servers().into_iter().filter(|_| is_outage);
+        v.warn(match health.shortage.filter(|shortage| lacks_hosts(r, shortage)) {
+            Some(Shortage { needed, tier, .. }) => Warning::new(
+                "too-few-cs",
+                format!(
+                    "a write in the last minute needed {needed} replicas on tier {tier}, which has fewer running hosts"
+                ),
+            )
+            .advise(format!("Lower the replicas of that file or volume, or {}", advice.add_host()))
+            .about_servers(down),
+            None => Warning::new("full", "no space is left for new data")
+                .advise(format!("Delete files or volumes, or add disks with {add_disk}"))
+                .about([Part::Space])
+                .about_servers(r.cs.iter().filter(|c| c.alive && c.free == 0).map(|c| c.id))
+                .about_servers(full.iter().map(|c| c.id).chain(down)),
+        });
+    } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= USAGE_WARNING_PERCENT) {
+        let remedy = format!("Delete files or volumes soon, or add disks with {add_disk}");
+        v.warn(Warning::new("space-low", format!("{percent} % of the space is used")).advise(remedy));
+    }
+    if !full.is_empty() {
+        v.healthy = false;
+        let names = Vec::from_iter(full.iter().copied().map(describe)).join(", ");
+        let warning = Warning::new("cs-full", format!("chunk servers {names} are full and refuse writes"));
+        let remedy = format!("Delete files, free space on their disks, or add a disk with {add_disk}");
+        v.warn(warning.advise(remedy).about_servers(full.iter().map(|c| c.id)));
+    }
+}
+
+fn check_chunk_server(advice: Advice, c: &CsReport, v: &mut Verdict) {
+    let (name, there) = (describe(c), on_host(&c.host));
+    let leaving = (c.state == CsState::Releasing).then(|| {
+        format!("It is being removed, and leaves once its replicas have been replaced; see {}", advice.command("jobs"))
+    });
+    let has_error = !c.trouble.is_empty() && !reports_no_space(c);
+    if has_error {
+        v.healthy = false;
+        let remedy = leaving.clone().unwrap_or_else(|| match has_disk_failed(c) {
+            true => format!("If the disk is lost, {}", advice.replace_disk(c)),
+            false => format!("Correct that, and run `pstorage service csd restart` {there}"),
+        });
+        // A server that has stopped since its error needs to be started first.
+        let servers = Some(c.id).filter(|_| c.alive || has_disk_failed(c));
+        v.warn(
+            Warning::new("cs-error", format!("chunk server {name}: {}", c.trouble))
+                .advise(remedy)
+                .about_servers(servers),
+        );
+    }
+    if !c.alive {
+        let remedy = leaving.unwrap_or_else(|| {
+            format!("Run `pstorage service csd start` {there}. If its disk is lost, {}", advice.replace_disk(c))
+        });
+        v.warn(
+            Warning::new("cs-unreachable", format!("chunk server {name} is not responding"))
+                .advise(remedy)
+                .about_servers([c.id]),
+        );
+    } else if c.state == CsState::Slow {
+        let warning = Warning::new("cs-slow", format!("chunk server {name} is slow and is being avoided"));
+        v.warn(warning.advise(format!("If its disk stays slow, {}", advice.replace_disk(c))).about_servers([c.id]));
+    }
+}
+
+fn check_metadata_servers(advice: Advice, v: &mut Verdict) {
+    let all = &advice.snapshot.report.mds;
+    let (voters, running) = (all.iter().filter(|m| m.voter).count(), all.iter().filter(|m| m.voter && m.alive).count());
+    let quorum =
+        if running > voters / 2 + 1 { "the others still form a quorum" } else { "one more failure stops the cluster" };
+    for host in crate::hosts::hosts_of(advice.snapshot) {
+        for m in host.mds.iter().filter(|m| !m.alive && !m.leaving) {
+            v.healthy = false;
+            let replace = match advice.has_joined_hosts() {
+                true => "After five minutes it moves to a host that has none".into(),
+                false => format!("If it is lost, run {}", advice.command(&format!("rm-mds {}", m.id))),
+            };
+            v.warn(
+                Warning::new(
+                    "mds-unreachable",
+                    format!("metadata server {} ({}) is not responding; {quorum}", m.id, m.addr),
+                )
+                .advise(format!("Run `pstorage service mdsd start` {}. {replace}", on_host(&host.name)))
+                .about([Part::MetadataServer(m.id)]),
+            );
+        }
+    }
 }
 
 fn safety(r: &ClusterReport, health: &Health) -> String {
@@ -261,39 +272,37 @@ fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
     }
 }
 
-/// Returns a warning for each condition that keeps the cluster from repairing itself.
-fn repair_blockers(name: &str, r: &ClusterReport) -> Vec<String> {
-    let mut next = vec![];
+/// Warns of each condition that keeps the cluster from repairing itself.
+fn check_repair(advice: Advice, v: &mut Verdict) {
+    let r = &advice.snapshot.report;
     if let Some(hosts) = r.braked {
-        next.push(format!(
-            "[recovery-suspended] recovery is suspended because {hosts} hosts are offline: check the network; if they \
-             are permanently gone, run `pstorage -c {name} set-config mds.wd.max_offline_cs_hosts={hosts}`"
-        ));
+        let raise = advice.command(&format!("set-config mds.wd.max_offline_cs_hosts={hosts}"));
+        let warning =
+            Warning::new("recovery-suspended", format!("recovery is suspended because {hosts} hosts are offline"));
+        v.warn(warning.advise(format!("Check the network; if they are permanently gone, run {raise}")));
     }
-    let kept: Vec<String> = r.cs.iter().filter(|c| c.state == CsState::Maintenance).map(|c| c.id.to_string()).collect();
+    let kept = Vec::from_iter(r.cs.iter().filter(|c| c.state == CsState::Maintenance));
     if !kept.is_empty() {
-        let ids = kept.join(" ");
-        next.push(format!(
-            "[maintenance] chunk servers are in maintenance and their data is not re-replicated; end it with \
-             `pstorage -c {name} maintenance --end {ids}`"
-        ));
+        let ids = Vec::from_iter(kept.iter().map(|c| c.id.to_string())).join(" ");
+        let names = Vec::from_iter(kept.iter().copied().map(describe)).join(", ");
+        let finding = format!("chunk servers {names} are in maintenance, and their data is not re-replicated");
+        let remedy = format!("When the work is done, run {}", advice.command(&format!("maintenance --end {ids}")));
+        let stopped = kept.iter().filter(|c| !c.alive).map(|c| c.id);
+        v.warn(Warning::new("maintenance", finding).advise(remedy).about_servers(stopped));
     }
     let paused: Vec<&str> = r.jobs.iter().filter(|j| j.paused).map(|j| j.job.name()).collect();
     if !paused.is_empty() {
-        next.push(format!(
-            "[paused] background jobs are paused; resume them with `pstorage -c {name} jobs resume {}`",
-            paused.join(" ")
-        ));
+        let resume = advice.command(&format!("jobs resume {}", paused.join(" ")));
+        v.warn(Warning::new("paused", format!("background jobs are paused; resume them with {resume}")));
     }
-    let stuck: u64 = r.jobs.iter().map(|j| j.stuck).sum();
-    if stuck > 0 {
-        let start = if r.cs.iter().all(|c| c.alive) { "" } else { "start those that are down, or " };
-        next.push(format!(
-            "[no-placement] no chunk server can take {stuck} replicas: {start}add one with `pstorage -c {name} \
-             disk add PATH`"
-        ));
+    if let stuck @ 1.. = r.jobs.iter().map(|j| j.stuck).sum::<u64>() {
+        let remedy = format!(
+            "Add a disk with {}, on another host if there are fewer hosts than replicas",
+            advice.command("disk add PATH")
+        );
+        let warning = Warning::new("no-placement", format!("no chunk server can take {stuck} replicas"));
+        v.warn(warning.advise(remedy).about([Part::Space]).about_servers(advice.unavailable_servers()));
     }
-    next
 }
 
 #[cfg(test)]
@@ -306,7 +315,11 @@ mod tests {
     use wire::status::{CleanupReport, MdsReport};
 
     fn evaluate(name: &str, r: &ClusterReport) -> Verdict {
-        evaluate_servers(name, r, &Health::default(), false)
+        evaluate_with(name, r, Health::default())
+    }
+    fn evaluate_with(cluster: &str, r: &ClusterReport, health: Health) -> Verdict {
+        let snapshot = connect::monitor::Snapshot { report: Box::new(r.clone()), health, ..Default::default() };
+        evaluate_servers(Advice { cluster, snapshot: &snapshot })
     }
     fn cs(id: u32, alive: bool) -> CsReport {
         let state = if alive { CsState::Active } else { CsState::Inactive };
@@ -324,11 +337,16 @@ mod tests {
     fn removal_is_advised_only_for_servers_that_are_not_being_removed() {
         let mut r = ClusterReport { norm: 2, min: 1, ..ClusterReport::default() };
         r.cs = vec![cs(1025, true), cs(1026, false), CsReport { state: CsState::Releasing, ..cs(1027, false) }];
-        let advice = |r: &ClusterReport| evaluate("x", r).next.into_iter().find(|line| line.contains("rm-cs"));
+        let advice =
+            |r: &ClusterReport| evaluate("x", r).lines().into_iter().find(|line| line.contains("disk replace"));
         assert!(advice(&r).is_some_and(|line| line.contains("1026") && !line.contains("1027")));
         r.cs.remove(1);
         let verdict = evaluate("x", &r);
-        assert!(advice(&r).is_none() && !verdict.healthy && verdict.next[0].contains("1027"), "{:?}", verdict.next);
+        assert!(
+            advice(&r).is_none() && !verdict.healthy && verdict.lines()[0].contains("1027"),
+            "{:?}",
+            verdict.lines()
+        );
     }
 
     #[test]
@@ -356,7 +374,7 @@ mod tests {
             fill(&mut r, 3, allocated);
             let verdict = evaluate("x", &r);
             let json = verdict.to_json();
-            assert_eq!(json["warnings"].as_array().unwrap().len(), verdict.next.len(), "a warning has no code");
+            assert_eq!(json["warnings"].as_array().unwrap().len(), verdict.lines().len(), "a warning has no code");
             assert_eq!(json["warnings"][0]["code"], "single-replica");
             next += &json["next"].to_string();
         }
@@ -371,11 +389,13 @@ mod tests {
     fn the_health_report_limits_availability() {
         let r = ClusterReport { norm: 2, min: 1, cs: vec![cs(1025, true), cs(1026, true)], ..ClusterReport::default() };
         let takeover = wire::health::Failing { task: Task::Takeover, detail: "chunk 7".into() };
-        let v = evaluate_servers("x", &r, &Health { failing: vec![takeover], ..Health::default() }, false);
-        assert!(!v.healthy && v.available.starts_with("partly") && v.next[0].starts_with("[failing] chunk 7"));
-        let v = evaluate_servers("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() }, false);
-        assert!(!v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.next[0].starts_with("[full]"));
-        assert!(v.next[1].starts_with("[cs-full] chunk servers 1026"), "{:?}", v.next);
+        let v = evaluate_with("x", &r, Health { failing: vec![takeover], ..Health::default() });
+        assert!(!v.healthy && v.available.starts_with("partly") && v.lines()[0].starts_with("[failing] chunk 7"));
+        let v = evaluate_with("x", &r, Health { out_of_space: vec![CsId(1026)], ..Health::default() });
+        assert!(
+            !v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.lines()[0].starts_with("[full]")
+        );
+        assert!(v.lines()[1].starts_with("[cs-full] chunk servers 1026"), "{:?}", v.lines());
     }
 
     #[test]
@@ -393,7 +413,7 @@ mod tests {
             assert_eq!(crate::view::state_of(&server), state, "{error}");
             let r = ClusterReport { norm: 2, min: 1, cs: vec![cs(1025, true), server], ..ClusterReport::default() };
             let v = evaluate("x", &r);
-            assert!(!v.healthy && v.next.len() == 1 && v.next[0].starts_with(code), "{error}: {:?}", v.next);
+            assert!(!v.healthy && v.lines().len() == 1 && v.lines()[0].starts_with(code), "{error}: {:?}", v.lines());
         }
     }
 
@@ -403,8 +423,8 @@ mod tests {
         let r = ClusterReport { norm: 2, min: 2, cs: servers.into(), ..ClusterReport::default() };
         for (found, code) in [(2, "[too-few-cs]"), (1, "[full]")] {
             let shortage = Some(Shortage { default_layout: false, tier: 0, needed: 4, found });
-            let verdict = evaluate_servers("x", &r, &Health { shortage, ..Health::default() }, false);
-            assert!(verdict.next[0].starts_with(code), "{:?}", verdict.next);
+            let verdict = evaluate_with("x", &r, Health { shortage, ..Health::default() });
+            assert!(verdict.lines()[0].starts_with(code), "{:?}", verdict.lines());
         }
     }
 
@@ -415,15 +435,15 @@ mod tests {
         assert_eq!(evaluate("x", &r).level(), Level::Healthy);
         r.cleanups = vec![CleanupReport { session: SessionId(7), servers: vec![CsId(1026)], chunks: 2 }];
         let v = evaluate("x", &r);
-        assert!(v.healthy && v.next[0].contains("session 7") && v.next[0].contains("1026"), "{:?}", v.next);
+        assert!(v.healthy && v.lines()[0].contains("session 7") && v.lines()[0].contains("1026"), "{:?}", v.lines());
         assert_eq!(v.level(), Level::Warning);
         r.cleanups.clear();
         fill(&mut r, 3, 80);
         let v = evaluate("x", &r);
         assert!(
-            v.healthy && v.available == "yes" && v.next[0].starts_with("[space-low] 84 % of the space"),
+            v.healthy && v.available == "yes" && v.lines()[0].starts_with("[space-low] 84 % of the space"),
             "{:?}",
-            v.next
+            v.lines()
         );
         fill(&mut r, 2, 95);
         let v = evaluate("x", &r);
@@ -435,7 +455,7 @@ mod tests {
         fill(&mut r, 3, 1);
         r.cs[1].alive = false;
         let v = evaluate("x", &r);
-        assert!(!v.healthy && v.next[0].contains("1026"), "{:?}", v.next);
+        assert!(!v.healthy && v.lines()[0].contains("1026"), "{:?}", v.lines());
         assert_eq!(v.level(), Level::Degraded);
         r.cs[0].alive = false;
         assert_eq!(evaluate("x", &r).level(), Level::Critical);
@@ -445,6 +465,6 @@ mod tests {
         let v = evaluate("x", &r);
         assert!(!v.healthy && v.safe.starts_with("no: 2 blocks"), "{}", v.safe);
         let single = ClusterReport { norm: 1, min: 1, cs: vec![cs(1025, true)], ..ClusterReport::default() };
-        assert!(evaluate("x", &single).next[0].contains("replicas=3:2"));
+        assert!(evaluate("x", &single).lines()[0].contains("replicas=3:2"));
     }
 }

@@ -1,5 +1,6 @@
 //! The verdict on a whole cluster, and the output of `status --json`.
 
+use crate::advice::Advice;
 use crate::encryption::DiskEncryption;
 use crate::native_snapshots::NativeSnapshots;
 use crate::retained::Retained;
@@ -13,26 +14,27 @@ use serde_json::{Value, json};
 use terminal::compat;
 
 pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
-    let mut verdict = evaluate_servers(name, &snapshot.report, &snapshot.health, snapshot.has_host_records);
-    stripes::of(snapshot).iter().for_each(|all| stripes::evaluate(name, &snapshot.report, all, &mut verdict));
-    disks::evaluate(name, &disks::of(snapshot), &mut verdict);
+    let advice = Advice { cluster: name, snapshot };
+    let mut verdict = evaluate_servers(advice);
+    stripes::of(snapshot).iter().for_each(|all| stripes::evaluate(advice, all, &mut verdict));
+    disks::evaluate(advice, &disks::of(snapshot), &mut verdict);
     DiskEncryption::of(snapshot).evaluate(&mut verdict);
-    snapshot.nodes.iter().for_each(|all| nodes::evaluate(name, &snapshot.report, all, &mut verdict));
-    resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(name, ha, &mut verdict));
+    snapshot.nodes.iter().for_each(|all| nodes::evaluate(advice, all, &mut verdict));
+    resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(advice, ha, &mut verdict));
     Stores::of(snapshot).evaluate(&mut verdict);
     NativeSnapshots::of(snapshot).iter().for_each(|all| all.evaluate(&mut verdict));
     Retained::of(snapshot).iter().for_each(|all| all.evaluate(&mut verdict));
     snapshot.incomplete_volumes.iter().for_each(|all| volumes::evaluate(all, &mut verdict));
-    if let Some(status) = &snapshot.metadata {
-        metadata::evaluate(name, &snapshot.report, status, &mut verdict);
-    }
-    crate::power_loss::evaluate(name, &snapshot.report, &snapshot.waiting, &mut verdict);
-    snapshot.risks.iter().for_each(|all| risks::evaluate(name, &snapshot.report, all, &mut verdict));
+    snapshot.metadata.iter().for_each(|status| metadata::evaluate(advice, status, &mut verdict));
+    crate::power_loss::evaluate(advice, &mut verdict);
+    snapshot.risks.iter().for_each(|all| risks::evaluate(advice, all, &mut verdict));
     snapshot
         .default_layout
         .iter()
         .for_each(|root| crate::racks::evaluate(name, &snapshot.report.cs, root, &mut verdict));
-    crate::hosts::evaluate(name, snapshot, &mut verdict);
+    crate::hosts::evaluate(advice, &mut verdict);
+    crate::warning::fold(&mut verdict.warnings);
+    crate::affected::add_volumes(snapshot, &mut verdict.warnings);
     verdict
 }
 
@@ -68,3 +70,6 @@ pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
     out["error"] = json!({ "kind": "failure", "message": error });
     out
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,6 @@
 //! Snapshot stores in `csnap status`, `status`, the web page and the metrics.
 
-use crate::Verdict;
+use crate::{Verdict, Warning};
 use connect::monitor;
 use connect::snapshots::registry::{self, Report};
 use csnap_store::StoreId;
@@ -79,7 +79,7 @@ impl Stores {
         let problems: Vec<_> = used.filter_map(|row| Some((row.label(), row.problem.as_deref()?))).collect();
         for (label, problem) in problems.iter().take(WARNINGS_MAX) {
             verdict.healthy = false;
-            verdict.next.push(format!("[snapshot-store] `{label}` has a snapshot store, and its {problem}"));
+            verdict.warn(Warning::new("snapshot-store", format!("`{label}` has a snapshot store, and its {problem}")));
         }
         let blocked = problems.iter().filter(|(_, problem)| problem.starts_with("writes ")).count();
         if blocked > 0 {

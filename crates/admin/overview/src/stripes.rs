@@ -1,6 +1,7 @@
 //! Erasure coding in `status`, `encode`, the dashboard and the metrics.
 
-use crate::Verdict;
+use crate::advice::Advice;
+use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use manage::encoding::{EncodingReport, EncodingStatus, StripeCounts, is_in_use, period_text, stripe_count};
 use manage::layout::Layout;
@@ -8,7 +9,6 @@ use serde_json::{Value, json};
 use terminal::prometheus::{Metrics, label};
 use terminal::units;
 use wire::jobs::Job;
-use wire::status::ClusterReport;
 
 /// Returns `None` for a cluster that does not use erasure coding.
 pub fn of(snapshot: &Snapshot) -> Option<&EncodingStatus> {
@@ -63,7 +63,8 @@ pub fn job_lines(s: &EncodingStatus) -> Vec<String> {
     conversions.into_iter().chain(shards).collect()
 }
 
-pub fn evaluate(name: &str, r: &ClusterReport, s: &EncodingStatus, v: &mut Verdict) {
+pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
+    let (name, r) = (advice.cluster, &advice.snapshot.report);
     let (all, StripeCounts { standby, degraded, urgent, unreadable, .. }) = (stripe_count(s), s.counts);
     let weakest = s.survives.map(tolerance).unwrap_or_default();
     if unreadable > 0 {
@@ -74,10 +75,10 @@ pub fn evaluate(name: &str, r: &ClusterReport, s: &EncodingStatus, v: &mut Verdi
             None => format!("{}; {own}", v.safe),
         };
         v.limit(&format!("reads of {unreadable} stripes are blocked"));
-        v.next.push(format!(
-            "[stripes-unreadable] {unreadable} stripes cannot be read: start the chunk servers that are down; `pstorage -c \
-             {name} metadata lost` lists the files"
-        ));
+        let remedy =
+            format!("Start the chunk servers that are down; `pstorage -c {name} metadata lost` lists the files");
+        let warning = Warning::new("stripes-unreadable", format!("{unreadable} stripes cannot be read"));
+        v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     } else if standby + degraded + urgent > 0 {
         v.safe += &format!("; {} of {all} stripes lack shards, and {weakest}", standby + degraded + urgent);
     } else if all > 0 {
@@ -86,28 +87,35 @@ pub fn evaluate(name: &str, r: &ClusterReport, s: &EncodingStatus, v: &mut Verdi
     v.healthy &= standby + degraded + urgent + unreadable == 0;
     if degraded + urgent > 0 {
         let remedy = match s.shards_to_rebuild {
-            _ if r.jobs.iter().any(|job| job.job == Job::Replicate && job.paused) => "their repair is paused".into(),
-            0 => "start the chunk servers that are down".into(),
-            left if left <= s.stuck => "they cannot be repaired at present".into(),
+            _ if r.jobs.iter().any(|job| job.job == Job::Replicate && job.paused) => "Their repair is paused".into(),
+            0 => "Start the chunk servers that are down".into(),
+            left if left <= s.stuck => "They cannot be repaired at present".into(),
             _ => format!("`pstorage -c {name} jobs` shows their repair"),
         };
         let spare = if urgent > 0 { format!(", and {urgent} have none to spare") } else { String::new() };
-        v.next.push(format!("[stripes-degraded] {} stripes lack shards{spare}; {remedy}", degraded + urgent));
+        let warning = Warning::new("stripes-degraded", format!("{} stripes lack shards{spare}", degraded + urgent));
+        v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     }
     if s.stuck > 0 && unreadable == 0 {
-        v.next.push(format!(
-            "[no-shard-placement] no chunk server can take {} shards, because each shard of a stripe needs free space in a \
-             failure domain of its own: start the servers that are down, add a host or a disk, or set a scheme with fewer \
-             shards",
+        let finding = format!(
+            "no chunk server can take {} shards, because each shard of a stripe needs free space in a failure domain of its own",
             s.stuck
-        ));
+        );
+        let remedy = format!("Set a scheme with fewer shards, or {}", advice.add_host());
+        v.warn(Warning::new("no-shard-placement", finding).advise(remedy).about_servers(advice.unavailable_servers()));
     }
     for (reason, path) in &s.problems {
-        v.next.push(format!("[encoding-failed] erasure coding has failed for files such as {path}: {reason}"));
+        let finding = format!("erasure coding has failed for files such as {path}: {reason}");
+        v.warn(
+            Warning::new("encoding-failed", finding)
+                .advise("Once that is corrected, the cluster tries again by itself"),
+        );
     }
     if s.is_paused {
-        v.next
-            .push(format!("[paused] erasure coding is paused; resume it with `pstorage -c {name} jobs resume encode`"));
+        v.warn(Warning::new(
+            "paused",
+            format!("erasure coding is paused; resume it with `pstorage -c {name} jobs resume encode`"),
+        ));
     }
 }
 
@@ -189,8 +197,9 @@ mod tests {
         let level = |counts| {
             let schemes = vec![(Scheme { data: 4, parity: 2 }, 1)];
             let status = EncodingStatus { counts, schemes, survives: Some(1), ..EncodingStatus::default() };
-            let mut verdict = Verdict { safe: "yes; a".into(), available: "yes".into(), next: vec![], healthy: true };
-            evaluate("x", &ClusterReport::default(), &status, &mut verdict);
+            let mut verdict =
+                Verdict { safe: "yes; a".into(), available: "yes".into(), warnings: vec![], healthy: true };
+            evaluate(Advice { cluster: "x", snapshot: &Snapshot::default() }, &status, &mut verdict);
             verdict.level()
         };
         let none = StripeCounts::default();

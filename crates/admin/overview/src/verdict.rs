@@ -1,5 +1,6 @@
 //! Whether data is safe and available, and what the operator should do next.
 
+use crate::warning::{self, Part, Warning};
 use connect::quorum::NoQuorum;
 use serde_json::{Value, json};
 use terminal::compat::WARNING_CODES;
@@ -8,8 +9,7 @@ use terminal::compat::WARNING_CODES;
 pub struct Verdict {
     pub safe: String,
     pub available: String,
-    /// Warnings, each in the form `[code] message`.
-    pub next: Vec<String>,
+    pub warnings: Vec<Warning>,
     pub healthy: bool,
 }
 
@@ -28,19 +28,29 @@ pub enum Level {
 impl Verdict {
     pub fn of_outage(outage: &NoQuorum) -> Verdict {
         let safe = "unknown: the state of the chunk servers is not available without a leader".into();
-        Verdict { safe, available: format!("no: {}", outage.cause()), next: outage.remedies(), healthy: false }
+        let steps = outage.remedies();
+        let steps = steps.iter().filter_map(|step| step.strip_prefix('[')?.split_once("] "));
+        let mut warnings = Vec::from_iter(steps.map(|(code, message)| Warning::new(code, message)));
+        if warnings.iter().any(|warning| warning.code == "no-quorum") {
+            warnings = warnings.into_iter().map(|warning| warning.about([Part::Quorum])).collect();
+            warning::fold(&mut warnings);
+        }
+        Verdict { safe, available: format!("no: {}", outage.cause()), warnings, healthy: false }
     }
     pub fn level(&self) -> Level {
         match (self.healthy, self.safe.starts_with("yes") && self.available == "yes") {
-            (true, _) if self.next.is_empty() => Level::Healthy,
+            (true, _) if self.warnings.is_empty() => Level::Healthy,
             (true, _) => Level::Warning,
             (false, true) => Level::Degraded,
             (false, false) => Level::Critical,
         }
     }
-    /// Returns the code and the message of each warning.
-    pub fn warnings(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.next.iter().filter_map(|line| line.strip_prefix('[')?.split_once("] "))
+    pub fn warn(&mut self, warning: Warning) {
+        self.warnings.push(warning);
+    }
+    /// Returns the warnings in the form `[code] message`. The consequences of a cause follow it, indented.
+    pub fn lines(&self) -> Vec<String> {
+        warning::lines(&self.warnings)
     }
     /// Adds a limit on availability.
     pub fn limit(&mut self, limit: &str) {
@@ -50,11 +60,13 @@ impl Verdict {
     }
     /// Returns the keys of `status --json` that are present with or without a quorum.
     pub fn to_json(&self) -> Value {
-        let with_old_code = |(code, message)| format!("[{}] {message}", WARNING_CODES.old(code));
+        let with_old_code = |w: &Warning| format!("[{}] {}", WARNING_CODES.old(&w.code), w.message());
+        let object =
+            |w: &Warning| json!({ "code": w.code, "message": w.message(), "cause": w.cause, "volumes": w.volumes });
         json!({
             "healthy": self.healthy, "level": self.level(), "safe": self.safe, "available": self.available,
-            "warnings": self.warnings().map(|(code, message)| json!({"code": code, "message": message})).collect::<Value>(),
-            "next": self.warnings().map(with_old_code).collect::<Value>(),
+            "warnings": self.warnings.iter().map(object).collect::<Value>(),
+            "next": self.warnings.iter().map(with_old_code).collect::<Value>(),
         })
     }
 }

@@ -34,8 +34,9 @@ impl Default for LowSpaceThreshold {
 fn health(name: &str, snapshot: &Snapshot) -> String {
     let (r, verdict) = (&snapshot.report, evaluate(name, snapshot));
     let counts = crate::stripes::of(snapshot).map(|all| all.counts).unwrap_or_default();
-    match (r.blocked, r.cs.iter().filter(|c| !c.alive).count(), r.degraded) {
-        _ if verdict.healthy => "healthy".into(),
+    let cause = verdict.warnings.iter().find(|warning| warning.is_fault() && warning.cause.is_none());
+    let symptom = match (r.blocked, r.cs.iter().filter(|c| !c.alive).count(), r.degraded) {
+        _ if verdict.healthy => return "healthy".into(),
         (1.., ..) => format!("failure: writes to {} chunks are blocked", r.blocked),
         _ if counts.unreadable > 0 => format!("failure: {} stripes are unreadable", counts.unreadable),
         (0, away @ 1.., _) => format!("degraded: {away} chunk servers are not responding"),
@@ -44,7 +45,8 @@ fn health(name: &str, snapshot: &Snapshot) -> String {
             format!("degraded: {} stripes are missing shards", counts.degraded + counts.urgent)
         }
         (0, 0, 0) => format!("degraded: see `pstorage -c {name} status`"),
-    }
+    };
+    cause.map_or_else(|| symptom.clone(), |cause| format!("{symptom}; cause: {}", cause.finding()))
 }
 
 /// Chunks with all their replicas reachable. A leader of an older release also counts standby and blocked chunks as healthy.
@@ -59,7 +61,7 @@ pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) ->
         let outage = NoQuorum::from_snapshot(name, snapshot);
         return [format!("Cluster '{name}': unknown: {}", outage.cause())]
             .into_iter()
-            .chain(outage.remedies())
+            .chain(crate::Verdict::of_outage(&outage).lines())
             .collect();
     }
     let (free, total) = (snapshot.health.allocatable_free, snapshot.health.allocatable_total);
@@ -178,7 +180,8 @@ pub fn mds(r: &ClusterReport, numeric: bool) -> Table {
         (true, false, false) => "non-voter",
     };
     let row = |m: &MdsReport| {
-        let (v, id) = (m.vitals, f64::from(m.id.0));
+        // The figures of a server that is down are those of its last report.
+        let (v, id) = (if m.alive { m.vitals } else { Default::default() }, f64::from(m.id.0));
         let cpu = v.cpu as f64 / 10.0;
         vec![
             Cell::number(format!("{}{:>4}", if m.leader { "M" } else { " " }, m.id.0), id),

@@ -1,6 +1,6 @@
 //! Volumes and gateways in `volume list`, `status`, `top`, the web page and the metrics.
 
-use crate::Verdict;
+use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use connect::snapshots::rewrite;
 use manage::layout::FailureDomain;
@@ -24,6 +24,17 @@ fn gateways(report: &ClusterReport) -> impl Iterator<Item = &ClientReport> {
         Some("nbd") => seen.insert(&client.about),
         kind => kind.is_some_and(|kind| KINDS.contains(&kind)),
     })
+}
+
+/// Describes the gateways. One on a host that is down keeps its session for a while.
+pub fn gateway_lines(snapshot: &Snapshot) -> Vec<String> {
+    let hosts = crate::hosts::hosts_of(snapshot);
+    let line = |ClientReport { about, .. }: &ClientReport| {
+        let host = hosts.iter().find(|host| about.split(' ').next() == Some(&host.name));
+        let is_down = host.is_some_and(|host| host.node.is_some() && host.is_storage_host() && !host.is_responding());
+        format!("{about}{}", if is_down { " (host is down)" } else { "" })
+    };
+    gateways(&snapshot.report).map(line).collect()
 }
 
 pub fn name_of(volume: &VolumeSummary) -> String {
@@ -80,12 +91,13 @@ pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
     for volume in incomplete.iter().take(WARNINGS_MAX) {
         let name = String::from_utf8_lossy(&volume.name);
         let cause = rewrite::explain(&name, &volume.operation);
-        verdict.next.push(format!("[volume-incomplete] volume `{name}` cannot be attached, because {cause}"));
+        verdict.warn(Warning::new("volume-incomplete", format!("volume `{name}` cannot be attached, because {cause}")));
     }
     if let more @ 1.. = incomplete.len().saturating_sub(WARNINGS_MAX) {
-        verdict
-            .next
-            .push(format!("[volume-incomplete] {more} more volumes are incomplete; `status --json` lists them"));
+        verdict.warn(Warning::new(
+            "volume-incomplete",
+            format!("{more} more volumes are incomplete; `status --json` lists them"),
+        ));
     }
 }
 

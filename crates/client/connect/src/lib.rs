@@ -28,7 +28,7 @@ pub mod volumes;
 
 pub use addressing::{cluster, find, known, known_paths, local_servers, probe};
 pub use local::{json_file, keys, node, service_user, timed_read};
-pub use metadata::{access, leader, monitor, quorum};
+pub use metadata::{access, leader, monitor, placements, quorum};
 pub use volumes::blocking::{Completion, Volume};
 pub use volumes::storage::ClusterStorage;
 pub use volumes::{inventory, replacement};

@@ -4,5 +4,6 @@ pub mod access;
 mod bases;
 pub mod leader;
 pub mod monitor;
+pub mod placements;
 pub mod quorum;
 mod stripes;

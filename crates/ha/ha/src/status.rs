@@ -320,7 +320,7 @@ fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(&'static st
         }));
     }
     if view.controller().is_none() && !configuration.resources.is_empty() {
-        let text = "no node runs an HA manager; run `service pstorage-agent start` on hosts that have a server key";
+        let text = "no node runs an HA manager; start the agent on hosts that have a server key";
         warnings.push(("ha-no-manager", text.into()));
     }
     if let Some(primitive) = situation.powered_primitives().next().filter(|_| !situation.has_devices) {

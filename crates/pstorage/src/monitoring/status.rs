@@ -31,6 +31,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
   pstorage -c mycl status
   pstorage -c mycl status --json | jq .warnings
 
+Each cause is reported once, with one remedy. Its consequences are indented below it.
+
 Exit codes: 0 healthy; 3 the cluster responds but is not healthy; 1 it does not respond or has no quorum. Without a quorum, the
 output lists the metadata servers that are down.")]
 pub struct Status {
@@ -115,8 +117,9 @@ fn print_outage(name: &str, outage: &NoQuorum, error: &anyhow::Error, as_json: b
 fn print_verdict(v: &Verdict) {
     println!("  safe:      {}", v.safe);
     println!("  available: {}", v.available);
-    println!("  next:      {}", v.next.first().map_or("nothing to do", String::as_str));
-    v.next.iter().skip(1).for_each(|step| println!("             {step}"));
+    let steps = v.lines();
+    println!("  next:      {}", steps.first().map_or("nothing to do", String::as_str));
+    steps.iter().skip(1).for_each(|step| println!("             {step}"));
 }
 
 /// Describes how the cluster is secured. Neither end of a connection accepts a downgrade, so this host's mode applies
@@ -151,7 +154,8 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     status.iter().for_each(|s| println!("  metadata:  {}", metadata::usage(s)));
     if let Some(totals) = Totals::of(snapshot) {
         totals.line().iter().for_each(|line| println!("  volumes:   {line}"));
-        totals.gateways.iter().take(GATEWAYS_SHOWN).for_each(|gateway| println!("  gateway:   {gateway}"));
+        let gateways = overview::volumes::gateway_lines(snapshot);
+        gateways.iter().take(GATEWAYS_SHOWN).for_each(|gateway| println!("  gateway:   {gateway}"));
     }
     NativeSnapshots::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  snapshots: {line}"));
     Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));

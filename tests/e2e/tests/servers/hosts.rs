@@ -182,6 +182,15 @@ fn check_planned_stops(o: &mut Operator) -> Result<()> {
     o.run_ok(1, "pstorage maintenance --end host2 host3").map(drop)
 }
 
+/// Waits until the dead host explains all other warnings, and `command` is the way to replace it.
+fn expect_only_cause(o: &mut Operator, command: &str) -> Result<()> {
+    let only_cause = r#"[.warnings[] | select(.cause == null)] | select(map(.code) == ["host-down"]) | .[0].message"#;
+    let message = o.retry(1, &format!("pstorage status --json | jq -r '{only_cause}' | grep -F '{command}'"))?;
+    let commands = Vec::from_iter(message.split('`').skip(1).step_by(2));
+    ensure!(commands == ["pstorage service host start", command], "{message}");
+    o.run_ok(1, "pstorage host list | grep 'host3 *down'; pstorage stat | grep 'host host3 is down'").map(drop)
+}
+
 fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
     o.expect_output(2, "pstorage init mycl --disk /srv/a", 1, "is running at 192.168.0.1")?;
     o.expect_output(2, join, 0, "the cluster stops if the host of the voting metadata server fails")?;
@@ -197,10 +206,13 @@ fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
 
     o.hosts.power_cut(3)?;
     o.retry(1, "pstorage status | grep -F '[host-down] host host3'")?;
+    expect_only_cause(o, "pstorage -c mycl token create")?;
     o.expect_output(1, "pstorage host remove host2", 1, "would not form a quorum")?;
     o.expect_output(1, "pstorage host remove host3", 1, "cannot remove host `host3`")?;
     o.run_ok(4, join)?;
-    o.expect_output(1, "pstorage host remove host3", 0, "Host `host3` is removed.")?;
+    let removal = "pstorage -c mycl host remove host3";
+    expect_only_cause(o, removal)?;
+    o.expect_output(1, removal, 0, "Host `host3` is removed.")?;
     expect_healthy(o)?;
     ensure!(hosts(o)? == "host1 up 1, host2 up 1, host4 up 1", "{}", hosts(o)?);
 

@@ -186,7 +186,7 @@ fn without_a_quorum_the_servers_that_are_down_are_named() {
     }
     let down = [1, 2].map(|n| format!("{} ({}:2511)", n + 1, fx.address(n)));
     let output =
-        run(&fx, &["status", "--json"]).assert_error(&["no quorum", &down[0], &down[1], "pstorage-mdsd start"]);
+        run(&fx, &["status", "--json"]).assert_error(&["no quorum", &down[0], &down[1], "pstorage service mdsd start"]);
     let status: Value = serde_json::from_str(output.text.lines().next().unwrap()).unwrap();
     let alive: Vec<&Value> = status["mds"].as_array().unwrap().iter().map(|m| &m["alive"]).collect();
     assert!(status["quorum"] == false && alive == [true, false, false], "{status}");

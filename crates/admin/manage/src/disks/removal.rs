@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use terminal::units;
 use types::Layout;
 use wire::status::CsState;
+use wire::stripes::EncodingStatus;
 
 /// A disk that is about to be added.
 #[derive(Clone, Debug)]
@@ -21,7 +22,32 @@ fn is_readable(disk: &Disk) -> bool {
     disk.server.alive && disk.server.state != CsState::Failed
 }
 
-pub fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, offline_chunks: u64) -> Result<()> {
+/// Whether `disk remove`, or with a `new` disk `disk replace`, would be accepted.
+pub fn is_removable(
+    all: &[Disk],
+    ids: &[CsId],
+    new: Option<&NewDisk>,
+    layout: &Layout,
+    offline_chunks: u64,
+    stripes: Option<&EncodingStatus>,
+) -> bool {
+    ids.is_empty() || check_all(all, ids, new, layout, offline_chunks, stripes).is_ok()
+}
+
+pub fn check_all(
+    all: &[Disk],
+    ids: &[CsId],
+    new: Option<&NewDisk>,
+    layout: &Layout,
+    offline_chunks: u64,
+    stripes: Option<&EncodingStatus>,
+) -> Result<()> {
+    check(all, ids, new, layout, offline_chunks + stripes.map_or(0, |status| status.counts.unreadable))?;
+    let shards = stripes.iter().flat_map(|status| &status.schemes).map(|(scheme, _)| scheme.shards()).max();
+    check_shards(all, ids, new, shards.unwrap_or(0), layout.domain > 0)
+}
+
+fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, offline_chunks: u64) -> Result<()> {
     let (leaving, others): (Vec<&Disk>, Vec<&Disk>) = all.iter().partition(|disk| ids.contains(&disk.server.id));
     let plural = if leaving.len() == 1 { "" } else { "s" };
     let ids = format_ids(&Vec::from_iter(leaving.iter().map(|disk| disk.server.id)));
@@ -80,7 +106,7 @@ pub fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout,
 }
 
 /// Fails if the removal leaves too few failure domains for stripes of this many shards.
-pub fn check_shards(
+fn check_shards(
     all: &[Disk],
     ids: &[CsId],
     new: Option<&NewDisk>,

@@ -3,7 +3,7 @@
 use super::{Record, RecordState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use wire::coordination::query::{NodeInfo, NodeState};
+use wire::coordination::query::{NodeInfo, NodeState, Overview};
 use wire::status::{ClusterReport, CsReport, CsState, MdsReport};
 
 #[derive(Clone, Debug, Default)]
@@ -12,6 +12,8 @@ pub struct Host {
     pub name: String,
     pub addresses: BTreeSet<IpAddr>,
     pub node: Option<NodeInfo>,
+    /// Its node is still a member, but see [`is_silent`].
+    pub is_agent_silent: bool,
     pub mds: Vec<MdsReport>,
     pub cs: Vec<CsReport>,
     pub record: Option<Record>,
@@ -39,6 +41,12 @@ impl HostState {
     }
 }
 
+/// Whether the node is a member whose programs have had to stop, or soon will.
+pub fn is_silent(overview: &Overview, node: &NodeInfo) -> bool {
+    let interval = overview.timing.heartbeat_interval().as_millis();
+    node.state == NodeState::Online && node.silent_ms.is_some_and(|ms| ms > 5 * interval)
+}
+
 impl Host {
     pub fn is_online(&self) -> bool {
         self.node.as_ref().is_some_and(|node| node.state == NodeState::Online)
@@ -46,12 +54,17 @@ impl Host {
 
     fn responses(&self) -> impl Iterator<Item = bool> {
         let servers = self.mds.iter().map(|mds| mds.alive).chain(self.cs.iter().map(|cs| cs.alive));
-        servers.chain(self.node.as_ref().map(|_| self.is_online()))
+        servers.chain(self.node.as_ref().map(|_| self.is_online() && !self.is_agent_silent))
     }
 
     /// Whether its agent or any of its servers responds.
-    pub fn is_running(&self) -> bool {
+    pub fn is_responding(&self) -> bool {
         self.responses().any(|responds| responds)
+    }
+
+    /// Whether it responds, or may still hold its node's lease.
+    pub fn is_running(&self) -> bool {
+        self.is_responding() || self.is_online()
     }
 
     pub fn is_leaving(&self) -> bool {
@@ -73,7 +86,7 @@ impl Host {
             HostState::Removing
         } else if self.cs.iter().any(|cs| cs.state == CsState::Maintenance) {
             HostState::Maintenance
-        } else if !self.is_running() {
+        } else if !self.is_responding() {
             HostState::Down
         } else if self.responses().all(|responds| responds) {
             HostState::Up
@@ -92,7 +105,7 @@ fn entry<'a>(hosts: &'a mut BTreeMap<String, Host>, name: &str) -> &'a mut Host 
 }
 
 /// Returns the hosts by name. A metadata server reports no host name, so without a record it is matched by its address.
-pub fn assemble(report: &ClusterReport, nodes: &[NodeInfo], records: &BTreeMap<String, Record>) -> Vec<Host> {
+pub fn assemble(report: &ClusterReport, nodes: Option<&Overview>, records: &BTreeMap<String, Record>) -> Vec<Host> {
     let mut hosts = BTreeMap::new();
     for (name, record) in records {
         let host = entry(&mut hosts, name);
@@ -107,8 +120,9 @@ pub fn assemble(report: &ClusterReport, nodes: &[NodeInfo], records: &BTreeMap<S
         host.addresses.extend(ip_of(&cs.addr));
         host.cs.push(cs.clone());
     }
-    for node in nodes {
+    for node in nodes.iter().flat_map(|overview| &overview.nodes) {
         let host = entry(&mut hosts, &node.name);
+        host.is_agent_silent = nodes.is_some_and(|overview| is_silent(overview, node));
         host.addresses.extend(&node.addresses);
         host.node = Some(node.clone());
     }
@@ -136,7 +150,7 @@ mod tests {
             Record { address, domains: Default::default(), mds: None, state: RecordState::Active, has_password: false };
         let server = |host: &str, addr: &str| CsReport { host: host.into(), addr: addr.into(), ..CsReport::default() };
         let cs = vec![server("b.example.com", "10.0.0.2:2700"), server("c", "10.0.0.3:2700")];
-        let hosts = assemble(&ClusterReport { cs, ..ClusterReport::default() }, &[], &[("b".into(), record)].into());
+        let hosts = assemble(&ClusterReport { cs, ..ClusterReport::default() }, None, &[("b".into(), record)].into());
         assert_eq!(Vec::from_iter(hosts.iter().map(|host| (&*host.name, host.cs.len()))), [("b", 1), ("c", 1)]);
     }
 }

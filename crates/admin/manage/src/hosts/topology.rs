@@ -165,8 +165,7 @@ impl Watcher {
         let silent = report.mds.iter().filter(|server| !server.alive).map(|server| server.id);
         self.silent_since = silent.map(|id| (id, silent_before.remove(&id).unwrap_or_else(Instant::now))).collect();
         let lost = self.silent_since.iter().filter(|(_, since)| since.elapsed() >= LOST_AFTER).map(|(id, _)| *id);
-        let nodes = snapshot.nodes.map(|overview| overview.nodes).unwrap_or_default();
-        let hosts = assemble(&report, &nodes, &self.records);
+        let hosts = assemble(&report, snapshot.nodes.as_ref(), &self.records);
         let (policy, port_checks) = (self.policy, self.port_checks.clone());
         Ok(Topology { report, hosts, policy, port_checks, metadata: snapshot.metadata, lost: lost.collect() })
     }

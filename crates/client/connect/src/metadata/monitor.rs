@@ -3,6 +3,7 @@
 
 use crate::cluster::{ClusterSpec, client_address, parse_bootstrap};
 use crate::link::Link;
+use crate::placements::DegradedVolumes;
 use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
 use crate::quorum::AuthFailure;
 use crate::{disks, ensure_as, find, keys, known};
@@ -24,7 +25,7 @@ use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::risks::Risks;
 use wire::status::ClusterReport;
-use wire::stripes::EncodingStatus;
+use wire::stripes::{EncodingStatus, StripeMsg};
 use wire::trust::RejectReason;
 use wire::volume::attachment::Attachment;
 use wire::volume::{IncompleteVolume, StoreMsg, StoreSummary, VolumeMsg, VolumeSummary};
@@ -48,6 +49,8 @@ pub struct Snapshot {
     pub volumes: Option<Vec<VolumeSummary>>,
     /// Filled in along with the volumes, if the leader's release lists them.
     pub incomplete_volumes: Option<Vec<IncompleteVolume>>,
+    /// Filled in along with the volumes while a chunk server is down.
+    pub degraded_volumes: DegradedVolumes,
     /// The snapshot stores. Filled in along with the volumes.
     pub stores: Vec<StoreSummary>,
     /// The files that have native snapshots or are clones. Filled in along with the volumes, if the leader's release has them.
@@ -470,6 +473,19 @@ impl Monitor {
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_bases()) {
             snapshot.bases = leader.bases().ok().flatten();
             self.leader.take_if(|_| snapshot.bases.is_none());
+        }
+        if let (Some(leader), Some(volumes)) = (self.leader.as_mut(), &snapshot.volumes) {
+            let has_stripes = snapshot.encoding.as_ref().is_some_and(|status| !status.schemes.is_empty());
+            let queries: [Msg; 2] = [
+                VolumeMsg::ListChunks { ino: InodeId::NONE, first: 0 }.into(),
+                StripeMsg::ListStripes { ino: InodeId::NONE, first: 0 }.into(),
+            ];
+            let name = self.at.name()?;
+            if queries.iter().all(|query| keys::check_message(name, query).is_ok()) {
+                let found = leader.degraded_volumes(&snapshot.report, volumes, has_stripes);
+                self.leader.take_if(|_| found.is_err());
+                snapshot.degraded_volumes = found.unwrap_or_default();
+            }
         }
         let has_locations = snapshot.report.cs.iter().any(|cs| cs.site.location.iter().any(|name| !name.is_empty()));
         if let Some(leader) = self.leader.as_mut().filter(|c| has_locations && c.serves_encoding()) {

@@ -120,25 +120,26 @@ impl NoQuorum {
         }
         if !down.is_empty() {
             steps.push(format!(
-                "[{}] metadata servers {} are not responding: run `service pstorage-mdsd start` on their \
-                 hosts, or check the network to them",
+                "[{}] metadata servers {} are not responding: start their hosts, or check the network to them. On a host \
+                 that is running, run `pstorage service mdsd start`",
                 if is_known && up < needed { "no-quorum" } else { "mds-unreachable" },
                 down.join(", ")
             ));
         } else if self.members.is_empty() {
-            steps.push("[no-quorum] run `service pstorage-mdsd start` on the hosts of the metadata servers".into());
+            steps.push("[no-quorum] run `pstorage service mdsd start` on the hosts of the metadata servers".into());
         }
         if is_known && up < needed && self.members.len() == 2 {
             steps.push(
                 "[no-witness] two hosts cannot tell a failed peer from a broken network, so the locks and groups on the \
-                 remaining one have stopped; once both run, add a witness with `pstorage make-mds` on a third machine"
+                 remaining one have stopped; once both run, `pstorage status` says how to add a witness"
                     .into(),
             );
         }
         if is_known && up > 0 && up < needed {
             steps.push(
-                "[lost-quorum] only if those servers are lost for good: stop a surviving server and run `pstorage metadata \
-                 recover -r DIR` on it"
+                "[lost-quorum] only if those servers are lost for good: run `pstorage service mdsd stop`, `pstorage \
+                 metadata recover -r DIR` and `pstorage service mdsd start` on a surviving host, where `pstorage list-services` \
+                 shows DIR"
                     .into(),
             );
         }

@@ -9,7 +9,7 @@ use wire::Msg;
 use wire::stripes::{EncodingStatus, FILES_MAX, FileEncoding, StripeLocation, StripeMsg};
 
 impl Connection {
-    fn query_stripes(&mut self, query: StripeMsg) -> Result<StripeMsg> {
+    pub(crate) fn query_stripes(&mut self, query: StripeMsg) -> Result<StripeMsg> {
         self.call(query.into(), |reply| if let Msg::Stripe(reply) = reply { Some(*reply) } else { None })
     }
 

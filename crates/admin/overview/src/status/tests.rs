@@ -1,0 +1,203 @@
+//! Tests that each fault of a cluster has one cause, with a remedy that fits the cluster.
+
+use super::*;
+use connect::placements::Placement;
+use types::{CsId, InodeId, Layout, MdsId, SessionId};
+use wire::coordination::Timing;
+use wire::coordination::query::{NodeInfo, NodeState, Overview};
+use wire::health::Shortage;
+use wire::power_loss::WaitingChunks;
+use wire::risks::{Cause, Effect, FailurePoint, NewChunks, Risks};
+use wire::status::{CleanupReport, ClusterReport, CsReport, CsState, MdsReport};
+use wire::volume::VolumeSummary;
+
+/// Joined hosts `h1`, `h2`, …, each with an agent and a chunk server of its number. The first three have metadata servers.
+fn cluster(hosts: u32) -> Snapshot {
+    let cs = |n| {
+        let (id, addr, host) = (CsId(n), format!("10.0.0.{n}:2700"), format!("h{n}"));
+        CsReport { id, addr, host, alive: true, allocated: 10, free: 90, copies: 1, ..CsReport::default() }
+    };
+    let mds = |n| {
+        let (id, addr, vitals) = (MdsId(n), format!("10.0.0.{n}:2511"), Default::default());
+        MdsReport { id, addr, leader: n == 1, alive: true, voter: true, leaving: false, vitals }
+    };
+    let node = |n| NodeInfo {
+        id: Default::default(),
+        name: format!("h{n}"),
+        addresses: Vec::new(),
+        state: NodeState::Online,
+        fenced_by_operator: false,
+        epoch: Default::default(),
+        since: 0,
+        silent_ms: Some(0),
+        sessions: 0,
+        locks: 0,
+        memberships: 0,
+        fence_delay: None,
+    };
+    let volume = |(ino, name): (u64, &str)| VolumeSummary {
+        name: name.into(),
+        ino: InodeId(ino),
+        size: 1,
+        layout: Layout { norm: 3, min: 2, ..Layout::default() },
+        created: 0,
+        limits: Vec::new(),
+        users: Vec::new(),
+        attachment: Default::default(),
+        encryption_key: None,
+    };
+    let (cs, mds, nodes) = ((1..=hosts).map(cs).collect(), (1..=3).map(mds).collect(), (1..=hosts).map(node).collect());
+    let timing = Timing(5000);
+    Snapshot {
+        report: Box::new(ClusterReport { current: true, norm: 3, min: 2, cs, mds, ..ClusterReport::default() }),
+        nodes: Some(Overview { timing, nodes, groups: 0, changing_groups: 0, spaces: 0, locks: 0, waiting_locks: 0 }),
+        volumes: Some((1..).zip(["db", "vm"]).map(volume).collect()),
+        has_host_records: true,
+        ..Snapshot::default()
+    }
+}
+
+fn place(s: &mut Snapshot, ino: u64, servers: &[u32]) {
+    let placement = Placement { servers: servers.iter().copied().map(CsId).collect(), data_shards: None };
+    s.degraded_volumes.placements.entry(InodeId(ino)).or_default().insert(placement);
+}
+
+/// Stops the third chunk server, which has a replica of `db`.
+fn stop_server(s: &mut Snapshot) {
+    (s.report.cs[2].alive, s.report.cs[2].state) = (false, CsState::Inactive);
+    let cleanup = |session| CleanupReport { session: SessionId(session), servers: vec![CsId(3)], chunks: 0 };
+    s.report.cleanups = vec![cleanup(7), cleanup(8)];
+    let new = NewChunks { effect: Effect::BlocksWrites, layout: Layout::default(), cause: Cause::UnavailableServers };
+    let point = FailurePoint { host: "h1".into(), cs: vec![CsId(1)], new_chunks: Some(new), ..FailurePoint::default() };
+    s.risks = Some(Risks { points: vec![point], ..Risks::default() });
+    place(s, 1, &[1, 2, 3]);
+}
+
+/// The agent's node has not failed yet.
+fn with_dead_host(hosts: u32) -> Snapshot {
+    let mut s = cluster(hosts);
+    stop_server(&mut s);
+    s.report.mds[2].alive = false;
+    s.nodes.as_mut().unwrap().nodes[2].silent_ms = Some(3000);
+    s
+}
+
+/// Checks that `code` is the only cause and that no other warning names a command. Returns its message.
+#[track_caller]
+fn only_cause(s: &Snapshot, code: &str) -> String {
+    let verdict = evaluate("x", s);
+    let [cause, consequences @ ..] = &verdict.warnings[..] else { panic!("there is no warning") };
+    let is_folded = consequences.iter().all(|warning| warning.cause == Some(0) && !warning.message().contains('`'));
+    assert!(cause.code == code && is_folded, "{:#?}", verdict.lines());
+    cause.message()
+}
+
+#[track_caller]
+fn assert_commands(message: &str, expected: &[&str]) {
+    assert_eq!(Vec::from_iter(message.split('`').skip(1).step_by(2)), expected, "{message}");
+}
+
+#[test]
+fn a_dead_host_is_reported_once_and_the_json_keeps_its_codes() {
+    assert_eq!(evaluate("x", &cluster(3)).level(), crate::Level::Healthy);
+    let s = with_dead_host(3);
+    assert!(
+        only_cause(&s, "host-down").starts_with("host h3 is down. That reduces the redundancy of volume db. Start")
+    );
+    let (verdict, codes) =
+        (evaluate("x", &s), "host-down cs-away mds-away node-down cleanup cleanup single-point-of-failure");
+    let json = verdict.to_json();
+    let next =
+        json["next"].as_array().unwrap().iter().map(|line| line.as_str().unwrap()[1..].split(']').next().unwrap());
+    assert_eq!(Vec::from_iter(next).join(" "), codes);
+    assert_eq!(json!([json["warnings"][0]["volumes"], json["warnings"][1]["cause"]]), json!([["db"], 0]));
+    let lines = verdict.lines();
+    assert!(
+        lines.len() == 6 && lines[4].starts_with("  - [cleanup]") && lines[4].ends_with("(and 1 more)"),
+        "{lines:#?}"
+    );
+}
+
+#[test]
+fn all_views_agree_that_a_host_is_down_before_its_node_has_failed() {
+    let s = with_dead_host(3);
+    assert_eq!(crate::hosts::hosts_of(&s)[2].state(), manage::hosts::HostState::Down);
+    assert!(nodes::summary(s.nodes.as_ref().unwrap()).starts_with("3 online (1 not responding)"));
+    assert!(crate::view::summary("x", &s, Default::default())[0].contains("host h3 is down"));
+    let metrics = crate::metrics::text("x", &evaluate("x", &s), Some(&s));
+    assert!(metrics.contains("pstorage_host_up{cluster=\"x\",host=\"h3\",role=\"storage\"} 0"), "{metrics}");
+}
+
+#[test]
+fn the_removal_of_a_host_is_advised_only_when_it_would_be_accepted() {
+    let start = "pstorage service host start";
+    assert_commands(&only_cause(&with_dead_host(3), "host-down"), &[start, "pstorage -c x token create"]);
+    let mut s = with_dead_host(4);
+    assert_commands(&only_cause(&s, "host-down"), &[start, "pstorage -c x host remove h3"]);
+    s.report.offline = 1;
+    place(&mut s, 2, &[3]);
+    let message = only_cause(&s, "host-down");
+    assert!(message.contains("Parts of volume vm cannot be read"), "{message}");
+    assert_commands(&message, &[start, "pstorage -c x rm-cs --force 3"]);
+}
+
+#[test]
+fn a_cluster_that_was_set_up_by_hand_gets_its_own_commands() {
+    let s = Snapshot { has_host_records: false, ..with_dead_host(3) };
+    let start = ["pstorage service mdsd start", "pstorage service csd start", "service pstorage-agent start"];
+    assert_commands(&only_cause(&s, "host-down"), &[&start[..], &["pstorage -c x disk add PATH"]].concat());
+}
+
+#[test]
+fn a_failed_disk_is_not_told_to_start() {
+    let mut s = cluster(3);
+    stop_server(&mut s);
+    let replace = "pstorage -c x disk replace 3 PATH";
+    assert_commands(&only_cause(&s, "cs-unreachable"), &["pstorage service csd start", replace]);
+    s.report.cs[2].trouble = "disk failed: I/O error".into();
+    let message = only_cause(&s, "cs-error");
+    assert!(message.contains("volume db"), "{message}");
+    assert_commands(&message, &[replace]);
+}
+
+#[test]
+fn a_power_cut_explains_the_host_that_it_waits_for() {
+    let mut s = with_dead_host(3);
+    s.waiting = vec![WaitingChunks { servers: vec![CsId(3)], chunks: 1, ..WaitingChunks::default() }];
+    let message = only_cause(&s, "power-loss");
+    assert!(message.contains("Start h3, or"), "{message}");
+    assert_commands(&message, &["pstorage -c x metadata continue"]);
+}
+
+#[test]
+fn maintenance_explains_the_host_that_is_off() {
+    let mut s = with_dead_host(3);
+    s.report.cs[2].state = CsState::Maintenance;
+    assert_commands(&only_cause(&s, "maintenance"), &["pstorage -c x maintenance --end 3"]);
+}
+
+#[test]
+fn a_full_cluster_explains_its_full_servers() {
+    let mut s = cluster(3);
+    s.health.shortage = Some(Shortage { default_layout: true, tier: 0, needed: 2, found: 0 });
+    s.health.out_of_space = vec![CsId(1), CsId(2)];
+    assert!(only_cause(&s, "full").contains("Writes to volumes db, vm may fail"));
+}
+
+#[test]
+fn independent_faults_keep_their_own_remedies() {
+    let mut s = with_dead_host(5);
+    s.report.cs[4].alive = false;
+    place(&mut s, 2, &[1, 2, 5]);
+    let causes = evaluate("x", &s).warnings.into_iter().filter(|warning| warning.cause.is_none());
+    let causes = Vec::from_iter(causes.map(|warning| format!("{} {}", warning.code, warning.volumes.concat())));
+    assert_eq!(causes, ["host-down db", "cs-unreachable vm"]);
+}
+
+#[test]
+fn the_recovery_of_a_quorum_is_folded_under_its_loss() {
+    let mut s = with_dead_host(3);
+    s.report.mds[1].alive = false;
+    let lines = Verdict::of_outage(&NoQuorum::from_snapshot("x", &s)).lines();
+    assert!(lines.len() == 2 && lines[0].starts_with("[no-quorum]") && lines[1].starts_with("  - [lost-quorum]"));
+}

@@ -1,0 +1,129 @@
+//! A warning of `status`, and the rule that folds consequences under their cause.
+//!
+//! Each warning lists the [`Part`]s of the cluster that it is about. Among the warnings about one part, the one whose code
+//! comes first in [`CAUSES`] is the cause. Only a cause keeps its remedy, so that the remedies do not compete.
+
+use types::{CsId, MdsId};
+
+/// The codes that can explain other warnings, from the deepest cause on.
+const CAUSES: [&str; 13] = [
+    "no-quorum",
+    "metadata-behind",
+    "restoring",
+    "power-loss",
+    "maintenance",
+    "host-down",
+    "cs-error",
+    "cs-unreachable",
+    "mds-unreachable",
+    "node-down",
+    "full",
+    "cs-full",
+    "cs-slow",
+];
+
+/// Something that has failed or is lacking.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Part {
+    ChunkServer(CsId),
+    MetadataServer(MdsId),
+    Node(String),
+    Space,
+    Quorum,
+}
+
+#[derive(Clone, Debug)]
+pub struct Warning {
+    pub code: String,
+    finding: String,
+    remedy: Option<String>,
+    parts: Vec<Part>,
+    /// The volumes that are known to be affected.
+    pub volumes: Vec<String>,
+    /// The index of the warning that explains this one. That warning has no cause itself.
+    pub cause: Option<usize>,
+}
+
+impl Warning {
+    /// A warning that can be a consequence keeps its remedy out of `finding`; see [`Self::advise`].
+    pub fn new(code: &str, finding: impl Into<String>) -> Warning {
+        let (code, finding) = (code.into(), finding.into());
+        Warning { code, finding, remedy: None, parts: Vec::new(), volumes: Vec::new(), cause: None }
+    }
+
+    /// Adds the sentences that say what to do.
+    pub fn advise(self, remedy: impl Into<String>) -> Warning {
+        Warning { remedy: Some(remedy.into()), ..self }
+    }
+
+    pub fn about(mut self, parts: impl IntoIterator<Item = Part>) -> Warning {
+        self.parts.extend(parts);
+        self
+    }
+
+    pub fn about_servers(self, servers: impl IntoIterator<Item = CsId>) -> Warning {
+        self.about(servers.into_iter().map(Part::ChunkServer))
+    }
+
+    pub fn is_about(&self, part: &Part) -> bool {
+        self.parts.contains(part)
+    }
+
+    /// Appends a sentence to the finding.
+    pub fn add_effect(&mut self, effect: &str) {
+        self.finding += &format!(". {effect}");
+    }
+
+    pub fn finding(&self) -> &str {
+        &self.finding
+    }
+
+    pub fn message(&self) -> String {
+        match &self.remedy {
+            Some(remedy) if self.cause.is_none() => format!("{}. {remedy}", self.finding),
+            _ => self.finding.clone(),
+        }
+    }
+
+    fn rank(&self) -> usize {
+        CAUSES.iter().position(|code| *code == self.code).unwrap_or(CAUSES.len())
+    }
+
+    /// Whether it can explain others.
+    pub fn is_fault(&self) -> bool {
+        self.rank() < CAUSES.len()
+    }
+}
+
+impl std::fmt::Display for Warning {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "[{}] {}", self.code, self.message())
+    }
+}
+
+/// Sorts the warnings, with the deepest causes first, and links each consequence to its root cause.
+pub(crate) fn fold(warnings: &mut [Warning]) {
+    warnings.sort_by_key(Warning::rank);
+    for index in 0..warnings.len() {
+        let own = &warnings[index];
+        let mut deeper = warnings.iter().take_while(|other| other.rank() < own.rank());
+        let direct = deeper.position(|other| own.parts.iter().any(|part| other.is_about(part)));
+        warnings[index].cause = direct.map(|direct| warnings[direct].cause.unwrap_or(direct));
+    }
+}
+
+/// Returns a line for each cause, followed by an indented line for each code among its consequences.
+pub(crate) fn lines(warnings: &[Warning]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (index, cause) in warnings.iter().enumerate().filter(|(_, warning)| warning.cause.is_none()) {
+        lines.push(cause.to_string());
+        let mut rest = Vec::from_iter(warnings.iter().filter(|warning| warning.cause == Some(index)));
+        while let Some(first) = rest.first().copied() {
+            lines.push(match rest.extract_if(.., |other| other.code == first.code).count() {
+                1 => format!("  - {first}"),
+                count => format!("  - {first} (and {} more)", count - 1),
+            });
+        }
+    }
+    lines
+}
