@@ -290,7 +290,7 @@ fn a_chunk_server_serves_only_the_chunks_and_snapshots_in_the_scope() {
 fn a_client_only_key_neither_reads_nor_writes_the_web_tokens() {
     let cluster = Cluster::start("web-token-keys");
     cluster.run("web token create alice");
-    let address = client_address(cluster.0.address(0));
+    let address = leader_address(&cluster);
     let session = |role: &str| {
         let token = cluster.token(&format!("--role {role}"));
         Session::open(address, &connect::access::redeem(&token, role, trust::key::NewKey::generate()).unwrap(), vec![])
