@@ -212,10 +212,14 @@ impl ManualCluster {
     }
     /// Mounts the cluster on the new directory `name`.
     pub fn mount(&mut self, name: &str) -> Result<PathBuf> {
+        self.mount_with(name, "")
+    }
+    /// Like [`Self::mount`], with further arguments.
+    pub fn mount_with(&mut self, name: &str, args: &str) -> Result<PathBuf> {
         let point = self.path(name);
         fs::create_dir(&point)?;
         self.mounts.push(point.clone());
-        self.spawn_command(name, self.command(&format!("mount -f {name}")))?.wait_for("mounted", 0, TIMEOUT)?;
+        self.spawn_command(name, self.command(&format!("mount -f {name} {args}")))?.wait_for("mounted", 0, TIMEOUT)?;
         Ok(point)
     }
     /// Returns the id of a server.

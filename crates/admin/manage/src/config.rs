@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use wire::admin::Request;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
-use wire::settings::VOLUME_ACCESS;
+use wire::settings::{KEEP_DELETED, VOLUME_ACCESS};
 use wire::volume::attachment::ATTACHMENT_LEVEL;
+use wire::volume::deleted::UNDELETE_LEVEL;
 
 pub use wire::settings::{ALL, Setting};
 
@@ -56,11 +57,19 @@ impl Config<'_> {
 
     /// Applies all changes atomically. With a `version`, it fails with [`ErrorKind::Busy`] unless that is still current.
     pub fn set(&self, changes: &[Change], version: Option<u64>) -> Result<Values> {
-        if changes.iter().any(|change| *change.setting == VOLUME_ACCESS && change.value.is_some_and(|mode| mode != 0)) {
-            let level = Leader::open(&self.0.at)?.status(&Request::Status)?.level;
-            if u16::from(level) < ATTACHMENT_LEVEL {
-                return Err(attachment::level_too_low().into());
-            }
+        let turns_on = |setting| {
+            changes.iter().any(|change| *change.setting == setting && change.value.is_some_and(|value| value != 0))
+        };
+        let level = || anyhow::Ok(u16::from(Leader::open(&self.0.at)?.status(&Request::Status)?.level));
+        if turns_on(VOLUME_ACCESS) && level()? < ATTACHMENT_LEVEL {
+            return Err(attachment::level_too_low().into());
+        }
+        if turns_on(KEEP_DELETED) && level()? < UNDELETE_LEVEL {
+            bail_as!(
+                Unsupported,
+                "keeping deleted volumes needs feature level {UNDELETE_LEVEL}; upgrade all servers and run `pstorage upgrade \
+                 finalize`"
+            );
         }
         let encode = |change: &Change| {
             (change.setting.name.into(), change.value.map_or(String::new(), |value| value.to_string()))
@@ -105,7 +114,7 @@ fn unit_of(setting: &Setting) -> Unit {
     use wire::settings::*;
     match *setting {
         OFFLINE_TIMEOUT | RESTART_TIMEOUT | FAILOVER_BUDGET => Unit::Time(duration::MILLISECOND),
-        BACKUP_INTERVAL => Unit::Time(duration::SECOND),
+        BACKUP_INTERVAL | POWER_LOSS_WAIT | KEEP_DELETED => Unit::Time(duration::SECOND),
         TRASH_HOURS => Unit::Time(duration::HOUR),
         SCRUB_DAYS => Unit::Time(duration::DAY),
         FREE_MARGIN | RESERVE_LIMIT | MEMORY_LIMIT | INLINE_BUDGET => Unit::Mebibytes,

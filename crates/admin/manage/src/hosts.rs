@@ -24,7 +24,7 @@ use connect::link::{CONNECT_TIMEOUT, Link};
 use std::collections::BTreeMap;
 use types::MdsId;
 use wire::names::MetaOp;
-use wire::settings::{MOUNT_METADATA, POWER_LOSS_WAIT, VOLUME_ACCESS};
+use wire::settings::{KEEP_DELETED, MOUNT_METADATA, POWER_LOSS_WAIT, PROTECT_VOLUMES, VOLUME_ACCESS};
 use wire::volume::attachment::AccessMode;
 
 /// See [`Cluster::hosts`].
@@ -61,8 +61,8 @@ impl Hosts<'_> {
         removal::cancel(self.0, name)
     }
 
-    /// Gives a new cluster its policy, exclusive volumes, mounts with write-back and a short wait after a power loss. Does nothing
-    /// if the cluster has a policy.
+    /// Gives a new cluster its policy, exclusive and protected volumes, a day to restore deleted ones, mounts with write-back and
+    /// a short wait after a power loss. Does nothing if the cluster has a policy.
     pub fn create_policy(&self) -> Result<()> {
         self.0.with_link(|link| {
             if records::read_policy(link)?.is_some() {
@@ -71,7 +71,9 @@ impl Hosts<'_> {
             let exclusive = (VOLUME_ACCESS.name.into(), (AccessMode::Exclusive as u8).to_string());
             let writeback = (MOUNT_METADATA.name.into(), "1".into());
             let wait = (POWER_LOSS_WAIT.name.into(), "60".into());
-            link.meta(MetaOp::Configure { changes: vec![exclusive, writeback, wait], version: None })??;
+            let protect = (PROTECT_VOLUMES.name.into(), "1".into());
+            let keep = (KEEP_DELETED.name.into(), "86400".into());
+            link.meta(MetaOp::Configure { changes: vec![exclusive, writeback, wait, protect, keep], version: None })??;
             records::write_policy(link, &Policy { replicas: replicas::FIRST })
         })
     }

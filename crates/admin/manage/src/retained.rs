@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 use types::InodeId;
 use wire::names::{FileKind, MetaError};
 use wire::volume::DIRECTORY;
+use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 
 pub use wire::bases::BaseSummary;
 
@@ -28,7 +29,11 @@ pub struct RetainedFile {
 
 /// Returns the name that a base has or had as a volume.
 pub fn volume_name(base: &BaseSummary) -> Option<&str> {
-    base.path.as_deref()?.strip_prefix('/')?.strip_prefix(DIRECTORY)?.strip_prefix('/')
+    match base.path.as_deref()?.strip_prefix('/')?.split_once('/')? {
+        (DIRECTORY, name) => Some(name),
+        (DELETED_DIRECTORY, entry) => entry.get(entry.len() - DeletedName::parse(entry.as_bytes())?.volume.len()..),
+        _ => None,
+    }
 }
 
 /// Names a retained file in messages.
@@ -51,8 +56,12 @@ impl Volumes<'_> {
             true => Vec::new(),
             false => leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))?,
         };
-        let names =
+        let mut names =
             BTreeMap::from_iter(volumes.iter().map(|volume| (volume.ino, String::from_utf8_lossy(&volume.name))));
+        if !bases.is_empty() {
+            let deleted = leader.deleted_volume_names()?.into_iter();
+            names.extend(deleted.map(|(ino, name)| (ino, format!("{name} (deleted)").into())));
+        }
         let describe = |summary: BaseSummary| {
             let name = |ino: &InodeId| names.get(ino).map_or_else(|| format!("inode {ino}"), |name| name.to_string());
             let mut clones = Vec::from_iter(summary.clones.iter().map(|(ino, _)| name(ino)));

@@ -1,5 +1,6 @@
 //! Volumes: thin-provisioned, replicated disks.
 
+mod deletion;
 mod owners;
 mod provisioning;
 mod size;
@@ -27,6 +28,7 @@ pub use connect::volumes::VolumeFile;
 pub use connect::volumes::attachment::parse_owner;
 pub use connect::volumes::encryption::KeyName;
 pub use csnap_admin::recover::RecoverOptions;
+pub use deletion::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Selection};
 pub use disk_image::Format;
 pub use owners::Migration;
 pub use provisioning::{Content, NativeSnapshot, VolumeState};
@@ -140,25 +142,6 @@ impl Volumes<'_> {
             refuse_if_lun(link, name, "rename")?;
             volumes::rename(link, &file, new_name)?;
             Ok(VolumeFile { name: new_name.into(), ..file })
-        })
-    }
-
-    /// Fails with [`ErrorKind::InUse`] if the volume is attached, is a LUN or has snapshots.
-    pub fn delete(&self, name: &str) -> Result<VolumeFile> {
-        self.0.with_link(|link| {
-            let file = volumes::get_for_change(link, name)?;
-            refuse_if_lun(link, name, "delete")?;
-            volumes::delete(link, &file).map(|()| file)
-        })
-    }
-
-    /// Also deletes the volume's snapshots, unless one is open, is a LUN or has csnap clones. Native clones keep their content.
-    pub fn delete_with_snapshots(&self, name: &str) -> Result<VolumeFile> {
-        self.0.with_link(|link| {
-            let file = volumes::get_for_change(link, name)?;
-            let check_unused = |link: &mut Link, name: &str| refuse_if_lun(link, name, "delete");
-            check_unused(link, name)?;
-            csnap_admin::snapshots::delete_volume(link, &file, &check_unused).map(|()| file)
         })
     }
 

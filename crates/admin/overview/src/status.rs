@@ -33,6 +33,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
         .iter()
         .for_each(|root| crate::racks::evaluate(name, &snapshot.report.cs, root, &mut verdict));
     crate::hosts::evaluate(advice, &mut verdict);
+    crate::deleted_volumes::explain_low_space(advice, &mut verdict);
     crate::warning::fold(&mut verdict.warnings);
     crate::affected::add_volumes(snapshot, &mut verdict.warnings);
     verdict
@@ -50,6 +51,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["snapshot_stores"] = json!(Stores::of(snapshot));
     out["native_snapshots"] = json!(NativeSnapshots::of(snapshot));
     out["power_loss"] = crate::power_loss::to_json(&snapshot.waiting);
+    out["deleted_volumes"] = json!(snapshot.deleted_volumes.as_deref().map(crate::deleted_volumes::totals_json));
     out["retained"] = json!(Retained::of(snapshot));
     out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(snapshot, all)));
     out["erasure_coding"] = json!(stripes::of(snapshot).map(stripes::to_json));

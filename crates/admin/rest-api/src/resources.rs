@@ -1,6 +1,7 @@
 //! The handlers, with the types of their requests and responses.
 
 pub mod attachments;
+pub mod deleted_volumes;
 pub mod encoding;
 pub mod operations;
 pub mod policies;

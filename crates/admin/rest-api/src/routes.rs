@@ -1,7 +1,9 @@
 //! The table of routes.
 
 use crate::caller::Needs;
-use crate::resources::{attachments, encoding, operations, policies, retained, snapshots, targets, transfers, volumes};
+use crate::resources::{
+    attachments, deleted_volumes, encoding, operations, policies, retained, snapshots, targets, transfers, volumes,
+};
 use crate::route::Route;
 use manage::access::Rights;
 use std::sync::LazyLock;
@@ -30,7 +32,15 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "PATCH /volumes/{volume}", change_volume, MANAGE, volumes::change,
             "Change the settings of a volume.";
         "DELETE /volumes/{volume}", delete_volume, MANAGE, volumes::delete,
-            "Delete a volume. It must be neither attached nor a LUN.";
+            "Delete a volume. It must be neither attached nor a LUN. It can be restored for the time of the setting \
+            `volume.keep_deleted`.";
+        "GET /deleted-volumes", list_deleted_volumes, READ, deleted_volumes::list,
+            "List the deleted volumes in the token's scope that can be restored.";
+        "POST /deleted-volumes/{volume}/undelete", undelete_volume, MANAGE, deleted_volumes::undelete,
+            "Restore a deleted volume with its snapshots.";
+        "DELETE /deleted-volumes/{volume}", purge_volume, MANAGE, deleted_volumes::purge,
+            "Free the space of deleted volumes now, so that they cannot be restored. Those with snapshots also need the right \
+            `snapshot`.";
         "POST /volumes/{volume}/resize", resize_volume, MANAGE, volumes::resize,
             "Resize a volume. It can grow while it is attached or is a LUN.";
         "POST /volumes/{volume}/rename", rename_volume, MANAGE, volumes::rename,

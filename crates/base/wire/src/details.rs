@@ -205,6 +205,7 @@ impl MetaError {
             | MetaError::ClientOnlyKey
             | MetaError::OutOfScope
             | MetaError::Quarantined
+            | MetaError::Protected
             | MetaError::Exclusive
             | MetaError::CrossQuota
             | MetaError::LevelTooLow => MetaError::Unsupported,

@@ -195,7 +195,7 @@ kinds! {
     QuotaLow = "quota-low", Mds, Warn;
     /// The metadata was restored from a backup or recovered from one server.
     Restore = "restore", Mds, Warn;
-    /// A volume was created, resized, renamed, overwritten, rekeyed or deleted.
+    /// A volume was created, resized, renamed, overwritten, rekeyed, deleted, undeleted or purged.
     Volume = "volume", Clnt, Info;
     /// An exclusive volume got or lost its owner, a migration began or ended, or the access mode of a volume was changed.
     VolumeOwner = "volume-owner", Clnt, Info;

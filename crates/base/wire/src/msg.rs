@@ -294,6 +294,9 @@ impl Msg {
             Msg::CsToMds(CsToMds::FencedAfterPowerLoss { .. }) => crate::power_loss::POWER_LOSS,
             Msg::Admin(m) if matches!(**m, AdminMsg::Ledger(_)) => crate::admin::ledger::LEDGER,
             Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::Quarantined), .. }) => crate::admin::ledger::LEDGER,
+            Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::Protected), .. }) => {
+                crate::volume::deleted::UNDELETE
+            }
             Msg::Admin(_) => Features::ADMIN,
             Msg::Access(_) | Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::OutOfScope), .. }) => {
                 Features::ACCESS

@@ -785,11 +785,10 @@ pub enum MetaError {
          restored; see `pstorage metadata report`. Delete it, or accept a loss with `pstorage metadata accept-loss --zeros`"
     )]
     Quarantined,
-}
-
-impl MetaOutcome {
-    /// Whether only a client with [`crate::hello::Features::ERASURE_CODING`] can decode it.
-    pub fn has_stripes(&self) -> bool {
-        matches!(self, MetaOutcome::Snapshots(reply) if matches!(**reply, file_snapshots::Reply::MapWithStripes(..)))
-    }
+    /// A file operation would harm a volume or a record of the cluster. It is never the result of a logged operation.
+    #[error(
+        "operation not permitted: volumes and the cluster's own records are protected from file operations; use `pstorage \
+         volume` and the other commands, or turn the protection off with `pstorage set-config volume.protect=0`"
+    )]
+    Protected,
 }

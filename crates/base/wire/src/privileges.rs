@@ -226,10 +226,11 @@ impl VolumeMsg {
             | Self::Attachments(..)
             | Self::Snapshotted(..)
             | Self::Bases { .. }
+            | Self::Deleted { .. }
             | Self::Encrypted { .. }
             | Self::Incomplete { .. } => true,
             Self::ListAttachments { .. } | Self::ListSnapshotted { .. } | Self::ListEncrypted { .. } => false,
-            Self::ListBases { .. } => false,
+            Self::ListBases { .. } | Self::ListDeleted { .. } => false,
             Self::List { .. } | Self::ListChunks { .. } | Self::QueryUsage(..) | Self::ListIncomplete { .. } => false,
         }
     }

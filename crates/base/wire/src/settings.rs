@@ -241,6 +241,22 @@ pub const VOLUME_ACCESS: Setting = Setting {
     range: (0, 1),
     description: "Access mode of new volumes, unless the command names one: shared allows several writers, and exclusive one.",
 };
+/// How long a deleted volume can be restored.
+pub const KEEP_DELETED: Setting = Setting {
+    name: "volume.keep_deleted",
+    default: 0,
+    range: (0, 366 * 86_400),
+    description: "Seconds for which `volume undelete` can restore a deleted volume, unless the cluster needs its space. 0 \
+         deletes volumes immediately, and purges those that are kept.",
+};
+/// Whether file operations may change the directories in which the cluster keeps its volumes and records.
+pub const PROTECT_VOLUMES: Setting = Setting {
+    name: "volume.protect",
+    default: 0,
+    range: (0, 1),
+    description: "1 keeps mounts and `fs` commands from removing, renaming or truncating volumes, and from changing the \
+         cluster's own records. 0 treats them like other files.",
+};
 
 /// Not a setting, but sent to clients along with theirs while [`INLINE_BUDGET`] is used up.
 pub const INLINE_IS_FULL: &str = "client.inline.full";
@@ -258,7 +274,7 @@ pub const WRITE_INTENTS: &str = "cs.write.intents";
 pub const LOCAL_WRITES: &str = "client.write.local";
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 32] = [
+pub const ALL: [Setting; 34] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
@@ -291,6 +307,8 @@ pub const ALL: [Setting; 32] = [
     OFFLINE_TIMEOUT,
     RESTART_TIMEOUT,
     VOLUME_ACCESS,
+    KEEP_DELETED,
+    PROTECT_VOLUMES,
 ];
 
 impl Setting {

@@ -3,6 +3,7 @@
 //! The messages need no session, and belong to [`Features::VOLUMES`].
 
 pub mod attachment;
+pub mod deleted;
 mod marks;
 mod restore;
 
@@ -37,6 +38,10 @@ pub const STORES_DIRECTORY: &str = ".snapshots";
 pub const SERVICES_DIRECTORY: &str = ".snapshot-servers";
 /// In the description of a session, the word between the host and the iSCSI target that it serves.
 pub const ISCSI_GATEWAY_PURPOSE: &str = "iscsi";
+/// In the description of a session, the word after the host that stands for a `pstorage fs` command.
+pub const FILE_COMMAND_PURPOSE: &str = "fs";
+/// The start of the names of the extended attributes in which the cluster keeps its own records.
+pub const XATTR_PREFIX: &str = "trusted.pstorage.";
 /// With a client id in hexadecimal, the extended attribute of a store that records one of its processes.
 pub const PROCESS_XATTR_PREFIX: &str = "trusted.pstorage.process.";
 /// The directory below the root that holds one file per iSCSI target.
@@ -90,6 +95,10 @@ pub enum VolumeMsg {
     ListBases { after: InodeId },
     /// The reply. A page may be empty although the listing continues after `next`.
     Bases { bases: Vec<crate::bases::BaseSummary>, next: Option<InodeId> },
+    /// Client → leader: lists the deleted volumes that can be restored, oldest first, after this directory entry.
+    ListDeleted { after: Vec<u8> },
+    /// The reply. A page may be empty although the listing continues.
+    Deleted { volumes: Vec<deleted::DeletedSummary>, next: Option<Vec<u8>> },
 }
 
 impl VolumeMsg {
@@ -109,6 +118,7 @@ impl VolumeMsg {
             | VolumeMsg::Encrypted { .. }
             | VolumeMsg::Report(VolumeEvent::Rekeyed { .. }) => Features::ENCRYPTION,
             VolumeMsg::ListBases { .. } | VolumeMsg::Bases { .. } => Features::BASES,
+            VolumeMsg::ListDeleted { .. } | VolumeMsg::Deleted { .. } => deleted::UNDELETE,
             _ => Features::VOLUMES,
         }
     }

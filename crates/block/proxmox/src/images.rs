@@ -204,6 +204,7 @@ impl Images<'_> {
             );
             if disk.name.is_template() { self.snapshot(disk, TEMPLATE_SNAPSHOT) } else { Ok(()) }
         };
-        fill().inspect_err(|_| drop(self.cluster.volumes().delete_with_snapshots(&name)))
+        let for_good = manage::volumes::DeleteOptions { with_snapshots: true, purge: true };
+        fill().inspect_err(|_| drop(self.cluster.volumes().delete_with(&name, for_good)))
     }
 }

@@ -96,7 +96,7 @@ impl From<&MetaError> for ErrorKind {
             NoSpace | QuotaExceeded | AttrsFull | TooFewCs | CsFull => ErrorKind::NoSpace,
             BadName | Invalid | NotDir | IsDir | TooLarge | TooLong | Range => ErrorKind::InvalidInput,
             Unsupported | LevelTooLow => ErrorKind::Unsupported,
-            NotPermitted | ClientOnlyKey | OutOfScope => ErrorKind::PermissionDenied,
+            NotPermitted | ClientOnlyKey | OutOfScope | Protected => ErrorKind::PermissionDenied,
             _ => ErrorKind::Other,
         }
     }

@@ -83,6 +83,11 @@ impl Link {
         self.event_loop().node_mut().set_local(is_local);
         self
     }
+    /// Like [`Self::open`], for a command that works on ordinary files. The setting `volume.protect` applies to it as to a mount.
+    pub fn open_for_files(at: &ClusterSpec, timeout: Duration) -> Result<Link> {
+        let about = format!("{} {}", host_name(), wire::volume::FILE_COMMAND_PURPOSE);
+        Self::open_as(at, timeout, MountOptions::default(), &about).map(|link| link.with_local(true))
+    }
     /// Like [`Self::open`], for a mount on `point`.
     pub fn open_mount(at: &ClusterSpec, timeout: Duration, options: MountOptions, point: &Path) -> Result<Link> {
         Self::open_as(at, timeout, options, &format!("{} {}", host_name(), point.display()))

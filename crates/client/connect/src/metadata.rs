@@ -2,6 +2,7 @@
 
 pub mod access;
 mod bases;
+mod deleted_volumes;
 pub mod leader;
 pub mod monitor;
 pub mod placements;

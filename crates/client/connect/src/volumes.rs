@@ -3,6 +3,7 @@
 pub mod attachment;
 pub(crate) mod blocking;
 mod decryption;
+pub mod deleted;
 pub mod encryption;
 pub mod handover;
 pub mod inventory;
@@ -375,7 +376,7 @@ fn name_clones(link: &mut Link, file: &VolumeFile, refusal: anyhow::Error) -> an
     }
 }
 
-/// Deletes a volume from [`get_for_change`], unless it is attached.
+/// Deletes a volume from [`get_for_change`] for good, unless it is attached.
 pub fn delete(link: &mut Link, file: &VolumeFile) -> Result<()> {
     crate::snapshots::manage::check_no_snapshots(link, file, "delete")?;
     lock_detached(link, file, "delete")?;

@@ -147,6 +147,11 @@ pub fn delete(link: &mut Link, text: &str) -> Result<Snapshot> {
 /// Deletes a volume from [`volumes::get_for_change`] with its snapshots. Nothing is deleted if one of them is in use, or if
 /// `check_unused` fails for its `VOLUME@NAME`.
 pub fn delete_volume(link: &mut Link, file: &VolumeFile, check_unused: crate::stores::CheckUnused) -> Result<()> {
+    delete_history(link, file, check_unused).and_then(|()| volumes::delete(link, file))
+}
+
+/// The first step of [`delete_volume`], which deletes the snapshots and the schedules.
+pub fn delete_history(link: &mut Link, file: &VolumeFile, check_unused: crate::stores::CheckUnused) -> Result<()> {
     let (name, mut history) = (&file.name, History::of(link, file)?);
     history.snapshots.iter().try_for_each(|snapshot| check_unused(link, &format!("{name}@{}", snapshot.name)))?;
     let schedules = match history.store.take() {
@@ -178,7 +183,7 @@ pub fn delete_volume(link: &mut Link, file: &VolumeFile, check_unused: crate::st
         .with_context(|| format!("cannot delete snapshot `{name}@{}`", snapshot.name))?;
         manage::report(link, name, SnapshotEvent::Deleted(snapshot.name));
     }
-    volumes::delete(link, file)
+    Ok(())
 }
 
 /// Sets the schedule with this interval in seconds, or without `keep` ends it.

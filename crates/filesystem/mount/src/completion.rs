@@ -201,6 +201,10 @@ impl FileSystem {
         if e == ClientError::Meta(MetaError::LevelTooLow) && !std::mem::replace(&mut self.has_reported_level, true) {
             tracing::warn!("refused a request: {e}");
         }
+        if e == ClientError::Meta(MetaError::Protected) && self.now >= self.protection_reported_until {
+            self.protection_reported_until = self.now + types::Nanos::from_secs(60);
+            tracing::warn!("refused a request: {e}");
+        }
         match (then, e) {
             (
                 Continuation::Nothing

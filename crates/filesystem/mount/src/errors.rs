@@ -16,7 +16,7 @@ pub(crate) fn of_meta(e: MetaError) -> Errno {
         MetaError::TooManyLinks => Errno::MLINK,
         MetaError::NoSpace | MetaError::AttrsFull => Errno::NOSPC,
         MetaError::Unsupported | MetaError::LevelTooLow => Errno::OPNOTSUPP,
-        MetaError::NotPermitted => Errno::PERM,
+        MetaError::NotPermitted | MetaError::Protected => Errno::PERM,
         MetaError::ClientOnlyKey | MetaError::OutOfScope => Errno::ACCESS,
         MetaError::Exclusive => Errno::BUSY,
         MetaError::Quarantined => Errno::IO,

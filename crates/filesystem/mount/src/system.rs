@@ -196,6 +196,8 @@ pub struct FileSystem {
     pub(crate) last_known: LastKnown,
     /// The log already says that the feature level is too low for some request.
     pub(crate) has_reported_level: bool,
+    /// Until this time, the log does not explain again why a protected file cannot be changed.
+    pub(crate) protection_reported_until: Nanos,
     /// When the caches are freed, unless a request arrives first.
     idle_at: Nanos,
     ended: bool,
@@ -229,6 +231,7 @@ impl FileSystem {
             write_errors: WriteErrors::default(),
             last_known: LastKnown::default(),
             has_reported_level: false,
+            protection_reported_until: Nanos::ZERO,
             idle_at: Nanos::NEVER,
             ended: false,
         }

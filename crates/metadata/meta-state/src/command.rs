@@ -461,6 +461,15 @@ pub enum Command {
         /// Nanoseconds since 1970.
         time: i64,
     },
+    /// Removes a deleted volume for good. Feature level 16.
+    PurgeVolume {
+        /// Its entry in the directory of the deleted volumes.
+        name: wire::volume::deleted::DeletedName,
+        /// The cause that the event names.
+        reason: crate::PurgeReason,
+        /// Nanoseconds since 1970.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -522,6 +531,7 @@ impl Command {
             Command::Encoding(crate::EncodingChange::Salvage { .. }) => wire::stripes::STRIPE_SALVAGE_LEVEL,
             Command::Encoding(_) | Command::Op { op: MetaOp::SetEncoding { .. }, .. } => wire::stripes::ENCODING_LEVEL,
             Command::ChangeBase { .. } => wire::bases::BASES_LEVEL,
+            Command::PurgeVolume { .. } => wire::volume::deleted::UNDELETE_LEVEL,
             Command::Access { .. } => wire::access::ACCESS_LEVEL,
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,
@@ -551,6 +561,7 @@ impl Command {
             | Command::ChangeSnapshots { time, .. }
             | Command::Access { time, .. }
             | Command::ChangeBase { time, .. }
+            | Command::PurgeVolume { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

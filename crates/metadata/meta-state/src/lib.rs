@@ -16,6 +16,7 @@ mod check;
 mod chunks;
 mod command;
 pub mod coordination;
+mod deleted_volumes;
 mod details;
 mod directory_leases;
 mod events;
@@ -45,6 +46,7 @@ pub use chunks::{
     overlay_index,
 };
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
+pub use deleted_volumes::PurgeReason;
 pub use directory_leases::{DirectoryLeases, Holder};
 pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event, EventRecord, STRUCTURED_EVENTS_LEVEL, messages};
 pub use file_snapshots::{FileSnapshots, SnapshottedFile};

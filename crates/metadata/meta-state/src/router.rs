@@ -367,6 +367,10 @@ impl<K: Kv> State<K> {
             Command::ChangeBase { change, time } => {
                 done(self.change_base(change, index, *time).ok_or(Refused::Argument("change of a base")))
             }
+            Command::PurgeVolume { name, reason, time } => match self.purge_volume(name, *reason, (index, *time)) {
+                Some(gone) => Outcome::Ended { gone },
+                None => Outcome::Refused(Refused::Argument("deleted volume")),
+            },
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }

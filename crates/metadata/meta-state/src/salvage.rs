@@ -38,6 +38,14 @@ pub fn clock_id(time: i64) -> u64 {
     elapsed.saturating_mul(IDS_PER_MS).min(COUNTER_END / 2)
 }
 
+impl Restore {
+    /// Returns about when the restore began, in nanoseconds since 1970. It is the inverse of [`clock_id`].
+    pub fn time(&self) -> i64 {
+        let elapsed = i64::try_from(self.first_new_chunk.0 / IDS_PER_MS).unwrap_or(i64::MAX);
+        CLOCK_ORIGIN_MS.saturating_add(elapsed).saturating_mul(1_000_000)
+    }
+}
+
 /// The parameters of a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreRequest<'a> {

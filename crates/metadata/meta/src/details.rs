@@ -135,6 +135,9 @@ pub(crate) fn reply_message(
         Err(MetaError::Quarantined) if !cx.client_supports(client, wire::admin::ledger::LEDGER) => {
             Err(MetaError::NotPermitted)
         }
+        Err(MetaError::Protected) if !cx.client_supports(client, wire::volume::deleted::UNDELETE) => {
+            Err(MetaError::NotPermitted)
+        }
         other => other,
     };
     if !is_aware(cx, client) {

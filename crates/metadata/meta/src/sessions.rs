@@ -83,6 +83,13 @@ impl Sessions {
         self.get(session).map_or("not connected", |client| &client.description)
     }
 
+    /// Whether the session belongs to a mount or to an `fs` command. In every release, a mount's description has the absolute
+    /// path of its mount point after the host.
+    pub fn is_for_files(&self, session: SessionId) -> bool {
+        let purpose = self.get(session).and_then(|client| client.description.split(' ').nth(1));
+        purpose.is_some_and(|purpose| purpose.starts_with('/') || purpose == wire::volume::FILE_COMMAND_PURPOSE)
+    }
+
     /// Returns true if the session is attached and its client supports the feature.
     pub fn supports(&self, cx: &Context, session: SessionId, feature: Features) -> bool {
         self.get(session).is_some_and(|client| cx.client_supports(client.incarnation, feature))

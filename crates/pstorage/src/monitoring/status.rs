@@ -159,6 +159,8 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     }
     NativeSnapshots::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  snapshots: {line}"));
     Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));
+    let deleted = snapshot.deleted_volumes.as_deref().and_then(overview::deleted_volumes::line);
+    deleted.iter().for_each(|line| println!("  deleted:   {line}"));
     Retained::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  retained:  {line}"));
     if let Some(nodes) = snapshot.nodes.as_ref().filter(|overview| !overview.nodes.is_empty()) {
         println!("  nodes:     {}", nodes::summary(nodes));

@@ -1,5 +1,6 @@
 //! `volume`: creates, changes and deletes volumes.
 
+mod deletion;
 mod owners;
 mod recover;
 mod settings;
@@ -133,23 +134,18 @@ import the image with --encrypt.")]
         name: String,
         new_name: String,
     },
-    /// Delete a volume or a snapshot, unless it is in use.
-    #[command(
-        visible_alias = "rm",
-        after_help = "Examples:
-  pstorage -c mycl volume delete vm1@monday
-  pstorage -c mycl volume delete vm1
-  pstorage -c mycl volume delete debian --with-snapshots
+    #[command(visible_alias = "rm")]
+    Delete(deletion::Delete),
+    /// List the deleted volumes that can be restored.
+    #[command(after_help = "Examples:
+  pstorage -c mycl volume deleted
+  pstorage -c mycl volume deleted --json | jq '.deleted[].name'
 
-Space returns in the background. The clones of a native snapshot keep their content, and the space that it needs; see
-`pstorage volume retained`."
-    )]
-    Delete {
-        name: String,
-        /// Also delete the volume's snapshots and schedules.
-        #[arg(long)]
-        with_snapshots: bool,
-    },
+The cluster purges a deleted volume when it expires. It purges the oldest ones earlier if one of their chunk servers has less than 10 %
+of its space left for new replicas. USED is the data in one replica, without the old content of snapshots.")]
+    Deleted,
+    Undelete(deletion::Undelete),
+    Purge(deletion::Purge),
     Attach(owners::Attach),
     Detach(owners::Detach),
     Migrate(owners::Migrate),
@@ -256,14 +252,10 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Rename { name, new_name } => {
             Outcome::of(&volumes.rename(name, new_name)?, format!("Renamed volume `{name}` to `{new_name}`."))
         }
-        Command::Delete { name, with_snapshots: true } => {
-            Outcome::of(&volumes.delete_with_snapshots(name)?, format!("Deleted volume `{name}` with its snapshots."))
-        }
-        Command::Delete { name, .. } if csnap::split_name(name).is_some() => {
-            let size = cluster.snapshots().delete(name)?.size;
-            Outcome { text: format!("Deleted snapshot `{name}`."), json: json!({ "name": name, "size": size }) }
-        }
-        Command::Delete { name, .. } => Outcome::of(&volumes.delete(name)?, format!("Deleted volume `{name}`.")),
+        Command::Delete(delete) => deletion::delete(&cluster, delete)?,
+        Command::Deleted => return deletion::list(&volumes, a.json),
+        Command::Undelete(undelete) => deletion::undelete(&volumes, undelete)?,
+        Command::Purge(purge) => deletion::purge(&volumes, purge)?,
     };
     outcome.print(a.json);
     Ok(())

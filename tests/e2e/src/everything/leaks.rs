@@ -104,7 +104,7 @@ pub fn check_space(site: &Site) -> Result<()> {
     let list = site.json(1, "volume list")?;
     for volume in items(list.get("volumes").unwrap_or(&list)) {
         let name = volume["name"].as_str().context("a volume has no name")?;
-        let delete = format!("pstorage volume delete {name} --with-snapshots");
+        let delete = format!("pstorage volume delete {name} --with-snapshots --purge");
         site.retry("the deletion of the volumes", || site.sh(1, &delete))?;
     }
     site.retry("the space to return", || {

@@ -195,6 +195,22 @@ fn a_scoped_token_reaches_only_its_volumes() -> Result<()> {
     ] {
         call(&monitor, line, status);
     }
+
+    c.sh("pstorage set-config volume.keep_deleted=1d; pstorage volume delete secret-clone")?;
+    call(&team, "DELETE volumes/a-1?with_snapshots=true", 204);
+    assert_eq!(names(&call(&team, "GET deleted-volumes", 200)), ["a-1"]);
+    assert!(admin.get("/metrics")?.body.contains("pstorage_deleted_volumes"));
+    for line in [
+        "DELETE deleted-volumes/secret-clone",
+        r#"POST deleted-volumes/secret-clone/undelete {"name": "a-2"}"#,
+        r#"POST deleted-volumes/a-1/undelete {"name": "b"}"#,
+    ] {
+        refused(&team, line, 403, "permission-denied");
+    }
+    assert_eq!(call(&team, "POST deleted-volumes/a-1/undelete {}", 200)["name"], "a-1");
+    call(&team, "DELETE volumes/a-1?with_snapshots=true&purge=true", 204);
+    call(&admin, "DELETE deleted-volumes/secret-clone", 204);
+    assert!(names(&call(&admin, "GET deleted-volumes", 200)).is_empty());
     Ok(())
 }
 

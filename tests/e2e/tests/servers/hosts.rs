@@ -143,7 +143,8 @@ fn a_cluster_grows_and_replaces_hosts_under_load() -> Result<()> {
     let early_data = "head -c 1M /dev/urandom >data; pstorage fs mkdir /old; pstorage fs put data /old/file
         pstorage volume create vm1 --size 128M
         pstorage volume import template data; pstorage volume snapshot template@a; pstorage volume clone template@a clone
-        pstorage volume delete template --with-snapshots";
+        pstorage volume delete template --with-snapshots; pstorage volume purge template
+        if pstorage fs rm -r /.hosts; then exit 1; fi";
     o.run_ok(1, early_data)?;
     let init = o.hosts.host(1).namespaces()?.init_pid();
     let disk = NbdClient::connect(format!("/proc/{init}/root/run/pstorage/nbd/mycl.sock").as_ref(), "vm1")?;

@@ -90,7 +90,19 @@ as tenant volume set a-one --access exclusive
 as tenant volume attach a-one --to host1
 as tenant volume detach a-one
 as tenant volume delete a-one@second
+as admin set-config volume.keep_deleted=1d
 as tenant volume delete a-renamed
+as admin volume create b-deleted --size 1M
+as admin volume delete b-deleted
+as reader volume deleted >out
+grep a-renamed out
+if grep b-deleted out; then exit 1; fi
+as tenant volume undelete a-renamed
+as tenant volume delete a-renamed
+fails 'permission denied' as reader volume purge a-renamed
+fails 'permission denied' as tenant volume undelete a-renamed --as b-new
+as tenant volume purge --all | grep 'Purged 1 '
+as admin volume undelete b-deleted
 io writer a-clone -c 'write -P 3 0 4k' -c 'read -P 7 4k 1M' -c flush
 as writer volume info a-clone
 as watcher status

@@ -21,6 +21,7 @@ mod management;
 mod multipath;
 mod nbd;
 mod power_cut;
+mod protection;
 mod proxmox;
 mod restore;
 mod snapshot_model;
@@ -29,6 +30,7 @@ mod snapshots;
 mod snapshots_convert;
 mod snapshots_native;
 mod stress;
+mod undelete;
 
 use anyhow::Result;
 use testkit::manual_cluster::ManualCluster;

@@ -9,7 +9,7 @@ use crate::paging::{Page, Paging};
 use crate::values::{EncryptionKey, Int, Replicas, Size, Time, VolumeName};
 use crate::{Call, Error};
 use manage::ErrorKind;
-use manage::volumes::{Content, KeyName, NewSize, Settings, VolumeInfo};
+use manage::volumes::{Content, DeleteOptions, KeyName, NewSize, Settings, VolumeInfo};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -249,15 +249,18 @@ pub struct Deletion {
     /// Also deletes the volume's snapshots, which needs the right `snapshot`.
     #[serde(default)]
     with_snapshots: bool,
+    /// Frees the space now, so that the volume cannot be restored.
+    #[serde(default)]
+    purge: bool,
 }
 
 pub fn delete(call: Call, (Path(at), Query(how)): (Path<InVolume>, Query<Deletion>)) -> Result<(), Error> {
     if how.with_snapshots {
         call.caller.require(crate::routes::MANAGE_AND_SNAPSHOT, None)?;
-        call.cluster.volumes().delete_with_snapshots(&at.volume)?;
-    } else {
-        call.cluster.volumes().delete(&at.volume)?;
     }
+    call.cluster
+        .volumes()
+        .delete_with(&at.volume, DeleteOptions { with_snapshots: how.with_snapshots, purge: how.purge })?;
     Ok(())
 }
 

@@ -114,3 +114,10 @@ pub struct FileSummary {
     /// The path, if the file is full, damaged or has a failure.
     pub path: Option<String>,
 }
+
+impl crate::names::MetaOutcome {
+    /// Whether only a client with [`crate::hello::Features::ERASURE_CODING`] can decode it.
+    pub fn has_stripes(&self) -> bool {
+        matches!(self, Self::Snapshots(reply) if matches!(**reply, Reply::MapWithStripes(..)))
+    }
+}

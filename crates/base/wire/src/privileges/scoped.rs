@@ -40,6 +40,7 @@ impl Msg {
                 | VolumeMsg::ListAttachments { .. }
                 | VolumeMsg::ListSnapshotted { .. }
                 | VolumeMsg::ListBases { .. }
+                | VolumeMsg::ListDeleted { .. }
                 | VolumeMsg::ListEncrypted { .. }
                 | VolumeMsg::Store(StoreMsg::List { .. }) => Some(Rights::NONE),
                 _ => None,

@@ -57,6 +57,8 @@ pub struct Snapshot {
     pub snapshotted: Option<Vec<FileSummary>>,
     /// The retained files, and the live bases whose clones are more redundant. Filled in likewise.
     pub bases: Option<Vec<wire::bases::BaseSummary>>,
+    /// The deleted volumes that can still be restored, oldest first. Filled in likewise.
+    pub deleted_volumes: Option<Vec<wire::volume::deleted::DeletedSummary>>,
     /// `None` without a leader, or below the feature level that nodes need.
     pub nodes: Option<Overview>,
     /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
@@ -157,6 +159,10 @@ impl Connection {
 
     pub fn serves_encoding(&self) -> bool {
         self.features.contains(Features::ERASURE_CODING)
+    }
+
+    pub fn serves_deleted_volumes(&self) -> bool {
+        self.features.contains(wire::volume::deleted::UNDELETE)
     }
 
     pub fn serves_bases(&self) -> bool {
@@ -473,6 +479,10 @@ impl Monitor {
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_bases()) {
             snapshot.bases = leader.bases().ok().flatten();
             self.leader.take_if(|_| snapshot.bases.is_none());
+        }
+        if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_deleted_volumes()) {
+            snapshot.deleted_volumes = leader.deleted_volumes().ok().flatten();
+            self.leader.take_if(|_| snapshot.deleted_volumes.is_none());
         }
         if let (Some(leader), Some(volumes)) = (self.leader.as_mut(), &snapshot.volumes) {
             let has_stripes = snapshot.encoding.as_ref().is_some_and(|status| !status.schemes.is_empty());

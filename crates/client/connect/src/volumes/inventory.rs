@@ -74,10 +74,19 @@ impl Inventory {
     }
 
     pub fn usage(&mut self, volume: &VolumeSummary) -> Result<Usage> {
-        let replicated = self.replicated(volume.ino, volume.layout.chunk_bytes())?;
-        let encoded = self.leader.file_encoding(volume.ino)?;
+        self.file_usage(volume.ino, volume.size, volume.layout)
+    }
+
+    /// See [`Leader::deleted_volumes`].
+    pub fn deleted_volumes(&mut self) -> Result<Vec<wire::volume::deleted::DeletedSummary>> {
+        self.leader.deleted_volumes()
+    }
+
+    pub fn file_usage(&mut self, ino: InodeId, size: u64, layout: types::Layout) -> Result<Usage> {
+        let replicated = self.replicated(ino, layout.chunk_bytes())?;
+        let encoded = self.leader.file_encoding(ino)?;
         let bytes = replicated.bytes + encoded.as_ref().map_or(0, |file| file.content_bytes);
-        Ok(Usage { bytes: bytes.min(volume.size), is_exact: replicated.is_exact && !encoded.iter().any(has_overlap) })
+        Ok(Usage { bytes: bytes.min(size), is_exact: replicated.is_exact && !encoded.iter().any(has_overlap) })
     }
 
     /// Measures one replica of each of a file's replicated chunks.

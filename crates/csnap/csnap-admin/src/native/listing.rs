@@ -60,8 +60,14 @@ fn clone_names(link: &mut Link, ino: InodeId) -> Result<BTreeMap<u32, Vec<String
     let (clones, mut names) = (native::clones(link, ino)?, BTreeMap::<u32, Vec<String>>::new());
     let volumes = if clones.is_empty() { Vec::new() } else { all_volumes(&mut Leader::open(&link.at)?)? };
     let volumes = BTreeMap::from_iter(volumes.into_iter().map(|volume| (volume.ino, volume.name)));
+    let are_all_known = clones.iter().all(|(_, clone)| volumes.contains_key(clone));
+    let deleted = if are_all_known { BTreeMap::new() } else { Leader::open(&link.at)?.deleted_volume_names()? };
     for (id, clone) in clones {
-        let name = volumes.get(&clone).map_or(format!("inode {clone}"), |name| String::from_utf8_lossy(name).into());
+        let name = match (volumes.get(&clone), deleted.get(&clone)) {
+            (Some(name), _) => String::from_utf8_lossy(name).into(),
+            (None, Some(name)) => format!("{name} (deleted)"),
+            (None, None) => format!("inode {clone}"),
+        };
         names.entry(id).or_default().push(name);
     }
     names.values_mut().for_each(|names| names.sort());
@@ -99,7 +105,13 @@ pub fn base_of(link: &mut Link, ino: InodeId) -> Result<Option<String>> {
         listing => listing?.snapshots,
     };
     let Some(found) = snapshots.into_iter().find(|old| old.snapshot.id == base.id) else { return Ok(None) };
-    let volume = connect::snapshots::registry::volume_name(&mut Leader::open(&link.at)?, base.ino)?;
+    let mut leader = Leader::open(&link.at)?;
+    let volume = connect::snapshots::registry::volume_name(&mut leader, base.ino)?;
+    if volume.is_none()
+        && let Some(volume) = leader.deleted_volume_names()?.get(&base.ino)
+    {
+        return Ok(Some(format!("{volume}@{} (deleted)", found.snapshot.name)));
+    }
     let (volume, name) = (volume.unwrap_or(format!("inode {}", base.ino)), found.snapshot.name);
     Ok(Some(format!("{volume}@{name}{}", if found.snapshot.is_deleted { " (deleted)" } else { "" })))
 }

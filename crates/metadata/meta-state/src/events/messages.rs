@@ -224,6 +224,10 @@ messages! {
     volume_overwritten(volume, client): Volume, "volume {volume} was overwritten by an import from {client}";
     volume_rekeyed(volume, key, client): Volume, "volume {volume} was rekeyed to encryption key {key} from {client}";
     volume_deleted(volume, client): Volume, "volume {volume} was deleted from {client}";
+    volume_undeleted(volume, new_name, client): Volume, "the deleted volume {volume} was restored as {new_name} from {client}";
+    volume_purged(volume, client): Volume, "the deleted volume {volume} was purged from {client}";
+    volume_expired(volume): Volume, "the deleted volume {volume} was purged, because its time was over";
+    volume_purged_for_space(volume): Volume, "the deleted volume {volume} was purged early, because the cluster needs the space";
     target_created(target, client): Target, "iSCSI target {target} was created from {client}";
     target_changed(target, command, client): Target, "iSCSI target {target} was changed with `{command}` from {client}";
     target_deleted(target, client): Target, "iSCSI target {target} was deleted from {client}";

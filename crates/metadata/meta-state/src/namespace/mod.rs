@@ -27,6 +27,7 @@ pub use ops::{OpContext, layout_error};
 pub use orphan::{is_orphan_of, orphans, sessions_with_orphans};
 pub use path::path_of;
 pub use query::{query, view};
+pub use quota::deleted_volumes_directory;
 pub use record::{Inode, Namespace, get, live};
 pub use reserved::{reserve_inodes, subdirectory};
 pub use rules::NAME_RULES;

@@ -3,12 +3,14 @@
 
 use super::ops::{dir, find};
 use super::record::{Inode, Namespace, live};
+use super::{ROOT, subdirectory};
 use crate::kv::Kv;
 use crate::table::{self, KeyBuf, QUOTA, Row, RowError};
 use std::collections::BTreeMap;
 use types::InodeId;
 use wire::details::{Quota, Usage};
 use wire::names::{FileKind, MetaError, MetaOp, RenameMode, SetAttr};
+use wire::volume::deleted::{DELETED_DIRECTORY, UNDELETE_LEVEL};
 
 impl Row for Usage {}
 
@@ -42,6 +44,11 @@ impl Limits {
     }
 }
 
+/// Returns the directory of the deleted volumes. Below their feature level, a directory of that name is an ordinary one.
+pub fn deleted_volumes_directory<K: Kv>(kv: &K) -> Option<InodeId> {
+    subdirectory(kv, ROOT, DELETED_DIRECTORY.as_bytes()).filter(|_| table::feature_level(kv) >= UNDELETE_LEVEL)
+}
+
 /// Fails unless all of `quotas` have room for `added`.
 fn fit(mut quotas: impl Iterator<Item = Quota>, added: Usage) -> Result<(), MetaError> {
     let has_room = |q: Quota| {
@@ -70,11 +77,21 @@ impl Namespace {
     pub fn quotas<K: Kv>(&self, kv: &K, ino: InodeId) -> Vec<Quota> {
         let inode = if self.limits.is_empty() { None } else { live(kv, ino) };
         let directory = inode.map(|inode| if inode.kind == FileKind::Dir { ino } else { inode.parent });
-        directory.into_iter().flat_map(|directory| self.quotas_from(directory)).collect()
+        directory.into_iter().flat_map(|directory| self.quotas_from(kv, directory)).collect()
     }
-    fn quotas_from(&self, directory: InodeId) -> impl Iterator<Item = Quota> {
-        let quota = |directory| {
-            Some(Quota { directory, limit: *self.limits.0.get(&directory)?, used: self.usage.below(directory) })
+    /// Deleted volumes do not count towards the quota of the root.
+    fn quotas_from<K: Kv>(&self, kv: &K, directory: InodeId) -> impl Iterator<Item = Quota> {
+        let quota = move |limited| {
+            let mut used = self.usage.below(limited);
+            if let Some(deleted) = (limited == ROOT).then(|| deleted_volumes_directory(kv)).flatten() {
+                if directory == deleted {
+                    return None;
+                }
+                let exempt = self.usage.below(deleted);
+                used.bytes = used.bytes.saturating_sub(exempt.bytes);
+                used.files = used.files.saturating_sub(exempt.files + 1);
+            }
+            Some(Quota { directory: limited, limit: *self.limits.0.get(&limited)?, used })
         };
         self.usage.limited_from(directory).filter_map(quota)
     }
@@ -86,60 +103,62 @@ impl Namespace {
         }
         let grow = |ino: &InodeId, size: u64, unreported_end: u64| match live(kv, *ino) {
             Some(inode) if size > inode.size.max(unreported_end) => {
-                fit(self.quotas_from(inode.parent), Usage { bytes: size - inode.size, files: 0 })
+                fit(self.quotas_from(kv, inode.parent), Usage { bytes: size - inode.size, files: 0 })
             }
             _ => Ok(()),
         };
         match (op, op.creation()) {
             (_, Some((parent, Some(name)))) if find(kv, parent, name).is_ok() => Ok(()),
             (MetaOp::Create { parent, body: Some(body), .. }, _) => {
-                fit(self.quotas_from(*parent), Usage { bytes: body.len() as u64, files: 1 })
+                fit(self.quotas_from(kv, *parent), Usage { bytes: body.len() as u64, files: 1 })
             }
-            (_, Some((parent, _))) => fit(self.quotas_from(parent), Usage { bytes: 0, files: 1 }),
+            (_, Some((parent, _))) => fit(self.quotas_from(kv, parent), Usage { bytes: 0, files: 1 }),
             (MetaOp::Truncate { ino, size, end, .. }, _) => grow(ino, *size, *end),
             (MetaOp::Setattr { ino, set: SetAttr { size: Some(size), .. } }, _) => grow(ino, *size, 0),
             (MetaOp::Link { ino, parent, .. }, _) => match live(kv, *ino) {
                 Some(inode) if inode.kind == FileKind::File && inode.nlink > 0 => {
-                    self.check_same_quota(inode.parent, *parent)
+                    self.check_same_quota(kv, inode.parent, *parent)
                 }
-                Some(inode) => self.check_entry(&(*ino, inode), *parent, None),
+                Some(inode) => self.check_entry(kv, &(*ino, inode), *parent, None),
                 None => Ok(()),
             },
             (MetaOp::Rename { parent, name, to_parent, to_name, mode, .. }, _) => {
                 let Ok(source) = find(kv, *parent, name) else { return Ok(()) };
                 if matches!(mode, RenameMode::Whiteout { .. }) {
-                    fit(self.quotas_from(*parent), Usage { bytes: 0, files: 1 })?;
+                    fit(self.quotas_from(kv, *parent), Usage { bytes: 0, files: 1 })?;
                 }
                 let target = find(kv, *to_parent, to_name).ok();
                 if let Some(target) = target.as_ref().filter(|_| *mode == RenameMode::Exchange) {
-                    self.check_move(target, (*to_parent, *parent), Some(&source))?;
+                    self.check_move(kv, target, (*to_parent, *parent), Some(&source))?;
                 }
-                self.check_move(&source, (*parent, *to_parent), target.as_ref())
+                self.check_move(kv, &source, (*parent, *to_parent), target.as_ref())
             }
             _ => Ok(()),
         }
     }
     /// A file counts only once, so its links must not be under different quotas. Special files are exempt: they hold no
     /// data, and overlayfs links its whiteouts across directories.
-    fn check_same_quota(&self, a: InodeId, b: InodeId) -> Result<(), MetaError> {
-        let nearest = |directory| self.quotas_from(directory).next().map(|quota| quota.directory);
+    fn check_same_quota<K: Kv>(&self, kv: &K, a: InodeId, b: InodeId) -> Result<(), MetaError> {
+        let nearest = |directory| self.quotas_from(kv, directory).next().map(|quota| quota.directory);
         if nearest(a) == nearest(b) { Ok(()) } else { Err(MetaError::CrossQuota) }
     }
     /// Checks the quotas that an inode enters when it moves between two directories and takes the place of `displaced`.
-    fn check_move(
+    fn check_move<K: Kv>(
         &self,
+        kv: &K,
         moved: &(InodeId, Inode),
         (from, to): (InodeId, InodeId),
         displaced: Option<&(InodeId, Inode)>,
     ) -> Result<(), MetaError> {
         if moved.1.kind == FileKind::File && moved.1.nlink > 1 {
-            return self.check_same_quota(from, to);
+            return self.check_same_quota(kv, from, to);
         }
-        self.check_entry(moved, to, displaced)
+        self.check_entry(kv, moved, to, displaced)
     }
     /// Checks the quotas of `to` under which an inode does not count yet.
-    fn check_entry(
+    fn check_entry<K: Kv>(
         &self,
+        kv: &K,
         moved: &(InodeId, Inode),
         to: InodeId,
         displaced: Option<&(InodeId, Inode)>,
@@ -153,8 +172,8 @@ impl Namespace {
             (weight(moved), displaced.filter(|d| !has_other_links(&d.1)).map(weight).unwrap_or_default());
         let net =
             Usage { bytes: added.bytes.saturating_sub(freed.bytes), files: added.files.saturating_sub(freed.files) };
-        let left: Vec<InodeId> = self.quotas_from(moved.1.parent).map(|quota| quota.directory).collect();
-        let entered = || self.quotas_from(to).filter(|quota| !left.contains(&quota.directory));
+        let left: Vec<InodeId> = self.quotas_from(kv, moved.1.parent).map(|quota| quota.directory).collect();
+        let entered = || self.quotas_from(kv, to).filter(|quota| !left.contains(&quota.directory));
         // A file that was just written may be larger than its writer has reported, so an exceeded quota accepts no more.
         if net.files > 0 && entered().any(|q| q.limit.bytes > 0 && q.used.bytes > q.limit.bytes) {
             return Err(MetaError::QuotaExceeded);

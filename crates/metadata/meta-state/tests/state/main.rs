@@ -2,6 +2,7 @@
 
 mod bases;
 mod coordination;
+mod deleted_volumes;
 mod details;
 mod file_snapshots;
 mod garbage;

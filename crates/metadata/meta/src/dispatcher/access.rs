@@ -76,13 +76,16 @@ impl MetaServer {
                     VolumeMsg::List { after } => volumes::list(cx, &leader.sessions, scope, after),
                     VolumeMsg::ListIncomplete { after } => volumes::list_incomplete(cx, &leader.sessions, scope, after),
                     VolumeMsg::ListEncrypted { after } => volumes::encryption::list(&cx.state, scope, after),
+                    VolumeMsg::ListDeleted { after } => volumes::deleted::list(cx, scope, after),
                     VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, includes),
                     VolumeMsg::ListSnapshotted { after } => {
                         VolumeMsg::Snapshotted(leader.snapshots.summaries(&cx.state, after, includes))
                     }
                     // A retained file is in no scope.
                     VolumeMsg::ListBases { .. } => VolumeMsg::Bases { bases: Vec::new(), next: None },
-                    VolumeMsg::ListChunks { ino, .. } if includes(ino) => return self.receive(from, message, fx),
+                    VolumeMsg::ListChunks { ino, .. } if scoped.may_measure(ino) => {
+                        return self.receive(from, message, fx);
+                    }
                     VolumeMsg::ListChunks { .. } => VolumeMsg::Chunks { chunks: Vec::new(), next: None },
                     VolumeMsg::Store(StoreMsg::List { .. }) => VolumeMsg::Store(StoreMsg::Stores(Vec::new())),
                     VolumeMsg::Report(event) if scoped.may_log(&event) => return self.receive(from, message, fx),
@@ -91,7 +94,8 @@ impl MetaServer {
                 return fx.send.push((from, reply.into()));
             }
             Msg::Stripe(query) => {
-                let shown = BTreeSet::from_iter(files_of(&query).iter().copied().filter(|ino| scoped.includes(*ino)));
+                let shown =
+                    BTreeSet::from_iter(files_of(&query).iter().copied().filter(|ino| scoped.may_measure(*ino)));
                 let reply = self.encoding().answer(*query, |ino| shown.contains(&ino));
                 return fx.send.extend(reply.map(|reply| (from, reply.into())));
             }

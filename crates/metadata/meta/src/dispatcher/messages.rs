@@ -2,6 +2,7 @@
 
 use super::{Leader, MetaServer};
 use crate::fences::FenceReply;
+use crate::permissions::protection;
 use crate::reporting;
 use crate::requests::{Attaching, MapRequest, OpRequest, Restriction, ReturnedLease};
 use crate::risks::Cluster;
@@ -192,7 +193,10 @@ impl MetaServer {
             return;
         }
         match message {
-            DirectoryMsg::Batch { stamp, batch, .. } => self.directories().handle(client, session, stamp, batch, fx),
+            DirectoryMsg::Batch { stamp, mut batch, .. } => {
+                protection::restrict_batch(&self.cx, &mut self.leader.reserved, (client, session), &mut batch, fx);
+                self.directories().handle(client, session, stamp, batch, fx)
+            }
             DirectoryMsg::Lost { number, content, .. } => {
                 let MetaServer { cx, log, leader: Leader { sessions, directories, .. }, .. } = self;
                 let is_logged = directories.losses.log(cx, log, sessions, (session, number), content);
@@ -278,8 +282,11 @@ impl MetaServer {
     }
 
     pub(super) fn route_op(&mut self, request: OpRequest, fx: &mut Effects) {
-        let MetaServer { cx, log, leader: Leader { sessions, leases, fences, .. }, .. } = self;
+        let MetaServer { cx, log, leader: Leader { sessions, leases, fences, reserved, .. }, .. } = self;
         match request.op {
+            _ if protection::is_refused(cx, sessions, reserved, &request) => {
+                crate::details::send_reply(cx, request.client, request.id(), Err(wire::names::MetaError::Protected), fx)
+            }
             MetaOp::EndSession { session } => fences.end_session(cx, log, sessions, leases, session, request, fx),
             _ => {
                 if let Some(change) = self.admission().admit(request, fx)

@@ -46,7 +46,7 @@ use crate::snapshots::Snapshots;
 use crate::suspects::Marking;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
-use crate::volumes::EventBudget;
+use crate::volumes::{EventBudget, Purger};
 use consensus::{Consensus, Membership};
 use host::node::{Effects, Input, Node};
 use meta_state::{Command, State};
@@ -112,6 +112,7 @@ struct Leader {
     namespace: Namespace,
     snapshots: Snapshots,
     bases: Bases,
+    purger: Purger,
     encoding: Encoding,
     salvage: Salvage,
     watchers: Watchers,
@@ -391,6 +392,8 @@ impl MetaServer {
         self.ledger.sweep(&self.cx, &self.servers, fx);
         self.snapshots().sweep(fx);
         self.bases().sweep(fx);
+        let purged = self.leader.purger.sweep(&self.cx, &mut self.log, &self.servers);
+        self.namespace().invalidate(&purged, fx);
         self.encoding().sweep(fx);
     }
 }

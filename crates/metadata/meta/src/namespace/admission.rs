@@ -58,6 +58,7 @@ impl Admission<'_> {
                 }
             }
         }
+        volumes::deleted::assign_name(cx, self.sessions, &mut request);
         if self.directories.hold_change(cx, self.sessions, &request, fx) {
             return None;
         }
@@ -95,6 +96,7 @@ impl Admission<'_> {
             .or_else(|| capacity::check(cx, op))
             .or_else(|| volumes::check_removal(&cx.state, op))
             .or_else(|| volumes::attachments::check(&cx.state, op))
+            .or_else(|| volumes::deleted::check_attach(&cx.state, op))
             .or_else(|| check_snapshots(cx, request))
             .or_else(|| volumes::quarantine::check_operation(&cx.state, op))
             .or_else(|| crate::bases::old_clients::check_open(cx, request.client, op))

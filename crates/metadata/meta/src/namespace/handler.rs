@@ -120,6 +120,14 @@ impl NamespaceHandler<'_> {
         sessions.into_iter().map(|s| (ino, s)).collect()
     }
 
+    /// Invalidates the cached attributes of inodes that the leader itself has changed.
+    pub fn invalidate(&mut self, inodes: &[InodeId], fx: &mut Effects) {
+        if !inodes.is_empty() {
+            let invalidations = self.attr_caches.invalidate(SessionId::NONE, inodes, self.cx.now);
+            attr_caches::send(self.cx, self.sessions, invalidations, fx);
+        }
+    }
+
     /// Handles a session's acknowledgement of an invalidation.
     pub fn handle_invalidate_ack(&mut self, session: SessionId, term: Term, number: u64, fx: &mut Effects) {
         if term == self.cx.term() {
@@ -160,6 +168,9 @@ impl NamespaceHandler<'_> {
         }
         if let Some(ino) = done.file {
             self.leases.end_update(ino);
+        }
+        if let Outcome::Op { result: Ok(_), replayed: false, .. } = outcome {
+            crate::volumes::deleted::log_change(self.cx, self.log, self.sessions, &mut self.namespace.events, done);
         }
         let result = match outcome {
             Outcome::Op { result, .. } => result,

@@ -42,6 +42,8 @@ pub(crate) struct Namespace {
     held_back: Vec<HeldBack>,
     /// True while a `Reap` command is in flight.
     reaping: bool,
+    /// Limits the events about restored and purged volumes.
+    events: crate::volumes::EventBudget,
 }
 
 impl Namespace {

@@ -1,8 +1,9 @@
 //! Keeps hosts with a client-only key from changing the configuration that is stored in files, from reading its secrets, and
 //! from fencing the clients of other hosts. See `docs/internals/decisions/0088-client-only-keys.md`. [`ScopedClient`] keeps a
-//! scoped key to its volumes.
+//! scoped key to its volumes, and [`protection`] keeps file operations away from volumes and records.
 
 mod permits;
+pub(crate) mod protection;
 mod reserved;
 mod scoped;
 mod targets;

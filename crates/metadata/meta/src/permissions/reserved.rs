@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use types::InodeId;
 use wire::health::{DISK_REQUESTS_DIRECTORY, DISKS_DIRECTORY};
 use wire::names::{Attr, MetaOp, MetaOutcome};
+use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::{DIRECTORY, HOSTS_DIRECTORY, SERVICES_DIRECTORY, STORES_DIRECTORY, TARGETS_DIRECTORY};
 
-const NAMES: [&str; 7] = [
+const NAMES: [&str; 8] = [
     DIRECTORY,
+    DELETED_DIRECTORY,
     HOSTS_DIRECTORY,
     TARGETS_DIRECTORY,
     STORES_DIRECTORY,
@@ -78,6 +80,10 @@ impl Reserved {
 
     pub(super) fn volume_name(&self, ino: InodeId) -> Option<&[u8]> {
         self.listing(DIRECTORY)?.files.get(&ino).map(Vec::as_slice)
+    }
+
+    pub(super) fn deleted_name(&self, ino: InodeId) -> Option<DeletedName> {
+        DeletedName::parse(self.listing(DELETED_DIRECTORY)?.files.get(&ino)?)
     }
 
     pub(super) fn files_in(&self, directory: &str) -> impl Iterator<Item = InodeId> {

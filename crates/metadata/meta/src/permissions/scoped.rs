@@ -13,6 +13,7 @@ use wire::locks::LockKind;
 use wire::meta::FileEnd;
 use wire::names::{MetaError, MetaOp, RenameMode, SetAttr};
 use wire::share::Sharing;
+use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::{
     DIRECTORY, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, TARGETS_DIRECTORY, VolumeEvent,
 };
@@ -68,6 +69,27 @@ impl<'a> ScopedClient<'a> {
     /// Whether the file is a volume in the scope, or is about to become one.
     pub fn includes(&self, ino: InodeId) -> bool {
         self.reserved.volume_name(ino).map_or_else(|| self.is_unnamed(ino), |name| self.includes_name(name))
+    }
+
+    /// Like [`Self::includes`], but also for deleted volumes, whose listing shows their space.
+    pub fn may_measure(&self, ino: InodeId) -> bool {
+        self.includes(ino) || self.reserved.deleted_name(ino).is_some_and(|name| self.scope.includes(&name.volume))
+    }
+
+    fn is_deleted_directory(&self, ino: InodeId) -> bool {
+        self.cx.state.deleted_volumes_directory() == Some(ino)
+    }
+
+    /// Whether the entry is that of a deleted volume whose name was in the scope.
+    fn includes_deleted(&self, parent: InodeId, name: &[u8]) -> bool {
+        self.is_deleted_directory(parent)
+            && DeletedName::parse(name).is_some_and(|name| self.scope.includes(&name.volume))
+    }
+
+    /// Whether the snapshots of the entry's file may be deleted with it.
+    fn may_delete_snapshots(&self, parent: InodeId, name: &[u8]) -> bool {
+        let has_none = |ino| self.cx.state.snapshots_of(ino).all(|snapshot| snapshot.is_deleted);
+        self.has(Rights::SNAPSHOT) || volumes::lookup(&self.cx.state, parent, name.into()).is_none_or(has_none)
     }
 
     /// A csnap store has no scope, and a write that bypasses it would change its snapshots.
@@ -195,15 +217,16 @@ impl<'a> ScopedClient<'a> {
             let existing = volumes::lookup(&self.cx.state, *parent, name.into());
             manages && self.includes_entry(*parent, name) && existing.is_none_or(|ino| self.may(Rights::MANAGE, ino))
         };
+        let is_volume_directory = |parent: &InodeId, name: &[u8]| {
+            *parent == ROOT && [DIRECTORY, DELETED_DIRECTORY].map(str::as_bytes).contains(&name)
+        };
         match op {
             MetaOp::Statfs | MetaOp::Settings | MetaOp::Forget { .. } => true,
             // The records of the disks are part of the status.
             MetaOp::Lookup { parent: ROOT, name } if name == DISKS_DIRECTORY.as_bytes() => self.has(Rights::MONITOR),
             MetaOp::Readdir { ino, .. } if is_disks_directory(&self.cx.state, *ino) => self.has(Rights::MONITOR),
             MetaOp::Getxattr { ino, .. } if self.reserved.is_in(DISKS_DIRECTORY, *ino) => self.has(Rights::MONITOR),
-            MetaOp::Lookup { parent, name } => {
-                *parent == ROOT && name == DIRECTORY.as_bytes() || self.includes_entry(*parent, name)
-            }
+            MetaOp::Lookup { parent, name } => is_volume_directory(parent, name) || self.includes_entry(*parent, name),
             MetaOp::Readdir { ino, .. } => self.is_directory(*ino),
             MetaOp::Getattr { ino } => *ino == ROOT || self.is_directory(*ino) || self.includes(*ino),
             MetaOp::Attachment { ino } | MetaOp::Space { ino } | MetaOp::Info { ino } => self.includes(*ino),
@@ -242,14 +265,28 @@ impl<'a> ScopedClient<'a> {
                 self.may(Rights::MANAGE, *ino)
             }
             MetaOp::Mkdir { parent, name, new } => {
-                manages && *parent == ROOT && name == DIRECTORY.as_bytes() && (new.uid, new.mode) == (0, 0o700)
+                manages && is_volume_directory(parent, name) && (new.uid, new.mode) == (0, 0o700)
             }
             // A mount would honour a set-user-ID bit.
             MetaOp::Tmpfile { parent, new, .. } => manages && self.is_directory(*parent) && new.mode & !0o666 == 0,
             MetaOp::Link { ino, parent, name } => {
                 manages && self.is_unnamed(*ino) && self.includes_entry(*parent, name)
             }
+            MetaOp::Unlink { parent, name, .. } if self.includes_deleted(*parent, name) => {
+                manages && self.may_delete_snapshots(*parent, name)
+            }
             MetaOp::Unlink { parent, name, .. } => may_remove(parent, name),
+            MetaOp::Rename { parent, name, to_parent, to_name, mode: RenameMode::NoReplace, .. }
+                if self.includes_deleted(*parent, name) =>
+            {
+                manages && self.includes_entry(*to_parent, to_name)
+            }
+            // The leader chooses the new name.
+            MetaOp::Rename { parent, name, to_parent, mode: RenameMode::NoReplace, .. }
+                if self.is_deleted_directory(*to_parent) =>
+            {
+                may_remove(parent, name) && self.may_delete_snapshots(*parent, name)
+            }
             MetaOp::Rename { parent, name, to_parent, to_name, mode, .. } => {
                 matches!(mode, RenameMode::Replace | RenameMode::NoReplace)
                     && may_remove(parent, name)

@@ -15,6 +15,7 @@ use types::{ChunkId, CsId, InodeId, SessionId};
 use wire::admin::ReplicaSummary;
 use wire::admin::ledger::Fork;
 use wire::names::{MetaOp, XattrMode};
+use wire::volume::deleted::DELETED_DIRECTORY;
 use wire::volume::{
     DIRECTORY, IDENTITY_XATTR, MARKS_XATTR, Marks, OPENER_XATTR, RestoreFault, STORES_DIRECTORY, StoreFindings,
 };
@@ -98,7 +99,9 @@ impl<'a> Comparison<'a> {
             let listed = BTreeSet::from_iter(listed.map(|(_, r)| r.file));
             files.extend(listed.into_iter().filter(|ino| self.may_have_gaps(*ino)));
         }
-        for (_, ino) in [DIRECTORY, STORES_DIRECTORY].into_iter().flat_map(|directory| files_in(self.state, directory))
+        for (_, ino) in [DIRECTORY, DELETED_DIRECTORY, STORES_DIRECTORY]
+            .into_iter()
+            .flat_map(|directory| files_in(self.state, directory))
         {
             files.remove(&ino);
         }
@@ -191,7 +194,7 @@ pub(super) fn mark(comparison: &Comparison<'_>) -> Vec<MetaOp> {
     };
     let (mut clones, mut origins_with_gaps) = (BTreeMap::<u128, Vec<InodeId>>::new(), BTreeSet::new());
     let mut modified_origins = BTreeSet::new();
-    for (_, ino) in files_in(state, DIRECTORY) {
+    for (_, ino) in [DIRECTORY, DELETED_DIRECTORY].into_iter().flat_map(|directory| files_in(state, directory)) {
         let (old, changes) = (marks(state, ino).unwrap_or_default(), comparison.changes(ino));
         old.clone.into_iter().for_each(|(store, _)| clones.entry(store).or_default().push(ino));
         origins_with_gaps.extend(old.origin.filter(|_| changes.may_lack_writes()));

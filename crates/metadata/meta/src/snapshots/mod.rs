@@ -51,7 +51,8 @@ impl Snapshots {
 
     /// Returns a page of the files above `after` that have snapshots, a base or a schedule.
     pub fn summaries(&self, state: &State, after: InodeId, is_shown: impl Fn(InodeId) -> bool) -> Vec<FileSummary> {
-        let all = state.file_snapshots().after(after).filter(|(ino, _)| is_shown(*ino));
+        let all =
+            state.file_snapshots().after(after).filter(|(ino, _)| is_shown(*ino) && !state.is_deleted_volume(*ino));
         let in_use = all.filter(|(_, file)| file.terms != Default::default() || !file.settings.schedules.is_empty());
         let mut budget = PATH_BUDGET;
         let summaries = in_use.take(SUMMARIES_PER_PAGE).map(|(ino, file)| {

@@ -34,7 +34,10 @@ impl Scheduler {
         let all = files.after(InodeId(0)).filter(|(ino, _)| self.failures.get(ino).is_none_or(|(_, at)| *at <= cx.now));
         let mut due = Vec::from_iter(all.filter_map(|(ino, file)| {
             let due = file.settings.schedules.iter().filter(|schedule| schedule.is_due(now));
-            due.map(|schedule| (schedule.last.map(|last| last + schedule.interval), ino, schedule.interval)).min()
+            let first =
+                due.map(|schedule| (schedule.last.map(|last| last + schedule.interval), ino, schedule.interval)).min();
+            // New snapshots of a deleted volume would push out those that are worth restoring.
+            first.filter(|_| !cx.state.is_deleted_volume(ino))
         }));
         if due.is_empty() {
             self.complete_in = now;

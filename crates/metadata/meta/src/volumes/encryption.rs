@@ -88,12 +88,15 @@ pub(crate) fn check_change(cx: &Context, client: Incarnation, op: &MetaOp) -> Op
     }
 }
 
+/// Returns the name of the key that wraps the key of an encrypted volume.
+pub(super) fn key_name(state: &State, ino: InodeId) -> Option<String> {
+    let header = xattr(state, ino, ENCRYPTION_XATTR)?;
+    let key = String::from_utf8_lossy(field(&header, "key=").unwrap_or_default());
+    Some(key.chars().take(super::TEXT_MAX).collect())
+}
+
 pub(crate) fn list(state: &State, scope: Option<&Scope>, after: Vec<u8>) -> VolumeMsg {
     let (entries, next) = page(state, scope, after);
-    let volumes = entries.into_iter().filter_map(|entry| {
-        let header = xattr(state, entry.attr.ino, ENCRYPTION_XATTR)?;
-        let key = String::from_utf8_lossy(field(&header, "key=").unwrap_or_default());
-        Some((entry.attr.ino, key.chars().take(super::TEXT_MAX).collect()))
-    });
+    let volumes = entries.into_iter().filter_map(|entry| Some((entry.attr.ino, key_name(state, entry.attr.ino)?)));
     VolumeMsg::Encrypted { volumes: volumes.collect(), next }
 }

@@ -1,12 +1,16 @@
-//! Lists volumes and logs their events, and enforces their snapshots and owners. All else is an ordinary file operation.
+//! Lists volumes and logs their events, enforces their snapshots and owners, and purges [`deleted`] ones. All else
+//! is an ordinary file operation.
 
 pub(crate) mod attachments;
+pub(crate) mod deleted;
 pub(crate) mod encryption;
+mod purger;
 pub(crate) mod quarantine;
 mod scoped;
 mod stores;
 
 pub(crate) use attachments::may_write;
+pub(crate) use purger::Purger;
 pub(crate) use scoped::entries_in_scope;
 pub(crate) use stores::{bypasses_snapshots, check_removal, lookup, marks, xattr};
 
@@ -58,6 +62,7 @@ pub(crate) fn handle(
         | VolumeMsg::ListAttachments { .. }
         | VolumeMsg::ListSnapshotted { .. }
         | VolumeMsg::ListBases { .. }
+        | VolumeMsg::ListDeleted { .. }
         | VolumeMsg::ListEncrypted { .. }
         | VolumeMsg::Store(_)
             if !cx.is_leader() =>
@@ -67,6 +72,7 @@ pub(crate) fn handle(
         VolumeMsg::List { after } => list(cx, sessions, None, after),
         VolumeMsg::ListIncomplete { after } => list_incomplete(cx, sessions, None, after),
         VolumeMsg::ListEncrypted { after } => encryption::list(&cx.state, None, after),
+        VolumeMsg::ListDeleted { after } => deleted::list(cx, None, after),
         VolumeMsg::ListChunks { ino, first } => list_chunks(&cx.state, ino, first),
         VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, |_| true),
         VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {

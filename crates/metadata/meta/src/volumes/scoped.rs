@@ -29,7 +29,7 @@ pub(crate) fn entries_in_scope(
     (found.into_values().take(limit).collect(), end)
 }
 
-fn entries_after(state: &State, ino: InodeId, after: Vec<u8>) -> impl Iterator<Item = DirEntry> {
+pub(super) fn entries_after(state: &State, ino: InodeId, after: Vec<u8>) -> impl Iterator<Item = DirEntry> {
     let mut next = Some(after);
     let pages =
         std::iter::from_fn(move || match state.query(&MetaOp::Readdir { ino, after: next.take()?, limit: PAGE }) {

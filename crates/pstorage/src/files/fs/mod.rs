@@ -159,12 +159,12 @@ pub fn progress_bar(quiet: bool, what: &'static str) -> indicatif::ProgressBar {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn fs(at: &ClusterSpec, a: Fs) -> Result<()> {
-    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    let mut link = Link::open_for_files(at, CONNECT_TIMEOUT)?;
     if warn_of_deleted_snapshots(&mut link, &a.command) {
         // The session would expire while the user decides.
         link.close()?;
         snapshot_guard::confirm()?;
-        link = Link::open(at, CONNECT_TIMEOUT)?;
+        link = Link::open_for_files(at, CONNECT_TIMEOUT)?;
     }
     if matches!(a.command, FsCommand::Put { .. } | FsCommand::Get { .. } | FsCommand::Cp(_)) {
         link.stop_on_signals()?;

@@ -1,0 +1,165 @@
+//! Deletes volumes. While the setting `volume.keep_deleted` is on, they can be restored until they are purged.
+
+use super::{Usage, VolumeFile, Volumes};
+use crate::{ErrorKind, Observer, Result};
+use connect::ensure_as;
+use connect::inventory::Inventory;
+use connect::leader::Leader;
+use connect::link::Link;
+use connect::snapshots::{manage, native, registry};
+use connect::volumes::{self, deleted};
+use csnap_admin::snapshots::{delete_history, delete_volume};
+use iscsi_cluster::store::refuse_if_lun;
+use std::time::Duration;
+use types::InodeId;
+
+pub use wire::volume::deleted::DeletedSummary;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DeleteOptions {
+    /// Also deletes the snapshots, unless one is open, is a LUN or has csnap clones. Native clones keep their content.
+    pub with_snapshots: bool,
+    /// Frees the space at once, so that the volume cannot be restored.
+    pub purge: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Deleted {
+    pub volume: VolumeFile,
+    /// For how long it can be restored, unless the cluster needs its space. `None` if it is gone for good.
+    pub kept_for: Option<Duration>,
+}
+
+/// A deleted volume that can still be restored.
+#[derive(Clone, Debug)]
+pub struct DeletedVolume {
+    pub name: String,
+    pub summary: DeletedSummary,
+    pub usage: Usage,
+}
+
+/// The deleted volumes that had a name, or only the one of them that has an id. The id is the inode number.
+#[derive(Clone, Copy, Debug)]
+pub struct Selection<'a> {
+    pub name: &'a str,
+    pub id: Option<u64>,
+}
+
+impl Volumes<'_> {
+    /// Fails with [`ErrorKind::InUse`] if the volume is attached, is a LUN or has snapshots.
+    pub fn delete(&self, name: &str) -> Result<VolumeFile> {
+        Ok(self.delete_with(name, DeleteOptions::default())?.volume)
+    }
+
+    /// See [`DeleteOptions::with_snapshots`].
+    pub fn delete_with_snapshots(&self, name: &str) -> Result<VolumeFile> {
+        Ok(self.delete_with(name, DeleteOptions { with_snapshots: true, purge: false })?.volume)
+    }
+
+    /// Like [`Self::delete`], and tells whether the volume can be restored.
+    pub fn delete_with(&self, name: &str, options: DeleteOptions) -> Result<Deleted> {
+        self.0.with_link(|link| {
+            let volume = volumes::get_for_change(link, name)?;
+            check_unused(link, name)?;
+            let period = if options.purge { None } else { deleted::period(link)? };
+            if period.is_some() && keep(link, &volume, options.with_snapshots, self.0.observer())? {
+                return Ok(Deleted { volume, kept_for: period });
+            }
+            match options.with_snapshots {
+                true => delete_volume(link, &volume, &check_unused)?,
+                false => volumes::delete(link, &volume)?,
+            }
+            Ok(Deleted { volume, kept_for: None })
+        })
+    }
+
+    /// Lists the deleted volumes that can still be restored and whose names are selected, oldest first.
+    pub fn deleted(&self, is_selected: impl Fn(&str) -> bool) -> Result<Vec<DeletedVolume>> {
+        let (mut inventory, mut all) = (Inventory::open(&self.0.at)?, Vec::new());
+        for summary in inventory.deleted_volumes()? {
+            let name = String::from_utf8_lossy(&summary.name.volume).into_owned();
+            if is_selected(&name) {
+                let usage = inventory.file_usage(summary.ino, summary.size, summary.layout)?;
+                all.push(DeletedVolume { name, summary, usage });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns the deleted volumes of a selection, oldest first. Fails with [`ErrorKind::NotFound`] if there is none.
+    pub fn find_deleted(&self, Selection { name, id }: Selection) -> Result<Vec<DeletedSummary>> {
+        let mut all = self.all_deleted()?;
+        all.retain(|volume| volume.name.volume == name.as_bytes() && id.is_none_or(|id| volume.ino == InodeId(id)));
+        let with_id = id.map(|id| format!(" with id {id}")).unwrap_or_default();
+        ensure_as!(
+            NotFound,
+            !all.is_empty(),
+            "no deleted volume `{name}`{with_id} is kept; `pstorage volume deleted` lists those that are, and `pstorage \
+             get-event` shows those that were purged"
+        );
+        Ok(all)
+    }
+
+    /// Like [`Self::deleted`], for all of them and without their space.
+    pub fn all_deleted(&self) -> Result<Vec<DeletedSummary>> {
+        Ok(Leader::open(&self.0.at)?.deleted_volumes()?)
+    }
+
+    /// Restores the most recently deleted volume of a selection, with its snapshots, schedules and settings. Returns it as it
+    /// was listed. Fails with [`ErrorKind::Exists`] if the name is taken.
+    pub fn undelete(&self, selection: Selection, new_name: Option<&str>) -> Result<DeletedSummary> {
+        let mut all = self.find_deleted(selection)?;
+        let newest = all.pop().expect("a selection has at least one volume");
+        self.0.with_link(|link| deleted::restore(link, &newest.name, new_name.unwrap_or(selection.name)))?;
+        if !all.is_empty() {
+            let name = selection.name;
+            self.0
+                .observer()
+                .note(&format!("older volumes named `{name}` stay deleted; see `pstorage volume deleted`"));
+        }
+        Ok(newest)
+    }
+
+    /// Removes deleted volumes and their snapshots for good. Returns those that were still kept.
+    pub fn purge(&self, volumes: Vec<DeletedSummary>) -> Result<Vec<DeletedSummary>> {
+        self.0.with_link(|link| {
+            let purge =
+                |volume: DeletedSummary| deleted::purge(link, &volume.name).map(|was_kept| was_kept.then_some(volume));
+            volumes.into_iter().map(purge).filter_map(anyhow::Result::transpose).collect()
+        })
+    }
+}
+
+fn check_unused(link: &mut Link, name: &str) -> anyhow::Result<()> {
+    refuse_if_lun(link, name, "delete")
+}
+
+/// Deletes a volume so that it can be restored. Returns false if it can only be deleted for good.
+fn keep(link: &mut Link, file: &VolumeFile, with_snapshots: bool, observer: &dyn Observer) -> anyhow::Result<bool> {
+    let (name, marks) = (&file.name, registry::marks(link, file.ino)?);
+    // A csnap store finds its origin and its clones among the volumes.
+    if marks.clone.is_some() {
+        observer.warn(&format!("volume `{name}` is a csnap clone, so it cannot be undeleted"));
+        return Ok(false);
+    } else if !with_snapshots {
+        manage::check_no_snapshots(link, file, "delete")?;
+    } else if marks.origin.is_some() {
+        delete_history(link, file, &check_unused)?;
+        observer.warn(&format!("volume `{name}` uses csnap, so its snapshots cannot be undeleted"));
+    } else {
+        let snapshots = native::list(link, file.ino)?.snapshots.into_iter().map(|listed| listed.snapshot);
+        snapshots
+            .filter(|old| !old.is_deleted)
+            .try_for_each(|old| check_unused(link, &format!("{name}@{}", old.name)))?;
+    }
+    volumes::lock_detached(link, file, "delete")?;
+    manage::remove_empty_store(link, file)?;
+    match deleted::keep(link, file) {
+        // Deleting must work when a quota or the memory for metadata is used up.
+        Err(e) if ErrorKind::of(&e) == ErrorKind::NoSpace => {
+            observer.warn(&format!("volume `{name}` cannot be kept, so it cannot be undeleted: {e:#}"));
+            Ok(false)
+        }
+        result => result.map(|()| true),
+    }
+}

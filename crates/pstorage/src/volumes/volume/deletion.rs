@@ -1,0 +1,166 @@
+//! `volume delete`, `deleted`, `undelete` and `purge`.
+
+use super::Outcome;
+use anyhow::Result;
+use manage::Cluster;
+use manage::snapshots::interval_text;
+use manage::volumes::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Selection, Volumes};
+use serde_json::{Value, json};
+use terminal::table::{Cell, Table};
+use terminal::units;
+
+/// Delete a volume or a snapshot, unless it is in use.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl volume delete vm1@monday
+  pstorage -c mycl volume delete vm1
+  pstorage -c mycl volume delete debian --with-snapshots
+  pstorage -c mycl volume delete scratch --purge
+
+The cluster keeps a deleted volume for the time of the setting volume.keep_deleted, which `init` sets to a day, and `pstorage volume
+undelete` restores it. Its name is free at once. A snapshot that is deleted by itself cannot be restored.
+
+Space returns in the background. The clones of a native snapshot keep their content, and the space that it needs; see
+`pstorage volume retained`.")]
+pub struct Delete {
+    name: String,
+    /// Also delete the volume's snapshots and schedules.
+    #[arg(long)]
+    with_snapshots: bool,
+    /// Free the space now, so that the volume cannot be restored.
+    #[arg(long)]
+    purge: bool,
+}
+
+/// Restore a deleted volume, with its snapshots.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl volume undelete vm1
+  pstorage -c mycl volume undelete vm1 --as vm1-old
+  pstorage -c mycl volume undelete vm1 --id 17
+
+The volume gets back its content, snapshots, schedules, settings and serial number. If the name was deleted several times, the last of
+those volumes is restored. `pstorage volume deleted` lists them with their ids.")]
+pub struct Undelete {
+    name: String,
+    /// Restore the volume with this id.
+    #[arg(long)]
+    id: Option<u64>,
+    /// Give it another name.
+    #[arg(long = "as", value_name = "NEW_NAME")]
+    new_name: Option<String>,
+}
+
+/// Free the space of deleted volumes now, so that they cannot be restored.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl volume purge vm1
+  pstorage -c mycl volume purge vm1 --id 17
+  pstorage -c mycl volume purge --all
+
+It removes every deleted volume that had the name, and never an existing one. Space returns in the background.")]
+pub struct Purge {
+    #[arg(required_unless_present = "all")]
+    name: Option<String>,
+    /// Purge only the volume with this id.
+    #[arg(long)]
+    id: Option<u64>,
+    /// Purge all deleted volumes.
+    #[arg(long, conflicts_with_all = ["name", "id"])]
+    all: bool,
+}
+
+pub fn delete(cluster: &Cluster, a: &Delete) -> Result<Outcome> {
+    let Delete { ref name, with_snapshots, purge } = *a;
+    if !with_snapshots && csnap::split_name(name).is_some() {
+        let size = cluster.snapshots().delete(name)?.size;
+        return Ok(Outcome {
+            text: format!("Deleted snapshot `{name}`."),
+            json: json!({ "name": name, "size": size }),
+        });
+    }
+    let Deleted { volume, kept_for } = cluster.volumes().delete_with(name, DeleteOptions { with_snapshots, purge })?;
+    let mut text = format!("Deleted volume `{name}`{}.", if with_snapshots { " with its snapshots" } else { "" });
+    if let Some(period) = kept_for.map(|period| interval_text(period.as_secs())) {
+        text += &format!(
+            "\n`pstorage volume undelete {name}` restores it within {period}, unless the cluster needs its space. \
+             `pstorage volume purge {name}` frees that space now."
+        );
+    }
+    let kept = kept_for.map_or(0, |period| period.as_secs());
+    Ok(Outcome { text, json: json!({ "name": name, "size": volume.size, "kept_seconds": kept }) })
+}
+
+pub fn list(volumes: &Volumes, as_json: bool) -> Result<()> {
+    let all = volumes.deleted(|_| true)?;
+    match (as_json, all.is_empty()) {
+        (true, _) => println!("{}", json!({ "deleted": to_json(&all) })),
+        (false, true) => {
+            println!("No deleted volume is kept. The setting volume.keep_deleted says for how long they are.")
+        }
+        (false, false) => table(&all).print(),
+    }
+    Ok(())
+}
+
+pub fn undelete(volumes: &Volumes, a: &Undelete) -> Result<Outcome> {
+    let restored = volumes.undelete(Selection { name: &a.name, id: a.id }, a.new_name.as_deref())?;
+    let (name, deleted) = (a.new_name.as_ref().unwrap_or(&a.name), units::time(restored.name.time));
+    Ok(Outcome {
+        text: format!("Restored volume `{name}`, which was deleted at {deleted}."),
+        json: json!({ "name": name, "size": restored.size, "id": restored.ino, "snapshots": restored.snapshots }),
+    })
+}
+
+pub fn purge(volumes: &Volumes, a: &Purge) -> Result<Outcome> {
+    let selected = match &a.name {
+        Some(name) if !a.all => volumes.find_deleted(Selection { name, id: a.id })?,
+        _ => volumes.all_deleted()?,
+    };
+    let purged = volumes.purge(selected)?;
+    Ok(Outcome {
+        text: format!("Purged {} deleted volume{}.", purged.len(), if purged.len() == 1 { "" } else { "s" }),
+        json: json!({ "purged": purged.iter().map(summary_json).collect::<Value>() }),
+    })
+}
+
+fn table(all: &[DeletedVolume]) -> Table {
+    let has_keys = all.iter().any(|volume| volume.summary.encryption_key.is_some());
+    let row = |DeletedVolume { name, summary, usage }: &DeletedVolume| {
+        let used = format!("{}{}", if usage.is_exact { "" } else { "<= " }, units::bytes(usage.bytes));
+        let mut cells = vec![
+            Cell::text(name),
+            Cell::number(summary.ino, summary.ino.0 as f64),
+            Cell::number(units::bytes(summary.size), summary.size as f64),
+            Cell::number(used, usage.bytes as f64),
+            Cell::number(summary.snapshots, summary.snapshots),
+            Cell::text(units::time(summary.name.time)),
+            Cell::text(units::time(summary.expires)),
+        ];
+        cells.extend(has_keys.then(|| Cell::text(summary.encryption_key.as_deref().unwrap_or("-"))));
+        cells
+    };
+    const COLUMNS: &[&str] = &["VOLUME", "ID", "SIZE", "USED", "SNAPSHOTS", "DELETED", "EXPIRES", "ENCRYPTION KEY"];
+    Table { columns: &COLUMNS[..COLUMNS.len() - usize::from(!has_keys)], rows: all.iter().map(row).collect() }
+}
+
+fn summary_json(volume: &DeletedSummary) -> Value {
+    json!({
+        "name": String::from_utf8_lossy(&volume.name.volume),
+        "id": volume.ino,
+        "size": volume.size,
+        "snapshots": volume.snapshots,
+        "deleted": units::time(volume.name.time),
+        "expires": units::time(volume.expires),
+        "encryption_key": volume.encryption_key,
+    })
+}
+
+fn to_json(all: &[DeletedVolume]) -> Value {
+    let describe = |volume: &DeletedVolume| {
+        let mut json = summary_json(&volume.summary);
+        (json["used"], json["used_is_exact"]) = (json!(volume.usage.bytes), json!(volume.usage.is_exact));
+        json
+    };
+    all.iter().map(describe).collect()
+}
