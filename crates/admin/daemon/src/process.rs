@@ -38,8 +38,8 @@ pub struct Daemon {
     /// Append log messages to FILE.
     #[arg(short = 'l', long, value_name = "FILE")]
     pub(crate) log: Option<PathBuf>,
-    /// Log level: 1 startup and failures, 2 normal operation (default), 3 adds load statistics, 4 adds every network
-    /// message.
+    /// Log level: 1 startup and failures, 2 normal operation (default), 3 adds load statistics and ordinary
+    /// disconnects, 4 adds every network message.
     #[arg(short = 'd', long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..=i64::from(logging::MAX_LEVEL)))]
     pub(crate) log_level: Option<u8>,
     /// Raise the log level by one. Can be repeated.

@@ -111,7 +111,9 @@ pub(crate) struct Conn {
 
 /// Why a connection is closed.
 pub(crate) enum CloseReason {
-    /// The peer or the network closed it.
+    /// The peer closed it, which is what a process does when it exits.
+    Closed(&'static str),
+    /// It broke or timed out.
     Lost(String),
     /// This side closes it because of the peer's behavior.
     Rejected(String),
@@ -199,7 +201,10 @@ impl Conn {
     /// Sends as much of the queue as the transport accepts, and returns the number of bytes sent.
     pub(crate) fn send(&mut self) -> Result<usize, CloseReason> {
         self.sent_ahead.take().unwrap_or_else(|| match &mut self.transport {
-            Transport::Tcp(socket) => self.queue.flush(socket.as_fd()).map_err(|e| CloseReason::Lost(e.to_string())),
+            Transport::Tcp(socket) => self.queue.flush(socket.as_fd()).map_err(|e| match e {
+                Errno::PIPE | Errno::CONNRESET => CloseReason::Closed("closed by the peer"),
+                e => CloseReason::Lost(e.to_string()),
+            }),
             Transport::Memory(rings) => self.queue.copy_to(&mut rings.channel).map_err(CloseReason::rejected),
         })
     }
@@ -285,11 +290,20 @@ impl Conn {
             Err(e) => Err(CloseReason::Lost(e.to_string())),
         }
     }
+    /// Whether it is normal for the peer to close this connection.
+    pub(crate) fn may_be_closed_by_peer(&self) -> bool {
+        match self.peer() {
+            // The leader reports a client that fails when its session expires. A server that stops looks like one that crashes.
+            Some(node) => self.dialled.is_none() && matches!(node, NodeId::Client(_)),
+            // Port probes, logins and the slower attempts of discovery end like this.
+            None => self.dialled.is_none(),
+        }
+    }
     fn eof_reason(&self) -> CloseReason {
         match self.stage {
             Stage::Live if self.receiver.is_mid_frame() => CloseReason::Lost("closed in the middle of a frame".into()),
-            Stage::Live => CloseReason::Lost("closed by the peer".into()),
-            _ => CloseReason::Lost("closed by the peer before its Hello; check the peer's log for the reason".into()),
+            Stage::Live => CloseReason::Closed("closed by the peer"),
+            _ => CloseReason::Closed("closed by the peer before its Hello; check the peer's log for the reason"),
         }
     }
 }

@@ -529,6 +529,7 @@ impl Links {
         conn.hello = Some(hello);
         let peer = self.peers.entry(node);
         peer.live.push(conn.token);
+        peer.is_known_unreachable = false;
         if peer.dialling == Dialling::Conn(conn.token) {
             peer.dialling = Dialling::No;
             peer.address.iter_mut().for_each(|address| address.prefer(conn.remote));
@@ -570,7 +571,7 @@ impl Links {
             return socket::discard_unsent(&conn.transport);
         }
         // Peers of a multihomed server probe its addresses, and abandon the slower of two attempts to connect.
-        let is_probe = conn.dialled.is_none() && !conn.has_received && matches!(why, CloseReason::Lost(_));
+        let is_probe = conn.dialled.is_none() && !conn.has_received && !matches!(why, CloseReason::Rejected(_));
         if is_probe && self.paths.is_multihomed() {
             return;
         }
@@ -578,16 +579,22 @@ impl Links {
             // Best effort: send any queued `Hello`, so that the peer can log the reason too.
             let _ = conn.send();
         }
-        self.record_refusal(&conn, &why, now);
+        let is_refused = self.record_refusal(&conn, &why, now);
+        let is_ordinary = !is_refused && matches!(why, CloseReason::Closed(_)) && conn.may_be_closed_by_peer();
         let why = match why {
             CloseReason::Rejected(why) => {
                 self.stats.refused += 1;
                 format!("connection with {} refused: {why}", conn.name())
             }
+            CloseReason::Closed(why) => format!("connection with {} ended: {why}", conn.name()),
             CloseReason::Lost(why) => format!("connection with {} ended: {why}", conn.name()),
         };
-        if let Some(node) = conn.peer() {
+        if is_ordinary {
+            tracing::debug!("{why}");
+        } else if conn.peer().is_some() || conn.dialled.is_none() {
             self.log.write_limited(now, &why);
+        }
+        if let Some(node) = conn.peer() {
             let peer = self.peers.entry(node);
             peer.live.retain(|t| *t != token);
             peer.record_disconnect(conn.since, now);
@@ -595,15 +602,15 @@ impl Links {
             self.peers.remove_if_idle(node);
         } else if let Some(node) = conn.dialled {
             // Continue with the host name's next address, if there is one.
+            let has_answered = conn.stage != Stage::Connecting;
             drop(conn);
             if let Some(peer) = self.peers.get_mut(node) {
+                peer.is_known_unreachable &= !has_answered;
                 peer.earlier_attempts.retain(|t| *t != token);
             }
             if self.peers.get(node).is_some_and(|p| p.dialling == Dialling::Conn(token)) {
                 self.try_next(node, &why, now, sink);
             }
-        } else {
-            self.log.write_limited(now, &why);
         }
     }
 

@@ -38,6 +38,8 @@ pub(crate) struct Peer {
     /// Frames to send once the connection is live.
     pub(crate) held: PendingFrames,
     failures: u32,
+    /// A failure to connect has been logged, and nothing has answered at the peer's address since.
+    pub(crate) is_known_unreachable: bool,
     /// The peer has just refused this process's key for good.
     pub(crate) is_revoked_by: bool,
     /// The end of the current backoff.
@@ -63,6 +65,7 @@ impl Peer {
     /// Sets a new address and resets the backoff, because failures at the old address are irrelevant.
     pub(crate) fn set_address(&mut self, to: Address) {
         self.address = Some(to);
+        self.is_known_unreachable = false;
         self.failures = 0;
         self.retry_at = Nanos::ZERO;
     }

@@ -37,6 +37,7 @@ pub enum Ending {
 /// A line for the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
+    Debug(String),
     Info(String),
     Warning(String),
 }
@@ -55,6 +56,10 @@ impl Channel {
 
     pub fn tag(&self, slot: usize) -> Tag {
         self.id.0 << SLOT_BITS | slot as u64
+    }
+
+    pub fn debug(&mut self, text: &str) {
+        self.notes.push(Note::Debug(printable(text)));
     }
 
     pub fn inform(&mut self, text: &str) {

@@ -234,6 +234,7 @@ impl NbdServer {
         };
         for note in connection.session.take_notes() {
             match note {
+                Note::Debug(text) => tracing::debug!("NBD client {label}: {text}"),
                 Note::Info(text) => self.info_log.info(format_args!("NBD client {label}: {text}")),
                 Note::Warning(text) => self.warning_log.warn(format_args!("NBD client {label}: {text}")),
             }

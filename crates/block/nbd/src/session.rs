@@ -180,7 +180,9 @@ impl Session {
                 let text = format!("closed `{}`: {ending}", transmission.export.name);
                 match ending {
                     Ending::Rejected(_) | Ending::Failed(_) => self.channel.warn(&text),
-                    _ => self.channel.inform(&text),
+                    // The client may have crashed.
+                    Ending::Closed => self.channel.inform(&text),
+                    Ending::Disconnected | Ending::Shutdown => self.channel.debug(&text),
                 }
             }
             (Phase::Handshake(handshake), Ending::Shutdown) => handshake.announce_shutdown(&mut self.channel.output),

@@ -83,7 +83,7 @@ impl VhostUserServer {
             && let Err(ending) = session.poll(&mut Context { backend, disk, log: &mut self.log, now }, &self.ready)
         {
             match ending {
-                Ending::Disconnected => self.log.info(format_args!("the front end has disconnected")),
+                Ending::Disconnected => tracing::debug!("the front end has disconnected"),
                 _ => self.log.warn(format_args!("closed the front end's connection: {ending}")),
             }
             self.counts.rejected += u64::from(matches!(ending, Ending::Rejected(_)));

@@ -293,7 +293,7 @@ impl Engine {
                 Step::LoggedIn(login) => self.begin_session(id, login),
                 Step::LoggedOut => {
                     if connection.tasks().is_some() {
-                        self.log.info(format_args!("{connection} has logged out"));
+                        tracing::debug!("{connection} has logged out");
                     }
                     self.close(id);
                 }

@@ -205,9 +205,14 @@ fn is_network_message(kind: MessageType) -> bool {
     }
 }
 
-/// Converts a message for the wire. Returns `None` for types that are never sent.
+/// Converts a message for the wire. Returns `None` for one that is never sent.
 pub(crate) fn to_wire(mut m: pb::Message) -> Option<RaftMessage> {
     if !is_network_message(m.msg_type) {
+        return None;
+    }
+    // The library batches entries into an empty append without checking that they follow its index, as when a member
+    // returns. The receiver would have to reject that, and the leader repeats a lost append.
+    if m.msg_type == MessageType::MsgAppend && m.entries.first().is_some_and(|first| first.index != m.index + 1) {
         return None;
     }
     let snapshot = m.snapshot.take().filter(|_| m.msg_type == MessageType::MsgSnapshot).map(|s| {
@@ -305,4 +310,25 @@ pub(crate) fn snapshot(index: u64, term: u64, conf: &RaftConf, data: Bytes) -> p
     (meta.index, meta.term) = (index, term);
     meta.set_conf_state(conf_state(conf));
     x
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_append_whose_entries_do_not_follow_its_index_is_not_sent() {
+        let append = |first: u64| {
+            let entries = vec![pb::Entry { index: first, term: 1, ..Default::default() }].into();
+            pb::Message {
+                msg_type: MessageType::MsgAppend,
+                index: 5,
+                log_term: 1,
+                term: 1,
+                entries,
+                ..Default::default()
+            }
+        };
+        assert_eq!([3, 6, 8].map(|first| to_wire(append(first)).is_some()), [false, true, false]);
+    }
 }

@@ -310,24 +310,24 @@ impl Links {
         }
     }
 
-    /// Records an operator notice for a refused connection, if the cluster has a password.
-    pub(super) fn record_refusal(&mut self, conn: &Conn, why: &CloseReason, now: Nanos) {
-        let Some(trust) = &mut self.trust else { return };
+    /// Records an operator notice for a refused connection, if the cluster has a password. Returns whether it did.
+    pub(super) fn record_refusal(&mut self, conn: &Conn, why: &CloseReason, now: Nanos) -> bool {
+        let Some(trust) = &mut self.trust else { return false };
         if conn.dialled.is_some() {
             // A revoked host is told so after the handshake, instead of receiving a `Hello`.
             if matches!((conn.stage, why), (Stage::Handshaking | Stage::Greeting, CloseReason::Rejected(_))) {
                 trust.reload_key();
             }
-            return;
+            return false;
         }
         let guard = conn.auth.as_deref();
         let why = match why {
             CloseReason::Rejected(why) => why.as_str(),
-            CloseReason::Lost(_) if conn.stage != Stage::Unauthenticated => return,
+            _ if conn.stage != Stage::Unauthenticated => return false,
             // A client can tell from the challenge that its password is wrong, and then just disconnects.
-            CloseReason::Lost(_) if guard.is_some_and(|g| g.challenged.is_some()) => "wrong password",
-            CloseReason::Lost(_) if guard.is_some_and(|g| g.login_requested) => return,
-            CloseReason::Lost(_) => "the peer has no key for this cluster",
+            _ if guard.is_some_and(|g| g.challenged.is_some()) => "wrong password",
+            _ if guard.is_some_and(|g| g.login_requested) => return false,
+            CloseReason::Closed(_) | CloseReason::Lost(_) => "the peer has no key for this cluster",
         };
         let unnamed = |f: &&Identity| !why.contains(&f.host);
         let who = conn.facts().filter(unnamed).map(|f| {
@@ -339,6 +339,7 @@ impl Links {
             format!("{kind} {}: {why}", f.host)
         });
         self.notices.record(now, conn.remote, &format!("refused: {}", who.as_deref().unwrap_or(why)));
+        true
     }
 }
 

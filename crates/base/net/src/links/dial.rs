@@ -92,8 +92,12 @@ impl Links {
     /// Abandons the attempt to reach `node`: drops its queued frames, sends the local node a reset, and starts the
     /// backoff.
     pub(super) fn fail_dial(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
-        self.log.write_limited(now, why);
         let peer = self.peers.entry(node);
+        if std::mem::replace(&mut peer.is_known_unreachable, true) {
+            tracing::debug!("{why}");
+        } else {
+            self.log.write_limited(now, why);
+        }
         peer.held = crate::send::PendingFrames::default();
         peer.record_failure(now);
         // A failed attempt to change the path loses no message while the old connection is open.

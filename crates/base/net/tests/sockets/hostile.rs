@@ -98,6 +98,25 @@ fn garbage_and_partial_frames_do_not_affect_other_peers() {
 }
 
 #[test]
+fn clients_and_probes_leave_without_a_log_line() {
+    let server = Server::start(echo(1025), hello(cs(1025), 1), |_| {});
+    let leave_after = |bytes: &[u8]| {
+        let mut s = connect(server.addr);
+        s.write_all(bytes).unwrap();
+        s.shutdown(std::net::Shutdown::Write).unwrap();
+        read_until_closed(&mut s);
+    };
+    leave_after(&[]);
+    leave_after(&greeting(client(5)));
+    leave_after(&[&greeting(client(6))[..], &bytes_of(&small(1))[..10]].concat());
+    leave_after(&greeting(cs(1026)));
+    let lines = server.lines.clone();
+    server.stop();
+    assert!(has_line(&lines, "closed in the middle of a frame") && has_line(&lines, "cs1026 at"), "{lines:?}");
+    assert_eq!(lines.lock().unwrap().len(), 2, "{lines:?}");
+}
+
+#[test]
 fn each_refusal_names_peer_and_reason() {
     let server = Server::start(echo(1025), hello(cs(1025), 1), |_| {});
     let hi = greeting(client(5));

@@ -138,7 +138,8 @@ fn peer_exit_is_reported_and_its_restart_is_reconnected() {
         send(&mut it, cs(1025), small(n));
         until(&mut it, "refusal", |it| it.node().resets() as u64 == n);
     }
-    assert!(has_line(&lines, "refused"), "{lines:?}");
+    let refusals = lines.lock().unwrap().iter().filter(|line| line.contains("refused")).count();
+    assert_eq!(refusals, 1, "{lines:?}");
     let took = start.elapsed();
     assert!(took > Duration::from_millis(40), "no backoff: {took:?}");
 

@@ -156,6 +156,17 @@ fn block_status_reports_data_and_holes() {
 }
 
 #[test]
+fn only_an_unannounced_disconnect_is_logged() {
+    let fixture = Fixture::new();
+    let mut client = Client::connect(&fixture).simple();
+    client.send(&request(DISC, 0, 0, 0, 0));
+    client.assert_closed();
+    assert!(!log().contains("closed `disk`"), "{}", log());
+    drop(Client::connect(&fixture).simple());
+    fixture.wait_until(|| log().contains("closed `disk`: the client closed the connection"));
+}
+
+#[test]
 fn backend_errors_are_translated_and_logged() {
     let fixture = Fixture::new();
     let mut client = Client::connect(&fixture).structured();
