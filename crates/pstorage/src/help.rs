@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Settings", "get-attr set-attr encode get-config set-config"),
     (
         "Host setup",
-        "init join host token key discover auth-node make-mds make-cs service list-services advise-configuration configure-cs hwflush-check",
+        "init join dissolve host token key discover auth-node make-mds make-cs service list-services advise-configuration configure-cs hwflush-check",
     ),
     ("Maintenance", "disk maintenance rm-cs rm-mds upgrade shutdown startup"),
     ("Repair and recovery", "scrub revoke metadata trash"),

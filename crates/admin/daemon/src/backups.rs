@@ -15,7 +15,7 @@ use wire::admin::BackupToken;
 use wire::settings::{BACKUP_COUNT, BACKUP_INTERVAL, Setting};
 
 pub const DIRECTORY: &str = "backups";
-const PREFIX: &str = "metadata-";
+pub(crate) const PREFIX: &str = "metadata-";
 /// Seconds after the start before the first backup, unless the interval is shorter, and between retries.
 const DELAY: u64 = 60;
 /// A backup is made only while the disk has room for this many further snapshots. The log has priority.

@@ -33,6 +33,9 @@ pub struct Entry {
     pub stage: Stage,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub luks: Option<Luks>,
+    /// The highest directory on the repository's path that did not exist before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_directory: Option<PathBuf>,
 }
 
 /// The LUKS device below an entry's file system. It has the entry's UUID instead of the file system.
@@ -84,6 +87,12 @@ impl Lock {
 
     pub fn remove(&self, repository: &Path) -> Result<()> {
         self.replace(repository, None)
+    }
+
+    /// Deletes the registry and the lock file if the host has no disks.
+    pub fn remove_if_unused(self) -> Result<()> {
+        let is_unused = read()?.is_empty();
+        crate::erase::remove_entries(&self.dir, |name| is_unused && [FILE, LOCK_FILE].contains(&name))
     }
 
     fn replace(&self, repository: &Path, new: Option<&Entry>) -> Result<()> {

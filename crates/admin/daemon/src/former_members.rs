@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use types::ClusterId;
 
 /// Holds one peer address per line, until the restore has finished.
-const FILE: &str = "former-members";
+pub(crate) const FILE: &str = "former-members";
 
 /// A metadata server of the earlier history that may be part of a working quorum.
 pub struct Running {

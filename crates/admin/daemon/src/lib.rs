@@ -11,6 +11,7 @@ mod coders;
 mod cs;
 pub mod disk_id;
 pub mod disk_registry;
+pub mod erase;
 mod file_limit;
 mod file_watch;
 pub mod former_members;

@@ -6,8 +6,10 @@ use anyhow::{Context, Result, bail};
 use connect::cluster::config_dirs;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
 use std::fmt;
 use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Format version of the file.
@@ -108,14 +110,19 @@ pub fn read() -> Result<Vec<Entry>> {
     Ok(all)
 }
 
-/// Modifies the registry under a lock, because several commands may run concurrently.
-fn update<T>(how: impl FnOnce(&mut Vec<Entry>, &Path) -> Result<T>) -> Result<T> {
+/// Returns the registry's directory and a lock on it, because several commands may run concurrently.
+fn lock() -> Result<(PathBuf, std::fs::File)> {
     let Some(dir) = config_dirs().into_iter().next() else {
         bail!("no configuration directory; set HOME or XDG_CONFIG_HOME");
     };
     repo::create_dirs(&dir)?;
     let held = std::fs::File::open(&dir).with_context(|| format!("failed to open `{}`", dir.display()))?;
     flock(&held, FlockOperation::LockExclusive).with_context(|| format!("failed to lock `{}`", dir.display()))?;
+    Ok((dir, held))
+}
+
+fn update<T>(how: impl FnOnce(&mut Vec<Entry>, &Path) -> Result<T>) -> Result<T> {
+    let (dir, _lock) = lock()?;
     let mut services = read_at(&dir)?;
     let result = how(&mut services, &dir)?;
     repo::write(&dir, FILE, &Registry { version: REGISTRY_VERSION, services })?;
@@ -147,4 +154,28 @@ pub fn remove(repository: &Path) -> Result<bool> {
         all.remove(index);
         Ok(true)
     })
+}
+
+/// Returns the repositories that were unregistered, and may still hold data.
+pub fn unregistered() -> Result<Vec<PathBuf>> {
+    let Some(path) = config_dirs().into_iter().next().map(|dir| dir.join(UNREGISTERED)).filter(|path| path.exists())
+    else {
+        return Ok(Vec::new());
+    };
+    let list = std::fs::read(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
+    let lines = list.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    Ok(lines.map(|line| OsStr::from_bytes(line).into()).collect())
+}
+
+/// Takes deleted repositories off the list of unregistered ones, and removes the files that are then empty.
+pub fn forget(deleted: &[&Path]) -> Result<()> {
+    let (dir, _lock) = lock()?;
+    let kept = unregistered()?.into_iter().filter(|repository| !deleted.contains(&repository.as_path()));
+    let list = Vec::from_iter(kept.flat_map(|repository| [repository.as_os_str().as_bytes(), b"\n"].concat()));
+    let (path, has_servers) = (dir.join(UNREGISTERED), !read_at(&dir)?.is_empty());
+    if !list.is_empty() {
+        let written = connect::service_user::replace_file(&path, &list, 0o644);
+        written.with_context(|| format!("failed to write `{}`", path.display()))?;
+    }
+    crate::erase::remove_entries(&dir, |name| name == UNREGISTERED && list.is_empty() || name == FILE && !has_servers)
 }

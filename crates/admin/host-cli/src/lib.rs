@@ -8,6 +8,7 @@ extern crate terminal;
 
 mod context;
 mod disk;
+mod dissolve;
 mod host;
 mod key;
 mod progress;
@@ -25,6 +26,7 @@ pub use token::{Lifetime, parse_lifetime};
 pub enum Command {
     Init(setup::Init),
     Join(setup::Join),
+    Dissolve(dissolve::Dissolve),
     Host(host::Host),
     HostManager(host::HostManager),
     Disk(disk::Disk),
@@ -37,6 +39,7 @@ impl Command {
         let result = match self {
             Command::Init(command) => command.run(context),
             Command::Join(command) => command.run(context),
+            Command::Dissolve(command) => command.run(context),
             Command::Host(command) => return command.run(context),
             Command::HostManager(command) => command.run(context),
             Command::Disk(command) => command.run(context),

@@ -8,6 +8,7 @@ mod add;
 mod block_device;
 mod check;
 mod doubts;
+pub(crate) mod erase;
 mod fstab;
 mod inventory;
 mod luks;

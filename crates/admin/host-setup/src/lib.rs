@@ -25,6 +25,7 @@ pub mod cs;
 pub mod dev;
 pub mod discover;
 pub mod disk;
+pub mod dissolve;
 pub mod host_config;
 pub mod manager;
 pub mod mds;

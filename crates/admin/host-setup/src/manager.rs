@@ -1,5 +1,5 @@
 //! The host manager. On a storage host of a cluster that `init` has created, it runs a metadata server when the cluster needs
-//! one there, raises the replicas, and cleans up when the host is removed. It can be killed at any time.
+//! one there, raises the replicas, and cleans up when the host is removed or the cluster is dissolved. It can be killed at any time.
 
 mod departure;
 mod metadata;
@@ -7,6 +7,7 @@ mod metadata;
 pub(crate) use departure::release_removed_disks;
 pub(crate) use metadata::{MetadataKeeper, start_server};
 
+use crate::dissolve::{self, Committed};
 use crate::host_config::{HostConfig, set_default_umask};
 use crate::service::supervisor::Supervisor;
 use anyhow::{Context, Result};
@@ -14,6 +15,7 @@ use connect::cluster::ClusterSpec;
 use connect::observer::Unattended;
 use daemon::{logging, notify};
 use manage::Cluster;
+use manage::dissolution::Dissolutions;
 use manage::hosts::{FailureDomains, Record, RecordState, Watcher, replicas};
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -81,7 +83,10 @@ pub fn run(at: &ClusterSpec, config: &HostConfig, program: &Path, supervises: bo
     }
     drop(stop);
     _ = thread.join();
-    departure::leave(config, program, &Unattended)
+    match manager.dissolution {
+        Some(committed) => committed.run(program),
+        None => departure::leave(config, program, &Unattended),
+    }
 }
 
 struct Manager<'a> {
@@ -91,6 +96,8 @@ struct Manager<'a> {
     metadata: MetadataKeeper<'a>,
     next_poll: Instant,
     pending_since: Option<Instant>,
+    requests: Dissolutions,
+    dissolution: Option<Committed>,
 }
 
 impl<'a> Manager<'a> {
@@ -103,10 +110,16 @@ impl<'a> Manager<'a> {
             metadata,
             next_poll: Instant::now(),
             pending_since: None,
+            requests: Dissolutions::new(&Cluster::new(at.clone())),
+            dissolution: None,
         }
     }
 
     fn tick(&mut self) -> Result<RecordState> {
+        self.dissolution = dissolve::prepare(&mut self.requests, self.config)?;
+        if self.dissolution.is_some() {
+            return Ok(RecordState::Stopping);
+        }
         let watcher = match &mut self.watcher {
             Some(watcher) => watcher,
             none => none.insert(self.cluster.hosts().watch()?),

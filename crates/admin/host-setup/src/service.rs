@@ -7,7 +7,7 @@ mod holder;
 pub mod host;
 mod mount_order;
 pub mod mounts;
-mod process;
+pub(crate) mod process;
 mod state;
 pub(crate) mod supervisor;
 mod systemd;

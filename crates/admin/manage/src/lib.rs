@@ -22,6 +22,7 @@
 pub mod access;
 pub mod config;
 pub mod disks;
+pub mod dissolution;
 pub mod encoding;
 mod error;
 pub mod events;

@@ -5,6 +5,7 @@ mod access;
 mod bad_input;
 mod broken_paths;
 mod disks;
+mod dissolve;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;

@@ -152,12 +152,27 @@ fn prepare(lock: &Lock, cluster: &str, disk: &Disk, observer: &dyn Observer) -> 
     let mut entry = match (&disk.entry, &disk.device) {
         (Some(entry), _) => Entry { cluster: cluster.into(), ..entry.clone() },
         (None, None) => {
-            Entry { cluster: cluster.into(), repository: disk.path().into(), uuid: None, stage: creating, luks: None }
+            let created_directory = disk.path().ancestors().take_while(|dir| !dir.exists()).last().map(PathBuf::from);
+            Entry {
+                cluster: cluster.into(),
+                repository: disk.path().into(),
+                uuid: None,
+                stage: creating,
+                luks: None,
+                created_directory,
+            }
         }
         (None, Some(_)) => {
             let uuid = new_uuid()?;
             let repository = fstab::mount_point(&uuid)?.join("cs");
-            Entry { cluster: cluster.into(), repository, uuid: Some(uuid), stage: Stage::Formatting, luks: None }
+            Entry {
+                cluster: cluster.into(),
+                repository,
+                uuid: Some(uuid),
+                stage: Stage::Formatting,
+                luks: None,
+                created_directory: None,
+            }
         }
     };
     // A directory with a repository may hold data, so it must never be recorded as unfinished.

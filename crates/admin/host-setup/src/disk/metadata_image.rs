@@ -73,6 +73,7 @@ pub fn create(cluster: &str, repository: &Path, key: KeyName, observer: &dyn Obs
         uuid: Some(uuid.clone()),
         stage: Stage::Formatting,
         luks: Some(Luks { key: key.to_string(), image: Some(image.clone()) }),
+        created_directory: None,
     };
     lock.store(&entry)?;
     luks::close(&uuid)?;

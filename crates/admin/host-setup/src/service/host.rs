@@ -142,6 +142,11 @@ pub(super) fn agent_pid_file() -> PathBuf {
     system_path("/run/pstorage-agent.pid")
 }
 
+/// Whether a package has installed pstorage, and owns its top directories.
+pub(crate) fn is_packaged() -> bool {
+    systemd::is_installed("pstorage-host-manager.service") || super::direct::init_script(Kind::Mds).exists()
+}
+
 fn has_units() -> bool {
     systemd::is_managed(Kind::Mds) && systemd::is_installed("pstorage-host-manager.service")
 }

@@ -19,11 +19,38 @@ pub struct Process {
     arguments: Vec<OsString>,
 }
 
+fn process_ids() -> impl Iterator<Item = u32> {
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// Returns the `pstorage` processes that have this process's configuration. A service may have a mount namespace of its own.
+pub fn all() -> impl Iterator<Item = Process> {
+    let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    process_ids().map(|pid| Process { pid, arguments: Vec::new() }).filter(move |process| {
+        process.is_running()
+            && process.variable("PSTORAGE_CONFIG") == std::env::var("PSTORAGE_CONFIG").ok()
+            && network(&process.pid.to_string()) == network("self")
+    })
+}
+
 impl Process {
+    fn words(&self, file: &str) -> Vec<String> {
+        let bytes = fs::read(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).split_terminator('\0').map(String::from).collect()
+    }
+
+    /// Without the program.
+    pub fn command_line(&self) -> Vec<String> {
+        self.words("cmdline").into_iter().skip(1).collect()
+    }
+
+    pub fn variable(&self, name: &str) -> Option<String> {
+        self.words("environ").iter().find_map(|entry| entry.strip_prefix(name)?.strip_prefix('=').map(String::from))
+    }
+
     /// Finds a process of this host and configuration whose arguments begin with these.
     pub fn find(arguments: &[OsString]) -> Option<Process> {
-        let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let mut all = pids.map(|pid| Process { pid, arguments: arguments.into() });
+        let mut all = process_ids().map(|pid| Process { pid, arguments: arguments.into() });
         all.find(|process| process.is_running() && process.shares_our_configuration())
     }
 
