@@ -52,10 +52,8 @@ impl Msg {
             Msg::ToMds(ToMds::Events { .. }) | Msg::Health(HealthMsg::Query | HealthMsg::QueryRisks) => {
                 Some(Rights::MONITOR)
             }
-            Msg::Admin(message) => {
-                matches!(**message, AdminMsg::Request(Request::Status | Request::WaitingChunks))
-                    .then_some(Rights::MONITOR)
-            }
+            Msg::Admin(message) => matches!(**message, AdminMsg::Request(Request::Status | Request::WaitingChunks))
+                .then_some(Rights::MONITOR),
             Msg::Coordination(message) => match **message {
                 CoordinationMsg::Origin(_) => Some(Rights::NONE),
                 CoordinationMsg::Query(Query::Overview | Query::WasUnfenced { .. }) => Some(Rights::MONITOR),
