@@ -132,9 +132,9 @@ pub fn rollback(at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result
         storage.keep_snapshots();
         let target = open_for_rewrite(storage, volume)?;
         observer.enable_cancellation()?;
-        match copy_ranges(&source, &target, &changes, observer) {
+        match copy_ranges(&source, &target, &changes, observer, write_sparsely) {
             Err(error) if ErrorKind::of(&error) == ErrorKind::NoSpace => {
-                copy_differences(&source, &target, &changes, observer)?
+                copy_ranges(&source, &target, &changes, observer, write_differences)?
             }
             result => result?,
         }
@@ -172,34 +172,32 @@ pub(crate) fn write_sparsely(writes: &mut Pipeline<'_>, start: u64, data: &Bytes
 }
 
 /// Gives these ranges of `target` the content of `source`. The discards come first, because the writes may need their space.
-fn copy_ranges(source: &Volume, target: &Volume, changes: &[Changed], observer: &dyn Observer) -> Result<()> {
+fn copy_ranges(
+    source: &Volume,
+    target: &Volume,
+    changes: &[Changed],
+    observer: &dyn Observer,
+    write: fn(&mut Pipeline<'_>, u64, &Bytes) -> Result<()>,
+) -> Result<()> {
     let (mut reads, mut writes) = (Pipeline::new(source, observer), Pipeline::new(target, observer));
     each_window(source, changes, |_, holes| holes.into_iter().try_for_each(|bytes| discard(&mut writes, bytes)))?;
     while writes.pop()?.is_some() {}
-    let mut write = |offset, data| write_sparsely(&mut writes, offset, &data);
+    let mut write = |offset, data| write(&mut writes, offset, &data);
     each_window(source, changes, |data, _| data.into_iter().try_for_each(|bytes| reads.read(bytes, &mut write)))?;
     reads.finish_reads(&mut write)?;
     while writes.pop()?.is_some() {}
     Ok(())
 }
 
-/// Like [`copy_ranges`], but leaves out the blocks that are equal already.
+/// Like [`write_sparsely`], but leaves out the blocks that are equal already.
 ///
 /// A write that one replica has refused for lack of space is undone on the others, which keep their copy for the snapshot. They
 /// list its blocks as changed, and the full replica would refuse them again.
-fn copy_differences(source: &Volume, target: &Volume, changes: &[Changed], observer: &dyn Observer) -> Result<()> {
-    let (mut reads, mut writes) = (Pipeline::new(source, observer), Pipeline::new(target, observer));
-    each_window(source, changes, |_, holes| holes.into_iter().try_for_each(|bytes| discard(&mut writes, bytes)))?;
-    let mut write = |offset, data: Bytes| {
-        let Reply::Data(current) = writes.run(Request::Read { offset, length: data.len() as u32 })? else {
-            bail!("unexpected reply from the cluster: expected data");
-        };
-        let differences = Vec::from_iter(data.iter().zip(&current).map(|(wanted, current)| wanted ^ current));
-        let mut runs = nonzero_runs(&differences).into_iter();
-        runs.try_for_each(|run| write_sparsely(&mut writes, offset + run.start as u64, &data.slice(run)))
+fn write_differences(writes: &mut Pipeline<'_>, offset: u64, data: &Bytes) -> Result<()> {
+    let Reply::Data(current) = writes.run(Request::Read { offset, length: data.len() as u32 })? else {
+        bail!("unexpected reply from the cluster: expected data");
     };
-    each_window(source, changes, |data, _| data.into_iter().try_for_each(|bytes| reads.read(bytes, &mut write)))?;
-    reads.finish_reads(&mut write)?;
-    while writes.pop()?.is_some() {}
-    Ok(())
+    let differences = Vec::from_iter(data.iter().zip(&current).map(|(wanted, current)| wanted ^ current));
+    let mut runs = nonzero_runs(&differences).into_iter();
+    runs.try_for_each(|run| write_sparsely(writes, offset + run.start as u64, &data.slice(run)))
 }
