@@ -21,6 +21,8 @@ const SIM_STEPS: [(&str, &str); 6] = [
 
 /// Unlike `--all-targets`, these build no test program for a library that has `test = false`.
 const BUILD_OPTIONS: &str = "--lib --bins --tests --examples --bench * --message-format json";
+/// Only documentation tests have a file name in their names. `--doc` would also parse each library that has `doctest = false`.
+const DOC_TESTS: &str = "--quiet -- .rs";
 const LINTING_WRAPPER: &str = "xtask/compile-and-lint";
 /// The test programs that take minutes, most of which they spend waiting.
 const LONGEST: [&str; 5] = ["volumes", "nodes", "servers", "mounts", "metadata"];
@@ -51,20 +53,22 @@ pub fn run(root: &Path, report: &mut Report, lints: Lints) {
             Lints::Checked => step.env("RUSTC_WORKSPACE_WRAPPER", &root.join(LINTING_WRAPPER).display().to_string()),
         }
     };
-    report.check("setup", setup::for_tests);
+    // The build needs none of the packages, and their installation mostly waits.
+    let installation = std::thread::spawn(setup::for_tests);
     let (mut messages, mut is_built) = (Vec::new(), false);
     report.check("build", || {
         let result = build(root, cargo("build", "build", BUILD_OPTIONS), &mut messages);
         is_built = result.is_ok();
         result.err().map_or(Vec::new(), |error| [diagnostics(&messages), vec![error]].concat())
     });
+    report.check("setup", || installation.join().unwrap_or_else(|_| vec!["the installation has panicked".into()]));
     if !is_built {
         return;
     } else if lints == Lints::Checked {
         report.check("lints", || diagnostics(&messages));
     }
     let sim = |(name, args)| Step::new(name, &built_binary("sim"), args).env("GLIBC_TUNABLES", SIM_MALLOC);
-    let background = [cargo("doc-tests", "test", "--doc")].into_iter().chain(SIM_STEPS.map(sim));
+    let background = [cargo("doc-tests", "test", DOC_TESTS)].into_iter().chain(SIM_STEPS.map(sim));
     let background = background.map(Step::at_lowest_priority).collect();
     let mut background_report = Report::default();
     std::thread::scope(|scope| {
