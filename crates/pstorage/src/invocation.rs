@@ -53,8 +53,10 @@ impl Invocation {
         if self.is_mount_helper() {
             self.args.iter_mut().skip(1).filter(|arg| *arg == "-f").for_each(|arg| *arg = mount::PRETEND.into());
         }
-        if self.args.iter().any(|arg| arg == "--json") {
-            move_json_flag(&self.as_called(A::command()), &mut self.args);
+        if self.args.iter().rev().skip(1).any(|arg| arg == "--json") {
+            let mut root = self.as_called(A::command());
+            root.build();
+            move_json_flag(&root, &mut self.args);
         }
         let mut expanded = self.args.clone();
         self.link().inspect(|(_, command)| expanded.insert(1, command.into()));
@@ -85,6 +87,7 @@ impl Invocation {
         let Some((name, command)) = linked else { return root };
         // `stat` has a -V of its own.
         let version = Arg::new("version").long("version").action(ArgAction::Version).help("Print version");
+        let version = version.display_order(usize::MAX);
         let command = command.name(name).bin_name(name).version(concat!("(pstorage) ", env!("CARGO_PKG_VERSION")));
         command.disable_version_flag(true).arg(version).args(root.get_arguments().filter(|arg| arg.is_global_set()))
     }

@@ -77,11 +77,12 @@ const EXAMPLES: &str = "Examples:
 Exit codes: 0 success, 1 failure, 2 usage error, 3 the cluster responds but is not healthy (status, scrub). See pstorage(1) for
 the full list.";
 
+// Building the arguments of all commands would take most of the time of a short one.
 #[derive(Subcommand)]
+#[command(defer = true)]
 enum Command {
     #[command(flatten)]
     Hosts(host_cli::Command),
-    /// Create a metadata server repository, and with -I a new cluster.
     MakeMds(make::MakeMds),
     /// Create a chunk server repository.
     MakeCs(make::MakeCs),
@@ -111,7 +112,6 @@ enum Command {
     Dev(dev::Dev),
     /// List the clusters that this host can find, with their leaders.
     Discover(discover::Discover),
-    /// Work with files without mounting: put, get, cp, mv, du, ls, cat, rm, mkdir, info, partial-uploads.
     Fs(fs::Fs),
     /// Show whether data is safe and available, and what to do next.
     Status(status::Status),
@@ -127,7 +127,6 @@ enum Command {
     HwflushCheck(hwflush::HwflushCheck),
     /// List the file locks that applications hold or are waiting for.
     Locks(locks::Locks),
-    /// Verify stored data against its checksums, repair corruption, and report the results.
     Scrub(scrub::Scrub),
     /// Mount the cluster as a file system.
     Mount(mount::MountArgs),

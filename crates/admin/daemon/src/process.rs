@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use types::Incarnation;
 
-/// Run a server in the foreground.
+// A doc comment would replace the descriptions of the commands that share these arguments.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   mdsd -r /var/lib/pstorage/mds             run a metadata server in the foreground

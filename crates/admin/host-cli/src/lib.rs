@@ -23,6 +23,7 @@ pub use token::{Lifetime, parse_lifetime};
 
 /// The program lists these among its own commands.
 #[derive(clap::Subcommand)]
+#[command(defer = true)]
 pub enum Command {
     Init(setup::Init),
     Join(setup::Join),

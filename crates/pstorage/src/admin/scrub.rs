@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use terminal::compat;
 use terminal::exit::UNHEALTHY;
 
-/// Verify stored data against its checksums now, in addition to the continuous background scrub.
+/// Verify stored data against its checksums, repair corruption, and report the results.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl scrub                  show what scrubbing has found so far

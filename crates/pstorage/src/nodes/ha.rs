@@ -71,7 +71,9 @@ pub fn ha(at: &ClusterSpec, command: &Ha) -> Result<ExitCode> {
 
 /// Acts as the Pacemaker tool of this name, if there is one.
 pub fn crm_tool(name: &str) -> Option<Result<ExitCode>> {
-    if name == CRM_VERIFY {
+    if name == "pstorage" {
+        return None;
+    } else if name == CRM_VERIFY {
         return Some(run_tool(|tool: CrmVerify, console| Ok(tool.run(console))));
     }
     CrmTool::command().find_subcommand(name).map(|_| run_tool(CrmTool::run))

@@ -16,7 +16,7 @@ use types::{Durability, Layout, MdsId};
 
 pub use manage::layout::{parse_durability, parse_replicas, parse_tier};
 
-/// Create a metadata server repository.
+/// Create a metadata server repository, and with -I a new cluster.
 #[derive(clap::Args)]
 #[command(
     after_help = "Example:\n  pstorage -c mycl make-mds -I -p -a 10.0.0.1 -r /var/lib/pstorage/mds --replicas 3:2\n  service pstorage-mdsd start\n  \

@@ -21,7 +21,7 @@ use std::time::Duration;
 use terminal::{compat, output, units};
 use transfer::{GetOptions, PutOptions, Summary, endangered};
 
-/// Work with files in the cluster without mounting it.
+/// Work with files without mounting: put, get, cp, mv, du, ls, cat, rm, mkdir, info, partial-uploads.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c dev fs put -r /usr/share /share
