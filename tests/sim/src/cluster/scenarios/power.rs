@@ -293,7 +293,7 @@ fn all_unreachable_one_clean(mutant: Option<&str>) -> Result<(), String> {
 fn all_unreachable_with_clean_member_at(position: usize, mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
-    let value = c.settled_write(writer, 0)?;
+    let value = c.unflushed_write(writer, 0)?;
     let mut members = c.three_members()?;
     members.rotate_left(position);
     let [remembers, b, d] = members;

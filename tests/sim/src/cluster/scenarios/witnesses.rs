@@ -80,6 +80,10 @@ fn expect_wait(mut c: Fixture, unfenced: SlotId, witnesses: &[SlotId], value: u6
 fn power_loss(mutant: Option<&str>, outage: Outage, layout: (u8, u8)) -> Result<(), String> {
     let (mut c, old, new) = setup_layout(mutant, layout)?;
     let value = if outage == Outage::WitnessesOfNewChunk { 0 } else { c.settled_write(old, 0)? };
+    if outage == Outage::WitnessesOfNewChunk {
+        // A server without write intents would know that it has lost nothing.
+        (0..8).try_for_each(|chunk| c.driver.write(new, 1, chunk * CHUNK_BLOCKS).map(drop))?;
+    }
     let held = hold_write(&mut c, old, 0)?;
     let members = c.members()?;
     let (unfenced, witnesses) = (members[0], &members[1..]);
@@ -239,6 +243,9 @@ fn deposed_leader(mutant: Option<&str>) -> Result<(), String> {
     c.driver.world.thaw(deposed);
     c.driver.run_for(S);
     reconnect(&mut c, unfenced);
+    // The takeover would not wait for a server that has only just returned.
+    c.driver.world.release(true, |_, to, _| to == unfenced);
+    c.driver.run_for(10 * MS);
     deliver_held(&mut c, fences);
     c.driver.wait(read)?;
     expect_value("read after the late record", c.driver.read(new, 0, 0)?, value)?;
