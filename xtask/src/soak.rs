@@ -129,6 +129,7 @@ const TESTS: &[(&str, Run)] = &[
     ("event-durability", EndToEnd("event-durability")),
     ("event-log", EndToEnd("event-log")),
     ("first-use", EndToEnd("first-use")),
+    ("first-year", EndToEnd("first-year")),
     ("host-changes", EndToEnd("host-changes")),
     ("hwflush-check", EndToEnd("hwflush-check")),
     ("installed-cluster", EndToEnd("installed-cluster")),

@@ -213,6 +213,9 @@ enum Command {
     /// A new user's first session, including mistakes, written to `tour.md`.
     #[command(name = "first-use")]
     FirstUse(Flags),
+    /// Three hosts with systemd, PostgreSQL and a guest live through a year's failures, by the advice of `status` alone.
+    #[command(name = "first-year")]
+    FirstYear(Flags),
     /// Interrupted and concurrent `init`, `join` and `host remove` on seven hosts in three racks.
     #[command(name = "host-changes")]
     HostChanges(Flags),
@@ -344,6 +347,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::MetadataScale(flags) => run_test(name, flags, operations::metadata_scale::run),
         Command::EventLog(flags) => run_test(name, flags, operations::event_log::run),
         Command::FirstUse(flags) => run_test(name, flags, operations::first_use::run),
+        Command::FirstYear(flags) => run_test(name, flags, operations::first_year::run),
         Command::HostChanges(flags) => run_test(name, flags, operations::host_changes::run),
         Command::HwflushCheck(flags) => run_test(name, flags, operations::hwflush_check::run),
         Command::ManualExamples(flags) => run_test(name, flags, operations::manual_examples::run),

@@ -22,6 +22,8 @@ pub struct Arguments {
     pub only: Vec<String>,
     /// Mount options, for tests that mount the file system themselves.
     pub options: String,
+    /// The binary to package, for `first-year`.
+    pub program: Option<PathBuf>,
     /// Whether to keep the work directory after success.
     pub keep: bool,
 }
@@ -51,6 +53,9 @@ pub struct Flags {
     /// Mount options, for tests that mount the file system themselves.
     #[arg(long = "options", value_name = "MOUNT-OPTIONS")]
     options: Option<String>,
+    /// Package this pstorage binary instead of building one, in `first-year`.
+    #[arg(long = "program", value_name = "FILE")]
+    program: Option<PathBuf>,
     /// Keep the work directory after success.
     #[arg(long = "keep")]
     keep: bool,
@@ -59,12 +64,12 @@ pub struct Flags {
 impl Arguments {
     /// Builds the arguments of the test `name`, which becomes part of the default work directory.
     pub fn new(name: &str, flags: Flags) -> Result<Arguments> {
-        let Flags { dir, rounds, size, seconds, seed, only, options, keep } = flags;
+        let Flags { dir, rounds, size, seconds, seed, only, options, program, keep } = flags;
         let dir = match dir {
             Some(dir) => std::path::absolute(dir).context("--dir")?,
             None => PathBuf::from(format!("/var/tmp/pstorage-e2e-{name}-{}", std::process::id())),
         };
-        Ok(Arguments { dir, rounds, size, seconds, seed, only, options: options.unwrap_or_default(), keep })
+        Ok(Arguments { dir, rounds, size, seconds, seed, only, options: options.unwrap_or_default(), program, keep })
     }
     /// Parses `args` as the options of the test `name`.
     pub fn parse(name: &str, args: &[OsString]) -> Result<Arguments> {

@@ -2,6 +2,7 @@
 //! examples.
 
 use anyhow::{Context, Result, bail};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -95,6 +96,23 @@ pub fn debian_rootfs() -> Result<PathBuf> {
                 partial.display()
             );
         }
+        std::fs::rename(&partial, &done).context("failed to rename the new root file system")?;
+    }
+    Ok(done)
+}
+
+/// Like [`debian_rootfs`], after the shell script `script` has run in it.
+pub fn debian_rootfs_with(name: &str, script: &str) -> Result<PathBuf> {
+    let (base, mut hasher) = (debian_rootfs()?, DefaultHasher::new());
+    script.hash(&mut hasher);
+    let done = base.with_file_name(format!("debian-{name}-{:016x}", hasher.finish()));
+    if !done.is_dir() {
+        let partial = done.with_extension(std::process::id().to_string());
+        let (from, to) = (base.display().to_string(), partial.display().to_string());
+        run_in(&base, "cp", ["-a", &from, &to])?;
+        let script = format!("mount -t proc proc /proc\n{script}");
+        run_in(&base, "unshare", ["--mount", "--pid", "--fork", "chroot", &to, "sh", "-ec", &script])
+            .with_context(|| format!("the partial result `{to}` can be removed"))?;
         std::fs::rename(&partial, &done).context("failed to rename the new root file system")?;
     }
     Ok(done)

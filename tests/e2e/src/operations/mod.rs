@@ -10,6 +10,7 @@ pub mod encrypted_disks;
 pub mod event_durability;
 pub mod event_log;
 pub mod first_use;
+pub mod first_year;
 pub mod host_changes;
 pub mod hwflush_check;
 pub mod installed_cluster;

@@ -154,7 +154,7 @@ impl Drop for Container {
     }
 }
 /// Removes a cgroup and its descendants. `rmdir` suffices, because cgroups contain only control files.
-fn remove_cgroup(group: &Path) {
+pub fn remove_cgroup(group: &Path) {
     let below = std::fs::read_dir(group).into_iter().flatten().flatten();
     below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).for_each(|e| remove_cgroup(&e.path()));
     // The cgroup may not exist.
