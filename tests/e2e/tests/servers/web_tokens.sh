@@ -95,11 +95,10 @@ old_token off unseen pst_unseen
 kill $dashboards
 wait $dashboards
 echo changed | on a auth-node --change-password -P
-start_dashboards
-answers 401 2520 $new v2/volumes
-await answers 401 2521 $new v1/status
 for host in b off; do echo changed | on $host auth-node -P --host $host; done
 echo changed | on guest auth-node -P --client-only --host guest
+start_dashboards
+answers 401 2520 $new v2/volumes
 for host in off b a guest; do lists $host ''; done
 answers 401 2521 $outage v1/status
 answers 401 2522 pst_own v1/status
