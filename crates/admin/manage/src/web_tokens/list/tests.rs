@@ -1,3 +1,5 @@
+//! Tests the merging of the cluster's list with the copies of hosts that are outdated in different ways.
+
 use super::*;
 
 fn password(authority: &str, trust_version: u64) -> PasswordId {
