@@ -7,9 +7,13 @@ use testkit::hosts::Operator;
 use testkit::prerequisite::{can_mount, has_device};
 
 /// Lists what a host has, apart from its logs.
-const STATE: &str =
-    "find /etc/pstorage /var/lib /srv /etc/init.d /etc/rc2.d /dev/shm/pstorage -mindepth 1 2>/dev/null | sort
-    find /run ! -type d; grep -l '^pstorage' /proc/[0-9]*/comm 2>/dev/null | wc -l";
+const STATE: &str = "{ find /etc/pstorage /srv /dev/shm/pstorage /run/pstorage -mindepth 1 || :
+    find /var/lib /etc/init.d /etc/rc2.d /run/*.pid -path '*pstorage*' || :
+    grep '^pstorage' /proc/[0-9]*/comm || :; } 2>/dev/null | sort";
+
+fn expect_as_before(o: &mut Operator, host: usize) -> Result<()> {
+    o.retry(host, &format!("{STATE} | diff before -")).map(drop)
+}
 
 fn text(o: &mut Operator, host: usize, command: &str, key: &str) -> Result<String> {
     Ok(o.json(host, &format!("pstorage {command} --json"))?[key].as_str().context("the key is missing")?.into())
@@ -23,7 +27,7 @@ fn dissolving_restores_each_host_and_spares_what_is_not_the_clusters() -> Result
     let files = Fixture::new("dissolve");
     let mut o = Operator::with_system_directories(program(), &files.path(""), 3)?;
     o.run_ok(2, "mkdir /srv/a; pstorage -c other make-mds -I -a 127.0.0.9 -r /srv/other")?;
-    let before = (1..=3).map(|host| o.run_ok(host, STATE)).collect::<Result<Vec<_>>>()?;
+    (1..=3).try_for_each(|host| o.run_ok(host, &format!("{STATE} >before; sync before")).map(drop))?;
     let token = text(&mut o, 1, "init mycl --disk /srv/a", "token")?;
     (2..=3).try_for_each(|host| o.run_ok(host, &format!("pstorage join {token} --disk /srv/a")).map(drop))?;
     o.run_ok(1, "pstorage volume create vm --size 1M; pstorage web token create alice")?;
@@ -52,14 +56,14 @@ fn dissolving_restores_each_host_and_spares_what_is_not_the_clusters() -> Result
     let output = o.expect_output(1, &format!("pstorage dissolve {confirm}"), 0, "is dissolved on host1, host2.")?;
     assert!(output.contains("On host3, run:") && output.contains("such as `notes`"), "{output}");
     o.run_ok(2, "rm /srv/a/notes")?;
-    assert_eq!([o.run_ok(1, STATE)?, o.run_ok(2, STATE)?], before[..2]);
+    (1..=2).try_for_each(|host| expect_as_before(&mut o, host))?;
 
     // The third host returns to a new cluster with the same name.
     let token = text(&mut o, 1, "init mycl --disk /srv/a", "token")?;
     o.expect_output(1, &format!("pstorage dissolve {confirm}"), 1, "is not the confirmation")?;
     o.boot(3)?;
     o.expect_output(3, &format!("pstorage dissolve --this-host {confirm}"), 0, "is dissolved on host3.")?;
-    assert_eq!(o.run_ok(3, STATE)?, before[2]);
+    expect_as_before(&mut o, 3)?;
     o.run_ok(3, &format!("pstorage join {token} --disk /srv/a")).map(drop)
 }
 
