@@ -6,14 +6,14 @@ use crate::context::Context;
 use crate::servers::shard_targets::Targets;
 use crate::snapshots::label;
 use meta_state::{EventRecord, ROOT, messages};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, CsId, Encoding, InodeId, Nanos};
 use wire::file_snapshots::interval_text;
 use wire::settings::ENCODING_PAUSED;
 use wire::stripes::{EncodingStatus, FILES_MAX, FileEncoding, LIST_MAX, StripeCounts, StripeMsg};
 
-/// A file is left alone for this long after a problem, and the problem is shown for [`PROBLEM_TIME`].
-const REST_TIME: Nanos = Nanos::from_secs(10);
+/// A file is left alone for this long after a problem, and the problem is shown for [`PROBLEM_TIME`] at most.
+pub(super) const REST_TIME: Nanos = Nanos::from_secs(10);
 const PROBLEM_TIME: Nanos = Nanos::from_secs(180);
 const PROBLEMS_MAX: usize = 1024;
 /// The most problems in a status.
@@ -35,6 +35,8 @@ enum Condition {
 #[derive(Default)]
 pub(super) struct Problems {
     files: BTreeMap<InodeId, (String, Nanos)>,
+    /// Those of `files` in which the current pass has found chunks to convert.
+    confirmed: BTreeSet<InodeId>,
     next_event: Nanos,
     logged: Condition,
     /// Since when the condition has been another than the logged one.
@@ -48,6 +50,21 @@ impl Problems {
 
     pub fn is_resting(&self, now: Nanos, ino: InodeId) -> bool {
         self.files.get(&ino).is_some_and(|(_, since)| now.since(*since) < REST_TIME)
+    }
+
+    /// Notes that the current pass has found chunks of the file to convert.
+    pub fn confirm(&mut self, ino: InodeId) {
+        if self.files.contains_key(&ino) {
+            self.confirmed.insert(ino);
+        }
+    }
+
+    /// Drops the problems whose work is gone, for example after a restore or a truncation, because no success will end them.
+    /// Returns true if the pass that began at `started_at` may have skipped a file that has one.
+    pub fn end_pass(&mut self, started_at: Nanos, is_busy: impl Fn(InodeId) -> bool) -> bool {
+        let (confirmed, is_recent) = (std::mem::take(&mut self.confirmed), |since| since + REST_TIME > started_at);
+        self.files.retain(|ino, (_, since)| is_recent(*since) || confirmed.contains(ino) || is_busy(*ino));
+        self.files.values().any(|(_, since)| is_recent(*since))
     }
 
     pub fn clear(&mut self, ino: InodeId) {

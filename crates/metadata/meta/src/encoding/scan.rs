@@ -185,7 +185,7 @@ impl EncodingHandler<'_> {
             0 => (FULL_AFTER, LOW_SPACE_PAUSE),
             _ => (LOW_SPACE_AFTER, LOW_SPACE_PAUSE),
         };
-        let super::Encoding { scan, problems, .. } = &mut *self.encoding;
+        let super::Encoding { scan, problems, jobs, census, .. } = &mut *self.encoding;
         if scan.cursor.is_none() {
             (scan.started_at, scan.next_due) = (cx.now, cx.now + pause);
             scan.cursor = cx.state.next_stored_file(InodeId::NONE).map(|ino| (ino, 0));
@@ -202,7 +202,12 @@ impl EncodingHandler<'_> {
             scan.next_due =
                 after.into_iter().fold(scan.next_due, |due, after| due.min(cx.now + Nanos::from_secs(after.into())));
         }
+        found.iter().for_each(|candidate| problems.confirm(candidate.place.ino));
         if scan.cursor.is_none() {
+            let has_repairs = census.finished.counts.degraded + census.finished.counts.urgent > 0;
+            if problems.end_pass(scan.started_at, |ino| has_repairs || jobs.iter().any(|job| job.ino == ino)) {
+                scan.next_due = scan.next_due.min(cx.now + super::report::REST_TIME);
+            }
             // The replies about the last batch may still lower it.
             scan.due = scan.next_due.max(cx.now + PAUSE.0.max(cx.now.since(scan.started_at).min(PAUSE.1)));
         }
