@@ -58,6 +58,12 @@ impl Advice<'_> {
         self.snapshot.report.cs.iter().filter(|cs| !cs.alive || has_disk_failed(cs)).map(|cs| cs.id).collect()
     }
 
+    /// Leaves out the servers that are being removed. What waits for another server then needs a remedy of its own.
+    pub fn staying(&self, mut servers: Vec<CsId>) -> Vec<CsId> {
+        servers.retain(|id| self.snapshot.report.cs.iter().any(|cs| cs.id == *id && cs.state != CsState::Releasing));
+        servers
+    }
+
     pub fn start_agent(&self) -> &'static str {
         if self.has_joined_hosts() { "`pstorage service host start`" } else { "`service pstorage-agent start`" }
     }

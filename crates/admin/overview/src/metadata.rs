@@ -117,7 +117,8 @@ fn check_files(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
             "quarantined",
             format!(
                 "reading {files} fails, because data was deleted or lost after the restored backup; {list}. \
-             Restore or delete the files, or run `pstorage -c {name} metadata accept-loss --zeros PATH` for each"
+             Restore or delete the files. For one that was not deleted after that backup, `pstorage -c {name} metadata \
+             accept-loss --zeros PATH` accepts the loss instead"
             ),
         ));
     }

@@ -105,15 +105,14 @@ fn check_space(advice: Advice, v: &mut Verdict) {
         let running = if alive == 1 { "1 chunk server is".into() } else { format!("{alive} chunk servers are") };
         (v.available, v.healthy) = (format!("no: {running} running, but a write needs {}", r.min), false);
         let warning = Warning::new("too-few-cs", format!("{running} running, but a new chunk needs {}", r.min));
-        v.warn(
-            warning.advise(format!("Add a chunk server with {add_disk}")).about_servers(advice.unreadable_servers()),
-        );
+        let down = advice.staying(advice.unreadable_servers());
+        v.warn(warning.advise(format!("Add a chunk server with {add_disk}")).about_servers(down));
     } else if let Some(limit) = lack_of_space(r, health) {
         v.limit(&limit);
         // The space that is left may be on servers that are down.
         let with_space = r.cs.iter().filter(|c| !c.alive || c.free > 0).count();
         let is_outage = health.out_of_space.is_empty() && alive < r.cs.len() && with_space >= usize::from(r.min);
-        let down = advice.unreadable_servers().into_iter().filter(|_| is_outage);
+        let down = advice.staying(advice.unreadable_servers()).into_iter().filter(|_| is_outage);
         v.warn(match health.shortage.filter(|shortage| lacks_hosts(r, shortage)) {
             Some(Shortage { needed, tier, .. }) => Warning::new(
                 "too-few-cs",
@@ -301,7 +300,7 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
             advice.command("disk add PATH")
         );
         let warning = Warning::new("no-placement", format!("no chunk server can take {stuck} replicas"));
-        v.warn(warning.advise(remedy).about([Part::Space]).about_servers(advice.unavailable_servers()));
+        v.warn(warning.advise(remedy).about([Part::Space]).about_servers(advice.staying(advice.unavailable_servers())));
     }
 }
 

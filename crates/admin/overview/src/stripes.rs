@@ -102,7 +102,11 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
             s.stuck
         );
         let remedy = format!("Set a scheme with fewer shards, or {}", advice.add_host());
-        v.warn(Warning::new("no-shard-placement", finding).advise(remedy).about_servers(advice.unavailable_servers()));
+        v.warn(
+            Warning::new("no-shard-placement", finding)
+                .advise(remedy)
+                .about_servers(advice.staying(advice.unavailable_servers())),
+        );
     }
     for (reason, path) in &s.problems {
         let finding = format!("erasure coding has failed for files such as {path}: {reason}");
