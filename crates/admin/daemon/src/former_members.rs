@@ -55,11 +55,6 @@ pub fn record(dir: &Path, addresses: &[SocketAddr]) -> Result<()> {
     written.with_context(|| format!("failed to write `{}`", path.display()))
 }
 
-/// Whether a new history has yet to take over, so that giving it up loses nothing.
-fn is_tentative(state: &State) -> bool {
-    state.restore().is_some_and(|restore| !restore.is_finished) && state.members().count() == 1
-}
-
 /// The file of a server that has passed the check.
 pub(crate) struct FormerMembers(Option<PathBuf>);
 
@@ -69,7 +64,7 @@ impl FormerMembers {
         let path = dir.join(FILE);
         let Ok(text) = std::fs::read_to_string(&path) else { return Ok(FormerMembers(None)) };
         let addresses = Vec::from_iter(text.lines().filter_map(|line| line.parse().ok()));
-        let running = if is_tentative(state) { find_running(name, cluster, &addresses)? } else { Vec::new() };
+        let running = if state.is_tentative() { find_running(name, cluster, &addresses)? } else { Vec::new() };
         ensure!(
             running.is_empty(),
             "this server was recovered or restored, but cluster `{name}` still has running metadata servers at {}. To keep \
@@ -83,6 +78,6 @@ impl FormerMembers {
 
     /// Ends the checks once the new history has taken over. The snapshot that a start reads may be older than that.
     pub fn update(&mut self, state: &State) {
-        self.0.take_if(|path| !is_tentative(state) && std::fs::remove_file(&*path).is_ok());
+        self.0.take_if(|path| !state.is_tentative() && std::fs::remove_file(&*path).is_ok());
     }
 }

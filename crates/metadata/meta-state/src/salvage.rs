@@ -191,6 +191,10 @@ impl<K: Kv> State<K> {
     pub fn restore(&self) -> Option<Restore> {
         restores::latest(&self.kv)
     }
+    /// Whether this is a new history that has not changed any file yet, so that giving it up loses nothing.
+    pub fn is_tentative(&self) -> bool {
+        self.restore().is_some_and(|restore| !restore.is_finished) && self.members().count() == 1
+    }
     /// Returns the chunk ids that were skipped last. During a restore, all chunks from after the backup start there.
     pub fn last_skipped_chunks(&self) -> std::ops::Range<u64> {
         chunks::last_skipped(&self.kv)

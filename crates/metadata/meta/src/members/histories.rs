@@ -1,16 +1,10 @@
 //! Decides which side gives way when a recovered server meets its former peers. Each takes the other for removed, or for a
 //! member. See `docs/internals/protocols/restore.md`.
 
-use meta_state::State;
 use types::{MdsId, Nanos};
 
 /// A server that was part of a working quorum this recently may only be in an election.
 const ELECTION_GRACE: Nanos = Nanos::from_secs(10);
-
-/// Whether this server has started a new history that has not changed any file yet.
-pub(super) fn is_tentative(state: &State) -> bool {
-    state.restore().is_some_and(|restore| !restore.is_finished) && state.members().count() == 1
-}
 
 /// When this server was last part of a working quorum.
 #[derive(Debug, Default)]

@@ -116,7 +116,7 @@ impl Members {
         fx: &mut Effects,
     ) {
         if cx.state.has_member_left(from) && !log.raft().membership().contains(from) {
-            if histories::is_tentative(&cx.state) {
+            if cx.state.is_tentative() {
                 if consensus::is_from_leader(&message) {
                     fx.fatal = Some(superseded_message(cx, from));
                 }
