@@ -4,7 +4,7 @@ use super::checks::{self, Problems};
 use super::renumber::renumber;
 use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, set_default_umask};
-use crate::service::host::{self, HostService};
+use crate::service::host;
 use crate::{auth, disk, manager, reachability, token};
 use anyhow::{Context, Result, bail};
 use connect::cluster::ClusterSpec;
@@ -123,7 +123,7 @@ fn rejoin(
     let old = identity()?;
     redeem(token)?;
     if identity()? != old {
-        HostService::all(earlier).into_iter().try_for_each(|service| service.stop(earlier))?;
+        host::stop_services(earlier)?;
     }
     let now = topology(at)?;
     // Its old agent may have joined with the new key already.

@@ -29,7 +29,7 @@ pub enum HostService {
 }
 
 impl HostService {
-    /// Returns this host's services, in the order in which they stop.
+    /// Returns this host's services, in the reverse of the order in which they start.
     pub fn all(config: &HostConfig) -> Vec<HostService> {
         let is_wanted = |service: &HostService| match service {
             HostService::Manager => config.is_storage_host() || !has_units(),
@@ -193,8 +193,15 @@ fn start_services(config: &HostConfig, program: &Path) -> Result<()> {
     notify::start(command, &HostService::Manager.log_file()?).map(drop).context("failed to start the host manager")
 }
 
+/// Stops all but the servers. The gateway outlasts the agent, whose HA resources use it until they have moved away.
+pub(crate) fn stop_services(config: &HostConfig) -> Result<()> {
+    let mut services = HostService::all(config);
+    services.sort_by_key(|service| *service == HostService::Gateway);
+    services.into_iter().try_for_each(|service| service.stop(config))
+}
+
 pub fn stop(config: &HostConfig, program: &Path) -> Result<()> {
-    HostService::all(config).into_iter().try_for_each(|service| service.stop(config))?;
+    stop_services(config)?;
     [Kind::Cs, Kind::Mds].map(|kind| control_all_servers(config, kind, Verb::Stop, program)).into_iter().collect()
 }
 
