@@ -30,6 +30,8 @@ const QEMU_GROUPS: [&str; 2] = ["libvirt-qemu", "qemu"];
 const GATEWAY_EXIT_TIME: Duration = Duration::from_secs(25);
 /// A guest that is still booting misses the request.
 const SHUTDOWN_INTERVAL: Duration = Duration::from_secs(5);
+/// The output of `virsh domstate --reason`.
+const PAUSED_BY_DISK_ERROR: &str = "paused (I/O error)";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Machines {
@@ -174,7 +176,22 @@ impl<'a> Machine<'a> {
             Some(_) if self.has_lost_its_disks(gateways) => {
                 Err(CallResult::error("the gateway for its volumes has exited"))
             }
+            Some("paused") if self.call.interval.0 > 0 && self.call.is_managed => {
+                self.resume_after_disk_error();
+                Ok(CallResult::OK)
+            }
             Some(_) => Ok(CallResult::OK),
+        }
+    }
+
+    /// QEMU repeats the failed requests, and pauses the guest again if they still fail.
+    fn resume_after_disk_error(&self) {
+        let state = self.virsh(&["domstate", "--reason", "--domain", self.domain], time_until(self.until) / 2);
+        if state.is_ok_and(|state| state == PAUSED_BY_DISK_ERROR) {
+            match self.control("resume") {
+                Ok(_) => tracing::warn!("resumed {}, which a disk error had paused", self.domain),
+                Err(e) => tracing::warn!("cannot resume {} after a disk error: {}", self.domain, e.describe()),
+            }
         }
     }
 
