@@ -79,7 +79,10 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
     check_space(advice, &mut v);
     for f in &health.failing {
         let remedy = format!("Check the logs of the chunk servers; {} collects them", advice.command("make-report"));
-        v.warn(Warning::new("failing", &f.detail).advise(remedy));
+        // A takeover that waits after a power loss becomes overdue.
+        let waiting = advice.snapshot.waiting.iter().filter(|_| f.task == Task::Takeover);
+        let awaited = waiting.flat_map(|chunks| chunks.servers.iter().copied());
+        v.warn(Warning::new("failing", &f.detail).advise(remedy).about_servers(awaited));
     }
     r.cs.iter().for_each(|server| check_chunk_server(advice, server, &mut v));
     check_repair(advice, &mut v);

@@ -5,7 +5,8 @@ use connect::placements::Placement;
 use types::{CsId, InodeId, Layout, MdsId, SessionId};
 use wire::coordination::Timing;
 use wire::coordination::query::{NodeInfo, NodeState, Overview};
-use wire::health::Shortage;
+use wire::health::{Failing, Shortage, Task};
+use wire::jobs::JobReport;
 use wire::power_loss::WaitingChunks;
 use wire::risks::{Cause, Effect, FailurePoint, NewChunks, Risks};
 use wire::status::{CleanupReport, ClusterReport, CsReport, CsState, MdsReport};
@@ -164,6 +165,7 @@ fn a_failed_disk_is_not_told_to_start() {
 fn a_power_cut_explains_the_host_that_it_waits_for() {
     let mut s = with_dead_host(3);
     s.waiting = vec![WaitingChunks { servers: vec![CsId(3)], chunks: 1, ..WaitingChunks::default() }];
+    s.health.failing = vec![Failing { task: Task::Takeover, detail: "it has not finished".into() }];
     let message = only_cause(&s, "power-loss");
     assert!(message.contains("Start h3, or"), "{message}");
     assert_commands(&message, &["pstorage -c x metadata continue"]);
@@ -192,6 +194,18 @@ fn independent_faults_keep_their_own_remedies() {
     let causes = evaluate("x", &s).warnings.into_iter().filter(|warning| warning.cause.is_none());
     let causes = Vec::from_iter(causes.map(|warning| format!("{} {}", warning.code, warning.volumes.concat())));
     assert_eq!(causes, ["host-down db", "cs-unreachable vm"]);
+}
+
+#[test]
+fn a_removal_that_waits_for_another_server_says_so() {
+    let mut s = cluster(3);
+    stop_server(&mut s);
+    let job = wire::jobs::Job::Release;
+    s.report.jobs = vec![JobReport { job, paused: false, copies: 1, bytes: 1, stuck: 1, done: 0, rate: 0, eta: None }];
+    only_cause(&s, "cs-unreachable");
+    s.report.cs[2].state = CsState::Releasing;
+    let lines = evaluate("x", &s).lines();
+    assert!(lines.iter().any(|line| line.starts_with("[no-placement]") && line.contains("disk add")), "{lines:#?}");
 }
 
 #[test]
