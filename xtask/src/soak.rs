@@ -121,6 +121,7 @@ const TESTS: &[(&str, Run)] = &[
     // Operations.
     ("admin-commands", EndToEnd("admin-commands")),
     ("alerts", EndToEnd("alerts")),
+    ("warnings", Cargo("test --package e2e --test servers -- --ignored --nocapture warnings::")),
     ("dashboard", EndToEnd("dashboard")),
     ("debian-package", EndToEnd("debian-package")),
     ("discovery", EndToEnd("discovery")),

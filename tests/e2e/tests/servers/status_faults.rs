@@ -1,6 +1,8 @@
 //! Tests that `status` and other commands report server failures accurately, escape control characters in names, and
 //! tolerate closed pipes and clock changes.
 
+mod warnings;
+
 use crate::fixture::{CommandOutput, Fixture, TIMEOUT};
 use nix::sys::signal::Signal;
 use serde_json::Value;
