@@ -10,6 +10,7 @@ mod dissolve;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod host_services;
+mod host_stop;
 mod hosts;
 mod operator;
 mod security;

@@ -298,3 +298,60 @@ impl<'a> Machine<'a> {
         Ok(result)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use connect::cluster::ClusterSpec;
+    use ha::work::Resource;
+    use ha_policy::model::Agent;
+    use std::sync::Arc;
+
+    /// Monitors a guest for which `virsh` reports this reason for a pause. Returns whether it was resumed.
+    fn is_resumed(reason: &str, interval: Millis, is_managed: bool) -> bool {
+        let dir = std::env::temp_dir().join(format!("pstorage-paused-guest-{}", std::process::id()));
+        fs::create_dir_all(dir.join("bin")).unwrap();
+        let virsh = format!(
+            "#!/bin/sh\ncase $* in *--reason*) echo 'paused ({reason})';; *domstate*) echo paused;; \
+             *resume*) : >'{}/resumed';; esac\n",
+            dir.display()
+        );
+        // Another thread's fork could inherit a descriptor of this process, and keep the script busy.
+        let mut write = std::process::Command::new("sh");
+        write.args(["-c", r#"printf %s "$0" >bin/virsh; chmod +x bin/virsh"#, &virsh]).current_dir(&dir);
+        assert!(write.status().unwrap().success());
+        let site = Site {
+            at: ClusterSpec { name: None, bootstrap: vec![], methods: vec![], node: None, default_name: || Ok("c") },
+            cluster: "c".into(),
+            node: "n".into(),
+            map_dir: dir.clone(),
+            is_simulated: false,
+            parse: |_, _| Err(String::new()),
+            dir: dir.clone(),
+        };
+        let resource = Resource {
+            name: "vm".into(),
+            service: "vm".into(),
+            position: 0,
+            agent: Agent::ocf("pstorage", "VirtualMachine"),
+            parameters: [("domain".into(), "vm".into()), ("uuid".into(), "0-0".into())].into(),
+            meta: BTreeMap::new(),
+            stop_timeout: Millis::from_secs(120),
+            stop_on_fail: None,
+        };
+        let call = Call { interval, is_managed, ..Call::once(Task::Monitor, resource) };
+        let result = Machine::new(&site, &call).unwrap().monitor(&Processes::new(Arc::new(|_: &str| ())));
+        assert_eq!(result, Ok(CallResult::OK));
+        let is_resumed = dir.join("resumed").exists();
+        fs::remove_dir_all(dir).unwrap();
+        is_resumed
+    }
+
+    #[test]
+    fn only_a_managed_guest_that_a_disk_error_has_paused_is_resumed() {
+        let interval = Millis::from_secs(10);
+        assert!(is_resumed("I/O error", interval, true));
+        assert!(!is_resumed("user", interval, true) && !is_resumed("migrating", interval, true));
+        assert!(!is_resumed("I/O error", interval, false) && !is_resumed("I/O error", Millis::ZERO, true));
+    }
+}

@@ -99,8 +99,14 @@ pub fn failed_disk(cluster: &mut Cluster) -> Result<()> {
 
 pub fn full_cluster(cluster: &mut Cluster) -> Result<()> {
     let host = &cluster.hosts[cluster.running()[0]];
-    let output = host.run(&format!("dd if=/dev/urandom of={MOUNT_POINT}/backup bs=1M conv=fsync"))?;
-    ensure!(output.stderr.contains("No space left"), "the cluster has not filled up: {}", output.stderr);
+    let append = format!("dd if=/dev/urandom of={MOUNT_POINT}/backup bs=1M count=16 oflag=append conv=notrunc,fsync");
+    let output = loop {
+        let output = host.run(&append)?;
+        if !output.status.success() {
+            break output;
+        }
+    };
+    ensure!(output.stderr.contains("No space left"), "`dd` has failed with {}: {}", output.status, output.stderr);
     log("the cluster is full");
     wait(cluster)?;
     cluster.recover(&["disk add"])?;

@@ -24,7 +24,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(420);
 pub const SHARED: &str = "/var/log/guest";
 /// The first disk is used from the start, and the others are spares.
 const DISKS: usize = 3;
-const DISK_BYTES: u64 = 2 << 30;
+/// About half a GiB of this holds data, so that the cluster is soon full.
+const DISK_BYTES: u64 = 1280 << 20;
 const BRIDGE: &str = "br0";
 /// Text that systemd prints when a login is possible. The boot may still be waiting for the cluster.
 const BOOTED: &str = "basic.target";
