@@ -53,6 +53,19 @@ impl Advice<'_> {
         self.snapshot.report.cs.iter().filter(is_unavailable).map(|cs| cs.id).collect()
     }
 
+    /// Says how the unavailable chunk servers can take replicas again. A disk helps only on a host that has no space.
+    pub fn restore_servers(&self) -> String {
+        let is_full = |cs: &CsReport| cs.alive && (cs.free == 0 || self.snapshot.health.out_of_space.contains(&cs.id));
+        let hosts = crate::hosts::hosts_of(self.snapshot).into_iter();
+        let full = hosts.filter(|host| !host.cs.is_empty() && host.cs.iter().all(is_full));
+        match &Vec::from_iter(full.map(|host| escape::text(&host.name).to_string()))[..] {
+            [] => format!("Bring back the chunk servers that are down, full or slow, or {}", self.add_host()),
+            names => {
+                format!("Delete files or volumes, or run {} on {}", self.command("disk add PATH"), names.join(", "))
+            }
+        }
+    }
+
     /// The chunk servers whose replicas cannot be read.
     pub fn unreadable_servers(&self) -> Vec<CsId> {
         self.snapshot.report.cs.iter().filter(|cs| !cs.alive || has_disk_failed(cs)).map(|cs| cs.id).collect()

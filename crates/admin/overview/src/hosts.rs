@@ -80,13 +80,23 @@ pub(crate) fn hosts_of(snapshot: &Snapshot) -> Vec<Host> {
     assemble(&snapshot.report, snapshot.nodes.as_ref(), &BTreeMap::new())
 }
 
+/// Returns the running hosts to which the metadata servers of `host` may belong, if it has nothing else. After a change of its
+/// address, a host's agent and chunk servers move by themselves, and leave the metadata server at the old address.
+pub(crate) fn renumbered_hosts(snapshot: &Snapshot, host: &Host) -> Vec<Host> {
+    if !snapshot.has_host_records || host.node.is_some() || !host.cs.is_empty() {
+        return Vec::new();
+    }
+    let lacks_server = |other: &Host| other.is_responding() && other.is_storage_host() && other.mds.is_empty();
+    hosts_of(snapshot).into_iter().filter(lacks_server).collect()
+}
+
 /// The storage hosts on which nothing responds. One process that has stopped is no evidence against its host, unless `join` has
 /// set that up.
 pub(crate) fn down_hosts(snapshot: &Snapshot) -> Vec<Host> {
     let is_down = |host: &Host| {
         let servers = host.mds.len() + host.cs.iter().filter(|cs| !has_disk_failed(cs)).count();
         let has_evidence = snapshot.has_host_records || servers + usize::from(host.node.is_some()) > 1;
-        host.is_storage_host() && !host.is_responding() && has_evidence
+        host.is_storage_host() && !host.is_responding() && has_evidence && renumbered_hosts(snapshot, host).is_empty()
     };
     hosts_of(snapshot).into_iter().filter(is_down).collect()
 }

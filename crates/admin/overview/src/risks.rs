@@ -109,9 +109,7 @@ fn remedy_for_new_chunks(advice: Advice, NewChunks { layout, cause, .. }: NewChu
                 set("failure-domain=host")
             )
         }
-        Cause::UnavailableServers => {
-            format!("Bring back the chunk servers that are down, full or slow, or {}", advice.add_host())
-        }
+        Cause::UnavailableServers => advice.restore_servers(),
         Cause::SharedDisk => {
             "Several replicas share that disk: give each chunk server its own for data and journal, or add chunk servers on \
              other hosts"

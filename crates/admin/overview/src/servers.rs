@@ -191,12 +191,24 @@ fn check_metadata_servers(advice: Advice, v: &mut Verdict) {
                 true => "After five minutes it moves to a host that has none".into(),
                 false => format!("If it is lost, run {}", advice.command(&format!("rm-mds {}", m.id))),
             };
+            let rejoin = |there: &str| {
+                let token = advice.command("token create");
+                format!(
+                    "No agent or chunk server has that address. If its host has a new one, run {token}, and then \
+                     `pstorage join TOKEN` {there}. Otherwise start the server"
+                )
+            };
+            let remedy = match &crate::hosts::renumbered_hosts(advice.snapshot, &host)[..] {
+                [] => format!("Run `pstorage service mdsd start` {}. {replace}", on_host(&host.name)),
+                [only] => rejoin(&on_host(&only.name)),
+                _ => rejoin("on that host"),
+            };
             v.warn(
                 Warning::new(
                     "mds-unreachable",
                     format!("metadata server {} ({}) is not responding; {quorum}", m.id, m.addr),
                 )
-                .advise(format!("Run `pstorage service mdsd start` {}. {replace}", on_host(&host.name)))
+                .advise(remedy)
                 .about([Part::MetadataServer(m.id)]),
             );
         }

@@ -130,6 +130,26 @@ fn all_views_agree_that_a_host_is_down_before_its_node_has_failed() {
 }
 
 #[test]
+fn a_host_with_a_new_address_is_told_to_join_again() {
+    let mut s = cluster(3);
+    (s.report.cs[2].addr, s.report.mds[2].alive) = ("10.0.0.33:2700".into(), false);
+    let message = only_cause(&s, "mds-unreachable");
+    assert_commands(&message, &["pstorage -c x token create", "pstorage join TOKEN"]);
+    assert!(message.contains("TOKEN` on h3"), "{message}");
+}
+
+#[test]
+fn a_host_without_space_is_named_for_the_next_disk() {
+    let mut s = cluster(3);
+    s.report.cs[2].free = 0;
+    let new = NewChunks { effect: Effect::BlocksWrites, layout: Layout::default(), cause: Cause::UnavailableServers };
+    let point = FailurePoint { host: "h1".into(), cs: vec![CsId(1)], new_chunks: Some(new), ..FailurePoint::default() };
+    s.risks = Some(Risks { points: vec![point], ..Risks::default() });
+    let message = only_cause(&s, "single-point-of-failure");
+    assert!(message.ends_with("`pstorage -c x disk add PATH` on h3"), "{message}");
+}
+
+#[test]
 fn the_removal_of_a_host_is_advised_only_when_it_would_be_accepted() {
     let start = "pstorage service host start";
     assert_commands(&only_cause(&with_dead_host(3), "host-down"), &[start, "pstorage -c x token create"]);
