@@ -18,10 +18,10 @@ systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer e2scrub
 rm -f /var/lib/dbus/machine-id
 
 # Live migration logs in as root.
-mkdir -m 700 -p /root/.ssh
-ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
-cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
-echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >/root/.ssh/known_hosts
+mkdir -m 700 -p ~root/.ssh
+ssh-keygen -q -t ed25519 -N '' -f ~root/.ssh/id_ed25519
+cp ~root/.ssh/id_ed25519.pub ~root/.ssh/authorized_keys
+echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >~root/.ssh/known_hosts
 
 # A container has no security module and no cgroup controllers. All hosts would report the same hardware UUID.
 cat >>/etc/libvirt/qemu.conf <<END
