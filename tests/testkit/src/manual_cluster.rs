@@ -219,7 +219,8 @@ impl ManualCluster {
         let point = self.path(name);
         fs::create_dir(&point)?;
         self.mounts.push(point.clone());
-        self.spawn_command(name, self.command(&format!("mount -f {name} {args}")))?.wait_for("mounted", 0, TIMEOUT)?;
+        let command = self.command(format!("mount -f {name} {args}").trim_end());
+        self.spawn_command(name, command)?.wait_for("mounted", 0, TIMEOUT)?;
         Ok(point)
     }
     /// Returns the id of a server.
