@@ -195,45 +195,6 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
     }
 }
 
-/// Returns the text of all files below a directory.
-fn sources(dir: &Path) -> String {
-    let read = |path: PathBuf| {
-        if path.is_dir() { sources(&path) } else { String::from_utf8_lossy(&std::fs::read(path).unwrap()).into() }
-    };
-    std::fs::read_dir(dir).unwrap().map(|entry| read(entry.unwrap().path())).collect()
-}
-
-#[test]
-fn every_warning_code_is_in_the_troubleshooting_guide() {
-    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let dirs = [
-        "pstorage/src",
-        "admin",
-        "client/connect/src",
-        "block/gatewayd/src",
-        "coordination/node-agent/src",
-        "filesystem/mountd/src",
-        "iscsi/iscsi-gateway/src",
-        "csnap/csnap-admin/src",
-        "csnap/csnapd/src",
-        "ha/ha-cli/src",
-        "ha/ha-control/src",
-        "ha/ha/src",
-    ];
-    let text = dirs.map(|dir| sources(&crates.join(dir))).concat();
-    // A warning is written as "[code] message", or in the HA crates as ("ha-code", message).
-    let bracketed = text.split("\"[").skip(1).filter_map(|rest| Some(rest.split_once("] ")?.0));
-    let paired = text.split('(').filter_map(|rest| Some(rest.trim_start().strip_prefix('"')?.split_once("\",")?.0));
-    let is_code = |code: &&str| code.bytes().all(|b| b.is_ascii_lowercase() || b == b'-');
-    let codes: BTreeSet<&str> =
-        bracketed.chain(paired.filter(|code| code.starts_with("ha-"))).filter(is_code).collect();
-    assert!(codes.len() > 35, "{codes:?}");
-    let guide = std::fs::read_to_string(crates.join("../docs/guide/troubleshooting.md")).unwrap();
-    let entries: String = guide.lines().filter_map(|line| line.split('|').nth(1)).collect();
-    let missing: Vec<_> = codes.iter().filter(|code| !entries.contains(&format!("`{code}`"))).collect();
-    assert!(missing.is_empty(), "docs/guide/troubleshooting.md has no entry for {missing:?}");
-}
-
 /// Returns the pages listed under SEE ALSO, in either roff notation.
 fn see_also(page: &str) -> BTreeSet<String> {
     let text =
@@ -299,7 +260,7 @@ fn exit_codes_are_those_of_the_manual() {
     provoke(&["service", "mdsd", "status"], 3, &["is not running"]);
     // A cluster that responds but has no chunk servers.
     host.assert_output(&["service", "mdsd", "start"], 0, &["is running, pid"]);
-    provoke(&["-b", &host.address, "status"], 3, &["start chunk servers"]);
+    provoke(&["-b", &host.address, "status"], 3, &["[too-few-cs]", "disk add PATH"]);
 
     // mount(8) expects its own exit codes from helpers and passes its own options to them.
     let helper = "mount.fuse.pstorage";
