@@ -11,6 +11,9 @@ use terminal::escape;
 use types::{CsId, Layout};
 use wire::status::{CsReport, CsState};
 
+/// A new leader takes every chunk server for unresponsive until it registers. Running ones have done that within this time.
+const REGISTRATION_SECONDS: u64 = 20;
+
 #[derive(Clone, Copy)]
 pub(crate) struct Advice<'a> {
     pub cluster: &'a str,
@@ -126,6 +129,10 @@ impl Advice<'_> {
         let unreadable = report.offline + encoding.as_ref().map_or(0, |status| status.counts.unreadable);
         let ids = Vec::from_iter(servers.iter().filter(|cs| !cs.alive && cs.copies > 0).map(|cs| cs.id));
         (unreadable > 0 && !ids.is_empty()).then(|| {
+            if report.led < REGISTRATION_SECONDS {
+                return "check again in a moment, because the new metadata leader may not have heard from it yet"
+                    .into();
+            }
             let command = self.command(&format!("rm-cs --force {}", as_arguments(&ids)));
             format!("{command} gives up the data that has no other replica")
         })

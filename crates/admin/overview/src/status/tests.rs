@@ -159,7 +159,10 @@ fn the_removal_of_a_host_is_advised_only_when_it_would_be_accepted() {
     place(&mut s, 2, &[3]);
     let message = only_cause(&s, "host-down");
     assert!(message.contains("Parts of volume vm cannot be read"), "{message}");
-    assert_commands(&message, &[start, "pstorage -c x rm-cs --force 3"]);
+    // The leader is new, so the server may only have yet to register.
+    assert_commands(&message, &[start]);
+    s.report.led = 60;
+    assert_commands(&only_cause(&s, "host-down"), &[start, "pstorage -c x rm-cs --force 3"]);
 }
 
 #[test]

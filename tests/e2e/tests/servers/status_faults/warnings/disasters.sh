@@ -38,6 +38,8 @@ case_lost() {
 # Loses the server of tier 1 as the advice says.
 give_up_doomed_server() {
 	stop_cs $doomed
+	# A new leader withholds this advice.
+	await status_is 'any(.warnings[]; .message | contains("rm-cs --force"))'
 	code=offline-chunks appears
 	follow 'rm-cs --force'
 }
