@@ -164,7 +164,7 @@ impl Prepared {
     fn ask_hosts(&mut self, requests: &mut Dissolutions, topology: &Topology, observer: &dyn Observer) -> Result<()> {
         let mut waiting = Vec::new();
         for host in topology.hosts.iter().filter(|host| host.name != self.local.name()) {
-            let reason = match (host.is_storage_host(), host.is_running()) {
+            let reason = match (host.is_storage_host(), host.is_responding()) {
                 (false, _) => Remaining::Client,
                 (true, false) => Remaining::Down,
                 (true, true) => Remaining::NoAnswer,
