@@ -159,8 +159,8 @@ impl LocalHost {
     pub(super) fn stop_services(&self) -> Result<()> {
         host::disable(&self.config)?;
         let is_this_process = |service: &HostService| service.pid(&self.config) == Some(std::process::id());
-        let others = HostService::all(&self.config).into_iter().filter(|service| !is_this_process(service));
-        others.into_iter().try_for_each(|service| service.stop(&self.config))
+        let mut others = host::in_stop_order(&self.config).filter(|service| !is_this_process(service));
+        others.try_for_each(|service| service.stop(&self.config))
     }
 
     /// Continues after [`Self::stop_services`], whose result is `stopped`.

@@ -42,8 +42,8 @@ pub(super) fn leave(config: &HostConfig, program: &Path, observer: &dyn Observer
     release_removed_disks(&config.cluster, &[], program, observer)?;
     remove_file(&config.password_file())?;
     host::disable(config)?;
-    let others = HostService::all(config).into_iter().filter(|service| *service != HostService::Manager);
-    others.into_iter().try_for_each(|service| service.stop(config))?;
+    let mut others = host::in_stop_order(config).filter(|service| *service != HostService::Manager);
+    others.try_for_each(|service| service.stop(config))?;
     remove_dir(&config_dir().join("clusters").join(&config.cluster))?;
     HostConfig::delete()
 }

@@ -193,11 +193,16 @@ fn start_services(config: &HostConfig, program: &Path) -> Result<()> {
     notify::start(command, &HostService::Manager.log_file()?).map(drop).context("failed to start the host manager")
 }
 
-/// Stops all but the servers. The gateway outlasts the agent, whose HA resources use it until they have moved away.
-pub(crate) fn stop_services(config: &HostConfig) -> Result<()> {
+/// The gateway outlasts the agent, whose HA resources use it until they have moved away.
+pub(crate) fn in_stop_order(config: &HostConfig) -> impl Iterator<Item = HostService> {
     let mut services = HostService::all(config);
     services.sort_by_key(|service| *service == HostService::Gateway);
-    services.into_iter().try_for_each(|service| service.stop(config))
+    services.into_iter()
+}
+
+/// Stops all but the servers.
+pub(crate) fn stop_services(config: &HostConfig) -> Result<()> {
+    in_stop_order(config).try_for_each(|service| service.stop(config))
 }
 
 pub fn stop(config: &HostConfig, program: &Path) -> Result<()> {
