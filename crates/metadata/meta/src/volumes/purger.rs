@@ -37,7 +37,7 @@ pub(crate) struct Purger {
     next_round: Nanos,
     /// Until this time, chunks that remain to be deleted postpone the next round.
     waits_until: Nanos,
-    /// The number of consecutive rounds that have found a full server. Each aims twice as high as the one before.
+    /// The number of consecutive rounds that have found a full server. Each aims twice as high on such servers as the one before.
     full_rounds: u32,
 }
 
@@ -111,8 +111,9 @@ impl Purger {
         let (mut shortages, mut is_any_full) = (BTreeMap::new(), false);
         for (cs, server) in servers.iter().filter(|(_, s)| s.is_running(cx.now) && s.admin_state.is_in_service()) {
             if let bytes @ 1.. = (server.space.capacity / HEADROOM_DIVISOR).saturating_sub(server.free()) {
-                shortages.insert(*cs, bytes.saturating_mul(1 << self.full_rounds));
-                is_any_full |= server.free() == 0;
+                let is_full = server.free() == 0;
+                shortages.insert(*cs, bytes.saturating_mul(if is_full { 1 << self.full_rounds } else { 1 }));
+                is_any_full |= is_full;
             }
         }
         let has_candidates = candidates(&cx.state, Vec::new()).next().is_some();
@@ -141,10 +142,10 @@ impl Round {
             }
             count += 1;
         }
-        // The rest of a very large volume may be anywhere, and may be enough.
-        let is_large = count == REPLICAS_PER_STEP;
-        self.shortages.retain(|_, shortage| *shortage > 0 && !is_large);
-        (is_useful || is_large, count)
+        // The rest of a very large volume lies on the same servers, and may be enough.
+        let may_be_enough = is_useful && count == REPLICAS_PER_STEP;
+        self.shortages.retain(|_, shortage| *shortage > 0 && !may_be_enough);
+        (is_useful, count)
     }
 }
 
@@ -182,7 +183,10 @@ mod tests {
         assert_eq!(round.deduct([(a, 10), (b, 10)].into_iter()), (true, 2));
         assert_eq!(round.deduct([(a, 10)].into_iter()), (false, 1));
         assert_eq!(round.shortages, [(b, 20)].into());
-        assert_eq!(round.deduct(std::iter::repeat((other, 1))), (true, REPLICAS_PER_STEP));
+        assert_eq!(round.deduct(std::iter::repeat((other, 1))), (false, REPLICAS_PER_STEP));
+        assert_eq!(round.shortages, [(b, 20)].into());
+        let large = std::iter::once((b, 1)).chain(std::iter::repeat((other, 1)));
+        assert_eq!(round.deduct(large), (true, REPLICAS_PER_STEP));
         assert!(round.shortages.is_empty());
     }
 }
