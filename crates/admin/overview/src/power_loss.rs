@@ -35,7 +35,7 @@ fn warning(advice: Advice, waiting: &WaitingChunks) -> Warning {
     let remedy = match waiting.continues_in {
         Some(seconds) => format!("No action is needed: I/O continues without those writes in {seconds} s"),
         None => format!(
-            "{start}, or give those writes up with {}, as if a local disk had lost power",
+            "{start}. Or power off the guests that still use this data, and give those writes up with {}",
             advice.command("metadata continue")
         ),
     };

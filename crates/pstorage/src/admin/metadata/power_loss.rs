@@ -16,7 +16,8 @@ use serde_json::json;
   pstorage -c mycl metadata continue
 
 Every flushed write is kept. Later writes are lost, as on a local disk, even if the servers return. They stay in the cluster.
-A program that has survived the power loss gets an error from its next flush if it has lost writes.")]
+First power off the guests that have kept running and use these volumes. If their gateway has restarted, nothing tells them of
+the loss.")]
 pub struct Continue {
     /// Only list what is waiting.
     #[arg(long)]
@@ -42,6 +43,9 @@ pub fn continue_without_servers(at: &ClusterSpec, a: &Continue) -> Result<()> {
         if waiting.iter().any(|chunks| chunks.has_more_files) {
             println!("  and more");
         }
+        println!(
+            "Guests that have kept running and use them must be powered off first, because they may rely on those writes."
+        );
     }
     if continues {
         let terminal = Terminal::default().assuming_yes(a.yes).quiet(a.json);
