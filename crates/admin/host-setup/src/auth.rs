@@ -272,15 +272,8 @@ pub fn change_password(
     };
     let password = read_password()?;
     // A dashboard that has the new key ends the tokens too, so a failure must not hold up the change.
-    let record_password = || {
-        if let Err(e) = manage::Cluster::new(at.clone()).web_tokens().record_password() {
-            observer
-                .warn(&format!("failed to update the web tokens: {e:#}; check `pstorage web token list` afterwards"));
-        }
-    };
-    if before.facts.role == Role::Server {
-        record_password();
-    }
+    let record_password = || manage::Cluster::new(at.clone()).web_tokens().record_password().err();
+    let earlier_failure = (before.facts.role == Role::Server).then(record_password).flatten();
     let authority = Secret(Authority::generate(link.cluster)?.encode());
     let op = MetaOp::ChangePassword { authority, password: Secret(Record::new(&password)?.encode()) };
     let Some(done) = link.meta_with_timeout(PASSWORD_CHANGE_TIMEOUT, op)? else {
@@ -323,7 +316,9 @@ pub fn change_password(
         }
         link.poll(Duration::from_millis(50))?;
     }
-    record_password();
+    if let Some(e) = record_password().or(earlier_failure) {
+        observer.warn(&format!("failed to update the web tokens: {e:#}; check `pstorage web token list`"));
+    }
     link.close()
 }
 
