@@ -171,7 +171,8 @@ fn servers_exit_when_their_files_are_deleted_or_replaced() {
     wait_for_event(&fx, "was deleted");
     wait_until("the cause in `status`", TIMEOUT, || {
         let status = run_on_cluster(&fx, &["status"]).text;
-        status.contains("chunk server 1025: disk failed: ") && status.contains("rm-cs 1025")
+        let parts = ["[cs-error] chunk server 1025 (", ": disk failed: ", "disk replace 1025 PATH`"];
+        status.lines().any(|line| parts.iter().all(|part| line.contains(part)))
     })
     .unwrap();
     fs::remove_dir_all(fx.path("mds/store")).unwrap();
