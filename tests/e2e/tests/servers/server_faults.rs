@@ -171,7 +171,7 @@ fn servers_exit_when_their_files_are_deleted_or_replaced() {
     wait_for_event(&fx, "was deleted");
     wait_until("the cause in `status`", TIMEOUT, || {
         let status = run_on_cluster(&fx, &["status"]).text;
-        let parts = ["[cs-error] chunk server 1025 (", ": disk failed: ", "disk replace 1025 PATH`"];
+        let parts = ["[cs-error] chunk server 1025 (", ": disk failed: ", "disk add PATH` on a"];
         status.lines().any(|line| parts.iter().all(|part| line.contains(part)))
     })
     .unwrap();
