@@ -190,7 +190,7 @@ fn a_power_cut_explains_the_host_that_it_waits_for() {
     s.waiting = vec![WaitingChunks { servers: vec![CsId(3)], chunks: 1, ..WaitingChunks::default() }];
     s.health.failing = vec![Failing { task: Task::Takeover, detail: "it has not finished".into() }];
     let message = only_cause(&s, "power-loss");
-    assert!(message.contains("Start h3, or"), "{message}");
+    assert!(message.contains("Start h3. Or power off the guests"), "{message}");
     assert_commands(&message, &["pstorage -c x metadata continue"]);
 }
 
