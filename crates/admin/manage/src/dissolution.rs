@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use types::InodeId;
 use wire::coordination::query::{Answer, Query};
-use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
+use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::HOSTS_DIRECTORY;
 
 /// The extended attribute of a host's record. Mounts refuse to get or set a name in this namespace.
@@ -48,17 +48,7 @@ fn read(link: &mut Link, host: &str) -> anyhow::Result<Option<Dissolution>> {
 
 fn write(link: &mut Link, host: &str, state: Option<&Dissolution>) -> anyhow::Result<()> {
     let (ino, name) = (record_file(link, host)?.with_context(|| format!("host `{host}` has no record"))?, XATTR.into());
-    // A late answer must not bring back a request that has ended.
-    let mode =
-        if matches!(state, Some(Dissolution::Requested { .. })) { XattrMode::Either } else { XattrMode::Replace };
-    let op = match state {
-        Some(state) => MetaOp::Setxattr { ino, name, value: serde_json::to_vec(state)?, mode },
-        None => MetaOp::Removexattr { ino, name },
-    };
-    match link.meta(op)? {
-        Ok(_) | Err(MetaError::NoAttr) => Ok(()),
-        Err(e) => Err(e.into()),
-    }
+    crate::requests::write(link, ino, name, state, matches!(state, Some(Dissolution::Requested { .. })))
 }
 
 /// Reads and writes the requests and their answers. It needs a session only after a change.

@@ -32,6 +32,7 @@ pub mod hosts;
 pub mod jobs;
 pub mod layout;
 pub mod nodes;
+mod requests;
 pub mod retained;
 pub mod scrub;
 pub mod servers;

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use connect::link::Link;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
+use wire::names::{MetaOp, MetaOutcome};
 
 const PREFIX: &str = "trusted.pstorage.ports.";
 
@@ -21,16 +21,7 @@ pub enum PortCheck {
 
 pub(super) fn write(link: &mut Link, host: &str, check: Option<&PortCheck>) -> Result<()> {
     let (ino, name) = (records::policy_file(link)?, format!("{PREFIX}{host}").into_bytes());
-    // A late answer must not bring back a request that has ended.
-    let mode = if matches!(check, Some(PortCheck::Requested(_))) { XattrMode::Either } else { XattrMode::Replace };
-    let op = match check {
-        Some(check) => MetaOp::Setxattr { ino, name, value: serde_json::to_vec(check)?, mode },
-        None => MetaOp::Removexattr { ino, name },
-    };
-    match link.meta(op)? {
-        Ok(_) | Err(MetaError::NoAttr) => Ok(()),
-        Err(e) => Err(e.into()),
-    }
+    crate::requests::write(link, ino, name, check, matches!(check, Some(PortCheck::Requested(_))))
 }
 
 /// Returns the checks with the names of their hosts.
