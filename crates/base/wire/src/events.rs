@@ -171,7 +171,7 @@ kinds! {
     KeyIssued = "key-given", Auth, Info;
     /// An operator revoked the key of a host.
     HostRevoked = "host-out", Auth, Info;
-    /// A join token was created or revoked.
+    /// A join token or a web token was created or revoked.
     Token = "token", Auth, Info;
     /// A connection or an authentication attempt was rejected.
     Refused = "refused", Auth, Warn;

@@ -125,6 +125,8 @@ impl Features {
     pub const STRIPE_SALVAGE: Features = Features((crate::stripes::STRIPE_SALVAGE_LEVEL as u64) << 32);
     /// The query and the change of [`crate::file_snapshots::Damage`].
     pub const DAMAGE: Features = Features((crate::file_snapshots::DAMAGE_LEVEL as u64) << 32);
+    /// [`crate::volume::attachment::Change::BecomeTarget`].
+    pub const OWNER_EXCHANGE: Features = Features((crate::volume::attachment::EXCHANGE_LEVEL as u64) << 32);
     /// All features that this program supports.
     pub const SUPPORTED: Features = Features::LEASE_RECLAIM
         .union(Features::STORE_LINEAGE)

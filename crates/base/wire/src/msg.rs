@@ -316,6 +316,9 @@ impl Msg {
             Msg::Volume(m) => m.required_features(),
             Msg::Csnap(_) => Features::VOLUME_SNAPSHOTS,
             Msg::Coordination(m) => m.required_features(),
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_owner_exchange() => {
+                Features::OWNER_EXCHANGE
+            }
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_attachments() => {
                 Features::ATTACHMENTS
             }

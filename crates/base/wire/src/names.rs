@@ -494,6 +494,10 @@ impl MetaOp {
     pub fn needs_file_snapshots(&self) -> bool {
         matches!(self, MetaOp::Snapshots(_) | MetaOp::ChangeSnapshots(_))
     }
+    /// Whether only a leader with [`crate::hello::Features::OWNER_EXCHANGE`] knows the operation.
+    pub fn needs_owner_exchange(&self) -> bool {
+        matches!(self, MetaOp::ChangeAttachment { change, .. } if matches!(**change, Change::BecomeTarget { .. }))
+    }
     /// Whether only a leader with [`crate::hello::Features::DAMAGE`] knows the operation.
     pub fn needs_damage(&self) -> bool {
         match self {

@@ -24,6 +24,8 @@ pub const ATTACHED_BYTE: u64 = 1 << 62;
 pub const LIMITS_XATTR: &str = "trusted.pstorage.limits";
 /// The extended attribute that changes with the first write after a volume is opened.
 pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
+/// The extended attribute in which a writer records that it has begun or finished creating a file system.
+pub const FORMAT_XATTR: &str = "trusted.pstorage.format";
 /// The extended attribute of a file that has replaced a volume's earlier file. It is set before the file gets its name.
 pub const IDENTITY_XATTR: &str = "trusted.pstorage.identity";
 /// The extended attribute with the wrapped key of an encrypted volume. See `docs/internals/formats/encrypted-volumes.md`.
@@ -52,6 +54,10 @@ pub const TARGET_XATTR: &str = "trusted.pstorage.target";
 pub const SESSIONS_XATTR_PREFIX: &str = "trusted.pstorage.sessions.";
 /// The extended attribute in which a store's server describes its state.
 pub const STATUS_XATTR: &str = "trusted.pstorage.status";
+/// The file among the hosts' records that has the web tokens. No host's name starts with a dot.
+pub const WEB_TOKENS_FILE: &str = ".web-tokens";
+/// The extended attribute with the web tokens. Mounts refuse to get or set a name in this namespace.
+pub const WEB_TOKENS_XATTR: &str = "system.pstorage.web-tokens";
 /// The most chunks in one [`VolumeMsg::QueryUsage`].
 pub const USAGE_CHUNKS_MAX: usize = 512;
 

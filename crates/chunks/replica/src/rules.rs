@@ -105,6 +105,8 @@ marks::switches! {
     joiners_are_durable,
     /// A chunk gives up unflushed writes by itself only if the hosts of their writers have restarted.
     writers_have_restarted,
+    /// Takeovers that cannot finish with the running servers give their place to others.
+    stalled_takeovers_yield,
     /// If all members are unclean, only those that end where the promoted one does keep their content without a comparison.
     only_equal_replicas_are_kept,
     /// The winner has the highest (written epoch, `last`), and two members are equal only if both values match.

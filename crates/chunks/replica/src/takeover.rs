@@ -167,6 +167,8 @@ pub struct Takeover {
     /// Only an unresponsive member can tell whether such records arrived in time.
     waiting_for_witness: bool,
     needs_silent_members: bool,
+    /// The last step found that the servers which are not dead cannot finish the takeover.
+    is_stalled: bool,
     retry: Retry,
 }
 
@@ -207,6 +209,7 @@ impl Takeover {
             ended: BTreeSet::new(),
             waiting_for_witness: false,
             needs_silent_members: false,
+            is_stalled: false,
             retry: Retry::default(),
         }
     }
@@ -221,6 +224,11 @@ impl Takeover {
     /// Whether the takeover is waiting for lease holders to confirm that they have stopped.
     pub fn is_waiting_for_holders(&self) -> bool {
         self.waiting_for_holders && self.phase == Phase::Fence
+    }
+    /// Whether the takeover cannot finish before a server returns, is removed, or has space again. It may then be dropped, and
+    /// started again later.
+    pub fn is_stalled(&self) -> bool {
+        self.phase == Phase::Fence && (self.is_stalled || self.needs_silent_members)
     }
     /// Sets the members that are dropped if they do not reply to the fence, even if no replica has a tail. Otherwise
     /// the next holder would report them again and the chunk would never make progress.
@@ -503,7 +511,7 @@ impl Takeover {
                 }
             }
         }
-        self.needs_silent_members = false;
+        (self.needs_silent_members, self.is_stalled) = (false, false);
         let waited = now.since(self.since);
         let heard = |m: &Member| self.clean.contains_key(&m.cs) || self.unclean.contains_key(&m.cs);
         let silent: Vec<Member> = self.view.members.iter().filter(|m| !heard(m)).copied().collect();
@@ -534,6 +542,7 @@ impl Takeover {
             out.extend(requests);
         } else if self.waiting_for_witness {
             coverage_point!("takeover.waits-for-witness");
+            self.is_stalled = all;
         } else if self.needs_confirmed_leader() && !servers.is_leader_confirmed() {
             coverage_point!("takeover.confirms-leadership");
             out.push(Action::ConfirmLeadership);

@@ -225,6 +225,7 @@ pub fn prepare(link: &mut Link, name: &str, size: u64) -> Result<VolumeFile> {
     if lookup(link, parent, name)?.is_some() {
         return Err(exists(name));
     }
+    deleted::prepare_directory(link)?;
     let file = create_unnamed(link, parent, name)?;
     link.meta(MetaOp::Setattr { ino: file.ino, set: SetAttr { size: Some(size), ..SetAttr::default() } })??;
     let mode = attachment::default_mode(link)?;

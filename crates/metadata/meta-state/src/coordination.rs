@@ -1,6 +1,7 @@
 //! Nodes, service groups, the lock manager and the HA store. This file applies their commands and carries effects between
 //! the parts. See `docs/internals/protocols/coordination.md`.
 
+mod closed_sessions;
 mod command;
 mod dlm;
 mod groups;
@@ -12,6 +13,7 @@ mod origins;
 mod rules;
 mod streams;
 
+pub use closed_sessions::ClosedSessions;
 pub use command::{CoordinationCommand, NodeChange};
 pub use dlm::Dlm;
 pub use groups::Groups;
@@ -62,6 +64,7 @@ pub(crate) struct Output {
 pub struct Coordination {
     pub nodes: Nodes,
     pub origins: Origins,
+    pub closed_sessions: ClosedSessions,
     pub groups: Groups,
     pub dlm: Dlm,
     pub ha: HaStore,
@@ -96,7 +99,16 @@ impl Coordination {
         streams::open(kv)?;
         lifted_fences::open(kv)?;
         let (nodes, origins, groups, dlm) = (Nodes::open(kv)?, Origins::open(kv)?, Groups::open(kv)?, Dlm::open(kv)?);
-        Ok(Coordination { nodes, origins, groups, dlm, ha: HaStore::open(kv)?, rules: CoordinationRules::ALL })
+        let closed_sessions = ClosedSessions::open(kv)?;
+        Ok(Coordination {
+            nodes,
+            origins,
+            closed_sessions,
+            groups,
+            dlm,
+            ha: HaStore::open(kv)?,
+            rules: CoordinationRules::ALL,
+        })
     }
 
     /// Returns the HA store, without the documents that have not changed since `after`.

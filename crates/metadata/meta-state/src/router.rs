@@ -191,8 +191,12 @@ impl<K: Kv> State<K> {
             }
             Command::SettleSession { session } => done(self.sessions.settle(kv, *session)),
             Command::CloseSession { session, time: _ } => {
+                let (has_intents, kv) = (self.feature_level() >= wire::power_loss::WRITE_INTENTS_LEVEL, &mut self.kv);
                 let closed = self.sessions.close(kv, *session);
-                closed.iter().for_each(|()| self.coordination.origins.close(kv, *session));
+                let origin = closed.iter().find_map(|()| self.coordination.origins.close(kv, *session));
+                if let Some(origin) = origin.filter(|_| has_intents) {
+                    self.coordination.closed_sessions.insert(kv, *session, origin);
+                }
                 self.release_session_locks(*session, closed)
             }
             Command::Reap { steps } => Outcome::Ended { gone: self.reap(*steps, index) },

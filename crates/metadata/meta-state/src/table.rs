@@ -113,6 +113,8 @@ pub const FILE_DAMAGE: u8 = 48;
 pub const BASE: u8 = 49;
 /// What a restore has quarantined of a file: [ino]. Feature level 16.
 pub const QUARANTINE: u8 = 50;
+/// The origin of a session that was closed recently: [number]. Feature level 16.
+pub const CLOSED_SESSION: u8 = 51;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

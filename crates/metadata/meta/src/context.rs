@@ -30,6 +30,8 @@ pub(crate) struct Context {
     pub now: Nanos,
     /// See [`crate::config::MetaConfig::wall_base`].
     pub wall_base: i64,
+    /// When the wall clock was last set by more than [`CLOCK_STEP_MIN`](crate::limits::CLOCK_STEP_MIN).
+    pub clock_stepped_at: Option<Nanos>,
     pub state: State,
     /// Set while this server is the leader and has applied all entries of earlier terms.
     pub leadership: Option<Leadership>,

@@ -80,12 +80,16 @@ pub const MDS_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 pub const MDS_SWAP_TIMEOUT: Nanos = Nanos::from_secs(60);
 /// How long a stopping leader waits for another server to take over.
 pub const LEADER_TRANSFER_TIMEOUT: Nanos = Nanos::from_millis(1_500);
+/// After a larger change of the wall clock, earlier timestamps no longer tell how much time has passed.
+pub const CLOCK_STEP_MIN: Nanos = Nanos::from_secs(60);
 
 /// Returns the maximum number of concurrent takeovers in a cluster with this many servers.
 pub fn takeovers_max(servers: usize) -> usize {
     (4 * servers).clamp(64, 512)
 }
 
+/// A takeover that cannot finish with the running servers keeps its place only while no more than this many run.
+pub const STALLED_TAKEOVERS_MAX: usize = 8;
 /// No further takeover starts while this many are waiting to restart.
 pub const DELAYED_TAKEOVERS_MAX: usize = 1024;
 /// Maximum number of chunks for which the result of a takeover with an unresponsive member is retained.

@@ -106,9 +106,7 @@ impl SuspectHandler<'_> {
     /// Schedules a takeover of every chunk on a server that reports unclean replicas.
     fn sweep_unclean(&mut self, cs: CsId) {
         // The previous round of takeovers has to end first, which takes long for a large server.
-        let is_busy = !self.marking.unmarked.is_empty()
-            || self.takeovers.has_queued()
-            || !self.takeovers.waiting.chunks().is_empty();
+        let is_busy = !self.marking.unmarked.is_empty() || self.takeovers.has_backlog();
         let is_too_soon =
             self.marking.swept.get(&cs).is_some_and(|at| self.cx.now.since(*at) < UNCLEAN_INTERVAL || is_busy);
         if !is_too_soon && self.servers.get(cs).is_some() {

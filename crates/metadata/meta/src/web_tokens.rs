@@ -6,10 +6,8 @@ use meta_state::{ROOT, State};
 use serde_json::Value;
 use wire::events::{Kind, format_line};
 use wire::names::{Attr, MetaOp, MetaOutcome};
-use wire::volume::HOSTS_DIRECTORY;
+use wire::volume::{HOSTS_DIRECTORY, WEB_TOKENS_FILE, WEB_TOKENS_XATTR};
 
-pub(crate) const WEB_TOKENS_FILE: &str = ".web-tokens";
-const WEB_TOKENS_XATTR: &str = "system.pstorage.web-tokens";
 /// Limits on the events of one change.
 const EVENTS_MAX: usize = 8;
 const EVENT_CHARS_MAX: usize = 1024;

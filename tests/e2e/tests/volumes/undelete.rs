@@ -29,6 +29,11 @@ fn a_deleted_volume_can_be_restored_until_it_is_purged_or_expires() -> Result<()
     assert_eq!(c.json("volume delete unkept")?["kept_seconds"], 0);
     c.ok("set-config volume.keep_deleted=1d")?;
 
+    // The first deletion needs no new file.
+    c.sh("pstorage volume create first --size 1M; pstorage set-attr -p / quota-files=1")?;
+    assert_eq!(c.json("volume delete first")?["kept_seconds"], 86_400);
+    c.sh("pstorage volume purge first; pstorage set-attr -p / quota-files=none")?;
+
     // The name and the quota are free at once.
     c.ok("set-attr -p /.volumes quota-bytes=2M")?;
     create(&c, "vm", 1, 1)?;

@@ -330,6 +330,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("missed_since_member", "return-after-temporary-replacement"),
     ("all_reply_before_reset", "case-17-clean-but-silent"),
     ("intents_precede_writes", "power-loss-after-first-write"),
+    ("stalled_takeovers_yield", "stalled-chunks-spare-intact-ones"),
     ("writers_have_restarted", "power-loss-spares-member-and-writer"),
     ("only_power_loss_is_trusted", "restored-members-wait-for-the-third"),
     ("joiners_are_durable", "flush-while-join-is-committed"),

@@ -9,12 +9,7 @@ use connect::link::Link;
 use connect::volumes::{self, CHANGE_LOCK};
 use types::InodeId;
 use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
-use wire::volume::HOSTS_DIRECTORY;
-
-/// No host's name starts with a dot.
-pub(super) const WEB_TOKENS_FILE: &str = ".web-tokens";
-/// Mounts refuse to get or set a name in this namespace.
-const WEB_TOKENS_XATTR: &str = "system.pstorage.web-tokens";
+use wire::volume::{HOSTS_DIRECTORY, WEB_TOKENS_FILE, WEB_TOKENS_XATTR};
 
 fn find(link: &mut Link) -> Result<Option<InodeId>> {
     let Some(parent) = volumes::directory(link, HOSTS_DIRECTORY)? else { return Ok(None) };

@@ -1,11 +1,12 @@
 //! Keeps a dashboard's web tokens current.
 
 use super::list::{TokenList, WebToken};
-use super::record::{self, WEB_TOKENS_FILE};
+use super::record;
 use crate::{Cluster, Result};
 use connect::leader::Leader;
 use wire::coordination::query::{Answer, Query};
 use wire::volume::HOSTS_DIRECTORY;
+use wire::volume::WEB_TOKENS_FILE;
 
 /// The result of a synchronisation, and what it depends on.
 struct Known {

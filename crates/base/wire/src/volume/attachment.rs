@@ -7,6 +7,8 @@ use types::SessionId;
 
 /// The feature level from which attachments are stored.
 pub const ATTACHMENT_LEVEL: u16 = 9;
+/// The feature level from which [`Change::BecomeTarget`] exists.
+pub const EXCHANGE_LEVEL: u16 = 16;
 /// A command that resizes, flattens or rewrites an exclusive volume locks this byte, and may then write beside the owner.
 pub const MAINTENANCE_BYTE: u64 = BASE_READER_BYTE + 2;
 /// The longest name of an owner, a host or an iSCSI target, in bytes.
@@ -261,12 +263,18 @@ pub enum Change {
     Readmit {
         owner: String,
     },
+    /// An explicit owner exchanges places with the target, where it can get a new writer. Nothing is fenced. It is for two hosts
+    /// that an orchestrator lets share a volume, and of which neither is the source of a migration.
+    BecomeTarget {
+        owner: String,
+    },
 }
 
 impl Change {
-    /// Whether gateways send it, as opposed to commands.
+    /// Whether gateways or their hosts send it, as opposed to an operator's commands.
     pub fn is_from_gateway(&self) -> bool {
-        matches!(self, Change::Claim { .. } | Change::Resume { .. } | Change::Release { .. } | Change::Fence(_))
+        use Change::{BecomeTarget, Claim, Fence, Release, Resume};
+        matches!(self, Claim { .. } | Resume { .. } | Release { .. } | Fence(_) | BecomeTarget { .. })
     }
 }
 

@@ -115,6 +115,7 @@ impl Takeover {
             }
             let missing = self.min - self.clean.len();
             let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs));
+            let are_dead = silent.iter().all(|m| servers.is_dead(m.cs));
             let silent = silent.iter().filter(|_| !self.rules.silent_not_replaced);
             let silent = silent.map(|m| Target::new(m.cs, m.replica()));
             let mut list: Vec<Target> = silent.chain(unclean.map(|cs| Target::new(cs, self.replica_on(cs)))).collect();
@@ -124,6 +125,7 @@ impl Takeover {
             list.extend(outside.into_iter().map(|cs| Target::new(cs, OUTSIDE)));
             if list.len() < missing {
                 coverage_point!("takeover.too-few-servers");
+                self.is_stalled = are_dead;
                 return vec![];
             }
             (list, false)

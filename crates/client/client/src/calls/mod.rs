@@ -243,6 +243,7 @@ impl Slot {
         let op = op.filter(|op| !op.needs_attachments() || link.leader_supports(Features::ATTACHMENTS));
         let op =
             op.filter(|op| !matches!(op, MetaOp::SetEncoding { .. }) || link.leader_supports(Features::ERASURE_CODING));
+        let op = op.filter(|op| !op.needs_owner_exchange() || link.leader_supports(Features::OWNER_EXCHANGE));
         let op = op.filter(|op| !op.needs_damage() || link.leader_supports(Features::DAMAGE));
         let Some(op) = op.filter(|op| !op.needs_file_snapshots() || link.leader_supports(Features::FILE_SNAPSHOTS))
         else {

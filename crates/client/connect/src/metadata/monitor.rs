@@ -375,7 +375,7 @@ impl Monitor {
                 let known = known::read(at.name()?).filter(|_| at.bootstrap.is_empty());
                 let addresses = match at.bootstrap[..] {
                     [] => find::local_addresses(at.name()?, &at.methods, known.iter().flat_map(|k| k.mds.clone())),
-                    _ => parse_bootstrap(&at.bootstrap)?,
+                    _ => parse_bootstrap(&at.current_bootstrap())?,
                 };
                 let (cluster, address_book) = known.map(|k| (Some(k.id), k.address_book)).unwrap_or_default();
                 Ok(Monitor {

@@ -11,8 +11,8 @@ use volume::Identity;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::settings::VOLUME_ACCESS;
 use wire::volume::attachment::{
-    ATTACHMENT_LEVEL, AccessMode, Attachment, AttachmentReply, Change, MAINTENANCE_BYTE, OWNER_NAME_MAX, WriterId,
-    is_valid_owner,
+    ATTACHMENT_LEVEL, AccessMode, Attachment, AttachmentReply, Change, EXCHANGE_LEVEL, MAINTENANCE_BYTE,
+    OWNER_NAME_MAX, WriterId, is_valid_owner,
 };
 
 /// Checks the name of an owner.
@@ -83,7 +83,14 @@ pub fn level_too_low() -> anyhow::Error {
 
 /// Sends a change. The reply says whether it was refused.
 pub fn change(link: &mut Link, ino: InodeId, volume: &str, change: Change) -> Result<AttachmentReply> {
-    match link.meta(MetaOp::ChangeAttachment { ino, volume: volume.into(), change: Box::new(change) })? {
+    let op = MetaOp::ChangeAttachment { ino, volume: volume.into(), change: Box::new(change) };
+    let is_exchange = op.needs_owner_exchange();
+    match link.meta(op)? {
+        Err(MetaError::LevelTooLow) if is_exchange => bail_as!(
+            Unsupported,
+            "the first of two hosts can open volume `{volume}` again only from feature level {EXCHANGE_LEVEL}; upgrade all servers \
+             and run `pstorage upgrade finalize`"
+        ),
         Ok(MetaOutcome::Attachment(reply)) => Ok(*reply),
         Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
         Err(MetaError::LevelTooLow) => Err(level_too_low()),

@@ -18,6 +18,14 @@ pub fn period(link: &mut Link) -> Result<Option<Duration>> {
     Ok(Some(Duration::from_secs(KEEP_DELETED.value_in(&set))).filter(|period| !period.is_zero()))
 }
 
+/// Creates the directory of the deleted volumes before it is needed. By then, a quota or the memory for metadata may be used up.
+pub(super) fn prepare_directory(link: &mut Link) -> Result<()> {
+    if period(link)?.is_some() {
+        volumes::create_directory(link, DELETED_DIRECTORY)?;
+    }
+    Ok(())
+}
+
 /// Deletes a volume so that it can be restored. The caller has locked it with [`volumes::lock_detached`], and has made sure that
 /// it uses no csnap store.
 pub fn keep(link: &mut Link, file: &VolumeFile) -> Result<()> {

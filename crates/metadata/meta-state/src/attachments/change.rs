@@ -28,9 +28,10 @@ pub(crate) fn is_valid(volume: &str, change: &Change) -> bool {
     };
     is_short(volume)
         && match change {
-            Change::Attach { owner, .. } | Change::BeginMigration { target: owner } | Change::Readmit { owner } => {
-                is_valid_owner(owner)
-            }
+            Change::Attach { owner, .. }
+            | Change::BeginMigration { target: owner }
+            | Change::Readmit { owner }
+            | Change::BecomeTarget { owner } => is_valid_owner(owner),
             Change::Claim { owner, id, host, .. } => is_valid_owner(owner) && is_valid_id(id) && is_short(host),
             Change::Fence(FencedWriter { owner, id, .. }) => is_valid_owner(owner) && is_valid_id(id),
             _ => true,
@@ -64,6 +65,7 @@ pub(super) fn apply(row: &mut Attachment, change: &Change, origin: Origin<'_>, r
             t.readmit(owner, |_| true);
             Ok(None)
         }
+        Change::BecomeTarget { owner } => t.become_target(owner),
         Change::Resume { token } => t.resume(*token),
         Change::Release { token, is_final } => t.release(*token, *is_final),
     }
@@ -160,6 +162,18 @@ impl Transition<'_> {
         self.remove_loser(Role::Target, Role::Owner);
         self.row.owner.take_if(|owner| owner.writer.is_none() && !self.row.is_explicit);
         Ok(Some(messages::migration_aborted(self.origin.volume, target)))
+    }
+
+    fn become_target(&mut self, name: &str) -> Outcome {
+        let Attachment { owner, target, is_explicit, .. } = &mut *self.row;
+        let other = target.as_ref().ok_or(Refusal::NotMigrating)?.name.clone();
+        if other == name {
+            return Ok(None);
+        } else if !*is_explicit || owner.as_ref().is_none_or(|owner| owner.name != name) {
+            return Err(Refusal::Owned);
+        }
+        std::mem::swap(owner, target);
+        Ok(Some(messages::migration_begun(self.origin.volume, other, name)))
     }
 
     fn claim(&mut self, name: &str, writer: Writer, replaces: Option<Token>) -> Outcome {

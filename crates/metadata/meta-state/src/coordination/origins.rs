@@ -81,11 +81,11 @@ impl Origins {
         self.sessions.insert(session, client);
     }
 
-    /// Forgets a session that its client has closed.
-    pub(crate) fn close<K: Kv>(&mut self, kv: &mut K, session: SessionId) {
-        if self.sessions.remove(&session).is_some() {
-            kv.delete(&session_key(session));
-        }
+    /// Forgets a session that its client has closed, and returns its origin.
+    pub(crate) fn close<K: Kv>(&mut self, kv: &mut K, session: SessionId) -> Option<Origin> {
+        let client = self.sessions.remove(&session)?;
+        kv.delete(&session_key(session));
+        Some(client.origin)
     }
 
     /// Forgets a session that was ended by force, but not its client.

@@ -142,6 +142,7 @@ impl MetaServer {
             options,
             now,
             wall_base,
+            clock_stepped_at: None,
             state,
             leadership: None,
             leader_hint: None,
@@ -468,6 +469,9 @@ impl Node for MetaServer {
     }
 
     fn set_wall_base(&mut self, wall_base: i64) {
+        if wall_base.abs_diff(self.cx.wall_base) > crate::limits::CLOCK_STEP_MIN.0 {
+            self.cx.clock_stepped_at = Some(self.cx.now);
+        }
         self.cx.wall_base = wall_base;
     }
 

@@ -2,7 +2,7 @@
 
 use super::NodeHandler;
 use crate::log::OnApply;
-use crate::web_tokens::{self, WEB_TOKENS_FILE};
+use crate::web_tokens;
 use host::node::Effects;
 use meta_state::coordination::{CoordinationCommand, Dlm, Node, NodeChange, was_unfenced};
 use meta_state::{ROOT, State};
@@ -12,6 +12,7 @@ use wire::coordination::query::{Answer, FenceDelay, NodeInfo, NodeState, Overvie
 use wire::coordination::{BATCH_REQUESTS_MAX, COORDINATION_LEVEL, HostId, Refusal};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::HOSTS_DIRECTORY;
+use wire::volume::WEB_TOKENS_FILE;
 
 /// A page of a listing ends once it has about this many bytes.
 const PAGE_BYTES: usize = 256 << 10;

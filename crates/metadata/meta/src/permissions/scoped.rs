@@ -15,7 +15,8 @@ use wire::names::{MetaError, MetaOp, RenameMode, SetAttr};
 use wire::share::Sharing;
 use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::{
-    DIRECTORY, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, TARGETS_DIRECTORY, VolumeEvent,
+    DIRECTORY, FORMAT_XATTR, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, TARGETS_DIRECTORY,
+    VolumeEvent,
 };
 use wire::{LeaseKind, ToMds};
 
@@ -337,7 +338,7 @@ impl<'a> ScopedClient<'a> {
 
     fn may_set(&self, ino: InodeId, name: &[u8], value: &[u8]) -> bool {
         match str::from_utf8(name) {
-            Ok(OPENER_XATTR) => self.may(Rights::WRITE, ino),
+            Ok(OPENER_XATTR | FORMAT_XATTR) => self.may(Rights::WRITE, ino),
             // Other gateways would follow these marks into a store outside the scope.
             Ok(MARKS_XATTR) if uses_csnap(&Marks::decode(value)) => false,
             Ok(MARKS_XATTR) if self.has(Rights::SNAPSHOT) => self.may(Rights::WRITE, ino),

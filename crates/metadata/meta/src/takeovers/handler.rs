@@ -6,7 +6,7 @@ use crate::fences::Fences;
 use crate::hold::Hold;
 use crate::joins::Joins;
 use crate::leases::Leases;
-use crate::limits::{SEALS_MAX, TICK};
+use crate::limits::{SEALS_MAX, STALLED_TAKEOVERS_MAX, TICK};
 use crate::log::{OnApply, RaftLog};
 use crate::observations::Observations;
 use crate::servers::ChunkServers;
@@ -43,7 +43,9 @@ pub(crate) struct TakeoverHandler<'a> {
 impl TakeoverHandler<'_> {
     /// Starts the takeovers that are due, and steps all that are running.
     pub fn sweep(&mut self, fx: &mut Effects) {
-        for (ino, chunk) in self.takeovers.waiting.release(self.cx, self.servers) {
+        let alive = self.servers.ids().filter(|cs| !self.servers.is_dead(self.cx, *cs)).collect();
+        let retried = self.takeovers.stalled.release(self.cx.now, alive);
+        for (ino, chunk) in self.takeovers.waiting.release(self.cx, self.servers).into_iter().chain(retried) {
             self.takeovers.queue.chunks.insert(ino, chunk);
             self.leases.wake(ino);
         }
@@ -191,6 +193,19 @@ impl TakeoverHandler<'_> {
             self.log.propose_lost_mark(cx, chunk, true);
         }
         self.run_actions(chunk, actions, fx);
+        self.yield_if_stalled(chunk);
+    }
+
+    fn yield_if_stalled(&mut self, chunk: ChunkId) {
+        let Takeovers { running, stalled, .. } = &mut *self.takeovers;
+        if running.len() > STALLED_TAKEOVERS_MAX
+            && self.cx.rules.stalled_takeovers_yield
+            && let Some(Running { takeover, ino, .. }) = running.get(&chunk).filter(|one| one.takeover.is_stalled())
+        {
+            stalled.insert(*ino, chunk, takeover.needs_silent_members());
+            running.remove(&chunk);
+            self.takeovers.start_queued(self.cx, self.leases, self.views, self.joins);
+        }
     }
 
     fn run_actions(&mut self, chunk: ChunkId, actions: Vec<Action>, fx: &mut Effects) {
@@ -273,6 +288,7 @@ impl TakeoverHandler<'_> {
     fn finish(&mut self, chunk: ChunkId, last: Seq, end: FileEnd) {
         let cx = self.cx;
         let Some(Running { takeover, ino, .. }) = self.takeovers.running.remove(&chunk) else { return };
+        self.takeovers.stalled.on_takeover_finished();
         let seals = &mut self.takeovers.seals;
         seals.remove(&chunk);
         if let Some(seal) = takeover.seal() {

@@ -2,6 +2,7 @@
 
 mod handler;
 mod queue;
+mod stalled;
 mod waiting;
 
 pub(crate) use handler::TakeoverHandler;
@@ -17,6 +18,7 @@ use crate::views::Views;
 use marks::coverage_point;
 use queue::TakeoverQueue;
 use replica::takeover::{Retry, Seal, Takeover};
+use stalled::Stalled;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, InodeId, Nanos, ReplicaId, SessionId};
 
@@ -39,7 +41,7 @@ struct DelayedTakeover {
     retry: Retry,
 }
 
-/// The takeovers that are queued, running, waiting or scheduled to restart.
+/// The takeovers that are queued, running, waiting, stalled or scheduled to restart.
 #[derive(Default)]
 pub(crate) struct Takeovers {
     queue: TakeoverQueue,
@@ -48,6 +50,7 @@ pub(crate) struct Takeovers {
     new: Vec<ChunkId>,
     delayed: BTreeMap<ChunkId, DelayedTakeover>,
     pub waiting: Waiting,
+    stalled: Stalled,
     /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
     /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
     seals: BTreeMap<ChunkId, Seal>,
@@ -61,19 +64,22 @@ impl Takeovers {
     /// Ends the term. Freeing millions of entries at once would stall the event loop.
     pub fn discard(self, discarded: &mut Discarded) {
         discarded.add(self.queue.chunks.into_entries().chain(self.waiting.into_entries()));
+        discarded.add(self.stalled.into_entries());
     }
 
-    /// Returns true if a takeover of the chunk is running, queued, waiting or scheduled to restart.
+    /// Returns true if a takeover of the chunk is running, queued, waiting, stalled or scheduled to restart.
     pub fn contains(&self, chunk: ChunkId) -> bool {
         self.running.contains_key(&chunk)
             || self.delayed.contains_key(&chunk)
             || self.queue.chunks.contains(&chunk)
             || self.waiting.chunks().contains(&chunk)
+            || self.stalled.chunks().contains(&chunk)
     }
 
     /// Whether the chunk's takeover has found that it cannot finish without unresponsive members.
     pub fn needs_silent_members(&self, chunk: ChunkId) -> bool {
         self.running.get(&chunk).is_some_and(|running| running.takeover.needs_silent_members())
+            || self.stalled.needs_silent_members(chunk)
     }
 
     pub fn is_running(&self, chunk: ChunkId) -> bool {
@@ -81,7 +87,7 @@ impl Takeovers {
     }
 
     pub fn len(&self) -> usize {
-        self.running_or_queued() + self.delayed.len()
+        self.running_or_queued() + self.delayed.len() + self.stalled.chunks().len()
     }
 
     pub fn running_or_queued(&self) -> usize {
@@ -92,8 +98,9 @@ impl Takeovers {
         !self.running.is_empty()
     }
 
-    pub fn has_queued(&self) -> bool {
-        !self.queue.chunks.is_empty()
+    /// Whether any takeover is queued, waiting or stalled.
+    pub fn has_backlog(&self) -> bool {
+        [&self.queue.chunks, self.waiting.chunks(), self.stalled.chunks()].iter().any(|chunks| !chunks.is_empty())
     }
 
     /// Returns true if a takeover has yet to send its first messages.
@@ -111,10 +118,11 @@ impl Takeovers {
         self.running.iter().filter(move |(_, running)| running.ino == ino).map(|(chunk, _)| *chunk)
     }
 
-    /// Returns the file's chunks with a takeover that is running, waiting or scheduled to restart.
+    /// Returns the file's chunks with a takeover that is running, waiting, stalled or scheduled to restart.
     pub fn started_in(&self, ino: InodeId) -> impl Iterator<Item = ChunkId> {
         self.running_in(ino)
             .chain(self.waiting.chunks().of_file(ino))
+            .chain(self.stalled.chunks().of_file(ino))
             .chain(self.delayed.iter().filter(move |(_, delayed)| delayed.ino == ino).map(|(chunk, _)| *chunk))
     }
 
@@ -144,6 +152,7 @@ impl Takeovers {
         self.delayed.remove(&chunk);
         self.queue.chunks.remove(&chunk);
         self.waiting.remove(chunk);
+        self.stalled.remove(chunk);
         views.forget_unwanted(chunk);
     }
 

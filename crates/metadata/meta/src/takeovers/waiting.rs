@@ -108,11 +108,12 @@ impl Waiting {
 /// Whether the host of a session is known to have booted since, so that none of the programs that used the session is left.
 fn has_restarted(cx: &Context, session: SessionId) -> bool {
     let all = cx.state.coordination();
-    let Some(Origin { name, boot: Some(boot) }) = all.origins.get(session) else { return false };
+    let origin = all.origins.get(session).or_else(|| all.closed_sessions.get(session));
+    let Some(Origin { name, boot: Some(boot) }) = origin else { return false };
     let is_other = |other: BootId| other != *boot && other != BootId::UNKNOWN;
     let by_agent = all.nodes.by_name(name).is_some_and(|(_, node)| node.is_online() && is_other(node.identity.boot));
     let is_later = |(other, origin): (SessionId, &Origin)| {
         other > session && origin.name == *name && origin.boot.is_some_and(is_other)
     };
-    !cx.is_session_live(session) && (by_agent || all.origins.iter().any(is_later))
+    !cx.is_session_live(session) && (by_agent || all.origins.iter().chain(all.closed_sessions.iter()).any(is_later))
 }

@@ -11,7 +11,7 @@ use types::{InodeId, SessionId};
 use wire::locks::LockFamily;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::VolumeMsg;
-use wire::volume::attachment::{ATTACHMENT_LEVEL, AttachmentReply, Change, MAINTENANCE_BYTE};
+use wire::volume::attachment::{ATTACHMENT_LEVEL, AttachmentReply, Change, EXCHANGE_LEVEL, MAINTENANCE_BYTE};
 
 const ATTACHMENTS_PER_PAGE: usize = 256;
 
@@ -34,6 +34,9 @@ pub(crate) fn check(state: &State, op: &MetaOp) -> Option<MetaError> {
     let is_owned = |ino: InodeId| state.attachments().get(ino).is_some_and(|attachment| attachment.owner.is_some());
     let is_refused = match op {
         MetaOp::ChangeAttachment { .. } if state.feature_level() < ATTACHMENT_LEVEL => {
+            return Some(MetaError::LevelTooLow);
+        }
+        _ if op.needs_owner_exchange() && state.feature_level() < EXCHANGE_LEVEL => {
             return Some(MetaError::LevelTooLow);
         }
         _ if state.attachments().is_empty() => false,

@@ -7,6 +7,7 @@ use crate::log::RaftLog;
 use crate::requests::{InFlightOp, OpRequest, Restriction};
 use crate::sessions::Sessions;
 use meta_state::{State, messages};
+use types::Nanos;
 use wire::access::Scope;
 use wire::locks::LockKind;
 use wire::names::{Attr, FileKind, MetaError, MetaOp};
@@ -15,6 +16,8 @@ use wire::volume::deleted::{DeletedName, DeletedSummary};
 use wire::volume::{ATTACHED_BYTE, VolumeMsg};
 
 const VOLUMES_PER_PAGE: usize = 256;
+/// A new leader's host may have booted with a wrong clock. NTP or an operator has this many nanoseconds to correct it.
+const CLOCK_SETTLING_TIME: i64 = 3_600_000_000_000;
 
 /// Returns the deleted volumes after a directory entry, oldest first.
 pub(super) fn all_after(state: &State, after: Vec<u8>) -> impl Iterator<Item = (DeletedName, Attr)> {
@@ -23,11 +26,33 @@ pub(super) fn all_after(state: &State, after: Vec<u8>) -> impl Iterator<Item = (
     files.filter_map(|entry| Some((DeletedName::parse(&entry.name)?, entry.attr)))
 }
 
-/// Returns when a deleted volume expires. Its time starts again with a restore of the metadata, because it may have been
-/// undeleted and used since the backup.
+/// The times that decide when a deleted volume expires, in nanoseconds by the leader's present wall clock.
+struct Retention {
+    period: i64,
+    /// The volume may have been undeleted and used since the backup.
+    restored: Option<i64>,
+    /// The time of the deletion is from another clock.
+    clock_stepped: Option<i64>,
+    leader_since: i64,
+}
+
+impl Retention {
+    fn expiry(&self, deleted: i64) -> i64 {
+        let start = self.restored.into_iter().chain(self.clock_stepped).fold(deleted, i64::max);
+        start.saturating_add(self.period).max(self.leader_since.saturating_add(self.period.min(CLOCK_SETTLING_TIME)))
+    }
+}
+
+/// Returns when a deleted volume expires.
 pub(super) fn expiry(cx: &Context, name: &DeletedName) -> i64 {
-    let period = cx.setting(&KEEP_DELETED).cast_signed().saturating_mul(1_000_000_000);
-    name.time.max(cx.state.restore().map_or(0, |restore| restore.time())).saturating_add(period)
+    let wall = |time: Nanos| cx.wall_base.saturating_add_unsigned(time.0);
+    let retention = Retention {
+        period: cx.setting(&KEEP_DELETED).cast_signed().saturating_mul(1_000_000_000),
+        restored: cx.state.restore().map(|restore| restore.time()),
+        clock_stepped: cx.clock_stepped_at.map(wall),
+        leader_since: wall(cx.leader_since()),
+    };
+    retention.expiry(name.time)
 }
 
 /// Answers [`VolumeMsg::ListDeleted`].
@@ -88,5 +113,22 @@ pub(crate) fn log_change(
     };
     if events.admit(cx.now) {
         log.record_event(cx, event);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_does_not_end_the_retention() {
+        let (hour, day) = (CLOCK_SETTLING_TIME, 24 * CLOCK_SETTLING_TIME);
+        let (steady, year) =
+            (Retention { period: day, restored: None, clock_stepped: None, leader_since: 0 }, 365 * day);
+        assert_eq!(steady.expiry(hour), hour + day);
+        assert_eq!(Retention { clock_stepped: Some(year), ..steady }.expiry(hour), year + day);
+        assert_eq!(Retention { leader_since: year, ..steady }.expiry(hour), year + hour);
+        assert_eq!(Retention { leader_since: year, period: 5, ..steady }.expiry(hour), year + 5);
+        assert_eq!(Retention { leader_since: 2 * hour, ..steady }.expiry(hour), hour + day);
     }
 }

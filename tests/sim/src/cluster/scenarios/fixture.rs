@@ -54,16 +54,25 @@ pub fn ensure(holds: bool, message: impl Into<String>) -> Result<(), String> {
 }
 /// Returns the first chunk of file 0, from the latest metadata state.
 pub fn first_chunk(stage: &mut Driver<Cluster>) -> Option<Chunk> {
+    first_chunk_of(stage, 0)
+}
+
+fn first_chunk_of(stage: &mut Driver<Cluster>, file: u32) -> Option<Chunk> {
     let survey = &mut stage.system.survey;
     survey.refresh(&mut stage.world, 1);
-    survey.chunks().iter().find(|c| c.file == Some(0) && c.index == 0).cloned()
+    survey.chunks().iter().find(|c| c.file == Some(file) && c.index == 0).cloned()
 }
 
 impl Fixture {
     /// Returns the servers of the members of file 0's first chunk, in view order. Reads of the first blocks go to the
     /// first one.
     pub fn members(&mut self) -> Result<Vec<SlotId>, String> {
-        let members = self.first_chunk()?.members;
+        self.members_in(0)
+    }
+    /// Like [`Self::members`], for any file.
+    pub fn members_in(&mut self, file: u32) -> Result<Vec<SlotId>, String> {
+        let chunk = first_chunk_of(&mut self.driver, file);
+        let members = chunk.ok_or_else(|| format!("file {file} has no first chunk yet"))?.members;
         let slot =
             |m: Member| self.driver.system.survey.slot(m).ok_or_else(|| format!("{m:?} is on an unknown server"));
         members.into_iter().map(slot).collect()

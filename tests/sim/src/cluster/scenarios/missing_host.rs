@@ -1,9 +1,10 @@
 //! Scenarios in which the members of a chunk lose power, and one of them does not answer afterwards.
 
-use super::super::ClusterConfig;
+use super::super::{ClusterConfig, Sizes};
 use super::fixture::{Fixture, ensure, expect_value, setup, setup_with};
 use super::restored::{restore, stop};
-use crate::actor::{AdminOp, AppOp, SlotId};
+use crate::actor::{AdminOp, AppOp, AppResult, ByteOp, SlotId};
+use crate::block;
 use crate::catalog::Script;
 use crate::disks::Tear;
 use crate::world::{MS, S};
@@ -31,6 +32,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "power-loss-includes-writer",
             "the writer's host has restarted too, so the chunk continues after a while, and the late member does not win",
             includes_writer as Script,
+        ),
+        (
+            "stalled-chunks-spare-intact-ones",
+            "two of four servers stay off; the many chunks with a single member left do not keep the others from continuing",
+            stalled_chunks as Script,
         ),
         (
             "power-loss-and-removed-member",
@@ -139,6 +145,34 @@ fn includes_writer(mutant: Option<&str>) -> Result<(), String> {
     power_on(&mut c, missing);
     c.until_three_members("the repair", 60 * S)?;
     expect_value("read after the late member has returned", c.driver.read(reader, 0, 0)?, flushed)?;
+    c.driver.finish()
+}
+
+fn stalled_chunks(mutant: Option<&str>) -> Result<(), String> {
+    // About half of them have both missing servers as members, which is more than the 64 takeovers that can run.
+    const CHUNKS: u64 = 180;
+    let sizes = Sizes { segments: 64, ..Sizes::SMALL };
+    let mut c = setup_with(ClusterConfig { waits_for_restarts: true, sizes, ..ClusterConfig::default() }, mutant)?;
+    let (writer, reader, start) = (c.clients[0], c.clients[1], |chunk: u64| chunk << types::CHUNK_LOG2_MIN);
+    let data = [false, true].map(|is_second| block::half(1, is_second)).concat();
+    for at in (1..=CHUNKS).map(start) {
+        c.driver.bytes(writer, 0, ByteOp::Write { at: Some(at), data: data.clone(), buffered: false })?;
+    }
+    // The takeovers begin in the order of the files.
+    let value = c.driver.write(writer, 1, 0)?;
+    c.driver.run_for(20 * S);
+    let members = c.members_in(1)?;
+    let missing = [members[0], c.non_member(&members)?];
+    c.kill(&missing);
+    let others = Vec::from_iter(c.cs.iter().copied().filter(|server| !missing.contains(server)));
+    c.power_cycle(&others);
+    c.driver.run_for(20 * S);
+    expect_value("read of a chunk with two members", c.driver.read(reader, 1, 0)?, value)?;
+    c.start(&missing);
+    for at in (1..=CHUNKS).map(start) {
+        let read = c.driver.bytes(reader, 0, ByteOp::Read { at, length: 1 })?;
+        ensure(read == AppResult::Bytes(vec![1]), format!("read of byte {at}: {read:?}"))?;
+    }
     c.driver.finish()
 }
 
