@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub mod find;
+pub(crate) mod introductions;
 pub mod known;
 pub mod known_paths;
 pub mod local_servers;

@@ -72,7 +72,7 @@ pub fn base_command(at: &ClusterSpec) -> Command {
     let mut command = notify::this_program();
     let methods = at.methods.iter().filter_map(|method| Some(method.to_possible_value()?.get_name().to_owned()));
     command.args(at.name.iter().map(|name| format!("--cluster={name}")));
-    command.args(at.bootstrap.iter().map(|address| format!("--bootstrap={address}")));
+    command.args(at.current_bootstrap().iter().map(|address| format!("--bootstrap={address}")));
     command.args(methods.map(|method| format!("--find-by={method}")));
     command.args(at.node.iter().map(|node| format!("--node={node}")));
     command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");

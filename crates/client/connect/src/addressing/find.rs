@@ -4,7 +4,8 @@
 //! addresses are retried. A reply is accepted only if it comes from the expected cluster. A server that has not
 //! replied in time may only be slow, so a probe with a longer timeout runs beside the retries.
 
-use crate::cluster::{ClusterSpec, bootstrap_list, parse_bootstrap, read_config};
+use super::introductions;
+use crate::cluster::{ClusterSpec, bootstrap_list, read_config};
 use crate::probe::{AmbiguousName, ClusterInfo, ProbeIdentity, Rejected, Unreachable};
 use crate::probe::{PATIENT_TIMEOUT, STEP_TIMEOUT, probe, probe_within};
 use crate::{known, local_servers};
@@ -67,10 +68,11 @@ pub fn find(at: &ClusterSpec, identity: ProbeIdentity, timeout: Duration) -> Res
 
 fn search(at: &ClusterSpec, name: &str, identity: ProbeIdentity, timeout: Duration) -> Result<ClusterInfo> {
     if !at.bootstrap.is_empty() {
-        // `-b` is authoritative. It is also how users choose between clusters with the same name, so there is no
-        // fallback.
-        let near = parse_bootstrap(&at.bootstrap)?;
-        return Search { name, local_addresses: near, expected_id: None, methods: &[], identity }.run(timeout);
+        // `-b` is how users choose between clusters with the same name, so what this host has stored does not count.
+        let (local_addresses, expected_id) = introductions::addresses(name, &at.bootstrap)?;
+        let found = Search { name, local_addresses, expected_id, methods: &[], identity }.run(timeout)?;
+        introductions::record(name, &at.bootstrap, found.cluster, found.all_peer_addresses());
+        return Ok(found);
     }
     let known = known::read(name);
     let near = local_addresses(name, &at.methods, known.iter().flat_map(|k| k.mds.clone()));

@@ -67,6 +67,7 @@ pub fn read(name: &str) -> Option<KnownCluster> {
 /// Caches a cluster's id and client addresses. Does nothing if a different cluster of that name is cached, because
 /// inspecting one cluster must not redirect the host's other commands to it.
 pub fn remember(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
+    super::introductions::update(id, mds);
     if read(name).is_none_or(|k| k.id == id) {
         replace(name, id, mds);
     }

@@ -6,8 +6,8 @@ use crate::error_as;
 use crate::service_user::replace_file;
 use anyhow::{Context, Result, anyhow, bail};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 use trust::manager::KeyStore;
 use trust::{Identity, Key, Role, TrustManager};
@@ -18,9 +18,17 @@ use wire::access::Rights;
 /// File name within a cluster's configuration directory.
 pub const FILE: &str = "auth_digest.key";
 
+static CHOSEN_FILE: Mutex<Option<PathBuf>> = Mutex::new(None);
+
+/// Makes this process read and renew its key in this file from now on, whatever `PSTORAGE_KEY` says.
+pub fn use_file(path: &Path) {
+    *CHOSEN_FILE.lock().unwrap_or_else(PoisonError::into_inner) = Some(path.into());
+}
+
 fn search_paths(name: &str) -> Vec<PathBuf> {
-    match std::env::var_os("PSTORAGE_KEY") {
-        Some(path) => vec![path.into()],
+    let chosen = CHOSEN_FILE.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    match chosen.or_else(|| std::env::var_os("PSTORAGE_KEY").map(PathBuf::from)) {
+        Some(path) => vec![path],
         None => config_dirs().into_iter().map(|d| d.join("clusters").join(name).join(FILE)).collect(),
     }
 }
