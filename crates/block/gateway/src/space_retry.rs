@@ -79,6 +79,11 @@ impl SpaceRetry {
         self.refused > 0
     }
 
+    /// Whether a request waits for its next retry, so that the backend is not working on it.
+    pub fn is_held(&self, tag: Tag) -> bool {
+        self.held.contains(&tag)
+    }
+
     /// Stops retrying a request. Returns whether the backend is working on it, so that it still completes.
     pub fn forget(&mut self, tag: Tag) -> bool {
         let Some(unfinished) = self.unfinished.remove(&tag) else { return false };

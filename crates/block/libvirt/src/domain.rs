@@ -12,11 +12,12 @@ pub struct Domain {
     pub disks: Vec<Disk>,
 }
 
-/// A writable NBD export on a Unix socket.
+/// A writable NBD export or vhost-user device on a Unix socket.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Disk {
     pub socket: PathBuf,
-    pub export: String,
+    /// `None` for vhost-user, whose server has only one device.
+    pub export: Option<String>,
 }
 
 /// What is known of the `<disk>` that is being read.
@@ -25,6 +26,7 @@ struct PartialDisk {
     socket: Option<String>,
     export: Option<String>,
     is_read_only: bool,
+    is_vhost_user: bool,
 }
 
 fn attribute(element: &BytesStart, name: &str) -> Result<Option<String>> {
@@ -63,7 +65,8 @@ impl PartialDisk {
     fn note(&mut self, path: &str, element: &BytesStart) -> Result<()> {
         let has = |name, value| anyhow::Ok(attribute(element, name)?.as_deref() == Some(value));
         match path.strip_prefix("/domain/devices/disk") {
-            Some("") => self.is_read_only = has("device", "cdrom")?,
+            Some("") => (self.is_read_only, self.is_vhost_user) = (has("device", "cdrom")?, has("type", "vhostuser")?),
+            Some("/source") if self.is_vhost_user => self.socket = attribute(element, "path")?,
             Some("/readonly") => self.is_read_only = true,
             Some("/source") if has("protocol", "nbd")? => self.export = attribute(element, "name")?,
             Some("/source/host") if has("transport", "unix")? => self.socket = attribute(element, "socket")?,
@@ -73,8 +76,8 @@ impl PartialDisk {
     }
 
     fn finish(self) -> Option<Disk> {
-        let disk = Disk { socket: self.socket?.into(), export: self.export? };
-        (!self.is_read_only).then_some(disk)
+        let disk = Disk { socket: self.socket?.into(), export: self.export };
+        (!self.is_read_only && (self.is_vhost_user || disk.export.is_some())).then_some(disk)
     }
 }
 
@@ -92,11 +95,15 @@ mod tests {
              <disk device='cdrom'>{image}</disk><disk>{image}<readonly/></disk><disk/>
              <disk><source file='/top'/><backingStore>{base}</backingStore></disk>
              <disk><source protocol='nbd' name='remote'><host name='host1'/></source></disk>
+             <disk type='vhostuser'><source type='unix' path='/c'><reconnect enabled='yes'/></source></disk>
              <disk device='disk'>{root}</disk></devices></domain>"
         );
         let domain = Domain::parse(&xml).unwrap();
         assert_eq!(domain.uuid, "12-ab");
-        assert_eq!(domain.disks, [Disk { socket: "/a&b".into(), export: "root".into() }]);
+        assert_eq!(
+            domain.disks,
+            [Disk { socket: "/c".into(), export: None }, Disk { socket: "/a&b".into(), export: Some("root".into()) }]
+        );
         assert!(Domain::parse("<domain><uuid>../x</uuid></domain>").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The file `SOCKET.json`, which tells the hook what is behind an NBD socket. Asking through the socket would end another
+//! The file `SOCKET.json`, which tells the hook what is behind a gateway's socket. Asking through the socket would end another
 //! program's server that accepts only one client.
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 pub struct GatewayRecord {
     pub cluster: String,
     pub owner: String,
+    /// The volume of a vhost-user gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
 }
 
 /// Dropping it removes the file.

@@ -65,8 +65,11 @@ impl<'a> Volumes<'a> {
     fn of(at: &'a ClusterSpec, domain: &Domain) -> Volumes<'a> {
         let mut gateways = BTreeMap::<_, Vec<_>>::new();
         for disk in &domain.disks {
-            if let Some(gateway) = GatewayRecord::read(&disk.socket).filter(|g| !g.owner.starts_with(HA_OWNER_PREFIX)) {
-                gateways.entry(gateway).or_default().push(disk.export.clone());
+            if let Some(mut gateway) =
+                GatewayRecord::read(&disk.socket).filter(|g| !g.owner.starts_with(HA_OWNER_PREFIX))
+                && let Some(volume) = gateway.volume.take().or(disk.export.clone())
+            {
+                gateways.entry(gateway).or_default().push(volume);
             }
         }
         Volumes { at, gateways }

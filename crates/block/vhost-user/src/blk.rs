@@ -2,6 +2,7 @@
 
 use crate::QUEUES_MAX;
 use crate::chain::{Buffers, Chain, Malformed};
+use crate::dirty_log::DirtyLog;
 use block::{Access, Info, Request, TRANSFER_MAX};
 use data_encoding::HEXLOWER;
 use std::mem::offset_of;
@@ -58,7 +59,7 @@ impl Features {
 /// What the guest finds in the `writeback` field of the configuration space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CacheMode {
-    /// The front end has cached the field from an earlier server.
+    /// The front end has cached the field from an earlier server, or the guest has come from another host.
     Unknown,
     WriteBack,
     WriteThrough,
@@ -160,16 +161,23 @@ impl Response {
 
     /// Writes the result of a piece. Returns the number of written bytes if the request has ended, and otherwise the
     /// progress for its next piece.
-    pub fn write(&self, memory: &GuestMemoryMmap, result: Result<&[u8], &Failure>) -> ControlFlow<u32, u32> {
+    pub fn write(
+        &self,
+        memory: &GuestMemoryMmap,
+        dirty: &DirtyLog,
+        result: Result<&[u8], &Failure>,
+    ) -> ControlFlow<u32, u32> {
         let (status, length) = match result {
-            Ok(data) if self.data.write(memory, self.done as usize, data).is_some() => match self.next {
+            Ok(data) if self.data.write(memory, dirty, self.done as usize, data).is_some() => match self.next {
                 Some(done) => return ControlFlow::Continue(done),
                 None => (VIRTIO_BLK_S_OK, if data.is_empty() { 0 } else { self.done + data.len() as u32 }),
             },
             Err(Failure::Unsupported) => (VIRTIO_BLK_S_UNSUPP, 0),
             _ => (VIRTIO_BLK_S_IOERR, 0),
         };
-        ControlFlow::Break(length + u32::from(memory.write_obj(status as u8, self.status).is_ok()))
+        let has_status = memory.write_obj(status as u8, self.status).is_ok();
+        dirty.mark(self.status, 1);
+        ControlFlow::Break(length + u32::from(has_status))
     }
 }
 

@@ -3,6 +3,7 @@
 //! `virtio_queue::DescriptorChain` cannot start at a recorded head, and does not tell a malformed chain from a short one.
 
 use crate::QUEUE_SIZE_MAX;
+use crate::dirty_log::DirtyLog;
 use virtio_queue::desc::split::Descriptor;
 use vm_memory::{Address, Bytes, GuestAddress, GuestMemory, GuestMemoryMmap, Permissions};
 
@@ -52,13 +53,15 @@ impl Buffers {
     }
 
     /// Writes `data` at `offset`. Returns `None` if the buffers are too short or outside guest memory.
-    pub fn write(&self, memory: &GuestMemoryMmap, mut offset: usize, mut data: &[u8]) -> Option<()> {
+    pub fn write(&self, memory: &GuestMemoryMmap, dirty: &DirtyLog, mut offset: usize, mut data: &[u8]) -> Option<()> {
         for &(start, length) in &self.parts {
             let skipped = offset.min(length);
             offset -= skipped;
             let part = data.split_off(..data.len().min(length - skipped))?;
             if !part.is_empty() {
-                memory.write_slice(part, start.unchecked_add(skipped as u64)).ok()?;
+                let start = start.unchecked_add(skipped as u64);
+                memory.write_slice(part, start).ok()?;
+                dirty.mark(start, part.len());
             }
         }
         data.is_empty().then_some(())

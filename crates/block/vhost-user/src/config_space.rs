@@ -15,6 +15,8 @@ pub(crate) struct ConfigSpace {
     mode: CacheMode,
     /// Whether the guest has set the mode through this connection.
     is_mode_set: bool,
+    /// Whether the mode only follows from the front end's creating the device.
+    is_mode_assumed: bool,
     /// The device's size when the front end last read it, and when it was last told to read it.
     size_read: Option<u64>,
     size_announced: Option<u64>,
@@ -30,6 +32,7 @@ impl ConfigSpace {
         ConfigSpace {
             mode,
             is_mode_set: false,
+            is_mode_assumed: false,
             size_read: None,
             size_announced: None,
             was_started: false,
@@ -46,7 +49,7 @@ impl ConfigSpace {
         let (offset, data) = parse(message)?;
         // Only a front end that is creating the device is known to take over the mode.
         if self.mode == CacheMode::Unknown && !self.was_started {
-            self.mode = CacheMode::WriteBack;
+            (self.mode, self.is_mode_assumed) = (CacheMode::WriteBack, true);
         }
         if offset == 0 {
             self.size_read = Some(info.size);
@@ -58,20 +61,37 @@ impl ConfigSpace {
     /// Handles SET_CONFIG, and returns whether it was for the one writable field.
     pub fn write(&mut self, message: &Message, inflight: Option<&Inflight>) -> Result<bool, Ending> {
         let (WRITEBACK_OFFSET, &[value]) = parse(message)? else { return Ok(false) };
-        self.mode = if value == 0 { CacheMode::WriteThrough } else { CacheMode::WriteBack };
-        self.is_mode_set = true;
-        if let Some(inflight) = inflight {
-            inflight.set_cache_mode(self.mode);
-        }
+        self.set_mode(if value == 0 { CacheMode::WriteThrough } else { CacheMode::WriteBack }, inflight);
+        (self.is_mode_set, self.is_mode_assumed) = (true, false);
         Ok(true)
     }
 
     /// Takes over the mode that the previous server has recorded, and records it for the next one.
     pub fn attach(&mut self, inflight: &Inflight) {
         if !self.is_mode_set && inflight.cache_mode() != CacheMode::Unknown {
-            self.mode = inflight.cache_mode();
+            (self.mode, self.is_mode_assumed) = (inflight.cache_mode(), false);
         }
         inflight.set_cache_mode(self.mode);
+    }
+
+    /// Handles the first start of a queue that is already in use. A new device with such a queue belongs to a guest that has
+    /// migrated here, and QEMU does not say whether that guest had turned the cache off.
+    pub fn on_used_queue(&mut self, inflight: Option<&Inflight>) {
+        if std::mem::take(&mut self.is_mode_assumed) {
+            self.set_mode(CacheMode::Unknown, inflight);
+        }
+    }
+
+    /// A driver that flushes does not rely on every write being durable.
+    pub fn on_guest_flush(&mut self, inflight: Option<&Inflight>) {
+        if self.mode == CacheMode::Unknown {
+            self.set_mode(CacheMode::WriteBack, inflight);
+        }
+    }
+
+    fn set_mode(&mut self, mode: CacheMode, inflight: Option<&Inflight>) {
+        self.mode = mode;
+        inflight.into_iter().for_each(|inflight| inflight.set_cache_mode(mode));
     }
 
     /// QEMU ignores an announcement that arrives while the device is stopped, so it is repeated after a start.

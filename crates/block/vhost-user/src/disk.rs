@@ -35,6 +35,8 @@ pub(crate) struct Disk {
     /// The failure of a flush that no request waited for. The backend reports lost writes only once, so the guest's next
     /// flush must fail with it.
     unreported: Option<Error>,
+    /// The guest has asked for a flush since this was last cleared.
+    pub has_guest_flushed: bool,
 }
 
 impl Disk {
@@ -47,6 +49,7 @@ impl Disk {
             bytes: 0,
             last_tag: 0,
             unreported: None,
+            has_guest_flushed: false,
         }
     }
 
@@ -62,6 +65,11 @@ impl Disk {
         self.retry.is_waiting()
     }
 
+    /// Whether a call is unanswered, and does not just wait for space. It may then take effect at any time.
+    pub fn is_in_backend(&self, tag: Tag) -> bool {
+        self.calls.contains_key(&tag) && !self.retry.is_held(tag)
+    }
+
     /// Starts a request. Later calls get higher tags.
     pub fn submit(&mut self, backend: &mut dyn Backend, origin: Origin, request: Request) -> Tag {
         let bytes = match &request {
@@ -69,6 +77,7 @@ impl Disk {
             Request::Write { data, .. } => data.len() as u64,
             _ => 0,
         };
+        self.has_guest_flushed |= request == Request::Flush;
         let flushes = request == Request::Flush || request.is_fua();
         let tag = self.register(Call { origin: Some(origin), bytes, flushes });
         self.retry.submit(backend, tag, self.handle, request);
@@ -114,11 +123,10 @@ impl Disk {
     }
 
     /// Flushes without waiting for the result.
-    pub fn flush(&mut self, backend: &mut dyn Backend) {
-        if self.has_capacity() {
-            let tag = self.register(Call { origin: None, bytes: 0, flushes: true });
-            backend.submit(tag, self.handle, Request::Flush);
-        }
+    pub fn flush(&mut self, backend: &mut dyn Backend) -> Tag {
+        let tag = self.register(Call { origin: None, bytes: 0, flushes: true });
+        backend.submit(tag, self.handle, Request::Flush);
+        tag
     }
 
     /// Returns the result of a call that has ended, and the request that waits for it, if any.

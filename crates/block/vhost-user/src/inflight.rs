@@ -167,12 +167,11 @@ impl Record<'_> {
         Some(unfinished)
     }
 
-    /// Starts a new record with the requests `heads`, which get the counters from 0.
-    pub fn initialize(self, used_index: u16, heads: impl Iterator<Item = u16>) {
+    /// Starts a new record without requests.
+    pub fn initialize(self, used_index: u16) {
         let region = self.region;
         region.store(self.start + VERSION, 0u16);
         (0..region.queue_size).for_each(|head| region.store(self.entry(head) + IS_INFLIGHT, 0u8));
-        heads.zip(0..).for_each(|(head, counter)| self.begin(head, counter));
         region.store(self.start + DESCRIPTOR_COUNT, region.queue_size);
         region.store(self.start + USED_INDEX, used_index);
         region.store(self.start + VERSION, 1u16);
@@ -210,7 +209,8 @@ mod tests {
             let inflight = Inflight::map(&layout, fd, [1; 16]).unwrap();
             let record = inflight.queue(1, 8).unwrap();
             assert_eq!(record.recover(u16::MAX), None);
-            record.initialize(u16::MAX, [5, 0, 3].into_iter());
+            record.initialize(u16::MAX);
+            [5, 0, 3].into_iter().zip(0..).for_each(|(head, counter)| record.begin(head, counter));
             assert_eq!(record.recover(u16::MAX), Some(vec![(0, 5), (1, 0), (2, 3)]));
 
             if steps >= 1 {

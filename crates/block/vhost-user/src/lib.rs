@@ -9,6 +9,7 @@ mod blk;
 mod chain;
 mod channel;
 mod config_space;
+mod dirty_log;
 mod disk;
 mod inflight;
 mod mapping;

@@ -2,6 +2,7 @@
 
 use crate::blk::{self, Action, Failure, Response};
 use crate::chain::{Chain, Malformed};
+use crate::dirty_log::DirtyLog;
 use crate::disk::{Disk, Origin};
 use crate::inflight::{Inflight, Record};
 use crate::memory::Memory;
@@ -19,17 +20,20 @@ use virtio_queue::{Queue, QueueOwnedT, QueueT};
 use vm_memory::{Bytes, GuestAddress};
 
 const OUTSIDE_MEMORY: Malformed = "the queue is outside guest memory";
+/// The flags and the index that precede the entries of either ring.
+const RING_HEADER: u64 = 4;
 
 /// What the front end has shared for all queues.
 #[derive(Default)]
 pub(crate) struct Shared {
     pub memory: Memory,
     pub inflight: Option<Inflight>,
+    pub dirty: DirtyLog,
 }
 
 impl Shared {
     pub fn is_lost(&self) -> bool {
-        self.memory.is_lost() || self.inflight.as_ref().is_some_and(Inflight::is_lost)
+        self.memory.is_lost() || self.dirty.is_lost() || self.inflight.as_ref().is_some_and(Inflight::is_lost)
     }
 }
 
@@ -77,6 +81,8 @@ pub(crate) struct Ring {
     counter: u64,
     last_started_at: Option<Instant>,
     has_new_results: bool,
+    /// Whether it has ever been started through this connection.
+    pub was_started: bool,
 }
 
 impl Ring {
@@ -99,6 +105,10 @@ impl Ring {
     /// When the latest request was started, unless all have completed.
     pub fn busy_since(&self) -> Option<Instant> {
         self.last_started_at.filter(|_| !self.started.is_empty())
+    }
+
+    pub fn has_request_in_backend(&self, disk: &Disk) -> bool {
+        self.started.values().any(|(tag, _)| disk.is_in_backend(*tag))
     }
 
     pub fn set_call(&mut self, call: Option<Notifier>) {
@@ -154,14 +164,11 @@ impl Ring {
             // The front end cannot know this position after a crash. Each request before it is used or unfinished.
             return self.queue.set_next_avail(used.wrapping_add(self.suspended.len() as u16));
         }
-        // The positions are equal if the driver has reset the queue since it stopped.
-        let is_resumed = usize::from(self.setup.base.wrapping_sub(used)) == self.suspended.len();
-        if !is_resumed || self.suspended.iter().any(|(head, _)| *head >= self.queue.size()) {
-            self.suspended.clear();
-        }
-        self.counter = self.suspended.len() as u64;
+        // A stop has put the unfinished requests back into the available ring.
+        self.suspended.clear();
+        self.counter = 0;
         if let Some(record) = record {
-            record.initialize(used, self.suspended.iter().map(|(head, _)| *head));
+            record.initialize(used);
         }
     }
 
@@ -177,18 +184,53 @@ impl Ring {
         }
     }
 
-    /// Ends all access to guest memory. Unfinished requests are started again if the queue is resumed.
-    pub fn stop(&mut self, disk: &mut Disk) {
-        let mut started: Vec<_> =
-            std::mem::take(&mut self.started).into_iter().map(|(head, (tag, _))| (tag, head)).collect();
+    /// Makes the entries of the available ring from the used index on name exactly the unanswered requests. Any server can then
+    /// continue from that index, also on another host, where the inflight region is missing.
+    ///
+    /// Requests complete out of order, so those entries may name answered ones. The driver does not read them, and cannot reuse
+    /// them before the used index has passed them. Returns false if a malformed request has made the counts differ.
+    fn put_back_unanswered(&self, shared: &Shared) -> bool {
+        let mut started = Vec::from_iter(self.started.iter().map(|(head, (tag, _))| (*tag, *head)));
         started.sort_unstable();
-        for (tag, head) in started.into_iter().rev() {
-            disk.abandon(tag);
-            self.suspended.push_front((head, 0));
+        let (used, memory) = (self.queue.next_used(), shared.memory.view());
+        if usize::from(self.queue.next_avail().wrapping_sub(used)) != started.len() + self.suspended.len() {
+            return false;
         }
+        let heads = started.into_iter().map(|(_, head)| head).chain(self.suspended.iter().map(|(head, _)| *head));
+        for (offset, head) in (0..).zip(heads) {
+            let slot = u64::from(used.wrapping_add(offset) % self.queue.size());
+            let entry = GuestAddress(self.queue.avail_ring() + RING_HEADER + 2 * slot);
+            if memory.load(entry, Ordering::Relaxed).is_ok_and(|old: u16| old != head.to_le()) {
+                _ = memory.store(head.to_le(), entry, Ordering::Relaxed);
+                shared.dirty.mark(entry, 2);
+            }
+        }
+        true
+    }
+
+    /// During a migration, marks the used ring, and keeps the queue in a state that survives this server's death.
+    pub fn prepare_migration(&self, shared: &Shared) {
+        if shared.dirty.is_enabled() && !self.is_stopped() {
+            self.put_back_unanswered(shared);
+            // Each entry has eight bytes, and the index for notifications follows them.
+            let length = RING_HEADER as usize + 8 * usize::from(self.queue.size()) + 2;
+            shared.dirty.mark(GuestAddress(self.queue.used_ring()), length);
+        }
+    }
+
+    /// Ends all access to guest memory. Unfinished requests are started again if the queue is resumed.
+    pub fn stop(&mut self, disk: &mut Disk, shared: &Shared) {
         if !self.is_stopped() {
-            self.setup.base = self.queue.next_avail();
+            self.prepare_migration(shared);
+            let is_complete = self.put_back_unanswered(shared);
+            self.setup.base = if is_complete { self.queue.next_used() } else { self.queue.next_avail() };
         }
+        self.abandon(disk);
+    }
+
+    fn abandon(&mut self, disk: &mut Disk) {
+        std::mem::take(&mut self.started).into_values().for_each(|(tag, _)| disk.abandon(tag));
+        self.suspended.clear();
         if std::mem::take(&mut self.has_new_results) {
             self.interrupt();
         }
@@ -197,8 +239,7 @@ impl Ring {
 
     /// Stops the queue and forgets its requests.
     pub fn reset(&mut self, disk: &mut Disk) {
-        self.stop(disk);
-        self.suspended.clear();
+        self.abandon(disk);
         (self.setup, self.is_enabled) = (Setup::default(), false);
     }
 
@@ -290,7 +331,7 @@ impl Ring {
             Ok(_) | Err(Failure::Unsupported) => {}
         }
         let (memory, record) = (shared.memory.view(), self.record(shared));
-        let length = match response.write(memory, result) {
+        let length = match response.write(memory, &shared.dirty, result) {
             ControlFlow::Break(length) => length,
             ControlFlow::Continue(done) => return self.suspended.push_back((head, done)),
         };
@@ -304,6 +345,7 @@ impl Ring {
             record.after_used(head, self.queue.next_used());
         }
         self.has_new_results = true;
+        self.prepare_migration(shared);
     }
 
     /// Interrupts the driver if it waits for one of the new results.

@@ -94,7 +94,9 @@ impl VhostUserServer {
             let has_left = matches!(ending, Ending::Disconnected) && self.listener.is_some();
             let cause = if has_left { Interruption::ClosedByPeer } else { Interruption::ConnectionLost };
             backend.interrupt(std::mem::replace(&mut disk.handle, idle_handle), cause);
-            disk.flush(backend);
+            if disk.has_capacity() {
+                disk.flush(backend);
+            }
         }
         disk.poll(backend, now);
         // The front end turns to the next server once it is disconnected. No write of this one may take effect after that.

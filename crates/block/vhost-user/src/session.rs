@@ -1,6 +1,6 @@
 //! The connection of one front end: handles its messages and runs its queues.
 
-use crate::blk::{CacheMode, Features};
+use crate::blk::Features;
 use crate::channel::{Channel, Message};
 use crate::config_space::ConfigSpace;
 use crate::disk::{Disk, Origin};
@@ -10,17 +10,16 @@ use crate::notifier::{Kick, Notifier};
 use crate::queues::Queues;
 use crate::ring::{Context, Ring, Shared};
 use crate::{Ending, QUEUES_MAX, reject};
-use block::Reply;
+use block::{Reply, Tag};
 use gateway::{ConnectionLog, Interest, Poller, Ready, Stream};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use vhost::vhost_user::message::{
-    FrontendReq, VhostUserInflight, VhostUserMemory, VhostUserMemoryRegion, VhostUserProtocolFeatures as Protocol,
-    VhostUserU64, VhostUserVringAddr, VhostUserVringState,
+    FrontendReq, VhostUserInflight, VhostUserLog, VhostUserMemory, VhostUserMemoryRegion,
+    VhostUserProtocolFeatures as Protocol, VhostUserU64, VhostUserVringAddr, VhostUserVringState,
 };
-use virtio_bindings::virtio_blk::VIRTIO_BLK_F_CONFIG_WCE;
 use virtio_bindings::virtio_config::{VIRTIO_F_ACCESS_PLATFORM, VIRTIO_F_RING_PACKED};
 use virtio_bindings::virtio_ring::VIRTIO_RING_F_EVENT_IDX;
 use vm_memory::ByteValued;
@@ -36,6 +35,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(200);
 const VHOST_F_LOG_ALL: u32 = 26;
 const VHOST_USER_F_PROTOCOL_FEATURES: u32 = 30;
 const PROTOCOL_FEATURES: Protocol = Protocol::MQ
+    .union(Protocol::LOG_SHMFD)
     .union(Protocol::REPLY_ACK)
     .union(Protocol::BACKEND_REQ)
     .union(Protocol::CONFIG)
@@ -71,6 +71,8 @@ pub(crate) struct Session {
     config: ConfigSpace,
     /// The queue whose GET_VRING_BASE is unanswered. No message is read meanwhile.
     stopping: Option<usize>,
+    /// The flush that this stop waits for.
+    last_flush: Option<Tag>,
     settles_at: Option<Instant>,
     is_shutting_down: bool,
 }
@@ -87,6 +89,7 @@ impl Session {
             queues: Queues::default(),
             config: ConfigSpace::new(),
             stopping: None,
+            last_flush: None,
             settles_at: None,
             is_shutting_down: false,
         })
@@ -121,16 +124,24 @@ impl Session {
         let fua = self.config.mode().needs_fua(self.features);
         let is_enabled = |ring: &Ring| {
             // Without protocol features, there is no message that enables a queue.
-            !self.is_shutting_down && (ring.is_enabled || !self.features.has(VHOST_USER_F_PROTOCOL_FEATURES))
+            !self.is_shutting_down
+                && !self.shared.dirty.is_awaited()
+                && (ring.is_enabled || !self.features.has(VHOST_USER_F_PROTOCOL_FEATURES))
         };
         self.queues.run(cx, &self.shared, fua, is_enabled);
-        self.queues.rings.iter_mut().for_each(|ring| ring.notify(&self.shared));
+        for ring in &mut self.queues.rings {
+            ring.notify(&self.shared);
+            ring.prepare_migration(&self.shared);
+        }
+        if std::mem::take(&mut cx.disk.has_guest_flushed) {
+            self.config.on_guest_flush(self.shared.inflight.as_ref());
+        }
         if self.shared.is_lost() {
             return reject("shared memory was truncated, or its file system or pool of huge pages is full");
         }
         if self.is_shutting_down && cx.disk.is_waiting_for_space() {
             // The next server finds these requests in the inflight region.
-            self.queues.rings.iter_mut().for_each(|ring| ring.stop(cx.disk));
+            self.queues.rings.iter_mut().for_each(|ring| ring.stop(cx.disk, &self.shared));
         }
         self.finish_stop(cx)?;
         if self.settles_at.take_if(|at| *at <= cx.now).is_some() {
@@ -149,7 +160,8 @@ impl Session {
 
     pub fn deadline(&self, disk: &Disk) -> Option<Instant> {
         let requests = (self.queues.has_requests() && disk.has_capacity()).then(Instant::now);
-        let stop = self.stopping.and_then(|index| self.queues.rings[index].busy_since()).map(|at| at + STOP_GRACE);
+        let stopping = self.stopping.filter(|_| !self.shared.dirty.is_enabled());
+        let stop = stopping.and_then(|index| self.queues.rings[index].busy_since()).map(|at| at + STOP_GRACE);
         [requests, stop, self.settles_at].into_iter().flatten().min()
     }
 
@@ -157,11 +169,24 @@ impl Session {
     fn finish_stop(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
         let Some(index) = self.stopping else { return Ok(()) };
         let ring = &mut self.queues.rings[index];
-        if ring.busy_since().is_some_and(|at| cx.now < at + STOP_GRACE) {
+        let is_migrating = self.shared.dirty.is_enabled();
+        // A write that took effect after the migration could overwrite what the guest has written at the destination.
+        let must_wait = match is_migrating {
+            true => ring.has_request_in_backend(cx.disk),
+            false => ring.busy_since().is_some_and(|at| cx.now < at + STOP_GRACE),
+        };
+        if must_wait {
             return Ok(());
         }
-        ring.stop(cx.disk);
-        (self.stopping, self.settles_at) = (None, Some(cx.now + SETTLE_TIME));
+        ring.stop(cx.disk, &self.shared);
+        // The destination cannot tell the guest that writes through this server were lost.
+        if is_migrating {
+            let flush = *self.last_flush.get_or_insert_with(|| cx.disk.flush(cx.backend));
+            if cx.disk.is_in_backend(flush) {
+                return Ok(());
+            }
+        }
+        (self.stopping, self.last_flush, self.settles_at) = (None, None, Some(cx.now + SETTLE_TIME));
         self.poller.modify(&self.channel, CHANNEL_TOKEN, Interest::READ)?;
         let state = VhostUserVringState::new(index as u32, ring.setup.base.into());
         self.channel.reply(FrontendReq::GET_VRING_BASE, state.as_slice(), None)
@@ -201,7 +226,8 @@ impl Session {
             // The specification has deprecated RESET_OWNER, and allows ignoring it.
             SET_OWNER | RESET_OWNER => {}
             GET_FEATURES => {
-                return Ok(number(Features::offered(&cx.disk.info).0 | 1 << VHOST_USER_F_PROTOCOL_FEATURES));
+                let of_transport = 1 << VHOST_USER_F_PROTOCOL_FEATURES | 1 << VHOST_F_LOG_ALL;
+                return Ok(number(Features::offered(&cx.disk.info).0 | of_transport));
             }
             SET_FEATURES => self.set_features(Features(message.field::<VhostUserU64>(0)?.value))?,
             GET_PROTOCOL_FEATURES => return Ok(number(PROTOCOL_FEATURES.bits())),
@@ -217,6 +243,14 @@ impl Session {
             // Eight bytes of padding precede the region.
             ADD_MEM_REG => self.shared.memory.add(Region::map(&message.field(8)?, message.take_fd()?)?)?,
             REM_MEM_REG => self.shared.memory.remove(&message.field(8)?)?,
+            SET_LOG_BASE if self.protocol.contains(Protocol::LOG_SHMFD) => {
+                let layout: VhostUserLog = message.field(0)?;
+                self.shared.dirty.replace(&layout, message.take_fd()?)?;
+                self.queues.schedule_all();
+                return Ok(Answer::Payload(layout.as_slice().into()));
+            }
+            // Front ends read the log without being notified.
+            SET_LOG_FD => {}
             SET_VRING_NUM | SET_VRING_BASE | SET_VRING_ENABLE | GET_VRING_BASE => return self.set_queue_state(message),
             SET_VRING_ADDR => {
                 let addresses: VhostUserVringAddr = message.field(0)?;
@@ -253,10 +287,11 @@ impl Session {
 
     fn set_features(&mut self, features: Features) -> Result<(), Ending> {
         // Other bits that were not offered are harmless: QEMU passes on those that it implements itself.
-        if [VIRTIO_F_RING_PACKED, VIRTIO_F_ACCESS_PLATFORM, VHOST_F_LOG_ALL].into_iter().any(|bit| features.has(bit)) {
-            return reject("packed queues, an IOMMU and dirty page logging are not supported");
+        if [VIRTIO_F_RING_PACKED, VIRTIO_F_ACCESS_PLATFORM].into_iter().any(|bit| features.has(bit)) {
+            return reject("packed queues and an IOMMU are not supported");
         }
         self.features = features;
+        self.shared.dirty.set_enabled(features.has(VHOST_F_LOG_ALL));
         self.queues.schedule_all();
         Ok(())
     }
@@ -297,15 +332,11 @@ impl Session {
                 if let count @ 1.. = ring.suspended_count() {
                     log.info(format_args!("resuming the unfinished requests of queue {index}: {count}"));
                 }
+                if !std::mem::replace(&mut ring.was_started, true) && ring.setup.base != 0 {
+                    self.config.on_used_queue(self.shared.inflight.as_ref());
+                }
                 self.queues.schedule(index.into());
                 self.config.on_start();
-                if index == 0 && self.config.mode() == CacheMode::Unknown && self.features.has(VIRTIO_BLK_F_CONFIG_WCE)
-                {
-                    log.warn(format_args!(
-                        "the guest's cache mode is unknown after a reconnection, so every write is flushed; switch \
-                         the disk's cache mode in the guest, or restart the virtual machine"
-                    ));
-                }
             }
         }
         Ok(())

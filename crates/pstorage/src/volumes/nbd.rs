@@ -58,7 +58,7 @@ pub struct Nbd {
 }
 
 /// Only the libvirt hook needs the record.
-fn publish(record: GatewayRecord, socket: &Path) -> Option<Published> {
+pub(super) fn publish(record: GatewayRecord, socket: &Path) -> Option<Published> {
     let warn =
         |e: &_| tracing::warn!("cannot create `{}.json`: {e}; the libvirt hook ignores this gateway", socket.display());
     record.publish(socket).inspect_err(warn).ok()
@@ -98,8 +98,10 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
         let links = options.connect_more(at, &purpose, threads - 1);
         listeners.extend(a.socket.as_deref().map(|path| own.listen_unix(path)).transpose()?);
         let owner = options.owner.clone().unwrap_or_else(|| attachment::identity(&link).owner);
-        let _record =
-            a.socket.as_deref().and_then(|socket| publish(GatewayRecord { cluster: name.into(), owner }, socket));
+        let _record = a
+            .socket
+            .as_deref()
+            .and_then(|socket| publish(GatewayRecord { cluster: name.into(), owner, volume: None }, socket));
         let text = format!("Serving the volumes of cluster `{name}` over NBD on {}", describe(&actual));
         let mut ready = Some(Ready { text, json: json!({ "listen": actual, "socket": socket }) });
         let (first, others) = NbdServer::group(config, listeners, links.len())?;

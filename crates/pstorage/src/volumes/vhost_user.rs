@@ -4,7 +4,9 @@ use crate::volumes::serve::GatewayArgs;
 use anyhow::Result;
 use connect::cluster::ClusterSpec;
 use connect::snapshots::manage;
+use connect::volumes::attachment;
 use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT};
+use libvirt::GatewayRecord;
 use serde_json::json;
 use std::path::PathBuf;
 use vhost_user::{Config, VhostUserServer};
@@ -17,7 +19,7 @@ use vhost_user::{Config, VhostUserServer};
     -chardev socket,id=disk,path=/run/pstorage-vm1.sock,reconnect=1 -device vhost-user-blk-pci,chardev=disk
 
 The gateway runs in the foreground until it receives SIGTERM or SIGINT. It can be restarted under a running guest, whose I/O
-pauses in the meantime. The guest's memory must be shared.")]
+pauses in the meantime. The guest's memory must be shared. For a live migration, run a gateway with --standby on each host.")]
 pub struct VhostUser {
     /// The volume.
     name: String,
@@ -27,6 +29,9 @@ pub struct VhostUser {
     /// Refuse all writes.
     #[arg(long)]
     read_only: bool,
+    /// Start even if an exclusive volume has another owner, so that its guest can migrate here.
+    #[arg(long)]
+    standby: bool,
     #[command(flatten)]
     gateway: GatewayArgs,
 }
@@ -43,10 +48,13 @@ fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
         a.read_only || csnap::split_name(&a.name).is_some() || at.name().is_ok_and(connect::keys::is_read_only);
     let config = Config { name: a.name.clone(), read_only };
     // A gateway that returns after a fence waits until it owns the volume again.
-    if !config.read_only && !own.is_returning() {
+    if !read_only && !a.standby && !own.is_returning() {
         options.check_owner(&mut link, &a.name)?;
     }
     let server = VhostUserServer::new(config, own.listen_unix(&a.socket)?)?;
+    let owner = options.owner.clone().unwrap_or_else(|| attachment::identity(&link).owner);
+    let record = GatewayRecord { cluster: at.name()?.into(), owner, volume: Some(a.name.clone()) };
+    let _record = (!read_only).then(|| super::nbd::publish(record, &a.socket));
     let socket = a.socket.display().to_string();
     let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);
     let mut ready = Some(Ready { text, json: json!({ "volume": a.name, "socket": socket }) });

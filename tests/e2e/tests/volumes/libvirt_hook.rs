@@ -63,7 +63,7 @@ impl Hosts {
 
 #[test]
 fn a_guest_migrates_and_stays_when_that_fails() -> Result<()> {
-    let hosts = Hosts::start("hook-migration")?;
+    let mut hosts = Hosts::start("hook-migration")?;
     let mut guest = hosts.launch("one", BOOT)?;
     for (round, (from, to)) in (1..).zip([("one", "two"), ("two", "one")]) {
         // The target fails before it has started QEMU, and then after.
@@ -85,6 +85,18 @@ fn a_guest_migrates_and_stays_when_that_fails() -> Result<()> {
         hosts.expect(Some(to), None)?;
         guest.run("write 0 4k")?;
     }
+
+    // A vhost-user gateway can wait for the guest, and tells the hook its volume.
+    hosts.0.start_gateway("three", "vhost-user v --socket three.sock --owner three --standby")?;
+    let disk =
+        format!("<disk type='vhostuser'><source type='unix' path='{}'/></disk>", hosts.0.path("three.sock").display());
+    std::fs::write(
+        hosts.0.path("three.xml"),
+        format!("<domain><uuid>{UUID}</uuid><devices>{disk}</devices></domain>"),
+    )?;
+    hosts.call("three", INCOMING)?;
+    hosts.expect(Some("one"), Some("three"))?;
+    hosts.call("three", END)?;
     guest.quit()?;
     hosts.call("one", END)?;
     hosts.expect(None, None)

@@ -85,8 +85,6 @@ fn a_guest_runs_on_a_vhost_user_disk() -> Result<()> {
     let script = "cd /sys/block/vda; echo $(ls mq; cat queue/logical_block_size queue/physical_block_size cache_type)";
     assert_eq!(machine.run_ok(script, TIMEOUT)?, "0 1 512 4096 write back");
     assert_eq!(machine.run_ok("cat /sys/block/vda/serial", TIMEOUT)?.len(), 20);
-    let refusal = machine.qmp("migrate", r#"{"uri": "exec:cat >/dev/null"}"#).unwrap_err().to_string();
-    assert!(refusal.contains("Migration disabled"), "{refusal}");
 
     // Each pass verifies its own seed, so that a lost write cannot be masked by an older one. The flushes make requests
     // complete out of order.

@@ -172,7 +172,7 @@ fn a_malformed_message_closes_the_connection() {
         (message(GET_FEATURES, &[]), &[event; 40]),
         (message(SET_FEATURES, &[]), &[]),
         (message(SET_FEATURES, &[1 << 34]), &[]),
-        (message(SET_PROTOCOL_FEATURES, &[2]), &[]),
+        (message(SET_PROTOCOL_FEATURES, &[4]), &[]),
         (message(SET_LOG_BASE, &[4096, 0]), &[file]),
         (message(SET_VRING_NUM, &[256]), &[]),
         (message(SET_VRING_KICK, &[0]), &[event]),

@@ -25,6 +25,7 @@ const USER_BASE: u64 = 0x7000_0000_0000;
 /// The offsets of the rings from a queue's descriptor table.
 pub const AVAILABLE: u64 = 0x1000;
 const USED: u64 = 0x2000;
+const LOG_ALL: u64 = 1 << 26;
 
 pub const OK: u8 = VIRTIO_BLK_S_OK as u8;
 pub const IOERR: u8 = VIRTIO_BLK_S_IOERR as u8;
@@ -70,6 +71,7 @@ pub struct Driver {
     /// The offered features that the driver refuses.
     pub refused: u64,
     pub has_inflight: bool,
+    pub is_migrating: bool,
     pub inflight: Option<(VhostUserInflight, File)>,
     pub queues: Vec<Queue>,
     heap: u64,
@@ -100,6 +102,7 @@ impl Driver {
             back_channel: None,
             refused: 0,
             has_inflight: true,
+            is_migrating: false,
             inflight: None,
             queues,
             heap: HEAP,
@@ -107,6 +110,11 @@ impl Driver {
         configure(&mut driver);
         driver.negotiate();
         driver.config();
+        // A guest that boots starts with unused queues.
+        driver.create_queues(0);
+        driver.start(None).unwrap();
+        driver.stop();
+        driver.inflight = None;
         // The indexes wrap around during each test.
         driver.create_queues(u16::MAX - 1);
         driver.start(None).unwrap();
@@ -149,9 +157,18 @@ impl Driver {
 
     /// Connects to a restarted server. Like QEMU, it does not read the configuration again.
     pub fn reconnect(&mut self, server: &Server) -> vhost::Result<()> {
+        self.connect(server);
+        self.start(None)
+    }
+
+    pub fn connect(&mut self, server: &Server) {
         self.front_end = dial(server);
         self.negotiate();
-        self.start(None)
+    }
+
+    pub fn set_features(&self) -> vhost::Result<()> {
+        let logging = if self.is_migrating { 0 } else { LOG_ALL };
+        self.front_end.set_features(self.front_end.get_features()? & !self.refused & !logging)
     }
 
     pub fn region(&self, start: u64, end: u64) -> VhostUserMemoryRegionInfo {
@@ -167,7 +184,7 @@ impl Driver {
     /// Starts the queues at `bases`, or else at the indexes of their used rings.
     pub fn start(&mut self, bases: Option<&[u16]>) -> vhost::Result<()> {
         let mut front_end = self.front_end.clone();
-        front_end.set_features(front_end.get_features()? & !self.refused)?;
+        self.set_features()?;
         if self.has_inflight && self.inflight.is_none() {
             self.inflight = Some(front_end.get_inflight_fd(&VhostUserInflight::new(0, 0, 2, QUEUE_SIZE))?);
         }

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod driver;
+mod migration;
 mod recovery;
 mod requests;
 mod server;

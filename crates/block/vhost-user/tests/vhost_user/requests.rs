@@ -7,8 +7,8 @@ use block::Error;
 use std::io::Read;
 use std::os::unix::net::UnixStream;
 use vhost::VhostBackend;
+use vhost::vhost_user::VhostUserFrontend;
 use vhost::vhost_user::message::VhostUserConfigFlags;
-use vhost::vhost_user::{VhostUserFrontend, VhostUserProtocolFeatures};
 use virtio_bindings::virtio_blk::*;
 use virtio_bindings::virtio_ring::{VIRTIO_RING_F_EVENT_IDX, VRING_AVAIL_F_NO_INTERRUPT, VRING_DESC_F_INDIRECT};
 use virtio_queue::desc::split::Descriptor;
@@ -214,8 +214,6 @@ fn front_ends_take_turns() {
     let mut second = Driver::new(&server);
     assert_eq!(server.control().submitted.last().unwrap().0, "flush");
     assert_eq!(second.run(&header(VIRTIO_BLK_T_IN, 0), 512), (OK, vec![1; 512]));
-    // QEMU refuses to migrate without this feature.
-    assert!(!second.front_end.get_protocol_features().unwrap().contains(VhostUserProtocolFeatures::LOG_SHMFD));
     server.settle();
     let counts = server.control().counts;
     assert_eq!((counts.open, counts.accepted, counts.rejected), (1, 3, 1));
