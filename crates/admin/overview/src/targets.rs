@@ -61,7 +61,8 @@ pub fn lines(TargetInfo { config, gateways, ports, luns }: &TargetInfo) -> Vec<S
             (size.map_or("missing".into(), units::bytes), if lun.read_only { ", read-only" } else { "" });
         add(&format!("LUN {}:", lun.number), &format!("volume {}, {size}{access}", escape::text(&lun.volume)));
         let id = t10_dev_id.as_deref().unwrap_or("unknown");
-        add("", &format!("cluster_mode={} t10_dev_id={id}", u8::from(lun.cluster_mode)));
+        let durability = if lun.write_through { " durability=sync" } else { "" };
+        add("", &format!("cluster_mode={} t10_dev_id={id}{durability}", u8::from(lun.cluster_mode)));
         record.iter().flat_map(lockspace::describe).for_each(|line| add("", &line));
     }
     lines

@@ -14,6 +14,8 @@ use std::net::SocketAddr;
 
 /// The version of the serialised form.
 const VERSION: u32 = 2;
+/// The version of a target with a write-through LUN. An older gateway would give that LUN a cache, so it must not read it.
+const WRITE_THROUGH_VERSION: u32 = 3;
 /// The IQN of a target is this prefix and its name, unless it is given one.
 pub const IQN_PREFIX: &str = "iqn.2014-06.com.pstorage:";
 pub const ACCOUNTS_MAX: usize = 256;
@@ -30,12 +32,15 @@ pub struct Lun {
     /// Replaces the id that follows from the volume.
     #[serde(default)]
     pub t10_dev_id: Option<String>,
+    /// Every write is durable when it completes, and the LUN reports that it has no cache.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub write_through: bool,
 }
 
 impl Lun {
     /// Whether initiators see the same disk.
     pub fn is_same_disk(&self, other: &Lun) -> bool {
-        *self == Lun { cluster_mode: self.cluster_mode, ..other.clone() }
+        *self == Lun { cluster_mode: self.cluster_mode, write_through: self.write_through, ..other.clone() }
     }
 
     /// The id that VPD page 83h shows, given that of the volume.
@@ -139,8 +144,17 @@ impl Target {
             return Err(Error::VolumeInUse { number: lun.number, volume: lun.volume.clone() });
         }
         let at = self.luns.partition_point(|lun| lun.number < number);
-        self.luns
-            .insert(at, Lun { number, volume: volume.to_owned(), read_only, cluster_mode: true, t10_dev_id: None });
+        self.luns.insert(
+            at,
+            Lun {
+                number,
+                volume: volume.to_owned(),
+                read_only,
+                cluster_mode: true,
+                t10_dev_id: None,
+                write_through: false,
+            },
+        );
         Ok(())
     }
 
@@ -150,6 +164,16 @@ impl Target {
 
     pub fn set_cluster_mode(&mut self, number: u32, is_on: bool) -> Result<(), Error> {
         self.lun_mut(number).map(|lun| lun.cluster_mode = is_on)
+    }
+
+    pub fn set_write_through(&mut self, number: u32, is_on: bool) -> Result<(), Error> {
+        self.lun_mut(number)?.write_through = is_on;
+        self.update_version();
+        Ok(())
+    }
+
+    fn update_version(&mut self) {
+        self.version = if self.luns.iter().any(|lun| lun.write_through) { WRITE_THROUGH_VERSION } else { VERSION };
     }
 
     /// With `None`, the id follows from the volume again.
@@ -166,6 +190,7 @@ impl Target {
     pub fn remove_lun(&mut self, number: u32) -> Result<Lun, Error> {
         let removed = self.lun(number)?.clone();
         self.luns.retain(|lun| *lun != removed);
+        self.update_version();
         Ok(removed)
     }
 
@@ -284,7 +309,7 @@ impl Target {
 
     /// Builds the same target with the editing methods, so that their rules apply.
     fn rebuild(self) -> Result<Target, Error> {
-        if !(1..=VERSION).contains(&self.version) {
+        if !(1..=WRITE_THROUGH_VERSION).contains(&self.version) {
             return Err(Error::UnknownVersion(self.version));
         }
         let mut target = Target::new(&self.name, Some(&self.iqn))?;
@@ -294,6 +319,7 @@ impl Target {
             target.set_cluster_mode(number, false)?;
             target.set_t10_dev_id(number, lun.t10_dev_id.as_deref())?;
             target.set_cluster_mode(number, lun.cluster_mode)?;
+            target.set_write_through(number, lun.write_through)?;
         }
         target.ports = self.ports.validated()?;
         self.accounts.into_iter().try_for_each(|account| target.insert_account(&account.user, account.secret))?;

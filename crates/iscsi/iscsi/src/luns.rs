@@ -57,6 +57,7 @@ impl Luns {
                 Slot { config: lun.clone(), state: State::Closed, error: None, has_failed_to_open: false }
             });
             scsi.set_exclusive(address, !lun.cluster_mode);
+            scsi.set_write_through(address, lun.write_through);
         }
     }
 

@@ -101,6 +101,8 @@ pub(crate) struct Unit {
     pub t10_dev_id: Option<String>,
     /// Only the optimised path serves the medium.
     pub is_exclusive: bool,
+    /// The administrator has turned the write cache off, and no initiator can turn it on.
+    pub is_write_through: bool,
     pub record: Record,
     /// The record may be out of date, so commands wait and no request goes to storage.
     pub is_paused: bool,
@@ -122,6 +124,7 @@ impl Unit {
             backing: Backing::Opening,
             t10_dev_id: None,
             is_exclusive: false,
+            is_write_through: false,
             record,
             is_paused: is_shared,
             changes: VecDeque::new(),
@@ -187,7 +190,12 @@ impl Unit {
     }
 
     pub fn modes(&self) -> Modes {
-        self.record.modes
+        self.restrict(self.record.modes)
+    }
+
+    /// Returns what remains of these modes under the administrator's settings.
+    pub fn restrict(&self, modes: Modes) -> Modes {
+        Modes { write_cache: modes.write_cache && !self.is_write_through, ..modes }
     }
 
     pub fn handle(&self) -> Option<Handle> {

@@ -7,6 +7,7 @@ use crate::setup::auth;
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result, ensure};
 use manage::ClusterSpec;
+use manage::layout::Durability;
 use manage::targets::{AddedPortal, LunIdentity, LunSetting, NewLun, RemovedPortals, Secret, Stopped, Targets};
 use manage::volumes::{NewSize, parse_new_size, parse_size};
 use overview::changes::describe_resized;
@@ -92,12 +93,16 @@ enum Command {
         /// The id that VPD page 83h shows. The default follows from the volume.
         #[arg(long, value_name = "ID")]
         t10_dev_id: Option<String>,
+        /// With sync, the LUN has no volatile cache, and every write is on disk when it completes. ESXi needs that.
+        #[arg(long, value_name = "flush|sync", default_value = "flush", value_parser = parse_durability)]
+        durability: Durability,
     },
     /// Change the settings of a LUN, also while it is in use.
     #[command(after_help = "Examples:
   pstorage -c mycl iscsi lun-set -t store -l 0 cluster_mode=0
   pstorage -c mycl iscsi lun-set -t store -l 0 t10_dev_id=quorum-disk
   pstorage -c mycl iscsi lun-set -t store -l 0 cluster_mode=1
+  pstorage -c mycl iscsi lun-set -t store -l 0 durability=sync
 
 In cluster mode all gateways serve the LUN. Otherwise one does, and the others are in standby. The t10_dev_id identifies the disk
 to initiators, and can be changed only while cluster mode is off. An empty one restores the default.")]
@@ -107,7 +112,7 @@ to initiators, and can be changed only while cluster mode is off. An empty one r
         /// The logical unit number.
         #[arg(short, long)]
         lun: u32,
-        /// cluster_mode=0, cluster_mode=1 or t10_dev_id=ID.
+        /// cluster_mode=0, cluster_mode=1, t10_dev_id=ID, durability=flush or durability=sync.
         #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_lun_setting)]
         settings: Vec<LunSetting>,
     },
@@ -223,6 +228,10 @@ When the last gateway of a LUN stops, only the registrations that were made with
     Serve(serve::Serve),
 }
 
+fn parse_durability(text: &str) -> Result<Durability, String> {
+    manage::layout::parse_durability(text).map_err(|e| e.to_string())
+}
+
 fn parse_lun_setting(text: &str) -> Result<LunSetting, String> {
     match text.split_once('=').map(|(name, value)| (name.trim().replace('-', "_"), value.trim())) {
         Some((name, value)) if name == "cluster_mode" => match value {
@@ -233,7 +242,8 @@ fn parse_lun_setting(text: &str) -> Result<LunSetting, String> {
         Some((name, value)) if name == "t10_dev_id" => {
             Ok(LunSetting::T10DevId(Some(value.into()).filter(|_| !value.is_empty())))
         }
-        _ => Err("expected cluster_mode=0, cluster_mode=1 or t10_dev_id=ID".into()),
+        Some((name, value)) if name == "durability" => parse_durability(value).map(LunSetting::Durability),
+        _ => Err("expected cluster_mode=0, cluster_mode=1, t10_dev_id=ID, durability=flush or durability=sync".into()),
     }
 }
 
@@ -255,9 +265,16 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
             Outcome { text, json: json!({ "name": name }) }.print(of.json);
             return Ok(());
         }
-        Command::LunAdd { of, lun, volume, size, read_only, t10_dev_id } => {
+        Command::LunAdd { of, lun, volume, size, read_only, t10_dev_id, durability } => {
             let (volume, t10_dev_id) = (volume.clone(), t10_dev_id.clone());
-            let new = NewLun { number: *lun, volume, size: *size, read_only: *read_only, t10_dev_id };
+            let new = NewLun {
+                number: *lun,
+                volume,
+                size: *size,
+                read_only: *read_only,
+                t10_dev_id,
+                durability: *durability,
+            };
             (of, format!("Added volume `{}` as LUN {lun}.", targets.add_lun(&of.target, &new)?))
         }
         Command::LunSet { of, lun, settings } => {

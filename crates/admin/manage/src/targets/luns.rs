@@ -12,6 +12,7 @@ use iscsi::config::{Lun, Target};
 use iscsi_cluster::lockspace;
 use iscsi_cluster::store::{self, StoredTarget};
 use terminal::units;
+use types::Durability;
 
 #[derive(Clone, Debug, Default)]
 pub struct NewLun {
@@ -23,15 +24,17 @@ pub struct NewLun {
     pub read_only: bool,
     /// The id that VPD page 83h shows. The default follows from the volume.
     pub t10_dev_id: Option<String>,
+    pub durability: Durability,
 }
 
-/// The settings have the names of SCST's device attributes.
 #[derive(Clone, Debug)]
 pub enum LunSetting {
     /// Whether all gateways serve the LUN. Otherwise one does, and the others are in standby.
     ClusterMode(bool),
     /// It can change only while cluster mode is off. `None` restores the default.
     T10DevId(Option<String>),
+    /// With `Sync`, every write is durable when it completes, and the LUN reports that it has no cache.
+    Durability(Durability),
 }
 
 #[derive(Clone, Debug)]
@@ -52,6 +55,7 @@ impl Targets<'_> {
             target.set_cluster_mode(number, false)?;
             target.set_t10_dev_id(number, lun.t10_dev_id.as_deref())?;
             target.set_cluster_mode(number, true)?;
+            target.set_write_through(number, lun.durability == Durability::Sync)?;
             check_id_is_unique(link, target, number)?;
             if let Some(size) = lun.size {
                 crate::volumes::create(
@@ -139,11 +143,15 @@ fn apply(
     for setting in settings {
         match setting {
             LunSetting::ClusterMode(is_on) => target.set_cluster_mode(number, *is_on)?,
+            LunSetting::Durability(mode) => target.set_write_through(number, *mode == Durability::Sync)?,
             LunSetting::T10DevId(id) if id.is_some() && *id == before_id => {}
             LunSetting::T10DevId(id) => target.set_t10_dev_id(number, id.as_deref())?,
         }
     }
     let after = target.lun(number)?;
+    if before.write_through && !after.write_through {
+        observer.warn("initiators that have seen the LUN without a cache send no flushes; rescan it on each of them");
+    }
     if after.t10_dev_id != before.t10_dev_id {
         check_id_is_unique(link, target, number)?;
         if lockspace::has_registrations(&mut Leader::open(&link.at)?, link, &before)? {

@@ -32,6 +32,8 @@ struct Lun {
     size: Option<u64>,
     read_only: bool,
     cluster_mode: bool,
+    /// Whether the LUN has the durability `sync`.
+    write_through: bool,
     t10_dev_id: Option<String>,
     /// The port of the optimised path.
     optimized_port: Option<u16>,
@@ -105,6 +107,7 @@ impl From<LunInfo> for Lun {
             size,
             read_only: lun.read_only,
             cluster_mode: lun.cluster_mode,
+            write_through: lun.write_through,
             t10_dev_id,
             optimized_port: record.as_ref().and_then(|record| record.optimized),
             reservation_type: state.and_then(|state| state.reservation.as_ref()).map(|held| held.kind as u8),

@@ -95,14 +95,25 @@ pub struct NewLun {
     read_only: bool,
     /// The id that VPD page 83h shows. The default follows from the volume.
     t10_dev_id: Option<T10DevId>,
+    /// With `sync`, the LUN has no volatile cache. The default is `flush`.
+    durability: Option<super::settings::Durability>,
 }
 
 pub fn add_lun(call: Call, (Path(at), Body(new)): (Path<InLun>, Body<NewLun>)) -> Put {
     let (read_only, t10_dev_id) = (new.read_only || new.volume.contains('@'), new.t10_dev_id.map(|id| id.0));
-    let lun = targets::NewLun { number: at.lun.get(), volume: Some(new.volume.0), size: None, read_only, t10_dev_id };
+    let durability = new.durability.map(Into::into).unwrap_or_default();
+    let lun = targets::NewLun {
+        number: at.lun.get(),
+        volume: Some(new.volume.0),
+        size: None,
+        read_only,
+        t10_dev_id,
+        durability,
+    };
     let is_same = |old: &targets::Lun| {
-        (old.number.into(), Some(&old.volume), old.read_only, &old.t10_dev_id)
-            == (lun.number, lun.volume.as_ref(), read_only, &lun.t10_dev_id)
+        old.write_through == (durability == manage::layout::Durability::Sync)
+            && (old.number.into(), Some(&old.volume), old.read_only, &old.t10_dev_id)
+                == (lun.number, lun.volume.as_ref(), read_only, &lun.t10_dev_id)
     };
     put(&call, &at.target, call.cluster.targets().add_lun(&at.target, &lun), |old| old.luns.iter().any(is_same))
 }
@@ -118,13 +129,16 @@ pub struct LunChange {
     /// Restores the id that follows from the volume, unless `t10_dev_id` is given.
     #[serde(default)]
     default_t10_dev_id: bool,
+    durability: Option<super::settings::Durability>,
 }
 
 pub fn change_lun(call: Call, (Path(at), Body(to)): (Path<InLun>, Body<LunChange>)) -> Reply {
     let id = to.t10_dev_id.map(|id| Some(id.0)).or(to.default_t10_dev_id.then_some(None)).map(LunSetting::T10DevId);
     let mode = to.cluster_mode.map(LunSetting::ClusterMode);
     let in_order = if to.cluster_mode == Some(true) { [id, mode] } else { [mode, id] };
-    call.cluster.targets().set_lun(&at.target, at.lun.get(), &Vec::from_iter(in_order.into_iter().flatten()))?;
+    let durability = to.durability.map(|mode| LunSetting::Durability(mode.into()));
+    let settings = Vec::from_iter(in_order.into_iter().flatten().chain(durability));
+    call.cluster.targets().set_lun(&at.target, at.lun.get(), &settings)?;
     read(&call, &at.target)
 }
 

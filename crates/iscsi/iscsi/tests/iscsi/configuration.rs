@@ -32,11 +32,20 @@ fn only_the_stored_form_has_the_secrets() {
     let shown = format!("{target:?} {} {}", secret(SECRET), serde_json::to_string(&target.view()).unwrap());
     assert!(shown.contains("\"storage\"") && !shown.contains(SECRET) && !shown.contains(TARGET_SECRET), "{shown}");
     for (from, to, cause) in
-        [(":2,", ":3,", "version 3"), (SECRET, "tiny", "12 to 255"), (SECRET, TARGET_SECRET, "share")]
+        [(":2,", ":4,", "version 4"), (SECRET, "tiny", "12 to 255"), (SECRET, TARGET_SECRET, "share")]
     {
         let error = serde_json::from_str::<Target>(&STORED.replace(from, to)).unwrap_err().to_string();
         assert!(error.contains(cause) && !error.contains(to), "{error}");
     }
+}
+
+#[test]
+fn only_a_target_with_a_write_through_lun_has_version_3() {
+    let version_3 = STORED.replace(":2,", ":3,").replace(r#"id":null"#, r#"id":null,"write_through":true"#);
+    let mut target: Target = serde_json::from_str(&version_3).unwrap();
+    assert_eq!(serde_json::to_string(&target).unwrap(), version_3);
+    target.set_write_through(0, false).unwrap();
+    assert_eq!(serde_json::to_string(&target).unwrap(), STORED);
 }
 
 #[test]

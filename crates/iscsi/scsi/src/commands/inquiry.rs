@@ -57,10 +57,10 @@ fn device_identification(unit: &Unit, medium: &Medium, port: &Port) -> Vec<u8> {
     [identity::unit_designators(unit, &medium.info).concat(), identity::port_designators(port).concat()].concat()
 }
 
-fn extended_inquiry(_: &Unit, _: &Medium, _: &Port) -> Vec<u8> {
+fn extended_inquiry(unit: &Unit, _: &Medium, _: &Port) -> Vec<u8> {
     let mut page = vec![0; 64];
     // HEADSUP, ORDSUP and SIMPSUP; V_SUP for the volatile cache; LUICLR.
-    page[5..8].copy_from_slice(&[0x07, 0x01, 0x01]);
+    page[5..8].copy_from_slice(&[0x07, u8::from(!unit.is_write_through), 0x01]);
     page.split_off(4)
 }
 

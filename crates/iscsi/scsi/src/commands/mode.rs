@@ -7,6 +7,7 @@ use crate::context::{Context, Outcome, Plan};
 use crate::limits::BLOCK;
 use crate::record::Modes;
 use crate::sense::Sense;
+use crate::unit::Unit;
 
 const ERROR_RECOVERY: u8 = 0x01;
 const CACHING: u8 = 0x08;
@@ -48,8 +49,8 @@ fn page(code: u8, modes: Modes) -> Vec<u8> {
 }
 
 /// The page with exactly the bits set that MODE SELECT can change.
-fn changeable(code: u8) -> Vec<u8> {
-    let all = |on| page(code, Modes { write_cache: on, descriptor_sense: on, write_protect: on });
+fn changeable(code: u8, unit: &Unit) -> Vec<u8> {
+    let all = |on| page(code, unit.restrict(Modes { write_cache: on, descriptor_sense: on, write_protect: on }));
     let mut mask = all(true);
     mask.iter_mut().zip(all(false)).skip(2).for_each(|(on, off)| *on ^= off);
     mask
@@ -86,8 +87,8 @@ pub(crate) fn sense(cx: &mut Context<'_>) -> Outcome {
     for code in PAGES.into_iter().filter(|page| code == ALL_PAGES || code == *page) {
         data.extend(match control {
             0 => page(code, unit.modes()),
-            1 => changeable(code),
-            2 => page(code, Modes::DEFAULT),
+            1 => changeable(code, unit),
+            2 => page(code, unit.restrict(Modes::DEFAULT)),
             _ => return Err(Sense::SAVING_NOT_SUPPORTED.into()),
         });
     }
@@ -110,7 +111,7 @@ pub(crate) fn select(cx: &mut Context<'_>) -> Outcome {
         return Err(Sense::invalid_cdb_field(1).into());
     }
     cx.medium()?;
-    Ok(Plan::Change(read_pages(&list, first_page)?))
+    Ok(Plan::Change(read_pages(&list, first_page, cx.unit()?)?))
 }
 
 /// Checks the header and the block descriptor, and returns the offset of the first page.
@@ -132,7 +133,7 @@ fn skip_header(list: &[u8], is_short: bool) -> Result<usize, Sense> {
     Ok(end)
 }
 
-fn read_pages(list: &[u8], mut at: usize) -> Result<Change, Sense> {
+fn read_pages(list: &[u8], mut at: usize, unit: &Unit) -> Result<Change, Sense> {
     let (mut write_cache, mut control) = (None, None);
     while at < list.len() {
         // The top bit, PS, is reserved here, but some initiators send back what they have read.
@@ -140,7 +141,7 @@ fn read_pages(list: &[u8], mut at: usize) -> Result<Change, Sense> {
         if !PAGES.contains(&code) {
             return Err(Sense::invalid_parameter(at));
         }
-        let (current, mask) = (page(code, Modes::DEFAULT), changeable(code));
+        let (current, mask) = (page(code, unit.restrict(Modes::DEFAULT)), changeable(code, unit));
         if list.get(at + 1).is_some_and(|length| *length != current[1]) {
             return Err(Sense::invalid_parameter(at + 1));
         }

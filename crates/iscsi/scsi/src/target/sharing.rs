@@ -35,6 +35,15 @@ impl Target {
         }
     }
 
+    /// Sets whether every write is durable when it completes, whatever the initiators select.
+    pub fn set_write_through(&mut self, lun: Lun, is_on: bool) {
+        if let Some(unit) = self.units.get_mut(&lun)
+            && std::mem::replace(&mut unit.is_write_through, is_on) != is_on
+        {
+            unit.raise(Attention::ModeChanged);
+        }
+    }
+
     /// While a unit is paused, its commands wait and none of its requests goes to storage.
     pub fn set_unit_paused(&mut self, lun: Lun, is_paused: bool) {
         let Some(unit) = self.units.get_mut(&lun).filter(|unit| unit.is_paused != is_paused) else { return };

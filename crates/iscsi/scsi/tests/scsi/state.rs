@@ -57,6 +57,20 @@ fn mode_select_changes_caching_protection_and_the_sense_format() {
 }
 
 #[test]
+fn a_write_through_unit_reports_no_cache_and_cannot_get_one() {
+    let mut f = Fixture::new();
+    f.target.set_write_through(Lun::new(0), true);
+    assert_eq!(f.attentions(f.a, 0), [0x06_2a_01]);
+    // The current, the changeable and the default values of the Caching page, without a block descriptor.
+    for control in [0x00, 0x40, 0x80] {
+        assert_eq!(f.query(f.a, 0, &[0x1a, 0x08, control | 0x08, 0, 255]).data[4..7], [0x08, 18, 0]);
+    }
+    assert_eq!(flip(&mut f, 0x08, 2, 0x04), 0x05_26_00);
+    f.send(f.a, 0, &cdb16(0x8a, 0, 0, 1), &[1; 512]);
+    assert!(f.executed.last().unwrap().is_fua());
+}
+
+#[test]
 fn fua_and_cache_commands_reach_storage() {
     let mut f = Fixture::new();
     f.send(f.a, 0, &cdb16(0x8a, 0x08, 0, 1), &[1; 512]);

@@ -1,6 +1,6 @@
 //! The gateway and the client of each protocol.
 
-use super::{Batch, Fixture, Protocol, TIMEOUT};
+use super::{Barrier, Batch, Fixture, Protocol, TIMEOUT};
 use crate::volumes::{IQN_PREFIX, manual};
 use anyhow::{Context, Result};
 use guest::{Image, Machine, Options};
@@ -16,6 +16,7 @@ use testkit::process::Process;
 
 /// The alignment of buffers for `O_DIRECT`.
 const PAGE: usize = 4096;
+const NODE: &str = "gateway";
 
 /// A client that flushes only when told to.
 pub(super) trait Writer {
@@ -33,15 +34,14 @@ pub(super) enum Endpoint {
 }
 
 impl Endpoint {
-    pub fn prepare(fx: &Fixture, protocol: Protocol) -> Result<Endpoint> {
+    pub fn prepare(fx: &Fixture, protocol: Protocol, barrier: Barrier) -> Result<Endpoint> {
         let volume = &fx.volume;
         Ok(match protocol {
             Protocol::Nbd => Endpoint::Nbd(fx.dir.join("nbd.sock")),
             Protocol::Iscsi => {
                 fx.pstorage(&format!("iscsi create -n {volume}"))?;
-                fx.pstorage(&format!("iscsi lun-add -t {volume} -l 0 --volume {volume}"))?;
-                // These hosts run no agents, which cluster mode needs.
-                fx.pstorage(&format!("iscsi lun-set -t {volume} -l 0 cluster_mode=0"))?;
+                let option = if barrier == Barrier::LunWithoutCache { " --durability sync" } else { "" };
+                fx.pstorage(&format!("iscsi lun-add -t {volume} -l 0 --volume {volume}{option}"))?;
                 Endpoint::Iscsi(free_port(Ipv4Addr::LOCALHOST)?)
             }
             Protocol::VhostUser => Endpoint::VhostUser(fx.dir.join("vhost-user.sock")),
@@ -53,7 +53,7 @@ impl Endpoint {
         let volume = &fx.volume;
         let (arguments, ready) = match self {
             Endpoint::Nbd(socket) => (format!("nbd --socket {}", socket.display()), "Serving"),
-            Endpoint::Iscsi(portal) => (format!("iscsi serve -t {volume} --portal {portal}"), "Serving"),
+            Endpoint::Iscsi(portal) => (format!("iscsi serve -t {volume} --portal {portal} --node {NODE}"), "Serving"),
             Endpoint::VhostUser(socket) => (format!("vhost-user {volume} --socket {}", socket.display()), "Serving"),
             Endpoint::Loop => (format!("map {volume} --driver loop --foreground"), "/dev/loop"),
         };
@@ -94,6 +94,15 @@ impl Endpoint {
             }
         })
     }
+}
+
+/// Starts the agent that a LUN in cluster mode needs.
+pub(super) fn start_agent(fx: &Fixture) -> Result<Process> {
+    let mut command = fx.cluster.dev().command();
+    command.args(["agent", "--simulated", "--node", NODE, "-a", "127.0.0.1"]);
+    let mut agent = Process::start("agent", command, &fx.dir.join(format!("agent-{}.log", fx.volume)))?;
+    agent.wait_for("has joined", 0, TIMEOUT)?;
+    Ok(agent)
 }
 
 /// Calls `write` with the offset and the data of each write.

@@ -62,9 +62,11 @@ enum Barrier {
     FlushOnOtherConnection,
     /// The gateway is killed after the writes, and its successor gets the flush.
     FlushAfterRestart,
+    /// The LUN has the durability `sync`, and its initiator neither flushes nor sets FUA.
+    LunWithoutCache,
 }
 
-const CASES: [(&str, Protocol, Barrier); 12] = [
+const CASES: [(&str, Protocol, Barrier); 13] = [
     ("control", Protocol::Nbd, Barrier::Missing),
     ("nbd-flush", Protocol::Nbd, Barrier::Flush),
     ("nbd-fua", Protocol::Nbd, Barrier::Fua),
@@ -72,6 +74,7 @@ const CASES: [(&str, Protocol, Barrier); 12] = [
     ("nbd-restart", Protocol::Nbd, Barrier::FlushAfterRestart),
     ("iscsi-flush", Protocol::Iscsi, Barrier::Flush),
     ("iscsi-fua", Protocol::Iscsi, Barrier::Fua),
+    ("iscsi-sync", Protocol::Iscsi, Barrier::LunWithoutCache),
     ("vhost-user-flush", Protocol::VhostUser, Barrier::Flush),
     ("vhost-user-write-through", Protocol::VhostUser, Barrier::Fua),
     ("vhost-user-restart", Protocol::VhostUser, Barrier::FlushAfterRestart),
@@ -113,7 +116,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     }
     let line = format!(
         "{cases} cases in {} power cuts; nothing lost that a flush or FUA covered; {lost} other sectors lost, some in \
-         every case",
+         every case with a cache",
         fx.power_cuts
     );
     drop(fx);
@@ -146,7 +149,11 @@ impl Fixture {
             let Losses { covered, uncovered } = self.attempt(protocol, barrier)?;
             println!("{name}: lost {covered} sectors of the first batch and {uncovered} of the second");
             ensure!(covered == 0 || barrier == Barrier::Missing, "{covered} durable sectors were lost");
-            if uncovered > 0 && (covered > 0 || barrier != Barrier::Missing) {
+            // Nothing is uncovered there. The case `iscsi-flush` shows that the same writes are lost otherwise.
+            if barrier == Barrier::LunWithoutCache {
+                ensure!(uncovered == 0, "{uncovered} acknowledged sectors were lost");
+                return Ok(0);
+            } else if uncovered > 0 && (covered > 0 || barrier != Barrier::Missing) {
                 return Ok(covered + uncovered);
             }
         }
@@ -158,7 +165,8 @@ impl Fixture {
         self.volume = format!("v{}", self.power_cuts);
         self.cluster.dev().wait_healthy(TIMEOUT)?;
         self.pstorage(&format!("volume create {} --size {VOLUME_SIZE}", self.volume))?;
-        let endpoint = Endpoint::prepare(self, protocol)?;
+        let endpoint = Endpoint::prepare(self, protocol, barrier)?;
+        let mut agent = (protocol == Protocol::Iscsi).then(|| clients::start_agent(self)).transpose()?;
         let mut gateway = endpoint.start_gateway(self)?;
         let mut writer = endpoint.connect(self, &gateway)?;
         writer.write(PREPARATION, false)?;
@@ -176,7 +184,7 @@ impl Fixture {
         {
             earlier = Some(std::mem::replace(&mut writer, endpoint.connect(self, &gateway)?));
         }
-        if !matches!(barrier, Barrier::Missing | Barrier::Fua) {
+        if !matches!(barrier, Barrier::Missing | Barrier::Fua | Barrier::LunWithoutCache) {
             writer.flush()?;
         }
         writer.write(UNCOVERED, false)?;
@@ -185,6 +193,7 @@ impl Fixture {
         gateway.signal(Signal::SIGSTOP)?;
         self.cluster.power_loss(&PowerLossCluster::all())?;
         gateway.kill9()?;
+        agent.iter_mut().try_for_each(|agent| agent.kill9().map(drop))?;
         drop((writer, earlier));
         self.cluster.start_all()?;
         self.cluster.dev().wait_healthy(TIMEOUT)?;
