@@ -7,6 +7,8 @@
 mod control;
 mod device;
 mod error;
+pub mod file_system;
+mod independence;
 mod kernel_nbd;
 mod loop_device;
 mod mapper;
@@ -23,6 +25,7 @@ mod worker;
 
 pub use control::driver_for_growth;
 pub use error::Error;
+pub use independence::{leave_caller, withhold_descriptors};
 pub use mapper::{Config, Mapped, Mapper, map};
 pub use mapping::{Driver, Mapping, State};
 pub use registry::list;

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 /// The same on every architecture that this program supports.
 const SYS_CACHESTAT: libc::c_long = 451;
@@ -25,6 +25,17 @@ pub(crate) fn has_unwritten_pages(file: &OwnedFd) -> bool {
     unsafe { libc::syscall(SYS_CACHESTAT, file.as_raw_fd(), whole_file.as_ptr(), counts.as_mut_ptr(), 0) };
     let [_cached, dirty, writeback, ..] = counts;
     dirty > 0 || writeback > 0
+}
+
+pub(crate) fn close_on_exec_from(first: RawFd) -> io::Result<()> {
+    // SAFETY: The call takes no pointers, and with this flag it closes nothing.
+    check(unsafe { libc::syscall(libc::SYS_close_range, first, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) })
+}
+
+/// Fails if the process has several threads.
+pub(crate) fn enter_mount_namespace(namespace: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: The call takes no pointers, and the descriptor is open.
+    check(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNS) }.into())
 }
 
 /// Gives the calling thread a descriptor table of its own, which holds only a copy of `keep`, and `/dev/null` as the

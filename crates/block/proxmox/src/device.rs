@@ -61,7 +61,7 @@ pub fn map(at: &ClusterSpec, record: &Record) -> Result<PathBuf> {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     let driver = existing.and_then(|mapping| mapping.driver).or(record.driver).or(default_driver(&release));
     let mut command = program(&volume)?;
-    command.args(["-c", cluster]).args(at.bootstrap.iter().flat_map(|address| ["-b", address]));
+    command.args(["-c", cluster]).args(at.current_bootstrap().iter().flat_map(|address| ["-b", address]));
     command.args(["map", &volume, "--owner", &owner_name(&record.disk.storage.node)]);
     command.args(driver.iter().flat_map(|driver| ["--driver", driver.name()]));
     command.args(record.disk.is_read_only().then_some("--read-only")).env_remove("NOTIFY_SOCKET");

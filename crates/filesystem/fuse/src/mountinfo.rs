@@ -42,7 +42,7 @@ impl Mount {
         let separator = fields.iter().position(|field| *field == b"-")?;
         let path = |n: usize| Some(PathBuf::from(OsString::from_vec(unescape(fields.get(n)?))));
         let text = |n: usize| Some(path(n)?.to_string_lossy().into_owned());
-        let is_read_only = |n: usize| Some(text(n)?.split(',').any(|option| option == "ro"));
+        let is_read_only = |n: usize| Some(text(n)?.split(',').any(|option| matches!(option, "ro" | "emergency_ro")));
         Some(Mount {
             number: text(2)?,
             root: path(3)?,

@@ -113,7 +113,7 @@ impl Site {
     }
 
     pub(crate) fn global_options(&self) -> Vec<String> {
-        let bootstrap = self.at.bootstrap.iter().map(|servers| format!("--bootstrap={servers}"));
+        let bootstrap = self.at.current_bootstrap().into_iter().map(|servers| format!("--bootstrap={servers}"));
         [format!("--cluster={}", self.cluster), format!("--node={}", self.node)].into_iter().chain(bootstrap).collect()
     }
 

@@ -39,7 +39,7 @@ impl Builtin {
     pub fn parameters(self) -> &'static [&'static str] {
         match self {
             Builtin::Address => &["ip", "cidr_netmask", "nic", "check_duplicates"],
-            Builtin::Filesystem => &["volume", "device", "directory", "fstype", "options", "format"],
+            Builtin::Filesystem => &["volume", "device", "directory", "fstype", "options", "format", "fsck"],
             Builtin::Process => {
                 &["command", "user", "directory", "check_command", "check_tcp", "check_http", "check_timeout"]
             }

@@ -88,8 +88,14 @@ pub fn map(at: &ClusterSpec, a: &Map) -> Result<()> {
             daemon.envs(std::env::var_os(name).map(std::path::absolute).transpose()?.map(|path| (name, path)));
         }
         daemon.current_dir("/");
+        blockdev::withhold_descriptors();
         notify::start(daemon, &log)?;
         return print_device(cluster, a);
+    } else if notify::is_in_background() {
+        let mut needed = connect::cluster::config_dirs();
+        needed.extend(needed.clone().iter().map(|dir| dir.join("encryption-keys")));
+        needed.extend([notify::mappings_dir(), connect::keys::key_path(cluster)?]);
+        blockdev::leave_caller(&needed);
     }
     let (cluster, volume) = (cluster.to_owned(), a.name.clone());
     let read_only = a.read_only || csnap::split_name(&a.name).is_some() || connect::keys::is_read_only(at.name()?);

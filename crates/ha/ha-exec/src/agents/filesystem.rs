@@ -5,6 +5,7 @@ use super::owners::{self, Owners, Volumes};
 use super::{OnChange, Outcome, duration, lock, misconfigured, required, stalls, watch_exit};
 use crate::Site;
 use crate::command::{self, time_until};
+use blockdev::file_system::{self, Check};
 use blockdev::{Mapping, State, Target};
 use connect::leader::Leader;
 use connect::monitor::Connection;
@@ -235,7 +236,13 @@ impl Filesystem<'_> {
         ]);
         let is_stuck = command::is_lingering(&read);
         let result = if is_stuck { Err("an earlier read has not ended".into()) } else { self.read(&mut read) };
-        let Err(reason) = result else { return Ok(CallResult::OK) };
+        let Err(reason) = result else {
+            // This could wait for the device, so it comes after the read.
+            return match file_system::has_shut_down(&mount.point) {
+                true => Err(error("the file system has stopped after an error; see the kernel's log")),
+                false => Ok(CallResult::OK),
+            };
+        };
         if matches!(self.source, Source::Volume(_)) && (is_stuck || time_until(self.until).is_zero()) {
             if stalls::is_cluster_blocked(self.site) {
                 return Ok(CallResult::OK);
@@ -287,14 +294,39 @@ impl Filesystem<'_> {
         }
         let device = self.device()?.ok_or_else(|| hard("the device does not exist"))?;
         self.format_if_blank(&device)?;
+        self.check_if_asked(&device)?;
         std::fs::create_dir_all(&self.point)
             .map_err(|e| hard(format!("cannot create {}: {e}", self.point.display())))?;
         let mut mount = self.site.command("mount");
         for (option, name) in [("-t", "fstype"), ("-o", "options")] {
             mount.args(self.call.resource.parameter(name).into_iter().flat_map(|value| [option, value]));
         }
-        command::check(mount.arg(device).arg(&self.point), self.until).map_err(error)?;
+        // systemd then unmounts it before it stops the network.
+        mount.args(matches!(self.source, Source::Volume(_)).then_some(["-o", "_netdev"]).into_iter().flatten());
+        command::check(mount.arg(&device).arg(&self.point), self.until).map_err(error)?;
+        if file_system::has_recorded_errors(&device) {
+            let name = &self.call.resource.name;
+            tracing::warn!(
+                "the file system of {name} has recorded errors; set its parameter `fsck` to true, and restart it"
+            );
+        }
         Ok(CallResult::OK)
+    }
+
+    /// A full check can take longer than the start may, so it is not the default.
+    fn check_if_asked(&self, device: &Path) -> Result<(), CallResult> {
+        if self.call.resource.parameter("fsck") != Some("true") {
+            return Ok(());
+        }
+        let mut fsck = self.site.command("fsck");
+        let output = command::run(fsck.args(["-T", "-p"]).arg(device), "", time_until(self.until)).map_err(error)?;
+        match Check::from_exit_code(output.code()) {
+            Check::Clean => {}
+            Check::Repaired => tracing::warn!("repaired the file system of {}", self.call.resource.name),
+            Check::Damaged => return Err(hard("the file system is damaged; repair it with `fsck -y`")),
+            Check::Impossible => return Err(error("`fsck` has failed or timed out; run it yourself")),
+        }
+        Ok(())
     }
 
     fn format_if_blank(&self, device: &Path) -> Result<(), CallResult> {

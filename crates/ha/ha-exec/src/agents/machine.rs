@@ -117,7 +117,12 @@ impl<'a> Machine<'a> {
     fn writable_volumes(&self) -> Vec<String> {
         let domain = self.call.resource.parameter("xml").and_then(|xml| Domain::parse(xml).ok()).unwrap_or_default();
         let socket = gateway_socket(self.uuid);
-        domain.disks.into_iter().filter(|disk| disk.socket == Path::new(&socket)).map(|disk| disk.export).collect()
+        domain
+            .disks
+            .into_iter()
+            .filter(|disk| disk.socket == Path::new(&socket))
+            .filter_map(|disk| disk.export)
+            .collect()
     }
 
     fn virsh(&self, args: &[&str], limit: Duration) -> Result<String, CallResult> {
