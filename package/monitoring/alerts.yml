@@ -179,7 +179,7 @@ groups:
           severity: warning
         annotations:
           summary: "The key of {{ $labels.role }} expires within 60 days."
-          description: "Create a key with another name, and put it in the chart's Secret."
+          description: "It has not been renewed; the plug-in's log says why."
 
       - alert: PstorageWarning
         expr: >-

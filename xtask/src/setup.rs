@@ -122,6 +122,28 @@ pub fn for_image() -> Vec<String> {
     ])
 }
 
+/// Installs an API server, kubectl and Helm from conda-forge into `target/kubernetes`. Debian does not package them.
+pub fn for_kubernetes() -> Vec<String> {
+    let dir = crate::root().join("target/kubernetes");
+    let is_missing = || {
+        ["etcd", "kube-apiserver", "kubectl", "helm"]
+            .iter()
+            .any(|name| !is_installed(name) && !dir.join("bin").join(name).exists())
+    };
+    if is_missing() {
+        let packages = ["etcd", "kubernetes-server", "kubernetes-client", "kubernetes-helm"];
+        _ = Command::new("micromamba")
+            .args(["create", "-yq", "-c", "conda-forge", "-p"])
+            .arg(&dir)
+            .args(packages)
+            .status();
+    }
+    Vec::from_iter(
+        is_missing()
+            .then(|| "the CSI tests need etcd, kube-apiserver, kubectl and helm; install them, or micromamba".into()),
+    )
+}
+
 /// Installs cargo-deny, which Debian does not package.
 pub fn for_advisories() -> Vec<String> {
     install_crate("cargo-deny", "cargo-deny", "checking security advisories").into_iter().collect()

@@ -205,6 +205,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         if needs(|run| matches!(run, EndToEnd(_))) || tests.iter().any(|(name, _)| *name == "guest") {
             problems.extend(setup::for_end_to_end());
         }
+        if tests.iter().any(|(name, _)| *name == "csi") {
+            problems.extend(setup::for_kubernetes());
+        }
         if needs(|run| matches!(run, Advisories)) {
             problems.extend(setup::for_advisories());
         }

@@ -1,4 +1,4 @@
-# The name of the pstorage cluster, and the addresses of its metadata servers.
+# The name of the pstorage cluster, and the address of at least one of its metadata servers. The driver learns the others.
 cluster: ""
 bootstrap: []
 # The driver uses only volumes named PREFIX-*. Each Kubernetes cluster needs a prefix of its own, which cannot change.
@@ -65,6 +65,7 @@ storageClass:
   # replicas, tier, failureDomain, durability, encoding, encodeAfter, allowLessRedundancy, iops, bandwidth,
   # encryptionKey and csi.storage.k8s.io/fstype.
   parameters: {}
+  # XFS and ext4 are mounted with discard, unless this has nodiscard. Directories ignore the options that they do not know.
   mountOptions: []
 
 # It is created, and snapshots work, if the VolumeSnapshot CRDs exist when the chart is installed or upgraded.

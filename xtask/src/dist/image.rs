@@ -9,15 +9,18 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PROGRAMS: [&str; 8] = [
+const PROGRAMS: [&str; 11] = [
     "/bin/mount",
     "/bin/umount",
     "/sbin/blkid",
+    "/sbin/e2fsck",
+    "/sbin/fstrim",
     "/sbin/mkfs.ext4",
     "/sbin/mkfs.xfs",
     "/sbin/modprobe",
     "/sbin/resize2fs",
     "/sbin/xfs_growfs",
+    "/sbin/xfs_repair",
 ];
 const FILES: [&str; 1] = ["/etc/mke2fs.conf"];
 const EMPTY_DIRS: [&str; 4] = ["etc/pstorage", "run", "tmp", "var/log"];

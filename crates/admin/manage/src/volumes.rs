@@ -1,6 +1,8 @@
 //! Volumes: thin-provisioned, replicated disks.
 
 mod deletion;
+mod formatting;
+mod freezing;
 mod owners;
 mod provisioning;
 mod size;
@@ -30,8 +32,11 @@ pub use connect::volumes::encryption::KeyName;
 pub use csnap_admin::recover::RecoverOptions;
 pub use deletion::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Selection};
 pub use disk_image::Format;
+pub use formatting::Formatting;
+pub use freezing::{Freeze, FreezeWatcher};
 pub use owners::Migration;
-pub use provisioning::{Content, NativeSnapshot, VolumeState};
+pub(crate) use provisioning::space_of;
+pub use provisioning::{Content, NativeSnapshot, TOO_FEW_SERVERS, VolumeState};
 pub use size::{NewSize, parse_bandwidth, parse_new_size, parse_size};
 pub use volume::Limits;
 pub use volume_copy::{ExportOptions, Exported, ImportOptions, Imported};

@@ -2,6 +2,7 @@
 
 mod creation;
 mod snapshots;
+mod space;
 mod volumes;
 
 use crate::error::Result;

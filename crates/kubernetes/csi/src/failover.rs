@@ -4,20 +4,21 @@
 //! elsewhere. A wrong verdict therefore restarts a pod, and cannot give a volume two writers. Several controllers can run this
 //! at once, because each change names the version of the object that it is meant for.
 
-mod api;
-
-pub use api::Api;
-
+use crate::api::Api;
+use crate::events::Events;
 use crate::operations::repeat;
 use crate::plan::attachment::place_of;
 use crate::plan::names::{Prefix, Storage};
-use crate::plan::release::{self, Claims, Heartbeats, items};
+use crate::plan::release::{self, Claims, Heartbeats, Obstacle, items};
 use anyhow::Result;
 use hyper::Method;
 use manage::Cluster;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+
+/// How often the pods are examined of an unreachable node from which no volume can be taken.
+const EXPLAIN_INTERVAL: Duration = Duration::from_secs(60);
 
 pub struct Failover {
     pub api: Api,
@@ -29,11 +30,13 @@ pub struct Failover {
 
 impl Failover {
     pub fn run(&self) -> ! {
-        let mut heartbeats = Heartbeats::default();
+        let (mut heartbeats, mut events, mut examined) = (Heartbeats::default(), Events::default(), BTreeMap::new());
         repeat("failover", || match self.api.get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases") {
             Ok(leases) => {
                 let silent = heartbeats.observe(items(&leases["items"]), Instant::now(), self.delay);
-                silent.iter().filter_map(|node| self.release(node).err()).map(|e| format!("{e:#}")).collect()
+                examined.retain(|node, time: &mut Instant| silent.contains(node) && time.elapsed() < EXPLAIN_INTERVAL);
+                let failures = silent.iter().filter_map(|node| self.release(node, &mut events, &mut examined).err());
+                failures.map(|e| format!("{e:#}")).collect()
             }
             Err(e) => {
                 // The kubelets may have been unable to reach the API server too.
@@ -64,13 +67,13 @@ impl Failover {
         self.api.change(Method::PATCH, &format!("/api/v1/nodes/{name}/status"), &patch)
     }
 
-    /// Takes the next steps for a node whose kubelet is silent.
-    fn release(&self, name: &str) -> Result<()> {
+    /// Takes the next steps for a node whose kubelet is silent. `examined` has the nodes whose pods were examined recently.
+    fn release(&self, name: &str, events: &mut Events, examined: &mut BTreeMap<String, Instant>) -> Result<()> {
         let node = &self.api.get(&format!("/api/v1/nodes/{name}"))?;
         let silent = self.silent_volumes(node, name)?;
-        if silent.is_empty() {
+        if silent.is_empty() && examined.contains_key(name) {
             return Ok(());
-        } else if let Some(conditions) = release::conditions_of_unreachable(node) {
+        } else if let Some(conditions) = release::conditions_of_unreachable(node).filter(|_| !silent.is_empty()) {
             if self.change_status(node, name, json!({ "conditions": conditions }))? {
                 tracing::warn!(
                     "node {name} has lost contact with Kubernetes and the storage, and is marked as unreachable"
@@ -80,6 +83,7 @@ impl Failover {
         } else if !release::is_tainted(node) {
             return Ok(());
         }
+        examined.insert(name.into(), Instant::now());
         let pods = self.api.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}"))?;
         let volumes = self.api.get("/api/v1/persistentvolumes?resourceVersion=0")?;
         let release = release::decide(node, items(&pods["items"]), &Claims::new(items(&volumes["items"])), &silent);
@@ -96,6 +100,9 @@ impl Failover {
         {
             tracing::warn!("released volumes of the failed node {name}");
         }
-        Ok(())
+        let explain = |(pod, obstacle): &(&Value, Obstacle)| {
+            events.warn(&self.api, ("Pod", &pod["metadata"]), "FailoverBlocked", &obstacle.explain(name))
+        };
+        release.kept.iter().try_for_each(explain)
     }
 }

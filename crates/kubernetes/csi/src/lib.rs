@@ -1,7 +1,7 @@
 //! The Container Storage Interface (CSI) driver, through which Kubernetes provisions, attaches and mounts volumes.
 //!
 //! `plan` decides and performs no I/O. `controller` and `node` read the present state for every call, and take the steps that
-//! are still missing, so they keep no state of their own. Only `grpc` and `failover` are asynchronous. No data passes through
+//! are still missing, so they keep no state of their own. Only `grpc` and `api` are asynchronous. No data passes through
 //! this crate: each staged volume has a `pstorage map` or `pstorage mount` process, which outlives the driver.
 #![deny(unsafe_code)]
 
@@ -11,14 +11,19 @@ extern crate terminal;
 #[macro_use]
 mod error;
 
+mod access;
+mod api;
 mod command;
 mod controller;
+mod events;
 mod failover;
 mod grpc;
+mod helper;
 mod metrics;
 mod node;
 mod operations;
 mod plan;
+mod programs;
 
 pub use command::Csi;
 

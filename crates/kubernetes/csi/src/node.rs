@@ -5,13 +5,15 @@ mod daemons;
 mod devices;
 mod directories;
 mod file_systems;
+mod freezing;
+mod full_cluster;
 mod mounts;
-mod programs;
 mod publishing;
 mod staging;
 mod usage;
 
 pub use daemons::Daemons;
+pub use mounts::unmount_here;
 
 use crate::error::{Result, required};
 use crate::operations::InProgress;

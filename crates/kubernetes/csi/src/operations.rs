@@ -56,13 +56,17 @@ impl Drop for Guard<'_> {
 }
 
 /// Runs `work` for ever. It returns what has failed, and each failure is logged only when it is new.
-pub fn repeat(what: &str, mut work: impl FnMut() -> Vec<String>) -> ! {
+pub fn repeat(what: &str, work: impl FnMut() -> Vec<String>) -> ! {
+    repeat_every(REPEAT_INTERVAL, what, work)
+}
+
+pub fn repeat_every(interval: Duration, what: &str, mut work: impl FnMut() -> Vec<String>) -> ! {
     IS_BACKGROUND.set(true);
     let mut reported = Vec::new();
     loop {
         let errors = work();
         errors.iter().filter(|e| !reported.contains(*e)).for_each(|e| tracing::warn!("{what}: {e}"));
         reported = errors;
-        std::thread::sleep(REPEAT_INTERVAL);
+        std::thread::sleep(interval);
     }
 }

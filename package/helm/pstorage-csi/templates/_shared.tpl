@@ -27,15 +27,28 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* Takes the root context and the plug-in's name. Each pod gets only its own key. */}}
-{{- define "pstorage.keyVolume" -}}
-{{- $plugin := index . 1 }}
-{{- with include "pstorage.secret" (index . 0) -}}
+{{/*
+Takes the root context and the names of the keys that a pod gets. The nodes do not get the controller's.
+The state is empty until the controller has written it.
+*/}}
+{{- define "pstorage.secretVolumes" -}}
+{{- $root := first . }}
+{{- $keys := list }}
+{{- range rest . }}
+{{- $keys = append $keys (dict "key" . "path" .) }}
+{{- end -}}
+- name: state
+  secret:
+    secretName: {{ $root.Release.Name }}-state
+    optional: true
+    defaultMode: 0400
+    items: {{ append $keys (dict "key" "servers.json" "path" "servers.json") | toJson }}
+{{- with include "pstorage.secret" $root }}
 - name: key
   secret:
     secretName: {{ . }}
     defaultMode: 0400
-    items: [{key: {{ $plugin }}.key, path: key}]
+    items: {{ toJson $keys }}
 {{- end }}
 {{- end }}
 

@@ -43,6 +43,12 @@ spec:
             - controller
             - --socket=/csi/csi.sock
             - --prefix={{ .Values.prefix }}
+            - --events
+            - --state=/state
+            - --state-secret={{ .Release.Name }}-state
+            {{- if include "pstorage.secret" . }}
+            - --node-key=/secret/node.key
+            {{- end }}
             {{- if .Values.directories }}
             - --directories
             {{- end }}
@@ -56,13 +62,14 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: configuration, mountPath: /etc/pstorage}
+            - {name: state, mountPath: /state, readOnly: true}
             {{- if .Values.encryptionSecret }}
             - {name: encryption-keys, mountPath: /etc/pstorage/encryption-keys, readOnly: true}
             {{- end }}
           {{- if include "pstorage.secret" . }}
             - {name: key, mountPath: /secret, readOnly: true}
           env:
-            - {name: PSTORAGE_KEY, value: /secret/key}
+            - {name: PSTORAGE_KEY, value: /secret/controller.key}
           {{- end }}
         {{- range $name, $arguments := $sidecars }}
         - name: {{ $name }}
@@ -80,4 +87,4 @@ spec:
         {{- with .Values.encryptionSecret }}
         - {name: encryption-keys, secret: {secretName: {{ quote . }}, defaultMode: 256}}
         {{- end }}
-        {{- include "pstorage.keyVolume" (list . "controller") | nindent 8 }}
+        {{- include "pstorage.secretVolumes" (list . "controller.key" "node.key") | nindent 8 }}

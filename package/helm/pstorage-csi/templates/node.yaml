@@ -32,6 +32,7 @@ spec:
             - --prefix={{ .Values.prefix }}
             - --name=$(NODE_NAME)
             - --cgroups=/host/cgroup
+            - --state=/state
             {{- with .Values.node.driver }}
             - --driver={{ . }}
             {{- end }}
@@ -41,7 +42,7 @@ spec:
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             {{- if include "pstorage.secret" . }}
-            - {name: PSTORAGE_KEY, value: /secret/key}
+            - {name: PSTORAGE_KEY, value: /secret/node.key}
             {{- end }}
           resources: {{ toJson .Values.node.resources }}
           volumeMounts:
@@ -50,6 +51,8 @@ spec:
             - {name: cgroups, mountPath: /host/cgroup}
             - {name: modules, mountPath: /lib/modules, readOnly: true}
             - {name: runtime, mountPath: /run/pstorage}
+            - {name: mount-options, mountPath: /run/mount}
+            - {name: state, mountPath: /state, readOnly: true}
             - {name: logs, mountPath: /var/log/pstorage}
             {{- if .Values.encryptionSecret }}
             - {name: encryption-keys, mountPath: /etc/pstorage/encryption-keys, readOnly: true}
@@ -60,7 +63,8 @@ spec:
         - name: registrar
           image: {{ .Values.sidecars.registrar }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          {{- include "pstorage.unprivileged" . | nindent 10 }}
+          # SELinux lets only a privileged container connect to the socket of another privileged one.
+          securityContext: {privileged: true, readOnlyRootFilesystem: true}
           args: [--csi-address=/csi/csi.sock, --kubelet-registration-path={{ $plugin }}/csi.sock]
           resources: {{ toJson .Values.node.resources }}
           volumeMounts:
@@ -74,8 +78,10 @@ spec:
         - {name: cgroups, hostPath: {path: /sys/fs/cgroup, type: Directory}}
         - {name: modules, hostPath: {path: /lib/modules}}
         - {name: runtime, hostPath: {path: /run/pstorage, type: DirectoryOrCreate}}
+        # systemd finds the option _netdev here.
+        - {name: mount-options, hostPath: {path: /run/mount, type: DirectoryOrCreate}}
         - {name: logs, hostPath: {path: /var/log/pstorage, type: DirectoryOrCreate}}
         {{- with .Values.encryptionSecret }}
         - {name: encryption-keys, secret: {secretName: {{ quote . }}, defaultMode: 256}}
         {{- end }}
-        {{- include "pstorage.keyVolume" (list . "node") | nindent 8 }}
+        {{- include "pstorage.secretVolumes" (list . "node.key") | nindent 8 }}

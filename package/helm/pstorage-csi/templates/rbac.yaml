@@ -1,4 +1,4 @@
-{{- /* The node plug-in does not use the Kubernetes API, and nothing reads Secrets through it. */ -}}
+{{- /* The node plug-in does not use the Kubernetes API, and the controller reaches only its own Secret. */ -}}
 {{- $name := printf "%s-controller" .Release.Name -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -52,6 +52,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ .Release.Name }}-state], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

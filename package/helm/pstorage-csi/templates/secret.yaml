@@ -14,3 +14,10 @@ data:
   controller.key: {{ .Values.key | b64enc }}
   node.key: {{ .Values.nodeKey | default .Values.key | b64enc }}
 {{- end }}
+---
+# The controller keeps the renewed keys and the addresses of the metadata servers here. An upgrade leaves its data alone.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ .Release.Name }}-state
+  namespace: {{ .Release.Namespace }}

@@ -2,6 +2,7 @@
 
 mod claim;
 mod driver;
+mod file_systems;
 mod kernel_drivers;
 mod repairs;
 
@@ -127,7 +128,13 @@ fn block_life_cycle(d: &Driver) -> Result<()> {
 
 /// Two nodes share a directory, whose quota holds and grows.
 fn directory_life_cycle(d: &Driver) -> Result<()> {
-    let shared = new_claim(d, "shared", 1, "", MultiNodeMultiWriter)?;
+    // The class has an option for its volumes.
+    let mount = volume_capability::MountVolume { mount_flags: vec!["discard".into()], ..Default::default() };
+    let access_type = Some(volume_capability::AccessType::Mount(mount));
+    let shared = Claim::create(
+        d,
+        creation("shared", 1, VolumeCapability { access_type, ..capability("", MultiNodeMultiWriter) }, None),
+    )?;
     let (a, b) = (shared.start_pod("a")?, shared.start_pod("b")?);
     write_durably(&a.join("file"), "text")?;
     ensure!(fs::read(b.join("file"))? == b"text" && shared.statistics("b")? == (1, None));
@@ -330,4 +337,22 @@ fn two_hundred_claims_come_and_go_ten_at_a_time() -> Result<()> {
         );
         Ok(())
     })
+}
+
+#[test]
+#[ignore = "needs the programs of Kubernetes; run by `cargo xtask soak csi`"]
+fn the_controller_renews_keys_posts_events_and_moves_pods_through_a_real_api_server() -> Result<()> {
+    let Some(d) = Driver::with_small_disk("csi-kubernetes", 500)? else { return Ok(()) };
+    new_claim(&d, "shared", 4, BLOCK, SingleNodeWriter)?;
+    new_claim(&d, "data", 4, BLOCK, SingleNodeWriter)?.attach("a")?;
+    fs::write(d.cluster.path("test.sh"), include_str!("csi/kubernetes.sh"))?;
+    let (root, address) = (testkit::tools::workspace().display(), d.cluster.address(1));
+    let script = d.cluster.shell(&format!(
+        "export PSTORAGE_NAME={} PATH=$(dirname \"$0\"):{root}/target/kubernetes/bin:$PATH
+        exec unshare -m sh -e test.sh {root}/package/helm/pstorage-csi {address}",
+        testkit::manual_cluster::NAME
+    ));
+    let output = testkit::product::run(script, "the script", &d.cluster.path(""), Duration::from_secs(900))?;
+    ensure!(output.status.success(), "{}{}", output.stdout, output.stderr);
+    Ok(())
 }

@@ -34,6 +34,11 @@ impl Files<'_> {
         self.0.with_link(|link| find(link, parent, name)?.map(|ino| describe(link, name.into(), ino)).transpose())
     }
 
+    /// Returns the space of the running servers that suit a directory's replicas and tier, or `None` if it does not exist.
+    pub fn subdirectory_space(&self, parent: &str, name: &str) -> Result<Option<wire::details::Space>> {
+        self.0.with_link(|link| find(link, parent, name)?.map(|ino| crate::volumes::space_of(link, ino)).transpose())
+    }
+
     /// Returns the directories whose names start with `prefix` and are longer than it, sorted by name.
     pub fn subdirectories(&self, parent: &str, prefix: &str) -> Result<Vec<Subdirectory>> {
         self.0.with_link(|link| {

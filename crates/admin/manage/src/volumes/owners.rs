@@ -74,6 +74,20 @@ impl Volumes<'_> {
         Ok(after)
     }
 
+    /// Lets the first of a volume's two explicit owners get a new writer, by exchanging their places. The caller must know that
+    /// both may write, because the volume is not being migrated.
+    pub fn become_target(&self, name: &str, owner: &str) -> Result<()> {
+        let change = Change::BecomeTarget { owner: attachment::parse_owner(owner)? };
+        self.0.with_link(|link| {
+            let ino = find(link, name)?;
+            let AttachmentReply { attachment, refusal, .. } = attachment::change(link, ino, name, change)?;
+            match refusal {
+                None | Some(Refusal::NotMigrating) => Ok(()),
+                Some(refusal) => Err(explain(refusal, &attachment, "get a new writer for", name)),
+            }
+        })
+    }
+
     /// Makes a change, and waits until the writers that it has displaced can no longer write. `action` completes "cannot …".
     fn change(
         &self,
@@ -102,7 +116,7 @@ impl Volumes<'_> {
 }
 
 /// Unlike a lookup, this does not wait for a writer that has stalled.
-fn find(link: &mut Link, name: &str) -> anyhow::Result<InodeId> {
+pub(super) fn find(link: &mut Link, name: &str) -> anyhow::Result<InodeId> {
     volumes::peek(link, name)?.map(|(ino, _)| ino).ok_or_else(|| volumes::not_found(name))
 }
 

@@ -17,6 +17,9 @@ use wire::volume::attachment::Attachment;
 pub use wire::file_snapshots::Snapshot as NativeSnapshot;
 
 const LABEL_XATTR: &str = "trusted.pstorage.label";
+/// Why no data can be stored with a layout.
+pub const TOO_FEW_SERVERS: &str =
+    "too few chunk servers are running for its replicas and tier; choose others, or see `pstorage status`";
 
 /// What a new volume contains.
 #[derive(Clone, Copy, Debug)]
@@ -48,12 +51,43 @@ pub struct VolumeState {
 impl Volumes<'_> {
     /// Creates a volume that appears at once with its settings and a label, which pstorage does not interpret.
     pub fn provision(&self, name: &str, content: Content, settings: &Settings, label: &str) -> Result<VolumeFile> {
+        self.provision_checked(name, content, settings, label, |_, _| Ok(()))
+    }
+
+    /// Like [`Self::provision`], but fails with [`ErrorKind::NoSpace`](crate::ErrorKind::NoSpace) unless enough chunk servers run
+    /// for the volume's replicas and tier.
+    pub fn provision_if_placeable(
+        &self,
+        name: &str,
+        content: Content,
+        settings: &Settings,
+        label: &str,
+    ) -> Result<VolumeFile> {
+        self.provision_checked(name, content, settings, label, |link, file| {
+            connect::ensure_as!(
+                NoSpace,
+                space_of(link, file.ino)?.total > 0,
+                "cannot create volume `{name}`: {TOO_FEW_SERVERS}"
+            );
+            Ok(())
+        })
+    }
+
+    fn provision_checked(
+        &self,
+        name: &str,
+        content: Content,
+        settings: &Settings,
+        label: &str,
+        check: impl Fn(&mut Link, &VolumeFile) -> anyhow::Result<()>,
+    ) -> Result<VolumeFile> {
         let observer = self.0.observer();
         let configure = |link: &mut Link, file: &VolumeFile| {
             match content {
                 Content::Empty { .. } => settings.apply_to_empty(link, file, observer)?,
                 Content::CloneOf(_) => settings.apply_to_clone(link, file, observer)?,
             }
+            check(link, file)?;
             let (ino, name, value) = (file.ino, LABEL_XATTR.into(), label.into());
             link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })??;
             Ok(())
@@ -99,13 +133,7 @@ impl Volumes<'_> {
 
     /// Returns the space of the running servers that suit the volume's replicas and tier, or `None` if it does not exist.
     pub fn space(&self, name: &str) -> Result<Option<Space>> {
-        self.0.with_link(|link| {
-            let Some((ino, _)) = volumes::peek(link, name)? else { return Ok(None) };
-            match link.meta(MetaOp::Space { ino })?? {
-                MetaOutcome::Space(space) => Ok(Some(space)),
-                _ => bail!("unexpected reply from the cluster: expected its free space"),
-            }
-        })
+        self.0.with_link(|link| volumes::peek(link, name)?.map(|(ino, _)| space_of(link, ino)).transpose())
     }
 
     /// Estimates the bytes that can still be written with this many replicas, on the tier of the root directory.
@@ -117,6 +145,13 @@ impl Volumes<'_> {
             let default = layout::get(link, volume::ROOT)?.1.norm;
             Ok(free.saturating_mul(default.into()) / u64::from(replicas.unwrap_or(default).max(1)))
         })
+    }
+}
+
+pub(crate) fn space_of(link: &mut Link, ino: InodeId) -> anyhow::Result<Space> {
+    match link.meta(MetaOp::Space { ino })?? {
+        MetaOutcome::Space(space) => Ok(space),
+        _ => bail!("unexpected reply from the cluster: expected its free space"),
     }
 }
 

@@ -12,8 +12,7 @@ use bpfman_csi::v1::volume_content_source::Type;
 use bpfman_csi::v1::*;
 use manage::files::{Location, QuotaChange};
 use manage::layout::Change;
-use manage::snapshots::Engine;
-use manage::volumes::{AccessMode, Content, NewSize, Settings};
+use manage::volumes::{AccessMode, Content, NewSize, Settings, TOO_FEW_SERVERS};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -109,7 +108,7 @@ impl Controller {
         let size = base.as_ref().map_or_else(|| range.for_empty(&capabilities), |(_, size)| Ok(*size))?;
         let content = base.as_ref().map_or(Content::Empty { size }, |(snapshot, _)| Content::CloneOf(snapshot));
         let label = Label { size, source, parameters };
-        match self.cluster.volumes().provision(name, content, &settings, &label.encode()) {
+        match self.cluster.volumes().provision_if_placeable(name, content, &settings, &label.encode()) {
             Ok(file) => {
                 step(format_args!("created volume {name}"));
                 Ok((file.size, label))
@@ -134,8 +133,7 @@ impl Controller {
         let (origin, name) = (self.volume(volume)?, names::clone_base(clone));
         let (snapshot, size) = (format!("{volume}@{name}"), range.at_least(origin.size)?);
         if !origin.snapshots.iter().any(|existing| existing.name == name) {
-            self.cluster.snapshots().with_engine(Some(Engine::Native)).take(&[&snapshot])?;
-            step(format_args!("took snapshot {snapshot}"));
+            self.take_snapshots(&[volume], &name)?;
         }
         Ok((snapshot, size))
     }
@@ -166,6 +164,10 @@ impl Controller {
             Some(quota) => return Err(error!(AlreadyExists, "directory `{name}` exists with {quota} bytes")),
         }
         self.set_directory_layout(name, wanted.settings.layout)?;
+        if self.cluster.files().subdirectory_space(DIRECTORIES, name)?.is_some_and(|space| space.total == 0) {
+            self.cluster.files().remove_subdirectory(DIRECTORIES, name)?;
+            return Err(error!(ResourceExhausted, "cannot create directory `{name}`: {TOO_FEW_SERVERS}"));
+        }
         self.set_quota(name, size).map(|()| size)
     }
 

@@ -69,6 +69,22 @@ impl Controller {
         Ok(self.snapshots_of(id.volume)?.into_iter().rfind(|found| found.snapshot.name == id.name))
     }
 
+    /// Takes the snapshots at one instant, while the nodes have frozen the volumes' file systems.
+    pub(super) fn take_snapshots(&self, volumes: &[&str], name: &str) -> Result<()> {
+        let wanted = Vec::from_iter(volumes.iter().map(|volume| format!("{volume}@{name}")));
+        let freeze = self.cluster.volumes().freeze(volumes)?;
+        for volume in &freeze.unconfirmed {
+            tracing::warn!(
+                "the node of volume {volume} has not frozen it in time, so snapshot {name} has only what was synced"
+            );
+        }
+        let snapshots = self.cluster.snapshots().with_engine(Some(Engine::Native));
+        snapshots.take(&Vec::from_iter(wanted.iter().map(String::as_str)))?;
+        drop(freeze);
+        step(format_args!("took snapshot {}", wanted.join(", ")));
+        Ok(())
+    }
+
     /// Takes a snapshot called `name` of each volume at one instant, unless exactly these exist.
     fn ensure_snapshots(&self, name: &str, ids: &[String]) -> Result<Vec<Snapshot>> {
         for id in ids {
@@ -82,12 +98,7 @@ impl Controller {
             require!(sources == ids.iter().collect(), AlreadyExists, "snapshot `{name}` exists, and is of {sources:?}");
             return Ok(existing);
         }
-        let wanted = Vec::from_iter(ids.iter().map(|volume| format!("{volume}@{name}")));
-        self.cluster
-            .snapshots()
-            .with_engine(Some(Engine::Native))
-            .take(&Vec::from_iter(wanted.iter().map(String::as_str)))?;
-        step(format_args!("took snapshot {}", wanted.join(", ")));
+        self.take_snapshots(&Vec::from_iter(ids.iter().map(String::as_str)), name)?;
         let taken = ids.iter().map(|volume| self.find_snapshot(SnapshotId { volume, name }));
         let taken = taken.collect::<Result<Option<Vec<_>>>>()?;
         Ok(taken

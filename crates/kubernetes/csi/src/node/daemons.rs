@@ -1,67 +1,60 @@
 //! Starts the `map` and `mount` processes so that they outlive the plug-in and its container.
 
-use crate::plan::names;
+use crate::access::KeyCopy;
+use crate::helper;
 use anyhow::{Context, Result, bail};
 use connect::cluster::ClusterSpec;
 use daemon::notify;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::Mutex;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
-use trust::Key;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CGROUP: &str = "pstorage-csi";
 
 pub struct Daemons {
     at: ClusterSpec,
-    /// Keeps two threads from copying the key at once.
-    copying: Mutex<()>,
+    /// The processes use the copy, because the kubelet removes a Secret's files with its pod.
+    key: Option<Arc<KeyCopy>>,
     /// The `cgroup.procs` files to which each process is added. A container runtime kills all that remain in its cgroups.
     cgroups: Vec<PathBuf>,
 }
 
 impl Daemons {
-    pub fn new(at: &ClusterSpec, cgroup_root: Option<&Path>) -> Result<Daemons> {
+    pub fn new(at: &ClusterSpec, key: Option<Arc<KeyCopy>>, cgroup_root: Option<&Path>) -> Result<Daemons> {
         let cgroups = cgroup_root.map(|root| {
             prepare_cgroups(root)
                 .with_context(|| format!("cannot use the cgroups in `{}`; mount the host's there", root.display()))
         });
         let cgroups = cgroups.transpose()?.unwrap_or_default();
-        let daemons = Daemons { at: at.clone(), copying: Mutex::default(), cgroups };
+        let daemons = Daemons { at: at.clone(), key, cgroups };
         let dir = daemons.runtime_dir()?;
         fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
-        daemons.copy_key().map(|_| daemons)
+        Ok(daemons)
     }
 
     /// The directory for what the processes need while they run.
     pub fn runtime_dir(&self) -> Result<PathBuf> {
-        Ok(std::path::absolute(notify::mappings_dir().with_file_name("csi").join(self.at.name()?))?)
+        Daemons::runtime_dir_of(self.at.name()?)
     }
 
-    /// Copies the key for the processes, because the kubelet removes a Secret's files with its pod. They renew their copy, and
-    /// read it again when they are refused. Those that were started with a key of another name keep its file.
-    pub fn copy_key(&self) -> Result<Option<PathBuf>> {
-        let (cluster, _lock) = (self.at.name()?, self.copying.lock());
-        let Some(own) = std::env::var_os("PSTORAGE_KEY").and(connect::keys::find(cluster)?) else { return Ok(None) };
-        let path = self.runtime_dir()?.join(format!("{}.key", names::encode(&own.facts.host)));
-        let copy = Key::read(&path).ok().flatten().filter(|copy| copy.facts.cluster == own.facts.cluster);
-        if !copy.is_some_and(|copy| copy.certificate == own.certificate || copy.facts.until > own.facts.until) {
-            own.write(&path, cluster).with_context(|| format!("failed to write `{}`", path.display()))?;
-        }
-        Ok(Some(path))
+    pub fn runtime_dir_of(cluster: &str) -> Result<PathBuf> {
+        Ok(std::path::absolute(notify::mappings_dir().with_file_name("csi").join(cluster))?)
     }
 
     /// Returns a `pstorage` command for the plug-in's cluster.
     pub fn command(&self) -> Result<Command> {
         let mut command = notify::this_program();
-        command.args(["-c", self.at.name()?]).args(self.at.bootstrap.iter().flat_map(|address| ["-b", address]));
+        command.args(helper::cluster_options(&self.at)?);
         let methods = self.at.methods.iter().filter_map(clap::ValueEnum::to_possible_value);
         command.env("PSTORAGE_FIND_BY", Vec::from_iter(methods.map(|method| method.get_name().to_owned())).join(","));
         command.envs(self.at.node.iter().map(|node| ("PSTORAGE_NODE", node)));
-        command.envs(self.copy_key()?.map(|key| ("PSTORAGE_KEY", key)));
+        command.envs(
+            self.key.as_deref().map(KeyCopy::update).transpose()?.flatten().map(|(key, _)| ("PSTORAGE_KEY", key)),
+        );
         let config = connect::cluster::config_dir_override().map(std::path::absolute).transpose()?;
         command.envs(config.map(|dir| ("PSTORAGE_CONFIG", dir))).env_remove("NOTIFY_SOCKET").current_dir("/");
         command.stdin(Stdio::null());
@@ -72,13 +65,9 @@ impl Daemons {
         Ok(notify::log_dir()?.join(format!("csi-{}-{name}.log", self.at.name()?)))
     }
 
-    /// Starts the process for a volume or directory, and waits until `ready` returns something. The process gives up by itself
-    /// if it cannot reach the cluster.
-    pub fn start<T>(&self, name: &str, mut command: Command, ready: impl Fn() -> Result<Option<T>>) -> Result<T> {
-        let path = self.log(name)?;
-        let log = notify::open_log(&path)?;
-        command.stdout(log.try_clone()?).stderr(log).process_group(0);
-        let mut child = command.spawn().context("failed to start a process")?;
+    /// Starts a process that outlives the plug-in's container.
+    pub fn spawn(&self, mut command: Command) -> Result<Child> {
+        let mut child = command.process_group(0).spawn().context("failed to start a process")?;
         let pid = child.id();
         if let Err(e) = self.cgroups.iter().try_for_each(|procs| fs::write(procs, pid.to_string())) {
             _ = child.kill().and_then(|()| child.wait());
@@ -86,6 +75,16 @@ impl Daemons {
                 "cannot move a process out of the container's cgroup: {e}; run the plug-in privileged and with hostPID"
             );
         }
+        Ok(child)
+    }
+
+    /// Starts the process for a volume or directory, and waits until `ready` returns something. The process gives up by itself
+    /// if it cannot reach the cluster.
+    pub fn start<T>(&self, name: &str, mut command: Command, ready: impl Fn() -> Result<Option<T>>) -> Result<T> {
+        let path = self.log(name)?;
+        let log = notify::open_log(&path)?;
+        command.stdout(log.try_clone()?).stderr(log);
+        let mut child = self.spawn(command)?;
         let reaper = std::thread::Builder::new().name("reaper".into()).spawn(move || child.wait())?;
         loop {
             if let Some(result) = ready()? {

@@ -14,11 +14,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const UNMAP_TIMEOUT: Duration = Duration::from_secs(60);
+/// This file exists from the last sync of a file system until its device is removed or staged again.
+pub(super) const SYNCED_MARKER: &str = ".synced";
 
 impl Node {
     fn mappings(&self) -> anyhow::Result<Vec<Mapping>> {
         let cluster = self.cluster.name()?;
         Ok(blockdev::list(&mappings_dir())?.into_iter().filter(|mapping| mapping.cluster == cluster).collect())
+    }
+
+    /// Returns the mappings of the volumes that have the driver's prefix.
+    pub(super) fn own_mappings(&self) -> anyhow::Result<Vec<Mapping>> {
+        Ok(self.mappings()?.into_iter().filter(|mapping| self.prefix.storage(&mapping.volume).is_some()).collect())
     }
 
     pub(super) fn mapping(&self, volume: &str) -> anyhow::Result<Option<Mapping>> {
@@ -57,10 +64,16 @@ impl Node {
         Ok(device)
     }
 
-    /// Removes a device that nothing uses. Only if its data can never be written is that done by force.
+    /// Removes a device that no pod uses. That is done by force only if all its data has been written, or can never be.
     pub(super) fn unmap(&self, mapping: &Mapping) -> Result<()> {
         let _guard = self.begin_on_device(&mapping.volume)?;
+        let synced = self.file_of(&mapping.volume, SYNCED_MARKER)?;
         match remove(mapping, false) {
+            // Another pod has mounted a part of the file system through a host path, or has one of its files open.
+            Err(e @ blockdev::Error::Busy { .. }) if synced.exists() => {
+                tracing::warn!("removing the device of volume {}, which is synced, although {e}", mapping.volume);
+                remove(mapping, true)?;
+            }
             Err(e @ blockdev::Error::Daemon(_)) => {
                 if !self.is_abandoned(mapping)? && self.mapping(&mapping.volume)?.is_some() {
                     return Err(e.into());
@@ -70,6 +83,7 @@ impl Node {
             }
             result => result?,
         }
+        _ = std::fs::remove_file(synced);
         step(format_args!("unmapped volume {}", mapping.volume));
         Ok(())
     }
@@ -77,8 +91,7 @@ impl Node {
     /// Restarts the process of each ublk or NBD device that has lost it, and returns the failures. The device holds its I/O
     /// until then.
     pub fn resume_paused_devices(&self) -> Vec<String> {
-        let is_paused =
-            |mapping: &Mapping| mapping.state == State::Paused && self.prefix.storage(&mapping.volume).is_some();
+        let is_paused = |mapping: &Mapping| mapping.state == State::Paused;
         let resume = |volume: &str| {
             let Ok(_guard) = self.begin_on_device(volume) else { return Ok(()) };
             let Some(mapping) = self.mapping(volume)?.filter(is_paused) else { return Ok(()) };
@@ -94,14 +107,14 @@ impl Node {
         let failure = |Mapping { volume, .. }| {
             resume(&volume).err().map(|e| format!("cannot resume the device of volume {volume}: {}", e.message))
         };
-        match self.mappings() {
+        match self.own_mappings() {
             Ok(all) => all.into_iter().filter(is_paused).filter_map(failure).collect(),
             Err(e) => vec![format!("{e:#}")],
         }
     }
 }
 
-fn remove(mapping: &Mapping, force: bool) -> std::result::Result<(), blockdev::Error> {
+pub(super) fn remove(mapping: &Mapping, force: bool) -> std::result::Result<(), blockdev::Error> {
     let target = Target::Volume { cluster: mapping.cluster.clone(), volume: mapping.volume.clone() };
     match blockdev::unmap(&mappings_dir(), &target, force, UNMAP_TIMEOUT) {
         Ok(_) | Err(blockdev::Error::NotMapped(_)) => Ok(()),

@@ -109,11 +109,13 @@ impl Node {
         let lock = File::create(&path).and_then(|file| file.lock().map(|()| file));
         let (mut command, source) = (self.daemons.command()?, self.directory_source(name)?);
         command.stdin(lock.with_context(|| format!("failed to lock `{}`", path.display()))?);
-        command.args(["mount", "-f", &source]).arg(point);
+        // A StorageClass also serves volumes, so the options of their file systems are ignored.
+        command.args(["mount", "-f", "-s", &source]).arg(point);
         // The source and the type identify the mount, so no option may change them.
         let identity = format!("fsname={source},subtype=pstorage");
         command.args(options.iter().chain([&identity]).flat_map(|option| ["-o", option]));
         self.daemons.start(name, command, || mounts::at(point)).map_err(Error::pending)?;
+        mounts::mark_as_network_mount(point, point);
         step(format_args!("mounted directory {name} on {}", point.display()));
         Ok(())
     }
@@ -138,7 +140,7 @@ impl Node {
             _ = fs::remove_file(self.file_of(name, suffix)?);
         }
         // The process of an interrupted call may have added a second mount.
-        Ok(staged.iter().try_for_each(|_| mounts::unmount(point))?)
+        Ok(staged.iter().try_for_each(|_| mounts::unmount_everywhere(point, None))?)
     }
 
     /// Mounts each directory again whose process has died, and returns the failures.

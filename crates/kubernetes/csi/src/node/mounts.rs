@@ -1,7 +1,8 @@
 //! Reads the mount table, and makes and removes bind mounts.
 
-use super::programs::run;
+use crate::helper;
 use crate::operations::step;
+use crate::programs::run;
 use anyhow::{Context, Result};
 use rustix::fs::CWD;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags};
@@ -57,8 +58,18 @@ pub fn bind(source: &Path, target: &Path, is_read_only: bool) -> Result<()> {
         std::io::Result::Ok(rustix::mount::move_mount(&tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
     };
     bind().with_context(|| format!("failed to mount `{}` on `{}`", source.display(), target.display()))?;
+    mark_as_network_mount(source, target);
     step(format_args!("mounted {} on {}", source.display(), target.display()));
     Ok(())
+}
+
+/// Records the option `_netdev` in `/run/mount/utab`, so that systemd removes the mount before it stops the network.
+pub fn mark_as_network_mount(source: &Path, target: &Path) {
+    let mut mount = Command::new("mount");
+    if let Err(e) = run(mount.args(["--fake", "--no-canonicalize", "-o", "bind,_netdev", "--"]).args([source, target]))
+    {
+        tracing::warn!("a shutdown of this node may wait for `{}`: {e:#}", target.display());
+    }
 }
 
 #[allow(unsafe_code)]
@@ -74,10 +85,19 @@ fn set_read_only(tree: &OwnedFd) -> std::io::Result<()> {
     }
 }
 
-/// The last unmount waits for the storage and cannot be interrupted. In a thread of the plug-in, it would keep a killed plug-in
-/// from exiting, and so keep out the successor that could resume a paused device.
+/// Removes a mount from this mount namespace, and from those that it propagates to.
+pub fn unmount_here(point: &Path) -> Result<()> {
+    run(Command::new("umount").args(["--no-canonicalize", "--internal-only", "--"]).arg(point)).map(drop)
+}
+
 pub fn unmount(point: &Path) -> Result<()> {
-    run(Command::new("umount").args(["--no-canonicalize", "--internal-only", "--"]).arg(point))?;
+    unmount_here(point).map(|()| step(format_args!("unmounted {}", point.display())))
+}
+
+/// Removes the mount on a staging path from all mount namespaces. With `synced`, the file system is synced first, and that file
+/// is created.
+pub fn unmount_everywhere(point: &Path, synced: Option<&Path>) -> Result<()> {
+    run(helper::command("unmount").arg(point).args(synced.into_iter().flat_map(|file| [Path::new("--synced"), file])))?;
     step(format_args!("unmounted {}", point.display()));
     Ok(())
 }

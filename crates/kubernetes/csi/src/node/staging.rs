@@ -1,15 +1,18 @@
 //! Stages a volume or directory, which makes it available once on this node.
 
+use super::devices::SYNCED_MARKER;
 use super::mounts::{self, Mount};
 use super::{Node, devices, file_systems, resolve};
 use crate::error::{Error, Result, required};
 use crate::plan::attachment::{self, Access};
 use crate::plan::capability::{Capability, FileSystem, Form};
 use crate::plan::condition;
+use crate::plan::format::{self, Preparation};
 use crate::plan::names::Storage;
 use anyhow::Context;
 use blockdev::{Mapping, State};
 use bpfman_csi::v1::*;
+use manage::volumes::Formatting;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tonic::Code;
@@ -36,6 +39,7 @@ impl Node {
         let access = if capability.is_read_only() { Access::Read } else { Access::Write };
         let attempt = |access| {
             let device = self.ensure_device(name, point, access)?;
+            _ = fs::remove_file(self.file_of(name, SYNCED_MARKER)?);
             let is_block = capability.form == Form::Block;
             Result::Ok(if is_block { Ok(()) } else { self.stage_file_system(name, &device, point, capability) })
         };
@@ -65,7 +69,10 @@ impl Node {
         let Some(mapping) = self.mapping(name)?.filter(|mapping| mapping.state != State::Lost) else {
             return Ok(false);
         };
-        let is_mounted = || Ok::<_, Error>(mounts::at(point)?.is_some_and(|mount| !file_systems::has_failed(&mount)));
+        let is_mounted = || match (mounts::at(point)?, &mapping.device) {
+            (Some(mount), Some(device)) => Ok::<_, Error>(!needs_new_mount(&mount, device)?),
+            _ => Ok(false),
+        };
         let state = || self.impatient_cluster().volumes().state(name);
         let is_fenced = || matches!(state(), Ok(Some(volume)) if self.is_fenced(&mapping, &volume));
         Ok((capability.form == Form::Block || is_mounted()?) && !is_fenced())
@@ -109,7 +116,10 @@ impl Node {
             }
             Some(Mapping { state: State::Running, device: Some(device), .. }) => return Ok(device),
             Some(paused) => return self.map(name, is_read_only, paused.driver),
-            None => unmount_last(point, &abandoned_mounts(point)?)?,
+            None => unmount_last(point, &abandoned_mounts(point)?, None)?,
+        }
+        if !is_read_only && attachment::must_become_target(&volume.attachment, &self.id) {
+            self.cluster.volumes().become_target(name, &self.id)?;
         }
         let device = self.map(name, is_read_only, self.driver)?;
         devices::set_write_protection(&device, false)?;
@@ -120,15 +130,17 @@ impl Node {
     /// lead to the next volume that gets its number.
     fn remove_device(&self, mapping: &Mapping, point: &Path) -> Result<()> {
         let all = mapping.device.as_deref().map_or_else(|| abandoned_mounts(point), |d| Ok(mounts::of_device(d)?))?;
-        unmount_last(point, &all)?;
-        self.unmap(mapping)
+        let synced = self.file_of(&mapping.volume, SYNCED_MARKER)?;
+        self.without_waiting_for_space(mapping, || {
+            unmount_last(point, &all, Some(&synced)).and_then(|()| self.unmap(mapping))
+        })
     }
 
     fn unstage_volume(&self, name: &str, point: &Path) -> Result<()> {
         _ = fs::remove_file(self.file_of(name, REPLAY_MARKER)?);
         match self.mapping(name)? {
             Some(mapping) => self.remove_device(&mapping, point),
-            None => unmount_last(point, &abandoned_mounts(point)?),
+            None => unmount_last(point, &abandoned_mounts(point)?, None),
         }
     }
 
@@ -141,6 +153,7 @@ impl Node {
             Storage::Volume(name) => self.unstage_volume(name, &point)?,
             Storage::Directory(name) => self.unstage_directory(name, &point)?,
         }
+        _ = fs::remove_dir(crate::helper::replacement_of(&point));
         self.daemons.remove_log(storage.name());
         Ok(NodeUnstageVolumeResponse {})
     }
@@ -153,11 +166,36 @@ impl Node {
         }
     }
 
+    /// Returns the device's file system, which is checked, or created if the volume has never held anything.
+    fn prepare_file_system(&self, name: &str, device: &Path, capability: &Capability) -> Result<FileSystem> {
+        let (volumes, content) = (self.cluster.volumes(), file_systems::examine(device)?);
+        let wanted = if let Form::Local(wanted) = capability.form { Some(wanted) } else { None };
+        let recorded = volumes.formatting(name)?;
+        let kind = match format::decide(&content, recorded, wanted, || Ok(volumes.is_blank(name)?))? {
+            Preparation::Keep(kind) if capability.is_read_only() => return Ok(kind),
+            Preparation::Keep(kind) => file_systems::check(name, device, kind).map(|()| kind)?,
+            Preparation::Create(kind) => {
+                require!(
+                    !capability.is_read_only(),
+                    FailedPrecondition,
+                    "the volume is read-only, and has no file system yet"
+                );
+                self.check_space(name)?;
+                volumes.record_formatting(name, Formatting::Begun)?;
+                file_systems::create(device, kind).map(|()| kind)?
+            }
+        };
+        if recorded != Some(Formatting::Finished) {
+            volumes.record_formatting(name, Formatting::Finished)?;
+        }
+        Ok(kind)
+    }
+
     fn stage_file_system(&self, name: &str, device: &Path, point: &Path, capability: &Capability) -> Result<()> {
-        if mounts::at(point)?
-            .is_some_and(|mount| mounts::is_of_device(&mount, device) && file_systems::has_failed(&mount))
+        if let Some(mount) = mounts::at(point)?.filter(|mount| mounts::is_of_device(mount, device))
+            && needs_new_mount(&mount, device)?
         {
-            unmount_last(point, &mounts::of_device(device)?)?;
+            unmount_last(point, &mounts::of_device(device)?, None)?;
         }
         let kind = match mounts::at(point)? {
             Some(mount) => FileSystem::from_name(&mount.kind)
@@ -168,7 +206,7 @@ impl Node {
                 .ok_or_else(|| error!(AlreadyExists, "`{}` has another mount", point.display()))?,
             None => {
                 create_directory(point)?;
-                let kind = file_systems::prepare(device, capability, || self.check_space(name))?;
+                let kind = self.prepare_file_system(name, device, capability)?;
                 file_systems::mount(device, kind, point, capability)?;
                 kind
             }
@@ -183,12 +221,18 @@ impl Node {
     }
 }
 
-/// Returns all mounts of the file system on a path, if its paused device has been removed by force.
+/// Whether a staged file system has failed, or has recorded errors and can be checked because no pod has it.
+fn needs_new_mount(mount: &Mount, device: &Path) -> Result<bool> {
+    let has_errors = !mount.is_all_read_only && blockdev::file_system::has_recorded_errors(device);
+    Ok(file_systems::has_failed(mount) || has_errors && mounts::of_device(device)?.len() == 1)
+}
+
+/// Returns all mounts of the file system on a path, if its device has been removed by force.
 fn abandoned_mounts(point: &Path) -> Result<Vec<Mount>> {
-    let can_pause = |mount: &Mount| {
-        ["/dev/nbd", "/dev/ublkb"].iter().any(|start| mount.source.to_string_lossy().starts_with(start))
+    let is_mapped = |mount: &Mount| {
+        ["/dev/nbd", "/dev/ublkb", "/dev/loop"].iter().any(|start| mount.source.to_string_lossy().starts_with(start))
     };
-    let Some(staged) = mounts::at(point)?.filter(can_pause) else { return Ok(Vec::new()) };
+    let Some(staged) = mounts::at(point)?.filter(is_mapped) else { return Ok(Vec::new()) };
     let mut devices = blockdev::list(&daemon::notify::mappings_dir())?.into_iter().filter_map(|mapping| mapping.device);
     let is_abandoned = !devices.any(|device| device == staged.source);
     Ok(mounts::table()?.into_iter().filter(|mount| is_abandoned && mount.number == staged.number).collect())
@@ -206,9 +250,9 @@ pub(super) fn check_unpublished(point: &Path, all: &[Mount]) -> Result<()> {
     }
 }
 
-fn unmount_last(point: &Path, all: &[Mount]) -> Result<()> {
+fn unmount_last(point: &Path, all: &[Mount], synced: Option<&Path>) -> Result<()> {
     check_unpublished(point, all)?;
-    Ok(all.iter().try_for_each(|_| mounts::unmount(point))?)
+    Ok(all.iter().try_for_each(|_| mounts::unmount_everywhere(point, synced))?)
 }
 
 pub(super) fn create_directory(path: &Path) -> anyhow::Result<()> {

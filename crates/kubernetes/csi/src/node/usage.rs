@@ -58,6 +58,9 @@ impl Node {
                     Some("the file system has stopped after an error; see the kernel's log, and delete the pod")
                 }
                 Some(_) if mapping.read_only => None,
+                Some(_) if mapping.device.as_deref().is_some_and(blockdev::file_system::has_recorded_errors) => {
+                    Some("the file system has recorded errors; delete the pod, so that it is checked")
+                }
                 Some(volume) if !volume.has_responding_writer => Some(
                     "I/O is paused, because the volume's process has lost contact with the cluster; see its log in /var/log/pstorage",
                 ),

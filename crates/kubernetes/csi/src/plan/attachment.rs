@@ -36,6 +36,11 @@ pub fn is_published(attachment: &Attachment, node: &str) -> bool {
     attachment.is_explicit && place_of(attachment, node).is_some()
 }
 
+/// Whether the node is the first of two. The cluster takes that one for the source of a migration, and gives it no new writer.
+pub fn must_become_target(attachment: &Attachment, node: &str) -> bool {
+    attachment.is_explicit && attachment.target.is_some() && is(&attachment.owner, node)
+}
+
 pub fn check_access(VolumeState { name, attachment, .. }: &VolumeState, node: &str, access: Access) -> Result<()> {
     match (access, &attachment.owner) {
         // Otherwise a node that has been given up could take the volume before its successor does.
@@ -86,7 +91,7 @@ pub fn publish(volume: &VolumeState, node: &str, allows_second_node: bool) -> Re
             "volume `{name}` is published to {owner} and {second}, and cannot have a third node"
         )),
         None if !allows_second_node => Err(error!(FailedPrecondition, "{}", held_by(name, owner))),
-        // Once there is a target, the owner cannot get a new writer.
+        // Below feature level 16, the owner cannot get a new writer once there is a target.
         None if writer.is_none() => {
             Err(error!(Unavailable, "volume `{name}` can have a second node once {owner} has staged it"))
         }

@@ -4,6 +4,8 @@ use bpfman_csi::v1::VolumeCondition;
 
 const DAY: u64 = 86_400;
 const KEY_WARNING_DAYS: u64 = 90;
+/// `pstorage status` warns from the same level on.
+const NEARLY_FULL_PERCENT: u64 = 80;
 
 pub fn describe(problem: Option<String>) -> VolumeCondition {
     VolumeCondition { abnormal: problem.is_some(), message: problem.unwrap_or("no problem is known".into()) }
@@ -23,7 +25,28 @@ pub fn space_problem(total: u64, free: u64) -> Option<&'static str> {
     }
 }
 
-/// The times are seconds since the Unix epoch. The text changes once a day.
+/// Returns the reason and the message of the event for a claim whose servers have these total and free bytes.
+pub fn space_warning(total: u64, free: u64) -> Option<(&'static str, String)> {
+    let percent = 100 - u128::from(free.min(total)) * 100 / u128::from(total.max(1));
+    let remedy = "Delete claims, snapshots or files, or add a disk.";
+    match (total, free) {
+        (0, _) => None,
+        (_, 0) => Some((
+            "StorageFull",
+            format!(
+                "The storage cluster is full, so writes of new data wait. {remedy} A pod that is deleted now loses what it has not synced."
+            ),
+        )),
+        _ => (percent >= NEARLY_FULL_PERCENT.into()).then(|| {
+            (
+                "StorageNearlyFull",
+                format!("The storage cluster is {percent}% full. Writes will wait once it is full. {remedy}"),
+            )
+        }),
+    }
+}
+
+/// A key is renewed six months before it expires, so this reports a renewal that fails. The times are seconds since the Unix epoch. The text changes once a day.
 pub fn key_problem(name: &str, expiry: u64, now: u64) -> Option<String> {
     let state = match expiry.saturating_sub(now).div_ceil(DAY) {
         0 => "has expired, so no claim can be created or mounted".into(),
@@ -31,12 +54,19 @@ pub fn key_problem(name: &str, expiry: u64, now: u64) -> Option<String> {
         days @ ..=KEY_WARNING_DAYS => format!("expires in {days} days"),
         _ => return None,
     };
-    Some(format!("`{name}` {state}; create a key with another name, and put it in the chart's Secret"))
+    Some(format!("`{name}` {state}; if it cannot be renewed, create a new key, and put it in the chart's Secret"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claims_are_warned_before_the_cluster_is_full() {
+        let reasons =
+            [(100, 21), (100, 20), (100, 0), (0, 0)].map(|(total, free)| space_warning(total, free).map(|w| w.0));
+        assert_eq!(reasons, [None, Some("StorageNearlyFull"), Some("StorageFull"), None]);
+    }
 
     #[test]
     fn a_key_is_reported_before_it_expires() {

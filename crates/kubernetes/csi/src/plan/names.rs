@@ -146,6 +146,11 @@ pub fn is_clone_base(snapshot: &str) -> bool {
     snapshot.starts_with(CLONE)
 }
 
+/// Whether an id is that of a directory, as opposed to a volume.
+pub fn is_directory(id: &str) -> bool {
+    id.starts_with('/')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,6 @@
 //! Decides which pods and volumes of a failed node Kubernetes should let go of.
 
+use super::names;
 use crate::DRIVER_NAME;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,22 +56,37 @@ pub fn volumes_of(node: &Value) -> BTreeSet<&str> {
     all.filter_map(|name| name.as_str()?.strip_prefix(&start)).collect()
 }
 
-/// The id of the volume that each claim is bound to, by namespace and name. It has only this driver's volumes.
-pub struct Claims<'a>(BTreeMap<(&'a str, &'a str), &'a str>);
+/// Returns the specifications of the driver's volumes that are bound to claims.
+pub fn bound_volumes(persistent_volumes: &[Value]) -> impl Iterator<Item = &Value> {
+    let bound = persistent_volumes.iter().filter(|volume| volume["status"]["phase"] == "Bound");
+    bound.map(|volume| &volume["spec"]).filter(|spec| spec["csi"]["driver"] == DRIVER_NAME)
+}
+
+/// What a pod does with one of its persistent volumes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Use<'a> {
+    /// It may write the driver's volume with this id.
+    Volume(&'a str),
+    /// It cannot write, so nothing has to be fenced.
+    Reading,
+    Directory,
+    /// The volume is a host path, or of another driver.
+    Foreign,
+}
+
+/// The specification of the volume that each claim is bound to, by namespace and name. It has only this driver's volumes.
+pub struct Claims<'a>(BTreeMap<(&'a str, &'a str), &'a Value>);
 
 impl<'a> Claims<'a> {
     pub fn new(persistent_volumes: &'a [Value]) -> Claims<'a> {
-        let bound = persistent_volumes.iter().filter(|volume| volume["status"]["phase"] == "Bound");
-        let own = bound.map(|volume| &volume["spec"]).filter(|spec| spec["csi"]["driver"] == DRIVER_NAME);
         let entry = |spec: &'a Value| {
-            let claim = (spec["claimRef"]["namespace"].as_str()?, spec["claimRef"]["name"].as_str()?);
-            Some((claim, spec["csi"]["volumeHandle"].as_str()?))
+            Some(((spec["claimRef"]["namespace"].as_str()?, spec["claimRef"]["name"].as_str()?), spec))
         };
-        Claims(own.filter_map(entry).collect())
+        Claims(bound_volumes(persistent_volumes).filter_map(entry).collect())
     }
 
-    /// Returns the id behind each of a pod's persistent volumes, or `None` for one of another driver.
-    fn of(&self, pod: &Value) -> Vec<Option<&'a str>> {
+    /// Returns the name and the use of each of a pod's persistent volumes.
+    fn of(&self, pod: &Value) -> Vec<(String, Use<'a>)> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (namespace, pod_name) = (text(&pod["metadata"]["namespace"]), text(&pod["metadata"]["name"]));
         let persistent = items(&pod["spec"]["volumes"]).iter().filter(|volume| {
@@ -83,9 +99,46 @@ impl<'a> Claims<'a> {
                 Some(_) => format!("{pod_name}-{}", text(&volume["name"])),
                 None => text(&volume["persistentVolumeClaim"]["claimName"]),
             };
-            self.0.get(&(namespace.as_str(), claim.as_str())).copied()
+            let Some(spec) = self.0.get(&(namespace.as_str(), claim.as_str())).copied() else { return Use::Foreign };
+            match spec["csi"]["volumeHandle"].as_str().unwrap_or_default() {
+                // The kubelet passes the first mode to the driver.
+                _ if spec["accessModes"][0] == "ReadOnlyMany" => Use::Reading,
+                id if !names::is_directory(id) => Use::Volume(id),
+                _ if volume["persistentVolumeClaim"]["readOnly"] == true => Use::Reading,
+                _ => Use::Directory,
+            }
         };
-        persistent.map(find).collect()
+        persistent.map(|volume| (text(&volume["name"]), find(volume))).collect()
+    }
+}
+
+/// Why a pod with the driver's claims stays on a node that has failed. The names are those of the pod's volumes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Obstacle {
+    NoController,
+    Foreign(String),
+    Directory(String),
+    StillWritten(String),
+    OnlyReaders,
+}
+
+impl Obstacle {
+    pub fn explain(&self, node: &str) -> String {
+        let why = match self {
+            Obstacle::NoController => "nothing would create it again on another node".into(),
+            Obstacle::Foreign(name) => format!("its volume {name} is not of this driver, and cannot be fenced"),
+            Obstacle::Directory(name) => format!("its volume {name} is a shared directory, which cannot be fenced"),
+            Obstacle::StillWritten(name) => {
+                format!("the storage has not lost contact with the writer of its volume {name}")
+            }
+            Obstacle::OnlyReaders => {
+                "it only reads its claims, so the storage cannot tell whether it still runs".into()
+            }
+        };
+        format!(
+            "The pod stays on the unreachable node {node}, because {why}. If the node is switched off, run: kubectl taint node \
+             {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+        )
     }
 }
 
@@ -93,6 +146,7 @@ impl<'a> Claims<'a> {
 pub struct Release<'a> {
     /// The pods to delete without waiting for their kubelet.
     pub pods: Vec<&'a Value>,
+    pub kept: Vec<(&'a Value, Obstacle)>,
     /// The new `status.volumesInUse`, if it changes.
     pub in_use: Option<Vec<&'a Value>>,
 }
@@ -103,20 +157,39 @@ fn is_replaced(pod: &Value) -> bool {
     owners.iter().any(|owner| owner["controller"] == true && owner["kind"] != "DaemonSet" && owner["kind"] != "Node")
 }
 
+fn obstacle(pod: &Value, uses: &[(String, Use)], silent: &BTreeSet<String>) -> Option<Obstacle> {
+    let of_volume = |(name, used): &(String, Use)| match used {
+        Use::Volume(id) if !silent.contains(*id) => Some(Obstacle::StillWritten(name.clone())),
+        Use::Volume(_) | Use::Reading => None,
+        Use::Directory => Some(Obstacle::Directory(name.clone())),
+        Use::Foreign => Some(Obstacle::Foreign(name.clone())),
+    };
+    // Another pod's silent volume shows that the storage has lost the node too.
+    let without_evidence = silent.is_empty().then_some(Obstacle::OnlyReaders);
+    (!is_replaced(pod)).then_some(Obstacle::NoController).or(uses.iter().find_map(of_volume)).or(without_evidence)
+}
+
 /// `silent` has the volumes that the unreachable node owns, and whose writers have lost contact with the storage too.
 ///
-/// A pod is deleted only if all its persistent volumes are silent, because nothing else that it writes would be fenced.
+/// A pod is deleted only if all that it writes is silent, because nothing else would be fenced.
 pub fn decide<'a>(node: &'a Value, pods: &'a [Value], claims: &Claims, silent: &BTreeSet<String>) -> Release<'a> {
-    let running = pods.iter().filter(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")));
-    let (deleted, staying): (Vec<_>, Vec<_>) = running.partition(|pod| {
-        let volumes = claims.of(pod);
-        is_replaced(pod) && !volumes.is_empty() && volumes.iter().all(|id| id.is_some_and(|id| silent.contains(id)))
-    });
-    let needed = BTreeSet::from_iter(staying.into_iter().flat_map(|pod| claims.of(pod)).flatten());
-    let released = Vec::from_iter(silent.iter().filter(|id| !needed.contains(id.as_str())).map(|id| unique_name(id)));
+    let (mut deleted, mut kept, mut needed) = (Vec::new(), Vec::new(), Vec::new());
+    for pod in pods.iter().filter(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))) {
+        let uses = claims.of(pod);
+        match obstacle(pod, &uses, silent) {
+            _ if uses.iter().all(|(_, used)| *used == Use::Foreign) => {}
+            None => deleted.push(pod),
+            Some(obstacle) => {
+                kept.push((pod, obstacle));
+                needed.extend(uses.into_iter().map(|(_, used)| used));
+            }
+        }
+    }
+    let released =
+        Vec::from_iter(silent.iter().filter(|id| !needed.contains(&Use::Volume(id))).map(|id| unique_name(id)));
     let before = items(&node["status"]["volumesInUse"]);
     let after = Vec::from_iter(before.iter().filter(|name| !released.iter().any(|gone| *name == gone)));
-    Release { pods: deleted, in_use: (after.len() < before.len()).then_some(after) }
+    Release { pods: deleted, kept, in_use: (after.len() < before.len()).then_some(after) }
 }
 
 #[cfg(test)]
@@ -125,7 +198,8 @@ mod tests {
     use serde_json::json;
 
     fn pod(owner: &str, claims: &str) -> Value {
-        let volumes = claims.split(' ').map(|claim| json!({ "persistentVolumeClaim": { "claimName": claim } }));
+        let volumes =
+            claims.split(' ').map(|claim| json!({ "name": claim, "persistentVolumeClaim": { "claimName": claim } }));
         json!({
             "metadata": { "namespace": "n", "ownerReferences": [{ "kind": owner, "controller": !owner.is_empty() }] },
             "spec": { "volumes": Vec::from_iter(volumes.chain([json!({ "projected": {} })])) },
@@ -134,27 +208,35 @@ mod tests {
 
     #[test]
     fn only_pods_whose_writes_are_all_fenced_are_released() {
-        let volumes = ["a", "b", "c", "d", "live"].map(|id| {
+        let volumes = ["a", "b", "c", "d", "live", "models", "/shared"].map(|id| {
+            let modes = [if id == "models" { "ReadOnlyMany" } else { "ReadWriteOnce" }];
             let csi = json!({ "driver": DRIVER_NAME, "volumeHandle": id });
-            json!({ "spec": { "csi": csi, "claimRef": { "namespace": "n", "name": id } }, "status": { "phase": "Bound" } })
+            json!({ "spec": { "csi": csi, "accessModes": modes, "claimRef": { "namespace": "n", "name": id } }, "status": { "phase": "Bound" } })
         });
         let in_use = ["a", "b", "c", "d", "live", "unused"].map(unique_name);
         let node = json!({ "status": { "volumesInUse": in_use } });
         let pods = [
-            pod("StatefulSet", "a"),
+            pod("StatefulSet", "a models"),
             pod("ReplicaSet", "b foreign"),
             pod("", "c"),
             pod("DaemonSet", "d"),
             pod("StatefulSet", "live"),
+            pod("StatefulSet", "/shared"),
+            pod("StatefulSet", "foreign"),
+            pod("StatefulSet", "models"),
         ];
         let silent = ["a", "b", "c", "d", "unused"].map(String::from).into();
         let release = decide(&node, &pods, &Claims::new(&volumes), &silent);
-        assert_eq!(release.pods, [&pods[0]]);
-        assert_eq!(json!(release.in_use), json!(in_use[1..5]));
+        assert_eq!(release.pods, [&pods[0], &pods[7]]);
+        let (foreign, directory) = (Obstacle::Foreign("foreign".into()), Obstacle::Directory("/shared".into()));
         assert_eq!(
-            decide(&node, &pods, &Claims::new(&volumes), &BTreeSet::new()),
-            Release { pods: vec![], in_use: None }
+            Vec::from_iter(release.kept.into_iter().map(|(_, obstacle)| obstacle)),
+            [foreign, Obstacle::NoController, Obstacle::NoController, Obstacle::StillWritten("live".into()), directory]
         );
+        assert_eq!(json!(release.in_use), json!(in_use[1..5]));
+        let undecided = decide(&node, &pods, &Claims::new(&volumes), &BTreeSet::new());
+        assert_eq!((undecided.pods, undecided.in_use), (vec![], None));
+        assert_eq!(undecided.kept.last(), Some(&(&pods[7], Obstacle::OnlyReaders)));
         assert_eq!(volumes_of(&node).len(), 6);
     }
 

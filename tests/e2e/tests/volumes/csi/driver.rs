@@ -51,7 +51,20 @@ pub struct Driver {
 
 impl Driver {
     pub fn start(test: &str, keys: Keys, crashes: Crashes) -> Result<Driver> {
+        Driver::start_in(crate::empty_cluster(test)?, keys, crashes)
+    }
+
+    /// Returns `None` if this machine cannot run the driver.
+    pub fn with_small_disk(test: &str, mib: u32) -> Result<Option<Driver>> {
+        if !testkit::prerequisite::can_mount() || !testkit::prerequisite::has_device("/dev/loop-control") {
+            return Ok(None);
+        }
         let mut cluster = crate::empty_cluster(test)?;
+        cluster.limit_disk("cs1", mib.into())?;
+        Driver::start_in(cluster, Keys::Scoped, Crashes::Never).map(Some)
+    }
+
+    fn start_in(mut cluster: ManualCluster, keys: Keys, crashes: Crashes) -> Result<Driver> {
         cluster
             .sh(&format!("echo secret | pstorage make-mds -I -P --replicas 1:1 -a {} -r mds1", cluster.address(1)))?;
         cluster.start("mds1")?;
@@ -197,7 +210,8 @@ impl Driver {
     fn mount_points(&self) -> Vec<String> {
         let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
         let points = table.lines().filter_map(|line| line.split(' ').nth(4));
-        points.filter(|point| Path::new(point).starts_with(self.cluster.path(""))).map(String::from).collect()
+        let is_of_node = |point: &&str| NODES.iter().any(|node| Path::new(point).starts_with(self.cluster.path(node)));
+        points.filter(is_of_node).map(String::from).collect()
     }
 
     /// Finds a node's `map` and `mount` processes, by the variable that names their copy of the key.

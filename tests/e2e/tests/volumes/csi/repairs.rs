@@ -69,11 +69,30 @@ pub fn write_protection(d: &Driver) -> Result<()> {
 }
 
 #[test]
+fn either_node_of_a_shared_block_volume_gets_a_new_device() -> Result<()> {
+    with_driver("csi-shared", Keys::Scoped, Crashes::Never, |d| {
+        let claim = new_claim(d, "disk", 4, BLOCK, MultiNodeMultiWriter)?;
+        let [a, b] = [claim.start_pod("a")?, claim.start_pod("b")?];
+        for node in ["a", "b", "a"] {
+            d.kill_volumes(node)?;
+            claim.replace_pod(node)?;
+            write_durably(&a, "left").and_then(|()| write_durably(&b, "over"))?;
+        }
+        claim.stop_pod("b")?;
+        write_durably(&a, "last")?;
+        claim.stop_pod("a").and_then(|()| claim.delete())
+    })
+}
+
+#[test]
 fn a_volume_without_space_is_reported_and_not_formatted() -> Result<()> {
     with_driver("csi-space", Keys::Scoped, Crashes::Never, |d| {
         let request = creation("wide", 1, capability("", SingleNodeWriter), None);
         let parameters = [("replicas".into(), "3:2".into())].into();
-        let mut claim = Claim::create(d, CreateVolumeRequest { parameters, ..request })?;
+        let wide = CreateVolumeRequest { parameters, ..request.clone() };
+        d.refused(CONTROLLER, wide, Code::ResourceExhausted, "too few chunk servers");
+        let mut claim = Claim::create(d, request)?;
+        d.cluster.ok("volume set k8s-wide --replicas 3:2")?;
         claim.attach("a")?;
         d.refused("a", claim.staging("a"), Code::ResourceExhausted, "too few chunk servers");
         ensure!(d.mappings("a")?.is_empty(), "a refusal has left a device");
@@ -103,16 +122,25 @@ fn running_volumes_use_a_key_that_was_created_again() -> Result<()> {
 }
 
 #[test]
-fn a_lost_quorum_is_not_a_final_error() -> Result<()> {
+fn neither_a_lost_quorum_nor_the_loss_of_the_bootstrap_host_is_final() -> Result<()> {
     with_driver("csi-quorum", Keys::Scoped, Crashes::Never, |d| {
         (2..=3).try_for_each(|n| d.cluster.add_mds(n, ""))?;
         d.cluster.wait_healthy(3, 1)?;
+        d.node_options += &format!(" -b {}", d.cluster.address(1));
         new_claim(d, "disk", 4, BLOCK, SingleNodeWriter)?.start_pod("a")?;
         d.cluster.kill("mds2 mds3")?;
         let claim = Claim::existing(d, "k8s-disk", capability(BLOCK, SingleNodeWriter));
         claim.await_problem("a", "no quorum")?;
-        d.cluster.start("mds2")?;
+        d.cluster.start("mds2").and_then(|()| d.cluster.start("mds3"))?;
+        d.cluster.wait_healthy(3, 1)?;
+        d.cluster.sh(&format!(
+            "for dir in etc controller; do echo {} | tee -a $dir/clusters/*/bs.list; done",
+            d.cluster.address(2)
+        ))?;
+        d.cluster.kill("mds1")?;
         let claim = Claim::existing(d, "k8s-disk", capability(BLOCK, SingleNodeWriter));
+        claim.stop_pod("a")?;
+        write_durably(&claim.start_pod("a")?, "text")?;
         claim.stop_pod("a").and_then(|()| claim.delete())
     })
 }

@@ -24,7 +24,7 @@ pub struct Api {
 impl Api {
     pub fn in_cluster() -> Result<Api> {
         let variable =
-            |name| std::env::var(name).with_context(|| format!("{name} is not set; --failover works only in a pod"));
+            |name| std::env::var(name).with_context(|| format!("{name} is not set; this option works only in a pod"));
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
         let (path, mut roots) = (format!("{ACCOUNT}/ca.crt"), rustls::RootCertStore::empty());
         let pem = std::fs::read(&path).with_context(|| format!("failed to read `{path}`"))?;
@@ -40,13 +40,20 @@ impl Api {
         Ok(Api { host, port, tls: Arc::new(config).into(), runtime })
     }
 
+    pub fn own_namespace() -> Result<String> {
+        Ok(std::fs::read_to_string(format!("{ACCOUNT}/namespace"))
+            .context("failed to read the pod's namespace")?
+            .trim()
+            .into())
+    }
+
     pub fn get(&self, path: &str) -> Result<Value> {
         let (status, body) = self.request(Method::GET, path, Body::empty())?;
         ensure!(status.is_success(), "GET {path}: {status}: {}", body["message"]);
         Ok(body)
     }
 
-    /// Returns false if the object has changed or is gone.
+    /// Returns false if the object has changed, is gone, or already exists.
     pub fn change(&self, method: Method, path: &str, body: &Value) -> Result<bool> {
         let (status, body) = self.request(method.clone(), path, body.to_string().into())?;
         let is_outdated = matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT);
