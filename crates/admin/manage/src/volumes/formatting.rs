@@ -47,7 +47,7 @@ impl Volumes<'_> {
         self.0.with_link(|link| {
             let (ino, value) = (find(link, name)?, state.name().into());
             match link.meta(MetaOp::Setxattr { ino, name: FORMAT_XATTR.into(), value, mode: XattrMode::Either })? {
-                Ok(_) | Err(MetaError::OutOfScope) => Ok(()),
+                Ok(_) | Err(MetaError::OutOfScope | MetaError::ClientOnlyKey) => Ok(()),
                 Err(e) => Err(e.into()),
             }
         })

@@ -26,7 +26,7 @@ use wire::file_snapshots::Change;
 use wire::hello::Features;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
 use wire::volume::{
-    DIRECTORY, OPENER_XATTR, PROCESS_XATTR_PREFIX, SESSIONS_XATTR_PREFIX, TARGET_XATTR, TARGETS_DIRECTORY,
+    DIRECTORY, FORMAT_XATTR, OPENER_XATTR, PROCESS_XATTR_PREFIX, SESSIONS_XATTR_PREFIX, TARGET_XATTR, TARGETS_DIRECTORY,
 };
 
 pub(crate) fn is_disks_directory(state: &meta_state::State, ino: InodeId) -> bool {
@@ -231,6 +231,12 @@ impl<'a> Permissions<'a> {
         let (state, Ok(name)) = (&self.cx.state, str::from_utf8(name)) else { return false };
         if let Some(id) = name.strip_prefix(PROCESS_XATTR_PREFIX) {
             return u64::from_str_radix(id, 16).is_ok_and(|id| is_same_host(Incarnation(id), request.client));
+        }
+        // The CSI driver creates the file system on the device of a gateway.
+        if name == FORMAT_XATTR && value.is_some() {
+            let is_own =
+                |session| state.session(session).is_some_and(|row| is_same_host(row.incarnation, request.client));
+            return volumes::attached_sessions(state, ino).any(|s| is_own(s) && volumes::is_gateway_of(state, ino, s));
         }
         // An iSCSI gateway without an agent has an exclusive lock.
         volumes::attached_sessions(state, ino).any(|session| session == request.session)

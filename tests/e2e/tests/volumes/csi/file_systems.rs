@@ -9,7 +9,7 @@ fn device_name(d: &Driver, pod: &Path) -> Result<String> {
 
 #[test]
 fn a_damaged_file_system_is_checked_and_never_formatted() -> Result<()> {
-    with_driver("csi-damage", Keys::Scoped, Crashes::Never, |d| {
+    with_driver("csi-damage", Keys::ForDirectories, Crashes::Never, |d| {
         let claim = new_claim(d, "db", 32, "ext4", SingleNodeWriter)?;
         let pod = claim.start_pod("a")?;
         write_durably(&pod.join("rows"), "1")?;
@@ -39,7 +39,7 @@ fn a_damaged_file_system_is_checked_and_never_formatted() -> Result<()> {
 
 #[test]
 fn a_claim_is_frozen_for_snapshots_returns_space_and_leaves_its_node() -> Result<()> {
-    with_driver("csi-upkeep", Keys::Scoped, Crashes::Never, |d| {
+    with_driver("csi-upkeep", Keys::ForDirectories, Crashes::Never, |d| {
         let claim = new_claim(d, "app", 64, "ext4", SingleNodeWriter)?;
         let (pod, staging) = (claim.start_pod("a")?, claim.staging("a").staging_target_path);
         for point in [Path::new(&staging), &pod] {
