@@ -59,7 +59,7 @@ pub fn first_chunk(stage: &mut Driver<Cluster>) -> Option<Chunk> {
 
 fn first_chunk_of(stage: &mut Driver<Cluster>, file: u32) -> Option<Chunk> {
     let survey = &mut stage.system.survey;
-    survey.refresh(&mut stage.world, 1);
+    survey.refresh(&mut stage.world, file + 1);
     survey.chunks().iter().find(|c| c.file == Some(file) && c.index == 0).cloned()
 }
 
