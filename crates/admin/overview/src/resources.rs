@@ -53,7 +53,10 @@ pub(crate) fn evaluate(advice: Advice, status: &Status, verdict: &mut Verdict) {
                     .advise(format!("{export} prints the configuration, and {import} loads the edited one"))
             }
             "ha-unreadable" => {
-                Warning::new(code, message).advise("If a newer release has written it, upgrade this host")
+                let import = advice.command("ha import --replace FILE");
+                Warning::new(code, message).advise(format!(
+                    "If a newer release has written it, upgrade this host. Otherwise {import} replaces the configuration"
+                ))
             }
             _ => Warning::new(code, message),
         });

@@ -4,6 +4,7 @@
 //! `archives`, which runs only when named and rewrites the stored directories that the `metadata` tests open.
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -66,11 +67,15 @@ fn rolling(mut c: ManualCluster, old: &Path, new: &Path) -> Result<String> {
         restart(&mut c, server, new, (3, 3))?;
     }
     start_load(&mut c, "new-mount")?;
-    ensure!(c.json("status")?["warnings"].to_string().contains("mixed-versions"));
+    let is_mixed = |status: &Value| status["warnings"].to_string().contains("mixed-versions");
+    ensure!(is_mixed(&c.json("status")?));
+    let advice = c.run("upgrade status")?.stdout;
+    ensure!(advice.contains("runs release 0.1.0: upgrade and restart it"), "{advice}");
     c.refused("upgrade finalize", "runs release 0.1.0")?;
     // The servers that are rolled back have to open snapshots of the new release.
     c.ok("set-config mds.backup.interval=1")?;
     restart(&mut c, "cs3", new, (3, 3))?;
+    c.wait_status("one release", |status| !is_mixed(status))?;
     for server in ["mds1", "cs1"] {
         restart(&mut c, server, old, (3, 3))?;
         restart(&mut c, server, new, (3, 3))?;

@@ -39,7 +39,7 @@ impl Guest {
         let output = product::run(chroot, "install_host", dir, TIMEOUT)?;
         ensure!(output.status.success(), "the installation failed: {}{}", output.stdout, output.stderr);
         let mut arguments = Vec::from_iter(["-device", "virtio-net-pci,netdev=net,romfile="].map(String::from));
-        for name in ["vdb", "vdc"] {
+        for name in ["vdb", "vdc", "vdd"] {
             File::create(dir.join(name))?.set_len(1 << 30)?;
             let drive = format!("id={name},if=none,format=raw,cache=unsafe,file={}", dir.join(name).display());
             arguments.extend(["-drive".into(), drive, "-device".into(), format!("virtio-blk-pci,drive={name}")]);
@@ -93,7 +93,8 @@ pub fn run(a: &Arguments) -> Result<String> {
     if a.is_selected("init") {
         let mut machine = Guest::install(&dir.join("init"), &package)?.boot(Command::new(QEMU), "user,restrict=on")?;
         step(&mut machine, "create_cluster")?;
-        results.push("`init` encrypted a disk and the metadata");
+        step(&mut machine, "mix_and_follow_advice")?;
+        results.push("`init` encrypted a disk and the metadata, and a plain disk was reported and replaced");
     }
     if a.is_selected("join") {
         let mut first = Operator::with_system_directories(product.exe(), &dir.join("first"), 1)?;

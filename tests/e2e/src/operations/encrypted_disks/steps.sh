@@ -43,6 +43,17 @@ create_cluster() {
 	cryptsetup open --test-passphrase /dev/vdb <<<$KEY
 }
 
+is_mixed() { { pstorage status --json || :; } | grep -F '"encryption-mixed"'; }
+is_not_mixed() { ! is_mixed && shows 'the disks of 2 of 2 chunk servers' pstorage status; }
+
+mix_and_follow_advice() {
+	pstorage disk add --yes /dev/vdc
+	eventually is_mixed
+	grep -F '`pstorage disk replace --encrypt`' last-output
+	pstorage disk replace --yes --encrypt /dev/vdc /dev/vdd
+	eventually is_not_mixed
+}
+
 join_cluster() {
 	add_key_command
 	# On an emulated CPU, a session may expire. The command then asks to be run again.

@@ -5,6 +5,7 @@
 
 mod coverage;
 mod joined;
+mod unreadable;
 
 use crate::fixture::{Fixture, program};
 use anyhow::{Result, ensure};
