@@ -2,7 +2,7 @@
 # with a disk of 500 MiB, the keys, and the volumes k8s-data and k8s-shared, of which the silent node `a` owns the first.
 # Arguments: the chart, and the address for the API server. It needs a mount namespace of its own.
 chart=$1 address=$2 pids=
-trap 'kill -9 $pids' EXIT
+trap 'kill -9 $pids 2>/dev/null || :' EXIT
 for program in etcd kube-apiserver kubectl helm; do
 	command -v $program || { echo "$program is missing; run this test through cargo xtask soak"; exit 1; }
 done
