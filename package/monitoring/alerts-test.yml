@@ -33,6 +33,7 @@ tests:
             exp_annotations:
               summary: The disk of chunk server 1025 on h1 has failed.
               description: "`pstorage status` shows the error. If the disk is lost, run `pstorage disk replace 1025 PATH`."
+              runbook: /usr/share/doc/pstorage/runbooks/dead-disk.md
       - {alertname: PstorageChunkServerDown, eval_time: 2m, exp_alerts: []}
       - alertname: PstorageChunkServerDown
         eval_time: 5m
@@ -41,6 +42,7 @@ tests:
             exp_annotations:
               summary: Chunk server 1026 on h2 does not respond.
               description: Run `pstorage service csd status` on its host.
+              runbook: /usr/share/doc/pstorage/runbooks/dead-host.md
 
   - name: a disk that predicts its failure raises one alert
     interval: 1m
@@ -98,6 +100,7 @@ tests:
             exp_annotations:
               summary: Cluster c is 85% full.
               description: Delete files, or add a chunk server.
+              runbook: /usr/share/doc/pstorage/runbooks/full-cluster.md
 
   - name: each of the other conditions raises its own alert
     interval: 1m

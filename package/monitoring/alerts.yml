@@ -1,6 +1,7 @@
 # Prometheus alert rules for the metrics of `pstorage web`.
 #
 # Every rule aggregates by cluster, so several hosts may export the same cluster. `pstorage status` says what to do.
+# The annotation `runbook` names the page of the installed manual that has the steps.
 groups:
   - name: pstorage
     rules:
@@ -12,6 +13,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} is no longer monitored."
           description: "Check that `pstorage web` runs, and that Prometheus can reach it."
+          runbook: /usr/share/doc/pstorage/guide/monitoring.md
 
       - alert: PstorageClusterUnreachable
         expr: max by (cluster) (pstorage_up) == 0
@@ -21,6 +23,7 @@ groups:
         annotations:
           summary: "No metadata server of cluster {{ $labels.cluster }} responds."
           description: "Start the metadata servers, or check the network to them."
+          runbook: /usr/share/doc/pstorage/runbooks/lost-quorum.md
 
       - alert: PstorageQuorumLost
         expr: max by (cluster) (pstorage_leader) == 0 and max by (cluster) (pstorage_up) == 1
@@ -30,6 +33,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has no leader, so all operations wait."
           description: "Start the metadata servers that `pstorage status` lists."
+          runbook: /usr/share/doc/pstorage/runbooks/lost-quorum.md
 
       - alert: PstorageDataLost
         expr: max by (cluster) (pstorage_warning{code=~"lost|lost-chunks|quarantined"})
@@ -38,6 +42,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has data without an intact replica."
           description: "`pstorage metadata lost` and `pstorage get-event` show what is affected."
+          runbook: /usr/share/doc/pstorage/guide/disaster-recovery.md
 
       - alert: PstorageDataUnavailable
         expr: max by (cluster) (pstorage_chunks{state="blocked"}) > 0
@@ -47,6 +52,7 @@ groups:
         annotations:
           summary: "{{ $value }} chunks of cluster {{ $labels.cluster }} cannot be written."
           description: "Start the chunk servers that are down."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-host.md
 
       - alert: PstorageStripesUnreadable
         expr: max by (cluster) (pstorage_warning{code="stripes-unreadable"})
@@ -56,6 +62,7 @@ groups:
         annotations:
           summary: "Erasure-coded chunks of cluster {{ $labels.cluster }} cannot be read."
           description: "Start the chunk servers that are down. `pstorage metadata lost` lists the files."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-host.md
 
       - alert: PstorageDiskFailed
         expr: max by (cluster, cs, host) (pstorage_cs_disk_failed) == 1
@@ -64,6 +71,7 @@ groups:
         annotations:
           summary: "The disk of chunk server {{ $labels.cs }} on {{ $labels.host }} has failed."
           description: "`pstorage status` shows the error. If the disk is lost, run `pstorage disk replace {{ $labels.cs }} PATH`."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-disk.md
 
       - alert: PstorageDiskFailing
         expr: max by (cluster, cs, host) (pstorage_disk_health{health="failing"}) == 1
@@ -72,6 +80,7 @@ groups:
         annotations:
           summary: "SMART predicts that the disk of chunk server {{ $labels.cs }} on {{ $labels.host }} will fail."
           description: "`pstorage disk list` shows its serial number. Run `pstorage disk replace {{ $labels.cs }} PATH` on its host."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-disk.md
 
       - alert: PstorageChunkServerDown
         expr: >-
@@ -84,6 +93,7 @@ groups:
         annotations:
           summary: "Chunk server {{ $labels.cs }} on {{ $labels.host }} does not respond."
           description: "Run `pstorage service csd status` on its host."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-host.md
 
       - alert: PstorageDiskSlow
         expr: max by (cluster, cs, host) (pstorage_cs_info and on (cluster, cs) pstorage_cs_slow == 1)
@@ -93,6 +103,7 @@ groups:
         annotations:
           summary: "The disk of chunk server {{ $labels.cs }} on {{ $labels.host }} is much slower than the others."
           description: "Check the disk, or drain it with `pstorage rm-cs {{ $labels.cs }}`."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-disk.md
 
       - alert: PstorageDiskCorruptsData
         expr: max by (cluster, cs, host) (increase(pstorage_cs_corrupt_blocks_total[1h])) > 0
@@ -101,6 +112,7 @@ groups:
         annotations:
           summary: "Chunk server {{ $labels.cs }} on {{ $labels.host }} has found corrupt blocks."
           description: "Check the disk. `pstorage scrub` shows whether they were repaired."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-disk.md
 
       - alert: PstorageMetadataServerDown
         expr: >-
@@ -113,6 +125,7 @@ groups:
         annotations:
           summary: "Metadata server {{ $labels.mds }} at {{ $labels.address }} does not respond."
           description: "Start it, or replace it with `pstorage make-mds` and `rm-mds`."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-host.md
 
       - alert: PstorageChunksDegraded
         expr: max by (cluster) (pstorage_chunks{state="degraded"}) > 0
@@ -122,6 +135,7 @@ groups:
         annotations:
           summary: "{{ $value }} chunks of cluster {{ $labels.cluster }} still lack replicas."
           description: "`pstorage jobs` shows the progress of the repair."
+          runbook: /usr/share/doc/pstorage/guide/operating.md
 
       - alert: PstorageNearlyFull
         expr: max by (cluster) (1 - pstorage_allocatable_free_bytes / pstorage_allocatable_total_bytes) >= 0.8
@@ -131,6 +145,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} is {{ $value | humanizePercentage }} full."
           description: "Delete files, or add a chunk server."
+          runbook: /usr/share/doc/pstorage/runbooks/full-cluster.md
 
       - alert: PstorageFillingUp
         expr: >-
@@ -143,6 +158,7 @@ groups:
         annotations:
           summary: "At the rate of the last day, cluster {{ $labels.cluster }} is full within three days."
           description: "Delete files, or add a chunk server."
+          runbook: /usr/share/doc/pstorage/runbooks/full-cluster.md
 
       - alert: PstorageFull
         expr: max by (cluster, code) (pstorage_warning{code=~"full|metadata-full"})
@@ -152,6 +168,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} refuses new data ({{ $labels.code }})."
           description: "`pstorage status` says what is exhausted."
+          runbook: /usr/share/doc/pstorage/runbooks/full-cluster.md
 
       - alert: PstorageNodeDown
         expr: >-
@@ -163,6 +180,7 @@ groups:
         annotations:
           summary: "The agent of node {{ $labels.node }} does not respond."
           description: "Start it, or forget the host with `pstorage node remove`."
+          runbook: /usr/share/doc/pstorage/runbooks/dead-host.md
 
       - alert: PstorageHaResourceDown
         expr: max by (cluster, resource) (pstorage_ha_resource_down) == 1
@@ -172,6 +190,7 @@ groups:
         annotations:
           summary: "HA resource {{ $labels.resource }} is down."
           description: "`pstorage ha status` shows the cause."
+          runbook: /usr/share/doc/pstorage/guide/ha.md
 
       - alert: PstorageCsiKeyExpires
         expr: min by (cluster, role) (pstorage_csi_key_expiry_timestamp_seconds) - time() < 60 * 86400
@@ -180,6 +199,7 @@ groups:
         annotations:
           summary: "The key of {{ $labels.role }} expires within 60 days."
           description: "It has not been renewed; the plug-in's log says why."
+          runbook: /usr/share/doc/pstorage/guide/kubernetes.md
 
       - alert: PstorageWarning
         expr: >-
@@ -193,3 +213,4 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has the warning {{ $labels.code }}."
           description: "`pstorage status` shows the remedy."
+          runbook: /usr/share/doc/pstorage/guide/troubleshooting.md
