@@ -33,6 +33,15 @@ fn wait_for_space(c: &ManualCluster, mib: usize) -> Result<()> {
 }
 
 #[test]
+fn a_writer_that_keeps_retrying_continues_on_new_servers() -> Result<()> {
+    let mut c = small_cluster("full-growth", 2)?;
+    fill(&c)?;
+    (3..=4).try_for_each(|n| c.add_cs(n))?;
+    wait_until("the chunk to move", TIMEOUT, || io(&c, "filler", "-c 'write -P 8 100M 20M'").is_ok())?;
+    io(&c, "filler", "-c 'read -P 9 0 32M' -c 'read -P 8 100M 20M'").map(drop)
+}
+
+#[test]
 fn a_rollback_runs_if_it_fits_and_is_otherwise_refused() -> Result<()> {
     let c = small_cluster("full-rollback", 1)?;
     for name in ["discarded", "overwritten", "moved"] {

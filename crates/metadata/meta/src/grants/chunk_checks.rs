@@ -51,7 +51,8 @@ impl ChunkChecks<'_> {
         self.budget.charge(due.len());
         let is_for_reader = want == Some(LeaseKind::Read) && !self.leases.has_revocations(ino);
         let is_complete = !self.leases.has_suspects(ino) && self.scan_for_fences(ino, &mut due);
-        if want.is_some() && !is_for_reader {
+        let is_held_back = want.is_some() && self.views.full_members.holds_back(ino);
+        if want.is_some() && !is_for_reader && !is_held_back {
             self.joins.cancel_in_file(cx, self.log, self.views, ino);
         }
         for chunk in due {
@@ -67,6 +68,7 @@ impl ChunkChecks<'_> {
         let is_joining =
             |chunk| cx.rules.joins_end_before_grants && cx.state.chunk(chunk).is_some_and(|r| r.view.joiner.is_some());
         is_queued
+            || is_held_back
             || is_busy(self.leases, self.takeovers, ino)
             || self.joins.blocks_grant(cx, ino, is_for_reader)
             || self.views.changing_in(ino).any(|chunk| self.takeovers.has_running() || is_joining(chunk))

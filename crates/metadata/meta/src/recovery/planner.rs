@@ -145,6 +145,7 @@ impl Planner<'_> {
         };
         self.scan_surplus(&mut scans.surplus, &mut draft);
         if !cx.is_paused(Job::Replicate) {
+            self.replace_full_members(&mut draft);
             self.scan_endangered(&mut scans.endangered, &mut draft);
             self.scan_degraded(&mut scans.degraded, &mut draft);
         }
@@ -170,6 +171,14 @@ impl Planner<'_> {
                 }
                 _ => {}
             }
+        }
+    }
+
+    fn replace_full_members(&self, draft: &mut Draft) {
+        for (chunk, full) in self.views.full_members.waiting() {
+            self.plan_new_replica(chunk, Reason::Repair, draft, |_, _| {
+                self.servers.place_successor(self.cx, chunk, full, self.log.seed(chunk))
+            });
         }
     }
 
@@ -311,7 +320,8 @@ impl Planner<'_> {
             return Step::Preparing;
         }
         let written = self.leases.writer(record.ino).is_some();
-        let waited_for = !written && self.leases.first_waiter(record.ino).is_some();
+        let waited_for =
+            !written && self.leases.first_waiter(record.ino).is_some() && !self.views.full_members.contains(chunk);
         if waited_for || self.leases.has_suspects(record.ino) || self.leases.has_revocations(record.ino) {
             return Step::Skipped;
         }

@@ -77,7 +77,8 @@ impl Planner<'_> {
         let gone = leave.iter().copied().find(|cs| !self.servers.is_running(self.cx, *cs)).or(leave.first().copied());
         let worst =
             || self.servers.placing(self.cx).worst(self.cx.rule_of(chunk), &servers, self.cx.home_of(record.ino));
-        let victim = gone.or_else(worst)?;
+        let full = servers.iter().copied().find(|cs| self.servers.is_out_of_space(*cs));
+        let victim = gone.or(full).or_else(worst)?;
         record.view.members.iter().copied().find(|m| m.cs == victim)
     }
 }

@@ -254,6 +254,13 @@ impl ChunkServers {
             .find(|cs| placing.with(|cached| cached.table.is_at_least_as_good(rule, members, *cs, chosen)))
             .or(Some(chosen))
     }
+    /// Chooses the server for a replica that takes the place of the one on `old`, which may be in the same failure domain.
+    pub fn place_successor(&self, cx: &Context, chunk: ChunkId, old: CsId, seed: u64) -> Option<CsId> {
+        let members = cx.state.chunk(chunk)?.view.members;
+        let others = Vec::from_iter(members.iter().map(|member| member.cs).filter(|cs| *cs != old));
+        let unsuitable = Vec::from_iter(self.ids().filter(|cs| *cs == old || self.is_out_of_space(*cs)));
+        self.placing(cx).choose_excluding(&unsuitable, 1, cx.rule_of(chunk), &others, seed).first().copied()
+    }
     /// Returns the servers' total deficit in bytes under the root directory's layout.
     pub fn imbalance(&self, cx: &Context) -> u64 {
         let root = cx.state.inode(ROOT).map(|i| i.layout).unwrap_or_default();

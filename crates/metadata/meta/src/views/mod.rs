@@ -1,6 +1,7 @@
 //! View changes on the leader: evaluates the requests of lease holders, and tracks the changes that are in the log. See
 //! `docs/internals/protocols/replication.md`.
 
+mod full_members;
 mod requests;
 
 pub(crate) use requests::ViewHandler;
@@ -9,6 +10,7 @@ use crate::chunk_set::ChunkSet;
 use crate::context::Context;
 use crate::limits::COMPLAINT_TTL;
 use crate::log::{OnApply, RaftLog};
+use full_members::FullMembers;
 use marks::coverage_point;
 use meta_state::{Command, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +31,7 @@ pub(crate) struct Views {
     complaints: BTreeMap<(ChunkId, Member), Complaint>,
     /// Members to drop unless they reply during the takeover of their chunk.
     unwanted: BTreeSet<(ChunkId, Member)>,
+    pub full_members: FullMembers,
 }
 
 impl Views {

@@ -14,6 +14,7 @@ use marks::coverage_point;
 use meta_state::{ViewChange, messages};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, NodeId, SessionId, ViewVer};
 use wire::hello::Features;
+use wire::jobs::Job;
 use wire::meta::{DropReason, ViewRequest};
 use wire::reach::ReachMsg;
 use wire::{FromMds, Refusal};
@@ -159,6 +160,10 @@ impl ViewHandler<'_> {
             // The member cannot simply be dropped. Revoke the lease, so that a takeover repairs the chunk by merging or
             // replacing.
             coverage_point!("views.at-its-smallest");
+            let is_full = reason == DropReason::Refused(Refusal::NoSpace) && !self.cx.is_paused(Job::Replicate);
+            if is_full && !lost && self.servers.place_successor(self.cx, chunk, member.cs, chunk.0).is_some() {
+                self.views.full_members.insert(now, ino, chunk, member.cs);
+            }
             self.views.unwanted.insert((chunk, member));
             self.leases.mark_unsettled(ino, chunk);
             self.leases.revoke_all(self.cx, self.sessions, ino, fx);
