@@ -42,7 +42,8 @@ impl DirtyLog {
         }
     }
 
-    /// The marks are carried over, because QEMU no longer reads the bitmap from before a pause of the guest.
+    /// The marks are carried over, because QEMU no longer reads the bitmap from before a pause of the guest. It also drops the
+    /// bitmap unread when a server disconnects, so a server that joins a migration under way marks every page.
     pub fn replace(&mut self, layout: &VhostUserLog, fd: OwnedFd) -> Result<(), Ending> {
         let new = Mapping::new(File::from(fd), layout.mmap_offset, layout.mmap_size)?;
         if let Some(old) = &self.bitmap {
@@ -51,6 +52,8 @@ impl DirtyLog {
                     new.fetch_or(marks, Ordering::Release);
                 }
             }
+        } else if self.is_enabled {
+            (0..).map_while(|index| byte(&new, index)).for_each(|marks| marks.store(u8::MAX, Ordering::Release));
         }
         self.bitmap = Some(new);
         Ok(())

@@ -23,6 +23,8 @@ struct Call {
     bytes: u64,
     /// Whether its result says if earlier writes are durable.
     flushes: bool,
+    modifies: bool,
+    handle: Handle,
 }
 
 pub(crate) struct Disk {
@@ -35,6 +37,8 @@ pub(crate) struct Disk {
     /// The failure of a flush that no request waited for. The backend reports lost writes only once, so the guest's next
     /// flush must fail with it.
     unreported: Option<Error>,
+    /// A modification has completed since the last flush began.
+    has_unflushed: bool,
     /// The guest has asked for a flush since this was last cleared.
     pub has_guest_flushed: bool,
 }
@@ -49,6 +53,7 @@ impl Disk {
             bytes: 0,
             last_tag: 0,
             unreported: None,
+            has_unflushed: false,
             has_guest_flushed: false,
         }
     }
@@ -65,9 +70,15 @@ impl Disk {
         self.retry.is_waiting()
     }
 
-    /// Whether a call is unanswered, and does not just wait for space. It may then take effect at any time.
-    pub fn is_in_backend(&self, tag: Tag) -> bool {
-        self.calls.contains_key(&tag) && !self.retry.is_held(tag)
+    /// Whether a modification or a flush for the present front end is unanswered, and does not just wait for space. It may then
+    /// take effect at any time.
+    pub fn is_writing(&self) -> bool {
+        let mut own = self.calls.iter().filter(|(_, call)| call.handle == self.handle);
+        own.any(|(tag, call)| (call.modifies || call.flushes) && !self.retry.is_held(*tag))
+    }
+
+    pub fn has_unflushed(&self) -> bool {
+        self.has_unflushed
     }
 
     /// Starts a request. Later calls get higher tags.
@@ -79,13 +90,15 @@ impl Disk {
         };
         self.has_guest_flushed |= request == Request::Flush;
         let flushes = request == Request::Flush || request.is_fua();
-        let tag = self.register(Call { origin: Some(origin), bytes, flushes });
+        let modifies = matches!(request, Request::Write { .. } | Request::WriteZeroes { .. } | Request::Discard { .. });
+        let tag = self.register(Call { origin: Some(origin), bytes, flushes, modifies, handle: self.handle });
         self.retry.submit(backend, tag, self.handle, request);
         tag
     }
 
     fn register(&mut self, call: Call) -> Tag {
         self.last_tag += 1;
+        self.has_unflushed &= call.modifies || !call.flushes;
         self.bytes += call.bytes;
         self.calls.insert(self.last_tag, call);
         self.last_tag
@@ -94,6 +107,7 @@ impl Disk {
     fn remove(&mut self, tag: Tag) -> Option<Origin> {
         let call = self.calls.remove(&tag)?;
         self.bytes -= call.bytes;
+        self.has_unflushed |= call.modifies && !call.flushes;
         call.origin
     }
 
@@ -123,10 +137,9 @@ impl Disk {
     }
 
     /// Flushes without waiting for the result.
-    pub fn flush(&mut self, backend: &mut dyn Backend) -> Tag {
-        let tag = self.register(Call { origin: None, bytes: 0, flushes: true });
+    pub fn flush(&mut self, backend: &mut dyn Backend) {
+        let tag = self.register(Call { origin: None, bytes: 0, flushes: true, modifies: false, handle: self.handle });
         backend.submit(tag, self.handle, Request::Flush);
-        tag
     }
 
     /// Returns the result of a call that has ended, and the request that waits for it, if any.

@@ -77,6 +77,10 @@ pub(crate) struct Ring {
     started: BTreeMap<u16, (Tag, Response)>,
     /// Requests that have left the available ring and must be started again, with the bytes that they have transferred.
     suspended: VecDeque<(u16, u32)>,
+    /// The heads of the started and the suspended requests. The last entries that were taken from the available ring are kept
+    /// equal to these, so that any server can continue from the used index. That includes one on another host, where the inflight
+    /// region is missing. The driver does not read those entries, and cannot reuse them before the used index has passed them.
+    unanswered: VecDeque<u16>,
     /// Orders the requests in the inflight region.
     counter: u64,
     last_started_at: Option<Instant>,
@@ -105,10 +109,6 @@ impl Ring {
     /// When the latest request was started, unless all have completed.
     pub fn busy_since(&self) -> Option<Instant> {
         self.last_started_at.filter(|_| !self.started.is_empty())
-    }
-
-    pub fn has_request_in_backend(&self, disk: &Disk) -> bool {
-        self.started.values().any(|(tag, _)| disk.is_in_backend(*tag))
     }
 
     pub fn set_call(&mut self, call: Option<Notifier>) {
@@ -161,10 +161,12 @@ impl Ring {
         if let Some(unfinished) = record.and_then(|record| record.recover(used)).filter(|u| u.len() <= unanswered) {
             self.counter = unfinished.last().map_or(0, |(counter, _)| counter.wrapping_add(1));
             self.suspended = unfinished.into_iter().map(|(_, head)| (head, 0)).collect();
+            self.unanswered = self.suspended.iter().map(|(head, _)| *head).collect();
             // The front end cannot know this position after a crash. Each request before it is used or unfinished.
-            return self.queue.set_next_avail(used.wrapping_add(self.suspended.len() as u16));
+            self.queue.set_next_avail(used.wrapping_add(self.unanswered.len() as u16));
+            return (0..self.unanswered.len()).for_each(|position| self.store_unanswered(shared, position));
         }
-        // A stop has put the unfinished requests back into the available ring.
+        // The unfinished requests are in the available ring.
         self.suspended.clear();
         self.counter = 0;
         if let Some(record) = record {
@@ -184,34 +186,30 @@ impl Ring {
         }
     }
 
-    /// Makes the entries of the available ring from the used index on name exactly the unanswered requests. Any server can then
-    /// continue from that index, also on another host, where the inflight region is missing.
-    ///
-    /// Requests complete out of order, so those entries may name answered ones. The driver does not read them, and cannot reuse
-    /// them before the used index has passed them. Returns false if a malformed request has made the counts differ.
-    fn put_back_unanswered(&self, shared: &Shared) -> bool {
-        let mut started = Vec::from_iter(self.started.iter().map(|(head, (tag, _))| (*tag, *head)));
-        started.sort_unstable();
-        let (used, memory) = (self.queue.next_used(), shared.memory.view());
-        if usize::from(self.queue.next_avail().wrapping_sub(used)) != started.len() + self.suspended.len() {
-            return false;
-        }
-        let heads = started.into_iter().map(|(_, head)| head).chain(self.suspended.iter().map(|(head, _)| *head));
-        for (offset, head) in (0..).zip(heads) {
-            let slot = u64::from(used.wrapping_add(offset) % self.queue.size());
-            let entry = GuestAddress(self.queue.avail_ring() + RING_HEADER + 2 * slot);
-            if memory.load(entry, Ordering::Relaxed).is_ok_and(|old: u16| old != head.to_le()) {
-                _ = memory.store(head.to_le(), entry, Ordering::Relaxed);
-                shared.dirty.mark(entry, 2);
-            }
-        }
-        true
+    /// The index in the available ring of the first unanswered request.
+    fn first_unanswered(&self) -> u16 {
+        self.queue.next_avail().wrapping_sub(self.unanswered.len() as u16)
     }
 
-    /// During a migration, marks the used ring, and keeps the queue in a state that survives this server's death.
-    pub fn prepare_migration(&self, shared: &Shared) {
+    fn store_unanswered(&self, shared: &Shared, position: usize) {
+        let slot = u64::from(self.first_unanswered().wrapping_add(position as u16) % self.queue.size());
+        let entry = GuestAddress(self.queue.avail_ring() + RING_HEADER + 2 * slot);
+        _ = shared.memory.view().store(self.unanswered[position].to_le(), entry, Ordering::Relaxed);
+        shared.dirty.mark(entry, 2);
+    }
+
+    /// If the request has overtaken the first unanswered one, that one takes its entry.
+    fn remove_unanswered(&mut self, shared: &Shared, head: u16) {
+        let Some(position) = self.unanswered.iter().position(|other| *other == head) else { return };
+        if position > 0 {
+            self.unanswered.swap(0, position);
+            self.store_unanswered(shared, position);
+        }
+        self.unanswered.pop_front();
+    }
+
+    pub fn mark_used_ring(&self, shared: &Shared) {
         if shared.dirty.is_enabled() && !self.is_stopped() {
-            self.put_back_unanswered(shared);
             // Each entry has eight bytes, and the index for notifications follows them.
             let length = RING_HEADER as usize + 8 * usize::from(self.queue.size()) + 2;
             shared.dirty.mark(GuestAddress(self.queue.used_ring()), length);
@@ -221,9 +219,8 @@ impl Ring {
     /// Ends all access to guest memory. Unfinished requests are started again if the queue is resumed.
     pub fn stop(&mut self, disk: &mut Disk, shared: &Shared) {
         if !self.is_stopped() {
-            self.prepare_migration(shared);
-            let is_complete = self.put_back_unanswered(shared);
-            self.setup.base = if is_complete { self.queue.next_used() } else { self.queue.next_avail() };
+            self.mark_used_ring(shared);
+            self.setup.base = self.first_unanswered();
         }
         self.abandon(disk);
     }
@@ -231,6 +228,7 @@ impl Ring {
     fn abandon(&mut self, disk: &mut Disk) {
         std::mem::take(&mut self.started).into_values().for_each(|(tag, _)| disk.abandon(tag));
         self.suspended.clear();
+        self.unanswered.clear();
         if std::mem::take(&mut self.has_new_results) {
             self.interrupt();
         }
@@ -272,6 +270,7 @@ impl Ring {
         }
         if self.suspended.pop_front().is_none() {
             self.queue.set_next_avail(self.queue.next_avail().wrapping_add(1));
+            self.unanswered.push_back(head);
             if let Some(record) = self.record(shared) {
                 record.begin(head, self.counter);
             }
@@ -338,6 +337,7 @@ impl Ring {
         if let Some(record) = record {
             record.before_used(head);
         }
+        self.remove_unanswered(shared, head);
         if self.queue.add_used(memory, head, length).is_err() {
             return self.fail(log, OUTSIDE_MEMORY);
         }
@@ -345,7 +345,7 @@ impl Ring {
             record.after_used(head, self.queue.next_used());
         }
         self.has_new_results = true;
-        self.prepare_migration(shared);
+        self.mark_used_ring(shared);
     }
 
     /// Interrupts the driver if it waits for one of the new results.

@@ -10,7 +10,7 @@ use crate::notifier::{Kick, Notifier};
 use crate::queues::Queues;
 use crate::ring::{Context, Ring, Shared};
 use crate::{Ending, QUEUES_MAX, reject};
-use block::{Reply, Tag};
+use block::Reply;
 use gateway::{ConnectionLog, Interest, Poller, Ready, Stream};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -27,7 +27,7 @@ use vm_memory::ByteValued;
 /// The poller's token for the connection. That of a queue is its index.
 const CHANNEL_TOKEN: u64 = QUEUES_MAX as u64;
 const MESSAGES_PER_TURN: usize = 64;
-/// How long after its start a request can delay the stop of its queue. QEMU is frozen while it waits for the reply.
+/// How long after its start a read, or a write that waits for space, can delay the stop of its queue. QEMU is frozen while it waits for the reply.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 /// After this long without a message, the front end is taken to have finished a sequence of changes.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
@@ -71,8 +71,6 @@ pub(crate) struct Session {
     config: ConfigSpace,
     /// The queue whose GET_VRING_BASE is unanswered. No message is read meanwhile.
     stopping: Option<usize>,
-    /// The flush that this stop waits for.
-    last_flush: Option<Tag>,
     settles_at: Option<Instant>,
     is_shutting_down: bool,
 }
@@ -89,7 +87,6 @@ impl Session {
             queues: Queues::default(),
             config: ConfigSpace::new(),
             stopping: None,
-            last_flush: None,
             settles_at: None,
             is_shutting_down: false,
         })
@@ -131,7 +128,7 @@ impl Session {
         self.queues.run(cx, &self.shared, fua, is_enabled);
         for ring in &mut self.queues.rings {
             ring.notify(&self.shared);
-            ring.prepare_migration(&self.shared);
+            ring.mark_used_ring(&self.shared);
         }
         if std::mem::take(&mut cx.disk.has_guest_flushed) {
             self.config.on_guest_flush(self.shared.inflight.as_ref());
@@ -160,7 +157,7 @@ impl Session {
 
     pub fn deadline(&self, disk: &Disk) -> Option<Instant> {
         let requests = (self.queues.has_requests() && disk.has_capacity()).then(Instant::now);
-        let stopping = self.stopping.filter(|_| !self.shared.dirty.is_enabled());
+        let stopping = self.stopping.filter(|_| !disk.is_writing());
         let stop = stopping.and_then(|index| self.queues.rings[index].busy_since()).map(|at| at + STOP_GRACE);
         [requests, stop, self.settles_at].into_iter().flatten().min()
     }
@@ -169,24 +166,20 @@ impl Session {
     fn finish_stop(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
         let Some(index) = self.stopping else { return Ok(()) };
         let ring = &mut self.queues.rings[index];
-        let is_migrating = self.shared.dirty.is_enabled();
-        // A write that took effect after the migration could overwrite what the guest has written at the destination.
-        let must_wait = match is_migrating {
-            true => ring.has_request_in_backend(cx.disk),
-            false => ring.busy_since().is_some_and(|at| cx.now < at + STOP_GRACE),
-        };
-        if must_wait {
+        // QEMU does not say whether a paused guest will be migrated. A write that took effect later could overwrite what the
+        // guest has written at the destination.
+        let has_grace = !self.shared.dirty.is_enabled() && ring.busy_since().is_some_and(|at| cx.now < at + STOP_GRACE);
+        if has_grace || cx.disk.is_writing() {
             return Ok(());
         }
         ring.stop(cx.disk, &self.shared);
         // The destination cannot tell the guest that writes through this server were lost.
-        if is_migrating {
-            let flush = *self.last_flush.get_or_insert_with(|| cx.disk.flush(cx.backend));
-            if cx.disk.is_in_backend(flush) {
-                return Ok(());
-            }
+        if cx.disk.has_unflushed() {
+            cx.disk.flush(cx.backend);
+            return Ok(());
         }
-        (self.stopping, self.last_flush, self.settles_at) = (None, None, Some(cx.now + SETTLE_TIME));
+        self.stopping = None;
+        self.settles_at = Some(cx.now + SETTLE_TIME);
         self.poller.modify(&self.channel, CHANNEL_TOKEN, Interest::READ)?;
         let state = VhostUserVringState::new(index as u32, ring.setup.base.into());
         self.channel.reply(FrontendReq::GET_VRING_BASE, state.as_slice(), None)

@@ -68,7 +68,7 @@ fn every_page_that_the_server_changes_is_marked() {
 }
 
 #[test]
-fn a_restarted_server_waits_for_the_log() {
+fn a_restarted_server_waits_for_the_log_and_marks_every_page() {
     let mut server = Server::new();
     let mut driver = Driver::new(&server);
     begin_migration(&mut driver);
@@ -77,41 +77,45 @@ fn a_restarted_server_waits_for_the_log() {
     driver.reconnect(&server).unwrap();
     server.settle();
     assert_eq!(server.control().submitted, []);
-    send_log(&driver);
+    let log = send_log(&driver);
     assert_eq!(driver.finish(0, read).0, OK);
+    assert_eq!(content(&log, LOG_SIZE as usize), [u8::MAX; LOG_SIZE as usize]);
 }
 
+/// A paused guest can be migrated without another message, so every stop has to wait.
 #[test]
-fn the_last_stop_waits_for_a_write_and_flushes_it() {
-    let server = Server::new();
-    let mut driver = Driver::new(&server);
-    begin_migration(&mut driver);
-    server.control().hold = 0..1;
-    let write = driver.write(0, 0, &[1; 512]);
-    wait_until(|| server.control().submitted.len() == 1);
-    std::thread::scope(|scope| {
-        let stop = scope.spawn(|| driver.stop());
-        // An ordinary stop gives up after two seconds.
-        std::thread::sleep(std::time::Duration::from_millis(2500));
-        assert!(!stop.is_finished());
-        server.control().hold = 0..0;
-    });
-    assert_eq!(driver.finish(0, write).0, OK);
-    assert_eq!(server.control().submitted[1].0, "flush");
+fn a_stop_waits_for_a_write_and_flushes_it() {
+    for is_live in [true, false] {
+        let server = Server::new();
+        let mut driver = Driver::new(&server);
+        let _log = is_live.then(|| begin_migration(&mut driver));
+        server.control().hold = 0..1;
+        let write = driver.write(0, 0, &[1; 512]);
+        wait_until(|| server.control().submitted.len() == 1);
+        std::thread::scope(|scope| {
+            let stop = scope.spawn(|| driver.stop());
+            // A stop gives up on a read after two seconds.
+            std::thread::sleep(std::time::Duration::from_millis(2500));
+            assert!(!stop.is_finished());
+            server.control().hold = 0..0;
+        });
+        assert_eq!(driver.finish(0, write).0, OK);
+        assert_eq!(server.control().submitted[1].0, "flush");
+    }
 }
 
 #[test]
 fn unfinished_requests_run_once_at_the_destination() {
-    for (is_live, is_killed) in [(true, false), (false, false), (true, true)] {
+    for (is_live, is_killed) in [(true, false), (false, false), (true, true), (false, true)] {
         let mut server = Server::new();
         let mut driver = Driver::new(&server);
+        let log = is_live.then(|| begin_migration(&mut driver));
         server.control().error = Some(Error::NoSpace);
         let write = driver.write(0, 1, &[1; 512]);
         // Later requests overtake it.
         for _ in 0..3 {
             assert_eq!(driver.run(&header(VIRTIO_BLK_T_IN, 2), 512).0, OK);
         }
-        let log = is_live.then(|| begin_migration(&mut driver));
         server.settle();
         let bases = (!is_killed).then(|| driver.stop());
         let page = (driver.queues[0].table + AVAILABLE) as usize / PAGE;
