@@ -136,6 +136,12 @@ impl Contents {
                 add(format!("man/man{section}/{name}"), read(&dir.join(&name))?)?;
             }
         }
+        // The alerts name pages of the manual, and the pages link to each other, so they are not compressed.
+        let (docs, mut pages) = (self.root.join("docs"), Vec::new());
+        crate::tidy::walk(&docs, Path::new(""), &mut pages)?;
+        for page in pages {
+            write(&share.join("doc/pstorage").join(&page), read(&docs.join(&page))?, 0o644)?;
+        }
         add("doc/pstorage/CHANGELOG.md".into(), read(&self.root.join("CHANGELOG.md"))?)?;
         add("doc/pstorage/libraries".into(), self.licenses.clone().into_bytes())
     }
