@@ -38,7 +38,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("ha-cli", "cib connect ha-control ha-exec terminal"),
     ("transfer", "connect"),
     ("host-cli", "connect daemon host-setup manage overview terminal"),
-    ("host-setup", "connect daemon fuse manage terminal"),
+    ("host-setup", "connect daemon manage terminal"),
     ("diagnostics", "connect daemon terminal"),
     ("iscsi-cluster", "agentd connect iscsi terminal"),
     ("ha-control", "cib connect"),
@@ -52,7 +52,7 @@ const SAME_LAYER_DEPENDENCIES: &[(&str, &str)] = &[
     ("csnapd", "agentd connect csnap-admin daemon gateway nbd terminal"),
     ("manage", "connect csnap-admin disk-image ha-control iscsi iscsi-cluster terminal transfer volume-copy"),
     ("proxmox", "blockdev connect daemon manage terminal"),
-    ("csi", "blockdev connect daemon fuse manage terminal"),
+    ("csi", "blockdev connect daemon manage terminal"),
     ("e2e", "testkit guest"),
     ("bench", "testkit"),
 ];

@@ -20,6 +20,11 @@ impl Error {
         }
     }
 
+    /// Whether a snapshot could not be deleted because of a clone, which the message names.
+    pub fn names_clone(&self) -> bool {
+        matches!(self.0.downcast_ref(), Some(csnap::protocol::Refusal::HasClones))
+    }
+
     /// Whether this host's key is the cause. A fenced node is denied its sessions with a valid key.
     pub fn is_key_refused(&self) -> bool {
         let is_fenced = self.0.chain().any(|cause| cause.is::<wire::coordination::SessionDenial>());

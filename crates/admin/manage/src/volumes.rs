@@ -29,11 +29,12 @@ pub use connect::inventory::{Locality, Usage};
 pub use connect::volumes::VolumeFile;
 pub use connect::volumes::attachment::parse_owner;
 pub use connect::volumes::encryption::KeyName;
+pub use csnap_admin::CloneBase;
 pub use csnap_admin::recover::RecoverOptions;
 pub use deletion::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Selection};
 pub use disk_image::Format;
 pub use formatting::Formatting;
-pub use freezing::{Freeze, FreezeWatcher};
+pub use freezing::{Freeze, FreezeEnd, FreezeWatcher};
 pub use owners::Migration;
 pub(crate) use provisioning::space_of;
 pub use provisioning::{Content, NativeSnapshot, TOO_FEW_SERVERS, VolumeState};
@@ -73,9 +74,7 @@ pub struct VolumeInfo {
 #[derive(Clone, Debug)]
 pub struct VolumeDetails {
     pub info: VolumeInfo,
-    /// The `VOLUME@NAME` from which a clone reads, or `unknown` if its csnap store does not answer. A deleted
-    /// snapshot is followed by ` (deleted)`.
-    pub clone_of: Option<String>,
+    pub clone_of: Option<CloneBase>,
     /// Why the volume cannot be attached, and how to go on.
     pub incomplete: Option<String>,
     /// Why its content is damaged, and how to go on.
@@ -163,7 +162,10 @@ impl Volumes<'_> {
         let state = self.0.with_link(|link| {
             let marks = registry::marks(link, info.summary.ino)?;
             let base = match marks.clone {
-                Some(clone) => Some(manage::base_of(link, clone).unwrap_or_else(|_| "unknown".into())),
+                Some(clone) => Some(match manage::base_of(link, clone) {
+                    Ok(name) => CloneBase::Snapshot { name, is_deleted: false },
+                    Err(_) => CloneBase::Unknown,
+                }),
                 None => csnap_admin::native_base_of(link, info.summary.ino)?,
             };
             let damage = DamageState::of(link, info.summary.ino)?.explain(name);

@@ -31,7 +31,7 @@ pub(crate) fn quote(name: &str) -> String {
     shlex::try_quote(&name).map_or_else(|_| name.to_string(), Into::into)
 }
 
-fn as_arguments(ids: &[CsId]) -> String {
+pub(crate) fn as_arguments(ids: &[CsId]) -> String {
     format_ids(ids).replace(',', "")
 }
 
@@ -58,15 +58,20 @@ impl Advice<'_> {
 
     /// Says how the unavailable chunk servers can take replicas again. A disk helps only on a host that has no space.
     pub fn restore_servers(&self) -> String {
-        let is_full = |cs: &CsReport| cs.alive && (cs.free == 0 || self.snapshot.health.out_of_space.contains(&cs.id));
-        let hosts = crate::hosts::hosts_of(self.snapshot).into_iter();
-        let full = hosts.filter(|host| !host.cs.is_empty() && host.cs.iter().all(is_full));
-        match &Vec::from_iter(full.map(|host| escape::text(&host.name).to_string()))[..] {
+        match &self.full_hosts()[..] {
             [] => format!("Bring back the chunk servers that are down, full or slow, or {}", self.add_host()),
             names => {
                 format!("Delete files or volumes, or run {} on {}", self.command("disk add PATH"), names.join(", "))
             }
         }
+    }
+
+    /// Returns the names of the hosts on which every chunk server is full.
+    pub fn full_hosts(&self) -> Vec<String> {
+        let is_full = |cs: &CsReport| cs.alive && (cs.free == 0 || self.snapshot.health.out_of_space.contains(&cs.id));
+        let hosts = crate::hosts::hosts_of(self.snapshot).into_iter();
+        let full = hosts.filter(|host| !host.cs.is_empty() && host.cs.iter().all(is_full));
+        full.map(|host| escape::text(&host.name).to_string()).collect()
     }
 
     /// The chunk servers whose replicas cannot be read.
@@ -123,13 +128,18 @@ impl Advice<'_> {
         is_removable(&crate::disks::of(self.snapshot), ids, new, &layout, report.offline, encoding.as_ref())
     }
 
+    /// Whether servers that run may have yet to register with the leader.
+    pub fn is_leader_new(&self) -> bool {
+        self.snapshot.report.led < REGISTRATION_SECONDS
+    }
+
     /// Returns the way out if these servers are down, and may hold the only replicas of some chunks.
     fn give_up(&self, servers: &[&CsReport]) -> Option<String> {
         let Snapshot { report, encoding, .. } = self.snapshot;
         let unreadable = report.offline + encoding.as_ref().map_or(0, |status| status.counts.unreadable);
         let ids = Vec::from_iter(servers.iter().filter(|cs| !cs.alive && cs.copies > 0).map(|cs| cs.id));
         (unreadable > 0 && !ids.is_empty()).then(|| {
-            if report.led < REGISTRATION_SECONDS {
+            if self.is_leader_new() {
                 return "check again in a moment, because the new metadata leader may not have heard from it yet"
                     .into();
             }

@@ -36,5 +36,5 @@ pub mod view;
 pub mod volumes;
 mod warning;
 
-pub use verdict::{Level, Verdict};
+pub use verdict::{Answer, Availability, Level, Safety, Verdict};
 pub use warning::Warning;

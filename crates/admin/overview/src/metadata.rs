@@ -2,6 +2,7 @@
 
 use crate::advice::Advice;
 use crate::servers::format_ids;
+use crate::{Answer, Availability, Safety};
 use crate::{Verdict, Warning};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -48,7 +49,9 @@ pub(crate) fn evaluate(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
     } else {
         return;
     };
-    (v.safe, v.available, v.healthy) = (format!("unknown: {held}"), format!("no: {held}"), false);
+    v.safe = Safety::new(Answer::Unknown, held);
+    v.available = Availability::No(held.into());
+    v.healthy = false;
     v.warn(step);
 }
 
@@ -100,19 +103,22 @@ fn check_files(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
         |problem| s.unreadable.iter().filter(|f| f.problem == problem).map(describe).collect::<Vec<_>>().join(", ");
     let list = format!("`pstorage -c {name} metadata lost` lists all files");
     if s.lost_chunks > 0 {
-        (v.safe, v.healthy) = (format!("no: {} chunks have no usable replica", s.lost_chunks), false);
+        v.safe = Safety::new(Answer::No, format!("{} chunks have no usable replica", s.lost_chunks));
+        v.healthy = false;
         let files = Some(names(FileProblem::Lost))
             .filter(|names| !names.is_empty())
             .map_or(String::new(), |names| format!(" of {names}"));
         v.warn(Warning::new(
             "lost-chunks",
             format!(
-                "reading parts{files} fails; {list}. Bring their servers back, restore or delete the files, or \
-             accept the loss with `pstorage -c {name} metadata accept-loss --all --zeros`"
+                "reading parts{files} fails; {list}. Bring their servers back if you can. Otherwise `pstorage -c {name} metadata \
+             accept-loss --all` continues from the newest replicas that remain, which may lack recent writes. If a chunk has none, \
+             restore or delete its file, or fill the gap with `pstorage -c {name} metadata accept-loss --all --zeros`"
             ),
         ));
     } else if let Some(files) = Some(names(FileProblem::Lost)).filter(|files| !files.is_empty()) {
-        (v.safe, v.healthy) = ("no: a restore of the metadata has quarantined files".into(), false);
+        v.safe = Safety::new(Answer::No, "a restore of the metadata has quarantined files");
+        v.healthy = false;
         v.warn(Warning::new(
             "quarantined",
             format!(
@@ -212,7 +218,7 @@ mod tests {
         let mut status =
             MetadataStatus { level: FEATURE_LEVEL, members: vec![member], usage, ..MetadataStatus::default() };
         change(&mut status);
-        let mut v = Verdict { safe: "yes".into(), available: "yes".into(), warnings: vec![], healthy: true };
+        let mut v = Verdict::healthy();
         let mut snapshot = connect::monitor::Snapshot::default();
         snapshot.report.mds = mds;
         evaluate(Advice { cluster: "x", snapshot: &snapshot }, &status, &mut v);
@@ -243,6 +249,9 @@ mod tests {
             summary(verdict(|s| s.members[0].report.snapshot_error = "full".into())),
             (false, "[snapshot-failing]".into())
         );
-        assert_eq!(verdict(|s| s.servers_ahead = vec![CsId(1)]).safe, "unknown: the metadata is older than the data");
+        assert_eq!(
+            verdict(|s| s.servers_ahead = vec![CsId(1)]).safe.to_string(),
+            "unknown: the metadata is older than the data"
+        );
     }
 }

@@ -170,8 +170,7 @@ mod tests {
             path: Some(format!("/f{ino}")),
         };
         let evaluate = |files: &[FileSummary]| {
-            let mut verdict =
-                Verdict { safe: "yes".into(), available: "yes".into(), warnings: Vec::new(), healthy: true };
+            let mut verdict = Verdict::healthy();
             NativeSnapshots::new(files, &BTreeMap::from([(InodeId(1), "disk".into())])).evaluate(&mut verdict);
             verdict
         };
@@ -189,6 +188,6 @@ mod tests {
 
         let verdict = evaluate(&Vec::from_iter((1..=7).map(|ino| FileSummary { is_full: true, ..file(ino) })));
         assert!(verdict.lines()[0].contains("csnap resize disk") && verdict.lines()[1].contains("quota"));
-        assert!(verdict.lines()[WARNINGS_MAX].contains("2 more") && verdict.available.contains("7 files"));
+        assert!(verdict.lines()[WARNINGS_MAX].contains("2 more") && verdict.available.to_string().contains("7 files"));
     }
 }

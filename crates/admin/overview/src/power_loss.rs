@@ -1,15 +1,18 @@
 //! The chunks that wait for unresponsive servers after a power loss, in `status` and the metrics.
 
-use crate::Verdict;
-use crate::advice::Advice;
+use crate::advice::{Advice, as_arguments};
 use crate::hosts::down_hosts;
 use crate::metadata::{describe, file_json};
 use crate::servers::format_ids;
 use crate::warning::Warning;
+use crate::{Answer, Safety, Verdict};
+use connect::monitor::Snapshot;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use terminal::prometheus::Metrics;
-use wire::admin::AffectedFile;
-use wire::power_loss::WaitingChunks;
+use types::CsId;
+use wire::admin::{AffectedFile, FileProblem};
+use wire::power_loss::{WRITE_INTENTS_LEVEL, WaitingChunks};
 
 /// The most files that a warning names.
 const FILES_SHOWN: usize = 10;
@@ -23,15 +26,20 @@ pub fn name_of(file: &AffectedFile) -> String {
     volume_of(file).map_or_else(|| describe(file), |volume| format!("volume {volume}"))
 }
 
-fn warning(advice: Advice, waiting: &WaitingChunks) -> Warning {
-    let mut files = Vec::from_iter(waiting.files.iter().take(FILES_SHOWN).map(name_of));
-    files.extend((waiting.has_more_files || waiting.files.len() > FILES_SHOWN).then(|| "more files".into()));
+/// Says how these servers are started.
+fn start(advice: Advice, servers: &[CsId]) -> String {
     let hosts = down_hosts(advice.snapshot).into_iter();
-    let hosts = hosts.filter(|host| host.cs.iter().any(|cs| waiting.servers.contains(&cs.id)));
-    let start = match Vec::from_iter(hosts.map(|host| terminal::escape::text(&host.name).into_owned())).join(" and ") {
+    let hosts = hosts.filter(|host| host.cs.iter().any(|cs| servers.contains(&cs.id)));
+    match Vec::from_iter(hosts.map(|host| terminal::escape::text(&host.name).into_owned())).join(" and ") {
         names if names.is_empty() => "Run `pstorage service csd start` on their hosts".into(),
         names => format!("Start {names}"),
-    };
+    }
+}
+
+fn warning(advice: Advice, waiting: &WaitingChunks) -> Warning {
+    let files = Vec::from_iter(waiting.files.iter().take(FILES_SHOWN).map(name_of));
+    let more = if waiting.has_more_files || waiting.files.len() > FILES_SHOWN { " and more files" } else { "" };
+    let start = start(advice, &waiting.servers);
     let remedy = match waiting.continues_in {
         Some(seconds) => format!("No action is needed: I/O continues without those writes in {seconds} s"),
         None => format!(
@@ -40,7 +48,7 @@ fn warning(advice: Advice, waiting: &WaitingChunks) -> Warning {
         ),
     };
     let finding = format!(
-        "I/O to {} waits after a power loss. All flushed writes are there, but chunk servers {} have not returned and may \
+        "I/O to {}{more} waits after a power loss. All flushed writes are there, but chunk servers {} have not returned and may \
          hold later ones",
         files.join(", "),
         format_ids(&waiting.servers)
@@ -54,24 +62,76 @@ fn count(all: &[WaitingChunks]) -> u64 {
     all.iter().map(|waiting| waiting.chunks).sum()
 }
 
+/// Combines the waits that one `metadata continue` ends.
+fn combine(all: &[WaitingChunks]) -> Vec<WaitingChunks> {
+    let (mut result, manual): (Vec<_>, Vec<_>) = all.iter().cloned().partition(|wait| wait.continues_in.is_some());
+    result.extend(manual.into_iter().reduce(|mut sum, wait| {
+        sum.servers = BTreeSet::from_iter(sum.servers.into_iter().chain(wait.servers)).into_iter().collect();
+        let others =
+            Vec::from_iter(wait.files.into_iter().filter(|new| sum.files.iter().all(|old| old.ino != new.ino)));
+        sum.files.extend(others);
+        sum.has_more_files |= wait.has_more_files;
+        sum.chunks += wait.chunks;
+        sum
+    }));
+    result
+}
+
+/// Explains the chunks that `metadata continue` cannot release, because fewer than MIN of their servers have returned, or because
+/// the servers of a lower feature level do not record what they may have lost. The leader counts those chunks as offline.
+fn check_stalled(advice: Advice, verdict: &mut Verdict) {
+    let Snapshot { report, waiting, metadata, .. } = advice.snapshot;
+    let chunks = report.offline.saturating_sub(count(waiting));
+    let down = Vec::from_iter(report.cs.iter().filter(|cs| !cs.alive && cs.copies > 0));
+    let hosts_down = BTreeSet::from_iter(down.iter().map(|cs| &cs.host)).len();
+    let has_intents = metadata.as_ref().is_none_or(|status| u16::from(status.level) >= WRITE_INTENTS_LEVEL);
+    let hosts_to_spare = if has_intents { report.norm.saturating_sub(report.min).into() } else { 0 };
+    let servers = advice.staying(down.iter().map(|cs| cs.id).collect());
+    let has_unclean = report.cs.iter().any(|cs| cs.alive && cs.unclean > 0);
+    if chunks == 0 || !has_unclean || hosts_down <= hosts_to_spare || servers.is_empty() || advice.is_leader_new() {
+        return;
+    }
+    let mut unreadable = metadata.iter().flat_map(|status| &status.unreadable);
+    if verdict.safe.answer != Answer::No && unreadable.all(|file| file.problem != FileProblem::Offline) {
+        let details = format!("{} chunks have replicas on running servers, but may lack writes", report.offline);
+        verdict.safe = Safety::new(Answer::Unknown, details);
+    }
+    let finding = format!(
+        "I/O to {chunks} chunks waits after a power loss. The replicas on the running servers may lack the last writes, and chunk \
+         servers {} have not returned",
+        format_ids(&servers)
+    );
+    let remedy = format!(
+        "{}. If they are lost for good, run {}. Then {} continues from the replicas that remain",
+        start(advice, &servers),
+        advice.command(&format!("rm-cs --force {}", as_arguments(&servers))),
+        advice.command("metadata accept-loss --all")
+    );
+    verdict.warn(Warning::new("power-loss", finding).advise(remedy).about_servers(servers));
+}
+
 /// Call it after the chunks and the metadata have been evaluated, because it explains some of their findings.
 pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
     let (report, all) = (&advice.snapshot.report, &advice.snapshot.waiting);
     let chunks = count(all);
+    check_stalled(advice, verdict);
     if chunks == 0 {
         return;
     }
     if chunks >= report.offline {
         verdict.warnings.retain(|warning| warning.code != "offline-chunks");
-        if !verdict.safe.starts_with("no") {
-            verdict.safe = format!("unknown: {chunks} chunks have all flushed writes, but may lack later ones");
+        if verdict.safe.answer != Answer::No {
+            verdict.safe = Safety::new(
+                Answer::Unknown,
+                format!("{chunks} chunks have all flushed writes, but may lack later ones"),
+            );
         }
     }
     if report.offline == 0 {
         verdict.limit(&format!("reads and writes of {chunks} chunks wait after a power loss"));
     }
     verdict.healthy = false;
-    verdict.warnings.extend(all.iter().map(|waiting| warning(advice, waiting)));
+    verdict.warnings.extend(combine(all).iter().map(|waiting| warning(advice, waiting)));
 }
 
 pub fn to_json(all: &[WaitingChunks]) -> Value {

@@ -1,8 +1,8 @@
 //! Evaluates a leader's report on the servers, the chunks and the free space.
 
-use crate::Verdict;
 use crate::advice::{Advice, on_host};
 use crate::warning::{Part, Warning};
+use crate::{Answer, Availability, Safety, Verdict};
 use std::collections::BTreeSet;
 use terminal::escape;
 use wire::health::{Health, Shortage, Task};
@@ -51,7 +51,7 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
     let (r, health) = (&*advice.snapshot.report, &advice.snapshot.health);
     let is_whole = r.blocked + r.degraded + r.standby == 0 && r.cs.iter().all(|c| c.alive);
     let healthy = is_whole && health.failing.is_empty();
-    let mut v = Verdict { safe: safety(r, health), available: "yes".into(), warnings: Vec::new(), healthy };
+    let mut v = Verdict { safe: safety(r, health), available: Availability::Yes, warnings: Vec::new(), healthy };
     if r.norm == 1 {
         let raise = advice.command("set-attr -p -R / replicas=3:2");
         v.warn(Warning::new(
@@ -60,8 +60,8 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         ));
     }
     if let lost @ 1.. = r.cs.iter().map(|c| c.integrity.lost).sum::<u64>() {
-        (v.safe, v.healthy) =
-            (format!("no: {lost} blocks are corrupt in every replica; other data: {}", v.safe), false);
+        v.safe = Safety::new(Answer::No, format!("{lost} blocks are corrupt in every replica; other data: {}", v.safe));
+        v.healthy = false;
         let list = advice.command("get-event");
         v.warn(Warning::new(
             "lost",
@@ -106,7 +106,8 @@ fn check_space(advice: Advice, v: &mut Verdict) {
     let full = Vec::from_iter(full_servers(r, health));
     if alive < usize::from(r.min) {
         let running = if alive == 1 { "1 chunk server is".into() } else { format!("{alive} chunk servers are") };
-        (v.available, v.healthy) = (format!("no: {running} running, but a write needs {}", r.min), false);
+        v.available = Availability::No(format!("{running} running, but a write needs {}", r.min));
+        v.healthy = false;
         let warning = Warning::new("too-few-cs", format!("{running} running, but a new chunk needs {}", r.min));
         let down = advice.staying(advice.unreadable_servers());
         v.warn(warning.advise(format!("Add a chunk server with {add_disk}")).about_servers(down));
@@ -116,6 +117,8 @@ fn check_space(advice: Advice, v: &mut Verdict) {
         let with_space = r.cs.iter().filter(|c| !c.alive || c.free > 0).count();
         let is_outage = health.out_of_space.is_empty() && alive < r.cs.len() && with_space >= usize::from(r.min);
         let down = advice.staying(advice.unreadable_servers()).into_iter().filter(|_| is_outage);
+        let hosts = advice.full_hosts();
+        let there = if hosts.is_empty() { String::new() } else { format!(" on {}", hosts.join(", ")) };
         v.warn(match health.shortage.filter(|shortage| lacks_hosts(r, shortage)) {
             Some(Shortage { needed, tier, .. }) => Warning::new(
                 "too-few-cs",
@@ -126,7 +129,7 @@ fn check_space(advice: Advice, v: &mut Verdict) {
             .advise(format!("Lower the replicas of that file or volume, or {}", advice.add_host()))
             .about_servers(down),
             None => Warning::new("full", "no space is left for new data")
-                .advise(format!("Delete files or volumes, or add disks with {add_disk}"))
+                .advise(format!("Delete files or volumes, or add disks with {add_disk}{there}"))
                 .about([Part::Space])
                 .about_servers(r.cs.iter().filter(|c| c.alive && c.free == 0).map(|c| c.id))
                 .about_servers(full.iter().map(|c| c.id).chain(down)),
@@ -215,7 +218,7 @@ fn check_metadata_servers(advice: Advice, v: &mut Verdict) {
     }
 }
 
-fn safety(r: &ClusterReport, health: &Health) -> String {
+fn safety(r: &ClusterReport, health: &Health) -> Safety {
     let all = r.chunks;
     let single = match r.single {
         0 => String::new(),
@@ -223,26 +226,26 @@ fn safety(r: &ClusterReport, health: &Health) -> String {
         n => format!("; {n} chunks have only one reachable replica"),
     };
     if r.offline > 0 {
-        format!("unknown: {} of {all} chunks have no reachable replica{single}", r.offline)
+        return Safety::new(
+            Answer::Unknown,
+            format!("{} of {all} chunks have no reachable replica{single}", r.offline),
+        );
     } else if r.blocked > 0 {
-        format!(
-            "yes as far as is known; {} of {all} chunks have fewer reachable replicas than a write needs{single}",
-            r.blocked
-        )
-    } else if r.degraded > 0 {
-        format!("yes; {} of {all} chunks lack replicas{}{single}", r.degraded, repair_state(r, health))
-    } else if r.standby > 0 {
-        format!("yes; {} of {all} chunks have a replica on a server that is not responding{single}", r.standby)
-    } else if r.norm == 1 && r.single == all {
-        "yes, but only while no disk fails: every chunk has only one replica".into()
-    } else if r.single > 0 {
-        format!(
-            "yes; all {all} chunks have all their replicas, but a disk failure loses the {} with replicas=1",
-            r.single
-        )
-    } else {
-        format!("yes; all {all} chunks have all their replicas")
+        let details = format!("{} of {all} chunks have fewer reachable replicas than a write needs{single}", r.blocked);
+        return Safety::new(Answer::AsFarAsKnown, details);
     }
+    let details = if r.degraded > 0 {
+        format!("{} of {all} chunks lack replicas{}{single}", r.degraded, repair_state(r, health))
+    } else if r.standby > 0 {
+        format!("{} of {all} chunks have a replica on a server that is not responding{single}", r.standby)
+    } else if r.norm == 1 && r.single == all {
+        return Safety::new(Answer::YesWithoutRedundancy, "every chunk has only one replica");
+    } else if r.single > 0 {
+        format!("all {all} chunks have all their replicas, but a disk failure loses the {} with replicas=1", r.single)
+    } else {
+        format!("all {all} chunks have all their replicas")
+    };
+    Safety::new(Answer::Yes, details)
 }
 
 /// Returns the clause that completes the sentence "N chunks lack replicas".
@@ -404,10 +407,16 @@ mod tests {
         let r = ClusterReport { norm: 2, min: 1, cs: vec![cs(1025, true), cs(1026, true)], ..ClusterReport::default() };
         let takeover = wire::health::Failing { task: Task::Takeover, detail: "chunk 7".into() };
         let v = evaluate_with("x", &r, Health { failing: vec![takeover], ..Health::default() });
-        assert!(!v.healthy && v.available.starts_with("partly") && v.lines()[0].starts_with("[failing] chunk 7"));
+        assert!(
+            !v.healthy
+                && v.available.to_string().starts_with("partly")
+                && v.lines()[0].starts_with("[failing] chunk 7")
+        );
         let v = evaluate_with("x", &r, Health { out_of_space: vec![CsId(1026)], ..Health::default() });
         assert!(
-            !v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.lines()[0].starts_with("[full]")
+            !v.healthy
+                && v.available.to_string().starts_with("partly: chunk servers 1026")
+                && v.lines()[0].starts_with("[full]")
         );
         assert!(v.lines()[1].starts_with("[cs-full] chunk servers 1026"), "{:?}", v.lines());
     }
@@ -455,14 +464,14 @@ mod tests {
         fill(&mut r, 3, 80);
         let v = evaluate("x", &r);
         assert!(
-            v.healthy && v.available == "yes" && v.lines()[0].starts_with("[space-low] 84 % of the space"),
+            v.healthy && v.available == Availability::Yes && v.lines()[0].starts_with("[space-low] 84 % of the space"),
             "{:?}",
             v.lines()
         );
         fill(&mut r, 2, 95);
         let v = evaluate("x", &r);
         assert!(
-            !v.healthy && v.available.contains("1 chunk servers have free space, and 2 are needed"),
+            !v.healthy && v.available.to_string().contains("1 chunk servers have free space, and 2 are needed"),
             "{}",
             v.available
         );
@@ -473,11 +482,11 @@ mod tests {
         assert_eq!(v.level(), Level::Degraded);
         r.cs[0].alive = false;
         assert_eq!(evaluate("x", &r).level(), Level::Critical);
-        assert!(evaluate("x", &r).available.starts_with("no"));
+        assert!(evaluate("x", &r).available.to_string().starts_with("no"));
         r.cs[0].alive = true;
         r.cs[0].integrity.lost = 2;
         let v = evaluate("x", &r);
-        assert!(!v.healthy && v.safe.starts_with("no: 2 blocks"), "{}", v.safe);
+        assert!(!v.healthy && v.safe.to_string().starts_with("no: 2 blocks"), "{}", v.safe);
         let single = ClusterReport { norm: 1, min: 1, cs: vec![cs(1025, true)], ..ClusterReport::default() };
         assert!(evaluate("x", &single).lines()[0].contains("replicas=3:2"));
     }

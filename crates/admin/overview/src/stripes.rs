@@ -1,6 +1,7 @@
 //! Erasure coding in `status`, `encode`, the dashboard and the metrics.
 
 use crate::advice::Advice;
+use crate::{Answer, Safety};
 use crate::{Verdict, Warning};
 use connect::monitor::Snapshot;
 use manage::encoding::{EncodingReport, EncodingStatus, StripeCounts, is_in_use, period_text, stripe_count};
@@ -69,20 +70,22 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
     let weakest = s.survives.map(tolerance).unwrap_or_default();
     if unreadable > 0 {
         let own = format!("{unreadable} of {all} stripes have too few reachable shards");
-        v.safe = match v.safe.strip_prefix("yes; ") {
-            Some(replicas) => format!("unknown: {own}; {replicas}"),
-            None if v.safe.starts_with("yes") => format!("unknown: {own}; other data: {}", v.safe),
-            None => format!("{}; {own}", v.safe),
-        };
+        match v.safe.answer {
+            Answer::Yes => v.safe = Safety::new(Answer::Unknown, format!("{own}; {}", v.safe.details)),
+            Answer::YesWithoutRedundancy | Answer::AsFarAsKnown => {
+                v.safe = Safety::new(Answer::Unknown, format!("{own}; other data: {}", v.safe));
+            }
+            Answer::Unknown | Answer::No => v.safe.add_detail(&own),
+        }
         v.limit(&format!("reads of {unreadable} stripes are blocked"));
         let remedy =
             format!("Start the chunk servers that are down; `pstorage -c {name} metadata lost` lists the files");
         let warning = Warning::new("stripes-unreadable", format!("{unreadable} stripes cannot be read"));
         v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     } else if standby + degraded + urgent > 0 {
-        v.safe += &format!("; {} of {all} stripes lack shards, and {weakest}", standby + degraded + urgent);
+        v.safe.add_detail(&format!("{} of {all} stripes lack shards, and {weakest}", standby + degraded + urgent));
     } else if all > 0 {
-        v.safe += &format!("; all {all} stripes have all their shards");
+        v.safe.add_detail(&format!("all {all} stripes have all their shards"));
     }
     v.healthy &= standby + degraded + urgent + unreadable == 0;
     if degraded + urgent > 0 {
@@ -201,8 +204,7 @@ mod tests {
         let level = |counts| {
             let schemes = vec![(Scheme { data: 4, parity: 2 }, 1)];
             let status = EncodingStatus { counts, schemes, survives: Some(1), ..EncodingStatus::default() };
-            let mut verdict =
-                Verdict { safe: "yes; a".into(), available: "yes".into(), warnings: vec![], healthy: true };
+            let mut verdict = Verdict::healthy();
             evaluate(Advice { cluster: "x", snapshot: &Snapshot::default() }, &status, &mut verdict);
             verdict.level()
         };

@@ -3,14 +3,79 @@
 use crate::warning::{self, Part, Warning};
 use connect::quorum::NoQuorum;
 use serde_json::{Value, json};
+use std::fmt;
 use terminal::compat::WARNING_CODES;
 
 /// The `safe`, `available` and `next` lines of `status`, and the overall result.
 pub struct Verdict {
-    pub safe: String,
-    pub available: String,
+    pub safe: Safety,
+    pub available: Availability,
     pub warnings: Vec<Warning>,
     pub healthy: bool,
+}
+
+/// Whether all data is safe.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Answer {
+    Yes,
+    /// Safe, but only as long as no disk fails.
+    YesWithoutRedundancy,
+    /// Some chunks cannot be written, so their replicas are not all known to be current.
+    AsFarAsKnown,
+    Unknown,
+    No,
+}
+
+/// The `safe` line.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Safety {
+    pub answer: Answer,
+    pub details: String,
+}
+
+impl Safety {
+    pub fn new(answer: Answer, details: impl Into<String>) -> Safety {
+        Safety { answer, details: details.into() }
+    }
+
+    pub fn is_yes(&self) -> bool {
+        !matches!(self.answer, Answer::Unknown | Answer::No)
+    }
+
+    pub fn add_detail(&mut self, detail: &str) {
+        self.details = format!("{}; {detail}", self.details);
+    }
+}
+
+impl fmt::Display for Safety {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let answer = match self.answer {
+            Answer::Yes => "yes;",
+            Answer::YesWithoutRedundancy => "yes, but only while no disk fails:",
+            Answer::AsFarAsKnown => "yes as far as is known;",
+            Answer::Unknown => "unknown:",
+            Answer::No => "no:",
+        };
+        write!(f, "{answer} {}", self.details)
+    }
+}
+
+/// The `available` line, with the limits or the cause.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Availability {
+    Yes,
+    Partly(String),
+    No(String),
+}
+
+impl fmt::Display for Availability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Availability::Yes => f.write_str("yes"),
+            Availability::Partly(limits) => write!(f, "partly: {limits}"),
+            Availability::No(cause) => write!(f, "no: {cause}"),
+        }
+    }
 }
 
 /// The overall health. The numbers are the values of the metric `pstorage_health_level`.
@@ -26,19 +91,22 @@ pub enum Level {
 }
 
 impl Verdict {
+    #[cfg(test)]
+    pub(crate) fn healthy() -> Verdict {
+        let safe = Safety::new(Answer::Yes, "all chunks have all their replicas");
+        Verdict { safe, available: Availability::Yes, warnings: Vec::new(), healthy: true }
+    }
     pub fn of_outage(outage: &NoQuorum) -> Verdict {
-        let safe = "unknown: the state of the chunk servers is not available without a leader".into();
-        let steps = outage.remedies();
-        let steps = steps.iter().filter_map(|step| step.strip_prefix('[')?.split_once("] "));
-        let mut warnings = Vec::from_iter(steps.map(|(code, message)| Warning::new(code, message)));
+        let safe = Safety::new(Answer::Unknown, "the state of the chunk servers is not available without a leader");
+        let mut warnings = Vec::from_iter(outage.steps().into_iter().map(|step| Warning::new(step.code, step.text)));
         if warnings.iter().any(|warning| warning.code == "no-quorum") {
             warnings = warnings.into_iter().map(|warning| warning.about([Part::Quorum])).collect();
             warning::fold(&mut warnings);
         }
-        Verdict { safe, available: format!("no: {}", outage.cause()), warnings, healthy: false }
+        Verdict { safe, available: Availability::No(outage.cause()), warnings, healthy: false }
     }
     pub fn level(&self) -> Level {
-        match (self.healthy, self.safe.starts_with("yes") && self.available == "yes") {
+        match (self.healthy, self.safe.is_yes() && self.available == Availability::Yes) {
             (true, _) if self.warnings.is_empty() => Level::Healthy,
             (true, _) => Level::Warning,
             (false, true) => Level::Degraded,
@@ -54,8 +122,10 @@ impl Verdict {
     }
     /// Adds a limit on availability.
     pub fn limit(&mut self, limit: &str) {
-        self.available =
-            if self.available == "yes" { format!("partly: {limit}") } else { format!("{}; {limit}", self.available) };
+        match &mut self.available {
+            Availability::Yes => self.available = Availability::Partly(limit.into()),
+            Availability::Partly(text) | Availability::No(text) => *text = format!("{text}; {limit}"),
+        }
         self.healthy = false;
     }
     /// Returns the keys of `status --json` that are present with or without a quorum.
@@ -64,7 +134,8 @@ impl Verdict {
         let object =
             |w: &Warning| json!({ "code": w.code, "message": w.message(), "cause": w.cause, "volumes": w.volumes });
         json!({
-            "healthy": self.healthy, "level": self.level(), "safe": self.safe, "available": self.available,
+            "healthy": self.healthy, "level": self.level(),
+            "safe": self.safe.to_string(), "available": self.available.to_string(),
             "warnings": self.warnings.iter().map(object).collect::<Value>(),
             "next": self.warnings.iter().map(with_old_code).collect::<Value>(),
         })

@@ -217,7 +217,8 @@ pub fn list_json(volumes: &[VolumeInfo]) -> Value {
 
 pub fn details_json(details: &VolumeDetails) -> Value {
     let mut json = info_json(&details.info);
-    (json["clone_of"], json["incomplete"]) = (json!(details.clone_of), json!(details.incomplete));
+    json["clone_of"] = json!(details.clone_of.as_ref().map(ToString::to_string));
+    json["incomplete"] = json!(details.incomplete);
     json["damaged"] = json!(details.damage.is_some());
     json["replicas_for_clones"] = json!(details.replicas_for_clones);
     json["locality"] = json!(details.locality.map(|l| json!({"local_chunks": l.local_chunks, "chunks": l.chunks})));

@@ -3,7 +3,7 @@
 //! The kernel reveals only exclusive use, such as a mount. Other descriptors have to be searched for in `/proc`.
 
 use crate::device::{Device, retry};
-use crate::error::{During, quoted, quoted_path};
+use crate::error::{During, quoted_path};
 use crate::{Error, syscalls};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags};
 use rustix::io::Errno;
@@ -78,13 +78,8 @@ impl Parts {
     }
 
     fn mount(&self) -> Option<String> {
-        let table = fs::read("/proc/self/mountinfo").ok()?;
-        table.split(|byte| *byte == b'\n').find_map(|line| {
-            let mut fields = line.split(|byte| *byte == b' ');
-            let (number, point) = (fields.nth(2)?, fuse::mountinfo::unescape(fields.nth(1)?));
-            let is_ours = self.numbers.iter().any(|ours| ours.as_bytes() == number);
-            is_ours.then(|| format!("mounted on {}", quoted(&String::from_utf8_lossy(&point))))
-        })
+        let mount = mountinfo::table().ok()?.into_iter().find(|mount| self.numbers.contains(&mount.number))?;
+        Some(format!("mounted on {}", quoted_path(&mount.point)))
     }
 
     /// Finds a device on top, such as a logical volume.

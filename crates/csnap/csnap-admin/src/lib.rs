@@ -19,4 +19,4 @@ mod space;
 pub mod stores;
 mod undo_receive;
 
-pub use native::listing::{NativeSpace, base_of as native_base_of};
+pub use native::listing::{CloneBase, NativeSpace, base_of as native_base_of};

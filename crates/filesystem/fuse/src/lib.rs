@@ -13,7 +13,6 @@ pub mod flags;
 pub mod init;
 pub mod mount;
 mod mount_error;
-pub mod mountinfo;
 pub mod notify;
 mod op;
 pub mod options;

@@ -2,7 +2,6 @@
 
 use crate::device::{Device, WeakDevice};
 pub use crate::mount_error::{MountCause, MountError};
-use crate::mountinfo;
 use crate::options::Options;
 use crate::unprivileged;
 use rustix::fs::{CWD, Mode, OFlags};
@@ -20,7 +19,7 @@ const MAX_DEAD_MOUNTS: usize = 16;
 pub struct Mount {
     point: PathBuf,
     /// The device number, which distinguishes this mount from others on the same mount point while it exists.
-    dev: (u32, u32),
+    number: String,
     connection: WeakDevice,
     by_fusermount: bool,
     /// Other mounts on the same point are below it. Those that are dead are detached after it.
@@ -70,15 +69,14 @@ fn mount_by(
             true => log(&describe_detachment(point)),
             false => log(&format!("covered a dead mount on `{}`, which is detached with this one", point.display())),
         }
-        let count = mountinfo::count_at(point);
-        hides_dead_mounts = count.map_err(|e| MountError::system(point, "read /proc/self/mountinfo for", e))? > 1;
+        hides_dead_mounts = mounts_at(point)?.len() > 1;
         (fd, false)
     } else {
         prepare_mount_point(point, log)?;
         if let Some(m) = find_mount(point)?
             && m.kind == format!("fuse.{}", options.subtype)
         {
-            return Err(MountError::new(point, MountCause::Busy(m.source)));
+            return Err(MountError::new(point, MountCause::Busy(m.source.to_string_lossy().into())));
         }
         match mount_directly(point, options)? {
             Some(fd) => (fd, false),
@@ -88,14 +86,14 @@ fn mount_by(
     let device = Device::new(fd);
     let mut mount = Mount {
         point: point.clone(),
-        dev: (0, 0),
+        number: String::new(),
         connection: device.downgrade(),
         by_fusermount,
         hides_dead_mounts,
         done: false,
     };
     match find_mount(point)? {
-        Some(m) => mount.dev = m.dev,
+        Some(m) => mount.number = m.number,
         None => {
             // Another process has already unmounted it. The device will report that.
             mount.done = true;
@@ -107,13 +105,11 @@ fn mount_by(
 /// Returns the flags of the FUSE mount on `point`.
 pub fn current_flags(point: &Path) -> Result<MountFlags, MountError> {
     let point = &resolve(point)?;
-    let found =
-        mountinfo::options_at(point).map_err(|e| MountError::system(point, "read /proc/self/mountinfo for", e))?;
-    let found = found.filter(|(kind, _)| kind.starts_with("fuse."));
-    let (_, text) =
+    let found = find_mount(point)?.filter(|mount| mount.kind.starts_with("fuse."));
+    let mount =
         found.ok_or_else(|| MountError::system(point, "remount", "no cluster is mounted there; mount it first"))?;
     let mut options = Options { flags: MountFlags::empty(), is_sloppy: true, ..Options::default() };
-    options.parse(&text).map_err(|e| MountError::system(point, "read the options of", e))?;
+    options.parse(&mount.options).map_err(|e| MountError::system(point, "read the options of", e))?;
     Ok(options.flags)
 }
 
@@ -126,7 +122,12 @@ pub fn remount(point: &Path, flags: MountFlags) -> Result<(), MountError> {
     })
 }
 
-fn find_mount(point: &Path) -> Result<Option<mountinfo::Mounted>, MountError> {
+/// Returns the topmost mount on `point`.
+fn find_mount(point: &Path) -> Result<Option<mountinfo::Mount>, MountError> {
+    Ok(mounts_at(point)?.pop())
+}
+
+fn mounts_at(point: &Path) -> Result<Vec<mountinfo::Mount>, MountError> {
     mountinfo::at(point).map_err(|e| MountError::system(point, "read /proc/self/mountinfo for", e))
 }
 
@@ -231,13 +232,13 @@ impl Mount {
     }
     /// Sets how far the kernel reads ahead. INIT can only lower its default of 128 KiB, so call this afterwards. It needs root.
     pub fn set_read_ahead(&self, kib: u32) -> std::io::Result<()> {
-        std::fs::write(format!("/sys/class/bdi/{}:{}/read_ahead_kb", self.dev.0, self.dev.1), kib.to_string())
+        std::fs::write(format!("/sys/class/bdi/{}/read_ahead_kb", self.number), kib.to_string())
     }
     /// Returns true if the file system is still mounted at its mount point. This never accesses a live file system, so
     /// it cannot hang. The queue detects separately when the last user is gone, and returns
     /// [`crate::queue::QueueError::Unmounted`].
     pub fn is_mounted(&self) -> bool {
-        let listed = !self.done && matches!(find_mount(&self.point), Ok(Some(m)) if m.dev == self.dev);
+        let listed = !self.done && matches!(find_mount(&self.point), Ok(Some(m)) if m.number == self.number);
         // Device numbers are reused, so if our connection is dead, a live mount there belongs to another process.
         listed && (self.connection.is_alive() || std::fs::symlink_metadata(&self.point).is_err_and(|e| is_dead(&e)))
     }
@@ -275,7 +276,8 @@ impl Mount {
     /// Aborts the connection to the kernel. All pending requests fail, and the mount stays dead until it is unmounted.
     /// For a process that must exit although a request hangs.
     pub fn abort(&self) -> Result<(), MountError> {
-        let path = format!("/sys/fs/fuse/connections/{}/abort", self.dev.1);
+        let minor = self.number.rsplit(':').next().unwrap_or_default();
+        let path = format!("/sys/fs/fuse/connections/{minor}/abort");
         match std::fs::write(&path, "1") {
             Ok(()) => Ok(()),
             Err(_) if !self.by_fusermount => self.force(),

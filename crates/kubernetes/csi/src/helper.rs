@@ -4,14 +4,14 @@
 //! out the successor that could resume a paused device.
 
 use crate::programs::run;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use connect::cluster::ClusterSpec;
 use connect::keys;
 use connect::link::Link;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -40,6 +40,8 @@ pub enum Helper {
     },
     /// Flush and freeze a file system, or flush a device, until the socket on standard input is closed.
     Freeze {
+        /// The volume's device.
+        device: PathBuf,
         /// The mount point or the device.
         path: PathBuf,
         /// This file exists and is locked while the file system may be frozen.
@@ -74,7 +76,7 @@ impl Helper {
     pub fn run(&self, at: &ClusterSpec) -> Result<()> {
         match self {
             Helper::Unmount { point, synced } => unmount(point, synced.as_deref()),
-            Helper::Freeze { path, marker } => freeze(path, marker),
+            Helper::Freeze { device, path, marker } => freeze(device, path, marker),
             Helper::RenewKey => await_renewal(at),
         }
     }
@@ -100,6 +102,8 @@ pub fn replacement_of(point: &Path) -> PathBuf {
 
 fn unmount(point: &Path, synced: Option<&Path>) -> Result<()> {
     if let Some(marker) = synced {
+        // A backup hook may have left it frozen, which would keep the device in use.
+        _ = fs::metadata(point.join("..")).and_then(|parent| thaw(point, |dev| dev != parent.dev()));
         // A file system that has failed has nothing more to write.
         _ = File::open(point).map(rustix::fs::syncfs);
         fs::write(marker, "").with_context(|| format!("failed to create `{}`", marker.display()))?;
@@ -134,18 +138,23 @@ fn control(file_system: &File, request: libc::Ioctl) -> io::Result<()> {
     }
 }
 
-/// Does nothing to a file system that is not frozen.
-pub fn thaw(point: &Path) -> io::Result<()> {
-    control(&File::open(point)?, FITHAW)
-        .or_else(|e| if e.raw_os_error() == Some(libc::EINVAL) { Ok(()) } else { Err(e) })
+/// Does nothing to a file system that is not frozen, or whose device number is not wanted.
+pub fn thaw(point: &Path, is_wanted: impl Fn(u64) -> bool) -> io::Result<()> {
+    let directory = File::open(point)?;
+    if !is_wanted(directory.metadata()?.dev()) {
+        return Ok(());
+    }
+    control(&directory, FITHAW).or_else(|e| if e.raw_os_error() == Some(libc::EINVAL) { Ok(()) } else { Err(e) })
 }
 
 /// Sends one byte once the data is on the volume.
-fn freeze(path: &Path, marker: &Path) -> Result<()> {
+fn freeze(device: &Path, path: &Path, marker: &Path) -> Result<()> {
     let (file, mut plugin) = (File::open(path)?, UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?));
     if file.metadata()?.file_type().is_block_device() {
         return Ok(file.sync_data().and_then(|()| plugin.write_all(&[1]))?);
     }
+    // After an unmount, the path leads to the node's own file system.
+    ensure!(file.metadata()?.dev() == device.metadata()?.rdev(), "the volume is no longer mounted");
     // The pod keeps running while most of its data is written.
     rustix::fs::syncfs(&file)?;
     let lock = File::create(marker)?;

@@ -45,7 +45,7 @@ pub struct Encode {
 }
 
 fn is_on_mount(path: &str) -> bool {
-    let source = std::fs::symlink_metadata(path).ok().and_then(|meta| fuse::mountinfo::source_of(meta.dev()).ok()?);
+    let source = std::fs::symlink_metadata(path).ok().and_then(|meta| mountinfo::source_of(meta.dev()).ok()?);
     source.is_some_and(|source| source.starts_with("pstorage://"))
 }
 

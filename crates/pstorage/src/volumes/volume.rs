@@ -196,7 +196,7 @@ impl Outcome {
     }
 
     pub fn print(&self, as_json: bool) {
-        if as_json { println!("{}", self.json) } else { println!("{}", self.text) }
+        if as_json { println!("{}", self.json) } else { self.text.lines().for_each(|line| println!("{line}")) }
     }
 }
 

@@ -21,3 +21,6 @@ kind: Secret
 metadata:
   name: {{ .Release.Name }}-state
   namespace: {{ .Release.Namespace }}
+  annotations:
+    # The keys in the values may have expired by the time of a reinstallation.
+    helm.sh/resource-policy: keep

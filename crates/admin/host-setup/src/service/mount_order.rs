@@ -3,7 +3,7 @@
 
 use super::mounts::FS_TYPE;
 use connect::observer::Observer;
-use fuse::mountinfo::unescape;
+use mountinfo::unescape;
 
 pub const FSTAB: &str = "/etc/fstab";
 /// The units that start and stop guests. Each is named, because systemd ignores an order that leads through a failed unit.

@@ -14,7 +14,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the mount points of all clusters.
 pub fn mounted() -> Result<Vec<PathBuf>> {
-    fuse::mountinfo::points(FS_TYPE).context("failed to read the mount table")
+    let table = mountinfo::table().context("failed to read the mount table")?;
+    Ok(table.into_iter().filter(|mount| mount.kind == FS_TYPE).map(|mount| mount.point).collect())
 }
 
 /// Mounts all clusters listed in fstab, except those with `noauto`.

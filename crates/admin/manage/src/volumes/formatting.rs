@@ -53,11 +53,8 @@ impl Volumes<'_> {
         })
     }
 
-    /// Whether every byte of the volume is known to be zero.
+    /// Whether every byte of the volume is known to be zero, including those that a clone reads from its base.
     pub fn is_blank(&self, name: &str) -> Result<bool> {
-        if self.space(name)?.is_some_and(|space| space.used.bytes == 0) {
-            return Ok(true);
-        }
         let storage = ClusterStorage::new(self.0.link(crate::CONNECT_TIMEOUT)?);
         let volume = Volume::open_in(storage, name, block::Access::ReadOnly)?;
         let is_blank = has_only_zeros(&volume)?;

@@ -55,6 +55,13 @@ pub struct Freeze {
     pub unconfirmed: Vec<String>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FreezeEnd {
+    Done,
+    /// The request still stands.
+    TimedOut,
+}
+
 impl<'a> Volumes<'a> {
     /// Waits until the writers' hosts have frozen these exclusive volumes, but for less than a minute.
     pub fn freeze(&self, names: &[&str]) -> Result<Freeze> {
@@ -71,24 +78,35 @@ impl<'a> Volumes<'a> {
         owner: &str,
         limit: Duration,
         mut is_frozen: impl FnMut() -> bool,
-    ) -> Result<()> {
+    ) -> Result<FreezeEnd> {
         self.0.with_link(|link| {
             let ino = find(link, name)?;
             let found = attachment::query(link, ino)?.attachment;
             if !found.owner.iter().chain(&found.target).any(|place| place.name == owner && place.writer.is_some()) {
-                return Ok(());
+                return Ok(FreezeEnd::Done);
             }
             Signal::Flushing.raise(link, ino)?;
             while Signal::Requested.is_raised(link, ino)? {
                 if is_frozen() {
                     Signal::Frozen.raise(link, ino)?;
                     // Waiting for the lock also ends the session of a requester that has crashed.
-                    return volumes::lock(link, ino, Signal::Requested.range(), limit).map(drop);
+                    let is_over = volumes::lock(link, ino, Signal::Requested.range(), limit)?.is_ok();
+                    return Ok(if is_over { FreezeEnd::Done } else { FreezeEnd::TimedOut });
                 }
                 link.sleep(POLL_INTERVAL)?;
             }
-            Ok(())
+            Ok(FreezeEnd::Done)
         })
+    }
+
+    /// Waits until no freeze of the volume is requested.
+    pub fn await_end_of_freeze(&self, name: &str) -> Result<()> {
+        let is_over = |link: &mut Link| {
+            let ino = find(link, name)?;
+            Ok(volumes::lock(link, ino, Signal::Requested.range(), ANSWER_TIMEOUT)?.is_ok())
+        };
+        while !self.0.with_link(is_over)? {}
+        Ok(())
     }
 
     pub fn watch_freezes(&self) -> FreezeWatcher<'a> {

@@ -195,6 +195,16 @@ fn a_power_cut_explains_the_host_that_it_waits_for() {
 }
 
 #[test]
+fn a_power_cut_after_which_too_few_hosts_return_has_one_way_out() {
+    let mut s = with_dead_host(4);
+    s.report.cs[3].alive = false;
+    (s.report.offline, s.report.led, s.report.cs[0].unclean) = (7, 60, 7);
+    let message = only_cause(&s, "power-loss");
+    assert!(message.contains("I/O to 7 chunks waits after a power loss"), "{message}");
+    assert_commands(&message, &["pstorage -c x rm-cs --force 3 4", "pstorage -c x metadata accept-loss --all"]);
+}
+
+#[test]
 fn maintenance_explains_the_host_that_is_off() {
     let mut s = with_dead_host(3);
     s.report.cs[2].state = CsState::Maintenance;
@@ -206,7 +216,8 @@ fn a_full_cluster_explains_its_full_servers() {
     let mut s = cluster(3);
     s.health.shortage = Some(Shortage { default_layout: true, tier: 0, needed: 2, found: 0 });
     s.health.out_of_space = vec![CsId(1), CsId(2)];
-    assert!(only_cause(&s, "full").contains("Writes to volumes db, vm may fail"));
+    let message = only_cause(&s, "full");
+    assert!(message.contains("Writes to volumes db, vm may fail") && message.ends_with("PATH` on h1, h2"), "{message}");
 }
 
 #[test]

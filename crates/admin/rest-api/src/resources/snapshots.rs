@@ -189,10 +189,7 @@ pub fn change(
 pub fn delete(call: Call, Path(at): Path<InSnapshot>) -> Result<(), Error> {
     let name = at.full_name();
     let Err(refusal) = call.cluster.snapshots().delete(&name) else { return Ok(()) };
-    // The refusal of a csnap store names a clone.
-    let may_name_others = refusal.kind() == ErrorKind::InUse && call.caller.scope.is_some();
-    let is_hidden = |clone: &String| !call.caller.sees(clone) && format!("{refusal:#}").contains(&format!("`{clone}`"));
-    if may_name_others && find(&call, &name)?.clones.iter().any(is_hidden) {
+    if refusal.names_clone() && find(&call, &name)?.clones.iter().any(|clone| !call.caller.sees(clone)) {
         let message = format!("cannot delete snapshot `{name}`: it has a clone outside the token's scope");
         return Err(Error::of(ErrorKind::InUse, message));
     }

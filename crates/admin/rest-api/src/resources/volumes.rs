@@ -9,7 +9,7 @@ use crate::paging::{Page, Paging};
 use crate::values::{EncryptionKey, Int, Replicas, Size, Time, VolumeName};
 use crate::{Call, Error};
 use manage::ErrorKind;
-use manage::volumes::{Content, DeleteOptions, KeyName, NewSize, Settings, VolumeInfo};
+use manage::volumes::{CloneBase, Content, DeleteOptions, KeyName, NewSize, Settings, VolumeInfo};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -101,10 +101,14 @@ impl From<VolumeInfo> for Volume {
 
 pub fn details(call: &Call, name: &str) -> Result<VolumeDetails, Error> {
     let found = call.cluster.volumes().info(name)?;
+    let is_visible = |base: &CloneBase| match base {
+        CloneBase::Snapshot { name, .. } => call.caller.sees(volume_of(name)),
+        CloneBase::OutOfScope | CloneBase::Unknown => call.caller.scope.is_none(),
+    };
     Ok(VolumeDetails {
         volume: found.info.into(),
         is_clone: found.clone_of.is_some(),
-        clone_of: found.clone_of.filter(|base| call.caller.sees(volume_of(base))),
+        clone_of: found.clone_of.filter(is_visible).map(|base| base.to_string()),
         replicas_for_clones: found.replicas_for_clones,
         incomplete: found.incomplete,
         damaged: found.damage.is_some(),

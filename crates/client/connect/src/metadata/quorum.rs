@@ -34,6 +34,19 @@ pub struct AuthFailure {
     pub reason: String,
 }
 
+/// A next step for the operator, with the code of its warning in `status`.
+#[derive(Clone, Debug)]
+pub struct Step {
+    pub code: &'static str,
+    pub text: String,
+}
+
+impl Step {
+    fn new(code: &'static str, text: impl Into<String>) -> Step {
+        Step { code, text: text.into() }
+    }
+}
+
 /// The cluster cannot serve requests because it has no working leader.
 #[derive(Debug, thiserror::Error)]
 #[error("cluster `{cluster}` has no leader{} ({}); {}", self.scope(), self.cause(), self.remedies().join("; "))]
@@ -92,56 +105,59 @@ impl NoQuorum {
         }
     }
 
-    fn authentication_remedy(&self) -> Option<String> {
+    fn authentication_step(&self) -> Option<Step> {
         let reason = &self.auth_failures.first()?.reason;
         let addresses = Vec::from_iter(self.auth_failures.iter().map(|failure| failure.addr.as_str())).join(", ");
-        Some(format!(
-            "[auth-failed] the metadata servers at {addresses} are running, but authentication fails ({reason}): compare the \
+        let text = format!(
+            "the metadata servers at {addresses} are running, but authentication fails ({reason}): compare the \
              hosts' clocks with `date -u`, and if they agree, run `pstorage -c {} auth-node` on the host with the outdated key",
             self.cluster
-        ))
+        );
+        Some(Step::new("auth-failed", text))
     }
 
-    /// The next steps, with codes like the other warnings of `status`.
+    /// Returns the [steps](Self::steps) in the form `[code] text`.
     pub fn remedies(&self) -> Vec<String> {
+        self.steps().iter().map(|Step { code, text }| format!("[{code}] {text}")).collect()
+    }
+
+    pub fn steps(&self) -> Vec<Step> {
         let (up, needed) = self.votes();
         // Only voters restore a quorum.
         let down = self.members.iter().filter(|m| !m.alive && m.voter != Some(false) && !self.has_auth_failure(m));
         let down: Vec<String> = down.map(Member::to_string).collect();
-        let mut steps = Vec::from_iter(self.authentication_remedy());
+        let mut steps = Vec::from_iter(self.authentication_step());
         // Nothing is known about the quorum then, and a recovery would start a second history beside a working one.
         let is_known = steps.is_empty();
         if is_known && up >= needed {
-            steps.push(
-                "[no-leader] try again in a few seconds; if it persists, check the network between the metadata servers, their disks \
-                 and their logs"
-                    .into(),
-            );
+            steps.push(Step::new("no-leader", "try again in a few seconds; if it persists, check the network between the metadata servers, their disks \
+                 and their logs"));
         }
         if !down.is_empty() {
-            steps.push(format!(
-                "[{}] metadata servers {} are not responding: start their hosts, or check the network to them. On a host \
+            let text = format!(
+                "metadata servers {} are not responding: start their hosts, or check the network to them. On a host \
                  that is running, run `pstorage service mdsd start`",
-                if is_known && up < needed { "no-quorum" } else { "mds-unreachable" },
                 down.join(", ")
-            ));
+            );
+            steps.push(match is_known && up < needed {
+                true => Step::new("no-quorum", text),
+                false => Step::new("mds-unreachable", text),
+            });
         } else if self.members.is_empty() {
-            steps.push("[no-quorum] run `pstorage service mdsd start` on the hosts of the metadata servers".into());
+            steps
+                .push(Step::new("no-quorum", "run `pstorage service mdsd start` on the hosts of the metadata servers"));
         }
         if is_known && up < needed && self.members.len() == 2 {
-            steps.push(
-                "[no-witness] two hosts cannot tell a failed peer from a broken network, so the locks and groups on the \
-                 remaining one have stopped; once both run, `pstorage status` says how to add a witness"
-                    .into(),
-            );
+            steps.push(Step::new(
+                "no-witness",
+                "two hosts cannot tell a failed peer from a broken network, so the locks and groups on the \
+                 remaining one have stopped; once both run, `pstorage status` says how to add a witness",
+            ));
         }
         if is_known && up > 0 && up < needed {
-            steps.push(
-                "[lost-quorum] only if those servers are lost for good: run `pstorage service mdsd stop`, `pstorage \
+            steps.push(Step::new("lost-quorum", "only if those servers are lost for good: run `pstorage service mdsd stop`, `pstorage \
                  metadata recover -r DIR` and `pstorage service mdsd start` on a surviving host, where `pstorage list-services` \
-                 shows DIR"
-                    .into(),
-            );
+                 shows DIR"));
         }
         steps
     }

@@ -9,6 +9,7 @@ use connect::snapshots::manage::UNLIMITED;
 use connect::snapshots::native;
 use csnap_store::{FullPolicy, Schedule};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, Instant};
 use types::InodeId;
 use wire::file_snapshots::{self, Listed};
@@ -95,12 +96,36 @@ pub(crate) fn list(link: &mut Link, ino: InodeId) -> Result<Listing> {
     Ok(Listing { snapshots, retained, schedules, native_space })
 }
 
-/// Returns the `VOLUME@NAME` from which a native clone reads.
-pub fn base_of(link: &mut Link, ino: InodeId) -> Result<Option<String>> {
+/// The snapshot from which a clone reads. Its text is the value of the JSON key `clone_of`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CloneBase {
+    /// `name` has the form `VOLUME@NAME`.
+    Snapshot {
+        name: String,
+        is_deleted: bool,
+    },
+    OutOfScope,
+    /// The snapshot's csnap store does not answer.
+    Unknown,
+}
+
+impl fmt::Display for CloneBase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CloneBase::Snapshot { name, is_deleted: false } => f.write_str(name),
+            CloneBase::Snapshot { name, is_deleted: true } => write!(f, "{name} (deleted)"),
+            CloneBase::OutOfScope => f.write_str("a volume outside this key's scope"),
+            CloneBase::Unknown => f.write_str("unknown"),
+        }
+    }
+}
+
+/// Returns the snapshot from which a native clone reads.
+pub fn base_of(link: &mut Link, ino: InodeId) -> Result<Option<CloneBase>> {
     let Some(base) = native::list(link, ino)?.base.map(|base| base.snapshot) else { return Ok(None) };
     let snapshots = match native::list(link, base.ino) {
         Err(e) if connect::error::ErrorKind::of(&e) == connect::error::ErrorKind::PermissionDenied => {
-            return Ok(Some("a volume outside this key's scope".into()));
+            return Ok(Some(CloneBase::OutOfScope));
         }
         listing => listing?.snapshots,
     };
@@ -110,8 +135,8 @@ pub fn base_of(link: &mut Link, ino: InodeId) -> Result<Option<String>> {
     if volume.is_none()
         && let Some(volume) = leader.deleted_volume_names()?.get(&base.ino)
     {
-        return Ok(Some(format!("{volume}@{} (deleted)", found.snapshot.name)));
+        return Ok(Some(CloneBase::Snapshot { name: format!("{volume}@{}", found.snapshot.name), is_deleted: true }));
     }
-    let (volume, name) = (volume.unwrap_or(format!("inode {}", base.ino)), found.snapshot.name);
-    Ok(Some(format!("{volume}@{name}{}", if found.snapshot.is_deleted { " (deleted)" } else { "" })))
+    let name = format!("{}@{}", volume.unwrap_or(format!("inode {}", base.ino)), found.snapshot.name);
+    Ok(Some(CloneBase::Snapshot { name, is_deleted: found.snapshot.is_deleted }))
 }

@@ -212,7 +212,8 @@ impl Filesystem<'_> {
         let number = self.device()?.and_then(|device| device_number(&device));
         let recorded = std::fs::read_to_string(self.record()).ok().filter(|_| self.call.is_held);
         let is_own = |mount: &Mount| {
-            number.is_some() && device_number(&mount.source) == number || recorded.as_ref() == Some(&mount.number)
+            number.is_some() && device_number(mount.source.as_ref()) == number
+                || recorded.as_ref() == Some(&mount.number)
         };
         Ok(mounts::at(&self.point).map_err(error)?.into_iter().rfind(is_own))
     }
@@ -223,7 +224,7 @@ impl Filesystem<'_> {
             self.call.resource.parameter("options").is_some_and(|all| all.split(',').any(|o| o == "ro"));
         if !self.is_served()? {
             return Err(error("the process that maps the volume has exited"));
-        } else if mount.is_read_only && !wants_read_only {
+        } else if mount.is_all_read_only && !wants_read_only {
             return Err(error("the file system has become read-only"));
         }
         let mut read = self.site.command("dd");

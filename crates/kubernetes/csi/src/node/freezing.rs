@@ -3,13 +3,15 @@
 use super::{Node, mounts};
 use crate::helper::{self, FREEZE_LIMIT};
 use crate::operations::repeat_every;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use blockdev::{Mapping, State};
+use manage::volumes::FreezeEnd;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -34,11 +36,14 @@ impl Freezer {
     }
 }
 
+fn device_of(mapping: &Mapping) -> Result<&Path> {
+    mapping.device.as_deref().context("the volume has no device")
+}
+
 /// Returns the staging path of a device's file system, or else the device.
-fn path_to_freeze(mapping: &Mapping) -> Result<PathBuf> {
-    let device = mapping.device.as_ref().context("the volume has no device")?;
+fn path_to_freeze(device: &Path) -> Result<PathBuf> {
     let staged = mounts::table()?.into_iter().find(|mount| mounts::is_of_device(mount, device));
-    Ok(staged.map_or(device.clone(), |mount| mount.point))
+    Ok(staged.map_or(device.into(), |mount| mount.point))
 }
 
 impl Node {
@@ -73,14 +78,20 @@ impl Node {
             || freezer.get_or_insert_with(|| self.start_freezer(mapping)).as_mut().map_or(true, Freezer::is_done);
         let answered = self.cluster.volumes().answer_freeze(&mapping.volume, &self.id, FREEZE_LIMIT, is_done);
         freezer.map_or(Ok(()), |freezer| freezer?.thaw())?;
-        Ok(answered?)
+        if answered? == FreezeEnd::TimedOut {
+            // The same request would otherwise freeze the pod again at once.
+            self.cluster.volumes().await_end_of_freeze(&mapping.volume)?;
+            bail!("the controller has not taken it within {} s", FREEZE_LIMIT.as_secs());
+        }
+        Ok(())
     }
 
     fn start_freezer(&self, mapping: &Mapping) -> Result<Freezer> {
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
         let mut command = helper::command("freeze");
-        command.args([path_to_freeze(mapping)?, self.file_of(&mapping.volume, MARKER)?]);
+        let device = device_of(mapping)?;
+        command.arg(device).args([path_to_freeze(device)?, self.file_of(&mapping.volume, MARKER)?]);
         command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::piped());
         Ok(Freezer { socket, process: self.daemons.spawn(command)? })
     }
@@ -90,7 +101,10 @@ impl Node {
         let Ok(marker) = self.file_of(&mapping.volume, MARKER) else { return };
         let Ok(_guard) = self.in_progress.begin(&freeze_of(mapping)) else { return };
         if File::open(&marker).is_ok_and(|file| file.try_lock().is_ok()) {
-            let thawed = path_to_freeze(mapping).and_then(|path| Ok(helper::thaw(&path)?));
+            let thawed = device_of(mapping).and_then(|device| {
+                let number = device.metadata()?.rdev();
+                Ok(helper::thaw(&path_to_freeze(device)?, |dev| dev == number)?)
+            });
             tracing::warn!(
                 "thawing volume {} after a crash: {}",
                 mapping.volume,

@@ -1,8 +1,8 @@
 //! Lets a pod and its claim be deleted while the cluster is full, which may be the only way to get space.
 //!
 //! A write waits for space, and neither its process nor the unmount can end before it has. The device is then removed by force, which
-//! loses what the pod has not synced, as a power cut would. A pod that keeps running is never affected, and neither is one
-//! that waits for an unavailable cluster.
+//! loses what the pod has not synced, as a power cut would. That needs a whole container to be killed, and no other one to use the
+//! volume. A pod that waits for an unavailable cluster is never affected.
 
 use super::{Node, devices, mounts};
 use crate::error::{Error, Result};
@@ -66,7 +66,7 @@ impl Node {
                 let Some(device) = mapping.device.as_deref().filter(|device| is_writing(device)) else { continue };
                 let stuck = if self.is_full(&mapping) { killed_users(device) } else { BTreeSet::new() };
                 if before.get(&mapping.volume).is_some_and(|before| !before.is_disjoint(&stuck)) {
-                    let result = self.give_up_writes(&mapping, "a process that has been killed waits for them");
+                    let result = self.give_up_writes(&mapping, "a container that has been killed waits for them");
                     failures.extend(result.err().map(|e| e.message));
                 }
                 earlier.insert(mapping.volume, stuck);
@@ -87,16 +87,66 @@ fn children(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// Whether the `stat` file of a thread shows that it should exit, but sleeps uninterruptibly.
-fn cannot_exit(stat: &str) -> bool {
+/// What the `stat` file of a thread shows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Fate {
+    Alive,
+    Exiting,
+    /// It should exit, but sleeps uninterruptibly.
+    Stuck,
+}
+
+fn fate(stat: &str) -> Fate {
     // The name before the state can contain anything.
     let fields = Vec::from_iter(stat.rsplit(')').next().unwrap_or_default().split_whitespace());
     let has =
         |index: usize, mask: u64| fields.get(index).and_then(|n| n.parse::<u64>().ok()).is_some_and(|n| n & mask != 0);
-    fields.first() == Some(&"D") && (has(6, EXITING) || has(28, 1 << (libc::SIGKILL - 1)))
+    match fields.first() {
+        Some(_) if !has(6, EXITING) && !has(28, 1 << (libc::SIGKILL - 1)) => Fate::Alive,
+        Some(&"D") => Fate::Stuck,
+        _ => Fate::Exiting,
+    }
 }
 
-/// Returns the threads that cannot exit, and that have the device or one of its files open, or are in a pod that has it.
+struct Thread {
+    path: PathBuf,
+    fate: Fate,
+    /// Its PID namespace, unless that is this process's.
+    container: Option<PathBuf>,
+    /// Whether it belongs to the first process of that namespace, with which all others end.
+    is_init: bool,
+}
+
+impl Thread {
+    fn all() -> Vec<Thread> {
+        let own = fs::read_link("/proc/self/ns/pid").ok();
+        let examine = |path: PathBuf| {
+            let read = |name| fs::read_to_string(path.join(name)).unwrap_or_default();
+            let is_init = read("status").lines().any(|line| line.starts_with("NStgid:") && line.ends_with("\t1"));
+            let container = fs::read_link(path.join("ns/pid")).ok().filter(|other| Some(other) != own.as_ref());
+            Thread { fate: fate(&read("stat")), container, is_init, path }
+        };
+        children("/proc".into()).flat_map(|process| children(process.join("task"))).map(examine).collect()
+    }
+}
+
+/// Returns the stuck threads among the `users` of a volume, unless one of the users will keep running. That is also the case if
+/// only a part of its container was killed, such as a probe.
+fn only_killed<'a>(all: &[Thread], users: &[&'a Thread]) -> Vec<&'a Thread> {
+    let running = all.iter().filter(|thread| thread.is_init && thread.fate == Fate::Alive);
+    let running = BTreeSet::from_iter(running.filter_map(|thread| thread.container.as_ref()));
+    let keeps_running = |thread: &&Thread| match &thread.container {
+        Some(container) => running.contains(container),
+        None => thread.fate == Fate::Alive,
+    };
+    match users.iter().any(keeps_running) {
+        true => Vec::new(),
+        false => users.iter().copied().filter(|thread| thread.fate == Fate::Stuck).collect(),
+    }
+}
+
+/// Returns the stuck threads that have the device or one of its files open, or are in a pod that has it. Returns none while the
+/// device has another user.
 fn killed_users(device: &Path) -> BTreeSet<PathBuf> {
     let (Ok(node), Ok(all)) = (device.metadata(), mounts::of_device(device)) else { return BTreeSet::new() };
     // The kubelet has the pod's UID in its paths and in the name of its cgroup.
@@ -118,22 +168,50 @@ fn killed_users(device: &Path) -> BTreeSet<PathBuf> {
             })
         })
     };
-    let read = |thread: &Path, name| fs::read_to_string(thread.join(name)).unwrap_or_default();
-    let is_in_pod = |thread: &Path| pods.iter().any(|pod| read(thread, "cgroup").replace('_', "-").contains(pod));
-    let threads = children("/proc".into()).flat_map(|process| children(process.join("task")));
-    threads.filter(|thread| cannot_exit(&read(thread, "stat")) && (has_open(thread) || is_in_pod(thread))).collect()
+    let is_in_pod = |thread: &Path| {
+        let cgroups = fs::read_to_string(thread.join("cgroup")).unwrap_or_default().replace('_', "-");
+        pods.iter().any(|pod| cgroups.contains(pod))
+    };
+    // A thread that is exiting has closed its files.
+    let is_user = |thread: &&Thread| has_open(&thread.path) || thread.fate == Fate::Stuck && is_in_pod(&thread.path);
+    // The device's process and the driver's own steps have the device open too. Their program may have been replaced since.
+    let is_ours = |thread: &Thread| {
+        let program = fs::read_link(thread.path.join("exe")).unwrap_or_default();
+        program.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"pstorage"))
+    };
+    let all = Thread::all();
+    let users = Vec::from_iter(all.iter().filter(|thread| !is_ours(thread)).filter(is_user));
+    only_killed(&all, &users).into_iter().map(|thread| thread.path.clone()).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Fate::{Alive, Exiting, Stuck};
     use super::*;
 
     #[test]
-    fn only_a_sleeping_thread_that_is_killed_or_exiting_counts() {
+    fn only_a_sleeping_thread_that_is_killed_or_exiting_is_stuck() {
         let stat =
             |state, flags, pending| format!("7 (a) D b) {state} 1 7 7 0 -1 {flags}{} {pending} 0 0", " 0".repeat(21));
-        let stuck =
-            [stat("D", 0, 256), stat("D", 4, 0), stat("D", 0, 16384), stat("R", 4, 256)].map(|s| cannot_exit(&s));
-        assert_eq!(stuck, [true, true, false, false]);
+        let fates = [stat("D", 0, 256), stat("D", 4, 0), stat("D", 0, 16384), stat("R", 4, 256)].map(|s| fate(&s));
+        assert_eq!(fates, [Stuck, Stuck, Alive, Exiting]);
+    }
+
+    #[test]
+    fn a_killed_process_counts_only_if_no_user_keeps_running() {
+        let thread = |fate, container: Option<&str>, is_init| Thread {
+            path: PathBuf::new(),
+            fate,
+            container: container.map(PathBuf::from),
+            is_init,
+        };
+        // The first thread does not use the volume.
+        let count = |all: &[Thread]| only_killed(all, &Vec::from_iter(&all[1..])).len();
+        let [a, b] = [Some("a"), Some("b")];
+        assert_eq!(count(&[thread(Exiting, a, true), thread(Stuck, a, false), thread(Alive, a, false)]), 1);
+        assert_eq!(count(&[thread(Alive, a, true), thread(Stuck, a, false)]), 0);
+        assert_eq!(count(&[thread(Exiting, a, true), thread(Stuck, a, false), thread(Alive, b, true)]), 0);
+        assert_eq!(count(&[thread(Alive, None, true), thread(Stuck, None, false)]), 1);
+        assert_eq!(count(&[thread(Alive, None, true), thread(Stuck, None, false), thread(Alive, None, false)]), 0);
     }
 }

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
-pub use fuse::mountinfo::Mount;
+pub use mountinfo::Mount;
 
 /// The type of a mounted directory of the cluster.
 pub const CLUSTER_FILE_SYSTEM: &str = "fuse.pstorage";
@@ -34,7 +34,7 @@ pub fn shows_device(mount: &Mount, device: &Path) -> bool {
 
 /// Reading it accesses no mounted file system, so it cannot hang.
 pub fn table() -> Result<Vec<Mount>> {
-    fuse::mountinfo::table().context("failed to read the mount table")
+    mountinfo::table().context("failed to read the mount table")
 }
 
 /// Returns the mounts that show the device's file system or its node.

@@ -36,7 +36,7 @@ pub fn continue_without_servers(at: &ClusterSpec, a: &Continue) -> Result<()> {
     let servers = power_loss::servers_of(&waiting);
     let (ids, continues) = (format_ids(&servers), !a.dry_run && !servers.is_empty());
     if !a.json && servers.is_empty() {
-        println!("No file is waiting for a chunk server after a power loss.");
+        println!("No file is waiting for this command. If I/O is blocked, `pstorage status` says what it needs.");
     } else if !a.json {
         println!("These files are waiting for chunk servers {ids}, and may lose the writes that were not flushed:");
         waiting.iter().flat_map(|chunks| &chunks.files).for_each(|file| println!("  {}", name_of(file)));

@@ -1,8 +1,8 @@
 //! Recovers the options `suid` and `dev`. mount(8) takes them for granted and passes only their opposites to a helper, whereas a
 //! cluster is mounted `nosuid,nodev` unless the administrator asks otherwise.
 
-use fuse::mountinfo::unescape;
 use fuse::options::split;
+use mountinfo::unescape;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

@@ -98,7 +98,7 @@ pub fn status(cluster: &Cluster, store: Option<&str>, as_json: bool) -> Result<E
         let details = details.as_ref().map(|(store, status)| store_json(*store, status));
         println!("{}", json!({ "stores": stores, "details": details }));
     } else if stores.0.is_empty() {
-        println!("No snapshot stores. Take a snapshot with `pstorage volume snapshot VOLUME@NAME`.");
+        println!("No snapshot stores. Native snapshots need none; `pstorage volume snapshots VOLUME` lists those.");
     } else {
         stores.table().print();
         if let Some((_, Status { epoch, chunk_size, size, catalog, .. })) = &details {

@@ -111,7 +111,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         ),
         ("encryption key", volume.encryption_key.as_ref().map(|key| escape::text(key).to_string())),
         ("for clones", replicas_for_clones.map(|count| format!("{count} replicas of the chunks that they read"))),
-        ("clone of", clone_of),
+        ("clone of", clone_of.map(|base| base.to_string())),
         ("incomplete", incomplete),
         ("damaged", damage),
     ]

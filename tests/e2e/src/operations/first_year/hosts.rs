@@ -22,8 +22,8 @@ use crate::operations::debian_package::remove_cgroup;
 pub const TIMEOUT: Duration = Duration::from_secs(420);
 /// A directory that all hosts share, for the guest's console.
 pub const SHARED: &str = "/var/log/guest";
-/// The first disk is used from the start, and the others are spares.
-const DISKS: usize = 3;
+/// The first disk is used from the start, and the others are spares. On a busy machine, one may go to replace a slow disk.
+const DISKS: usize = 4;
 /// About half a GiB of this holds data, so that the cluster is soon full.
 const DISK_BYTES: u64 = 1280 << 20;
 const BRIDGE: &str = "br0";

@@ -196,6 +196,12 @@ impl Fixture {
         agent.iter_mut().try_for_each(|agent| agent.kill9().map(drop))?;
         drop((writer, earlier));
         self.cluster.start_all()?;
+        // The node comes back, and leaves in good order, because the cluster is not healthy while it is missing.
+        if agent.is_some() {
+            let mut successor = clients::start_agent(self)?;
+            successor.signal(Signal::SIGTERM)?;
+            successor.wait(TIMEOUT)?;
+        }
         self.cluster.dev().wait_healthy(TIMEOUT)?;
         self.count_losses()
     }

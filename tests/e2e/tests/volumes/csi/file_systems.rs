@@ -31,7 +31,13 @@ fn a_damaged_file_system_is_checked_and_never_formatted() -> Result<()> {
             write_durably(&raw.start_pod("a")?, [[0; 4096], [1; 4096]].concat())?;
             raw.unpublish("a")?;
             d.refused("a", claim.staging("a"), Code::FailedPrecondition, refusal);
-            claim.stop_pod("a").and_then(|()| claim.delete())?;
+            claim.stop_pod("a")?;
+            // A new clone has no data of its own.
+            let source = Some(Type::Volume(VolumeSource { volume_id: claim.id.clone() }));
+            let clone = Claim::create(d, creation("clone", 32, claim.capability.clone(), source))?;
+            clone.attach("a")?;
+            d.refused("a", clone.staging("a"), Code::FailedPrecondition, "not formatted");
+            clone.stop_pod("a").and_then(|()| clone.delete()).and_then(|()| claim.delete())?;
         }
         Ok(())
     })
@@ -62,6 +68,9 @@ fn a_claim_is_frozen_for_snapshots_returns_space_and_leaves_its_node() -> Result
         write_durably(&pod.join("unsynced"), "more")?;
         d.cluster.sh(&format!("fsfreeze --freeze {staging}; cd a/csi/*/; touch k8s-app.frozen"))?;
         write_durably(&pod.join("unsynced"), "last")?;
+
+        d.cluster.sh(&format!("fsfreeze --freeze {staging}"))?;
+        claim.stop_pod("a")?;
 
         // A pod with a host path has copies of the mounts. The second one also has a file open.
         for (round, script) in ["".into(), format!("exec 3<{staging}/unsynced;")].into_iter().enumerate() {

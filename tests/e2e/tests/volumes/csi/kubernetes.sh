@@ -76,6 +76,9 @@ await is_renewed controller.key
 await is_renewed node.key
 kill -9 $!
 install upgrade
+helm uninstall pstorage -n kube-system
+install install
+kubectl -n kube-system create token pstorage-controller >$account/token
 is_renewed node.key >/dev/null
 entry node.key >renewed.key
 chmod 600 renewed.key

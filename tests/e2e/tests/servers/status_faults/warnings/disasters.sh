@@ -50,7 +50,7 @@ case_lost-chunks() {
 	give_up_doomed_server
 	appears /.volumes/vm
 	follow 'metadata lost' | grep /.volumes/vm
-	follow accept-loss
+	follow 'accept-loss --all --zeros'
 	clears
 	is_healthy
 }
@@ -61,7 +61,7 @@ case_snapshot-damaged() {
 	pstorage volume snapshot db@monday
 	give_up_doomed_server
 	code=lost-chunks appears
-	follow accept-loss
+	follow 'accept-loss --all --zeros'
 	appears
 	follow 'volume snapshots' | grep monday
 	follow 'volume clear-damage'
