@@ -106,7 +106,10 @@ fn a_pod_and_its_claim_can_be_deleted_from_a_full_cluster() -> Result<()> {
         wait_until("the pod to exit", TIMEOUT, || writer.try_wait().is_ok_and(|status| status.is_some()))?;
         claim.stop_pod("a")?;
         // The claim keeps what was synced.
-        let read = if kind == "ext4" { "/sbin/debugfs -c -R 'cat /data' after.raw" } else { "cat after.raw" };
+        let read = match kind {
+            "ext4" => "/sbin/e2fsck -p -E journal_only after.raw; /sbin/debugfs -c -R 'cat /data' after.raw",
+            _ => "cat after.raw",
+        };
         d.cluster.sh(&format!(
             "pstorage volume export -q k8s-hog after.raw --format raw; {read} | grep -qa kept; rm after.raw"
         ))?;
