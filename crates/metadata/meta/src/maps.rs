@@ -67,6 +67,9 @@ impl MapHandler<'_> {
             let (rule, seed) = (self.cx.rule(&layout), request.ino.0.rotate_left(32) ^ u64::from(i));
             let placing = self.servers.placing(self.cx);
             let mut servers = placing.choose_near(self.cx.home_of(request.ino), rule, seed);
+            if let missing @ 1.. = usize::from(layout.min).saturating_sub(servers.len()) {
+                servers.extend(placing.choose_slow(&[], missing, rule, &servers, seed));
+            }
             // Encoded and inherited data must stay writable, and above all discardable, for as long as replicated data does.
             let inherits =
                 || self.cx.state.stripes().at(request.ino, i).is_some() || self.cx.state.is_clone(request.ino);
@@ -85,7 +88,7 @@ impl MapHandler<'_> {
         }
         let min = usize::from(layout.min);
         let enough = chunks.iter().all(|(_, servers)| servers.len() >= min);
-        // A server that is restarting or slow is no lack of space, until it is declared offline. A volume waits for
+        // A server that is restarting is no lack of space, until it is declared offline. A volume waits for
         // offline servers too, because its guest would take the error for a full disk.
         if !enough && kind == LeaseKind::Write {
             let is_volume = volumes::attached_sessions(&self.cx.state, request.ino).next().is_some();

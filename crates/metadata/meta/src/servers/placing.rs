@@ -66,6 +66,14 @@ impl Placing<'_> {
     ) -> Vec<CsId> {
         self.with(|cached| cached.table.choose(n, rule, members, &candidates, seed))
     }
+    /// Like [`Self::choose_excluding`], but among the slow servers. A write to one of them is better than a write that waits.
+    pub fn choose_slow(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
+        let is_slow = |cs: CsId| {
+            let Some(s) = self.servers.get(&cs).filter(|_| !not.contains(&cs)) else { return false };
+            s.is_running(self.now) && s.is_slow(self.now) && self.is_in_use(cs, s) && s.free() > 0
+        };
+        self.choose_among(is_slow, n, rule, members, seed)
+    }
     /// Like [`Self::choose`], for replicas that cannot wait for free space. It may use the reserved margin of a disk,
     /// and any tier.
     pub fn choose_urgent(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
@@ -259,7 +267,9 @@ impl ChunkServers {
         let members = cx.state.chunk(chunk)?.view.members;
         let others = Vec::from_iter(members.iter().map(|member| member.cs).filter(|cs| *cs != old));
         let unsuitable = Vec::from_iter(self.ids().filter(|cs| *cs == old || self.is_out_of_space(*cs)));
-        self.placing(cx).choose_excluding(&unsuitable, 1, cx.rule_of(chunk), &others, seed).first().copied()
+        let (placing, rule) = (self.placing(cx), cx.rule_of(chunk));
+        let fast = placing.choose_excluding(&unsuitable, 1, rule, &others, seed).pop();
+        fast.or_else(|| placing.choose_slow(&unsuitable, 1, rule, &others, seed).pop())
     }
     /// Returns the servers' total deficit in bytes under the root directory's layout.
     pub fn imbalance(&self, cx: &Context) -> u64 {
