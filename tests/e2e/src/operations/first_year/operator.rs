@@ -4,11 +4,12 @@
 
 use super::hosts::{Host, TIMEOUT};
 use anyhow::{Context, Result, bail};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// The operator ignores a command that `status` prints for less than this time, and waits as long after running one.
+/// The operator ignores a command until `status` has printed it for this long in total, and waits as long after running one. The
+/// warnings of a server that is on the verge of being full come and go.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Commands that `status` offers on a condition, such as "if the host is lost". Each event lists those whose condition holds.
 const CONDITIONAL: [&str; 13] = [
@@ -94,7 +95,7 @@ impl Operator {
         conditions: &[&str],
         mut is_done: impl FnMut(&Status) -> Result<bool>,
     ) -> Result<()> {
-        let mut printed_since = BTreeMap::<Step, Instant>::new();
+        let mut printed_for = BTreeMap::<Step, Duration>::new();
         let (mut done, mut deadline) = (Vec::<Step>::new(), Instant::now() + TIMEOUT);
         loop {
             let console = hosts.iter().position(|host| host.is_on() && is_member(host)).context("no host is on")?;
@@ -105,11 +106,14 @@ impl Operator {
             } else if Instant::now() > deadline {
                 bail!("the operator is stuck after running {done:?}, and `status` prints:\n{}", status.text);
             }
-            let steps = Vec::from_iter(status.warnings.iter().flat_map(|w| steps(w, hosts, console, conditions)));
-            printed_since.retain(|step, _| steps.contains(step));
+            let mut steps = Vec::from_iter(status.warnings.iter().flat_map(|w| steps(w, hosts, console, conditions)));
+            let mut seen = BTreeSet::new();
+            steps.retain(|step| seen.insert(step.clone()));
             let mut due = None;
             for step in steps.into_iter().filter(|step| !done.contains(step)) {
-                if printed_since.entry(step.clone()).or_insert_with(Instant::now).elapsed() >= PATIENCE {
+                let time = printed_for.entry(step.clone()).or_default();
+                *time += POLL_INTERVAL;
+                if *time >= PATIENCE {
                     due.get_or_insert(step);
                 }
             }
@@ -118,7 +122,7 @@ impl Operator {
                 if let Some(token) = output.split_whitespace().find(|word| word.starts_with("pst1")) {
                     self.join(hosts, &status, &output, token)?;
                 }
-                printed_since.clear();
+                printed_for.clear();
                 done.push(step);
                 deadline = Instant::now() + TIMEOUT;
             }

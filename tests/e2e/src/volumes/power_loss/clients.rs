@@ -100,7 +100,9 @@ impl Endpoint {
 pub(super) fn start_agent(fx: &Fixture) -> Result<Process> {
     let mut command = fx.cluster.dev().command();
     command.args(["agent", "--simulated", "--node", NODE, "-a", "127.0.0.1"]);
-    let mut agent = Process::start("agent", command, &fx.dir.join(format!("agent-{}.log", fx.volume)))?;
+    let log = fx.dir.join(format!("agent-{}.log", fx.volume));
+    _ = std::fs::rename(&log, log.with_extension("old"));
+    let mut agent = Process::start("agent", command, &log)?;
     agent.wait_for("has joined", 0, TIMEOUT)?;
     Ok(agent)
 }

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::power_loss_cluster::PowerLossCluster;
+use testkit::process::Process;
 use testkit::product::Product;
 use testkit::rng::Rng;
 use testkit::work_dir::WorkDir;
@@ -96,6 +97,8 @@ struct Fixture {
     /// Each attempt has its own volume and target, because a dead gateway keeps them attached for a while.
     volume: String,
     power_cuts: u64,
+    /// It runs from the first iSCSI case on, because the cluster is not healthy while a node is missing.
+    agent: Option<Process>,
 }
 
 /// Runs the test and returns its result line. `--rounds` is the number of conclusive attempts for each case.
@@ -106,7 +109,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let source = dir.join("source.raw");
     write_source(&source, a.seed)?;
     let cluster = PowerLossCluster::new(&product, &dir.join("cluster"), "flush", a.seed)?;
-    let mut fx = Fixture { cluster, dir, source, volume: String::new(), power_cuts: 0 };
+    let mut fx = Fixture { cluster, dir, source, volume: String::new(), power_cuts: 0, agent: None };
     let (mut cases, mut lost) = (0, 0);
     for (name, protocol, barrier) in CASES.into_iter().filter(|case| a.is_selected(case.0)) {
         for _ in 0..a.rounds.unwrap_or(1) {
@@ -166,7 +169,9 @@ impl Fixture {
         self.cluster.dev().wait_healthy(TIMEOUT)?;
         self.pstorage(&format!("volume create {} --size {VOLUME_SIZE}", self.volume))?;
         let endpoint = Endpoint::prepare(self, protocol, barrier)?;
-        let mut agent = (protocol == Protocol::Iscsi).then(|| clients::start_agent(self)).transpose()?;
+        if protocol == Protocol::Iscsi && self.agent.is_none() {
+            self.agent = Some(clients::start_agent(self)?);
+        }
         let mut gateway = endpoint.start_gateway(self)?;
         let mut writer = endpoint.connect(self, &gateway)?;
         writer.write(PREPARATION, false)?;
@@ -193,14 +198,11 @@ impl Fixture {
         gateway.signal(Signal::SIGSTOP)?;
         self.cluster.power_loss(&PowerLossCluster::all())?;
         gateway.kill9()?;
-        agent.iter_mut().try_for_each(|agent| agent.kill9().map(drop))?;
+        self.agent.iter_mut().try_for_each(|agent| agent.kill9().map(drop))?;
         drop((writer, earlier));
         self.cluster.start_all()?;
-        // The node comes back, and leaves in good order, because the cluster is not healthy while it is missing.
-        if agent.is_some() {
-            let mut successor = clients::start_agent(self)?;
-            successor.signal(Signal::SIGTERM)?;
-            successor.wait(TIMEOUT)?;
+        if self.agent.is_some() {
+            self.agent = Some(clients::start_agent(self)?);
         }
         self.cluster.dev().wait_healthy(TIMEOUT)?;
         self.count_losses()

@@ -41,7 +41,7 @@ pub fn run(dir: &Path, codes: &[&str]) -> Result<()> {
 
 /// Returns the command in `advice` that contains `text`.
 fn command<'a>(advice: &'a str, text: &str) -> Result<&'a str> {
-    let mut commands = advice.split('`').skip(1).step_by(2);
+    let mut commands = advice.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("pstorage "));
     commands.find(|command| command.contains(text)).with_context(|| format!("no command with `{text}` in: {advice}"))
 }
 
