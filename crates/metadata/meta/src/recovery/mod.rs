@@ -105,7 +105,7 @@ impl RecoveryHandler<'_> {
     /// Starts the most urgent recovery actions, up to the concurrency limits. Returns the takeovers to start.
     pub fn sweep(&mut self, fx: &mut Effects) -> Vec<(InodeId, ChunkId)> {
         let cx = self.cx;
-        self.views.full_members.sweep(cx).into_iter().for_each(|ino| self.leases.wake(ino));
+        self.views.full_members.sweep(cx, self.servers).into_iter().for_each(|ino| self.leases.wake(ino));
         let mut scans = std::mem::take(&mut self.recovery.scans);
         let plan = self.planner().plan(&mut scans);
         self.recovery.scans = scans;

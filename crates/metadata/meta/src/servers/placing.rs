@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Nanos};
 use wire::server::Site;
 
+/// The free bytes that the successor of a full server needs besides the replica.
+const SUCCESSOR_HEADROOM: u64 = 32 << 20;
+
 /// Interval for rebuilding the placement table from server reports. Only liveness has to be more current than that.
 const REFRESH_INTERVAL: Nanos = Nanos::from_secs(1);
 
@@ -266,8 +269,11 @@ impl ChunkServers {
     pub fn place_successor(&self, cx: &Context, chunk: ChunkId, old: CsId, seed: u64) -> Option<CsId> {
         let members = cx.state.chunk(chunk)?.view.members;
         let others = Vec::from_iter(members.iter().map(|member| member.cs).filter(|cs| *cs != old));
-        let unsuitable = Vec::from_iter(self.ids().filter(|cs| *cs == old || self.is_out_of_space(*cs)));
         let (placing, rule) = (self.placing(cx), cx.rule_of(chunk));
+        // Snapshots can make a replica larger than its chunk, and a server that is nearly full would be the next to refuse.
+        let needed = 2 * placing.replica_bytes(chunk) + SUCCESSOR_HEADROOM;
+        let lacks_space = |cs| self.is_out_of_space(cs) || self.get(cs).is_none_or(|server| server.free() < needed);
+        let unsuitable = Vec::from_iter(self.ids().filter(|cs| *cs == old || lacks_space(*cs)));
         let fast = placing.choose_excluding(&unsuitable, 1, rule, &others, seed).pop();
         fast.or_else(|| placing.choose_slow(&unsuitable, 1, rule, &others, seed).pop())
     }

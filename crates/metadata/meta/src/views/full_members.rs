@@ -4,12 +4,15 @@
 //! the chunk move. The file gets no lease while the chunk is copied.
 
 use crate::context::Context;
+use crate::servers::ChunkServers;
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, InodeId, Nanos};
 
 const CHUNKS_MAX: usize = 64;
 /// How long a file waits for the join to begin.
 const START_TIMEOUT: Nanos = Nanos::from_secs(10);
+/// How long a file waits at most. A join that keeps failing counts as making progress.
+const WAIT_MAX: Nanos = Nanos::from_secs(60);
 /// After a failure, no file is held back for this long, so that it can be read in between.
 const FAILURE_PAUSE: Nanos = Nanos::from_secs(30);
 
@@ -50,16 +53,18 @@ impl FullMembers {
     }
 
     /// Forgets the chunks whose join has ended, and returns their files.
-    pub fn sweep(&mut self, cx: &Context) -> Vec<InodeId> {
+    pub fn sweep(&mut self, cx: &Context, servers: &ChunkServers) -> Vec<InodeId> {
         let is_over = |chunk: &ChunkId, replacement: &mut Replacement| {
             let Some(record) = cx.state.chunk(*chunk) else { return true };
             if record.view.members.len() > usize::from(record.min) || record.view.on(replacement.full).is_none() {
                 return true;
-            } else if record.view.joiner.is_some() {
-                replacement.has_begun = true;
-                return false;
             }
-            let has_failed = replacement.has_begun || cx.now.since(replacement.since) >= START_TIMEOUT;
+            let waited = cx.now.since(replacement.since);
+            let has_failed = match record.view.joiner {
+                Some(joiner) => servers.is_out_of_space(joiner.cs) || waited >= WAIT_MAX,
+                None => replacement.has_begun || waited >= START_TIMEOUT,
+            };
+            replacement.has_begun |= record.view.joiner.is_some();
             if has_failed {
                 self.paused_until = cx.now + FAILURE_PAUSE;
             }
