@@ -284,7 +284,8 @@ impl Session {
             return reject("packed queues and an IOMMU are not supported");
         }
         self.features = features;
-        self.shared.dirty.set_enabled(features.has(VHOST_F_LOG_ALL));
+        // A simple front end accepts every feature that is offered, and never sends a log.
+        self.shared.dirty.set_enabled(features.has(VHOST_F_LOG_ALL) && self.protocol.contains(Protocol::LOG_SHMFD));
         self.queues.schedule_all();
         Ok(())
     }

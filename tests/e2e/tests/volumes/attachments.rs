@@ -308,12 +308,15 @@ fn a_mapped_device_is_a_writer() -> Result<()> {
     let first = guest(&c, "one", "v")?;
     c.refused("map v --owner host", "owned by one")?;
     quit(&c, first)?;
-    c.sh(r#"trap 'pstorage unmap --force v || true' EXIT
-        dev=$(unshare -m "$0" -c manual map v --owner host 9>lock)
-        # The device's process keeps neither the namespace nor the descriptors of its caller.
-        process=/proc/$(pstorage showmapped --json | jq '.mappings[0].pid')
+    // The device's process keeps neither the namespace nor the descriptors of its caller. A sandbox may hide its own first
+    // process, so the shell takes that place.
+    c.sh(r#"unshare -pfm --mount-proc sh -ec 'trap "$0 -c manual unmap v" EXIT
+        unshare -m "$0" -c manual map v --owner host 9>lock
+        process=/proc/$("$0" -c manual showmapped --json | jq ".mappings[0].pid")
         [ "$(readlink $process/ns/mnt)" = "$(readlink /proc/1/ns/mnt)" ]
-        ls -l $process/fd | grep "$PWD/lock" && exit 1
+        ! ls -l $process/fd | grep "$PWD/lock"' "$0""#)?;
+    c.sh(r#"trap 'pstorage unmap --force v || true' EXIT
+        dev=$(pstorage map v --owner host)
         write() { head -c 4096 /dev/zero | tr '\0' "$1" | dd of="$dev" bs=4k oflag=direct; }
         write '\001'
         qemu-io -f raw 'nbd+unix:///v?socket=one.sock' -c flush && exit 1
