@@ -65,7 +65,7 @@ pub fn fill(access: &FileAccess<'_>, e: &RunParams, scratch: &Path) -> Result<()
     fio(access, ONE_FILE, e, &fill.map(String::from), scratch).context("failed to fill the test file").map(drop)
 }
 
-/// Writes `count` random blocks of 4 KiB, none of them twice.
+/// Writes `count` random blocks of 4 KiB, none of them twice. Ends early after `e.seconds`, unless that is 0.
 pub fn write_blocks(
     access: &FileAccess<'_>,
     e: &RunParams,
@@ -73,7 +73,8 @@ pub fn write_blocks(
     depth: u32,
     scratch: &Path,
 ) -> Result<LoadResult> {
-    let args = format!("--rw=randwrite --bs=4k --direct=1 --iodepth={depth} --number_ios={count}");
+    let args =
+        format!("--rw=randwrite --bs=4k --direct=1 --iodepth={depth} --number_ios={count} --runtime={}", e.seconds);
     let output = fio(access, ONE_FILE, e, &args.split(' ').map(String::from).collect::<Vec<_>>(), scratch)?;
     parse_result(&output, false, false).with_context(|| format!("unexpected fio output: {output}"))
 }
@@ -119,6 +120,8 @@ fn fio(access: &FileAccess<'_>, files: &[&str], e: &RunParams, args: &[String], 
         FileAccess::Sandboxed(_, words) => command.args(words),
         FileAccess::Nbd(uri) => command.args(["--ioengine=nbd", "--uri", uri]),
     };
+    // Without this, fio 3.33 uses the same offsets for every seed.
+    command.arg("--randrepeat=0");
     command.args([format!("--size={}m", e.mib), format!("--randseed={}", e.seed)]).args(args);
     let output = run(command, "fio", scratch, TIMEOUT)?;
     if !output.status.success() {

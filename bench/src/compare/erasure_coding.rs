@@ -9,7 +9,8 @@ use super::systems::ceph::Ceph;
 use super::table::median;
 use anyhow::{Context, Result};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
@@ -182,7 +183,13 @@ impl Bench {
 
     fn latency_while_encoding(&mut self) -> Result<Finding> {
         let prepare = |bench: &mut Bench| {
-            blocks::write_blocks(&bench.disk(1), &bench.params, 1000, 16, &bench.c.path(""))?;
+            blocks::write_blocks(
+                &bench.disk(1),
+                &RunParams { seconds: 0, ..bench.params },
+                1000,
+                16,
+                &bench.c.path(""),
+            )?;
             Ok("encode -q --volume encoded --now".into())
         };
         self.latency(prepare, "converting")
