@@ -41,6 +41,9 @@ enum Command {
     /// An erasure-coded volume compared with a replicated one and with Ceph RBD: space, reads, writes and latency.
     #[command(name = "erasure-coding")]
     ErasureCoding(Flags),
+    /// Random writes to thin volumes, clones and volumes with snapshots: rate and bytes written, also for Ceph RBD and Vitastor.
+    #[command(name = "guest-disks", after_help = compare::guest_disks::HELP)]
+    GuestDisks(Flags),
     /// CPU and memory usage of an idle cluster.
     #[command(name = "idle-usage")]
     IdleUsage(Flags),
@@ -90,6 +93,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Attachments(flags) => run_test(name, flags, attachments::run),
         Command::Encryption(flags) => run_test(name, flags, encryption::run),
         Command::ErasureCoding(flags) => run_test(name, flags, compare::erasure_coding::run),
+        Command::GuestDisks(flags) => run_test(name, flags, compare::guest_disks::run),
         Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
         Command::Locks(flags) => run_test(name, flags, locks::run),
         Command::NativeSnapshots(flags) => run_test(name, flags, compare::native_snapshots::run),

@@ -5,7 +5,8 @@
 //! generate the load, the last two from shared `fixtures`.
 //! `systems` starts each system in a `sandbox`, and `measurement` measures it. `targets` evaluates the results, `table`,
 //! `chart` and `profile` present them, and `publish` writes them unless the machine was busy. `transport` implements the
-//! reference system `memory`. `snapshots`, `native_snapshots` and `erasure_coding` are benchmarks of their own, which share the Ceph cluster.
+//! reference system `memory`. `snapshots`, `native_snapshots`, `guest_disks` and `erasure_coding` are benchmarks of their own,
+//! which share the Ceph cluster.
 
 mod blocks;
 mod chart;
@@ -14,6 +15,7 @@ pub mod erasure_coding;
 mod everyday;
 mod finding;
 mod fixtures;
+pub mod guest_disks;
 mod interrupt;
 pub mod library;
 mod machine;

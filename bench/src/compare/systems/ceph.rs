@@ -78,6 +78,12 @@ impl Ceph {
         }
         Ok(Ceph { sandbox, library: true, image_filled: false })
     }
+    /// Starts Ceph with an empty pool for images. There is no file system.
+    pub fn start_empty(work_dir: &Path) -> Result<Ceph> {
+        let sandbox = Ceph::start_osds(work_dir, OSDS)?;
+        sandbox.run_line("ceph osd pool create rbd 32")?;
+        Ok(Ceph { sandbox, library: true, image_filled: false })
+    }
     /// Starts Ceph, and creates an image of `mib` MiB.
     pub fn start(work_dir: &Path, mib: u64) -> Result<Ceph> {
         let sandbox = Ceph::start_osds(work_dir, OSDS)?;
@@ -95,7 +101,11 @@ impl Ceph {
     }
     /// Returns how fio reaches the RBD image.
     pub fn image(&self) -> FileAccess<'_> {
-        let image = ["--ioengine=rbd", "--pool=rbd", "--rbdname=versus", "--clientname=admin"];
+        self.named_image("versus")
+    }
+    /// Returns how fio reaches any image in the pool `rbd`.
+    pub fn named_image(&self, name: &str) -> FileAccess<'_> {
+        let image = ["--ioengine=rbd", "--pool=rbd", &format!("--rbdname={name}"), "--clientname=admin"];
         FileAccess::Sandboxed(&self.sandbox, image.map(String::from).to_vec())
     }
     pub fn snapshot_image(&self, name: &str) -> Result<()> {

@@ -10,7 +10,7 @@ mod memory;
 mod moosefs;
 pub mod packages;
 mod pstorage;
-mod vitastor;
+pub mod vitastor;
 mod volume;
 
 use super::blocks::{self, BlockLoad, FILE, FileAccess, RunParams};

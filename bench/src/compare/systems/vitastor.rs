@@ -9,6 +9,7 @@ use std::time::Duration;
 use testkit::process::{Process, wait_until};
 
 const OSDS: u32 = 3;
+const IMAGE: &str = "versus";
 const GROUPS: u32 = 16;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const MONITOR_SCRIPT: &str = "lib/vitastor/mon/mon-main.js";
@@ -24,13 +25,24 @@ fn etcd() -> String {
     format!("{ADDRESS}:2379")
 }
 
+/// Returns the path of the monitor's script. Fails if Vitastor is not installed.
+pub fn find_monitor() -> Result<String> {
+    let scripts = ["/usr", "/usr/local"].map(|prefix| format!("{prefix}/{MONITOR_SCRIPT}"));
+    let found = scripts.iter().find(|path| Path::new(path).is_file()).cloned();
+    found.ok_or_else(|| Unavailable(format!("`{}` is missing; install Vitastor and its fio engine", scripts[0])).into())
+}
+
 impl Vitastor {
     /// Starts Vitastor, and creates an image of `mib` MiB.
     pub fn start(work_dir: &Path, mib: u64) -> Result<Vitastor> {
-        let scripts = ["/usr", "/usr/local"].map(|prefix| format!("{prefix}/{MONITOR_SCRIPT}"));
-        let Some(monitor) = scripts.iter().find(|path| Path::new(path).is_file()) else {
-            return Err(Unavailable(format!("`{}` is missing; install Vitastor and its fio engine", scripts[0])).into());
-        };
+        let cluster = Vitastor::start_empty(work_dir, mib)?;
+        cluster.cli(&format!("create -s {mib}M {IMAGE}"))?;
+        Ok(cluster)
+    }
+
+    /// Starts Vitastor with an empty pool that has space for `mib` MiB.
+    pub fn start_empty(work_dir: &Path, mib: u64) -> Result<Vitastor> {
+        let monitor = find_monitor()?;
         packages::install(&["etcd-server", "etcd-client"])?;
         let (sandbox, etcd) = (Sandbox::new(VITASTOR, work_dir, &[])?, etcd());
         let spawn = |line: String| sandbox.spawn("sh", &["-c", &format!("exec {line}")]);
@@ -50,19 +62,26 @@ impl Vitastor {
             servers
                 .push(spawn(format!("vitastor-osd {identity} --immediate_commit none {}", layout.replace('\n', " ")))?);
         }
-        let cli = |words: &str| sandbox.run_line(&format!("vitastor-cli --etcd_address {etcd} {words}"));
-        let wait_for = |text: &str| wait_until(text, START_TIMEOUT, || cli("status").is_ok_and(|s| s.contains(text)));
+        let cluster = Vitastor { sandbox, _servers: servers, is_filled: false };
+        let wait_for =
+            |text: &str| wait_until(text, START_TIMEOUT, || cluster.cli("status").is_ok_and(|s| s.contains(text)));
         wait_for(&format!("{OSDS} / {OSDS} up"))?;
-        cli(&format!(
+        cluster.cli(&format!(
             "create-pool versus --pg_size 3 --pg_count {GROUPS} --failure_domain osd --immediate_commit none"
         ))?;
         wait_for(&format!("{GROUPS} active\n"))?;
-        cli(&format!("create -s {mib}M versus"))?;
-        Ok(Vitastor { sandbox, _servers: servers, is_filled: false })
+        Ok(cluster)
     }
 
-    fn image(&self) -> FileAccess<'_> {
-        let words = ["--ioengine=libfio_vitastor.so", "--thread", &format!("--etcd={}", etcd()), "--image=versus"];
+    /// Runs `vitastor-cli` with these space-separated arguments.
+    pub fn cli(&self, words: &str) -> Result<String> {
+        self.sandbox.run_line(&format!("vitastor-cli --etcd_address {} {words}", etcd()))
+    }
+
+    /// Returns how fio reaches an image.
+    pub fn image(&self, name: &str) -> FileAccess<'_> {
+        let words =
+            ["--ioengine=libfio_vitastor.so", "--thread", &format!("--etcd={}", etcd()), &format!("--image={name}")];
         FileAccess::Sandboxed(&self.sandbox, words.map(String::from).to_vec())
     }
 }
@@ -82,12 +101,12 @@ impl System for Vitastor {
         &self.sandbox
     }
     fn fill(&mut self, e: &RunParams, scratch: &Path) -> Result<()> {
-        if std::mem::replace(&mut self.is_filled, true) { Ok(()) } else { blocks::fill(&self.image(), e, scratch) }
+        if std::mem::replace(&mut self.is_filled, true) { Ok(()) } else { blocks::fill(&self.image(IMAGE), e, scratch) }
     }
     /// On disks with a volatile cache, only a sync makes writes durable. fio would fill a deep queue with syncs, so those writes
     /// get only the servers' own periodic ones, which favours Vitastor.
     fn load(&self, b: &BlockLoad, e: &RunParams, scratch: &Path) -> Result<LoadResult> {
         let fsync = u32::from(b.pattern.contains("write") && b.depth == 1);
-        BlockLoad { fsync, ..*b }.run(&self.image(), e, scratch)
+        BlockLoad { fsync, ..*b }.run(&self.image(IMAGE), e, scratch)
     }
 }
