@@ -2,7 +2,7 @@
 
 use crate::advice::Advice;
 use crate::warning::Part;
-use crate::{Verdict, Warning};
+use crate::{Answer, Safety, Verdict, Warning};
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use std::collections::BTreeMap;
@@ -125,8 +125,11 @@ fn remedy_for_new_chunks(advice: Advice, NewChunks { layout, cause, .. }: NewChu
     }
 }
 
+fn chunks(n: u64) -> String {
+    format!("{n} chunk{}", if n == 1 { "" } else { "s" })
+}
+
 fn describe_chunks(point: &FailurePoint) -> String {
-    let chunks = |n: u64| format!("{n} chunk{}", if n == 1 { "" } else { "s" });
     let mut effects = Vec::new();
     effects.extend((point.lost_chunks > 0).then(|| format!("lose {}", chunks(point.lost_chunks))));
     effects.extend((point.blocked_chunks > 0).then(|| format!("block writes to {}", chunks(point.blocked_chunks))));
@@ -161,9 +164,35 @@ fn describe_server(r: &ClusterReport, server: NodeId) -> String {
     }
 }
 
+/// Adds to the `safe` line which data depends on one host or disk. The line otherwise only counts replicas, but the placement
+/// puts several of them on one host if the other hosts are full or down.
+fn qualify_safety(risks: &Risks, safe: &mut Safety) {
+    if safe.answer == Answer::YesWithoutRedundancy {
+        return;
+    }
+    let holders = || risks.points.iter().filter(|point| !point.is_only_one && point.lost_chunks > 0);
+    if safe.answer == Answer::Yes && holders().next().is_some() {
+        let is_disk = holders().any(|point| point.disk.is_some());
+        safe.answer = if is_disk { Answer::YesWithoutRedundancy } else { Answer::YesWithoutHostRedundancy };
+    }
+    let existing = distinct(risks, |p| (!p.is_only_one && p.lost_chunks > 0).then_some(p.lost_chunks));
+    let existing = Vec::from_iter(existing.map(|p| format!("{} only on {}", chunks(p.lost_chunks), name(p))));
+    if !existing.is_empty() {
+        safe.add_detail(&format!("the cluster stores {}", join(existing, ", ")));
+    }
+    // A layout with one replica asks for that.
+    let loses_data = |new: NewChunks| new.effect == Effect::LosesData && new.cause != Cause::OneReplica;
+    let future = distinct(risks, |p| (!p.is_only_one && p.new_chunks.is_some_and(loses_data)).then_some(()));
+    let future = Vec::from_iter(future.map(name));
+    if !future.is_empty() {
+        safe.add_detail(&format!("new data may be stored only on {}", join(future, " or ")));
+    }
+}
+
 /// Adds one warning for each remedy. None of them makes the cluster unhealthy.
 pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
     let (cluster, r) = (advice.cluster, &*advice.snapshot.report);
+    qualify_safety(risks, &mut verdict.safe);
     if !risks.unreachable.is_empty() {
         let mut servers: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
         risks

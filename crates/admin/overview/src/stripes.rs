@@ -71,7 +71,7 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
         let own = format!("{unreadable} of {all} stripes have too few reachable shards");
         match v.safe.answer {
             Answer::Yes => v.safe = Safety::new(Answer::Unknown, format!("{own}; {}", v.safe.details)),
-            Answer::YesWithoutRedundancy | Answer::AsFarAsKnown => {
+            Answer::YesWithoutRedundancy | Answer::YesWithoutHostRedundancy | Answer::AsFarAsKnown => {
                 v.safe = Safety::new(Answer::Unknown, format!("{own}; other data: {}", v.safe));
             }
             Answer::Unknown | Answer::No => v.safe.add_detail(&own),

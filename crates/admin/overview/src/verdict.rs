@@ -20,6 +20,8 @@ pub enum Answer {
     Yes,
     /// Safe, but only as long as no disk fails.
     YesWithoutRedundancy,
+    /// Safe, but some chunks have all their replicas on one of several hosts.
+    YesWithoutHostRedundancy,
     /// Some chunks cannot be written, so their replicas are not all known to be current.
     AsFarAsKnown,
     Unknown,
@@ -52,6 +54,7 @@ impl fmt::Display for Safety {
         let answer = match self.answer {
             Answer::Yes => "yes;",
             Answer::YesWithoutRedundancy => "yes, but only while no disk fails:",
+            Answer::YesWithoutHostRedundancy => "yes, but only while no host fails:",
             Answer::AsFarAsKnown => "yes as far as is known;",
             Answer::Unknown => "unknown:",
             Answer::No => "no:",

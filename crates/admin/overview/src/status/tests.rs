@@ -150,6 +150,33 @@ fn a_host_without_space_is_named_for_the_next_disk() {
 }
 
 #[test]
+fn data_on_one_host_is_not_called_plainly_safe() {
+    let safe = |points: &[FailurePoint]| {
+        let mut s = cluster(3);
+        (s.report.chunks, s.risks) = (30, Some(Risks { points: points.into(), ..Risks::default() }));
+        evaluate("x", &s).safe.to_string()
+    };
+    let counts = "all 30 chunks have all their replicas";
+    let host = FailurePoint { host: "h1".into(), cs: vec![CsId(1), CsId(4)], ..FailurePoint::default() };
+    let new = NewChunks { effect: Effect::LosesData, layout: Layout::default(), cause: Cause::UnavailableServers };
+    assert_eq!(
+        safe(&[FailurePoint { new_chunks: Some(new), ..host.clone() }]),
+        format!("yes; {counts}; new data may be stored only on host h1")
+    );
+    assert_eq!(safe(&[FailurePoint { blocked_chunks: 9, ..host.clone() }]), format!("yes; {counts}"));
+
+    let host = FailurePoint { lost_chunks: 9, ..host };
+    let details = format!("{counts}; the cluster stores 9 chunks only on host h1");
+    assert_eq!(safe(std::slice::from_ref(&host)), format!("yes, but only while no host fails: {details}"));
+    let disk = FailurePoint { disk: Some("sda".into()), lost_chunks: 1, ..host.clone() };
+    assert_eq!(
+        safe(&[host.clone(), disk]),
+        format!("yes, but only while no disk fails: {details}, 1 chunk only on disk sda on h1")
+    );
+    assert_eq!(safe(&[FailurePoint { is_only_one: true, ..host }]), format!("yes; {counts}"));
+}
+
+#[test]
 fn the_removal_of_a_host_is_advised_only_when_it_would_be_accepted() {
     let start = "pstorage service host start";
     assert_commands(&only_cause(&with_dead_host(3), "host-down"), &[start, "pstorage -c x token create"]);
