@@ -23,6 +23,13 @@ fn state(server: &CsReport) -> &'static str {
     if has_disk_failed(server) && server.state != CsState::Releasing { "failed" } else { state_of(server) }
 }
 
+/// A server without free space stays `active` until it refuses a write.
+fn state_text(server: &CsReport) -> &'static str {
+    // A server that has not reported yet has no capacity.
+    let is_full = server.alive && server.capacity > 0 && server.free == 0;
+    if is_full && server.state == CsState::Active && !has_disk_failed(server) { "active (full)" } else { state(server) }
+}
+
 /// The mean in microseconds, if the server runs and has had requests.
 fn latency(server: &CsReport) -> Option<u64> {
     let load = &server.load;
@@ -61,7 +68,7 @@ pub fn lines(disks: &[Disk]) -> Vec<String> {
             each(|device| Some(&device.path)),
             each(|device| device.model.as_deref()),
             each(|device| device.serial.as_deref()),
-            state(server).into(),
+            state_text(server).into(),
             if server.alive { used } else { UNKNOWN.into() },
             latency(server).map_or(UNKNOWN.into(), |micros| format!("{:.1} ms", micros as f64 / 1e3)),
             disk.health().0.name().into(),
@@ -126,4 +133,19 @@ pub(crate) fn add_metrics(m: &mut Metrics, disks: &[Disk]) {
     };
     let devices = disks.iter().flat_map(|disk| disk.devices().iter().map(move |device| describe(disk, device)));
     m.gauge("disk_info", "Always 1. The labels describe a device that the chunk server uses.", devices);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_marked_only_in_the_text() {
+        for (capacity, free, is_full) in [(100, 0, true), (100, 1, false), (0, 0, false)] {
+            let server = CsReport { alive: true, state: CsState::Active, capacity, free, ..CsReport::default() };
+            let disks = [Disk { server, record: None }];
+            assert_eq!(lines(&disks)[1].contains("active (full)"), is_full, "{:?}", lines(&disks));
+            assert_eq!(to_json(&disks)[0]["state"], "active");
+        }
+    }
 }
