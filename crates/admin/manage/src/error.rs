@@ -1,7 +1,7 @@
 //! The error of every operation.
 
 use iscsi::config::Error as TargetError;
-use session::error::ErrorKind;
+use session::error::{ErrorKind, HasSnapshots};
 use std::fmt;
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -23,6 +23,11 @@ impl Error {
     /// Whether a snapshot could not be deleted because of a clone, which the message names.
     pub fn names_clone(&self) -> bool {
         matches!(self.0.downcast_ref(), Some(csnap::protocol::Refusal::HasClones))
+    }
+
+    /// Whether a change was refused because the volume has snapshots.
+    pub fn is_due_to_snapshots(&self) -> bool {
+        self.0.is::<HasSnapshots>()
     }
 
     /// Whether this host's key is the cause. A fenced node is denied its sessions with a valid key.

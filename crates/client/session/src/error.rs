@@ -43,6 +43,11 @@ struct Classified {
     message: String,
 }
 
+/// A volume's snapshots prevent a change. The kind is [`ErrorKind::InUse`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct HasSnapshots(pub String);
+
 impl ErrorKind {
     /// Returns an error of this kind.
     pub fn error(self, message: impl Into<String>) -> anyhow::Error {
@@ -65,6 +70,7 @@ impl ErrorKind {
             (cause.is::<NoQuorum>(), ErrorKind::NoQuorum),
             (cause.is::<SessionDenial>(), ErrorKind::PermissionDenied),
             (cause.is::<InvalidName>(), ErrorKind::InvalidInput),
+            (cause.is::<HasSnapshots>(), ErrorKind::InUse),
         ];
         (by_type.into_iter().find_map(|(is_it, kind)| is_it.then_some(kind)))
             .or(cause.downcast_ref::<MetaError>().map(Into::into))

@@ -19,12 +19,13 @@ mod undo_receive;
 use crate::Engines;
 use crate::volumes::rewrite::{self, Rewrite};
 use crate::volumes::{self, VolumeFile};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use damage::DamageState;
 use engine::{Engine, Taken};
 use history::History;
 use listing::Listing;
 use session::ensure_as;
+use session::error::HasSnapshots;
 use session::link::Link;
 use std::collections::BTreeMap;
 use types::snapshots::Snapshot;
@@ -171,7 +172,7 @@ pub fn delete_history(engines: Engines, link: &mut Link, file: &VolumeFile, chec
     Ok(())
 }
 
-/// `action` completes "cannot …".
+/// Fails with [`HasSnapshots`] if the volume has any. `action` completes "cannot …".
 pub fn check_no_snapshots(engines: Engines, link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
     let catalog = engines.catalog(link, file)?;
     let name = &file.name;
@@ -180,10 +181,12 @@ pub fn check_no_snapshots(engines: Engines, link: &mut Link, file: &VolumeFile, 
     } else {
         "end its schedules with `pstorage volume schedule --remove`, and "
     };
-    ensure_as!(
-        InUse,
+    ensure!(
         catalog.snapshots().is_empty(),
-        "cannot {action} volume `{name}`: it has snapshots; {first}delete them first. `pstorage volume snapshots {name}` lists them"
+        HasSnapshots(format!(
+            "cannot {action} volume `{name}`: it has snapshots; {first}delete them first. `pstorage volume snapshots {name}` \
+             lists them"
+        ))
     );
     Ok(())
 }

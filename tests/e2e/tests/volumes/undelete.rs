@@ -94,6 +94,17 @@ fn a_deleted_volume_can_be_restored_until_it_is_purged_or_expires() -> Result<()
 }
 
 #[test]
+fn with_snapshots_is_advised_only_if_snapshots_are_the_obstacle() -> Result<()> {
+    let c = cluster("delete-advice", 1, 1, "1:1")?;
+    c.sh("pstorage volume create v --size 1M; pstorage volume snapshot v@a")?;
+    c.refused("volume delete v", "add --with-snapshots")?;
+    c.sh("pstorage iscsi create -n t; pstorage iscsi lun-add -t t -l 0 --volume v")?;
+    let refusal = c.run("volume delete v")?;
+    ensure!(refusal.status.code() == Some(1) && !refusal.stderr.contains("--with-snapshots"), "{}", refusal.stderr);
+    Ok(())
+}
+
+#[test]
 fn the_oldest_deleted_volumes_give_way_to_new_data() -> Result<()> {
     let mut c = empty_cluster("undelete-space")?;
     c.limit_disk("cs1", 210)?;

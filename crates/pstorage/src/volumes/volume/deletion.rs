@@ -79,10 +79,9 @@ pub fn delete(cluster: &Cluster, a: &Delete) -> Result<Outcome> {
             json: json!({ "name": name, "size": size }),
         });
     }
-    let has_snapshots = || cluster.snapshots().list(name).is_ok_and(|all| !all.listing.snapshots.is_empty());
     let Deleted { volume, kept_for } =
         match cluster.volumes().delete_with(name, DeleteOptions { with_snapshots, purge }) {
-            Err(e) if e.kind() == manage::ErrorKind::InUse && !with_snapshots && has_snapshots() => {
+            Err(e) if e.is_due_to_snapshots() && !with_snapshots => {
                 return Err(e.kind().error(format!("{e:#}. To delete them with the volume, add --with-snapshots")));
             }
             result => result?,
