@@ -26,7 +26,7 @@ use wire::details::Space;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 
-pub use deletion::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Selection};
+pub use deletion::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Purged, Selection};
 pub use disk_image::Format;
 pub use formatting::Formatting;
 pub use freezing::{Freeze, FreezeEnd, FreezeWatcher};

@@ -100,6 +100,12 @@ if grep b-deleted out; then exit 1; fi
 as tenant volume undelete a-renamed
 as tenant volume delete a-renamed
 fails 'permission denied' as reader volume purge a-renamed
+as admin volume create a-spare --size 1M
+as admin volume delete a-spare
+fails '2 of 2 deleted volumes could not be purged' as reader volume purge --all
+grep 'cannot purge volume .a-renamed' out
+grep 'cannot purge volume .a-spare' out
+as tenant volume purge a-spare
 fails 'permission denied' as tenant volume undelete a-renamed --as b-new
 as tenant volume purge --all | grep 'Purged 1 '
 as admin volume undelete b-deleted

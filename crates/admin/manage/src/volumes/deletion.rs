@@ -38,6 +38,15 @@ pub struct DeletedVolume {
     pub usage: Usage,
 }
 
+/// The result of [`Volumes::purge`]. It omits the volumes that were no longer kept.
+#[derive(Debug, Default)]
+#[must_use]
+pub struct Purged {
+    pub volumes: Vec<DeletedSummary>,
+    /// Each error names its volume.
+    pub failures: Vec<crate::Error>,
+}
+
 /// The deleted volumes that had a name, or only the one of them that has an id. The id is the inode number.
 #[derive(Clone, Copy, Debug)]
 pub struct Selection<'a> {
@@ -120,12 +129,20 @@ impl Volumes<'_> {
         Ok(newest)
     }
 
-    /// Removes deleted volumes and their snapshots for good. Returns those that were still kept.
-    pub fn purge(&self, volumes: Vec<DeletedSummary>) -> Result<Vec<DeletedSummary>> {
+    /// Removes deleted volumes and their snapshots for good. A volume that fails does not stop the others.
+    pub fn purge(&self, volumes: Vec<DeletedSummary>) -> Result<Purged> {
         self.0.with_link(|link| {
-            let purge =
-                |volume: DeletedSummary| deleted::purge(link, &volume.name).map(|was_kept| was_kept.then_some(volume));
-            volumes.into_iter().map(purge).filter_map(anyhow::Result::transpose).collect()
+            let mut purged = Purged::default();
+            for volume in volumes {
+                match deleted::purge(link, &volume.name) {
+                    Ok(was_kept) => purged.volumes.extend(was_kept.then_some(volume)),
+                    Err(e) => {
+                        let (name, id) = (String::from_utf8_lossy(&volume.name.volume), volume.ino.0);
+                        purged.failures.push(e.context(format!("cannot purge volume `{name}` with id {id}")).into());
+                    }
+                }
+            }
+            Ok(purged)
         })
     }
 }

@@ -74,6 +74,6 @@ pub fn purge(call: Call, (Path(at), Query(how)): (Path<InVolume>, Query<Purge>))
     if selected.iter().any(|volume| volume.snapshots > 0) {
         call.caller.require(crate::routes::MANAGE_AND_SNAPSHOT, None)?;
     }
-    call.cluster.volumes().purge(selected)?;
-    Ok(())
+    let failures = call.cluster.volumes().purge(selected)?.failures;
+    failures.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
 }

@@ -1,10 +1,10 @@
 //! `volume delete`, `deleted`, `undelete` and `purge`.
 
 use super::Outcome;
-use anyhow::Result;
+use anyhow::{Result, bail};
 use manage::Cluster;
 use manage::snapshots::interval_text;
-use manage::volumes::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Selection, Volumes};
+use manage::volumes::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Purged, Selection, Volumes};
 use serde_json::{Value, json};
 use terminal::table::{Cell, Table};
 use terminal::units;
@@ -123,7 +123,14 @@ pub fn purge(volumes: &Volumes, a: &Purge) -> Result<Outcome> {
         Some(name) if !a.all => volumes.find_deleted(Selection { name, id: a.id })?,
         _ => volumes.all_deleted()?,
     };
-    let purged = volumes.purge(selected)?;
+    let total = selected.len();
+    let Purged { volumes: purged, mut failures } = volumes.purge(selected)?;
+    if total > 1 && !failures.is_empty() {
+        failures.iter().for_each(|error| eprintln!("pstorage: {error:#}"));
+        bail!("{} of {total} deleted volumes could not be purged", failures.len());
+    } else if let Some(error) = failures.pop() {
+        return Err(error.into());
+    }
     Ok(Outcome {
         text: format!("Purged {} deleted volume{}.", purged.len(), if purged.len() == 1 { "" } else { "s" }),
         json: json!({ "purged": purged.iter().map(summary_json).collect::<Value>() }),
