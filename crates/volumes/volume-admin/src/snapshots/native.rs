@@ -15,8 +15,11 @@ use session::files::creation_error;
 use session::link::Link;
 use std::ops::Range;
 use std::time::{Duration, Instant};
+use types::snapshots::Schedule;
 use types::{BLOCK, InodeId};
-use wire::file_snapshots::{Change, Changed, Listing, Query, Refusal, Reply, SNAPSHOT_LEVEL, Snapshot, SnapshotId};
+use wire::file_snapshots::{
+    Change, Changed, Listing, Query, Refusal, Reply, SNAPSHOT_LEVEL, Settings, Snapshot, SnapshotId,
+};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::versions::SnapshotUsage;
 
@@ -34,6 +37,10 @@ fn query(link: &mut Link, query: Query) -> Result<Option<Reply>> {
 
 pub fn list(link: &mut Link, ino: InodeId) -> Result<Listing> {
     Ok(if let Some(Reply::List(listing)) = query(link, Query::List { ino })? { listing } else { Listing::default() })
+}
+
+fn schedules_of(settings: &Settings) -> Vec<Schedule> {
+    settings.schedules.iter().map(|s| Schedule { interval: s.interval, keep: s.keep }).collect()
 }
 
 pub fn find(link: &mut Link, ino: InodeId, name: &str) -> Result<Option<Snapshot>> {

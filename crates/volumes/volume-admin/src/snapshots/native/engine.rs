@@ -80,7 +80,7 @@ impl Catalog for NativeCatalog {
     }
 
     fn schedules(&self) -> Vec<Schedule> {
-        self.listing.settings.schedules.iter().map(|s| Schedule { interval: s.interval, keep: s.keep }).collect()
+        super::schedules_of(&self.listing.settings)
     }
 
     fn damaged(&self) -> Option<Vec<u32>> {

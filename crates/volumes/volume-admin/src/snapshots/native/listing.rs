@@ -10,7 +10,7 @@ use session::link::Link;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use types::InodeId;
-use types::snapshots::{FullPolicy, Schedule};
+use types::snapshots::FullPolicy;
 use wire::file_snapshots::{self, Listed};
 use wire::versions::SnapshotUsage;
 
@@ -78,8 +78,7 @@ pub fn list(link: &mut Link, ino: InodeId) -> Result<Listing> {
         }
     });
     let (retained, snapshots) = all.partition(|info| info.snapshot.is_deleted);
-    let schedules =
-        listing.settings.schedules.iter().map(|s| Schedule { interval: s.interval, keep: s.keep }).collect();
+    let schedules = native::schedules_of(&listing.settings);
     Ok(Listing { snapshots, retained, schedules, native_space })
 }
 
