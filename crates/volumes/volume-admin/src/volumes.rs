@@ -127,6 +127,11 @@ pub fn peek(link: &mut Link, name: &str) -> Result<Option<(InodeId, u64)>> {
     files::peek_in(link, DIRECTORY, name)
 }
 
+/// Like [`peek`], but fails if there is no such volume.
+pub fn inode_of(link: &mut Link, name: &str) -> Result<InodeId> {
+    peek(link, name)?.map(|(ino, _)| ino).ok_or_else(|| not_found(name))
+}
+
 /// Like [`find`], but fails if there is no such volume.
 pub fn get(link: &mut Link, name: &str) -> Result<VolumeFile> {
     find(link, name)?.ok_or_else(|| not_found(name))

@@ -1,9 +1,9 @@
 //! What a program needs to know before it creates a file system on a volume.
 
 use super::Volumes;
-use super::owners::find;
 use crate::Result;
 use csnap_engine::ENGINES;
+use volume_admin::volumes;
 use volume_stack::Volume;
 use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
 use wire::volume::FORMAT_XATTR;
@@ -33,7 +33,7 @@ impl Volumes<'_> {
     /// Returns `None` if nothing has been recorded.
     pub fn formatting(&self, name: &str) -> Result<Option<Formatting>> {
         self.0.with_link(|link| {
-            let ino = find(link, name)?;
+            let ino = volumes::inode_of(link, name)?;
             match link.meta(MetaOp::Getxattr { ino, name: FORMAT_XATTR.into() })? {
                 Ok(MetaOutcome::Body(value)) if value == Formatting::Begun.name() => Ok(Some(Formatting::Begun)),
                 Ok(_) => Ok(Some(Formatting::Finished)),
@@ -46,7 +46,7 @@ impl Volumes<'_> {
     /// Records nothing if the leader is of release 0.3, and this host's key may only read and write volumes.
     pub fn record_formatting(&self, name: &str, state: Formatting) -> Result<()> {
         self.0.with_link(|link| {
-            let (ino, value) = (find(link, name)?, state.name().into());
+            let (ino, value) = (volumes::inode_of(link, name)?, state.name().into());
             match link.meta(MetaOp::Setxattr { ino, name: FORMAT_XATTR.into(), value, mode: XattrMode::Either })? {
                 Ok(_) | Err(MetaError::OutOfScope | MetaError::ClientOnlyKey) => Ok(()),
                 Err(e) => Err(e.into()),

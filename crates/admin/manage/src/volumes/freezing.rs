@@ -4,7 +4,6 @@
 //! leaves nothing behind.
 
 use super::Volumes;
-use super::owners::find;
 use crate::{CONNECT_TIMEOUT, Cluster, Result};
 use client::{ClientAnswer, LockAction};
 use session::link::Link;
@@ -80,7 +79,7 @@ impl<'a> Volumes<'a> {
         mut is_frozen: impl FnMut() -> bool,
     ) -> Result<FreezeEnd> {
         self.0.with_link(|link| {
-            let ino = find(link, name)?;
+            let ino = volumes::inode_of(link, name)?;
             let found = attachment::query(link, ino)?.attachment;
             if !found.owner.iter().chain(&found.target).any(|place| place.name == owner && place.writer.is_some()) {
                 return Ok(FreezeEnd::Done);
@@ -102,7 +101,7 @@ impl<'a> Volumes<'a> {
     /// Waits until no freeze of the volume is requested.
     pub fn await_end_of_freeze(&self, name: &str) -> Result<()> {
         let is_over = |link: &mut Link| {
-            let ino = find(link, name)?;
+            let ino = volumes::inode_of(link, name)?;
             Ok(volumes::lock(link, ino, Signal::Requested.range(), ANSWER_TIMEOUT)?.is_ok())
         };
         while !self.0.with_link(is_over)? {}
@@ -118,7 +117,7 @@ impl<'a> Volumes<'a> {
 fn request(link: &mut Link, names: &[&str]) -> anyhow::Result<Vec<String>> {
     let (started, mut waiting, mut unconfirmed) = (Instant::now(), Vec::new(), Vec::new());
     for name in names {
-        let ino = find(link, name)?;
+        let ino = volumes::inode_of(link, name)?;
         let reply = attachment::query(link, ino)?;
         if reply.attachment.writers().any(|writer| volume::is_served(writer, &reply)) {
             Signal::Requested.raise(link, ino)?;
@@ -159,7 +158,7 @@ impl FreezeWatcher<'_> {
         let mut requested = Vec::new();
         for name in names {
             link.set_deadline(self.cluster.deadline());
-            let ino = known.get(name).copied().map_or_else(|| find(&mut link, name), Ok);
+            let ino = known.get(name).copied().map_or_else(|| volumes::inode_of(&mut link, name), Ok);
             match ino.and_then(|ino| Ok((ino, Signal::Requested.is_raised(&mut link, ino)?))) {
                 Ok((ino, is_requested)) => {
                     self.files.insert(name.clone(), ino);

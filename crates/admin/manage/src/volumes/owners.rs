@@ -2,10 +2,8 @@
 
 use super::Volumes;
 use crate::{Observer, Result};
-use session::link::Link;
 use session::{bail_as, error_as};
 use std::time::{Duration, Instant};
-use types::InodeId;
 use volume_admin::volumes::handover::Handover;
 use volume_admin::volumes::{self, attachment};
 use wire::volume::attachment::{Attachment, AttachmentReply, Change, Refusal};
@@ -29,7 +27,7 @@ impl Volumes<'_> {
     /// Returns a volume's access mode and owner. It disturbs no guest.
     pub fn attachment(&self, name: &str) -> Result<Attachment> {
         self.0.with_link(|link| {
-            let ino = find(link, name)?;
+            let ino = volumes::inode_of(link, name)?;
             Ok(attachment::query(link, ino)?.attachment)
         })
     }
@@ -39,22 +37,19 @@ impl Volumes<'_> {
     /// write of that one takes effect after this has returned.
     pub fn attach(&self, name: &str, owner: &str, force: bool) -> Result<Attachment> {
         let owner = attachment::parse_owner(owner)?;
-        self.change(name, "attach", |_| Change::Attach { owner: owner.clone(), force })
+        self.change(name, "attach", Change::Attach { owner, force })
     }
 
     /// Lifts the fences of an owner's iSCSI targets and remote NBD clients. A gateway cannot tell a new guest behind them from
     /// the fenced one, so that one must have been stopped.
     pub fn readmit(&self, name: &str, owner: &str) -> Result<Attachment> {
         let owner = attachment::parse_owner(owner)?;
-        self.change(name, "readmit clients to", |_| Change::Readmit { owner: owner.clone() })
+        self.change(name, "readmit clients to", Change::Readmit { owner })
     }
 
     /// Leaves the volume without an owner. Without `force`, it must have no writer, or one that has died on this host.
     pub fn detach(&self, name: &str, force: bool) -> Result<Attachment> {
-        self.change(name, "detach", |volume| Change::Detach {
-            force,
-            exited: volume.dead_writer().map(|writer| writer.token),
-        })
+        self.change(name, "detach", Change::Detach { force, exited: None })
     }
 
     pub fn migrate(&self, name: &str, step: &Migration) -> Result<Attachment> {
@@ -66,7 +61,7 @@ impl Volumes<'_> {
             Migration::Abort => ("abort the migration of", Change::AbortMigration),
         };
         let before = self.attachment(name)?;
-        let after = self.change(name, action, |_| change.clone())?;
+        let after = self.change(name, action, change)?;
         if let (Some(lost), None) = (before.writers().next(), after.writers().next()) {
             self.0.observer().note(&format!("{lost} was the volume's only writer, and has been fenced"));
         }
@@ -78,7 +73,7 @@ impl Volumes<'_> {
     pub fn become_target(&self, name: &str, owner: &str) -> Result<()> {
         let change = Change::BecomeTarget { owner: attachment::parse_owner(owner)? };
         self.0.with_link(|link| {
-            let ino = find(link, name)?;
+            let ino = volumes::inode_of(link, name)?;
             let AttachmentReply { attachment, refusal, .. } = attachment::change(link, ino, name, change)?;
             match refusal {
                 None | Some(Refusal::NotMigrating) => Ok(()),
@@ -88,17 +83,22 @@ impl Volumes<'_> {
     }
 
     /// Makes a change, and waits until the writers that it has displaced can no longer write. `action` completes "cannot …".
-    fn change(&self, name: &str, action: &str, make: impl Fn(&Handover) -> Change) -> Result<Attachment> {
+    fn change(&self, name: &str, action: &str, mut change: Change) -> Result<Attachment> {
         self.0.with_link(|link| {
             let mut volume = Handover::of_any(link, name)?;
+            let is_detach = matches!(change, Change::Detach { .. });
+            if is_detach {
+                volume.refresh(Duration::ZERO)?;
+            }
             let started = Instant::now();
             loop {
-                let change = make(&volume);
-                let may_wait = matches!(change, Change::Detach { .. });
-                match volume.try_change(change)? {
+                if let Change::Detach { exited, .. } = &mut change {
+                    *exited = volume.dead_writer().map(|writer| writer.token);
+                }
+                match volume.try_change(change.clone())? {
                     None => return await_fences(&mut volume, self.0.observer()),
                     Some(Refusal::Owned)
-                        if (may_wait || !volume.attachment().is_explicit) && started.elapsed() < CLOSE_TIMEOUT =>
+                        if (is_detach || !volume.attachment().is_explicit) && started.elapsed() < CLOSE_TIMEOUT =>
                     {
                         volume.refresh(CLOSE_TIMEOUT / 10)?;
                     }
@@ -107,11 +107,6 @@ impl Volumes<'_> {
             }
         })
     }
-}
-
-/// Unlike a lookup, this does not wait for a writer that has stalled.
-pub(super) fn find(link: &mut Link, name: &str) -> anyhow::Result<InodeId> {
-    volumes::peek(link, name)?.map(|(ino, _)| ino).ok_or_else(|| volumes::not_found(name))
 }
 
 fn await_fences(volume: &mut Handover, observer: &dyn Observer) -> anyhow::Result<Attachment> {

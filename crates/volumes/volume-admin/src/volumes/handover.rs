@@ -30,10 +30,10 @@ impl<'a> Handover<'a> {
         Ok(reply.attachment.is_exclusive().then_some(Handover { link, volume, ino, reply }))
     }
 
-    /// Like [`Self::open`], for a command. The volume must exist, and the leader refuses the changes if it is shared.
+    /// Like [`Self::open`], for a command. The volume must exist, and the leader refuses the changes if it is shared. The
+    /// attachment is empty until the first [`Self::try_change`] or [`Self::refresh`], because most changes do not depend on it.
     pub fn of_any(link: &'a mut Link, volume: &'a str) -> Result<Handover<'a>> {
-        let (ino, _) = super::peek(link, volume)?.ok_or_else(|| super::not_found(volume))?;
-        Ok(Handover { reply: attachment::query(link, ino)?, link, volume, ino })
+        Ok(Handover { ino: super::inode_of(link, volume)?, link, volume, reply: AttachmentReply::default() })
     }
 
     pub fn attachment(&self) -> &Attachment {
