@@ -68,12 +68,24 @@ pub fn maintenance(at: &ClusterSpec, a: &Maintenance) -> Result<()> {
         Some(Command::End { which }) => ("end", which, a.force),
     };
     match &a.command {
-        // A word that cannot be the verb is the name of a host, as it is in the older forms.
-        _ if a.end || !a.which.is_empty() || rest.is_empty() => {
-            older_form(&[&a.which[..], &[verb.into()], rest].concat(), is_forced)
+        // The word alone is the name of a host only if the cluster has such a host.
+        _ if !a.end && a.which.is_empty() && rest.is_empty() => {
+            older_form(&[verb.into()], is_forced).map_err(|error| explain_missing_host(verb, error))
         }
+        // A word that cannot be the verb is the name of a host, as it is in the older forms.
+        _ if a.end || !a.which.is_empty() => older_form(&[&a.which[..], &[verb.into()], rest].concat(), is_forced),
         Some(Command::End { .. }) => end(at, rest),
         _ => start(at, rest, is_forced),
+    }
+}
+
+fn explain_missing_host(verb: &str, error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref().map(manage::Error::kind) {
+        Some(kind @ manage::ErrorKind::NotFound) => kind.error(format!(
+            "name a host or a chunk server id after `{verb}`, as in `pstorage maintenance {verb} HOST`; `pstorage disk list` \
+             shows them"
+        )),
+        _ => error,
     }
 }
 

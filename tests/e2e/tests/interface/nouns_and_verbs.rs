@@ -119,6 +119,9 @@ fn check_servers(c: &Cluster) {
     for arguments in ["--end start 1025", "1025 start", "start", "-- start 1025"] {
         c.refused(&format!("maintenance {arguments}"), "`start`");
     }
+    for verb in ["start", "end"] {
+        c.refused(&format!("maintenance {verb}"), &format!("`pstorage maintenance {verb} HOST`"));
+    }
     c.refused("cs remove 1099", "1099");
     c.refused("mds remove 9", "9");
 }
