@@ -67,6 +67,10 @@ fn the_first_writer_owns_a_volume_until_it_closes_it() -> Result<()> {
     for command in ["attach v --to two", "detach v", "delete v", "rename v w", "resize v --shrink --size 4M"] {
         c.refused(&format!("volume {command}"), "owned by one")?;
     }
+    // The gateway releases the volume by itself, so no `detach` is advised.
+    c.ok("volume snapshot v@a")?;
+    c.refused("volume rollback v@a --yes", "; stop its writer first")?;
+    c.ok("volume delete v@a")?;
     ensure!(!c.run("volume set v --access shared")?.status.success());
     c.ok("volume resize v --size 16M")?;
     first.run("write -P 2 0 4k")?;

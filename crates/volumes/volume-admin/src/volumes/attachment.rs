@@ -80,14 +80,15 @@ pub fn allow_maintenance(link: &mut Link, ino: InodeId) -> Result<()> {
 
 /// Fails if the volume has an owner. `action` completes "cannot …".
 pub fn check_unowned(link: &mut Link, ino: InodeId, volume: &str, action: &str) -> Result<()> {
-    let attachment = query(link, ino)?.attachment;
-    ensure_as!(
-        InUse,
-        attachment.owner.is_none(),
-        "cannot {action} volume `{volume}`: it is {}; stop its writer, and run `pstorage volume detach {volume}`",
-        describe(&attachment)
-    );
-    Ok(())
+    let reply = query(link, ino)?;
+    let Some(owner) = &reply.attachment.owner else { return Ok(()) };
+    // A running gateway releases the volume when its writer stops, unless a command has set the owner.
+    let is_served = owner.writer.as_ref().is_some_and(|writer| volume::is_served(writer, &reply));
+    let remedy = match is_served && !reply.attachment.is_explicit {
+        true => "stop its writer first".into(),
+        false => format!("stop its writer, and run `pstorage volume detach {volume}`"),
+    };
+    bail_as!(InUse, "cannot {action} volume `{volume}`: it is {}; {remedy}", describe(&reply.attachment))
 }
 
 /// Sets the access mode of a volume that is new, or from [`super::get_for_change`]. It must not be in use.
