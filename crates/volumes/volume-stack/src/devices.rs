@@ -17,13 +17,14 @@ pub struct Devices {
     bases: Volumes,
     /// Replaces the volumes. It has one file, which is the origin of the store if there is one.
     pub(crate) local: Option<(LocalFiles, Option<StoreId>)>,
+    pub(crate) logs_failures: bool,
 }
 
 impl Devices {
     pub(crate) fn new(cluster: ClusterId, me: Incarnation) -> Devices {
         let readers = Volumes::for_snapshot_readers(cluster, me);
         let bases = Volumes::for_bases(cluster, me);
-        Devices { volumes: Volumes::new(cluster, me), readers, bases, local: None }
+        Devices { volumes: Volumes::new(cluster, me), readers, bases, local: None, logs_failures: true }
     }
 
     fn all(&mut self) -> [&mut Volumes; 3] {
@@ -68,8 +69,12 @@ impl Devices {
     }
 
     pub(crate) fn collect_local_results(&mut self) {
+        let logs_failures = self.logs_failures;
         for line in self.all().into_iter().flat_map(Volumes::take_log) {
-            tracing::warn!("{line}");
+            match logs_failures {
+                true => tracing::warn!("{line}"),
+                false => tracing::debug!("{line}"),
+            }
         }
         if let Some(Err(e)) = self.local.as_mut().map(|(files, _)| files.wait(Duration::ZERO)) {
             tracing::warn!("cannot wait for local I/O: {e}");

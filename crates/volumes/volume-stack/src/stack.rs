@@ -69,6 +69,12 @@ impl VolumeStack {
         self
     }
 
+    /// Logs failed requests only at the debug level, for a command that reports the failure itself.
+    pub fn without_failure_log(mut self) -> VolumeStack {
+        self.top.devices().logs_failures = false;
+        self
+    }
+
     /// Gives access to the link for other operations.
     pub fn link(&mut self) -> &mut Link {
         &mut self.link

@@ -39,6 +39,11 @@ fn a_failed_import_leaves_the_old_content_and_no_new_volume() -> Result<()> {
     let full = c.sh("head -c 300M /dev/urandom | pstorage volume import v - --replicas 1:1 --iops 7");
     assert!(full.as_ref().is_err_and(|e| e.to_string().contains("the volume is unchanged")), "{full:?}");
     assert_eq!(c.json("volume info v")?["iops_limit"], Value::Null);
+    c.sh("head -c 150M /dev/zero | tr '\\0' x >large.img; qemu-img convert -f raw -O qcow2 large.img large.qcow2")?;
+    for image in ["large.img", "large.qcow2"] {
+        let errors = c.run(&format!("volume import v {image}"))?.stderr;
+        assert!(errors.matches("no space left").count() == 1 && !errors.contains("qemu-img"), "{errors}");
+    }
     assert_unchanged(&c)
 }
 

@@ -1,15 +1,17 @@
 //! Converts images that are not raw with `qemu-img`, through a private NBD server for the volume.
 
 use anyhow::{Context, Result, bail, ensure};
-use gateway::{Gateway, Listener};
+use block::{Backend, Event};
+use gateway::{ConnectionCounts, Gateway, Listener, Server};
 use nbd::{Config, NbdServer};
 use session::bail_as;
 use session::observer::Observer;
 use std::ffi::OsStr;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use volume_stack::VolumeStack;
 
 const SOCKET: &str = "nbd.sock";
@@ -37,6 +39,49 @@ impl Drop for PrivateDirectory {
     }
 }
 
+/// An NBD server that records a lack of space, so that the command can report it once and with its type.
+struct PrivateServer {
+    nbd: NbdServer,
+    lacks_space: bool,
+}
+
+impl AsFd for PrivateServer {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.nbd.as_fd()
+    }
+}
+
+impl Server for PrivateServer {
+    fn on_event(&mut self, backend: &mut dyn Backend, mut event: Event) {
+        if let Event::Completed { result: Err(error @ block::Error::NoSpace), .. } = &mut event {
+            self.lacks_space = true;
+            // The NBD server would log the original error for each request in flight.
+            *error = block::Error::Invalid("the conversion has run out of space");
+        }
+        self.nbd.on_event(backend, event);
+    }
+
+    fn poll(&mut self, backend: &mut dyn Backend, now: Instant) -> std::io::Result<()> {
+        self.nbd.poll(backend, now)
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.nbd.deadline()
+    }
+
+    fn shut_down(&mut self, backend: &mut dyn Backend) {
+        self.nbd.shut_down(backend);
+    }
+
+    fn is_finished(&self) -> bool {
+        self.nbd.is_finished()
+    }
+
+    fn connections(&self) -> ConnectionCounts {
+        self.nbd.connections()
+    }
+}
+
 /// Runs `qemu-img convert` while serving the volume to it. Paths in `arguments` must be absolute.
 pub fn convert(
     storage: VolumeStack,
@@ -50,7 +95,8 @@ pub fn convert(
         .create(&path)
         .with_context(|| format!("cannot create `{}`", path.display()))?;
     let directory = PrivateDirectory(path);
-    let mut gateway = Gateway::new(NbdServer::new(config, vec![Listener::unix(&directory.0.join(SOCKET))?])?, storage)?;
+    let nbd = NbdServer::new(config, vec![Listener::unix(&directory.0.join(SOCKET))?])?;
+    let mut gateway = Gateway::new(PrivateServer { nbd, lacks_space: false }, storage)?;
     let shows_progress = observer.start_conversion();
     let mut command = Command::new("qemu-img");
     command.arg("convert").args(shows_progress.then_some("-p")).args(arguments);
@@ -70,6 +116,7 @@ pub fn convert(
         }
     };
     ensure!(gateway.shut_down(CLOSE_TIMEOUT)?, "the cluster is not responding; see `pstorage status`");
+    ensure!(!gateway.server.lacks_space, block::Error::NoSpace);
     if status.success() {
         return Ok(gateway.storage);
     }

@@ -165,7 +165,7 @@ fn check_size(size: u64) -> Result<()> {
 }
 
 fn adopt(engines: Engines, link: Link, file: &VolumeFile) -> VolumeStack {
-    let mut storage = engines.storage(link);
+    let mut storage = engines.storage(link).without_failure_log();
     storage.volumes().adopt(&file.name, file.ino, file.size);
     storage
 }
