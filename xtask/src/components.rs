@@ -13,7 +13,7 @@ const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/chunks/chunk-store",
         "rng block_set rules journal_file error config formats request disk lifecycle cache space journal_writer \
-         durability leaves replicas reads pages merge growth migration checkpoint throttle versions writes scrub \
+         durability leaves replicas reads pages merge copies growth migration checkpoint throttle versions writes scrub \
          recovery store survey crash",
     ),
     (

@@ -12,7 +12,8 @@
 //! *journal-resident* blocks, whose newest content has not been merged yet.
 //!
 //! In format 2 the locations and checksums of large replicas are in *pages*, which are read on demand and cached. In
-//! format 3 a replica also keeps *versions* of its blocks for snapshots.
+//! format 3 a replica also keeps *versions* of its blocks for snapshots. Format 4 writes less: a unit that grows can be
+//! *scattered*, a record can store a block as a *delta*, and old content is *copied* after its write or *handed over*.
 //!
 //! # Components
 //!
@@ -32,6 +33,7 @@
 //! | `reads` | Reads in flight, for clients and for the components below. | `Reader` |
 //! | `pages` | Which pages are in memory, being read or being written. | `PageLoader`, `Pager` |
 //! | `merge` | Queued and running merges. | `Merger` |
+//! | `copies` | Old blocks that have yet to be copied for snapshots. | `Sources`, `Copier` |
 //! | `growth` | Segments and map files that are being added or returned. | `Limits`, `Grower` |
 //! | `migration` | The progress of the upgrade to format 2. | |
 //! | `checkpoint` | The running checkpoint, and space that waits to be freed. | `Capturer` |
@@ -46,6 +48,7 @@ mod block_set;
 mod cache;
 mod checkpoint;
 mod config;
+mod copies;
 pub mod crash;
 mod disk;
 mod durability;

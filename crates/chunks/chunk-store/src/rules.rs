@@ -25,5 +25,15 @@ marks::switches! {
         /// The unclean marks for a loss of memory are durable before the superblock records the new boot verifier and
         /// ring.
         marks_before_memory,
+        /// The copies of old blocks are durable before a merge overwrites their sources.
+        copies_before_merge,
+        /// A superblock records that before the merge, so that a replay does not repeat them.
+        copied_is_recorded,
+        /// A superblock covers only records whose copies are durable.
+        copies_before_super,
+        /// A redirected unit is not the source of a copy or a handover until its record is durable.
+        sources_are_durable,
+        /// A merged block is not such a source until its checkpoint has committed.
+        sources_are_committed,
     }
 }

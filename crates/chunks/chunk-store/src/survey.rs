@@ -46,6 +46,7 @@ pub struct Survey {
     /// The start and end positions of the live part of the journal. Both only increase.
     pub journal: (u64, u64),
     /// The newest version of each block in these batches, as (chunk, block, byte offset in the journal file, CRC32C).
+    /// Blocks whose newest version is a delta are left out.
     pub journaled: Vec<(ChunkId, u32, u64, u32)>,
 }
 
@@ -128,6 +129,7 @@ fn survey_journal(dir: &mut dyn Directory, sb: &Superblock, out: &mut Survey) ->
         out.batches.push((space.offset(b.pos), b.header.head_len));
         for r in &b.records {
             let Ok(ext) = Ext::decode(&r.head.header, &r.head.ext) else { continue };
+            ext.indirect.deltas.iter().for_each(|delta| _ = newest.remove(&(r.head.header.chunk, delta.block)));
             for (nth, (block, crc)) in inline_blocks(&ext, &r.head.crcs).into_iter().enumerate() {
                 let at = space.offset(r.payload + nth as u64 * u64::from(BLOCK));
                 newest.insert((r.head.header.chunk, block), (at, crc));
@@ -140,6 +142,6 @@ fn survey_journal(dir: &mut dyn Directory, sb: &Superblock, out: &mut Survey) ->
 }
 /// Returns the blocks in the record's journal payload, in order, with their checksums.
 fn inline_blocks(ext: &Ext, crcs: &[u32]) -> Vec<(u32, u32)> {
-    let blocks = ext.spans.iter().filter(|s| s.data).flat_map(|s| s.first..s.end());
-    blocks.zip(crcs.iter().copied()).filter(|(b, _)| ext.redirect(b / BLOCKS_PER_UNIT).is_none()).collect()
+    let is_inline = |block: u32| ext.redirect(block / BLOCKS_PER_UNIT).is_none() && ext.indirect.delta(block).is_none();
+    ext.blocks().zip(crcs.iter().copied()).filter(|(block, _)| is_inline(*block)).collect()
 }

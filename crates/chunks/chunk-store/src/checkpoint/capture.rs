@@ -1,6 +1,7 @@
 //! Captures the in-memory state and writes it to free leaves.
 
 use super::{Captured, Checkpoints, Phase};
+use crate::copies::Copies;
 use crate::disk::Disk;
 use crate::durability::Durability;
 use crate::error::StoreError;
@@ -18,6 +19,7 @@ use types::ChunkId;
 pub(crate) struct Capturer<'a> {
     pub checkpoints: &'a mut Checkpoints,
     pub replicas: &'a mut ReplicaTable,
+    pub copies: &'a mut Copies,
     pub leaves: &'a mut Leaves,
     pub space: &'a mut FreeSpace,
     pub durability: &'a mut Durability,
@@ -32,7 +34,9 @@ impl Capturer<'_> {
         let covered = self.journal.last_record();
         let oldest_record = self.replicas.oldest_overlay_record().unwrap_or(covered + 1);
         self.checkpoints.ops_left += page_writes;
-        self.checkpoints.redirected_units = 0;
+        (self.checkpoints.redirected_units, self.checkpoints.deltas) = (0, 0);
+        self.copies.close_units(self.space);
+        self.copies.request_all();
         self.durability.request(covered);
         // The next flush round covers the headers of new segments. Merged data is flushed together with the map files.
         let round = self.durability.force_round();
@@ -44,13 +48,15 @@ impl Capturer<'_> {
             self.write_map(map, offset, leaf::encode(number, generation, &items), fx);
         }
         let bitmap = self.leaves.bitmap(geo.bitmap_used(self.disk.map_count()));
+        let wanted_format = self.disk.is_paged().then_some(self.checkpoints.wanted_format);
         let superblock = Superblock {
             generation,
             covered,
+            copied: 0,
             segments: self.disk.segments(),
             maps: self.disk.map_count(),
             geometry: geo,
-            has_versions: current.has_versions || self.checkpoints.enables_versions && self.disk.is_paged(),
+            paged_format: current.paged_format.max(wanted_format.unwrap_or(0)),
             bitmap_slot: if rules.bitmap_aside { 1 - current.bitmap_slot } else { current.bitmap_slot },
             bitmap_len: bitmap.len() as u32,
             bitmap_crc: checksum::crc32c(&bitmap),
@@ -65,7 +71,7 @@ impl Capturer<'_> {
         let quarantine = self.space.take_quarantine();
         self.checkpoints.captured =
             Some(Captured { superblock, oldest_record, round, old_leaves: update.old, quarantine });
-        self.checkpoints.planned = self.checkpoints.ops_left as usize;
+        self.checkpoints.planned = self.checkpoints.ops_left as usize + self.copies.remaining();
         self.checkpoints.enter(Phase::Leaves);
         Ok(())
     }

@@ -1,26 +1,27 @@
 //! Makes a capture durable, switches the superblock, and frees the space that the old one needed.
 
 use super::{Checkpoints, DeferredFree, Phase};
+use crate::copies::Copies;
 use crate::disk::{Disk, Pending};
 use crate::durability::Durability;
-use crate::formats::superblock::{ScrubProgress, superblock_offset};
+use crate::formats::superblock::ScrubProgress;
 use crate::journal_writer::JournalWriter;
 use crate::leaves::Leaves;
 use crate::lifecycle::Lifecycle;
 use crate::reads::Reads;
 use crate::request::Effects;
 use crate::space::FreeSpace;
-use host::buffer::AlignedBuf;
 use host::disk::DiskOp;
 
 const IS_CAPTURED: &str = "the capture precedes the commit";
 
 impl Checkpoints {
     /// Leaves [`Phase::Leaves`].
-    pub fn flush_map(&mut self, durability: &Durability, disk: &mut Disk, fx: &mut Effects) -> bool {
+    pub fn flush_map(&mut self, durability: &Durability, copies: &Copies, disk: &mut Disk, fx: &mut Effects) -> bool {
         let (captured, rules) = (self.captured.as_ref().expect(IS_CAPTURED), self.rules);
         if (rules.map_before_super && self.ops_left > 0)
             || (rules.data_before_leaves && !durability.is_round_done(captured.round))
+            || (rules.copies_before_super && copies.remaining() > 0)
             || (rules.covered_is_durable && durability.durable() < captured.superblock.covered)
         {
             return false;
@@ -49,21 +50,19 @@ impl Checkpoints {
         let next = &mut captured.superblock;
         next.replay = journal.replay_start(captured.oldest_record, &disk.superblock().replay);
         next.scrub = scrub;
-        let (offset, data) =
-            (superblock_offset(next.generation), vec![AlignedBuf::from_slice(&next.encode()).freeze()]);
-        disk.submit(Pending::Checkpoint, DiskOp::Write { file: disk.super_file(), offset, data }, fx);
+        disk.write_superblock(next, fx);
         self.ops_left += 1;
         self.enter(Phase::Super)
     }
 
-    /// Leaves [`Phase::Super`].
+    /// Leaves [`Phase::Super`] or [`Phase::Copied`].
     pub fn flush_superblock(&mut self, disk: &mut Disk, fx: &mut Effects) -> bool {
         if self.ops_left > 0 {
             return false;
         }
         disk.submit(Pending::Checkpoint, DiskOp::Flush { file: disk.super_file() }, fx);
         self.ops_left += 1;
-        self.enter(Phase::SuperFlush)
+        self.enter(if self.phase == Phase::Copied { Phase::CopiedFlush } else { Phase::SuperFlush })
     }
 
     /// Leaves [`Phase::SuperFlush`], and acknowledges the requests that waited for this checkpoint.

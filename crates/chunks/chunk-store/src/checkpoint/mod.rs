@@ -1,4 +1,4 @@
-//! Checkpoints: wait for outstanding I/O, merge, capture the state, write leaves copy-on-write, then switch the
+//! Checkpoints: copy old blocks, wait for outstanding I/O, merge, capture the state, write leaves copy-on-write, then switch the
 //! superblock.
 //!
 //! The capture is a snapshot of the in-memory state that includes every record up to some number A. The superblock that
@@ -9,14 +9,16 @@
 
 mod capture;
 mod commit;
+mod copying;
 
 pub(crate) use capture::Capturer;
 
 use crate::config::Geometry;
+use crate::copies::Copies;
 use crate::disk::Disk;
 use crate::durability::Durability;
 use crate::formats::leaf::Key;
-use crate::formats::superblock::Superblock;
+use crate::formats::superblock::{PAGED_FORMAT, Superblock};
 use crate::journal_writer::JournalWriter;
 use crate::lifecycle::Lifecycle;
 use crate::merge::Merges;
@@ -26,7 +28,7 @@ use crate::request::{Effects, Ticket};
 use crate::rules::StoreRules;
 use crate::space::FreeSpace;
 use std::collections::VecDeque;
-use types::{ChunkId, UNIT};
+use types::{BLOCK, ChunkId, UNIT};
 
 /// Replay reads back every unit that was written past the journal since the last checkpoint. Such units take hardly any
 /// journal space, so this many bytes of them start a checkpoint too.
@@ -37,14 +39,20 @@ pub(crate) const PROGRESS_COMPLETE: u64 = 1 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     Idle,
-    /// Waiting for records up to the target to become durable and for earlier reads to finish.
+    /// The copies of the records up to the target are being written. It is skipped if there are none.
+    Copy,
+    /// Waiting for records up to the target and their copies to become durable, and for earlier reads to finish.
     Settle,
+    /// A superblock that differs only in `copied` is being written, and then flushed.
+    Copied,
+    CopiedFlush,
+    QueueMerges,
     Merge,
     /// Changed pages are being written, up to this one so far.
     WritePages(Key),
     /// Waiting until the remaining changed pages are complete in memory and have no write in flight.
     AwaitPages,
-    /// Leaves and the bitmap are being written, and a flush round is making the data durable.
+    /// Leaves, the bitmap and the remaining copies are being written, and a flush round is making the data durable.
     Leaves,
     /// Map files and merged data are being flushed, separately from the flush rounds that writers wait for.
     MapFlush,
@@ -86,17 +94,20 @@ pub(crate) struct Checkpoints {
     target: u64,
     barrier: u64,
     begun_at: u64,
-    /// The number of units, pages or leaves to process at the start of the current phase.
+    /// Records up to the target have copies that no superblock vouches for.
+    has_copies: bool,
+    /// The number of copies, units, pages or leaves to process at the start of the current phase.
     planned: usize,
     /// The fewest pages that have been left to write or to read in the current phase.
     pages_left: usize,
     ops_left: u32,
     captured: Option<Captured>,
-    /// The units that were written past the journal since the last capture.
+    /// The units that were written past the journal since the last capture, and the deltas.
     redirected_units: u64,
+    deltas: u64,
     deferred_frees: VecDeque<DeferredFree>,
-    /// The next superblock of a paged store has format 3.
-    enables_versions: bool,
+    /// The next superblock of a paged store has at least this format.
+    wanted_format: u16,
 }
 
 impl Checkpoints {
@@ -111,19 +122,21 @@ impl Checkpoints {
             target: 0,
             barrier: 0,
             begun_at: 0,
+            has_copies: false,
             planned: 0,
             pages_left: 0,
             ops_left: 0,
             captured: None,
             redirected_units: 0,
+            deltas: 0,
             deferred_frees: VecDeque::new(),
-            enables_versions: false,
+            wanted_format: PAGED_FORMAT,
         }
     }
 
-    /// Requests a checkpoint that upgrades the store to format 3. Returns false if one is running, which may do that too.
-    pub fn enable_versions(&mut self) -> bool {
-        self.enables_versions = true;
+    /// Requests a checkpoint that upgrades the store to a format. Returns false if one is running, which may do that too.
+    pub fn request_format(&mut self, format: u16) -> bool {
+        self.wanted_format = self.wanted_format.max(format);
         self.is_requested |= self.is_idle();
         self.is_idle()
     }
@@ -141,6 +154,12 @@ impl Checkpoints {
         self.phase == Phase::AwaitPages
     }
 
+    /// Returns the last record when the newest checkpoint began. No later record may depend on one up to there, or the
+    /// checkpoint could not free it.
+    pub fn target(&self) -> u64 {
+        self.target
+    }
+
     /// Returns the journal's end position when the running checkpoint began.
     pub fn begun_at(&self) -> u64 {
         self.begun_at
@@ -148,18 +167,20 @@ impl Checkpoints {
 
     /// Returns the progress as a fraction of [`PROGRESS_COMPLETE`], or `None` if no checkpoint is in progress. The
     /// final flushes report no progress, so their share is credited when they begin.
-    pub fn progress(&self, merges: &Merges) -> Option<u64> {
+    pub fn progress(&self, merges: &Merges, copies: &Copies) -> Option<u64> {
         let between = |from: u64, to: u64, left: usize| {
             let done = PROGRESS_COMPLETE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
             Some((from * PROGRESS_COMPLETE + (to - from) * done) / 16)
         };
+        let copied = if self.has_copies { 2 } else { 0 };
         match self.phase {
             Phase::Idle => None,
-            Phase::Settle => Some(0),
-            Phase::Merge => between(0, 8, merges.remaining()),
+            Phase::Copy => between(0, 1, copies.remaining()),
+            Phase::Settle | Phase::Copied | Phase::CopiedFlush | Phase::QueueMerges => between(copied, copied, 0),
+            Phase::Merge => between(copied, 8, merges.remaining()),
             Phase::WritePages(_) => between(8, 11, self.pages_left),
             Phase::AwaitPages => between(11, 12, self.pages_left),
-            Phase::Leaves => between(12, 13, self.ops_left as usize),
+            Phase::Leaves => between(12, 13 + copied, self.ops_left as usize + copies.remaining()),
             Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(PROGRESS_COMPLETE),
         }
     }
@@ -175,13 +196,16 @@ impl Checkpoints {
         self.request();
     }
 
-    pub fn count_redirected(&mut self, units: usize) {
-        self.redirected_units += units as u64;
+    /// Counts what a record adds to a replay without taking journal space for it.
+    pub fn count_record(&mut self, redirected_units: usize, deltas: usize) {
+        self.redirected_units += redirected_units as u64;
+        self.deltas += deltas as u64;
     }
 
     /// Requests a checkpoint if the journal, the time for a replay or the quarantined space calls for one.
     pub fn request_if_due(&mut self, journal: &JournalWriter, space: &FreeSpace, geo: &Geometry) {
-        let is_replay_too_long = self.redirected_units * u64::from(UNIT) >= REDIRECTED_BYTES_MAX;
+        let is_replay_too_long = self.redirected_units * u64::from(UNIT) >= REDIRECTED_BYTES_MAX
+            || self.deltas >= journal.space().size / u64::from(BLOCK);
         // Only a checkpoint frees quarantined space, so without this the data area would grow with every overwrite.
         let should_reclaim = space.quarantined() >= space.free_blocks().max(u64::from(geo.segment_blocks) / 4);
         self.is_requested |= journal.is_over_half_full() || (self.is_idle() && (is_replay_too_long || should_reclaim));
@@ -222,17 +246,18 @@ impl Checkpoints {
         self.enter(Phase::Settle)
     }
 
-    /// Leaves [`Phase::Settle`] by queuing the merges.
-    pub fn settle(
-        &mut self,
-        durability: &Durability,
-        reads: &Reads,
-        replicas: &ReplicaTable,
-        merges: &mut Merges,
-    ) -> bool {
-        if durability.durable() < self.target || !reads.is_finished_before(self.barrier) {
+    /// Leaves [`Phase::Settle`].
+    pub fn settle(&mut self, durability: &Durability, reads: &Reads, disk: &mut Disk, fx: &mut Effects) -> bool {
+        if durability.durable() < self.target || !reads.is_finished_before(self.barrier) || self.ops_left > 0 {
             return false;
+        } else if self.has_copies && self.rules.copied_is_recorded {
+            return self.write_copied(disk, fx);
         }
+        self.enter(Phase::QueueMerges)
+    }
+
+    /// Leaves [`Phase::QueueMerges`].
+    pub fn queue_merges(&mut self, replicas: &ReplicaTable, merges: &mut Merges) -> bool {
         merges.queue_all(self.target, replicas);
         self.planned = merges.remaining();
         self.enter(Phase::Merge)

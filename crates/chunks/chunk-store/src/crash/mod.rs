@@ -66,9 +66,14 @@ pub fn explore_with(rules: StoreRules, failures: usize, seed: u64, images: u64) 
 
 /// Reproduces a failure from its workload name and seed. An unknown name yields an empty report.
 pub fn explore_one(name: &str, seed: u64, images: u64) -> Report {
+    explore_one_with(StoreRules::ALL, name, seed, images)
+}
+
+/// Like [`explore_one`], but enforces only `rules`.
+pub fn explore_one_with(rules: StoreRules, name: &str, seed: u64, images: u64) -> Report {
     let mut report = Report::default();
     for w in workloads::all().iter().filter(|w| w.name == name) {
-        if let Err(e) = sim::run(w, StoreRules::ALL, seed, images, &mut report) {
+        if let Err(e) = sim::run(w, rules, seed, images, &mut report) {
             report.failures.push(format!("workload `{name}`, seed {seed}: {e}"));
         }
     }

@@ -8,6 +8,9 @@ use types::ChunkId;
 /// Blocks per chunk in the model (8 units).
 pub(super) const BLOCKS: u32 = 128;
 
+/// The blocks of these stamps differ from each other in a few bytes.
+pub(super) const SIMILAR_STAMPS: std::ops::Range<u64> = 4..4000;
+
 /// Identifies a replica state. `stable` and `flushed` are excluded because they may lag.
 pub(super) type StateKey = (u32, u64, u64);
 
@@ -66,6 +69,10 @@ pub(super) fn key_of(s: &ReplicaState) -> StateKey {
 
 /// Fills `out` with the block content for `stamp`.
 pub(super) fn fill(stamp: u64, out: &mut [u8]) {
+    if SIMILAR_STAMPS.contains(&stamp) {
+        fill(1, out);
+        return out[stamp as usize..][..8].copy_from_slice(&stamp.to_le_bytes());
+    }
     for (i, w) in out.chunks_exact_mut(8).enumerate() {
         let v = if stamp == 0 { 0 } else { stamp.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(i as u64) };
         w.copy_from_slice(&v.to_le_bytes());

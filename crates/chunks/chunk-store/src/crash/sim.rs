@@ -2,7 +2,7 @@
 
 mod snapshots;
 
-use super::model::{BLOCKS, Model, Version, fill, key_of};
+use super::model::{BLOCKS, Model, SIMILAR_STAMPS, Version, fill, key_of};
 use super::workloads::Workload;
 use super::{CrashingDirectory, Report};
 use crate::config::{OpenOptions, StoreConfig};
@@ -21,7 +21,7 @@ use replica::state::ReplicaState;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use types::rng::Rng;
-use types::{BLOCK, BLOCKS_PER_UNIT, BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq};
+use types::{BLOCK, BLOCKS_PER_UNIT, BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq, UNIT};
 use wire::{WriteHeader, WriteKind, flags};
 
 type Res<T> = Result<T, String>;
@@ -57,7 +57,9 @@ struct Sim<'a> {
     epoch: u64,
 }
 
-fn options(boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
+fn options(w: &Workload, boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
+    // Only a block whose page is in memory can be the source of a copy.
+    let has_all_pages = w.newest && rng.percent(60);
     OpenOptions {
         incarnation: types::Incarnation::NONE,
         max_files: u32::MAX,
@@ -67,7 +69,7 @@ fn options(boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
         overlay_bytes: if rng.percent(50) { 64 << 10 } else { 4 << 20 },
         cache_bytes: if rng.percent(50) { 0 } else { 128 << 10 },
         // No page or two, without a further random number.
-        map_cache_bytes: (rng.clone().below(2) as usize) << 14,
+        map_cache_bytes: if has_all_pages { 1 << 20 } else { (rng.clone().below(2) as usize) << 14 },
         version_cache_bytes: (rng.clone().below(4) as usize / 2) << 20,
         merge_depth: 1 + rng.below(8) as usize,
         rules,
@@ -95,7 +97,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
     };
     format(&mut disk.clone(), &config).map_err(|e| e.to_string())?;
     let ring = (w.ring > 0).then(|| MemoryRing::new(w.ring << 10));
-    let o = options(1, &mut rng, rules);
+    let o = options(w, 1, &mut rng, rules);
     let (store, _) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| e.to_string())?;
     let mut s = Sim {
         w,
@@ -210,6 +212,12 @@ impl Sim<'_> {
         let crcs = b.chunks(BLOCK as usize).map(checksum::crc32c).collect();
         (stamps, crcs, b.freeze())
     }
+    fn similar_block(&mut self) -> (Vec<u64>, Vec<u32>, Bytes) {
+        let stamp = SIMILAR_STAMPS.start + self.rng.below(SIMILAR_STAMPS.end - SIMILAR_STAMPS.start);
+        let mut block = AlignedBuf::zeroed(BLOCK as usize);
+        fill(stamp, &mut block);
+        (vec![stamp], vec![checksum::crc32c(&block)], block.freeze())
+    }
     fn range(&mut self, kind: u8) -> (u32, u32) {
         let w = self.w;
         match kind {
@@ -232,6 +240,9 @@ impl Sim<'_> {
         let w = *self.w;
         if w.upgrade > 0 && self.rng.percent(w.upgrade) {
             self.store.upgrade(&mut self.fx);
+            if w.newest {
+                self.store.upgrade_to_newest(&mut self.fx);
+            }
             self.store.return_free_space(&mut self.fx);
         }
         let weights = [
@@ -341,10 +352,13 @@ impl Sim<'_> {
 
     fn write(&mut self, t: Ticket, chunk: ChunkId, what: u8, durable: bool) -> Result<(), StoreError> {
         let range_kind = if what < 3 { what } else { 1 + self.rng.below(2) as u8 };
+        let is_similar = what == 0 && self.w.similar > 0 && self.rng.percent(self.w.similar);
         let (first, count) = self.range(range_kind);
+        let count = if is_similar { 1 } else { count };
         let kind =
             [WriteKind::Data, WriteKind::Data, WriteKind::Data, WriteKind::Zero, WriteKind::Discard][what as usize];
         let (stamps, crcs, payload) = match kind {
+            WriteKind::Data if is_similar => self.similar_block(),
             WriteKind::Data => self.data(count),
             _ => (vec![0; count as usize], Vec::new(), Bytes::new()),
         };
@@ -453,7 +467,7 @@ impl Sim<'_> {
                 continue;
             }
             report.recovery_crashes += 1;
-            let o = options(boot, &mut self.rng, self.rules);
+            let o = options(self.w, boot, &mut self.rng, self.rules);
             let mut crashing = CrashingDirectory { disk: disk.clone(), left: self.rng.below(60) };
             let opened = open(&mut crashing, boxed(&ring), o);
             // If the open succeeded, dropping the store simulates a kill right after startup.
@@ -465,7 +479,7 @@ impl Sim<'_> {
                 ring = self.fresh_ring();
             }
         }
-        let o = options(boot, &mut self.rng, self.rules);
+        let o = options(self.w, boot, &mut self.rng, self.rules);
         let (store, found) =
             open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("{what}: failed to open: {e}"))?;
         report.replayed += found.replayed;
@@ -477,7 +491,7 @@ impl Sim<'_> {
         self.check_snapshots(&mut store, &disk, &picked).map_err(|e| format!("{what}: {e}"))?;
         if self.rng.percent(30) {
             drop(store);
-            let o = options(boot, &mut self.rng, self.rules);
+            let o = options(self.w, boot, &mut self.rng, self.rules);
             let (second, f2) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("second open: {e}"))?;
             let same = self.check(&second, &disk, &f2, lost).map_err(|e| format!("second open: {e}"))?;
             let unmerged = found.events.iter().any(|e| e.contains("stay in the journal"));
@@ -493,6 +507,10 @@ impl Sim<'_> {
     }
 
     fn cut_power(&mut self, disk: &MemoryDisk) {
+        // A journal on another device can keep all its records while the writes of whole units are lost.
+        if self.w.newest && self.rng.percent(25) {
+            return disk.power_cut_writes(|_, len| if len.is_multiple_of(UNIT as usize) { 0 } else { len });
+        }
         let keep = [0, 50, 95, 100][self.rng.below(4) as usize];
         let rng = &mut self.rng;
         disk.power_cut(|| rng.percent(keep));
@@ -600,7 +618,7 @@ impl Sim<'_> {
         }
         self.disk.power_cut(|| false);
         let before = self.store.usage();
-        let o = options(self.boot + 1, &mut self.rng, self.rules);
+        let o = options(self.w, self.boot + 1, &mut self.rng, self.rules);
         let (mut store, found) =
             open(&mut self.disk.clone(), None, o).map_err(|e| format!("after a clean shutdown: {e}"))?;
         let picked =

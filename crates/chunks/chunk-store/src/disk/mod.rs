@@ -10,7 +10,7 @@ pub use open::format;
 
 use crate::config::Geometry;
 use crate::formats::leaf::Key;
-use crate::formats::superblock::{FileKind, Superblock, file_header};
+use crate::formats::superblock::{FORMAT, FileKind, Superblock, file_header, superblock_offset};
 use crate::request::Effects;
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
@@ -52,12 +52,16 @@ pub(crate) enum Pending {
         job: u64,
         loc: u64,
     },
+    /// The write of the copies from `loc` on.
+    Copy {
+        loc: u64,
+    },
     /// A write or flush that the running checkpoint waits for.
     Checkpoint,
-    /// The write of a page. A checkpoint waits for those of its capture.
-    Page {
-        key: Key,
-        block: u64,
+    /// The write of pages that are adjacent from `loc` on. A checkpoint waits for those of its capture.
+    Pages {
+        keys: Vec<Key>,
+        loc: u64,
         is_captured: bool,
     },
     Growth,
@@ -77,7 +81,7 @@ pub(crate) struct Disk {
     segments: u32,
     /// The data files that the next flush round must flush.
     unflushed_data: BTreeSet<usize>,
-    /// The data files that merges and pages were written to. Only the checkpoint needs them flushed: until then the journal,
+    /// The data files that merges, copies and pages were written to. Only the checkpoint needs them flushed: until then the journal,
     /// which may be on a much faster device, holds the same blocks.
     unflushed_merges: BTreeSet<usize>,
     unflushed_maps: BTreeSet<usize>,
@@ -103,6 +107,11 @@ impl Disk {
     /// Returns the format version on the disk.
     pub fn format_version(&self) -> u16 {
         self.superblock.format()
+    }
+
+    /// Returns true if the format on the disk allows scattered units, deltas, copies and handovers.
+    pub fn has_newest_format(&self) -> bool {
+        self.format_version() == FORMAT
     }
 
     /// Returns true if the store has format 2, or the running checkpoint gives it that.
@@ -206,7 +215,7 @@ impl Disk {
         // A flush covers only completed writes, so a file counts as unflushed from now on.
         match purpose {
             Pending::Units { loc, .. } => _ = self.unflushed_data.insert(self.geo.locate(loc).0),
-            Pending::Merge { loc, .. } | Pending::Page { block: loc, .. } => {
+            Pending::Merge { loc, .. } | Pending::Copy { loc } | Pending::Pages { loc, .. } => {
                 self.unflushed_merges.insert(self.geo.locate(loc).0);
             }
             _ => {}
@@ -232,6 +241,13 @@ impl Disk {
         self.submit(purpose, DiskOp::Write { file, offset: 0, data }, fx);
     }
 
+    /// Writes a superblock for a checkpoint.
+    pub fn write_superblock(&mut self, superblock: &Superblock, fx: &mut Effects) {
+        let (file, offset) = (self.super_file, superblock_offset(superblock.generation));
+        let data = vec![AlignedBuf::from_slice(&superblock.encode()).freeze()];
+        self.submit(Pending::Checkpoint, DiskOp::Write { file, offset, data }, fx);
+    }
+
     /// Writes to a map file for a checkpoint.
     pub fn write_map(&mut self, map: usize, offset: u64, data: Bytes, fx: &mut Effects) {
         self.unflushed_maps.insert(map);
@@ -253,7 +269,7 @@ impl Disk {
         files.len() as u32
     }
 
-    /// Flushes merged data and pages for a checkpoint. Returns the number of flushes.
+    /// Flushes merged data, copies and pages for a checkpoint. Returns the number of flushes.
     pub fn flush_merges(&mut self, fx: &mut Effects) -> u32 {
         let files = std::mem::take(&mut self.unflushed_merges);
         files.iter().for_each(|n| self.submit(Pending::Checkpoint, DiskOp::Flush { file: self.data_files[*n] }, fx));

@@ -4,7 +4,9 @@ use super::blocking::{open_required, read_super, write_super};
 use super::{Disk, journal_switch};
 use crate::config::{Geometry, OpenOptions, SHARED_PREFIX, StoreConfig, map_name};
 use crate::error::StoreError;
-use crate::formats::superblock::{FileKind, SLOT, ScrubProgress, Superblock, file_header, superblock_offset};
+use crate::formats::superblock::{
+    FileKind, PAGED_FORMAT, SLOT, ScrubProgress, Superblock, file_header, superblock_offset,
+};
 use host::disk::{Directory, FileId};
 use journal::{JOURNAL_DATA_START, Start};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +49,8 @@ pub fn format(dir: &mut dyn Directory, config: &StoreConfig) -> Result<(), Store
         scrub: ScrubProgress::default(),
         journal_number: 0,
         journal_open_count: 0,
-        has_versions: false,
+        paged_format: PAGED_FORMAT,
+        copied: 0,
         geometry,
     };
     // Write the superblock last, so that a partly formatted directory is not recognized as a store.

@@ -1,7 +1,7 @@
 //! Map leaves: 4 KiB blocks of items, each holding part of a replica's state or unit table. Leaves are copy-on-write: a
 //! leaf is never overwritten while a committed bitmap marks it live.
 
-use super::unit::Unit;
+use super::unit::{ENCODED_MAX, SHORT_LOCATION, Unit, blocks_in};
 use super::versions::INDEX_AREA;
 use host::buffer::AlignedBuf;
 use std::collections::BTreeMap;
@@ -23,6 +23,9 @@ pub(crate) const FREE_PART: u16 = u16::MAX;
 pub(crate) const CAPACITY: u64 = BLOCK as u64 - HEADER as u64;
 /// The number of units in one part of the unit table.
 pub(crate) const UNITS_PER_PART: u32 = 48;
+const _: () = assert!((UNITS_PER_PART * ENCODED_MAX) as usize <= ITEM_MAX);
+/// Marks the entry of a scattered unit, in its first byte.
+const SCATTERED: u8 = 0x80;
 /// Maximum size of an encoded state in bytes.
 pub(crate) const STATE_MAX: usize = (UNIT_PARTS as usize) * (ITEM_MAX - 2);
 
@@ -80,43 +83,62 @@ pub(crate) fn join(parts: &BTreeMap<u16, Vec<u8>>) -> Option<Vec<u8>> {
 /// Encodes the units of one part.
 pub(crate) fn encode_units<'a>(units: impl Iterator<Item = (u32, &'a Unit)>) -> Vec<u8> {
     let mut v = Vec::new();
-    for (n, u) in units {
-        v.push((n % UNITS_PER_PART) as u8);
-        v.extend_from_slice(&u.mask.to_le_bytes());
-        v.extend_from_slice(&u.loc.to_le_bytes());
-        for b in 0..BLOCKS_PER_UNIT {
-            if u.mask >> b & 1 == 1 {
-                v.extend_from_slice(&u.crcs[b as usize].to_le_bytes());
-            }
+    for (n, unit) in units {
+        let (slot, separate) = ((n % UNITS_PER_PART) as u8, unit.separate_mask());
+        v.push(if separate == 0 { slot } else { slot | SCATTERED });
+        v.extend_from_slice(&unit.mask.to_le_bytes());
+        if separate == 0 {
+            v.extend_from_slice(&unit.loc.to_le_bytes());
+        } else {
+            v.extend_from_slice(&separate.to_le_bytes());
+            unit.extents().for_each(|(loc, _)| v.extend_from_slice(&loc.to_le_bytes()[..SHORT_LOCATION]));
         }
+        blocks_in(unit.mask).for_each(|b| v.extend_from_slice(&unit.crcs[b as usize].to_le_bytes()));
     }
     v
 }
 
 /// Decodes the units of one part. Returns `None` if the bytes are malformed.
-pub(crate) fn decode_units(part: u16, mut b: &[u8]) -> Option<Vec<(u32, Unit)>> {
+pub(crate) fn decode_units(part: u16, mut bytes: &[u8]) -> Option<Vec<(u32, Unit)>> {
     let first = u32::from(part.checked_sub(UNIT_PARTS)?) * UNITS_PER_PART;
     let mut out: Vec<(u32, Unit)> = Vec::new();
-    while !b.is_empty() {
-        let (h, rest) = b.split_at_checked(11)?;
-        let mask = u16::from_le_bytes([h[1], h[2]]);
-        let mut u = Unit { mask, loc: u64::from_le_bytes(*h.last_chunk()?), crcs: [0; BLOCKS_PER_UNIT as usize] };
-        let (crcs, rest) = rest.split_at_checked(4 * mask.count_ones() as usize)?;
-        let mut at = crcs.chunks_exact(4);
-        for i in 0..BLOCKS_PER_UNIT {
-            if mask >> i & 1 == 1 {
-                let c = at.next()?;
-                u.crcs[i as usize] = u32::from_le_bytes([c[0], c[1], c[2], c[3]]);
-            }
+    while let Some(head) = bytes.split_off_first() {
+        let (slot, mask) = (u32::from(head & !SCATTERED), take_integer(&mut bytes, 2)? as u16);
+        let mut unit = match head & SCATTERED {
+            0 => Unit::contiguous(take_integer(&mut bytes, 8)?, mask, [0; BLOCKS_PER_UNIT as usize]),
+            _ => take_scattered(&mut bytes, mask)?,
+        };
+        for b in blocks_in(mask) {
+            unit.crcs[b as usize] = take_integer(&mut bytes, 4)? as u32;
         }
-        let n = first + u32::from(h[0]);
-        if u32::from(h[0]) >= UNITS_PER_PART || mask == 0 || out.last().is_some_and(|l| l.0 >= n) {
+        if slot >= UNITS_PER_PART || mask == 0 || out.last().is_some_and(|last| last.0 >= first + slot) {
             return None;
         }
-        out.push((n, u));
-        b = rest;
+        out.push((first + slot, unit));
     }
     Some(out)
+}
+
+/// Removes the locations of a scattered unit from the start of `bytes`.
+fn take_scattered(bytes: &mut &[u8], mask: u16) -> Option<Unit> {
+    let separate = take_integer(bytes, 2)? as u16;
+    let loc = take_integer(bytes, SHORT_LOCATION)?;
+    let mut unit = Unit::contiguous(loc, mask & !separate, [0; BLOCKS_PER_UNIT as usize]);
+    if separate == 0 || separate & !mask != 0 || unit.mask == 0 || !unit.can_add_separately(separate) {
+        return None;
+    }
+    for b in blocks_in(separate) {
+        unit.add_separately(b, take_integer(bytes, SHORT_LOCATION)?);
+    }
+    Some(unit)
+}
+
+/// Removes an integer of `len` bytes from the start of `bytes`.
+#[inline]
+fn take_integer(bytes: &mut &[u8], len: usize) -> Option<u64> {
+    let mut value = [0; 8];
+    value[..len].copy_from_slice(bytes.split_off(..len)?);
+    Some(u64::from_le_bytes(value))
 }
 
 /// Encodes leaf `number` as one checksummed block.

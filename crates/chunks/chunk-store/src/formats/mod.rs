@@ -1,5 +1,6 @@
 //! Encodes and decodes the on-disk structures. Nothing here has state or does I/O.
 
+pub(crate) mod indirect;
 pub(crate) mod leaf;
 pub(crate) mod page;
 pub(crate) mod record;

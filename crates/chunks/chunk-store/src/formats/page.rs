@@ -117,5 +117,6 @@ pub(crate) fn encode<'a>(key: Key, units: impl Iterator<Item = (u32, &'a Unit)>)
 pub(crate) fn decode(key: Key, crc: u32, block: &[u8], geo: &Geometry, segments: u32) -> Option<Vec<(u32, Unit)>> {
     let (_, mut items) = leaf::decode(0, block).ok().filter(|_| block[4..8] == crc.to_le_bytes())?;
     let units = leaf::decode_units(key.1, &items.pop().filter(|item| item.0 == key)?.1)?;
-    units.iter().all(|(_, u)| u.is_lost() || geo.is_valid_extent(u.loc, u.len(), segments)).then_some(units)
+    let is_valid = |unit: &Unit| unit.extents().all(|(loc, len)| geo.is_valid_extent(loc, len, segments));
+    units.iter().all(|(_, unit)| is_valid(unit)).then_some(units)
 }

@@ -1,5 +1,6 @@
 //! The record extension: the store-specific data that follows the write header in a journal record.
 
+use super::indirect::Indirect;
 use super::versions::{DATA_AREA, INDEX_AREA};
 use replica::ops::{OPS_MAX, Ops};
 use replica::state::{ReplicaState, ServerState};
@@ -51,6 +52,9 @@ pub(crate) struct Ext {
     pub spans: Vec<Span>,
     /// Whole units that were written directly to the data area, as (unit, location).
     pub redirects: Vec<(u32, u64)>,
+    /// It follows the other fields, unless it is empty. A record with a state has none.
+    #[serde(skip)]
+    pub indirect: Indirect,
 }
 
 /// Appends the shared-writer operations recorded in `state`, if any, to `bytes`. Versions that predate these operations
@@ -124,7 +128,10 @@ impl Ext {
                 _ if rest.is_empty() => {}
                 (Some(s), _) => s.ops = decode_trailing_ops(rest).ok_or("extension length")?,
                 (None, Some(s)) => decode_sections(rest, s).ok_or("extension length")?,
-                (None, None) => return Err("extension length"),
+                (None, None) => match postcard::take_from_bytes::<Indirect>(rest) {
+                    Ok((indirect, [])) if !indirect.is_empty() && !e.remove => e.indirect = indirect,
+                    _ => return Err("extension length"),
+                },
             }
             e
         };
@@ -162,11 +169,14 @@ impl Ext {
             }
             next = u + 1;
         }
-        Ok(e)
+        e.indirect.is_valid(&e.spans).then_some(e).ok_or("list of deltas, copies or handovers")
     }
     /// Encodes the extension.
     pub fn encode(&self) -> Vec<u8> {
-        let bytes = postcard::to_allocvec(self);
+        let bytes = match self.indirect.is_empty() {
+            true => postcard::to_allocvec(self),
+            false => postcard::to_allocvec(&(self, &self.indirect)),
+        };
         let bytes = bytes.expect("postcard can serialize every extension into a growable vector");
         let bytes = self.state.iter().fold(bytes, with_ops);
         self.server.iter().fold(bytes, with_sections)
@@ -174,6 +184,10 @@ impl Ext {
     /// Returns the number of data blocks in all spans.
     pub fn data_blocks(&self) -> u32 {
         self.spans.iter().filter(|s| s.data).map(|s| s.count).sum()
+    }
+    /// Returns the data blocks in the order of their checksums.
+    pub fn blocks(&self) -> impl Iterator<Item = u32> {
+        self.spans.iter().filter(|s| s.data).flat_map(|s| s.first..s.end())
     }
     /// Returns the new location of `unit` if the record redirects it.
     pub fn redirect(&self, unit: u32) -> Option<u64> {

@@ -11,10 +11,12 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub(crate) const SLOT: usize = 4096;
 const MAGIC: u32 = 0x5553_5350; // "PSSU"
 const FILE_MAGIC: u32 = 0x4c46_5350; // "PSFL"
-/// The format version of a store with a paged block map.
-pub(crate) const FORMAT: u16 = 2;
-/// The format version of a paged store that may have versions.
-const VERSIONS_FORMAT: u16 = 3;
+/// The newest format version. Such a store may have scattered units, and records with deltas, copies and handovers.
+pub(crate) const FORMAT: u16 = 4;
+/// The first format version in which replicas may have versions.
+pub(crate) const VERSIONS_FORMAT: u16 = 3;
+/// The first format version with a paged block map.
+pub(crate) const PAGED_FORMAT: u16 = 2;
 /// The format version of a store that has not been upgraded, and of all file headers.
 const FIRST_FORMAT: u16 = 1;
 /// Feature bit: the journal created at format time has been replaced.
@@ -62,6 +64,7 @@ struct Raw {
     journal_open_count: U32,
     own_files: U32,
     maps: U32,
+    copied: U64,
 }
 
 /// The progress of the scrubber on this disk.
@@ -88,6 +91,9 @@ pub(crate) struct Superblock {
     /// The leaves reflect all records up to this number, except for blocks whose data is in the journal from `replay`
     /// on.
     pub covered: u64,
+    /// The copies of the records up to this number are durable, and their sources may have been overwritten. It is 0 unless
+    /// that goes beyond `covered`.
+    pub copied: u64,
     pub replay: Start,
     pub boot: BootVerifier,
     /// The id of the shared ring in use, or 0 if there is none.
@@ -101,7 +107,8 @@ pub(crate) struct Superblock {
     pub bitmap_len: u32,
     pub bitmap_crc: u32,
     pub geometry: Geometry,
-    pub has_versions: bool,
+    /// The format version, once the geometry is paged.
+    pub paged_format: u16,
     pub scrub: ScrubProgress,
     /// The number of the journal file; 0 is the one created at format time.
     pub journal_number: u32,
@@ -130,11 +137,7 @@ impl Superblock {
     }
 
     pub fn format(&self) -> u16 {
-        match self.geometry.own_files {
-            None => FIRST_FORMAT,
-            Some(_) if self.has_versions => VERSIONS_FORMAT,
-            Some(_) => FORMAT,
-        }
+        self.geometry.own_files.map_or(FIRST_FORMAT, |_| self.paged_format)
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -175,6 +178,7 @@ impl Superblock {
             journal_open_count: self.journal_open_count.into(),
             own_files: self.geometry.own_files.unwrap_or(0).into(),
             maps: self.geometry.own_files.map_or(0, |_| self.maps).into(),
+            copied: self.copied.into(),
         };
         let mut b = vec![0; SLOT];
         b[..size_of::<Raw>()].copy_from_slice(raw.as_bytes());
@@ -191,14 +195,14 @@ impl Superblock {
             return Err(BadSuper::Corrupt);
         }
         let unknown = raw.incompat.get() & !KNOWN_INCOMPAT | raw.ro_compat.get() & !KNOWN_RO;
-        if unknown != 0 || !(FIRST_FORMAT..=VERSIONS_FORMAT).contains(&raw.format.get()) {
+        if unknown != 0 || !(FIRST_FORMAT..=FORMAT).contains(&raw.format.get()) {
             return Err(BadSuper::Incompatible(unknown));
         }
         let geometry = Geometry {
             journal_bytes: raw.journal_bytes.get(),
             segment_blocks: raw.segment_blocks.get(),
             max_segments: raw.max_segments.get(),
-            own_files: (raw.format.get() >= FORMAT).then_some(raw.own_files.get()),
+            own_files: (raw.format.get() >= PAGED_FORMAT).then_some(raw.own_files.get()),
         };
         let has_valid_files = match geometry.own_files {
             Some(own) => {
@@ -221,6 +225,7 @@ impl Superblock {
             && geometry.journal_bytes.is_multiple_of(4096)
             && raw.replay_pos.get() < COUNTER_LIMIT
             && raw.covered.get() < COUNTER_LIMIT
+            && raw.copied.get() < if raw.format.get() == FORMAT { COUNTER_LIMIT } else { 1 }
             && raw.replay_seq.get() < COUNTER_LIMIT
             && raw.generation.get() < COUNTER_LIMIT
             && raw.replay_record.get() >= 1
@@ -236,6 +241,7 @@ impl Superblock {
             cs: CsId(raw.cs.get()),
             generation: raw.generation.get(),
             covered: raw.covered.get(),
+            copied: raw.copied.get(),
             replay: Start {
                 pos: raw.replay_pos.get(),
                 seq: raw.replay_seq.get(),
@@ -252,7 +258,7 @@ impl Superblock {
             bitmap_len: raw.bitmap_len.get(),
             bitmap_crc: raw.bitmap_crc.get(),
             geometry,
-            has_versions: raw.format.get() == VERSIONS_FORMAT,
+            paged_format: raw.format.get().max(PAGED_FORMAT),
             journal_number: raw.journal_number.get(),
             journal_open_count: raw.journal_open_count.get(),
             scrub: ScrubProgress {

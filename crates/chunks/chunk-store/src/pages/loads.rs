@@ -82,7 +82,7 @@ impl LoadedPage {
     /// Returns a unit as the page has stored it.
     pub fn find(&self, unit: u32) -> Option<Unit> {
         let units = self.units.as_ref()?;
-        units.binary_search_by_key(&unit, |entry| entry.0).ok().map(|at| units[at].1)
+        units.binary_search_by_key(&unit, |entry| entry.0).ok().map(|at| units[at].1.clone())
     }
 }
 

@@ -40,13 +40,15 @@ pub(crate) struct Pages {
     committed: u32,
     /// The parts that have accepted writes but no page. The allocator keeps two blocks free for each.
     new_parts: BTreeSet<Key>,
+    /// Blocks for the next new pages, from the last on. The capture frees the rest.
+    spare: Vec<[u64; 2]>,
 }
 
 impl Pages {
     pub fn new(cache_bytes: usize) -> Pages {
-        let (loads, requests, pinned, writing, new_parts) = Default::default();
+        let (loads, requests, pinned, writing, new_parts, spare) = Default::default();
         let cache = PageCache::new(cache_bytes);
-        Pages { cache, loads, requests, pinned, writing, next_checkpoint: 1, committed: 0, new_parts }
+        Pages { cache, loads, requests, pinned, writing, next_checkpoint: 1, committed: 0, new_parts, spare }
     }
 
     /// Notes a read of these units.
@@ -101,12 +103,12 @@ impl Pages {
     pub fn reserve(
         &mut self,
         chunk: ChunkId,
-        spans: &[Span],
+        spans: impl Iterator<Item = Span>,
         replicas: &ReplicaTable,
         leaves: &Leaves,
         space: &mut FreeSpace,
     ) -> Result<(), u64> {
-        let (replica, units) = (replicas.get(chunk), spans.iter().filter(|span| span.data).map(Span::units));
+        let (replica, units) = (replicas.get(chunk), spans.filter(|span| span.data).map(|span| span.units()));
         let parts = units.filter(|units| units.end > SMALL_UNITS).flat_map(|u| part_of(u.start)..=part_of(u.end - 1));
         for part in parts {
             let key = (chunk, part);

@@ -8,6 +8,8 @@ use crate::formats::page::{self, Masks, Page};
 use crate::replicas::ReplicaTable;
 use crate::request::Effects;
 use crate::space::FreeSpace;
+use bytes::Bytes;
+use types::BLOCKS_PER_UNIT;
 
 /// The most writes of pages in flight before a checkpoint's capture.
 const WRITES_MAX: usize = 64;
@@ -15,6 +17,13 @@ const WRITES_MAX: usize = 64;
 const SCAN_MAX: usize = 128;
 /// A checkpoint writes its pages gradually if it has more changed items than this.
 const CAPTURE_MAX: usize = 1024;
+
+/// A page that is ready to be written.
+struct PageWrite {
+    key: Key,
+    loc: u64,
+    content: Bytes,
+}
 
 /// Work in progress that needs parts of unit tables to stay in memory.
 pub(crate) trait PartUser {
@@ -70,7 +79,8 @@ impl Pager<'_> {
             if !self.replicas.is_part_changed(key) {
                 self.evict(key);
             } else if self.may_write(is_capture_waiting) {
-                self.write(key, false, fx);
+                let write = self.prepare_write(key);
+                self.submit(write.into_iter().collect(), false, fx);
             }
         }
     }
@@ -99,23 +109,27 @@ impl Pager<'_> {
         self.pages.cache.remove(key);
     }
 
-    /// Writes a changed part to its page, which is created if necessary. Returns false if that is not possible now, and the part
+    /// Gives a changed part its new page, which the caller must submit. Returns `None` if that is not possible now, and the part
     /// then stays changed.
-    fn write(&mut self, key: Key, is_captured: bool, fx: &mut Effects) -> bool {
-        let Some(blocks) = self.choose_blocks(key) else { return false };
-        let (chunk, part) = key;
+    fn prepare_write(&mut self, key: Key) -> Option<PageWrite> {
+        let (blocks, (chunk, part)) = (self.choose_blocks(key)?, key);
         let mut replica = self.replicas.edit(chunk).expect("only the part of a replica gets blocks");
         let (content, crc) = page::encode(key, replica.units_in(part));
         replica.set_page(Page { part, blocks, crc, cold: Masks::default(), checkpoint: self.pages.next_checkpoint });
         self.pages.cache.insert(key, false);
         self.pages.writing.insert(blocks[0]);
-        self.disk.write_blocks(
-            Pending::Page { key, block: blocks[0], is_captured },
-            blocks[0],
-            vec![content.freeze()],
-            fx,
-        );
-        true
+        Some(PageWrite { key, loc: blocks[0], content: content.freeze() })
+    }
+
+    /// Writes pages, the adjacent ones together. Returns the number of operations.
+    fn submit(&mut self, mut writes: Vec<PageWrite>, is_captured: bool, fx: &mut Effects) -> u32 {
+        writes.sort_unstable_by_key(|write| write.loc);
+        let runs = writes.chunk_by(|a, b| a.loc + 1 == b.loc).flat_map(|run| run.chunks(WRITES_MAX));
+        runs.fold(0, |count, run| {
+            let ((keys, data), loc) = (run.iter().map(|write| (write.key, write.content.clone())).unzip(), run[0].loc);
+            self.disk.write_blocks(Pending::Pages { keys, loc, is_captured }, loc, data, fx);
+            count + 1
+        })
     }
 
     /// Returns the blocks of a part's page, starting with the one to write.
@@ -134,10 +148,13 @@ impl Pager<'_> {
     }
 
     fn allocate(&mut self, key: Key) -> Option<[u64; 2]> {
+        self.add_spare_blocks();
         self.pages.new_parts.remove(&key);
         self.pages.update_reserve(self.space);
-        let blocks = (self.space.available() >= 2).then(|| [self.space.allocate(1), self.space.allocate(1)])?;
-        let blocks = blocks.map(|block| block.expect("any free block serves a request for one"));
+        let blocks = self.pages.spare.pop().or_else(|| {
+            let blocks = (self.space.available() >= 2).then(|| [self.space.allocate(1), self.space.allocate(1)])?;
+            Some(blocks.map(|block| block.expect("any free block serves a request for one")))
+        })?;
         for block in blocks {
             self.cache.invalidate(block, 1);
             self.space.map_extent(block, 1);
@@ -145,29 +162,45 @@ impl Pager<'_> {
         Some(blocks)
     }
 
-    pub fn on_written(&mut self, key: Key, block: u64) {
-        self.pages.writing.remove(&block);
-        if self.pages.cache.excess() > 0 && self.pages.cache.is_unused(key) {
-            self.evict(key);
+    /// If many new pages are due, gives them adjacent first blocks and adjacent second blocks, so that they share their writes.
+    fn add_spare_blocks(&mut self) {
+        let count = u64::from(BLOCKS_PER_UNIT);
+        if self.pages.spare.is_empty() && self.pages.new_parts() >= count && self.space.has_blocks_in_units(2 * count) {
+            let [first, second] = [(); 2].map(|()| self.space.allocate(BLOCKS_PER_UNIT).expect("two units are free"));
+            self.pages.spare.extend((0..count).rev().map(|nth| [first + nth, second + nth]));
+        }
+    }
+
+    /// Handles the completion of the write of pages from `loc` on.
+    pub fn on_written(&mut self, keys: Vec<Key>, loc: u64) {
+        for (key, block) in keys.into_iter().zip(loc..) {
+            self.pages.writing.remove(&block);
+            if self.pages.cache.excess() > 0 && self.pages.cache.is_unused(key) {
+                self.evict(key);
+            }
         }
     }
 
     /// Writes the changed pages after `cursor`, a few at a time, until few are left. Returns how many it has passed, and true
     /// when it is done.
     pub fn write_changed(&mut self, cursor: &mut Key, fx: &mut Effects) -> (usize, bool) {
-        let mut count = 0;
-        while self.disk.is_paged()
-            && self.replicas.changed_part_count() + self.space.changed_region_count() > CAPTURE_MAX
-        {
-            if self.pages.writing.len() >= WRITES_MAX {
-                return (count, false);
+        // Waiting for half of the writes lets the next ones be adjacent.
+        let limit = if self.pages.writing.len() <= WRITES_MAX / 2 { WRITES_MAX } else { 0 };
+        let (mut count, mut writes) = (0, Vec::new());
+        let is_done = loop {
+            let changed = self.replicas.changed_part_count() + self.space.changed_region_count();
+            if !self.disk.is_paged() || changed <= CAPTURE_MAX {
+                break true;
+            } else if self.pages.writing.len() >= limit {
+                break false;
             }
-            let Some(key) = self.replicas.next_changed_table(*cursor) else { break };
+            let Some(key) = self.replicas.next_changed_table(*cursor) else { break true };
             *cursor = key;
-            self.write(key, false, fx);
+            writes.extend(self.prepare_write(key));
             count += 1;
-        }
-        (count, true)
+        };
+        self.submit(writes, false, fx);
+        (count, is_done)
     }
 
     /// Writes all changed pages for a checkpoint's capture, and frees the empty ones. None may be waiting for I/O. Returns the
@@ -176,18 +209,19 @@ impl Pager<'_> {
         if !self.disk.is_paged() {
             return 0;
         }
-        let mut writes = 0;
+        let mut writes = Vec::new();
         for key in self.replicas.changed_tables().collect::<Vec<_>>() {
-            writes += u32::from(self.write(key, true, fx));
+            writes.extend(self.prepare_write(key));
             if let Some(page) = self.replicas.edit(key.0).and_then(|mut replica| replica.remove_empty_page(key.1)) {
                 page.blocks.into_iter().for_each(|block| self.space.unmap_extent(block, 1, self.cache));
             }
         }
+        self.pages.spare.drain(..).flatten().for_each(|block| self.space.release(block, 1));
         // Blocks that are still in the journal will need their pages later.
         self.pages.new_parts.retain(|key| self.replicas.has_overlay_in(*key));
         self.pages.update_reserve(self.space);
         self.pages.next_checkpoint += 1;
-        writes
+        self.submit(writes, true, fx)
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) use source::{Locator, Source};
 
 use crate::cache::Cache;
 use crate::disk::{Disk, Pending, Slot};
+use crate::formats::indirect::CopySource;
 use crate::journal_writer::JournalWriter;
 use crate::request::{Effects, Ticket};
 use bytes::Bytes;
@@ -25,6 +26,7 @@ pub(crate) type Pieces = Vec<Option<Bytes>>;
 #[derive(Clone, Copy)]
 pub(crate) enum Consumer {
     Merge { job: u64 },
+    Copy { loc: u64 },
     Page { block: u64 },
     BlockScrub(Ticket),
     MetadataScrub(Ticket),
@@ -75,7 +77,7 @@ impl Gather {
         match self.purpose {
             Purpose::Client(ClientRead { ticket, .. })
             | Purpose::Internal(Consumer::BlockScrub(ticket) | Consumer::MetadataScrub(ticket)) => Some(ticket),
-            Purpose::Internal(Consumer::Merge { .. } | Consumer::Page { .. }) => None,
+            Purpose::Internal(Consumer::Merge { .. } | Consumer::Copy { .. } | Consumer::Page { .. }) => None,
         }
     }
 }
@@ -84,11 +86,31 @@ pub(crate) struct Reads {
     gathers: BTreeMap<u64, Gather>,
     next_gather: u64,
     zeros: Bytes,
+    /// The locations whose content has yet to be copied there. It is read from its source until then.
+    uncopied: BTreeMap<u64, CopySource>,
 }
 
 impl Reads {
     pub fn new() -> Reads {
-        Reads { gathers: BTreeMap::new(), next_gather: 1, zeros: AlignedBuf::zeroed(UNIT as usize).freeze() }
+        let zeros = AlignedBuf::zeroed(UNIT as usize).freeze();
+        Reads { gathers: BTreeMap::new(), next_gather: 1, zeros, uncopied: BTreeMap::new() }
+    }
+
+    pub fn locator<'a>(&'a self, disk: &'a Disk, journal: &'a JournalWriter) -> Locator<'a> {
+        Locator { disk, journal, uncopied: &self.uncopied }
+    }
+
+    /// Makes reads of `loc` go to `source` until [`Self::on_copied`].
+    pub fn add_uncopied(&mut self, loc: u64, source: CopySource) {
+        self.uncopied.insert(loc, source);
+    }
+
+    pub fn on_copied(&mut self, loc: u64) {
+        self.uncopied.remove(&loc);
+    }
+
+    pub fn is_uncopied(&self, loc: u64) -> bool {
+        self.uncopied.contains_key(&loc)
     }
 
     /// Returns the number that the next gather will have.
@@ -161,7 +183,7 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     pub fn locator(&self) -> Locator<'_> {
-        Locator { disk: self.disk, journal: self.journal }
+        self.reads.locator(self.disk, self.journal)
     }
 
     /// Reads `sources`, bypassing the cache. Returns the pieces at once if none of them needs the disk.

@@ -1,6 +1,7 @@
 //! Finds the newest content of blocks: in the overlay, in units that are being written, in the journal or in the data area.
 
 use crate::disk::Disk;
+use crate::formats::indirect::CopySource;
 use crate::formats::leaf::part_of;
 use crate::formats::unit::{Unit, ZERO_CRC};
 use crate::journal_writer::JournalWriter;
@@ -8,6 +9,7 @@ use crate::replicas::{OverlayContent, Replica};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use host::disk::{Directory, DiskError, FileId};
+use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT};
 
 /// The source of a run of blocks.
@@ -41,6 +43,10 @@ impl Source {
         if let Source::Cold { unit, .. } = self { Some(*unit) } else { None }
     }
 
+    pub fn is_on_disk(&self) -> bool {
+        !matches!(self, Source::Zero(_) | Source::Mem(_))
+    }
+
     /// Splits a disk or journal source into one source per block.
     pub fn into_blocks(self) -> Vec<Source> {
         match self {
@@ -56,19 +62,29 @@ impl Source {
     }
 }
 
-/// Returns the source and the checksum of a block that `unit` has.
-fn stored_block(unit: &Unit, block: u32) -> (Source, u32) {
-    let loc = unit.at(block).filter(|_| !unit.is_lost());
-    (loc.map_or(Source::Zero(1), |loc| Source::Disk { loc, count: 1 }), unit.crcs[block as usize])
-}
-
 /// Translates blocks of replicas into sources.
 pub(crate) struct Locator<'a> {
-    pub disk: &'a Disk,
-    pub journal: &'a JournalWriter,
+    pub(super) disk: &'a Disk,
+    pub(super) journal: &'a JournalWriter,
+    pub(super) uncopied: &'a BTreeMap<u64, CopySource>,
 }
 
 impl Locator<'_> {
+    /// Returns where the content that belongs at a location is.
+    pub fn source_at(&self, loc: u64) -> Source {
+        match self.uncopied.get(&loc) {
+            None => Source::Disk { loc, count: 1 },
+            Some(&CopySource::Data(loc)) => Source::Disk { loc, count: 1 },
+            Some(&CopySource::Journal(pos)) => Source::Journal { pos, count: 1 },
+        }
+    }
+
+    /// Returns the source and the checksum of a block that `unit` has.
+    fn stored_block(&self, unit: &Unit, block: u32) -> (Source, u32) {
+        let loc = unit.at(block).filter(|_| !unit.is_lost());
+        (loc.map_or(Source::Zero(1), |loc| self.source_at(loc)), unit.crcs[block as usize])
+    }
+
     /// Appends the sources of `blocks` of `unit` to `sources`, and their checksums to `crcs`.
     pub fn collect(
         &self,
@@ -85,7 +101,8 @@ impl Locator<'_> {
         for b in blocks {
             let entry = if has_overlay { replica.overlay_entry(unit * BLOCKS_PER_UNIT + b) } else { None };
             let (source, crc) = match (entry.map(|e| (&e.content, e.record)), stored.filter(|u| u.at(b).is_some())) {
-                (Some((OverlayContent::Data { crc, mem: Some(data), .. }, _)), _) => (Source::Mem(data.clone()), *crc),
+                (Some((OverlayContent::Data { crc, mem: Some(data), .. }, _)), _)
+                | (Some((OverlayContent::Changed { crc, mem: data, .. }, _)), _) => (Source::Mem(data.clone()), *crc),
                 (Some((OverlayContent::Data { crc, nth, mem: None }, record)), _) => {
                     let pos = self.journal.position_of(record, *nth);
                     let pos = pos.expect("a block is evicted from memory only after its journal write");
@@ -100,7 +117,7 @@ impl Locator<'_> {
                         let at = (b * BLOCK) as usize;
                         (Source::Mem(data.slice(at..at + BLOCK as usize)), stored.crcs[b as usize])
                     }
-                    None => stored_block(stored, b),
+                    None => self.stored_block(stored, b),
                 },
             };
             crcs.push(crc);
@@ -143,7 +160,7 @@ impl Locator<'_> {
             match source {
                 Source::Cold { unit, block, nth } if part_of(unit) == part => {
                     let stored = find(unit).filter(|u| u.at(block).is_some());
-                    let (source, crc) = stored_block(&stored.unwrap_or(Unit::lost(u16::MAX)), block);
+                    let (source, crc) = self.stored_block(&stored.unwrap_or(Unit::lost(u16::MAX)), block);
                     crcs[nth] = crc;
                     if !self.try_coalesce(&mut resolved, &source) {
                         resolved.push(source);
@@ -192,7 +209,7 @@ impl Locator<'_> {
         }
         while let Some(page) = sources.iter().find_map(Source::cold_unit).and_then(|unit| replica.page(part_of(unit))) {
             let units = self.disk.read_page_blocking(dir, replica.chunk(), page).unwrap_or_default();
-            let find = |unit| units.iter().find(|entry| entry.0 == unit).map(|entry| entry.1);
+            let find = |unit| units.iter().find(|entry| entry.0 == unit).map(|entry| entry.1.clone());
             sources = self.resolve(sources, &mut crcs, page.part, find);
         }
         let mut data = AlignedBuf::zeroed(len as usize);

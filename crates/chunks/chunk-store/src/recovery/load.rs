@@ -146,7 +146,8 @@ impl Loader<'_> {
                 continue;
             };
             for (n, unit) in decoded {
-                match geo.is_valid_extent(unit.loc, unit.len(), segments) || (unit.is_lost() && is_paged) {
+                let has_valid_extents = unit.extents().all(|(loc, len)| geo.is_valid_extent(loc, len, segments));
+                match has_valid_extents && (is_paged || !unit.is_lost()) {
                     true => _ = units.insert(n, unit),
                     false => fault = Some(INVALID_EXTENTS),
                 }
@@ -166,8 +167,8 @@ impl Loader<'_> {
 
     /// Returns true if a unit in the leaves occupies any of these blocks.
     fn uses_any(&self, blocks: &BlockSet) -> bool {
-        let mut units = self.replicas.iter().flat_map(|replica| replica.units(..));
-        units.any(|(_, unit)| !unit.is_lost() && blocks.contains_any(unit.loc..unit.loc + u64::from(unit.len())))
+        let units = self.replicas.iter().flat_map(|replica| replica.units(..));
+        units.flat_map(|(_, unit)| unit.extents()).any(|(loc, len)| blocks.contains_any(loc..loc + u64::from(len)))
     }
 
     /// Derives the free blocks from all unit tables, and drops the units and pages that overlap others. Format 1 does not
@@ -176,8 +177,7 @@ impl Loader<'_> {
         let mut claims = Claims::new(self.disk);
         for chunk in self.replicas.iter().map(Replica::chunk).collect::<Vec<_>>() {
             let Some(mut replica) = self.replicas.edit(chunk) else { continue };
-            let has_lost_units =
-                replica.drop_invalid_units(|unit| unit.is_lost() || claims.claim(unit.loc, unit.len()));
+            let has_lost_units = replica.drop_invalid_units(|unit| claims.claim_all(unit.extents()));
             let has_lost_pages = replica.drop_invalid_pages(|page| {
                 self.disk.read_page_blocking(dir, chunk, page).is_some_and(|units| claims.claim_page(page, &units))
             });
@@ -212,15 +212,18 @@ impl Claims<'_> {
         is_free
     }
 
-    /// Claims the blocks of a page and of all its units, or none of them.
-    fn claim_page(&mut self, page: &Page, units: &[(u32, Unit)]) -> bool {
-        let extents = units.iter().filter(|(_, unit)| !unit.is_lost()).map(|(_, unit)| (unit.loc, unit.len()));
-        let extents: Vec<(u64, u32)> = extents.chain(page.blocks.map(|block| (block, 1))).collect();
+    /// Claims all of these extents, or none of them.
+    fn claim_all(&mut self, extents: impl Iterator<Item = (u64, u32)>) -> bool {
+        let extents: Vec<(u64, u32)> = extents.collect();
         let claimed = extents.iter().take_while(|(loc, len)| self.claim(*loc, *len)).count();
         if claimed < extents.len() {
             extents[..claimed].iter().for_each(|(loc, len)| self.free.insert(*loc..loc + u64::from(*len)));
         }
         claimed == extents.len()
+    }
+
+    fn claim_page(&mut self, page: &Page, units: &[(u32, Unit)]) -> bool {
+        self.claim_all(units.iter().flat_map(|(_, unit)| unit.extents()).chain(page.blocks.map(|block| (block, 1))))
     }
 }
 
@@ -235,8 +238,8 @@ pub(crate) fn has_consistent_free_map(
     for replica in replicas.iter() {
         let stored =
             replica.pages().iter().filter_map(|page| disk.read_page_blocking(dir, replica.chunk(), page)).flatten();
-        extents.extend(stored.filter(|(n, _)| replica.cold_mask(*n) != 0).map(|(_, unit)| (unit.loc, unit.len())));
-        extents.extend(replica.units(..).map(|(_, unit)| (unit.loc, unit.len())));
+        stored.filter(|(n, _)| replica.cold_mask(*n) != 0).for_each(|(_, unit)| extents.extend(unit.extents()));
+        extents.extend(replica.units(..).flat_map(|(_, unit)| unit.extents()));
         extents.extend(replica.pages().iter().flat_map(|page| page.blocks).map(|block| (block, 1)));
     }
     extents.into_iter().all(|(loc, len)| claims.claim(loc, len)) && claims.free == *space.unmapped()

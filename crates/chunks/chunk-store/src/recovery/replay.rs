@@ -5,12 +5,15 @@
 //! and all later records of that chunk are dropped. If the invalid record was known to be durable, the replica is
 //! marked corrupt.
 
+use super::indirect::{crc_of, is_applicable, resolve_deltas};
 use super::verify::{Faults, Item, find_faults, read_journal, split_crcs, verify_ring_entry, verify_units};
 use super::{OpenReport, mark_corrupt};
+use crate::copies::Copies;
 use crate::durability::Durability;
 use crate::error::StoreError;
 use crate::formats::record::Ext;
 use crate::journal_writer::JournalWriter;
+use crate::reads::Reads;
 use crate::replicas::{OverlayContent, OverlayEntry, ReplicaMut};
 use crate::rules::StoreRules;
 use crate::writes::Applier;
@@ -31,6 +34,8 @@ struct Verdicts {
 
 pub(crate) struct Replayer<'a> {
     pub applier: Applier<'a>,
+    pub copies: &'a mut Copies,
+    pub reads: &'a mut Reads,
     pub report: &'a mut OpenReport,
 }
 
@@ -71,13 +76,17 @@ impl Replayer<'_> {
 
         let mut verdicts = Verdicts { durable, faults: find_faults(&items), truncations: BTreeMap::new() };
         let report_limit = verdicts.faults.values().map(|(record, _)| (record - 1).max(durable)).min();
-        for item in items {
+        for mut item in items {
+            if let (Ok(ext), Some(replica)) = (&mut item.ext, self.applier.replicas.get(item.head.header.chunk)) {
+                resolve_deltas(dir, (disk, &journal), replica, ext, &item.head.crcs)?;
+            }
             if item.number <= sb.covered {
                 self.restore_covered(item);
             } else {
                 self.replay_record(item, &mut verdicts, &mut journal);
             }
         }
+        let durable = durable.max(sb.copied);
         if !reaches_covered && sb.replay.record <= sb.covered || last < durable {
             let (end, why) = (found.end.record - 1, found.stop);
             self.report_loss(&format!(
@@ -127,12 +136,15 @@ impl Replayer<'_> {
             _ if verdicts.truncations.contains_key(&chunk) => Err("an earlier record is missing".into()),
             (_, Some((at, why))) if *at == number => Err(why.clone()),
             (Err(e), _) => Err(format!("record {number} has an invalid {e}")),
-            (Ok(ext), _) => self.admit(number, &item.head.header, ext).map(|()| ext),
+            (Ok(ext), _) => self.admit(number, &item.head.header, ext, journal).map(|()| ext),
         };
         match &admitted {
             Ok(ext) => {
                 let RecordHead { header, crcs, .. } = &item.head;
                 self.applier.apply(number, header, ext, crcs, item.ring_payload.as_slice(), journal.journaled());
+                if number > self.applier.disk.superblock().copied {
+                    self.copies.add(number, chunk, &ext.indirect.copies, self.reads);
+                }
             }
             Err(why) => self.drop_record(&item, why, verdicts),
         }
@@ -170,8 +182,8 @@ impl Replayer<'_> {
         }
     }
 
-    /// Checks that the record is consistent with the current state, and allocates the space of its redirected units.
-    fn admit(&mut self, number: u64, header: &WriteHeader, ext: &Ext) -> Result<(), String> {
+    /// Checks that the record is consistent with the current state, and allocates the space of its redirected units and copies.
+    fn admit(&mut self, number: u64, header: &WriteHeader, ext: &Ext, journal: &JournalWriter) -> Result<(), String> {
         let last = self.applier.replicas.get(header.chunk).map(|replica| replica.state().last);
         match (header.kind, last) {
             (WriteKind::Server, _) => return Ok(()),
@@ -194,10 +206,18 @@ impl Replayer<'_> {
             }
             (_, Some(_)) => {}
         }
-        let space = &mut *self.applier.space;
-        let allocated = ext.redirects.iter().take_while(|(_, loc)| space.allocate_at(*loc, BLOCKS_PER_UNIT)).count();
-        if allocated < ext.redirects.len() {
-            ext.redirects[..allocated].iter().for_each(|(_, loc)| space.release(*loc, BLOCKS_PER_UNIT));
+        let Applier { replicas, space, disk, .. } = &mut self.applier;
+        let replica = replicas.get(header.chunk);
+        if ext.indirect.adds_versions()
+            && !replica.is_some_and(|replica| is_applicable(&ext.indirect, replica, disk, journal))
+        {
+            return Err(format!("record {number} refers to old content that the replica does not have"));
+        }
+        let redirects = ext.redirects.iter().map(|(_, loc)| (*loc, BLOCKS_PER_UNIT));
+        let extents = Vec::from_iter(redirects.chain(ext.indirect.copies.iter().map(|copy| (copy.loc, 1))));
+        let allocated = extents.iter().take_while(|(loc, len)| space.allocate_at(*loc, *len)).count();
+        if allocated < extents.len() {
+            extents[..allocated].iter().for_each(|(loc, len)| space.release(*loc, *len));
             return Err(format!("record {number} refers to space that is already allocated"));
         }
         Ok(())
@@ -209,8 +229,23 @@ fn restore_overlay(replica: &mut ReplicaMut, item: &Item, ext: &Ext) {
     if ext.remove {
         replica.clear_overlay();
     }
+    let firsts = ext.indirect.copies.iter().filter(|copy| copy.block.is_multiple_of(BLOCKS_PER_UNIT));
+    firsts.for_each(|copy| replica.clear_unit_overlay(copy.block / BLOCKS_PER_UNIT));
+    ext.indirect.handovers.iter().for_each(|handover| replica.clear_unit_overlay(handover.to));
     let ((crcs, _), mut next_inline) = (split_crcs(ext, &item.head.crcs), 0);
     for span in &ext.spans {
+        if let Some(delta) = ext.indirect.delta(span.first) {
+            // If the replay has started after the previous content, then the block has been merged or replaced since.
+            if replica.overlay_entry(delta.block).is_some() {
+                replica.put_delta(
+                    delta.block,
+                    item.number,
+                    crc_of(ext, &item.head.crcs, delta.block),
+                    delta.content.clone(),
+                );
+            }
+            continue;
+        }
         for unit in span.units() {
             if span.covers(unit) && (!span.data || ext.redirect(unit).is_some()) {
                 replica.clear_unit_overlay(unit);

@@ -74,7 +74,8 @@ pub(crate) fn mark_in_use(
         }
     }
     disk.stamp_journal(dir)?;
-    let mut sb = Superblock { boot, ring: journal.ring_id().unwrap_or(0), clean: false, ..*disk.superblock() };
+    let ring = journal.ring_id().unwrap_or(0);
+    let mut sb = Superblock { boot, ring, clean: false, copied: 0, ..*disk.superblock() };
     // Batches that earlier processes left beyond the journal head must be ignored from now on. Otherwise, one of their
     // torn batches could become valid again if a new torn batch happened to supply its missing sectors.
     if sb.replay.pos == journal.space().head {

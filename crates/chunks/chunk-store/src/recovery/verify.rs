@@ -173,6 +173,10 @@ pub(super) fn find_faults(items: &[Item]) -> Faults {
 pub(super) fn split_crcs(ext: &Ext, crcs: &[u32]) -> (Vec<u32>, Vec<(u64, Vec<u32>)>) {
     let (mut inline, mut units, mut at) = (Vec::new(), Vec::new(), 0);
     for s in ext.spans.iter().filter(|s| s.data) {
+        if ext.indirect.delta(s.first).is_some() {
+            at += 1;
+            continue;
+        }
         for u in s.units() {
             let (a, b) = s.within(u);
             let part = &crcs[at..at + (b - a) as usize];
@@ -194,7 +198,7 @@ fn bad_blocks(bytes: &[u8], crcs: &[u32]) -> Vec<bool> {
 fn decode(head: &RecordHead) -> Result<Ext, &'static str> {
     let ext = Ext::decode(&head.header, &head.ext)?;
     let blocks = ext.data_blocks();
-    let inline = blocks - ext.redirects.len() as u32 * BLOCKS_PER_UNIT;
+    let inline = blocks - ext.redirects.len() as u32 * BLOCKS_PER_UNIT - ext.indirect.deltas.len() as u32;
     if head.crcs.len() != blocks as usize || head.payload_len != inline * BLOCK {
         return Err("payload length or checksum count");
     }

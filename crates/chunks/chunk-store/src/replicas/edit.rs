@@ -1,6 +1,6 @@
 //! Changes to the unit table, pages and overlay of one replica.
 
-use super::overlay::{OverlayEntry, OverlayIndex};
+use super::overlay::{OverlayContent, OverlayEntry, OverlayIndex};
 use super::replica::{Moving, Replica};
 use crate::formats::leaf::{Key, page_list_of, part_of, units_of};
 use crate::formats::page::{Masks, Page};
@@ -37,6 +37,13 @@ impl<'a> ReplicaMut<'a> {
 
     pub fn put_overlay(&mut self, block: u32, entry: OverlayEntry) {
         self.index.put(self.replica, block, entry);
+    }
+
+    /// Replaces a journal-resident block by the `content` that a delta of `record` gives it. Without that, the block is corrupt.
+    pub fn put_delta(&mut self, block: u32, record: u64, crc: u32, content: Option<Bytes>) {
+        let base = self.overlay_entry(block).and_then(OverlayEntry::base);
+        let changed = content.zip(base).map(|(mem, base)| OverlayContent::Changed { crc, mem, base });
+        self.put_overlay(block, OverlayEntry { record, content: changed.unwrap_or(OverlayContent::Bad) });
     }
 
     pub fn remove_overlay(&mut self, block: u32) {

@@ -98,9 +98,8 @@ impl Replica {
 
     /// Returns the checksum of `block`, or `None` if it holds no data or is cold.
     pub fn stored_crc(&self, block: u32) -> Option<u32> {
-        match self.overlay.get(&block).map(|entry| &entry.content) {
-            Some(OverlayContent::Data { crc, .. }) => Some(*crc),
-            Some(OverlayContent::Zero | OverlayContent::Bad) => None,
+        match self.overlay.get(&block) {
+            Some(entry) => entry.crc(),
             None => {
                 let (unit, b) = (block / BLOCKS_PER_UNIT, block % BLOCKS_PER_UNIT);
                 self.units.get(&unit).filter(|u| u.mask >> b & 1 == 1).map(|u| u.crcs[b as usize])
@@ -116,11 +115,7 @@ impl Replica {
             let visible = (0..BLOCKS_PER_UNIT).filter(|b| mask >> b & 1 == 1);
             blocks.extend(visible.map(|b| (unit * BLOCKS_PER_UNIT + b, stored.crcs[b as usize])));
         }
-        for (block, entry) in self.overlay.range(..BLOCKS_MAX) {
-            if let OverlayContent::Data { crc, .. } = entry.content {
-                blocks.push((*block, crc));
-            }
-        }
+        blocks.extend(self.overlay.range(..BLOCKS_MAX).filter_map(|(block, entry)| Some((*block, entry.crc()?))));
         blocks.retain(|(_, crc)| *crc != ZERO_CRC);
         blocks.sort_unstable();
         blocks

@@ -11,10 +11,20 @@ use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 pub(crate) enum OverlayContent {
     /// A data block: its checksum, its index among the record's inline blocks, and its bytes while they are in memory.
     Data { crc: u32, nth: u32, mem: Option<Bytes> },
+    /// A data block of which the journal has an earlier content and the deltas since then, so it must stay in memory.
+    Changed { crc: u32, mem: Bytes, base: DeltaBase },
     /// Zeros that hide a block of the data area.
     Zero,
     /// Recovery found the block's payload corrupt.
     Bad,
+}
+
+/// The block in the journal to which deltas apply: its record, its index among that record's inline blocks, and its checksum.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeltaBase {
+    pub record: u64,
+    pub nth: u32,
+    pub crc: u32,
 }
 
 /// An overlay block and the number of the record that wrote it.
@@ -27,6 +37,41 @@ pub(crate) struct OverlayEntry {
 impl OverlayEntry {
     fn is_resident(&self) -> bool {
         matches!(self.content, OverlayContent::Data { mem: Some(_), .. })
+    }
+
+    fn is_changed(&self) -> bool {
+        matches!(self.content, OverlayContent::Changed { .. })
+    }
+
+    /// Returns the whole block in the journal that this one is, or derives from.
+    pub fn base(&self) -> Option<DeltaBase> {
+        match self.content {
+            OverlayContent::Data { crc, nth, .. } => Some(DeltaBase { record: self.record, nth, crc }),
+            OverlayContent::Changed { base, .. } => Some(base),
+            OverlayContent::Zero | OverlayContent::Bad => None,
+        }
+    }
+
+    /// Returns the oldest record that a replay needs for this block.
+    fn oldest_record(&self) -> u64 {
+        self.base().map_or(self.record, |base| base.record)
+    }
+
+    /// Returns the checksum of a data block.
+    pub fn crc(&self) -> Option<u32> {
+        match self.content {
+            OverlayContent::Data { crc, .. } | OverlayContent::Changed { crc, .. } => Some(crc),
+            OverlayContent::Zero | OverlayContent::Bad => None,
+        }
+    }
+
+    /// Returns the content of a data block that is in memory.
+    pub fn in_memory(&self) -> Option<&Bytes> {
+        match &self.content {
+            OverlayContent::Data { mem, .. } => mem.as_ref(),
+            OverlayContent::Changed { mem, .. } => Some(mem),
+            OverlayContent::Zero | OverlayContent::Bad => None,
+        }
     }
 }
 
@@ -42,6 +87,8 @@ pub(super) struct OverlayIndex {
     resident: VecDeque<(ChunkId, u32, u64)>,
     resident_count: usize,
     resident_max: usize,
+    /// The blocks with deltas. They count against `resident_max` too.
+    changed_count: usize,
 }
 
 impl OverlayIndex {
@@ -51,8 +98,9 @@ impl OverlayIndex {
 
     /// Inserts or replaces the overlay entry of `block`.
     pub fn put(&mut self, replica: &mut Replica, block: u32, entry: OverlayEntry) {
-        *self.counts.entry(entry.record).or_default() += 1;
+        *self.counts.entry(entry.oldest_record()).or_default() += 1;
         self.blocks += 1;
+        self.changed_count += usize::from(entry.is_changed());
         if entry.is_resident() {
             self.resident_count += 1;
             self.resident.push_back((replica.chunk(), block, entry.record));
@@ -75,7 +123,8 @@ impl OverlayIndex {
     }
 
     fn uncount(&mut self, entry: &OverlayEntry) {
-        let record = entry.record;
+        let record = entry.oldest_record();
+        self.changed_count -= usize::from(entry.is_changed());
         self.resident_count -= usize::from(entry.is_resident());
         self.blocks -= 1;
         let count = self.counts.get_mut(&record).expect("every overlay block is counted");
@@ -90,6 +139,12 @@ impl ReplicaTable {
     /// Returns the oldest record that still has a journal-resident block.
     pub fn oldest_overlay_record(&self) -> Option<u64> {
         self.overlay.counts.keys().next().copied()
+    }
+
+    /// Returns the content of a block if the next record may store a delta from it. It must derive from a record after `since`.
+    pub fn content_for_delta(&self, chunk: ChunkId, block: u32, since: u64) -> Option<&Bytes> {
+        let entry = self.get(chunk)?.overlay_entry(block).filter(|entry| entry.oldest_record() > since)?;
+        entry.in_memory().filter(|_| entry.is_changed() || self.overlay.changed_count < self.overlay.resident_max / 2)
     }
 
     /// Returns the number of journal-resident blocks.
@@ -121,7 +176,7 @@ impl ReplicaTable {
         while self.overlay.resident.front().is_some_and(|(_, _, record)| *record < oldest) {
             self.overlay.resident.pop_front();
         }
-        while self.overlay.resident_count > self.overlay.resident_max
+        while self.overlay.resident_count + self.overlay.changed_count > self.overlay.resident_max
             && let Some(&(chunk, block, record)) = self.overlay.resident.front()
             && record <= journaled
         {

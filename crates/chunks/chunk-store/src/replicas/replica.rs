@@ -82,6 +82,10 @@ impl Replica {
     pub fn is_moved_by(&self, unit: u32, job: u64) -> bool {
         self.moving.get(&unit).is_some_and(|moving| moving.job == job)
     }
+    /// Returns true if `unit` has journal-resident blocks, or a merge is moving it.
+    pub fn has_unmerged_changes(&self, unit: u32) -> bool {
+        self.unit_overlay(unit).next().is_some() || self.moving.contains_key(&unit)
+    }
     pub fn has_cold_pages(&self) -> bool {
         self.pages.iter().any(Page::is_cold)
     }

@@ -10,7 +10,7 @@ use crate::checkpoint::Checkpoints;
 use crate::formats::record::BLOCKS_MAX;
 use crate::formats::unit::Unit;
 use crate::reads::{Consumer, Pieces, Reader, Source};
-use crate::replicas::{OverlayContent, Replica, ReplicaTable};
+use crate::replicas::{Replica, ReplicaTable};
 use crate::request::{BadBlock, Done, Effects, Extent, Ticket};
 use bytes::Bytes;
 use std::ops::Range;
@@ -91,16 +91,17 @@ impl BlockScrub<'_> {
     /// Returns the check of a block and its source, unless the block is not on disk.
     fn plan(&self, replica: &Replica, block: u32) -> Option<(BlockCheck, Source)> {
         if let Some(entry) = replica.overlay_entry(block) {
-            let (journal, record) = (self.reader.journal, entry.record);
-            let OverlayContent::Data { crc, nth, ref mem } = entry.content else { return None };
-            let pos = journal.position_of(record, nth).filter(|_| record <= journal.journaled())?;
-            let at = BlockLocation::Journal { record, in_memory: mem.is_some() };
-            return Some((BlockCheck { block, crc, at }, Source::Journal { pos, count: 1 }));
+            // Deltas are in the heads of batches, which the metadata scrub checks.
+            let (journal, base) = (self.reader.journal, entry.base()?);
+            let pos = journal.position_of(base.record, base.nth).filter(|_| base.record <= journal.journaled())?;
+            let at = BlockLocation::Journal { record: entry.record, in_memory: entry.in_memory().is_some() };
+            return Some((BlockCheck { block, crc: base.crc, at }, Source::Journal { pos, count: 1 }));
         }
         let (unit, b) = (block / BLOCKS_PER_UNIT, block % BLOCKS_PER_UNIT);
         let stored = replica.unit(unit).filter(|_| replica.data_in_flight(unit).is_none())?;
         let (at, source) = match stored.at(b)? {
             _ if stored.is_lost() => (BlockLocation::Lost, Source::Mem(self.reader.reads.zero_block())),
+            loc if self.reader.reads.is_uncopied(loc) => return None,
             loc => (BlockLocation::Data(loc), Source::Disk { loc, count: 1 }),
         };
         Some((BlockCheck { block, crc: stored.crcs[b as usize], at }, source))

@@ -151,9 +151,7 @@ impl FreeSpace {
     }
 
     pub fn unmap_unit(&mut self, unit: &Unit, cache: &mut Cache) {
-        if !unit.is_lost() {
-            self.unmap_extent(unit.loc, unit.len(), cache);
-        }
+        unit.extents().for_each(|(loc, len)| self.unmap_extent(loc, len, cache));
     }
 
     /// Records that no unit and no page occupies these blocks.

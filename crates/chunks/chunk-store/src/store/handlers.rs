@@ -2,6 +2,7 @@
 
 use super::ChunkStore;
 use crate::checkpoint::Capturer;
+use crate::copies::Copier;
 use crate::growth::{Grower, Limits};
 use crate::merge::{Merger, may_postpone};
 use crate::pages::{PageLoader, Pager};
@@ -31,6 +32,11 @@ impl ChunkStore {
         Merger { merges, replicas, pages, space, reader: Reader { reads, cache, disk, journal }, may_postpone }
     }
 
+    pub(super) fn copier(&mut self) -> Copier<'_> {
+        let ChunkStore { copies, reads, cache, disk, journal, .. } = self;
+        Copier { copies, reader: Reader { reads, cache, disk, journal } }
+    }
+
     pub(super) fn limits(&self) -> Limits<'_> {
         let ChunkStore { growth, disk, leaves, pages, .. } = self;
         Limits { growth, disk, leaves, pages }
@@ -42,18 +48,18 @@ impl ChunkStore {
     }
 
     pub(super) fn capturer(&mut self) -> Capturer<'_> {
-        let ChunkStore { checkpoints, replicas, leaves, space, durability, journal, disk, .. } = self;
-        Capturer { checkpoints, replicas, leaves, space, durability, journal, disk }
+        let ChunkStore { checkpoints, replicas, copies, leaves, space, durability, journal, disk, .. } = self;
+        Capturer { checkpoints, replicas, copies, leaves, space, durability, journal, disk }
     }
 
     pub(super) fn admission(&mut self) -> Admission<'_> {
-        let ChunkStore { replicas, pages, space, cache, leaves, growth, checkpoints, journal, disk, .. } = self;
-        Admission { replicas, pages, space, cache, leaves, growth, checkpoints, journal, disk }
+        let ChunkStore { replicas, pages, space, cache, leaves, growth, checkpoints, copies, journal, disk, .. } = self;
+        Admission { replicas, pages, space, cache, leaves, growth, checkpoints, copies, journal, disk }
     }
 
     pub(super) fn writer(&mut self) -> Writer<'_> {
-        let ChunkStore { replicas, pages, space, cache, leaves, journal, durability, disk, .. } = self;
-        Writer { replicas, pages, space, cache, leaves, journal, durability, disk }
+        let ChunkStore { replicas, pages, space, cache, leaves, copies, reads, journal, durability, disk, .. } = self;
+        Writer { replicas, pages, space, cache, leaves, copies, reads, journal, durability, disk }
     }
 
     pub(super) fn block_scrub(&mut self) -> BlockScrub<'_> {

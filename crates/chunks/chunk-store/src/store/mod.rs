@@ -2,6 +2,7 @@
 
 mod emergency;
 mod handlers;
+mod old_content;
 mod open;
 mod queries;
 mod requests;
@@ -12,6 +13,7 @@ pub use open::open;
 
 use crate::cache::Cache;
 use crate::checkpoint::{Checkpoints, Phase};
+use crate::copies::Copies;
 use crate::disk::{Disk, Pending, Slot, WRONG_RESULT};
 use crate::durability::Durability;
 use crate::error::StoreError;
@@ -33,6 +35,9 @@ use bytes::Bytes;
 use emergency::EmergencyReserve;
 use host::disk::{DiskDone, DiskError, Tag};
 
+/// This many blocks are copied at once for each concurrent merge.
+const COPIES_PER_MERGE: usize = 4;
+
 /// All replicas on one disk. See the crate documentation for an overview.
 pub struct ChunkStore {
     disk: Disk,
@@ -48,6 +53,7 @@ pub struct ChunkStore {
     reads: Reads,
     pages: Pages,
     merges: Merges,
+    copies: Copies,
     growth: Growth,
     migration: Migration,
     checkpoints: Checkpoints,
@@ -82,9 +88,10 @@ impl ChunkStore {
             }
             (Pending::Flush, DiskDone::Ok) => self.durability.on_flushed(fx),
             (Pending::Merge { job, .. }, DiskDone::Ok) => self.merger().on_written(job),
+            (Pending::Copy { loc }, DiskDone::Ok) => self.copier().on_written(loc, fx),
             (Pending::Checkpoint, DiskDone::Ok) => self.checkpoints.on_completion(),
-            (Pending::Page { key, block, is_captured }, DiskDone::Ok) => {
-                self.pager().on_written(key, block);
+            (Pending::Pages { keys, loc, is_captured }, DiskDone::Ok) => {
+                self.pager().on_written(keys, loc);
                 if is_captured {
                     self.checkpoints.on_completion();
                 }
@@ -99,6 +106,7 @@ impl ChunkStore {
         let Some((consumer, pieces)) = self.reads.on_read(gather, slot, result, &mut self.cache, fx) else { return };
         match consumer {
             Consumer::Merge { job } => self.merger().on_read(job, pieces, fx),
+            Consumer::Copy { loc } => self.copier().on_read(loc, pieces, fx),
             Consumer::Page { block } => {
                 if let Some(page) = self.page_loader().on_read(block, pieces.into_iter().flatten().next(), fx) {
                     self.on_page_loaded(&page, fx);
@@ -155,11 +163,13 @@ impl ChunkStore {
         while self.step_checkpoint(fx) {
             self.durability.start_round_if_due(&self.journal, &mut self.disk, fx);
         }
+        let copies_max = COPIES_PER_MERGE * self.merges.depth();
+        self.copier().start_due(copies_max, fx);
         self.page_loader().start_queued(fx);
         let is_capture_waiting = self.checkpoints.is_waiting_for_pages();
         self.pager().trim(is_capture_waiting, fx);
         while let Some(ack) =
-            self.throttle.pop_admitted(&self.checkpoints, &self.merges, &self.journal, &self.lifecycle)
+            self.throttle.pop_admitted(&self.checkpoints, (&self.merges, &self.copies), &self.journal, &self.lifecycle)
         {
             self.durability.acknowledge(ack, &self.journal, fx);
         }
@@ -175,9 +185,17 @@ impl ChunkStore {
             Phase::Idle => {
                 let is_upgrading =
                     self.migration.needs_checkpoint(&self.disk, &self.space, &self.growth, &self.lifecycle);
-                self.checkpoints.begin(is_upgrading, &self.lifecycle, &self.journal, &self.reads, &mut self.durability)
+                let ChunkStore { checkpoints, lifecycle, journal, reads, durability, .. } = self;
+                let has_begun = checkpoints.begin(is_upgrading, lifecycle, journal, reads, durability);
+                if has_begun {
+                    checkpoints.request_copies(&mut self.copies, &self.disk);
+                }
+                has_begun
             }
-            Phase::Settle => self.checkpoints.settle(&self.durability, &self.reads, &self.replicas, &mut self.merges),
+            Phase::Copy => self.checkpoints.flush_copies(&self.copies, &self.reads, &mut self.disk, fx),
+            Phase::Settle => self.checkpoints.settle(&self.durability, &self.reads, &mut self.disk, fx),
+            Phase::CopiedFlush => self.checkpoints.commit_copied(&mut self.disk),
+            Phase::QueueMerges => self.checkpoints.queue_merges(&self.replicas, &mut self.merges),
             Phase::Merge => {
                 let is_flushing = self.checkpoints.flush_merged(&mut self.merges, &mut self.disk, fx);
                 if !self.merger().start_queued(fx) || is_flushing {
@@ -209,11 +227,11 @@ impl ChunkStore {
                 let captured = self.capturer().capture(page_writes, fx);
                 captured.inspect_err(|e| self.fail(&format!("checkpoint failed: {e}"), fx)).is_ok()
             }
-            Phase::Leaves => self.checkpoints.flush_map(&self.durability, &mut self.disk, fx),
+            Phase::Leaves => self.checkpoints.flush_map(&self.durability, &self.copies, &mut self.disk, fx),
             Phase::MapFlush => {
                 self.checkpoints.write_superblock(self.scrubs.progress(), &self.journal, &mut self.disk, fx)
             }
-            Phase::Super => self.checkpoints.flush_superblock(&mut self.disk, fx),
+            Phase::Copied | Phase::Super => self.checkpoints.flush_superblock(&mut self.disk, fx),
             Phase::SuperFlush => {
                 if !self.checkpoints.finish(&mut self.disk, &mut self.leaves, &self.reads, &mut self.lifecycle, fx) {
                     return false;
@@ -221,6 +239,8 @@ impl ChunkStore {
                 self.checkpoints.release_freed(&self.reads, &mut self.space, &mut self.journal);
                 self.growth.unblock();
                 self.pages.on_commit();
+                self.merges.on_commit();
+                self.copies.on_commit(self.disk.superblock().covered);
                 true
             }
         }

@@ -5,6 +5,7 @@ use super::ChunkStore;
 use crate::cache::Cache;
 use crate::checkpoint::Checkpoints;
 use crate::config::OpenOptions;
+use crate::copies::Copies;
 use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::formats::superblock::Superblock;
@@ -49,13 +50,13 @@ pub fn open(
         leaves: &leaves,
         disk: &disk,
     };
-    let (journal, durability) =
-        Replayer { applier, report: &mut report }.replay(dir, entries, ring.written(), options.rules)?;
+    let (mut copies, mut reads) = (Copies::new(options.rules), Reads::new());
+    let mut replayer = Replayer { applier, copies: &mut copies, reads: &mut reads, report: &mut report };
+    let (journal, durability) = replayer.replay(dir, entries, ring.written(), options.rules)?;
     let mut store = ChunkStore {
         lifecycle: Lifecycle::default(),
         reserved: ReservedSpace::default(),
         emergency: Default::default(),
-        reads: Reads::new(),
         merges: Merges::new(options.merge_depth * RECOVERY_DEPTH_FACTOR),
         growth: Growth::new(options.max_files),
         migration: Migration::default(),
@@ -71,6 +72,8 @@ pub fn open(
         leaves,
         replicas,
         pages,
+        reads,
+        copies,
     };
     if store.disk.is_paged() {
         store.grower().withdraw_empty(dir)?;

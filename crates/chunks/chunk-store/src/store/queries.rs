@@ -3,8 +3,7 @@
 use super::ChunkStore;
 use crate::error::StoreError;
 use crate::formats::record::BLOCKS_MAX;
-use crate::formats::superblock::{FORMAT, ScrubProgress};
-use crate::reads::Locator;
+use crate::formats::superblock::{PAGED_FORMAT, ScrubProgress};
 use crate::recovery;
 use crate::replicas::{Replica, ReplicaTotals};
 use crate::request::{UnitRange, Usage};
@@ -93,7 +92,7 @@ impl ChunkStore {
         len: u32,
     ) -> Result<(Bytes, Vec<u32>), StoreError> {
         let replica = self.replicas.get(chunk).ok_or(StoreError::NoReplica(chunk))?;
-        Ok(Locator { disk: &self.disk, journal: &self.journal }.read_blocking(dir, replica, offset, len)?)
+        Ok(self.reads.locator(&self.disk, &self.journal).read_blocking(dir, replica, offset, len)?)
     }
 
     /// Returns true if no part of the block map of `chunk` has to be read first.
@@ -210,7 +209,7 @@ impl ChunkStore {
 
     /// Returns true if the store has at least format 2, and all its large tables are in pages.
     pub fn is_upgraded(&self) -> bool {
-        self.format_version() >= FORMAT && !self.migration.has_tables_to_move() && self.checkpoints.is_idle()
+        self.format_version() >= PAGED_FORMAT && !self.migration.has_tables_to_move() && self.checkpoints.is_idle()
     }
 
     /// Returns the number of disk operations in flight.

@@ -4,7 +4,7 @@ use super::ChunkStore;
 use crate::durability::{Ack, AckLevel};
 use crate::error::StoreError;
 use crate::formats::record::{Span, is_valid_range};
-use crate::formats::superblock::ScrubProgress;
+use crate::formats::superblock::{FORMAT, ScrubProgress};
 use crate::pages::MapRequest;
 use crate::reads::Reader;
 use crate::request::{Effects, Extent, Structure, Ticket};
@@ -250,7 +250,24 @@ impl ChunkStore {
         self.page_loader().retry_failed(fx);
     }
 
-    /// Starts the upgrade to the newest format, which earlier releases cannot open.
+    /// Starts the upgrade to the newest format, which earlier releases cannot open. Call it until [`Self::format_version`]
+    /// shows that.
+    pub fn upgrade_to_newest(&mut self, fx: &mut Effects) {
+        if self.lifecycle.check_usable().is_ok() {
+            self.require_format(FORMAT, fx);
+        }
+    }
+
+    /// Returns true if the store has at least this paged format on the disk. Otherwise it starts the upgrade.
+    pub(super) fn require_format(&mut self, format: u16, fx: &mut Effects) -> bool {
+        if self.disk.format_version() < format && self.checkpoints.request_format(format) {
+            self.migration.request();
+            self.pump(fx);
+        }
+        self.disk.format_version() >= format
+    }
+
+    /// Starts the upgrade to format 2.
     pub fn upgrade(&mut self, fx: &mut Effects) {
         if self.migration.request() {
             self.pump(fx);

@@ -3,50 +3,21 @@
 use super::ChunkStore;
 use crate::durability::AckLevel;
 use crate::error::StoreError;
-use crate::formats::record::{is_valid_range, span_of};
+use crate::formats::indirect::Indirect;
+use crate::formats::superblock::VERSIONS_FORMAT;
 use crate::formats::versions::{DATA_AREA, INDEX_AREA, Version};
 use crate::replicas::Replica;
 use crate::request::{Effects, Ticket};
-use crate::versions::{Content, Edit, Removal, VersionIndex, Versions, whole_units};
+use crate::versions::{Content, Edit, Removal, VersionIndex, Versions};
 use crate::writes::Change;
 use bytes::Bytes;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
-use wire::WriteHeader;
 
 /// The most versions that one record adds.
 const VERSIONS_PER_RECORD_MAX: u64 = 256;
 const FULL: StoreError = StoreError::NoSpace { need: 1, free: 0, coming: 0 };
 
 impl ChunkStore {
-    /// Starts to read what [`Self::write`] needs to keep the old content for the snapshot `h.snapshot`. Returns true if the
-    /// write would not wait for that; otherwise call it again after further completions. It may be called for writes that
-    /// are not the next. The first call upgrades the store to format 3.
-    ///
-    /// The caller should keep the [`Self::old_content_of`] of the writes that it has prepared below
-    /// [`READ_AHEAD_MAX`](crate::READ_AHEAD_MAX). Beyond that, they evict each other's content.
-    ///
-    /// Errors: `NoReplica`, `BadRequest`, `CorruptVersions`, `Stopped`, `Failed`.
-    pub fn prepare_write(&mut self, h: &WriteHeader, fx: &mut Effects) -> Result<bool, StoreError> {
-        self.lifecycle.check_usable()?;
-        Ok(h.snapshot == 0 || self.needed_versions(h, fx)?.is_some())
-    }
-
-    /// Returns an upper bound on the bytes that [`Self::prepare_write`] reads for a write.
-    pub fn old_content_of(&self, h: &WriteHeader) -> u64 {
-        let replica = self.replicas.get(h.chunk).filter(|_| h.snapshot != 0 && is_valid_range(h.offset, h.length));
-        replica.map_or(0, |replica| replica.bytes_in(whole_units(span_of(h))).min(h.length.into()))
-    }
-
-    /// Returns true if old content in the range of a write is being read. It is much cheaper than [`Self::prepare_write`].
-    pub fn is_reading_old_content(&self, h: &WriteHeader) -> bool {
-        is_valid_range(h.offset, h.length) && self.versions.is_reading_old_content(h.chunk, span_of(h))
-    }
-
-    /// Returns the memory of the old content that [`Self::prepare_write`] has read or is reading.
-    pub fn read_ahead_bytes(&self) -> u64 {
-        self.versions.read_ahead_bytes()
-    }
-
     /// Returns the bytes of versions that have been accepted, and that the disk has yet to write.
     pub fn unwritten_version_bytes(&self) -> u64 {
         self.versions.unwritten.bytes(self.durability.written_through(&self.journal))
@@ -71,7 +42,7 @@ impl ChunkStore {
     /// Returns true if a replica may have versions, in constant time if the store has never had any.
     pub fn has_versions(&self, chunk: ChunkId) -> bool {
         let has_blocks = |replica: &Replica| replica.next_stored_unit(INDEX_AREA.start / BLOCKS_PER_UNIT).is_some();
-        self.disk.superblock().has_versions && self.replicas.get(chunk).is_some_and(has_blocks)
+        self.disk.format_version() >= VERSIONS_FORMAT && self.replicas.get(chunk).is_some_and(has_blocks)
     }
 
     /// Returns the bytes that the versions of a replica and their index take.
@@ -96,7 +67,7 @@ impl ChunkStore {
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
         self.lifecycle.check_usable()?;
-        if !self.enable_versions(fx) {
+        if !self.require_format(VERSIONS_FORMAT, fx) {
             return Err(StoreError::Busy);
         }
         let records = self.versions.get(chunk).ok_or(StoreError::Busy)?.trim_records(live, highest);
@@ -139,7 +110,7 @@ impl ChunkStore {
             || !versions.is_sorted_by(|a, b| a < b)
         {
             return Err(StoreError::BadRequest("versions are not ascending, or do not match their data"));
-        } else if !self.enable_versions(fx) {
+        } else if !self.require_format(VERSIONS_FORMAT, fx) {
             return Err(StoreError::Busy);
         }
         let index = self.versions.get(chunk).ok_or(StoreError::Busy)?;
@@ -172,7 +143,7 @@ impl ChunkStore {
                 return Ok(false);
             };
             self.submit(Change::of_version_area(chunk, edit.extents()), fx)?;
-            self.versions.on_edited(chunk, edit, DATA_AREA.start);
+            self.versions.on_removed(chunk, edit);
             removal.advance(next);
             self.acknowledge_last_record(ticket, chunk, AckLevel::CrashSafe, fx);
             Ok(true)
@@ -202,87 +173,44 @@ impl ChunkStore {
         is_valid.then_some(()).ok_or(StoreError::BadRequest("versions are missing, outside the chunk or of snapshot 0"))
     }
 
-    /// Returns true if the format on the disk has versions. Otherwise it starts the upgrade.
-    fn enable_versions(&mut self, fx: &mut Effects) -> bool {
-        if !self.disk.superblock().has_versions && self.checkpoints.enable_versions() {
-            self.migration.request();
-            self.pump(fx);
-        }
-        self.disk.superblock().has_versions
-    }
-
-    fn replica_of(&self, chunk: ChunkId) -> Result<&Replica, StoreError> {
+    pub(super) fn replica_of(&self, chunk: ChunkId) -> Result<&Replica, StoreError> {
         self.replicas.get(chunk).ok_or(StoreError::NoReplica(chunk))
     }
 
-    /// Returns the versions that a write must add, or `None` while something has to be read first.
-    fn needed_versions(
-        &mut self,
-        h: &WriteHeader,
-        fx: &mut Effects,
-    ) -> Result<Option<Vec<(Version, Content)>>, StoreError> {
-        self.replica_of(h.chunk)?;
-        if !is_valid_range(h.offset, h.length) {
-            return Err(StoreError::BadRequest("range is empty, not block-aligned or outside the chunk"));
-        } else if !self.enable_versions(fx) {
-            return Ok(None);
-        }
-        loop {
-            let replica = self.replicas.get(h.chunk).ok_or(StoreError::NoReplica(h.chunk))?;
-            let needed = self.versions.prepare(replica, h.snapshot, span_of(h))?;
-            // Blocks that are in memory are read at once.
-            if needed.is_some() || !self.run_version_reads(fx) {
-                return Ok(needed);
-            }
-        }
-    }
-
-    /// Accepts a write together with the versions that it needs. Those of a large one go ahead in their own records, which is
-    /// harmless if it then fails: they equal the current content.
-    pub(super) fn accept_with_versions(
-        &mut self,
-        ticket: Ticket,
-        h: &WriteHeader,
-        mut change: Change,
-        fx: &mut Effects,
-    ) -> Result<(), StoreError> {
-        let (versions, durable) =
-            (self.needed_versions(h, fx)?.ok_or(StoreError::Busy)?, h.has_flag(wire::flags::DURABLE));
-        if versions.is_empty() || h.blocks() as usize > self.versions_per_record() {
-            self.store_versions(h.chunk, versions, fx)?;
-            return self.accept(ticket, change, durable, fx);
-        }
-        let (edit, free_from) = self.plan_addition(h.chunk, versions)?;
-        change.extend(edit.extents());
-        self.accept(ticket, change, durable, fx)?;
-        self.on_versions_added(h.chunk, edit, free_from);
-        Ok(())
-    }
-
     /// Handles an edit that has become the last record.
-    fn on_versions_added(&mut self, chunk: ChunkId, edit: Edit, free_from: u32) {
+    pub(super) fn on_versions_added(&mut self, chunk: ChunkId, edit: Edit, free_from: u32) {
         let written = self.durability.written_through(&self.journal);
         self.versions.unwritten.add(self.journal.last_record(), edit.content_bytes(), written);
         self.versions.on_edited(chunk, edit, free_from);
     }
 
-    fn versions_per_record(&self) -> usize {
+    pub(super) fn versions_per_record(&self) -> usize {
         VERSIONS_PER_RECORD_MAX.min(self.disk.geo().record_limit() / u64::from(BLOCK) / 4) as usize
     }
 
-    fn plan_addition(&mut self, chunk: ChunkId, versions: Vec<(Version, Content)>) -> Result<(Edit, u32), StoreError> {
+    /// Plans a record that adds versions. It has the copies and handovers of `indirect`.
+    pub(super) fn plan_addition(
+        &mut self,
+        chunk: ChunkId,
+        versions: Vec<(Version, Content)>,
+        indirect: &Indirect,
+    ) -> Result<(Edit, u32), StoreError> {
         let replica = self.replicas.get(chunk).ok_or(StoreError::NoReplica(chunk))?;
-        self.versions.plan_addition(replica, versions).ok_or(FULL)
+        let mut taken = Vec::new();
+        if versions.iter().any(|(_, content)| matches!(content, Content::Data { .. })) {
+            taken.extend(indirect.version_units().chain(self.copies.open_unit(chunk)));
+        }
+        self.versions.plan_addition(replica, &taken, versions).ok_or(FULL)
     }
 
-    fn store_versions(
+    pub(super) fn store_versions(
         &mut self,
         chunk: ChunkId,
         versions: Vec<(Version, Content)>,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
         for part in versions.chunks(self.versions_per_record()) {
-            let (edit, free_from) = self.plan_addition(chunk, part.to_vec())?;
+            let (edit, free_from) = self.plan_addition(chunk, part.to_vec(), &Indirect::default())?;
             self.submit(Change::of_version_area(chunk, edit.extents()), fx)?;
             self.on_versions_added(chunk, edit, free_from);
         }

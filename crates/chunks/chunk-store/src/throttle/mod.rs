@@ -6,6 +6,7 @@
 //! Only acknowledgements are delayed, in order; records are written as usual.
 
 use crate::checkpoint::{Checkpoints, PROGRESS_COMPLETE};
+use crate::copies::Copies;
 use crate::durability::Ack;
 use crate::journal_writer::JournalWriter;
 use crate::lifecycle::Lifecycle;
@@ -33,12 +34,12 @@ impl Throttle {
     pub fn pop_admitted(
         &mut self,
         checkpoints: &Checkpoints,
-        merges: &Merges,
+        (merges, copies): (&Merges, &Copies),
         journal: &JournalWriter,
         lifecycle: &Lifecycle,
     ) -> Option<Ack> {
         let (position, _) = self.queue.front()?;
-        if let Some(progress) = checkpoints.progress(merges).filter(|_| !lifecycle.is_stopping()) {
+        if let Some(progress) = checkpoints.progress(merges, copies).filter(|_| !lifecycle.is_stopping()) {
             let (tail, size) = (journal.space().tail, journal.space().size);
             let from = checkpoints.begun_at().max(tail + size / 2);
             // The last eighth is headroom for requests that writers send without waiting for acknowledgements.

@@ -1,6 +1,7 @@
 //! Plans changes of a version area. Each is stored in one record, so a crash never separates an entry from its content.
 
 use super::VersionIndex;
+use crate::copies::Deferred;
 use crate::formats::record::Span;
 use crate::formats::unit::ZERO_CRC;
 use crate::formats::versions::{DATA_AREA, ENTRIES_PER_BLOCK, INDEX_AREA, IndexBlock, Place, Version};
@@ -20,7 +21,14 @@ const GAPS_MAX: u32 = 64;
 pub(crate) enum Content {
     Zeros,
     Lost,
-    Data { data: Bytes, crc: u32 },
+    Data {
+        data: Bytes,
+        crc: u32,
+    },
+    /// It is not read before the write. It must become `Placed` before it is added.
+    Deferred(Deferred),
+    /// The record gives it this block by a copy or a handover.
+    Placed(u32),
 }
 
 impl Content {
@@ -63,11 +71,12 @@ pub(crate) struct Edit {
 
 impl Edit {
     /// Appends versions to an index whose last block is in memory. `free_from` is where the search for free blocks starts, and
-    /// is advanced. Returns `None` if the version area is full.
+    /// is advanced. It passes over the units in `taken`. Returns `None` if the version area is full.
     pub fn add(
         index: &VersionIndex,
         replica: &Replica,
         free_from: &mut u32,
+        taken: &[u32],
         versions: Vec<(Version, Content)>,
     ) -> Option<Edit> {
         let mut edit = Edit::default();
@@ -75,8 +84,10 @@ impl Edit {
             let place = match content {
                 Content::Zeros => Place::Zeros,
                 Content::Lost => Place::Lost,
+                Content::Deferred(_) => unreachable!("deferred content is placed first"),
+                Content::Placed(block) => Place::Block(block),
                 Content::Data { data, crc } => {
-                    let block = free_block(replica, *free_from)?;
+                    let block = free_block(replica, *free_from, taken)?;
                     edit.data.push((block, data, crc));
                     *free_from = block + 1;
                     Place::Block(block)
@@ -197,8 +208,8 @@ fn pack(mut earlier_max: u32, entries: &[(Version, Place)]) -> Vec<IndexBlock> {
 }
 
 /// Returns the first free block from `from` on. Adding to a unit rewrites it, so no unit that is more than half full is begun.
-fn free_block(replica: &Replica, from: u32) -> Option<u32> {
-    (from / BLOCKS_PER_UNIT..DATA_AREA.end / BLOCKS_PER_UNIT).find_map(|unit| {
+fn free_block(replica: &Replica, from: u32, taken: &[u32]) -> Option<u32> {
+    (from / BLOCKS_PER_UNIT..DATA_AREA.end / BLOCKS_PER_UNIT).filter(|unit| !taken.contains(unit)).find_map(|unit| {
         let (used, first) = (replica.needed_mask(unit) | replica.allocated_mask(unit), unit * BLOCKS_PER_UNIT);
         let is_suitable = first < from || used.count_ones() <= BLOCKS_PER_UNIT / 2;
         (first.max(from)..first + BLOCKS_PER_UNIT).find(|block| is_suitable && used >> (block - first) & 1 == 0)

@@ -13,6 +13,7 @@ pub use edit::Removal;
 pub(crate) use edit::{Content, Edit};
 pub use index::VersionIndex;
 
+use crate::copies::Deferred;
 use crate::error::StoreError;
 use crate::formats::record::Span;
 use crate::formats::versions::{DATA_AREA, INDEX_AREA, Place, Version};
@@ -38,8 +39,9 @@ struct Cached {
     waiting: Vec<Ticket>,
     /// Why the last read has failed, until a write has been told.
     failure: Option<StoreError>,
-    /// The search for free blocks continues here.
+    /// The search for free blocks continues here, and that for empty units at this unit.
     free_from: u32,
+    empty_from: u32,
     last_used: u64,
     /// Its share of [`Versions::memory`].
     memory: usize,
@@ -96,7 +98,17 @@ impl Versions {
         self.clock += 1;
         let cached = self.cached.entry(replica.chunk()).or_insert_with(|| {
             let (index, free_from) = (VersionIndex::new(replica.data_blocks(INDEX_AREA)), DATA_AREA.start);
-            Cached { index, read: None, waiting: Vec::new(), failure: None, free_from, last_used: 0, memory: 0 }
+            let empty_from = free_from / BLOCKS_PER_UNIT;
+            Cached {
+                index,
+                read: None,
+                waiting: Vec::new(),
+                failure: None,
+                free_from,
+                empty_from,
+                last_used: 0,
+                memory: 0,
+            }
         });
         cached.last_used = self.clock;
         cached
@@ -173,12 +185,14 @@ impl Versions {
         true
     }
 
-    /// Returns the versions that a write must add, or `None` while something has to be read first.
+    /// Returns the versions that a write must add, or `None` while something has to be read first. The blocks that `defer`
+    /// accepts are not read.
     pub fn prepare(
         &mut self,
         replica: &Replica,
         snapshot: u32,
         span: Span,
+        defer: impl Fn(u32) -> Option<Deferred>,
     ) -> Result<Option<Vec<(Version, Content)>>, StoreError> {
         let (chunk, cached) = (replica.chunk(), self.touch(replica));
         if let Some(error) = cached.failure.take() {
@@ -194,27 +208,49 @@ impl Versions {
         let range = span.first..span.end();
         let mut blocks = if span.data { range.clone().collect() } else { replica.data_blocks(whole_units(span)) };
         blocks.retain(|block| range.contains(block) && !cached.index.is_preserved(*block));
+        let has_empty_units = cached.empty_from < DATA_AREA.end / BLOCKS_PER_UNIT;
         self.count_memory(chunk);
-        let is_missing = |block: &&u32| replica.has_data(**block) && !self.old.is_requested(chunk, **block);
-        let missing: Vec<u32> = blocks.iter().filter(is_missing).copied().collect();
+        let without_reading = |block| match replica.has_data(block) {
+            true => defer(block).filter(|_| has_empty_units).map(Content::Deferred),
+            false => Some(Content::Zeros),
+        };
+        let blocks = Vec::from_iter(blocks.into_iter().map(|block| (block, without_reading(block))));
+        let to_read = blocks.iter().filter(|(_, content)| content.is_none()).map(|(block, _)| *block);
+        let missing = Vec::from_iter(to_read.filter(|block| !self.old.is_requested(chunk, *block)));
         if !missing.is_empty() && !self.old.make_space(missing.len(), chunk, range) {
             return Ok(None);
         }
         for run in missing.chunk_by(|a, b| a + 1 == *b) {
             self.read_old_blocks(chunk, run[0]..run[0] + run.len() as u32);
         }
-        let version = |block| {
-            let content = if replica.has_data(block) { self.old.get(chunk, block)?.clone() } else { Content::Zeros };
-            Some((Version { block, snapshot }, content))
+        let version = |(block, content): (u32, Option<Content>)| {
+            Some((Version { block, snapshot }, content.or_else(|| self.old.get(chunk, block).cloned())?))
         };
         Ok(blocks.into_iter().map(version).collect())
     }
 
-    /// Plans adding versions to an index that is complete, or prepared for a write. Returns `None` if the area is full.
-    pub fn plan_addition(&mut self, replica: &Replica, versions: Vec<(Version, Content)>) -> Option<(Edit, u32)> {
+    /// Returns the unit at which the search for empty units of a replica continues.
+    pub fn empty_from(&mut self, replica: &Replica) -> &mut u32 {
+        &mut self.touch(replica).empty_from
+    }
+
+    /// Plans adding versions to an index that is complete, or prepared for a write. Their content stays out of the units in
+    /// `taken`. Returns `None` if the area is full.
+    pub fn plan_addition(
+        &mut self,
+        replica: &Replica,
+        taken: &[u32],
+        versions: Vec<(Version, Content)>,
+    ) -> Option<(Edit, u32)> {
         let Cached { index, free_from, .. } = self.touch(replica);
         let mut next = *free_from;
-        Edit::add(index, replica, &mut next, versions).map(|edit| (edit, next))
+        Edit::add(index, replica, &mut next, taken, versions).map(|edit| (edit, next))
+    }
+
+    /// Applies a step of a removal whose record has been accepted.
+    pub fn on_removed(&mut self, chunk: ChunkId, edit: Edit) {
+        self.on_edited(chunk, edit, DATA_AREA.start);
+        self.cached.entry(chunk).and_modify(|cached| cached.empty_from = DATA_AREA.start / BLOCKS_PER_UNIT);
     }
 
     /// Applies an edit whose record has been accepted. The next search for free blocks starts at `free_from`.

@@ -3,11 +3,12 @@
 use super::Change;
 use crate::cache::Cache;
 use crate::checkpoint::Checkpoints;
+use crate::copies::Copies;
 use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::formats::leaf::STATE_MAX;
 use crate::formats::page::SMALL_UNITS;
-use crate::formats::record::{Ext, with_ops, with_sections};
+use crate::formats::record::{Ext, Span, with_ops, with_sections};
 use crate::growth::{Growth, Limits};
 use crate::journal_writer::JournalWriter;
 use crate::leaves::Leaves;
@@ -43,6 +44,7 @@ pub(crate) struct Admission<'a> {
     pub leaves: &'a mut Leaves,
     pub growth: &'a mut Growth,
     pub checkpoints: &'a mut Checkpoints,
+    pub copies: &'a Copies,
     pub journal: &'a JournalWriter,
     pub disk: &'a Disk,
 }
@@ -60,11 +62,11 @@ impl Admission<'_> {
             return Err(Rejection::Other(StoreError::BadRequest("state too large to store")));
         }
         self.check_journal(change, state_bytes, data_blocks)?;
-        let Ext { remove, spans, .. } = &change.ext;
+        let Ext { remove, spans, indirect, .. } = &change.ext;
         if spans.iter().any(|span| !span.data) {
             self.check_overlay()?;
         }
-        let may_change_cold = !self.checkpoints.is_waiting_for_pages() && !self.pages.is_backlog_full();
+        let may_change_cold = may_change_cold(self.checkpoints, self.pages);
         if !may_change_cold && self.replicas.get(chunk).is_some_and(|replica| replica.clears_cold_page(*remove, spans))
         {
             return Err(Rejection::Other(StoreError::Busy));
@@ -84,14 +86,19 @@ impl Admission<'_> {
             return Err(self.request_space(0));
         }
         if is_paged {
+            let versions =
+                indirect.version_units().map(|unit| Span { first: unit * BLOCKS_PER_UNIT, count: 1, data: true });
             self.pages
-                .reserve(chunk, spans, self.replicas, self.leaves, self.space)
+                .reserve(chunk, spans.iter().copied().chain(versions), self.replicas, self.leaves, self.space)
                 .map_err(|need| self.request_space(need))?;
         }
         let reserved = self.replicas.reserve(chunk, spans, may_change_cold, self.space);
         change.ext.redirects = reserved.map_err(|need| self.request_space(need))?;
         change.ext.redirects.iter().for_each(|(_, loc)| self.cache.invalidate(*loc, BLOCKS_PER_UNIT));
-        self.checkpoints.count_redirected(change.ext.redirects.len());
+        if self.disk.has_newest_format() {
+            change.find_deltas(|block| self.replicas.content_for_delta(chunk, block, self.checkpoints.target()));
+        }
+        self.checkpoints.count_record(change.ext.redirects.len(), change.ext.indirect.deltas.len());
         if is_paged {
             self.leaves.add_unstored(self.leaf_growth(chunk, &change.ext, state_bytes, is_new));
         }
@@ -107,7 +114,8 @@ impl Admission<'_> {
         // extension as if all were.
         let max_ext_len =
             64 + state_bytes + 16 * change.ext.spans.len() + 10 * (data_blocks / BLOCKS_PER_UNIT) as usize;
-        let max_head_len = RECORD_FIXED_LEN + max_ext_len + 4 * change.crcs.len() + 8;
+        let max_head_len =
+            RECORD_FIXED_LEN + max_ext_len + change.ext.indirect.size_bound() + 4 * change.crcs.len() + 8;
         let bytes = head_bytes(max_head_len) as u64 + u64::from(data_blocks) * u64::from(BLOCK);
         let limit = self.disk.geo().record_limit();
         if bytes > limit {
@@ -151,7 +159,9 @@ impl Admission<'_> {
         let can_add = if lacks_map { self.limits().can_add_map() } else { self.limits().can_add_segment() };
         let can_grow = can_add && !self.growth.is_stuck() && !self.space.is_withheld();
         // The estimate for the leaves may be too high until the next checkpoint.
-        let freed = self.space.quarantined() + u64::from(lacks_map && self.leaves.unstored_bytes() > 0);
+        let freed = self.space.quarantined()
+            + self.copies.unused_blocks()
+            + u64::from(lacks_map && self.leaves.unstored_bytes() > 0);
         if freed > 0 {
             self.checkpoints.request();
         } else if can_grow {
@@ -159,6 +169,11 @@ impl Admission<'_> {
         }
         Rejection::NoSpace { need, coming: freed + if can_grow { u64::from(self.disk.geo().data_blocks()) } else { 0 } }
     }
+}
+
+/// Returns true if a request may change a page that has yet to be read.
+pub(crate) fn may_change_cold(checkpoints: &Checkpoints, pages: &Pages) -> bool {
+    !checkpoints.is_waiting_for_pages() && !pages.is_backlog_full()
 }
 
 fn replica_state_size(state: &ReplicaState) -> usize {

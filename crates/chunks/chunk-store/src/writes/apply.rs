@@ -2,6 +2,7 @@
 
 use crate::cache::Cache;
 use crate::disk::Disk;
+use crate::formats::indirect::Indirect;
 use crate::formats::leaf::FREE_PART;
 use crate::formats::record::Ext;
 use crate::formats::unit::Unit;
@@ -44,6 +45,9 @@ impl Applier<'_> {
                 None if header.kind == WriteKind::State => self.replicas.mark_state_changed(header.chunk),
                 None => self.replicas.apply_write(header),
             }
+            if ext.indirect.adds_versions() {
+                self.apply_versions(header.chunk, &ext.indirect);
+            }
             self.apply_blocks(header.chunk, record, ext, crcs, payload);
             self.replicas.trim_overlay(journaled);
         }
@@ -63,6 +67,36 @@ impl Applier<'_> {
         replica.reservations().for_each(|(loc, len)| self.space.release(loc, len));
     }
 
+    /// Enters the handovers, and the copies whose locations are allocated, into the unit table.
+    fn apply_versions(&mut self, chunk: ChunkId, indirect: &Indirect) {
+        let Some(mut replica) = self.replicas.edit(chunk) else { return };
+        for handover in &indirect.handovers {
+            // The extent stays mapped.
+            if replica.remove_unit(handover.from).is_none() {
+                replica.remove_cold_unit(handover.from);
+            }
+            self.pages.on_unit_changed(&replica, handover.from, self.disk);
+            clear_unit(&mut replica, handover.to, self.pages, self.space, self.cache);
+            replica.set_unit(handover.to, Unit::contiguous(handover.loc, u16::MAX, handover.crcs));
+            self.pages.on_unit_changed(&replica, handover.to, self.disk);
+        }
+        for copies in indirect.copies.chunk_by(|a, b| a.block / BLOCKS_PER_UNIT == b.block / BLOCKS_PER_UNIT) {
+            let (first, unit) = (copies[0], copies[0].block / BLOCKS_PER_UNIT);
+            if first.block.is_multiple_of(BLOCKS_PER_UNIT) {
+                clear_unit(&mut replica, unit, self.pages, self.space, self.cache);
+            }
+            let empty = Unit::contiguous(first.loc, 0, [0; BLOCKS_PER_UNIT as usize]);
+            let mut entry = replica.unit(unit).cloned().unwrap_or(empty);
+            for copy in copies {
+                entry.mask |= 1 << (copy.block % BLOCKS_PER_UNIT);
+                entry.crcs[(copy.block % BLOCKS_PER_UNIT) as usize] = copy.crc;
+            }
+            replica.set_unit(unit, entry);
+            self.space.map_extent(first.loc, copies.len() as u32);
+            self.pages.on_unit_changed(&replica, unit, self.disk);
+        }
+    }
+
     fn apply_blocks(&mut self, chunk: ChunkId, record: u64, ext: &Ext, crcs: &[u32], payload: &[Bytes]) {
         let Some(mut replica) = self.replicas.edit(chunk) else { return };
         let (mut next_crc, mut nth) = (0, 0);
@@ -78,13 +112,16 @@ impl Applier<'_> {
                     let crcs = *crcs[next_crc..].first_chunk().expect("a record has a checksum for each data block");
                     next_crc += BLOCKS_PER_UNIT as usize;
                     clear_unit(&mut replica, unit, self.pages, self.space, self.cache);
-                    replica.set_unit(unit, Unit { loc, mask: u16::MAX, crcs });
+                    replica.set_unit(unit, Unit::contiguous(loc, u16::MAX, crcs));
                     self.space.map_extent(loc, BLOCKS_PER_UNIT);
                     self.pages.on_unit_changed(&replica, unit, self.disk);
                 } else {
                     let (first, end) = span.within(unit);
                     for block in first..end {
-                        if span.data {
+                        if let Some(delta) = ext.indirect.delta(block) {
+                            replica.put_delta(block, record, crcs[next_crc], delta.content.clone());
+                            next_crc += 1;
+                        } else if span.data {
                             let content =
                                 OverlayContent::Data { crc: crcs[next_crc], nth, mem: nth_block(payload, nth) };
                             (next_crc, nth) = (next_crc + 1, nth + 1);

@@ -1,6 +1,7 @@
 //! Validates requests, and turns them into journal records.
 
 use crate::error::StoreError;
+use crate::formats::indirect::{Delta, Indirect};
 use crate::formats::record::{Ext, Span, is_valid_range, span_of};
 use crate::replicas::ReplicaTable;
 use crate::request::Extent;
@@ -106,6 +107,18 @@ impl Change {
         }
     }
 
+    /// Adds the copies and handovers of a write.
+    pub fn set_indirect(&mut self, indirect: Indirect) {
+        self.ext.indirect = indirect;
+    }
+
+    /// Stores the spans of one block as deltas, if they are close to the `previous` content of their block.
+    pub(super) fn find_deltas<'a>(&mut self, previous: impl Fn(u32) -> Option<&'a Bytes>) {
+        let single = self.data_spans().filter(|(span, _)| span.count == 1 && self.ext.state.is_none());
+        let deltas = single.filter_map(|(span, data)| Delta::between(span.first, previous(span.first)?, data));
+        self.ext.indirect.deltas = deltas.collect();
+    }
+
     pub fn spans(&self) -> &[Span] {
         &self.ext.spans
     }
@@ -139,10 +152,10 @@ impl Change {
         self.ext.spans.iter().zip(&self.data).filter_map(|(span, data)| Some((span, data.as_ref()?)))
     }
 
-    /// Returns the record's payload: the blocks that are not redirected to the data area.
+    /// Returns the record's payload: the blocks that are neither redirected to the data area nor deltas.
     pub(super) fn inline_payload(&self) -> Vec<Bytes> {
         let mut payload = Vec::new();
-        for (span, data) in self.data_spans() {
+        for (span, data) in self.data_spans().filter(|(span, _)| self.ext.indirect.delta(span.first).is_none()) {
             let mut push = |first: u32, end: u32| {
                 if first < end {
                     let offset = |block: u32| ((block - span.first) * BLOCK) as usize;
@@ -172,7 +185,8 @@ impl Change {
         if is_write {
             self.ext.spans.remove(0);
         }
-        let ext = if is_write && !has_redirects && self.ext.spans.is_empty() { Vec::new() } else { self.ext.encode() };
+        let is_plain = is_write && !has_redirects && self.ext.spans.is_empty() && self.ext.indirect.is_empty();
+        let ext = if is_plain { Vec::new() } else { self.ext.encode() };
         let payload_len = payload.iter().map(|piece| piece.len() as u32).sum();
         RecordHead { header: self.header, ext, crcs: self.crcs, payload_len }
     }

@@ -5,16 +5,18 @@ mod admission;
 mod apply;
 mod change;
 
-pub(crate) use admission::{Admission, Rejection};
+pub(crate) use admission::{Admission, Rejection, may_change_cold};
 pub(crate) use apply::Applier;
 pub(crate) use change::Change;
 
 use crate::cache::Cache;
+use crate::copies::Copies;
 use crate::disk::{Disk, Pending};
 use crate::durability::Durability;
 use crate::journal_writer::JournalWriter;
 use crate::leaves::Leaves;
 use crate::pages::Pages;
+use crate::reads::Reads;
 use crate::replicas::ReplicaTable;
 use crate::request::Effects;
 use crate::space::FreeSpace;
@@ -26,6 +28,8 @@ pub(crate) struct Writer<'a> {
     pub space: &'a mut FreeSpace,
     pub cache: &'a mut Cache,
     pub leaves: &'a Leaves,
+    pub copies: &'a mut Copies,
+    pub reads: &'a mut Reads,
     pub journal: &'a mut JournalWriter,
     pub durability: &'a mut Durability,
     pub disk: &'a mut Disk,
@@ -39,8 +43,11 @@ impl Writer<'_> {
         let mut applier = Applier { replicas, pages, space, cache, leaves, disk };
         applier.apply(record, &change.header, &change.ext, &change.crcs, &payload, self.journal.journaled());
         if !change.ext.redirects.is_empty() {
+            self.copies.on_redirected(record, change.chunk(), &change.ext.redirects);
             self.write_redirected_units(record, &change, fx);
         }
+        self.copies.add(record, change.chunk(), &change.ext.indirect.copies, self.reads);
+        self.copies.keep_open(change.chunk(), &change.ext.indirect.copies, self.space);
         self.journal.enqueue(change.into_head(&payload), payload);
     }
 

@@ -16,3 +16,19 @@ fn zeroing_during_a_merge_recovers() {
     let r = chunk_store::crash::explore_one("patch-merge", 1_002_761, 40);
     assert!(r.failures.is_empty(), "{}", r.failures.join("\n"));
 }
+
+#[test]
+fn every_rule_for_copies_and_handovers_is_needed() {
+    for (rule, workload) in [
+        ("copies_before_merge", "copies"),
+        ("copied_is_recorded", "copies"),
+        ("copies_before_super", "copies-checkpoint-storm"),
+        ("sources_are_committed", "copies-checkpoint-storm"),
+        ("sources_are_durable", "handovers"),
+    ] {
+        let rules = chunk_store::StoreRules::without(rule).unwrap();
+        let failure =
+            (0..200).find_map(|seed| chunk_store::crash::explore_one_with(rules, workload, seed, 40).failures.pop());
+        assert!(failure.as_ref().is_some_and(|failure| failure.contains("differs")), "without {rule}: {failure:?}");
+    }
+}

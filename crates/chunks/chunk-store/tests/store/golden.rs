@@ -87,8 +87,8 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
         cluster: ClusterId(0x1234_5678_9abc_def0_0fed_cba9_8765_4321),
         cs: CsId(1025),
         journal_bytes: 512 << 10,
-        segment_bytes: 256 << 10,
-        max_segments: Some(2),
+        segment_bytes: if version == 4 { 1 << 20 } else { 256 << 10 },
+        max_segments: Some(if version == 4 { 8 } else { 2 }),
     };
     format(&mut d.clone(), &config).unwrap();
     let (mut s, _) = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(77))).unwrap();
@@ -102,7 +102,7 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
             epoch: LeaseEpoch(3),
             offset: first * 4096,
             length: blocks * 4096,
-            snapshot: if version == 3 { seq as u32 / 2 } else { 0 },
+            snapshot: if version >= 3 { seq as u32 / 2 } else { 0 },
             ..WriteHeader::default()
         };
         while !s.prepare_write(&h, fx).unwrap() {
@@ -116,7 +116,11 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
     let e = Extent { offset: 40 * 4096, length: 8192, crcs, payload: Some(payload) };
     s.patch(Ticket(0), ChunkId(5), Some(state), vec![e], true, &mut fx).unwrap();
     if version >= 2 {
-        s.upgrade(&mut fx);
+        if version == 4 {
+            s.upgrade_to_newest(&mut fx)
+        } else {
+            s.upgrade(&mut fx)
+        }
         drain(&mut s, &d, &mut fx);
         let (crcs, payload) = data(31, 17);
         let e = Extent { offset: FAR * 4096, length: 17 * 4096, crcs, payload: Some(payload) };
@@ -126,8 +130,21 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
     write(&mut s, &mut fx, 2, WriteKind::Data, 3, 2, 22);
     s.checkpoint(Ticket(90), &mut fx).unwrap();
     drain(&mut s, &d, &mut fx);
+    if version == 4 {
+        // This scatters a unit.
+        let (crcs, payload) = data(32, 1);
+        let e = Extent { offset: (FAR + 20) * 4096, length: 4096, crcs, payload: Some(payload) };
+        s.patch(Ticket(88), ChunkId(5), None, vec![e], true, &mut fx).unwrap();
+        s.checkpoint(Ticket(87), &mut fx).unwrap();
+        drain(&mut s, &d, &mut fx);
+    }
+    // In version 4, these have a delta of the index, copies from the data area and the journal, and a handover.
     write(&mut s, &mut fx, 3, WriteKind::Data, 4, 2, 23);
     write(&mut s, &mut fx, 4, WriteKind::Zero, 17, 2, 0);
+    if version == 4 {
+        write(&mut s, &mut fx, 5, WriteKind::Data, 4, 1, 24);
+        write(&mut s, &mut fx, 6, WriteKind::Data, FAR, 16, 33);
+    }
     let mut server = s.server().clone();
     server.absent_mark = ChunkId(99);
     s.set_server(Ticket(91), server, true, &mut fx).unwrap();
@@ -145,29 +162,39 @@ fn names(version: u16) -> [String; 2] {
 #[test]
 fn all_versions_are_read_before_and_after_an_upgrade() {
     if std::env::var("GOLDEN").is_ok_and(|v| v == "write") {
-        let (running, stopped) = make(3);
-        names(3).iter().zip([running, stopped]).for_each(|(name, image)| std::fs::write(path(name), image).unwrap());
+        let (running, stopped) = make(4);
+        names(4).iter().zip([running, stopped]).for_each(|(name, image)| std::fs::write(path(name), image).unwrap());
     }
-    for (version, is_running, upgrades) in (0..12u16).map(|n| (1 + n / 4, n & 2 == 0, n & 1 == 1)) {
+    for (version, is_running, upgrades) in (0..16u16).map(|n| (1 + n / 4, n & 2 == 0, n & 1 == 1)) {
         let (name, replayed, boot) =
             (&names(version)[usize::from(!is_running)], is_running, 78 - u64::from(is_running));
         let d = unpack(&std::fs::read(path(name)).unwrap());
         let (mut s, r) = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(boot))).unwrap();
         assert!(r.events.is_empty() && r.unclean == 0 && (r.replayed > 0) == replayed, "{name}: {r:?}");
-        if upgrades {
+        assert_eq!(s.format_version(), version);
+        let steps: [(fn(&mut ChunkStore, &mut Effects), u16); 2] =
+            [(ChunkStore::upgrade, 2), (ChunkStore::upgrade_to_newest, 4)];
+        for (upgrade, format) in steps.into_iter().filter(|_| upgrades) {
             let mut fx = Effects::default();
-            s.upgrade(&mut fx);
+            upgrade(&mut s, &mut fx);
             drain(&mut s, &d, &mut fx);
             s = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(boot))).unwrap().0;
+            assert_eq!(s.format_version(), version.max(format));
         }
-        assert_eq!(s.format_version(), if upgrades { version.max(2) } else { version });
         let c = s.replica(ChunkId(5)).unwrap();
-        assert_eq!((c.replica, c.last, c.promised), (ReplicaId(2), Seq(4), LeaseEpoch(3)), "{name}");
+        assert_eq!(
+            (c.replica, c.last, c.promised),
+            (ReplicaId(2), Seq(if version == 4 { 6 } else { 4 }), LeaseEpoch(3)),
+            "{name}"
+        );
         assert_eq!(s.server().absent_mark, ChunkId(99));
         let (bytes, crcs) = s.read_blocking(&mut d.clone(), ChunkId(5), 0, (FAR + 32) * 4096).unwrap();
         for (i, b) in bytes.chunks(4096).enumerate() {
             let want = match i {
                 3 => 22,
+                4 if version == 4 => 24,
+                _ if version == 4 && (FAR..FAR + 16).contains(&(i as u32)) => 33,
+                _ if version == 4 && i as u32 == FAR + 20 => 32,
                 4 | 5 => 23,
                 17 | 18 => 0,
                 16..=31 => 21,
@@ -177,7 +204,7 @@ fn all_versions_are_read_before_and_after_an_upgrade() {
             };
             assert!(b.iter().all(|x| *x == want) && checksum::crc32c(b) == crcs[i], "{name}: block {i}");
         }
-        if version == 3 {
+        if version >= 3 {
             check_snapshots(&mut s, &d);
         }
     }
@@ -188,16 +215,17 @@ fn check_snapshots(s: &mut ChunkStore, d: &MemoryDisk) {
     let mut fx = Effects::default();
     s.load_versions(Ticket(1), ChunkId(5), &mut fx).unwrap();
     drain(s, d, &mut fx);
-    let wanted = [(4, 1), (4, 2), (17, 1), (17, 2), (17, 3)].map(|(block, snapshot)| Version { block, snapshot });
+    let wanted =
+        [(4, 1), (4, 2), (17, 1), (17, 2), (17, 3), (FAR, 3)].map(|(block, snapshot)| Version { block, snapshot });
     s.read_versions(Ticket(2), ChunkId(5), &wanted, &mut fx).unwrap();
     drain(s, d, &mut fx);
     let Some((_, chunk_store::Done::Read { data, .. })) = fx.done.pop() else { panic!("{fx:?}") };
-    assert!(data.chunks(4096).eq([0, 23, 21, 21, 0].map(|byte| [byte; 4096]).iter()));
+    assert!(data.chunks(4096).eq([0, 23, 21, 21, 0, 31].map(|byte| [byte; 4096]).iter()));
 }
 
 #[test]
 fn this_build_writes_the_same_bytes() {
-    for version in [1, 2, 3] {
+    for version in [1, 2, 3, 4] {
         let (running, stopped) = make(version);
         for (name, now) in names(version).iter().zip([running, stopped]) {
             assert!(std::fs::read(path(name)).unwrap() == now, "{name}: the same requests now produce different bytes");

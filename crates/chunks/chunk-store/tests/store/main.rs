@@ -5,6 +5,7 @@ mod corruption;
 mod crash;
 mod fragments;
 mod golden;
+mod guest_disks;
 mod journal_file;
 mod merging;
 mod operations;

@@ -26,6 +26,7 @@ struct Store {
     highest: u32,
     /// The number of disk reads so far.
     reads: usize,
+    suspects: Vec<(ChunkId, u32)>,
 }
 
 fn open(disk: &MemoryDisk) -> ChunkStore {
@@ -51,9 +52,20 @@ impl Store {
         };
         chunk_store::format(&mut disk.clone(), &config).unwrap();
         let (store, blocks) = (open(&disk), vec![0; BLOCKS as usize]);
-        let mut s = Store { disk, store, blocks, snapshots: BTreeMap::new(), highest: 0, reads: 0 };
+        let mut s =
+            Store { disk, store, blocks, snapshots: BTreeMap::new(), highest: 0, reads: 0, suspects: Vec::new() };
         s.run(|store, fx| store.patch(TICKET, CHUNK, Some(ReplicaState::new(CHUNK, ReplicaId(1))), vec![], true, fx))
             .unwrap();
+        s
+    }
+
+    fn in_newest_format(mib: u32) -> Store {
+        let mut s = Store::new(mib);
+        s.try_run(|store, fx| {
+            store.upgrade_to_newest(fx);
+            Ok(())
+        })
+        .unwrap();
         s
     }
 
@@ -72,6 +84,7 @@ impl Store {
                     self.store.complete(tag, self.disk.run(op), &mut fx);
                 }
             }
+            self.suspects.append(&mut fx.suspect_units);
             if !(has_worked && matches!(result, Err(StoreError::Busy | StoreError::NoSpace { coming: 1.., .. }))) {
                 return result.map(|value| (value, fx.done.pop().map(|(_, done)| done)));
             }
@@ -183,7 +196,16 @@ impl Store {
 
 #[test]
 fn snapshots_are_deleted_in_any_order_and_return_their_space() {
-    let (mut s, mut rng) = (Store::new(400), Rng::new(1));
+    delete_in_any_order(Store::new(400));
+}
+
+#[test]
+fn snapshots_of_the_newest_format_return_their_space_too() {
+    delete_in_any_order(Store::in_newest_format(400));
+}
+
+fn delete_in_any_order(mut s: Store) {
+    let mut rng = Rng::new(1);
     s.fill(1).unwrap();
     for round in 0..150 {
         s.snapshot();
@@ -281,6 +303,30 @@ fn a_corrupt_block_becomes_a_lost_version_that_another_replica_restores() {
 }
 
 #[test]
+fn a_corrupt_block_that_is_copied_or_handed_over_stays_corrupt_until_another_replica_restores_it() {
+    for count in [1, 16] {
+        let [mut s, mut other] = [(); 2].map(|()| Store::in_newest_format(100));
+        for store in [&mut s, &mut other] {
+            store.fill(1).unwrap();
+            store.snapshot();
+        }
+        s.corrupt(32);
+        // A read brings the page into memory.
+        assert_eq!(s.corrupt_blocks(1), [32]);
+        for store in [&mut s, &mut other] {
+            store.write(32, count, 2).unwrap();
+        }
+        s.allocated();
+        assert_eq!((s.corrupt_blocks(1), s.suspects.len()), (vec![32], usize::from(count == 1)));
+        let wanted = [Version { block: 32, snapshot: 1 }];
+        let (data, crcs) = other.read(&wanted);
+        s.run(|store, fx| store.add_versions(TICKET, CHUNK, &wanted, (&data, &crcs), fx)).unwrap();
+        s.restart();
+        s.check();
+    }
+}
+
+#[test]
 fn a_corrupt_index_fails_writes_until_it_is_cleared() {
     let mut s = Store::new(100);
     s.fill(1).unwrap();
@@ -298,7 +344,10 @@ fn a_corrupt_index_fails_writes_until_it_is_cleared() {
 
 #[test]
 fn a_full_store_refuses_writes_and_can_delete_snapshots() {
-    let mut s = Store::new(20);
+    [Store::new(20), Store::in_newest_format(20)].into_iter().for_each(fill_up_and_delete);
+}
+
+fn fill_up_and_delete(mut s: Store) {
     s.fill(1).unwrap();
     let first = s.snapshot();
     s.fill(2).unwrap();

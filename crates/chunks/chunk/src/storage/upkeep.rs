@@ -2,7 +2,7 @@
 
 use super::Storage;
 use types::Nanos;
-use wire::settings::{RESERVE_LIMIT, RETURN_SPACE, STORE_UPGRADE};
+use wire::settings::{RESERVE_LIMIT, RETURN_SPACE, STORE_UPGRADE, WRITE_INTENTS};
 
 /// Space is returned once it has not been needed for this long.
 const RETURN_INTERVAL: Nanos = Nanos::from_secs(20);
@@ -26,7 +26,11 @@ impl Storage {
     /// Call it for each heartbeat reply.
     pub fn apply_settings(&mut self, now: Nanos, settings: &[(String, String)]) {
         self.set_reserve_limit(RESERVE_LIMIT.value_in(settings));
-        if settings.iter().any(|(name, _)| name == STORE_UPGRADE) {
+        let has_hint = |hint: &str| settings.iter().any(|(name, _)| name == hint);
+        // Format 4 belongs to the same feature level as write intents.
+        if has_hint(WRITE_INTENTS) {
+            self.store.upgrade_to_newest(&mut self.effects);
+        } else if has_hint(STORE_UPGRADE) {
             self.store.upgrade(&mut self.effects);
         }
         if now >= self.upkeep.next_return && RETURN_SPACE.value_in(settings) == 1 {
