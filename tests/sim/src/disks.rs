@@ -80,6 +80,9 @@ impl Disk {
             DiskOp::Write { data, .. } => {
                 rng.range(20 * US, 120 * US) + data.iter().map(|d| d.len() as u64).sum::<u64>() / 2
             }
+            DiskOp::DurableWrite { data, .. } => {
+                rng.range(100 * US, 1_500 * US) + data.iter().map(|d| d.len() as u64).sum::<u64>() / 2
+            }
             DiskOp::Flush { .. } => rng.range(100 * US, 1_500 * US),
             DiskOp::Create { .. } | DiskOp::Allocate { .. } | DiskOp::Deallocate { .. } | DiskOp::Remove { .. } => {
                 rng.range(500 * US, 5_000 * US)
@@ -129,7 +132,9 @@ impl Disk {
                 self.memory.flush_completed(file, covers);
                 DiskDone::Ok
             }
-            DiskOp::Write { file, offset, data } if self.write_fault.is_some_and(|l| l.0 == file) => {
+            DiskOp::Write { file, offset, data } | DiskOp::DurableWrite { file, offset, data }
+                if self.write_fault.is_some_and(|l| l.0 == file) =>
+            {
                 match self.write_fault.take() {
                     Some((_, WriteFault::Misplaced(at))) if at != offset => {
                         self.memory.run(DiskOp::Write { file, offset: at, data });
@@ -150,7 +155,12 @@ impl Disk {
             ops.into_values().partition(|f| matches!(f.op, DiskOp::Remove { .. }));
         for f in others.into_iter().chain(removals) {
             if !self.failing && rng.percent(50) {
-                self.execute(f.op, f.covers);
+                // A power cut can still tear a durable write that has not completed.
+                let op = match f.op {
+                    DiskOp::DurableWrite { file, offset, data } => DiskOp::Write { file, offset, data },
+                    op => op,
+                };
+                self.execute(op, f.covers);
             }
         }
     }
@@ -185,7 +195,7 @@ impl Default for Disk {
 fn range(op: &DiskOp) -> Option<(FileId, u64, u64, bool)> {
     match op {
         DiskOp::Read { file, offset, len } => Some((*file, *offset, offset + u64::from(*len), false)),
-        DiskOp::Write { file, offset, data } => {
+        DiskOp::Write { file, offset, data } | DiskOp::DurableWrite { file, offset, data } => {
             Some((*file, *offset, offset + data.iter().map(|d| d.len() as u64).sum::<u64>(), true))
         }
         _ => None,

@@ -8,6 +8,6 @@ mod protocol;
 mod witness;
 mod writer;
 
-pub use blocks::Run;
+pub use blocks::{Method, Run};
 pub use witness::Witness;
 pub use writer::{Verdict, run_writer};

@@ -10,7 +10,7 @@ use crate::iovec;
 use crate::lock::LOCK_NAME;
 use bytes::Bytes;
 use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags, RenameFlags};
-use rustix::io::{Errno, pread, pwrite, pwritev};
+use rustix::io::{Errno, ReadWriteFlags, pread, pwrite, pwritev, pwritev2};
 use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -21,6 +21,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 const TEMP_SUFFIX: &str = ".creating";
 /// The size of each write when copying data or writing zeros.
 const WRITE_SIZE: usize = 1 << 20;
+/// The values of `f_type` for ext4 and XFS, see statfs(2).
+const DSYNC_FILE_SYSTEMS: [u32; 2] = [0xef53, 0x5846_5342];
 
 /// How a new file is filled with zeros.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +39,8 @@ pub(crate) struct OpenFile {
     path: PathBuf,
     fd: OwnedFd,
     direct: bool,
+    /// Durable writes use `RWF_DSYNC` instead of a flush. Other file systems gain nothing by it, and FUSE can ignore it.
+    pub(crate) uses_dsync: bool,
     size: AtomicU64,
     /// The size that an unfinished or failed allocation may have reached.
     size_limit: AtomicU64,
@@ -64,7 +68,8 @@ struct Table {
 
 impl OpenFile {
     fn new(path: PathBuf, fd: OwnedFd, direct: bool, size: u64) -> OpenFile {
-        OpenFile { path, fd, direct, size: size.into(), size_limit: size.into() }
+        let uses_dsync = direct && fs::fstatfs(&fd).is_ok_and(|s| DSYNC_FILE_SYSTEMS.contains(&(s.f_type as u32)));
+        OpenFile { path, fd, direct, uses_dsync, size: size.into(), size_limit: size.into() }
     }
     fn size(&self) -> u64 {
         self.size.load(Ordering::Acquire)
@@ -127,21 +132,25 @@ impl OpenFile {
     }
 
     /// Writes the buffers consecutively. The range must be block-aligned.
-    pub(crate) fn write_at(&self, offset: u64, data: Vec<Bytes>) -> Result<(), DiskError> {
+    pub(crate) fn write_at(&self, offset: u64, data: Vec<Bytes>, is_durable: bool) -> Result<(), DiskError> {
         let total: usize = data.iter().map(Bytes::len).sum();
         self.check_blocks("write", offset, total as u64)?;
         let data = self.align_buffers(data);
         let mut done = 0;
         while done < total {
             let slices: Vec<IoSlice<'_>> = iovec::remaining(&data, done).map(IoSlice::new).collect();
-            match pwritev(&self.fd, &slices, offset + done as u64) {
+            let written = match is_durable && self.uses_dsync {
+                true => pwritev2(&self.fd, &slices, offset + done as u64, ReadWriteFlags::DSYNC),
+                false => pwritev(&self.fd, &slices, offset + done as u64),
+            };
+            match written {
                 Ok(0) => return Err(self.unexpected_eof("write", offset + done as u64)),
                 Ok(n) => done += n,
                 Err(Errno::INTR) => {}
                 Err(e) => return Err(self.os_error("write", offset + done as u64, e)),
             }
         }
-        Ok(())
+        if is_durable && !self.uses_dsync { self.sync() } else { Ok(()) }
     }
 
     /// See [`crate::disk::DiskOp::Allocate`].
@@ -482,9 +491,12 @@ impl Directory for RealDirectory {
         for (i, part) in data.chunks(WRITE_SIZE).enumerate() {
             // A write must own its buffers, so this copies. That is acceptable because opening a store is not a hot
             // path.
-            file.write_at(offset + (i * WRITE_SIZE) as u64, vec![AlignedBuf::from_slice(part).freeze()])?;
+            file.write_at(offset + (i * WRITE_SIZE) as u64, vec![AlignedBuf::from_slice(part).freeze()], false)?;
         }
         Ok(())
+    }
+    fn write_durably(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        self.get(file)?.write_at(offset, vec![AlignedBuf::from_slice(data).freeze()], true)
     }
     fn flush(&mut self, file: FileId) -> Result<(), DiskError> {
         self.get(file)?.sync()

@@ -5,7 +5,7 @@
 //! * Operations may complete in any order. A store never has overlapping writes, or a read that overlaps a write, in
 //!   flight.
 //! * A completed write is visible to later reads. It is durable only once a [`DiskOp::Flush`] of the file, submitted
-//!   after the write completed, has itself completed.
+//!   after the write completed, has itself completed, unless it is a [`DiskOp::DurableWrite`].
 //! * After a power cut, each 4 KiB block of an unflushed write independently holds its old or its new content. A block
 //!   may also be torn at 512-byte sector boundaries.
 //! * When a creation completes, the file, its size and its zeros are durable. When a removal completes, it is durable.
@@ -29,6 +29,9 @@ pub enum DiskOp {
     /// Writes the buffers of `data` consecutively at `offset`. Each buffer is a multiple of 4096 bytes long, and those
     /// at aligned addresses are written without copying. Completes with [`DiskDone::Ok`].
     Write { file: FileId, offset: u64, data: Vec<Bytes> },
+    /// Like [`DiskOp::Write`], but the data is durable when it completes. Other writes are not. A disk that supports FUA, or has
+    /// no volatile cache, gets one command instead of a write and a flush.
+    DurableWrite { file: FileId, offset: u64, data: Vec<Bytes> },
     /// Makes all completed writes to `file` durable. Completes with [`DiskDone::Ok`].
     Flush { file: FileId },
     /// Durably creates a file of `size` zero bytes and allocates its space. Completes with [`DiskDone::Created`].
@@ -97,6 +100,11 @@ pub trait Directory {
     fn read(&mut self, file: FileId, offset: u64, len: usize) -> Result<Bytes, DiskError>;
     /// Writes all of `data`.
     fn write(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError>;
+    /// As [`DiskOp::DurableWrite`].
+    fn write_durably(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        self.write(file, offset, data)?;
+        self.flush(file)
+    }
     /// As [`DiskOp::Flush`].
     fn flush(&mut self, file: FileId) -> Result<(), DiskError>;
     /// As [`DiskOp::Allocate`].
@@ -125,6 +133,9 @@ pub(crate) fn run_blocking(dir: &mut (impl Directory + ?Sized), op: DiskOp) -> D
                 Ok(())
             })
             .map(|()| DiskDone::Ok),
+        DiskOp::DurableWrite { file, offset, data } => {
+            dir.write_durably(file, offset, &data.concat()).map(|()| DiskDone::Ok)
+        }
         DiskOp::Flush { file } => dir.flush(file).map(|()| DiskDone::Ok),
         DiskOp::Create { name, size } => dir.create(&name, size).map(DiskDone::Created),
         DiskOp::Allocate { file, offset, len } => dir.allocate(file, offset, len).map(|()| DiskDone::Ok),

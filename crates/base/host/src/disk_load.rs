@@ -5,10 +5,11 @@ use std::collections::HashMap;
 use types::Nanos;
 use wire::load::{Load, Meter, Work};
 
-/// Tracks disk operations. File creation and removal count only towards the busy time.
+/// Tracks disk operations. File creation and removal count only towards the busy time. A durable write counts as a write and a
+/// flush.
 pub struct DiskLoad {
     meter: Meter,
-    in_flight: HashMap<Tag, (Nanos, Option<(Work, u64)>)>,
+    in_flight: HashMap<Tag, (Nanos, [Option<(Work, u64)>; 2])>,
     /// The start of the busy time that has not been recorded yet.
     busy_since: Nanos,
 }
@@ -24,16 +25,18 @@ impl DiskLoad {
         }
         let work = match op {
             DiskOp::Read { len, .. } => Some((Work::Read, u64::from(*len))),
-            DiskOp::Write { data, .. } => Some((Work::Write, data.iter().map(|d| d.len() as u64).sum())),
-            DiskOp::Flush { .. } => Some((Work::Flush, 0)),
-            DiskOp::Create { .. } | DiskOp::Allocate { .. } | DiskOp::Deallocate { .. } | DiskOp::Remove { .. } => None,
+            DiskOp::Write { data, .. } | DiskOp::DurableWrite { data, .. } => {
+                Some((Work::Write, data.iter().map(|d| d.len() as u64).sum()))
+            }
+            _ => None,
         };
-        self.in_flight.insert(tag, (now, work));
+        let flush = matches!(op, DiskOp::Flush { .. } | DiskOp::DurableWrite { .. }).then_some((Work::Flush, 0));
+        self.in_flight.insert(tag, (now, [work, flush]));
     }
     /// Records that an operation completed.
     pub fn record_completion(&mut self, now: Nanos, tag: Tag) {
         let Some((since, work)) = self.in_flight.remove(&tag) else { return };
-        if let Some((work, bytes)) = work {
+        for (work, bytes) in work.into_iter().flatten() {
             self.meter.record(now, work, bytes, now.since(since));
         }
         if self.in_flight.is_empty() {

@@ -148,6 +148,9 @@ impl MemoryDisk {
                 }
                 r
             }
+            DiskOp::DurableWrite { file, offset, data } => {
+                me.write_durably(file, offset, &data.concat()).map(|()| DiskDone::Ok)
+            }
             DiskOp::Flush { file } => me.flush(file).map(|()| DiskDone::Ok),
             DiskOp::Create { name, size } => me.create(&name, size).map(DiskDone::Created),
             DiskOp::Allocate { file, offset, len } => me.allocate(file, offset, len).map(|()| DiskDone::Ok),
@@ -255,6 +258,22 @@ impl Directory for MemoryDisk {
     }
     fn write(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         self.write_bytes(file, offset, Bytes::copy_from_slice(data))
+    }
+    fn write_durably(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        self.write(file, offset, data)?;
+        let f = &mut self.lock().files[file.0 as usize];
+        f.pending.pop();
+        f.durable[offset as usize..][..data.len()].copy_from_slice(data);
+        // Earlier writes stay unflushed, but can no longer show through.
+        let end = offset + data.len() as u64;
+        for (at, earlier) in
+            f.pending.iter_mut().filter(|(at, earlier)| *at < end && offset < *at + earlier.len() as u64)
+        {
+            let mut content = earlier.to_vec();
+            overlay(&mut content, *at, offset, data);
+            *earlier = content.into();
+        }
+        Ok(())
     }
     fn flush(&mut self, file: FileId) -> Result<(), DiskError> {
         let mut inner = self.lock();

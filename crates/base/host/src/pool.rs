@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 /// An operation whose file has been resolved and whose range has been validated.
 pub(crate) enum Work {
     Read { file: Arc<OpenFile>, offset: u64, len: usize },
-    Write { file: Arc<OpenFile>, offset: u64, data: Vec<Bytes> },
+    Write { file: Arc<OpenFile>, offset: u64, data: Vec<Bytes>, is_durable: bool },
     Flush { file: Arc<OpenFile> },
     Create { name: String, size: u64, zeros: ZeroFill },
     Allocate { file: Arc<OpenFile>, offset: u64, len: u64 },
@@ -131,7 +131,9 @@ impl Shared {
     fn execute(&self, work: Work) -> Result<DiskDone, DiskError> {
         match work {
             Work::Read { file, offset, len } => file.read_at(offset, len).map(DiskDone::Data),
-            Work::Write { file, offset, data } => file.write_at(offset, data).map(|()| DiskDone::Ok),
+            Work::Write { file, offset, data, is_durable } => {
+                file.write_at(offset, data, is_durable).map(|()| DiskDone::Ok)
+            }
             Work::Flush { file } => file.sync().map(|()| DiskDone::Ok),
             Work::Create { name, size, zeros } => self.directory.create_file(&name, size, zeros).map(DiskDone::Created),
             Work::Allocate { file, offset, len } => {

@@ -148,16 +148,17 @@ impl RealDisk {
         }
     }
     fn start(&mut self, tag: Tag, op: DiskOp) -> Result<(), DiskError> {
+        let is_durable = matches!(op, DiskOp::DurableWrite { .. });
         let work = match op {
             DiskOp::Read { file, offset, len } => {
                 let file = self.directory.get(file)?;
                 file.check_blocks("read", offset, u64::from(len))?;
                 Work::Read { file, offset, len: len as usize }
             }
-            DiskOp::Write { file, offset, data } => {
+            DiskOp::Write { file, offset, data } | DiskOp::DurableWrite { file, offset, data } => {
                 let file = self.directory.get(file)?;
                 file.check_blocks("write", offset, data.iter().map(|p| p.len() as u64).sum())?;
-                Work::Write { file, offset, data }
+                Work::Write { file, offset, data, is_durable }
             }
             DiskOp::Flush { file } => Work::Flush { file: self.directory.get(file)? },
             DiskOp::Create { name, size } => {
@@ -180,7 +181,9 @@ impl RealDisk {
                     second.and_then(|(ring, rate)| rate.on_read(crate::clock::now(), self.in_flight).then_some(ring));
                 chosen.unwrap_or(ring).read(tag, file, offset, len);
             }
-            (Some(ring), Work::Write { file, offset, data }) => ring.write(tag, file, offset, data),
+            (Some(ring), Work::Write { file, offset, data, is_durable }) => {
+                ring.write(tag, file, offset, data, is_durable)
+            }
             (Some(ring), Work::Flush { file }) => ring.flush(tag, file),
             (_, work) => self.pool.submit(tag, work),
         }

@@ -6,7 +6,8 @@ use crate::directory::OpenFile;
 use crate::disk::{DiskDone, DiskError, DiskErrorKind, Tag};
 use crate::iovec;
 use bytes::Bytes;
-use io_uring::{IoUring, Probe, opcode, squeue, types::Fd, types::FsyncFlags};
+use io_uring::types::{Fd, FsyncFlags};
+use io_uring::{IoUring, Probe, opcode, squeue};
 use rustix::io::Errno;
 use std::collections::VecDeque;
 use std::io;
@@ -38,7 +39,7 @@ struct Slot {
 }
 enum Work {
     Read { buf: AlignedBuf, offset: u64, done: usize },
-    Write { pieces: Vec<Bytes>, offset: u64, total: usize, done: usize, iov: Vec<libc::iovec> },
+    Write { pieces: Vec<Bytes>, offset: u64, total: usize, done: usize, iov: Vec<libc::iovec>, is_durable: bool },
     Flush,
 }
 // SAFETY: the raw pointers of `iov` point into `pieces` of the same slot, which are Send; only the kernel follows them.
@@ -94,10 +95,10 @@ impl Uring {
         self.add(Slot { tag, file, work: Work::Read { buf: AlignedBuf::unwritten(len), offset, done: 0 } });
     }
     /// `data` must not be empty.
-    pub(crate) fn write(&mut self, tag: Tag, file: Arc<OpenFile>, offset: u64, data: Vec<Bytes>) {
+    pub(crate) fn write(&mut self, tag: Tag, file: Arc<OpenFile>, offset: u64, data: Vec<Bytes>, is_durable: bool) {
         let pieces = file.align_buffers(data);
         let total = pieces.iter().map(Bytes::len).sum();
-        self.add(Slot { tag, file, work: Work::Write { pieces, offset, total, done: 0, iov: Vec::new() } });
+        self.add(Slot { tag, file, work: Work::Write { pieces, offset, total, done: 0, iov: Vec::new(), is_durable } });
     }
     pub(crate) fn flush(&mut self, tag: Tag, file: Arc<OpenFile>) {
         self.add(Slot { tag, file, work: Work::Flush });
@@ -191,7 +192,8 @@ impl Slot {
                 let len = part.len().min(REQUEST_MAX) as u32;
                 opcode::Read::new(fd, part.as_mut_ptr(), len).offset(*offset + *done as u64).build()
             }
-            Work::Write { pieces, offset, done, iov, .. } => {
+            Work::Write { pieces, offset, done, iov, is_durable, .. } => {
+                let flags = if *is_durable && self.file.uses_dsync { libc::RWF_DSYNC } else { 0 };
                 let at = *offset + *done as u64;
                 iov.clear();
                 let mut remaining = REQUEST_MAX;
@@ -204,10 +206,13 @@ impl Slot {
                     iov.push(libc::iovec { iov_base: p.as_ptr().cast_mut().cast(), iov_len: n });
                 }
                 match &iov[..] {
-                    [one] => {
-                        opcode::Write::new(fd, one.iov_base.cast_const().cast(), one.iov_len as u32).offset(at).build()
+                    [one] => opcode::Write::new(fd, one.iov_base.cast_const().cast(), one.iov_len as u32)
+                        .offset(at)
+                        .rw_flags(flags)
+                        .build(),
+                    many => {
+                        opcode::Writev::new(fd, many.as_ptr(), many.len() as u32).offset(at).rw_flags(flags).build()
                     }
-                    many => opcode::Writev::new(fd, many.as_ptr(), many.len() as u32).offset(at).build(),
                 }
             }
             Work::Flush => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),
@@ -231,7 +236,13 @@ impl Slot {
             return Some(Err(self.file.unexpected_eof(what, at)));
         }
         *done += result as usize;
-        (*done >= total).then_some(Ok(()))
+        if *done < total {
+            return None;
+        } else if matches!(self.work, Work::Write { is_durable: true, .. }) && !self.file.uses_dsync {
+            self.work = Work::Flush;
+            return None;
+        }
+        Some(Ok(()))
     }
     fn finish(self) -> DiskDone {
         match self.work {

@@ -266,7 +266,8 @@ pub const STORE_UPGRADE: &str = "cs.store.upgrade";
 /// The feature level of the chunk store's format 2.
 pub const STORE_UPGRADE_LEVEL: u16 = 4;
 
-/// Not a setting, but sent to chunk servers along with theirs from [`WRITE_INTENTS_LEVEL`] on. They then store write intents.
+/// Not a setting, but sent to chunk servers along with theirs from [`WRITE_INTENTS_LEVEL`] on. They then store write intents,
+/// and upgrade their stores to format 4.
 ///
 /// [`WRITE_INTENTS_LEVEL`]: crate::power_loss::WRITE_INTENTS_LEVEL
 pub const WRITE_INTENTS: &str = "cs.write.intents";

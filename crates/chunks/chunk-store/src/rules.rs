@@ -20,6 +20,10 @@ marks::switches! {
         journal_kept_for_super,
         /// A durable request is acknowledged only after the flush.
         ack_after_flush,
+        /// A durable write of a batch replaces the flush only if all earlier records are durable or written in the same way.
+        durable_batch_follows_durable,
+        /// It does not replace the flush of redirected units.
+        durable_batch_has_no_redirects,
         /// Any other request is acknowledged only after its record is in the shared ring or the journal.
         ack_after_ring,
         /// The unclean marks for a loss of memory are durable before the superblock records the new boot verifier and

@@ -1,7 +1,7 @@
 //! `hwflush-check`: tests whether a disk keeps data that it has reported as flushed.
 
 use anyhow::Result;
-use diagnostics::flush_check::{Run, Verdict, Witness, run_writer};
+use diagnostics::flush_check::{Method, Run, Verdict, Witness, run_writer};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,8 +15,8 @@ use terminal::exit::DISK_LOST_DATA;
   pstorage-hwflush-check -s 10.0.0.1 -d /disk1/check   run again after it has booted, to get the result
 
 A reset is not enough, because the disk keeps its power and its cache. A faulty disk can pass by chance, so repeat the check
-several times. If a disk fails, disable its volatile write cache (`hdparm -W0 /dev/sdX`), check its controller's battery, or
-replace it.
+several times, with and without --fua. If a disk fails, disable its volatile write cache (`hdparm -W0 /dev/sdX`), check its
+controller's battery, or replace it.
 
 The second run exits with 0 if all flushed blocks are intact, 3 if some were lost, and 1 if the result is inconclusive because
 the power was not cut during writing. It removes the test files.
@@ -47,6 +47,9 @@ pub struct HwflushCheck {
     /// Number of writer threads, each with its own file.
     #[arg(short, long, value_name = "COUNT", default_value_t = 8)]
     threads: u16,
+    /// Test synchronous direct writes instead of flushes. A disk that supports FUA gets them as single commands.
+    #[arg(long, conflicts_with = "listen")]
+    fua: bool,
 }
 
 /// `short_b` holds the values of the global `-b` option, which here means the block size instead of bootstrap
@@ -65,7 +68,8 @@ pub fn check(a: &HwflushCheck, short_b: &[String]) -> Result<ExitCode> {
     let server = session::cluster::parse_address(server, a.port)?;
     let on_writing =
         || println!("Writing and flushing blocks. Cut the power to this host now, then run the same command again.");
-    let verdict = run_writer(server, dir, run, on_writing, |dir, verdict| match verdict {
+    let method = if a.fua { Method::DurableWrite } else { Method::Flush };
+    let verdict = run_writer(server, dir, (run, method), on_writing, |dir, verdict| match verdict {
         Verdict::Inconclusive(_) => eprintln!("pstorage: `{}`: {verdict}", dir.display()),
         _ => println!("{}: {verdict}.", dir.display()),
     })?;

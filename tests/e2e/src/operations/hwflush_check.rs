@@ -26,7 +26,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let cuts = (0..rounds).flat_map(|_| [(false, false, 0, "passed"), (true, false, 3, "FAILED")]);
     for (i, (drops_flushes, ended, code, words)) in cuts.chain([(false, true, 1, "was stopped before")]).enumerate() {
         o.hosts.host(2).set_disk_faults(DiskFaults { drops_flushes, ..DiskFaults::default() })?;
-        let check = o.command(2, CHECK)?;
+        let check = o.command(2, &format!("{CHECK} {}", if i / 2 % 2 == 1 { "--fua" } else { "" }))?;
         let writer = o.hosts.host(2).spawn("writer", check)?;
         writer.wait_for("Cut the power", i, TIMEOUT)?;
         if ended {

@@ -2,9 +2,10 @@
 //! content derived from the run id, the thread and N.
 
 use anyhow::{Result, ensure};
+use host::directory::RealDirectory;
+use host::disk::{Directory, FileId};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -26,9 +27,42 @@ pub struct Run {
     pub threads: u16,
 }
 
+/// How a check makes its blocks durable. One check cannot test both, because each flush would also save the other blocks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Method {
+    Flush,
+    /// As a chunk server writes its journal. A disk that supports FUA gets no flush.
+    DurableWrite,
+}
+
+/// The file of one thread.
+pub enum TestFile {
+    Flushed(File),
+    WrittenDurably(RealDirectory, FileId),
+}
+
+impl TestFile {
+    /// Creates the file durably.
+    pub fn create(dir: &Path, run: Run, thread: u16, method: Method) -> Result<TestFile> {
+        if method == Method::Flush {
+            let file = File::create_new(path(dir, thread))?;
+            file.sync_all().and_then(|()| File::open(dir)?.sync_all())?;
+            return Ok(TestFile::Flushed(file));
+        }
+        // The file is filled with zeros, because the file system would add a flush to the first write of each block.
+        let mut directory = RealDirectory::open(dir, true, 0)?;
+        let file = directory.create(&name(thread), u64::from(run.blocks) * u64::from(run.block_size))?;
+        Ok(TestFile::WrittenDurably(directory, file))
+    }
+}
+
+fn name(thread: u16) -> String {
+    format!("hwflush-{thread}")
+}
+
 /// Returns the path of a thread's file.
 pub fn path(dir: &Path, thread: u16) -> PathBuf {
-    dir.join(format!("hwflush-{thread}"))
+    dir.join(name(thread))
 }
 
 impl Run {
@@ -52,10 +86,13 @@ impl Run {
     fn offset(&self, number: u64) -> u64 {
         number % u64::from(self.blocks) * u64::from(self.block_size)
     }
-    /// Writes a block and flushes it.
-    pub fn write(&self, file: &File, thread: u16, number: u64) -> io::Result<()> {
-        file.write_all_at(&self.content(thread, number), self.offset(number))?;
-        file.sync_data()
+    /// Writes a block and makes it durable.
+    pub fn write(&self, file: &mut TestFile, thread: u16, number: u64) -> Result<()> {
+        let (content, offset) = (self.content(thread, number), self.offset(number));
+        match file {
+            TestFile::Flushed(file) => Ok(file.write_all_at(&content, offset).and_then(|()| file.sync_data())?),
+            TestFile::WrittenDurably(directory, file) => Ok(directory.write_durably(*file, offset, &content)?),
+        }
     }
     /// Returns the blocks that must be intact if the witness has recorded block `flushed`. The following block may have
     /// overwritten the oldest one, wholly or in part. No later block can have been written, because the writer waits
@@ -76,14 +113,24 @@ mod tests {
 
     #[test]
     fn only_the_block_in_flight_may_be_torn() {
-        let file = File::from(rustix::fs::memfd_create("check", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
+        for method in [Method::Flush, Method::DurableWrite] {
+            let dir = std::env::temp_dir().join(format!("pstorage-flush-check-{}", std::process::id()));
+            std::fs::create_dir_all(&dir).unwrap();
+            check_blocks(&dir, method);
+            std::fs::remove_dir_all(&dir).unwrap();
+        }
+    }
+
+    fn check_blocks(dir: &Path, method: Method) {
         let run = Run { id: 7, block_size: 8192, blocks: 4, threads: 1 };
+        let mut written = TestFile::create(dir, run, 0, method).unwrap();
+        let file = File::options().read(true).write(true).open(path(dir, 0)).unwrap();
         let lost = |run: Run, flushed| {
             run.required_blocks(flushed).filter(|n| !run.has_block(&file, 0, *n)).collect::<Vec<_>>()
         };
         assert!(lost(run, 0).is_empty());
         assert_eq!(lost(run, 2), [1, 2]);
-        (1..=10).for_each(|n| run.write(&file, 0, n).unwrap());
+        (1..=10).for_each(|n| run.write(&mut written, 0, n).unwrap());
         assert!(lost(run, 9).is_empty(), "the witness has not recorded the last block");
         assert_eq!(lost(run, 11), [11], "an older block is in its position");
         assert_eq!(lost(Run { id: 8, ..run }, 10), [8, 9, 10]);

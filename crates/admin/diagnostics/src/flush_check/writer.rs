@@ -1,6 +1,6 @@
 //! The disk side of a flush check. It writes until the power is cut, and verifies the disk when it is run again.
 
-use super::blocks::{Run, path};
+use super::blocks::{Method, Run, TestFile, path};
 use super::protocol::{Connection, Record, Request};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use host::boot::BootId;
@@ -65,7 +65,7 @@ impl Witness {
 pub fn run_writer(
     server: SocketAddr,
     dir: &Path,
-    new: Run,
+    (new, method): (Run, Method),
     on_writing: impl Fn(),
     on_verdict: impl FnOnce(&Path, Verdict),
 ) -> Result<Verdict> {
@@ -88,8 +88,7 @@ pub fn run_writer(
          `hwflush-*` there and start again",
         dir.display()
     );
-    let create = |thread| File::create_new(path(&dir, thread)).and_then(|f| f.sync_all().map(|()| f));
-    let files = (0..new.threads).map(create).collect::<Result<Vec<_>, _>>().and_then(|f| open.sync_all().map(|()| f));
+    let files = (0..new.threads).map(|thread| TestFile::create(&dir, new, thread, method)).collect::<Result<Vec<_>>>();
     let files = files.map_err(|e| {
         anyhow!("failed to create files in `{}`: {e}; specify an empty, writable directory", dir.display())
     })?;
@@ -98,7 +97,7 @@ pub fn run_writer(
     let (sender, receiver) = channel();
     for (thread, file) in (0..).zip(files) {
         let (witness, sender) = (Witness::connect(server)?, sender.clone());
-        std::thread::Builder::new().spawn(move || sender.send(write(new, thread, &file, witness, &sender)))?;
+        std::thread::Builder::new().spawn(move || sender.send(write(new, thread, file, witness, &sender)))?;
     }
     drop(sender);
     for (ready, news) in (1..).zip(receiver) {
@@ -111,9 +110,9 @@ pub fn run_writer(
 }
 
 /// Writes blocks until an error occurs. Notifies `sender` once, when enough blocks have been flushed.
-fn write(run: Run, thread: u16, file: &File, mut witness: Witness, sender: &Sender<Result<()>>) -> Result<()> {
+fn write(run: Run, thread: u16, mut file: TestFile, mut witness: Witness, sender: &Sender<Result<()>>) -> Result<()> {
     for number in 1..u64::MAX {
-        run.write(file, thread, number)
+        run.write(&mut file, thread, number)
             .map_err(|e| anyhow!("write failed: {e}; check the disk, or use fewer blocks with -n"))?;
         witness.request(&Request::Flushed { run: run.id, thread, number })?;
         if number == MIN_FLUSHED_BLOCKS {

@@ -116,7 +116,10 @@ fn random_operations_agree_with_a_model() {
                             let (data, flat) = random_buffers(&mut rng, blocks);
                             content[range].copy_from_slice(&flat);
                             expected.insert(Tag(tag), None);
-                            DiskOp::Write { file, offset, data }
+                            match tag % 2 {
+                                0 => DiskOp::Write { file, offset, data },
+                                _ => DiskOp::DurableWrite { file, offset, data },
+                            }
                         }
                         _ => {
                             expected.insert(Tag(tag), None);
@@ -256,6 +259,9 @@ fn full_file_system_is_reported_and_leaves_no_partial_file() {
     let data = vec![AlignedBuf::from_slice(&[7; 4096]).freeze()];
     assert!(matches!(run_one(&mut disk, DiskOp::Write { file, offset: 4096, data }), DiskDone::Ok));
     assert!(matches!(run_one(&mut disk, DiskOp::Flush { file }), DiskDone::Ok));
+    let data = vec![AlignedBuf::from_slice(&[8; 4096]).freeze()];
+    assert!(matches!(run_one(&mut disk, DiskOp::DurableWrite { file, offset: 0, data }), DiskDone::Ok));
+    assert_eq!(disk.directory().read(file, 4095, 2).unwrap()[..], [8, 7]);
     std::fs::remove_dir_all(&path).unwrap();
 }
 

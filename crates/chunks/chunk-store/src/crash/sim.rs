@@ -182,11 +182,11 @@ impl Sim<'_> {
         Ok(())
     }
 
-    /// Completes one random in-flight operation. Returns true if it was a flush.
+    /// Completes one random in-flight operation. Returns true if it made something durable.
     fn complete_one(&mut self) -> Res<bool> {
         let i = self.rng.below(self.flight.len() as u64) as usize;
         let f = self.flight.swap_remove(i);
-        let flush = matches!(f.op, DiskOp::Flush { .. });
+        let flush = matches!(f.op, DiskOp::Flush { .. } | DiskOp::DurableWrite { .. });
         let done = f.done.unwrap_or_else(|| self.disk.run(f.op));
         self.store.complete(f.tag, done, &mut self.fx);
         Ok(flush)
@@ -433,7 +433,7 @@ impl Sim<'_> {
         let disk = self.disk.fork();
         for f in self.flight.iter().filter(|f| f.done.is_none()) {
             match &f.op {
-                DiskOp::Write { file, offset, data } => {
+                DiskOp::Write { file, offset, data } | DiskOp::DurableWrite { file, offset, data } => {
                     let mut at = *offset;
                     let mode = self.rng.below(3);
                     for b in data.iter().flat_map(|d| d.chunks(BLOCK as usize)) {
@@ -641,7 +641,7 @@ impl Sim<'_> {
 fn extent(op: &DiskOp) -> Option<(FileId, std::ops::Range<u64>, bool)> {
     match *op {
         DiskOp::Read { file, offset, len } => Some((file, offset..offset + u64::from(len), false)),
-        DiskOp::Write { file, offset, ref data } => {
+        DiskOp::Write { file, offset, ref data } | DiskOp::DurableWrite { file, offset, ref data } => {
             Some((file, offset..offset + data.iter().map(|piece| piece.len() as u64).sum::<u64>(), true))
         }
         DiskOp::Allocate { file, offset, len } | DiskOp::Deallocate { file, offset, len } => {

@@ -47,6 +47,10 @@ pub(crate) struct Durability {
     report_limit: Option<u64>,
     /// A checkpoint needs the records up to this number to be durable.
     wanted: u64,
+    /// The newest record that a request needs to be durable, including one that the throttle holds back.
+    expected: u64,
+    /// Every record up to this number is durable, or will be as soon as its batch is written.
+    durable_when_written: u64,
     rounds: Rounds,
     durable_waiters: BTreeSet<(u64, Ticket)>,
     crash_safe_waiters: BTreeMap<(ChunkId, u64), Ticket>,
@@ -63,6 +67,8 @@ impl Durability {
             durable,
             report_limit,
             wanted: 0,
+            expected: 0,
+            durable_when_written: 0,
             rounds: Rounds::default(),
             durable_waiters: BTreeSet::new(),
             crash_safe_waiters: BTreeMap::new(),
@@ -76,7 +82,7 @@ impl Durability {
     }
 
     /// Returns what a batch header may report as [`Self::durable`].
-    pub fn reportable(&self) -> u64 {
+    fn reportable(&self) -> u64 {
         self.report_limit.map_or(self.durable, |limit| limit.min(self.durable))
     }
 
@@ -97,6 +103,28 @@ impl Durability {
     /// Makes flush rounds run until `record` is durable.
     pub fn request(&mut self, record: u64) {
         self.wanted = self.wanted.max(record);
+    }
+
+    /// Notes a request that will be passed to [`Self::acknowledge`].
+    pub fn expect(&mut self, ack: &Ack, journal: &JournalWriter) {
+        if ack.level == AckLevel::Durable || !journal.has_ring() {
+            self.expected = ack.record;
+        }
+    }
+
+    /// Forms batches from the queued records. A batch that a request waits for is written durably, which saves its flush. That
+    /// makes nothing else durable, so no earlier record may need a flush, and none of its own may have redirected units.
+    pub fn form_batches(&mut self, journal: &mut JournalWriter, disk: &mut Disk, fx: &mut Effects) {
+        journal.form_batches(self.reportable(), disk, fx, |records, has_redirects| {
+            let follows_durable = records.start <= self.durable.max(self.durable_when_written) + 1;
+            let is_durable = self.expected >= records.start
+                && (follows_durable || !self.rules.durable_batch_follows_durable)
+                && (!has_redirects || !self.rules.durable_batch_has_no_redirects);
+            if is_durable {
+                self.durable_when_written = records.end - 1;
+            }
+            is_durable
+        });
     }
 
     /// Makes another flush round run, and returns its number.
@@ -166,6 +194,7 @@ impl Durability {
     /// Handles an advance of [`JournalWriter::journaled`].
     pub fn on_journaled(&mut self, journal: &mut JournalWriter, fx: &mut Effects) {
         journal.release_ring(self.written_through(journal));
+        self.advance(self.durable_when_written.min(journal.journaled()), fx);
         while let Some(&(record, chunk)) = self.journal_waiters.front()
             && record <= journal.crash_safe_through()
         {
@@ -199,7 +228,12 @@ impl Durability {
             return;
         }
         self.rounds.done = self.rounds.started;
-        self.durable = self.durable.max(self.rounds.target);
+        self.advance(self.rounds.target, fx);
+    }
+
+    /// Acknowledges the requests whose records have become durable.
+    fn advance(&mut self, durable: u64, fx: &mut Effects) {
+        self.durable = self.durable.max(durable);
         while let Some(&(record, ticket)) = self.durable_waiters.first()
             && record <= self.durable
         {

@@ -170,8 +170,14 @@ impl JournalWriter {
     }
 
     /// Forms and submits batches from the queued records, up to the in-flight limit. Their headers report the records up to
-    /// `durable` as durable.
-    pub fn form_batches(&mut self, durable: u64, disk: &mut Disk, fx: &mut Effects) {
+    /// `durable` as durable. `is_written_durably` gets the records of each batch, and whether any of them has redirected units.
+    pub fn form_batches(
+        &mut self,
+        durable: u64,
+        disk: &mut Disk,
+        fx: &mut Effects,
+        mut is_written_durably: impl FnMut(Range<u64>, bool) -> bool,
+    ) {
         while !self.is_held && self.batches_in_flight < BATCHES_MAX && !self.queue.is_empty() {
             let records = self.take_batch();
             let heads: Vec<_> = records.iter().map(|record| &record.head).collect();
@@ -185,6 +191,8 @@ impl JournalWriter {
                 head_len: 0,
                 body_len: 0,
             };
+            let has_redirects = heads.iter().any(|head| head.header.has_flag(wire::flags::REDIRECTED));
+            let is_durable = is_written_durably(header.first..header.first + heads.len() as u64, has_redirects);
             let (header, head) = encode_batch(header, &heads);
             let pos = self.space.head;
             let mut at = pos + u64::from(header.head_len);
@@ -204,7 +212,12 @@ impl JournalWriter {
             self.next_seq += 1;
             self.batches_in_flight += 1;
             for (offset, data) in writes {
-                let op = DiskOp::Write { file: disk.journal_file(), offset, data };
+                let file = disk.journal_file();
+                let op = if is_durable {
+                    DiskOp::DurableWrite { file, offset, data }
+                } else {
+                    DiskOp::Write { file, offset, data }
+                };
                 disk.submit(Pending::Journal { seq: header.seq }, op, fx);
             }
         }

@@ -157,7 +157,7 @@ impl ChunkStore {
         if self.lifecycle.failure().is_some() {
             return;
         }
-        self.journal.form_batches(self.durability.reportable(), &mut self.disk, fx);
+        self.durability.form_batches(&mut self.journal, &mut self.disk, fx);
         self.checkpoints.release_freed(&self.reads, &mut self.space, &mut self.journal);
         self.checkpoints.request_if_due(&self.journal, &self.space, self.disk.geo());
         while self.step_checkpoint(fx) {

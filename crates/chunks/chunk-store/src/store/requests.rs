@@ -170,6 +170,7 @@ impl ChunkStore {
         fx: &mut Effects,
     ) {
         let ack = Ack { ticket, chunk, record: self.journal.last_record(), level };
+        self.durability.expect(&ack, &self.journal);
         self.throttle.push(ack, &self.journal);
         self.pump(fx);
     }

@@ -126,7 +126,7 @@ fn scattered_writes_continue_while_a_checkpoint_writes_their_pages() {
     let options = OpenOptions { map_cache_bytes: 256 << 20, ..options() };
     let mut f = Fixture { store: open(&mut disk, None, options).unwrap().0, disk };
     let (journal, data) = (f.disk.open("journal").unwrap(), zeros().slice(..BLOCK as usize));
-    let is_fast = |op: &DiskOp| matches!(op, DiskOp::Write { file, .. } | DiskOp::Flush { file } if *file == journal);
+    let is_fast = |op: &DiskOp| matches!(op, DiskOp::Write { file, .. } | DiskOp::DurableWrite { file, .. } | DiskOp::Flush { file } if *file == journal);
     // Each write has a page of its own.
     let places = || (MIB..size).step_by(4 * MIB as usize);
     places().for_each(|at| f.write(at, &data, checksum::crc32c(&data)));

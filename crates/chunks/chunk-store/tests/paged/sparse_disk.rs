@@ -31,7 +31,7 @@ impl SparseDisk {
                 return DiskDone::Data(self.read(file, offset, len as usize).unwrap());
             }
             DiskOp::Create { name, size } => return DiskDone::Created(self.create(&name, size).unwrap()),
-            DiskOp::Write { file, mut offset, data } => {
+            DiskOp::Write { file, mut offset, data } | DiskOp::DurableWrite { file, mut offset, data } => {
                 for piece in data {
                     self.write(file, offset, &piece).unwrap();
                     offset += piece.len() as u64;

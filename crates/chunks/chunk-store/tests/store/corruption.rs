@@ -1,7 +1,8 @@
 //! Tests the results and messages for bit flips, missing files, full disks and failed writes.
 
-use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, OpenReport, StoreConfig, StoreError, Ticket};
-use chunk_store::{format, open};
+use chunk_store::{
+    ChunkStore, Done, Effects, Extent, OpenOptions, OpenReport, StoreConfig, StoreError, Ticket, format, open,
+};
 use host::buffer::AlignedBuf;
 use host::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Ring};
 use host::memory::{MemoryDisk, MemoryRing};
@@ -428,7 +429,7 @@ fn a_failed_flush_is_final() {
     while !fx.ops.is_empty() {
         for (tag, op) in std::mem::take(&mut fx.ops) {
             let bad = DiskError { kind: DiskErrorKind::Io, detail: "flush `journal`: injected failure".into() };
-            let flush = matches!(op, DiskOp::Flush { .. });
+            let flush = matches!(op, DiskOp::Flush { .. } | DiskOp::DurableWrite { .. });
             flushes += u32::from(flush);
             let done = if flush { DiskDone::Failed(bad) } else { d.run(op) };
             s.complete(tag, done, &mut fx);
@@ -439,27 +440,35 @@ fn a_failed_flush_is_final() {
     assert!(matches!(s.flush(Ticket(21), &mut fx), Err(StoreError::Failed(_))));
 }
 
-#[test]
-fn durable_writes_share_a_flush() {
-    let d = new_disk(1);
-    let (mut s, _) = start(&d, None, 1).unwrap();
-    write(&mut s, &d, 1, 0, 1, 7).unwrap();
-    let mut fx = Effects::default();
-    for i in 0..32u64 {
-        let (crcs, payload) = block(i as u8, 1);
-        let h = WriteHeader { chunk: ChunkId(1), seq: Seq(2 + i), length: 4096, ..WriteHeader::default() };
-        s.write(Ticket(100 + i), &h, crcs, payload, &mut fx).unwrap();
+/// Writes `blocks` blocks as each of these records, and returns the numbers of writes, durable writes and flushes.
+fn count_operations(s: &mut ChunkStore, d: &MemoryDisk, records: std::ops::Range<u64>, blocks: u32) -> [u32; 3] {
+    let (mut fx, mut counts) = (Effects::default(), [0; 3]);
+    for seq in records.clone() {
+        let (crcs, payload) = block(seq as u8, blocks);
+        let h = WriteHeader { chunk: ChunkId(1), seq: Seq(seq), length: blocks * 4096, ..WriteHeader::default() };
+        s.write(Ticket(100 + seq), &h, crcs, payload, &mut fx).unwrap();
     }
-    let (mut writes, mut flushes) = (0, 0);
     while !fx.ops.is_empty() {
         for (tag, op) in std::mem::take(&mut fx.ops) {
-            writes += u32::from(matches!(op, DiskOp::Write { .. }));
-            flushes += u32::from(matches!(op, DiskOp::Flush { .. }));
+            counts[0] += u32::from(matches!(op, DiskOp::Write { .. }));
+            counts[1] += u32::from(matches!(op, DiskOp::DurableWrite { .. }));
+            counts[2] += u32::from(matches!(op, DiskOp::Flush { .. }));
             s.complete(tag, d.run(op), &mut fx);
         }
     }
-    assert_eq!(fx.done.len(), 32);
-    assert!(writes == 3 && flushes <= 3, "{writes} writes, {flushes} flushes for 32 durable requests");
+    assert_eq!(fx.done.len(), records.count());
+    counts
+}
+
+#[test]
+fn a_durable_batch_is_one_operation_unless_it_has_redirected_units() {
+    let d = new_disk(1);
+    let (mut s, _) = start(&d, None, 1).unwrap();
+    write(&mut s, &d, 1, 0, 1, 7).unwrap();
+    assert_eq!(count_operations(&mut s, &d, 2..3, 1), [0, 1, 0]);
+    assert_eq!(count_operations(&mut s, &d, 3..35, 1), [0, 3, 0], "all but two requests share a batch");
+    assert_eq!(count_operations(&mut s, &d, 35..36, 16), [2, 0, 2]);
+    assert_eq!(count_operations(&mut s, &d, 36..37, 1), [0, 1, 0]);
 }
 
 #[test]

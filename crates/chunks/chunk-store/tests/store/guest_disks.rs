@@ -88,7 +88,7 @@ impl Guest {
             ops.extend(self.fx.ops.drain(..));
             let Some((tag, op)) = ops.pop_front() else { return self.fx.done.drain(..).next_back().map(|done| done.1) };
             self.cost.reads += u32::from(matches!(op, DiskOp::Read { .. }));
-            if let DiskOp::Write { data, .. } = &op {
+            if let DiskOp::Write { data, .. } | DiskOp::DurableWrite { data, .. } = &op {
                 self.cost.writes += 1;
                 self.cost.bytes += data.iter().map(|piece| piece.len() as u64).sum::<u64>();
             }

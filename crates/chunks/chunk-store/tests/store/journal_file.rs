@@ -142,7 +142,7 @@ fn a_small_write_does_not_wait_for_merged_data_to_be_flushed() {
     let mut flushed = vec![];
     while !fx.ops.is_empty() {
         let (tag, op) = fx.ops.remove(0);
-        if let DiskOp::Flush { file } = op {
+        if let DiskOp::Flush { file } | DiskOp::DurableWrite { file, .. } = op {
             flushed.push(file);
         }
         b.store.complete(tag, b.disk.run(op), &mut fx);
@@ -155,7 +155,7 @@ fn a_writer_that_outruns_the_data_disk_is_throttled_but_never_rejected() {
     let mut disk = stopped();
     replace(&mut disk, 1 << 20).unwrap();
     let (mut b, journal) = (start(&disk).unwrap(), disk.open("journal-1").unwrap());
-    let fast = |op: &DiskOp| matches!(op, DiskOp::Write { file, .. } | DiskOp::Flush { file } if *file == journal);
+    let fast = |op: &DiskOp| matches!(op, DiskOp::Write { file, .. } | DiskOp::DurableWrite { file, .. } | DiskOp::Flush { file } if *file == journal);
     let (mut fx, mut longest) = (Effects::default(), 0);
     // Wrap the journal about five times. The data disk progresses only while the writer waits; a full journal would
     // reject the write.

@@ -27,7 +27,6 @@ impl Storage {
     pub fn apply_settings(&mut self, now: Nanos, settings: &[(String, String)]) {
         self.set_reserve_limit(RESERVE_LIMIT.value_in(settings));
         let has_hint = |hint: &str| settings.iter().any(|(name, _)| name == hint);
-        // Format 4 belongs to the same feature level as write intents.
         if has_hint(WRITE_INTENTS) {
             self.store.upgrade_to_newest(&mut self.effects);
         } else if has_hint(STORE_UPGRADE) {

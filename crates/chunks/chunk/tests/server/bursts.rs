@@ -47,7 +47,9 @@ fn discard(chunk: u64) -> Msg {
 fn bytes_at_disk(w: &World) -> u64 {
     let bytes = |op: &DiskOp| match op {
         DiskOp::Read { len, .. } => u64::from(*len),
-        DiskOp::Write { data, .. } => data.iter().map(|piece| piece.len() as u64).sum(),
+        DiskOp::Write { data, .. } | DiskOp::DurableWrite { data, .. } => {
+            data.iter().map(|piece| piece.len() as u64).sum()
+        }
         _ => 0,
     };
     w.procs[&CsId(1)].ops.iter().map(|(_, op)| bytes(op)).sum()

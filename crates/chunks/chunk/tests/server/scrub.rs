@@ -271,7 +271,7 @@ fn a_failed_flush_stops_one_server_with_its_cause_and_the_others_continue() {
     for _ in 0..100 {
         let Some((tag, op)) = w.procs.get_mut(&CsId(1)).unwrap().ops.pop_front() else { break };
         let done = match op {
-            DiskOp::Flush { .. } => {
+            DiskOp::Flush { .. } | DiskOp::DurableWrite { .. } => {
                 let detail = "flush of `journal`: Input/output error".into();
                 DiskDone::Failed(DiskError { kind: DiskErrorKind::Io, detail })
             }
