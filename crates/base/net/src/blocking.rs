@@ -22,6 +22,19 @@ pub enum ConnectionError {
     /// One side refused the other. Retrying will not help.
     #[error("{0}")]
     Refused(String),
+    /// The same, because of a key or a certificate.
+    #[error("{0}")]
+    Denied(Refusal),
+}
+impl ConnectionError {
+    /// Returns true if retrying will not help.
+    pub fn is_refusal(&self) -> bool {
+        !matches!(self, ConnectionError::Io(_))
+    }
+    /// Returns true if the peer has revoked this host's key.
+    pub fn is_revoked(&self) -> bool {
+        matches!(self, ConnectionError::Denied(Refusal::ByPeer(wire::trust::RejectReason::Revoked)))
+    }
 }
 impl From<io::Error> for ConnectionError {
     fn from(e: io::Error) -> Self {
@@ -30,7 +43,7 @@ impl From<io::Error> for ConnectionError {
 }
 impl From<Refusal> for ConnectionError {
     fn from(e: Refusal) -> Self {
-        ConnectionError::Refused(e.to_string())
+        ConnectionError::Denied(e)
     }
 }
 

@@ -183,7 +183,7 @@ pub(crate) fn probe_within(
             }
             Err(e) => {
                 rejections += usize::from(e.is::<Rejected>());
-                refused += usize::from(matches!(e.downcast_ref(), Some(ConnectionError::Refused(_))));
+                refused += usize::from(e.downcast_ref().is_some_and(ConnectionError::is_refusal));
                 why.push(format!("{a}: {e:#}"));
             }
         }

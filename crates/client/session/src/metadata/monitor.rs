@@ -562,7 +562,7 @@ impl Monitor {
         }
         drop(sender);
         let deadline = Instant::now() + 2 * TIMEOUT;
-        let (mut followers, mut errors, mut auth_failures) = (vec![], vec![], vec![]);
+        let (mut followers, mut errors, mut auth_failures, mut is_revoked) = (vec![], vec![], vec![], false);
         while let Ok((address, reply)) = replies.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             match reply {
                 Ok((snapshot, connection)) if snapshot.report.current => {
@@ -571,17 +571,17 @@ impl Monitor {
                 }
                 Ok((snapshot, _)) => followers.push(snapshot),
                 Err(e) => {
-                    if let Some(ConnectionError::Refused(reason)) = e.downcast_ref() {
+                    if let Some(error) = e.downcast_ref::<ConnectionError>().filter(|error| error.is_refusal()) {
+                        is_revoked |= error.is_revoked();
                         let addr = client_address(address).to_string();
-                        auth_failures.push(AuthFailure { addr, reason: reason.clone() });
+                        auth_failures.push(AuthFailure { addr, reason: error.to_string() });
                     }
                     errors.push(format!("{address}: {e:#}"));
                 }
             }
         }
         // The server of a host that was removed while it was down would report that the others have failed.
-        let revoked = RejectReason::Revoked.to_string();
-        ensure_as!(PermissionDenied, followers.is_empty() || !errors.iter().any(|e| e.contains(&revoked)), "{revoked}");
+        ensure_as!(PermissionDenied, followers.is_empty() || !is_revoked, "{}", RejectReason::Revoked);
         let answered: Vec<MdsId> = followers.iter().map(|s| MdsId(s.report.answered_by)).collect();
         let Some(mut newest) = followers.into_iter().max_by_key(|s| s.report.applied) else {
             errors.sort();
