@@ -34,7 +34,7 @@ impl Capturer<'_> {
         let covered = self.journal.last_record();
         let oldest_record = self.replicas.oldest_overlay_record().unwrap_or(covered + 1);
         self.checkpoints.ops_left += page_writes;
-        (self.checkpoints.redirected_units, self.checkpoints.deltas) = (0, 0);
+        self.checkpoints.replay_work = Default::default();
         self.copies.close_units(self.space);
         self.copies.request_all();
         self.durability.request(covered);

@@ -18,6 +18,7 @@ use crate::copies::Copies;
 use crate::disk::Disk;
 use crate::durability::Durability;
 use crate::formats::leaf::Key;
+use crate::formats::record::Ext;
 use crate::formats::superblock::{PAGED_FORMAT, Superblock};
 use crate::journal_writer::JournalWriter;
 use crate::lifecycle::Lifecycle;
@@ -33,6 +34,8 @@ use types::{BLOCK, ChunkId, UNIT};
 /// Replay reads back every unit that was written past the journal since the last checkpoint. Such units take hardly any
 /// journal space, so this many bytes of them start a checkpoint too.
 const REDIRECTED_BYTES_MAX: u64 = 1 << 30;
+/// Replay also repeats the copies since the last checkpoint.
+const COPIES_MAX: u64 = 1 << 16;
 /// The progress value of a checkpoint that has written everything.
 pub(crate) const PROGRESS_COMPLETE: u64 = 1 << 20;
 
@@ -43,7 +46,7 @@ pub(crate) enum Phase {
     Copy,
     /// Waiting for records up to the target and their copies to become durable, and for earlier reads to finish.
     Settle,
-    /// A superblock that differs only in `copied` is being written, and then flushed.
+    /// A superblock that differs only in `copied` is being written, and then flushed. That happens for each slot.
     Copied,
     CopiedFlush,
     QueueMerges,
@@ -58,6 +61,14 @@ pub(crate) enum Phase {
     MapFlush,
     Super,
     SuperFlush,
+}
+
+/// What the records since the last capture add to a replay, without taking journal space for it.
+#[derive(Default)]
+struct ReplayWork {
+    redirected_units: u64,
+    deltas: u64,
+    copies: u64,
 }
 
 /// What a checkpoint has captured and not yet committed.
@@ -94,17 +105,17 @@ pub(crate) struct Checkpoints {
     target: u64,
     barrier: u64,
     begun_at: u64,
-    /// Records up to the target have copies that no superblock vouches for.
-    has_copies: bool,
+    /// The sixteenths of the progress that the copies before the merges get.
+    copy_share: u64,
+    /// The number of superblock slots that have yet to record those copies.
+    slots_to_mark: u8,
     /// The number of copies, units, pages or leaves to process at the start of the current phase.
     planned: usize,
     /// The fewest pages that have been left to write or to read in the current phase.
     pages_left: usize,
     ops_left: u32,
     captured: Option<Captured>,
-    /// The units that were written past the journal since the last capture, and the deltas.
-    redirected_units: u64,
-    deltas: u64,
+    replay_work: ReplayWork,
     deferred_frees: VecDeque<DeferredFree>,
     /// The next superblock of a paged store has at least this format.
     wanted_format: u16,
@@ -122,23 +133,22 @@ impl Checkpoints {
             target: 0,
             barrier: 0,
             begun_at: 0,
-            has_copies: false,
+            copy_share: 0,
+            slots_to_mark: 0,
             planned: 0,
             pages_left: 0,
             ops_left: 0,
             captured: None,
-            redirected_units: 0,
-            deltas: 0,
+            replay_work: ReplayWork::default(),
             deferred_frees: VecDeque::new(),
             wanted_format: PAGED_FORMAT,
         }
     }
 
-    /// Requests a checkpoint that upgrades the store to a format. Returns false if one is running, which may do that too.
-    pub fn request_format(&mut self, format: u16) -> bool {
+    /// Makes the next capture upgrade the store to a format, and requests a checkpoint for that unless one is running.
+    pub fn request_format(&mut self, format: u16) {
         self.wanted_format = self.wanted_format.max(format);
         self.is_requested |= self.is_idle();
-        self.is_idle()
     }
 
     pub fn phase(&self) -> Phase {
@@ -172,15 +182,15 @@ impl Checkpoints {
             let done = PROGRESS_COMPLETE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
             Some((from * PROGRESS_COMPLETE + (to - from) * done) / 16)
         };
-        let copied = if self.has_copies { 2 } else { 0 };
+        let copied = self.copy_share;
         match self.phase {
             Phase::Idle => None,
-            Phase::Copy => between(0, 1, copies.remaining()),
+            Phase::Copy => between(0, copied - 1, copies.remaining()),
             Phase::Settle | Phase::Copied | Phase::CopiedFlush | Phase::QueueMerges => between(copied, copied, 0),
             Phase::Merge => between(copied, 8, merges.remaining()),
             Phase::WritePages(_) => between(8, 11, self.pages_left),
             Phase::AwaitPages => between(11, 12, self.pages_left),
-            Phase::Leaves => between(12, 13 + copied, self.ops_left as usize + copies.remaining()),
+            Phase::Leaves => between(12, 13 + copied.min(2), self.ops_left as usize + copies.remaining()),
             Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(PROGRESS_COMPLETE),
         }
     }
@@ -196,16 +206,18 @@ impl Checkpoints {
         self.request();
     }
 
-    /// Counts what a record adds to a replay without taking journal space for it.
-    pub fn count_record(&mut self, redirected_units: usize, deltas: usize) {
-        self.redirected_units += redirected_units as u64;
-        self.deltas += deltas as u64;
+    pub fn count_record(&mut self, ext: &Ext) {
+        self.replay_work.redirected_units += ext.redirects.len() as u64;
+        self.replay_work.deltas += ext.indirect.deltas.len() as u64;
+        self.replay_work.copies += ext.indirect.copies.len() as u64;
     }
 
     /// Requests a checkpoint if the journal, the time for a replay or the quarantined space calls for one.
     pub fn request_if_due(&mut self, journal: &JournalWriter, space: &FreeSpace, geo: &Geometry) {
-        let is_replay_too_long = self.redirected_units * u64::from(UNIT) >= REDIRECTED_BYTES_MAX
-            || self.deltas >= journal.space().size / u64::from(BLOCK);
+        let ReplayWork { redirected_units, deltas, copies } = self.replay_work;
+        let is_replay_too_long = redirected_units * u64::from(UNIT) >= REDIRECTED_BYTES_MAX
+            || deltas >= journal.space().size / u64::from(BLOCK)
+            || copies >= COPIES_MAX;
         // Only a checkpoint frees quarantined space, so without this the data area would grow with every overwrite.
         let should_reclaim = space.quarantined() >= space.free_blocks().max(u64::from(geo.segment_blocks) / 4);
         self.is_requested |= journal.is_over_half_full() || (self.is_idle() && (is_replay_too_long || should_reclaim));
@@ -250,10 +262,8 @@ impl Checkpoints {
     pub fn settle(&mut self, durability: &Durability, reads: &Reads, disk: &mut Disk, fx: &mut Effects) -> bool {
         if durability.durable() < self.target || !reads.is_finished_before(self.barrier) || self.ops_left > 0 {
             return false;
-        } else if self.has_copies && self.rules.copied_is_recorded {
-            return self.write_copied(disk, fx);
         }
-        self.enter(Phase::QueueMerges)
+        self.mark_next_slot(disk, fx)
     }
 
     /// Leaves [`Phase::QueueMerges`].

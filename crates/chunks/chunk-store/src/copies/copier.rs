@@ -9,6 +9,9 @@ use types::{BLOCK, BLOCKS_PER_UNIT};
 
 /// The most blocks of one job.
 const RUN_MAX: usize = 2 * BLOCKS_PER_UNIT as usize;
+/// A source is given up after this many failed reads. All but the first two are a second apart. A checkpoint waits meanwhile, so
+/// there are fewer than for a page.
+const ATTEMPTS: u8 = 5;
 const JOB_EXISTS: &str = "a job exists until its write completes";
 
 pub(crate) struct Copier<'a> {
@@ -28,15 +31,21 @@ impl Copier<'_> {
             let blocks = Vec::from_iter((first..).take(RUN_MAX).map_while(|loc| self.copies.waiting.remove(&loc)));
             while self.copies.wanted.pop_front_if(|loc| (first..first + blocks.len() as u64).contains(loc)).is_some() {}
             self.copies.running += blocks.len();
-            self.copies.jobs.insert(first, Job { blocks, is_retry: false, suspects: Vec::new() });
+            self.copies.jobs.insert(first, Job { blocks, failures: 0, suspects: Vec::new() });
             self.read(first, fx);
         }
+    }
+
+    /// Repeats the reads that have failed. With `will_repeat`, the caller does that again in a second.
+    pub fn retry_failed(&mut self, will_repeat: bool, fx: &mut Effects) {
+        let failed = std::mem::replace(&mut self.copies.failed, will_repeat.then(Vec::new));
+        failed.into_iter().flatten().for_each(|first| self.read(first, fx));
     }
 
     fn read(&mut self, first: u64, fx: &mut Effects) {
         let (job, locator, mut sources) = (&self.copies.jobs[&first], self.reader.locator(), Vec::new());
         for source in (first..).take(job.blocks.len()).map(|loc| locator.source_at(loc)) {
-            if job.is_retry || !locator.try_coalesce(&mut sources, &source) {
+            if job.failures > 0 || !locator.try_coalesce(&mut sources, &source) {
                 sources.push(source);
             }
         }
@@ -49,8 +58,13 @@ impl Copier<'_> {
     /// like any other corrupt block.
     pub fn on_read(&mut self, first: u64, pieces: Pieces, fx: &mut Effects) {
         let job = self.copies.jobs.get_mut(&first).expect(JOB_EXISTS);
-        if pieces.contains(&None) && !std::mem::replace(&mut job.is_retry, true) {
-            return self.read(first, fx);
+        if pieces.contains(&None) {
+            job.failures += 1;
+            match &mut self.copies.failed {
+                _ if job.failures == 1 => return self.read(first, fx),
+                Some(failed) if job.failures < ATTEMPTS => return failed.push(first),
+                _ => {}
+            }
         }
         let (zeros, size) = (self.reader.reads.zero_block(), BLOCK as usize);
         let split = |piece: Bytes| (0..piece.len()).step_by(size).map(move |at| piece.slice(at..at + size));

@@ -41,8 +41,8 @@ struct Waiting {
 /// A run of adjacent copies that is being read or written.
 struct Job {
     blocks: Vec<Waiting>,
-    /// A read has failed, and the blocks are read one by one.
-    is_retry: bool,
+    /// How often a read has failed. The blocks are then read one by one.
+    failures: u8,
     /// The units for which a source was corrupt or unreadable.
     suspects: Vec<(ChunkId, u32)>,
 }
@@ -68,6 +68,8 @@ pub(crate) struct Copies {
     jobs: BTreeMap<u64, Job>,
     /// The number of blocks in jobs.
     running: usize,
+    /// The jobs to read again later. `None` until the caller has shown that it has a timer.
+    failed: Option<Vec<u64>>,
     /// The locations of complete units. They are copied at once, and others when a checkpoint needs them.
     complete: VecDeque<u64>,
     /// The locations that a checkpoint needs, unless they have been started. Their records are at most `wanted_through`.
@@ -83,13 +85,14 @@ pub(crate) struct Copies {
 
 impl Copies {
     pub fn new(rules: StoreRules) -> Copies {
-        let (waiting, jobs, complete, wanted, open, redirected) = Default::default();
+        let (waiting, jobs, complete, wanted, open, redirected, failed) = Default::default();
         let (running, wanted_through, wanted_left, last_record) = Default::default();
         Copies {
             rules,
             waiting,
             jobs,
             running,
+            failed,
             complete,
             wanted,
             wanted_through,

@@ -24,6 +24,8 @@ pub(crate) struct Placement {
     pub indirect: Indirect,
     /// The block of the version area for each old block.
     pub places: Vec<u32>,
+    /// The unit at which the next search for empty ones starts.
+    pub empty_from: u32,
 }
 
 impl Placement {
@@ -71,12 +73,14 @@ impl Sources<'_> {
         self.replica.chunk()
     }
 
-    /// Places the ascending old blocks of a write. `empty_from` is the unit at which the search for empty ones starts, and is
-    /// advanced. Returns `None` if the version area or the store has too few empty units.
+    /// Places the ascending old blocks of a write. `empty_from` is the unit at which the search for empty ones starts. Returns
+    /// `None` if the version area or the store has too few empty units, and only then advances it.
     pub fn place(&self, blocks: &[Deferred], empty_from: &mut u32, space: &mut FreeSpace) -> Option<Placement> {
-        let mut placement = Placement::default();
-        let is_complete = self.fill(&mut placement, blocks, empty_from, space).is_some();
+        let (mut placement, mut next) = (Placement::default(), *empty_from);
+        let is_complete = self.fill(&mut placement, blocks, &mut next, space).is_some();
+        placement.empty_from = next;
         if !is_complete {
+            *empty_from = next;
             placement.allocated().into_iter().for_each(|loc| space.release(loc, BLOCKS_PER_UNIT));
         }
         is_complete.then_some(placement)

@@ -75,7 +75,7 @@ impl UnitMerge {
 #[derive(Default)]
 pub(super) struct Job {
     pub units: Vec<UnitMerge>,
-    /// The blocks to write, unit by unit. They are taken when the reads start.
+    /// The blocks to write, unit by unit. They are kept for a second attempt until the first reads have finished.
     pub sources: Vec<Source>,
     /// Its share of the concurrent merges.
     pub weight: usize,

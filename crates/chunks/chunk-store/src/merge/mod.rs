@@ -51,8 +51,6 @@ pub(crate) struct Merges {
     packing: Packing,
     /// Units whose location is no longer trusted. Their next merge moves them.
     to_relocate: BTreeSet<(ChunkId, u32)>,
-    /// Units whose merge hit an unreadable block.
-    unreadable: BTreeSet<(ChunkId, u32)>,
     /// The blocks of each unit that the running checkpoint writes. A crash before its commit may undo that.
     uncommitted: BTreeMap<(ChunkId, u32), u16>,
 }
@@ -145,14 +143,11 @@ impl Merger<'_> {
             && !self.pages.is_overfull()
             && !self.merges.queue.is_empty()
         {
-            // The queue is in the order of the reservations, so the units that get new extents can share their writes. A unit
-            // that has met a read error is merged alone.
+            // The queue is in the order of the reservations, so the units that get new extents can share their writes.
             let mut job = Job::default();
-            while let Some(place) =
-                self.merges.queue.pop_front_if(|place| job.units.is_empty() || !self.merges.unreadable.contains(place))
+            while let Some(place) = self.merges.queue.pop_front()
                 && self.add_unit(&mut job, place, fx)
                 && self.reader.disk.has_newest_format()
-                && !self.merges.unreadable.contains(&place)
                 && !job.is_full()
             {}
             self.start(job, fx);
@@ -188,16 +183,19 @@ impl Merger<'_> {
     }
 
     fn start(&mut self, mut job: Job, fx: &mut Effects) {
-        let Some(first) = job.units.first().map(UnitMerge::place) else { return };
-        job.compute_weight();
-        let (id, mut sources) = (self.merges.next_job, std::mem::take(&mut job.sources));
-        if self.merges.unreadable.contains(&first) {
-            sources = sources.into_iter().flat_map(Source::into_blocks).collect();
+        if job.units.is_empty() {
+            return;
         }
+        job.compute_weight();
+        let (id, sources) = (self.merges.next_job, job.sources.clone());
         self.merges.next_job += 1;
         self.merges.load += job.weight;
         self.merges.running += job.units.len();
         self.merges.jobs.insert(id, job);
+        self.read(id, sources, fx);
+    }
+
+    fn read(&mut self, id: u64, sources: Vec<Source>, fx: &mut Effects) {
         if let Some(pieces) = self.reader.gather(sources, Consumer::Merge { job: id }, fx) {
             self.on_read(id, pieces, fx);
         }
@@ -205,16 +203,18 @@ impl Merger<'_> {
 
     /// Continues a job once its reads have finished.
     pub fn on_read(&mut self, id: u64, pieces: Pieces, fx: &mut Effects) {
+        let job = self.merges.jobs.get_mut(&id).expect(JOB_EXISTS);
+        let sources = std::mem::take(&mut job.sources);
         if pieces.contains(&None) {
-            let places = Vec::from_iter(self.merges.jobs[&id].units.iter().map(UnitMerge::place));
-            if !self.merges.unreadable.remove(&places[0]) {
+            if !sources.is_empty() {
                 // Retry block by block, so that one unreadable block does not fail its neighbours.
-                self.merges.unreadable.extend(&places);
-                self.merges.queue.extend(places);
-                return self.cancel(id);
+                return self.read(id, sources.into_iter().flat_map(Source::into_blocks).collect(), fx);
             }
-            fx.suspect_units.extend(places);
-            if self.may_postpone {
+            fx.suspect_units.extend(job.units.iter().map(UnitMerge::place));
+            // A scattered unit needs a whole reservation again.
+            let scattered = job.units.iter().filter(|merge| matches!(merge.destination, Destination::Scatter { .. }));
+            let needed = scattered.count() as u64 * u64::from(BLOCKS_PER_UNIT);
+            if self.may_postpone && self.space.has_blocks_in_units(needed) {
                 return self.cancel(id);
             }
         }
@@ -237,11 +237,17 @@ impl Merger<'_> {
                 if matches!(merge.destination, Destination::Move { is_relocation: true, .. }) {
                     self.merges.to_relocate.insert(merge.place());
                 }
-                // Keep the space as the unit's reservation, unless a concurrent write has already reserved space for the
-                // whole unit.
-                if replica.lacks_reservation(merge.unit) {
+                // The unit gets its reservation back, unless a concurrent write has already reserved space for all of it.
+                let whole = merge.result.mask.count_ones();
+                if replica.lacks_reservation(merge.unit) && len == whole {
                     replica.set_reservation(merge.unit, loc, len);
                     continue;
+                } else if replica.lacks_reservation(merge.unit) {
+                    replica.set_reservation(
+                        merge.unit,
+                        self.space.allocate(whole).expect("a unit is free for it"),
+                        whole,
+                    );
                 }
             }
             self.space.release(loc, len);
@@ -274,7 +280,6 @@ impl Merger<'_> {
     fn finish(&mut self, id: u64, merge: UnitMerge) {
         // Invalidate again, because a slow read may have cached the old content during the write.
         merge.result.extents().for_each(|(loc, len)| self.reader.cache.invalidate(loc, len));
-        self.merges.unreadable.remove(&merge.place());
         let Some(mut replica) = self.replicas.edit(merge.chunk).filter(|replica| merge.is_current(id, replica)) else {
             return merge
                 .new_extent()

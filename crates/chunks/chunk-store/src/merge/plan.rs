@@ -89,12 +89,9 @@ impl Merger<'_> {
     /// Turns the reservation of a unit into `len` blocks for its merge.
     fn take_reserved(&mut self, chunk: ChunkId, unit: u32, len: u32) -> Option<u64> {
         let mut replica = self.replicas.edit(chunk)?;
-        // A reservation can be missing after recovery on a fragmented disk, and too short after a read error. The unit may then
-        // have to stay in the journal.
-        let Some((loc, reserved)) = replica.reservation(unit).filter(|(_, reserved)| len <= *reserved) else {
-            return self.space.allocate(len).inspect(|_| replica.release_reservation(unit, self.space));
-        };
-        replica.take_reservation(unit);
+        // A reservation can be missing only after recovery on a fragmented disk. The unit may then have to stay in the journal.
+        let Some((loc, reserved)) = replica.take_reservation(unit) else { return self.space.allocate(len) };
+        assert!(len <= reserved, "the reservation covers all overlay blocks of the unit");
         if self.reader.disk.has_newest_format() {
             return Some(self.merges.packing.exchange((loc, reserved), len, self.space, self.reader.cache));
         } else if len < reserved {

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT};
 
 /// The source of a run of blocks.
+#[derive(Clone)]
 pub(crate) enum Source {
     Zero(u32),
     /// A raw byte range of a file, always read from disk.

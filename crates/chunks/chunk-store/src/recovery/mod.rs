@@ -33,6 +33,8 @@ pub struct OpenReport {
     pub corrupt: Vec<ChunkId>,
     /// Replicas whose replay stopped before their last journal record, as happens with a torn tail.
     pub truncated: Vec<ChunkId>,
+    /// Units in which recovery met a corrupt or unreadable block, as (chunk, unit). The caller should scrub them.
+    pub suspect_units: Vec<(ChunkId, u32)>,
     /// The total number of unclean replicas.
     pub unclean: usize,
     /// Volatile memory that may have held acknowledged writes was lost, so every replica was marked unclean.

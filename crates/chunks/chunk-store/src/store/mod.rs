@@ -164,6 +164,9 @@ impl ChunkStore {
             self.durability.start_round_if_due(&self.journal, &mut self.disk, fx);
         }
         let copies_max = COPIES_PER_MERGE * self.merges.depth();
+        if self.lifecycle.is_stopping() {
+            self.copier().retry_failed(false, fx);
+        }
         self.copier().start_due(copies_max, fx);
         self.page_loader().start_queued(fx);
         let is_capture_waiting = self.checkpoints.is_waiting_for_pages();
@@ -188,13 +191,13 @@ impl ChunkStore {
                 let ChunkStore { checkpoints, lifecycle, journal, reads, durability, .. } = self;
                 let has_begun = checkpoints.begin(is_upgrading, lifecycle, journal, reads, durability);
                 if has_begun {
-                    checkpoints.request_copies(&mut self.copies, &self.disk);
+                    checkpoints.request_copies(&mut self.copies, &self.replicas, &self.disk);
                 }
                 has_begun
             }
             Phase::Copy => self.checkpoints.flush_copies(&self.copies, &self.reads, &mut self.disk, fx),
             Phase::Settle => self.checkpoints.settle(&self.durability, &self.reads, &mut self.disk, fx),
-            Phase::CopiedFlush => self.checkpoints.commit_copied(&mut self.disk),
+            Phase::CopiedFlush => self.checkpoints.commit_copied(&mut self.disk, fx),
             Phase::QueueMerges => self.checkpoints.queue_merges(&self.replicas, &mut self.merges),
             Phase::Merge => {
                 let is_flushing = self.checkpoints.flush_merged(&mut self.merges, &mut self.disk, fx);

@@ -104,11 +104,14 @@ impl ChunkStore {
             return self.accept(ticket, change, durable, fx);
         }
         let placement = self.place_deferred(h, &mut versions).ok_or(StoreError::Busy)?;
-        let allocated = placement.allocated();
+        let (allocated, empty_from) = (placement.allocated(), placement.empty_from);
         let accepted = self.plan_addition(h.chunk, versions, &placement.indirect).and_then(|(edit, free_from)| {
             change.extend(edit.extents());
             change.set_indirect(placement.indirect);
-            self.accept(ticket, change, durable, fx).map(|()| self.on_versions_added(h.chunk, edit, free_from))
+            self.accept(ticket, change, durable, fx)?;
+            self.on_versions_added(h.chunk, edit, free_from);
+            self.versions.skip_empty_units(h.chunk, empty_from);
+            Ok(())
         });
         accepted.inspect_err(|_| allocated.into_iter().for_each(|loc| self.space.release(loc, BLOCKS_PER_UNIT)))
     }

@@ -133,6 +133,7 @@ impl ChunkStore {
             }
         }
         self.growth.unblock();
+        report.suspect_units = fx.suspect_units;
         match fx.done.first() {
             Some((_, Done::Ok)) => Ok(()),
             _ => Err(StoreError::Disk(DiskError {

@@ -124,6 +124,7 @@ impl ChunkStore {
         Usage {
             capacity_blocks: usage.capacity_blocks - self.reserved.blocks(),
             allocated_blocks: usage.allocated_blocks - self.reserved.blocks() - self.emergency.blocks(),
+            quarantined_blocks: usage.quarantined_blocks + self.copies.unused_blocks(),
             journal_used: self.journal.used(),
             journal_size: self.journal.space().size,
             journal_blocks: self.replicas.overlay_blocks(),

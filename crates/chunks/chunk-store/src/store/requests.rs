@@ -246,9 +246,13 @@ impl ChunkStore {
         self.pages.retain_pinned(is_needed);
     }
 
-    /// Repeats the reads of pages that have failed. Call it once per second. Without that, an error counts as lasting.
-    pub fn retry_page_reads(&mut self, fx: &mut Effects) {
+    /// Repeats the failed reads of pages and of the sources of copies. Call it once per second. Without that, an error counts
+    /// as lasting.
+    pub fn retry_failed_reads(&mut self, fx: &mut Effects) {
         self.page_loader().retry_failed(fx);
+        if self.lifecycle.check_usable().is_ok() {
+            self.copier().retry_failed(true, fx);
+        }
     }
 
     /// Starts the upgrade to the newest format, which earlier releases cannot open. Call it until [`Self::format_version`]
@@ -261,8 +265,9 @@ impl ChunkStore {
 
     /// Returns true if the store has at least this paged format on the disk. Otherwise it starts the upgrade.
     pub(super) fn require_format(&mut self, format: u16, fx: &mut Effects) -> bool {
-        if self.disk.format_version() < format && self.checkpoints.request_format(format) {
+        if self.disk.format_version() < format {
             self.migration.request();
+            self.checkpoints.request_format(format);
             self.pump(fx);
         }
         self.disk.format_version() >= format

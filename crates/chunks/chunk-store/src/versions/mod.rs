@@ -234,6 +234,11 @@ impl Versions {
         &mut self.touch(replica).empty_from
     }
 
+    /// Advances [`Self::empty_from`] to at least this unit.
+    pub fn skip_empty_units(&mut self, chunk: ChunkId, unit: u32) {
+        self.cached.entry(chunk).and_modify(|cached| cached.empty_from = cached.empty_from.max(unit));
+    }
+
     /// Plans adding versions to an index that is complete, or prepared for a write. Their content stays out of the units in
     /// `taken`. Returns `None` if the area is full.
     pub fn plan_addition(

@@ -98,7 +98,7 @@ impl Admission<'_> {
         if self.disk.has_newest_format() {
             change.find_deltas(|block| self.replicas.content_for_delta(chunk, block, self.checkpoints.target()));
         }
-        self.checkpoints.count_record(change.ext.redirects.len(), change.ext.indirect.deltas.len());
+        self.checkpoints.count_record(&change.ext);
         if is_paged {
             self.leaves.add_unstored(self.leaf_growth(chunk, &change.ext, state_bytes, is_new));
         }

@@ -146,13 +146,13 @@ fn a_lost_page_fails_its_reads_until_they_are_rewritten() {
 #[test]
 fn a_page_outlasts_a_short_time_of_read_errors() {
     let (mut f, mut fx) = (Fixture::upgraded(), Effects::default());
-    f.store.retry_page_reads(&mut fx);
+    f.store.retry_failed_reads(&mut fx);
     f.store.read(Ticket(3), CHUNK, 10 * UNIT, BLOCK, true, &mut fx).unwrap();
     while let Some((tag, _)) = fx.ops.pop() {
         f.store.complete(tag, DiskDone::Failed(DiskError { kind: DiskErrorKind::Io, detail: "reset".into() }), &mut fx);
     }
     assert!(fx.done.is_empty());
-    assert!(matches!(f.run(ChunkStore::retry_page_reads).done[..], [(_, Done::Read { .. })]) && f.is_intact());
+    assert!(matches!(f.run(ChunkStore::retry_failed_reads).done[..], [(_, Done::Read { .. })]) && f.is_intact());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use chunk_store::{ChunkStore, Done, Effects, OpenOptions, StoreConfig, StoreError, Ticket, Version};
-use host::disk::DiskOp;
+use host::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp};
 use host::memory::{MemoryDisk, MemoryRing};
 use replica::state::ReplicaState;
 use std::collections::VecDeque;
@@ -44,6 +44,7 @@ struct Guest {
     /// A clone marks each first write in a block after its data.
     bitmap: Option<Vec<u8>>,
     cost: Cost,
+    are_reads_failing: bool,
 }
 
 fn content(number: u32) -> Vec<u8> {
@@ -64,8 +65,9 @@ impl Guest {
             StoreConfig { cluster, cs, journal_bytes: 8 << 20, segment_bytes: 32 << 20, max_segments: Some(8) };
         chunk_store::format(&mut disk.clone(), &config).unwrap();
         let (store, blocks, fx) = (open(&disk, &ring), vec![0; BLOCKS as usize], Effects::default());
-        let (snapshots, bitmap, cost) = Default::default();
-        let mut guest = Guest { disk, ring, store, fx, rng: Rng::new(1), blocks, snapshots, bitmap, cost };
+        let (snapshots, bitmap, cost, are_reads_failing) = Default::default();
+        let mut guest =
+            Guest { disk, ring, store, fx, rng: Rng::new(1), blocks, snapshots, bitmap, cost, are_reads_failing };
         guest.store.upgrade_to_newest(&mut guest.fx);
         let state = Some(ReplicaState::new(CHUNK, ReplicaId(1)));
         guest.store.patch(TICKET, CHUNK, state, vec![], true, &mut guest.fx).unwrap();
@@ -92,7 +94,13 @@ impl Guest {
                 self.cost.writes += 1;
                 self.cost.bytes += data.iter().map(|piece| piece.len() as u64).sum::<u64>();
             }
-            self.store.complete(tag, self.disk.run(op), &mut self.fx);
+            let done = match op {
+                DiskOp::Read { .. } if self.are_reads_failing => {
+                    DiskDone::Failed(DiskError { kind: DiskErrorKind::Io, detail: "injected failure".into() })
+                }
+                op => self.disk.run(op),
+            };
+            self.store.complete(tag, done, &mut self.fx);
         }
     }
 
@@ -243,4 +251,51 @@ fn a_block_that_keeps_changing_a_little_does_not_fill_the_journal() {
     )
     .unwrap();
     assert!(report.events.is_empty() && report.replayed < 5000, "{report:?}");
+}
+
+/// Returns a guest whose last writes have copies that have not been made, and whose checkpoint has begun.
+fn with_waiting_copies() -> Guest {
+    let mut guest = Guest::written();
+    guest.snapshot();
+    (0..5).for_each(|block| guest.write(block * 100, 1));
+    guest.run();
+    guest.store.checkpoint(TICKET, &mut guest.fx).unwrap();
+    guest
+}
+
+#[test]
+fn copies_outlast_a_short_burst_of_read_errors() {
+    let mut guest = with_waiting_copies();
+    guest.are_reads_failing = true;
+    for _ in 0..3 {
+        guest.store.retry_failed_reads(&mut guest.fx);
+        assert_eq!(guest.run(), None, "the checkpoint waits");
+    }
+    guest.are_reads_failing = false;
+    guest.store.retry_failed_reads(&mut guest.fx);
+    assert_eq!(guest.run(), Some(Done::Ok));
+    guest.check();
+}
+
+#[test]
+fn a_lost_superblock_does_not_repeat_copies_whose_sources_are_overwritten() {
+    let mut guest = with_waiting_copies();
+    let (superblock, mut slots) = (guest.disk.open("super").unwrap(), Vec::new());
+    // The server is killed when it is about to write its map, so all merges are done.
+    let map = guest.disk.open("map").unwrap();
+    while let (tag, op) = guest.fx.ops.remove(0)
+        && !matches!(op, DiskOp::Write { file, .. } if file == map)
+    {
+        slots.extend(if let DiskOp::Write { file, offset, .. } = op {
+            (file == superblock).then_some(offset)
+        } else {
+            None
+        });
+        guest.store.complete(tag, guest.disk.run(op), &mut guest.fx);
+    }
+    guest.disk.flip_bits("super", slots.last().unwrap() + 100, 1);
+    let (ring, options) = (Box::new(guest.ring.clone()), OpenOptions::new(BootVerifier(1)));
+    (guest.store, guest.fx) =
+        (chunk_store::open(&mut guest.disk.clone(), Some(ring), options).unwrap().0, Effects::default());
+    guest.check();
 }

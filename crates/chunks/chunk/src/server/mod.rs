@@ -89,6 +89,7 @@ impl ChunkServer {
         let (store, report) = chunk_store::open(dir, ring, options)?;
         let mut scrubber = Scrubber::new(cfg.pace, cfg.now, store.scrub_progress());
         scrubber.report_startup_corruption(cfg.cs, &report);
+        report.suspect_units.iter().for_each(|(chunk, unit)| scrubber.suspect_unit(*chunk, *unit, true));
         let mut stripes = Stripes::new(cfg.incarnation);
         // Those that are not shards are dropped before the first report.
         let all = store.replicas().take_while(|_| report.replicas_lost).map(|replica| replica.chunk);

@@ -19,7 +19,7 @@ impl Storage {
     pub fn tick(&mut self, now: Nanos) {
         if now >= self.upkeep.next_retry {
             self.upkeep.next_retry = now + RETRY_INTERVAL;
-            self.store.retry_page_reads(&mut self.effects);
+            self.store.retry_failed_reads(&mut self.effects);
         }
     }
 
