@@ -76,10 +76,10 @@ impl Indirect {
         self.deltas.iter().find(|delta| delta.block == block)
     }
 
-    /// Returns the units of the version area that get blocks. A unit is listed once for each copy.
-    pub fn version_units(&self) -> impl Iterator<Item = u32> {
-        let copied = self.copies.iter().map(|copy| copy.block / BLOCKS_PER_UNIT);
-        copied.chain(self.handovers.iter().map(|handover| handover.to))
+    /// Returns the units of the version area that were empty before.
+    pub fn new_units(&self) -> impl Iterator<Item = u32> {
+        let firsts = self.copies.iter().filter(|copy| copy.block.is_multiple_of(BLOCKS_PER_UNIT));
+        firsts.map(|copy| copy.block / BLOCKS_PER_UNIT).chain(self.handovers.iter().map(|handover| handover.to))
     }
 
     /// Returns an upper bound on the encoded size without the deltas, which are smaller than the payload that they replace.
@@ -100,7 +100,8 @@ impl Indirect {
             && self.copies.is_sorted_by(|a, b| a.block < b.block)
             && self.handovers.is_sorted_by(|a, b| a.from < b.from && a.to < b.to)
             && self.handovers.iter().all(|handover| is_replaced(handover.from))
-            && self.version_units().all(|unit| version_units.contains(&unit))
+            && self.copies.iter().all(|copy| DATA_AREA.contains(&copy.block))
+            && self.handovers.iter().all(|handover| version_units.contains(&handover.to))
     }
 }
 

@@ -175,7 +175,7 @@ impl Ext {
     pub fn encode(&self) -> Vec<u8> {
         let bytes = match self.indirect.is_empty() {
             true => postcard::to_allocvec(self),
-            false => postcard::to_allocvec(&(self, &self.indirect)),
+            false => postcard::to_extend(&(self, &self.indirect), Vec::with_capacity(128)),
         };
         let bytes = bytes.expect("postcard can serialize every extension into a growable vector");
         let bytes = self.state.iter().fold(bytes, with_ops);

@@ -81,11 +81,20 @@ impl IndexBlock {
     }
 
     pub fn encode(&self) -> Bytes {
-        let mut block = AlignedBuf::zeroed(BLOCK as usize);
+        self.fill(AlignedBuf::zeroed(BLOCK as usize), 0, &self.entries)
+    }
+
+    /// Returns the encoding of this block with further entries, which must fit. `encoded` is its own encoding.
+    pub fn encode_with(&self, encoded: &[u8], added: &[(Version, Place)]) -> Bytes {
+        self.fill(AlignedBuf::from_slice(encoded), self.entries.len(), added)
+    }
+
+    /// Writes the header, and the last entries from number `first` on.
+    fn fill(&self, mut block: AlignedBuf, first: usize, entries: &[(Version, Place)]) -> Bytes {
         let (head, rest) = block.split_at_mut(size_of::<Header>());
-        let (count, earlier_max) = ((self.entries.len() as u32).into(), self.earlier_max.into());
+        let (count, earlier_max) = (((first + entries.len()) as u32).into(), self.earlier_max.into());
         head.copy_from_slice(Header { magic: MAGIC.into(), count, earlier_max, reserved: 0.into() }.as_bytes());
-        for (bytes, (version, place)) in rest.chunks_exact_mut(size_of::<RawEntry>()).zip(&self.entries) {
+        for (bytes, (version, place)) in rest.chunks_exact_mut(size_of::<RawEntry>()).skip(first).zip(entries) {
             let place = match *place {
                 Place::Zeros => ZEROS,
                 Place::Lost => LOST,

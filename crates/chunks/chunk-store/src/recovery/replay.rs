@@ -229,9 +229,7 @@ fn restore_overlay(replica: &mut ReplicaMut, item: &Item, ext: &Ext) {
     if ext.remove {
         replica.clear_overlay();
     }
-    let firsts = ext.indirect.copies.iter().filter(|copy| copy.block.is_multiple_of(BLOCKS_PER_UNIT));
-    firsts.for_each(|copy| replica.clear_unit_overlay(copy.block / BLOCKS_PER_UNIT));
-    ext.indirect.handovers.iter().for_each(|handover| replica.clear_unit_overlay(handover.to));
+    ext.indirect.new_units().for_each(|unit| replica.clear_unit_overlay(unit));
     let ((crcs, _), mut next_inline) = (split_crcs(ext, &item.head.crcs), 0);
     for span in &ext.spans {
         if let Some(delta) = ext.indirect.delta(span.first) {

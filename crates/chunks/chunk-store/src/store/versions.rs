@@ -198,7 +198,7 @@ impl ChunkStore {
         let replica = self.replicas.get(chunk).ok_or(StoreError::NoReplica(chunk))?;
         let mut taken = Vec::new();
         if versions.iter().any(|(_, content)| matches!(content, Content::Data { .. })) {
-            taken.extend(indirect.version_units().chain(self.copies.open_unit(chunk)));
+            taken.extend(indirect.new_units().chain(self.copies.open_unit(chunk)));
         }
         self.versions.plan_addition(replica, &taken, versions).ok_or(FULL)
     }

@@ -62,6 +62,8 @@ impl FromIterator<Version> for Removal {
 pub(crate) struct Edit {
     /// Ascending.
     blocks: Vec<(u32, IndexBlock)>,
+    /// Instead of those, the number and the new content of the last block, if it takes all added entries.
+    extended: Option<(u32, Bytes)>,
     added: Vec<(Version, Place)>,
     removed: Vec<Version>,
     /// The new content, by ascending block of the data area.
@@ -94,6 +96,13 @@ impl Edit {
                 }
             };
             edit.added.push((version, place));
+        }
+        // Most edits come from one small write, and find the last block still in memory as the previous one has stored it.
+        if let Some((&number, last)) = index.blocks().last_key_value()
+            && last.entries.len() + edit.added.len() <= ENTRIES_PER_BLOCK
+            && let Some(encoded) = replica.overlay_entry(number).and_then(|entry| entry.in_memory())
+        {
+            return Some(Edit { extended: Some((number, last.encode_with(encoded, &edit.added))), ..edit });
         }
         let (first, last) = match index.blocks().last_key_value() {
             Some((number, last)) if last.entries.len() < ENTRIES_PER_BLOCK => (*number, last.clone()),
@@ -160,10 +169,11 @@ impl Edit {
     pub fn extents(&self) -> Vec<(Span, Vec<u32>, Option<Bytes>)> {
         let span = |first, count: usize, data| Span { first, count: count as u32, data };
         let mut extents = Vec::new();
-        for (number, block) in &self.blocks {
-            let data = (!block.entries.is_empty()).then(|| block.encode());
+        let encoded =
+            self.blocks.iter().map(|(number, block)| (*number, (!block.entries.is_empty()).then(|| block.encode())));
+        for (number, data) in encoded.chain(self.extended.clone().map(|(number, data)| (number, Some(data)))) {
             extents.push((
-                span(*number, 1, data.is_some()),
+                span(number, 1, data.is_some()),
                 data.iter().map(|data| checksum::crc32c(data)).collect(),
                 data,
             ));
@@ -188,6 +198,9 @@ impl Edit {
 
     /// Updates the index once the store has accepted the record.
     pub fn apply(self, index: &mut VersionIndex) {
+        if self.extended.is_some() {
+            index.extend_last_block(&self.added);
+        }
         index.apply(self.blocks, &self.added, &self.removed);
     }
 }

@@ -1,6 +1,6 @@
 //! The part of one replica's version index that is in memory. It is read backwards, because a write needs only its end.
 
-use crate::formats::versions::{IndexBlock, Place, Version};
+use crate::formats::versions::{ENTRIES_PER_BLOCK, IndexBlock, Place, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::Range;
@@ -108,6 +108,12 @@ impl VersionIndex {
 
     pub(crate) fn blocks(&self) -> &BTreeMap<u32, IndexBlock> {
         &self.blocks
+    }
+
+    pub(crate) fn extend_last_block(&mut self, entries: &[(Version, Place)]) {
+        let last = &mut self.blocks.values_mut().next_back().expect("the edit has found a last block").entries;
+        last.reserve_exact(ENTRIES_PER_BLOCK - last.len());
+        last.extend_from_slice(entries);
     }
 
     /// Applies a change that the store has accepted. A block without entries is removed.

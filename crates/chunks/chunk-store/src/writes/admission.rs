@@ -87,7 +87,7 @@ impl Admission<'_> {
         }
         if is_paged {
             let versions =
-                indirect.version_units().map(|unit| Span { first: unit * BLOCKS_PER_UNIT, count: 1, data: true });
+                indirect.new_units().map(|unit| Span { first: unit * BLOCKS_PER_UNIT, count: 1, data: true });
             self.pages
                 .reserve(chunk, spans.iter().copied().chain(versions), self.replicas, self.leaves, self.space)
                 .map_err(|need| self.request_space(need))?;
