@@ -56,8 +56,12 @@ struct OpenUnit {
 }
 
 impl OpenUnit {
+    fn unused(self) -> u32 {
+        BLOCKS_PER_UNIT - self.len
+    }
+
     fn close(self, space: &mut FreeSpace) {
-        space.release(self.loc + u64::from(self.len), BLOCKS_PER_UNIT - self.len);
+        space.release(self.loc + u64::from(self.len), self.unused());
     }
 }
 
@@ -79,6 +83,8 @@ pub(crate) struct Copies {
     /// The newest record with a copy.
     last_record: u64,
     open: BTreeMap<ChunkId, OpenUnit>,
+    /// The unused blocks of those units. The server asks for the store's usage in every turn, so they are not summed then.
+    unused: u32,
     /// The units that were redirected since the last commit, each with its record.
     redirected: BTreeMap<(ChunkId, u32), u64>,
 }
@@ -86,7 +92,7 @@ pub(crate) struct Copies {
 impl Copies {
     pub fn new(rules: StoreRules) -> Copies {
         let (waiting, jobs, complete, wanted, open, redirected, failed) = Default::default();
-        let (running, wanted_through, wanted_left, last_record) = Default::default();
+        let (running, wanted_through, wanted_left, last_record, unused) = Default::default();
         Copies {
             rules,
             waiting,
@@ -99,6 +105,7 @@ impl Copies {
             wanted_left,
             last_record,
             open,
+            unused,
             redirected,
         }
     }
@@ -117,13 +124,20 @@ impl Copies {
     /// Keeps the rest of the last unit of an accepted record for the replica's next copies.
     pub fn keep_open(&mut self, chunk: ChunkId, copies: &[BlockCopy], space: &mut FreeSpace) {
         let (Some(first), Some(last)) = (copies.first(), copies.last()) else { return };
-        let unused = self.open.remove(&chunk).filter(|_| first.block.is_multiple_of(BLOCKS_PER_UNIT));
-        unused.into_iter().for_each(|open| open.close(space));
+        if let Some(previous) = self.open.remove(&chunk) {
+            self.unused -= previous.unused();
+            if first.block.is_multiple_of(BLOCKS_PER_UNIT) {
+                previous.close(space);
+            }
+        }
         let (unit, b) = (last.block / BLOCKS_PER_UNIT, last.block % BLOCKS_PER_UNIT);
         let open = OpenUnit { unit, loc: last.loc - u64::from(b), len: b + 1 };
         match open.len {
             BLOCKS_PER_UNIT => {}
-            _ if self.open.len() < OPEN_MAX => _ = self.open.insert(chunk, open),
+            _ if self.open.len() < OPEN_MAX => {
+                self.unused += open.unused();
+                self.open.insert(chunk, open);
+            }
             _ => open.close(space),
         }
     }
@@ -135,12 +149,13 @@ impl Copies {
 
     /// Returns the blocks that [`Self::close_units`] would free.
     pub fn unused_blocks(&self) -> u64 {
-        self.open.values().map(|open| u64::from(BLOCKS_PER_UNIT - open.len)).sum()
+        self.unused.into()
     }
 
     /// Call it for each capture. A replay can extend only a unit that it has created, because others may not be in memory.
     pub fn close_units(&mut self, space: &mut FreeSpace) {
         std::mem::take(&mut self.open).into_values().for_each(|open| open.close(space));
+        self.unused = 0;
     }
 
     /// Notes the units that a record has redirected. They are no sources until it is durable.
