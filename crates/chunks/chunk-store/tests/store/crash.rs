@@ -19,18 +19,18 @@ fn zeroing_during_a_merge_recovers() {
 
 #[test]
 fn the_rules_for_copies_and_durable_batches_are_needed() {
-    for (rule, workload) in [
-        ("copies_before_merge", "copies"),
-        ("copied_is_recorded", "copies"),
-        ("copies_before_super", "copies-checkpoint-storm"),
-        ("sources_are_committed", "copies-checkpoint-storm"),
-        ("sources_are_durable", "handovers"),
-        ("durable_batch_follows_durable", "small"),
-        ("durable_batch_has_no_redirects", "all-durable"),
+    for (rule, workload, symptom) in [
+        ("copies_before_merge", "copies", "differs"),
+        ("copied_is_recorded", "copies", "differs"),
+        ("copies_before_super", "copies-checkpoint-storm", "differs"),
+        ("sources_are_committed", "copies-checkpoint-storm", "differs"),
+        ("sources_are_durable", "handovers", "differs"),
+        ("durable_batch_follows_durable", "small", "power cut"),
+        ("durable_batch_has_no_redirects", "all-durable", "was durable but is corrupt"),
     ] {
         let rules = chunk_store::StoreRules::without(rule).unwrap();
         let failure =
             (0..200).find_map(|seed| chunk_store::crash::explore_one_with(rules, workload, seed, 40).failures.pop());
-        assert!(failure.is_some(), "no image fails without {rule}");
+        assert!(failure.as_ref().is_some_and(|failure| failure.contains(symptom)), "without {rule}: {failure:?}");
     }
 }
