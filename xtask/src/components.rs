@@ -7,8 +7,8 @@ use std::path::Path;
 const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/chunks/chunk",
-        "bounds pace config validation work storage replicas read_load versions requests resync stripes fences paths permits \
-         ledger link scrub server",
+        "bounds pace config validation work storage replicas read_load direct_readers versions requests resync stripes fences \
+         paths permits ledger link scrub server",
     ),
     (
         "crates/chunks/chunk-store",
@@ -19,7 +19,7 @@ const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/client/client",
         "bitmap window config op event env operations session calls queries attr_cache inspections locks quota servers detours \
-         lease page_cache durability chunks snapshots fetch size buffer proxy write read share files flush writeback dispatch",
+         direct lease page_cache durability chunks snapshots fetch size buffer proxy write read share files flush writeback dispatch",
     ),
     (
         "crates/metadata/meta",

@@ -48,6 +48,7 @@ Groups for --only:
   library     library-read-qd1, library-read-qd32, library-write-qd1, library-write-qd32
   gateways    nbd-qd32 and vhost-qd32, with library-read-qd32 for comparison
   remote      the same six from a host without servers: remote-read-qd1, remote-nbd-qd32 and so on
+  local-reads reads through the library, NBD and vhost-user, at both queue depths
   block       library, gateways, remote, steady-write
   everyday    tar, cp, chmod, git-clone, grep, rm
   targets     block, pgbench, everyday
@@ -59,7 +60,7 @@ Workloads for --only. Systems are compared where the completion of an operation 
       The same within 16 MiB, from the memory of the servers.
   library-read-qd1, library-read-qd32
       Reads of a volume through the client library. Commit 0c78f791 runs with its own servers and client.
-  nbd-qd32, vhost-qd32, iscsi-qd32
+  nbd-qd1, nbd-qd32, vhost-qd1, vhost-qd32, iscsi-qd32
       Aligned reads of a volume, with one connection or queue. Each chunk server has a read cache of 128 MiB, which
       tgt lacks; with --size 4096, these caches hold less than a tenth of the volume.
   write-qd1, write-qd32, large-write
@@ -121,9 +122,9 @@ pub struct CompareFlags {
     /// Systems to compare with (comma-separated); all by default, and none if the list is empty.
     #[arg(long = "peers", value_name = "NAMES")]
     peers: Option<String>,
-    /// Compare with another pstorage binary, such as the last release, instead of other systems. Results go to
+    /// Compare with another pstorage binary, such as the last release, and only with the systems in --peers. Results go to
     /// target/baseline by default. The library workloads need the `bench` program of the same build next to it.
-    #[arg(long = "baseline", value_name = "FILE", conflicts_with_all = ["peers", "profile"])]
+    #[arg(long = "baseline", value_name = "FILE", conflicts_with = "profile")]
     baseline: Option<PathBuf>,
     /// Run every workload on every system that supports it.
     #[arg(long = "all")]
@@ -170,7 +171,8 @@ impl Options {
     pub fn new(flags: CompareFlags) -> Result<Options> {
         let CompareFlags { quick, pstorage, release_dir, files, peers, baseline, all, out, busy, profile, common } =
             flags;
-        let peers = peers.map_or_else(|| PEERS.map(String::from).to_vec(), |names| list(&names));
+        let peers = peers.or_else(|| baseline.is_some().then(String::new));
+        let mut peers = peers.map_or_else(|| PEERS.map(String::from).to_vec(), |names| list(&names));
         let default_out = if baseline.is_some() { "target/baseline" } else { DEFAULT_OUT };
         let out = out.unwrap_or_else(|| testkit::tools::workspace().join(default_out));
         let mut arguments = Arguments::new("compare", common)?;
@@ -184,7 +186,8 @@ impl Options {
             bail!("unknown system in --peers {other}; valid systems are {}", PEERS.join(", "));
         }
         let out = std::path::absolute(out).context("--out")?;
-        let (peers, all) = if baseline.is_some() { (vec![BASELINE.into()], true) } else { (peers, all) };
+        peers.extend(baseline.is_some().then(|| BASELINE.into()));
+        let all = all || baseline.is_some();
         let options = Options {
             common: arguments,
             peers,

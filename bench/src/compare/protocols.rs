@@ -94,7 +94,7 @@ pub fn load(arguments: LoadArguments) -> Result<ExitCode> {
         _ => Reader::Socket(Box::new(IscsiClient::connect(PORTAL, IQN, LUN)?), bytes),
     };
     // With the offsets of the previous workload, the reads would hit the servers' caches.
-    let rng = Rng::from_parts(&[seed, nbd.is_some().into(), vhost_user.is_some().into()]);
+    let rng = Rng::from_parts(&[seed, depth.into(), nbd.is_some().into(), vhost_user.is_some().into()]);
     let next = || rng.below((mib << 20) / u64::from(bytes)) * u64::from(bytes);
     // As in the library's load, the first operation is not timed.
     client.submit(0, next())?;

@@ -164,6 +164,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("gateways", &["nbd-qd32", "vhost-qd32"]),
+    ("local-reads", &["library-read-qd1", "library-read-qd32", "nbd-qd1", "vhost-qd1", "gateways"]),
     ("everyday", &["tar", "cp", "chmod", "git-clone", "grep", "rm"]),
 ];
 
@@ -184,7 +185,7 @@ pub const ALL: &[Workload] = &[
         .against(GLUSTER_AND_MOOSEFS, &[CLASSIC, SEALED, LOCAL, NBDKIT, TGT])
         .with_targets(&[Target::Cpu, Target::Limit(0.6, &[(LOCAL, 1.0)])]),
     library("library-read-qd1", "4K random read, library, QD1", READ).with_targets(&[
-        Target::Limit(0.7, &[(LOCAL, 1.0)]),
+        Target::Limit(0.6, &[(LOCAL, 1.0)]),
         TWICE_CEPH,
         TWICE_VITASTOR,
     ]),
@@ -195,11 +196,17 @@ pub const ALL: &[Workload] = &[
         TWICE_CEPH,
         TWICE_VITASTOR,
     ]),
+    blocks("nbd-qd1", "4K random read over NBD, QD1", READ).with_setup(Setup::Nbd),
     blocks("nbd-qd32", "4K random read over NBD, QD32", READ_32)
         .with_targets(&[Target::OwnRate(0.8, "library-read-qd32")])
         .with_setup(Setup::Nbd),
+    blocks("vhost-qd1", "4K random read over vhost-user, QD1", READ)
+        .against(&[], &[LOCAL])
+        .with_targets(&[Target::Limit(0.6, &[(LOCAL, 1.0)])])
+        .with_setup(Setup::VhostUser),
     blocks("vhost-qd32", "4K random read over vhost-user, QD32", READ_32)
-        .with_targets(&[Target::OwnRate(0.9, "library-read-qd32")])
+        .against(&[], &[LOCAL])
+        .with_targets(&[Target::OwnRate(0.9, "library-read-qd32"), Target::Limit(0.8, &[(LOCAL, 1.0)])])
         .with_setup(Setup::VhostUser),
     remote("remote-read-qd1", "4K random read, remote library, QD1", READ),
     remote("remote-read-qd32", "4K random read, remote library, QD32", READ_32)

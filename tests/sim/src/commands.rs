@@ -105,6 +105,7 @@ impl Target {
                     waits_for_restarts,
                     relays,
                     caches,
+                    read_map_bytes: ClusterConfig::read_map_for(seed),
                     sizes,
                     ..ClusterConfig::default()
                 };

@@ -65,6 +65,8 @@ impl Host {
 pub enum Work {
     /// An input for the node.
     Input(Box<Input>),
+    /// An event about direct reads.
+    Direct(host::direct::DirectEvent),
     /// An application's operation.
     Submit(u64, AppOp),
     /// A request for a clean shutdown.

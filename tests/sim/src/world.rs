@@ -1,8 +1,10 @@
 //! The simulated world: hosts, slots, one event queue and one global clock. All events happen in [`World::step`], in an
 //! order determined by the seed.
 
+mod direct;
 mod messages;
 
+pub use direct::DirectReads;
 pub use messages::{Envelope, Rule, Verdict};
 
 use crate::actor::{ActorFactory, AppOp, AppResult, HostId, Role, SlotId, StartContext};
@@ -32,6 +34,7 @@ enum Event {
     Deliver { from: NodeId, to: NodeId, frame: Encoded },
     Reset { to: NodeId, from: NodeId },
     Disk { slot: SlotId, generation: u32, number: u64 },
+    DirectRead(direct::Read),
     Turn { slot: SlotId, generation: u32 },
     Timer { slot: SlotId, generation: u32 },
     Start { slot: SlotId },
@@ -66,6 +69,8 @@ pub struct World {
     names: BTreeMap<NodeId, SlotId>,
     /// The simulated network.
     pub network: Network,
+    /// The reads of clients from the disks of chunk servers.
+    pub direct_reads: DirectReads,
     rules: Vec<(u32, Rule)>,
     next_rule: u32,
     /// Reconnect backoff by (sender's slot, receiver): the time of the next attempt, and the next delay.
@@ -97,6 +102,7 @@ impl World {
             slots: Vec::new(),
             names: BTreeMap::new(),
             network: Network::new(config),
+            direct_reads: DirectReads::default(),
             rules: Vec::new(),
             next_rule: 0,
             refused: BTreeMap::new(),
@@ -230,6 +236,7 @@ impl World {
                     self.enqueue(slot, Work::Input(Box::new(Input::Disk(tag, done))));
                 }
             }
+            Event::DirectRead(read) => self.finish_direct_read(read),
             Event::Turn { slot, generation } => self.turn(slot, generation),
             Event::Timer { slot, generation } => {
                 let s = &mut self.slots[slot.0];
@@ -318,6 +325,7 @@ impl World {
                         app.submit(local, ticket, op, &mut fx);
                     }
                 }
+                Work::Direct(event) => node.direct_reads(local, event),
                 Work::Stop => stopping = Some(node.stop(local, &mut fx)),
             }
             if fx.fatal.is_some() {
@@ -365,6 +373,9 @@ impl World {
         }
         for (to, msg) in fx.send {
             self.send(slot, to, msg);
+        }
+        if self.direct_reads.is_client(slot) {
+            return fx.disk.into_iter().for_each(|(tag, op)| self.start_direct_read(slot, tag, op));
         }
         let (generation, begins) = (self.slots[slot.0].generation, self.slots[slot.0].disk.stuck_until.max(self.now));
         for (tag, op) in fx.disk {

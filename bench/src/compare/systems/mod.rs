@@ -58,7 +58,8 @@ pub fn is_replicated(system: &str) -> bool {
 /// Returns whether a peer can run this workload.
 pub fn supports(system: &str, workload: &Workload) -> bool {
     match (system, &workload.load, workload.setup) {
-        (_, _, Setup::Gigabit | Setup::Nbd | Setup::VhostUser) => false,
+        (_, _, Setup::Gigabit) => false,
+        (_, _, Setup::Nbd | Setup::VhostUser) => [BASELINE, LOCAL].contains(&system),
         (NBDKIT | TGT | MEMORY, Load::Metadata(_) | Load::Pgbench | Load::Everyday(_), _) => false,
         (_, _, Setup::Library) => [RELEASE, BASELINE, CEPH, VITASTOR, LOCAL].contains(&system),
         (VITASTOR, ..) => false,
@@ -181,7 +182,8 @@ fn start_one(name: &'static str, dir: &Path, options: &Options) -> Result<Box<dy
             Box::new(pstorage::Pstorage::start(name, options.pstorage.as_deref(), Some(Generator::own()?), dir, mib)?)
         }
         BASELINE | RELEASE => {
-            let binary = options.baseline.clone().map_or_else(|| release_binary(options), Ok)?;
+            let binary =
+                options.baseline.clone().filter(|_| name == BASELINE).map_or_else(|| release_binary(options), Ok)?;
             Box::new(pstorage::Pstorage::start(name, Some(&binary), Generator::beside(&binary), dir, mib)?)
         }
         GLUSTER => Box::new(gluster::Gluster::start(dir)?),

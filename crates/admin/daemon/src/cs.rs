@@ -131,6 +131,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         write_proxy: proxy,
         ..ChunkConfig::new(cs, cluster, incarnation_id, boot_verifier(&boot), host::clock::now())
     };
+    let read_map_bytes = cfg.map_cache_bytes / 4;
     let mut node = ChunkServer::open(&mut disk.directory(), Some(ring), cfg)
         .map_err(|e| crate::journal::explain(dir, &desc, &e))?;
     let mut ledger_file = LedgerFile::open(dir, &mut node);
@@ -153,6 +154,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     config.trust = trust;
     let mut event_loop = Loop::multihomed(node, config, extra).map_err(|e| anyhow!("chunk server {cs}: {e}"))?;
     event_loop.learn_addresses(&address_book);
+    event_loop.offer_direct_reads(read_map_bytes);
     drop(reserved);
     let banner = format!("chunk server {cs} of cluster `{}` is listening on {listen}", desc.cluster);
     let hangup = HangupFlag::install().context("failed to install signal handlers")?;

@@ -13,7 +13,7 @@ use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags, RenameFlags};
 use rustix::io::{Errno, ReadWriteFlags, pread, pwrite, pwritev, pwritev2};
 use std::collections::BTreeMap;
 use std::io::IoSlice;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,6 +23,8 @@ const TEMP_SUFFIX: &str = ".creating";
 const WRITE_SIZE: usize = 1 << 20;
 /// The values of `f_type` for ext4 and XFS, see statfs(2).
 const DSYNC_FILE_SYSTEMS: [u32; 2] = [0xef53, 0x5846_5342];
+/// The same for ext4, XFS and tmpfs. On FUSE or a network file system, even closing a file can hang.
+const SHAREABLE_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x0102_1994];
 
 /// How a new file is filled with zeros.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,7 +69,7 @@ struct Table {
 }
 
 impl OpenFile {
-    fn new(path: PathBuf, fd: OwnedFd, direct: bool, size: u64) -> OpenFile {
+    pub(crate) fn new(path: PathBuf, fd: OwnedFd, direct: bool, size: u64) -> OpenFile {
         let uses_dsync = direct && fs::fstatfs(&fd).is_ok_and(|s| DSYNC_FILE_SYSTEMS.contains(&(s.f_type as u32)));
         OpenFile { path, fd, direct, uses_dsync, size: size.into(), size_limit: size.into() }
     }
@@ -249,6 +251,21 @@ impl RealDirectory {
     /// Whether `file` bypasses the page cache. False for an unknown file.
     pub fn is_direct(&self, file: FileId) -> bool {
         self.get(file).is_ok_and(|f| f.direct)
+    }
+
+    /// Whether the file system is known to be suitable for [`Self::share`].
+    pub fn is_shareable(&self) -> bool {
+        fs::fstatfs(&self.0.fd).is_ok_and(|s| SHAREABLE_FILE_SYSTEMS.contains(&(s.f_type as u32)))
+    }
+    /// Opens `file` again, read-only, for another process.
+    pub fn share(&self, file: FileId) -> Result<OwnedFd, DiskError> {
+        let file = self.get(file)?;
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | if file.direct { OFlags::DIRECT } else { OFlags::empty() };
+        // The file's name may refer to another file by now.
+        let path = format!("/proc/self/fd/{}", file.fd.as_raw_fd());
+        let open = |flags| retry(|| fs::open(path.as_str(), flags, Mode::empty()));
+        // Updating the access time could make the reader wait for the disk. Only the file's owner can prevent that.
+        open(flags | OFlags::NOATIME).or_else(|_| open(flags)).map_err(|e| os_error("share", &file.path, e))
     }
 
     /// Checks that the path of each open file still refers to that file, and that its size is unchanged.

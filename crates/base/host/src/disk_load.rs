@@ -3,7 +3,7 @@
 use crate::disk::{DiskOp, Tag};
 use std::collections::HashMap;
 use types::Nanos;
-use wire::load::{Load, Meter, Work};
+use wire::load::{Load, Meter, ReadTotals, Work};
 
 /// Tracks disk operations. File creation and removal count only towards the busy time. A durable write counts as a write and a
 /// flush.
@@ -43,6 +43,10 @@ impl DiskLoad {
             self.meter.record_busy(now, now.since(self.busy_since));
         }
     }
+    /// Records reads that a client has made itself.
+    pub fn record_direct_reads(&mut self, now: Nanos, totals: ReadTotals) {
+        self.meter.record_reads(now, totals);
+    }
     pub fn meter(&self) -> &Meter {
         &self.meter
     }
@@ -52,7 +56,9 @@ impl DiskLoad {
             self.meter.record_busy(now, now.since(self.busy_since));
             self.busy_since = now;
         }
-        self.meter.load(now)
+        let load = self.meter.load(now);
+        // The busy times of several processes overlap.
+        Load { busy: load.busy.min(load.seconds * 1_000_000), ..load }
     }
 }
 

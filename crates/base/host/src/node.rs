@@ -3,6 +3,7 @@
 //! Metadata servers, chunk servers and clients are all nodes. In production, the event loop in `net` drives them. The
 //! simulator drives the same code on a single thread.
 
+use crate::direct::DirectEvent;
 use crate::disk::{DiskDone, DiskOp, Tag};
 use types::{Incarnation, Nanos, NodeId};
 use wire::Msg;
@@ -45,6 +46,8 @@ pub trait Node {
     fn connected(&mut self, _peer: NodeId, _features: Features) {}
     /// Reports that the connection to `peer` that has just been established stays on this host.
     fn found_on_same_host(&mut self, _peer: NodeId) {}
+    /// Reports on the reads that clients make from a chunk server's files themselves.
+    fn direct_reads(&mut self, _now: Nanos, _event: DirectEvent) {}
     /// Handles one input. `now` never decreases.
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects);
     /// Handles a message from a host with a client-only key. The link layer has refused those that always need a server

@@ -10,6 +10,8 @@ pub const NAMES: &[&str] = &[
     "client.compared-and-differs",
     "client.compared-past-the-end",
     "client.detour",
+    "client.direct-read",
+    "client.direct-read-retried",
     "client.grant-too-late",
     "client.grant-while-held",
     "client.greedy",

@@ -2,14 +2,14 @@
 
 use crate::address_book::AddressBook;
 use crate::io_threads::IoThreads;
-use crate::links::{Event, Limits, Links, Report};
+use crate::links::{Event, Export, Limits, Links, Report};
 use crate::log_limit::RateLimitedLog;
 use crate::redundancy::PathEvent;
 use crate::stats::Stats;
 use crate::stop::Stop;
 use crate::wall_clock::WallClock;
 use host::clock;
-use host::disk::{DiskDone, DiskError, Tag};
+use host::disk::{DiskDone, DiskError, DiskOp, Tag};
 use host::disk_load::DiskLoad;
 use host::node::{Effects, Input, Node};
 use host::real::RealDisk;
@@ -34,7 +34,7 @@ pub struct LoopConfig {
     pub hello: Hello,
     /// The addresses to listen on. Port 0 picks a free port; see [`Loop::local_addrs`].
     pub listen: Vec<SocketAddr>,
-    /// The disk for the node's operations. Without one, any disk operation is a fatal error.
+    /// The disk for the node's operations. Without one, any disk operation other than a direct read is a fatal error.
     pub disk: Option<RealDisk>,
     /// The initial `host:port` addresses of other nodes. The node adds more through [`Effects::address`].
     pub addresses: Vec<(NodeId, String)>,
@@ -195,6 +195,10 @@ impl<N: Node> Loop<N> {
     /// unless the environment variable `PSTORAGE_SHARED_MEMORY` is 0.
     pub fn set_shared_memory(&mut self, on: bool) {
         self.links.uses_shared_memory = on;
+    }
+    /// Lets clients on this host read the files of the node's disk, with a map of `map_bytes`. See [`host::direct`].
+    pub fn offer_direct_reads(&mut self, map_bytes: usize) {
+        self.links.direct.export = self.disk.as_ref().and_then(|disk| Export::new(disk.directory(), map_bytes));
     }
     /// The number of connections that use shared memory.
     pub fn shared_memory_connections(&self) -> usize {
@@ -373,6 +377,8 @@ impl<N: Node> Loop<N> {
             links.handle(event, now, &mut sink);
         }
         links.expire(now, &mut sink);
+        links.finish_direct_reads(now, &mut sink);
+        links.direct.reported.drain(..).for_each(|totals| disk_load.record_direct_reads(now, totals));
         if let Some(disk) = disk {
             disk.reap(done);
             for (tag, result) in done.drain(..) {
@@ -419,6 +425,7 @@ impl<N: Node> Loop<N> {
         let ready = self.needs_settle
             || !self.loopback.is_empty()
             || self.links.has_dirty()
+            || self.links.has_direct_work()
             || self.disk.as_mut().is_some_and(RealDisk::is_ready);
         if ready {
             return Some(Nanos::ZERO);
@@ -449,12 +456,13 @@ impl<N: Node> Loop<N> {
         }
         for (tag, op) in effects.disk.drain(..) {
             links.stats.disk_ops += 1;
-            match disk {
-                Some(disk) => {
+            match (&mut *disk, op) {
+                (Some(disk), op) => {
                     disk_load.record_start(now, tag, &op);
                     disk.submit(tag, op);
                 }
-                None => {
+                (None, DiskOp::Read { file, offset, len }) if links.read_directly(tag, file, offset, len, now) => {}
+                (None, _) => {
                     *fatal = Some(format!(
                         "{} requested a disk operation, but this process was started without a disk",
                         node.id()
@@ -493,6 +501,7 @@ impl<N: Node> Loop<N> {
             *needs_settle = true;
             report.deliver(node, now, fx);
         });
+        links.commit_direct_reads(now);
         disk.as_mut().map_or(Ok(()), RealDisk::commit).map_err(LoopError::Disk)
     }
 }

@@ -4,6 +4,7 @@
 mod auth;
 mod congestion;
 mod dial;
+mod direct;
 mod negotiation;
 mod parallel;
 mod paths;
@@ -11,6 +12,7 @@ mod rings;
 mod wait;
 
 pub(crate) use dial::STAGGER;
+pub(crate) use direct::{Export, Import};
 pub(crate) use negotiation::Negotiation;
 
 use crate::address::{Address, Resolver};
@@ -23,6 +25,7 @@ use crate::peers::{Dialling, Peers};
 use crate::polling::{POLL_ENV, Polling};
 use crate::socket;
 use crate::stats::Stats;
+use host::direct::DirectEvent;
 use host::node::{Effects, Input, Node};
 use host::run_queue::RunQueue;
 use host::wake::Waker;
@@ -72,6 +75,8 @@ enum Timer {
     Probes,
     /// Frees the shared memory of idle connections.
     IdleRings,
+    /// Reports the direct reads to the server of this connection.
+    DirectReads(u64),
 }
 
 /// A readiness event from [`Links::wait`].
@@ -92,6 +97,7 @@ pub(crate) enum Report {
     ScopedMessage(types::Incarnation, std::sync::Arc<str>, Msg),
     Connected(NodeId, Features),
     SameHost(NodeId),
+    Direct(DirectEvent),
 }
 impl Report {
     pub(crate) fn deliver(self, node: &mut impl Node, now: Nanos, fx: &mut Effects) {
@@ -101,6 +107,7 @@ impl Report {
             Report::ScopedMessage(client, key, message) => node.scoped_message(now, client, &key, message, fx),
             Report::Connected(peer, features) => node.connected(peer, features),
             Report::SameHost(peer) => node.found_on_same_host(peer),
+            Report::Direct(event) => node.direct_reads(now, event),
         }
     }
 }
@@ -145,6 +152,7 @@ pub(crate) struct Links {
     pub(crate) io_threads: IoThreads,
     pub(crate) paths: paths::Paths,
     pub(crate) rings: rings::RingPoller,
+    pub(crate) direct: direct::Direct,
     polling: Polling,
     run_queue: RunQueue,
     pub(crate) uses_shared_memory: bool,
@@ -197,9 +205,10 @@ impl Links {
             io_threads: IoThreads::from_environment()?,
             paths: paths::Paths::new(own),
             rings: rings::RingPoller::default(),
+            direct: direct::Direct::from_environment()?,
             polling: Polling::new(poll_setting.as_deref(), run_queue.cpus()).map_err(io::Error::other)?,
             run_queue,
-            uses_shared_memory: negotiation::is_enabled()?,
+            uses_shared_memory: negotiation::is_enabled(negotiation::SHARED_MEMORY_ENV)?,
             notices: Notices::default(),
             key_news: KeyNews::default(),
             log,
@@ -446,6 +455,9 @@ impl Links {
             (from, Received::Msg(Msg::Trust(m))) => self.on_trust_message(conn, from, m),
             (None, _) => Err(CloseReason::Rejected("received a message before the peer's Hello".into())),
             (Some(_), Received::Msg(Msg::Hello(_))) => Err(CloseReason::Rejected("received a second Hello".into())),
+            (Some(node), Received::Msg(Msg::Path(PathMsg::Direct(m)))) => {
+                self.on_direct_message(conn, node, m, now, sink)
+            }
             (Some(node), Received::Msg(Msg::Path(m))) => {
                 self.on_path_message(conn, node, m, now);
                 Ok(())
@@ -634,6 +646,7 @@ impl Links {
                 return self.close(token, CloseReason::Rejected(why), now, sink);
             }
             conn.queue.push_message(msg.encode());
+            direct::count_request(conn, msg);
             if let Some(watch) = &mut conn.watch {
                 watch.on_message(now);
                 let due = watch.due();
@@ -717,6 +730,7 @@ impl Links {
                 Timer::Drained(token) => self.close(token, CloseReason::Lost("replaced".into()), now, sink),
                 Timer::Probes => self.step_probes(now),
                 Timer::IdleRings => self.release_idle_rings(now),
+                Timer::DirectReads(token) => self.report_direct_reads(token),
                 Timer::Trust => self.check_certificates(now, sink),
                 Timer::Accept => {
                     if self.set_accepting(true).is_err() {

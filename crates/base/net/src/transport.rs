@@ -1,5 +1,6 @@
 //! What carries the bytes of a connection.
 
+use crate::links::Import;
 use shm_ring::Channel;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -15,6 +16,8 @@ pub(crate) struct Rings {
     pub(crate) idle_turns: Option<u8>,
     /// The peer has closed its end. What it has written is still read.
     pub(crate) has_ended: bool,
+    /// Set if the peer is a chunk server whose files this process may read.
+    pub(crate) import: Option<Import>,
 }
 
 impl Rings {

@@ -50,8 +50,8 @@ impl core::fmt::Display for Release {
 /// Optional protocol features: the bits of [`Hello::compat`]. A peer closes the connection on a message that it cannot
 /// decode, so each message added after the first release belongs to a feature (see [`crate::Msg::required_features`]).
 ///
-/// The upper four bytes hold the sender's version and the highest feature level that it supports. The other bits are used up, so
-/// each later feature is a level.
+/// The upper four bytes hold the sender's version and the highest feature level that it supports. Each feature after level 12
+/// is a level, because the few remaining bits are kept for features that depend on the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Features(pub u64);
 
@@ -115,6 +115,8 @@ impl Features {
     pub const ACCESS: Features = Features(1 << 29);
     /// The sender would move this connection to shared memory. The link layer adds it where that is possible.
     pub const SHARED_MEMORY: Features = Features(1 << 30);
+    /// The sender is a chunk server that accepts [`crate::paths::DirectMsg`] on this connection. The link layer adds it.
+    pub const DIRECT_READS: Features = Features(1 << 2);
     /// Encrypted volumes: their listing and events, and a client that does not take their cipher text for their content.
     pub const ENCRYPTION: Features = Features(1 << 31);
     /// The messages of [`crate::stripes`], and the operation and the chunk maps that go with them.

@@ -86,6 +86,16 @@ impl Load {
     }
 }
 
+/// Reads that another process has made from a disk. Times are in microseconds, and mean the same as in [`Load`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ReadTotals {
+    pub reads: u32,
+    pub bytes: u32,
+    pub waited: u32,
+    pub slowest: u32,
+    pub busy: u32,
+}
+
 /// Totals of one kind of operation since its meter was created. They are not sent to peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Lifetime {
@@ -103,11 +113,11 @@ impl Lifetime {
     pub fn bucket_end(index: usize) -> u64 {
         1 << Self::FIRST_BUCKET_LOG2 << index
     }
-    fn record(&mut self, bytes: u64, took: u64) {
+    fn record(&mut self, count: u64, bytes: u64, took: u64) {
         let index = (u64::BITS - (took >> Self::FIRST_BUCKET_LOG2).leading_zeros()) as usize;
-        self.buckets[index.min(self.buckets.len() - 1)] += 1;
+        self.buckets[index.min(self.buckets.len() - 1)] += count;
         self.bytes += bytes;
-        self.waited += took;
+        self.waited += count * took;
     }
 }
 
@@ -145,7 +155,7 @@ impl Meter {
     /// Records a completed operation and its latency.
     pub fn record(&mut self, now: Nanos, what: Work, bytes: u64, took: Nanos) {
         let took = took.0 / 1000;
-        self.lifetime[what as usize].record(bytes, took);
+        self.lifetime[what as usize].record(1, bytes, took);
         let s = self.slot(now);
         match what {
             Work::Read => (s.reads, s.read_bytes) = (s.reads + 1, s.read_bytes + bytes),
@@ -156,6 +166,14 @@ impl Meter {
         s.slowest = s.slowest.max(took);
         self.histograms[(self.second % (RECENT_SECS + 1)) as usize][usize::from(what == Work::Flush)][bucket(took)] +=
             1;
+    }
+    /// Records reads of another process. They count with their mean latency in [`Self::lifetime`], and not in [`Load::p99`].
+    pub fn record_reads(&mut self, now: Nanos, totals: ReadTotals) {
+        let ReadTotals { reads, bytes, waited, slowest, busy } = totals;
+        let [reads, bytes, waited, slowest, busy] = [reads, bytes, waited, slowest, busy].map(u64::from);
+        self.lifetime[Work::Read as usize].record(reads, bytes, waited / reads.max(1));
+        let slot = self.slot(now);
+        *slot = slot.and(Load { reads, read_bytes: bytes, waited, slowest, busy, ..Load::default() });
     }
     /// Returns the totals of all operations of one kind.
     pub fn lifetime(&self, what: Work) -> Lifetime {

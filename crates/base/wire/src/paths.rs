@@ -1,6 +1,7 @@
 //! Messages about the paths to a server: its several addresses, or shared memory. The link layer handles them itself.
 
 use crate::hello::Features;
+use crate::load::ReadTotals;
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use types::NodeId;
@@ -20,11 +21,17 @@ pub enum PathMsg {
     Replace { connection: u64 },
     /// Follows the `Hello`s if both have [`Features::SHARED_MEMORY`].
     Memory(MemoryMsg),
+    /// Only in shared memory, and only if the server's `Hello` has [`Features::DIRECT_READS`].
+    Direct(DirectMsg),
 }
 
 impl PathMsg {
     pub(crate) fn required_features(&self) -> Features {
-        if matches!(self, PathMsg::Memory(_)) { Features::SHARED_MEMORY } else { Features::PATHS }
+        match self {
+            PathMsg::Memory(_) => Features::SHARED_MEMORY,
+            PathMsg::Direct(_) => Features::DIRECT_READS,
+            _ => Features::PATHS,
+        }
     }
 }
 
@@ -39,6 +46,19 @@ pub enum MemoryMsg {
     Accept,
     /// Instead of any of these: the connection stays on TCP.
     Decline,
+}
+
+/// Lets a client read a chunk server's files itself. See `docs/internals/protocols/direct-reads.md`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DirectMsg {
+    /// Client → server: send a read-only descriptor to this socket. Without a `file`, it is that of the read map.
+    Open { mailbox: u128, file: Option<u32> },
+    /// Server → client: the descriptor was sent with this secret.
+    Opened { secret: u128 },
+    /// Server → client: no descriptor was sent.
+    Refused,
+    /// Client → server: the direct reads since the last report.
+    Report(ReadTotals),
 }
 
 /// An IP address.

@@ -431,7 +431,7 @@ impl TrustMsg {
 impl PathMsg {
     fn is_admin(&self) -> bool {
         match self {
-            Self::Others(..) => true,
+            Self::Others(..) | Self::Direct(..) => true,
             Self::Own { .. } | Self::Ping | Self::Replace { .. } | Self::Memory(..) => false,
         }
     }

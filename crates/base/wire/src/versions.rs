@@ -1,6 +1,7 @@
 //! The versions of blocks that chunk servers keep for snapshots. See `docs/internals/protocols/block-versions.md`.
 
 use crate::bases::{PruneFindings, PruneStep};
+use crate::file_snapshots::SnapshotId;
 use crate::{Msg, Refusal, ReplicaReply, ReplicaReport};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,15 @@ pub enum Query {
     Shared { snapshot: u32 },
     /// The reply is [`VersionMsg::Usage`], with an entry for each of these ascending ids.
     Usage { live: Vec<u32> },
+}
+
+impl Query {
+    /// Returns the snapshot and the range, if this reads adjacent blocks of a snapshot that has been taken.
+    pub fn adjacent_blocks(&self) -> Option<(u32, Range<u32>)> {
+        let Query::Blocks { snapshot: snapshot @ 1..SnapshotId::STRIPES, blocks } = self else { return None };
+        let range = *blocks.first()?..blocks.last().filter(|last| **last < TRIMMED_BLOCK)? + 1;
+        (blocks.len() <= READ_MAX && blocks.iter().copied().eq(range.clone())).then_some((*snapshot, range))
+    }
 }
 
 /// The old content of one snapshot, in bytes.

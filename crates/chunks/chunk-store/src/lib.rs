@@ -29,7 +29,7 @@
 //! | `journal_writer` | Queued records, batches and the shared ring. | |
 //! | `durability` | Flush rounds, and the requests that wait for them or for writes. | |
 //! | `leaves` | Which leaf holds each item of the map. | |
-//! | `replicas` | States, unit tables and overlays, and what has changed since the last checkpoint. | |
+//! | `replicas` | States, unit tables, overlays and the read map, and what has changed since the last checkpoint. | |
 //! | `reads` | Reads in flight, for clients and for the components below. | `Reader` |
 //! | `pages` | Which pages are in memory, being read or being written. | `PageLoader`, `Pager` |
 //! | `merge` | Queued and running merges. | `Merger` |

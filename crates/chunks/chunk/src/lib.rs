@@ -7,6 +7,7 @@
 //! - `storage` owns the store, its pending operations, its errors and the trash.
 //! - `replicas` tracks what the store has completed for each replica, admits requests and builds replies.
 //! - `read_load` counts the memory of reads and of their replies.
+//! - `direct_readers` fills the read map for the clients that read the store's files themselves.
 //! - `versions` serves and trims the old content that snapshots need.
 //! - `requests` serves the writes, reads and flushes of lease holders, and queues requests beyond the [`Bounds`].
 //! - `resync` fetches data for joins, merges and replacements, and serves it to other servers.
@@ -20,6 +21,7 @@
 
 mod bounds;
 mod config;
+mod direct_readers;
 mod fences;
 mod ledger;
 mod link;

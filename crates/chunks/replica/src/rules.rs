@@ -317,6 +317,8 @@ marks::switches! {
     overlays_are_merged,
     /// No other client gets to write a file while the leader's confirmation of a lease on it may be in use.
     confirmations_waited_for,
+    /// A client that has read a server's file itself checks afterwards that the generations in the read map are unchanged.
+    direct_reads_check_generations,
     }
 }
 

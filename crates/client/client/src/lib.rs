@@ -22,6 +22,7 @@
 //! - `quota`: the accounts of directories with a byte quota.
 //! - `servers`: what is known about each chunk server, including its read lease.
 //! - `detours`: the chunk servers that are reached through another one.
+//! - `direct`: reads from the files of the chunk servers on this host.
 //! - `snapshots`: reads of native snapshots, which need no lease.
 //!
 //! With a part for each file, and mostly a client-wide part too:
@@ -53,6 +54,7 @@ mod calls;
 mod chunks;
 mod config;
 mod detours;
+mod direct;
 mod dispatch;
 mod durability;
 mod env;
@@ -81,6 +83,7 @@ mod writeback;
 
 pub use attr_cache::DetailsCache;
 pub use config::ClientConfig;
+pub use direct::DirectReadStats;
 pub use dispatch::{Client, ClientStats};
 pub use event::{Event, REVOKE_MAX};
 pub use files::FileView;

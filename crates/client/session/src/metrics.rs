@@ -1,6 +1,6 @@
 //! The metrics of a process that runs a client.
 
-use client::{Client, ClientStats, WritebackStats};
+use client::{Client, ClientStats, DirectReadStats, WritebackStats};
 use lifecycle::observe::Role;
 use net::Loop;
 use terminal::prometheus::Metrics;
@@ -36,6 +36,7 @@ pub struct ClientSample {
     operations: u64,
     buffered: u64,
     stats: ClientStats,
+    direct: DirectReadStats,
     writeback: WritebackStats,
 }
 
@@ -47,6 +48,7 @@ impl ClientSample {
             operations: client.outstanding() as u64,
             buffered: client.buffered(),
             stats: client.stats(),
+            direct: client.direct_read_stats(),
             writeback: client.writeback_stats(),
         }
     }
@@ -93,5 +95,15 @@ impl ClientSample {
         );
         m.counter("process_lost_leases", "Leases that were revoked.", sum(|s| s.stats.gone));
         m.counter("process_bad_checksums", "Replies with a checksum mismatch.", sum(|s| s.stats.bad_crc));
+        m.counter(
+            "process_direct_reads",
+            "Reads from the files of a chunk server on this host.",
+            sum(|s| s.direct.reads),
+        );
+        m.counter(
+            "process_direct_read_retries",
+            "Direct reads that were repeated through the chunk server.",
+            sum(|s| s.direct.retries),
+        );
     }
 }

@@ -70,6 +70,16 @@ on guest "$P" volume send vm@one >stream
 on guest "$P" volume info vm
 on guest "$P" csnap status
 
+# Only a server key gets the chunk server's read map and files.
+has_read_map() {
+	PSTORAGE_CONFIG=$PWD/$1 PSTORAGE_NODE=$1 "$P" nbd --socket $1-map.sock >$1-map.log 2>&1 &
+	await grep -q Serving $1-map.log
+	qemu-img bench -f raw -c 300 -d 4 -s 4k "nbd+unix:///native:ro?socket=$1-map.sock" >&2
+	grep -c pstorage-read-map /proc/$!/maps || true
+	kill $!
+}
+test "$(has_read_map admin) $(has_read_map guest)" = "1 0"
+
 admin fs mkdir -p /projects/teams/web
 admin fs mkdir /projects/other
 admin set-attr -p /projects/teams/web quota-bytes=1M

@@ -19,6 +19,7 @@ io() {
 }
 serve() {
 	PSTORAGE_KEY=$PWD/$1.key "$P" nbd --socket $1.sock >$1.log 2>&1 &
+	echo $! >$1.pid
 	await grep -q Serving $1.log
 }
 start() {
@@ -73,6 +74,10 @@ io tenant a-one -c 'write -P 2 0 1M' -c flush
 as tenant volume snapshot a-one@second
 io reader a-one@first -r -c 'read -P 1 0 1M'
 io reader a-one:ro -r -c 'read -P 2 0 1M'
+# A scoped key gets neither the chunk server's read map nor its files.
+qemu-img bench -f raw -c 300 -d 4 -s 4k "nbd+unix:///a-one:ro?socket=reader.sock"
+grep -q pstorage-rings "/proc/$(cat reader.pid)/maps"
+if grep pstorage-read-map "/proc/$(cat reader.pid)/maps"; then exit 1; fi
 as reader volume diff a-one@first a-one@second
 as reader volume snapshots a-one | grep first
 as reader volume export -q a-one@first one.img

@@ -3,6 +3,7 @@
 mod attachments;
 mod commands;
 mod csi;
+mod direct_reads;
 mod dirty_bitmaps;
 mod encoded_damage;
 mod encoded_space;

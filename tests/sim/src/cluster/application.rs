@@ -528,6 +528,9 @@ impl Node for Application {
     fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
         self.client.connected(peer, features);
     }
+    fn direct_reads(&mut self, now: Nanos, event: host::direct::DirectEvent) {
+        self.client.direct_reads(now, event);
+    }
     fn id(&self) -> NodeId {
         self.client.id()
     }

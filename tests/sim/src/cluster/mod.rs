@@ -81,6 +81,8 @@ pub struct ClusterConfig {
     pub relays: bool,
     /// Chunk servers have a read cache.
     pub caches: bool,
+    /// If set, clients read the chunk servers' disks themselves, with read maps of this many bytes.
+    pub read_map_bytes: Option<usize>,
     /// If set, the cluster starts at feature level 1, and is raised to the newest from this log index on.
     pub upgrade_at: Option<u64>,
     /// If set, metadata servers do this little per turn, and spread their work as those of a large cluster do.
@@ -89,6 +91,17 @@ pub struct ClusterConfig {
     pub tight_bounds: bool,
     /// Sizes of chunks, records and journals.
     pub sizes: Sizes,
+}
+
+impl ClusterConfig {
+    /// Returns [`Self::read_map_bytes`] for a run. About half of the runs have direct reads, some with a map that overflows.
+    pub fn read_map_for(seed: u64) -> Option<usize> {
+        match seed.wrapping_mul(11) % 29 {
+            0..10 => Some(512 << 10),
+            10..14 => Some(16 << 10),
+            _ => None,
+        }
+    }
 }
 
 impl Default for ClusterConfig {
@@ -112,6 +125,7 @@ impl Default for ClusterConfig {
             membership_changes: false,
             relays: false,
             caches: false,
+            read_map_bytes: None,
             upgrade_at: None,
             turn_budget: None,
             tight_bounds: false,
@@ -213,6 +227,7 @@ impl Cluster {
 
 impl System for Cluster {
     fn build(&mut self, world: &mut World) {
+        world.direct_reads.map_bytes = self.config.read_map_bytes;
         let mds: Vec<MdsId> = (1..=METADATA_SERVERS + u32::from(self.config.membership_changes)).map(MdsId).collect();
         let count = self.config.servers;
         let state = servers::initial_state(self.layout(), count + SPARE_CHUNK_SERVERS, &self.config);

@@ -6,6 +6,7 @@ mod compare;
 mod content;
 mod corruption;
 mod digests;
+mod direct;
 mod disasters;
 mod drains;
 mod fenced_hosts;
@@ -62,6 +63,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(corruption::all());
     all.extend(drains::all());
     all.extend(digests::all());
+    all.extend(direct::all());
     all.extend(restored::all());
     all.extend(disasters::all());
     all.extend(maintenance::all());
@@ -448,4 +450,6 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("gateways_drain", "preempt-with-queued-write"),
     ("gateways_are_fenced", "preempt-frozen-gateway"),
     ("gateways_need_leases", "preempt-isolated-node"),
+    ("direct_reads_check_generations", "direct-read-of-reused-block"),
+    ("promises", "direct-read-after-takeover"),
 ];

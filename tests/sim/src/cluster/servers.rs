@@ -281,6 +281,9 @@ impl Actor for MetaActor {
 }
 
 impl Node for ChunkActor {
+    fn direct_reads(&mut self, now: Nanos, event: host::direct::DirectEvent) {
+        self.0.direct_reads(now, event);
+    }
     fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
         self.0.connected(peer, features);
     }

@@ -153,6 +153,9 @@ impl World {
                 self.trace.frame(self.now, b.0 as u64, &frame);
                 self.note(|| format!("{to} <- {from} {}", brief(&msg)));
                 self.slots[b.0].peers.insert(from, self.now);
+                if matches!((from, to, &msg), (NodeId::Cs(_), NodeId::Client(_), Msg::Read(_) | Msg::Version(_))) {
+                    self.share_read_map((a, from), (b, to));
+                }
                 self.enqueue(b, Work::Input(Box::new(Input::Message(from, msg))));
             }
             Err(e) if self.network.config.corrupt == 0 => {

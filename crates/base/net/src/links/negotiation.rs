@@ -19,13 +19,14 @@ use wire::hello::Features;
 use wire::paths::{MemoryMsg, PathMsg};
 
 /// The environment variable with which a process keeps all its connections on TCP.
-const SHARED_MEMORY_ENV: &str = "PSTORAGE_SHARED_MEMORY";
+pub(super) const SHARED_MEMORY_ENV: &str = "PSTORAGE_SHARED_MEMORY";
 
-pub(super) fn is_enabled() -> io::Result<bool> {
-    match std::env::var_os(SHARED_MEMORY_ENV).unwrap_or_default().to_string_lossy().as_ref() {
+/// Reads an environment variable that can turn a feature off.
+pub(super) fn is_enabled(variable: &str) -> io::Result<bool> {
+    match std::env::var_os(variable).unwrap_or_default().to_string_lossy().as_ref() {
         "" | "1" => Ok(true),
         "0" => Ok(false),
-        text => Err(io::Error::other(format!("invalid value {SHARED_MEMORY_ENV}={text:?}: set it to 0 or 1"))),
+        text => Err(io::Error::other(format!("invalid value {variable}={text:?}: set it to 0 or 1"))),
     }
 }
 
@@ -49,7 +50,7 @@ enum Step {
 /// The next step with the message that announces it.
 type Proposal = io::Result<(Step, MemoryMsg)>;
 
-fn random() -> io::Result<u128> {
+pub(super) fn random() -> io::Result<u128> {
     Ok(u128::from(host::random::nonzero_u64()?) << 64 | u128::from(host::random::nonzero_u64()?))
 }
 
@@ -88,6 +89,9 @@ impl Links {
         let mut hello = Box::new(self.hello.clone());
         if self.offers_shared_memory(conn) {
             hello.compat |= Features::SHARED_MEMORY.0;
+            if self.direct.is_offered_to(conn) {
+                hello.compat |= Features::DIRECT_READS.0;
+            }
         }
         Msg::Hello(hello)
     }
@@ -157,7 +161,8 @@ impl Links {
         epoll::delete(&self.epoll, &conn.transport)
             .and_then(|()| epoll::add(&self.epoll, &channel, EventData::new_u64(conn.token), flags))
             .map_err(|e| CloseReason::Lost(format!("failed to watch the shared memory: {e}")))?;
-        let mut rings = Box::new(Rings { channel, idle_turns: None, has_ended: false });
+        let import = conn.dialled.and_then(|_| self.direct.import_from(&peer.hello));
+        let mut rings = Box::new(Rings { channel, idle_turns: None, has_ended: false, import });
         self.rings.start_polling(conn.token, &mut rings);
         conn.transport = Transport::Memory(rings);
         (conn.receiver, conn.queue, conn.wants_write) = (Incoming::default(), SendQueue::default(), false);

@@ -123,7 +123,7 @@ impl Links {
                 self.schedule_round(now);
             }
             PathMsg::Others(_) => {}
-            PathMsg::Own { .. } | PathMsg::Ping | PathMsg::Memory(_) => return,
+            PathMsg::Own { .. } | PathMsg::Ping | PathMsg::Memory(_) | PathMsg::Direct(_) => return,
         }
         let news = match &msg {
             PathMsg::Own { addresses, .. } => Some(PathMsg::Others(vec![(from, addresses.clone())])),

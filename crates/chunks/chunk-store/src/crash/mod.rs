@@ -34,6 +34,8 @@ pub struct Report {
     pub replayed: u64,
     /// Images in which a torn journal tail truncated the records of a chunk.
     pub cuts: u64,
+    /// How often a location from the read map was compared with the model.
+    pub direct_reads: u64,
     /// One description per failure, including its workload and seed.
     pub failures: Vec<String>,
 }

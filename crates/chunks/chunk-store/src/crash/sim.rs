@@ -1,5 +1,6 @@
 //! One simulation run: a store with its disk and shared ring, I/O that completes in random order, and crash images.
 
+mod direct;
 mod snapshots;
 
 use super::model::{BLOCKS, Model, SIMILAR_STAMPS, Version, fill, key_of};
@@ -55,6 +56,7 @@ struct Sim<'a> {
     next: u64,
     /// Incremented by every patch, so that each state is distinct.
     epoch: u64,
+    direct: direct::Client,
 }
 
 fn options(w: &Workload, boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
@@ -113,6 +115,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
         waiting: BTreeMap::new(),
         next: 1,
         epoch: 1,
+        direct: direct::Client::new(seed),
     };
     let mut left = images;
     let mut steps = 0u64;
@@ -130,6 +133,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
             s.request(report)?;
         }
         s.take_effects()?;
+        s.check_direct_reads(report)?;
         if (boundary && s.rng.percent(30)) || s.rng.percent(4) {
             left -= 1;
             s.check_crash_image(report)?;
@@ -529,6 +533,7 @@ impl Sim<'_> {
         picked: Vec<(ChunkId, usize)>,
     ) {
         (self.store, self.disk, self.ring, self.boot) = (store, disk, ring, boot);
+        self.direct = direct::Client::new(self.next);
         self.flight.clear();
         self.waiting.clear();
         self.fx = Effects::default();

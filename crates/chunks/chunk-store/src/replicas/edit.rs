@@ -7,6 +7,7 @@ use crate::formats::page::{Masks, Page};
 use crate::formats::unit::Unit;
 use crate::space::FreeSpace;
 use bytes::Bytes;
+use read_map::Publisher;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use types::BLOCKS_PER_UNIT;
@@ -16,6 +17,7 @@ pub(crate) struct ReplicaMut<'a> {
     replica: &'a mut Replica,
     index: &'a mut OverlayIndex,
     changed_parts: &'a mut BTreeSet<Key>,
+    read_map: Option<&'a Publisher>,
 }
 
 impl Deref for ReplicaMut<'_> {
@@ -31,11 +33,13 @@ impl<'a> ReplicaMut<'a> {
         replica: &'a mut Replica,
         index: &'a mut OverlayIndex,
         changed_parts: &'a mut BTreeSet<Key>,
+        read_map: Option<&'a Publisher>,
     ) -> Self {
-        ReplicaMut { replica, index, changed_parts }
+        ReplicaMut { replica, index, changed_parts, read_map }
     }
 
     pub fn put_overlay(&mut self, block: u32, entry: OverlayEntry) {
+        self.read_map.inspect(|map| map.withdraw_block(self.chunk(), block));
         self.index.put(self.replica, block, entry);
     }
 
@@ -64,6 +68,7 @@ impl<'a> ReplicaMut<'a> {
     }
 
     fn mark_changed(&mut self, unit: u32) {
+        self.read_map.inspect(|map| map.withdraw_unit(self.chunk(), unit));
         self.changed_parts.insert((self.chunk(), part_of(unit)));
     }
 
@@ -132,7 +137,11 @@ impl<'a> ReplicaMut<'a> {
         let cold: Vec<(u32, u16)> = page.cold_units().collect();
         page.cold = Masks::default();
         for &(unit, mask) in &cold {
-            self.replica.units.insert(unit, find(unit).filter(|found| found.mask == mask).unwrap_or(Unit::lost(mask)));
+            let found = find(unit).filter(|found| found.mask == mask);
+            if found.is_none() {
+                self.read_map.inspect(|map| map.withdraw_unit(self.chunk(), unit));
+            }
+            self.replica.units.insert(unit, found.unwrap_or(Unit::lost(mask)));
         }
         cold.first().map(|(unit, _)| *unit)
     }

@@ -5,6 +5,7 @@
 mod edit;
 mod listing;
 mod overlay;
+mod published;
 mod replica;
 mod reserve;
 mod stored;
@@ -20,6 +21,7 @@ use ::replica::intents::WriteIntents;
 use ::replica::lineage::{Lineage, is_tracked};
 use ::replica::state::{ReplicaState, ServerState, TRASHED};
 use overlay::OverlayIndex;
+use read_map::Publisher;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::Range;
@@ -39,6 +41,8 @@ pub(crate) struct ReplicaTable {
     changed_states: BTreeSet<ChunkId>,
     /// The changed parts of unit tables, and fragments of states that must be rewritten.
     changed_parts: BTreeSet<Key>,
+    /// Exists once a client has asked for it. Every change of a replica withdraws what it makes wrong.
+    read_map: Option<Publisher>,
 }
 
 impl ReplicaTable {
@@ -53,6 +57,7 @@ impl ReplicaTable {
             incarnation,
             changed_states: BTreeSet::new(),
             changed_parts: BTreeSet::new(),
+            read_map: None,
         }
     }
 
@@ -61,7 +66,12 @@ impl ReplicaTable {
     }
 
     pub fn edit(&mut self, chunk: ChunkId) -> Option<ReplicaMut<'_>> {
-        Some(ReplicaMut::new(self.replicas.get_mut(&chunk)?, &mut self.overlay, &mut self.changed_parts))
+        Some(ReplicaMut::new(
+            self.replicas.get_mut(&chunk)?,
+            &mut self.overlay,
+            &mut self.changed_parts,
+            self.read_map.as_ref(),
+        ))
     }
 
     pub fn contains(&self, chunk: ChunkId) -> bool {
@@ -97,6 +107,7 @@ impl ReplicaTable {
     /// Removes a replica and its overlay. The caller frees its space.
     pub fn remove(&mut self, chunk: ChunkId) -> Option<Replica> {
         self.changed_states.insert(chunk);
+        self.withdraw(chunk);
         self.edit(chunk)?.clear_overlay();
         self.replicas.remove(&chunk).inspect(|replica| self.totals.remove(&replica.state))
     }
@@ -104,6 +115,7 @@ impl ReplicaTable {
     /// Replaces the state of a replica, which is created if it does not exist.
     pub fn set_state(&mut self, state: ReplicaState) {
         self.changed_states.insert(state.chunk);
+        self.withdraw(state.chunk);
         let Some(replica) = self.replicas.get_mut(&state.chunk) else { return self.insert(Replica::new(state)) };
         self.totals.add(&state);
         self.totals.remove(&std::mem::replace(&mut replica.state, state));
@@ -114,6 +126,7 @@ impl ReplicaTable {
         self.changed_states.insert(header.chunk);
         let replica = self.replicas.get_mut(&header.chunk).expect("the caller checked that the replica exists");
         replica.state.apply_write(header);
+        published::update(self.read_map.as_ref(), &replica.state);
     }
 
     /// Updates a replica's view information and watermarks.
@@ -125,6 +138,7 @@ impl ReplicaTable {
         state.advance_watermarks(request.stable, request.flushed);
         if before != observed(state) {
             self.changed_states.insert(request.chunk);
+            published::update(self.read_map.as_ref(), state);
         }
     }
 
@@ -138,6 +152,7 @@ impl ReplicaTable {
             state.corrupt |= is_corrupt;
             self.totals.add(state);
             self.changed_states.insert(chunk);
+            self.withdraw(chunk);
         }
     }
 

@@ -5,6 +5,7 @@ mod handlers;
 mod old_content;
 mod open;
 mod queries;
+mod read_map;
 mod requests;
 mod reservation;
 mod versions;

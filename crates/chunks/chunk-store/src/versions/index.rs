@@ -99,6 +99,19 @@ impl VersionIndex {
         word.is_some_and(|word| word >> (block % u64::BITS) & 1 == 1)
     }
 
+    /// Returns true only if no block has a version of `snapshot` or a later one. The index must be complete.
+    pub(crate) fn is_unchanged_since(&self, snapshot: u32) -> bool {
+        let is_change = |(version, _): &(Version, Place)| version.snapshot >= snapshot && version.is_content();
+        for block in self.blocks.values().rev() {
+            if block.entries.iter().rev().any(is_change) {
+                return false;
+            } else if block.earlier_max < snapshot {
+                break;
+            }
+        }
+        true
+    }
+
     /// Keeps only what writes need, unless the index is complete.
     pub(crate) fn shrink(&mut self) {
         while !self.is_complete() && self.blocks.len() > 1 {

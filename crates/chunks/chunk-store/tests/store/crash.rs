@@ -8,6 +8,7 @@ fn every_image_recovers_acknowledged_writes() {
     println!("{r:?}");
     assert!(r.failures.is_empty(), "{}", r.failures.join("\n"));
     assert!(r.images >= images && r.kills > images / 3 && r.replayed > images && r.checkpoints > 100, "{r:?}");
+    assert!(r.direct_reads > images, "{r:?}");
 }
 
 /// Regression test: a block is zeroed while an in-progress merge is about to deallocate it.

@@ -112,6 +112,8 @@ impl Router {
         match (message, from) {
             (VersionMsg::Query { chunk, replica, id, query }, _) => {
                 self.scrubber.note_client_request(cx.now);
+                let is_trimming = |snapshot| self.versions.trims.has_deleted(chunk, snapshot);
+                self.direct_readers.on_query(cx, from, chunk, &query, is_trimming);
                 self.versions.on_query(cx, &mut self.read_load, Request { from, chunk, replica, id, query });
             }
             (VersionMsg::State { ans, report }, _) => self.resync.on_source_state(cx, from, &ans, report, true),
@@ -146,6 +148,7 @@ impl Router {
     pub(super) fn on_reset(&mut self, cx: &mut Context, node: NodeId) {
         self.link.on_reset(node);
         self.requests.on_reset(node);
+        self.direct_readers.on_reset(node);
         if let NodeId::Client(client) = node {
             self.permits.on_reset(client);
         }
@@ -167,6 +170,7 @@ impl Router {
             DataCtl::Read { req, id, offset, length } => {
                 self.scrubber.note_client_request(cx.now);
                 read::start(cx, &mut self.read_load, &req, range(&req, id, offset, length));
+                self.direct_readers.on_read(cx, from, req.chunk, offset, length);
             }
             DataCtl::Allocation { req, id, offset, length } => {
                 read::allocation(cx, &req, range(&req, id, offset, length))

@@ -5,6 +5,7 @@ mod messages;
 
 use crate::bounds::PendingWork;
 use crate::config::ChunkConfig;
+use crate::direct_readers::DirectReaders;
 use crate::fences::Fences;
 use crate::ledger::LocalLedger;
 use crate::link::{self, MdsLink};
@@ -21,6 +22,7 @@ use crate::stripes::{Coded, Coding, Stripes};
 use crate::versions::Versions;
 use crate::work::Work;
 use chunk_store::{ChunkStore, OpenOptions, StoreError};
+use host::direct::DirectEvent;
 use host::disk::{Directory, Ring};
 use host::node::{Effects, Input, Node};
 use replica::state::ReplicaState;
@@ -54,6 +56,7 @@ pub struct ChunkServer {
 /// The components that work on a [`Context`]. It routes messages and store completions to them.
 struct Router {
     read_load: ReadLoad,
+    direct_readers: DirectReaders,
     versions: Versions,
     requests: Requests,
     resync: Resync,
@@ -99,6 +102,7 @@ impl ChunkServer {
             replicas: Replicas::new(&cfg),
             router: Router {
                 read_load: ReadLoad::default(),
+                direct_readers: DirectReaders::default(),
                 versions: Versions::default(),
                 requests: Requests::default(),
                 resync: Resync::default(),
@@ -272,6 +276,17 @@ impl Node for ChunkServer {
         self.router.paths.reroute(cx, first_sent);
     }
 
+    fn direct_reads(&mut self, now: Nanos, event: DirectEvent) {
+        match event {
+            DirectEvent::Shared(client, memory) => {
+                self.storage.store_mut().enable_read_map(memory);
+                self.router.direct_readers.add(client);
+            }
+            DirectEvent::Used => self.router.scrubber.note_client_request(now),
+            DirectEvent::Unavailable(_) => {}
+        }
+    }
+
     fn scoped_message(&mut self, now: Nanos, from: Incarnation, key: &str, message: Msg, fx: &mut Effects) {
         if !self.router.permits.allows(now, from, &message) {
             return self.router.permits.hold(from, key, message);
@@ -303,6 +318,7 @@ impl Node for ChunkServer {
             }
             cx.fx.fatal.get_or_insert(reason);
         }
+        cx.store().set_read_map_serving(cx.check_available().is_ok());
     }
 
     fn set_wall_base(&mut self, wall_base: i64) {

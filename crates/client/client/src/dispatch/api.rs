@@ -1,6 +1,7 @@
 //! The public methods of the [`Client`], other than those of a node. Each asks one component.
 
 use super::Client;
+use crate::direct::DirectReadStats;
 use crate::event::Event;
 use crate::files::FileView;
 use crate::op::{ClientAnswer, ClientError, ClientOp};
@@ -39,7 +40,7 @@ impl Client {
             self.start(ticket, op, fx);
         }
         self.pump(fx);
-        self.detours.reroute(&self.env, self.session.id(), first_sent, fx);
+        self.route_requests(first_sent, fx);
     }
     /// Returns the tickets and results of the operations that have ended since the last call.
     pub fn finished(&mut self) -> Vec<(u64, Result<ClientAnswer, ClientError>)> {
@@ -53,6 +54,10 @@ impl Client {
     /// Number of application operations in flight.
     pub fn outstanding(&self) -> usize {
         self.ops.outstanding() + self.writeback.waiting()
+    }
+    /// Returns the counters of the reads that bypass a chunk server on this host.
+    pub fn direct_read_stats(&self) -> DirectReadStats {
+        self.direct.stats()
     }
     /// Returns the client's counters.
     pub fn stats(&self) -> ClientStats {

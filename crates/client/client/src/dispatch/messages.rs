@@ -4,6 +4,7 @@ use super::Client;
 use crate::calls::{CallPurpose, plain_reply};
 use crate::chunks::MapReply;
 use crate::detours::Suggestion;
+use crate::direct::Completed;
 use crate::event::Event;
 use crate::op::ClientAnswer;
 use crate::share::Assignment;
@@ -17,6 +18,7 @@ use wire::meta::Grant;
 use wire::names::MetaOp;
 use wire::reach::ReachMsg;
 use wire::share::{FirstAttempt, ShareCtl, ShareMsg};
+use wire::versions::VersionMsg;
 use wire::{DataCtl, FromMds, Msg};
 
 impl Client {
@@ -55,10 +57,21 @@ impl Client {
             _ => {} // A message for another role, or from a newer version.
         }
     }
+    pub(super) fn on_direct_read(&mut self, Completed { cs, request, data }: Completed, fx: &mut Effects) {
+        if let Msg::Data(DataCtl::Read { req, id, .. }) = request {
+            self.files_handler()
+                .with_file_of_fetch(id, |file| file.drive_fetch(fx, |f, fx| f.on_direct_data(id, cs, &req, data, fx)));
+        } else if let Msg::Version(query) = request
+            && let VersionMsg::Query { id, .. } = *query
+        {
+            self.snapshot_reader().on_direct_data(id, data);
+        }
+    }
     pub(super) fn on_reset(&mut self, node: NodeId, fx: &mut Effects) {
         match node {
             NodeId::Mds(mds) => self.session.on_reset(mds, &mut self.env),
             NodeId::Cs(cs) => {
+                self.direct.on_reset(cs);
                 if self.detours.on_reset(cs) {
                     self.on_chunk_server_reset(cs, false, fx);
                 }

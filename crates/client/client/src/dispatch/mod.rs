@@ -15,6 +15,7 @@ use crate::attr_cache::{AttrCache, DetailsCache};
 use crate::calls::Calls;
 use crate::config::ClientConfig;
 use crate::detours::Detours;
+use crate::direct::DirectReads;
 use crate::env::{BUSY_TICK, Env};
 use crate::files::{DataPath, Files, FilesHandler};
 use crate::flush::{FlushHandler, Flushes};
@@ -25,6 +26,7 @@ use crate::queries::ClusterQueries;
 use crate::session::{Admission, Session};
 use crate::snapshots::SnapshotReads;
 use crate::writeback::{Writeback, WritebackHandler};
+use host::direct::DirectEvent;
 use host::node::{Effects, Input, Node};
 use types::{Nanos, NodeId};
 
@@ -47,6 +49,7 @@ pub struct Client {
     locks: Locks,
     data: DataPath,
     detours: Detours,
+    direct: DirectReads,
     snapshots: SnapshotReads,
     files: Files,
     flushes: Flushes,
@@ -70,6 +73,7 @@ impl Client {
             locks: Locks::default(),
             data: DataPath::new(),
             detours: Detours::default(),
+            direct: DirectReads::default(),
             snapshots: SnapshotReads::default(),
             files: Files::default(),
             flushes: Flushes::default(),
@@ -107,6 +111,12 @@ impl Client {
         self.send_queued_calls(fx);
         self.detach_if_done(fx);
         self.writeback_handler().save_log();
+    }
+
+    /// Chooses the path of the messages from position `first` of the effects.
+    fn route_requests(&mut self, first: usize, fx: &mut Effects) {
+        self.detours.reroute(&self.env, self.session.id(), first, fx);
+        self.direct.intercept(first, &self.data.servers, &self.session, &self.env, fx);
     }
 
     fn resume_writeback_waiters(&mut self, fx: &mut Effects) {
@@ -159,6 +169,13 @@ impl Node for Client {
             self.data.servers.note_local(cs);
         }
     }
+    fn direct_reads(&mut self, _now: Nanos, event: DirectEvent) {
+        match event {
+            DirectEvent::Shared(NodeId::Cs(cs), memory) => self.direct.on_shared(cs, memory),
+            DirectEvent::Unavailable(NodeId::Cs(cs)) => self.direct.on_reset(cs),
+            _ => {}
+        }
+    }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         self.env.advance_clock(now);
         let first_sent = fx.send.len();
@@ -170,17 +187,22 @@ impl Node for Client {
                 self.on_message(from, message, fx);
             }
             Input::Reset(node) => self.on_reset(node, fx),
-            Input::Disk(..) | Input::Time => {}
+            Input::Disk(tag, done) => match self.direct.on_disk(tag, done, &self.env, fx) {
+                Some(read) => self.on_direct_read(read, fx),
+                // The request of a direct read that has failed must not be intercepted again.
+                None => return self.detours.reroute(&self.env, self.session.id(), first_sent, fx),
+            },
+            Input::Time => {}
         }
         self.writeback_handler().save_log();
-        self.detours.reroute(&self.env, self.session.id(), first_sent, fx);
+        self.route_requests(first_sent, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.env.advance_clock(now);
         let first_sent = fx.send.len();
         self.tick(fx);
         self.pump(fx);
-        self.detours.reroute(&self.env, self.session.id(), first_sent, fx);
+        self.route_requests(first_sent, fx);
         if self.env.config().is_write_proxy() {
             for (ticket, result) in self.ops.take_finished() {
                 self.data.proxy.reply(ticket, result, |ino| self.files.size_of(ino), fx);

@@ -8,6 +8,7 @@ use crate::bitmap::{Runs, clip};
 use crate::chunks::{ChunkRange, FileChunks, Ready};
 use crate::env::BUSY_TICK;
 use crate::op::ClientError;
+use crate::servers::READ_LEASE_MARGIN;
 use crate::snapshots::{Goal, JobResult, Order, Output, Owner};
 use host::node::Effects;
 use marks::coverage_point;
@@ -229,6 +230,6 @@ impl Fetcher<'_> {
         } else if is_slow || self.lease.lacks_read_leases(self.session) {
             self.chunk_handler().request_confirmation(fx);
         }
-        self.request_read_leases(id, super::request::READ_LEASE_MARGIN, fx);
+        self.request_read_leases(id, READ_LEASE_MARGIN, fx);
     }
 }

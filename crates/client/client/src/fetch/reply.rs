@@ -3,11 +3,12 @@
 use super::{Fetched, Fetcher, Found, HEDGE_DELAY};
 use crate::chunks::ChunkRange;
 use crate::op::ClientError;
+use bytes::Bytes;
 use host::node::Effects;
 use marks::coverage_point;
-use types::{CsId, Member, Nanos, NodeId};
+use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId};
 use wire::integrity::IntegrityMsg;
-use wire::{DataMsg, Msg, Refusal, ReplicaReply};
+use wire::{DataMsg, Msg, Refusal, ReplicaReply, ReplicaRequest};
 
 /// A range counts as lost once it has been corrupt on all members for this long.
 const DATA_LOST_TIMEOUT: Nanos = Nanos::from_secs(10);
@@ -19,7 +20,10 @@ impl Fetcher<'_> {
         let DataMsg { ans: reply, id, offset, crcs, payload, .. } = data;
         let fetch = self.fetches.window.get(&id)?;
         let length = fetch.range.length as usize;
-        if fetch.purpose.is_extents() || fetch.range.offset != offset || !self.accept(id, &reply) {
+        if fetch.purpose.is_extents()
+            || fetch.range.offset != offset
+            || !self.accept(id, reply.chunk, reply.epoch, reply.stamp)
+        {
             return None;
         }
         if let Some(refusal) = reply.refusal {
@@ -37,6 +41,22 @@ impl Fetcher<'_> {
         self.fetches.window.get_mut(&id)?.reply = Some((Member::new(cs, reply.replica), Found::Data(payload)));
         self.deliver(id, fx)
     }
+    /// Handles data that was read from a member's disk in place of sending `request`, and has passed its checksums.
+    #[must_use]
+    pub fn on_direct_data(
+        &mut self,
+        id: u64,
+        cs: CsId,
+        request: &ReplicaRequest,
+        data: Bytes,
+        fx: &mut Effects,
+    ) -> Option<Fetched> {
+        if !self.accept(id, request.chunk, request.epoch, request.stamp) {
+            return None;
+        }
+        self.fetches.window.get_mut(&id)?.reply = Some((Member::new(cs, request.replica), Found::Data(data)));
+        self.deliver(id, fx)
+    }
     /// Handles a member's list of allocated ranges.
     #[must_use]
     pub fn on_extents(
@@ -47,7 +67,9 @@ impl Fetcher<'_> {
         runs: Vec<(u32, u32)>,
         fx: &mut Effects,
     ) -> Option<Fetched> {
-        if !self.fetches.window.get(&id)?.purpose.is_extents() || !self.accept(id, reply) {
+        if !self.fetches.window.get(&id)?.purpose.is_extents()
+            || !self.accept(id, reply.chunk, reply.epoch, reply.stamp)
+        {
             return None;
         }
         if let Some(refusal) = reply.refusal {
@@ -56,12 +78,12 @@ impl Fetcher<'_> {
         self.fetches.window.get_mut(&id)?.reply = Some((Member::new(cs, reply.replica), Found::Extents(runs)));
         self.deliver(id, fx)
     }
-    /// Returns whether fetch `id` is waiting for this reply.
-    fn accept(&mut self, id: u64, reply: &ReplicaReply) -> bool {
+    /// Returns whether fetch `id` is waiting for the reply to the request with these fields.
+    fn accept(&mut self, id: u64, chunk: ChunkId, epoch: LeaseEpoch, stamp: u64) -> bool {
         let Some(fetch) = self.fetches.window.get_mut(&id) else { return false };
-        let is_current = self.lease.epoch() == Some(reply.epoch) && fetch.chunk == Some(reply.chunk);
+        let is_current = self.lease.epoch() == Some(epoch) && fetch.chunk == Some(chunk);
         // A reply to an earlier attempt may have raced with the write that caused the retry (R2).
-        let is_late = Nanos(reply.stamp) < fetch.since && self.env.rules().reads_wait_for_writes;
+        let is_late = Nanos(stamp) < fetch.since && self.env.rules().reads_wait_for_writes;
         if !is_current || is_late || fetch.reply.is_some() {
             return false;
         }

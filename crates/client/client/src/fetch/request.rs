@@ -5,7 +5,7 @@ use super::{Fetch, Fetched, Fetcher, Found, HEDGE_DELAY, Purpose, RmwKind};
 use crate::chunks::{ChunkRange, Ready};
 use crate::env::BUSY_TICK;
 use crate::op::ClientError;
-use crate::servers::READ_LEASE_DURATION;
+use crate::servers::{READ_LEASE_DURATION, READ_LEASE_MARGIN};
 use host::node::Effects;
 use marks::coverage_point;
 use types::{CsId, Member, Nanos, NodeId};
@@ -19,8 +19,6 @@ const HEDGE_DOUBLINGS_MAX: u32 = 3;
 /// A member that does not answer a read within this time is reported as unresponsive.
 const UNRESPONSIVE_TIMEOUT: Nanos = Nanos::from_millis(1000);
 const READ_LEASE_RETRY_INTERVAL: Nanos = Nanos::from_millis(30);
-/// A read lease that ends within this time may have ended when the reply to a new read arrives.
-pub(super) const READ_LEASE_MARGIN: Nanos = Nanos::from_millis(100);
 
 impl Fetcher<'_> {
     /// Sends a stalled fetch if its chunk is ready and no write is in its way. A hole needs no request.

@@ -10,6 +10,8 @@ use wire::ReplicaReply;
 
 /// Duration of a chunk read lease on the client's clock, counted from the sending of the request.
 pub(crate) const READ_LEASE_DURATION: Nanos = Nanos::from_millis(500);
+/// A read lease that ends within this time may have ended when the reply to a new read arrives.
+pub(crate) const READ_LEASE_MARGIN: Nanos = Nanos::from_millis(100);
 
 /// Initial time for which relaying is disabled after a failure. It doubles with each further failure, because servers
 /// that all reach the client may be unable to reach each other.

@@ -176,6 +176,13 @@ impl SnapshotReader<'_> {
         }
     }
 
+    /// Handles data that was read from a member's disk in place of sending query `id`, and has passed its checksums.
+    pub fn on_direct_data(&mut self, id: u64, data: bytes::Bytes) {
+        if let Some((used, result)) = self.reads.requests.finish(id, Ok(requests::Answer::Data(data))) {
+            self.deliver(used, result);
+        }
+    }
+
     pub fn on_server_reset(&mut self, cs: CsId, fx: &mut Effects) {
         self.reads.requests.on_server_reset(cs, &mut self.reads.layers, self.servers, self.env.now(), fx);
     }

@@ -240,7 +240,11 @@ impl Requests {
         None
     }
 
-    fn finish(&mut self, id: u64, result: Result<Answer, ClientError>) -> Option<(Use, Result<Answer, ClientError>)> {
+    pub fn finish(
+        &mut self,
+        id: u64,
+        result: Result<Answer, ClientError>,
+    ) -> Option<(Use, Result<Answer, ClientError>)> {
         let request = self.all.remove(&id)?;
         self.bytes -= request.bytes();
         Some((request.used, result))

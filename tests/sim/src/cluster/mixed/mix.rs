@@ -120,6 +120,7 @@ impl Mix {
             caches: rng.percent(50),
             turn_budget: rng.percent(25).then(|| rng.range(1, 4) as usize),
             tight_bounds: rng.percent(35),
+            read_map_bytes: ClusterConfig::read_map_for(rng.next()),
             ..mix.config
         };
         mix

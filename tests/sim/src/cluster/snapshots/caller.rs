@@ -68,6 +68,9 @@ impl Node for Caller {
     fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
         self.client.connected(peer, features);
     }
+    fn direct_reads(&mut self, now: Nanos, event: host::direct::DirectEvent) {
+        self.client.direct_reads(now, event);
+    }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         if let (Some(revocations), Input::Message(_, Msg::FromMds(message))) = (&self.revocations, &input) {
             match message {

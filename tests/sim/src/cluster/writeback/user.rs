@@ -467,6 +467,9 @@ impl Node for User {
     fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
         self.client.connected(peer, features);
     }
+    fn direct_reads(&mut self, now: Nanos, event: host::direct::DirectEvent) {
+        self.client.direct_reads(now, event);
+    }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         self.client.input(now, input, fx);
         self.collect(now, fx);
