@@ -13,7 +13,7 @@ const DECIDING_LAYERS: [&str; 3] = ["core", "data", "nodes"];
 /// Layers whose crates link `clippy.toml` to `xtask/clippy/LAYER.toml`, which forbids clocks and threads.
 const LINTED_LAYERS: [&str; 2] = ["core", "data"];
 /// The directories in `crates`, in the order in which they build on each other. The test and tool packages come after them.
-const SUBSYSTEMS: [&str; 15] = [
+const SUBSYSTEMS: [&str; 16] = [
     "base",
     "frontends",
     "chunks",
@@ -23,6 +23,7 @@ const SUBSYSTEMS: [&str; 15] = [
     "volumes",
     "csnap",
     "library",
+    "backup",
     "filesystem",
     "iscsi",
     "ha",

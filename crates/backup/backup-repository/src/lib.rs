@@ -1,0 +1,1 @@
+//! Backs up and restores disk images in restic's repository format.
