@@ -1,1 +1,55 @@
 //! Stores the objects of a backup repository in a directory or an S3 bucket.
+//!
+//! All calls block, and several threads may use one [`Target`] at once.
+
+mod counts;
+mod directory;
+mod error;
+mod name;
+mod s3;
+mod secret;
+
+pub use counts::RequestCounts;
+pub use directory::Directory;
+pub use error::{Error, ErrorKind};
+pub use s3::{Addressing, Credentials, S3, S3Config};
+pub use secret::Secret;
+
+/// The longest listing that is accepted. This many packs of 32 MiB hold 128 TiB.
+const MAX_LISTED_OBJECTS: usize = 1 << 22;
+
+/// An entry of a listing.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Object {
+    /// Relative to the root of the target, such as `data/21/2159dd`.
+    pub name: String,
+    pub size: u64,
+}
+
+/// A store of immutable objects. A listing must reflect every change that finished before the listing began.
+pub trait Target: Send + Sync {
+    /// Stores an object atomically and durably.
+    ///
+    /// If the name is taken, the result is [`ErrorKind::AlreadyExists`]. That also happens when a retry finds the object
+    /// of an attempt whose reply was lost. An S3 service without conditional writes replaces the object instead.
+    fn create(&self, name: &str, data: &[u8]) -> Result<(), Error>;
+
+    /// Reads a whole object of at most `limit` bytes.
+    fn read(&self, name: &str, limit: usize) -> Result<Vec<u8>, Error>;
+
+    /// Reads exactly `length` bytes.
+    fn read_range(&self, name: &str, offset: u64, length: usize) -> Result<Vec<u8>, Error>;
+
+    /// Lists the objects at any depth below `directory`, in no particular order.
+    fn list(&self, directory: &str) -> Result<Vec<Object>, Error>;
+
+    /// Deletes an object durably. An object that does not exist counts as deleted.
+    fn delete(&self, name: &str) -> Result<(), Error>;
+
+    /// Frees the space of interrupted uploads, on a target where they leave anything behind.
+    fn remove_partial_uploads(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn request_counts(&self) -> RequestCounts;
+}

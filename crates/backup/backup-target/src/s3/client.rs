@@ -1,0 +1,130 @@
+//! Signs, sends, counts and retries S3 requests.
+
+use super::{S3Config, agent, failure, xml};
+use crate::counts::Counter;
+use crate::{Error, ErrorKind};
+use jiff::Timestamp;
+use rusty_s3::Method;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+use url::Url;
+
+const SIGNATURE_SECONDS: u64 = 900;
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+const MAX_ERROR_BYTES: usize = 64 << 10;
+/// A server that rejects a large upload closes the connection, which would hide its reason. From this size on, the client
+/// therefore waits for `100 Continue`.
+const EXPECT_CONTINUE_BYTES: usize = 128 << 10;
+
+pub struct Request<'a> {
+    pub method: Method,
+    /// Empty for a listing.
+    pub key: &'a str,
+    /// Sorted by name, as the signature requires.
+    pub query: &'a [(&'a str, &'a str)],
+    /// In lower case and sorted by name.
+    pub headers: &'a [(&'a str, &'a str)],
+    pub body: &'a [u8],
+    pub max_reply_bytes: usize,
+}
+
+impl<'a> Request<'a> {
+    pub fn new(method: Method, key: &'a str) -> Self {
+        Self { method, key, query: &[], headers: &[], body: &[], max_reply_bytes: MAX_ERROR_BYTES }
+    }
+}
+
+/// A reply with a 2xx status.
+pub struct Reply {
+    pub body: Vec<u8>,
+    pub content_range: Option<String>,
+    pub excessive_skew: Option<i64>,
+}
+
+pub struct Client {
+    config: S3Config,
+    agent: ureq::Agent,
+    pub bucket_url: Url,
+    pub counter: Counter,
+}
+
+impl Client {
+    pub fn new(config: S3Config) -> Result<Self, Error> {
+        let bucket_url = config.bucket_url()?;
+        let agent = agent::build(&config, bucket_url.scheme() == "https")?;
+        Ok(Self { config, agent, bucket_url, counter: Counter::default() })
+    }
+
+    /// Repeats the request while it or `decode` fails with [`ErrorKind::Unavailable`], up to the configured limit.
+    pub fn call<T>(&self, request: &Request, decode: impl Fn(Reply) -> Result<T, ErrorKind>) -> Result<T, ErrorKind> {
+        let mut delay = self.config.retry_delay;
+        for attempt in 0..self.config.retries {
+            match self.send(request).and_then(&decode) {
+                Err(ErrorKind::Unavailable(_)) => self.counter.lock().retries += 1,
+                result => return result,
+            }
+            // Jitter keeps parallel uploads from retrying in step.
+            let percent = 50 + (RandomState::new().hash_one(attempt) % 51) as u32;
+            std::thread::sleep(delay / 100 * percent);
+            delay = delay.saturating_mul(2).min(MAX_RETRY_DELAY);
+        }
+        self.send(request).and_then(decode)
+    }
+
+    fn send(&self, request: &Request) -> Result<Reply, ErrorKind> {
+        match request.method {
+            Method::Put => self.counter.lock().writes += 1,
+            Method::Delete => self.counter.lock().deletions += 1,
+            _ if request.key.is_empty() => self.counter.lock().listings += 1,
+            _ => self.counter.lock().reads += 1,
+        }
+        let sent = Timestamp::now();
+        let mut response = self.exchange(request, &self.sign(request, sent)?).map_err(failure::from_transport)?;
+        let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
+        let excessive_skew = header("date").and_then(|date| failure::excessive_skew(date, sent));
+        let content_range = header("content-range").map(String::from);
+        let status = response.status();
+        let limit = if status.is_success() { request.max_reply_bytes } else { MAX_ERROR_BYTES };
+        // The reader needs one spare byte to see the end of the body.
+        let body = response.body_mut().with_config().limit((limit as u64).saturating_add(1)).read_to_vec();
+        match body.map_err(failure::from_transport) {
+            Ok(body) if status.is_success() && body.len() > limit => Err(ErrorKind::TooLarge),
+            Ok(body) if status.is_success() => Ok(Reply { body, content_range, excessive_skew }),
+            Err(error) if status.is_success() || !matches!(error, ErrorKind::TooLarge) => Err(error),
+            body => {
+                let code = body.ok().and_then(|body| xml::parse_error_code(&body)).unwrap_or_default();
+                Err(failure::from_reply(status.as_u16(), code, excessive_skew))
+            }
+        }
+    }
+
+    fn sign(&self, request: &Request, now: Timestamp) -> Result<Url, ErrorKind> {
+        let credentials = &self.config.credentials;
+        Ok(rusty_s3::signing::sign(
+            &now,
+            request.method,
+            self.bucket_url.join(request.key).map_err(|_| ErrorKind::InvalidName)?,
+            credentials.access_key.expose(),
+            credentials.secret_key.expose(),
+            credentials.session_token.as_ref().map(|token| token.expose()),
+            &self.config.region,
+            SIGNATURE_SECONDS,
+            request.query.iter().copied(),
+            request.headers.iter().copied(),
+        ))
+    }
+
+    fn exchange(&self, request: &Request, url: &Url) -> Result<ureq::http::Response<ureq::Body>, ureq::Error> {
+        let mut builder = ureq::http::Request::builder().method(request.method.to_str()).uri(url.as_str());
+        for (name, value) in request.headers {
+            builder = builder.header(*name, *value);
+        }
+        if request.body.len() >= EXPECT_CONTINUE_BYTES {
+            builder = builder.header("expect", "100-continue");
+        }
+        match request.method {
+            Method::Put => self.agent.run(builder.body(request.body)?),
+            _ => self.agent.run(builder.body(())?),
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Classifies failed requests by status, error code and error type.
+
+use crate::ErrorKind;
+use jiff::Timestamp;
+
+/// Stricter than Amazon's 15 minutes, because the repository's locks expire by the clocks of their holders.
+const MAX_SKEW_SECONDS: i64 = 300;
+
+/// Returns how far this host's clock is ahead of the `Date` header of a reply, if that exceeds the limit.
+pub fn excessive_skew(date: &str, sent: Timestamp) -> Option<i64> {
+    let server = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok()?;
+    // The server read its clock at some point between the request and now.
+    let local = server.max(sent).min(Timestamp::now());
+    Some(local.as_second() - server.as_second()).filter(|seconds| seconds.abs() > MAX_SKEW_SECONDS)
+}
+
+pub fn from_reply(status: u16, code: String, skew: Option<i64>) -> ErrorKind {
+    match (status, code.as_str()) {
+        (_, "NoSuchBucket") => ErrorKind::MissingBucket,
+        (_, "NoSuchKey") => ErrorKind::NotFound,
+        (_, "ExpiredToken" | "TokenRefreshRequired") => ErrorKind::ExpiredCredential,
+        (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "InvalidTokenId") => {
+            ErrorKind::WrongCredential
+        }
+        (507, _) | (_, "QuotaExceeded" | "XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded") => ErrorKind::Full,
+        (_, "RequestTimeTooSkewed") => ErrorKind::ClockSkew { seconds: skew },
+        (301 | 307, _) | (_, "AuthorizationQueryParametersError" | "AuthorizationHeaderMalformed") => {
+            ErrorKind::WrongRegion
+        }
+        // A signed URL outside its period of validity gets the same code as a missing permission.
+        (400 | 403, _) if skew.is_some() => ErrorKind::ClockSkew { seconds: skew },
+        (401 | 403, _) => ErrorKind::AccessDenied,
+        (412, _) => ErrorKind::AlreadyExists,
+        (416, _) => ErrorKind::OutOfRange,
+        (408 | 429 | 500 | 502..=504, _)
+        | (_, "RequestTimeout" | "BadDigest" | "IncompleteBody" | "ConditionalRequestConflict" | "OperationAborted") => {
+            ErrorKind::Unavailable(format!("HTTP status {status} {code}"))
+        }
+        _ => ErrorKind::Rejected { status, code },
+    }
+}
+
+pub fn from_transport(error: ureq::Error) -> ErrorKind {
+    use ureq::Error as Http;
+    match error {
+        Http::BodyExceedsLimit(_) => ErrorKind::TooLarge,
+        Http::Tls(reason) => ErrorKind::Tls(reason.into()),
+        Http::Rustls(error) => ErrorKind::Tls(error.to_string()),
+        Http::Io(error) => match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            Some(rustls::Error::DecryptError) | None => ErrorKind::Unavailable(error.to_string()),
+            Some(error) => ErrorKind::Tls(error.to_string()),
+        },
+        Http::Timeout(_) | Http::HostNotFound | Http::ConnectionFailed | Http::ConnectProxyFailed(_) => {
+            ErrorKind::Unavailable(error.to_string())
+        }
+        // The messages of the remaining errors may quote the signed URL.
+        _ => ErrorKind::Unavailable("HTTP protocol error".into()),
+    }
+}

@@ -1,0 +1,59 @@
+//! Parses the XML of listings and error replies.
+
+use crate::Object;
+use quick_xml::Reader;
+use quick_xml::events::Event;
+
+pub struct Page {
+    /// Their names are complete keys.
+    pub objects: Vec<Object>,
+    /// Present unless this is the last page.
+    pub next_token: Option<String>,
+}
+
+/// Accepts only a complete document. A listing that silently lacked a snapshot would let pruning delete its data.
+pub fn parse_page(body: &[u8]) -> Option<Page> {
+    let fields = root_children(body, "ListBucketResult")?;
+    let mut objects = Vec::new();
+    for (_, content) in fields.iter().filter(|(name, _)| name == "Contents") {
+        let fields = children(content)?;
+        objects.push(Object { name: text(&fields, "Key")?, size: text(&fields, "Size")?.parse().ok()? });
+    }
+    let is_truncated: bool = text(&fields, "IsTruncated")?.parse().ok()?;
+    let next_token = if is_truncated { Some(text(&fields, "NextContinuationToken")?) } else { None };
+    Some(Page { objects, next_token })
+}
+
+/// The rest of an error reply is discarded, because servers quote the signed request in it.
+pub fn parse_error_code(body: &[u8]) -> Option<String> {
+    let code = text(&root_children(body, "Error")?, "Code")?;
+    (code.len() <= 64 && code.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(code)
+}
+
+/// A name, and the XML between the tags.
+type Element = (String, String);
+
+fn root_children(body: &[u8], root: &str) -> Option<Vec<Element>> {
+    let (_, content) = children(str::from_utf8(body).ok()?)?.into_iter().find(|(name, _)| name == root)?;
+    children(&content)
+}
+
+fn children(xml: &str) -> Option<Vec<Element>> {
+    let mut reader = Reader::from_str(xml);
+    let mut elements = Vec::new();
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) => {
+                let content = reader.read_text(tag.name()).ok()?;
+                elements.push((tag.local_name().into_inner().to_string(), content.into_inner().into_owned()));
+            }
+            Event::Eof => return Some(elements),
+            _ => {}
+        }
+    }
+}
+
+fn text(elements: &[Element], wanted: &str) -> Option<String> {
+    let (_, content) = elements.iter().find(|(name, _)| name == wanted)?;
+    Some(quick_xml::escape::unescape(content).ok()?.into_owned())
+}

@@ -1,0 +1,31 @@
+//! The directory target.
+
+use backup_target::{Directory, ErrorKind, Target};
+use std::fs::File;
+
+#[test]
+fn meets_the_contract() {
+    let dir = tempfile::tempdir().unwrap();
+    crate::contract::check(&Directory::new(dir.path()), 3);
+}
+
+#[test]
+fn a_missing_directory_is_neither_empty_nor_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = Directory::new(dir.path().join("unmounted"));
+    assert!(matches!(target.create("a/b", b"").unwrap_err().kind, ErrorKind::MissingDirectory));
+    assert!(matches!(target.list("a").unwrap_err().kind, ErrorKind::MissingDirectory));
+}
+
+#[test]
+fn only_abandoned_uploads_are_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = Directory::new(dir.path());
+    let names = ["tmp/pstorage-upload-old", "tmp/unrelated", "tmp/pstorage-upload-new"];
+    names.iter().for_each(|name| target.create(name, b"").unwrap());
+    for name in &names[..2] {
+        File::open(dir.path().join(name)).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    target.remove_partial_uploads().unwrap();
+    assert_eq!(names.map(|name| dir.path().join(name).exists()), [false, true, true]);
+}
