@@ -45,6 +45,7 @@ const TESTS: &[Requirement] = &[
     ("faketime", "faketime", "wrong clocks on test hosts"),
     ("/lib/systemd/systemd", "systemd", "testing the order of the units"),
     ("jq", "jq", "reading JSON in scripts"),
+    ("restic", "restic", "checking backups independently"),
 ];
 const END_TO_END: &[Requirement] = &[
     ("/usr/share/postgresql-common/supported-versions", "postgresql", "database tests"),
@@ -137,6 +138,20 @@ pub fn for_kubernetes() -> Vec<String> {
         is_missing()
             .then(|| "the CSI tests need etcd, kube-apiserver, kubectl and helm; install them, or micromamba".into()),
     )
+}
+
+/// Installs MinIO and SeaweedFS from conda-forge into `target/s3-servers`, with a restic that is newer than Debian's.
+pub fn for_s3_servers() -> Vec<String> {
+    let dir = crate::root().join("target/s3-servers");
+    let is_missing =
+        || ["minio", "weed", "restic"].iter().any(|name| !is_installed(name) && !dir.join("bin").join(name).exists());
+    if is_missing() {
+        install_from_conda_forge(&dir, &["minio-server", "seaweedfs", "restic"]);
+    }
+    let mut problems = install_packages(&[("curl", "curl", "creating buckets")]);
+    problems
+        .extend(is_missing().then(|| "the S3 tests need minio, weed and restic; install them, or micromamba".into()));
+    problems
 }
 
 /// Returns mdBook. Unless it is installed, it comes from conda-forge into `target/mdbook`, or else from Debian, which has it

@@ -152,6 +152,14 @@ const TESTS: &[(&str, Run)] = &[
     ("large-store", Cargo("test --release --package chunk-store --test paged -- --ignored --nocapture")),
     ("guest", Cargo("test --package blockdev --package guest -- --ignored")),
     ("iscsi-files", Cargo("test --package iscsi --test iscsi -- --ignored --nocapture")),
+    ("backup-servers", Cargo("test --package backup-repository --test backups -- --ignored --nocapture servers::")),
+    ("backup-seeds", Cargo("test --package backup-repository --test backups -- --ignored --nocapture seeded::")),
+    (
+        "backup-scale",
+        Cargo(
+            "test --release --package backup-repository --test backups -- --ignored --nocapture --test-threads 1 scale::",
+        ),
+    ),
     ("ha-seeds", Cargo("test --package ha --test managers -- --ignored --nocapture")),
     ("ha-differential", HaCheck("differential")),
     ("ha-bench", HaCheck("bench")),
@@ -208,6 +216,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         }
         if tests.iter().any(|(name, _)| *name == "csi") {
             problems.extend(setup::for_kubernetes());
+        }
+        if tests.iter().any(|(name, _)| *name == "backup-servers") {
+            problems.extend(setup::for_s3_servers());
         }
         if needs(|run| matches!(run, Advisories)) {
             problems.extend(setup::for_advisories());

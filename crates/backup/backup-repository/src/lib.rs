@@ -1,1 +1,36 @@
-//! Backs up and restores disk images in restic's repository format.
+//! Backs up and restores disk images in restic's repository format, version 2.
+//!
+//! [`Repository`] is the entry point. `docs/internals/backup-repository.md` describes the layout and the ordering rules.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `format` | Encodes and decodes restic's files, without I/O. |
+//! | `storage` | Moves objects and blobs to and from a target, and keeps the index and the locks. |
+//! | `images` | Backs up, lists, reads and restores images. |
+//! | `maintenance` | Verifies, forgets and prunes. It also handles the snapshots of other programs. |
+//! | `retention` | Decides which backups have expired. |
+
+mod error;
+mod format;
+mod images;
+mod maintenance;
+mod monitor;
+mod options;
+mod parallel;
+mod repository;
+mod retention;
+mod storage;
+
+pub use error::{Corruption, Error, Result};
+pub use format::id::{Id, InvalidId};
+pub use images::backup::{BackupReport, BackupRequest, Image};
+pub use images::catalog::{Backup, ImageSummary, Listing};
+pub use images::reader::ImageReader;
+pub use images::restore::Sink;
+pub use images::source::{Changes, Source};
+pub use maintenance::prune::PruneReport;
+pub use maintenance::verify::{Depth, VerifyReport};
+pub use monitor::{Monitor, Phase, Progress, Unmonitored};
+pub use options::Options;
+pub use repository::Repository;
+pub use retention::{InvalidRetention, Retention};

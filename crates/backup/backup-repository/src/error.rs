@@ -1,0 +1,87 @@
+//! Why an operation on a repository failed.
+
+use crate::Id;
+use jiff::Timestamp;
+use std::io;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Target(#[from] backup_target::Error),
+    #[error("the target contains no backup repository; check its location, or initialise one")]
+    NotInitialised,
+    #[error("the target already contains a backup repository, or parts of one; open it, or choose another location")]
+    AlreadyInitialised,
+    #[error("wrong password: it opens none of the repository's keys")]
+    WrongPassword,
+    #[error("repository version {0} is not supported; `restic migrate upgrade_repo_v2` converts version 1")]
+    UnsupportedVersion(u32),
+    #[error("image layout version {0} is not supported; use a newer release of pstorage")]
+    UnsupportedLayout(u32),
+    /// `object` is the name in the target.
+    #[error("repository object {object} is damaged: {cause}")]
+    Damaged { object: String, cause: Corruption },
+    #[error("blob {0} is not in the repository's index; `restic repair index` rebuilds the index")]
+    MissingBlob(Id),
+    #[error(
+        "the repository is locked by process {pid} on {hostname}; if that has ended, the lock expires at {expires:.0}"
+    )]
+    Locked { hostname: String, pid: i64, is_exclusive: bool, expires: Timestamp },
+    #[error("the repository's locks change too quickly to be checked; try again")]
+    LockContention,
+    #[error("the lock on the repository expired or was removed during the operation; try again")]
+    LockLost,
+    #[error("the repository's index exceeds the limit of {0} blobs; raise the limit, or use another repository")]
+    IndexTooLarge(usize),
+    #[error("backup {0} does not exist")]
+    NoSuchBackup(Id),
+    #[error("the backup contains no image named `{0}`")]
+    NoSuchImage(String),
+    #[error("{0}")]
+    InvalidArgument(&'static str),
+    #[error("cannot read image `{image}`: {error}")]
+    Source { image: String, error: io::Error },
+    #[error("cannot write the restored image: {0}")]
+    Sink(io::Error),
+    #[error("the operation was cancelled")]
+    Cancelled,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Corruption {
+    #[error("it is missing")]
+    Missing,
+    #[error("it has the wrong size")]
+    Size,
+    #[error("its SHA-256 hash does not match")]
+    Hash,
+    #[error("its authentication code does not match")]
+    Authentication,
+    #[error("its content is malformed")]
+    Malformed,
+    #[error("its header disagrees with the index")]
+    Header,
+}
+
+impl Corruption {
+    pub(crate) fn at(self, object: impl Into<String>) -> Error {
+        Error::Damaged { object: object.into(), cause: self }
+    }
+}
+
+impl Error {
+    /// Whether the repository's content is at fault, so that a retry would not help.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::MissingBlob(_))
+    }
+
+    pub fn target_kind(&self) -> Option<&backup_target::ErrorKind> {
+        if let Self::Target(error) = self { Some(&error.kind) } else { None }
+    }
+
+    pub(crate) fn is_missing_object(&self) -> bool {
+        matches!(self, Self::Damaged { cause: Corruption::Missing, .. })
+    }
+}

@@ -1,0 +1,11 @@
+//! The encodings of restic's repository format, as specified by `doc/design.rst` in restic's sources.
+
+pub mod config;
+pub mod crypto;
+pub mod envelope;
+pub mod id;
+pub mod json;
+pub mod key_file;
+pub mod pack;
+pub mod snapshot;
+pub mod tree;

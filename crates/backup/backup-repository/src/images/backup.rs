@@ -1,0 +1,131 @@
+//! Creates a backup: packs first, then index files, and the snapshot last.
+
+use super::catalog::{Backup, TAG_PREFIX};
+use super::layout::escape;
+use super::upload::Upload;
+use crate::format::pack::BlobKind;
+use crate::format::snapshot::Snapshot;
+use crate::format::tree::Tree;
+use crate::monitor::Meter;
+use crate::options::require;
+use crate::storage::blobs::Blobs;
+use crate::storage::index::RetainedIndex;
+use crate::storage::lock::{Lock, Mode};
+use crate::storage::objects::Kind;
+use crate::storage::packer::Packer;
+use crate::storage::store::Store;
+use crate::{Error, Id, Monitor, Phase, Result, Source};
+use jiff::Timestamp;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+#[derive(Clone, Copy)]
+pub struct Image<'a> {
+    pub name: &'a str,
+    pub source: &'a dyn Source,
+    /// Stored with the image, and never interpreted.
+    pub settings: &'a [u8],
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct BackupRequest<'a> {
+    pub images: &'a [Image<'a>],
+    /// The backup whose images of the same names supply the unchanged blobs. It is ignored if it no longer exists.
+    pub parent: Option<Id>,
+    pub tags: &'a [&'a str],
+    /// The instant that the images represent. The default is the start of the backup.
+    pub time: Option<Timestamp>,
+}
+
+#[derive(Clone, Debug)]
+pub struct BackupReport {
+    pub backup: Backup,
+    /// From the sources.
+    pub bytes_read: u64,
+    /// The size of the new packs.
+    pub bytes_uploaded: u64,
+}
+
+struct Content {
+    tree: Id,
+    bytes_read: u64,
+    bytes_uploaded: u64,
+}
+
+pub fn run(
+    store: &Arc<Store>,
+    index: &RetainedIndex,
+    request: &BackupRequest,
+    monitor: &dyn Monitor,
+) -> Result<BackupReport> {
+    check(request)?;
+    let time = request.time.unwrap_or_else(|| store.now());
+    let lock = Lock::acquire(store, Mode::Shared)?;
+    // The parent is read under the lock and past the cache, because its existence proves that its blobs exist.
+    let parent = match request.parent.map(|id| store.load_snapshot(id).map(|snapshot| Backup::new(id, snapshot))) {
+        Some(Err(Error::NoSuchBackup(_) | Error::Damaged { .. })) => None,
+        parent => parent.transpose()?,
+    };
+    let plan = |image| Upload::plan(image, parent.as_ref(), store.options.blob_size);
+    let uploads = request.images.iter().map(plan).collect::<Result<Vec<_>>>()?;
+
+    let content = match &parent {
+        Some(parent) if parent.images.len() == uploads.len() && uploads.iter().all(Upload::is_unchanged) => {
+            Meter::start(monitor, Phase::BackUp, 0)?;
+            Content { tree: parent.tree, bytes_read: 0, bytes_uploaded: 0 }
+        }
+        _ => upload_all(Blobs { store, index: &*index.refresh(store, monitor)? }, &lock, &uploads, monitor)?,
+    };
+
+    let summaries = uploads.iter().map(|upload| upload.summary.to_tag());
+    let snapshot = Snapshot {
+        time,
+        parent: parent.as_ref().map(|parent| parent.id),
+        tree: content.tree,
+        paths: request.images.iter().map(|image| format!("/{}", escape(image.name))).collect(),
+        hostname: store.options.hostname.clone(),
+        tags: request.tags.iter().map(|tag| tag.to_string()).chain(summaries).collect(),
+    };
+    let backup = Backup::new(lock.publish(Kind::Snapshot, &snapshot)?, snapshot);
+    Ok(BackupReport { backup, bytes_read: content.bytes_read, bytes_uploaded: content.bytes_uploaded })
+}
+
+fn upload_all(blobs: Blobs, lock: &Lock, uploads: &[Upload], monitor: &dyn Monitor) -> Result<Content> {
+    let packer = Packer::new(blobs.store, lock, blobs.index);
+    let (mut nodes, mut bytes_read) = (Vec::new(), 0);
+    for upload in uploads {
+        let (image, bytes) = upload.run(blobs, &packer, monitor).inspect_err(|error| {
+            if matches!(error, Error::Cancelled | Error::Source { .. }) {
+                // This only spares the next attempt some uploads, so the original error matters more.
+                _ = packer.flush_index();
+            }
+        })?;
+        nodes.push(image.save(&packer, &upload.summary.name)?);
+        bytes_read += bytes;
+    }
+    let tree = packer.add(BlobKind::Tree, &Tree { nodes }.encode())?;
+    Ok(Content { tree, bytes_read, bytes_uploaded: packer.finish()? })
+}
+
+fn check(request: &BackupRequest) -> Result<()> {
+    require((1..=256).contains(&request.images.len()), "a backup must have from 1 to 256 images")?;
+    let mut names = HashSet::new();
+    for image in request.images {
+        require(!matches!(image.name, "" | "." | ".."), "the name of an image must not be empty, `.` or `..`")?;
+        require(escape(image.name).len() <= 255, "the name of an image is too long for a file name")?;
+        require(names.insert(image.name), "the images of a backup must have different names")?;
+        require(image.settings.len() <= 1 << 20, "the settings of an image must not exceed 1 MiB")?;
+    }
+    require(request.tags.len() <= 256, "a backup must have at most 256 tags")?;
+    for tag in request.tags {
+        require(
+            (1..=1024).contains(&tag.len()) && !tag.contains(','),
+            "a tag must have 1 to 1024 bytes, and no comma",
+        )?;
+        require(!tag.starts_with(TAG_PREFIX), "tags that start with `pstorage-image/` are reserved")?;
+    }
+    require(
+        request.time.is_none_or(|time| time >= Timestamp::UNIX_EPOCH),
+        "the time of a backup must not be before 1970",
+    )
+}

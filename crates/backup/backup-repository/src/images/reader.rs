@@ -1,0 +1,116 @@
+//! Random access to an image in a backup.
+
+use super::layout::{self, StoredImage};
+use super::restore::{self, Sink};
+use crate::format::pack::BlobKind;
+use crate::options::require;
+use crate::parallel::Shared;
+use crate::storage::blobs::Blobs;
+use crate::storage::index::{Index, RetainedIndex};
+use crate::storage::lock::Lock;
+use crate::storage::store::Store;
+use crate::{Id, Monitor, Result};
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+const CACHE_BYTES: usize = 64 << 20;
+const MAX_CACHED_BLOBS: usize = 256;
+
+/// An open image, which several threads may read at once. It holds a shared lock, and so blocks pruning.
+pub struct ImageReader {
+    store: Arc<Store>,
+    index: Arc<Index>,
+    image: StoredImage,
+    zeros: Id,
+    /// The most recently used blob comes first.
+    cache: Shared<VecDeque<(Id, Arc<Vec<u8>>)>>,
+    _lock: Option<Lock>,
+}
+
+impl ImageReader {
+    pub(crate) fn open(
+        store: &Arc<Store>,
+        index: &RetainedIndex,
+        backup: Id,
+        name: &str,
+        monitor: &dyn Monitor,
+    ) -> Result<Self> {
+        let lock = Lock::acquire_for_reading(store)?;
+        let root = store.load_snapshot(backup)?.tree;
+        let index = index.refresh(store, monitor)?;
+        let image = StoredImage::load(Blobs { store, index: &index }, root, name)?;
+        let zeros = layout::id_of_zeros(image.geometry.blob_size);
+        Ok(Self { store: store.clone(), index, image, zeros, cache: Shared::default(), _lock: lock })
+    }
+
+    pub fn size(&self) -> u64 {
+        self.image.geometry.size
+    }
+
+    pub fn settings(&self) -> &[u8] {
+        &self.image.settings
+    }
+
+    /// The parts of `within` that may contain other bytes than zeros, in ascending order. This needs no request.
+    pub fn data_ranges(&self, within: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        let geometry = self.image.geometry;
+        let slots = geometry.slots(within.clone());
+        let mut end = slots.start;
+        self.image.slots[slots].chunk_by(|a, b| (*a == self.zeros) == (*b == self.zeros)).filter_map(move |run| {
+            let start = geometry.offset(end).max(within.start);
+            end += run.len();
+            (run[0] != self.zeros).then(|| start..geometry.offset(end).min(within.end).min(geometry.size))
+        })
+    }
+
+    pub fn read_at(&self, offset: u64, mut buffer: &mut [u8]) -> Result<()> {
+        let geometry = self.image.geometry;
+        let end = offset.saturating_add(buffer.len() as u64);
+        require(end <= geometry.size, "the read extends beyond the end of the image")?;
+        for slot in geometry.slots(offset..end) {
+            let start = offset.saturating_sub(geometry.offset(slot)) as usize;
+            let (part, rest) = buffer.split_at_mut(buffer.len().min(geometry.length(slot) - start));
+            let id = self.image.slots[slot];
+            if id == self.zeros {
+                part.fill(0);
+            } else {
+                let blob = self.read_blob(id)?;
+                if blob.len() != geometry.length(slot) {
+                    return Err(self.blobs().report_malformed(BlobKind::Data, id));
+                }
+                part.copy_from_slice(&blob[start..start + part.len()]);
+            }
+            buffer = rest;
+        }
+        Ok(())
+    }
+
+    /// Writes the image's data, and skips its zeros. After an error, the sink holds a part of the image.
+    pub fn restore(&self, sink: &dyn Sink, monitor: &dyn Monitor) -> Result<()> {
+        restore::to_sink(self.blobs(), &self.image, sink, monitor)
+    }
+
+    /// Creates a sparse file, which appears only once it is complete and durable. An existing file is never replaced.
+    pub fn restore_to_file(&self, path: &Path, monitor: &dyn Monitor) -> Result<()> {
+        restore::to_file(self.blobs(), &self.image, path, monitor)
+    }
+
+    fn blobs(&self) -> Blobs<'_> {
+        Blobs { store: &self.store, index: &self.index }
+    }
+
+    fn read_blob(&self, id: Id) -> Result<Arc<Vec<u8>>> {
+        let cached = self.cache.lock().iter().find(|(cached, _)| *cached == id).map(|(_, blob)| blob.clone());
+        let blob = match cached {
+            Some(blob) => blob,
+            None => Arc::new(self.blobs().read(BlobKind::Data, id)?),
+        };
+        let mut cache = self.cache.lock();
+        cache.retain(|(cached, _)| *cached != id);
+        cache.push_front((id, blob.clone()));
+        cache.truncate(MAX_CACHED_BLOBS.min(CACHE_BYTES / self.image.geometry.blob_size));
+        Ok(blob)
+    }
+}

@@ -1,0 +1,102 @@
+//! Restores an image in the order of its packs, so that one request fetches many blobs.
+
+use super::layout::{self, StoredImage};
+use crate::format::pack::BlobKind;
+use crate::monitor::Meter;
+use crate::storage::blobs::Blobs;
+use crate::storage::index::Entry;
+use crate::{Error, Monitor, Phase, Result, parallel};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+/// Up to this many unneeded bytes are downloaded to save a request.
+const MAX_GAP: usize = 2 << 20;
+/// The smallest run of zeros that becomes a hole.
+const HOLE_SIZE: usize = 4096;
+
+/// The destination of a restore. It must have the size of the image and contain only zeros, like a new thin volume.
+pub trait Sink: Sync {
+    /// Writes come from several threads and in any order, but never overlap.
+    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
+}
+
+struct NewFile<'a>(&'a File);
+
+impl Sink for NewFile<'_> {
+    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write_all_at(data, offset)
+    }
+}
+
+struct Piece<'a> {
+    entry: &'a Entry,
+    slot: usize,
+}
+
+pub fn to_file(blobs: Blobs, image: &StoredImage, path: &Path, monitor: &dyn Monitor) -> Result<()> {
+    let failed = |error: io::Error| Error::Sink(io::Error::new(error.kind(), format!("{}: {error}", path.display())));
+    if path.symlink_metadata().is_ok() {
+        return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists")));
+    }
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let file = tempfile::NamedTempFile::with_prefix_in("pstorage-restore-", directory).map_err(failed)?;
+    file.as_file().set_len(image.geometry.size).map_err(failed)?;
+    to_sink(blobs, image, &NewFile(file.as_file()), monitor)?;
+    file.as_file().sync_all().map_err(failed)?;
+    file.persist_noclobber(path).map_err(|failure| failed(failure.error))?;
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)
+}
+
+pub fn to_sink(blobs: Blobs, image: &StoredImage, sink: &dyn Sink, monitor: &dyn Monitor) -> Result<()> {
+    let geometry = image.geometry;
+    let zeros = layout::id_of_zeros(geometry.blob_size);
+    let mut pieces = Vec::new();
+    for (slot, &id) in image.slots.iter().enumerate().filter(|(_, id)| **id != zeros) {
+        let copies = &blobs.index.entries[blobs.index.find(BlobKind::Data, id)?];
+        pieces.extend(copies.iter().min_by_key(|entry| entry.pack).map(|entry| Piece { entry, slot }));
+    }
+    pieces.sort_unstable_by_key(|piece| (piece.entry.pack, piece.entry.blob.offset, piece.slot));
+
+    let meter = Meter::start(monitor, Phase::Restore, pieces.iter().map(|piece| geometry.length(piece.slot)).sum())?;
+    let is_near = |a: &Entry, b: &Entry| a.pack == b.pack && b.blob.range().start <= a.blob.range().end + MAX_GAP;
+    parallel::for_each(blobs.store.options.threads, pieces.chunk_by(|a, b| is_near(a.entry, b.entry)), |batch| {
+        fetch(blobs, batch, |piece, data| {
+            if data.len() != geometry.length(piece.slot) {
+                return Err(blobs.report_malformed(BlobKind::Data, piece.entry.blob.id));
+            }
+            write_sparse(sink, geometry.offset(piece.slot), data).map_err(Error::Sink)?;
+            meter.advance(data.len())
+        })
+    })
+}
+
+/// Reads neighbouring blobs with one request. A damaged blob is read again on its own, which also tries its other copies.
+fn fetch(blobs: Blobs, batch: &[Piece], deliver: impl Fn(&Piece, &[u8]) -> Result<()>) -> Result<()> {
+    let (first, last) = (batch[0].entry, batch[batch.len() - 1].entry);
+    let start = first.blob.range().start;
+    let sealed = match blobs.store.objects.read_pack_range(blobs.index.pack_id(first), start..last.blob.range().end) {
+        Err(error) if error.is_damage() => Vec::new(),
+        result => result?,
+    };
+    for equal in batch.chunk_by(|a, b| a.entry == b.entry) {
+        let entry = equal[0].entry;
+        let data = blobs.extract(entry, &sealed, start).or_else(|_| blobs.read(BlobKind::Data, entry.blob.id))?;
+        equal.iter().try_for_each(|piece| deliver(piece, &data))?;
+    }
+    Ok(())
+}
+
+fn write_sparse(sink: &dyn Sink, offset: u64, data: &[u8]) -> io::Result<()> {
+    let is_hole = Vec::from_iter(data.chunks(HOLE_SIZE).map(|block| *block == [0; HOLE_SIZE][..block.len()]));
+    let mut start = 0;
+    for run in is_hole.chunk_by(|a, b| a == b) {
+        let end = data.len().min(start + run.len() * HOLE_SIZE);
+        if !run[0] {
+            sink.write_at(offset + start as u64, &data[start..end])?;
+        }
+        start = end;
+    }
+    Ok(())
+}

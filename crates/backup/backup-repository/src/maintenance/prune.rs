@@ -1,0 +1,107 @@
+//! Frees the space of the blobs that no snapshot needs.
+//!
+//! Pruning writes the new packs and a complete new index, then deletes the old index, and deletes the old packs last. Wherever
+//! it is interrupted, every needed blob is indexed, and every indexed pack exists.
+
+use super::{delete, usage};
+use crate::monitor::Meter;
+use crate::options::require;
+use crate::storage::blobs::Blobs;
+use crate::storage::index::{Index, PackEntries};
+use crate::storage::index_writer::BLOBS_PER_FILE;
+use crate::storage::lock::{Lock, Mode};
+use crate::storage::objects::{Kind, Sizes};
+use crate::storage::packer::Packer;
+use crate::storage::store::Store;
+use crate::{Monitor, Phase, Result, parallel};
+use std::sync::Arc;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PruneReport {
+    /// Includes the repacked ones.
+    pub packs_deleted: usize,
+    pub packs_repacked: usize,
+    pub bytes_deleted: u64,
+    pub bytes_uploaded: u64,
+    /// What remains in the packs that were not worth repacking.
+    pub bytes_unused: u64,
+}
+
+#[derive(Default)]
+struct Plan {
+    keep: Vec<PackEntries>,
+    /// Only their used entries.
+    repack: Vec<PackEntries>,
+    discard: Vec<PackEntries>,
+    bytes_unused: u64,
+}
+
+pub fn run(store: &Arc<Store>, max_unused_percent: u8, monitor: &dyn Monitor) -> Result<PruneReport> {
+    require(max_unused_percent <= 100, "the tolerated unused space must be from 0 to 100 percent")?;
+    let lock = Lock::acquire(store, Mode::Exclusive)?;
+    let snapshots = store.objects.list(Kind::Snapshot)?;
+    let index = Index::load(store, monitor)?;
+    index.damage().next().map_or(Ok(()), Err)?;
+    let blobs = Blobs { store, index: &index };
+    let listed = store.objects.list(Kind::Pack)?;
+    let plan = plan(&index, &usage::find(blobs, &snapshots, monitor)?, &listed, max_unused_percent)?;
+
+    // The remnants of interrupted operations go first, which makes space for repacking.
+    let unindexed = Vec::from_iter(listed.keys().copied().filter(|&id| !index.has_pack(id)));
+    delete::objects(store, &lock, Kind::Pack, &unindexed, monitor)?;
+    store.objects.target.remove_partial_uploads()?;
+
+    let obsolete = Vec::from_iter(plan.repack.iter().chain(&plan.discard).map(|pack| pack.id));
+    let is_index_fragmented = index.files.len() > index.entries.len().div_ceil(BLOBS_PER_FILE);
+    let mut bytes_uploaded = 0;
+    if !obsolete.is_empty() || is_index_fragmented {
+        let packer = Packer::new(store, &lock, &index);
+        repack(blobs, &plan.repack, &packer, monitor)?;
+        plan.keep.iter().try_for_each(|pack| packer.add_to_index(index.describe(pack)))?;
+        bytes_uploaded = packer.finish()?;
+        delete::objects(store, &lock, Kind::Index, &Vec::from_iter(index.files.iter().copied()), monitor)?;
+        delete::objects(store, &lock, Kind::Pack, &obsolete, monitor)?;
+    }
+    Ok(PruneReport {
+        packs_deleted: unindexed.len() + obsolete.len(),
+        packs_repacked: plan.repack.len(),
+        bytes_deleted: unindexed.iter().chain(&obsolete).filter_map(|id| listed.get(id)).sum(),
+        bytes_uploaded,
+        bytes_unused: plan.bytes_unused,
+    })
+}
+
+fn plan(index: &Index, is_used: &[bool], listed: &Sizes, max_unused_percent: u8) -> Result<Plan> {
+    let bytes = |positions: &[usize]| -> u64 {
+        positions.iter().map(|&position| u64::from(index.entries[position].blob.length)).sum()
+    };
+    let mut plan = Plan::default();
+    for pack in index.group_by_pack() {
+        let (used, unused): (Vec<usize>, Vec<usize>) = pack.positions.iter().partition(|&&position| is_used[position]);
+        if used.is_empty() {
+            plan.discard.push(pack);
+            continue;
+        }
+        index.check_size(&pack, listed)?;
+        if bytes(&unused) * 100 > bytes(&pack.positions) * u64::from(max_unused_percent) {
+            plan.repack.push(PackEntries { positions: used, ..pack });
+        } else {
+            plan.bytes_unused += bytes(&unused);
+            plan.keep.push(pack);
+        }
+    }
+    Ok(plan)
+}
+
+fn repack(blobs: Blobs, packs: &[PackEntries], packer: &Packer, monitor: &dyn Monitor) -> Result<()> {
+    let meter = Meter::start(monitor, Phase::Repack, packs.len())?;
+    parallel::for_each(blobs.store.options.threads, packs.iter(), |pack| {
+        let data = blobs.store.objects.read_unverified(Kind::Pack, pack.id)?;
+        for entry in pack.positions.iter().map(|&position| &blobs.index.entries[position]) {
+            // Unchecked damage would end up in a pack with a valid hash.
+            blobs.extract(entry, &data, 0)?;
+            packer.add_sealed(entry.blob, &data[entry.blob.range()])?;
+        }
+        meter.advance(1)
+    })
+}

@@ -1,0 +1,70 @@
+//! Progress reports and cancellation.
+
+use crate::parallel::Shared;
+use crate::{Error, Result};
+use std::ops::ControlFlow;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// Counts index files.
+    LoadIndex,
+    /// Counts snapshots.
+    ScanSnapshots,
+    /// Counts the bytes that are read from one source. The phase starts again for each image.
+    BackUp,
+    /// Counts the bytes of the image, without the blobs of zeros.
+    Restore,
+    /// Counts packs.
+    VerifyPacks,
+    /// Counts packs.
+    Repack,
+    /// Counts objects.
+    Delete,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    pub phase: Phase,
+    pub done: u64,
+    pub total: u64,
+}
+
+pub trait Monitor: Sync {
+    /// `Break` cancels the operation, once the requests in flight and their retries have ended. Calls never overlap, so a
+    /// monitor that sleeps limits the rate of all threads.
+    fn report(&self, progress: Progress) -> ControlFlow<()>;
+}
+
+impl<F: Fn(Progress) -> ControlFlow<()> + Sync> Monitor for F {
+    fn report(&self, progress: Progress) -> ControlFlow<()> {
+        self(progress)
+    }
+}
+
+pub struct Unmonitored;
+
+impl Monitor for Unmonitored {
+    fn report(&self, _: Progress) -> ControlFlow<()> {
+        ControlFlow::Continue(())
+    }
+}
+
+/// Adds up the progress of one phase.
+pub struct Meter<'a> {
+    monitor: &'a dyn Monitor,
+    progress: Shared<Progress>,
+}
+
+impl<'a> Meter<'a> {
+    pub fn start(monitor: &'a dyn Monitor, phase: Phase, total: usize) -> Result<Self> {
+        let meter = Self { monitor, progress: Shared::new(Progress { phase, done: 0, total: total as u64 }) };
+        meter.advance(0)?;
+        Ok(meter)
+    }
+
+    pub fn advance(&self, amount: usize) -> Result<()> {
+        let mut progress = self.progress.lock();
+        progress.done += amount as u64;
+        self.monitor.report(*progress).continue_value().ok_or(Error::Cancelled)
+    }
+}

@@ -1,0 +1,11 @@
+//! Access to the objects and blobs of a repository, regardless of what they contain.
+
+pub mod blobs;
+mod cache;
+pub mod index;
+pub mod index_writer;
+pub mod keys;
+pub mod lock;
+pub mod objects;
+pub mod packer;
+pub mod store;

@@ -1,0 +1,101 @@
+//! The objects of a target, each named by the hash of its content.
+
+use crate::format::envelope::MAX_BYTES;
+use crate::{Corruption, Error, Id, Result};
+use backup_target::{ErrorKind, Object, Target};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The ids and sizes of the objects of one kind.
+pub type Sizes = BTreeMap<Id, u64>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Key,
+    Lock,
+    Snapshot,
+    Index,
+    Pack,
+}
+
+impl Kind {
+    pub fn directory(self) -> &'static str {
+        match self {
+            Self::Key => "keys",
+            Self::Lock => "locks",
+            Self::Snapshot => "snapshots",
+            Self::Index => "index",
+            Self::Pack => "data",
+        }
+    }
+
+    pub fn name(self, id: Id) -> String {
+        match self {
+            Self::Pack => format!("{}/{id:.2}/{id}", self.directory()),
+            _ => format!("{}/{id}", self.directory()),
+        }
+    }
+
+    fn max_bytes(self) -> usize {
+        match self {
+            Self::Key | Self::Lock => 1 << 20,
+            Self::Snapshot | Self::Index => 64 << 20,
+            Self::Pack => MAX_BYTES,
+        }
+    }
+}
+
+pub struct Objects {
+    pub target: Arc<dyn Target>,
+}
+
+impl Objects {
+    /// Ignores names that the format does not define.
+    pub fn list(&self, kind: Kind) -> Result<Sizes> {
+        let parse = |object: Object| {
+            let id = object.name.rsplit('/').next()?.parse().ok()?;
+            (kind.name(id) == object.name).then_some((id, object.size))
+        };
+        Ok(self.target.list(kind.directory())?.into_iter().filter_map(parse).collect())
+    }
+
+    pub fn create(&self, kind: Kind, data: &[u8]) -> Result<Id> {
+        let id = Id::of(data);
+        match self.target.create(&kind.name(id), data) {
+            // The content includes a random nonce, so an existing object comes from an earlier attempt of this call.
+            Err(error) if !matches!(error.kind, ErrorKind::AlreadyExists) => Err(error.into()),
+            _ => Ok(id),
+        }
+    }
+
+    pub fn read(&self, kind: Kind, id: Id) -> Result<Vec<u8>> {
+        let data = self.read_unverified(kind, id)?;
+        if Id::of(&data) == id { Ok(data) } else { Err(Corruption::Hash.at(kind.name(id))) }
+    }
+
+    pub fn read_unverified(&self, kind: Kind, id: Id) -> Result<Vec<u8>> {
+        let name = kind.name(id);
+        self.target.read(&name, kind.max_bytes()).map_err(|error| classify(error, name))
+    }
+
+    pub fn read_pack_range(&self, id: Id, range: Range<usize>) -> Result<Vec<u8>> {
+        let name = Kind::Pack.name(id);
+        if range.len() > MAX_BYTES {
+            return Err(Corruption::Size.at(name));
+        }
+        self.target.read_range(&name, range.start as u64, range.len()).map_err(|error| classify(error, name))
+    }
+
+    pub fn delete(&self, kind: Kind, id: Id) -> Result<()> {
+        Ok(self.target.delete(&kind.name(id))?)
+    }
+}
+
+fn classify(error: backup_target::Error, name: String) -> Error {
+    match error.kind {
+        ErrorKind::NotFound => Corruption::Missing.at(name),
+        ErrorKind::OutOfRange | ErrorKind::TooLarge => Corruption::Size.at(name),
+        _ => error.into(),
+    }
+}

@@ -1,0 +1,89 @@
+//! Collects blobs into packs. The thread that fills a pack uploads it, while the other threads fill the next one.
+
+use super::index::Index;
+use super::index_writer::IndexWriter;
+use super::lock::Lock;
+use super::objects::Kind;
+use super::store::Store;
+use crate::format::envelope;
+use crate::format::pack::{BlobKind, Pack, PackBuilder, PackedBlob};
+use crate::parallel::Shared;
+use crate::{Error, Id, Result};
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// After any call has failed, no snapshot may refer to the blobs of this packer, because a pack may have been lost.
+pub struct Packer<'a> {
+    store: &'a Store,
+    lock: &'a Lock,
+    index: &'a Index,
+    added: Shared<BTreeSet<(BlobKind, Id)>>,
+    /// One for each [`BlobKind`].
+    builders: [Shared<PackBuilder>; 2],
+    index_writer: Shared<IndexWriter<'a>>,
+    bytes_uploaded: AtomicU64,
+}
+
+impl<'a> Packer<'a> {
+    pub fn new(store: &'a Store, lock: &'a Lock, index: &'a Index) -> Self {
+        let (added, builders, bytes_uploaded) = Default::default();
+        Self { store, lock, index, added, builders, index_writer: Shared::new(IndexWriter::new(lock)), bytes_uploaded }
+    }
+
+    /// Stores a blob unless the repository has it already.
+    pub fn add(&self, kind: BlobKind, plain: &[u8]) -> Result<Id> {
+        let id = Id::of(plain);
+        if !self.index.has_blob(kind, id) && self.claim(kind, id)? {
+            let (blob, sealed) = envelope::seal_blob(&self.store.key, kind, id, plain);
+            self.add_sealed(blob, &sealed)?;
+        }
+        Ok(id)
+    }
+
+    /// Returns whether the blob is new. A backup must not make the index too large to be loaded for a restore.
+    fn claim(&self, kind: BlobKind, id: Id) -> Result<bool> {
+        let mut added = self.added.lock();
+        let is_new = added.insert((kind, id));
+        let limit = self.store.options.max_index_blobs;
+        if self.index.entries.len() + added.len() > limit { Err(Error::IndexTooLarge(limit)) } else { Ok(is_new) }
+    }
+
+    pub fn add_sealed(&self, blob: PackedBlob, sealed: &[u8]) -> Result<()> {
+        let full = {
+            let mut builder = self.builders[blob.kind as usize].lock();
+            builder.push(blob, sealed);
+            builder.is_full(self.store.options.pack_size).then(|| take(&mut *builder))
+        };
+        full.map_or(Ok(()), |builder| self.upload(builder))
+    }
+
+    /// Lists a pack that exists in the target in the new index files.
+    pub fn add_to_index(&self, pack: Pack) -> Result<()> {
+        self.index_writer.lock().add(pack)
+    }
+
+    fn upload(&self, builder: PackBuilder) -> Result<()> {
+        self.lock.check()?;
+        let (blobs, data) = builder.finish(&self.store.key);
+        let id = self.store.objects.create(Kind::Pack, &data)?;
+        self.bytes_uploaded.fetch_add(data.len() as u64, Relaxed);
+        self.add_to_index(Pack { id, blobs })
+    }
+
+    /// Indexes the packs that have been uploaded.
+    pub fn flush_index(&self) -> Result<()> {
+        self.index_writer.lock().flush()
+    }
+
+    /// Makes all blobs durable and indexed, and returns the size of the uploaded packs.
+    pub fn finish(mut self) -> Result<u64> {
+        for builder in take(&mut self.builders).map(Shared::into_inner) {
+            if !builder.is_empty() {
+                self.upload(builder)?;
+            }
+        }
+        self.flush_index()?;
+        Ok(self.bytes_uploaded.into_inner())
+    }
+}

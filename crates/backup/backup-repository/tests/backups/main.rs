@@ -1,0 +1,22 @@
+//! Tests the repository through its public interface. The ignored tests are soak tests.
+
+#[path = "../../../backup-target/tests/targets/contract.rs"]
+mod contract;
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../../backup-target/tests/targets/mock.rs"]
+mod mock;
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../../../../tests/testkit/src/prerequisite.rs"]
+mod prerequisite;
+
+mod damage;
+mod disk;
+mod errors;
+mod fixture;
+mod images;
+mod locks;
+mod restic;
+mod scale;
+mod scheduler;
+mod seeded;
+mod servers;
