@@ -143,14 +143,15 @@ pub fn for_kubernetes() -> Vec<String> {
 /// Installs MinIO and SeaweedFS from conda-forge into `target/s3-servers`, with a restic that is newer than Debian's.
 pub fn for_s3_servers() -> Vec<String> {
     let dir = crate::root().join("target/s3-servers");
-    let is_missing =
-        || ["minio", "weed", "restic"].iter().any(|name| !is_installed(name) && !dir.join("bin").join(name).exists());
+    let is_missing = || ["minio", "weed", "restic"].iter().any(|name| !dir.join("bin").join(name).exists());
     if is_missing() {
         install_from_conda_forge(&dir, &["minio-server", "seaweedfs", "restic"]);
     }
     let mut problems = install_packages(&[("curl", "curl", "creating buckets")]);
-    problems
-        .extend(is_missing().then(|| "the S3 tests need minio, weed and restic; install them, or micromamba".into()));
+    problems.extend(
+        is_missing()
+            .then(|| "the S3 tests need minio, weed and restic in target/s3-servers/bin; install micromamba".into()),
+    );
     problems
 }
 

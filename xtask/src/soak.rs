@@ -220,6 +220,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         if tests.iter().any(|(name, _)| *name == "backup-servers") {
             problems.extend(setup::for_s3_servers());
         }
+        if tests.iter().any(|(name, _)| *name == "backup-scale") {
+            problems.extend(setup::for_tests());
+        }
         if needs(|run| matches!(run, Advisories)) {
             problems.extend(setup::for_advisories());
         }

@@ -13,6 +13,7 @@ mod damage;
 mod disk;
 mod errors;
 mod fixture;
+mod golden;
 mod images;
 mod locks;
 mod restic;

@@ -83,7 +83,7 @@ fn restic_checks_restores_and_prunes_our_repository() {
     // Pruning must keep what restic's own snapshots need.
     restic.run(&["backup", concat!(env!("CARGO_MANIFEST_DIR"), "/src")]);
     repository.forget(&[tagged.id], &Unmonitored).unwrap();
-    assert!(repository.prune(0, &Unmonitored).unwrap().packs_repacked > 0);
+    assert!(repository.prune(0, &Unmonitored).unwrap().packs_deleted > 0);
     assert_eq!(repository.list(&Unmonitored).unwrap().backups.len(), 1);
     restic.run(&["check", "--read-data", "--check-unused"]);
 }

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 
 #[test]
 fn listed_backups_stay_restorable() {
-    run_seeds(0..6);
+    run_seeds(0..4);
 }
 
 #[test]
 #[ignore = "soak test"]
 fn many_seeds() {
-    run_seeds(6..500);
+    run_seeds(4..200);
 }
 
 /// Random kills rarely hit the last requests of pruning, so this test tries every request.

@@ -48,10 +48,9 @@ fn seaweedfs() {
 }
 
 fn program(name: &str) -> PathBuf {
-    let private = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/s3-servers/bin");
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut candidates = [private].into_iter().chain(std::env::split_paths(&path)).map(|dir| dir.join(name));
-    candidates.find(|file| file.exists()).unwrap_or_else(|| panic!("{name} is not installed"))
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/s3-servers/bin").join(name);
+    assert!(path.exists(), "{name} is missing; run `cargo xtask soak backup-servers`");
+    path
 }
 
 fn free_ports<const N: usize>() -> [u16; N] {
