@@ -240,7 +240,7 @@ fn install_packages(requirements: &[Requirement]) -> Vec<String> {
 fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let system_dirs = ["/usr/sbin", "/sbin"].map(PathBuf::from);
-    std::env::split_paths(&path).chain(system_dirs).any(|dir| dir.join(program).is_file())
+    std::env::split_paths(&path).chain(system_dirs).any(|dir| dir.join(program).exists())
 }
 
 /// Runs apt-get, through sudo if necessary, and returns whether it succeeded.
