@@ -121,6 +121,7 @@ const TESTS: &[(&str, Run)] = &[
     // Operations.
     ("admin-commands", EndToEnd("admin-commands")),
     ("alerts", EndToEnd("alerts")),
+    ("hanging-disk", Cargo("test --package e2e --test servers -- --ignored --nocapture a_hanging_disk")),
     ("warnings", Cargo("test --package e2e --test servers -- --ignored --nocapture warnings::")),
     ("dashboard", EndToEnd("dashboard")),
     ("debian-package", EndToEnd("debian-package")),

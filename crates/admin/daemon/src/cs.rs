@@ -127,6 +127,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         map_cache_bytes: desc.map_cache_bytes.map_or(MAP_CACHE_BYTES, |bytes| bytes.clamp(1 << 20, 1 << 40) as usize),
         pace: own_pace,
         disk_free: space.free(),
+        disk_queue_depth: hardware::queue_depth(&repo::store_dir(dir)),
         max_files: file_limit.store_files(),
         write_proxy: proxy,
         ..ChunkConfig::new(cs, cluster, incarnation_id, boot_verifier(&boot), host::clock::now())

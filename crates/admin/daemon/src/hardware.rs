@@ -11,6 +11,8 @@ use wire::health::HealthMsg;
 use wire::risks::Hardware;
 
 const REPORT_INTERVAL: Nanos = Nanos::from_secs(1);
+/// That of a SATA disk, which has the shortest of the usual queues.
+const DEFAULT_QUEUE_DEPTH: u32 = 64;
 
 /// Returns the names of the disks that hold these directories.
 pub fn disks(directories: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
@@ -32,6 +34,23 @@ fn whole_disk(device: &Path) -> Option<String> {
         [only] => whole_disk(&only.path()),
         _ => Some(device.file_name()?.to_string_lossy().into_owned()),
     }
+}
+
+/// Returns how many requests the kernel queues for the disk that holds this directory.
+pub fn queue_depth(directory: &Path) -> u32 {
+    let device = disk_id::device(directory).map(|device| Path::new("/sys/dev/block").join(device));
+    device.and_then(|device| shortest_queue(&device)).unwrap_or(DEFAULT_QUEUE_DEPTH)
+}
+
+/// Follows partitions and mappings in sysfs down to all their disks.
+fn shortest_queue(device: &Path) -> Option<u32> {
+    let device = device.canonicalize().ok()?;
+    if device.join("partition").exists() {
+        return shortest_queue(device.parent()?);
+    }
+    let parts = std::fs::read_dir(device.join("slaves")).into_iter().flatten().flatten();
+    let own = || std::fs::read_to_string(device.join("queue/nr_requests")).ok()?.trim().parse().ok();
+    parts.filter_map(|part| shortest_queue(&part.path())).min().or_else(own).filter(|depth| *depth > 0)
 }
 
 /// Sends a chunk server's hardware to a new leader at once, and repeats it in case the leader has restarted.
@@ -63,7 +82,7 @@ mod tests {
     fn partitions_and_logical_volumes_belong_to_their_disk() {
         let sys = std::env::temp_dir().join(format!("pstorage-sysfs-{}", std::process::id()));
         let at = |path: &str| sys.join(path);
-        for dir in ["sda/sda1/partition", "sdb", "dm-0/slaves", "md0/slaves"] {
+        for dir in ["sda/sda1/partition", "sda/queue", "sdb/queue", "dm-0/slaves", "md0/slaves"] {
             std::fs::create_dir_all(at(dir)).unwrap();
         }
         for (link, to) in [("dm-0/slaves/sda1", "sda/sda1"), ("md0/slaves/sda1", "sda/sda1"), ("md0/slaves/sdb", "sdb")]
@@ -71,7 +90,12 @@ mod tests {
             symlink(at(to), at(link)).unwrap();
         }
         let disks = ["sda/sda1", "dm-0", "md0", "none"].map(|device| super::whole_disk(&at(device)));
+        for (disk, depth) in [("sda", "256\n"), ("sdb", "64\n")] {
+            std::fs::write(at(disk).join("queue/nr_requests"), depth).unwrap();
+        }
+        let queues = ["sda/sda1", "dm-0", "md0", "none"].map(|device| super::shortest_queue(&at(device)));
         std::fs::remove_dir_all(&sys).unwrap();
         assert_eq!(disks.each_ref().map(Option::as_deref), [Some("sda"), Some("sda"), Some("md0"), None]);
+        assert_eq!(queues, [Some(256), Some(256), Some(64), None]);
     }
 }

@@ -25,8 +25,6 @@ pub fn words_on_heap(bytes: usize) -> SharedWords {
 pub enum DirectEvent {
     /// This memory is shared with the peer until its connection is reset. A server shares the same memory with all clients.
     Shared(NodeId, SharedWords),
-    /// This client cannot read the files of that server any more.
-    Unavailable(NodeId),
     /// A client has just read from this server's disk.
     Used,
 }

@@ -16,8 +16,7 @@ pub struct SharedFile(Arc<OpenFile>);
 impl SharedFile {
     /// `name` stands for the file in errors.
     pub fn new(name: String, fd: OwnedFd) -> SharedFile {
-        // The file's owner extends it, so only the kernel checks the range of a read.
-        SharedFile(Arc::new(OpenFile::new(name.into(), fd, false, u64::MAX)))
+        SharedFile(Arc::new(OpenFile::from_shared(name, fd)))
     }
 }
 

@@ -3,6 +3,8 @@
 //! A new file is named `NAME.creating` until its zeros are durable, so that a crash leaves either a complete file or
 //! none.
 
+mod sharing;
+
 use crate::buffer::{ALIGN, AlignedBuf};
 use crate::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId};
 use crate::errno::{custom_error, os_error};
@@ -13,18 +15,18 @@ use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags, RenameFlags};
 use rustix::io::{Errno, ReadWriteFlags, pread, pwrite, pwritev, pwritev2};
 use std::collections::BTreeMap;
 use std::io::IoSlice;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 const TEMP_SUFFIX: &str = ".creating";
 /// The size of each write when copying data or writing zeros.
 const WRITE_SIZE: usize = 1 << 20;
-/// The values of `f_type` for ext4 and XFS, see statfs(2).
-const DSYNC_FILE_SYSTEMS: [u32; 2] = [0xef53, 0x5846_5342];
-/// The same for ext4, XFS and tmpfs. On FUSE or a network file system, even closing a file can hang.
-const SHAREABLE_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x0102_1994];
+/// Values of `f_type`, see statfs(2).
+const EXT4: u32 = 0xef53;
+const XFS: u32 = 0x5846_5342;
+const TMPFS: u32 = 0x0102_1994;
 
 /// How a new file is filled with zeros.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,6 +45,10 @@ pub(crate) struct OpenFile {
     direct: bool,
     /// Durable writes use `RWF_DSYNC` instead of a flush. Other file systems gain nothing by it, and FUSE can ignore it.
     pub(crate) uses_dsync: bool,
+    /// Reads use `RWF_NOWAIT`, so they fail where they would wait for a lock or for space in the disk's queue.
+    pub(crate) uses_nowait: bool,
+    /// The file has been opened for another process before.
+    is_shared: AtomicBool,
     size: AtomicU64,
     /// The size that an unfinished or failed allocation may have reached.
     size_limit: AtomicU64,
@@ -69,9 +75,18 @@ struct Table {
 }
 
 impl OpenFile {
-    pub(crate) fn new(path: PathBuf, fd: OwnedFd, direct: bool, size: u64) -> OpenFile {
-        let uses_dsync = direct && fs::fstatfs(&fd).is_ok_and(|s| DSYNC_FILE_SYSTEMS.contains(&(s.f_type as u32)));
-        OpenFile { path, fd, direct, uses_dsync, size: size.into(), size_limit: size.into() }
+    fn new(path: PathBuf, fd: OwnedFd, direct: bool, size: u64) -> OpenFile {
+        let uses_dsync = direct && is_on(&fd, &[EXT4, XFS]);
+        OpenFile {
+            path,
+            fd,
+            direct,
+            uses_dsync,
+            uses_nowait: false,
+            is_shared: false.into(),
+            size: size.into(),
+            size_limit: size.into(),
+        }
     }
     fn size(&self) -> u64 {
         self.size.load(Ordering::Acquire)
@@ -200,6 +215,10 @@ impl AsFd for OpenFile {
     }
 }
 
+fn is_on(fd: &OwnedFd, file_systems: &[u32]) -> bool {
+    fs::fstatfs(fd).is_ok_and(|s| file_systems.contains(&(s.f_type as u32)))
+}
+
 fn retry<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
     loop {
         match call() {
@@ -251,21 +270,6 @@ impl RealDirectory {
     /// Whether `file` bypasses the page cache. False for an unknown file.
     pub fn is_direct(&self, file: FileId) -> bool {
         self.get(file).is_ok_and(|f| f.direct)
-    }
-
-    /// Whether the file system is known to be suitable for [`Self::share`].
-    pub fn is_shareable(&self) -> bool {
-        fs::fstatfs(&self.0.fd).is_ok_and(|s| SHAREABLE_FILE_SYSTEMS.contains(&(s.f_type as u32)))
-    }
-    /// Opens `file` again, read-only, for another process.
-    pub fn share(&self, file: FileId) -> Result<OwnedFd, DiskError> {
-        let file = self.get(file)?;
-        let flags = OFlags::RDONLY | OFlags::CLOEXEC | if file.direct { OFlags::DIRECT } else { OFlags::empty() };
-        // The file's name may refer to another file by now.
-        let path = format!("/proc/self/fd/{}", file.fd.as_raw_fd());
-        let open = |flags| retry(|| fs::open(path.as_str(), flags, Mode::empty()));
-        // Updating the access time could make the reader wait for the disk. Only the file's owner can prevent that.
-        open(flags | OFlags::NOATIME).or_else(|_| open(flags)).map_err(|e| os_error("share", &file.path, e))
     }
 
     /// Checks that the path of each open file still refers to that file, and that its size is unchanged.

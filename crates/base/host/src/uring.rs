@@ -190,7 +190,8 @@ impl Slot {
             Work::Read { buf, offset, done } => {
                 let part = &mut buf[*done..];
                 let len = part.len().min(REQUEST_MAX) as u32;
-                opcode::Read::new(fd, part.as_mut_ptr(), len).offset(*offset + *done as u64).build()
+                let flags = if self.file.uses_nowait { libc::RWF_NOWAIT } else { 0 };
+                opcode::Read::new(fd, part.as_mut_ptr(), len).offset(*offset + *done as u64).rw_flags(flags).build()
             }
             Work::Write { pieces, offset, done, iov, is_durable, .. } => {
                 let flags = if *is_durable && self.file.uses_dsync { libc::RWF_DSYNC } else { 0 };
@@ -228,7 +229,7 @@ impl Slot {
         };
         if result < 0 {
             return match Errno::from_raw_os_error(-result) {
-                Errno::INTR | Errno::AGAIN => None,
+                Errno::INTR | Errno::AGAIN if !self.file.uses_nowait => None,
                 e => Some(Err(self.file.os_error(what, at, e))),
             };
         }

@@ -646,7 +646,7 @@ impl Links {
                 return self.close(token, CloseReason::Rejected(why), now, sink);
             }
             conn.queue.push_message(msg.encode());
-            direct::count_request(conn, msg);
+            direct::count_request(conn, msg, now);
             if let Some(watch) = &mut conn.watch {
                 watch.on_message(now);
                 let due = watch.due();

@@ -47,12 +47,16 @@ impl Mailbox {
             let (mut text, mut space) = ([0; 16], [MaybeUninit::uninit(); CONTROL_LEN]);
             let mut control = RecvAncillaryBuffer::new(&mut space);
             net::recvmsg(&self.0, &mut [IoSliceMut::new(&mut text)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-            if text == secret.to_le_bytes()
-                && let Some(RecvAncillaryMessage::ScmRights(fds)) = control.drain().next()
+            if text != secret.to_le_bytes() {
+                continue;
+            } else if let Some(RecvAncillaryMessage::ScmRights(fds)) = control.drain().next()
                 && let Ok(fds) = Vec::from_iter(fds.take(N)).try_into()
             {
                 return Ok(fds);
             }
+            return Err(io::Error::other(
+                "failed to receive a descriptor; raise the limit of open files (ulimit -n), or check the security policy",
+            ));
         }
         Err(io::Error::other("another process is flooding the socket for the descriptors"))
     }

@@ -39,6 +39,8 @@ pub struct ChunkConfig {
     pub map_cache_bytes: usize,
     /// Bytes by which the store may still grow, unless its format sets a lower limit. `None` if not measured.
     pub disk_free: Option<u64>,
+    /// How many requests the kernel queues for the disk.
+    pub disk_queue_depth: u32,
     /// How many files the store may keep open.
     pub max_files: u32,
     /// Bytes each session may have in flight towards this server.
@@ -71,6 +73,7 @@ impl ChunkConfig {
             cache_bytes: 32 << 20,
             map_cache_bytes: chunk_store::MAP_CACHE_BYTES,
             disk_free: None,
+            disk_queue_depth: 256,
             max_files: u32::MAX,
             credit: 32 << 20,
             bounds: Bounds::default(),

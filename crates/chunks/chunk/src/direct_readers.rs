@@ -19,6 +19,15 @@ impl DirectReaders {
         self.0.remove(&node);
     }
 
+    /// Tells the clients how much of the disk's queue each may use. They share one half, and only while the store stays within the
+    /// other. Some kernels block a thread that finds the queue full, which would stop a gateway for as long as the disk hangs.
+    pub fn end_turn(&self, cx: &Context) {
+        let half = cx.cfg.disk_queue_depth / 2;
+        let share =
+            if cx.store().operations_in_flight() > half as usize { 0 } else { half / self.0.len().max(1) as u32 };
+        cx.store().set_direct_queue_depth(cx.check_available().is_ok().then_some(share));
+    }
+
     pub fn on_read(&self, cx: &mut Context, from: NodeId, chunk: ChunkId, offset: u32, length: u32) {
         if self.0.contains(&from) && is_valid_range(offset, length) {
             cx.storage.store_mut().publish(chunk, offset / BLOCK..(offset + length) / BLOCK);

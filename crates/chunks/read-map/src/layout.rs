@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU64, fence};
 use types::{BLOCKS_PER_UNIT, ChunkId, LeaseEpoch, ReplicaId, Seq, ViewVer};
 
-/// The first word has this value while the map may be used. Another layout needs another value.
-const SERVING: u64 = u64::from_le_bytes(*b"PSRMAP01");
+/// The low half of the first word has this value while the map may be used. Another layout needs another value.
+const SERVING: u32 = u32::from_le_bytes(*b"PRM1");
 const HEADER_WORDS: usize = 8;
 const REPLICA_WORDS: usize = 8;
 const UNIT_WORDS: usize = UNIT_KEY_WORDS + BLOCKS_PER_UNIT as usize + 1;
@@ -205,14 +205,16 @@ impl Tables {
         (*self.memory).as_ref()
     }
 
-    pub fn is_serving(&self) -> bool {
-        self.words()[0].load(Relaxed) == SERVING
+    /// Returns `None` unless the map may be used.
+    pub fn queue_depth(&self) -> Option<u32> {
+        let (magic, depth) = unpack(self.words()[0].load(Relaxed));
+        (magic == SERVING).then_some(depth)
     }
 
-    pub fn set_serving(&self, is_serving: bool) {
+    pub fn set_queue_depth(&self, depth: Option<u32>) {
         // A needless store would take the cache line away from the clients.
-        if self.is_serving() != is_serving {
-            self.words()[0].store(if is_serving { SERVING } else { 0 }, Release);
+        if self.queue_depth() != depth {
+            self.words()[0].store(depth.map_or(0, |depth| pack(SERVING, depth)), Release);
         }
     }
 

@@ -27,9 +27,9 @@ impl Publisher {
         Tables::new(memory).map(|tables| Publisher { tables, publications: 0, victim: 0 })
     }
 
-    /// Clients use the map only while this is set.
-    pub fn set_serving(&self, is_serving: bool) {
-        self.tables.set_serving(is_serving);
+    /// Sets how many disk requests each client may have in flight. `None` also invalidates the reads that have begun.
+    pub fn set_queue_depth(&self, depth: Option<u32>) {
+        self.tables.set_queue_depth(depth);
     }
 
     /// Adds a replica without any units. Returns false if the map has it already.
@@ -108,6 +108,6 @@ impl Publisher {
 
 impl Drop for Publisher {
     fn drop(&mut self) {
-        self.set_serving(false);
+        self.set_queue_depth(None);
     }
 }

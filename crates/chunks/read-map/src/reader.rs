@@ -89,6 +89,11 @@ impl Reader {
         Arc::ptr_eq(&self.0.memory, memory)
     }
 
+    /// Returns how many disk requests this client may have in flight.
+    pub fn queue_depth(&self) -> usize {
+        self.0.queue_depth().unwrap_or(0) as usize
+    }
+
     /// Returns `None` unless the server would admit the read, and has published all its blocks.
     pub fn plan(&self, wanted: Wanted, blocks: Range<u32>) -> Option<Plan> {
         let replica = self.admit(wanted)?;
@@ -116,6 +121,6 @@ impl Reader {
 
     fn admit(&self, wanted: Wanted) -> Option<ReplicaRecord> {
         let (_, replica) = self.0.find_replica(wanted.chunk())?;
-        (self.0.is_serving() && wanted.is_admitted(&replica)).then_some(replica)
+        (self.0.queue_depth().is_some() && wanted.is_admitted(&replica)).then_some(replica)
     }
 }

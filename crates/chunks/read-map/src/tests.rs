@@ -1,3 +1,5 @@
+//! Tests a publisher and a reader on the same memory.
+
 use crate::{Block, Extent, Priority, Publisher, Reader, ReplicaInfo, UnitInfo, Wanted};
 use host::direct::words_on_heap;
 use host::disk::FileId;
@@ -31,7 +33,7 @@ fn unit_at(first: u32) -> UnitInfo {
 fn small_map() -> (Publisher, Reader) {
     let memory = words_on_heap(4096);
     let mut publisher = Publisher::new(memory.clone()).unwrap();
-    publisher.set_serving(true);
+    publisher.set_queue_depth(Some(1));
     publish(&mut publisher);
     (publisher, Reader::new(memory).unwrap())
 }

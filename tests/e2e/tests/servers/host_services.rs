@@ -31,6 +31,14 @@ fn an_unusable_disk_does_not_hide_the_other_servers() {
 }
 
 #[test]
+#[ignore = "makes `sync` hang for all other tests; run by `cargo xtask soak hanging-disk`"]
+fn a_hanging_disk_blocks_neither_the_reads_nor_the_exit_of_a_gateway() {
+    if can_mount() && has_device("/dev/loop-control") {
+        run("hanging-disk", include_str!("hanging_disk.sh"));
+    }
+}
+
+#[test]
 fn the_first_steps_of_the_readme_work_as_printed() {
     if can_mount() {
         run("readme", include_str!("readme.sh"));

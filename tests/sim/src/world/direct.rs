@@ -39,6 +39,11 @@ pub struct DirectReads {
 }
 
 impl DirectReads {
+    /// The number of reads that wait for [`World::release_direct_reads`].
+    pub fn held(&self) -> usize {
+        self.held.len()
+    }
+
     pub(super) fn is_client(&self, slot: SlotId) -> bool {
         self.clients.contains_key(&slot)
     }

@@ -24,6 +24,8 @@ use wire::{DataCtl, Msg};
 
 /// The environment variable with which a client or a chunk server turns direct reads off.
 const DIRECT_READS_ENV: &str = "PSTORAGE_DIRECT_READS";
+/// Descriptors or memory may be short only for a moment.
+const RETRY_DELAY: Nanos = Nanos::from_secs(60);
 
 pub(crate) struct Direct {
     is_enabled: bool,
@@ -60,9 +62,9 @@ fn import_of(conn: &mut Conn) -> Option<&mut Import> {
 
 /// Counts a request that has just been queued, and asks for the server's map once there have been enough reads.
 #[inline]
-pub(super) fn count_request(conn: &mut Conn, request: &Msg) {
+pub(super) fn count_request(conn: &mut Conn, request: &Msg, now: Nanos) {
     if matches!(request, Msg::Data(DataCtl::Read { .. }) | Msg::Version(_))
-        && let Some(open) = import_of(conn).and_then(Import::on_request)
+        && let Some(open) = import_of(conn).and_then(|import| import.on_request(now))
     {
         conn.queue.push(message(open).encode());
     }
@@ -102,9 +104,8 @@ impl Links {
             Ok(map) => map.into_iter().for_each(|map| sink(Report::Direct(DirectEvent::Shared(peer, map)))),
             Err(e) => {
                 self.log.write_limited(now, &format!("connection with {} has no direct reads: {e}", conn.name()));
-                if conn.transport.rings().and_then(|rings| rings.import.take()).is_some() {
-                    sink(Report::Direct(DirectEvent::Unavailable(peer)));
-                }
+                let retry_at = if self.direct.is_enabled { now + RETRY_DELAY } else { Nanos::NEVER };
+                import_of(conn).into_iter().for_each(|import| import.on_failure(retry_at));
             }
         }
         Ok(())

@@ -227,6 +227,10 @@ impl Disk {
         self.pending.len()
     }
 
+    pub fn operations_in_flight(&self) -> usize {
+        self.pending.len()
+    }
+
     pub fn oldest_in_flight(&self) -> Option<Tag> {
         self.pending.keys().next().copied().map(Tag)
     }

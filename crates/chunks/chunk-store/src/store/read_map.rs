@@ -22,9 +22,14 @@ impl ChunkStore {
         }
     }
 
-    /// Sets whether clients may use the read map.
-    pub fn set_read_map_serving(&self, is_serving: bool) {
-        self.replicas.read_map().inspect(|map| map.set_serving(is_serving));
+    /// See [`Publisher::set_queue_depth`].
+    pub fn set_direct_queue_depth(&self, depth: Option<u32>) {
+        self.replicas.read_map().inspect(|map| map.set_queue_depth(depth));
+    }
+
+    /// Returns the number of the store's own disk operations that have not completed.
+    pub fn operations_in_flight(&self) -> usize {
+        self.disk.operations_in_flight()
     }
 
     /// Publishes blocks that a client has not found in the read map, and those around them while the map has space.

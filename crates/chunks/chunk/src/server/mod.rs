@@ -283,7 +283,6 @@ impl Node for ChunkServer {
                 self.router.direct_readers.add(client);
             }
             DirectEvent::Used => self.router.scrubber.note_client_request(now),
-            DirectEvent::Unavailable(_) => {}
         }
     }
 
@@ -318,7 +317,7 @@ impl Node for ChunkServer {
             }
             cx.fx.fatal.get_or_insert(reason);
         }
-        cx.store().set_read_map_serving(cx.check_available().is_ok());
+        self.router.direct_readers.end_turn(cx);
     }
 
     fn set_wall_base(&mut self, wall_base: i64) {

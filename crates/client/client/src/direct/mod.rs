@@ -5,20 +5,20 @@
 //! and the rules for delivering data therefore apply unchanged. On any doubt the request is sent after all, which looks like a
 //! delay in the network.
 
+mod backoff;
 mod read;
-mod speed;
 
 use crate::env::Env;
 use crate::servers::{ChunkServers, READ_LEASE_MARGIN};
 use crate::session::Session;
+use backoff::Backoff;
 use bytes::Bytes;
 use host::direct::{self, READS_MAX, SharedWords};
 use host::disk::{DiskDone, Tag};
 use host::node::Effects;
 use marks::coverage_point;
-use read::{Read, describe};
+use read::{Read, describe, queue_entries};
 use read_map::{Plan, Reader, Wanted};
-use speed::DiskSpeed;
 use std::collections::BTreeMap;
 use types::{BLOCK, CsId, NodeId};
 use wire::Msg;
@@ -42,7 +42,9 @@ struct LocalStore {
     map: Reader,
     /// Distinguishes the maps that one server has shared over time.
     id: u64,
-    speed: DiskSpeed,
+    backoff: Backoff,
+    /// The entries of the disk's queue that the reads with this map take.
+    queued: usize,
 }
 
 /// A request with the data that its server would have returned.
@@ -73,8 +75,8 @@ impl DirectReads {
         if !self.stores.get(&cs).is_some_and(|store| store.map.is_reading(&memory)) {
             self.on_reset(cs);
             self.maps_received += 1;
-            let (id, speed) = (self.maps_received, DiskSpeed::default());
-            self.stores.extend(Reader::new(memory).map(|map| (cs, LocalStore { map, id, speed })));
+            let (id, backoff) = (self.maps_received, Backoff::default());
+            self.stores.extend(Reader::new(memory).map(|map| (cs, LocalStore { map, id, backoff, queued: 0 })));
         }
     }
 
@@ -111,7 +113,7 @@ impl DirectReads {
         env: &Env,
     ) -> Option<(u64, Plan)> {
         let (wanted, blocks) = describe(request)?;
-        let store = self.stores.get(&cs).filter(|store| store.speed.is_fast(env.now()))?;
+        let store = self.stores.get(&cs).filter(|store| !store.backoff.is_paused(env.now()))?;
         // The fetch expects the reply to renew a read lease that is about to end.
         let needs_reply =
             matches!(wanted, Wanted::Current(_)) && !servers.has_usable_read_lease(cs, READ_LEASE_MARGIN, session, env);
@@ -119,11 +121,10 @@ impl DirectReads {
         {
             return None;
         }
-        store
-            .map
-            .plan(wanted, blocks)
-            .filter(|plan| plan.extents.len() <= EXTENTS_MAX as usize)
-            .map(|plan| (store.id, plan))
+        let plan = store.map.plan(wanted, blocks)?;
+        let fits = plan.extents.len() <= EXTENTS_MAX as usize
+            && store.queued + queue_entries(&plan) <= store.map.queue_depth();
+        fits.then_some((store.id, plan))
     }
 
     fn start(&mut self, cs: CsId, map: u64, read: Read, fx: &mut Effects) {
@@ -138,6 +139,7 @@ impl DirectReads {
             self.operations += 1;
         }
         self.blocks += read.blocks();
+        self.stores.entry(cs).and_modify(|store| store.queued += read.queue_entries());
         self.reads.insert(first, (map, Box::new(read)));
     }
 
@@ -150,7 +152,8 @@ impl DirectReads {
         let (map, read) = if is_last { self.reads.remove(&first)? } else { return None };
         self.blocks -= read.blocks();
         let is_valid = self.stores.get_mut(&cs).filter(|store| store.id == map).is_some_and(|store| {
-            read.latency(env.now()).inspect(|latency| store.speed.record(env.now(), *latency));
+            store.queued -= read.queue_entries();
+            read.is_poor(env.now()).inspect(|is_poor| store.backoff.record(env.now(), *is_poor));
             read.is_valid(&store.map) || !env.rules().direct_reads_check_generations
         });
         match read.finish() {

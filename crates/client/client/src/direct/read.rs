@@ -9,6 +9,15 @@ use types::{BLOCK, BLOCKS_PER_UNIT, Nanos};
 use wire::versions::VersionMsg;
 use wire::{DataCtl, Msg};
 
+const SLOW_READ: Nanos = Nanos::from_millis(2);
+/// The kernel may split a larger read into several requests.
+const BLOCKS_PER_REQUEST: usize = 64;
+
+/// Estimates how many entries of the disk's queue a plan takes.
+pub(super) fn queue_entries(plan: &Plan) -> usize {
+    plan.extents.iter().map(|extent| extent.blocks.len().div_ceil(BLOCKS_PER_REQUEST)).sum()
+}
+
 /// Returns what a message asks for, if it is a read of adjacent blocks.
 pub(super) fn describe(request: &Msg) -> Option<(Wanted<'_>, Range<u32>)> {
     match request {
@@ -50,6 +59,10 @@ impl Read {
         self.plan.crcs.len()
     }
 
+    pub fn queue_entries(&self) -> usize {
+        queue_entries(&self.plan)
+    }
+
     pub fn operations(&self) -> impl Iterator<Item = DiskOp> {
         let reads = self.plan.extents.iter().map(|extent| DiskOp::Read {
             file: extent.file,
@@ -85,9 +98,13 @@ impl Read {
         }
     }
 
-    /// Returns the time since the start, if the read is a small one that has used the disk.
-    pub fn latency(&self, now: Nanos) -> Option<Nanos> {
-        (!self.plan.extents.is_empty() && self.blocks() <= BLOCKS_PER_UNIT as usize).then(|| now.since(self.started))
+    /// Tells whether a read that ends now has failed or was slow. The time of a hole or a large read says nothing.
+    pub fn is_poor(&self, now: Nanos) -> Option<bool> {
+        if matches!(self.content, Content::Failed) {
+            return Some(true);
+        }
+        (!self.plan.extents.is_empty() && self.blocks() <= BLOCKS_PER_UNIT as usize)
+            .then(|| now.since(self.started) >= SLOW_READ)
     }
 
     pub fn is_valid(&self, map: &Reader) -> bool {

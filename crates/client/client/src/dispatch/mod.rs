@@ -170,10 +170,8 @@ impl Node for Client {
         }
     }
     fn direct_reads(&mut self, _now: Nanos, event: DirectEvent) {
-        match event {
-            DirectEvent::Shared(NodeId::Cs(cs), memory) => self.direct.on_shared(cs, memory),
-            DirectEvent::Unavailable(NodeId::Cs(cs)) => self.direct.on_reset(cs),
-            _ => {}
+        if let DirectEvent::Shared(NodeId::Cs(cs), memory) = event {
+            self.direct.on_shared(cs, memory);
         }
     }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {

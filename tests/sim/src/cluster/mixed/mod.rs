@@ -134,7 +134,8 @@ impl Simulation {
         world.hosts.counts().iter().for_each(|(what, n)| count(what, *n));
         world.contest.iter().flat_map(|contest| contest.counts()).for_each(|(what, n)| count(what, n as u64));
         world.mounts.iter().for_each(|mounts| count("operations of mounts", mounts.work.history.acknowledged() as u64));
-        let is_reported = |what: &str| what.starts_with("clones") || what.starts_with("bound reached");
+        let is_reported =
+            |what: &str| ["clones", "bound reached", "direct reads"].iter().any(|start| what.starts_with(start));
         world.counts.iter().filter(|(what, _)| is_reported(what)).for_each(|(what, n)| count(what, *n));
         count("snapshots", model.snapshots.len() as u64);
         let of_guests = world.contest.iter().flat_map(|contest| &contest.faults);

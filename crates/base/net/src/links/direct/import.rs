@@ -22,6 +22,8 @@ pub(crate) struct Import {
     requests: u32,
     /// The only request for a descriptor that is in flight.
     opening: Option<(Mailbox, Option<FileId>)>,
+    /// After a failure, there is no request until then.
+    retry_at: Nanos,
     files: BTreeMap<FileId, SharedFile>,
     pub(super) has_map: bool,
     pub(super) load: UnreportedLoad,
@@ -29,14 +31,14 @@ pub(crate) struct Import {
 
 impl Import {
     /// Counts a read that goes to the server. Returns the request for the map when that is due.
-    pub(super) fn on_request(&mut self) -> Option<DirectMsg> {
+    pub(super) fn on_request(&mut self, now: Nanos) -> Option<DirectMsg> {
         self.requests = (self.requests + 1) % REQUESTS_BEFORE_MAP;
-        if self.requests == 0 && !self.has_map { self.open(None) } else { None }
+        if self.requests == 0 && !self.has_map { self.open(None, now) } else { None }
     }
 
     /// Returns the request for a file or the map, unless none can be made now. A later read then tries again.
-    pub(super) fn open(&mut self, file: Option<FileId>) -> Option<DirectMsg> {
-        if self.opening.is_some() || self.files.len() >= FILES_MAX {
+    pub(super) fn open(&mut self, file: Option<FileId>, now: Nanos) -> Option<DirectMsg> {
+        if self.opening.is_some() || now < self.retry_at || self.files.len() >= FILES_MAX {
             return None;
         }
         let name = random().ok()?;
@@ -56,6 +58,10 @@ impl Import {
         let map = sealed_memory::open(&fd)?;
         self.has_map = true;
         Ok(Some(map))
+    }
+
+    pub(super) fn on_failure(&mut self, retry_at: Nanos) {
+        (self.opening, self.retry_at) = (None, retry_at);
     }
 
     pub(super) fn file(&self, file: FileId) -> Option<&SharedFile> {

@@ -8,7 +8,7 @@ use host::direct::split_tag;
 use host::direct_reader::DirectReader;
 use host::disk::{DiskDone, DiskError, DiskErrorKind, FileId, Tag};
 use host::node::Input;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::io::retry_on_intr;
 use std::collections::BTreeMap;
 use std::io;
@@ -17,9 +17,15 @@ use wire::paths::DirectMsg;
 
 /// Shorter than the time for which a server's scrubber gives way to a client.
 const REPORT_INTERVAL: Nanos = Nanos::from_millis(40);
+/// The most reads in one submission, and the most results in one iteration. If a whole queue travelled as one batch, the guest,
+/// this thread and the disk would work in turns.
+const SUBMISSION_MAX: usize = 4;
+const RESULTS_MAX: usize = 16;
 
 pub(super) struct Reads {
-    reader: DirectReader,
+    /// `None` once io_uring has failed.
+    reader: Option<DirectReader>,
+    unsubmitted: usize,
     /// The connection and the start of each read that may succeed.
     started: BTreeMap<Tag, (u64, Nanos)>,
     /// The results for the next iteration.
@@ -39,11 +45,13 @@ impl Links {
     pub(super) fn prepare_direct_reads(&mut self) -> io::Result<()> {
         if self.direct.reads.is_none() {
             let reader = DirectReader::new(self.io_threads.is_enabled()).map_err(|e| {
-                self.direct.is_enabled = false;
+                self.direct.is_enabled &=
+                    !matches!(e.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported);
                 io::Error::new(e.kind(), format!("io_uring is unavailable: {e}"))
             })?;
             reader.poll_fds().try_for_each(|fd| self.watch(fd, DISK))?;
-            self.direct.reads = Some(Reads { reader, started: BTreeMap::new(), done: Vec::new() });
+            self.direct.reads =
+                Some(Reads { reader: Some(reader), unsubmitted: 0, started: BTreeMap::new(), done: Vec::new() });
         }
         Ok(())
     }
@@ -53,7 +61,9 @@ impl Links {
         let Some(reads) = &mut self.direct.reads else { return false };
         let token = self.peers.get(NodeId::Cs(split_tag(tag).0)).and_then(|peer| peer.live.last().copied());
         let import = token.and_then(|token| import_of(self.conns[index(token)].as_mut()?));
-        let Some((token, import)) = token.zip(import.filter(|import| import.has_map)) else {
+        let (Some(token), Some(import), Some(reader)) =
+            (token, import.filter(|import| import.has_map), &mut reads.reader)
+        else {
             reads.done.push((tag, unavailable()));
             return true;
         };
@@ -61,11 +71,15 @@ impl Links {
         if len == 0 {
             reads.done.push((tag, DiskDone::Data(Bytes::new())));
         } else if let Some(file) = import.file(file) {
-            reads.reader.read(now, tag, file, offset, len);
+            reader.read(now, tag, file, offset, len);
+            reads.unsubmitted += 1;
+            if reads.unsubmitted >= SUBMISSION_MAX {
+                self.commit_direct_reads(now);
+            }
             self.polling.note_local_activity();
         } else {
             reads.done.push((tag, unavailable()));
-            if let Some(open) = import.open(Some(file)) {
+            if let Some(open) = import.open(Some(file), now) {
                 self.send_direct_message(token, open);
             }
         }
@@ -75,9 +89,16 @@ impl Links {
     /// Starts the queued reads.
     pub(crate) fn commit_direct_reads(&mut self, now: Nanos) {
         let Some(reads) = &mut self.direct.reads else { return };
-        // The reads stay queued, and the client turns to other replicas as it does for a slow disk.
-        if let Err(e) = reads.reader.commit() {
-            self.log.write_limited(now, &format!("failed to start direct reads: {e}"));
+        reads.unsubmitted = 0;
+        if let Some(Err(e)) = reads.reader.as_mut().map(DirectReader::commit) {
+            self.log.write_limited(now, &format!("this process has no direct reads any more: {e}"));
+            // The rings may outlive the reader, and must not wake the loop.
+            if let Some(reader) = reads.reader.take() {
+                reader.poll_fds().for_each(|fd| _ = epoll::delete(&self.epoll, fd));
+            }
+            reads.done.retain(|(tag, _)| !reads.started.contains_key(tag));
+            reads.done.extend(std::mem::take(&mut reads.started).into_keys().map(|tag| (tag, unavailable())));
+            self.direct.is_enabled = false;
         }
         if self.rings.is_nested.get() && !reads.done.is_empty() {
             self.waker.wake();
@@ -86,16 +107,19 @@ impl Links {
 
     /// Whether the next iteration has work, and must not wait.
     pub(crate) fn has_direct_work(&mut self) -> bool {
-        self.direct.reads.as_mut().is_some_and(|reads| !reads.done.is_empty() || reads.reader.is_ready())
+        self.direct
+            .reads
+            .as_mut()
+            .is_some_and(|reads| !reads.done.is_empty() || reads.reader.as_mut().is_some_and(DirectReader::is_ready))
     }
 
     /// Delivers the results of the reads that have ended.
     pub(crate) fn finish_direct_reads(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
-        let Some(Reads { reader, started, done }) = &mut self.direct.reads else { return };
-        reader.reap(done);
+        let Some(Reads { reader, started, done, .. }) = &mut self.direct.reads else { return };
+        reader.iter_mut().for_each(|reader| reader.reap(done));
         // A server that is running now was running during all these reads. Its successor would not update the old map.
         let mut running = None;
-        for (tag, mut result) in done.drain(..) {
+        for (tag, mut result) in done.drain(..done.len().min(RESULTS_MAX)) {
             if let Some((token, since)) = started.remove(&tag)
                 && let Some(conn) = self.conns[index(token)].as_mut().filter(|conn| conn.token == token)
                 && (running == Some(token) || is_peer_running(conn))

@@ -33,7 +33,7 @@ impl Client {
 impl Sim<'_> {
     pub(super) fn check_direct_reads(&mut self, report: &mut Report) -> Res<()> {
         self.store.enable_read_map(self.direct.memory.clone());
-        self.store.set_read_map_serving(true);
+        self.store.set_direct_queue_depth(Some(1));
         let map = Reader::new(self.direct.memory.clone()).ok_or("the read map is too small")?;
         self.direct.plans.retain(|(request, _, plan)| map.is_valid(Wanted::Current(request), plan));
         self.plan_direct_read(&map);
