@@ -181,7 +181,8 @@ impl Fixture {
     }
 
     fn start_group(directory: Rc<Directory>, config: Config, others: usize) -> Fixture {
-        let _ = tracing_subscriber::fmt().with_writer(|| ThreadLog).try_init();
+        // As in the program, libraries that use the `log` crate are left out.
+        let _ = tracing::subscriber::set_global_default(tracing_subscriber::fmt().with_writer(|| ThreadLog).finish());
         let tcp = Listener::tcp(([127, 0, 0, 1], 0).into()).unwrap();
         let address = tcp.address().unwrap();
         let listeners = vec![Listener::unix(&directory.0.join("sock")).unwrap(), tcp];
