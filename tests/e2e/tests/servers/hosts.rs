@@ -32,7 +32,9 @@ fn hosts(o: &mut Operator) -> Result<String> {
 
 /// Waits until the cluster has no warning, and checks that all data has three replicas.
 fn expect_healthy(o: &mut Operator) -> Result<()> {
-    o.retry(1, "pstorage status >status.txt || :; cat status.txt; grep -q 'nothing to do' status.txt")?;
+    // A repair that is under way also leaves the operator nothing to do.
+    let is_settled = "grep -q 'nothing to do' status.txt && grep -q 'have all their replicas' status.txt";
+    o.retry(1, &format!("pstorage status >status.txt || :; cat status.txt; {is_settled}"))?;
     let status = o.json(1, "pstorage status --json")?;
     let report = &status["report"];
     ensure!(json!([report["norm"], report["min"], status["security"]]) == json!([3, 2, "encrypted"]), "{status}");

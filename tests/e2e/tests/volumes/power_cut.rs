@@ -29,6 +29,8 @@ fn only_a_volume_that_was_being_written_waits_and_one_command_lets_it_continue()
     testkit::process::wait_until("the guest's writes", testkit::manual_cluster::TIMEOUT, || {
         io(&c, "busy", "-c 'read -P 2 0 4k'").is_ok()
     })?;
+    // If the first write has left out a server that had just restarted, its chunk would not wait for that server.
+    c.wait_status("all replicas", |s| s["safe"].as_str().is_some_and(|safe| safe.contains("have all their replicas")))?;
     c.cut_power();
 
     ["mds1", "cs1", "cs2"].into_iter().try_for_each(|name| c.start(name))?;
