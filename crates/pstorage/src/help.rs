@@ -15,6 +15,7 @@ const COMMON: [(&str, &[(&str, &str)]); 2] = [
         &[
             ("status", "Show whether data is safe and available, and what to do next"),
             ("volume", "Create, import, snapshot, clone and map volumes"),
+            ("backup", "Back up volumes to S3 or a directory, and restore them"),
             ("mount", "Mount the cluster as a file system"),
             ("fs", "Work with files without a mount"),
             ("attr", "Get and set replicas, erasure coding and quotas"),
@@ -51,7 +52,7 @@ const COMMON_NOTES: &str = "Examples:
 
 /// Each heading of the full page with its commands. The older names follow them.
 const GROUPS: [(&str, &str); 9] = [
-    ("Everyday commands", "status volume mount fs attr ha event top help"),
+    ("Everyday commands", "status volume backup mount fs attr ha event top help"),
     ("Setting up", "dev init join token host disk service discover dissolve"),
     ("Operating", "maintenance config jobs scrub encode upgrade shutdown startup metadata trash"),
     ("Monitoring and testing", "web stat report bench hwflush-check"),

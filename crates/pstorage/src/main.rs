@@ -31,7 +31,7 @@ use session::{cluster, find};
 use setup::{auth, dev, discover, hwflush, make, servers, service, ssd};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use volumes::{csnap, iscsi, libvirt_hook, map, nbd, vhost_user, volume};
+use volumes::{backup, csnap, iscsi, libvirt_hook, map, nbd, vhost_user, volume};
 
 /// Highly available storage for virtual machines and containers on ordinary Linux hosts.
 #[derive(Parser)]
@@ -139,6 +139,7 @@ enum Command {
     /// Mount the cluster as a file system.
     Mount(mount::MountArgs),
     Volume(volume::Volume),
+    Backup(backup::BackupArgs),
     Csnap(csnap::Csnap),
     Nbd(nbd::Nbd),
     VhostUser(vhost_user::VhostUser),
@@ -261,6 +262,7 @@ fn main() -> ExitCode {
         Command::Scrub(a) => return invocation.finish(scrub::scrub(&at, &a)),
         Command::Mount(a) => mount::mount(at, a, invocation.is_mount_helper()),
         Command::Volume(a) => volume::volume(&at, &a),
+        Command::Backup(a) => backup::backup(&at, &a),
         Command::Csnap(a) => return invocation.finish(csnap::csnap(&at, &a)),
         Command::Nbd(a) => nbd::nbd(&at, &a),
         Command::Iscsi(a) => iscsi::iscsi(&at, &a),

@@ -196,6 +196,9 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             [first, ..] if LOCAL.contains(&first) => continue,
             ["metadata", "verify" | "rebuild" | "recover" | "restore"] | ["web", "openapi"] => continue,
             ["volume", "mapped"] => continue,
+            ["backup", "create" | "restore"] => &["a"],
+            // They must work when the cluster is gone.
+            ["backup", ..] => continue,
             // They serve whichever clusters the devices of this host belong to.
             ["proxmox", "monitor"] | ["disk", "unlock"] => continue,
             ["proxmox", "status" | "list"] => &["--storage", "a"],

@@ -20,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod backups;
 pub mod config;
 pub mod disks;
 pub mod dissolution;
@@ -95,6 +96,10 @@ impl Cluster {
 
     pub fn snapshots(&self) -> snapshots::Snapshots<'_> {
         snapshots::Snapshots(self, None)
+    }
+
+    pub fn backups(&self) -> backups::Backups<'_> {
+        backups::Backups(self)
     }
 
     pub fn stores(&self) -> stores::Stores<'_> {

@@ -43,6 +43,9 @@ pub enum Error {
     InvalidArgument(&'static str),
     #[error("cannot read image `{image}`: {error}")]
     Source { image: String, error: io::Error },
+    /// The failure of [`crate::BackupRequest::before_commit`].
+    #[error("{0}")]
+    Rejected(io::Error),
     #[error("cannot write the restored image: {0}")]
     Sink(io::Error),
     #[error("the operation was cancelled")]

@@ -26,7 +26,7 @@ pub use format::id::{Id, InvalidId};
 pub use images::backup::{BackupReport, BackupRequest, Image};
 pub use images::catalog::{Backup, ImageSummary, Listing};
 pub use images::reader::ImageReader;
-pub use images::restore::Sink;
+pub use images::restore::{Sink, create_image_file};
 pub use images::source::{Changes, Source};
 pub use maintenance::prune::PruneReport;
 pub use maintenance::verify::{Depth, VerifyReport};

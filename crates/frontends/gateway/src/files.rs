@@ -18,14 +18,30 @@ use std::time::{Duration, Instant};
 const THREADS: usize = 4;
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// A device whose calls block. It gets only valid requests, from several threads.
+pub trait BlockingDevice: Send + Sync {
+    fn size(&self) -> io::Result<u64>;
+    fn execute(&self, request: Request) -> Result<Reply, Error>;
+}
+
+impl BlockingDevice for Device {
+    fn size(&self) -> io::Result<u64> {
+        Device::size(self)
+    }
+
+    fn execute(&self, request: Request) -> Result<Reply, Error> {
+        Device::execute(self, request)
+    }
+}
+
 struct Job {
     id: u64,
-    device: Arc<Device>,
+    device: Arc<dyn BlockingDevice>,
     request: Request,
 }
 
 struct Export {
-    device: Arc<Device>,
+    device: Arc<dyn BlockingDevice>,
     info: Info,
     order: RangeOrder,
 }
@@ -67,8 +83,11 @@ impl LocalFiles {
             let (queue, sender, wakeup) = (queue.clone(), sender.clone(), wakeup.clone());
             std::thread::Builder::new().name("file-io".into()).spawn(move || {
                 let next_job = || queue.lock().ok()?.recv().ok();
-                while let Some(job) = next_job() {
-                    let _ = sender.send((job.id, job.device.execute(job.request)));
+                while let Some(Job { id, device, request }) = next_job() {
+                    let result = device.execute(request);
+                    // The process may exit once it has the result, and the device's cleanup must not be left to this thread.
+                    drop(device);
+                    let _ = sender.send((id, result));
                     let _ = rustix::io::write(&wakeup, &1u64.to_ne_bytes());
                 }
             })?;
@@ -90,21 +109,32 @@ impl LocalFiles {
 
     /// Exports a file or block device under `name`.
     pub fn add(&mut self, name: &str, path: &Path, access: Access) -> io::Result<()> {
-        self.add_device(name, path, access, false)
+        self.add_path(name, path, access, false)
     }
 
     /// Like [`Self::add`], for a device that other hosts write too. Its I/O bypasses the page cache.
     pub fn add_shared(&mut self, name: &str, path: &Path, access: Access) -> io::Result<()> {
-        self.add_device(name, path, access, true)
+        self.add_path(name, path, access, true)
     }
 
-    fn add_device(&mut self, name: &str, path: &Path, access: Access, is_shared: bool) -> io::Result<()> {
+    fn add_path(&mut self, name: &str, path: &Path, access: Access, is_shared: bool) -> io::Result<()> {
+        self.check_unused(name)?;
+        let (device, info) = Device::open(path, access, is_shared)
+            .map_err(|e| io::Error::new(e.kind(), format!("cannot open `{}`: {e}", path.display())))?;
+        self.add_device(name, Arc::new(device), info)
+    }
+
+    /// Exports any other device under `name`.
+    pub fn add_device(&mut self, name: &str, device: Arc<dyn BlockingDevice>, info: Info) -> io::Result<()> {
+        self.check_unused(name)?;
+        self.exports.insert(name.to_owned(), Export { device, info, order: RangeOrder::default() });
+        Ok(())
+    }
+
+    fn check_unused(&self, name: &str) -> io::Result<()> {
         if self.exports.contains_key(name) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("the name `{name}` is already in use")));
         }
-        let (device, info) = Device::open(path, access, is_shared)
-            .map_err(|e| io::Error::new(e.kind(), format!("cannot open `{}`: {e}", path.display())))?;
-        self.exports.insert(name.to_owned(), Export { device: Arc::new(device), info, order: RangeOrder::default() });
         Ok(())
     }
 

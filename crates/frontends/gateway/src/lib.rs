@@ -12,7 +12,7 @@ mod send_queue;
 mod socket;
 mod space_retry;
 
-pub use files::LocalFiles;
+pub use files::{BlockingDevice, LocalFiles};
 pub use local_clients::{Cutoff, PROCESS_START_UNIT, has_exited, process_start};
 pub use log_limit::ConnectionLog;
 pub use poller::{Interest, Poller, Ready};

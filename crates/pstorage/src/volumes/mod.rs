@@ -1,5 +1,6 @@
 //! Commands for volumes, their snapshots and their gateways.
 
+pub mod backup;
 pub mod csnap;
 pub mod iscsi;
 pub mod libvirt_hook;

@@ -4,7 +4,7 @@ mod deletion;
 mod limits;
 mod owners;
 mod recover;
-mod settings;
+pub(super) mod settings;
 mod show;
 mod snapshot;
 mod transfer;

@@ -1,6 +1,7 @@
 //! Tests volumes and their gateways on real clusters, with real clients.
 
 mod attachments;
+mod backups;
 mod commands;
 mod csi;
 mod direct_reads;

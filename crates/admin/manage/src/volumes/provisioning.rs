@@ -8,7 +8,7 @@ use anyhow::bail;
 use csnap_engine::ENGINES;
 use session::link::Link;
 use types::InodeId;
-use volume_admin::snapshots::native;
+use volume_admin::snapshots::{names, native};
 use volume_admin::volumes::{self, attachment, rewrite};
 use wire::details::Space;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XattrMode};
@@ -42,6 +42,7 @@ pub struct VolumeState {
     /// Whether the gateway of a writer is in contact with the leader.
     pub has_responding_writer: bool,
     /// Oldest first, without the deleted ones that remain for clones.
+    /// Those that backups keep are left out.
     pub snapshots: Vec<NativeSnapshot>,
     /// Writes that need a copy for a snapshot fail.
     pub is_snapshot_space_full: bool,
@@ -175,7 +176,12 @@ fn read_state(link: &mut Link, name: String, ino: InodeId, size: u64) -> anyhow:
             attachment: reply.attachment,
             has_responding_writer,
             is_snapshot_space_full: listing.is_full,
-            snapshots: listing.snapshots.into_iter().map(|listed| listed.snapshot).filter(|s| !s.is_deleted).collect(),
+            snapshots: listing
+                .snapshots
+                .into_iter()
+                .map(|listed| listed.snapshot)
+                .filter(|s| !s.is_deleted && !names::is_backup_base(&s.name))
+                .collect(),
             incomplete: volumes::marks(link, ino)?.incomplete.map(|operation| rewrite::explain(&name, &operation)),
         })
     };

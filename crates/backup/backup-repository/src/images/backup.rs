@@ -35,6 +35,8 @@ pub struct BackupRequest<'a> {
     pub tags: &'a [&'a str],
     /// The instant that the images represent. The default is the start of the backup.
     pub time: Option<Timestamp>,
+    /// Runs once all sources have been read. If it fails, no backup appears.
+    pub before_commit: Option<&'a dyn Fn() -> std::io::Result<()>>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,6 +79,7 @@ pub fn run(
         _ => upload_all(Blobs { store, index: &*index.refresh(store, monitor)? }, &lock, &uploads, monitor)?,
     };
 
+    request.before_commit.map_or(Ok(()), |check| check()).map_err(Error::Rejected)?;
     let summaries = uploads.iter().map(|upload| upload.summary.to_tag());
     let snapshot = Snapshot {
         time,

@@ -92,9 +92,9 @@ impl ImageReader {
         restore::to_sink(self.blobs(), &self.image, sink, monitor)
     }
 
-    /// Creates a sparse file, which appears only once it is complete and durable. An existing file is never replaced.
+    /// See [`crate::create_image_file`].
     pub fn restore_to_file(&self, path: &Path, monitor: &dyn Monitor) -> Result<()> {
-        restore::to_file(self.blobs(), &self.image, path, monitor)
+        restore::create_image_file(path, self.size(), |file| self.restore(file, monitor))
     }
 
     fn blobs(&self) -> Blobs<'_> {

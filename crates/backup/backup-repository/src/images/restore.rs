@@ -35,15 +35,16 @@ struct Piece<'a> {
     slot: usize,
 }
 
-pub fn to_file(blobs: Blobs, image: &StoredImage, path: &Path, monitor: &dyn Monitor) -> Result<()> {
+/// Creates a sparse file, which appears only once `fill` has succeeded and it is durable. An existing file is never replaced.
+pub fn create_image_file(path: &Path, size: u64, fill: impl FnOnce(&dyn Sink) -> Result<()>) -> Result<()> {
     let failed = |error: io::Error| Error::Sink(io::Error::new(error.kind(), format!("{}: {error}", path.display())));
     if path.symlink_metadata().is_ok() {
         return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists")));
     }
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let file = tempfile::NamedTempFile::with_prefix_in("pstorage-restore-", directory).map_err(failed)?;
-    file.as_file().set_len(image.geometry.size).map_err(failed)?;
-    to_sink(blobs, image, &NewFile(file.as_file()), monitor)?;
+    file.as_file().set_len(size).map_err(failed)?;
+    fill(&NewFile(file.as_file()))?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist_noclobber(path).map_err(|failure| failed(failure.error))?;
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)

@@ -16,7 +16,7 @@ fn several_images_keep_their_names_and_settings() {
     let mut parent = None;
     let mut check = |images: &[Image]| {
         f.clock.advance_minutes(1);
-        let request = BackupRequest { images, parent, tags: &["hourly"], time: None };
+        let request = BackupRequest { images, parent, tags: &["hourly"], time: None, before_commit: None };
         let report = f.repository.back_up(&request, &Unmonitored).unwrap();
         assert_eq!(f.repository.list(&Unmonitored).unwrap().backups.last(), Some(&report.backup));
         assert_eq!(report.backup.tags, ["hourly"]);

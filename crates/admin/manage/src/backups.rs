@@ -1,0 +1,82 @@
+//! Backups of volumes in a directory or an S3 bucket. What needs no cluster is a method of [`Target`] or [`VolumeBackup`].
+
+use crate::layout::{Change, FailureDomain, Layout};
+use crate::volumes::{AccessMode, Settings, VolumeFile};
+use crate::{Cluster, Observer, Result};
+use csnap_engine::ENGINES;
+use session::link::Link;
+
+pub use backup_volumes::{
+    Backup, Created, Depth, NewTarget, PruneReport, Retention, Secret, Target, TargetSummary, VerifyReport,
+    VolumeBackup, VolumeSettings, add_target, cluster_of, list_targets, remove_target, short_id,
+};
+
+/// See [`Cluster::backups`].
+pub struct Backups<'a>(pub(crate) &'a Cluster);
+
+impl Backups<'_> {
+    /// Backs up the volumes as they are at one instant. Each keeps a snapshot, so that its next backup reads only the changes.
+    pub fn create(&self, target: &Target, volumes: &[&str]) -> Result<Created> {
+        Ok(backup_volumes::create(ENGINES, &self.0.at, target, volumes, attributes, self.0.observer())?)
+    }
+
+    /// Creates the volume `name` from a backup. It gets the backup's settings, except for those in `settings` and those that this
+    /// cluster has too few servers for.
+    pub fn restore(&self, backup: &VolumeBackup, name: &str, settings: &Settings) -> Result<VolumeFile> {
+        let observer = self.0.observer();
+        let configure =
+            |link: &mut Link, file: &VolumeFile| configure(link, file, &backup.settings, settings, observer);
+        Ok(backup.restore(ENGINES, &self.0.at, name, &configure, observer)?)
+    }
+}
+
+fn attributes(layout: &Layout) -> Vec<String> {
+    let all = Change {
+        replicas: Some((layout.norm, layout.min)),
+        tier: Some(layout.tier),
+        failure_domain: FailureDomain::of(layout),
+        durability: Some(layout.durability),
+        chunk_log2: Some(layout.chunk_log2),
+        ..Change::between(layout, layout)
+    };
+    all.to_string().split(' ').map(String::from).collect()
+}
+
+fn configure(
+    link: &mut Link,
+    file: &VolumeFile,
+    saved: &VolumeSettings,
+    given: &Settings,
+    observer: &dyn Observer,
+) -> anyhow::Result<()> {
+    let mut wanted = Change::parse(&saved.attributes)?.of(file.layout);
+    let servers = link.status()?.cs.len();
+    // The restore could not even write with those.
+    if given.layout.replicas.is_none() && servers < wanted.norm.into() && wanted.norm > file.layout.norm {
+        let (old, new) = ((wanted.norm, wanted.min), (file.layout.norm, file.layout.min));
+        observer.warn(&format!(
+            "this cluster has too few chunk servers for replicas={}:{}, so volume `{}` gets replicas={}:{}",
+            old.0, old.1, file.name, new.0, new.1
+        ));
+        (wanted.norm, wanted.min) = new;
+    }
+    // The encoding comes last, because it must suit the other attributes.
+    let wanted = given.layout.of(wanted);
+    let layout = Change::between(&file.layout, &wanted.with_encoding(None));
+    let access = given.access.or(AccessMode::from_name(&saved.access));
+    let (iops, bandwidth) = (given.iops.or(saved.iops), given.bandwidth.or(saved.bandwidth));
+    Settings { layout, access, iops, bandwidth, ..*given }.apply(link, file, observer)?;
+
+    given.layout.check_quiet_period(wanted, &format!("volume `{}`", file.name))?;
+    let Some(encoding) = wanted.encoding() else { return Ok(()) };
+    let is_saved = given.layout.encoding.is_none();
+    let allows_less_redundancy = is_saved || given.layout.allows_less_redundancy;
+    let layout = Change { allows_less_redundancy, ..Change::between(&wanted, &wanted) };
+    match (Settings { layout, ..Settings::default() }).apply(link, file, observer) {
+        Err(e) if is_saved => {
+            observer.warn(&format!("volume `{}` does not get encoding={}: {e:#}", file.name, encoding.scheme))
+        }
+        result => result?,
+    }
+    Ok(())
+}

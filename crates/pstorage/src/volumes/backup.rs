@@ -1,0 +1,159 @@
+//! `backup`: backs up volumes to S3 or a directory, and restores them.
+
+mod maintenance;
+mod restore;
+mod target;
+
+use crate::observer::Terminal;
+use anyhow::Result;
+use manage::backups::{Backup, Created, Target, cluster_of, short_id};
+use serde_json::{Value, json};
+use session::cluster::ClusterSpec;
+use terminal::table::{Cell, Table};
+use terminal::units;
+
+/// Back up volumes to S3 or a directory, and restore them.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage backup target add offsite s3:https://s3.example.org/backups
+  pstorage -c mycl backup create vm1
+  pstorage backup list
+  pstorage -c mycl backup restore vm1 --as vm1-restored
+
+Backups are incremental, compressed and encrypted. They have restic's format, so restic can also check and restore them. Only `create`
+and a restore into a volume need a cluster. For the cluster's metadata, see `pstorage metadata backup`.")]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Args)]
+struct TargetChoice {
+    /// The backup target. Defaults to the only one that this host has.
+    #[arg(short, long, value_name = "NAME")]
+    target: Option<String>,
+}
+
+impl TargetChoice {
+    fn open(&self) -> Result<Target> {
+        Target::open(self.target.as_deref())
+    }
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    Target(target::TargetArgs),
+    /// Back up one or several volumes at one instant, also while they are in use.
+    #[command(after_help = "Examples:
+  pstorage -c mycl backup create vm1
+  pstorage -c mycl backup create db-data db-log --target offsite
+
+The backup has what the disks would hold after a power cut. Each volume keeps one snapshot named pstorage-backup.*, so that its next
+backup reads only the changes. You may delete that snapshot.")]
+    Create {
+        #[arg(required = true, value_name = "VOLUME")]
+        volumes: Vec<String>,
+        #[command(flatten)]
+        target: TargetChoice,
+        /// Do not show progress.
+        #[arg(short, long)]
+        quiet: bool,
+    },
+    /// List the backups, oldest first.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:
+  pstorage backup list
+  pstorage backup list vm1 --json | jq -r '.backups[-1].time'"
+    )]
+    List {
+        /// List only the backups that contain this volume.
+        volume: Option<String>,
+        #[command(flatten)]
+        target: TargetChoice,
+    },
+    Restore(Box<restore::Restore>),
+    Serve(restore::Serve),
+    Verify(maintenance::Verify),
+    #[command(visible_alias = "rm")]
+    Delete(maintenance::Delete),
+    Prune(maintenance::Prune),
+}
+
+pub fn backup(at: &ClusterSpec, a: &BackupArgs) -> Result<()> {
+    let output = Output { is_json: a.json };
+    match &a.command {
+        Command::Target(a) => target::run(a, output),
+        Command::Create { volumes, target, quiet } => create(at, volumes, target, *quiet, output),
+        Command::List { volume, target } => {
+            let mut all = target.open()?.list(&Terminal::default())?;
+            all.retain(|backup| volume.as_ref().is_none_or(|name| backup.image(name).is_some()));
+            output.table(json!({ "backups": list_json(&all) }), &table(&all), "There are no backups.");
+            Ok(())
+        }
+        Command::Restore(a) => restore::restore(at, a, output),
+        Command::Serve(a) => restore::serve(a, output),
+        Command::Verify(a) => maintenance::verify(a, output),
+        Command::Delete(a) => maintenance::delete(a, output),
+        Command::Prune(a) => maintenance::prune(a, output),
+    }
+}
+
+fn create(at: &ClusterSpec, volumes: &[String], target: &TargetChoice, is_quiet: bool, output: Output) -> Result<()> {
+    at.name()?;
+    let (target, names) = (target.open()?, Vec::from_iter(volumes.iter().map(String::as_str)));
+    let cluster = Terminal::default().quiet(is_quiet).manage(at);
+    let Created { backup, bytes_read, bytes_uploaded, requests } = cluster.backups().create(&target, &names)?;
+    let [read, uploaded] = [bytes_read, bytes_uploaded].map(units::bytes);
+    output.line(
+        json!({ "backup": backup_json(&backup), "read": bytes_read, "uploaded": bytes_uploaded, "requests": requests }),
+        &format!("Created backup {} in `{}`: read {read}, uploaded {uploaded}.", short_id(backup.id), target.name()),
+    );
+    Ok(())
+}
+
+#[derive(Clone, Copy)]
+struct Output {
+    is_json: bool,
+}
+
+impl Output {
+    fn line(self, json: Value, text: &str) {
+        if self.is_json { println!("{json}") } else { println!("{text}") }
+    }
+
+    fn table(self, json: Value, table: &Table, if_empty: &str) {
+        if self.is_json || table.rows.is_empty() { self.line(json, if_empty) } else { table.print() }
+    }
+}
+
+fn time_of(backup: &Backup) -> String {
+    units::time(backup.time.as_second().saturating_mul(1_000_000_000))
+}
+
+fn table(all: &[Backup]) -> Table {
+    let row = |backup: &Backup| {
+        let size = backup.images.iter().map(|image| image.size).fold(0, u64::saturating_add);
+        vec![
+            Cell::text(short_id(backup.id)),
+            Cell::text(time_of(backup)),
+            Cell::text(cluster_of(backup)),
+            Cell::number(units::bytes(size), size as f64),
+            Cell::text(Vec::from_iter(backup.images.iter().map(|image| image.name.as_str())).join(" ")),
+        ]
+    };
+    Table { columns: &["BACKUP", "TIME", "CLUSTER", "SIZE", "VOLUMES"], rows: all.iter().map(row).collect() }
+}
+
+fn backup_json(backup: &Backup) -> Value {
+    let volumes = Value::from_iter(backup.images.iter().map(|image| json!({ "name": image.name, "size": image.size })));
+    let time = format!("{:.0}", backup.time);
+    json!({ "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "volumes": volumes })
+}
+
+fn list_json(all: &[Backup]) -> Value {
+    all.iter().map(backup_json).collect()
+}

@@ -1,0 +1,97 @@
+//! `backup target`: the places to which this host can back up.
+
+use super::Output;
+use crate::setup::auth::read_password;
+use anyhow::{Context, Result};
+use manage::backups::{NewTarget, Secret, TargetSummary, add_target, list_targets, remove_target};
+use serde_json::{Value, json};
+use terminal::table::{Cell, Table};
+
+/// Add, list and remove this host's backup targets.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage backup target add nas /mnt/nas/backups
+  pstorage backup target list")]
+pub struct TargetArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Add a bucket or a directory, and create a repository there unless it has one.
+    #[command(after_help = "Examples:
+  pstorage backup target add offsite s3:https://s3.example.org/backups/mycl
+  pstorage backup target add aws s3://my-bucket/mycl
+  pstorage backup target add nas /mnt/nas/backups -P < password.txt
+
+The bucket or directory must exist. Keep a copy of the password elsewhere: without it, nothing can be restored.
+
+S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. AWS_SESSION_TOKEN, AWS_REGION, AWS_ENDPOINT_URL, AWS_CA_BUNDLE and the proxy variables
+apply too. They are stored with the password in /etc/pstorage/backup-targets/NAME. To replace them, repeat the command.")]
+    Add {
+        name: String,
+        /// A directory, s3:https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX].
+        location: String,
+        /// Address the bucket as BUCKET.HOST.
+        #[arg(long)]
+        host_style: bool,
+        /// Read the repository's password from standard input.
+        #[arg(short = 'P', long)]
+        password_stdin: bool,
+    },
+    /// List this host's targets.
+    #[command(visible_alias = "ls", after_help = "Example:\n  pstorage backup target list")]
+    List,
+    /// Remove a target and its stored password from this host. The backups stay.
+    #[command(visible_alias = "rm", after_help = "Example:\n  pstorage backup target remove nas")]
+    Remove {
+        name: String,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+pub(super) fn run(a: &TargetArgs, output: Output) -> Result<()> {
+    match &a.command {
+        Command::Add { name, location, host_style, password_stdin } => {
+            let password = |is_new| {
+                let what = if is_new { "Password for the new repository" } else { "Password of the repository" };
+                let text = String::from_utf8(read_password(*password_stdin, what, is_new)?)
+                    .ok()
+                    .context("the password is not UTF-8")?;
+                // restic reads a password file in the same way.
+                let text = text.trim_start_matches('\u{feff}').trim();
+                anyhow::ensure!(!text.is_empty(), "the password is empty");
+                Ok(Secret::new(text))
+            };
+            let (TargetSummary { name, location }, is_new) =
+                add_target(&NewTarget { name, location, is_host_style: *host_style, password: &password })?;
+            let text = match is_new {
+                true => format!(
+                    "Added target `{name}` with a new repository. Keep a copy of its password outside the cluster."
+                ),
+                false => format!("Added target `{name}` with its existing repository."),
+            };
+            output.line(json!({ "name": name, "location": location, "created": is_new }), &text);
+        }
+        Command::List => {
+            let all = list_targets()?;
+            let json =
+                Value::from_iter(all.iter().map(|target| json!({ "name": target.name, "location": target.location })));
+            let rows = all.iter().map(|target| vec![Cell::text(&target.name), Cell::text(&target.location)]).collect();
+            let table = Table { columns: &["TARGET", "LOCATION"], rows };
+            output.table(json!({ "targets": json }), &table, "This host has no backup targets.");
+        }
+        Command::Remove { name, yes } => {
+            terminal::confirm::confirm(
+                &format!("Remove target `{name}`, and this host's copy of its password?"),
+                *yes,
+            )?;
+            remove_target(name)?;
+            output.line(json!({ "name": name }), &format!("Removed target `{name}`. Its backups remain."));
+        }
+    }
+    Ok(())
+}
