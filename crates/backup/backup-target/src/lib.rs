@@ -12,7 +12,7 @@ mod secret;
 pub use counts::RequestCounts;
 pub use directory::Directory;
 pub use error::{Error, ErrorKind};
-pub use s3::{Addressing, Credentials, S3, S3Config};
+pub use s3::{Addressing, Credentials, RetryObserver, S3, S3Config};
 pub use secret::Secret;
 
 /// The longest listing that is accepted. This many packs of 32 MiB hold 128 TiB.

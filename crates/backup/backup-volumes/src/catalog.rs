@@ -7,7 +7,6 @@ use anyhow::Result;
 use backup_repository::{Backup, Depth, PruneReport, Retention, VerifyReport};
 use jiff::Timestamp;
 use session::error::{ErrorKind, OrError};
-use session::observer::Observer;
 use session::{bail_as, ensure_as};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +15,11 @@ pub(crate) const CLUSTER_ID_TAG: &str = "pstorage-cluster-id/";
 const SHORT_ID_LEN: usize = 8;
 /// A pack with less unused space is not worth downloading and uploading again.
 const UNUSED_PERCENT_MAX: u8 = 25;
+
+/// Starts the tag with a volume's inode number, which distinguishes it from other volumes that have had its name.
+pub(crate) fn volume_tag(name: &str) -> String {
+    format!("pstorage-volume/{name}/")
+}
 
 fn tag<'a>(backup: &'a Backup, prefix: &str) -> &'a str {
     backup.tags.iter().find_map(|tag| tag.strip_prefix(prefix)).unwrap_or_default()
@@ -46,23 +50,23 @@ fn find_by_id<'a>(all: &'a [Backup], id: &str) -> Result<&'a Backup> {
 
 impl Target {
     /// Oldest first. A backup that cannot be read causes a warning.
-    pub fn list(&self, observer: &dyn Observer) -> Result<Vec<Backup>> {
-        let listing = self.repository.list(&Observed(observer)).map_err(classify)?;
+    pub fn list(&self) -> Result<Vec<Backup>> {
+        let listing = self.repository.list(&Observed(&*self.observer)).map_err(classify)?;
         for (id, error) in listing.damaged {
-            observer.warn(&format!("backup {} is left out: {error}", short_id(id)));
+            self.observer.warn(&format!("backup {} is left out: {error}", short_id(id)));
         }
         Ok(listing.backups)
     }
 
     /// Returns the backups whose ids start with these.
-    pub fn find(&self, ids: &[String], observer: &dyn Observer) -> Result<Vec<Backup>> {
-        let all = self.list(observer)?;
+    pub fn find(&self, ids: &[String]) -> Result<Vec<Backup>> {
+        let all = self.list()?;
         ids.iter().map(|id| find_by_id(&all, id).cloned()).collect()
     }
 
     /// Returns the backup with this id, or else the volume's newest.
-    pub(crate) fn select(&self, volume: &str, id: Option<&str>, observer: &dyn Observer) -> Result<Backup> {
-        let mut all = self.list(observer)?;
+    pub(crate) fn select(&self, volume: &str, id: Option<&str>) -> Result<Backup> {
+        let mut all = self.list()?;
         if let Some(id) = id {
             all = vec![find_by_id(&all, id)?.clone()];
         }
@@ -78,10 +82,13 @@ impl Target {
     }
 
     /// Returns the backups that the policy keeps for none of their volumes.
-    pub fn expired(&self, policy: &Retention, observer: &dyn Observer) -> Result<Vec<Backup>> {
-        let all = self.list(observer)?;
+    pub fn expired(&self, policy: &Retention) -> Result<Vec<Backup>> {
+        let all = self.list()?;
         let entries = all.iter().enumerate().flat_map(|(position, backup)| {
-            backup.images.iter().map(move |image| ((tag(backup, CLUSTER_ID_TAG), &image.name), position, backup.time))
+            backup.images.iter().map(move |image| {
+                let series = (tag(backup, CLUSTER_ID_TAG), &image.name, tag(backup, &volume_tag(&image.name)));
+                (series, position, backup.time)
+            })
         });
         let kept = kept(policy, entries, Timestamp::now());
         Ok(all
@@ -93,20 +100,20 @@ impl Target {
     }
 
     /// Their data stays until [`Self::prune`].
-    pub fn delete(&self, backups: &[Backup], observer: &dyn Observer) -> Result<()> {
-        observer.enable_cancellation()?;
+    pub fn delete(&self, backups: &[Backup]) -> Result<()> {
+        self.observer.enable_cancellation()?;
         self.repository
-            .forget(&Vec::from_iter(backups.iter().map(|backup| backup.id)), &Observed(observer))
+            .forget(&Vec::from_iter(backups.iter().map(|backup| backup.id)), &Observed(&*self.observer))
             .map_err(classify)
     }
 
     /// Frees the space that no backup needs. If the target has no space for repacking, only whole packs are freed.
-    pub fn prune(&self, observer: &dyn Observer) -> Result<PruneReport> {
-        observer.enable_cancellation()?;
-        let prune = |percent| self.repository.prune(percent, &Observed(observer)).map_err(classify);
+    pub fn prune(&self) -> Result<PruneReport> {
+        self.observer.enable_cancellation()?;
+        let prune = |percent| self.repository.prune(percent, &Observed(&*self.observer)).map_err(classify);
         match prune(UNUSED_PERCENT_MAX) {
             Err(error) if ErrorKind::of(&error) == ErrorKind::NoSpace => {
-                observer.note(
+                self.observer.note(
                     "the target is too full for repacking, so only unused packs are deleted; prune again afterwards",
                 );
                 prune(100)
@@ -115,9 +122,9 @@ impl Target {
         }
     }
 
-    pub fn verify(&self, depth: Depth, observer: &dyn Observer) -> Result<VerifyReport> {
-        observer.enable_cancellation()?;
-        self.repository.verify(depth, &Observed(observer)).map_err(classify)
+    pub fn verify(&self, depth: Depth) -> Result<VerifyReport> {
+        self.observer.enable_cancellation()?;
+        self.repository.verify(depth, &Observed(&*self.observer)).map_err(classify)
     }
 }
 

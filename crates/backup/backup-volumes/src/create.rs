@@ -3,7 +3,7 @@
 //! Each snapshot stays as the base of the volume's next backup to that repository. Nothing else is recorded in the cluster: a
 //! backup names the UUID of its snapshot, so after any surprise the two simply do not match, and the whole volume is read.
 
-use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, short_id};
+use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, short_id, volume_tag};
 use crate::error::{classify, to_io};
 use crate::progress::Observed;
 use crate::settings::VolumeSettings;
@@ -16,6 +16,7 @@ use session::cluster::ClusterSpec;
 use session::ensure_as;
 use session::link::{Link, with_link};
 use session::observer::Observer;
+use std::collections::BTreeSet;
 use types::snapshots::Snapshot;
 use types::{ClusterId, Layout};
 use volume_admin::snapshots::engine::Engine;
@@ -42,7 +43,12 @@ pub fn create(
     attributes: fn(&Layout) -> Vec<String>,
     observer: &dyn Observer,
 ) -> Result<Created> {
-    let earlier = target.list(observer)?;
+    ensure_as!(
+        InvalidInput,
+        BTreeSet::from_iter(names).len() == names.len(),
+        "a volume is named twice; name each once"
+    );
+    let earlier = target.list()?;
     let prefix = format!("{BACKUP_PREFIX}{}.", short_id(target.repository.id()));
     let snapshot = format!("{prefix}{:08x}", host::random::nonzero_u64()? as u32);
     let job = Job { engines, at, target, names, prefix, snapshot, attributes, observer };
@@ -171,12 +177,14 @@ impl Job<'_> {
             source,
             settings: &member.settings,
         }));
-        let tags = [format!("{CLUSTER_TAG}{}", self.at.name()?), format!("{CLUSTER_ID_TAG}{:032x}", cluster.0)];
+        let mut tags = vec![format!("{CLUSTER_TAG}{}", self.at.name()?), format!("{CLUSTER_ID_TAG}{:032x}", cluster.0)];
+        let files = members.iter().map(|member| &member.history.file);
+        tags.extend(files.map(|file| format!("{}{}", volume_tag(&file.name), file.ino.0)));
         let check = || {
             with_link(self.at, |link| members.iter().try_for_each(|member| self.check_intact(link, member)))
                 .map_err(to_io)
         };
-        let (tags, parent) = (&tags.each_ref().map(String::as_str), parent.map(|parent| parent.id));
+        let (tags, parent) = (&Vec::from_iter(tags.iter().map(String::as_str)), parent.map(|parent| parent.id));
         let request = BackupRequest { images: &images, parent, tags, time, before_commit: Some(&check) };
         self.target.repository.back_up(&request, &Observed(self.observer)).map_err(classify)
     }

@@ -1,8 +1,13 @@
-//! Passes a repository's progress to an observer, and the observer's cancellation back.
+//! Passes a repository's progress and retries to an observer, and the observer's cancellation back.
 
 use backup_repository::{Monitor, Phase, Progress};
+use backup_target::{ErrorKind, RetryObserver};
 use session::observer::Observer;
 use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+const RETRY_NOTE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The activity ends when this is dropped.
 pub(crate) struct Observed<'a>(pub &'a dyn Observer);
@@ -25,5 +30,30 @@ impl Monitor for Observed<'_> {
 impl Drop for Observed<'_> {
     fn drop(&mut self) {
         self.0.end_progress();
+    }
+}
+
+pub(crate) struct Retries {
+    observer: Arc<dyn Observer>,
+    noted_at: Mutex<Option<Instant>>,
+}
+
+impl Retries {
+    pub fn new(observer: Arc<dyn Observer>) -> Retries {
+        Retries { observer, noted_at: Mutex::default() }
+    }
+}
+
+impl RetryObserver for Retries {
+    fn on_retry(&self, cause: &ErrorKind) {
+        let mut noted_at = self.noted_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if noted_at.is_none_or(|time| time.elapsed() >= RETRY_NOTE_INTERVAL) && !self.is_cancelled() {
+            *noted_at = Some(Instant::now());
+            self.observer.note(&format!("repeating a request: {cause}"));
+        }
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.observer.is_cancelled()
     }
 }

@@ -34,8 +34,8 @@ pub struct VolumeBackup {
 
 impl Target {
     /// Opens a volume in the backup whose id starts with `id`, or else in its newest backup.
-    pub fn open_volume(&self, name: &str, id: Option<&str>, observer: &dyn Observer) -> Result<VolumeBackup> {
-        let backup = self.select(name, id, observer)?;
+    pub fn open_volume(&self, name: &str, id: Option<&str>) -> Result<VolumeBackup> {
+        let (backup, observer) = (self.select(name, id)?, &*self.observer);
         // A signal must not leave the lock behind.
         observer.enable_cancellation()?;
         let image = self.repository.open_image(backup.id, name, &Observed(observer)).map_err(classify)?;

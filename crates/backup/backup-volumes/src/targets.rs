@@ -3,11 +3,13 @@
 
 use crate::error::classify;
 use crate::location::Location;
+use crate::progress::Retries;
 use anyhow::{Context, Result, anyhow};
 use backup_repository::{Options, Repository};
 use backup_target::{Addressing, Directory, S3, S3Config, Secret};
 use serde::{Deserialize, Serialize};
 use session::cluster::config_dirs;
+use session::observer::Observer;
 use session::{bail_as, ensure_as};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -52,11 +54,12 @@ pub struct Target {
     pub(crate) name: String,
     pub(crate) objects: Arc<dyn backup_target::Target>,
     pub(crate) repository: Repository,
+    pub(crate) observer: Arc<dyn Observer>,
 }
 
 impl Target {
     /// Without a name, this host must have exactly one target.
-    pub fn open(name: Option<&str>) -> Result<Target> {
+    pub fn open(name: Option<&str>, observer: Arc<dyn Observer>) -> Result<Target> {
         let name = match (name, &names()?[..]) {
             (Some(name), _) => name.to_owned(),
             (None, [only]) => only.clone(),
@@ -66,10 +69,10 @@ impl Target {
             (None, all) => bail_as!(InvalidInput, "choose a backup target with --target: {}", all.join(", ")),
         };
         let stored = get(&name)?;
-        let objects = stored.connect()?;
+        let objects = stored.connect(observer.clone())?;
         let repository = Repository::open(objects.clone(), &Secret::new(stored.password), options()).map_err(classify);
         let repository = repository.with_context(|| format!("cannot open backup target `{name}`"))?;
-        Ok(Target { name, objects, repository })
+        Ok(Target { name, objects, repository, observer })
     }
 
     pub fn name(&self) -> &str {
@@ -79,12 +82,12 @@ impl Target {
 
 /// Opens or creates the repository, and then stores the target with the `AWS_*` and proxy variables of this process. For an
 /// existing target, that replaces the credentials. Also returns whether the repository is new.
-pub fn add_target(new: &NewTarget) -> Result<(TargetSummary, bool)> {
+pub fn add_target(new: &NewTarget, observer: Arc<dyn Observer>) -> Result<(TargetSummary, bool)> {
     let (name, mut stored) = (new.name, Stored::from_environment(new)?);
     if let Some(old) = find(name)?.filter(|old| old.location != stored.location) {
         bail_as!(Exists, "backup target `{name}` is already {}; remove it first, or choose another name", old.location);
     }
-    let objects = stored.connect()?;
+    let objects = stored.connect(observer)?;
     let is_new = objects.list("keys").map_err(classify)?.is_empty();
     let password = (new.password)(is_new)?;
     let open = if is_new { Repository::init } else { Repository::open };
@@ -134,14 +137,15 @@ impl Stored {
         })
     }
 
-    fn connect(&self) -> Result<Arc<dyn backup_target::Target>> {
+    fn connect(&self, observer: Arc<dyn Observer>) -> Result<Arc<dyn backup_target::Target>> {
         match Location::parse(&self.location)? {
             Location::Directory(path) => Ok(Arc::new(Directory::new(path))),
             Location::S3 { endpoint, bucket, prefix } => {
                 let lookup = |name: &str| self.variables.get(name).cloned();
                 let config = S3Config::from_variables(endpoint.as_deref(), &bucket, &lookup).map_err(classify)?;
                 let addressing = if self.host_style { Addressing::Host } else { Addressing::Path };
-                Ok(Arc::new(S3::new(S3Config { prefix, addressing, ..config }).map_err(classify)?))
+                let bucket = S3::new(S3Config { prefix, addressing, ..config }).map_err(classify)?;
+                Ok(Arc::new(bucket.with_observer(Retries::new(observer))))
             }
         }
     }

@@ -9,6 +9,7 @@ use anyhow::Result;
 use manage::backups::{Backup, Created, Target, cluster_of, short_id};
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
+use std::sync::Arc;
 use terminal::table::{Cell, Table};
 use terminal::units;
 
@@ -38,8 +39,8 @@ struct TargetChoice {
 }
 
 impl TargetChoice {
-    fn open(&self) -> Result<Target> {
-        Target::open(self.target.as_deref())
+    fn open(&self, observer: Arc<Terminal>) -> Result<Target> {
+        Target::open(self.target.as_deref(), observer)
     }
 }
 
@@ -89,7 +90,7 @@ pub fn backup(at: &ClusterSpec, a: &BackupArgs) -> Result<()> {
         Command::Target(a) => target::run(a, output),
         Command::Create { volumes, target, quiet } => create(at, volumes, target, *quiet, output),
         Command::List { volume, target } => {
-            let mut all = target.open()?.list(&Terminal::default())?;
+            let mut all = target.open(Arc::default())?.list()?;
             all.retain(|backup| volume.as_ref().is_none_or(|name| backup.image(name).is_some()));
             output.table(json!({ "backups": list_json(&all) }), &table(&all), "There are no backups.");
             Ok(())
@@ -104,8 +105,9 @@ pub fn backup(at: &ClusterSpec, a: &BackupArgs) -> Result<()> {
 
 fn create(at: &ClusterSpec, volumes: &[String], target: &TargetChoice, is_quiet: bool, output: Output) -> Result<()> {
     at.name()?;
-    let (target, names) = (target.open()?, Vec::from_iter(volumes.iter().map(String::as_str)));
-    let cluster = Terminal::default().quiet(is_quiet).manage(at);
+    let observer = Arc::new(Terminal::default().quiet(is_quiet));
+    let (target, names) = (target.open(observer.clone())?, Vec::from_iter(volumes.iter().map(String::as_str)));
+    let cluster = manage::Cluster::new(at.clone()).with_observer(observer);
     let Created { backup, bytes_read, bytes_uploaded, requests } = cluster.backups().create(&target, &names)?;
     let [read, uploaded] = [bytes_read, bytes_uploaded].map(units::bytes);
     output.line(

@@ -68,8 +68,11 @@ fn the_next_backup_is_correct_whatever_has_happened_to_the_volume() -> Result<()
     back_up(&c, "w")?;
 
     c.ok("volume delete w --purge")?;
+    // Another volume of that name must not make the last backup of the deleted one expire.
+    c.ok("volume create w --size 1M")?;
+    back_up(&c, "w")?;
     c.ok("backup prune --keep 1d")?;
-    assert_eq!(c.sh("pstorage backup list --json | jq -j '.backups[].volumes[].name'")?, "vw");
+    assert_eq!(c.sh("pstorage backup list --json | jq -j '.backups[].volumes[].name'")?, "vww");
     c.sh(&format!("{RESTIC} -r nas check --read-data; {RESTIC} -r nas dump latest /w/disk.img | cmp - current.img"))
         .map(drop)
 }

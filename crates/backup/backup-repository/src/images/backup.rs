@@ -119,7 +119,7 @@ fn check(request: &BackupRequest) -> Result<()> {
         require(names.insert(image.name), "the images of a backup must have different names")?;
         require(image.settings.len() <= 1 << 20, "the settings of an image must not exceed 1 MiB")?;
     }
-    require(request.tags.len() <= 256, "a backup must have at most 256 tags")?;
+    require(request.tags.len() <= 512, "a backup must have at most 512 tags")?;
     for tag in request.tags {
         require(
             (1..=1024).contains(&tag.len()) && !tag.contains(','),

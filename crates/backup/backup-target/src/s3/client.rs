@@ -11,6 +11,14 @@ use url::Url;
 
 const SIGNATURE_SECONDS: u64 = 900;
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+const CANCELLATION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Learns of requests that will be repeated, and can end the retries.
+pub trait RetryObserver: Send + Sync {
+    fn on_retry(&self, cause: &ErrorKind);
+    /// While this holds, a request fails with its last error instead of being repeated.
+    fn is_cancelled(&self) -> bool;
+}
 const MAX_ERROR_BYTES: usize = 64 << 10;
 /// A server that rejects a large upload closes the connection, which would hide its reason. From this size on, the client
 /// therefore waits for `100 Continue`.
@@ -42,6 +50,7 @@ pub struct Reply {
 }
 
 pub struct Client {
+    pub observer: Option<Box<dyn RetryObserver>>,
     config: S3Config,
     agent: ureq::Agent,
     pub bucket_url: Url,
@@ -52,23 +61,37 @@ impl Client {
     pub fn new(config: S3Config) -> Result<Self, Error> {
         let bucket_url = config.bucket_url()?;
         let agent = agent::build(&config, bucket_url.scheme() == "https")?;
-        Ok(Self { config, agent, bucket_url, counter: Counter::default() })
+        Ok(Self { config, agent, bucket_url, counter: Counter::default(), observer: None })
     }
 
     /// Repeats the request while it or `decode` fails with [`ErrorKind::Unavailable`], up to the configured limit.
     pub fn call<T>(&self, request: &Request, decode: impl Fn(Reply) -> Result<T, ErrorKind>) -> Result<T, ErrorKind> {
         let mut delay = self.config.retry_delay;
         for attempt in 0..self.config.retries {
-            match self.send(request).and_then(&decode) {
-                Err(ErrorKind::Unavailable(_)) => self.counter.lock().retries += 1,
+            let cause = match self.send(request).and_then(&decode) {
+                Err(cause @ ErrorKind::Unavailable(_)) => cause,
                 result => return result,
-            }
+            };
             // Jitter keeps parallel uploads from retrying in step.
             let percent = 50 + (RandomState::new().hash_one(attempt) % 51) as u32;
-            std::thread::sleep(delay / 100 * percent);
+            self.wait_for_retry(delay / 100 * percent, cause)?;
+            self.counter.lock().retries += 1;
             delay = delay.saturating_mul(2).min(MAX_RETRY_DELAY);
         }
         self.send(request).and_then(decode)
+    }
+
+    /// Fails with `cause` if the observer cancels.
+    fn wait_for_retry(&self, mut remaining: Duration, cause: ErrorKind) -> Result<(), ErrorKind> {
+        self.observer.iter().for_each(|observer| observer.on_retry(&cause));
+        while !self.observer.as_ref().is_some_and(|observer| observer.is_cancelled()) {
+            if remaining.is_zero() {
+                return Ok(());
+            }
+            std::thread::sleep(remaining.min(CANCELLATION_INTERVAL));
+            remaining = remaining.saturating_sub(CANCELLATION_INTERVAL);
+        }
+        Err(cause)
     }
 
     fn send(&self, request: &Request) -> Result<Reply, ErrorKind> {

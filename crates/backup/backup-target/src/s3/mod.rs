@@ -6,6 +6,7 @@ mod config;
 mod failure;
 mod xml;
 
+pub use client::RetryObserver;
 pub use config::{Addressing, Credentials, S3Config};
 
 use crate::{Error, ErrorKind, MAX_LISTED_OBJECTS, Object, RequestCounts, Target, name};
@@ -33,6 +34,11 @@ impl S3 {
             prefix.push('/');
         }
         Ok(Self { client: Client::new(config)?, prefix, has_conditional_writes: AtomicBool::new(true) })
+    }
+
+    pub fn with_observer(mut self, observer: impl RetryObserver + 'static) -> Self {
+        self.client.observer = Some(Box::new(observer));
+        self
     }
 
     fn access<T>(&self, name: &str, action: impl FnOnce(&str) -> Result<T, ErrorKind>) -> Result<T, Error> {

@@ -38,6 +38,24 @@ fn a_silent_server_exhausts_the_retries() {
 }
 
 #[test]
+fn an_observer_sees_the_retries_and_can_end_them() {
+    struct Impatient(std::sync::Mutex<u32>);
+    impl backup_target::RetryObserver for Impatient {
+        fn on_retry(&self, _: &ErrorKind) {
+            *self.0.lock().unwrap() += 1;
+        }
+        fn is_cancelled(&self) -> bool {
+            *self.0.lock().unwrap() == 2
+        }
+    }
+    let server = Server::start();
+    server.inject(|_| Some(Fault::Reject(503, "SlowDown")));
+    let target = S3::new(S3Config { retries: 5, ..server.config() }).unwrap().with_observer(Impatient(0.into()));
+    assert!(matches!(target.read("a", 1).unwrap_err().kind, ErrorKind::Unavailable(_)));
+    assert_eq!(target.request_counts().total(), 2);
+}
+
+#[test]
 fn permanent_failures_are_typed_and_reveal_no_secret() {
     let server = Server::start();
     for (status, code, kind, text) in [

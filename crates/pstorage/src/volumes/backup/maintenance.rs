@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use manage::Observer;
 use manage::backups::{Backup, Depth, Retention, Target, short_id};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use terminal::units;
 
 /// Check that all backups in a target can be restored.
@@ -24,8 +25,8 @@ pub struct Verify {
 }
 
 pub(super) fn verify(a: &Verify, output: Output) -> Result<()> {
-    let target = a.target.open()?;
-    let report = target.verify(if a.read_data { Depth::Data } else { Depth::Structure }, &Terminal::default())?;
+    let target = a.target.open(Arc::default())?;
+    let report = target.verify(if a.read_data { Depth::Data } else { Depth::Structure })?;
     let (objects, backups) = (report.damaged_objects.iter(), report.unrestorable.iter());
     if !output.is_json {
         objects.clone().for_each(|(object, cause)| println!("Object {object} is damaged: {cause}."));
@@ -64,9 +65,10 @@ pub struct Delete {
 }
 
 pub(super) fn delete(a: &Delete, output: Output) -> Result<()> {
-    let (target, observer) = (a.target.open()?, Terminal::default().assuming_yes(a.yes));
-    let backups = target.find(&a.ids, &observer)?;
-    confirm_and_delete(&target, &backups, &observer, output)?;
+    let observer = Arc::new(Terminal::default().assuming_yes(a.yes));
+    let target = a.target.open(observer.clone())?;
+    let backups = target.find(&a.ids)?;
+    confirm_and_delete(&target, &backups, &*observer, output)?;
     let text = format!("Deleted {}. `pstorage backup prune` frees the space.", count(backups.len()));
     output.line(json!({ "deleted": list_json(&backups) }), &text);
     Ok(())
@@ -96,14 +98,18 @@ pub struct Prune {
 }
 
 pub(super) fn prune(a: &Prune, output: Output) -> Result<()> {
-    let (target, observer) = (a.target.open()?, Terminal::default().assuming_yes(a.yes));
-    let expired = a.keep.as_ref().map_or(Ok(Vec::new()), |policy| target.expired(policy, &observer))?;
+    let observer = Arc::new(Terminal::default().assuming_yes(a.yes));
+    let target = a.target.open(observer.clone())?;
+    let expired = a.keep.as_ref().map_or(Ok(Vec::new()), |policy| target.expired(policy))?;
     if a.dry_run {
+        if !output.is_json && !expired.is_empty() {
+            println!("Would delete {}:", count(expired.len()));
+        }
         output.table(json!({ "expired": list_json(&expired) }), &table(&expired), "No backup has expired.");
         return Ok(());
     }
-    confirm_and_delete(&target, &expired, &observer, output)?;
-    let report = target.prune(&observer)?;
+    confirm_and_delete(&target, &expired, &*observer, output)?;
+    let report = target.prune()?;
     let freed = report.bytes_deleted.saturating_sub(report.bytes_uploaded);
     let text = format!("Deleted {}, and freed {}.", count(expired.len()), units::bytes(freed));
     output.line(json!({ "deleted": list_json(&expired), "freed": freed }), &text);
@@ -114,10 +120,11 @@ fn confirm_and_delete(target: &Target, backups: &[Backup], observer: &dyn Observ
     if backups.is_empty() {
         return Ok(());
     } else if !output.is_json {
+        println!("To be deleted:");
         table(backups).print();
     }
     observer.confirm(&format!("Delete {} for good?", count(backups.len())))?;
-    target.delete(backups, observer)?;
+    target.delete(backups)?;
     observer.check_cancelled()
 }
 

@@ -5,7 +5,7 @@ use crate::observer::Terminal;
 use crate::volumes::volume::settings::Settings;
 use anyhow::{Result, ensure};
 use manage::backups::{VolumeBackup, short_id};
-use manage::{Cluster, ClusterSpec, Observer};
+use manage::{Cluster, ClusterSpec};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ struct Selection {
 }
 
 impl Selection {
-    fn open(&self, observer: &dyn Observer) -> Result<VolumeBackup> {
-        self.target.open()?.open_volume(&self.volume, self.backup.as_deref(), observer)
+    fn open(&self, observer: &Arc<Terminal>) -> Result<VolumeBackup> {
+        self.target.open(observer.clone())?.open_volume(&self.volume, self.backup.as_deref())
     }
 }
 
@@ -60,7 +60,7 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
     let (observer, settings) = (Arc::new(Terminal::default().quiet(a.quiet)), a.settings.parse()?);
     if let Some(path) = &a.to_file {
         ensure!(settings.is_empty(), "an image file has no storage settings; leave them out with --to-file");
-        let found = a.selection.open(&*observer)?;
+        let found = a.selection.open(&observer)?;
         found.restore_to_file(path, &*observer)?;
         let json =
             json!({ "backup": backup_json(&found.backup), "file": path.to_string_lossy(), "size": found.size() });
@@ -68,7 +68,7 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
         return Ok(());
     }
     at.name()?;
-    let (found, name) = (a.selection.open(&*observer)?, a.new_name.as_ref().unwrap_or(&a.selection.volume));
+    let (found, name) = (a.selection.open(&observer)?, a.new_name.as_ref().unwrap_or(&a.selection.volume));
     Cluster::new(at.clone()).with_observer(observer).backups().restore(&found, name, &settings)?;
     let json = json!({ "backup": backup_json(&found.backup), "volume": name, "size": found.size() });
     output.line(json, &format!("Restored {} as volume `{name}`.", describe(&found)));
@@ -91,10 +91,10 @@ pub struct Serve {
 }
 
 pub(super) fn serve(a: &Serve, output: Output) -> Result<()> {
-    let observer = Terminal::default();
+    let observer = Arc::new(Terminal::default());
     let found = a.selection.open(&observer)?;
     let json =
         json!({ "backup": backup_json(&found.backup), "socket": a.socket.to_string_lossy(), "size": found.size() });
     let text = format!("Serving {} over NBD on {}", describe(&found), a.socket.display());
-    found.serve(&a.socket, || output.line(json, &text), &observer)
+    found.serve(&a.socket, || output.line(json, &text), &*observer)
 }

@@ -66,8 +66,8 @@ pub(super) fn run(a: &TargetArgs, output: Output) -> Result<()> {
                 anyhow::ensure!(!text.is_empty(), "the password is empty");
                 Ok(Secret::new(text))
             };
-            let (TargetSummary { name, location }, is_new) =
-                add_target(&NewTarget { name, location, is_host_style: *host_style, password: &password })?;
+            let new = NewTarget { name, location, is_host_style: *host_style, password: &password };
+            let (TargetSummary { name, location }, is_new) = add_target(&new, crate::observer::shared(false))?;
             let text = match is_new {
                 true => format!(
                     "Added target `{name}` with a new repository. Keep a copy of its password outside the cluster."
