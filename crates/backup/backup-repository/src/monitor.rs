@@ -6,6 +6,8 @@ use std::ops::ControlFlow;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
+    /// Counts the seconds of [`crate::Options::lock_wait`].
+    WaitForLock,
     /// Counts index files.
     LoadIndex,
     /// Counts snapshots.
@@ -33,6 +35,10 @@ pub trait Monitor: Sync {
     /// `Break` cancels the operation, once the requests in flight and their retries have ended. Calls never overlap, so a
     /// monitor that sleeps limits the rate of all threads.
     fn report(&self, progress: Progress) -> ControlFlow<()>;
+
+    /// Called when the operation starts to wait for a lock, and again whenever another process holds the lock.
+    /// `conflict` is the [`Error::Locked`] that names the holder.
+    fn waiting_for(&self, _conflict: &Error) {}
 }
 
 impl<F: Fn(Progress) -> ControlFlow<()> + Sync> Monitor for F {

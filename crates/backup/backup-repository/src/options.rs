@@ -29,6 +29,8 @@ pub struct Options {
     pub key_cost: u8,
     /// The pause between writing a lock and checking for others, for targets whose listings lag slightly.
     pub lock_delay: Duration,
+    /// How long an operation waits for a conflicting lock before it fails with [`Error::Locked`].
+    pub lock_wait: Duration,
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
 }
 
@@ -44,6 +46,7 @@ impl Options {
             max_cache_bytes: 1 << 30,
             key_cost: 16,
             lock_delay: Duration::from_millis(200),
+            lock_wait: Duration::ZERO,
             clock: Arc::new(Timestamp::now),
         }
     }

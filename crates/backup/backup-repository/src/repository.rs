@@ -4,21 +4,23 @@ use crate::images::{backup, catalog};
 use crate::maintenance::{delete, prune, verify};
 use crate::storage::index::RetainedIndex;
 use crate::storage::keys;
-use crate::storage::lock::{Lock, Mode};
+use crate::storage::lock::{self, Lock, Mode, UnlockReport};
 use crate::storage::objects::{Kind, Objects};
 use crate::storage::store::Store;
 use crate::{
-    BackupReport, BackupRequest, Depth, Id, ImageReader, Listing, Monitor, Options, PruneReport, Result, VerifyReport,
+    BackupReport, BackupRequest, Depth, Id, ImageReader, Listing, Monitor, Options, PruneReport, Result, Unmonitored,
+    VerifyReport,
 };
 use backup_target::{Secret, Target};
 use std::sync::Arc;
 
 /// An open repository. It holds no lock and sends no request between operations.
 ///
-/// An operation does not wait for a conflicting one, but fails with [`crate::Error::Locked`].
+/// Pruning conflicts with backing up, verifying and pruning. An operation waits for [`Options::lock_wait`], and then fails with
+/// [`crate::Error::Locked`].
 pub struct Repository {
     store: Arc<Store>,
-    index: RetainedIndex,
+    index: Arc<RetainedIndex>,
 }
 
 impl Repository {
@@ -31,7 +33,7 @@ impl Repository {
     }
 
     fn new(store: Store) -> Self {
-        Self { store: Arc::new(store), index: RetainedIndex::default() }
+        Self { store: Arc::new(store), index: Arc::default() }
     }
 
     pub fn id(&self) -> Id {
@@ -40,7 +42,7 @@ impl Repository {
 
     /// Adds another password that opens the repository, and returns the id of its key file.
     pub fn add_key(&self, password: &Secret) -> Result<Id> {
-        let _lock = Lock::acquire(&self.store, Mode::Shared)?;
+        let _lock = Lock::acquire(&self.store, Mode::Shared, &Unmonitored)?;
         keys::add(&self.store, password)
     }
 
@@ -54,7 +56,7 @@ impl Repository {
         catalog::list(&self.store, monitor)
     }
 
-    /// Opens an image for reading or restoring.
+    /// Opens an image for reading or restoring. This never waits for a lock.
     pub fn open_image(&self, backup: Id, name: &str, monitor: &dyn Monitor) -> Result<ImageReader> {
         ImageReader::open(&self.store, &self.index, backup, name, monitor)
     }
@@ -66,12 +68,22 @@ impl Repository {
     }
 
     /// Deletes backups, ignoring those that do not exist. Their data stays until the next [`prune`](Self::prune).
+    ///
+    /// This takes no lock. A backup that uses one of them as its parent holds a lock itself, which keeps the data from being pruned.
     pub fn forget(&self, backups: &[Id], monitor: &dyn Monitor) -> Result<()> {
-        if backups.is_empty() {
-            return Ok(());
-        }
-        let lock = Lock::acquire(&self.store, Mode::Exclusive)?;
-        delete::objects(&self.store, &lock, Kind::Snapshot, backups, monitor)
+        delete::objects(&self.store, None, Kind::Snapshot, backups, monitor)
+    }
+
+    /// Removes the locks that have expired, and those whose holders ran on this machine and have ended.
+    ///
+    /// With `all`, it removes every lock. If a backup is still running, pruning can then delete data that the backup needs.
+    pub fn unlock(&self, all: bool) -> Result<UnlockReport> {
+        lock::unlock(&self.store, all)
+    }
+
+    /// Drops the index, which the next operation that needs it loads again. A backup of unchanged images does not need it.
+    pub fn release_memory(&self) {
+        self.index.clear();
     }
 
     /// Deletes unused packs, repacks those with more than `max_unused_percent` of unused bytes, and merges the index files.

@@ -50,6 +50,9 @@ pub struct Pack {
 pub struct IndexFile {
     #[serde(deserialize_with = "json::null_as_empty")]
     pub packs: Vec<Pack>,
+    /// The index files that a prune is about to delete. A new backup must not rely on them. restic ignores this field.
+    #[serde(rename = "pstorage_retired", default, skip_serializing_if = "Vec::is_empty")]
+    pub retired: Vec<Id>,
 }
 
 impl Pack {

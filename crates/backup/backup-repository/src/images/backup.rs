@@ -62,7 +62,7 @@ pub fn run(
 ) -> Result<BackupReport> {
     check(request)?;
     let time = request.time.unwrap_or_else(|| store.now());
-    let lock = Lock::acquire(store, Mode::Shared)?;
+    let lock = Lock::acquire(store, Mode::Shared, monitor)?;
     // The parent is read under the lock and past the cache, because its existence proves that its blobs exist.
     let parent = match request.parent.map(|id| store.load_snapshot(id).map(|snapshot| Backup::new(id, snapshot))) {
         Some(Err(Error::NoSuchBackup(_) | Error::Damaged { .. })) => None,

@@ -6,5 +6,6 @@ mod geometry;
 mod layout;
 pub mod reader;
 pub mod restore;
+mod session;
 pub mod source;
 mod upload;

@@ -1,15 +1,14 @@
 //! Random access to an image in a backup.
 
 use super::layout::{self, StoredImage};
-use super::restore::{self, Sink};
+use super::restore::{self, Restore, Sink};
+use super::session::ReadSession;
 use crate::format::pack::BlobKind;
 use crate::options::require;
 use crate::parallel::Shared;
-use crate::storage::blobs::Blobs;
-use crate::storage::index::{Index, RetainedIndex};
-use crate::storage::lock::Lock;
+use crate::storage::index::RetainedIndex;
 use crate::storage::store::Store;
-use crate::{Id, Monitor, Result};
+use crate::{Id, Monitor, Result, Unmonitored};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::Path;
@@ -18,31 +17,27 @@ use std::sync::Arc;
 const CACHE_BYTES: usize = 64 << 20;
 const MAX_CACHED_BLOBS: usize = 256;
 
-/// An open image, which several threads may read at once. It holds a shared lock, and so blocks pruning.
+/// An open image, which several threads may read at once. It holds a shared lock, so no prune can start.
 pub struct ImageReader {
-    store: Arc<Store>,
-    index: Arc<Index>,
+    session: ReadSession,
     image: StoredImage,
     zeros: Id,
     /// The most recently used blob comes first.
     cache: Shared<VecDeque<(Id, Arc<Vec<u8>>)>>,
-    _lock: Option<Lock>,
 }
 
 impl ImageReader {
     pub(crate) fn open(
         store: &Arc<Store>,
-        index: &RetainedIndex,
+        index: &Arc<RetainedIndex>,
         backup: Id,
         name: &str,
         monitor: &dyn Monitor,
     ) -> Result<Self> {
-        let lock = Lock::acquire_for_reading(store)?;
-        let root = store.load_snapshot(backup)?.tree;
-        let index = index.refresh(store, monitor)?;
-        let image = StoredImage::load(Blobs { store, index: &index }, root, name)?;
+        let session = ReadSession::open(store, index, backup, monitor)?;
+        let image = session.read(monitor, |blobs| StoredImage::load(blobs, session.root, name))?;
         let zeros = layout::id_of_zeros(image.geometry.blob_size);
-        Ok(Self { store: store.clone(), index, image, zeros, cache: Shared::default(), _lock: lock })
+        Ok(Self { session, image, zeros, cache: Shared::default() })
     }
 
     pub fn size(&self) -> u64 {
@@ -78,7 +73,7 @@ impl ImageReader {
             } else {
                 let blob = self.read_blob(id)?;
                 if blob.len() != geometry.length(slot) {
-                    return Err(self.blobs().report_malformed(BlobKind::Data, id));
+                    return self.session.read(&Unmonitored, |blobs| Err(blobs.report_malformed(BlobKind::Data, id)));
                 }
                 part.copy_from_slice(&blob[start..start + part.len()]);
             }
@@ -89,7 +84,8 @@ impl ImageReader {
 
     /// Writes the image's data, and skips its zeros. After an error, the sink holds a part of the image.
     pub fn restore(&self, sink: &dyn Sink, monitor: &dyn Monitor) -> Result<()> {
-        restore::to_sink(self.blobs(), &self.image, sink, monitor)
+        let restore = Restore::start(&self.image, sink, monitor)?;
+        self.session.read(monitor, |blobs| restore.resume(blobs))
     }
 
     /// See [`crate::create_image_file`].
@@ -97,15 +93,11 @@ impl ImageReader {
         restore::create_image_file(path, self.size(), |file| self.restore(file, monitor))
     }
 
-    fn blobs(&self) -> Blobs<'_> {
-        Blobs { store: &self.store, index: &self.index }
-    }
-
     fn read_blob(&self, id: Id) -> Result<Arc<Vec<u8>>> {
         let cached = self.cache.lock().iter().find(|(cached, _)| *cached == id).map(|(_, blob)| blob.clone());
         let blob = match cached {
             Some(blob) => blob,
-            None => Arc::new(self.blobs().read(BlobKind::Data, id)?),
+            None => Arc::new(self.session.read(&Unmonitored, |blobs| blobs.read(BlobKind::Data, id))?),
         };
         let mut cache = self.cache.lock();
         cache.retain(|(cached, _)| *cached != id);

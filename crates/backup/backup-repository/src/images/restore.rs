@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// Up to this many unneeded bytes are downloaded to save a request.
 const MAX_GAP: usize = 2 << 20;
@@ -50,27 +51,44 @@ pub fn create_image_file(path: &Path, size: u64, fill: impl FnOnce(&dyn Sink) ->
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)
 }
 
-pub fn to_sink(blobs: Blobs, image: &StoredImage, sink: &dyn Sink, monitor: &dyn Monitor) -> Result<()> {
-    let geometry = image.geometry;
-    let zeros = layout::id_of_zeros(geometry.blob_size);
-    let mut pieces = Vec::new();
-    for (slot, &id) in image.slots.iter().enumerate().filter(|(_, id)| **id != zeros) {
-        let copies = &blobs.index.entries[blobs.index.find(BlobKind::Data, id)?];
-        pieces.extend(copies.iter().min_by_key(|entry| entry.pack).map(|entry| Piece { entry, slot }));
-    }
-    pieces.sort_unstable_by_key(|piece| (piece.entry.pack, piece.entry.blob.offset, piece.slot));
+pub struct Restore<'a> {
+    image: &'a StoredImage,
+    sink: &'a dyn Sink,
+    meter: Meter<'a>,
+    /// For each slot.
+    is_done: Vec<AtomicBool>,
+}
 
-    let meter = Meter::start(monitor, Phase::Restore, pieces.iter().map(|piece| geometry.length(piece.slot)).sum())?;
-    let is_near = |a: &Entry, b: &Entry| a.pack == b.pack && b.blob.range().start <= a.blob.range().end + MAX_GAP;
-    parallel::for_each(blobs.store.options.threads, pieces.chunk_by(|a, b| is_near(a.entry, b.entry)), |batch| {
-        fetch(blobs, batch, |piece, data| {
-            if data.len() != geometry.length(piece.slot) {
-                return Err(blobs.report_malformed(BlobKind::Data, piece.entry.blob.id));
-            }
-            write_sparse(sink, geometry.offset(piece.slot), data).map_err(Error::Sink)?;
-            meter.advance(data.len())
+impl<'a> Restore<'a> {
+    pub fn start(image: &'a StoredImage, sink: &'a dyn Sink, monitor: &'a dyn Monitor) -> Result<Self> {
+        let zeros = layout::id_of_zeros(image.geometry.blob_size);
+        let with_data = (0..image.slots.len()).filter(|&slot| image.slots[slot] != zeros);
+        let meter = Meter::start(monitor, Phase::Restore, with_data.map(|slot| image.geometry.length(slot)).sum())?;
+        Ok(Self { image, sink, meter, is_done: image.slots.iter().map(|id| (*id == zeros).into()).collect() })
+    }
+
+    /// Writes the slots that earlier calls have not written.
+    pub fn resume(&self, blobs: Blobs) -> Result<()> {
+        let geometry = self.image.geometry;
+        let mut pieces = Vec::new();
+        for (slot, &id) in self.image.slots.iter().enumerate().filter(|(slot, _)| !self.is_done[*slot].load(Relaxed)) {
+            let copies = &blobs.index.entries[blobs.index.find(BlobKind::Data, id)?];
+            pieces.extend(copies.iter().min_by_key(|entry| entry.pack).map(|entry| Piece { entry, slot }));
+        }
+        pieces.sort_unstable_by_key(|piece| (piece.entry.pack, piece.entry.blob.offset, piece.slot));
+
+        let is_near = |a: &Entry, b: &Entry| a.pack == b.pack && b.blob.range().start <= a.blob.range().end + MAX_GAP;
+        parallel::for_each(blobs.store.options.threads, pieces.chunk_by(|a, b| is_near(a.entry, b.entry)), |batch| {
+            fetch(blobs, batch, |piece, data| {
+                if data.len() != geometry.length(piece.slot) {
+                    return Err(blobs.report_malformed(BlobKind::Data, piece.entry.blob.id));
+                }
+                write_sparse(self.sink, geometry.offset(piece.slot), data).map_err(Error::Sink)?;
+                self.is_done[piece.slot].store(true, Relaxed);
+                self.meter.advance(data.len())
+            })
         })
-    })
+    }
 }
 
 /// Reads neighbouring blobs with one request. A damaged blob is read again on its own, which also tries its other copies.

@@ -59,7 +59,7 @@ impl<'a> Upload<'a> {
         let (geometry, source) = (self.geometry, self.image.source);
         let mut must_read = vec![false; geometry.slot_count()];
         self.name_error(source.allocated(&mut |range| must_read[geometry.slots(range)].fill(true)))?;
-        let mut slots = self.reuse_base(blobs, &mut must_read)?;
+        let mut slots = self.reuse_base(blobs, packer, &mut must_read)?;
 
         let total = (0..slots.len()).filter(|&slot| must_read[slot]).map(|slot| geometry.length(slot)).sum();
         let meter = Meter::start(monitor, Phase::BackUp, total)?;
@@ -80,7 +80,7 @@ impl<'a> Upload<'a> {
     }
 
     /// Returns the base's ids for the slots that it removes from `must_read`, and the id of zeros for all other slots.
-    fn reuse_base(&self, blobs: Blobs, must_read: &mut [bool]) -> Result<Vec<Id>> {
+    fn reuse_base(&self, blobs: Blobs, packer: &Packer, must_read: &mut [bool]) -> Result<Vec<Id>> {
         let zeros = layout::id_of_zeros(self.geometry.blob_size);
         let mut slots = vec![zeros; must_read.len()];
         let Some(base) = &self.base else { return Ok(slots) };
@@ -93,7 +93,7 @@ impl<'a> Upload<'a> {
         for (slot, id) in old.slots.into_iter().enumerate().take(slots.len()) {
             let is_same = !base.is_changed[slot] && old.geometry.length(slot) == self.geometry.length(slot);
             // Repairing a repository removes lost blobs from the index.
-            if must_read[slot] && is_same && (id == zeros || blobs.index.has_blob(BlobKind::Data, id)) {
+            if must_read[slot] && is_same && (id == zeros || packer.can_reuse(BlobKind::Data, id)) {
                 slots[slot] = id;
                 must_read[slot] = false;
             }

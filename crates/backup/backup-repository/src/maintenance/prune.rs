@@ -2,8 +2,13 @@
 //!
 //! Pruning writes the new packs and a complete new index, then deletes the old index, and deletes the old packs last. Wherever
 //! it is interrupted, every needed blob is indexed, and every indexed pack exists.
+//!
+//! A backup can break the lock of a prune that only seems dead, so the prune confirms its lock before each kind of deletion.
+//! Deletions that follow a confirmation are harmless however late they arrive: no later backup refers to an unindexed pack, or
+//! relies on a retired index file.
 
 use super::{delete, usage};
+use crate::format::pack::IndexFile;
 use crate::monitor::Meter;
 use crate::options::require;
 use crate::storage::blobs::Blobs;
@@ -13,7 +18,7 @@ use crate::storage::lock::{Lock, Mode};
 use crate::storage::objects::{Kind, Sizes};
 use crate::storage::packer::Packer;
 use crate::storage::store::Store;
-use crate::{Monitor, Phase, Result, parallel};
+use crate::{Id, Monitor, Phase, Result, parallel};
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,7 +43,7 @@ struct Plan {
 
 pub fn run(store: &Arc<Store>, max_unused_percent: u8, monitor: &dyn Monitor) -> Result<PruneReport> {
     require(max_unused_percent <= 100, "the tolerated unused space must be from 0 to 100 percent")?;
-    let lock = Lock::acquire(store, Mode::Exclusive)?;
+    let lock = Lock::acquire(store, Mode::Exclusive, monitor)?;
     let snapshots = store.objects.list(Kind::Snapshot)?;
     let index = Index::load(store, monitor)?;
     index.damage().next().map_or(Ok(()), Err)?;
@@ -48,19 +53,20 @@ pub fn run(store: &Arc<Store>, max_unused_percent: u8, monitor: &dyn Monitor) ->
 
     // The remnants of interrupted operations go first, which makes space for repacking.
     let unindexed = Vec::from_iter(listed.keys().copied().filter(|&id| !index.has_pack(id)));
-    delete::objects(store, &lock, Kind::Pack, &unindexed, monitor)?;
+    lock.confirm()?;
+    delete::objects(store, Some(&lock), Kind::Pack, &unindexed, monitor)?;
     store.objects.target.remove_partial_uploads()?;
 
     let obsolete = Vec::from_iter(plan.repack.iter().chain(&plan.discard).map(|pack| pack.id));
-    let is_index_fragmented = index.files.len() > index.entries.len().div_ceil(BLOBS_PER_FILE);
+    let is_index_fragmented = index.file_ids().len() > index.entries.len().div_ceil(BLOBS_PER_FILE);
     let mut bytes_uploaded = 0;
-    if !obsolete.is_empty() || is_index_fragmented {
+    if !obsolete.is_empty() || is_index_fragmented || index.has_retired_files() {
         let packer = Packer::new(store, &lock, &index);
         repack(blobs, &plan.repack, &packer, monitor)?;
         plan.keep.iter().try_for_each(|pack| packer.add_to_index(index.describe(pack)))?;
         bytes_uploaded = packer.finish()?;
-        delete::objects(store, &lock, Kind::Index, &Vec::from_iter(index.files.iter().copied()), monitor)?;
-        delete::objects(store, &lock, Kind::Pack, &obsolete, monitor)?;
+        delete_index(store, &lock, index.file_ids(), monitor)?;
+        delete::objects(store, Some(&lock), Kind::Pack, &obsolete, monitor)?;
     }
     Ok(PruneReport {
         packs_deleted: unindexed.len() + obsolete.len(),
@@ -69,6 +75,16 @@ pub fn run(store: &Arc<Store>, max_unused_percent: u8, monitor: &dyn Monitor) ->
         bytes_uploaded,
         bytes_unused: plan.bytes_unused,
     })
+}
+
+fn delete_index(store: &Store, lock: &Lock, files: Vec<Id>, monitor: &dyn Monitor) -> Result<()> {
+    let notice = IndexFile { packs: Vec::new(), retired: files };
+    let notice_id = store.save(Kind::Index, &notice)?;
+    lock.confirm()?;
+    delete::objects(store, Some(lock), Kind::Index, &notice.retired, monitor)?;
+    // A backup that started during the deletions still needs the notice.
+    lock.confirm()?;
+    store.objects.delete(Kind::Index, notice_id)
 }
 
 fn plan(index: &Index, is_used: &[bool], listed: &Sizes, max_unused_percent: u8) -> Result<Plan> {

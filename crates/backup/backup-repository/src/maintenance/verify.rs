@@ -6,7 +6,7 @@ use crate::parallel::{self, Shared};
 use crate::storage::blobs::Blobs;
 use crate::storage::index::{Index, PackEntries};
 use crate::storage::keys;
-use crate::storage::lock::Lock;
+use crate::storage::lock::{Lock, Mode};
 use crate::storage::objects::{Kind, Sizes};
 use crate::storage::store::Store;
 use crate::{Corruption, Error, Id, Monitor, Phase, Result};
@@ -52,7 +52,7 @@ impl VerifyReport {
 type Losses = Shared<Vec<Option<Corruption>>>;
 
 pub fn run(store: &Arc<Store>, depth: Depth, monitor: &dyn Monitor) -> Result<VerifyReport> {
-    let lock = Lock::acquire_for_reading(store)?;
+    let lock = Lock::if_writable(Lock::acquire(store, Mode::Shared, monitor))?;
     // This is the reverse of the order in which a concurrent backup writes.
     let snapshots = store.objects.list(Kind::Snapshot)?;
     let index = Index::load(store, monitor)?;

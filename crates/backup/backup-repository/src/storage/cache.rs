@@ -1,23 +1,53 @@
-//! Local copies of index and snapshot files.
+//! Local copies of objects, in a directory and in memory.
 //!
 //! A copy is used only if the target lists the object and the copy has the right hash. The cache therefore needs neither
 //! flushes nor locks, and its failures only cost requests.
 
 use super::objects::Sizes;
 use crate::Id;
-use std::collections::HashSet;
+use crate::parallel::Shared;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
+/// This holds about 20,000 snapshots of one image each.
+const MAX_MEMORY_BYTES: usize = 16 << 20;
+
+/// The copies that stay in memory while the repository is open.
+#[derive(Default)]
+pub struct Memory(Shared<Copies>);
+
+#[derive(Default)]
+struct Copies {
+    by_id: HashMap<Id, Vec<u8>>,
+    bytes: usize,
+}
+
+impl Memory {
+    pub fn insert(&self, id: Id, data: &[u8]) {
+        let mut copies = self.0.lock();
+        if copies.bytes + data.len() <= MAX_MEMORY_BYTES && copies.by_id.insert(id, data.into()).is_none() {
+            copies.bytes += data.len();
+        }
+    }
+
+    fn retain(&self, listed: &Sizes) {
+        let mut copies = self.0.lock();
+        copies.by_id.retain(|id, data| listed.get(id) == Some(&(data.len() as u64)));
+        copies.bytes = copies.by_id.values().map(Vec::len).sum();
+    }
+}
+
 /// The default value caches nothing.
 #[derive(Default)]
-pub struct Cache {
+pub struct Cache<'a> {
+    memory: Option<&'a Memory>,
     directory: PathBuf,
     admitted: HashSet<Id>,
 }
 
-impl Cache {
+impl<'a> Cache<'a> {
     /// Admits the smallest listed objects, which save the most requests per byte, and removes all other copies.
     pub fn open(directory: PathBuf, listed: &Sizes, max_bytes: u64) -> Self {
         let mut by_size = Vec::from_iter(listed.iter().map(|(id, size)| (*size, *id)));
@@ -33,14 +63,21 @@ impl Cache {
                 _ = fs::remove_file(entry.path());
             }
         }
-        Self { directory, admitted }
+        Self { memory: None, directory, admitted }
+    }
+
+    pub fn with_memory(self, memory: &'a Memory, listed: &Sizes) -> Self {
+        memory.retain(listed);
+        Self { memory: Some(memory), ..self }
     }
 
     pub fn get(&self, id: Id) -> Option<Vec<u8>> {
-        fs::read(self.path(id)?).ok().filter(|data| Id::of(data) == id)
+        let in_memory = self.memory.and_then(|memory| memory.0.lock().by_id.get(&id).cloned());
+        in_memory.or_else(|| fs::read(self.path(id)?).ok().filter(|data| Id::of(data) == id))
     }
 
     pub fn insert(&self, id: Id, data: &[u8]) {
+        self.memory.inspect(|memory| memory.insert(id, data));
         if let Some(path) = self.path(id) {
             _ = fs::write(path, data);
         }

@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+/// How often the index is loaded again because a prune has changed it.
+pub const MAX_RELOADS: usize = 10;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
     pub blob: PackedBlob,
@@ -26,7 +29,10 @@ pub struct Index {
     pub entries: Vec<Entry>,
     packs: Vec<Id>,
     pack_numbers: BTreeMap<Id, u32>,
-    pub files: BTreeSet<Id>,
+    /// The numbers of the packs that each file lists.
+    files: BTreeMap<Id, Vec<u32>>,
+    /// See [`IndexFile::retired`].
+    retired_files: BTreeSet<Id>,
     /// These files were skipped, so that the backups that do not need them stay restorable.
     damaged_files: BTreeMap<Id, Corruption>,
 }
@@ -40,11 +46,36 @@ pub struct PackEntries {
 impl Index {
     /// Reads every index file from the target, bypassing the caches.
     pub fn load(store: &Store, monitor: &dyn Monitor) -> Result<Self> {
-        Self::default().extend(store, &store.objects.list(Kind::Index)?, &Cache::default(), monitor)
+        let mut index = Arc::default();
+        Self::update(&mut index, store, &|_| Cache::default(), monitor)?;
+        Ok(Arc::unwrap_or_clone(index))
+    }
+
+    fn update<'a>(
+        index: &mut Arc<Self>,
+        store: &Store,
+        open_cache: &dyn Fn(&Sizes) -> Cache<'a>,
+        monitor: &dyn Monitor,
+    ) -> Result<()> {
+        for _ in 0..MAX_RELOADS {
+            let listed = store.objects.list(Kind::Index)?;
+            if !index.files.keys().eq(listed.keys()) || !index.damaged_files.is_empty() {
+                // Pruning deletes index files before packs, so the entries are valid if all of their files still exist.
+                let base = Some(std::mem::take(index))
+                    .filter(|index| index.files.keys().all(|id| listed.contains_key(id)))
+                    .map_or_else(Self::default, Arc::unwrap_or_clone);
+                *index = Arc::new(base.extend(store, &listed, &open_cache(&listed), monitor)?);
+            }
+            // A prune has replaced a file that was listed but is missing.
+            if !index.damaged_files.values().any(|cause| *cause == Corruption::Missing) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn extend(mut self, store: &Store, listed: &Sizes, cache: &Cache, monitor: &dyn Monitor) -> Result<Self> {
-        let new = Vec::from_iter(listed.keys().copied().filter(|id| !self.files.contains(id)));
+        let new = Vec::from_iter(listed.keys().copied().filter(|id| !self.files.contains_key(id)));
         let meter = Meter::start(monitor, Phase::LoadIndex, new.len())?;
         self.damaged_files.clear();
         let shared = Shared::new(&mut self);
@@ -62,6 +93,7 @@ impl Index {
     }
 
     fn add(&mut self, id: Id, file: IndexFile, limit: usize) -> Result<()> {
+        let mut numbers = Vec::new();
         for pack in file.packs.into_iter().filter(|pack| !pack.blobs.is_empty()) {
             if self.entries.len() + pack.blobs.len() > limit {
                 return Err(Error::IndexTooLarge(limit));
@@ -71,23 +103,43 @@ impl Index {
                 self.packs.len() as u32 - 1
             });
             self.entries.extend(pack.blobs.into_iter().map(|blob| Entry { blob, pack: number }));
+            numbers.push(number);
         }
-        self.files.insert(id);
+        self.files.insert(id, numbers);
+        self.retired_files.extend(file.retired);
         Ok(())
     }
 
-    pub fn has_blob(&self, kind: BlobKind, id: Id) -> bool {
-        self.entries.binary_search_by_key(&(id, kind), |entry| (entry.blob.id, entry.blob.kind)).is_ok()
+    /// Includes the damaged files.
+    pub fn file_ids(&self) -> Vec<Id> {
+        self.files.keys().chain(self.damaged_files.keys()).copied().collect()
     }
 
-    /// Returns the positions of the blob's copies, of which there is at least one.
-    pub fn find(&self, kind: BlobKind, id: Id) -> Result<Range<usize>> {
+    /// Whether a prune was interrupted while it replaced the index.
+    pub fn has_retired_files(&self) -> bool {
+        !self.retired_files.is_empty()
+    }
+
+    /// Returns for each pack whether a new backup may refer to its blobs.
+    pub fn reusable_packs(&self) -> Vec<bool> {
+        let mut is_reusable = vec![false; self.packs.len()];
+        for (_, numbers) in self.files.iter().filter(|(id, _)| !self.retired_files.contains(id)) {
+            numbers.iter().for_each(|&number| is_reusable[number as usize] = true);
+        }
+        is_reusable
+    }
+
+    /// The positions of the blob's copies.
+    pub fn copies(&self, kind: BlobKind, id: Id) -> Range<usize> {
         let key = |entry: &Entry| (entry.blob.id, entry.blob.kind);
         let start = self.entries.partition_point(|entry| key(entry) < (id, kind));
-        match self.entries[start..].iter().take_while(|entry| key(entry) == (id, kind)).count() {
-            0 => Err(self.damage().next().unwrap_or(Error::MissingBlob(id))),
-            count => Ok(start..start + count),
-        }
+        start..start + self.entries[start..].iter().take_while(|entry| key(entry) == (id, kind)).count()
+    }
+
+    /// Like [`Self::copies`], but fails if there is none.
+    pub fn find(&self, kind: BlobKind, id: Id) -> Result<Range<usize>> {
+        let copies = Some(self.copies(kind, id)).filter(|copies| !copies.is_empty());
+        copies.ok_or_else(|| self.damage().next().unwrap_or(Error::MissingBlob(id)))
     }
 
     pub fn damage(&self) -> impl Iterator<Item = Error> {
@@ -134,14 +186,7 @@ impl RetainedIndex {
     /// The result stays valid for as long as the caller holds a lock on the repository.
     pub fn refresh(&self, store: &Store, monitor: &dyn Monitor) -> Result<Arc<Index>> {
         let mut retained = self.0.lock();
-        let listed = store.objects.list(Kind::Index)?;
-        if !retained.files.iter().eq(listed.keys()) || !retained.damaged_files.is_empty() {
-            // Pruning deletes index files before packs, so the entries are valid if all of their files still exist.
-            let base = Some(std::mem::take(&mut *retained))
-                .filter(|index| index.files.iter().all(|id| listed.contains_key(id)))
-                .map_or_else(Index::default, Arc::unwrap_or_clone);
-            *retained = Arc::new(base.extend(store, &listed, &store.open_cache(Kind::Index, &listed), monitor)?);
-        }
+        Index::update(&mut retained, store, &|listed| store.open_cache(Kind::Index, listed), monitor)?;
         Ok(retained.clone())
     }
 

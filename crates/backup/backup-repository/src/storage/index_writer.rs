@@ -2,37 +2,53 @@
 
 use super::lock::Lock;
 use super::objects::Kind;
+use super::store::Store;
 use crate::Result;
 use crate::format::pack::{IndexFile, Pack};
-use std::time::{Duration, Instant};
+use jiff::{SignedDuration, Timestamp};
 
 /// At about 150 bytes of JSON for each blob, a file stays below the format's 8 MiB.
 pub const BLOBS_PER_FILE: usize = 40_000;
-/// After a crash, the next backup uploads the packs again that were not yet in an index file.
-const MAX_DELAY: Duration = Duration::from_secs(600);
+/// After a crash, the next backup uploads the packs again that were not yet in an index file. These limits bound that loss.
+const MAX_DELAY: SignedDuration = SignedDuration::from_mins(3);
+const MAX_NEW_PACKS: usize = 128;
 
 pub struct IndexWriter<'a> {
+    store: &'a Store,
     lock: &'a Lock,
     file: IndexFile,
     blobs: usize,
-    started: Instant,
+    new_packs: usize,
+    first_upload: Option<Timestamp>,
 }
 
 impl<'a> IndexWriter<'a> {
-    pub fn new(lock: &'a Lock) -> Self {
-        Self { lock, file: IndexFile::default(), blobs: 0, started: Instant::now() }
+    pub fn new(store: &'a Store, lock: &'a Lock) -> Self {
+        Self { store, lock, file: IndexFile::default(), blobs: 0, new_packs: 0, first_upload: None }
+    }
+
+    /// Adds a pack that no index file lists yet.
+    pub fn add_new(&mut self, pack: Pack) -> Result<()> {
+        self.new_packs += 1;
+        self.first_upload.get_or_insert_with(|| self.store.now());
+        self.add(pack)
     }
 
     pub fn add(&mut self, pack: Pack) -> Result<()> {
         self.blobs += pack.blobs.len();
         self.file.packs.push(pack);
-        if self.blobs >= BLOBS_PER_FILE || self.started.elapsed() >= MAX_DELAY { self.flush() } else { Ok(()) }
+        self.flush_if_due()
+    }
+
+    pub fn flush_if_due(&mut self) -> Result<()> {
+        let is_old = self.first_upload.is_some_and(|time| self.store.now().duration_since(time).abs() >= MAX_DELAY);
+        if is_old || self.blobs >= BLOBS_PER_FILE || self.new_packs >= MAX_NEW_PACKS { self.flush() } else { Ok(()) }
     }
 
     pub fn flush(&mut self) -> Result<()> {
         if !self.file.packs.is_empty() {
             self.lock.publish(Kind::Index, &self.file)?;
-            *self = Self::new(self.lock);
+            *self = Self::new(self.store, self.lock);
         }
         Ok(())
     }

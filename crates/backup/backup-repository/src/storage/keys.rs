@@ -20,7 +20,7 @@ pub fn init(objects: Objects, password: &Secret, options: Options) -> Result<Sto
         return Err(Error::AlreadyInitialised);
     }
     let config = Config::generate();
-    let store = Store { id: config.id, objects, key: Key::generate(), options };
+    let store = Store::new(config.id, objects, Key::generate(), options);
     let key_file = add(&store, password)?;
     // The configuration is not compressed, because it tells a reader whether the repository has compression.
     let sealed = store.key.seal(&json::encode(&config));
@@ -45,7 +45,7 @@ pub fn open(objects: Objects, password: &Secret, options: Options) -> Result<Sto
     for id in key_files.into_keys() {
         match unlock(&objects, id, password, &sealed) {
             Ok((key, Config { version: REPOSITORY_VERSION, id, .. })) => {
-                return Ok(Store { id, objects, key, options });
+                return Ok(Store::new(id, objects, key, options));
             }
             Ok((_, config)) => return Err(Error::UnsupportedVersion(config.version)),
             Err(Error::WrongPassword) => {}

@@ -18,6 +18,8 @@ pub struct Packer<'a> {
     store: &'a Store,
     lock: &'a Lock,
     index: &'a Index,
+    /// For each pack of the index.
+    is_reusable: Vec<bool>,
     added: Shared<BTreeSet<(BlobKind, Id)>>,
     /// One for each [`BlobKind`].
     builders: [Shared<PackBuilder>; 2],
@@ -28,16 +30,24 @@ pub struct Packer<'a> {
 impl<'a> Packer<'a> {
     pub fn new(store: &'a Store, lock: &'a Lock, index: &'a Index) -> Self {
         let (added, builders, bytes_uploaded) = Default::default();
-        Self { store, lock, index, added, builders, index_writer: Shared::new(IndexWriter::new(lock)), bytes_uploaded }
+        let index_writer = Shared::new(IndexWriter::new(store, lock));
+        Self { store, lock, index, is_reusable: index.reusable_packs(), added, builders, index_writer, bytes_uploaded }
+    }
+
+    /// Whether the repository has a copy of the blob that a new backup may refer to.
+    pub fn can_reuse(&self, kind: BlobKind, id: Id) -> bool {
+        self.index.entries[self.index.copies(kind, id)].iter().any(|entry| self.is_reusable[entry.pack as usize])
     }
 
     /// Stores a blob unless the repository has it already.
     pub fn add(&self, kind: BlobKind, plain: &[u8]) -> Result<Id> {
         let id = Id::of(plain);
-        if !self.index.has_blob(kind, id) && self.claim(kind, id)? {
+        if !self.can_reuse(kind, id) && self.claim(kind, id)? {
             let (blob, sealed) = envelope::seal_blob(&self.store.key, kind, id, plain);
             self.add_sealed(blob, &sealed)?;
         }
+        // The next pack may be hours away if the following blobs are all known.
+        self.index_writer.lock().flush_if_due()?;
         Ok(id)
     }
 
@@ -68,7 +78,7 @@ impl<'a> Packer<'a> {
         let (blobs, data) = builder.finish(&self.store.key);
         let id = self.store.objects.create(Kind::Pack, &data)?;
         self.bytes_uploaded.fetch_add(data.len() as u64, Relaxed);
-        self.add_to_index(Pack { id, blobs })
+        self.index_writer.lock().add_new(Pack { id, blobs })
     }
 
     /// Indexes the packs that have been uploaded.

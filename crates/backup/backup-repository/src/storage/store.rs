@@ -1,6 +1,6 @@
 //! A target together with its master key, which reads and writes sealed JSON documents.
 
-use super::cache::Cache;
+use super::cache::{Cache, Memory};
 use super::objects::{Kind, Objects, Sizes};
 use crate::format::crypto::Key;
 use crate::format::snapshot::Snapshot;
@@ -14,15 +14,26 @@ pub struct Store {
     pub objects: Objects,
     pub key: Key,
     pub options: Options,
+    snapshots: Memory,
+    locks: Memory,
 }
 
 impl Store {
+    pub fn new(id: Id, objects: Objects, key: Key, options: Options) -> Self {
+        Self { id, objects, key, options, snapshots: Memory::default(), locks: Memory::default() }
+    }
+
     pub fn now(&self) -> jiff::Timestamp {
         (self.options.clock)()
     }
 
     pub fn save(&self, kind: Kind, document: &impl Serialize) -> Result<Id> {
-        self.objects.create(kind, &envelope::seal_document(&self.key, &json::encode(document)))
+        let sealed = envelope::seal_document(&self.key, &json::encode(document));
+        let id = self.objects.create(kind, &sealed)?;
+        if kind == Kind::Snapshot {
+            self.snapshots.insert(id, &sealed);
+        }
+        Ok(id)
     }
 
     pub fn load<T: DeserializeOwned>(&self, kind: Kind, id: Id) -> Result<T> {
@@ -34,9 +45,16 @@ impl Store {
             .map_err(|error| if error.is_missing_object() { Error::NoSuchBackup(id) } else { error })
     }
 
-    pub fn open_cache(&self, kind: Kind, listed: &Sizes) -> Cache {
-        let Some(root) = &self.options.cache_dir else { return Cache::default() };
-        Cache::open(root.join(self.id.to_string()).join(kind.directory()), listed, self.options.max_cache_bytes)
+    pub fn open_cache(&self, kind: Kind, listed: &Sizes) -> Cache<'_> {
+        let on_disk = || {
+            let Some(root) = &self.options.cache_dir else { return Cache::default() };
+            Cache::open(root.join(self.id.to_string()).join(kind.directory()), listed, self.options.max_cache_bytes)
+        };
+        match kind {
+            Kind::Lock => Cache::default().with_memory(&self.locks, listed),
+            Kind::Snapshot => on_disk().with_memory(&self.snapshots, listed),
+            _ => on_disk(),
+        }
     }
 
     pub fn load_cached<T: DeserializeOwned>(&self, kind: Kind, id: Id, cache: &Cache) -> Result<T> {

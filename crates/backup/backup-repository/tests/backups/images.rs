@@ -175,3 +175,60 @@ fn pruning_repacks_only_above_the_threshold() {
     assert_eq!(f.names("index/").len(), 1);
     restore(&f.repository, second, &disk).unwrap();
 }
+
+#[test]
+fn a_scheduled_backup_of_an_unchanged_image_needs_seven_requests() {
+    let (f, disk) = (Fixture::new(), Disk::random(4 * BLOB, 1));
+    let target = f.server.target();
+    let repository = f.open(target.clone()).unwrap();
+    let first = back_up(&repository, &disk, None);
+    f.clock.advance_minutes(60);
+    back_up(&repository, &disk, Some(first));
+    for _ in 0..4 {
+        f.clock.advance_minutes(60);
+        repository.release_memory();
+        let before = target.request_counts().total();
+        let backups = repository.list(&Unmonitored).unwrap().backups;
+        back_up(&repository, &disk, Some(backups[1].id));
+        repository.forget(&[backups[0].id], &Unmonitored).unwrap();
+        assert_eq!(target.request_counts().total() - before, 7);
+    }
+}
+
+#[test]
+fn releasing_memory_drops_the_index() {
+    let (f, disk) = (Fixture::new(), Disk::random(BLOB, 1));
+    let (id, target) = (back_up(&f.repository, &disk, None), f.server.target());
+    let repository = f.open(target.clone()).unwrap();
+    let count_reads = || {
+        let before = target.request_counts().reads;
+        restore(&repository, id, &disk).unwrap();
+        target.request_counts().reads - before
+    };
+    let cold = count_reads();
+    assert_eq!(count_reads(), cold - 1);
+    repository.release_memory();
+    assert_eq!(count_reads(), cold);
+}
+
+#[test]
+fn a_killed_backup_loses_only_its_latest_packs() {
+    // A fast backup is limited by the number of packs, and a slow one by time.
+    for (packs, minutes_per_pack, max_lost_packs) in [(140, 0, 13), (20, 1, 5)] {
+        let (f, disk) = (Fixture::new(), Disk::random(packs * 4 * BLOB, 1));
+        let (clock, mut packs_left) = (f.clock.clone(), packs);
+        f.server.inject(move |request| {
+            if request.key.starts_with("data/") {
+                clock.advance_minutes(minutes_per_pack);
+                packs_left -= 1;
+            }
+            (packs_left == 0).then_some(crate::mock::Fault::Reject(403, "AccessDenied"))
+        });
+        try_back_up(&f.repository, &disk, None, &Unmonitored).unwrap_err();
+        f.server.inject(|_| None);
+        let before = f.names("data/").len();
+        restore(&f.repository, back_up(&f.repository, &disk, None), &disk).unwrap();
+        // The description and the trees need a pack each.
+        assert!(f.names("data/").len() - before <= max_lost_packs + 2);
+    }
+}

@@ -3,8 +3,14 @@
 use crate::disk::Disk;
 use crate::fixture::*;
 use crate::mock::Fault;
+use crate::scheduler::Interrupted;
 use backup_repository::*;
+use backup_target::{Directory, Target};
+use std::io::{BufRead, BufReader};
 use std::ops::ControlFlow;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 fn during(phase: Phase, action: impl Fn() + Sync) -> impl Monitor {
     move |progress: Progress| {
@@ -83,4 +89,237 @@ fn a_snapshot_that_may_still_arrive_blocks_pruning_until_its_lock_expires() {
     f.clock.advance_minutes(2);
     f.repository.prune(0, &Unmonitored).unwrap();
     assert!(f.names("locks/").is_empty() && f.names("data/").is_empty());
+}
+
+/// Releases an open image when the operation starts to wait for it.
+struct Releasing {
+    reader: Mutex<Option<ImageReader>>,
+    holders: Mutex<Vec<String>>,
+}
+
+impl Monitor for Releasing {
+    fn report(&self, progress: Progress) -> ControlFlow<()> {
+        if progress.phase == Phase::WaitForLock {
+            self.reader.lock().unwrap().take();
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn waiting_for(&self, conflict: &Error) {
+        self.holders.lock().unwrap().push(conflict.to_string());
+    }
+}
+
+#[test]
+fn waiting_ends_by_timeout_cancellation_or_release() {
+    let mut f = Fixture::new();
+    let reader = f.repository.open_image(back_up(&f.repository, &Disk::new(1), None), "vm", &Unmonitored).unwrap();
+    f.options.lock_wait = Duration::from_millis(300);
+    let target = f.server.target();
+    assert!(matches!(f.open(target.clone()).unwrap().prune(0, &Unmonitored), Err(Error::Locked { .. })));
+    // Opening, one attempt with a read of the other lock, and at most one poll.
+    assert!(target.request_counts().total() <= 3 + 4 + 1);
+
+    f.options.lock_wait = Duration::MAX;
+    let patient = f.open(target).unwrap();
+    let cancel = |_| {
+        assert_eq!(f.names("locks/").len(), 1, "a waiting process must hold no lock");
+        ControlFlow::Break(())
+    };
+    assert!(matches!(patient.prune(0, &cancel), Err(Error::Cancelled)));
+
+    let monitor = Releasing { reader: Mutex::new(Some(reader)), holders: Mutex::default() };
+    patient.prune(0, &monitor).unwrap();
+    let [holder] = &monitor.holders.into_inner().unwrap()[..] else { panic!("expected one holder") };
+    assert!(holder.contains(&format!("process {} on test-host", std::process::id())), "{holder}");
+}
+
+/// Returns a backup that shares packs with a forgotten one, and the disks of both.
+fn prepare_repacking(f: &Fixture) -> (Id, Disk, Disk) {
+    let old = Disk::random(12 * BLOB, 1);
+    let mut new = old.clone();
+    new.write(2 * BLOB..9 * BLOB, 2);
+    let [forgotten, kept] = [&old, &new].map(|disk| back_up(&f.repository, disk, None));
+    f.repository.forget(&[forgotten], &Unmonitored).unwrap();
+    (kept, new, old)
+}
+
+/// The prune stalls just before one request, and its own clock does not show the delay. The backup needs the blobs that the
+/// prune wants to delete.
+#[test]
+fn breaking_the_lock_of_a_live_prune_is_safe_at_every_request() {
+    let (f, ahead) = (Fixture::new(), Fixture::new());
+    let (kept, new, old) = prepare_repacking(&f);
+    ahead.clock.advance_minutes(4);
+    let start = f.server.state().objects.clone();
+    for requests in 3.. {
+        f.server.state().objects = start.clone();
+        let (other, disk) = (ahead.open(f.server.target()).unwrap(), old.clone());
+        let target = Interrupted::new(f.server.target(), requests, move || _ = back_up(&other, &disk, Some(kept)));
+        let result = f.open(target.clone()).unwrap().prune(0, &Unmonitored);
+        assert!(matches!(result, Ok(_) | Err(Error::LockLost | Error::Locked { .. })), "{result:?}");
+        assert_healthy(&f.repository);
+        f.repository.unlock(true).unwrap();
+        f.repository.prune(0, &Unmonitored).unwrap();
+        assert_eq!(f.names("index/").len(), 1);
+        for backup in f.repository.list(&Unmonitored).unwrap().backups {
+            restore(&f.repository, backup.id, if backup.id == kept { &new } else { &old }).unwrap();
+        }
+        if !target.has_happened() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_prune_keeps_its_lease_by_refreshing_it() {
+    let f = Fixture::new();
+    let (_, disk, _) = prepare_repacking(&f);
+    let monitor = during(Phase::Delete, || {
+        f.clock.advance_minutes(1);
+        assert!(matches!(try_back_up(&f.repository, &disk, None, &Unmonitored), Err(Error::Locked { .. })));
+    });
+    f.repository.prune(0, &monitor).unwrap();
+    assert!(f.names("locks/").is_empty());
+}
+
+#[test]
+fn a_lost_prune_blocks_backups_for_its_lease_and_pruning_for_the_full_period() {
+    let f = Fixture::new();
+    let (id, disk, _) = prepare_repacking(&f);
+    f.server.inject(|request| (request.method == "DELETE").then_some(Fault::Reject(403, "AccessDenied")));
+    f.repository.prune(0, &Unmonitored).unwrap_err();
+    f.server.inject(|_| None);
+    restore(&f.repository, id, &disk).unwrap();
+    f.clock.advance_minutes(2);
+    assert!(matches!(try_back_up(&f.repository, &disk, None, &Unmonitored), Err(Error::Locked { .. })));
+    f.clock.advance_minutes(2);
+    back_up(&f.repository, &disk, None);
+    f.clock.advance_minutes(25);
+    assert!(matches!(f.repository.prune(0, &Unmonitored), Err(Error::Locked { is_exclusive: false, .. })));
+    f.clock.advance_minutes(2);
+    f.repository.prune(0, &Unmonitored).unwrap();
+}
+
+#[test]
+fn a_prune_that_was_killed_on_this_machine_does_not_delay_backups() {
+    const CHILD: &str = "PSTORAGE_TEST_PRUNE_DIRECTORY";
+    // The lease never ends, because the clock stands still.
+    let options = Options { clock: Arc::new(|| jiff::Timestamp::UNIX_EPOCH), ..quick_options() };
+    if let Some(dir) = std::env::var_os(CHILD) {
+        let hang = during(Phase::ScanSnapshots, || {
+            println!("\nlocked");
+            _ = std::io::stdin().read_line(&mut String::new());
+        });
+        Repository::open(Arc::new(Directory::new(dir)), &password(), options).unwrap().prune(0, &hang).unwrap();
+        return;
+    }
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::new(1));
+    let repository = Repository::init(Arc::new(Directory::new(dir.path())), &password(), options).unwrap();
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--nocapture", "a_prune_that_was_killed_on_this_machine"]).env(CHILD, dir.path());
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    assert!(BufReader::new(child.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "locked"));
+    assert!(matches!(try_back_up(&repository, &disk, None, &Unmonitored), Err(Error::Locked { .. })));
+    assert_eq!(repository.unlock(false).unwrap().kept.len(), 1);
+    child.kill().unwrap();
+    child.wait().unwrap();
+
+    back_up(&repository, &disk, None);
+    assert!(matches!(repository.prune(0, &Unmonitored), Err(Error::Locked { .. })));
+    let [removed] = &repository.unlock(false).unwrap().removed[..] else { panic!("expected one lock") };
+    assert!(removed.has_ended && removed.pid == i64::from(child.id()));
+    repository.prune(0, &Unmonitored).unwrap();
+}
+
+#[test]
+fn a_damaged_lock_expires() {
+    let (f, disk) = (Fixture::new(), Disk::new(1));
+    f.server.state().objects.insert(format!("locks/{}", Id::of(b"lock")), b"torn".into());
+    let error = try_back_up(&f.repository, &disk, None, &Unmonitored).unwrap_err();
+    assert!(error.to_string().contains("damaged lock file"), "{error}");
+    f.clock.advance_minutes(11);
+    back_up(&f.repository, &disk, None);
+    f.clock.advance_minutes(20);
+    f.repository.prune(0, &Unmonitored).unwrap();
+    assert!(f.names("locks/").is_empty());
+}
+
+#[test]
+fn unlocking_spares_live_locks_unless_asked() {
+    let f = Fixture::new();
+    let id = back_up(&f.repository, &Disk::new(1), None);
+    let _old = f.repository.open_image(id, "vm", &Unmonitored).unwrap();
+    f.clock.advance_minutes(31);
+    let _new = f.repository.open_image(id, "vm", &Unmonitored).unwrap();
+    f.server.state().objects.insert(format!("locks/{}", Id::of(b"lock")), b"torn".into());
+    let counts = |all| f.repository.unlock(all).map(|report| (report.removed.len(), report.kept.len())).unwrap();
+    assert_eq!([false, true, true].map(counts), [(1, 2), (2, 0), (0, 0)]);
+}
+
+#[test]
+fn reading_survives_a_prune_at_every_request() {
+    let f = Fixture::new();
+    let (id, disk, _) = prepare_repacking(&f);
+    let start = f.server.state().objects.clone();
+    for is_restore in [true, false] {
+        for requests in 3.. {
+            f.server.state().objects = start.clone();
+            let other = f.open(f.server.target()).unwrap();
+            let target = Interrupted::new(f.server.target(), requests, move || {
+                // This stands for a prune that started before the reader.
+                other.unlock(true).unwrap();
+                assert!(other.prune(0, &Unmonitored).unwrap().packs_repacked > 0);
+            });
+            let reader = f.open(target.clone()).unwrap().open_image(id, "vm", &Unmonitored).unwrap();
+            if is_restore {
+                compare(&reader, &disk).unwrap();
+            } else {
+                let mut data = vec![0; disk.data.len()];
+                reader.read_at(0, &mut data).unwrap();
+                assert!(data == disk.data);
+            }
+            if !target.has_happened() {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn every_operation_survives_a_forgotten_backup_at_every_request() {
+    let f = Fixture::new();
+    let (id, disk, _) = prepare_repacking(&f);
+    let start = f.server.state().objects.clone();
+    let operations: [&dyn Fn(&Repository); 4] = [
+        &|repository| assert!(repository.list(&Unmonitored).unwrap().damaged.is_empty()),
+        &assert_healthy,
+        &|repository| _ = repository.prune(0, &Unmonitored).unwrap(),
+        &|repository| _ = back_up(repository, &disk, Some(id)),
+    ];
+    for operation in operations {
+        for requests in 3.. {
+            f.server.state().objects = start.clone();
+            let other = f.open(f.server.target()).unwrap();
+            let target = Interrupted::new(f.server.target(), requests, move || {
+                other.forget(&[id], &Unmonitored).unwrap();
+                assert!(matches!(other.prune(0, &Unmonitored), Ok(_) | Err(Error::Locked { .. })));
+            });
+            operation(&f.open(target.clone()).unwrap());
+            assert_healthy(&f.repository);
+            if !target.has_happened() {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_listed_snapshot_that_cannot_be_read_does_not_count_as_forgotten() {
+    let f = Fixture::new();
+    back_up(&f.repository, &Disk::random(BLOB, 1), None);
+    let before = f.names("data/");
+    f.server.inject(|request| request.key.starts_with("snapshots/").then_some(Fault::Reject(404, "NoSuchKey")));
+    assert!(f.repository.prune(0, &Unmonitored).unwrap_err().is_damage());
+    assert_eq!(f.names("data/"), before);
 }

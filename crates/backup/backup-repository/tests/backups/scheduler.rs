@@ -60,28 +60,59 @@ impl Drop for Process {
     }
 }
 
-impl Target for Process {
-    fn create(&self, name: &str, data: &[u8]) -> Result<(), Error> {
-        self.next()?.create(name, data)
+macro_rules! forward_requests {
+    ($wrapper:ty) => {
+        impl Target for $wrapper {
+            fn create(&self, name: &str, data: &[u8]) -> Result<(), Error> {
+                self.next()?.create(name, data)
+            }
+
+            fn read(&self, name: &str, limit: usize) -> Result<Vec<u8>, Error> {
+                self.next()?.read(name, limit)
+            }
+
+            fn read_range(&self, name: &str, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
+                self.next()?.read_range(name, offset, length)
+            }
+
+            fn list(&self, directory: &str) -> Result<Vec<Object>, Error> {
+                self.next()?.list(directory)
+            }
+
+            fn delete(&self, name: &str) -> Result<(), Error> {
+                self.next()?.delete(name)
+            }
+
+            fn request_counts(&self) -> RequestCounts {
+                self.target.request_counts()
+            }
+        }
+    };
+}
+
+/// Runs an action between two requests of a process.
+pub struct Interrupted {
+    target: Arc<dyn Target>,
+    requests_left: AtomicI64,
+    action: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Interrupted {
+    pub fn new(target: Arc<dyn Target>, requests: i64, action: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self { target, requests_left: requests.into(), action: Box::new(action) })
     }
 
-    fn read(&self, name: &str, limit: usize) -> Result<Vec<u8>, Error> {
-        self.next()?.read(name, limit)
+    pub fn has_happened(&self) -> bool {
+        self.requests_left.load(SeqCst) < 0
     }
 
-    fn read_range(&self, name: &str, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
-        self.next()?.read_range(name, offset, length)
-    }
-
-    fn list(&self, directory: &str) -> Result<Vec<Object>, Error> {
-        self.next()?.list(directory)
-    }
-
-    fn delete(&self, name: &str) -> Result<(), Error> {
-        self.next()?.delete(name)
-    }
-
-    fn request_counts(&self) -> RequestCounts {
-        self.target.request_counts()
+    fn next(&self) -> Result<&dyn Target, Error> {
+        if self.requests_left.fetch_sub(1, SeqCst) == 0 {
+            (self.action)();
+        }
+        Ok(&*self.target)
     }
 }
+
+forward_requests!(Process);
+forward_requests!(Interrupted);

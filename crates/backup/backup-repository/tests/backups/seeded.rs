@@ -1,4 +1,4 @@
-//! Runs backups, restores and pruning side by side against a faulty server, and kills them at random requests.
+//! Runs backups, restores, forgetting and pruning side by side against a faulty server, and kills them at random requests.
 //!
 //! A seed fixes the data and the random choices. The names of objects contain nonces, so their order still varies.
 
@@ -8,7 +8,9 @@ use crate::mock::Fault;
 use crate::scheduler::{Process, Scheduler};
 use backup_repository::*;
 use fastrand::Rng;
+use jiff::SignedDuration;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[test]
 fn listed_backups_stay_restorable() {
@@ -51,7 +53,8 @@ fn pruning_and_backing_up_survive_a_kill_at_every_request() {
 enum Job {
     BackUp(Disk, Option<Id>),
     Restore(Id, Disk),
-    ForgetAndPrune(Vec<Id>, u8),
+    Forget(Vec<Id>),
+    Prune(u8),
     Verify,
 }
 
@@ -63,10 +66,8 @@ impl Job {
                 return Ok(Some(try_back_up(repository, disk, *parent, &Unmonitored)?.backup.id));
             }
             Job::Restore(id, disk) => restore(repository, *id, disk)?,
-            Job::ForgetAndPrune(ids, percent) => {
-                repository.forget(ids, &Unmonitored)?;
-                repository.prune(*percent, &Unmonitored)?;
-            }
+            Job::Forget(ids) => repository.forget(ids, &Unmonitored)?,
+            Job::Prune(percent) => _ = repository.prune(*percent, &Unmonitored)?,
             Job::Verify => assert!(repository.verify(Depth::Structure, &Unmonitored)?.is_healthy()),
         }
         Ok(None)
@@ -76,7 +77,8 @@ impl Job {
         match self {
             Job::BackUp(..) => "backup",
             Job::Restore(..) => "restore",
-            Job::ForgetAndPrune(..) => "prune",
+            Job::Forget(..) => "forget",
+            Job::Prune(..) => "prune",
             Job::Verify => "verify",
         }
     }
@@ -118,9 +120,13 @@ impl World {
             let threads = Vec::from_iter(jobs.iter().enumerate().map(|(number, job)| {
                 let requests = if self.rng.u8(..3) == 0 { self.rng.i64(3..40) } else { i64::MAX };
                 let (f, scheduler) = (&self.f, scheduler.clone());
+                // A host whose clock is this far ahead breaks the lock of a running prune.
+                let (clock, skew) = (f.options.clock.clone(), SignedDuration::from_mins(4 * self.rng.i64(0..2)));
+                let options = Options { clock: Arc::new(move || clock() + skew), ..f.options.clone() };
                 scope.spawn(move || {
                     let process = Process::start(scheduler, number, f.server.target(), requests);
-                    (f.open(process.clone()).and_then(|repository| job.run(&repository)), process.is_killed())
+                    let repository = Repository::open(process.clone(), &password(), options);
+                    (repository.and_then(|repository| job.run(&repository)), process.is_killed())
                 })
             }));
             for (thread, job) in threads.into_iter().zip(&jobs) {
@@ -130,7 +136,8 @@ impl World {
                         "finished"
                     }
                     (Err(Error::Target(_)), true) => "killed",
-                    (Err(Error::Locked { .. }), _) => "locked out",
+                    (Err(Error::Locked { .. }), _) if !matches!(job, Job::Forget(_) | Job::Restore(..)) => "locked out",
+                    (Err(Error::LockLost), _) if matches!(job, Job::Prune(_)) => "lost its lock",
                     (Err(Error::NoSuchBackup(id)), _) if doomed.contains(&id) => "too late",
                     (Err(error), _) => panic!("{}: {error}", job.name()),
                 };
@@ -141,7 +148,7 @@ impl World {
     }
 
     fn choose_jobs(&mut self, doomed: &[Id]) -> Vec<Job> {
-        let mut jobs = vec![Job::ForgetAndPrune(doomed.into(), self.rng.u8(..50))];
+        let mut jobs = vec![Job::Forget(doomed.into()), Job::Prune(self.rng.u8(..50))];
         // After a rollback, the backup needs blobs again that pruning is about to delete.
         if let Some(old) = self.rng.choice(self.versions.values()).filter(|_| self.rng.u8(..4) == 0) {
             self.disk = old.clone();
@@ -177,7 +184,7 @@ impl World {
     fn check(&mut self, required: &[Id]) {
         self.f.server.inject(|_| None);
         self.f.server.state().page_size = 1000;
-        self.f.clock.advance_minutes(31);
+        self.f.clock.advance_minutes(35);
         let mut backups = self.f.repository.list(&Unmonitored).unwrap().backups;
         assert!(required.iter().all(|id| backups.iter().any(|backup| backup.id == *id)), "a backup has disappeared");
         backups.sort_by_key(|backup| (backup.time, backup.images[0].version.clone()));

@@ -1,29 +1,34 @@
 //! Locks, which keep pruning from deleting the blobs that a running backup relies on.
 //!
 //! A process writes its lock first and lists the others afterwards. Of two conflicting processes, at least one therefore sees
-//! the other. Only its age makes a lock stale. A process id proves nothing, because containers can share a host name.
+//! the other.
+//!
+//! A backup may replace the exclusive lock of an interrupted prune by a shared lock after a short lease. That is safe even if
+//! the prune is still running, because the prune calls [`Lock::confirm`] before each step that could harm a backup.
+
+mod file;
+mod others;
+mod process;
+
+pub use others::{UnlockReport, unlock};
 
 use super::objects::Kind;
 use super::store::Store;
-use crate::format::json;
 use crate::parallel::Shared;
-use crate::{Error, Id, Result};
+use crate::{Error, Id, Monitor, Result};
 use backup_target::ErrorKind;
-use jiff::{SignedDuration, Timestamp};
-use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
+use file::{LEASE_SECONDS, LockFile};
+use jiff::Timestamp;
+use others::{Waiter, find_conflict};
+use serde::Serialize;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-const REFRESH_AFTER: Duration = Duration::from_secs(5 * 60);
-/// The holder gives up at this age. The margin to [`STALE_AFTER`] covers clock skew and requests in flight.
+/// The holder gives up at this age. The margin to the format's 30 minutes covers clock skew and requests in flight.
 const LOST_AFTER: Duration = Duration::from_secs(15 * 60);
-/// Defined by the format.
-const STALE_AFTER: SignedDuration = SignedDuration::from_mins(30);
-const POLL_INTERVAL: Duration = Duration::from_secs(20);
-const MAX_LISTINGS: usize = 10;
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
@@ -31,15 +36,13 @@ pub enum Mode {
     Exclusive,
 }
 
-#[derive(Serialize, Deserialize)]
-struct LockFile {
-    #[serde(with = "json::time")]
-    time: Timestamp,
-    exclusive: bool,
-    #[serde(default)]
-    hostname: String,
-    #[serde(default)]
-    pid: i64,
+impl Mode {
+    fn refresh_interval(self) -> Duration {
+        match self {
+            Self::Shared => Duration::from_secs(5 * 60),
+            Self::Exclusive => Duration::from_secs(u64::from(LEASE_SECONDS) / 3),
+        }
+    }
 }
 
 /// A held lock. A thread refreshes it until it is dropped.
@@ -50,13 +53,30 @@ pub struct Lock {
 }
 
 impl Lock {
-    pub fn acquire(store: &Arc<Store>, mode: Mode) -> Result<Self> {
-        let current = Written::create(store, mode)?;
-        let holder =
-            Holder { store: store.clone(), mode, current, previous: None, is_lost: false, is_abandoned: false };
-        std::thread::sleep(store.options.lock_delay);
-        check_for_conflicts(store, mode, current.id)?;
+    pub fn acquire(store: &Arc<Store>, mode: Mode, monitor: &dyn Monitor) -> Result<Self> {
+        let mut waiter = Waiter::new(store.options.lock_wait, monitor);
+        loop {
+            let holder = Holder::create(store, mode)?;
+            std::thread::sleep(store.options.lock_delay);
+            let Some(conflict) = find_conflict(store, mode, Some(holder.current.id))? else {
+                return Ok(Self::keep_fresh(holder));
+            };
+            drop(holder);
+            waiter.pause(conflict)?;
+            // Polling without a lock costs only a listing, and does not lock out other processes.
+            while let Some(conflict) = find_conflict(store, mode, None)? {
+                waiter.pause(conflict)?;
+            }
+        }
+    }
 
+    /// Writes a shared lock without checking for others. It keeps a prune from starting, but does not stop a running one.
+    pub fn announce(store: &Arc<Store>) -> Result<Self> {
+        Holder::create(store, Mode::Shared).map(Self::keep_fresh)
+    }
+
+    fn keep_fresh(holder: Holder) -> Self {
+        let store = holder.store.clone();
         let holder = Arc::new(Shared::new(holder));
         let (stop, stopped) = mpsc::sync_channel(0);
         let refreshed = holder.clone();
@@ -66,12 +86,12 @@ impl Lock {
                 _ = refreshed.lock().refresh_if_due();
             }
         });
-        Ok(Self { store: store.clone(), holder, refresher: Some((stop, thread)) })
+        Self { store, holder, refresher: Some((stop, thread)) }
     }
 
     /// Goes without a lock if the target is read-only or full. Pruning can then make a read fail, but not return wrong data.
-    pub fn acquire_for_reading(store: &Arc<Store>) -> Result<Option<Self>> {
-        match Self::acquire(store, Mode::Shared) {
+    pub fn if_writable(result: Result<Self>) -> Result<Option<Self>> {
+        match result {
             Err(error) if matches!(error.target_kind(), Some(ErrorKind::AccessDenied | ErrorKind::Full)) => Ok(None),
             result => result.map(Some),
         }
@@ -80,6 +100,12 @@ impl Lock {
     /// Fails unless the lock has been valid without interruption.
     pub fn check(&self) -> Result<()> {
         self.holder.lock().refresh_if_due()
+    }
+
+    /// Fails if another process has removed the lock. Otherwise, no conflicting operation has started yet, whatever the
+    /// clocks say.
+    pub fn confirm(&self) -> Result<()> {
+        self.holder.lock().confirm()
     }
 
     /// Writes a document that refers to other objects, which only this lock protects from pruning.
@@ -116,8 +142,7 @@ struct Written {
 impl Written {
     fn create(store: &Store, mode: Mode) -> Result<Self> {
         let (time, instant) = (store.now(), Instant::now());
-        let (hostname, pid) = (store.options.hostname.clone(), std::process::id().into());
-        let id = store.save(Kind::Lock, &LockFile { time, exclusive: mode == Mode::Exclusive, hostname, pid })?;
+        let id = store.save(Kind::Lock, &LockFile::new(store, mode, time))?;
         Ok(Self { id, time, instant })
     }
 }
@@ -134,6 +159,11 @@ struct Holder {
 }
 
 impl Holder {
+    fn create(store: &Arc<Store>, mode: Mode) -> Result<Self> {
+        let current = Written::create(store, mode)?;
+        Ok(Self { store: store.clone(), mode, current, previous: None, is_lost: false, is_abandoned: false })
+    }
+
     /// Uses both clocks, because the wall clock can be set back, and the monotonic clock stops during a suspend.
     fn check_age(&mut self) -> Result<Duration> {
         let wall = self.store.now().duration_since(self.current.time).unsigned_abs();
@@ -142,21 +172,24 @@ impl Holder {
         if self.is_lost { Err(Error::LockLost) } else { Ok(age) }
     }
 
+    fn confirm(&mut self) -> Result<()> {
+        self.is_lost |= !self.store.objects.list(Kind::Lock)?.contains_key(&self.current.id);
+        self.check_age().map(drop)
+    }
+
     fn refresh_if_due(&mut self) -> Result<()> {
-        if self.check_age()? < REFRESH_AFTER {
+        if self.check_age()? < self.mode.refresh_interval() {
             return Ok(());
         }
-        // `restic unlock --remove-all` also removes live locks.
-        self.is_lost = !self.store.objects.list(Kind::Lock)?.contains_key(&self.current.id);
-        self.check_age()?;
+        // The new file is written first. A process that removes the old file after the confirmation then sees the new one.
         let next = Written::create(&self.store, self.mode)?;
-        let in_time = self.check_age();
+        self.confirm().inspect_err(|_| _ = self.store.objects.delete(Kind::Lock, next.id))?;
         let obsolete = self.previous.replace(self.current.id);
         self.current = next;
         if let Some(id) = obsolete {
             _ = self.store.objects.delete(Kind::Lock, id);
         }
-        in_time.and(self.check_age()).map(drop)
+        self.check_age().map(drop)
     }
 }
 
@@ -169,36 +202,4 @@ impl Drop for Holder {
             }
         }
     }
-}
-
-fn check_for_conflicts(store: &Store, mode: Mode, own: Id) -> Result<()> {
-    let mut checked = HashSet::from([own]);
-    for _ in 0..MAX_LISTINGS {
-        let mut is_complete = true;
-        // An empty file is the remnant of an interrupted upload.
-        for (id, _) in store.objects.list(Kind::Lock)?.into_iter().filter(|&(id, size)| size > 0 && checked.insert(id))
-        {
-            let other: LockFile = match store.load(Kind::Lock, id) {
-                // Its holder may have replaced it with a file that this listing lacks.
-                Err(error) if error.is_missing_object() => {
-                    is_complete = false;
-                    continue;
-                }
-                result => result?,
-            };
-            let expires = other.time.checked_add(STALE_AFTER).unwrap_or(Timestamp::MAX);
-            if expires < store.now() {
-                // The holder may be a stalled restic, which resumes if its file still exists.
-                store.objects.delete(Kind::Lock, id)?;
-                is_complete = false;
-            } else if other.exclusive || mode == Mode::Exclusive {
-                let LockFile { hostname, pid, exclusive: is_exclusive, .. } = other;
-                return Err(Error::Locked { hostname, pid, is_exclusive, expires });
-            }
-        }
-        if is_complete {
-            return Ok(());
-        }
-    }
-    Err(Error::LockContention)
 }

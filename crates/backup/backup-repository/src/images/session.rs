@@ -1,0 +1,54 @@
+//! Reads the blobs of one backup while a prune may be moving them to other packs.
+
+use crate::parallel::Shared;
+use crate::storage::blobs::Blobs;
+use crate::storage::index::{Index, MAX_RELOADS, RetainedIndex};
+use crate::storage::lock::Lock;
+use crate::storage::store::Store;
+use crate::{Error, Id, Monitor, Result};
+use std::sync::Arc;
+
+pub struct ReadSession {
+    store: Arc<Store>,
+    backup: Id,
+    pub root: Id,
+    retained: Arc<RetainedIndex>,
+    index: Shared<Arc<Index>>,
+    /// Keeps the data from being pruned if the backup is forgotten during the session.
+    _lock: Option<Lock>,
+}
+
+impl ReadSession {
+    pub fn open(store: &Arc<Store>, retained: &Arc<RetainedIndex>, backup: Id, monitor: &dyn Monitor) -> Result<Self> {
+        let lock = Lock::if_writable(Lock::announce(store))?;
+        let root = store.load_snapshot(backup)?.tree;
+        let index = Shared::new(retained.refresh(store, monitor)?);
+        Ok(Self { store: store.clone(), backup, root, retained: retained.clone(), index, _lock: lock })
+    }
+
+    /// Repeats `action` with a new index if it finds damage. Pruning replaces the index before it deletes a pack, so the damage
+    /// is real if the index has not changed.
+    pub fn read<T>(&self, monitor: &dyn Monitor, mut action: impl FnMut(Blobs) -> Result<T>) -> Result<T> {
+        let mut reloads = 0;
+        loop {
+            let index = self.index.lock().clone();
+            let error = match action(Blobs { store: &self.store, index: &index }) {
+                Err(error) if error.is_damage() => error,
+                result => return result,
+            };
+            let latest = self.retained.refresh(&self.store, monitor)?;
+            if latest.file_ids() == index.file_ids() || reloads == MAX_RELOADS {
+                return Err(self.explain(error));
+            }
+            *self.index.lock() = latest;
+            reloads += 1;
+        }
+    }
+
+    fn explain(&self, damage: Error) -> Error {
+        match self.store.load_snapshot(self.backup) {
+            Err(forgotten @ Error::NoSuchBackup(_)) => forgotten,
+            _ => damage,
+        }
+    }
+}

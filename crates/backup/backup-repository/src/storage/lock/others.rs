@@ -1,0 +1,150 @@
+//! Checks, waits for and removes the locks of other operations.
+
+use super::Mode;
+use super::file::{LockFile, LockInfo};
+use crate::format::crypto::random;
+use crate::storage::objects::Kind;
+use crate::storage::store::Store;
+use crate::{Error, Id, Monitor, Phase, Progress, Result};
+use std::time::{Duration, Instant};
+
+const MAX_LISTINGS: usize = 10;
+const FIRST_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+
+pub struct Conflict {
+    /// The host name and the process id.
+    holder: (String, i64),
+    error: Error,
+}
+
+enum Other {
+    Readable(LockFile),
+    Damaged,
+    /// The remnant of an interrupted upload.
+    Empty,
+    /// Its holder may have replaced it with a file that the listing lacks.
+    Vanished,
+}
+
+fn list(store: &Store, own: Option<Id>) -> Result<Vec<(Id, Other)>> {
+    let mut listed = store.objects.list(Kind::Lock)?;
+    listed.retain(|id, _| Some(*id) != own);
+    let cache = store.open_cache(Kind::Lock, &listed);
+    let load = |id, size| match size {
+        0 => Ok(Other::Empty),
+        _ => match store.load_cached(Kind::Lock, id, &cache) {
+            Err(error) if error.is_missing_object() => Ok(Other::Vanished),
+            Err(error) if error.is_damage() => Ok(Other::Damaged),
+            file => file.map(Other::Readable),
+        },
+    };
+    listed.into_iter().map(|(id, size)| Ok((id, load(id, size)?))).collect()
+}
+
+/// Returns no conflict only after a listing that shows neither a conflicting lock nor an expired one.
+pub fn find_conflict(store: &Store, mode: Mode, own: Option<Id>) -> Result<Option<Conflict>> {
+    for _ in 0..MAX_LISTINGS {
+        let (others, now) = (list(store, own)?, store.now());
+        let blocking = others.iter().filter_map(|(id, other)| match other {
+            Other::Readable(file) if file.blocks(mode, now) => Some((*id, file)),
+            _ => None,
+        });
+        if let Some((id, file)) = blocking.max_by_key(|(_, file)| file.blocks_until(mode)) {
+            let LockInfo { hostname, pid, is_exclusive, .. } = file.describe(id);
+            let holder = (hostname.clone(), pid);
+            let error = Error::Locked { hostname, pid, is_exclusive, expires: file.blocks_until(mode) };
+            return Ok(Some(Conflict { holder, error }));
+        }
+        let mut is_settled = true;
+        for (id, other) in others {
+            let replacement = match other {
+                Other::Readable(file) if file.is_stale(now) => None,
+                Other::Readable(file) if file.exclusive => Some(file.to_shared()),
+                Other::Readable(_) | Other::Empty => continue,
+                Other::Damaged => Some(LockFile::stand_in(now)),
+                Other::Vanished => {
+                    is_settled = false;
+                    continue;
+                }
+            };
+            if let Some(file) = replacement {
+                store.save(Kind::Lock, &file)?;
+            }
+            // The holder may only be stalled, and would resume if its file still existed.
+            store.objects.delete(Kind::Lock, id)?;
+            is_settled = false;
+        }
+        if is_settled {
+            return Ok(None);
+        }
+    }
+    Err(Error::LockContention)
+}
+
+/// Spreads the attempts to take a lock over [`crate::Options::lock_wait`].
+pub struct Waiter<'a> {
+    monitor: &'a dyn Monitor,
+    started: Instant,
+    limit: Duration,
+    delay: Duration,
+    holder: Option<(String, i64)>,
+}
+
+impl<'a> Waiter<'a> {
+    pub fn new(limit: Duration, monitor: &'a dyn Monitor) -> Self {
+        Self { monitor, started: Instant::now(), limit, delay: FIRST_DELAY, holder: None }
+    }
+
+    /// Sleeps until the next attempt. Fails with the conflict's error if the time is up.
+    pub fn pause(&mut self, Conflict { holder, error }: Conflict) -> Result<()> {
+        let waited = self.started.elapsed();
+        if waited >= self.limit {
+            return Err(error);
+        }
+        let identity = Some(holder);
+        if self.holder != identity {
+            self.holder = identity;
+            self.monitor.waiting_for(&error);
+        }
+        // Jitter separates two processes that have just locked each other out.
+        let end = self.limit.min(waited + self.delay / 512 * (256 + u32::from(random::<1>()[0])));
+        self.delay = MAX_DELAY.min(self.delay * 2);
+        loop {
+            let waited = self.started.elapsed().min(end);
+            let progress = Progress { phase: Phase::WaitForLock, done: waited.as_secs(), total: self.limit.as_secs() };
+            self.monitor.report(progress).continue_value().ok_or(Error::Cancelled)?;
+            if waited == end {
+                return Ok(());
+            }
+            std::thread::sleep(REPORT_INTERVAL.min(end - waited));
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnlockReport {
+    pub removed: Vec<LockInfo>,
+    /// The locks whose holders may still be running.
+    pub kept: Vec<LockInfo>,
+}
+
+pub fn unlock(store: &Store, all: bool) -> Result<UnlockReport> {
+    let (mut report, now) = (UnlockReport::default(), store.now());
+    for (id, other) in list(store, None)? {
+        let (file, is_stale) = match other {
+            Other::Readable(file) => (file.clone(), file.is_stale(now) || file.has_ended()),
+            Other::Damaged => (LockFile::stand_in(now), false),
+            Other::Empty => (LockFile::stand_in(now).to_shared(), true),
+            Other::Vanished => continue,
+        };
+        if all || is_stale {
+            store.objects.delete(Kind::Lock, id)?;
+            report.removed.push(file.describe(id));
+        } else {
+            report.kept.push(file.describe(id));
+        }
+    }
+    Ok(report)
+}
