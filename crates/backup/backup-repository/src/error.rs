@@ -25,6 +25,9 @@ pub enum Error {
     Damaged { object: String, cause: Corruption },
     #[error("blob {0} is not in the repository's index; `restic repair index` rebuilds the index")]
     MissingBlob(Id),
+    /// `backups` is empty if the damage appeared during repacking, when the affected backups are not known.
+    #[error("cannot prune: {cause}. {}", advise_on_damage(.backups, .cause))]
+    PruneBlocked { backups: Vec<Id>, cause: Box<Error> },
     #[error(
         "the repository is locked by process {pid} on {hostname}; if that has ended, the lock expires at {expires:.0}"
     )]
@@ -52,6 +55,22 @@ pub enum Error {
     Cancelled,
 }
 
+fn advise_on_damage(backups: &[Id], cause: &Error) -> String {
+    if backups.is_empty() {
+        return "Run `pstorage backup verify --read-data` to find the affected backups, and then prune again".into();
+    }
+    let repair = match cause {
+        Error::Damaged { object, .. } if object.starts_with("snapshots/") => "Delete",
+        Error::Damaged { object, .. } if object.starts_with("index/") => {
+            "`restic repair index` rebuilds the index. Otherwise, delete"
+        }
+        Error::MissingBlob(_) => "Otherwise, delete",
+        _ => "A new backup of the same volumes may replace the lost data. If pruning then still fails, delete",
+    };
+    let ids = Vec::from_iter(backups.iter().map(|id| format!("{id:.8}"))).join(" ");
+    format!("{repair} the affected backups with `pstorage backup delete {ids}`, and prune again")
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Corruption {
     #[error("it is missing")]
@@ -77,7 +96,7 @@ impl Corruption {
 impl Error {
     /// Whether the repository's content is at fault, so that a retry would not help.
     pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::MissingBlob(_))
+        matches!(self, Self::Damaged { .. } | Self::MissingBlob(_) | Self::PruneBlocked { .. })
     }
 
     pub fn target_kind(&self) -> Option<&backup_target::ErrorKind> {

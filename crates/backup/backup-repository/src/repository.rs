@@ -24,6 +24,12 @@ pub struct Repository {
 }
 
 impl Repository {
+    /// Whether to call [`open`](Self::open) rather than [`init`](Self::init).
+    pub fn exists(target: Arc<dyn Target>) -> Result<bool> {
+        keys::exists(&Objects { target })
+    }
+
+    /// Also completes an initialisation that was interrupted.
     pub fn init(target: Arc<dyn Target>, password: &Secret, options: Options) -> Result<Self> {
         keys::init(Objects { target }, password, options).map(Self::new)
     }
@@ -62,6 +68,8 @@ impl Repository {
     }
 
     /// Damage is part of the report. An error means that the verification could not be completed.
+    ///
+    /// The damage is also recorded in the target. Later backups store the affected blobs again, which repairs older backups.
     pub fn verify(&self, depth: Depth, monitor: &dyn Monitor) -> Result<VerifyReport> {
         self.index.clear();
         verify::run(&self.store, depth, monitor)
@@ -87,6 +95,7 @@ impl Repository {
     }
 
     /// Deletes unused packs, repacks those with more than `max_unused_percent` of unused bytes, and merges the index files.
+    /// It also moves the needed blobs out of damaged packs, and fails with [`crate::Error::PruneBlocked`] if one is lost.
     /// With 100, nothing is repacked, which suits a nearly full target.
     pub fn prune(&self, max_unused_percent: u8, monitor: &dyn Monitor) -> Result<PruneReport> {
         self.index.clear();

@@ -4,6 +4,7 @@ use super::json;
 use crate::Id;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 #[derive(Serialize, Deserialize)]
 pub struct Snapshot {
@@ -18,4 +19,7 @@ pub struct Snapshot {
     pub hostname: String,
     #[serde(default, deserialize_with = "json::null_as_empty")]
     pub tags: Vec<String>,
+    /// The records of damage that the backup has avoided. restic ignores this field, and drops it when it rewrites a snapshot.
+    #[serde(rename = "pstorage_avoided", default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub avoided: BTreeSet<Id>,
 }

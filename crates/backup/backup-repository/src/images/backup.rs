@@ -8,15 +8,17 @@ use crate::format::snapshot::Snapshot;
 use crate::format::tree::Tree;
 use crate::monitor::Meter;
 use crate::options::require;
+use crate::parallel::Shared;
 use crate::storage::blobs::Blobs;
-use crate::storage::index::RetainedIndex;
+use crate::storage::damage::Records;
+use crate::storage::index::{Index, RetainedIndex};
 use crate::storage::lock::{Lock, Mode};
 use crate::storage::objects::Kind;
 use crate::storage::packer::Packer;
 use crate::storage::store::Store;
 use crate::{Error, Id, Monitor, Phase, Result, Source};
 use jiff::Timestamp;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 #[derive(Clone, Copy)]
@@ -50,6 +52,7 @@ pub struct BackupReport {
 
 struct Content {
     tree: Id,
+    avoided: BTreeSet<Id>,
     bytes_read: u64,
     bytes_uploaded: u64,
 }
@@ -71,12 +74,14 @@ pub fn run(
     let plan = |image| Upload::plan(image, parent.as_ref(), store.options.blob_size);
     let uploads = request.images.iter().map(plan).collect::<Result<Vec<_>>>()?;
 
+    let is_unchanged =
+        |parent: &Backup| parent.images.len() == uploads.len() && uploads.iter().all(Upload::is_unchanged);
     let content = match &parent {
-        Some(parent) if parent.images.len() == uploads.len() && uploads.iter().all(Upload::is_unchanged) => {
+        Some(parent) if is_unchanged(parent) && lock.damage_records.is_subset(&parent.avoided) => {
             Meter::start(monitor, Phase::BackUp, 0)?;
-            Content { tree: parent.tree, bytes_read: 0, bytes_uploaded: 0 }
+            Content { tree: parent.tree, avoided: lock.damage_records.clone(), bytes_read: 0, bytes_uploaded: 0 }
         }
-        _ => upload_all(Blobs { store, index: &*index.refresh(store, monitor)? }, &lock, &uploads, monitor)?,
+        _ => upload_all(store, &*index.refresh(store, monitor)?, &lock, &uploads, monitor)?,
     };
 
     request.before_commit.map_or(Ok(()), |check| check()).map_err(Error::Rejected)?;
@@ -85,6 +90,7 @@ pub fn run(
         time,
         parent: parent.as_ref().map(|parent| parent.id),
         tree: content.tree,
+        avoided: content.avoided,
         paths: request.images.iter().map(|image| format!("/{}", escape(image.name))).collect(),
         hostname: store.options.hostname.clone(),
         tags: request.tags.iter().map(|tag| tag.to_string()).chain(summaries).collect(),
@@ -93,8 +99,10 @@ pub fn run(
     Ok(BackupReport { backup, bytes_read: content.bytes_read, bytes_uploaded: content.bytes_uploaded })
 }
 
-fn upload_all(blobs: Blobs, lock: &Lock, uploads: &[Upload], monitor: &dyn Monitor) -> Result<Content> {
-    let packer = Packer::new(blobs.store, lock, blobs.index);
+fn upload_all(store: &Store, index: &Index, lock: &Lock, uploads: &[Upload], monitor: &dyn Monitor) -> Result<Content> {
+    let records = Records::load(store, &lock.damage_records)?;
+    let blobs = Blobs { store, index, damaged_packs: &Shared::default() };
+    let packer = Packer::new(store, lock, index, &records.damage);
     let (mut nodes, mut bytes_read) = (Vec::new(), 0);
     for upload in uploads {
         let (image, bytes) = upload.run(blobs, &packer, monitor).inspect_err(|error| {
@@ -107,7 +115,8 @@ fn upload_all(blobs: Blobs, lock: &Lock, uploads: &[Upload], monitor: &dyn Monit
         bytes_read += bytes;
     }
     let tree = packer.add(BlobKind::Tree, &Tree { nodes }.encode())?;
-    Ok(Content { tree, bytes_read, bytes_uploaded: packer.finish()? })
+    records.add(store, &blobs.damage([]))?;
+    Ok(Content { tree, avoided: records.ids, bytes_read, bytes_uploaded: packer.finish()? })
 }
 
 fn check(request: &BackupRequest) -> Result<()> {

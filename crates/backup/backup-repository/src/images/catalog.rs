@@ -8,6 +8,7 @@ use crate::storage::objects::Kind;
 use crate::storage::store::Store;
 use crate::{Error, Id, Monitor, Phase, Result};
 use jiff::Timestamp;
+use std::collections::BTreeSet;
 
 pub const TAG_PREFIX: &str = "pstorage-image/";
 
@@ -47,14 +48,15 @@ pub struct Backup {
     pub tags: Vec<String>,
     pub images: Vec<ImageSummary>,
     pub(super) tree: Id,
+    pub(super) avoided: BTreeSet<Id>,
 }
 
 impl Backup {
     pub(super) fn new(id: Id, snapshot: Snapshot) -> Self {
-        let Snapshot { time, hostname, mut tags, tree, .. } = snapshot;
+        let Snapshot { time, hostname, mut tags, tree, avoided, .. } = snapshot;
         let images = tags.iter().filter_map(|tag| ImageSummary::from_tag(tag)).collect();
         tags.retain(|tag| !tag.starts_with(TAG_PREFIX));
-        Self { id, time, hostname, tags, images, tree }
+        Self { id, time, hostname, tags, images, tree, avoided }
     }
 
     pub fn image(&self, name: &str) -> Option<&ImageSummary> {

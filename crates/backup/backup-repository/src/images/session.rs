@@ -2,6 +2,7 @@
 
 use crate::parallel::Shared;
 use crate::storage::blobs::Blobs;
+use crate::storage::damage::{Damage, Records};
 use crate::storage::index::{Index, MAX_RELOADS, RetainedIndex};
 use crate::storage::lock::Lock;
 use crate::storage::store::Store;
@@ -32,23 +33,26 @@ impl ReadSession {
         let mut reloads = 0;
         loop {
             let index = self.index.lock().clone();
-            let error = match action(Blobs { store: &self.store, index: &index }) {
+            let blobs = Blobs { store: &self.store, index: &index, damaged_packs: &Shared::default() };
+            let error = match action(blobs) {
                 Err(error) if error.is_damage() => error,
                 result => return result,
             };
             let latest = self.retained.refresh(&self.store, monitor)?;
             if latest.file_ids() == index.file_ids() || reloads == MAX_RELOADS {
-                return Err(self.explain(error));
+                return Err(self.report(error, &blobs.damage([self.backup])));
             }
             *self.index.lock() = latest;
             reloads += 1;
         }
     }
 
-    fn explain(&self, damage: Error) -> Error {
-        match self.store.load_snapshot(self.backup) {
-            Err(forgotten @ Error::NoSuchBackup(_)) => forgotten,
-            _ => damage,
+    fn report(&self, error: Error, found: &Damage) -> Error {
+        if let Err(forgotten @ Error::NoSuchBackup(_)) = self.store.load_snapshot(self.backup) {
+            return forgotten;
         }
+        // The target may be read-only, and the original error matters more.
+        _ = Records::list(&self.store).and_then(|records| records.add(&self.store, found));
+        error
     }
 }

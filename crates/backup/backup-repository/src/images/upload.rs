@@ -84,15 +84,15 @@ impl<'a> Upload<'a> {
         let zeros = layout::id_of_zeros(self.geometry.blob_size);
         let mut slots = vec![zeros; must_read.len()];
         let Some(base) = &self.base else { return Ok(slots) };
-        let old = match StoredImage::load(blobs, base.root, self.image.name) {
+        let old = StoredImage::load(blobs, base.root, self.image.name);
+        packer.avoid(&blobs.damaged_packs.lock());
+        let old = match old {
             Ok(old) if old.geometry.blob_size == self.geometry.blob_size => old,
-            Ok(_) | Err(Error::MissingBlob(_) | Error::NoSuchImage(_)) => return Ok(slots),
-            // Damage is not bypassed with a full backup, because deduplication could refer to the damaged blob again.
+            Ok(_) | Err(Error::Damaged { .. } | Error::MissingBlob(_) | Error::NoSuchImage(_)) => return Ok(slots),
             Err(error) => return Err(error),
         };
         for (slot, id) in old.slots.into_iter().enumerate().take(slots.len()) {
             let is_same = !base.is_changed[slot] && old.geometry.length(slot) == self.geometry.length(slot);
-            // Repairing a repository removes lost blobs from the index.
             if must_read[slot] && is_same && (id == zeros || packer.can_reuse(BlobKind::Data, id)) {
                 slots[slot] = id;
                 must_read[slot] = false;

@@ -11,14 +11,17 @@ use super::{delete, usage};
 use crate::format::pack::IndexFile;
 use crate::monitor::Meter;
 use crate::options::require;
+use crate::parallel::Shared;
 use crate::storage::blobs::Blobs;
+use crate::storage::damage::{Damage, Records};
 use crate::storage::index::{Index, PackEntries};
 use crate::storage::index_writer::BLOBS_PER_FILE;
 use crate::storage::lock::{Lock, Mode};
 use crate::storage::objects::{Kind, Sizes};
 use crate::storage::packer::Packer;
 use crate::storage::store::Store;
-use crate::{Id, Monitor, Phase, Result, parallel};
+use crate::{Error, Id, Monitor, Phase, Result, parallel};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,30 +47,55 @@ struct Plan {
 pub fn run(store: &Arc<Store>, max_unused_percent: u8, monitor: &dyn Monitor) -> Result<PruneReport> {
     require(max_unused_percent <= 100, "the tolerated unused space must be from 0 to 100 percent")?;
     let lock = Lock::acquire(store, Mode::Exclusive, monitor)?;
+    let records = Records::load(store, &lock.damage_records)?;
     let snapshots = store.objects.list(Kind::Snapshot)?;
     let index = Index::load(store, monitor)?;
-    index.damage().next().map_or(Ok(()), Err)?;
-    let blobs = Blobs { store, index: &index };
+    let blobs = Blobs { store, index: &index, damaged_packs: &Shared::new(records.damage.packs.clone()) };
+    let result = prune(blobs, &lock, &snapshots, max_unused_percent, monitor);
+    let packs = blobs.damaged_packs.lock().clone();
+    let (backups, cause) = match result {
+        Ok(report) => return records.replace(store, &Damage { packs, ..Damage::default() }).map(|()| report),
+        Err(Error::PruneBlocked { backups, cause }) => (backups, cause),
+        Err(error) if error.is_damage() => (Vec::new(), Box::new(error)),
+        Err(error) => return Err(error),
+    };
+    records.add(store, &blobs.damage(backups.iter().copied()))?;
+    Err(Error::PruneBlocked { backups, cause })
+}
+
+/// If this succeeds, [`Blobs::damaged_packs`] has only the packs that still exist.
+fn prune(
+    blobs: Blobs,
+    lock: &Lock,
+    snapshots: &Sizes,
+    max_unused_percent: u8,
+    monitor: &dyn Monitor,
+) -> Result<PruneReport> {
+    let Blobs { store, index, .. } = blobs;
     let listed = store.objects.list(Kind::Pack)?;
-    let plan = plan(&index, &usage::find(blobs, &snapshots, monitor)?, &listed, max_unused_percent)?;
+    let packs = index.group_by_pack();
+    packs.iter().for_each(|pack| _ = blobs.note(pack.id, index.check_size(pack, &listed)));
+    let plan = plan(blobs, packs, &usage::find(blobs, snapshots, monitor)?, max_unused_percent);
 
     // The remnants of interrupted operations go first, which makes space for repacking.
     let unindexed = Vec::from_iter(listed.keys().copied().filter(|&id| !index.has_pack(id)));
     lock.confirm()?;
-    delete::objects(store, Some(&lock), Kind::Pack, &unindexed, monitor)?;
+    delete::objects(store, Some(lock), Kind::Pack, &unindexed, monitor)?;
     store.objects.target.remove_partial_uploads()?;
 
     let obsolete = Vec::from_iter(plan.repack.iter().chain(&plan.discard).map(|pack| pack.id));
     let is_index_fragmented = index.file_ids().len() > index.entries.len().div_ceil(BLOBS_PER_FILE);
     let mut bytes_uploaded = 0;
-    if !obsolete.is_empty() || is_index_fragmented || index.has_retired_files() {
-        let packer = Packer::new(store, &lock, &index);
+    if !obsolete.is_empty() || is_index_fragmented || index.has_retired_files() || index.damage().next().is_some() {
+        let packer = Packer::new(store, lock, index, &Damage::default());
         repack(blobs, &plan.repack, &packer, monitor)?;
         plan.keep.iter().try_for_each(|pack| packer.add_to_index(index.describe(pack)))?;
         bytes_uploaded = packer.finish()?;
-        delete_index(store, &lock, index.file_ids(), monitor)?;
-        delete::objects(store, Some(&lock), Kind::Pack, &obsolete, monitor)?;
+        delete_index(store, lock, index.file_ids(), monitor)?;
+        delete::objects(store, Some(lock), Kind::Pack, &obsolete, monitor)?;
     }
+    let kept = HashSet::<Id>::from_iter(plan.keep.iter().map(|pack| pack.id));
+    blobs.damaged_packs.lock().retain(|pack| kept.contains(pack));
     Ok(PruneReport {
         packs_deleted: unindexed.len() + obsolete.len(),
         packs_repacked: plan.repack.len(),
@@ -87,32 +115,33 @@ fn delete_index(store: &Store, lock: &Lock, files: Vec<Id>, monitor: &dyn Monito
     store.objects.delete(Kind::Index, notice_id)
 }
 
-fn plan(index: &Index, is_used: &[bool], listed: &Sizes, max_unused_percent: u8) -> Result<Plan> {
+fn plan(blobs: Blobs, packs: Vec<PackEntries>, is_used: &[bool], max_unused_percent: u8) -> Plan {
+    let index = blobs.index;
     let bytes = |positions: &[usize]| -> u64 {
         positions.iter().map(|&position| u64::from(index.entries[position].blob.length)).sum()
     };
     let mut plan = Plan::default();
-    for pack in index.group_by_pack() {
+    for pack in packs {
         let (used, unused): (Vec<usize>, Vec<usize>) = pack.positions.iter().partition(|&&position| is_used[position]);
         if used.is_empty() {
             plan.discard.push(pack);
             continue;
         }
-        index.check_size(&pack, listed)?;
-        if bytes(&unused) * 100 > bytes(&pack.positions) * u64::from(max_unused_percent) {
+        let must_salvage = max_unused_percent < 100 && blobs.damaged_packs.lock().contains(&pack.id);
+        if must_salvage || bytes(&unused) * 100 > bytes(&pack.positions) * u64::from(max_unused_percent) {
             plan.repack.push(PackEntries { positions: used, ..pack });
         } else {
             plan.bytes_unused += bytes(&unused);
             plan.keep.push(pack);
         }
     }
-    Ok(plan)
+    plan
 }
 
 fn repack(blobs: Blobs, packs: &[PackEntries], packer: &Packer, monitor: &dyn Monitor) -> Result<()> {
     let meter = Meter::start(monitor, Phase::Repack, packs.len())?;
     parallel::for_each(blobs.store.options.threads, packs.iter(), |pack| {
-        let data = blobs.store.objects.read_unverified(Kind::Pack, pack.id)?;
+        let data = blobs.note(pack.id, blobs.store.objects.read_unverified(Kind::Pack, pack.id))?;
         for entry in pack.positions.iter().map(|&position| &blobs.index.entries[position]) {
             // Unchecked damage would end up in a pack with a valid hash.
             blobs.extract(entry, &data, 0)?;

@@ -8,25 +8,35 @@ use crate::{Error, Id, Monitor, Phase, Result};
 use std::collections::HashMap;
 use std::ops::Range;
 
-/// Returns whether each entry of the index is used. Fails if a snapshot or tree is unreadable, because it could need any blob.
+/// Returns whether each entry of the index is used. Fails if a snapshot or tree is unreadable, because it could need any blob,
+/// or if a needed blob has no intact copy. A blob's only copy is read if its pack is among [`Blobs::damaged_packs`].
 pub fn find(blobs: Blobs, snapshots: &Sizes, monitor: &dyn Monitor) -> Result<Vec<bool>> {
     let meter = Meter::start(monitor, Phase::ScanSnapshots, snapshots.len())?;
-    let mut is_used = vec![false; blobs.index.entries.len()];
+    let (index, suspects) = (blobs.index, blobs.damaged_packs.lock().clone());
+    let mut is_used = vec![false; index.entries.len()];
     let mut walker = Walker::new(blobs);
     let mut chooser = Chooser { blobs, is_intact: HashMap::new() };
+    let (mut backups, mut cause) = (Vec::new(), None);
     for &snapshot in snapshots.keys() {
-        walker.walk(snapshot, &mut |copies| {
-            if copies.len() == 1 {
+        let result = walker.walk(snapshot, &mut |copies| {
+            if copies.len() == 1 && !suspects.contains(&index.pack_id(&index.entries[copies.start])) {
                 is_used[copies.start] = true;
             } else if !is_used[copies.clone()].contains(&true) {
                 is_used[chooser.choose(copies)?] = true;
                 meter.advance(0)?;
             }
             Ok(())
-        })?;
+        });
+        match result {
+            Err(error) if error.is_damage() => {
+                backups.push(snapshot);
+                cause.get_or_insert(Box::new(error));
+            }
+            result => result?,
+        }
         meter.advance(1)?;
     }
-    Ok(is_used)
+    cause.map_or(Ok(is_used), |cause| Err(Error::PruneBlocked { backups, cause }))
 }
 
 /// Reads a copy before it lets the others be deleted, because one of those may be the only intact one.
@@ -60,7 +70,7 @@ impl Chooser<'_> {
         if let Some(&is_intact) = self.is_intact.get(&pack) {
             return Ok(is_intact);
         }
-        let is_intact = match self.blobs.store.objects.read(Kind::Pack, pack) {
+        let is_intact = match self.blobs.note(pack, self.blobs.store.objects.read(Kind::Pack, pack)) {
             Err(error) if !error.is_damage() => return Err(error),
             result => result.is_ok(),
         };

@@ -4,6 +4,7 @@ use super::walk::Walker;
 use crate::monitor::Meter;
 use crate::parallel::{self, Shared};
 use crate::storage::blobs::Blobs;
+use crate::storage::damage::Records;
 use crate::storage::index::{Index, PackEntries};
 use crate::storage::keys;
 use crate::storage::lock::{Lock, Mode};
@@ -15,7 +16,8 @@ use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// Reads the keys, the index, the snapshots and the trees, and compares the sizes of the packs.
+    /// Reads the keys, the index, the snapshots and the trees, and compares the sizes of the packs. It also downloads the
+    /// packs that are recorded as damaged.
     Structure,
     /// Also downloads every pack, and checks every blob.
     Data,
@@ -29,6 +31,8 @@ pub struct VerifyReport {
     pub damaged_objects: BTreeMap<String, Corruption>,
     /// The snapshots that cannot be restored completely, each with the first obstacle.
     pub unrestorable: BTreeMap<Id, Error>,
+    /// Whether later backups will avoid the damage. This is false for a healthy, read-only or full target.
+    pub is_damage_recorded: bool,
 }
 
 impl VerifyReport {
@@ -53,12 +57,16 @@ type Losses = Shared<Vec<Option<Corruption>>>;
 
 pub fn run(store: &Arc<Store>, depth: Depth, monitor: &dyn Monitor) -> Result<VerifyReport> {
     let lock = Lock::if_writable(Lock::acquire(store, Mode::Shared, monitor))?;
+    let records = match &lock {
+        Some(lock) => Records::load(store, &lock.damage_records)?,
+        None => Records::list(store)?,
+    };
     // This is the reverse of the order in which a concurrent backup writes.
     let snapshots = store.objects.list(Kind::Snapshot)?;
     let index = Index::load(store, monitor)?;
     let listed = store.objects.list(Kind::Pack)?;
 
-    let blobs = Blobs { store, index: &index };
+    let blobs = Blobs { store, index: &index, damaged_packs: &Shared::default() };
     let packs = index.group_by_pack();
     let mut report = VerifyReport { snapshots: snapshots.len(), packs: packs.len(), ..VerifyReport::default() };
     for result in index.damage().map(Err).chain([keys::verify(store)]) {
@@ -71,9 +79,9 @@ pub fn run(store: &Arc<Store>, depth: Depth, monitor: &dyn Monitor) -> Result<Ve
     parallel::for_each(store.options.threads, packs.into_iter(), |pack| {
         // A pack of the wrong size is always read, to find out which of its blobs have survived.
         let size = index.check_size(&pack, &listed);
-        if depth == Depth::Data || size.is_err() {
+        if depth == Depth::Data || size.is_err() || records.damage.packs.contains(&pack.id) {
             for result in [size, check_pack(blobs, &pack, &losses)] {
-                shared.lock().record(result)?;
+                shared.lock().record(blobs.note(pack.id, result))?;
             }
         }
         meter.advance(1)
@@ -82,6 +90,9 @@ pub fn run(store: &Arc<Store>, depth: Depth, monitor: &dyn Monitor) -> Result<Ve
     check_snapshots(blobs, &snapshots, &losses.into_inner(), &mut report, monitor)?;
     // If the lock was lost, the findings may be the effects of pruning.
     lock.as_ref().map_or(Ok(()), Lock::check)?;
+    let found = blobs.damage(report.unrestorable.keys().copied());
+    // The findings are worth reporting even if they cannot be recorded.
+    report.is_damage_recorded = lock.is_some() && records.replace(store, &found).is_ok() && !report.is_healthy();
     Ok(report)
 }
 

@@ -1,6 +1,7 @@
 //! The location of every blob, as one sorted array. A hash table would need about twice the memory.
 
 use super::cache::Cache;
+use super::damage::Damage;
 use super::objects::{Kind, Sizes};
 use super::store::Store;
 use crate::format::pack::{BlobKind, IndexFile, Pack, PackedBlob};
@@ -115,16 +116,23 @@ impl Index {
         self.files.keys().chain(self.damaged_files.keys()).copied().collect()
     }
 
+    pub fn damaged_file_ids(&self) -> BTreeSet<Id> {
+        self.damaged_files.keys().copied().collect()
+    }
+
     /// Whether a prune was interrupted while it replaced the index.
     pub fn has_retired_files(&self) -> bool {
         !self.retired_files.is_empty()
     }
 
     /// Returns for each pack whether a new backup may refer to its blobs.
-    pub fn reusable_packs(&self) -> Vec<bool> {
+    pub fn reusable_packs(&self, known: &Damage) -> Vec<bool> {
         let mut is_reusable = vec![false; self.packs.len()];
-        for (_, numbers) in self.files.iter().filter(|(id, _)| !self.retired_files.contains(id)) {
-            numbers.iter().for_each(|&number| is_reusable[number as usize] = true);
+        let is_reliable = |id: &Id| !self.retired_files.contains(id) && !known.index_files.contains(id);
+        for (_, numbers) in self.files.iter().filter(|(id, _)| is_reliable(id)) {
+            numbers
+                .iter()
+                .for_each(|&number| is_reusable[number as usize] = !known.packs.contains(&self.packs[number as usize]));
         }
         is_reusable
     }
@@ -148,6 +156,10 @@ impl Index {
 
     pub fn has_pack(&self, id: Id) -> bool {
         self.pack_numbers.contains_key(&id)
+    }
+
+    pub fn pack_number(&self, id: Id) -> Option<usize> {
+        self.pack_numbers.get(&id).map(|&number| number as usize)
     }
 
     pub fn pack_id(&self, entry: &Entry) -> Id {

@@ -13,23 +13,45 @@ use backup_target::{ErrorKind, Secret};
 const CONFIG: &str = "config";
 const MAX_CONFIG_BYTES: usize = 64 << 10;
 
+/// Keys alone are the remnant of an interrupted initialisation, because nothing has been encrypted with them.
+pub fn exists(objects: &Objects) -> Result<bool> {
+    let has = |kind| objects.list(kind).map(|listed| !listed.is_empty());
+    Ok(has(Kind::Snapshot)? || has(Kind::Index)? || has(Kind::Pack)? || read_config(objects)?.is_some())
+}
+
 pub fn init(objects: Objects, password: &Secret, options: Options) -> Result<Store> {
     options.check()?;
-    let has = |kind| objects.list(kind).map(|listed| !listed.is_empty());
-    if has(Kind::Key)? || has(Kind::Snapshot)? || read_config(&objects)?.is_some() {
+    if exists(&objects)? {
         return Err(Error::AlreadyInitialised);
     }
-    let config = Config::generate();
-    let store = Store::new(config.id, objects, Key::generate(), options);
-    let key_file = add(&store, password)?;
+    // An existing key is adopted rather than deleted, because its process may still be running.
+    let adopted = find_key(&objects, password)?;
+    let (config, is_new) = (Config::generate(), adopted.is_none());
+    let mut store = Store::new(config.id, objects, adopted.unwrap_or_else(Key::generate), options);
+    let own_key_file = is_new.then(|| add(&store, password)).transpose()?;
     // The configuration is not compressed, because it tells a reader whether the repository has compression.
-    let sealed = store.key.seal(&json::encode(&config));
-    match store.objects.target.create(CONFIG, &sealed) {
-        Err(error) if !matches!(error.kind, ErrorKind::AlreadyExists) => Err(error.into()),
-        _ if read_config(&store.objects)?.ok_or(Error::NotInitialised)? == sealed => Ok(store),
-        // Another process was faster. restic would fail if it tried this unrelated key first.
-        _ => store.objects.delete(Kind::Key, key_file).and(Err(Error::AlreadyInitialised)),
+    if let Err(error) = store.objects.target.create(CONFIG, &store.key.seal(&json::encode(&config)))
+        && !matches!(error.kind, ErrorKind::AlreadyExists)
+    {
+        return Err(error.into());
     }
+    // Another process may have been faster, with the same master key or with another one.
+    if let Ok(config) = decode_config(&store.key, &read_config(&store.objects)?.ok_or(Error::NotInitialised)?) {
+        store.id = config.id;
+        return Ok(store);
+    }
+    // restic would fail if it tried this unrelated key first.
+    own_key_file.map_or(Ok(()), |id| store.objects.delete(Kind::Key, id)).and(Err(Error::AlreadyInitialised))
+}
+
+fn find_key(objects: &Objects, password: &Secret) -> Result<Option<Key>> {
+    for id in objects.list(Kind::Key)?.into_keys() {
+        match open_key_file(objects, id, password) {
+            Err(Error::WrongPassword | Error::Damaged { .. }) => {}
+            result => return result.map(Some),
+        }
+    }
+    Ok(None)
 }
 
 pub fn open(objects: Objects, password: &Secret, options: Options) -> Result<Store> {
@@ -37,6 +59,7 @@ pub fn open(objects: Objects, password: &Secret, options: Options) -> Result<Sto
     let key_files = objects.list(Kind::Key)?;
     let sealed = match (read_config(&objects)?, key_files.is_empty()) {
         (None, true) => return Err(Error::NotInitialised),
+        (None, false) if !exists(&objects)? => return Err(Error::NotInitialised),
         (None, false) => return Err(Corruption::Missing.at(CONFIG)),
         (Some(_), true) => return Err(Corruption::Missing.at(Kind::Key.directory())),
         (Some(sealed), false) => sealed,
@@ -73,11 +96,15 @@ pub fn verify(store: &Store) -> Result<()> {
 }
 
 fn unlock(objects: &Objects, id: Id, password: &Secret, sealed_config: &[u8]) -> Result<(Key, Config)> {
-    let key = json::decode(&objects.read(Kind::Key, id)?)
+    let key = open_key_file(objects, id, password)?;
+    decode_config(&key, sealed_config).map(|config| (key, config))
+}
+
+fn open_key_file(objects: &Objects, id: Id, password: &Secret) -> Result<Key> {
+    json::decode(&objects.read(Kind::Key, id)?)
         .and_then(|file: KeyFile| file.open(password))
         .map_err(|cause| cause.at(Kind::Key.name(id)))?
-        .ok_or(Error::WrongPassword)?;
-    decode_config(&key, sealed_config).map(|config| (key, config))
+        .ok_or(Error::WrongPassword)
 }
 
 fn decode_config(key: &Key, sealed: &[u8]) -> Result<Config> {

@@ -2,6 +2,7 @@
 
 pub mod blobs;
 mod cache;
+pub mod damage;
 pub mod index;
 pub mod index_writer;
 pub mod keys;

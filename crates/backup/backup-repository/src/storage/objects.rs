@@ -14,6 +14,8 @@ pub type Sizes = BTreeMap<Id, u64>;
 pub enum Kind {
     Key,
     Lock,
+    /// See [`super::damage`].
+    Damage,
     Snapshot,
     Index,
     Pack,
@@ -23,7 +25,7 @@ impl Kind {
     pub fn directory(self) -> &'static str {
         match self {
             Self::Key => "keys",
-            Self::Lock => "locks",
+            Self::Lock | Self::Damage => "locks",
             Self::Snapshot => "snapshots",
             Self::Index => "index",
             Self::Pack => "data",
@@ -33,14 +35,24 @@ impl Kind {
     pub fn name(self, id: Id) -> String {
         match self {
             Self::Pack => format!("{}/{id:.2}/{id}", self.directory()),
+            Self::Damage => format!("{}/damage-{id}", self.directory()),
             _ => format!("{}/{id}", self.directory()),
         }
+    }
+
+    /// Ignores names that the format does not define.
+    pub fn select(self, objects: &[Object]) -> Sizes {
+        let parse = |object: &Object| {
+            let id = object.name.rsplit(['/', '-']).next()?.parse().ok()?;
+            (self.name(id) == object.name).then_some((id, object.size))
+        };
+        objects.iter().filter_map(parse).collect()
     }
 
     fn max_bytes(self) -> usize {
         match self {
             Self::Key | Self::Lock => 1 << 20,
-            Self::Snapshot | Self::Index => 64 << 20,
+            Self::Damage | Self::Snapshot | Self::Index => 64 << 20,
             Self::Pack => MAX_BYTES,
         }
     }
@@ -51,13 +63,8 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// Ignores names that the format does not define.
     pub fn list(&self, kind: Kind) -> Result<Sizes> {
-        let parse = |object: Object| {
-            let id = object.name.rsplit('/').next()?.parse().ok()?;
-            (kind.name(id) == object.name).then_some((id, object.size))
-        };
-        Ok(self.target.list(kind.directory())?.into_iter().filter_map(parse).collect())
+        Ok(kind.select(&self.target.list(kind.directory())?))
     }
 
     pub fn create(&self, kind: Kind, data: &[u8]) -> Result<Id> {

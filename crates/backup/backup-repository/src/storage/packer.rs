@@ -1,5 +1,6 @@
 //! Collects blobs into packs. The thread that fills a pack uploads it, while the other threads fill the next one.
 
+use super::damage::Damage;
 use super::index::Index;
 use super::index_writer::IndexWriter;
 use super::lock::Lock;
@@ -11,7 +12,7 @@ use crate::parallel::Shared;
 use crate::{Error, Id, Result};
 use std::collections::BTreeSet;
 use std::mem::take;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// After any call has failed, no snapshot may refer to the blobs of this packer, because a pack may have been lost.
 pub struct Packer<'a> {
@@ -19,7 +20,7 @@ pub struct Packer<'a> {
     lock: &'a Lock,
     index: &'a Index,
     /// For each pack of the index.
-    is_reusable: Vec<bool>,
+    is_reusable: Vec<AtomicBool>,
     added: Shared<BTreeSet<(BlobKind, Id)>>,
     /// One for each [`BlobKind`].
     builders: [Shared<PackBuilder>; 2],
@@ -28,15 +29,24 @@ pub struct Packer<'a> {
 }
 
 impl<'a> Packer<'a> {
-    pub fn new(store: &'a Store, lock: &'a Lock, index: &'a Index) -> Self {
+    pub fn new(store: &'a Store, lock: &'a Lock, index: &'a Index, known: &Damage) -> Self {
         let (added, builders, bytes_uploaded) = Default::default();
         let index_writer = Shared::new(IndexWriter::new(store, lock));
-        Self { store, lock, index, is_reusable: index.reusable_packs(), added, builders, index_writer, bytes_uploaded }
+        let is_reusable = index.reusable_packs(known).into_iter().map(AtomicBool::new).collect();
+        Self { store, lock, index, is_reusable, added, builders, index_writer, bytes_uploaded }
     }
 
     /// Whether the repository has a copy of the blob that a new backup may refer to.
     pub fn can_reuse(&self, kind: BlobKind, id: Id) -> bool {
-        self.index.entries[self.index.copies(kind, id)].iter().any(|entry| self.is_reusable[entry.pack as usize])
+        let copies = &self.index.entries[self.index.copies(kind, id)];
+        copies.iter().any(|entry| self.is_reusable[entry.pack as usize].load(Relaxed))
+    }
+
+    /// From now on, the blobs of these packs are stored again when they are needed.
+    pub fn avoid(&self, packs: &BTreeSet<Id>) {
+        for number in packs.iter().filter_map(|&pack| self.index.pack_number(pack)) {
+            self.is_reusable[number].store(false, Relaxed);
+        }
     }
 
     /// Stores a blob unless the repository has it already.

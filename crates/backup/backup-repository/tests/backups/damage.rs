@@ -48,9 +48,12 @@ fn a_lost_index_file_stops_pruning() {
     let f = Fixture::new();
     let id = back_up(&f.repository, &Disk::random(BLOB, 1), None);
     f.server.state().objects.retain(|name, _| !name.starts_with("index/"));
-    let before = f.names("");
     assert!(f.repository.verify(Depth::Structure, &Unmonitored).unwrap().unrestorable.contains_key(&id));
-    assert!(matches!(f.repository.prune(0, &Unmonitored), Err(Error::MissingBlob(_))));
+    let before = f.names("");
+    let Err(Error::PruneBlocked { backups, cause }) = f.repository.prune(0, &Unmonitored) else {
+        panic!("not blocked")
+    };
+    assert!(backups == [id] && matches!(*cause, Error::MissingBlob(_)));
     assert_eq!(f.names(""), before);
 }
 

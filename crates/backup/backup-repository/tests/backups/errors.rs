@@ -3,6 +3,7 @@
 use crate::disk::Disk;
 use crate::fixture::*;
 use crate::mock::{Fault, Server};
+use crate::scheduler::Interrupted;
 use backup_repository::*;
 use backup_target::{ErrorKind, Secret};
 
@@ -60,4 +61,48 @@ fn invalid_names_and_an_oversized_index_are_refused() {
     let limited = f.open(f.server.target()).unwrap();
     assert!(matches!(try_back_up(&limited, &disk, None, &Unmonitored), Err(Error::IndexTooLarge(5))));
     assert!(matches!(restore(&limited, back_up(&f.repository, &disk, None), &disk), Err(Error::IndexTooLarge(5))));
+}
+
+#[test]
+fn an_interrupted_initialisation_can_be_repeated() {
+    for (second, keys) in [(password(), 1), (Secret::new("other"), 2)] {
+        let server = Server::start();
+        server.inject(|request| (request.method == "PUT" && request.key == "config").then_some(Fault::Reject(507, "")));
+        failure(Repository::init(server.target(), &password(), quick_options()), "full");
+        server.inject(|_| None);
+        assert!(!Repository::exists(server.target()).unwrap());
+        let open = || Repository::open(server.target(), &second, quick_options());
+        assert!(matches!(open(), Err(Error::NotInitialised)));
+        let repository = Repository::init(server.target(), &second, quick_options()).unwrap();
+        assert_eq!((open().unwrap().id(), server.state().objects.len()), (repository.id(), keys + 1));
+
+        // A repository that has lost its configuration is not mistaken for an unfinished one.
+        back_up(&repository, &Disk::new(1), None);
+        server.state().objects.remove("config");
+        failure(open(), "config is damaged");
+        assert!(matches!(Repository::init(server.target(), &second, quick_options()), Err(Error::AlreadyInitialised)));
+    }
+}
+
+#[test]
+fn concurrent_initialisations_leave_one_usable_repository() {
+    for requests in 0.. {
+        let server = Server::start();
+        let other = server.target();
+        let target = Interrupted::new(server.target(), requests, move || {
+            if let Ok(repository) = Repository::init(other.clone(), &password(), quick_options()) {
+                back_up(&repository, &Disk::new(1), None);
+            }
+        });
+        let result = Repository::init(target.clone(), &password(), quick_options());
+        let repository = Repository::open(server.target(), &password(), quick_options()).unwrap();
+        assert!(
+            result.map_or_else(|error| matches!(error, Error::AlreadyInitialised), |own| own.id() == repository.id())
+        );
+        assert_eq!(server.state().objects.keys().filter(|name| name.starts_with("keys/")).count(), 1);
+        assert_healthy(&repository);
+        if !target.has_happened() {
+            break;
+        }
+    }
 }

@@ -14,6 +14,7 @@ mod disk;
 mod errors;
 mod fixture;
 mod golden;
+mod healing;
 mod images;
 mod locks;
 mod restic;

@@ -199,5 +199,10 @@ impl World {
         let name = self.rng.choice(self.f.names("")).unwrap();
         *self.rng.choice(self.f.server.state().objects.get_mut(&name).unwrap()).unwrap() ^= 1;
         crate::damage::check_named(&self.f, &name, &Vec::from_iter(self.listed.iter().map(|(id, disk)| (*id, disk))));
+        if name.starts_with("data/") || name.starts_with("index/") {
+            self.listed.iter().for_each(|(id, disk)| _ = back_up(&self.f.repository, disk, Some(*id)));
+            self.f.repository.prune(10, &Unmonitored).unwrap();
+            self.check(&Vec::from_iter(self.listed.iter().map(|(id, _)| *id)));
+        }
     }
 }

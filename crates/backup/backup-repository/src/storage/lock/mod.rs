@@ -19,8 +19,9 @@ use crate::{Error, Id, Monitor, Result};
 use backup_target::ErrorKind;
 use file::{LEASE_SECONDS, LockFile};
 use jiff::Timestamp;
-use others::{Waiter, find_conflict};
+use others::{Access, Waiter, check_access};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
@@ -47,6 +48,8 @@ impl Mode {
 
 /// A held lock. A thread refreshes it until it is dropped.
 pub struct Lock {
+    /// The records that [`Self::acquire`] saw among the locks.
+    pub damage_records: BTreeSet<Id>,
     store: Arc<Store>,
     holder: Arc<Shared<Holder>>,
     refresher: Option<(mpsc::SyncSender<()>, JoinHandle<()>)>,
@@ -58,13 +61,14 @@ impl Lock {
         loop {
             let holder = Holder::create(store, mode)?;
             std::thread::sleep(store.options.lock_delay);
-            let Some(conflict) = find_conflict(store, mode, Some(holder.current.id))? else {
-                return Ok(Self::keep_fresh(holder));
+            let conflict = match check_access(store, mode, Some(holder.current.id))? {
+                Access::Free { damage_records } => return Ok(Self::keep_fresh(holder, damage_records)),
+                Access::Blocked(conflict) => conflict,
             };
             drop(holder);
             waiter.pause(conflict)?;
             // Polling without a lock costs only a listing, and does not lock out other processes.
-            while let Some(conflict) = find_conflict(store, mode, None)? {
+            while let Access::Blocked(conflict) = check_access(store, mode, None)? {
                 waiter.pause(conflict)?;
             }
         }
@@ -72,10 +76,10 @@ impl Lock {
 
     /// Writes a shared lock without checking for others. It keeps a prune from starting, but does not stop a running one.
     pub fn announce(store: &Arc<Store>) -> Result<Self> {
-        Holder::create(store, Mode::Shared).map(Self::keep_fresh)
+        Holder::create(store, Mode::Shared).map(|holder| Self::keep_fresh(holder, BTreeSet::new()))
     }
 
-    fn keep_fresh(holder: Holder) -> Self {
+    fn keep_fresh(holder: Holder, damage_records: BTreeSet<Id>) -> Self {
         let store = holder.store.clone();
         let holder = Arc::new(Shared::new(holder));
         let (stop, stopped) = mpsc::sync_channel(0);
@@ -86,7 +90,7 @@ impl Lock {
                 _ = refreshed.lock().refresh_if_due();
             }
         });
-        Self { store, holder, refresher: Some((stop, thread)) }
+        Self { damage_records, store, holder, refresher: Some((stop, thread)) }
     }
 
     /// Goes without a lock if the target is read-only or full. Pruning can then make a read fail, but not return wrong data.

@@ -6,6 +6,8 @@ use crate::format::crypto::random;
 use crate::storage::objects::Kind;
 use crate::storage::store::Store;
 use crate::{Error, Id, Monitor, Phase, Progress, Result};
+use backup_target::Object;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const MAX_LISTINGS: usize = 10;
@@ -28,8 +30,20 @@ enum Other {
     Vanished,
 }
 
-fn list(store: &Store, own: Option<Id>) -> Result<Vec<(Id, Other)>> {
-    let mut listed = store.objects.list(Kind::Lock)?;
+pub enum Access {
+    /// The same listing has shown these records of damage.
+    Free {
+        damage_records: BTreeSet<Id>,
+    },
+    Blocked(Conflict),
+}
+
+fn list(store: &Store) -> Result<Vec<Object>> {
+    Ok(store.objects.target.list(Kind::Lock.directory())?)
+}
+
+fn load(store: &Store, objects: &[Object], own: Option<Id>) -> Result<Vec<(Id, Other)>> {
+    let mut listed = Kind::Lock.select(objects);
     listed.retain(|id, _| Some(*id) != own);
     let cache = store.open_cache(Kind::Lock, &listed);
     let load = |id, size| match size {
@@ -43,10 +57,11 @@ fn list(store: &Store, own: Option<Id>) -> Result<Vec<(Id, Other)>> {
     listed.into_iter().map(|(id, size)| Ok((id, load(id, size)?))).collect()
 }
 
-/// Returns no conflict only after a listing that shows neither a conflicting lock nor an expired one.
-pub fn find_conflict(store: &Store, mode: Mode, own: Option<Id>) -> Result<Option<Conflict>> {
+/// Access is free only after a listing that shows neither a conflicting lock nor an expired one.
+pub fn check_access(store: &Store, mode: Mode, own: Option<Id>) -> Result<Access> {
     for _ in 0..MAX_LISTINGS {
-        let (others, now) = (list(store, own)?, store.now());
+        let objects = list(store)?;
+        let (others, now) = (load(store, &objects, own)?, store.now());
         let blocking = others.iter().filter_map(|(id, other)| match other {
             Other::Readable(file) if file.blocks(mode, now) => Some((*id, file)),
             _ => None,
@@ -55,7 +70,7 @@ pub fn find_conflict(store: &Store, mode: Mode, own: Option<Id>) -> Result<Optio
             let LockInfo { hostname, pid, is_exclusive, .. } = file.describe(id);
             let holder = (hostname.clone(), pid);
             let error = Error::Locked { hostname, pid, is_exclusive, expires: file.blocks_until(mode) };
-            return Ok(Some(Conflict { holder, error }));
+            return Ok(Access::Blocked(Conflict { holder, error }));
         }
         let mut is_settled = true;
         for (id, other) in others {
@@ -77,7 +92,7 @@ pub fn find_conflict(store: &Store, mode: Mode, own: Option<Id>) -> Result<Optio
             is_settled = false;
         }
         if is_settled {
-            return Ok(None);
+            return Ok(Access::Free { damage_records: Kind::Damage.select(&objects).into_keys().collect() });
         }
     }
     Err(Error::LockContention)
@@ -132,7 +147,7 @@ pub struct UnlockReport {
 
 pub fn unlock(store: &Store, all: bool) -> Result<UnlockReport> {
     let (mut report, now) = (UnlockReport::default(), store.now());
-    for (id, other) in list(store, None)? {
+    for (id, other) in load(store, &list(store)?, None)? {
         let (file, is_stale) = match other {
             Other::Readable(file) => (file.clone(), file.is_stale(now) || file.has_ended()),
             Other::Damaged => (LockFile::stand_in(now), false),
