@@ -43,10 +43,12 @@ pub enum ErrorKind {
     Full,
     #[error("TLS failed: {0}; if the server uses a private CA, name its certificate file in AWS_CA_BUNDLE")]
     Tls(String),
+    #[error("the proxy rejected its user name or password; check HTTPS_PROXY or HTTP_PROXY")]
+    WrongProxyCredential,
     /// A failure that may pass. A write or deletion may have taken effect, or may still do so.
     #[error("the server is unavailable: {0}")]
     Unavailable(String),
-    #[error("the server rejected the request with HTTP status {status} {code}")]
+    #[error("the server rejected the request with HTTP status {}", describe_status(*.status, .code))]
     Rejected { status: u16, code: String },
     #[error("invalid S3 reply: {0}")]
     InvalidReply(&'static str),
@@ -74,4 +76,13 @@ impl From<io::Error> for ErrorKind {
 
 fn describe_skew(seconds: Option<i64>) -> String {
     seconds.map_or("too much".into(), |seconds| format!("by {} seconds", seconds.unsigned_abs()))
+}
+
+fn describe_status(status: u16, code: &str) -> String {
+    match (status, code) {
+        // This is how servers answer plain HTTP on a TLS port.
+        (400, "") => "400; if the server expects TLS, its address must start with https://".into(),
+        (_, "") => status.to_string(),
+        _ => format!("{status} {code}"),
+    }
 }

@@ -77,22 +77,25 @@ fn prune(
     packs.iter().for_each(|pack| _ = blobs.note(pack.id, index.check_size(pack, &listed)));
     let plan = plan(blobs, packs, &usage::find(blobs, snapshots, monitor)?, max_unused_percent);
 
-    // The remnants of interrupted operations go first, which makes space for repacking.
+    // The remnants of interrupted operations go first, which makes space for repacking. But a damaged index file may list
+    // those packs, and another host may have an intact copy of it, so they must then outlive that file.
+    let has_damaged_index = index.damage().next().is_some();
     let unindexed = Vec::from_iter(listed.keys().copied().filter(|&id| !index.has_pack(id)));
+    let (early, late) = unindexed.split_at(if has_damaged_index { 0 } else { unindexed.len() });
     lock.confirm()?;
-    delete::objects(store, Some(lock), Kind::Pack, &unindexed, monitor)?;
+    delete::objects(store, Some(lock), Kind::Pack, early, monitor)?;
     store.objects.target.remove_partial_uploads()?;
 
     let obsolete = Vec::from_iter(plan.repack.iter().chain(&plan.discard).map(|pack| pack.id));
     let is_index_fragmented = index.file_ids().len() > index.entries.len().div_ceil(BLOBS_PER_FILE);
     let mut bytes_uploaded = 0;
-    if !obsolete.is_empty() || is_index_fragmented || index.has_retired_files() || index.damage().next().is_some() {
+    if !obsolete.is_empty() || is_index_fragmented || index.has_retired_files() || has_damaged_index {
         let packer = Packer::new(store, lock, index, &Damage::default());
         repack(blobs, &plan.repack, &packer, monitor)?;
         plan.keep.iter().try_for_each(|pack| packer.add_to_index(index.describe(pack)))?;
         bytes_uploaded = packer.finish()?;
         delete_index(store, lock, index.file_ids(), monitor)?;
-        delete::objects(store, Some(lock), Kind::Pack, &obsolete, monitor)?;
+        delete::objects(store, Some(lock), Kind::Pack, &[&obsolete, late].concat(), monitor)?;
     }
     let kept = HashSet::<Id>::from_iter(plan.keep.iter().map(|pack| pack.id));
     blobs.damaged_packs.lock().retain(|pack| kept.contains(pack));

@@ -16,7 +16,7 @@ const MAX_CONFIG_BYTES: usize = 64 << 10;
 /// Keys alone are the remnant of an interrupted initialisation, because nothing has been encrypted with them.
 pub fn exists(objects: &Objects) -> Result<bool> {
     let has = |kind| objects.list(kind).map(|listed| !listed.is_empty());
-    Ok(has(Kind::Snapshot)? || has(Kind::Index)? || has(Kind::Pack)? || read_config(objects)?.is_some())
+    Ok(read_config(objects)?.is_some() || has(Kind::Snapshot)? || has(Kind::Index)? || has(Kind::Pack)?)
 }
 
 pub fn init(objects: Objects, password: &Secret, options: Options) -> Result<Store> {

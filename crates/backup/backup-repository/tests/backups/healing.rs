@@ -190,6 +190,30 @@ fn damage_stays_known_if_a_process_is_killed_at_any_request() {
 }
 
 #[test]
+fn the_packs_of_a_damaged_index_file_outlive_it() {
+    let (f, disk) = (Fixture::new(), Disk::random(2 * BLOB, 1));
+    let id = back_up(&f.repository, &disk, None);
+    let intact = f.server.state().objects.clone();
+    for requests in 3.. {
+        // This host keeps an intact copy of the index file in memory.
+        f.server.state().objects = intact.clone();
+        restore(&f.repository, id, &disk).unwrap();
+        f.repository.forget(&[id], &Unmonitored).unwrap();
+        let file = f.names("index/").remove(0);
+        f.server.state().objects.get_mut(&file).unwrap()[20] ^= 1;
+
+        let process = Process::start(Scheduler::new(1, fastrand::Rng::with_seed(0)), 0, f.server.target(), requests);
+        _ = f.open(process.clone()).unwrap().prune(10, &Unmonitored);
+        f.clock.advance_minutes(31);
+        restore(&f.repository, back_up(&f.repository, &disk, None), &disk).unwrap();
+        if !process.is_killed() {
+            assert_healthy(&f.repository);
+            break;
+        }
+    }
+}
+
+#[test]
 fn verification_reports_an_unwritten_record_and_replaces_a_damaged_or_outdated_one() {
     let (f, disk) = (Fixture::new(), Disk::random(BLOB, 1));
     let id = back_up(&f.repository, &disk, None);

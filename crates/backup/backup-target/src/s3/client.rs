@@ -101,8 +101,9 @@ impl Client {
             _ if request.key.is_empty() => self.counter.lock().listings += 1,
             _ => self.counter.lock().reads += 1,
         }
+        let from_transport = |error| failure::from_transport(error, self.config.proxy.is_some());
         let sent = Timestamp::now();
-        let mut response = self.exchange(request, &self.sign(request, sent)?).map_err(failure::from_transport)?;
+        let mut response = self.exchange(request, &self.sign(request, sent)?).map_err(from_transport)?;
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
         let excessive_skew = header("date").and_then(|date| failure::excessive_skew(date, sent));
         let content_range = header("content-range").map(String::from);
@@ -110,13 +111,19 @@ impl Client {
         let limit = if status.is_success() { request.max_reply_bytes } else { MAX_ERROR_BYTES };
         // The reader needs one spare byte to see the end of the body.
         let body = response.body_mut().with_config().limit((limit as u64).saturating_add(1)).read_to_vec();
-        match body.map_err(failure::from_transport) {
+        match body.map_err(from_transport) {
             Ok(body) if status.is_success() && body.len() > limit => Err(ErrorKind::TooLarge),
             Ok(body) if status.is_success() => Ok(Reply { body, content_range, excessive_skew }),
             Err(error) if status.is_success() || !matches!(error, ErrorKind::TooLarge) => Err(error),
             body => {
                 let code = body.ok().and_then(|body| xml::parse_error_code(&body)).unwrap_or_default();
-                Err(failure::from_reply(status.as_u16(), code, excessive_skew))
+                let has_expired = || self.config.credentials.session_token.as_ref().is_some_and(failure::has_expired);
+                Err(match failure::from_reply(status.as_u16(), code, excessive_skew, !request.body.is_empty()) {
+                    ErrorKind::WrongCredential | ErrorKind::AccessDenied if has_expired() => {
+                        ErrorKind::ExpiredCredential
+                    }
+                    kind => kind,
+                })
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Classifies failed requests by status, error code and error type.
 
-use crate::ErrorKind;
+use crate::{ErrorKind, Secret};
 use jiff::Timestamp;
 
 /// Stricter than Amazon's 15 minutes, because the repository's locks expire by the clocks of their holders.
@@ -14,7 +14,17 @@ pub fn excessive_skew(date: &str, sent: Timestamp) -> Option<i64> {
     Some(local.as_second() - server.as_second()).filter(|seconds| seconds.abs() > MAX_SKEW_SECONDS)
 }
 
-pub fn from_reply(status: u16, code: String, skew: Option<i64>) -> ErrorKind {
+/// MinIO reports an expired session token as an invalid one. Its tokens are JSON Web Tokens, which state when they expire.
+pub fn has_expired(token: &Secret) -> bool {
+    let expiry = || {
+        let claims = data_encoding::BASE64URL_NOPAD.decode(token.expose().split('.').nth(1)?.as_bytes()).ok()?;
+        let (_, rest) = str::from_utf8(&claims).ok()?.split_once("\"exp\":")?;
+        rest.split([',', '}']).next()?.trim().parse::<i64>().ok()
+    };
+    expiry().is_some_and(|seconds| seconds <= Timestamp::now().as_second())
+}
+
+pub fn from_reply(status: u16, code: String, skew: Option<i64>, is_upload: bool) -> ErrorKind {
     match (status, code.as_str()) {
         (_, "NoSuchBucket") => ErrorKind::MissingBucket,
         (_, "NoSuchKey") => ErrorKind::NotFound,
@@ -30,8 +40,13 @@ pub fn from_reply(status: u16, code: String, skew: Option<i64>) -> ErrorKind {
         // A signed URL outside its period of validity gets the same code as a missing permission.
         (400 | 403, _) if skew.is_some() => ErrorKind::ClockSkew { seconds: skew },
         (401 | 403, _) => ErrorKind::AccessDenied,
+        (407, _) => ErrorKind::WrongProxyCredential,
         (412, _) => ErrorKind::AlreadyExists,
         (416, _) => ErrorKind::OutOfRange,
+        // SeaweedFS and MinIO use these general codes when a disk fills up during an upload.
+        (_, "InternalError" | "IncompleteBody") if is_upload => {
+            ErrorKind::Unavailable(format!("HTTP status {status} {code}; check whether the target is full"))
+        }
         (408 | 429 | 500 | 502..=504, _)
         | (_, "RequestTimeout" | "BadDigest" | "IncompleteBody" | "ConditionalRequestConflict" | "OperationAborted") => {
             ErrorKind::Unavailable(format!("HTTP status {status} {code}"))
@@ -40,18 +55,20 @@ pub fn from_reply(status: u16, code: String, skew: Option<i64>) -> ErrorKind {
     }
 }
 
-pub fn from_transport(error: ureq::Error) -> ErrorKind {
+pub fn from_transport(error: ureq::Error, has_proxy: bool) -> ErrorKind {
     use ureq::Error as Http;
+    let route = if has_proxy { ", through the proxy" } else { "" };
     match error {
         Http::BodyExceedsLimit(_) => ErrorKind::TooLarge,
         Http::Tls(reason) => ErrorKind::Tls(reason.into()),
         Http::Rustls(error) => ErrorKind::Tls(error.to_string()),
         Http::Io(error) => match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-            Some(rustls::Error::DecryptError) | None => ErrorKind::Unavailable(error.to_string()),
+            Some(rustls::Error::DecryptError) | None => ErrorKind::Unavailable(format!("{error}{route}")),
             Some(error) => ErrorKind::Tls(error.to_string()),
         },
+        Http::ConnectProxyFailed(reason) if reason.contains("responded 407") => ErrorKind::WrongProxyCredential,
         Http::Timeout(_) | Http::HostNotFound | Http::ConnectionFailed | Http::ConnectProxyFailed(_) => {
-            ErrorKind::Unavailable(error.to_string())
+            ErrorKind::Unavailable(format!("{error}{route}"))
         }
         // The messages of the remaining errors may quote the signed URL.
         _ => ErrorKind::Unavailable("HTTP protocol error".into()),

@@ -66,6 +66,7 @@ fn permanent_failures_are_typed_and_reveal_no_secret() {
         (403, "RequestTimeTooSkewed", ErrorKind::ClockSkew { seconds: None }, "clocks"),
         (507, "XMinioStorageFull", ErrorKind::Full, "is full"),
         (403, "QuotaExceeded", ErrorKind::Full, "is full"),
+        (407, "", ErrorKind::WrongProxyCredential, "proxy rejected"),
         (301, "PermanentRedirect", ErrorKind::WrongRegion, "another region"),
         (404, "Unusual", ErrorKind::Rejected { status: 0, code: String::new() }, "404 Unusual"),
     ] {
@@ -76,6 +77,20 @@ fn permanent_failures_are_typed_and_reveal_no_secret() {
         assert!(error.to_string().contains(text), "{error}");
         assert!(!format!("{error} {error:?} {:?}", server.config()).contains("hidden"));
         assert_eq!(target.request_counts().total(), 1);
+    }
+}
+
+#[test]
+fn a_rejected_session_token_that_states_a_past_expiry_has_expired() {
+    let server = Server::start();
+    server.inject(|_| Some(Fault::Reject(403, "InvalidAccessKeyId")));
+    for (claims, is_expired) in [(r#"{"exp":1700000000,"a":1}"#, true), (r#"{"exp":99999999999}"#, false), ("{", false)]
+    {
+        let mut config = server.config();
+        let token = format!("header.{}.signature", data_encoding::BASE64URL_NOPAD.encode(claims.as_bytes()));
+        config.credentials.session_token = Some(Secret::new(token));
+        let error = S3::new(config).unwrap().list("a").unwrap_err();
+        assert_eq!(matches!(error.kind, ErrorKind::ExpiredCredential), is_expired, "{error}");
     }
 }
 
