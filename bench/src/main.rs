@@ -32,6 +32,9 @@ enum Command {
     /// Exclusive volumes: a forced attach after the owner's host has died, and the memory of many on one gateway.
     #[command(name = "attachments")]
     Attachments(Flags),
+    /// Backups compared with restic, their cost after small changes, and their effect on a guest's latency.
+    #[command(name = "backups")]
+    Backups(Flags),
     /// Listing 1,000 volumes with data, for an operator and for Proxmox VE.
     #[command(name = "volume-list")]
     VolumeList(Flags),
@@ -91,6 +94,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
     match command {
         Command::VolumeList(flags) => run_test(name, flags, volume_list::run),
         Command::Attachments(flags) => run_test(name, flags, attachments::run),
+        Command::Backups(flags) => run_test(name, flags, compare::backups::run),
         Command::Encryption(flags) => run_test(name, flags, encryption::run),
         Command::ErasureCoding(flags) => run_test(name, flags, compare::erasure_coding::run),
         Command::GuestDisks(flags) => run_test(name, flags, compare::guest_disks::run),

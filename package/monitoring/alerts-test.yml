@@ -122,6 +122,11 @@ tests:
       - {series: 'pstorage_node_up{cluster="c",node="n1"}', values: 0x40}
       - {series: 'pstorage_ha_resource_down{cluster="c",resource="db"}', values: 1x40}
       - {series: 'pstorage_ha_resource_down{cluster="c",resource="web"}', values: 0x40}
+      - {series: 'pstorage_backup_overdue{cluster="c",schedule="hourly",target="nas"}', values: 1x40}
+      - {series: 'pstorage_backup_overdue{cluster="c",schedule="daily",target="nas"}', values: 0x40}
+      - {series: 'pstorage_backup_target_damaged{cluster="c",schedule="hourly",target="nas"}', values: 1x40}
+      - {series: 'pstorage_backup_target_damaged{cluster="c",schedule="daily",target="nas"}', values: 1x40}
+      - {series: 'pstorage_warning{cluster="c",code="backup-overdue"}', values: 1x40}
       - {series: 'pstorage_csi_key_expiry_timestamp_seconds{cluster="c",role="csi-node"}', values: 5000000x40}
       - {series: 'pstorage_csi_key_expiry_timestamp_seconds{cluster="c",role="csi-controller"}', values: 6000000x40}
     promql_expr_test:
@@ -138,5 +143,7 @@ tests:
           - {labels: '{alertname="PstorageFull"}', value: 1}
           - {labels: '{alertname="PstorageNodeDown"}', value: 1}
           - {labels: '{alertname="PstorageHaResourceDown"}', value: 1}
+          - {labels: '{alertname="PstorageBackupOverdue"}', value: 1}
+          - {labels: '{alertname="PstorageBackupTargetDamaged"}', value: 1}
           - {labels: '{alertname="PstorageCsiKeyExpires"}', value: 1}
           - {labels: '{alertname="PstorageWarning"}', value: 1}

@@ -192,6 +192,25 @@ groups:
           description: "`pstorage ha status` shows the cause."
           runbook: /usr/share/doc/pstorage/guide/ha.md
 
+      - alert: PstorageBackupOverdue
+        expr: max by (cluster, schedule) (pstorage_backup_overdue) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Backup schedule {{ $labels.schedule }} of cluster {{ $labels.cluster }} is overdue."
+          description: "`pstorage backup schedule show {{ $labels.schedule }}` shows the cause."
+          runbook: /usr/share/doc/pstorage/guide/backups.md
+
+      - alert: PstorageBackupTargetDamaged
+        expr: max by (cluster, target) (pstorage_backup_target_damaged) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Backup target {{ $labels.target }} of cluster {{ $labels.cluster }} is damaged."
+          description: "`pstorage backup verify --target {{ $labels.target }}` names the affected backups."
+          runbook: /usr/share/doc/pstorage/guide/backups.md
+
       - alert: PstorageCsiKeyExpires
         expr: min by (cluster, role) (pstorage_csi_key_expiry_timestamp_seconds) - time() < 60 * 86400
         labels:
@@ -205,7 +224,8 @@ groups:
         expr: >-
           max by (cluster, code) (pstorage_warning{
             code!~"lost|lost-chunks|quarantined|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader|offline-chunks",
-            code!~"cs-unreachable|mds-unreachable|cs-slow|disk-failing|node-down|ha-down|maintenance|cleanup|stripes-unreadable"
+            code!~"cs-unreachable|mds-unreachable|cs-slow|disk-failing|node-down|ha-down|maintenance|cleanup|stripes-unreadable",
+            code!~"backup-overdue|backup-damaged"
           })
         for: 15m
         labels:

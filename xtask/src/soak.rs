@@ -154,6 +154,7 @@ const TESTS: &[(&str, Run)] = &[
     ("guest", Cargo("test --package blockdev --package guest -- --ignored")),
     ("iscsi-files", Cargo("test --package iscsi --test iscsi -- --ignored --nocapture")),
     ("backup-servers", Cargo("test --package backup-repository --test backups -- --ignored --nocapture servers::")),
+    ("backup-restore", Cargo("test --package e2e --test volumes -- --ignored --nocapture backup_servers::")),
     ("backup-seeds", Cargo("test --package backup-repository --test backups -- --ignored --nocapture seeded::")),
     (
         "backup-scale",
@@ -218,7 +219,8 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         if tests.iter().any(|(name, _)| *name == "csi") {
             problems.extend(setup::for_kubernetes());
         }
-        if tests.iter().any(|(name, _)| *name == "backup-servers") {
+        if tests.iter().any(|(name, _)| ["backup-servers", "backup-restore"].contains(name)) {
+            problems.extend(setup::for_tests());
             problems.extend(setup::for_s3_servers());
         }
         if tests.iter().any(|(name, _)| *name == "backup-scale") {

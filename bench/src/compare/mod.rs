@@ -8,6 +8,7 @@
 //! reference system `memory`. `snapshots`, `native_snapshots`, `guest_disks` and `erasure_coding` are benchmarks of their own,
 //! which share the Ceph cluster.
 
+pub mod backups;
 mod blocks;
 mod chart;
 mod cpu_meter;

@@ -35,6 +35,7 @@ pub mod qemu_io;
 pub mod range_locks;
 pub mod released;
 pub mod rng;
+pub mod s3_server;
 pub mod snapshots;
 pub mod stress;
 pub mod timestamps;

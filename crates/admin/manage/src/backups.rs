@@ -1,23 +1,65 @@
 //! Backups of volumes in a directory or an S3 bucket. What needs no cluster is a method of [`Target`] or [`VolumeBackup`].
 
+pub(crate) mod schedules;
+
 use crate::layout::{Change, FailureDomain, Layout};
 use crate::volumes::{AccessMode, Settings, VolumeFile};
 use crate::{Cluster, Observer, Result};
+use backup_volumes::{Origin, VolumeSource};
 use csnap_engine::ENGINES;
+use session::ensure_as;
 use session::link::Link;
 
+pub use backup_schedule::{Attempt, Cause, Definition, Failure, Health, Progress, Runs, Schedule, Totals};
+pub use backup_scheduler::store::Listing as ScheduleListing;
 pub use backup_volumes::{
-    Backup, Created, Depth, NewTarget, PruneReport, Retention, Secret, Target, TargetSummary, VerifyReport,
-    VolumeBackup, VolumeSettings, add_target, cluster_of, list_targets, remove_target, short_id,
+    Backup, Created, Depth, Id, LockInfo, METADATA, NewTarget, Placement, PruneReport, SaveMetadata, Secret, Target,
+    TargetSummary, Targets, UnlockReport, VerifyReport, VolumeBackup, VolumeSettings, cluster_of, schedule_of,
+    short_id,
 };
+pub use schedules::{ScheduleName, ScheduleOptions};
+pub use types::retention::Retention;
+
+/// What to do if no host runs a schedule.
+pub const NO_SCHEDULER_ADVICE: &str =
+    "check that a host with a server key runs its agent, and see `systemctl status pstorage-backups` there";
 
 /// See [`Cluster::backups`].
 pub struct Backups<'a>(pub(crate) &'a Cluster);
 
 impl Backups<'_> {
+    /// Returns the targets of the cluster and of this host. The operations on an open target report to the cluster's observer.
+    /// This also works if the cluster is down or has no name.
+    pub fn targets(&self) -> Targets {
+        Targets::new(&self.0.at, self.0.observer.clone())
+    }
+
+    /// Like [`Targets::remove`], but fails with [`crate::ErrorKind::InUse`] if a schedule needs the target.
+    pub fn remove_target(&self, name: &str, placement: Placement) -> Result<()> {
+        if placement != Placement::Host && self.0.at.name().is_ok() {
+            let user = self.schedules()?.schedules.into_iter().find(|schedule| schedule.definition.target == name);
+            let user = user.map(|schedule| schedule.name).unwrap_or_default();
+            ensure_as!(
+                InUse,
+                user.is_empty(),
+                "backup schedule `{user}` uses target `{name}`; remove the schedule first"
+            );
+        }
+        Ok(self.targets().remove(name, placement)?)
+    }
+
     /// Backs up the volumes as they are at one instant. Each keeps a snapshot, so that its next backup reads only the changes.
     pub fn create(&self, target: &Target, volumes: &[&str]) -> Result<Created> {
-        Ok(backup_volumes::create(ENGINES, &self.0.at, target, volumes, attributes, self.0.observer())?)
+        Ok(backup_volumes::create(&self.source(), target, volumes, &Origin::Command)?)
+    }
+
+    /// Stores the file that `save` writes as a backup of the cluster's metadata.
+    pub fn create_metadata(&self, target: &Target, save: SaveMetadata) -> Result<Created> {
+        Ok(backup_volumes::create_metadata(&self.0.at, target, save, &Origin::Command)?)
+    }
+
+    fn source(&self) -> VolumeSource {
+        VolumeSource { engines: ENGINES, at: self.0.at.clone(), attributes }
     }
 
     /// Creates the volume `name` from a backup. It gets the backup's settings, except for those in `settings` and those that this

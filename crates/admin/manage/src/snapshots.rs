@@ -14,6 +14,7 @@ use volume_admin::snapshots::{self, clones, damage, diff, receive, rollback, sch
 
 pub use csnap_engine::convert::Converted;
 pub use csnap_store::{Schedule, Snapshot};
+pub use types::retention::Retention;
 pub use volume_admin::snapshots::VolumeSnapshots;
 pub use volume_admin::snapshots::engine::Engine;
 pub use volume_admin::snapshots::interval::{interval_text, parse_interval};
@@ -104,6 +105,13 @@ impl Snapshots<'_> {
     /// Takes a snapshot once in each `interval` of whole seconds, and keeps the last `keep`, from 1 to 254.
     pub fn set_schedule(&self, volume: &str, interval: Duration, keep: u32) -> Result<()> {
         self.0.with_link(|link| schedules::set(ENGINES, link, volume, interval.as_secs(), Some(keep), self.1))
+    }
+
+    /// Like [`Self::set_schedule`], with a policy that may keep by age. That needs native snapshots.
+    pub fn set_schedule_with_retention(&self, volume: &str, interval: Duration, retention: Retention) -> Result<()> {
+        self.0.with_link(|link| {
+            schedules::set_with_retention(ENGINES, link, volume, interval.as_secs(), retention, self.1)
+        })
     }
 
     /// The schedule's snapshots stay.

@@ -7,6 +7,7 @@ mod owners;
 mod provisioning;
 mod size;
 
+use crate::backups::{ScheduleName, schedules};
 use crate::encoding::{Conversion, EncodingReport, Setter};
 use crate::files::Location;
 use crate::layout::{self, Change};
@@ -61,6 +62,8 @@ pub struct Settings {
     /// Encrypts new content with a random key, which this key wraps. A clone has the key of its base, which must be encrypted.
     /// Only [`Volumes::rekey`] changes it later.
     pub encryption_key: Option<KeyName>,
+    /// A backup schedule that includes the volume whatever its patterns are, or `Some(None)` for no such schedule.
+    pub backup_schedule: Option<Option<ScheduleName>>,
 }
 
 #[derive(Clone, Debug)]
@@ -84,6 +87,8 @@ pub struct VolumeDetails {
     pub locality: Option<Locality>,
     /// The replicas of the chunks that its clones read, if the clones require more than the volume has by itself.
     pub replicas_for_clones: Option<u8>,
+    /// See [`Settings::backup_schedule`].
+    pub backup_schedule: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -164,12 +169,13 @@ impl Volumes<'_> {
             let marks = volumes::marks(link, info.summary.ino)?;
             let base = ENGINES.base(link, info.summary.ino)?.map_or(Ok(None), |base| base.describe(link))?;
             let damage = DamageState::of(ENGINES, link, info.summary.ino)?.explain(name);
-            Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text)), damage))
+            let schedule = volumes::backups::schedule(link, info.summary.ino)?;
+            Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text)), damage, schedule))
         });
         // A fenced node gets no session, but may still look at volumes.
-        let (clone_of, incomplete, damage) = state.unwrap_or_else(|e| {
+        let (clone_of, incomplete, damage, backup_schedule) = state.unwrap_or_else(|e| {
             self.0.observer.warn(&format!("cannot tell whether the volume is a clone, incomplete or damaged: {e:#}"));
-            (None, None, None)
+            (None, None, None, None)
         });
         let own = inventory.bases()?.into_iter().find(|base| base.ino == info.summary.ino);
         let replicas_for_clones =
@@ -181,6 +187,7 @@ impl Volumes<'_> {
             clone_of,
             incomplete,
             damage,
+            backup_schedule,
         })
     }
 
@@ -260,7 +267,8 @@ impl Settings {
     }
 
     pub(crate) fn apply(&self, link: &mut Link, file: &VolumeFile, observer: &dyn Observer) -> anyhow::Result<()> {
-        let Settings { layout: change, access, iops, bandwidth, encryption_key } = *self;
+        let Settings { layout: change, access, iops, bandwidth, encryption_key, backup_schedule } = *self;
+        backup_schedule.into_iter().try_for_each(|schedule| schedules::assign(link, file.ino, schedule))?;
         if encryption_key.is_some() {
             ensure_as!(
                 InvalidInput,
@@ -352,6 +360,7 @@ pub(crate) fn resize(
             "volume `{name}` has {old}, which is more than {new}; to add space, write the size with +. To destroy the rest, \
              shrink its partitions and file systems first, then add --shrink"
         );
+        volumes::backups::delete_bases(link, &file)?;
         volumes::fence_gateways(link, &file)?;
     }
     volumes::set_size(link, &mut file, size)?;

@@ -37,6 +37,7 @@ pub struct Options {
     /// The HA manager is not started.
     pub no_ha: bool,
     pub no_disk_monitor: bool,
+    pub no_backups: bool,
     /// SIGINT leaves the HA resources running for the next agent.
     pub restart_on_interrupt: bool,
     pub exit_with_parent: bool,
@@ -84,6 +85,7 @@ pub fn run(at: &ClusterSpec, a: &Options) -> Result<()> {
         &identity.name,
         (!a.no_ha).then(|| manager.collect()),
         !a.no_disk_monitor && !a.simulated,
+        !a.no_backups,
     )?;
     let mut leftovers = ha_exec::Leftovers::new(cluster, &identity.name)?;
     let handover = ha_exec::Handover::new(cluster, &identity.name, incarnation)?;

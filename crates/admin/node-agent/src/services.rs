@@ -43,12 +43,13 @@ pub struct NodeServices(Sender<Update>);
 
 impl NodeServices {
     /// `ha_manager` is the command to run once the cluster has an HA configuration. With `monitors_disks`, the disk monitor runs
-    /// once this host has a disk.
+    /// once this host has a disk. With `runs_backups`, the backup scheduler runs once the cluster has a backup schedule.
     pub fn start(
         at: &ClusterSpec,
         node: &str,
         ha_manager: Option<Vec<OsString>>,
         monitors_disks: bool,
+        runs_backups: bool,
     ) -> Result<NodeServices> {
         let (sender, updates) = channel();
         let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
@@ -56,7 +57,8 @@ impl NodeServices {
         let thread = |name: &str| std::thread::Builder::new().name(name.into());
         let started = thread("supervisor").spawn(move || supervise(own, &updates));
         let started = started.and_then(|_| {
-            thread("configuration").spawn(move || follow(&at, &node, ha_manager, monitors_disks, &updater))
+            thread("configuration")
+                .spawn(move || follow(&at, &node, ha_manager, monitors_disks, runs_backups, &updater))
         });
         started.context("failed to start a thread")?;
         Ok(NodeServices(sender))
@@ -108,6 +110,7 @@ fn follow(
     node: &str,
     mut ha_manager: Option<Vec<OsString>>,
     mut monitors_disks: bool,
+    mut runs_backups: bool,
     updates: &Sender<Update>,
 ) {
     let mut known: Vec<(Option<u64>, Services)> = SOURCES.iter().map(|_| Default::default()).collect();
@@ -142,6 +145,11 @@ fn follow(
             monitors_disks = false;
             known.push((None, Services::from([("disk monitor".into(), vec!["disk".into(), "monitor".into()])])));
         }
+        if runs_backups && leader.as_mut().is_some_and(|leader| needs_backup_scheduler(at, leader)) {
+            runs_backups = false;
+            known
+                .push((None, Services::from([("backup scheduler".into(), vec!["backup".into(), "scheduler".into()])])));
+        }
         let mut services: Services = known.iter().flat_map(|(_, services)| services.clone()).collect();
         if leader.as_mut().is_none_or(|leader| placement.select(leader, node, &mut services).is_err()) {
             // The snapshot servers stay where they are until the leader answers.
@@ -161,6 +169,11 @@ fn follow(
 
 fn has_added_disks(at: &ClusterSpec) -> bool {
     daemon::disk_registry::read().is_ok_and(|all| all.iter().any(|disk| at.name.as_ref() == Some(&disk.cluster)))
+}
+
+fn needs_backup_scheduler(at: &ClusterSpec, leader: &mut Leader) -> bool {
+    at.name().and_then(require_server_key).is_ok()
+        && leader.backup_schedules().is_ok_and(|all| !all.schedules.is_empty())
 }
 
 /// Whether this host is to run a manager. A configuration is never deleted, so the answer stays true.

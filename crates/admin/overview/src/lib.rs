@@ -5,6 +5,7 @@
 pub mod access;
 mod advice;
 mod affected;
+pub mod backups;
 pub mod changes;
 pub mod deleted_volumes;
 pub mod disks;

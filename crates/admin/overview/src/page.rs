@@ -42,6 +42,10 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
     if let Some(line) = crate::retained::Retained::of(snapshot).and_then(|all| all.line()) {
         let _ = write!(out, "<div>Retained: {}</div>", markup(&line));
     }
+    if let Some(listing) = crate::backups::of(snapshot).filter(|listing| !listing.schedules.is_empty()) {
+        out.push_str("<h2>Backups</h2>");
+        table(&mut out, &crate::backups::table(&listing));
+    }
     let stores = Stores::of(snapshot);
     if let Some(line) = stores.line() {
         let _ = write!(out, "<h2>Snapshots</h2><div>{}</div>", markup(&line));

@@ -88,15 +88,18 @@ pub fn describe_configured(configured: &Configured) -> (String, Value) {
     }
 }
 
-pub fn listing_json(Listing { snapshots, retained, schedules, native_space }: &Listing) -> Value {
+pub fn listing_json(listing: &Listing) -> Value {
+    let Listing { snapshots, retained, schedules, native_space, .. } = listing;
     let describe = |info: &SnapshotInfo| {
         let mut json = snapshot_json(&info.snapshot);
         (json["used"], json["in_use"], json["clones"]) = (json!(info.used), json!(info.is_open), json!(info.clones));
         (json["frees"], json["damaged"]) = (json!(info.frees), json!(info.is_damaged));
         json
     };
-    let schedules =
-        schedules.iter().map(|schedule| json!({ "every": interval_text(schedule.interval), "keep": schedule.keep }));
+    let schedules = schedules.iter().map(|schedule| {
+        let retention = listing.retention_of(schedule).to_string();
+        json!({ "every": interval_text(schedule.interval), "keep": schedule.keep, "retention": retention })
+    });
     json!({
         "snapshots": snapshots.iter().map(describe).collect::<Value>(),
         "retained": retained.iter().map(describe).collect::<Value>(),
@@ -113,7 +116,8 @@ pub fn volume_json(volume: &str, all: &VolumeSnapshots) -> Value {
     json
 }
 
-pub fn listing_lines(Listing { snapshots, retained, schedules, native_space }: &Listing) -> Vec<String> {
+pub fn listing_lines(listing: &Listing) -> Vec<String> {
+    let Listing { snapshots, retained, schedules, native_space, .. } = listing;
     let amount = |bytes: Option<u64>| Cell::number(bytes_or_unknown(bytes), bytes.unwrap_or(0) as f64);
     let row = |SnapshotInfo { snapshot, used, frees, is_open, clones, .. }: &SnapshotInfo| {
         vec![
@@ -142,7 +146,9 @@ pub fn listing_lines(Listing { snapshots, retained, schedules, native_space }: &
         )
     }));
     lines.extend(
-        schedules.iter().map(|s| format!("Schedule: every {}, keeping {}.", interval_text(s.interval), s.keep)),
+        schedules
+            .iter()
+            .map(|s| format!("Schedule: every {}, keeping {}.", interval_text(s.interval), listing.retention_of(s))),
     );
     if let Some(space) = native_space {
         let has_defaults = (space.size_limit, space.when_full) == (UNLIMITED, FullPolicy::default());

@@ -8,7 +8,6 @@
 //! | `storage` | Moves objects and blobs to and from a target, and keeps the index and the locks. |
 //! | `images` | Backs up, lists, reads and restores images. |
 //! | `maintenance` | Verifies, forgets and prunes. It also handles the snapshots of other programs. |
-//! | `retention` | Decides which backups have expired. |
 
 mod error;
 mod format;
@@ -18,7 +17,6 @@ mod monitor;
 mod options;
 mod parallel;
 mod repository;
-mod retention;
 mod storage;
 
 pub use error::{Corruption, Error, Result};
@@ -33,4 +31,4 @@ pub use maintenance::verify::{Depth, VerifyReport};
 pub use monitor::{Monitor, Phase, Progress, Unmonitored};
 pub use options::Options;
 pub use repository::Repository;
-pub use retention::{InvalidRetention, Retention};
+pub use storage::lock::{LockInfo, UnlockReport};

@@ -1,17 +1,22 @@
 //! Lists, selects, verifies and deletes the backups in a target.
 
 use crate::error::classify;
+use crate::metadata::METADATA;
 use crate::progress::Observed;
 use crate::targets::Target;
 use anyhow::Result;
-use backup_repository::{Backup, Depth, PruneReport, Retention, VerifyReport};
+use backup_repository::{Backup, Depth, Id, Listing, PruneReport, UnlockReport, VerifyReport};
 use jiff::Timestamp;
 use session::error::{ErrorKind, OrError};
 use session::{bail_as, ensure_as};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use types::retention::Retention;
+use types::{ClusterId, InodeId};
 
 pub(crate) const CLUSTER_TAG: &str = "pstorage-cluster/";
 pub(crate) const CLUSTER_ID_TAG: &str = "pstorage-cluster-id/";
+pub(crate) const SCHEDULE_TAG: &str = "pstorage-schedule/";
 const SHORT_ID_LEN: usize = 8;
 /// A pack with less unused space is not worth downloading and uploading again.
 const UNUSED_PERCENT_MAX: u8 = 25;
@@ -30,18 +35,41 @@ pub fn cluster_of(backup: &Backup) -> &str {
     tag(backup, CLUSTER_TAG)
 }
 
+/// Returns the name of the schedule that has made a backup.
+pub fn schedule_of(backup: &Backup) -> Option<&str> {
+    Some(tag(backup, SCHEDULE_TAG)).filter(|name| !name.is_empty())
+}
+
+/// The backups that one schedule of one cluster has made, oldest first.
+pub struct Series(pub Vec<Backup>);
+
+impl Series {
+    pub fn of(all: &[Backup], cluster: ClusterId, schedule: &str) -> Series {
+        let cluster = format!("{:032x}", cluster.0);
+        let is_own = |backup: &&Backup| tag(backup, CLUSTER_ID_TAG) == cluster && schedule_of(backup) == Some(schedule);
+        Series(all.iter().filter(is_own).cloned().collect())
+    }
+
+    /// Returns the time of the newest backup of a volume, or without an inode of the metadata, that is not later than `now`.
+    pub fn newest(&self, name: &str, ino: Option<InodeId>, now: u64) -> Option<u64> {
+        let (prefix, ino) = (volume_tag(name), ino.map(|ino| ino.0.to_string()).unwrap_or_default());
+        let own = self.0.iter().filter(|backup| backup.image(name).is_some() && tag(backup, &prefix) == ino);
+        own.map(|backup| seconds(backup.time)).filter(|time| *time <= now).max()
+    }
+}
+
 /// Abbreviates an id as restic does.
 pub fn short_id(id: impl ToString) -> String {
     id.to_string().chars().take(SHORT_ID_LEN).collect()
 }
 
-fn find_by_id<'a>(all: &'a [Backup], id: &str) -> Result<&'a Backup> {
+fn find_id(all: impl Iterator<Item = Id>, id: &str) -> Result<Id> {
     ensure_as!(
         InvalidInput,
         id.len() >= SHORT_ID_LEN,
         "`{id}` is not the id of a backup, which has at least {SHORT_ID_LEN} digits"
     );
-    match Vec::from_iter(all.iter().filter(|backup| backup.id.to_string().starts_with(&id.to_ascii_lowercase())))[..] {
+    match Vec::from_iter(all.filter(|other| other.to_string().starts_with(&id.to_ascii_lowercase())))[..] {
         [only] => Ok(only),
         [] => bail_as!(NotFound, "backup {id} does not exist; `pstorage backup list` shows those that do"),
         _ => bail_as!(InvalidInput, "several ids start with {id}; `pstorage backup list --json` shows them in full"),
@@ -51,66 +79,76 @@ fn find_by_id<'a>(all: &'a [Backup], id: &str) -> Result<&'a Backup> {
 impl Target {
     /// Oldest first. A backup that cannot be read causes a warning.
     pub fn list(&self) -> Result<Vec<Backup>> {
-        let listing = self.repository.list(&Observed(&*self.observer)).map_err(classify)?;
+        let listing = self.repository.list(&self.monitor(&*self.observer)).map_err(classify)?;
         for (id, error) in listing.damaged {
             self.observer.warn(&format!("backup {} is left out: {error}", short_id(id)));
         }
         Ok(listing.backups)
     }
 
-    /// Returns the backups whose ids start with these.
-    pub fn find(&self, ids: &[String]) -> Result<Vec<Backup>> {
-        let all = self.list()?;
-        ids.iter().map(|id| find_by_id(&all, id).cloned()).collect()
+    /// Returns the full ids that start with these, and those of their backups that can be read.
+    pub fn find(&self, ids: &[String]) -> Result<(Vec<Id>, Vec<Backup>)> {
+        let Listing { mut backups, damaged } =
+            self.repository.list(&self.monitor(&*self.observer)).map_err(classify)?;
+        let all = || backups.iter().map(|backup| backup.id).chain(damaged.iter().map(|(id, _)| *id));
+        let found = ids.iter().map(|id| find_id(all(), id)).collect::<Result<BTreeSet<_>>>()?;
+        backups.retain(|backup| found.contains(&backup.id));
+        Ok((found.into_iter().collect(), backups))
     }
 
     /// Returns the backup with this id, or else the volume's newest.
     pub(crate) fn select(&self, volume: &str, id: Option<&str>) -> Result<Backup> {
         let mut all = self.list()?;
         if let Some(id) = id {
-            all = vec![find_by_id(&all, id)?.clone()];
+            let id = find_id(all.iter().map(|backup| backup.id), id)?;
+            all.retain(|backup| backup.id == id);
         }
         all.retain(|backup| backup.image(volume).is_some());
+        let what = if volume == METADATA { "metadata".into() } else { format!("volume `{volume}`") };
         ensure_as!(
             InvalidInput,
             BTreeSet::from_iter(all.iter().map(cluster_of)).len() <= 1,
-            "several clusters have backed up a volume `{volume}`; choose from `pstorage backup list {volume}` with --backup"
+            "the target has {what} of several clusters; choose from `pstorage backup list {volume}` with --backup"
         );
         let place = id.map_or(format!("target `{}`", self.name), |id| format!("backup {id}"));
-        all.pop()
-            .or_error(ErrorKind::NotFound, || format!("{place} has no volume `{volume}`; see `pstorage backup list`"))
+        all.pop().or_error(ErrorKind::NotFound, || format!("{place} has no {what}; see `pstorage backup list`"))
     }
 
     /// Returns the backups that the policy keeps for none of their volumes.
     pub fn expired(&self, policy: &Retention) -> Result<Vec<Backup>> {
-        let all = self.list()?;
-        let entries = all.iter().enumerate().flat_map(|(position, backup)| {
-            backup.images.iter().map(move |image| {
-                let series = (tag(backup, CLUSTER_ID_TAG), &image.name, tag(backup, &volume_tag(&image.name)));
-                (series, position, backup.time)
-            })
-        });
-        let kept = kept(policy, entries, Timestamp::now());
-        Ok(all
-            .into_iter()
-            .enumerate()
-            .filter(|(position, _)| !kept.contains(position))
-            .map(|(_, backup)| backup)
-            .collect())
+        Ok(expired(policy, &self.list()?, seconds(Timestamp::now())).into_iter().cloned().collect())
     }
 
     /// Their data stays until [`Self::prune`].
-    pub fn delete(&self, backups: &[Backup]) -> Result<()> {
+    pub fn delete(&self, ids: &[Id]) -> Result<()> {
         self.observer.enable_cancellation()?;
-        self.repository
-            .forget(&Vec::from_iter(backups.iter().map(|backup| backup.id)), &Observed(&*self.observer))
-            .map_err(classify)
+        self.repository.forget(ids, &self.monitor(&*self.observer)).map_err(classify)
     }
 
     /// Frees the space that no backup needs. If the target has no space for repacking, only whole packs are freed.
     pub fn prune(&self) -> Result<PruneReport> {
+        self.prune_with(self.monitor(&*self.observer))
+    }
+
+    /// Like [`Self::prune`], but fails as busy if other operations keep the target locked for longer than `limit`.
+    pub fn prune_within(&self, limit: Duration) -> Result<PruneReport> {
+        let mut monitor = self.monitor(&*self.observer);
+        monitor.patience = Some(limit);
+        match self.prune_with(monitor) {
+            Err(error) if ErrorKind::of(&error) == ErrorKind::Cancelled && !self.observer.is_cancelled() => {
+                bail_as!(
+                    Busy,
+                    "other operations keep it locked; `pstorage backup unlock --target {}` lists them",
+                    self.name
+                )
+            }
+            result => result,
+        }
+    }
+
+    fn prune_with(&self, monitor: Observed) -> Result<PruneReport> {
         self.observer.enable_cancellation()?;
-        let prune = |percent| self.repository.prune(percent, &Observed(&*self.observer)).map_err(classify);
+        let prune = |percent| self.repository.prune(percent, &monitor).map_err(classify);
         match prune(UNUSED_PERCENT_MAX) {
             Err(error) if ErrorKind::of(&error) == ErrorKind::NoSpace => {
                 self.observer.note(
@@ -122,21 +160,43 @@ impl Target {
         }
     }
 
+    /// Removes the locks whose holders are known to have ended, or with `all` every lock.
+    pub fn unlock(&self, all: bool) -> Result<UnlockReport> {
+        self.repository.unlock(all).map_err(classify)
+    }
+
+    /// Frees the memory of the index, for a target that stays open.
+    pub fn release_memory(&self) {
+        self.repository.release_memory();
+    }
+
     pub fn verify(&self, depth: Depth) -> Result<VerifyReport> {
         self.observer.enable_cancellation()?;
-        self.repository.verify(depth, &Observed(&*self.observer)).map_err(classify)
+        self.repository.verify(depth, &self.monitor(&*self.observer)).map_err(classify)
     }
 }
 
+fn seconds(time: Timestamp) -> u64 {
+    time.as_second().try_into().unwrap_or(0)
+}
+
+/// Returns the backups that the policy keeps for none of their volumes. `all` is oldest first, and `now` in seconds since 1970.
+pub fn expired<'a>(policy: &Retention, all: &'a [Backup], now: u64) -> Vec<&'a Backup> {
+    let entries = all.iter().enumerate().flat_map(|(position, backup)| {
+        backup.images.iter().map(move |image| {
+            let series = (tag(backup, CLUSTER_ID_TAG), &image.name, tag(backup, &volume_tag(&image.name)));
+            (series, position, seconds(backup.time))
+        })
+    });
+    let kept = kept(policy, entries, now);
+    all.iter().enumerate().filter(|(position, _)| !kept.contains(position)).map(|(_, backup)| backup).collect()
+}
+
 /// Applies a policy to each series separately. An entry has its series, the position of its backup, and its time.
-fn kept<S: Ord>(
-    policy: &Retention,
-    entries: impl Iterator<Item = (S, usize, Timestamp)>,
-    now: Timestamp,
-) -> BTreeSet<usize> {
-    let mut all: BTreeMap<S, (Vec<usize>, Vec<Timestamp>)> = BTreeMap::new();
+fn kept<S: Ord>(policy: &Retention, entries: impl Iterator<Item = (S, usize, u64)>, now: u64) -> BTreeSet<usize> {
+    let mut all: BTreeMap<S, (Vec<usize>, Vec<u64>)> = BTreeMap::new();
     entries.for_each(|(series, position, time)| all.entry(series).or_default().extend([(position, time)]));
-    let of_series = |(positions, times): (Vec<usize>, Vec<Timestamp>)| {
+    let of_series = |(positions, times): (Vec<usize>, Vec<u64>)| {
         let expired = BTreeSet::from_iter(policy.expired(&times, now));
         (0..).zip(positions).filter(move |(nth, _)| !expired.contains(nth)).map(|(_, position)| position)
     };
@@ -149,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_backup_stays_while_any_of_its_volumes_needs_it() {
-        let day = |n: usize| Timestamp::from_second(86_400 * n as i64).unwrap();
+        let day = |n: usize| 86_400 * n as u64;
         let entries =
             [("a", 0), ("a", 1), ("b", 1), ("a", 2), ("a", 3), ("a", 4)].map(|(volume, n)| (volume, n, day(n)));
         assert_eq!(kept(&"2d".parse().unwrap(), entries.into_iter(), day(99)), BTreeSet::from([1, 3, 4]));

@@ -1,11 +1,9 @@
 //! Backs up volumes from snapshots that are taken at one instant.
-//!
-//! Each snapshot stays as the base of the volume's next backup to that repository. Nothing else is recorded in the cluster: a
-//! backup names the UUID of its snapshot, so after any surprise the two simply do not match, and the whole volume is read.
 
-use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, short_id, volume_tag};
+use crate::bases::Bases;
+use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, short_id, volume_tag};
+use crate::claims::Yielding;
 use crate::error::{classify, to_io};
-use crate::progress::Observed;
 use crate::settings::VolumeSettings;
 use crate::source::{Difference, SnapshotSource, version};
 use crate::targets::Target;
@@ -16,14 +14,17 @@ use session::cluster::ClusterSpec;
 use session::ensure_as;
 use session::link::{Link, with_link};
 use session::observer::Observer;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::time::Instant;
 use types::snapshots::Snapshot;
 use types::{ClusterId, Layout};
-use volume_admin::snapshots::engine::Engine;
+use volume_admin::snapshots::damage;
 use volume_admin::snapshots::history::History;
-use volume_admin::snapshots::names::BACKUP_PREFIX;
-use volume_admin::snapshots::{self, damage};
 use volume_admin::{Engines, volumes};
+use wire::file_snapshots::GROUP_MAX;
+use wire::volume::VolumeEvent;
+use wire::volume::backups::BackupEvent;
 
 #[derive(Clone, Debug)]
 pub struct Created {
@@ -34,46 +35,98 @@ pub struct Created {
     pub requests: u64,
 }
 
-/// `attributes` returns [`VolumeSettings::attributes`].
-pub fn create(
-    engines: Engines,
-    at: &ClusterSpec,
-    target: &Target,
-    names: &[&str],
-    attributes: fn(&Layout) -> Vec<String>,
-    observer: &dyn Observer,
-) -> Result<Created> {
+impl Created {
+    pub(crate) fn new(BackupReport { backup, bytes_read, bytes_uploaded }: BackupReport, target: &Target) -> Created {
+        Created { backup, bytes_read, bytes_uploaded, requests: target.requests() }
+    }
+}
+
+/// A cluster whose volumes can be backed up.
+#[derive(Clone)]
+pub struct VolumeSource {
+    pub engines: Engines,
+    pub at: ClusterSpec,
+    /// Returns [`VolumeSettings::attributes`].
+    pub attributes: fn(&Layout) -> Vec<String>,
+}
+
+/// What has asked for a backup.
+pub enum Origin<'a> {
+    Command,
+    /// The backup gives way to a command that deletes, renames or overwrites one of its volumes. It then fails as cancelled.
+    Schedule {
+        name: &'a str,
+        /// The target's backups, which the schedule has listed already.
+        earlier: &'a [Backup],
+        /// A time of the metadata leader, and when it was read.
+        clock: (Timestamp, Instant),
+    },
+}
+
+impl Origin<'_> {
+    pub(crate) fn now(&self) -> Timestamp {
+        match self {
+            Origin::Command => Timestamp::now(),
+            Origin::Schedule { clock: (time, read_at), .. } => time.saturating_add(read_at.elapsed()).unwrap_or(*time),
+        }
+    }
+
+    pub(crate) fn tags(&self, at: &ClusterSpec, cluster: ClusterId) -> Result<Vec<String>> {
+        let mut tags = vec![format!("{CLUSTER_TAG}{}", at.name()?), format!("{CLUSTER_ID_TAG}{:032x}", cluster.0)];
+        if let Origin::Schedule { name, .. } = self {
+            tags.push(format!("{SCHEDULE_TAG}{name}"));
+        }
+        Ok(tags)
+    }
+}
+
+pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &Origin) -> Result<Created> {
+    let (at, observer) = (&source.at, &*target.observer);
     ensure_as!(
         InvalidInput,
         BTreeSet::from_iter(names).len() == names.len(),
         "a volume is named twice; name each once"
     );
-    let earlier = target.list()?;
-    let prefix = format!("{BACKUP_PREFIX}{}.", short_id(target.repository.id()));
-    let snapshot = format!("{prefix}{:08x}", host::random::nonzero_u64()? as u32);
-    let job = Job { engines, at, target, names, prefix, snapshot, attributes, observer };
-    with_link(at, |link| job.take_snapshots(link))?;
-    let result = observer.enable_cancellation().and_then(|()| job.upload(&earlier));
-    for name in names {
-        if let Err(e) = with_link(at, |link| job.delete_unneeded_snapshots(link, name, result.is_ok())) {
-            observer.warn(&format!("volume `{name}` keeps an unneeded snapshot until its next backup: {e:#}"));
-        }
+    ensure_as!(InvalidInput, (1..=GROUP_MAX).contains(&names.len()), "one backup can have 1 to {GROUP_MAX} volumes");
+    let (mut earlier, is_scheduled) = match origin {
+        Origin::Command => (Cow::Owned(target.list()?), false),
+        Origin::Schedule { earlier, .. } => (Cow::Borrowed(*earlier), true),
+    };
+    let bases = Bases::new(source.engines, at, target, names, observer)?;
+    let claims = bases.take(&mut earlier, is_scheduled)?;
+    let result = observer.enable_cancellation().and_then(|()| {
+        let observer = &Yielding { observer, claims: &claims };
+        Job { source, target, names, snapshot: &bases.name, origin, observer }.upload(&earlier)
+    });
+    // A command that waits for the claims has the change lock, which deleting the snapshots needs.
+    drop(claims);
+    bases.delete_unneeded(result.is_ok());
+    let created = Created::new(result.with_context(|| format!("cannot back up to target `{}`", target.name))?, target);
+    if !is_scheduled {
+        report(at, names, |volume| BackupEvent::Created {
+            volume,
+            target: target.name.clone(),
+            backup: short_id(created.backup.id),
+        });
     }
-    let BackupReport { backup, bytes_read, bytes_uploaded } =
-        result.with_context(|| format!("cannot back up to target `{}`", target.name))?;
-    Ok(Created { backup, bytes_read, bytes_uploaded, requests: target.objects.request_counts().total() })
+    Ok(created)
+}
+
+/// The work is done, so a failure is ignored.
+fn report(at: &ClusterSpec, volumes: &[&str], event: impl Fn(String) -> BackupEvent) {
+    _ = with_link(at, |link| {
+        volumes.iter().for_each(|volume| link.report(VolumeEvent::Backup(event(volume.to_string()))));
+        Ok(())
+    });
 }
 
 struct Job<'a> {
-    engines: Engines,
-    at: &'a ClusterSpec,
+    source: &'a VolumeSource,
     target: &'a Target,
     names: &'a [&'a str],
-    /// Starts the names of the snapshots for this repository.
-    prefix: String,
     /// The name of the new snapshots.
-    snapshot: String,
-    attributes: fn(&Layout) -> Vec<String>,
+    snapshot: &'a str,
+    origin: &'a Origin<'a>,
     observer: &'a dyn Observer,
 }
 
@@ -98,27 +151,13 @@ impl Member {
 }
 
 impl Job<'_> {
-    fn take_snapshots(&self, link: &mut Link) -> Result<()> {
-        for name in self.names {
-            let ino = volumes::inode_of(link, name)?;
-            ensure_as!(
-                Unsupported,
-                Engine::of(link, ino)? != Some(Engine::Csnap),
-                "backups need native snapshots, but volume `{name}` uses csnap; run `pstorage volume convert {name}` first"
-            );
-        }
-        let wanted = Vec::from_iter(self.names.iter().map(|name| format!("{name}@{}", self.snapshot)));
-        snapshots::take(self.engines, link, &Vec::from_iter(wanted.iter().map(String::as_str)), Some(Engine::Native))
-            .map(drop)
-    }
-
     fn history(&self, link: &mut Link, name: &str) -> Result<History> {
-        volumes::get(link, name).and_then(|file| History::of(self.engines, link, &file))
+        volumes::get(link, name).and_then(|file| History::of(self.source.engines, link, &file))
     }
 
     fn describe(&self, link: &mut Link, name: &str) -> Result<Member> {
         let history = self.history(link, name)?;
-        let (file, snapshot) = (&history.file, history.get(&self.snapshot)?);
+        let (file, snapshot) = (&history.file, history.get(self.snapshot)?);
         let (limits, key) = (volumes::limits(link, file)?, volumes::encryption::header(link, file.ino)?);
         if let Some(header) = &key {
             self.observer.note(&format!(
@@ -130,7 +169,7 @@ impl Job<'_> {
             self.observer.warn(&format!("{}. Its backup has the same mark", damage::describe(name)));
         }
         let settings = VolumeSettings {
-            attributes: (self.attributes)(&file.layout),
+            attributes: (self.source.attributes)(&file.layout),
             access: volumes::attachment::query(link, file.ino)?.attachment.mode.name().into(),
             iops: limits.iops.map(u64::from),
             bandwidth: limits.bandwidth.map(u64::from),
@@ -143,7 +182,8 @@ impl Job<'_> {
     /// Returns `None` if the whole volume has to be read.
     fn compare(&self, cluster: ClusterId, member: &mut Member, parent: &Backup) -> Option<Difference> {
         let base = member.base_in(cluster, parent)?.clone();
-        let changes = with_link(self.at, |link| member.history.changes(link, (&base, Some(&member.snapshot)), 0));
+        let changes =
+            with_link(&self.source.at, |link| member.history.changes(link, (&base, Some(&member.snapshot)), 0));
         let name = &member.history.file.name;
         let explain =
             |e: &anyhow::Error| format!("all of volume `{name}` is read, because its changes are unknown: {e:#}");
@@ -154,8 +194,8 @@ impl Job<'_> {
     }
 
     fn upload(&self, earlier: &[Backup]) -> Result<BackupReport> {
-        let time = Some(Timestamp::now());
-        let (cluster, mut members) = with_link(self.at, |link| {
+        let time = Some(self.origin.now());
+        let (cluster, mut members) = with_link(&self.source.at, |link| {
             Ok((link.cluster, self.names.iter().map(|name| self.describe(link, name)).collect::<Result<Vec<_>>>()?))
         })?;
         // Of equally useful backups, this is the newest.
@@ -163,7 +203,7 @@ impl Job<'_> {
         let parent = earlier.iter().max_by_key(bases).filter(|backup| bases(backup) > 0);
         let open = |member: &mut Member| {
             Ok(SnapshotSource {
-                content: member.history.open(self.at, &member.snapshot)?,
+                content: member.history.open(&self.source.at, &member.snapshot)?,
                 size: member.snapshot.size,
                 version: version(cluster, &member.snapshot),
                 difference: parent.and_then(|parent| self.compare(cluster, member, parent)),
@@ -177,21 +217,21 @@ impl Job<'_> {
             source,
             settings: &member.settings,
         }));
-        let mut tags = vec![format!("{CLUSTER_TAG}{}", self.at.name()?), format!("{CLUSTER_ID_TAG}{:032x}", cluster.0)];
+        let mut tags = self.origin.tags(&self.source.at, cluster)?;
         let files = members.iter().map(|member| &member.history.file);
         tags.extend(files.map(|file| format!("{}{}", volume_tag(&file.name), file.ino.0)));
         let check = || {
-            with_link(self.at, |link| members.iter().try_for_each(|member| self.check_intact(link, member)))
+            with_link(&self.source.at, |link| members.iter().try_for_each(|member| self.check_intact(link, member)))
                 .map_err(to_io)
         };
         let (tags, parent) = (&Vec::from_iter(tags.iter().map(String::as_str)), parent.map(|parent| parent.id));
         let request = BackupRequest { images: &images, parent, tags, time, before_commit: Some(&check) };
-        self.target.repository.back_up(&request, &Observed(self.observer)).map_err(classify)
+        self.target.repository.back_up(&request, &self.target.monitor(self.observer)).map_err(classify)
     }
 
     /// A chunk whose loss is accepted during the backup reads as zeros, and its record of changes is gone too.
     fn check_intact(&self, link: &mut Link, member: &Member) -> Result<()> {
-        let (file, latest) = (&member.history.file, History::of(self.engines, link, &member.history.file)?);
+        let (file, latest) = (&member.history.file, History::of(self.source.engines, link, &member.history.file)?);
         let is_same = |snapshot| latest.is_damaged(snapshot) == member.history.is_damaged(snapshot);
         ensure!(
             member.base.iter().chain([&member.snapshot]).all(is_same),
@@ -199,18 +239,5 @@ impl Job<'_> {
             file.name
         );
         Ok(())
-    }
-
-    /// Deletes the older snapshots for this repository, or after a failure the new one. A newer one belongs to another command.
-    fn delete_unneeded_snapshots(&self, link: &mut Link, name: &str, has_succeeded: bool) -> Result<()> {
-        let history = self.history(link, name)?;
-        let Ok(own) = history.get(&self.snapshot) else { return Ok(()) };
-        let is_unneeded = |other: &&Snapshot| {
-            if has_succeeded { other.id < own.id && other.name.starts_with(&self.prefix) } else { other.id == own.id }
-        };
-        let delete =
-            |unneeded: &Snapshot| snapshots::delete(self.engines, link, &format!("{name}@{}", unneeded.name)).map(drop);
-        // One that is open must not keep the others.
-        Vec::from_iter(history.snapshots.iter().filter(is_unneeded).map(delete)).into_iter().collect()
     }
 }

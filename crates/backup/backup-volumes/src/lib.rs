@@ -1,12 +1,15 @@
 //! Connects volumes with backup repositories. The `manage` crate presents these operations, and nothing here prints.
 //!
-//! Only [`create`] and [`VolumeBackup::restore`] need a cluster. Everything else needs just a [`Target`].
+//! Only [`create`], [`create_metadata`] and [`VolumeBackup::restore`] need a cluster. Everything else needs just a [`Target`].
 #![forbid(unsafe_code)]
 
+mod bases;
 mod catalog;
+mod claims;
 mod create;
 mod error;
 mod location;
+mod metadata;
 mod progress;
 mod restore;
 mod serve;
@@ -14,10 +17,11 @@ mod settings;
 mod source;
 mod targets;
 
-pub use backup_repository::{Backup, Depth, PruneReport, Retention, VerifyReport};
+pub use backup_repository::{Backup, Depth, Id, LockInfo, PruneReport, UnlockReport, VerifyReport};
 pub use backup_target::Secret;
-pub use catalog::{cluster_of, short_id};
-pub use create::{Created, create};
+pub use catalog::{Series, cluster_of, expired, schedule_of, short_id};
+pub use create::{Created, Origin, VolumeSource, create};
+pub use metadata::{METADATA, SaveMetadata, create_metadata};
 pub use restore::VolumeBackup;
 pub use settings::VolumeSettings;
-pub use targets::{NewTarget, Target, TargetSummary, add_target, list_targets, remove_target};
+pub use targets::{NewTarget, Placement, Target, TargetSummary, Targets};

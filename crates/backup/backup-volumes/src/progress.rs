@@ -1,35 +1,86 @@
-//! Passes a repository's progress and retries to an observer, and the observer's cancellation back.
+//! Passes a repository's progress and retries to an observer, and the observer's cancellation back. It also limits the rate.
 
-use backup_repository::{Monitor, Phase, Progress};
+use crate::targets::Target;
+use backup_repository::{Error, Monitor, Phase, Progress};
 use backup_target::{ErrorKind, RetryObserver};
 use session::observer::Observer;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use types::Nanos;
+use types::rate_limit::TokenBucket;
 
 const RETRY_NOTE_INTERVAL: Duration = Duration::from_secs(20);
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const BURST_MS: u64 = 100;
+/// Pruning counts packs, which have about this size.
+const PACK_BYTES: u64 = 32 << 20;
 
 /// The activity ends when this is dropped.
-pub(crate) struct Observed<'a>(pub &'a dyn Observer);
+pub(crate) struct Observed<'a> {
+    observer: &'a dyn Observer,
+    /// In bytes per second.
+    rate: Option<u64>,
+    /// Shortens the wait for a lock.
+    pub patience: Option<Duration>,
+    /// With the bytes of the current phase that have been charged.
+    bucket: Mutex<(TokenBucket<BURST_MS>, u64)>,
+}
+
+impl Target {
+    pub(crate) fn monitor<'a>(&self, observer: &'a dyn Observer) -> Observed<'a> {
+        Observed::new(observer, self.rate)
+    }
+}
+
+impl<'a> Observed<'a> {
+    pub fn new(observer: &'a dyn Observer, rate: Option<u64>) -> Observed<'a> {
+        Observed { observer, rate, patience: None, bucket: Mutex::default() }
+    }
+
+    /// Waits until the rate allows for the bytes that a phase has processed so far.
+    fn pace(&self, bytes: u64) {
+        let Some(rate) = self.rate else { return };
+        let (bucket, charged) = &mut *self.bucket.lock().unwrap_or_else(PoisonError::into_inner);
+        let cost =
+            u128::from(bytes.saturating_sub(std::mem::replace(charged, bytes))) * 1_000_000_000 / u128::from(rate);
+        bucket.spend(host::clock::now(), Nanos(cost.try_into().unwrap_or(u64::MAX)));
+        while let Some(until) = bucket.blocked_until(host::clock::now()).filter(|_| !self.observer.is_cancelled()) {
+            std::thread::sleep(Duration::from_nanos(until.since(host::clock::now()).0).min(CANCEL_CHECK_INTERVAL));
+        }
+    }
+}
 
 impl Monitor for Observed<'_> {
     fn report(&self, Progress { phase, done, total }: Progress) -> ControlFlow<()> {
         // An observer's progress counts bytes, so the phases that count packs report each tenth as text.
         let is_step = total >= 100 && done > 0 && done * 10 / total != (done - 1) * 10 / total;
         match phase {
-            Phase::BackUp => self.0.progress("backing up", done, total),
-            Phase::Restore => self.0.progress("restoring", done, total),
-            Phase::VerifyPacks if is_step => self.0.status(&format!("Verified {done} of {total} packs.")),
-            Phase::Repack if is_step => self.0.status(&format!("Repacked {done} of {total} packs.")),
+            Phase::BackUp => self.observer.progress("backing up", done, total),
+            Phase::Restore => self.observer.progress("restoring", done, total),
+            Phase::VerifyPacks if is_step => self.observer.status(&format!("Verified {done} of {total} packs.")),
+            Phase::Repack if is_step => self.observer.status(&format!("Repacked {done} of {total} packs.")),
             _ => {}
         }
-        if self.0.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        match phase {
+            Phase::BackUp | Phase::Restore => self.pace(done),
+            Phase::WaitForLock if self.patience.is_some_and(|limit| done >= limit.as_secs()) => {
+                return ControlFlow::Break(());
+            }
+            Phase::Repack => self.pace(done.saturating_mul(PACK_BYTES)),
+            _ => {}
+        }
+        if self.observer.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn waiting_for(&self, conflict: &Error) {
+        self.observer.status(&format!("Waiting, because {conflict}."));
     }
 }
 
 impl Drop for Observed<'_> {
     fn drop(&mut self) {
-        self.0.end_progress();
+        self.observer.end_progress();
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::catalog::short_id;
 use crate::error::{classify, to_io};
+use crate::metadata::METADATA;
 use crate::progress::Observed;
 use crate::settings::VolumeSettings;
 use crate::targets::Target;
@@ -23,6 +24,8 @@ use volume_admin::copy::pipeline::Pipeline;
 use volume_admin::snapshots::damage::DamageState;
 use volume_admin::volumes::{self, VolumeFile};
 use volume_stack::{Volume, keyring};
+use wire::volume::VolumeEvent;
+use wire::volume::backups::BackupEvent;
 
 /// One volume of a backup. While it is open, the target cannot be pruned.
 pub struct VolumeBackup {
@@ -30,15 +33,18 @@ pub struct VolumeBackup {
     pub name: String,
     pub settings: VolumeSettings,
     pub(crate) image: ImageReader,
+    target: String,
+    rate: Option<u64>,
 }
 
 impl Target {
     /// Opens a volume in the backup whose id starts with `id`, or else in its newest backup.
     pub fn open_volume(&self, name: &str, id: Option<&str>) -> Result<VolumeBackup> {
+        ensure_as!(InvalidInput, name != METADATA, "the metadata is not a volume; restore it with --metadata");
         let (backup, observer) = (self.select(name, id)?, &*self.observer);
         // A signal must not leave the lock behind.
         observer.enable_cancellation()?;
-        let image = self.repository.open_image(backup.id, name, &Observed(observer)).map_err(classify)?;
+        let image = self.repository.open_image(backup.id, name, &self.monitor(observer)).map_err(classify)?;
         let settings = VolumeSettings::decode(image.settings())?;
         if settings.is_damaged {
             observer.warn(&format!(
@@ -46,7 +52,7 @@ impl Target {
                 short_id(backup.id)
             ));
         }
-        Ok(VolumeBackup { backup, name: name.into(), settings, image })
+        Ok(VolumeBackup { backup, name: name.into(), settings, image, target: self.name.clone(), rate: self.rate })
     }
 }
 
@@ -84,12 +90,14 @@ impl VolumeBackup {
         let filled = self.fill(Volume::open_in(storage, name, Access::ReadWrite)?, observer);
         let mut link = filled.with_context(|| format!("volume `{name}` was not created"))?;
         volumes::publish(&mut link, &file)?;
+        let (volume, target, backup) = (name.into(), self.target.clone(), short_id(self.backup.id));
+        link.report(VolumeEvent::Backup(BackupEvent::Restored { volume, target, backup }));
         link.close().map(|()| file)
     }
 
     fn fill(&self, volume: Volume, observer: &dyn Observer) -> Result<Link> {
         let sink = VolumeSink(Mutex::new(Pipeline::new(&volume, observer)));
-        self.image.restore(&sink, &Observed(observer)).map_err(classify)?;
+        self.image.restore(&sink, &Observed::new(observer, self.rate)).map_err(classify)?;
         let mut writes = sink.0.into_inner().unwrap_or_else(PoisonError::into_inner);
         while writes.pop()?.is_some() {}
         volume.close()
@@ -97,7 +105,7 @@ impl VolumeBackup {
 
     /// Creates a raw, sparse image with the plain text. It appears only once it is complete.
     pub fn restore_to_file(&self, path: &Path, observer: &dyn Observer) -> Result<()> {
-        let (cipher, monitor) = (self.cipher()?, Observed(observer));
+        let (cipher, monitor) = (self.cipher()?, Observed::new(observer, self.rate));
         let fill = |file: &dyn Sink| match &cipher {
             Some(cipher) => self.image.restore(&Decrypting { cipher, file }, &monitor),
             None => self.image.restore(file, &monitor),

@@ -1,43 +1,49 @@
-//! The targets that this host knows. Each is a private file in the configuration directory, so that its secrets are neither in the
-//! cluster's metadata nor lost with it.
+//! Adds, finds and opens backup targets.
+//!
+//! The cluster stores a target, so that every host can run its schedules and new credentials are entered once. The host that adds it
+//! also keeps a copy, because restoring must work when the cluster is gone.
+
+mod cluster_records;
+mod host_files;
+mod record;
 
 use crate::error::classify;
-use crate::location::Location;
-use crate::progress::Retries;
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use backup_repository::{Options, Repository};
-use backup_target::{Addressing, Directory, S3, S3Config, Secret};
-use serde::{Deserialize, Serialize};
-use session::cluster::config_dirs;
+use backup_target::Secret;
+use record::Record;
+use session::cluster::ClusterSpec;
+use session::error::ErrorKind;
+use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
-use session::{bail_as, ensure_as};
-use std::cell::RefCell;
+use session::{bail_as, ensure_as, error_as};
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-const VERSION: u32 = 1;
-
-/// The content of a target's file.
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    version: u32,
-    /// In restic's notation.
-    location: String,
-    host_style: bool,
-    password: String,
-    /// The environment variables that were used when the target was added.
-    variables: BTreeMap<String, String>,
-}
+/// A host that has a copy of its own does not wait long for a cluster that may be gone.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an operation waits for one that conflicts with it, such as pruning.
+const LOCK_WAIT: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug)]
 pub struct TargetSummary {
     pub name: String,
     /// In restic's notation.
     pub location: String,
+    /// The cluster stores it, so all hosts and schedules can use it.
+    pub is_shared: bool,
+}
+
+/// Where a target is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Placement {
+    /// In the cluster if there is one, with a copy on this host.
+    Both,
+    Cluster,
+    /// This host then prefers it to the cluster's target of that name. It can thus have other credentials.
+    Host,
 }
 
 pub struct NewTarget<'a> {
@@ -47,6 +53,11 @@ pub struct NewTarget<'a> {
     pub is_host_style: bool,
     /// Is told whether the repository will be created.
     pub password: &'a dyn Fn(bool) -> Result<Secret>,
+    /// Returns the `AWS_*` and proxy variables, such as those of the environment.
+    pub variables: &'a dyn Fn(&str) -> Option<String>,
+    /// The private CA in PEM format. The default is the content of the file that `AWS_CA_BUNDLE` names.
+    pub ca_certificates: Option<&'a str>,
+    pub placement: Placement,
 }
 
 /// An open target.
@@ -55,164 +66,214 @@ pub struct Target {
     pub(crate) objects: Arc<dyn backup_target::Target>,
     pub(crate) repository: Repository,
     pub(crate) observer: Arc<dyn Observer>,
+    /// The most bytes per second that a backup reads or a restore writes.
+    pub(crate) rate: Option<u64>,
+    record: Record,
 }
 
 impl Target {
-    /// Without a name, this host must have exactly one target.
-    pub fn open(name: Option<&str>, observer: Arc<dyn Observer>) -> Result<Target> {
-        let name = match (name, &names()?[..]) {
-            (Some(name), _) => name.to_owned(),
-            (None, [only]) => only.clone(),
-            (None, []) => {
-                bail_as!(NotFound, "this host has no backup target; add one with `pstorage backup target add`")
-            }
-            (None, all) => bail_as!(InvalidInput, "choose a backup target with --target: {}", all.join(", ")),
+    fn open(name: &str, record: Record, observer: Arc<dyn Observer>) -> Result<Target> {
+        let open = || {
+            let objects = record.connect(observer.clone())?;
+            let repository = Repository::open(objects.clone(), &record.password(), options()).map_err(classify)?;
+            ensure_as!(
+                InvalidInput,
+                record.repository.is_none_or(|id| id == repository.id()),
+                "{} holds another repository than when the target was added; if that is intended, add the target again",
+                record.location
+            );
+            anyhow::Ok((objects, repository))
         };
-        let stored = get(&name)?;
-        let objects = stored.connect(observer.clone())?;
-        let repository = Repository::open(objects.clone(), &Secret::new(stored.password), options()).map_err(classify);
-        let repository = repository.with_context(|| format!("cannot open backup target `{name}`"))?;
-        Ok(Target { name, objects, repository, observer })
+        let (objects, repository) = open().with_context(|| format!("cannot open backup target `{name}`"))?;
+        Ok(Target { name: name.into(), objects, repository, observer, rate: None, record })
     }
 
     pub fn name(&self) -> &str {
         &self.name
     }
-}
 
-/// Opens or creates the repository, and then stores the target with the `AWS_*` and proxy variables of this process. For an
-/// existing target, that replaces the credentials. Also returns whether the repository is new.
-pub fn add_target(new: &NewTarget, observer: Arc<dyn Observer>) -> Result<(TargetSummary, bool)> {
-    let (name, mut stored) = (new.name, Stored::from_environment(new)?);
-    if let Some(old) = find(name)?.filter(|old| old.location != stored.location) {
-        bail_as!(Exists, "backup target `{name}` is already {}; remove it first, or choose another name", old.location);
+    /// Limits the bytes per second that a backup reads, that a restore writes, and that pruning copies.
+    pub fn set_rate(&mut self, rate: Option<u64>) {
+        self.rate = rate.filter(|rate| *rate > 0);
     }
-    let objects = stored.connect(observer)?;
-    let is_new = objects.list("keys").map_err(classify)?.is_empty();
-    let password = (new.password)(is_new)?;
-    let open = if is_new { Repository::init } else { Repository::open };
-    open(objects, &password, options()).map_err(classify)?;
-    stored.password = password.expose().into();
-    stored.save(name).with_context(|| format!("cannot store the target in `{}`", directory().display()))?;
-    Ok((TargetSummary { name: name.into(), location: stored.location }, is_new))
-}
 
-pub fn list_targets() -> Result<Vec<TargetSummary>> {
-    names()?.into_iter().map(|name| Ok(TargetSummary { location: get(&name)?.location, name })).collect()
-}
-
-/// Deletes only this host's record of the target, even if that is damaged.
-pub fn remove_target(name: &str) -> Result<()> {
-    match fs::remove_file(path(name)?) {
-        Err(e) if e.kind() == ErrorKind::NotFound => Err(not_found(name)),
-        result => result.with_context(|| format!("cannot remove backup target `{name}`")),
+    /// Returns the number of requests since the target was opened.
+    pub fn requests(&self) -> u64 {
+        self.objects.request_counts().total()
     }
 }
 
-impl Stored {
-    fn from_environment(new: &NewTarget) -> Result<Stored> {
-        let variables = RefCell::new(BTreeMap::new());
-        let (location, host_style) = match Location::parse(new.location)? {
-            Location::Directory(path) => {
-                (path.to_str().context("the directory's path is not UTF-8")?.to_owned(), false)
-            }
-            Location::S3 { endpoint, bucket, prefix } => {
-                let record = |name: &str, value: &str| _ = variables.borrow_mut().insert(name.into(), value.into());
-                let lookup = |name: &str| std::env::var(name).ok().inspect(|value| record(name, value));
-                let config = S3Config::from_variables(endpoint.as_deref(), &bucket, &lookup).map_err(classify)?;
-                // Later commands run in other directories.
-                if let Some(file) = &config.ca_file {
-                    record("AWS_CA_BUNDLE", &std::path::absolute(file)?.to_string_lossy());
-                }
-                let location = format!("s3:{}/{bucket}/{prefix}", config.endpoint.trim_end_matches('/'));
-                (location.trim_end_matches('/').to_owned(), new.is_host_style || config.addressing == Addressing::Host)
+/// The targets of a cluster and of this host.
+pub struct Targets {
+    /// `None` on a host that knows no cluster.
+    at: Option<ClusterSpec>,
+    observer: Arc<dyn Observer>,
+}
+
+impl Targets {
+    pub fn new(at: &ClusterSpec, observer: Arc<dyn Observer>) -> Targets {
+        Targets { at: at.name().is_ok().then(|| at.clone()), observer }
+    }
+
+    /// Opens or creates the repository, and then stores the target. For an existing target, that replaces the credentials. Also
+    /// returns whether the repository is new.
+    pub fn add(&self, new: &NewTarget) -> Result<(TargetSummary, bool)> {
+        let (name, mut record) = (new.name, Record::new(new)?);
+        check_name(name)?;
+        let shared = match new.placement {
+            Placement::Host => None,
+            Placement::Cluster => Some(self.read_cluster(CONNECT_TIMEOUT, cluster_records::require_support)?),
+            Placement::Both if self.at.is_none() => None,
+            Placement::Both => {
+                let explain = |e: &anyhow::Error| format!("target `{name}` is added only to this host: {e:#}");
+                let read = self.read_cluster(FALLBACK_TIMEOUT, cluster_records::require_support);
+                read.inspect_err(|e| self.observer.warn(&explain(e))).ok()
             }
         };
-        Ok(Stored {
-            version: VERSION,
-            location,
-            host_style,
-            password: String::new(),
-            variables: variables.into_inner(),
-        })
+        let own = if new.placement == Placement::Cluster { None } else { host_files::find(name)? };
+        let existing = shared.as_ref().and_then(|all| all.get(name)).or(own.as_ref());
+        if let Some(old) = existing.filter(|old| old.location != record.location) {
+            bail_as!(
+                Exists,
+                "backup target `{name}` is already {}; remove it first, or choose another name",
+                old.location
+            );
+        }
+        let objects = record.connect(self.observer.clone())?;
+        let is_new = !Repository::exists(objects.clone()).map_err(classify)?;
+        let password = (new.password)(is_new)?;
+        let open = if is_new { Repository::init } else { Repository::open };
+        record.set_repository(open(objects, &password, options()).map_err(classify)?.id(), &password);
+        if new.placement != Placement::Cluster {
+            host_files::save(name, &record)?;
+        }
+        if shared.is_some() {
+            self.with_link(CONNECT_TIMEOUT, |link| cluster_records::save(link, name, &record, &*self.observer))?;
+        }
+        Ok((TargetSummary { name: name.into(), location: record.location, is_shared: shared.is_some() }, is_new))
     }
 
-    fn connect(&self, observer: Arc<dyn Observer>) -> Result<Arc<dyn backup_target::Target>> {
-        match Location::parse(&self.location)? {
-            Location::Directory(path) => Ok(Arc::new(Directory::new(path))),
-            Location::S3 { endpoint, bucket, prefix } => {
-                let lookup = |name: &str| self.variables.get(name).cloned();
-                let config = S3Config::from_variables(endpoint.as_deref(), &bucket, &lookup).map_err(classify)?;
-                let addressing = if self.host_style { Addressing::Host } else { Addressing::Path };
-                let bucket = S3::new(S3Config { prefix, addressing, ..config }).map_err(classify)?;
-                Ok(Arc::new(bucket.with_observer(Retries::new(observer))))
-            }
+    pub fn list(&self) -> Result<Vec<TargetSummary>> {
+        let (all, shared) = self.all()?;
+        let summarize = |(name, record): (String, Record)| TargetSummary {
+            is_shared: shared.contains(&name),
+            name,
+            location: record.location,
+        };
+        Ok(all.into_iter().map(summarize).collect())
+    }
+
+    /// Without a name, there must be exactly one target.
+    pub fn open(&self, name: Option<&str>) -> Result<Target> {
+        name.map(check_name).transpose()?;
+        let own = name.map(host_files::find).transpose()?.flatten().filter(|record| record.is_local);
+        let (name, record) = match name.zip(own) {
+            Some((name, record)) => (name.to_owned(), record),
+            None => choose(self.all()?.0, name)?,
+        };
+        Target::open(&name, record, self.observer.clone())
+    }
+
+    /// Opens a target of the cluster. `open` is returned instead if it has been opened with the current credentials.
+    pub fn open_shared(&self, name: &str, open: Option<Target>) -> Result<Target> {
+        let record = self.read_cluster(CONNECT_TIMEOUT, |_| Ok(()))?.remove(name).ok_or_else(|| not_found(name))?;
+        match open.filter(|target| target.name == name && target.record == record) {
+            Some(target) => Ok(target),
+            None => Target::open(name, record, self.observer.clone()),
         }
     }
 
-    fn save(&self, name: &str) -> Result<()> {
-        fs::create_dir_all(&config_dirs()[0])?;
-        DirBuilder::new().recursive(true).mode(0o700).create(directory())?;
-        // It has mode 0600, and a name that no target can have.
-        let mut file = tempfile::NamedTempFile::with_prefix_in(".", directory())?;
-        writeln!(file, "{}", serde_json::to_string_pretty(self)?)?;
-        file.as_file().sync_all()?;
-        file.persist(path(name)?)?;
-        Ok(File::open(directory())?.sync_all()?)
+    /// Returns the name of a target that the cluster stores. One that only this host has is copied there first.
+    pub fn share(&self, name: Option<&str>) -> Result<String> {
+        let shared = self.read_cluster(CONNECT_TIMEOUT, cluster_records::require_support)?;
+        let mut all = host_files::all()?;
+        all.extend(shared.clone());
+        let (name, record) = choose(all, name)?;
+        if !shared.contains_key(&name) {
+            ensure_as!(
+                InvalidInput,
+                !record.is_local,
+                "backup target `{name}` is only for this host; add it without --local, so that all hosts can use it"
+            );
+            self.with_link(CONNECT_TIMEOUT, |link| cluster_records::save(link, &name, &record, &*self.observer))?;
+            self.observer.note(&format!("the cluster now stores target `{name}`, so that all hosts can use it"));
+        }
+        Ok(name)
+    }
+
+    /// Deletes only the records of the target, even if they are damaged. Its backups stay.
+    pub fn remove(&self, name: &str, placement: Placement) -> Result<()> {
+        check_name(name)?;
+        let is_in_cluster = placement == Placement::Cluster || placement == Placement::Both && self.at.is_some();
+        let was_shared =
+            is_in_cluster && self.with_link(CONNECT_TIMEOUT, |link| cluster_records::remove(link, name))?;
+        let was_own = placement != Placement::Cluster && host_files::remove(name)?;
+        if was_shared || was_own { Ok(()) } else { Err(not_found(name)) }
+    }
+
+    /// Returns the record that applies for each name, and the names that the cluster has.
+    fn all(&self) -> Result<(BTreeMap<String, Record>, Vec<String>)> {
+        let (mut all, mut shared) = (host_files::all()?, BTreeMap::new());
+        if self.at.is_some() {
+            match self.read_cluster(if all.is_empty() { CONNECT_TIMEOUT } else { FALLBACK_TIMEOUT }, |_| Ok(())) {
+                Ok(records) => shared = records,
+                // This key may not see the cluster's targets, so this host's own are all that it has.
+                Err(e) if ErrorKind::of(&e) == ErrorKind::PermissionDenied && !all.is_empty() => {}
+                Err(e) if !all.is_empty() => self.observer.note(&format!("using this host's own targets: {e:#}")),
+                Err(e) => {
+                    return Err(e.context(
+                        "this host has no backup target (`pstorage backup target add --local` adds one), and cannot read the cluster's",
+                    ));
+                }
+            }
+        }
+        let names = Vec::from_iter(shared.keys().cloned());
+        shared.retain(|name, _| all.get(name).is_none_or(|own| !own.is_local));
+        all.extend(shared);
+        Ok((all, names))
+    }
+
+    fn read_cluster(&self, limit: Duration, check: fn(&mut Link) -> Result<()>) -> Result<BTreeMap<String, Record>> {
+        self.with_link(limit, |link| check(link).and_then(|()| cluster_records::all(link)))
+    }
+
+    fn with_link<T>(&self, limit: Duration, work: impl FnOnce(&mut Link) -> Result<T>) -> Result<T> {
+        let at = self.at.as_ref().ok_or_else(|| error_as!(InvalidInput, "no cluster specified; name it with -c"))?;
+        session::leader::require_server_key(at.name()?)?;
+        let mut link = Link::open(at, limit)?;
+        link.set_deadline(Some(Instant::now() + CONNECT_TIMEOUT));
+        let result = work(&mut link)?;
+        link.close().map(|()| result)
     }
 }
 
-fn directory() -> PathBuf {
-    config_dirs()[0].join("backup-targets")
+fn choose(mut all: BTreeMap<String, Record>, name: Option<&str>) -> Result<(String, Record)> {
+    match name {
+        Some(name) => all.remove_entry(name).ok_or_else(|| not_found(name)),
+        None if all.len() > 1 => {
+            bail_as!(
+                InvalidInput,
+                "choose a backup target with --target: {}",
+                Vec::from_iter(all.into_keys()).join(", ")
+            )
+        }
+        None => all
+            .pop_first()
+            .ok_or_else(|| error_as!(NotFound, "there is no backup target; add one with `pstorage backup target add`")),
+    }
 }
 
-fn path(name: &str) -> Result<PathBuf> {
+fn check_name(name: &str) -> Result<()> {
     ensure_as!(
         InvalidInput,
         volume::check_name(name).is_ok(),
         "invalid target name: use a-z, A-Z, 0-9, `.`, `_` and `-`, starting with a letter or a digit"
     );
-    Ok(directory().join(name))
-}
-
-fn names() -> Result<Vec<String>> {
-    let entries = match fs::read_dir(directory()) {
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.with_context(|| format!("cannot read `{}`", directory().display()))?,
-    };
-    let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let mut names = Vec::from_iter(names.filter(|name| path(name).is_ok()));
-    names.sort();
-    Ok(names)
-}
-
-fn find(name: &str) -> Result<Option<Stored>> {
-    let path = path(name)?;
-    let Some(text) = input::config::read(&path).map_err(|why| anyhow!("cannot read `{}`: {why}", path.display()))?
-    else {
-        return Ok(None);
-    };
-    // The parser's message could quote a secret.
-    let stored: Stored = serde_json::from_str(&text).map_err(|e| {
-        anyhow!(
-            "`{}` is invalid at line {}; correct it, or remove the target and add it again",
-            path.display(),
-            e.line()
-        )
-    })?;
-    ensure_as!(Unsupported, stored.version == VERSION, "`{}` needs a newer release of pstorage", path.display());
-    Ok(Some(stored))
-}
-
-fn get(name: &str) -> Result<Stored> {
-    find(name)?.ok_or_else(|| not_found(name))
+    Ok(())
 }
 
 fn not_found(name: &str) -> anyhow::Error {
-    session::error_as!(
-        NotFound,
-        "this host has no backup target `{name}`; `pstorage backup target list` shows its targets"
-    )
+    error_as!(NotFound, "backup target `{name}` does not exist; `pstorage backup target list` shows those that do")
 }
 
 fn options() -> Options {
@@ -220,5 +281,5 @@ fn options() -> Options {
     let of_user = || variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
     let base = input::config::config_dir_override()
         .unwrap_or_else(|| of_user().unwrap_or("/var/cache".into()).join("pstorage"));
-    Options { cache_dir: Some(base.join("backup-cache")), ..Options::new(&session::host_name()) }
+    Options { cache_dir: Some(base.join("backup-cache")), lock_wait: LOCK_WAIT, ..Options::new(&session::host_name()) }
 }

@@ -10,6 +10,7 @@ mod geometry;
 mod ids;
 mod layout;
 pub mod rate_limit;
+pub mod retention;
 pub mod rng;
 pub mod snapshots;
 mod time;

@@ -4,7 +4,7 @@ mod permit;
 mod scope;
 
 pub use permit::{LeasePermit, Permit, Readable};
-pub use scope::{Rights, Scope, ScopeError};
+pub use scope::{Rights, Scope, ScopeError, is_valid_pattern, matches};
 
 use crate::Msg;
 use serde::{Deserialize, Serialize};

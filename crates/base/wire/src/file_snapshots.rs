@@ -21,6 +21,8 @@ pub const GROUP_MAX: usize = 64;
 /// The longest chain of clones.
 pub const DEPTH_MAX: usize = 64;
 pub const SCHEDULES_MAX: usize = 8;
+/// The most snapshots that a schedule can keep by age.
+pub const KEPT_BY_AGE_MAX: u32 = 1024;
 pub const NAME_MAX: usize = 64;
 /// The chunks of a clone need space for their bitmap.
 pub const CLONE_CHUNK_LOG2_MAX: u8 = CHUNK_LOG2_MAX - 1;
@@ -93,6 +95,7 @@ pub fn is_valid_name(name: &str) -> bool {
 pub struct Schedule {
     /// In seconds.
     pub interval: u64,
+    /// For a schedule that keeps by age, the most that its policy can keep.
     pub keep: u32,
     /// When it last took a snapshot, in seconds since 1970.
     pub last: Option<u64>,

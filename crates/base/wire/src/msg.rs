@@ -323,6 +323,9 @@ impl Msg {
                 Features::ATTACHMENTS
             }
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_damage() => Features::DAMAGE,
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_retention() => {
+                crate::volume::backups::BACKUPS
+            }
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_file_snapshots() => {
                 Features::FILE_SNAPSHOTS
             }

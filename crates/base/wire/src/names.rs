@@ -506,6 +506,14 @@ impl MetaOp {
             _ => false,
         }
     }
+    /// Whether only a leader with [`crate::volume::backups::BACKUPS`] knows the operation.
+    pub fn needs_retention(&self) -> bool {
+        match self {
+            MetaOp::Snapshots(query) => matches!(**query, file_snapshots::Query::Retention { .. }),
+            MetaOp::ChangeSnapshots(change) => matches!(**change, file_snapshots::Change::SetScheduleByAge { .. }),
+            _ => false,
+        }
+    }
     /// Returns the directory in which the operation creates an inode, and the name unless it is a temporary file.
     pub fn creation(&self) -> Option<(InodeId, Option<&[u8]>)> {
         match self {

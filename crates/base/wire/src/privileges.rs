@@ -228,9 +228,10 @@ impl VolumeMsg {
             | Self::Bases { .. }
             | Self::Deleted { .. }
             | Self::Encrypted { .. }
+            | Self::BackupSchedules(..)
             | Self::Incomplete { .. } => true,
             Self::ListAttachments { .. } | Self::ListSnapshotted { .. } | Self::ListEncrypted { .. } => false,
-            Self::ListBases { .. } | Self::ListDeleted { .. } => false,
+            Self::ListBases { .. } | Self::ListDeleted { .. } | Self::ListBackupSchedules => false,
             Self::List { .. } | Self::ListChunks { .. } | Self::QueryUsage(..) | Self::ListIncomplete { .. } => false,
         }
     }
@@ -248,6 +249,7 @@ impl VolumeEvent {
             | Self::TargetCreated { .. }
             | Self::TargetChanged { .. }
             | Self::TargetDeleted { .. }
+            | Self::Backup(..)
             | Self::Snapshot { .. } => true,
             Self::WriterRefused { .. } => false,
             Self::GatewayStarted | Self::GatewayStopped | Self::GatewayFailed { .. } | Self::Lun { .. } => false,

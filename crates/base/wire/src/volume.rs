@@ -3,6 +3,7 @@
 //! The messages need no session, and belong to [`Features::VOLUMES`].
 
 pub mod attachment;
+pub mod backups;
 pub mod deleted;
 mod marks;
 mod name;
@@ -111,6 +112,10 @@ pub enum VolumeMsg {
     ListDeleted { after: Vec<u8> },
     /// The reply. A page may be empty although the listing continues.
     Deleted { volumes: Vec<deleted::DeletedSummary>, next: Option<Vec<u8>> },
+    /// Client → leader.
+    ListBackupSchedules,
+    /// The reply.
+    BackupSchedules(backups::ScheduleListing),
 }
 
 impl VolumeMsg {
@@ -131,6 +136,9 @@ impl VolumeMsg {
             | VolumeMsg::Report(VolumeEvent::Rekeyed { .. }) => Features::ENCRYPTION,
             VolumeMsg::ListBases { .. } | VolumeMsg::Bases { .. } => Features::BASES,
             VolumeMsg::ListDeleted { .. } | VolumeMsg::Deleted { .. } => deleted::UNDELETE,
+            VolumeMsg::ListBackupSchedules
+            | VolumeMsg::BackupSchedules(_)
+            | VolumeMsg::Report(VolumeEvent::Backup(_)) => backups::BACKUPS,
             _ => Features::VOLUMES,
         }
     }
@@ -190,6 +198,7 @@ pub enum VolumeEvent {
     Snapshot { volume: String, event: SnapshotEvent },
     WriterRefused { volume: String, reason: String },
     Rekeyed { volume: String, key: String },
+    Backup(backups::BackupEvent),
 }
 
 /// A change of the state that the gateways of a LUN share. Ports are relative target port ids.

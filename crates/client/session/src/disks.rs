@@ -2,11 +2,11 @@
 //!
 //! Both are JSON in the extended attributes of empty files, so they are available while chunk servers are down.
 
-mod files;
 pub mod requests;
 
 use crate::cluster::ClusterSpec;
 use crate::link::Link;
+use crate::records;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,17 +104,17 @@ pub fn unix_seconds() -> u64 {
 
 /// Returns the record of a chunk server, unless there is none that this release can read.
 pub fn read(link: &mut Link, cs: CsId) -> Result<Option<Record>> {
-    let Some(ino) = files::find(link, DISKS_DIRECTORY, &cs.to_string())? else { return Ok(None) };
-    files::read(link, ino, RECORD_XATTR)
+    let Some(ino) = records::find(link, DISKS_DIRECTORY, &cs.to_string())? else { return Ok(None) };
+    records::read(link, ino, RECORD_XATTR)
 }
 
 /// Stores a record, and has an event logged for each device that has begun to fail.
 pub fn publish(link: &mut Link, cs: CsId, record: &Record) -> Result<()> {
-    let ino = match files::find(link, DISKS_DIRECTORY, &cs.to_string())? {
+    let ino = match records::find(link, DISKS_DIRECTORY, &cs.to_string())? {
         Some(ino) => ino,
-        None => files::create(link, DISKS_DIRECTORY, &cs.to_string())?,
+        None => records::create(link, DISKS_DIRECTORY, &cs.to_string())?,
     };
-    let previous: Record = files::read(link, ino, RECORD_XATTR)?.unwrap_or_default();
+    let previous: Record = records::read(link, ino, RECORD_XATTR)?.unwrap_or_default();
     // The event comes first, so that an interruption repeats it instead of losing it.
     let is_new = |new: &&Device| previous.failing().all(|old| (&old.path, &old.serial) != (&new.path, &new.serial));
     for device in record.failing().filter(is_new) {
@@ -122,15 +122,15 @@ pub fn publish(link: &mut Link, cs: CsId, record: &Record) -> Result<()> {
         let value = format!("{cs} {device} on {}: {reason}", record.host).into_bytes();
         link.meta(MetaOp::Setxattr { ino, name: DISK_FAILING_XATTR.into(), value, mode: XattrMode::Either })??;
     }
-    Ok(files::write(link, ino, RECORD_XATTR, record, XattrMode::Either)??)
+    Ok(records::write(link, ino, RECORD_XATTR, record, XattrMode::Either)??)
 }
 
 /// Records whether the repository of a metadata server is on a dm-crypt device.
 pub fn publish_mds(link: &mut Link, mds: MdsId, is_encrypted: bool) -> Result<()> {
     let name = format!("{ENCRYPTED_MDS_PREFIX}{}", mds.0);
-    match (is_encrypted, files::find(link, DISKS_DIRECTORY, &name)?) {
-        (true, None) => files::create(link, DISKS_DIRECTORY, &name).map(drop),
-        (false, Some(_)) => files::delete(link, DISKS_DIRECTORY, &name),
+    match (is_encrypted, records::find(link, DISKS_DIRECTORY, &name)?) {
+        (true, None) => records::create(link, DISKS_DIRECTORY, &name).map(drop),
+        (false, Some(_)) => records::delete(link, DISKS_DIRECTORY, &name),
         _ => Ok(()),
     }
 }
@@ -142,13 +142,15 @@ fn encrypted_mds(file: &str) -> Option<MdsId> {
 /// Deletes the records of the servers that the cluster no longer has.
 pub fn forget_removed(link: &mut Link) -> Result<()> {
     // In this order, a server that is added meanwhile keeps its record.
-    let (all, report) = (files::list(link, DISKS_DIRECTORY)?, link.status()?);
+    let (all, report) = (records::list(link, DISKS_DIRECTORY)?, link.status()?);
     let is_removed = |name: &str| {
         report.current
             && report.cs.iter().all(|server| server.id.to_string() != name)
             && report.mds.iter().all(|server| Some(server.id) != encrypted_mds(name))
     };
-    all.iter().filter(|(name, _)| is_removed(name)).try_for_each(|(name, _)| files::delete(link, DISKS_DIRECTORY, name))
+    all.iter()
+        .filter(|(name, _)| is_removed(name))
+        .try_for_each(|(name, _)| records::delete(link, DISKS_DIRECTORY, name))
 }
 
 /// The records of all chunk servers. Only those that have changed are read again.
@@ -166,7 +168,7 @@ impl Cache {
     }
 
     pub fn update(&mut self, link: &mut Link) -> Result<()> {
-        let files = files::list(link, DISKS_DIRECTORY)?;
+        let files = records::list(link, DISKS_DIRECTORY)?;
         self.encrypted_mds = files.iter().filter_map(|(name, _)| encrypted_mds(name)).collect();
         let files = files.into_iter();
         let files = BTreeMap::from_iter(files.filter_map(|(name, attr)| Some((CsId(name.parse().ok()?), attr))));
@@ -174,7 +176,7 @@ impl Cache {
         for (cs, attr) in files {
             let state = (attr.ino, attr.ctime);
             if self.records.get(&cs).is_none_or(|(known, _)| *known != state)
-                && let Some(record) = files::read(link, attr.ino, RECORD_XATTR)?
+                && let Some(record) = records::read(link, attr.ino, RECORD_XATTR)?
             {
                 self.records.insert(cs, (state, record));
             }

@@ -15,6 +15,7 @@ mod metadata;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 pub mod observer;
+pub mod records;
 
 pub use addressing::{cluster, find, known, known_paths, local_servers, probe};
 pub use local::{json_file, keys, node, service_user, timed_read};

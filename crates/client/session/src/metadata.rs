@@ -1,6 +1,7 @@
 //! Requests to the metadata servers that need no session.
 
 pub mod access;
+mod backup_schedules;
 mod bases;
 mod deleted_volumes;
 pub mod leader;

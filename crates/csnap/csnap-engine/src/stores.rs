@@ -202,6 +202,7 @@ fn format_volume(
     );
     check_unused(&mut link, &options.store)?;
     volumes::lock_detached(&mut link, &file, "format")?;
+    volumes::backups::delete_bases(&mut link, &file)?;
     let mut storage = ENGINES.raw_storage(link);
     storage.volumes().adopt(STORE_DEVICE, file.ino, file.size);
     let mut disk = BlockingDisk::open(&mut storage, Access::ReadWrite)?;

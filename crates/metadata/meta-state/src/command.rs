@@ -526,6 +526,7 @@ impl Command {
                 wire::volume::attachment::ATTACHMENT_LEVEL
             }
             Command::Op { op, .. } if op.needs_damage() => wire::file_snapshots::DAMAGE_LEVEL,
+            Command::Op { op, .. } if op.needs_retention() => wire::volume::backups::BACKUP_LEVEL,
             Command::ChangeSnapshots { .. } | Command::Op { op: MetaOp::ChangeSnapshots(_), .. } => {
                 wire::file_snapshots::SNAPSHOT_LEVEL
             }

@@ -4,6 +4,7 @@ mod change;
 pub(crate) mod damage;
 mod lineage;
 mod query;
+mod retention;
 
 use crate::kv::Kv;
 use crate::table::{self, FILE_SNAPSHOT, KeyBuf, Row, RowError, SNAPSHOTTED_FILE};
@@ -76,6 +77,7 @@ impl FileSnapshots {
     /// Reads and validates every row of this module.
     pub(crate) fn open<K: Kv>(kv: &K) -> Result<FileSnapshots, RowError> {
         damage::open(kv)?;
+        retention::open(kv)?;
         let mut all = FileSnapshots::default();
         table::read_all::<SnapshottedFile, K>(kv, SNAPSHOTTED_FILE, |mut key, file| {
             let ino = InodeId(key.u64()?);
@@ -186,6 +188,7 @@ impl FileSnapshots {
         let mut freed = Vec::new();
         self.remove_base(kv, ino, &mut freed);
         self.update(kv, ino, |file| (file.is_removed, file.settings) = (true, Settings::default()));
+        retention::forget(kv, ino);
         for id in Vec::from_iter(rows(kv, ino).map(|row| row.snapshot.id)) {
             self.delete(kv, SnapshotId { ino, id }, &mut freed);
         }

@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 52] = [
+    const KNOWN: [u8; 53] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -310,6 +310,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::BASE,
         table::QUARANTINE,
         table::CLOSED_SESSION,
+        table::SCHEDULE_RETENTION,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

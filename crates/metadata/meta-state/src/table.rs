@@ -115,6 +115,8 @@ pub const BASE: u8 = 49;
 pub const QUARANTINE: u8 = 50;
 /// The origin of a session that was closed recently: [number]. Feature level 16.
 pub const CLOSED_SESSION: u8 = 51;
+/// The policy of a snapshot schedule that keeps by age: [ino][interval]. Feature level 16.
+pub const SCHEDULE_RETENTION: u8 = 52;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

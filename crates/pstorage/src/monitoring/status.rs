@@ -159,6 +159,8 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     }
     NativeSnapshots::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  snapshots: {line}"));
     Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));
+    let backups = overview::backups::of(snapshot);
+    backups.iter().flat_map(overview::backups::lines).for_each(|line| println!("  backup:    {line}"));
     let deleted = snapshot.deleted_volumes.as_deref().and_then(overview::deleted_volumes::line);
     deleted.iter().for_each(|line| println!("  deleted:   {line}"));
     Retained::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  retained:  {line}"));

@@ -36,6 +36,9 @@ pub struct AgentArgs {
     /// Do not start `disk monitor`, because it runs separately.
     #[arg(long)]
     no_disk_monitor: bool,
+    /// Do not start `backup scheduler`, because it runs separately or this host should make no backups.
+    #[arg(long)]
+    no_backups: bool,
     /// Take SIGINT for the start of a restart: exit, and leave the HA resources running for the next agent.
     #[arg(long)]
     restart_on_interrupt: bool,
@@ -48,14 +51,24 @@ pub struct AgentArgs {
 }
 
 pub fn agent(at: &ClusterSpec, a: AgentArgs) -> Result<()> {
-    let AgentArgs { address, log, metrics, no_ha, no_disk_monitor, restart_on_interrupt, exit_with_parent, simulated } =
-        a;
+    let AgentArgs {
+        address,
+        log,
+        metrics,
+        no_ha,
+        no_disk_monitor,
+        no_backups,
+        restart_on_interrupt,
+        exit_with_parent,
+        simulated,
+    } = a;
     let options = node_agent::Options {
         addresses: address,
         log,
         metrics,
         no_ha,
         no_disk_monitor,
+        no_backups,
         restart_on_interrupt,
         exit_with_parent,
         simulated,

@@ -2,11 +2,13 @@
 
 mod maintenance;
 mod restore;
+mod schedule;
 mod target;
 
 use crate::observer::Terminal;
 use anyhow::Result;
-use manage::backups::{Backup, Created, Target, cluster_of, short_id};
+use manage::backups::{Backup, Created, METADATA, Target, Targets, cluster_of, schedule_of, short_id};
+use manage::volumes::parse_bandwidth;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use std::sync::Arc;
@@ -18,11 +20,12 @@ use terminal::units;
 #[command(after_help = "Examples:
   pstorage backup target add offsite s3:https://s3.example.org/backups
   pstorage -c mycl backup create vm1
+  pstorage -c mycl backup schedule set hourly 'vm*' --every 1h --keep 24h,14d,12mo
   pstorage backup list
   pstorage -c mycl backup restore vm1 --as vm1-restored
 
-Backups are incremental, compressed and encrypted. They have restic's format, so restic can also check and restore them. Only `create`
-and a restore into a volume need a cluster. For the cluster's metadata, see `pstorage metadata backup`.")]
+Backups are incremental, compressed and encrypted. They have restic's format, so restic can also check and restore them. Only `create`,
+schedules and a restore into a volume need a cluster.")]
 pub struct BackupArgs {
     #[command(subcommand)]
     command: Command,
@@ -33,36 +36,22 @@ pub struct BackupArgs {
 
 #[derive(clap::Args)]
 struct TargetChoice {
-    /// The backup target. Defaults to the only one that this host has.
+    /// The backup target. Defaults to the only one.
     #[arg(short, long, value_name = "NAME")]
     target: Option<String>,
 }
 
 impl TargetChoice {
-    fn open(&self, observer: Arc<Terminal>) -> Result<Target> {
-        Target::open(self.target.as_deref(), observer)
+    fn open(&self, at: &ClusterSpec, observer: Arc<Terminal>) -> Result<Target> {
+        Targets::new(at, observer).open(self.target.as_deref())
     }
 }
 
 #[derive(clap::Subcommand)]
 enum Command {
     Target(target::TargetArgs),
-    /// Back up one or several volumes at one instant, also while they are in use.
-    #[command(after_help = "Examples:
-  pstorage -c mycl backup create vm1
-  pstorage -c mycl backup create db-data db-log --target offsite
-
-The backup has what the disks would hold after a power cut. Each volume keeps one snapshot named pstorage-backup.*, so that its next
-backup reads only the changes. You may delete that snapshot.")]
-    Create {
-        #[arg(required = true, value_name = "VOLUME")]
-        volumes: Vec<String>,
-        #[command(flatten)]
-        target: TargetChoice,
-        /// Do not show progress.
-        #[arg(short, long)]
-        quiet: bool,
-    },
+    Create(Create),
+    Schedule(schedule::ScheduleArgs),
     /// List the backups, oldest first.
     #[command(
         visible_alias = "ls",
@@ -82,33 +71,70 @@ backup reads only the changes. You may delete that snapshot.")]
     #[command(visible_alias = "rm")]
     Delete(maintenance::Delete),
     Prune(maintenance::Prune),
+    Unlock(maintenance::Unlock),
+    Scheduler(schedule::Scheduler),
+}
+
+/// Back up one or several volumes at one instant, also while they are in use.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl backup create vm1
+  pstorage -c mycl backup create db-data db-log --target offsite --rate 50M
+  pstorage -c mycl backup create --metadata
+
+The backup has what the disks would hold after a power cut. Each volume keeps one snapshot named pstorage-backup.*, so that its next
+backup reads only the changes. You may delete that snapshot.")]
+struct Create {
+    #[arg(required_unless_present = "metadata", value_name = "VOLUME")]
+    volumes: Vec<String>,
+    /// Back up the cluster's metadata instead of volumes.
+    #[arg(long, conflicts_with = "volumes")]
+    metadata: bool,
+    #[command(flatten)]
+    target: TargetChoice,
+    /// Most bytes per second to read, such as 50M.
+    #[arg(long, value_name = "BYTES", value_parser = parse_bandwidth)]
+    rate: Option<u64>,
+    /// Do not show progress.
+    #[arg(short, long)]
+    quiet: bool,
 }
 
 pub fn backup(at: &ClusterSpec, a: &BackupArgs) -> Result<()> {
     let output = Output { is_json: a.json };
     match &a.command {
-        Command::Target(a) => target::run(a, output),
-        Command::Create { volumes, target, quiet } => create(at, volumes, target, *quiet, output),
+        Command::Target(a) => target::run(at, a, output),
+        Command::Create(a) => create(at, a, output),
+        Command::Schedule(a) => schedule::schedule(at, a, output),
+        Command::Scheduler(a) => schedule::scheduler(at, a),
         Command::List { volume, target } => {
-            let mut all = target.open(Arc::default())?.list()?;
+            let mut all = target.open(at, Arc::default())?.list()?;
             all.retain(|backup| volume.as_ref().is_none_or(|name| backup.image(name).is_some()));
             output.table(json!({ "backups": list_json(&all) }), &table(&all), "There are no backups.");
             Ok(())
         }
         Command::Restore(a) => restore::restore(at, a, output),
-        Command::Serve(a) => restore::serve(a, output),
-        Command::Verify(a) => maintenance::verify(a, output),
-        Command::Delete(a) => maintenance::delete(a, output),
-        Command::Prune(a) => maintenance::prune(a, output),
+        Command::Serve(a) => restore::serve(at, a, output),
+        Command::Verify(a) => maintenance::verify(at, a, output),
+        Command::Delete(a) => maintenance::delete(at, a, output),
+        Command::Prune(a) => maintenance::prune(at, a, output),
+        Command::Unlock(a) => maintenance::unlock(at, a, output),
     }
 }
 
-fn create(at: &ClusterSpec, volumes: &[String], target: &TargetChoice, is_quiet: bool, output: Output) -> Result<()> {
+fn create(at: &ClusterSpec, a: &Create, output: Output) -> Result<()> {
     at.name()?;
-    let observer = Arc::new(Terminal::default().quiet(is_quiet));
-    let (target, names) = (target.open(observer.clone())?, Vec::from_iter(volumes.iter().map(String::as_str)));
-    let cluster = manage::Cluster::new(at.clone()).with_observer(observer);
-    let Created { backup, bytes_read, bytes_uploaded, requests } = cluster.backups().create(&target, &names)?;
+    let observer = Arc::new(Terminal::default().quiet(a.quiet));
+    let (mut target, names) =
+        (a.target.open(at, observer.clone())?, Vec::from_iter(a.volumes.iter().map(String::as_str)));
+    target.set_rate(a.rate);
+    let cluster = manage::Cluster::new(at.clone()).with_observer(observer.clone());
+    let Created { backup, bytes_read, bytes_uploaded, requests } = match a.metadata {
+        true => cluster
+            .backups()
+            .create_metadata(&target, &|file| meta_recovery::backup(at, file, None, &*observer).map(drop))?,
+        false => cluster.backups().create(&target, &names)?,
+    };
     let [read, uploaded] = [bytes_read, bytes_uploaded].map(units::bytes);
     output.line(
         json!({ "backup": backup_json(&backup), "read": bytes_read, "uploaded": bytes_uploaded, "requests": requests }),
@@ -143,17 +169,25 @@ fn table(all: &[Backup]) -> Table {
             Cell::text(short_id(backup.id)),
             Cell::text(time_of(backup)),
             Cell::text(cluster_of(backup)),
+            Cell::text(schedule_of(backup).unwrap_or("-")),
             Cell::number(units::bytes(size), size as f64),
             Cell::text(Vec::from_iter(backup.images.iter().map(|image| image.name.as_str())).join(" ")),
         ]
     };
-    Table { columns: &["BACKUP", "TIME", "CLUSTER", "SIZE", "VOLUMES"], rows: all.iter().map(row).collect() }
+    Table {
+        columns: &["BACKUP", "TIME", "CLUSTER", "SCHEDULE", "SIZE", "VOLUMES"],
+        rows: all.iter().map(row).collect(),
+    }
 }
 
 fn backup_json(backup: &Backup) -> Value {
-    let volumes = Value::from_iter(backup.images.iter().map(|image| json!({ "name": image.name, "size": image.size })));
+    let volumes = backup.images.iter().filter(|image| image.name != METADATA);
+    let volumes = Value::from_iter(volumes.map(|image| json!({ "name": image.name, "size": image.size })));
     let time = format!("{:.0}", backup.time);
-    json!({ "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "volumes": volumes })
+    json!({
+        "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "schedule": schedule_of(backup),
+        "volumes": volumes, "metadata": backup.image(METADATA).is_some(),
+    })
 }
 
 fn list_json(all: &[Backup]) -> Value {

@@ -50,9 +50,11 @@ pub struct VolumeSnapshots {
     pub resume: Option<u64>,
 }
 
-/// Records an event about the snapshots of a volume.
+/// Records an event about the snapshots of a volume. Those of backups come and go too often for the event log.
 pub fn report(link: &mut Link, volume: &str, event: SnapshotEvent) {
-    link.report(VolumeEvent::Snapshot { volume: volume.into(), event });
+    if !matches!(&event, SnapshotEvent::Taken(name) | SnapshotEvent::Deleted(name) if names::is_backup_base(name)) {
+        link.report(VolumeEvent::Snapshot { volume: volume.into(), event });
+    }
 }
 
 /// Takes the snapshots `VOLUME@NAME` at one instant, and returns each with the name of its volume.
@@ -191,7 +193,8 @@ pub fn check_no_snapshots(engines: Engines, link: &mut Link, file: &VolumeFile, 
     Ok(())
 }
 
-/// Fails if a volume's file cannot be changed directly, because snapshots or a base depend on it.
+/// Fails if a volume's file cannot be changed directly, because snapshots or a base depend on it. The snapshots of backups do
+/// not count; the caller removes them with [`volumes::backups::delete_bases`].
 pub fn check_plain(engines: Engines, link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
     let name = &file.name;
     let marks = volumes::marks(link, file.ino)?;
@@ -201,7 +204,9 @@ pub fn check_plain(engines: Engines, link: &mut Link, file: &VolumeFile, action:
         marks.clone.is_none() && listing.base.is_none(),
         "cannot {action} volume `{name}`: it is a clone; run `pstorage volume flatten {name}` first"
     );
-    check_no_snapshots(engines, link, file, action)?;
+    if !volumes::backups::has_only_bases(link, file.ino)? {
+        check_no_snapshots(engines, link, file, action)?;
+    }
     ensure_as!(
         InUse,
         listing.settings.schedules.is_empty(),

@@ -1,6 +1,7 @@
 //! Creates, changes and deletes volumes. Each step is a file operation; see `docs/internals/formats/volumes.md`.
 
 pub mod attachment;
+pub mod backups;
 pub mod deleted;
 pub mod encryption;
 pub mod handover;
@@ -32,7 +33,7 @@ use wire::description::SessionDescription;
 use wire::locks::{LockFamily, LockKind, LockResult, TO_END};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, RenameMode, SetAttr, XattrMode};
 use wire::volume::{
-    ATTACHED_BYTE, BASE_READER_BYTE, DIRECTORY, LIMITS_XATTR, OPENER_XATTR, VolumeEvent, VolumeSummary,
+    ATTACHED_BYTE, BASE_READER_BYTE, DIRECTORY, LIMITS_XATTR, OPENER_XATTR, READER_BYTE, VolumeEvent, VolumeSummary,
 };
 
 /// The largest volume, in bytes.
@@ -147,6 +148,17 @@ pub fn volume_name(leader: &mut Leader, ino: InodeId) -> Result<Option<String>> 
     Ok(volumes.into_iter().find(|volume| volume.ino == ino).and_then(|volume| String::from_utf8(volume.name).ok()))
 }
 
+/// Fails below a feature level. `what` is the subject of "… needs feature level".
+pub fn require_level(link: &mut Link, level: u16, what: &str) -> Result<()> {
+    let status = Leader::of(link)?.status(&wire::admin::Request::Status)?;
+    ensure_as!(
+        Unsupported,
+        u16::from(status.level) >= level,
+        "{what} needs feature level {level}; upgrade all servers and run `pstorage upgrade finalize`"
+    );
+    Ok(())
+}
+
 pub fn not_found(name: &str) -> anyhow::Error {
     match volume::split_name(name) {
         Some((volume, _)) => error_as!(
@@ -234,6 +246,9 @@ pub(crate) fn lock_against_users(link: &mut Link, file: &VolumeFile, range: Rang
 }
 
 fn lock_out_users(link: &mut Link, file: &VolumeFile, range: Range<u64>, action: &str) -> Result<()> {
+    if range.contains(&READER_BYTE) {
+        backups::stop_scheduled(link, file.ino)?;
+    }
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     let holders = loop {
         let attempt = link.run(lock_operation(file.ino, range.clone(), false))??;

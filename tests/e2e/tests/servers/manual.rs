@@ -34,6 +34,7 @@ fn getting_started_and_the_guides_to_volumes_work_as_printed() -> Result<()> {
         "encryption",
         "deleted-volumes",
         "exclusive-volumes",
+        "backups",
         "quotas",
         "kubernetes",
         "proxmox",

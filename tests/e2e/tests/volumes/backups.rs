@@ -3,20 +3,20 @@
 use crate::{MIB, cluster, empty_cluster};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use testkit::manual_cluster::ManualCluster;
+use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::prerequisite::can_mount;
 
-const RESTIC: &str = "RESTIC_PASSWORD=hunter2 restic --no-cache -q";
+pub const RESTIC: &str = "RESTIC_PASSWORD=hunter2 restic --no-cache -q";
 
 /// Starts a cluster with the target `nas` and a gateway.
-fn start(test: &str, servers: usize, replicas: &str) -> Result<ManualCluster> {
+pub fn start(test: &str, servers: usize, replicas: &str) -> Result<ManualCluster> {
     let mut c = cluster(test, 1, servers, replicas)?;
     c.sh("mkdir nas && echo hunter2 | pstorage backup target add nas nas -P")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     Ok(c)
 }
 
-fn io(c: &ManualCluster, volume: &str, commands: &[&str]) -> Result<()> {
+pub fn io(c: &ManualCluster, volume: &str, commands: &[&str]) -> Result<()> {
     let commands = String::from_iter(commands.iter().map(|command| format!(" -c '{command}'")));
     c.sh(&format!("qemu-io -f raw -d unmap 'nbd+unix:///{volume}?socket=nbd.sock'{commands}")).map(drop)
 }
@@ -31,7 +31,7 @@ fn back_up(c: &ManualCluster, volume: &str) -> Result<u64> {
     Ok(created["read"].as_u64().context("no count")? / MIB as u64)
 }
 
-fn snapshots(c: &ManualCluster, volume: &str) -> Result<Vec<String>> {
+pub fn snapshots(c: &ManualCluster, volume: &str) -> Result<Vec<String>> {
     let names = c.sh(&format!("pstorage volume snapshots {volume} --json | jq -r '.snapshots[].name'"))?;
     Ok(names.lines().map(|name| format!("{volume}@{}", name.rsplit('@').next().unwrap_or(name))).collect())
 }
@@ -90,8 +90,8 @@ fn volumes_return_in_a_smaller_cluster_with_their_settings_and_keys() -> Result<
 
     let (mut new, from) = (empty_cluster("backup-new")?, old.path("").display().to_string());
     new.sh(&format!(
-        "echo wrong | pstorage backup target add t {from}nas -P 2>&1 | grep 'wrong password'
-         printf '\\357\\273\\277hunter2\\r\\n' | pstorage backup target add t {from}nas -P | grep existing
+        "echo wrong | pstorage backup target add t {from}nas -P --local 2>&1 | grep 'wrong password'
+         printf '\\357\\273\\277hunter2\\r\\n' | pstorage backup target add t {from}nas -P --local | grep existing
          test $(stat -c %a etc/backup-targets/t) = 600; cp {from}image ."
     ))?;
     new.refused("backup restore secret --to-file secret.img", "`default`")?;
@@ -100,9 +100,9 @@ fn volumes_return_in_a_smaller_cluster_with_their_settings_and_keys() -> Result<
     ))?;
     new.start_gateway("serve", "backup serve secret --socket b.sock")?;
     new.sh("qemu-img compare -f raw -F raw image 'nbd+unix:///?socket=b.sock'")?;
-    new.refused("backup prune", "is locked")?;
+    new.spawn_command("prune", new.command("backup prune"))?.wait_for("Waiting, because", 0, TIMEOUT)?;
     new.stop("serve")?;
-    new.ok("backup prune")?;
+    ensure!(new.process("prune")?.wait(TIMEOUT)?.success());
 
     new.create(1, 1, "1:1")?;
     for name in ["plain", "secret"] {

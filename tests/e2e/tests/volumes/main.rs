@@ -1,6 +1,8 @@
 //! Tests volumes and their gateways on real clusters, with real clients.
 
 mod attachments;
+mod backup_schedules;
+mod backup_servers;
 mod backups;
 mod commands;
 mod csi;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The agent's unit starts these, but does not stop them.
-const AGENT_COMPANIONS: [&str; 2] = ["pstorage-ha.service", "pstorage-disks.service"];
+const AGENT_COMPANIONS: [&str; 3] = ["pstorage-ha.service", "pstorage-disks.service", "pstorage-backups.service"];
 
 /// A service other than the metadata and chunk servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

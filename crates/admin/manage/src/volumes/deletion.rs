@@ -9,7 +9,7 @@ use session::leader::Leader;
 use session::link::Link;
 use std::time::Duration;
 use types::InodeId;
-use volume_admin::snapshots::{self, delete_history, delete_volume, names, native};
+use volume_admin::snapshots::{self, delete_history, delete_volume, native};
 use volume_admin::volumes::inventory::Inventory;
 use volume_admin::volumes::{self, deleted};
 
@@ -70,7 +70,7 @@ impl Volumes<'_> {
         self.0.with_link(|link| {
             let volume = volumes::get_for_change(link, name)?;
             check_unused(link, name)?;
-            let with_snapshots = options.with_snapshots || has_only_backup_bases(link, &volume)?;
+            let with_snapshots = options.with_snapshots || volumes::backups::has_only_bases(link, volume.ino)?;
             let period = if options.purge { None } else { deleted::period(link)? };
             if period.is_some() && keep(link, &volume, with_snapshots, self.0.observer())? {
                 return Ok(Deleted { volume, kept_for: period });
@@ -146,13 +146,6 @@ impl Volumes<'_> {
             Ok(purged)
         })
     }
-}
-
-/// The user has not asked for those snapshots, so they must not prevent the deletion.
-fn has_only_backup_bases(link: &mut Link, file: &VolumeFile) -> anyhow::Result<bool> {
-    let mut live = native::list(link, file.ino)?.snapshots;
-    live.retain(|listed| !listed.snapshot.is_deleted);
-    Ok(!live.is_empty() && live.iter().all(|listed| names::is_backup_base(&listed.snapshot.name)))
 }
 
 fn check_unused(link: &mut Link, name: &str) -> anyhow::Result<()> {

@@ -102,7 +102,7 @@ macro_rules! with_settings {
                     ..Default::default()
                 };
                 let (iops, bandwidth) = (self.iops_limit.map(Int::get), self.bandwidth_limit.map(Int::get));
-                let settings = manage::volumes::Settings { layout, access: self.access.map(Into::into), iops, bandwidth, encryption_key: None };
+                let settings = manage::volumes::Settings { layout, access: self.access.map(Into::into), iops, bandwidth, ..Default::default() };
                 let replicas = (self.replicas.map(Int::get), self.min_replicas.map(Int::get));
                 $crate::resources::settings::complete(settings, replicas, self.chunk_size.map(Int::get))
             }

@@ -21,7 +21,11 @@ const MAX_IDLE_CONNECTIONS: usize = 16;
 pub fn build(config: &S3Config, is_https: bool) -> Result<Agent, Error> {
     let proxy = config.proxy.as_ref().map(|url| parse_proxy(url.expose())).transpose()?;
     let has_tls = is_https || proxy.as_ref().is_some_and(|proxy| proxy.protocol() == ProxyProtocol::Https);
-    let roots = if has_tls { load_roots(config.ca_file.as_deref())? } else { Vec::new() };
+    let roots = match &config.ca_certificates {
+        _ if !has_tls => Vec::new(),
+        Some(pem) => parse_roots(pem.as_bytes(), "CA certificates")?,
+        None => load_roots(config.ca_file.as_deref())?,
+    };
     #[expect(deprecated, reason = "see docs/internals/decisions/0020-trust.md for why this provider is used")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls =
@@ -56,12 +60,16 @@ fn load_roots(ca_file: Option<&Path>) -> Result<Vec<Certificate<'static>>, Error
         return Err(ErrorKind::InvalidSetting(reason).at("CA certificates"));
     };
     let pem = std::fs::read(path).map_err(|error| ErrorKind::Io(error).at(path.display()))?;
-    let roots: Vec<_> = ureq::tls::parse_pem(&pem)
+    parse_roots(&pem, path.display())
+}
+
+fn parse_roots(pem: &[u8], origin: impl std::fmt::Display) -> Result<Vec<Certificate<'static>>, Error> {
+    let roots: Vec<_> = ureq::tls::parse_pem(pem)
         .map_while(Result::ok)
         .filter_map(|item| if let PemItem::Certificate(certificate) = item { Some(certificate) } else { None })
         .collect();
     if roots.is_empty() {
-        return Err(ErrorKind::InvalidSetting("the file contains no PEM certificate").at(path.display()));
+        return Err(ErrorKind::InvalidSetting("the file contains no PEM certificate").at(origin));
     }
     Ok(roots)
 }

@@ -33,6 +33,8 @@ pub struct S3Config {
     pub credentials: Credentials,
     /// A PEM file that replaces the system's CA certificates.
     pub ca_file: Option<PathBuf>,
+    /// Certificates in PEM format, which replace those of `ca_file`.
+    pub ca_certificates: Option<String>,
     /// The URL of an HTTP proxy, which may contain a password.
     pub proxy: Option<Secret>,
     /// How long a connection may make no progress.
@@ -53,6 +55,7 @@ impl S3Config {
             addressing: Addressing::Path,
             credentials,
             ca_file: None,
+            ca_certificates: None,
             proxy: None,
             timeout: Duration::from_secs(60),
             retries: 7,

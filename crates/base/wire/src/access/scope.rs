@@ -75,11 +75,7 @@ pub struct Scope {
 
 impl Scope {
     pub fn check(&self) -> Result<(), ScopeError> {
-        let is_valid = |pattern: &str| {
-            (1..=PATTERN_MAX).contains(&pattern.len())
-                && pattern.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-*".contains(&byte))
-        };
-        if let Some(pattern) = self.volumes.iter().find(|pattern| !is_valid(pattern)) {
+        if let Some(pattern) = self.volumes.iter().find(|pattern| !is_valid_pattern(pattern)) {
             return Err(ScopeError::Pattern(pattern.clone()));
         }
         match (self.volumes.len(), self.rights.contains(Rights::READ)) {
@@ -104,7 +100,13 @@ impl Scope {
     }
 }
 
-fn matches(pattern: &str, name: &str) -> bool {
+pub fn is_valid_pattern(pattern: &str) -> bool {
+    (1..=PATTERN_MAX).contains(&pattern.len())
+        && pattern.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-*".contains(&byte))
+}
+
+/// Whether a name matches a pattern in which `*` stands for any text.
+pub fn matches(pattern: &str, name: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
     let between = name.strip_prefix(first).and_then(|name| name.strip_suffix(last));

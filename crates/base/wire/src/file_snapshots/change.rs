@@ -3,6 +3,7 @@
 use super::{DEPTH_MAX, Damage, FullPolicy, GROUP_MAX, SCHEDULES_MAX, SNAPSHOTS_MAX, Snapshot, SnapshotId};
 use serde::{Deserialize, Serialize};
 use types::InodeId;
+use types::retention::Retention;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NewSnapshot {
@@ -63,6 +64,12 @@ pub enum Change {
         ino: InodeId,
         damage: Box<Damage>,
     },
+    /// Like `SetSchedule`, for a schedule that keeps its snapshots by age. Feature level 16.
+    SetScheduleByAge {
+        ino: InodeId,
+        interval: u64,
+        retention: Retention,
+    },
 }
 
 impl Change {
@@ -75,6 +82,7 @@ impl Change {
             | Change::SetBase { ino, .. }
             | Change::RemoveBase { ino }
             | Change::SetSchedule { ino, .. }
+            | Change::SetScheduleByAge { ino, .. }
             | Change::Configure { ino, .. }
             | Change::SetDamage { ino, .. }
             | Change::SetFull { ino, .. }

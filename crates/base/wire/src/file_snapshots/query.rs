@@ -3,6 +3,7 @@
 use super::{Base, Damage, Settings, Snapshot, SnapshotId};
 use crate::stripes::StripeLocation;
 use serde::{Deserialize, Serialize};
+use types::retention::Retention;
 use types::{ChunkId, InodeId, Member};
 
 /// The most chunks in one [`SnapshotMap`].
@@ -32,12 +33,17 @@ pub enum Query {
     Damage {
         ino: InodeId,
     },
+    /// Lists the schedules that keep their snapshots by age. It needs [`crate::volume::backups::BACKUPS`].
+    Retention {
+        ino: InodeId,
+    },
 }
 
 impl Query {
     pub fn file(&self) -> InodeId {
         match self {
             Query::List { ino } | Query::Find { ino, .. } | Query::Clones { ino } | Query::Damage { ino } => *ino,
+            Query::Retention { ino } => *ino,
             Query::Map { snapshot, .. } => snapshot.ino,
         }
     }
@@ -57,6 +63,8 @@ pub enum Reply {
         /// The file is a native clone, and reads from a damaged snapshot.
         has_damaged_base: bool,
     },
+    /// Each policy with the interval of its schedule.
+    Retention(Vec<(u64, Retention)>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

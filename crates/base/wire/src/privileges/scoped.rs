@@ -32,7 +32,7 @@ impl Msg {
                 }
                 VolumeMsg::Report(VolumeEvent::Snapshot { .. } | VolumeEvent::WriterRefused { .. })
                 | VolumeMsg::Report(VolumeEvent::GatewayStarted | VolumeEvent::GatewayStopped)
-                | VolumeMsg::Report(VolumeEvent::GatewayFailed { .. })
+                | VolumeMsg::Report(VolumeEvent::GatewayFailed { .. } | VolumeEvent::Backup(_))
                 | VolumeMsg::ListChunks { .. }
                 | VolumeMsg::QueryUsage(_) => Some(Rights::READ),
                 VolumeMsg::List { .. }
@@ -43,6 +43,7 @@ impl Msg {
                 | VolumeMsg::ListDeleted { .. }
                 | VolumeMsg::ListEncrypted { .. }
                 | VolumeMsg::Store(StoreMsg::List { .. }) => Some(Rights::NONE),
+                VolumeMsg::ListBackupSchedules => Some(Rights::MONITOR),
                 _ => None,
             },
             _ if self.is_admin() => None,

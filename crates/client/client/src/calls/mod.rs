@@ -245,6 +245,7 @@ impl Slot {
             op.filter(|op| !matches!(op, MetaOp::SetEncoding { .. }) || link.leader_supports(Features::ERASURE_CODING));
         let op = op.filter(|op| !op.needs_owner_exchange() || link.leader_supports(Features::OWNER_EXCHANGE));
         let op = op.filter(|op| !op.needs_damage() || link.leader_supports(Features::DAMAGE));
+        let op = op.filter(|op| !op.needs_retention() || link.leader_supports(wire::volume::backups::BACKUPS));
         let Some(op) = op.filter(|op| !op.needs_file_snapshots() || link.leader_supports(Features::FILE_SNAPSHOTS))
         else {
             return Some(plain_reply(session, slot, seq, Err(MetaError::LevelTooLow), None, None));

@@ -2,8 +2,9 @@
 //!
 //! A request is a file named `ID.NONCE`. The first side to create its reply owns it, so one that was withdrawn never runs.
 
-use super::{files, unix_seconds};
+use super::unix_seconds;
 use crate::link::Link;
+use crate::records;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -56,18 +57,18 @@ pub struct Request {
 impl Request {
     pub fn submit(link: &mut Link, cs: CsId, action: Action) -> Result<Request> {
         let name = format!("{cs}.{:016x}", host::random::nonzero_u64()?);
-        let ino = files::create(link, DIRECTORY, &name)?;
-        files::write(link, ino, ACTION_XATTR, &action, XattrMode::Create)??;
+        let ino = records::create(link, DIRECTORY, &name)?;
+        records::write(link, ino, ACTION_XATTR, &action, XattrMode::Create)??;
         Ok(Request { cs, action, age: Duration::ZERO, name, ino })
     }
 
     /// Lists the requests for the chunk servers that `is_wanted` selects.
     pub fn list(link: &mut Link, is_wanted: impl Fn(CsId) -> bool) -> Result<Vec<Request>> {
         let mut all = Vec::new();
-        for (name, attr) in files::list(link, DIRECTORY)? {
+        for (name, attr) in records::list(link, DIRECTORY)? {
             let cs = name.split_once('.').and_then(|(id, _)| id.parse().ok()).map(CsId);
             if let Some(cs) = cs.filter(|cs| is_wanted(*cs))
-                && let Some(action) = files::read(link, attr.ino, ACTION_XATTR)?
+                && let Some(action) = records::read(link, attr.ino, ACTION_XATTR)?
             {
                 let changed = Duration::from_nanos(attr.ctime.max(0).cast_unsigned());
                 let age = Duration::from_secs(unix_seconds()).saturating_sub(changed);
@@ -79,7 +80,7 @@ impl Request {
 
     /// Returns false if the request has been claimed or deleted already.
     pub fn claim(&self, link: &mut Link) -> Result<bool> {
-        match files::write(link, self.ino, REPLY_XATTR, &Reply::Running, XattrMode::Create)? {
+        match records::write(link, self.ino, REPLY_XATTR, &Reply::Running, XattrMode::Create)? {
             Ok(()) => Ok(true),
             Err(MetaError::Exists | MetaError::NotFound) => Ok(false),
             Err(e) => Err(e.into()),
@@ -87,14 +88,14 @@ impl Request {
     }
 
     pub fn reply(&self, link: &mut Link) -> Result<Option<Reply>> {
-        files::read(link, self.ino, REPLY_XATTR)
+        records::read(link, self.ino, REPLY_XATTR)
     }
 
     pub fn set_reply(&self, link: &mut Link, reply: &Reply) -> Result<()> {
-        Ok(files::write(link, self.ino, REPLY_XATTR, reply, XattrMode::Either)??)
+        Ok(records::write(link, self.ino, REPLY_XATTR, reply, XattrMode::Either)??)
     }
 
     pub fn delete(&self, link: &mut Link) -> Result<()> {
-        files::delete(link, DIRECTORY, &self.name)
+        records::delete(link, DIRECTORY, &self.name)
     }
 }

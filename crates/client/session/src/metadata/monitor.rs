@@ -58,6 +58,8 @@ pub struct Snapshot {
     pub bases: Option<Vec<wire::bases::BaseSummary>>,
     /// The deleted volumes that can still be restored, oldest first. Filled in likewise.
     pub deleted_volumes: Option<Vec<wire::volume::deleted::DeletedSummary>>,
+    /// Filled in likewise.
+    pub backup_schedules: Option<wire::volume::backups::ScheduleListing>,
     /// `None` without a leader, or below the feature level that nodes need.
     pub nodes: Option<Overview>,
     /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
@@ -174,6 +176,10 @@ impl Connection {
 
     pub fn serves_deleted_volumes(&self) -> bool {
         self.features.contains(wire::volume::deleted::UNDELETE)
+    }
+
+    pub fn serves_backups(&self) -> bool {
+        self.features.contains(wire::volume::backups::BACKUPS)
     }
 
     pub fn serves_bases(&self) -> bool {
@@ -494,6 +500,10 @@ impl Monitor {
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_deleted_volumes()) {
             snapshot.deleted_volumes = leader.deleted_volumes().ok().flatten();
             self.leader.take_if(|_| snapshot.deleted_volumes.is_none());
+        }
+        if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_backups()) {
+            snapshot.backup_schedules = leader.backup_schedules().ok().flatten();
+            self.leader.take_if(|_| snapshot.backup_schedules.is_none());
         }
         if let (Some(leader), Some(volumes)) = (self.leader.as_mut(), &snapshot.volumes) {
             let has_stripes = snapshot.encoding.as_ref().is_some_and(|status| !status.schemes.is_empty());

@@ -268,6 +268,16 @@ messages! {
     lun_cleared(target, lun, initiator): Lun, "{initiator} has cleared the registrations on LUN {lun} of iSCSI target {target}";
     lun_path_optimized(target, lun, port): Lun, "port {port} is now the optimised path to LUN {lun} of iSCSI target {target}";
 
+    // Backups of volumes.
+    backup_created(volume, target, backup, client): Backup, "volume {volume} was backed up to target {target} as {backup} from {client}";
+    backup_restored(volume, target, backup, client): Backup, "volume {volume} was restored from backup {backup} in target {target} from {client}";
+    backup_target_set(target, client): Backup, "backup target {target} was added or changed from {client}";
+    backup_target_removed(target, client): Backup, "backup target {target} was removed from {client}";
+    backup_schedule_set(schedule, client): Backup, "backup schedule {schedule} was added or changed from {client}";
+    backup_schedule_removed(schedule, client): Backup, "backup schedule {schedule} was removed from {client}";
+    backup_schedule_failed(schedule, client, cause): BackupFailed, "backup schedule {schedule} has failed on {client}: {cause}";
+    backup_schedule_recovered(schedule): Backup, "backup schedule {schedule} works again";
+
     // Nodes, service groups and the lock manager.
     node_joined(node, id, addresses): Node, "node {node} (id {id}) has joined from {addresses}";
     node_left(node): Node, "node {node} has left: its agent was stopped";

@@ -1,15 +1,16 @@
 //! Applies the changes of snapshots and clones.
 
-use super::{SnapshotRow, damage, row, rows, snapshot_key};
+use super::{SnapshotRow, damage, retention, row, rows, snapshot_key};
 use crate::kv::Kv;
 use crate::router::State;
 use crate::salvage::IDS_PER_MS;
 use crate::{FILE_MAX, namespace, table};
 use std::collections::BTreeSet;
+use types::retention::Retention;
 use types::{CsId, InodeId, SessionId};
 use wire::file_snapshots::{
-    Base, CLONE_CHUNK_LOG2_MAX, Change, Changed, DEPTH_MAX, GROUP_MAX, NewSnapshot, Refusal, SCHEDULES_MAX,
-    SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotId, is_valid_name,
+    Base, CLONE_CHUNK_LOG2_MAX, Change, Changed, DEPTH_MAX, GROUP_MAX, KEPT_BY_AGE_MAX, NewSnapshot, Refusal,
+    SCHEDULES_MAX, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotId, is_valid_name,
 };
 
 /// The number of snapshot ids that a restore skips in any case.
@@ -40,12 +41,10 @@ impl<K: Kv> State<K> {
             }
             Change::SetBase { ino, base } => self.check_new_clone(*ino, *base),
             Change::RemoveBase { ino } => ensure(self.snapshots.terms(*ino).base.is_some(), Refusal::NotClone),
-            Change::SetSchedule { ino, interval, keep } => {
-                let all = self.snapshots.get(*ino).map_or(&[][..], |file| &file.settings.schedules);
-                let exists = all.iter().any(|schedule| schedule.interval == *interval);
-                ensure(*interval > 0 && *keep != Some(0), Refusal::Invalid)?;
-                ensure(exists || keep.is_some(), Refusal::NoSchedule)?;
-                ensure(exists || all.len() < SCHEDULES_MAX, Refusal::TooManySchedules)
+            Change::SetSchedule { ino, interval, keep } => self.check_schedule(*ino, *interval, *keep),
+            Change::SetScheduleByAge { ino, interval, retention } => {
+                ensure(retention.kept_max() <= KEPT_BY_AGE_MAX, Refusal::Invalid)?;
+                self.check_schedule(*ino, *interval, Some(retention.kept_max()))
             }
             Change::SetPriority(snapshot, _) => self.visible_row(*snapshot).map(drop),
             Change::Settle { .. } | Change::Configure { .. } => Ok(()),
@@ -54,6 +53,14 @@ impl<K: Kv> State<K> {
                 ensure(self.snapshots.get(*ino).is_some(), Refusal::NoFile)
             }
         }
+    }
+
+    fn check_schedule(&self, ino: InodeId, interval: u64, keep: Option<u32>) -> Result<(), Refusal> {
+        let all = self.snapshots.get(ino).map_or(&[][..], |file| &file.settings.schedules);
+        let exists = all.iter().any(|schedule| schedule.interval == interval);
+        ensure(interval > 0 && keep != Some(0), Refusal::Invalid)?;
+        ensure(exists || keep.is_some(), Refusal::NoSchedule)?;
+        ensure(exists || all.len() < SCHEDULES_MAX, Refusal::TooManySchedules)
     }
 
     fn visible_row(&self, snapshot: SnapshotId) -> Result<SnapshotRow, Refusal> {
@@ -121,7 +128,10 @@ impl<K: Kv> State<K> {
                 self.snapshots.remove_base(&mut self.kv, ino, &mut freed);
             }
             Change::SetDamage { ino, ref damage } => damage::set(&mut self.kv, ino, damage),
-            Change::SetSchedule { ino, interval, keep } => self.set_schedule(ino, interval, keep),
+            Change::SetSchedule { ino, interval, keep } => self.set_schedule(ino, interval, keep, None),
+            Change::SetScheduleByAge { ino, interval, retention } => {
+                self.set_schedule(ino, interval, Some(retention.kept_max()), Some(retention));
+            }
             Change::SetPriority(snapshot, priority) => {
                 let mut row = self.visible_row(snapshot)?;
                 row.snapshot.priority = priority;
@@ -170,7 +180,8 @@ impl<K: Kv> State<K> {
     }
 
     /// A new schedule continues after the snapshots that the file has with its interval.
-    fn set_schedule(&mut self, ino: InodeId, interval: u64, keep: Option<u32>) {
+    fn set_schedule(&mut self, ino: InodeId, interval: u64, keep: Option<u32>, by_age: Option<Retention>) {
+        retention::set(&mut self.kv, ino, interval, by_age);
         let newest = self.snapshots_of(ino).rfind(|old| old.schedule == Some(interval) && !old.is_deleted);
         self.snapshots.update(&mut self.kv, ino, |file| {
             let schedules = &mut file.settings.schedules;
@@ -192,7 +203,16 @@ impl<K: Kv> State<K> {
         let Some(keep) = keep else { return Vec::new() };
         let own = self.snapshots_of(ino).rev().filter(|old| old.schedule == new.schedule && !old.is_deleted);
         let is_unused = |old: &Snapshot| !self.is_snapshot_in_use(SnapshotId { ino, id: old.id });
-        let expired = Vec::from_iter(own.skip(keep as usize).filter(is_unused));
+        let mut expired = match new.schedule.and_then(|interval| retention::get(&self.kv, ino, interval)) {
+            None => Vec::from_iter(own.skip(keep as usize)),
+            Some(policy) => {
+                let oldest_first = Vec::from_iter(own.rev());
+                let times = Vec::from_iter(oldest_first.iter().map(|old| old.created));
+                let positions = policy.expired(&times, new.created.unwrap_or(now));
+                Vec::from_iter(positions.into_iter().map(|position| oldest_first[position].clone()))
+            }
+        };
+        expired.retain(is_unused);
         expired.iter().for_each(|old| self.snapshots.delete(&mut self.kv, SnapshotId { ino, id: old.id }, freed));
         expired
     }

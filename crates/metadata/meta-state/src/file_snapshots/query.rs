@@ -1,6 +1,6 @@
 //! Answers the queries about snapshots and clones.
 
-use super::{FileSnapshots, damage, row, rows};
+use super::{FileSnapshots, damage, retention, row, rows};
 use crate::kv::Kv;
 use crate::namespace;
 use crate::router::State;
@@ -72,6 +72,7 @@ impl<K: Kv> State<K> {
                 let has_damaged_base = self.snapshots.has_damaged_base(&self.kv, ino);
                 Ok(Reply::Damage { own: damage::get(&self.kv, ino), has_damaged_base })
             }
+            Query::Retention { .. } => Ok(Reply::Retention(retention::all(&self.kv, ino))),
             Query::Map { snapshot, first } => {
                 let (size, base, inline, newest) = match row(&self.kv, snapshot) {
                     Some(row) => (row.snapshot.size, row.base, row.inline, row.newest_chunk),

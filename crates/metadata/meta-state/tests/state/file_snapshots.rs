@@ -8,6 +8,7 @@ use wire::file_snapshots::{
     Change, Changed, DAMAGE_LEVEL, DEPTH_MAX, Damage, NewSnapshot, Query, Refusal, Reply, SNAPSHOT_LEVEL, SnapshotId,
 };
 use wire::names::{MetaOp, MetaOutcome, SetAttr};
+use wire::volume::backups::BACKUP_LEVEL;
 
 const SIZE: u64 = 3 << 20;
 
@@ -113,6 +114,31 @@ fn a_schedule_keeps_its_newest_snapshots_and_those_in_use() {
     }
     assert_eq!(Vec::from_iter(w.state.snapshots_of(ino).map(|s| s.name)), ["manual", "s1", "s3", "s4"]);
     assert_eq!(w.state.file_snapshots().get(ino).unwrap().settings.schedules[0].last, Some(240));
+}
+
+#[test]
+fn a_schedule_keeps_by_age_until_it_is_set_to_a_number() {
+    const HOUR: u64 = 3600;
+    let mut w = world();
+    w.apply(Command::FeatureLevel { level: BACKUP_LEVEL });
+    let (ino, retention) = (file(&mut w, "a"), "2h,3d".parse().unwrap());
+    let take_hourly = |w: &mut World, hours: std::ops::Range<u64>| {
+        for hour in hours {
+            let scheduled =
+                NewSnapshot { schedule: Some(HOUR), created: Some(hour * HOUR), ..new(ino, &hour.to_string()) };
+            change(w, Change::Take(vec![scheduled])).unwrap();
+        }
+        Vec::from_iter(w.state.snapshots_of(ino).map(|snapshot| snapshot.name))
+    };
+    let policies = |w: &World| w.state.query(&MetaOp::Snapshots(Box::new(Query::Retention { ino })));
+    change(&mut w, Change::SetScheduleByAge { ino, interval: HOUR, retention }).unwrap();
+    assert_eq!(policies(&w), Ok(MetaOutcome::Snapshots(Box::new(Reply::Retention(vec![(HOUR, retention)])))));
+    assert_eq!(take_hourly(&mut w, 0..100), ["71", "95", "98", "99"]);
+    change(&mut w, Change::SetSchedule { ino, interval: HOUR, keep: Some(2) }).unwrap();
+    assert_eq!(take_hourly(&mut w, 100..101), ["99", "100"]);
+    assert_eq!(policies(&w), Ok(MetaOutcome::Snapshots(Box::new(Reply::Retention(Vec::new())))));
+    let retention = "2000d".parse().unwrap();
+    assert_eq!(change(&mut w, Change::SetScheduleByAge { ino, interval: HOUR, retention }), Err(Refusal::Invalid));
 }
 
 #[test]

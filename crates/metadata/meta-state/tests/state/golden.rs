@@ -555,3 +555,21 @@ fn level_15_format_is_stable() {
     assert_eq!(w.apply(salvage), Outcome::Done);
     assert_eq!((w.state.stripe(chunk), w.state.lost_chunks().len(), w.state.reported_file_count()), (None, 0, 1));
 }
+
+/// A state with a snapshot schedule that keeps by age and has deleted a snapshot.
+#[test]
+fn the_format_of_retention_is_stable() {
+    use crate::file_snapshots::{file, new};
+    use wire::file_snapshots::{Change, NewSnapshot};
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 16 });
+    let (ino, retention) = (file(&mut w, "volume"), "1,2h,3d,4w,5mo,6y".parse().unwrap());
+    let take = |created: u64| {
+        Change::Take(vec![NewSnapshot { created: Some(created), schedule: Some(60), ..new(ino, &created.to_string()) }])
+    };
+    for change in [Change::SetScheduleByAge { ino, interval: 60, retention }, take(60), take(120), take(3600)] {
+        w.apply(Command::ChangeSnapshots { change, time: 9_000_000_000 });
+    }
+    let s = load_golden("snapshot-retention.bin", &w);
+    assert_eq!(Vec::from_iter(s.snapshots_of(ino).map(|snapshot| snapshot.created)), [120, 3600]);
+}

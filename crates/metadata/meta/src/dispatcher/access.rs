@@ -77,6 +77,9 @@ impl MetaServer {
                     VolumeMsg::ListIncomplete { after } => volumes::list_incomplete(cx, &leader.sessions, scope, after),
                     VolumeMsg::ListEncrypted { after } => volumes::encryption::list(&cx.state, scope, after),
                     VolumeMsg::ListDeleted { after } => volumes::deleted::list(cx, scope, after),
+                    VolumeMsg::ListBackupSchedules if scoped.has(Rights::MONITOR) => {
+                        volumes::backups::list_schedules(cx, &leader.sessions)
+                    }
                     VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, includes),
                     VolumeMsg::ListSnapshotted { after } => {
                         VolumeMsg::Snapshotted(leader.snapshots.summaries(&cx.state, after, includes))

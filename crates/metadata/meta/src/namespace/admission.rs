@@ -22,6 +22,7 @@ use wire::locks::LockResult;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::stripes::ENCODING_LEVEL;
 use wire::volume::MARKS_XATTR;
+use wire::volume::backups::BACKUP_LEVEL;
 
 /// Refuses an operation, or queues it elsewhere, before it is proposed.
 pub(crate) struct Admission<'a> {
@@ -116,6 +117,9 @@ fn check_snapshots(cx: &Context, request: &OpRequest) -> Option<MetaError> {
     match &request.op {
         MetaOp::ChangeSnapshots(_) if cx.state.feature_level() < SNAPSHOT_LEVEL => Some(MetaError::LevelTooLow),
         MetaOp::ChangeSnapshots(_) if request.op.needs_damage() && cx.state.feature_level() < DAMAGE_LEVEL => {
+            Some(MetaError::LevelTooLow)
+        }
+        MetaOp::ChangeSnapshots(_) if request.op.needs_retention() && cx.state.feature_level() < BACKUP_LEVEL => {
             Some(MetaError::LevelTooLow)
         }
         MetaOp::ChangeSnapshots(change) => change.is_from_leader().then_some(MetaError::Invalid),

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use types::InodeId;
 use wire::health::{DISK_REQUESTS_DIRECTORY, DISKS_DIRECTORY};
 use wire::names::{Attr, MetaOp, MetaOutcome};
+use wire::volume::backups::{BACKUP_TARGETS_DIRECTORY, SCHEDULES_DIRECTORY};
 use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::{DIRECTORY, HOSTS_DIRECTORY, SERVICES_DIRECTORY, STORES_DIRECTORY, TARGETS_DIRECTORY};
 
-const NAMES: [&str; 8] = [
+const NAMES: [&str; 10] = [
     DIRECTORY,
     DELETED_DIRECTORY,
     HOSTS_DIRECTORY,
@@ -17,6 +18,8 @@ const NAMES: [&str; 8] = [
     SERVICES_DIRECTORY,
     DISKS_DIRECTORY,
     DISK_REQUESTS_DIRECTORY,
+    BACKUP_TARGETS_DIRECTORY,
+    SCHEDULES_DIRECTORY,
 ];
 
 #[derive(Debug)]

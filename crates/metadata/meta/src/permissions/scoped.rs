@@ -13,6 +13,7 @@ use wire::locks::LockKind;
 use wire::meta::FileEnd;
 use wire::names::{MetaError, MetaOp, RenameMode, SetAttr};
 use wire::share::Sharing;
+use wire::volume::backups::BackupEvent;
 use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::{
     DIRECTORY, FORMAT_XATTR, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, TARGETS_DIRECTORY,
@@ -173,10 +174,13 @@ impl<'a> ScopedClient<'a> {
                 includes(volume) && self.has(Rights::MANAGE)
             }
             VolumeEvent::Snapshot { volume, .. } => includes(volume) && self.has(Rights::SNAPSHOT),
+            VolumeEvent::Backup(BackupEvent::Created { volume, .. }) => includes(volume) && self.has(Rights::SNAPSHOT),
+            VolumeEvent::Backup(BackupEvent::Restored { volume, .. }) => includes(volume) && self.has(Rights::MANAGE),
             VolumeEvent::GatewayStarted | VolumeEvent::GatewayStopped | VolumeEvent::GatewayFailed { .. } => true,
             VolumeEvent::TargetCreated { .. }
             | VolumeEvent::TargetChanged { .. }
             | VolumeEvent::TargetDeleted { .. }
+            | VolumeEvent::Backup(_)
             | VolumeEvent::Lun { .. } => false,
         }
     }
@@ -324,6 +328,7 @@ impl<'a> ScopedClient<'a> {
             Change::Take(_)
             | Change::Delete(_)
             | Change::SetSchedule { .. }
+            | Change::SetScheduleByAge { .. }
             | Change::SetPriority(..)
             | Change::Configure { .. } => Rights::SNAPSHOT,
             Change::SetBase { base, .. } if !self.may(Rights::READ, base.ino) => return false,

@@ -79,7 +79,8 @@ pub(super) fn changes_terms(state: &State, change: &Change) -> bool {
         Change::Take(_) | Change::Settle { .. } | Change::SetBase { .. } | Change::RemoveBase { .. } => true,
         Change::Configure { .. } | Change::SetFull { .. } => true,
         Change::FinishTrim { ino, .. } => state.names_deleted_snapshot(*ino),
-        Change::Delete(_) | Change::SetSchedule { .. } | Change::SetPriority(..) | Change::SetDamage { .. } => false,
+        Change::Delete(_) | Change::SetPriority(..) | Change::SetDamage { .. } => false,
+        Change::SetSchedule { .. } | Change::SetScheduleByAge { .. } => false,
     }
 }
 

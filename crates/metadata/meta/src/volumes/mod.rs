@@ -2,6 +2,7 @@
 //! is an ordinary file operation.
 
 pub(crate) mod attachments;
+pub(crate) mod backups;
 pub(crate) mod deleted;
 pub(crate) mod encryption;
 mod purger;
@@ -63,6 +64,7 @@ pub(crate) fn handle(
         | VolumeMsg::ListSnapshotted { .. }
         | VolumeMsg::ListBases { .. }
         | VolumeMsg::ListDeleted { .. }
+        | VolumeMsg::ListBackupSchedules
         | VolumeMsg::ListEncrypted { .. }
         | VolumeMsg::Store(_)
             if !cx.is_leader() =>
@@ -73,6 +75,7 @@ pub(crate) fn handle(
         VolumeMsg::ListIncomplete { after } => list_incomplete(cx, sessions, None, after),
         VolumeMsg::ListEncrypted { after } => encryption::list(&cx.state, None, after),
         VolumeMsg::ListDeleted { after } => deleted::list(cx, None, after),
+        VolumeMsg::ListBackupSchedules => backups::list_schedules(cx, sessions),
         VolumeMsg::ListChunks { ino, first } => list_chunks(&cx.state, ino, first),
         VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, |_| true),
         VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {
@@ -129,6 +132,14 @@ fn is_responding(client: &Attached, now: Nanos) -> bool {
     client.reset.is_none() && now.since(client.last_seen) < SILENCE
 }
 
+fn user_of(sessions: &Sessions, session: SessionId, now: Nanos) -> VolumeUser {
+    let client = sessions.get(session);
+    VolumeUser {
+        description: client.map(|c| c.description.clone()).unwrap_or_default(),
+        is_responding: client.is_some_and(|client| is_responding(client, now)),
+    }
+}
+
 /// Returns the names and inodes of all files in a directory below the root.
 pub(crate) fn files_in(state: &State, directory: &str) -> Vec<(Vec<u8>, InodeId)> {
     let (mut files, mut next) = (Vec::new(), Some(Vec::new()));
@@ -181,13 +192,7 @@ pub(crate) fn list_incomplete(cx: &Context, sessions: &Sessions, scope: Option<&
 pub(crate) fn list(cx: &Context, sessions: &Sessions, scope: Option<&Scope>, after: Vec<u8>) -> VolumeMsg {
     let (state, now) = (&cx.state, cx.now);
     let (entries, next) = page(state, scope, after);
-    let user = |session: SessionId| {
-        let client = sessions.get(session);
-        VolumeUser {
-            description: client.map(|c| c.description.clone()).unwrap_or_default(),
-            is_responding: client.is_some_and(|client| is_responding(client, now)),
-        }
-    };
+    let user = |session| user_of(sessions, session, now);
     let volumes = entries.into_iter().filter_map(|entry| {
         let ino = entry.attr.ino;
         let limits = match state.query(&MetaOp::Getxattr { ino, name: LIMITS_XATTR.into() }) {
@@ -233,6 +238,7 @@ fn record_of(event: &VolumeEvent, client: &str) -> EventRecord {
         VolumeEvent::TargetDeleted { target } => messages::target_deleted(text(target), client),
         VolumeEvent::Snapshot { volume, event } => stores::record_of(text(volume), event, client, text),
         VolumeEvent::WriterRefused { volume, reason } => messages::writer_refused(client, text(volume), text(reason)),
+        VolumeEvent::Backup(event) => backups::record_of(event, client, text),
         VolumeEvent::GatewayStarted => messages::gateway_started(client),
         VolumeEvent::GatewayStopped => messages::gateway_stopped(client),
         VolumeEvent::GatewayFailed { reason } => messages::gateway_failed(client, text(reason)),

@@ -1,13 +1,13 @@
-//! `backup verify`, `delete` and `prune`.
+//! `backup verify`, `delete`, `prune` and `unlock`.
 
 use super::{Output, TargetChoice, list_json, table};
 use crate::observer::Terminal;
 use anyhow::{Result, ensure};
-use manage::Observer;
-use manage::backups::{Backup, Depth, Retention, Target, short_id};
+use manage::backups::{Backup, Depth, Id, LockInfo, Retention, Target, short_id};
+use manage::{ClusterSpec, Observer};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use terminal::units;
+use terminal::{escape, units};
 
 /// Check that all backups in a target can be restored.
 #[derive(clap::Args)]
@@ -24,8 +24,8 @@ pub struct Verify {
     target: TargetChoice,
 }
 
-pub(super) fn verify(a: &Verify, output: Output) -> Result<()> {
-    let target = a.target.open(Arc::default())?;
+pub(super) fn verify(at: &ClusterSpec, a: &Verify, output: Output) -> Result<()> {
+    let target = a.target.open(at, Arc::default())?;
     let report = target.verify(if a.read_data { Depth::Data } else { Depth::Structure })?;
     let (objects, backups) = (report.damaged_objects.iter(), report.unrestorable.iter());
     if !output.is_json {
@@ -41,11 +41,11 @@ pub(super) fn verify(a: &Verify, output: Output) -> Result<()> {
     let what = if a.read_data { "all data" } else { "the structure" };
     let result = if report.is_healthy() { ", and found no damage" } else { "" };
     output.line(json, &format!("Checked {what} of {}{result}.", count(report.snapshots)));
-    ensure!(
-        report.is_healthy(),
-        "target `{}` is damaged, and new backups may share the damaged data; back up to a new target now",
-        target.name()
-    );
+    let advice = match report.is_damage_recorded {
+        true => "back up its volumes again, which replaces the damaged data that they still have",
+        false => "it cannot be written, so new backups may share the damaged data; back up to a new target now",
+    };
+    ensure!(report.is_healthy(), "target `{}` is damaged; {advice}", target.name());
     Ok(())
 }
 
@@ -64,13 +64,13 @@ pub struct Delete {
     yes: bool,
 }
 
-pub(super) fn delete(a: &Delete, output: Output) -> Result<()> {
+pub(super) fn delete(at: &ClusterSpec, a: &Delete, output: Output) -> Result<()> {
     let observer = Arc::new(Terminal::default().assuming_yes(a.yes));
-    let target = a.target.open(observer.clone())?;
-    let backups = target.find(&a.ids)?;
-    confirm_and_delete(&target, &backups, &*observer, output)?;
-    let text = format!("Deleted {}. `pstorage backup prune` frees the space.", count(backups.len()));
-    output.line(json!({ "deleted": list_json(&backups) }), &text);
+    let target = a.target.open(at, observer.clone())?;
+    let (ids, backups) = target.find(&a.ids)?;
+    confirm_and_delete(&target, &ids, &backups, &*observer, output)?;
+    let text = format!("Deleted {}. `pstorage backup prune` frees the space.", count(ids.len()));
+    output.line(json!({ "deleted": list_json(&backups), "ids": ids }), &text);
     Ok(())
 }
 
@@ -82,7 +82,8 @@ pub(super) fn delete(a: &Delete, output: Output) -> Result<()> {
   pstorage backup prune                                  delete no backup, only unused data
 
 The policy above keeps a volume's last backup of each of 24 hours, 14 days and 12 months. It counts back from that volume's newest
-backup, which always stays. It applies to all clusters that use the target. Other commands cannot use the target meanwhile.")]
+backup, which always stays. It applies to all clusters and schedules that use the target. Pruning waits for running backups, and new
+ones wait for it.")]
 pub struct Prune {
     /// The backups to keep, in the units h, d, w, mo and y.
     #[arg(long, value_name = "POLICY")]
@@ -97,9 +98,9 @@ pub struct Prune {
     yes: bool,
 }
 
-pub(super) fn prune(a: &Prune, output: Output) -> Result<()> {
+pub(super) fn prune(at: &ClusterSpec, a: &Prune, output: Output) -> Result<()> {
     let observer = Arc::new(Terminal::default().assuming_yes(a.yes));
-    let target = a.target.open(observer.clone())?;
+    let target = a.target.open(at, observer.clone())?;
     let expired = a.keep.as_ref().map_or(Ok(Vec::new()), |policy| target.expired(policy))?;
     if a.dry_run {
         if !output.is_json && !expired.is_empty() {
@@ -108,7 +109,7 @@ pub(super) fn prune(a: &Prune, output: Output) -> Result<()> {
         output.table(json!({ "expired": list_json(&expired) }), &table(&expired), "No backup has expired.");
         return Ok(());
     }
-    confirm_and_delete(&target, &expired, &*observer, output)?;
+    confirm_and_delete(&target, &Vec::from_iter(expired.iter().map(|backup| backup.id)), &expired, &*observer, output)?;
     let report = target.prune()?;
     let freed = report.bytes_deleted.saturating_sub(report.bytes_uploaded);
     let text = format!("Deleted {}, and freed {}.", count(expired.len()), units::bytes(freed));
@@ -116,15 +117,59 @@ pub(super) fn prune(a: &Prune, output: Output) -> Result<()> {
     Ok(())
 }
 
-fn confirm_and_delete(target: &Target, backups: &[Backup], observer: &dyn Observer, output: Output) -> Result<()> {
-    if backups.is_empty() {
+/// Remove the locks that ended commands have left in a target, and list the others.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage backup unlock
+  pstorage backup unlock --all
+
+Locks expire by themselves, so this only saves waiting after a host has crashed.")]
+pub struct Unlock {
+    /// Also remove the locks that may be in use. If a backup is still running, pruning can then damage it.
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    target: TargetChoice,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
+}
+
+pub(super) fn unlock(at: &ClusterSpec, a: &Unlock, output: Output) -> Result<()> {
+    let observer = Arc::new(Terminal::default().assuming_yes(a.yes));
+    let target = a.target.open(at, observer.clone())?;
+    if a.all {
+        observer.confirm("Have all backups, schedules and prunes that use this target stopped?")?;
+    }
+    let report = target.unlock(a.all)?;
+    let as_json = |lock: &LockInfo| json!({ "host": lock.hostname, "pid": lock.pid, "exclusive": lock.is_exclusive, "time": format!("{:.0}", lock.time) });
+    let describe = |verb: &str, lock: &LockInfo| {
+        format!("{verb} the lock of process {} on {}, from {:.0}.", lock.pid, escape::text(&lock.hostname), lock.time)
+    };
+    let removed = report.removed.iter().map(|lock| describe("Removed", lock));
+    let lines = Vec::from_iter(removed.chain(report.kept.iter().map(|lock| describe("Kept", lock))));
+    let [removed, kept] = [&report.removed, &report.kept].map(|all| Value::from_iter(all.iter().map(as_json)));
+    let text = if lines.is_empty() { "The target has no locks.".into() } else { lines.join("\n") };
+    output.line(json!({ "removed": removed, "kept": kept }), &text);
+    Ok(())
+}
+
+/// `backups` lacks those of the `ids` that cannot be read.
+fn confirm_and_delete(
+    target: &Target,
+    ids: &[Id],
+    backups: &[Backup],
+    observer: &dyn Observer,
+    output: Output,
+) -> Result<()> {
+    if ids.is_empty() {
         return Ok(());
-    } else if !output.is_json {
+    } else if !output.is_json && !backups.is_empty() {
         println!("To be deleted:");
         table(backups).print();
     }
-    observer.confirm(&format!("Delete {} for good?", count(backups.len())))?;
-    target.delete(backups)?;
+    observer.confirm(&format!("Delete {} for good?", count(ids.len())))?;
+    target.delete(ids)?;
     observer.check_cancelled()
 }
 

@@ -4,7 +4,8 @@ use super::{Output, TargetChoice, backup_json, time_of};
 use crate::observer::Terminal;
 use crate::volumes::volume::settings::Settings;
 use anyhow::{Result, ensure};
-use manage::backups::{VolumeBackup, short_id};
+use manage::backups::{Target, VolumeBackup, short_id};
+use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
 use serde_json::json;
 use std::path::PathBuf;
@@ -12,8 +13,6 @@ use std::sync::Arc;
 
 #[derive(clap::Args)]
 struct Selection {
-    /// The name that the volume had when it was backed up.
-    volume: String,
     /// The backup's id from `backup list`. Defaults to the volume's newest backup.
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
@@ -22,8 +21,10 @@ struct Selection {
 }
 
 impl Selection {
-    fn open(&self, observer: &Arc<Terminal>) -> Result<VolumeBackup> {
-        self.target.open(observer.clone())?.open_volume(&self.volume, self.backup.as_deref())
+    fn open(&self, at: &ClusterSpec, observer: &Arc<Terminal>, rate: Option<u64>) -> Result<Target> {
+        let mut target = self.target.open(at, observer.clone())?;
+        target.set_rate(rate);
+        Ok(target)
     }
 }
 
@@ -37,10 +38,17 @@ fn describe(found: &VolumeBackup) -> String {
   pstorage -c mycl backup restore vm1
   pstorage -c mycl backup restore vm1 --backup 4f1c09ab --as vm1-monday --replicas 2:1
   pstorage backup restore vm1 --to-file vm1.img
+  pstorage backup restore --metadata --to-file mycl.metadata
 
 Nothing is overwritten, and the volume or file appears only once it is complete. The volume gets the settings that it had, unless you
 give others. An encrypted volume stays encrypted. Its image file is plain text, so --to-file needs the encryption key.")]
 pub struct Restore {
+    /// The name that the volume had when it was backed up.
+    #[arg(required_unless_present = "metadata")]
+    volume: Option<String>,
+    /// Fetch the cluster's metadata instead of a volume, for `pstorage metadata restore`.
+    #[arg(long, conflicts_with = "volume", requires = "to_file")]
+    metadata: bool,
     #[command(flatten)]
     selection: Selection,
     /// Give the new volume another name.
@@ -49,6 +57,9 @@ pub struct Restore {
     /// Create a raw, sparse image instead of a volume. This needs no cluster.
     #[arg(long, value_name = "FILE", conflicts_with = "new_name")]
     to_file: Option<PathBuf>,
+    /// Most bytes per second to write, such as 50M.
+    #[arg(long, value_name = "BYTES", value_parser = parse_bandwidth)]
+    rate: Option<u64>,
     /// Do not show progress.
     #[arg(short, long)]
     quiet: bool,
@@ -58,9 +69,18 @@ pub struct Restore {
 
 pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<()> {
     let (observer, settings) = (Arc::new(Terminal::default().quiet(a.quiet)), a.settings.parse()?);
+    let (volume, id) = (a.volume.as_deref().unwrap_or_default(), a.selection.backup.as_deref());
+    let open = || a.selection.open(at, &observer, a.rate);
     if let Some(path) = &a.to_file {
         ensure!(settings.is_empty(), "an image file has no storage settings; leave them out with --to-file");
-        let found = a.selection.open(&observer)?;
+        if a.metadata {
+            let backup = open()?.restore_metadata(id, path)?;
+            let (id, time) = (short_id(backup.id), time_of(&backup));
+            let text = format!("Wrote the metadata from backup {id} of {time} to `{}`.", path.display());
+            output.line(json!({ "backup": backup_json(&backup), "file": path.to_string_lossy() }), &text);
+            return Ok(());
+        }
+        let found = open()?.open_volume(volume, id)?;
         found.restore_to_file(path, &*observer)?;
         let json =
             json!({ "backup": backup_json(&found.backup), "file": path.to_string_lossy(), "size": found.size() });
@@ -68,7 +88,7 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
         return Ok(());
     }
     at.name()?;
-    let (found, name) = (a.selection.open(&observer)?, a.new_name.as_ref().unwrap_or(&a.selection.volume));
+    let (found, name) = (open()?.open_volume(volume, id)?, a.new_name.as_deref().unwrap_or(volume));
     Cluster::new(at.clone()).with_observer(observer).backups().restore(&found, name, &settings)?;
     let json = json!({ "backup": backup_json(&found.backup), "volume": name, "size": found.size() });
     output.line(json, &format!("Restored {} as volume `{name}`.", describe(&found)));
@@ -83,6 +103,8 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
 Clients connect to nbd+unix:///?socket=SOCKET. Only the data that they read is downloaded. The command needs no cluster, and runs until
 Ctrl-C. Meanwhile, the target cannot be pruned.")]
 pub struct Serve {
+    /// The name that the volume had when it was backed up.
+    volume: String,
     #[command(flatten)]
     selection: Selection,
     /// The Unix socket to listen on.
@@ -90,9 +112,9 @@ pub struct Serve {
     socket: PathBuf,
 }
 
-pub(super) fn serve(a: &Serve, output: Output) -> Result<()> {
+pub(super) fn serve(at: &ClusterSpec, a: &Serve, output: Output) -> Result<()> {
     let observer = Arc::new(Terminal::default());
-    let found = a.selection.open(&observer)?;
+    let found = a.selection.open(at, &observer, None)?.open_volume(&a.volume, a.selection.backup.as_deref())?;
     let json =
         json!({ "backup": backup_json(&found.backup), "socket": a.socket.to_string_lossy(), "size": found.size() });
     let text = format!("Serving {} over NBD on {}", describe(&found), a.socket.display());

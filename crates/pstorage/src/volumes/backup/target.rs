@@ -1,13 +1,14 @@
-//! `backup target`: the places to which this host can back up.
+//! `backup target`: the places that hold backups.
 
 use super::Output;
 use crate::setup::auth::read_password;
 use anyhow::{Context, Result};
-use manage::backups::{NewTarget, Secret, TargetSummary, add_target, list_targets, remove_target};
+use manage::backups::{NewTarget, Placement, Secret, TargetSummary};
 use serde_json::{Value, json};
+use session::cluster::ClusterSpec;
 use terminal::table::{Cell, Table};
 
-/// Add, list and remove this host's backup targets.
+/// Add, list and remove backup targets.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage backup target add nas /mnt/nas/backups
@@ -28,7 +29,8 @@ enum Command {
 The bucket or directory must exist. Keep a copy of the password elsewhere: without it, nothing can be restored.
 
 S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. AWS_SESSION_TOKEN, AWS_REGION, AWS_ENDPOINT_URL, AWS_CA_BUNDLE and the proxy variables
-apply too. They are stored with the password in /etc/pstorage/backup-targets/NAME. To replace them, repeat the command.")]
+apply too. The cluster stores them with the password, for all hosts that have a server key. This host also keeps a copy in
+/etc/pstorage/backup-targets/NAME, which works without the cluster. To replace the credentials, repeat the command.")]
     Add {
         name: String,
         /// A directory, s3:https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX].
@@ -39,23 +41,31 @@ apply too. They are stored with the password in /etc/pstorage/backup-targets/NAM
         /// Read the repository's password from standard input.
         #[arg(short = 'P', long)]
         password_stdin: bool,
+        /// Store the target only on this host, which then prefers it to the cluster's target of that name.
+        #[arg(long)]
+        local: bool,
     },
-    /// List this host's targets.
+    /// List the targets of the cluster and of this host.
     #[command(visible_alias = "ls", after_help = "Example:\n  pstorage backup target list")]
     List,
-    /// Remove a target and its stored password from this host. The backups stay.
+    /// Remove a target and its stored password from the cluster and from this host. The backups stay.
     #[command(visible_alias = "rm", after_help = "Example:\n  pstorage backup target remove nas")]
     Remove {
         name: String,
+        /// Remove it only from this host.
+        #[arg(long)]
+        local: bool,
         /// Do not ask for confirmation.
         #[arg(short, long)]
         yes: bool,
     },
 }
 
-pub(super) fn run(a: &TargetArgs, output: Output) -> Result<()> {
+pub(super) fn run(at: &ClusterSpec, a: &TargetArgs, output: Output) -> Result<()> {
+    let cluster = crate::observer::cluster(at);
+    let (backups, placement) = (cluster.backups(), |is_local| if is_local { Placement::Host } else { Placement::Both });
     match &a.command {
-        Command::Add { name, location, host_style, password_stdin } => {
+        Command::Add { name, location, host_style, password_stdin, local } => {
             let password = |is_new| {
                 let what = if is_new { "Password for the new repository" } else { "Password of the repository" };
                 let text = String::from_utf8(read_password(*password_stdin, what, is_new)?)
@@ -66,30 +76,43 @@ pub(super) fn run(a: &TargetArgs, output: Output) -> Result<()> {
                 anyhow::ensure!(!text.is_empty(), "the password is empty");
                 Ok(Secret::new(text))
             };
-            let new = NewTarget { name, location, is_host_style: *host_style, password: &password };
-            let (TargetSummary { name, location }, is_new) = add_target(&new, crate::observer::shared(false))?;
+            let new = NewTarget {
+                name,
+                location,
+                is_host_style: *host_style,
+                password: &password,
+                variables: &|name| std::env::var(name).ok(),
+                ca_certificates: None,
+                placement: placement(*local),
+            };
+            let (TargetSummary { name, location, is_shared }, is_new) = backups.targets().add(&new)?;
             let text = match is_new {
                 true => format!(
                     "Added target `{name}` with a new repository. Keep a copy of its password outside the cluster."
                 ),
                 false => format!("Added target `{name}` with its existing repository."),
             };
-            output.line(json!({ "name": name, "location": location, "created": is_new }), &text);
+            output.line(json!({ "name": name, "location": location, "shared": is_shared, "created": is_new }), &text);
         }
         Command::List => {
-            let all = list_targets()?;
+            let all = backups.targets().list()?;
             let json =
-                Value::from_iter(all.iter().map(|target| json!({ "name": target.name, "location": target.location })));
-            let rows = all.iter().map(|target| vec![Cell::text(&target.name), Cell::text(&target.location)]).collect();
-            let table = Table { columns: &["TARGET", "LOCATION"], rows };
-            output.table(json!({ "targets": json }), &table, "This host has no backup targets.");
+                Value::from_iter(all.iter().map(
+                    |target| json!({ "name": target.name, "location": target.location, "shared": target.is_shared }),
+                ));
+            let rows = all
+                .iter()
+                .map(|target| {
+                    let place = if target.is_shared { "cluster" } else { "host" };
+                    vec![Cell::text(&target.name), Cell::text(place), Cell::text(&target.location)]
+                })
+                .collect();
+            let table = Table { columns: &["TARGET", "STORED IN", "LOCATION"], rows };
+            output.table(json!({ "targets": json }), &table, "There are no backup targets.");
         }
-        Command::Remove { name, yes } => {
-            terminal::confirm::confirm(
-                &format!("Remove target `{name}`, and this host's copy of its password?"),
-                *yes,
-            )?;
-            remove_target(name)?;
+        Command::Remove { name, local, yes } => {
+            terminal::confirm::confirm(&format!("Remove target `{name}`, and the stored copy of its password?"), *yes)?;
+            backups.remove_target(name, placement(*local))?;
             output.line(json!({ "name": name }), &format!("Removed target `{name}`. Its backups remain."));
         }
     }

@@ -1,5 +1,6 @@
 //! The options that set a volume's access mode, storage attributes and rate limits.
 
+use manage::backups::ScheduleName;
 use manage::layout::Change;
 use manage::volumes::{AccessMode, KeyName, parse_bandwidth};
 
@@ -35,6 +36,9 @@ pub struct Settings {
     /// Most bytes per second, such as 200M, or 0 for no limit.
     #[arg(long, value_name = "BYTES", value_parser = parse_bandwidth)]
     bandwidth: Option<u64>,
+    /// Include the volume in this backup schedule, whatever its patterns are.
+    #[arg(long, value_name = "NAME|none")]
+    backup_schedule: Option<String>,
 }
 
 /// The options of the commands that give a volume new content.
@@ -74,6 +78,7 @@ impl Settings {
             yes,
             iops,
             bandwidth,
+            backup_schedule,
         } = self;
         let named = [
             ("replicas", replicas),
@@ -91,6 +96,7 @@ impl Settings {
             iops: *iops,
             bandwidth: *bandwidth,
             encryption_key: None,
+            backup_schedule: backup_schedule.as_deref().map(ScheduleName::parse_setting).transpose()?,
         })
     }
 }

@@ -68,6 +68,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         damage,
         locality,
         replicas_for_clones,
+        backup_schedule,
     } = details;
     if as_json {
         return println!("{json}");
@@ -111,6 +112,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         ),
         ("encryption key", volume.encryption_key.as_ref().map(|key| escape::text(key).to_string())),
         ("for clones", replicas_for_clones.map(|count| format!("{count} replicas of the chunks that they read"))),
+        ("backup schedule", backup_schedule.map(|name| escape::text(&name).to_string())),
         ("clone of", clone_of.map(|base| base.to_string())),
         ("incomplete", incomplete),
         ("damaged", damage),

@@ -4,7 +4,7 @@ use super::Outcome;
 use super::settings::NewSettings;
 use crate::observer::Terminal;
 use anyhow::Result;
-use manage::snapshots::{Engine, interval_text, parse_interval};
+use manage::snapshots::{Engine, Retention, interval_text, parse_interval};
 use manage::{Cluster, ClusterSpec};
 use overview::changes::describe_taken;
 use overview::snapshots::{listing_lines, snapshot_json, volume_json};
@@ -41,19 +41,21 @@ pub struct Take {
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl volume schedule vm1 --every 1h --keep 24
-  pstorage -c mycl volume schedule vm1 --every 1d --keep 7
+  pstorage -c mycl volume schedule vm1 --every 1h --keep 24h,14d,12mo
   pstorage -c mycl volume schedule vm1 --every 1h --remove
 
 A volume has one schedule for each interval. The first snapshot is taken at once, and the others at multiples of the interval in
-UTC. One that is open or has clones is kept until that has ended.")]
+UTC. One that is open or has clones is kept until that has ended.
+
+The second policy above keeps the last snapshot of each of 24 hours, 14 days and 12 months.")]
 pub struct SetSchedule {
     volume: String,
     /// The interval, such as 15m, 1h, 1d or 1w.
     #[arg(long, value_name = "INTERVAL", value_parser = parse_interval)]
     every: u64,
-    /// The number of snapshots to keep.
-    #[arg(long, value_name = "N", required_unless_present = "remove", value_parser = clap::value_parser!(u32).range(1..255))]
-    keep: Option<u32>,
+    /// The number of snapshots to keep, from 1 to 254, or a policy in the units h, d, w, mo and y.
+    #[arg(long, value_name = "N|POLICY", required_unless_present = "remove", value_parser = parse_keep)]
+    keep: Option<Retention>,
     /// End the schedule. Its snapshots stay.
     #[arg(long, conflicts_with = "keep")]
     remove: bool,
@@ -190,7 +192,7 @@ pub fn schedule(cluster: &Cluster, a: &SetSchedule) -> Result<Outcome> {
     let (volume, interval, every) = (&a.volume, Duration::from_secs(a.every), interval_text(a.every));
     let text = match a.keep.filter(|_| !a.remove) {
         Some(keep) => {
-            cluster.snapshots().with_engine(a.choice.engine).set_schedule(volume, interval, keep)?;
+            cluster.snapshots().with_engine(a.choice.engine).set_schedule_with_retention(volume, interval, keep)?;
             format!("Volume `{volume}` gets a snapshot every {every}, and keeps {keep}.")
         }
         None => {
@@ -198,7 +200,14 @@ pub fn schedule(cluster: &Cluster, a: &SetSchedule) -> Result<Outcome> {
             format!("Volume `{volume}` no longer gets a snapshot every {every}.")
         }
     };
-    Ok(Outcome { text, json: json!({ "volume": volume, "every": every, "keep": a.keep }) })
+    let (keep, retention) = (a.keep.map(|keep| keep.kept_max()), a.keep.map(|keep| keep.to_string()));
+    Ok(Outcome { text, json: json!({ "volume": volume, "every": every, "keep": keep, "retention": retention }) })
+}
+
+fn parse_keep(text: &str) -> Result<Retention, String> {
+    let policy = text.parse::<Retention>().map_err(|e| e.to_string())?;
+    let is_valid = policy.as_count().is_none_or(|count| count < 255);
+    if is_valid { Ok(policy) } else { Err("a schedule keeps 1 to 254 snapshots".into()) }
 }
 
 pub fn clone(cluster: &Cluster, a: &MakeClone) -> Result<Outcome> {

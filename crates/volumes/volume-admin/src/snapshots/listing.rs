@@ -1,6 +1,8 @@
 //! What the engines report about a volume's snapshots and about the base of a clone.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use types::retention::Retention;
 use types::snapshots::{FullPolicy, Schedule, Snapshot};
 
 /// The size limit of snapshots that may grow as long as the cluster has space.
@@ -28,7 +30,16 @@ pub struct Listing {
     /// The deleted native snapshots that remain for their clones.
     pub retained: Vec<SnapshotInfo>,
     pub schedules: Vec<Schedule>,
+    /// The policies of the schedules that keep by age, by their intervals.
+    pub retention: BTreeMap<u64, Retention>,
     pub native_space: Option<NativeSpace>,
+}
+
+impl Listing {
+    /// Returns what one of the schedules keeps.
+    pub fn retention_of(&self, schedule: &Schedule) -> Retention {
+        self.retention.get(&schedule.interval).copied().unwrap_or(Retention::newest(schedule.keep))
+    }
 }
 
 /// The space that the native snapshots of a volume take in one replica, and may take.

@@ -13,8 +13,10 @@ use session::bail_as;
 use session::error::ErrorKind;
 use session::files::creation_error;
 use session::link::Link;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
+use types::retention::Retention;
 use types::snapshots::Schedule;
 use types::{BLOCK, InodeId};
 use wire::file_snapshots::{
@@ -41,6 +43,12 @@ pub fn list(link: &mut Link, ino: InodeId) -> Result<Listing> {
 
 fn schedules_of(settings: &Settings) -> Vec<Schedule> {
     settings.schedules.iter().map(|s| Schedule { interval: s.interval, keep: s.keep }).collect()
+}
+
+/// Returns the policies of the schedules that keep by age, by their intervals.
+fn retention(link: &mut Link, ino: InodeId) -> Result<BTreeMap<u64, Retention>> {
+    let reply = query(link, Query::Retention { ino })?;
+    Ok(if let Some(Reply::Retention(all)) = reply { BTreeMap::from_iter(all) } else { BTreeMap::new() })
 }
 
 pub fn find(link: &mut Link, ino: InodeId, name: &str) -> Result<Option<Snapshot>> {

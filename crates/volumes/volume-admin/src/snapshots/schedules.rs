@@ -10,8 +10,10 @@ use anyhow::Result;
 use session::ensure_as;
 use session::link::Link;
 use terminal::units;
-use wire::file_snapshots::{Change, NewSnapshot, Refusal};
+use types::retention::Retention;
+use wire::file_snapshots::{Change, KEPT_BY_AGE_MAX, NewSnapshot, Refusal};
 use wire::volume::SnapshotEvent;
+use wire::volume::backups::BACKUP_LEVEL;
 
 /// Sets the schedule with this interval in seconds, or without `keep` ends it.
 pub fn set(
@@ -39,6 +41,38 @@ pub fn set(
         "volume `{volume}` has no schedule with that interval; see `pstorage volume snapshots`"
     );
     Ok(())
+}
+
+/// Like [`set`], with a policy. One that has a rule by age needs native snapshots.
+pub fn set_with_retention(
+    engines: Engines,
+    link: &mut Link,
+    volume: &str,
+    interval: u64,
+    retention: Retention,
+    engine: Option<Engine>,
+) -> Result<()> {
+    if let Some(count) = retention.as_count() {
+        return set(engines, link, volume, interval, Some(count), engine);
+    }
+    ensure_as!(
+        InvalidInput,
+        (1..=INTERVAL_MAX).contains(&interval) && retention.kept_max() <= KEPT_BY_AGE_MAX,
+        "a schedule needs an interval from a second to a year, and the counts of its policy must add up to at most {KEPT_BY_AGE_MAX}"
+    );
+    volumes::require_level(link, BACKUP_LEVEL, "keeping snapshots by age")?;
+    let file = volumes::get_for_change(link, volume)?;
+    let engine = match Engine::required(link, std::slice::from_ref(&file), engine)? {
+        None => start_schedule(link, &file, interval)?,
+        Some(required) => required,
+    };
+    ensure_as!(
+        Unsupported,
+        engine == Engine::Native,
+        "only native snapshots can be kept by age; give --keep a number, or upgrade the users of volume `{volume}` and run \
+         `pstorage volume convert {volume}`"
+    );
+    native::operations::change(link, &Change::SetScheduleByAge { ino: file.ino, interval, retention }).map(drop)
 }
 
 /// Returns the engine for the first schedule of a volume. Only an attempt shows whether the volume's users allow native

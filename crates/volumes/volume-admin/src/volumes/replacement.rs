@@ -32,6 +32,7 @@ pub fn prepare(engines: Engines, link: &mut Link, old: &VolumeFile) -> Result<Vo
         bail_as!(InUse, "cannot overwrite volume `{}`: {}", old.name, fault.explain(&old.name));
     }
     volumes::lock_detached(link, old, "overwrite")?;
+    volumes::backups::delete_bases(link, old)?;
     create_successor(link, old)
 }
 

@@ -10,6 +10,7 @@ mod file;
 mod others;
 mod process;
 
+pub use file::LockInfo;
 pub use others::{UnlockReport, unlock};
 
 use super::objects::Kind;

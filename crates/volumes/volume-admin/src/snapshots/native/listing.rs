@@ -79,7 +79,8 @@ pub fn list(link: &mut Link, ino: InodeId) -> Result<Listing> {
     });
     let (retained, snapshots) = all.partition(|info| info.snapshot.is_deleted);
     let schedules = native::schedules_of(&listing.settings);
-    Ok(Listing { snapshots, retained, schedules, native_space })
+    let retention = if schedules.is_empty() { BTreeMap::new() } else { native::retention(link, ino)? };
+    Ok(Listing { snapshots, retained, schedules, retention, native_space })
 }
 
 /// Describes the snapshot from which a native clone reads.

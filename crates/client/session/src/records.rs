@@ -35,6 +35,18 @@ pub fn create(link: &mut Link, directory: &str, name: &str) -> Result<InodeId> {
     Ok(ino)
 }
 
+/// Sets an extended attribute of a file. A new file gets its name only once it has the attribute.
+pub fn put(link: &mut Link, directory: &str, name: &str, attribute: &str, value: Vec<u8>) -> Result<()> {
+    if let Some(ino) = find(link, directory, name)? {
+        return files::set_xattr(link, ino, attribute, Some(value));
+    }
+    let parent = files::create_directory(link, directory)?;
+    let ino = files::create_unnamed(link, parent, name)?.ino;
+    files::set_xattr(link, ino, attribute, Some(value))?;
+    link.meta(MetaOp::Link { ino, parent, name: name.into() })?.map_err(files::creation_error)?;
+    Ok(())
+}
+
 pub fn delete(link: &mut Link, directory: &str, name: &str) -> Result<()> {
     let Some(parent) = files::directory(link, directory)? else { return Ok(()) };
     match link.meta(MetaOp::Unlink { parent, name: name.into(), keep: false })? {

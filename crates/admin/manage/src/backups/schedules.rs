@@ -1,0 +1,235 @@
+//! The cluster's backup schedules. The hosts' schedulers run them, so these calls only change what the cluster stores.
+
+use super::{Backups, Retention};
+use crate::{ErrorKind, Result};
+use backup_schedule::{Definition, Schedule};
+use backup_scheduler::store::{self, Listing};
+use backup_scheduler::{Host, serve};
+use session::leader::Leader;
+use session::link::Link;
+use session::{ensure_as, error_as};
+use std::path::Path;
+use std::time::{Duration, Instant};
+use types::InodeId;
+use volume_admin::volumes;
+use wire::file_snapshots::GROUP_MAX;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Within this time, some host starts a run that is due.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const DAY: u64 = 86_400;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ScheduleOptions {
+    /// The default is the only target.
+    pub target: Option<String>,
+    /// In whole seconds, up to a year.
+    pub interval: Duration,
+    /// The time after midnight UTC at which a backup is due. The others follow at the interval.
+    pub time_of_day: Duration,
+    /// `None` never deletes a backup, and so needs no right to delete.
+    pub retention: Option<Retention>,
+    /// Volume names in which `*` stands for any text. A volume can also name the schedule in its settings.
+    pub volumes: Vec<String>,
+    pub exclude: Vec<String>,
+    /// All volumes go into one backup, at one instant.
+    pub is_together: bool,
+    /// The cluster's metadata is backed up too.
+    pub has_metadata: bool,
+    /// The most bytes per second that a run reads.
+    pub rate: Option<u64>,
+}
+
+/// The name of a backup schedule.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct ScheduleName([u8; store::NAME_MAX]);
+
+impl ScheduleName {
+    pub fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).unwrap_or_default().trim_end_matches('\0')
+    }
+
+    /// Parses a volume's setting, in which `none` stands for no schedule.
+    pub fn parse_setting(text: &str) -> Result<Option<ScheduleName>> {
+        (text != store::NO_SCHEDULE).then(|| text.parse()).transpose()
+    }
+}
+
+impl std::str::FromStr for ScheduleName {
+    type Err = crate::Error;
+
+    fn from_str(name: &str) -> Result<ScheduleName> {
+        store::check_name(name)?;
+        Ok(ScheduleName(std::array::from_fn(|index| name.as_bytes().get(index).copied().unwrap_or(0))))
+    }
+}
+
+impl std::fmt::Debug for ScheduleName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.as_str().fmt(f)
+    }
+}
+
+impl Backups<'_> {
+    /// It needs a key that may monitor the cluster.
+    pub fn schedules(&self) -> Result<Listing> {
+        Ok(Listing::read(&mut Leader::open(&self.0.at)?)?)
+    }
+
+    /// Adds a schedule, or replaces all its options. Its first run is due at once. Returns the volumes that it selects now.
+    pub fn set_schedule(&self, name: &str, options: &ScheduleOptions) -> Result<Vec<String>> {
+        store::check_name(name)?;
+        let ScheduleOptions { retention, is_together, has_metadata, rate, .. } = *options;
+        let (interval, time_of_day) = (options.interval.as_secs(), options.time_of_day.as_secs());
+        ensure_as!(
+            InvalidInput,
+            time_of_day == 0 || time_of_day < DAY && (DAY.is_multiple_of(interval) || interval.is_multiple_of(DAY)),
+            "a time of day must be before 24:00, and needs an interval of whole days or one that divides a day"
+        );
+        let mut definition = Definition {
+            interval,
+            offset: time_of_day.checked_rem(interval).unwrap_or(0),
+            retention,
+            volumes: options.volumes.clone(),
+            exclude: options.exclude.clone(),
+            is_together,
+            has_metadata,
+            rate: rate.filter(|rate| *rate > 0),
+            ..Definition::default()
+        };
+        definition.check().map_err(|e| error_as!(InvalidInput, "{e}"))?;
+        definition.target = self.targets().share(options.target.as_deref())?;
+        self.0.with_link(|link| {
+            let selected = store::selected_volumes(link, name, &definition)?;
+            ensure_as!(
+                InvalidInput,
+                !is_together || selected.len() <= GROUP_MAX,
+                "the schedule selects {} volumes, but at most {GROUP_MAX} can be backed up at one instant; use several schedules",
+                selected.len()
+            );
+            store::update(link, name, |listing| {
+                let old = listing.find(name).map(|old| &old.definition);
+                let since = old.filter(|old| old.target == definition.target).map_or(listing.now, |old| old.since);
+                let new = Definition { since, is_paused: old.is_some_and(|old| old.is_paused), ..definition };
+                // A tool that sets the same schedule again and again must not cause a run each time.
+                let requested = old.filter(|old| old.is_same_work(&new)).map_or(listing.now + 1, |old| old.requested);
+                Ok(Definition { requested, ..new })
+            })?;
+            Ok(selected.into_iter().map(|(name, _)| name).collect())
+        })
+    }
+
+    /// Returns the volumes that a schedule selects now.
+    pub fn scheduled_volumes(&self, schedule: &Schedule) -> Result<Vec<String>> {
+        let selected = self.0.with_link(|link| store::selected_volumes(link, &schedule.name, &schedule.definition))?;
+        Ok(selected.into_iter().map(|(name, _)| name).collect())
+    }
+
+    /// A run in progress stops. The schedule's backups stay, and no longer expire.
+    pub fn remove_schedule(&self, name: &str) -> Result<()> {
+        self.0.require_server_key()?;
+        self.0.with_link(|link| {
+            store::remove(link, name)?;
+            if let count @ 1.. = store::selected_volumes(link, name, &Definition::default())?.len() {
+                self.0.observer().warn(&format!(
+                    "{count} volumes still name schedule `{name}`, and are backed up again only if it is added again"
+                ));
+            }
+            Ok(())
+        })
+    }
+
+    /// A run in progress stops, and continues when the schedule is resumed.
+    pub fn pause_schedule(&self, name: &str, is_paused: bool) -> Result<()> {
+        self.0.require_server_key()?;
+        let change = |listing: &Listing| {
+            let old = listing.get(name)?.definition.clone();
+            Ok(Definition {
+                is_paused,
+                since: if old.is_paused && !is_paused { listing.now } else { old.since },
+                ..old
+            })
+        };
+        self.0.with_link(|link| store::update(link, name, change).map(drop))
+    }
+
+    /// Makes a run due at once. Returns the time that its backups will not be older than, for [`Self::wait_for_schedule`].
+    pub fn request_run(&self, name: &str) -> Result<u64> {
+        self.0.require_server_key()?;
+        let change = |listing: &Listing| {
+            let old = listing.get(name)?.definition.clone();
+            ensure_as!(
+                InvalidInput,
+                !old.is_paused,
+                "backup schedule `{name}` is paused; run `pstorage backup schedule resume {name}` first"
+            );
+            // A backup from earlier in this second may lack the latest writes.
+            Ok(Definition { requested: listing.now + 1, ..old })
+        };
+        self.0.with_link(|link| Ok(store::update(link, name, change)?.requested))
+    }
+
+    /// Waits until everything that a schedule selects has a backup from `time` or later. Fails if a run after that time fails.
+    pub fn wait_for_schedule(&self, name: &str, time: u64) -> Result<Schedule> {
+        let (observer, mut leader) = (self.0.observer(), Leader::open(&self.0.at)?);
+        let (mut last_seen_running, mut seen_host, mut activity) = (Instant::now(), String::new(), String::new());
+        loop {
+            observer.check_cancelled()?;
+            let schedule = Listing::read(&mut leader)?.get(name)?.clone();
+            let (runs, last) = (&schedule.runs, schedule.runs.last.clone().unwrap_or_default());
+            if runs.complete >= Some(time) {
+                return Ok(schedule);
+            }
+            if schedule.is_running || std::mem::replace(&mut seen_host, last.host.clone()) != last.host {
+                last_seen_running = Instant::now();
+            }
+            // Another host may be able to use the target, and tries within a few seconds.
+            let is_final = runs.failed_hosts.is_empty() || last_seen_running.elapsed() > Duration::from_secs(3);
+            let has_failed = last.started >= time && last.ended.is_some() && runs.failures > 0;
+            if let Some(failure) = runs.failed.first().filter(|_| has_failed && is_final) {
+                return Err(ErrorKind::Other
+                    .error(format!("backup schedule `{name}` has failed on {}: {failure}", last.host))
+                    .into());
+            }
+            ensure_as!(Cancelled, !schedule.definition.is_paused, "backup schedule `{name}` has been paused");
+            ensure_as!(
+                TimedOut,
+                last_seen_running.elapsed() < START_TIMEOUT,
+                "no host has started backup schedule `{name}`; {}",
+                super::NO_SCHEDULER_ADVICE
+            );
+            if let Some(progress) =
+                last.progress.filter(|progress| schedule.is_running && progress.activity != activity)
+            {
+                activity = progress.activity;
+                observer.status(&format!(
+                    "{}: {}",
+                    terminal::escape::text(&last.host),
+                    terminal::escape::text(&activity)
+                ));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Runs the cluster's schedules on this host until `should_stop`. `save_metadata` writes a backup of the metadata to a file.
+    pub fn run_scheduler(
+        &self,
+        save_metadata: impl Fn(&Path) -> anyhow::Result<()> + Send + Sync + 'static,
+        should_stop: impl Fn() -> bool,
+    ) -> Result<()> {
+        let name = session::node::name(&self.0.at)?;
+        serve(Host { name, source: self.source(), save_metadata: Box::new(save_metadata) }, should_stop);
+        Ok(())
+    }
+}
+
+/// Makes a volume name a schedule, or none. A key that may not see the schedules can name any.
+pub(crate) fn assign(link: &mut Link, ino: InodeId, schedule: Option<ScheduleName>) -> anyhow::Result<()> {
+    let name = schedule.as_ref().map(ScheduleName::as_str);
+    if let Some(name) = name.filter(|_| link.at.name().and_then(session::monitor::check_monitor).is_ok()) {
+        // The volume exists, so the kind must not be `NotFound`.
+        Listing::read(&mut Leader::of(link)?)?.get(name).map_err(|e| error_as!(InvalidInput, "{e:#}"))?;
+    }
+    volumes::backups::set_schedule(link, ino, name)
+}

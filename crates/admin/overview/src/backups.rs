@@ -1,0 +1,259 @@
+//! The backup schedules in `status`, `backup schedule list`, the dashboard and the metrics.
+
+use crate::{Verdict, Warning};
+use manage::backups::{Attempt, Cause, Health, NO_SCHEDULER_ADVICE, Progress, Schedule, ScheduleListing};
+use manage::snapshots::interval_text;
+use serde_json::{Value, json};
+use session::monitor::Snapshot;
+use std::time::Duration;
+use terminal::prometheus::{Metrics, label};
+use terminal::table::{Cell, Table};
+use terminal::{escape, units};
+
+pub const OVERDUE_CODE: &str = "backup-overdue";
+pub const FAILING_CODE: &str = "backup-schedule";
+pub const PAUSED_CODE: &str = "backup-paused";
+pub const RETENTION_CODE: &str = "backup-retention";
+pub const DAMAGED_CODE: &str = "backup-damaged";
+
+/// Returns `None` if the leader does not list them.
+pub fn of(cluster: &Snapshot) -> Option<ScheduleListing> {
+    cluster.backup_schedules.as_ref().map(ScheduleListing::decode)
+}
+
+fn age(time: u64, now: u64) -> String {
+    units::duration(Duration::from_secs(now.saturating_sub(time)))
+}
+
+fn time(seconds: u64) -> String {
+    units::time(seconds.cast_signed().saturating_mul(1_000_000_000))
+}
+
+fn describe_progress(Progress { activity, done, total }: &Progress) -> String {
+    let amount = format!(", {} of {}", units::bytes(*done), units::bytes(*total));
+    format!("{activity}{}", if *total > 0 { &amount } else { "" })
+}
+
+/// Says why the backups are failing or overdue.
+fn explain(schedule: &Schedule, cause: Cause) -> String {
+    match cause {
+        Cause::Failed(first, count) => {
+            let host = schedule.runs.last.as_ref().filter(|last| last.ended.is_some());
+            let host = host.map(|last| format!(" on {}", last.host)).unwrap_or_default();
+            let more = if count > 1 { format!(" for {count} volumes, starting with") } else { ":".into() };
+            let failure = first.first().map(ToString::to_string).unwrap_or_default();
+            format!("its last run has failed{host}{more} {failure}. It tries again by itself")
+        }
+        Cause::Slow(Attempt { host, progress, .. }) => {
+            let doing =
+                progress.as_ref().map(|progress| format!(" ({})", describe_progress(progress))).unwrap_or_default();
+            format!(
+                "its runs on {host} take longer than its interval{doing}. That is usual for a first backup; otherwise raise its \
+                 interval or its rate"
+            )
+        }
+        Cause::Interrupted(Attempt { host, .. }) => {
+            format!("its run on {host} was interrupted, and no host has continued it; {NO_SCHEDULER_ADVICE}")
+        }
+        Cause::NotStarted => format!("no host has started its run; {NO_SCHEDULER_ADVICE}"),
+    }
+}
+
+/// Returns the code and the text of each warning about a schedule.
+pub fn problems(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
+    let (Schedule { name, definition, runs, .. }, mut all) = (schedule, Vec::new());
+    let (target, maintenance) = (&definition.target, &runs.maintenance);
+    let newest = runs.complete.map_or("it has not completed a run yet".into(), |time| {
+        format!("its last complete run was {} ago", age(time, now))
+    });
+    match schedule.health(now) {
+        Health::Ok => {}
+        Health::Paused => all.push((
+            PAUSED_CODE,
+            format!("backup schedule `{name}` is paused, and {newest}; run `pstorage backup schedule resume {name}`"),
+        )),
+        Health::Failing(cause) => {
+            all.push((FAILING_CODE, format!("backup schedule `{name}`: {}", explain(schedule, cause))))
+        }
+        Health::Overdue(cause) => all.push((
+            OVERDUE_CODE,
+            format!("backup schedule `{name}` is overdue: {newest}, and {}", explain(schedule, cause)),
+        )),
+    }
+    all.extend(maintenance.damage.as_ref().map(|damage| {
+        (DAMAGED_CODE, format!("in backup target `{target}`, {damage}; run `pstorage backup verify --target {target}`"))
+    }));
+    let advice = "If the target's credentials must not delete, set the schedule without --keep";
+    let stuck =
+        [("delete its expired backups", &maintenance.delete_error), ("prune its target", &maintenance.prune_error)];
+    let stuck = stuck.into_iter().find_map(|(what, error)| Some((what, error.as_ref()?)));
+    all.extend(stuck.filter(|_| definition.retention.is_some()).map(|(what, error)| {
+        (
+            RETENTION_CODE,
+            format!("backup schedule `{name}` cannot {what}, so the target keeps growing: {error}. {advice}"),
+        )
+    }));
+    // The causes quote servers outside the cluster.
+    all.into_iter().map(|(code, text)| (code, escape::text(&text).to_string())).collect()
+}
+
+pub fn evaluate(listing: &ScheduleListing, verdict: &mut Verdict) {
+    for schedule in &listing.schedules {
+        for (code, text) in problems(schedule, listing.now) {
+            verdict.healthy &= ![OVERDUE_CODE, DAMAGED_CODE].contains(&code);
+            verdict.warn(Warning::new(code, text));
+        }
+    }
+    for name in &listing.unreadable {
+        let text = format!("backup schedule `{name}` needs a newer release of pstorage, so its state is unknown");
+        verdict.warn(Warning::new(FAILING_CODE, escape::text(&text).to_string()));
+    }
+}
+
+/// Returns one word. A schedule is `waiting` until its first run starts.
+pub fn state(schedule: &Schedule, now: u64) -> &'static str {
+    match schedule.health(now) {
+        Health::Overdue(_) => "overdue",
+        Health::Failing(_) => "failing",
+        Health::Paused => "paused",
+        Health::Ok if schedule.is_running => "running",
+        Health::Ok if schedule.runs.complete.is_none() => "waiting",
+        Health::Ok => "ok",
+    }
+}
+
+/// Returns a line for each schedule.
+pub fn lines(listing: &ScheduleListing) -> Vec<String> {
+    let line = |schedule: &Schedule| {
+        let Schedule { name, definition, runs, .. } = schedule;
+        let newest = runs
+            .complete
+            .map_or("no complete run yet".into(), |time| format!("last complete run {} ago", age(time, listing.now)));
+        let running = runs
+            .last
+            .as_ref()
+            .filter(|_| schedule.is_running)
+            .and_then(|last| Some(format!("; {} on {}", describe_progress(last.progress.as_ref()?), last.host)));
+        let (every, running) = (interval_text(definition.interval), running.unwrap_or_default());
+        escape::text(&format!("{name}, every {every} to {}; {newest}{running}", definition.target)).to_string()
+    };
+    listing.schedules.iter().map(line).collect()
+}
+
+pub fn table(listing: &ScheduleListing) -> Table {
+    let row = |schedule: &Schedule| {
+        let Schedule { name, definition, runs, .. } = schedule;
+        let count = runs.last.as_ref().map(|last| last.totals.volumes);
+        let next = schedule.due_time(listing.now).map(|due| if due > listing.now { time(due) } else { "now".into() });
+        vec![
+            Cell::text(name),
+            Cell::text(&definition.target),
+            Cell::number(interval_text(definition.interval), definition.interval as f64),
+            Cell::text(definition.retention.map_or("all".into(), |policy| policy.to_string())),
+            Cell::number(count.map_or("-".into(), |count| count.to_string()), count.unwrap_or(0)),
+            Cell::text(state(schedule, listing.now)),
+            Cell::text(runs.complete.map_or("-".into(), time)),
+            Cell::text(next.unwrap_or("-".into())),
+        ]
+    };
+    let columns = &["SCHEDULE", "TARGET", "EVERY", "KEEP", "VOLUMES", "STATE", "LAST COMPLETE", "NEXT"];
+    Table { columns, rows: listing.schedules.iter().map(row).collect() }
+}
+
+/// Returns the labels and the values that `backup schedule show` prints.
+pub fn details(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
+    let Schedule { name, definition, runs, .. } = schedule;
+    let patterns = |all: &[String]| Some(all.join(" ")).filter(|text| !text.is_empty());
+    let start = format!(", at {:02}:{:02} UTC", definition.offset / 3600, definition.offset % 3600 / 60);
+    let last = runs.last.as_ref().map(|Attempt { host, started, totals, .. }| {
+        let [read, uploaded] = [totals.read, totals.uploaded].map(units::bytes);
+        let counts = format!("{} created, {} expired, {} requests", totals.created, totals.expired, totals.requests);
+        format!("{} on {host}: read {read}, uploaded {uploaded}; {counts}", time(*started))
+    });
+    let progress = runs.last.as_ref().filter(|_| schedule.is_running).and_then(|last| last.progress.as_ref());
+    let all = [
+        ("name", Some(name.clone())),
+        ("target", Some(definition.target.clone())),
+        ("every", Some(interval_text(definition.interval) + if definition.offset > 0 { &start } else { "" })),
+        ("keep", Some(definition.retention.map_or("all".into(), |policy| policy.to_string()))),
+        ("patterns", patterns(&definition.volumes)),
+        ("exclude", patterns(&definition.exclude)),
+        ("together", definition.is_together.then(|| "yes".into())),
+        ("metadata", definition.has_metadata.then(|| "yes".into())),
+        ("rate", definition.rate.map(|rate| format!("{}/s", units::bytes(rate)))),
+        ("state", Some(state(schedule, now).into())),
+        ("last complete", runs.complete.map(time)),
+        ("last run", last),
+        ("progress", progress.map(describe_progress)),
+    ];
+    let known = all.into_iter().filter_map(|(label, value)| Some((label, value?)));
+    let failures = runs.failed.iter().map(|failure| ("failed", failure.to_string()));
+    known.chain(failures).map(|(label, value)| (label, escape::text(&value).to_string())).collect()
+}
+
+pub fn schedule_json(schedule: &Schedule, now: u64) -> Value {
+    let Schedule { name, definition, runs, is_running } = schedule;
+    let iso = |seconds: u64| time(seconds).replace(' ', "T") + "Z";
+    let last = runs.last.as_ref().map(|Attempt { host, started, ended, progress, totals }| {
+        let progress = progress.as_ref().filter(|_| *is_running);
+        json!({ "host": host, "started": iso(*started), "ended": ended.map(iso), "progress": progress, "totals": totals })
+    });
+    let problems =
+        problems(schedule, now).into_iter().map(|(code, message)| json!({ "code": code, "message": message }));
+    json!({
+        "name": name, "target": definition.target, "every": interval_text(definition.interval), "offset": definition.offset,
+        "keep": definition.retention.map(|policy| policy.to_string()), "patterns": definition.volumes,
+        "exclude": definition.exclude, "together": definition.is_together, "metadata": definition.has_metadata,
+        "rate": definition.rate, "paused": definition.is_paused, "state": state(schedule, now), "running": is_running,
+        "last_complete": runs.complete.map(iso), "next": schedule.due_time(now).map(|due| iso(due.max(now))),
+        "last_run": last, "failed": runs.failed, "failed_count": runs.failed_count, "problems": Value::from_iter(problems),
+    })
+}
+
+pub fn to_json(listing: &ScheduleListing) -> Value {
+    let schedules = Value::from_iter(listing.schedules.iter().map(|schedule| schedule_json(schedule, listing.now)));
+    json!({ "schedules": schedules, "unreadable": listing.unreadable })
+}
+
+pub fn add_metrics(m: &mut Metrics, listing: &ScheduleListing) {
+    let each = |value: &dyn Fn(&Schedule) -> Option<f64>| {
+        let labels = |s: &Schedule| label("schedule", &s.name) + &label("target", &s.definition.target);
+        Vec::from_iter(listing.schedules.iter().filter_map(|schedule| Some((labels(schedule), value(schedule)?))))
+    };
+    let flag = |is_set: &dyn Fn(&Schedule) -> bool| each(&|schedule| Some(is_set(schedule).into()));
+    let ended = |value: fn(&Attempt, u64) -> u64| {
+        each(&|schedule| schedule.runs.last.as_ref().and_then(|last| Some(value(last, last.ended?) as f64)))
+    };
+    let now = listing.now;
+    let help = "1 if the schedule has missed a whole interval.";
+    m.gauge("backup_overdue", help, flag(&|s| matches!(s.health(now), Health::Overdue(_))));
+    m.gauge("backup_failing", "1 if the schedule's last run has failed.", flag(&|s| !s.runs.failed.is_empty()));
+    m.gauge("backup_running", "1 if a host is running the schedule.", flag(&|s| s.is_running));
+    m.gauge("backup_paused", "1 if the schedule is paused.", flag(&|s| s.definition.is_paused));
+    let help = "1 if the schedule has found its target damaged.";
+    m.gauge("backup_target_damaged", help, flag(&|s| s.runs.maintenance.damage.is_some()));
+    let help = "Everything that the schedule selects has a backup from this time or later.";
+    m.gauge("backup_last_complete_timestamp_seconds", help, each(&|s| s.runs.complete.map(|time| time as f64)));
+    m.gauge("backup_interval_seconds", "The schedule's interval.", each(&|s| Some(s.definition.interval as f64)));
+    m.gauge(
+        "backup_last_run_volumes",
+        "Volumes that the last run has selected.",
+        ended(|last, _| last.totals.volumes.into()),
+    );
+    m.gauge(
+        "backup_last_run_seconds",
+        "Duration of the last run.",
+        ended(|last, end| end.saturating_sub(last.started)),
+    );
+    m.gauge("backup_last_run_read_bytes", "Bytes that the last run has read.", ended(|last, _| last.totals.read));
+    m.gauge(
+        "backup_last_run_uploaded_bytes",
+        "Bytes that the last run has uploaded.",
+        ended(|last, _| last.totals.uploaded),
+    );
+    m.gauge(
+        "backup_last_run_requests",
+        "Requests of the last run to the target.",
+        ended(|last, _| last.totals.requests),
+    );
+}

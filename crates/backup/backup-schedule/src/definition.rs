@@ -1,0 +1,96 @@
+//! What the user has asked of a schedule.
+
+use serde::{Deserialize, Serialize};
+use types::retention::Retention;
+use wire::access::{is_valid_pattern, matches};
+
+const INTERVAL_MAX: u64 = 366 * 86_400;
+const PATTERNS_MAX: usize = 64;
+/// A lower rate would let a single blob hold up a request to stop for too long.
+const RATE_MIN: u64 = 64 << 10;
+
+/// A later field may change which backups are deleted, so a release refuses those that it does not know.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Definition {
+    pub target: String,
+    /// Seconds between backups.
+    pub interval: u64,
+    /// Backups are due this many seconds after each multiple of the interval.
+    pub offset: u64,
+    /// `None` never deletes a backup, and so needs no right to delete.
+    #[serde(with = "as_text")]
+    pub retention: Option<Retention>,
+    /// Volume names in which `*` stands for any text.
+    pub volumes: Vec<String>,
+    /// Patterns of volumes that `volumes` does not select after all.
+    pub exclude: Vec<String>,
+    /// All volumes go into one backup, at one instant.
+    #[serde(rename = "together")]
+    pub is_together: bool,
+    #[serde(rename = "metadata")]
+    pub has_metadata: bool,
+    /// The most bytes per second that a run reads.
+    pub rate: Option<u64>,
+    #[serde(rename = "paused")]
+    pub is_paused: bool,
+    /// When the schedule was added or resumed, or got another target. Its backups are not overdue for the time before.
+    pub since: u64,
+    /// Backups older than this are due at once.
+    pub requested: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum InvalidSchedule {
+    #[error("a schedule needs an interval from a second to a year")]
+    Interval,
+    #[error("invalid pattern `{0}`: use letters, digits, `.`, `-` and `_`, with `*` for any text")]
+    Pattern(String),
+    #[error("a schedule can have at most {PATTERNS_MAX} patterns; use `*`, or `pstorage volume set --backup-schedule`")]
+    TooManyPatterns,
+    #[error("the rate must be at least 64 KiB per second")]
+    Rate,
+}
+
+impl Definition {
+    pub fn check(&self) -> Result<(), InvalidSchedule> {
+        let patterns = || self.volumes.iter().chain(&self.exclude);
+        if !(1..=INTERVAL_MAX).contains(&self.interval) || self.offset >= self.interval {
+            Err(InvalidSchedule::Interval)
+        } else if let Some(pattern) = patterns().find(|pattern| !is_valid_pattern(pattern)) {
+            Err(InvalidSchedule::Pattern(pattern.clone()))
+        } else if patterns().count() > PATTERNS_MAX {
+            Err(InvalidSchedule::TooManyPatterns)
+        } else if self.rate.is_some_and(|rate| rate < RATE_MIN) {
+            Err(InvalidSchedule::Rate)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether the patterns select a volume. A volume can also name the schedule itself.
+    pub fn selects(&self, volume: &str) -> bool {
+        let is_in = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, volume));
+        // The temporary files among the volumes start with a dot.
+        !volume.starts_with('.') && is_in(&self.volumes) && !is_in(&self.exclude)
+    }
+
+    /// Whether a run that has started under `self` may go on under `other`.
+    pub fn is_same_work(&self, other: &Definition) -> bool {
+        *self == Definition { requested: self.requested, ..other.clone() }
+    }
+}
+
+mod as_text {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use types::retention::Retention;
+
+    pub fn serialize<S: Serializer>(retention: &Option<Retention>, serializer: S) -> Result<S::Ok, S::Error> {
+        retention.map(|policy| policy.to_string()).serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Retention>, D::Error> {
+        Option::<String>::deserialize(deserializer)?.map(|text| text.parse().map_err(D::Error::custom)).transpose()
+    }
+}

@@ -1,0 +1,65 @@
+//! Whether a schedule's backups are on time, and why not.
+
+use crate::timing::credible;
+use crate::{Attempt, Failure, Schedule};
+
+/// A run of a schedule with a short interval may take at least this long.
+const GRACE_MIN: u64 = 30;
+/// Some host should have started a run so long after it was due.
+const START_TIMEOUT: u64 = 120;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Health<'a> {
+    Ok,
+    Paused,
+    /// The backups are still recent enough.
+    Failing(Cause<'a>),
+    /// A whole interval has passed without a complete run.
+    Overdue(Cause<'a>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause<'a> {
+    /// The first few failures, and the number of all.
+    Failed(&'a [Failure], u32),
+    /// The run has not ended yet.
+    Slow(&'a Attempt),
+    /// The run has ended without a result, and no host has continued it yet.
+    Interrupted(&'a Attempt),
+    /// No host has started a run that is due.
+    NotStarted,
+}
+
+impl Schedule {
+    /// Returns the time after which the backups are overdue.
+    pub fn deadline(&self, now: u64) -> u64 {
+        let known = self.runs.complete.into_iter().chain([self.definition.since]);
+        let newest = known.filter_map(|time| credible(time, now)).max().unwrap_or(now);
+        let interval = self.definition.interval;
+        newest.saturating_add(interval).saturating_add(interval.max(GRACE_MIN))
+    }
+
+    pub fn health(&self, now: u64) -> Health<'_> {
+        let Some(due) = self.due_time(now) else { return Health::Paused };
+        let due = due.max(credible(self.definition.since, now).unwrap_or(0));
+        // A run that takes longer than the interval is due again before it ends.
+        let idle_since = self.runs.last.as_ref().and_then(|attempt| attempt.ended).unwrap_or(0).max(due);
+        let is_stalled = !self.is_running && now > idle_since.saturating_add(START_TIMEOUT);
+        let cause = match &self.runs.last {
+            _ if !self.runs.failed.is_empty() && !is_stalled => {
+                Cause::Failed(&self.runs.failed, self.runs.failed_count)
+            }
+            Some(attempt) if self.is_running => Cause::Slow(attempt),
+            Some(attempt) if attempt.ended.is_none() => Cause::Interrupted(attempt),
+            Some(attempt) if !is_stalled && now <= idle_since.saturating_add(GRACE_MIN) => Cause::Slow(attempt),
+            _ => Cause::NotStarted,
+        };
+        if now > self.deadline(now) {
+            Health::Overdue(cause)
+        } else if is_stalled || matches!(cause, Cause::Failed(..)) {
+            Health::Failing(cause)
+        } else {
+            Health::Ok
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The results of a schedule's runs. Only the holder of the schedule's lock changes them.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// These limits keep the record below `SCHEDULE_RECORD_MAX`, even if every character has to be escaped.
+const FAILURES_MAX: usize = 5;
+const CAUSE_BYTES_MAX: usize = 512;
+/// After so many hosts have failed, the fault is unlikely to be theirs.
+pub(crate) const FAILED_HOSTS_MAX: usize = 8;
+const DAY: u64 = 86_400;
+const VERIFY_INTERVAL: u64 = 7 * DAY;
+const PRUNE_INTERVAL: u64 = DAY;
+/// How soon a verification or a prune that has failed is repeated.
+const MAINTENANCE_RETRY: u64 = 3600;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Runs {
+    /// Everything that the schedule selects has a backup from this time or later.
+    pub complete: Option<u64>,
+    /// The run in progress, or else the last one.
+    pub last: Option<Attempt>,
+    /// The runs in a row that have not succeeded. One in progress counts, because its host may crash.
+    pub failures: u32,
+    /// Why the last run that has ended has failed. It lists only the first few volumes.
+    pub failed: Vec<Failure>,
+    /// The length that `failed` would have without its limit.
+    pub failed_count: u32,
+    /// The hosts that could not use the target since the last run that could.
+    pub failed_hosts: Vec<String>,
+    pub maintenance: Maintenance,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attempt {
+    pub host: String,
+    pub started: u64,
+    /// `None` while it runs, and after a crash.
+    pub ended: Option<u64>,
+    pub progress: Option<Progress>,
+    pub totals: Totals,
+}
+
+/// What a run is doing.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    /// Such as `backing up vm1`.
+    pub activity: String,
+    /// In bytes.
+    pub done: u64,
+    pub total: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Totals {
+    /// The volumes that the schedule selects.
+    pub volumes: u32,
+    /// The backups that the run has created.
+    pub created: u32,
+    /// The backups that the run has deleted.
+    pub expired: u32,
+    pub read: u64,
+    pub uploaded: u64,
+    /// To the target, without those of [`Maintenance`].
+    pub requests: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Failure {
+    /// `None` if it concerns the whole run.
+    pub volume: Option<String>,
+    pub cause: String,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.volume {
+            Some(volume) => write!(f, "volume `{volume}`: {}", self.cause),
+            None => f.write_str(&self.cause),
+        }
+    }
+}
+
+/// The work that follows the backups.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Maintenance {
+    /// When the target was last checked for missing data, with or without success.
+    pub verified: u64,
+    /// What that check has found.
+    pub damage: Option<String>,
+    /// When pruning was last attempted.
+    pub pruned: u64,
+    /// Backups have been deleted since pruning last succeeded.
+    pub needs_prune: bool,
+    /// Why expired backups could not be deleted.
+    pub delete_error: Option<String>,
+    /// Why the space of deleted backups could not be freed.
+    pub prune_error: Option<String>,
+}
+
+/// How a run has ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// Everything has a backup from this time or later.
+    Complete(u64),
+    /// It has given way to a command or a shutdown, and the rest is due at once.
+    Stopped,
+    /// The other volumes have been backed up.
+    Failed(Vec<Failure>),
+    /// Nothing has been backed up. Another host may be able to reach the target.
+    Unusable(String),
+}
+
+fn shorten(mut cause: String) -> String {
+    cause.truncate(cause.floor_char_boundary(CAUSE_BYTES_MAX));
+    cause
+}
+
+impl Runs {
+    pub fn start(&mut self, host: &str, now: u64) {
+        self.last = Some(Attempt { host: host.into(), started: now, ..Attempt::default() });
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    pub fn set_progress(&mut self, progress: Option<Progress>, totals: Totals) {
+        if let Some(attempt) = &mut self.last {
+            attempt.progress = progress.map(|progress| Progress { activity: shorten(progress.activity), ..progress });
+            attempt.totals = totals;
+        }
+    }
+
+    pub fn finish(&mut self, outcome: Outcome, now: u64) {
+        let Some(attempt) = &mut self.last else { return };
+        (attempt.ended, attempt.progress) = (Some(now), None);
+        match outcome {
+            Outcome::Stopped => self.failures = self.failures.saturating_sub(1),
+            Outcome::Complete(time) => {
+                (self.complete, self.failures) = (Some(time), 0);
+                self.failed_hosts.clear();
+                self.set_failed(Vec::new());
+            }
+            Outcome::Failed(all) => {
+                self.failed_hosts.clear();
+                self.set_failed(all);
+            }
+            Outcome::Unusable(cause) => {
+                if !self.failed_hosts.contains(&attempt.host) && self.failed_hosts.len() < FAILED_HOSTS_MAX {
+                    self.failed_hosts.push(attempt.host.clone());
+                }
+                self.set_failed(vec![Failure { volume: None, cause }]);
+            }
+        }
+    }
+
+    fn set_failed(&mut self, all: Vec<Failure>) {
+        self.failed_count = all.len().try_into().unwrap_or(u32::MAX);
+        let first = all.into_iter().take(FAILURES_MAX);
+        self.failed = first.map(|failure| Failure { cause: shorten(failure.cause), ..failure }).collect();
+    }
+}
+
+/// A time in the future is from a clock that has been set back since.
+fn has_passed(interval: u64, since: u64, now: u64) -> bool {
+    now.checked_sub(since).is_none_or(|age| age >= interval)
+}
+
+impl Maintenance {
+    /// Damage is checked for more often, so that the warning ends soon after a repair.
+    pub fn is_verify_due(&self, now: u64) -> bool {
+        has_passed(if self.damage.is_some() { MAINTENANCE_RETRY } else { VERIFY_INTERVAL }, self.verified, now)
+    }
+
+    /// Pruning reads the list of blobs of every backup, so it does not follow each deletion.
+    pub fn is_prune_due(&self, is_target_full: bool, now: u64) -> bool {
+        let interval = if self.prune_error.is_some() { MAINTENANCE_RETRY } else { PRUNE_INTERVAL };
+        // A backup that has filled the target has left packs that no backup uses.
+        is_target_full || self.needs_prune && has_passed(interval, self.pruned, now)
+    }
+
+    pub fn on_deleted(&mut self, result: Result<u32, String>) {
+        // A deletion that has failed may have removed some.
+        self.needs_prune |= result != Ok(0);
+        self.delete_error = result.err().map(shorten);
+    }
+
+    pub fn on_verified(&mut self, damage: Option<String>, now: u64) {
+        (self.verified, self.damage) = (now, damage.map(shorten));
+    }
+
+    pub fn on_pruned(&mut self, result: Result<(), String>, now: u64) {
+        (self.pruned, self.needs_prune) = (now, result.is_err());
+        self.prune_error = result.err().map(shorten);
+    }
+}

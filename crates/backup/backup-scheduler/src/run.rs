@@ -1,0 +1,188 @@
+//! One run of a schedule. This thread holds the schedule's lock and records the progress, while another does the work.
+
+use crate::control::Control;
+use crate::service::Host;
+use crate::store::{self, Listing};
+use crate::work::{Clock, OpenTarget, Work};
+use anyhow::{Result, anyhow};
+use backup_schedule::{Outcome, Runs, Schedule};
+use backup_volumes::{Depth, Target};
+use session::error::ErrorKind;
+use session::leader::Leader;
+use session::link::{CONNECT_TIMEOUT, Link};
+use session::observer::Observer;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use types::InodeId;
+use volume_admin::volumes;
+use wire::volume::VolumeEvent;
+use wire::volume::backups::{BackupEvent, RUNNER_BYTE};
+
+/// A request that waits also makes the leader end the session of a holder that has disconnected.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(1);
+/// Each record of the progress is a commit.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Pruning waits at most this long for the backups of other schedules, which are due at the same times.
+const PRUNE_WAIT_MAX: u64 = 600;
+/// A target that is too busy for pruning is reported after this many seconds.
+const PRUNE_POSTPONEMENT_MAX: u64 = 7 * 86_400;
+
+/// Runs a schedule, unless another host is running it or just has. `target` stays open for the next run.
+pub(crate) fn try_run(host: &Host, name: &str, control: &Arc<Control>, target: &mut Option<OpenTarget>) -> Result<()> {
+    let mut link = Link::open_gateway(&host.source.at, CONNECT_TIMEOUT, &format!("backup schedule {name}"))?;
+    let Some(ino) = store::find(&mut link, name)? else { return Ok(()) };
+    if volumes::lock(&mut link, ino, RUNNER_BYTE..RUNNER_BYTE + 1, LOCK_TIMEOUT)?.is_err() {
+        return Ok(());
+    }
+    let listing = Listing::read(&mut Leader::of(&link)?)?;
+    let clock = Clock::new(listing.now);
+    let is_due =
+        |schedule: &&Schedule| schedule.start_time(&host.name, listing.now).is_some_and(|time| time <= listing.now);
+    let Some(schedule) = listing.find(name).filter(is_due) else { return Ok(()) };
+    // A schedule that has been removed and added again has another lock.
+    if store::find(&mut link, name)? != Some(ino) {
+        return Ok(());
+    }
+    let mut run = Run { link, ino, schedule, runs: schedule.runs.clone(), control, clock };
+    let result = run.back_up(host, target).and_then(|is_full| match target {
+        Some(open) => run.maintain(&open.target, is_full),
+        None => Ok(()),
+    });
+    target.iter().for_each(|open| open.target.release_memory());
+    match result {
+        // The schedule has been removed.
+        Err(e) if ErrorKind::of(&e) == ErrorKind::NotFound => Ok(()),
+        result => result.and_then(|()| run.link.close()),
+    }
+}
+
+struct Run<'a> {
+    link: Link,
+    ino: InodeId,
+    /// As it was when the run started.
+    schedule: &'a Schedule,
+    runs: Runs,
+    control: &'a Arc<Control>,
+    clock: Clock,
+}
+
+impl Run<'_> {
+    /// Returns whether the target is full.
+    fn back_up(&mut self, host: &Host, target: &mut Option<OpenTarget>) -> Result<bool> {
+        self.runs.start(&host.name, self.clock.now());
+        self.save()?;
+        let work = Work { host, schedule: self.schedule, control: self.control, clock: self.clock };
+        let done = self.supervise(|| work.run(target))?;
+        self.report(&done.outcome);
+        self.runs.set_progress(None, self.control.current().1);
+        self.runs.finish(done.outcome, self.clock.now());
+        done.deleted.into_iter().for_each(|result| self.runs.maintenance.on_deleted(result));
+        self.save().map(|()| done.is_full)
+    }
+
+    /// Logs the result. The cluster's event log gets only the changes between success and failure.
+    fn report(&mut self, outcome: &Outcome) {
+        let (schedule, was_failing) = (self.schedule.name.clone(), !self.runs.failed.is_empty());
+        let cause = match outcome {
+            Outcome::Stopped => return self.control.note("stopped before it was complete"),
+            Outcome::Complete(_) => {
+                let totals = self.control.current().1;
+                self.control.note(&format!("created {} backups, and deleted {}", totals.created, totals.expired));
+                if was_failing {
+                    self.link.report(VolumeEvent::Backup(BackupEvent::ScheduleRecovered { schedule }));
+                }
+                return;
+            }
+            Outcome::Failed(all) => all.first().map(ToString::to_string).unwrap_or_default(),
+            Outcome::Unusable(cause) => {
+                self.control.warn(cause);
+                cause.clone()
+            }
+        };
+        if !was_failing {
+            self.link.report(VolumeEvent::Backup(BackupEvent::ScheduleFailed { schedule, cause }));
+        }
+    }
+
+    /// Each attempt is recorded before it starts, so that one which crashes the process is not repeated after every backup.
+    fn maintain(&mut self, target: &Target, is_full: bool) -> Result<()> {
+        let definition = &self.schedule.definition;
+        if definition.retention.is_some() && self.runs.maintenance.is_prune_due(is_full, self.clock.now()) {
+            self.prune(target)?;
+        }
+        if !self.control.is_cancelled() && self.runs.maintenance.is_verify_due(self.clock.now()) {
+            self.verify(target)?;
+        }
+        Ok(())
+    }
+
+    fn prune(&mut self, target: &Target) -> Result<()> {
+        let (definition, now) = (&self.schedule.definition, self.clock.now());
+        let before = std::mem::replace(&mut self.runs.maintenance.pruned, now);
+        self.save()?;
+        self.control.begin(format!("pruning target {}", target.name()));
+        let patience = Duration::from_secs((definition.interval / 2).min(PRUNE_WAIT_MAX));
+        let result = self.supervise(|| target.prune_within(patience))?;
+        let may_postpone = now.saturating_sub(before.max(definition.since)) < PRUNE_POSTPONEMENT_MAX;
+        match result.as_ref().map_err(ErrorKind::of) {
+            Err(ErrorKind::Cancelled) => self.runs.maintenance.pruned = before,
+            Err(ErrorKind::Busy) if may_postpone => self.runs.maintenance.pruned = before,
+            _ => self.runs.maintenance.on_pruned(result.map(drop).map_err(|e| format!("{e:#}")), now),
+        }
+        self.save_without_progress()
+    }
+
+    fn verify(&mut self, target: &Target) -> Result<()> {
+        let now = self.clock.now();
+        let before = std::mem::replace(&mut self.runs.maintenance.verified, now);
+        self.save()?;
+        self.control.begin(format!("verifying target {}", target.name()));
+        match self.supervise(|| target.verify(Depth::Structure))? {
+            Ok(report) => {
+                let (objects, backups) = (report.damaged_objects.len(), report.unrestorable.len());
+                let damage =
+                    format!("{objects} objects are damaged or missing, and {backups} backups cannot be restored");
+                self.runs.maintenance.on_verified(Some(damage).filter(|_| !report.is_healthy()), now);
+            }
+            Err(e) => {
+                self.control.warn(&format!("cannot verify the target: {e:#}"));
+                self.runs.maintenance.verified = before;
+            }
+        }
+        self.save_without_progress()
+    }
+
+    /// Does some work in another thread. If the session ends, so does the lock, and the work is cancelled.
+    fn supervise<T: Send>(&mut self, work: impl FnOnce() -> T + Send) -> Result<T> {
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("backup".into()).spawn_scoped(scope, work)?;
+            let (mut next_record, mut result) = (Instant::now() + FIRST_PROGRESS_DELAY, Ok(()));
+            while result.is_ok() && !thread.is_finished() {
+                result = self.link.poll(POLL_INTERVAL);
+                if result.is_ok() && Instant::now() >= next_record {
+                    result = self.save_progress();
+                    next_record = Instant::now() + PROGRESS_INTERVAL;
+                }
+            }
+            result.inspect_err(|_| self.control.cancel())?;
+            thread.join().map_err(|_| anyhow!("the backup thread has panicked"))
+        })
+    }
+
+    fn save_progress(&mut self) -> Result<()> {
+        let (progress, totals) = self.control.current();
+        self.runs.set_progress(Some(progress), totals);
+        self.save()
+    }
+
+    fn save_without_progress(&mut self) -> Result<()> {
+        self.runs.set_progress(None, self.control.current().1);
+        self.save()
+    }
+
+    fn save(&mut self) -> Result<()> {
+        store::save_runs(&mut self.link, self.ino, &self.runs)
+    }
+}

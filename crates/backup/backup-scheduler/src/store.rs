@@ -1,0 +1,178 @@
+//! Reads and changes the schedules in the cluster. See `docs/internals/formats/backup-schedules.md`.
+
+use anyhow::{Context, Result};
+use backup_schedule::{Definition, Runs, Schedule};
+use session::leader::Leader;
+use session::link::Link;
+use session::{bail_as, ensure_as, error_as, files, records};
+use types::InodeId;
+use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, backups};
+use wire::volume::VolumeEvent;
+use wire::volume::backups::{
+    BACKUP_SCHEDULES_MAX, BackupEvent, ListedSchedule, RUNS_XATTR, SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing,
+};
+
+pub const NAME_MAX: usize = 64;
+/// In the settings of a volume, this name stands for no schedule.
+pub const NO_SCHEDULE: &str = "none";
+
+#[derive(Clone, Debug, Default)]
+pub struct Listing {
+    /// The leader's time, in seconds since 1970.
+    pub now: u64,
+    pub schedules: Vec<Schedule>,
+    /// The names of the schedules that a newer release has written.
+    pub unreadable: Vec<String>,
+}
+
+impl Listing {
+    pub fn decode(listed: &ScheduleListing) -> Listing {
+        let mut listing = Listing { now: listed.now, ..Listing::default() };
+        for ListedSchedule { name, definition, runs, runner } in &listed.schedules {
+            let name = String::from_utf8_lossy(name).into_owned();
+            match serde_json::from_slice::<Definition>(definition).ok().filter(|definition| definition.check().is_ok())
+            {
+                Some(definition) => listing.schedules.push(Schedule {
+                    name,
+                    definition,
+                    // Without its results, a schedule finds in the target what it has done.
+                    runs: serde_json::from_slice(runs).unwrap_or_default(),
+                    is_running: runner.as_ref().is_some_and(|runner| runner.is_responding),
+                }),
+                None => listing.unreadable.push(name),
+            }
+        }
+        listing
+    }
+
+    pub fn read(leader: &mut Leader) -> Result<Listing> {
+        Ok(Listing::decode(&leader.backup_schedules()?))
+    }
+
+    pub fn find(&self, name: &str) -> Option<&Schedule> {
+        self.schedules.iter().find(|schedule| schedule.name == name)
+    }
+
+    /// Like [`Self::find`], but fails if there is no such schedule.
+    pub fn get(&self, name: &str) -> Result<&Schedule> {
+        ensure_as!(
+            Unsupported,
+            !self.unreadable.iter().any(|other| other == name),
+            "backup schedule `{name}` needs a newer release of pstorage"
+        );
+        self.find(name).ok_or_else(|| not_found(name))
+    }
+}
+
+fn not_found(name: &str) -> anyhow::Error {
+    error_as!(NotFound, "backup schedule `{name}` does not exist; `pstorage backup schedule list` shows those that do")
+}
+
+pub fn check_name(name: &str) -> Result<()> {
+    ensure_as!(
+        InvalidInput,
+        name.len() <= NAME_MAX && volume::check_name(name).is_ok(),
+        "invalid schedule name: use up to {NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_` and `-`, starting with a letter or a digit"
+    );
+    ensure_as!(InvalidInput, name != NO_SCHEDULE, "a schedule cannot be named `{NO_SCHEDULE}`; choose another name");
+    Ok(())
+}
+
+pub(crate) fn find(link: &mut Link, name: &str) -> Result<Option<InodeId>> {
+    records::find(link, SCHEDULES_DIRECTORY, name)
+}
+
+/// Stores what `change` returns for the current listing, in which the schedule may be missing. Other changes wait meanwhile.
+pub fn update(link: &mut Link, name: &str, change: impl FnOnce(&Listing) -> Result<Definition>) -> Result<Definition> {
+    check_name(name)?;
+    let existing = find(link, name)?;
+    if let Some(Err(holders)) = existing.map(|ino| volumes::lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)).transpose()? {
+        bail_as!(Busy, "backup schedule `{name}` is being changed by {}; try again later", holders.join(", "));
+    }
+    let listing = Listing::read(&mut Leader::of(link)?)?;
+    let definition = change(&listing)?;
+    definition.check().map_err(|e| error_as!(InvalidInput, "{e}"))?;
+    ensure_as!(
+        InvalidInput,
+        existing.is_some() || listing.schedules.len() + listing.unreadable.len() < BACKUP_SCHEDULES_MAX,
+        "the cluster has {BACKUP_SCHEDULES_MAX} backup schedules already; remove one, or let one select more volumes"
+    );
+    records::put(link, SCHEDULES_DIRECTORY, name, SCHEDULE_XATTR, serde_json::to_vec(&definition)?)
+        .with_context(|| format!("cannot store backup schedule `{name}`"))?;
+    if listing.find(name).is_none_or(|old| !old.definition.is_same_work(&definition)) {
+        link.report(VolumeEvent::Backup(BackupEvent::ScheduleSet { schedule: name.into() }));
+    }
+    Ok(definition)
+}
+
+/// A run in progress stops. The backups stay.
+pub fn remove(link: &mut Link, name: &str) -> Result<()> {
+    check_name(name)?;
+    find(link, name)?.ok_or_else(|| not_found(name))?;
+    records::delete(link, SCHEDULES_DIRECTORY, name)?;
+    link.report(VolumeEvent::Backup(BackupEvent::ScheduleRemoved { schedule: name.into() }));
+    Ok(())
+}
+
+/// The caller holds the schedule's lock.
+pub(crate) fn save_runs(link: &mut Link, ino: InodeId, runs: &Runs) -> Result<()> {
+    files::set_xattr(link, ino, RUNS_XATTR, Some(serde_json::to_vec(runs)?))
+}
+
+/// Returns the volumes that match a schedule's patterns or name the schedule, in the order of their names.
+pub fn selected_volumes(link: &mut Link, name: &str, definition: &Definition) -> Result<Vec<(String, InodeId)>> {
+    let mut selected = Vec::new();
+    for volume in volumes::all_volumes(&mut Leader::of(link)?)? {
+        let Some(own) = String::from_utf8(volume.name).ok().filter(|own| volume::check_name(own).is_ok()) else {
+            continue;
+        };
+        if definition.selects(&own) || backups::schedule(link, volume.ino)?.is_some_and(|named| named == name) {
+            selected.push((own, volume.ino));
+        }
+    }
+    Ok(selected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use backup_schedule::{Failure, Outcome, Progress, Totals};
+    use wire::volume::backups::SCHEDULE_RECORD_MAX;
+
+    const DEFINITION: &str = r#"{"target":"offsite","interval":3600,"offset":60,"retention":"24h,14d","volumes":["vm-*"],"exclude":["vm-tmp"],"together":false,"metadata":true,"rate":1048576,"paused":false,"since":7,"requested":8}"#;
+    const RUNS: &str = r#"{"complete":9,"last":{"host":"h1","started":10,"ended":11,"progress":null,"totals":{"volumes":2,"created":1,"expired":0,"read":4096,"uploaded":512,"requests":7}},"failures":1,"failed":[{"volume":"vm-1","cause":"why"}],"failed_count":1,"failed_hosts":[],"maintenance":{"verified":5,"damage":null,"pruned":6,"needs_prune":true,"delete_error":null,"prune_error":null}}"#;
+
+    fn decode(definition: &str, runs: &str) -> Listing {
+        let listed =
+            ListedSchedule { name: "s".into(), definition: definition.into(), runs: runs.into(), runner: None };
+        Listing::decode(&ScheduleListing { now: 0, schedules: vec![listed] })
+    }
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let Schedule { definition, runs, .. } = decode(DEFINITION, RUNS).schedules.remove(0);
+        assert_eq!(serde_json::to_string(&definition).unwrap(), DEFINITION);
+        assert_eq!(serde_json::to_string(&runs).unwrap(), RUNS);
+        assert!(definition.selects("vm-1") && !definition.selects("vm-tmp") && !definition.selects("db"));
+    }
+
+    #[test]
+    fn a_schedule_that_this_release_does_not_understand_never_runs() {
+        for definition in [DEFINITION.replace("since", "later"), DEFINITION.replace("3600", "0"), String::new()] {
+            assert_eq!(decode(&definition, RUNS).unreadable, ["s"]);
+        }
+        assert_eq!(decode(DEFINITION, "damaged").schedules[0].runs, Runs::default());
+    }
+
+    #[test]
+    fn the_largest_results_are_still_listed() {
+        let (text, mut runs) = (|| "\u{1}".repeat(9000), Runs::default());
+        runs.start(&"h".repeat(64), 0);
+        runs.finish(Outcome::Failed(vec![Failure { volume: Some("v".repeat(128)), cause: text() }; 99]), 0);
+        runs.set_progress(Some(Progress { activity: text(), done: 0, total: 0 }), Totals::default());
+        runs.maintenance.on_deleted(Err(text()));
+        runs.maintenance.on_pruned(Err(text()), 0);
+        runs.maintenance.on_verified(Some(text()), 0);
+        assert!(serde_json::to_vec(&runs).unwrap().len() <= SCHEDULE_RECORD_MAX);
+    }
+}

@@ -1,0 +1,210 @@
+//! The work of one run: it backs up what is due, and deletes the schedule's expired backups.
+
+use crate::control::Control;
+use crate::service::Host;
+use crate::store;
+use anyhow::Result;
+use backup_schedule::{Candidate, Failure, Outcome, Schedule, groups};
+use backup_volumes::{Backup, Created, METADATA, Origin, Series, Target, Targets, expired};
+use jiff::Timestamp;
+use session::error::ErrorKind;
+use session::link::with_link;
+use session::observer::Observer;
+use std::sync::Arc;
+use std::time::Instant;
+use types::ClusterId;
+use volume_admin::volumes;
+
+/// Follows the metadata leader's clock, so that the clocks of the hosts do not matter.
+#[derive(Clone, Copy)]
+pub(crate) struct Clock {
+    seconds: u64,
+    read_at: Instant,
+}
+
+impl Clock {
+    pub fn new(seconds: u64) -> Clock {
+        Clock { seconds, read_at: Instant::now() }
+    }
+
+    pub fn now(&self) -> u64 {
+        self.seconds + self.read_at.elapsed().as_secs()
+    }
+
+    fn reading(&self) -> (Timestamp, Instant) {
+        (Timestamp::from_second(self.seconds.cast_signed()).unwrap_or_default(), self.read_at)
+    }
+}
+
+pub(crate) struct OpenTarget {
+    pub target: Target,
+    /// The last backup of the previous run.
+    newest: Option<Backup>,
+}
+
+pub(crate) struct Done {
+    pub outcome: Outcome,
+    /// The number of expired backups that have been deleted, if that was attempted.
+    pub deleted: Option<Result<u32, String>>,
+    pub is_full: bool,
+}
+
+pub(crate) struct Work<'a> {
+    pub host: &'a Host,
+    pub schedule: &'a Schedule,
+    pub control: &'a Arc<Control>,
+    pub clock: Clock,
+}
+
+/// The results of a run's backups so far.
+#[derive(Default)]
+struct Results {
+    created: Vec<Backup>,
+    failures: Vec<Failure>,
+    is_incomplete: bool,
+    is_full: bool,
+}
+
+impl Work<'_> {
+    /// Leaves the target open unless it has failed.
+    pub fn run(&self, open: &mut Option<OpenTarget>) -> Done {
+        self.try_run(open).unwrap_or_else(|e| {
+            *open = None;
+            let outcome =
+                if self.control.is_cancelled() { Outcome::Stopped } else { Outcome::Unusable(format!("{e:#}")) };
+            Done { outcome, deleted: None, is_full: false }
+        })
+    }
+
+    fn try_run(&self, open: &mut Option<OpenTarget>) -> Result<Done> {
+        let (Schedule { name, definition, .. }, started) = (self.schedule, self.clock.now());
+        self.control.begin(format!("opening target {}", definition.target));
+        let (cluster, volumes) = with_link(&self.host.source.at, |link| {
+            Ok((link.cluster, store::selected_volumes(link, name, definition)?))
+        })?;
+        self.control.count(|totals| totals.volumes = volumes.len() as u32);
+        let (mut target, mut all, earlier_requests) = self.open_and_list(open.take())?;
+        target.set_rate(definition.rate);
+
+        let series = Series::of(&all, cluster, name);
+        let candidate = |name: &str, ino| Candidate { name: name.into(), newest: series.newest(name, ino, started) };
+        let metadata = Vec::from_iter(definition.has_metadata.then(|| candidate(METADATA, None)));
+        let volumes = Vec::from_iter(volumes.iter().map(|(name, ino)| candidate(name, Some(*ino))));
+        let cutoff = definition.cutoff(started);
+        let done_earlier =
+            metadata.iter().chain(&volumes).filter_map(|done| done.newest).filter(|time| *time >= cutoff);
+        let oldest = done_earlier.min().unwrap_or(started);
+
+        let mut results = Results::default();
+        for group in [groups(metadata, cutoff, false), groups(volumes, cutoff, definition.is_together)].concat() {
+            if self.control.is_cancelled() {
+                results.is_incomplete = true;
+                break;
+            }
+            self.control.begin(match &group[..] {
+                [only] if only == METADATA => "backing up the metadata".into(),
+                [only] => format!("backing up {only}"),
+                all => format!("backing up {} volumes", all.len()),
+            });
+            let result = self.back_up(&target, &group, &all);
+            self.record(&target, &group, result, &mut results)?;
+        }
+
+        let newest = results.created.last().or(series.0.last()).cloned();
+        all.extend(results.created);
+        let deleted = self.delete_expired(&target, &all, cluster);
+        self.control.count(|totals| totals.requests = target.requests() - earlier_requests);
+        *open = Some(OpenTarget { target, newest });
+        let outcome = match results.failures.is_empty() {
+            true if results.is_incomplete => Outcome::Stopped,
+            true => Outcome::Complete(oldest),
+            false => Outcome::Failed(results.failures),
+        };
+        Ok(Done { outcome, deleted, is_full: results.is_full })
+    }
+
+    /// Also returns the target's backups, and the number of its requests that belong to earlier runs.
+    fn open_and_list(&self, open: Option<OpenTarget>) -> Result<(Target, Vec<Backup>, u64)> {
+        let targets = Targets::new(&self.host.source.at, self.control.clone());
+        let name = &self.schedule.definition.target;
+        if let Some(OpenTarget { target, newest: Some(newest) }) = open {
+            let earlier_requests = target.requests();
+            let target = targets.open_shared(name, Some(target))?;
+            let earlier_requests = if target.requests() == earlier_requests { earlier_requests } else { 0 };
+            // If that backup is gone, the repository may have been replaced, and the new one has another master key.
+            let all = target.list()?;
+            if all.iter().any(|backup| backup.id == newest.id) {
+                return Ok((target, all, earlier_requests));
+            }
+        }
+        let target = targets.open_shared(name, None)?;
+        let all = target.list()?;
+        Ok((target, all, 0))
+    }
+
+    fn back_up(&self, target: &Target, group: &[String], earlier: &[Backup]) -> Result<Created> {
+        let (source, names) = (&self.host.source, Vec::from_iter(group.iter().map(String::as_str)));
+        let origin = Origin::Schedule { name: &self.schedule.name, earlier, clock: self.clock.reading() };
+        match names[..] {
+            [METADATA] => backup_volumes::create_metadata(&source.at, target, &*self.host.save_metadata, &origin),
+            _ => backup_volumes::create(source, target, &names, &origin),
+        }
+    }
+
+    /// Fails if the target no longer responds, so that the run does not wait for it once for each volume.
+    fn record(&self, target: &Target, group: &[String], result: Result<Created>, results: &mut Results) -> Result<()> {
+        let error = match result {
+            Ok(created) => {
+                self.control.count(|totals| {
+                    totals.created += 1;
+                    totals.read += created.bytes_read;
+                    totals.uploaded += created.bytes_uploaded;
+                });
+                results.created.push(created.backup);
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        match ErrorKind::of(&error) {
+            // A command is about to delete or rename a volume, or has done so. The next run sees the result.
+            ErrorKind::Cancelled => results.is_incomplete = true,
+            ErrorKind::NotFound if self.is_any_missing(group)? => results.is_incomplete = true,
+            _ if self.control.is_cancelled() => results.is_incomplete = true,
+            kind => {
+                results.is_full |= kind == ErrorKind::NoSpace;
+                let volume = group.first().filter(|first| group.len() == 1 && *first != METADATA).cloned();
+                let failure = Failure { volume, cause: format!("{error:#}") };
+                self.control.warn(&failure.to_string());
+                results.failures.push(failure);
+                target.list()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_any_missing(&self, group: &[String]) -> Result<bool> {
+        with_link(&self.host.source.at, |link| {
+            let mut names = group.iter().filter(|name| *name != METADATA);
+            names.try_fold(false, |is_missing, name| Ok(is_missing || volumes::peek(link, name)?.is_none()))
+        })
+    }
+
+    /// The backups of commands and of other schedules are never deleted.
+    fn delete_expired(&self, target: &Target, all: &[Backup], cluster: ClusterId) -> Option<Result<u32, String>> {
+        let Some(policy) = &self.schedule.definition.retention else { return Some(Ok(0)) };
+        if self.control.is_cancelled() {
+            return None;
+        }
+        let series = Series::of(all, cluster, &self.schedule.name);
+        let old = Vec::from_iter(expired(policy, &series.0, self.clock.now()).into_iter().map(|backup| backup.id));
+        self.control.begin("deleting expired backups".into());
+        match target.delete(&old) {
+            Ok(()) => {
+                self.control.count(|totals| totals.expired = old.len() as u32);
+                Some(Ok(old.len() as u32))
+            }
+            Err(e) if ErrorKind::of(&e) == ErrorKind::Cancelled => None,
+            Err(e) => Some(Err(format!("{e:#}"))),
+        }
+    }
+}

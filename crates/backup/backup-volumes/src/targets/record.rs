@@ -1,0 +1,111 @@
+//! What is stored about a target. It has the same form in a host's file and in the cluster.
+
+use super::{NewTarget, Placement};
+use crate::error::classify;
+use crate::location::Location;
+use crate::progress::Retries;
+use anyhow::{Context, Result, anyhow};
+use backup_repository::Id;
+use backup_target::{Addressing, Directory, S3, S3Config, Secret};
+use serde::{Deserialize, Serialize};
+use session::ensure_as;
+use session::observer::Observer;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const VERSION: u32 = 1;
+/// A larger file is a system's bundle, which every host has. Only its path is stored.
+const CA_CERTIFICATES_MAX: usize = 32 << 10;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    version: u32,
+    /// In restic's notation.
+    pub location: String,
+    host_style: bool,
+    password: String,
+    /// The variables that were used when the target was added.
+    variables: BTreeMap<String, String>,
+    /// In PEM format. They replace the file that the variables name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ca_certificates: Option<String>,
+    /// The same path can be another directory on another host.
+    #[serde(default)]
+    pub repository: Option<Id>,
+    /// See [`Placement::Host`].
+    #[serde(default, rename = "local")]
+    pub is_local: bool,
+}
+
+impl Record {
+    /// The result has no password yet.
+    pub fn new(new: &NewTarget) -> Result<Record> {
+        let variables = RefCell::new(BTreeMap::new());
+        let mut ca_certificates = new.ca_certificates.map(String::from);
+        ensure_as!(
+            InvalidInput,
+            ca_certificates.as_ref().is_none_or(|text| text.len() <= CA_CERTIFICATES_MAX),
+            "the CA certificates must not exceed 32 KiB; give only those of the private CA"
+        );
+        let (location, host_style) = match Location::parse(new.location)? {
+            Location::Directory(path) => {
+                (path.to_str().context("the directory's path is not UTF-8")?.to_owned(), false)
+            }
+            Location::S3 { endpoint, bucket, prefix } => {
+                let record = |name: &str, value: &str| _ = variables.borrow_mut().insert(name.into(), value.into());
+                let lookup = |name: &str| (new.variables)(name).inspect(|value| record(name, value));
+                let config = S3Config::from_variables(endpoint.as_deref(), &bucket, &lookup).map_err(classify)?;
+                if let Some(file) = config.ca_file.as_ref().filter(|_| ca_certificates.is_none()) {
+                    // Later commands run in other directories, and on other hosts.
+                    record("AWS_CA_BUNDLE", &std::path::absolute(file)?.to_string_lossy());
+                    ca_certificates =
+                        std::fs::read_to_string(file).ok().filter(|text| text.len() <= CA_CERTIFICATES_MAX);
+                }
+                let location = format!("s3:{}/{bucket}/{prefix}", config.endpoint.trim_end_matches('/'));
+                (location.trim_end_matches('/').to_owned(), new.is_host_style || config.addressing == Addressing::Host)
+            }
+        };
+        Ok(Record {
+            version: VERSION,
+            location,
+            host_style,
+            password: String::new(),
+            variables: variables.into_inner(),
+            ca_certificates,
+            repository: None,
+            is_local: new.placement == Placement::Host,
+        })
+    }
+
+    /// `place` names the record in errors.
+    pub fn decode(stored: &[u8], place: &str) -> Result<Record> {
+        // The parser's message could quote a secret.
+        let record: Record = serde_json::from_slice(stored)
+            .map_err(|e| anyhow!("{place} is invalid at line {}; remove the target and add it again", e.line()))?;
+        ensure_as!(Unsupported, record.version == VERSION, "{place} needs a newer release of pstorage");
+        Ok(record)
+    }
+
+    pub fn password(&self) -> Secret {
+        Secret::new(self.password.clone())
+    }
+
+    pub fn set_repository(&mut self, id: Id, password: &Secret) {
+        (self.repository, self.password) = (Some(id), password.expose().into());
+    }
+
+    pub fn connect(&self, observer: Arc<dyn Observer>) -> Result<Arc<dyn backup_target::Target>> {
+        match Location::parse(&self.location)? {
+            Location::Directory(path) => Ok(Arc::new(Directory::new(path))),
+            Location::S3 { endpoint, bucket, prefix } => {
+                let lookup = |name: &str| self.variables.get(name).cloned();
+                let config = S3Config::from_variables(endpoint.as_deref(), &bucket, &lookup).map_err(classify)?;
+                let addressing = if self.host_style { Addressing::Host } else { Addressing::Path };
+                let ca_certificates = self.ca_certificates.clone();
+                let bucket = S3::new(S3Config { prefix, addressing, ca_certificates, ..config }).map_err(classify)?;
+                Ok(Arc::new(bucket.with_observer(Retries::new(observer))))
+            }
+        }
+    }
+}

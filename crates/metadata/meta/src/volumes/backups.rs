@@ -1,0 +1,58 @@
+//! The leader's part in backups: it lists the schedules, hides the secrets of targets, and logs events. The schedulers on the hosts
+//! do the work.
+
+use super::{attached_sessions, page_of, user_of, xattr};
+use crate::context::Context;
+use crate::sessions::Sessions;
+use meta_state::{EventRecord, messages};
+use wire::names::{DirEntry, MetaOp};
+use wire::volume::VolumeMsg;
+use wire::volume::backups::{
+    BACKUP_SCHEDULES_MAX, BACKUP_TARGET_XATTR, BackupEvent, ListedSchedule, RUNS_XATTR, SCHEDULE_RECORD_MAX,
+    SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing,
+};
+
+/// The cause of a failure ends with its remedy, so it may be longer than other text from a client.
+const CAUSE_MAX: usize = 1024;
+
+/// Answers [`VolumeMsg::ListBackupSchedules`].
+pub(crate) fn list_schedules(cx: &Context, sessions: &Sessions) -> VolumeMsg {
+    let describe = |DirEntry { name, attr, .. }| {
+        let record = |name| xattr(&cx.state, attr.ino, name).filter(|value| value.len() <= SCHEDULE_RECORD_MAX);
+        ListedSchedule {
+            name,
+            definition: record(SCHEDULE_XATTR).unwrap_or_default(),
+            runs: record(RUNS_XATTR).unwrap_or_default(),
+            runner: attached_sessions(&cx.state, attr.ino).next().map(|session| user_of(sessions, session, cx.now)),
+        }
+    };
+    let (entries, _) = page_of(&cx.state, SCHEDULES_DIRECTORY, Vec::new());
+    VolumeMsg::BackupSchedules(ScheduleListing {
+        now: u64::try_from(cx.wall_time() / 1_000_000_000).unwrap_or(0),
+        schedules: entries.into_iter().take(BACKUP_SCHEDULES_MAX).map(describe).collect(),
+    })
+}
+
+pub(crate) fn reads_secrets(op: &MetaOp) -> bool {
+    matches!(op, MetaOp::Getxattr { name, .. } if name == BACKUP_TARGET_XATTR.as_bytes())
+}
+
+/// `text` cuts what a client has sent to a safe length.
+pub(super) fn record_of(event: &BackupEvent, client: String, text: fn(&str) -> String) -> EventRecord {
+    match event {
+        BackupEvent::Created { volume, target, backup } => {
+            messages::backup_created(text(volume), text(target), text(backup), client)
+        }
+        BackupEvent::Restored { volume, target, backup } => {
+            messages::backup_restored(text(volume), text(target), text(backup), client)
+        }
+        BackupEvent::TargetSet { target } => messages::backup_target_set(text(target), client),
+        BackupEvent::TargetRemoved { target } => messages::backup_target_removed(text(target), client),
+        BackupEvent::ScheduleSet { schedule } => messages::backup_schedule_set(text(schedule), client),
+        BackupEvent::ScheduleRemoved { schedule } => messages::backup_schedule_removed(text(schedule), client),
+        BackupEvent::ScheduleFailed { schedule, cause } => {
+            messages::backup_schedule_failed(text(schedule), client, String::from_iter(cause.chars().take(CAUSE_MAX)))
+        }
+        BackupEvent::ScheduleRecovered { schedule } => messages::backup_schedule_recovered(text(schedule)),
+    }
+}

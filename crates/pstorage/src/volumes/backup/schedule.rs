@@ -1,0 +1,225 @@
+//! `backup schedule` and `backup scheduler`: the backups that the cluster makes by itself.
+
+use super::{Output, TargetChoice};
+use crate::observer::Terminal;
+use anyhow::{Context, Result};
+use manage::backups::{Retention, ScheduleOptions};
+use manage::snapshots::{interval_text, parse_interval};
+use manage::volumes::parse_bandwidth;
+use manage::{Cluster, ClusterSpec};
+use net::SignalFlag;
+use overview::backups::{details, problems, schedule_json, table, to_json};
+use serde_json::json;
+use session::observer::Unattended;
+use std::time::Duration;
+use terminal::units;
+
+/// The scheduler must not take the CPU from guests and servers.
+const SCHEDULER_PRIORITY: i32 = 10;
+const VOLUMES_SHOWN: usize = 20;
+
+/// Back up volumes regularly, and delete the old backups.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl backup schedule set hourly 'vm-*' --every 1h --keep 24h,14d,12mo
+  pstorage -c mycl backup schedule list
+
+A schedule belongs to the cluster. Any host with an agent and a server key runs it, and another continues if that host fails.")]
+pub struct ScheduleArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    #[command(visible_alias = "add")]
+    Set(Box<Set>),
+    /// List the schedules, with their state.
+    #[command(visible_alias = "ls", after_help = "Example:\n  pstorage -c mycl backup schedule list")]
+    List,
+    /// Show a schedule's options, its volumes and its last run.
+    #[command(after_help = "Example:\n  pstorage -c mycl backup schedule show hourly")]
+    Show { name: String },
+    /// Run a schedule now, and wait for the result.
+    #[command(
+        after_help = "Example:\n  pstorage -c mycl backup schedule run hourly\n\nThe run continues if the command is interrupted."
+    )]
+    Run {
+        name: String,
+        /// Return as soon as the run has been requested.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Stop a schedule until it is resumed.
+    #[command(after_help = "Example:\n  pstorage -c mycl backup schedule pause hourly")]
+    Pause { name: String },
+    /// Continue a paused schedule.
+    #[command(after_help = "Example:\n  pstorage -c mycl backup schedule resume hourly")]
+    Resume { name: String },
+    /// Remove a schedule. Its backups stay, and no longer expire.
+    #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c mycl backup schedule remove hourly")]
+    Remove { name: String },
+}
+
+/// Add a schedule, or replace all its options.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage -c mycl backup schedule set hourly 'vm-*' --every 1h --keep 24h,14d,12mo
+  pstorage -c mycl backup schedule set nightly '*' --exclude 'tmp-*' --every 1d --at 02:30 --metadata --rate 50M
+  pstorage -c mycl backup schedule set db db-data db-log --together --every 15m --keep 8,7d
+
+The first run starts at once, and the others at multiples of the interval in UTC. Volumes that match a pattern later are included then.
+A volume can also name a schedule: `pstorage volume set VOLUME --backup-schedule NAME`.
+
+The policy 24h,14d,12mo keeps a volume's last backup of each of 24 hours, 14 days and 12 months. A count without a unit keeps that many of
+the newest. A schedule deletes only its own backups, and without --keep it needs no right to delete.")]
+struct Set {
+    name: String,
+    /// Volume names, in which * stands for any text.
+    #[arg(value_name = "PATTERN")]
+    volumes: Vec<String>,
+    /// The interval, such as 15m, 1h, 1d or 1w.
+    #[arg(long, value_name = "INTERVAL", value_parser = parse_interval)]
+    every: u64,
+    /// The time of day in UTC at which a backup is due.
+    #[arg(long, value_name = "HH:MM", value_parser = parse_time_of_day)]
+    at: Option<Duration>,
+    /// The backups to keep, in the units h, d, w, mo and y. The default is all.
+    #[arg(long, value_name = "POLICY")]
+    keep: Option<Retention>,
+    /// Leave out the volumes that match this pattern.
+    #[arg(long, value_name = "PATTERN")]
+    exclude: Vec<String>,
+    /// Back up all volumes at one instant, in one backup.
+    #[arg(long)]
+    together: bool,
+    /// Also back up the cluster's metadata.
+    #[arg(long)]
+    metadata: bool,
+    /// Most bytes per second to read, such as 50M.
+    #[arg(long, value_name = "BYTES", value_parser = parse_bandwidth)]
+    rate: Option<u64>,
+    #[command(flatten)]
+    target: TargetChoice,
+}
+
+fn parse_time_of_day(text: &str) -> Result<Duration, &'static str> {
+    match text.trim().split_once(':').map(|(hour, minute)| (hour.parse::<u64>(), minute.parse::<u64>())) {
+        Some((Ok(hour @ ..24), Ok(minute @ ..60))) => Ok(Duration::from_secs(hour * 3600 + minute * 60)),
+        _ => Err("expected a time in UTC from 00:00 to 23:59"),
+    }
+}
+
+pub(super) fn schedule(at: &ClusterSpec, a: &ScheduleArgs, output: Output) -> Result<()> {
+    let cluster = Terminal::default().manage(at);
+    let backups = cluster.backups();
+    match &a.command {
+        Command::Set(a) => set(&cluster, a, output)?,
+        Command::List => {
+            let listing = backups.schedules()?;
+            output.table(to_json(&listing), &table(&listing), "The cluster has no backup schedules.");
+            let all = listing.schedules.iter().flat_map(|schedule| problems(schedule, listing.now));
+            all.filter(|_| !output.is_json).for_each(|(code, text)| println!("[{code}] {text}"));
+        }
+        Command::Show { name } => show(&cluster, name, output)?,
+        Command::Run { name, no_wait: true } => {
+            backups.request_run(name)?;
+            output.line(json!({ "name": name }), &format!("Requested a run of schedule `{name}`."));
+        }
+        Command::Run { name, no_wait: false } => {
+            let time = backups.request_run(name)?;
+            let schedule = backups.wait_for_schedule(name, time)?;
+            let last = schedule.runs.last.clone().unwrap_or_default();
+            let [read, uploaded] = [last.totals.read, last.totals.uploaded].map(units::bytes);
+            let text = format!("Schedule `{name}` has run on {}: read {read}, uploaded {uploaded}.", last.host);
+            output.line(schedule_json(&schedule, last.ended.unwrap_or(time)), &text);
+        }
+        Command::Pause { name } | Command::Resume { name } => {
+            let is_paused = matches!(a.command, Command::Pause { .. });
+            backups.pause_schedule(name, is_paused)?;
+            let text = format!("{} schedule `{name}`.", if is_paused { "Paused" } else { "Resumed" });
+            output.line(json!({ "name": name, "paused": is_paused }), &text);
+        }
+        Command::Remove { name } => {
+            backups.remove_schedule(name)?;
+            output.line(json!({ "name": name }), &format!("Removed schedule `{name}`. Its backups remain."));
+        }
+    }
+    Ok(())
+}
+
+fn name_volumes(all: &[String]) -> String {
+    match all.len().saturating_sub(VOLUMES_SHOWN) {
+        _ if all.is_empty() => "none".into(),
+        0 => all.join(" "),
+        more => format!("{} and {more} more", all[..VOLUMES_SHOWN].join(" ")),
+    }
+}
+
+fn set(cluster: &Cluster, a: &Set, output: Output) -> Result<()> {
+    let options = ScheduleOptions {
+        target: a.target.target.clone(),
+        interval: Duration::from_secs(a.every),
+        time_of_day: a.at.unwrap_or_default(),
+        retention: a.keep,
+        volumes: a.volumes.clone(),
+        exclude: a.exclude.clone(),
+        is_together: a.together,
+        has_metadata: a.metadata,
+        rate: a.rate,
+    };
+    let (name, volumes) = (&a.name, cluster.backups().set_schedule(&a.name, &options)?);
+    if volumes.is_empty() && !(a.metadata && a.volumes.is_empty()) {
+        eprintln!(
+            "pstorage: warning: the schedule selects no volume yet; quote a pattern such as 'vm-*', so that the shell keeps it"
+        );
+    }
+    let keeps = a.keep.map_or("all backups".into(), |policy| policy.to_string());
+    let text = format!(
+        "Schedule `{name}` runs every {}, and keeps {keeps}. Volumes: {}.",
+        interval_text(a.every),
+        name_volumes(&volumes)
+    );
+    output.line(json!({ "name": name, "volumes": volumes }), &text);
+    Ok(())
+}
+
+fn show(cluster: &Cluster, name: &str, output: Output) -> Result<()> {
+    let listing = cluster.backups().schedules()?;
+    let schedule = listing.get(name)?;
+    let volumes = cluster.backups().scheduled_volumes(schedule)?;
+    let mut json = schedule_json(schedule, listing.now);
+    json["volumes"] = json!(volumes);
+    let fields = details(schedule, listing.now).into_iter().chain([("volumes", name_volumes(&volumes))]);
+    let lines = fields.map(|(label, value)| format!("{:<15}{value}", format!("{label}:")));
+    let warnings = problems(schedule, listing.now).into_iter().map(|(code, text)| format!("[{code}] {text}"));
+    output.line(json, &Vec::from_iter(lines.chain(warnings)).join("\n"));
+    Ok(())
+}
+
+/// Run the cluster's backup schedules on this host.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c mycl backup scheduler
+
+It needs a server key. With systemd, it is the unit pstorage-backups, which starts with the agent. Otherwise the agent runs it once the
+cluster has a schedule.")]
+pub struct Scheduler {
+    /// Stop when the parent process exits.
+    #[arg(long)]
+    exit_with_parent: bool,
+}
+
+pub(super) fn scheduler(at: &ClusterSpec, a: &Scheduler) -> Result<()> {
+    lifecycle::stop_with_parent(a.exit_with_parent)?;
+    lifecycle::logging::log_as_server("backups".into());
+    host::open_files::raise_limit();
+    // An agent's child inherits its protection from the OOM killer. The scheduler works without either change.
+    _ = std::fs::write("/proc/self/oom_score_adj", "0");
+    _ = rustix::process::setpriority_process(None, SCHEDULER_PRIORITY);
+    let stop = SignalFlag::install().context("failed to install signal handlers")?;
+    let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
+    let cluster = Cluster::new(at.clone());
+    let save_metadata = move |file: &std::path::Path| meta_recovery::backup(&at, file, None, &Unattended).map(drop);
+    Ok(cluster.backups().run_scheduler(save_metadata, || stop.is_set())?)
+}

@@ -1,0 +1,92 @@
+//! What backups leave on a volume, and how they give way to other commands. The user has asked neither for a backup's snapshots nor
+//! for a scheduled backup at this moment, so neither may prevent a change.
+
+use super::{VolumeFile, lock, lock_as, range_operation};
+use crate::snapshots::names::is_backup_base;
+use crate::snapshots::native::{self, operations};
+use anyhow::{Context, Result};
+use client::{ClientAnswer, LockAction};
+use session::files;
+use session::link::Link;
+use std::ops::Range;
+use std::time::Duration;
+use types::InodeId;
+use wire::locks::{LockKind, LockResult};
+use wire::names::MetaOutcome;
+use wire::volume::backups::VOLUME_SCHEDULE_XATTR;
+use wire::volume::{ATTACHED_BYTE, BASE_READER_BYTE};
+
+/// Scheduled backups hold a shared lock on this byte. Adjacent locks would merge.
+const SCHEDULED_BYTE: u64 = BASE_READER_BYTE + 2;
+/// A command locks this byte to make the scheduled backups stop.
+const STOP_BYTE: u64 = BASE_READER_BYTE + 4;
+/// Each backup holds an exclusive lock on a later byte, which depends on its repository.
+const FIRST_REPOSITORY_BYTE: u64 = BASE_READER_BYTE + (1 << 34);
+/// A backup stops once its requests in flight have ended. The session of one that has died ends after 35 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(45);
+
+fn byte(offset: u64) -> Range<u64> {
+    offset..offset + 1
+}
+
+fn is_free(link: &mut Link, ino: InodeId, offset: u64, action: LockAction) -> Result<bool> {
+    let answer = link.run(range_operation(ino, byte(offset), action))??;
+    Ok(answer == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held)))
+}
+
+fn is_locked(link: &mut Link, ino: InodeId, offset: u64) -> Result<bool> {
+    Ok(!is_free(link, ino, offset, LockAction::Test { kind: LockKind::Write })?)
+}
+
+/// Makes this session the only one that backs up the volume to a repository. Returns false if another one does.
+pub fn claim(link: &mut Link, ino: InodeId, repository: u32, limit: Duration) -> Result<bool> {
+    Ok(lock(link, ino, byte(FIRST_REPOSITORY_BYTE + 2 * u64::from(repository)), limit)?.is_ok())
+}
+
+/// Announces that this session's backup stops once [`is_stop_requested`]. The caller holds the change lock.
+pub fn mark_as_scheduled(link: &mut Link, ino: InodeId) -> Result<()> {
+    lock_as(LockKind::Read, link, ino, byte(SCHEDULED_BYTE), Duration::from_secs(1)).map(drop)
+}
+
+pub fn is_stop_requested(link: &mut Link, ino: InodeId) -> Result<bool> {
+    is_locked(link, ino, STOP_BYTE)
+}
+
+/// Stops the scheduled backups of a volume, and keeps them away until this session ends. If a gateway has the volume open, the
+/// caller is going to fail anyway, and they continue.
+pub(super) fn stop_scheduled(link: &mut Link, ino: InodeId) -> Result<()> {
+    if is_locked(link, ino, SCHEDULED_BYTE)?
+        && !is_locked(link, ino, ATTACHED_BYTE)?
+        && is_free(link, ino, STOP_BYTE, LockAction::Set { kind: LockKind::Write, wait: false })?
+    {
+        // After a timeout, the caller finds the volume in use, and names the holder.
+        _ = lock(link, ino, byte(SCHEDULED_BYTE), STOP_TIMEOUT)?;
+    }
+    Ok(())
+}
+
+/// Whether the volume has snapshots, and all of them belong to its backups.
+pub fn has_only_bases(link: &mut Link, ino: InodeId) -> Result<bool> {
+    let mut live = native::list(link, ino)?.snapshots;
+    live.retain(|listed| !listed.snapshot.is_deleted);
+    Ok(!live.is_empty() && live.iter().all(|listed| is_backup_base(&listed.snapshot.name)))
+}
+
+/// Deletes the snapshots that backups have left, so that the next backup reads the whole volume. The caller has locked out the
+/// volume's users.
+pub fn delete_bases(link: &mut Link, file: &VolumeFile) -> Result<()> {
+    let all = native::list(link, file.ino)?.snapshots.into_iter().map(|listed| operations::describe(listed.snapshot));
+    all.filter(|snapshot| !snapshot.is_deleted && is_backup_base(&snapshot.name)).try_for_each(|base| {
+        operations::delete(link, file.ino, &base)
+            .with_context(|| format!("cannot delete snapshot `{}@{}`", file.name, base.name))
+    })
+}
+
+/// Returns the backup schedule that the volume names.
+pub fn schedule(link: &mut Link, ino: InodeId) -> Result<Option<String>> {
+    Ok(files::xattr(link, ino, VOLUME_SCHEDULE_XATTR)?.map(|name| String::from_utf8_lossy(&name).into()))
+}
+
+pub fn set_schedule(link: &mut Link, ino: InodeId, schedule: Option<&str>) -> Result<()> {
+    files::set_xattr(link, ino, VOLUME_SCHEDULE_XATTR, schedule.map(Vec::from))
+}
