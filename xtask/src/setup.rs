@@ -147,7 +147,7 @@ pub fn for_s3_servers() -> Vec<String> {
     if is_missing() {
         install_from_conda_forge(&dir, &["minio-server", "seaweedfs", "restic"]);
     }
-    let mut problems = install_packages(&[("curl", "curl", "creating buckets")]);
+    let mut problems = for_tests();
     problems.extend(
         is_missing()
             .then(|| "the S3 tests need minio, weed and restic in target/s3-servers/bin; install micromamba".into()),

@@ -220,7 +220,6 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
             problems.extend(setup::for_kubernetes());
         }
         if tests.iter().any(|(name, _)| ["backup-servers", "backup-restore"].contains(name)) {
-            problems.extend(setup::for_tests());
             problems.extend(setup::for_s3_servers());
         }
         if tests.iter().any(|(name, _)| *name == "backup-scale") {

@@ -18,8 +18,6 @@ use volume_admin::volumes;
 use wire::volume::VolumeEvent;
 use wire::volume::backups::{BackupEvent, RUNNER_BYTE};
 
-/// A request that waits also makes the leader end the session of a holder that has disconnected.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(1);
 /// Each record of the progress is a commit.
@@ -33,7 +31,8 @@ const PRUNE_POSTPONEMENT_MAX: u64 = 7 * 86_400;
 pub(crate) fn try_run(host: &Host, name: &str, control: &Arc<Control>, target: &mut Option<OpenTarget>) -> Result<()> {
     let mut link = Link::open_gateway(&host.source.at, CONNECT_TIMEOUT, &format!("backup schedule {name}"))?;
     let Some(ino) = store::find(&mut link, name)? else { return Ok(()) };
-    if volumes::lock(&mut link, ino, RUNNER_BYTE..RUNNER_BYTE + 1, LOCK_TIMEOUT)?.is_err() {
+    // A request that waits also makes the leader end the session of a holder that has disconnected.
+    if volumes::lock(&mut link, ino, RUNNER_BYTE..RUNNER_BYTE + 1, volumes::RELEASE_TIMEOUT)?.is_err() {
         return Ok(());
     }
     let listing = Listing::read(&mut Leader::of(&link)?)?;

@@ -47,6 +47,7 @@ struct Scheduler {
 
 /// Runs schedules until `should_stop`. It waits for the cluster, and for a server key, as long as that takes.
 pub fn serve(host: Host, should_stop: impl Fn() -> bool) {
+    tracing::info!("running the backup schedules of the cluster as node {}", host.name);
     let mut scheduler = Scheduler { host: Arc::new(host), leader: None, slots: BTreeMap::new() };
     let (mut next_poll, mut last_error) = (Instant::now(), None);
     while !should_stop() {

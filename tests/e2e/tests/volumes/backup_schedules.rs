@@ -107,7 +107,7 @@ fn another_host_continues_after_a_crash_and_commands_take_precedence() -> Result
     c.sh("for name in a c d; do
              pstorage backup restore $name --to-file $name.1; pstorage volume export $name $name.2; cmp $name.1 $name.2
          done
-         head -c 1M /dev/urandom | pstorage volume import d - --force")
+         head -c 1M /dev/urandom | pstorage volume import d - --yes")
         .map(drop)
 }
 
