@@ -1,5 +1,6 @@
 //! Backups of volumes in a directory or an S3 bucket. What needs no cluster is a method of [`Target`] or [`VolumeBackup`].
 
+mod provisioning;
 pub(crate) mod schedules;
 
 use crate::layout::{Change, FailureDomain, Layout};
@@ -17,6 +18,7 @@ pub use backup_volumes::{
     TargetSummary, Targets, UnlockReport, VerifyReport, VolumeBackup, VolumeSettings, cluster_of, schedule_of,
     short_id,
 };
+pub use provisioning::Defaults;
 pub use schedules::{ScheduleName, ScheduleOptions};
 pub use types::retention::Retention;
 

@@ -4,7 +4,7 @@ mod deletion;
 mod formatting;
 mod freezing;
 mod owners;
-mod provisioning;
+pub(crate) mod provisioning;
 mod size;
 
 use crate::backups::{ScheduleName, schedules};

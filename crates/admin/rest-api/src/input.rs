@@ -3,6 +3,7 @@
 use crate::Error;
 use crate::idempotency::Fingerprint;
 use crate::openapi::Description;
+use crate::secrets::UNLOGGED_FIELDS;
 use crate::values::IdempotencyKey;
 use http_server::Request;
 use schemars::JsonSchema;
@@ -24,14 +25,18 @@ impl Parts<'_> {
     }
 
     fn object(&self) -> Result<Map<String, Value>, Error> {
-        Ok(self.request.json()?)
+        match self.request.json()? {
+            Value::Object(object) => Ok(object),
+            // The parser's message would quote a body that was encoded twice, with its secrets.
+            _ => Err(Error::malformed("invalid JSON body: expected an object")),
+        }
     }
 
     /// Returns the request without its secrets, in a form that ignores the order and the spacing of the body's keys.
     pub fn describe(&self) -> String {
         let Request { method, path, query, .. } = self.request;
         let mut body = if crate::is_upload(self.request) { Map::new() } else { self.object().unwrap_or_default() };
-        body.retain(|key, value| key != "secret" && !value.is_null());
+        body.retain(|key, value| !UNLOGGED_FIELDS.contains(&key.as_str()) && !value.is_null());
         let body = if body.is_empty() { String::new() } else { format!(" {}", Value::Object(body)) };
         let query = if query.is_empty() { String::new() } else { format!("?{query}") };
         terminal::escape::text(&format!("{method} {}{query}{body}", http_server::percent_decode(path))).into()

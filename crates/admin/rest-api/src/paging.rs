@@ -12,9 +12,9 @@ pub type Limit = Int<1, 10_000>;
 #[serde(deny_unknown_fields)]
 pub struct Paging {
     /// The `next` of the previous page.
-    after: Option<Cursor>,
+    pub after: Option<Cursor>,
     /// The most items in the page. The default is 1000.
-    limit: Option<Limit>,
+    pub limit: Option<Limit>,
 }
 
 #[derive(Serialize, JsonSchema)]

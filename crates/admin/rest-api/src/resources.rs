@@ -1,6 +1,10 @@
 //! The handlers, with the types of their requests and responses.
 
 pub mod attachments;
+pub mod backup_maintenance;
+pub mod backup_schedules;
+pub mod backup_targets;
+pub mod backups;
 pub mod deleted_volumes;
 pub mod encoding;
 pub mod operations;

@@ -2,7 +2,8 @@
 
 use crate::caller::Needs;
 use crate::resources::{
-    attachments, deleted_volumes, encoding, operations, policies, retained, snapshots, targets, transfers, volumes,
+    attachments, backup_maintenance, backup_schedules, backup_targets, backups, deleted_volumes, encoding, operations,
+    policies, retained, snapshots, targets, transfers, volumes,
 };
 use crate::route::Route;
 use manage::access::Rights;
@@ -117,6 +118,50 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "End a schedule. Its snapshots stay.";
         "POST /volumes/{volume}/convert", convert_snapshots, UNSCOPED, operations::convert,
             "Move a detached volume and its clones from csnap to native snapshots.";
+    }
+    routes! { "backups":
+        "GET /backup-targets", list_backup_targets, UNSCOPED, backup_targets::list,
+            "List the cluster's backup targets, by name.";
+        "GET /backup-targets/{target}", get_backup_target, UNSCOPED, backup_targets::get,
+            "Show a backup target, without its secrets.";
+        "PUT /backup-targets/{target}", set_backup_target, UNSCOPED, backup_targets::set,
+            "Add a backup target, or replace its credentials. It creates a repository there unless one exists. The location \
+            of a target cannot change.";
+        "DELETE /backup-targets/{target}", delete_backup_target, UNSCOPED, backup_targets::delete,
+            "Remove a backup target and its secrets from the cluster. Its backups stay. No schedule may use it.";
+        "GET /backup-targets/{target}/backups", list_backups, UNSCOPED, backups::list,
+            "List the backups in a target, oldest first.";
+        "POST /backup-targets/{target}/backups", create_backup, UNSCOPED, backups::create,
+            "Back up volumes at one instant. They may be in use. Warning: repeating it after a restart of the server can \
+            make a second backup.";
+        "GET /backup-targets/{target}/backups/{backup}", get_backup, UNSCOPED, backups::get,
+            "Show a backup.";
+        "DELETE /backup-targets/{target}/backups/{backup}", delete_backup, UNSCOPED, backups::delete,
+            "Delete a backup. The other backups stay complete. Pruning then frees its space.";
+        "POST /backup-targets/{target}/backups/{backup}/restore", restore_backup, UNSCOPED, backups::restore,
+            "Restore a volume of a backup as a new volume. That volume appears only once it is complete.";
+        "POST /backup-targets/{target}/verify", verify_backups, UNSCOPED, backup_maintenance::verify,
+            "Check that all backups in a target can be restored. If it finds damage, the operation fails, and its \
+            `backup_report` names the damage.";
+        "POST /backup-targets/{target}/prune", prune_backups, UNSCOPED, backup_maintenance::prune,
+            "Delete expired backups, and free the space that no backup needs. It waits for running backups, and new ones \
+            wait for it.";
+        "POST /backup-targets/{target}/unlock", unlock_backup_target, UNSCOPED, backup_maintenance::unlock,
+            "Remove the locks that ended processes have left in a target, and list the others.";
+        "GET /backup-schedules", list_backup_schedules, UNSCOPED, backup_schedules::list,
+            "List the backup schedules, by name.";
+        "GET /backup-schedules/{schedule}", get_backup_schedule, UNSCOPED, backup_schedules::get,
+            "Show a backup schedule, with the volumes that it selects.";
+        "PUT /backup-schedules/{schedule}", set_backup_schedule, UNSCOPED, backup_schedules::set,
+            "Add a backup schedule, or replace all its options. A new or changed schedule runs at once, unless it is paused.";
+        "DELETE /backup-schedules/{schedule}", delete_backup_schedule, UNSCOPED, backup_schedules::delete,
+            "Remove a backup schedule. Its backups stay, and no longer expire.";
+        "POST /backup-schedules/{schedule}/pause", pause_backup_schedule, UNSCOPED, backup_schedules::pause,
+            "Pause a backup schedule. A run in progress stops.";
+        "POST /backup-schedules/{schedule}/resume", resume_backup_schedule, UNSCOPED, backup_schedules::resume,
+            "Resume a paused backup schedule.";
+        "POST /backup-schedules/{schedule}/run", run_backup_schedule, UNSCOPED, backup_schedules::run,
+            "Run a backup schedule now. Cancelling ends only the wait.";
     }
     routes! { "operations":
         "GET /operations", list_operations, READ, operations::list,

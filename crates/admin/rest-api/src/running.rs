@@ -4,12 +4,13 @@
 
 use crate::caller::Needs;
 use crate::idempotency::Fingerprint;
+use crate::resources::backups::BackupReport;
 use crate::values::Time;
 use crate::{Caller, Error};
 use manage::Observer;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use terminal::escape;
 
 /// The most operations, uploads and downloads at a time.
@@ -30,6 +31,9 @@ pub struct Status {
     /// The checks have passed, and the copying has begun.
     pub has_begun: bool,
     pub is_cancelled: bool,
+    /// From then on, the work counts as cancelled.
+    deadline: Option<Instant>,
+    pub backup_report: Option<BackupReport>,
     /// With a line for each thing that was done.
     pub result: Option<(Time, Result<Vec<String>, Error>)>,
 }
@@ -54,6 +58,14 @@ impl Monitor {
     pub fn cancel(&self) {
         let mut status = lock(&self.status);
         status.is_cancelled |= status.result.is_none();
+    }
+
+    pub fn cancel_after(&self, limit: Duration) {
+        lock(&self.status).deadline = Some(Instant::now() + limit);
+    }
+
+    pub fn report(&self, report: BackupReport) {
+        lock(&self.status).backup_report = Some(report);
     }
 
     pub fn finish(&self, result: Result<Vec<String>, Error>) {
@@ -82,7 +94,8 @@ impl Observer for Monitor {
     }
 
     fn is_cancelled(&self) -> bool {
-        lock(&self.status).is_cancelled
+        let status = lock(&self.status);
+        status.is_cancelled || status.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 }
 

@@ -1,5 +1,8 @@
 //! Texts and numbers whose rule is both checked on input and stated in the document.
 
+use crate::Error;
+use manage::ErrorKind;
+use manage::backups::Retention;
 use regex_lite::Regex;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserialize, Deserializer};
@@ -80,9 +83,24 @@ texts! {
     T10DevId: 1..=59, "^[A-Za-z0-9._:+-]+$", "disk0001", "1 to 59 letters, digits and `._-:+`";
     EncryptionKey: 1..=64, "^[A-Za-z0-9][A-Za-z0-9._-]*$", "default", "1 to 64 letters, digits and `._-`, starting with a letter or a digit";
     Encoding: 3..=4, r"^(none|([2-9]|1[0-6])\+[1-4])$", "4+2", "`none`, or 2 to 16 data and 1 to 4 parity shards such as 4+2";
+    BackupTargetName: 1..=128, NAME, "offsite", "1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
+    BackupLocation: 2..=4096, r"^(/|s3:)[^\x00-\x1f\x7f-\x9f]+$", "s3:https://s3.example.org/backups",
+        "an absolute path, s3:https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX]";
+    BackupId: 8..=64, "^[0-9a-f]+$", "4f1c09ab", "8 to 64 hexadecimal digits";
+    BackupScheduleName: 1..=64, NAME, "hourly", "1 to 64 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
+    VolumePattern: 1..=128, "^[A-Za-z0-9._*-]+$", "vm*", "1 to 128 letters, digits, `.`, `_` and `-`, with `*` for any text";
+    RetentionPolicy: 1..=71, "^[1-9][0-9]{0,8}(h|d|w|mo|y)?(,[1-9][0-9]{0,8}(h|d|w|mo|y)?){0,5}$", "24h,14d,12mo",
+        "counts with the units h, d, w, mo, y or none, such as 24h,14d,12mo";
     OperationId: 24..=24, "^[0-9a-f]+$", "6955b9000123456789abcdef", "24 hexadecimal digits";
     IdempotencyKey: 1..=255, "^[!-~]+$", "9f2c6e1a-5d1b-4c58-8a55-0f4f6f3b7a10", "1 to 255 ASCII characters, without spaces";
     Cursor: 0..=255, r"^[^\x00]*$", "vm1", "the `next` of a page";
+}
+
+impl RetentionPolicy {
+    /// Fails if a unit occurs twice.
+    pub fn get(&self) -> Result<Retention, Error> {
+        self.parse::<Retention>().map_err(|e| Error::of(ErrorKind::InvalidInput, e.to_string()))
+    }
 }
 
 /// An integer in a range.
@@ -92,6 +110,10 @@ pub struct Int<const MIN: i64, const MAX: i64>(i64);
 /// In bytes, up to 1 PiB.
 pub type Size = Int<1, { 1 << 50 }>;
 pub type Amount = Int<0, EXACT_MAX>;
+/// In seconds, up to a year.
+pub type Interval = Int<1, { 366 * 86_400 }>;
+/// In bytes per second.
+pub type Rate = Int<{ 64 << 10 }, EXACT_MAX>;
 pub type Replicas = Int<1, 15>;
 
 /// A type that an [`Int`] can be converted to.

@@ -1,5 +1,7 @@
 //! The REST API on real clusters. The soak test `rest-api` adds generated requests, a generated client, and faults.
 
+mod backups;
+
 use crate::web::{cluster, start_web};
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -101,6 +103,11 @@ fn creations_can_be_repeated_and_errors_have_their_kinds() -> Result<()> {
     assert_eq!(call(&admin, "DELETE volumes/b/attachment", 200)["owner"], Value::Null);
 
     assert_eq!(call(&admin, r#"PUT volumes/b/schedules/86400 {"keep": 2}"#, 200)["schedules"][0]["keep"], 2);
+    let by_age = &call(&admin, r#"PUT volumes/b/schedules/86400 {"retention": "7d,4w"}"#, 200)["schedules"];
+    assert_eq!(*by_age, json!([{ "interval": 86400, "keep": 11, "retention": "7d,4w" }]));
+    for body in ["{}", r#"{"keep": 1, "retention": "1d"}"#, r#"{"retention": "1d,2d"}"#] {
+        refused(&admin, &format!("PUT volumes/b/schedules/86400 {body}"), 422, "invalid-input");
+    }
     assert_eq!(call(&admin, r#"PATCH volumes/b/snapshot-policy {"when_full": "drop"}"#, 200)["when_full"], "drop");
     assert_eq!(call(&admin, r#"PATCH volumes/b/snapshots/s {"priority": -3}"#, 200)["priority"], -3);
     refused(&admin, r#"POST volumes/a/resize {"size": 512}"#, 422, "invalid-input");

@@ -65,14 +65,7 @@ impl Volumes<'_> {
         settings: &Settings,
         label: &str,
     ) -> Result<VolumeFile> {
-        self.provision_checked(name, content, settings, label, |link, file| {
-            session::ensure_as!(
-                NoSpace,
-                space_of(link, file.ino)?.total > 0,
-                "cannot create volume `{name}`: {TOO_FEW_SERVERS}"
-            );
-            Ok(())
-        })
+        self.provision_checked(name, content, settings, label, |link, file| require_placeable(link, file.ino, name))
     }
 
     fn provision_checked(
@@ -90,9 +83,7 @@ impl Volumes<'_> {
                 Content::CloneOf(_) => settings.apply_to_clone(link, file, observer)?,
             }
             check(link, file)?;
-            let (ino, name, value) = (file.ino, LABEL_XATTR.into(), label.into());
-            link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })??;
-            Ok(())
+            set_label(link, file.ino, label)
         };
         let create = |link: &mut Link| match content {
             Content::CloneOf(snapshot) => {
@@ -160,6 +151,16 @@ pub(crate) fn space_of(link: &mut Link, ino: InodeId) -> anyhow::Result<Space> {
 }
 
 /// Returns `None` if the volume has just been deleted.
+pub(crate) fn require_placeable(link: &mut Link, ino: InodeId, name: &str) -> anyhow::Result<()> {
+    session::ensure_as!(NoSpace, space_of(link, ino)?.total > 0, "cannot create volume `{name}`: {TOO_FEW_SERVERS}");
+    Ok(())
+}
+
+pub(crate) fn set_label(link: &mut Link, ino: InodeId, label: &str) -> anyhow::Result<()> {
+    link.meta(MetaOp::Setxattr { ino, name: LABEL_XATTR.into(), value: label.into(), mode: XattrMode::Either })??;
+    Ok(())
+}
+
 fn read_state(link: &mut Link, name: String, ino: InodeId, size: u64) -> anyhow::Result<Option<VolumeState>> {
     let mut read = || {
         let label = match link.meta(MetaOp::Getxattr { ino, name: LABEL_XATTR.into() })? {

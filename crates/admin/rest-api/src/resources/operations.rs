@@ -1,5 +1,6 @@
 //! The requests that copy data in the background, and their operations.
 
+use super::backups::BackupReport;
 use super::snapshots::InSnapshot;
 use super::volumes::{InVolume, require_complete};
 use crate::caller::Needs;
@@ -45,12 +46,14 @@ pub struct Operation {
     total: Option<u64>,
     /// What a conversion or a recovery has done.
     results: Vec<String>,
+    /// What an operation on backups has done or found. A verification that has failed also has it.
+    backup_report: Option<BackupReport>,
     warnings: Vec<String>,
     error: Option<Error>,
 }
 
 impl Operation {
-    fn new(entry: &Entry, Status { warnings, progress, result, is_cancelled, .. }: Status) -> Operation {
+    fn new(entry: &Entry, Status { warnings, progress, result, is_cancelled, backup_report, .. }: Status) -> Operation {
         let ((ended, result), (done, total)) = (result.unzip(), progress.unzip());
         let (state, done, results, error) = match result {
             None => (OperationState::Running, done, Vec::new(), None),
@@ -60,7 +63,7 @@ impl Operation {
         };
         let (id, request, volume, started) =
             (entry.id.clone(), entry.request.clone(), entry.volume.clone(), entry.started);
-        Operation { id, request, volume, state, started, ended, done, total, results, warnings, error }
+        Operation { id, request, volume, state, started, ended, done, total, results, backup_report, warnings, error }
     }
 }
 

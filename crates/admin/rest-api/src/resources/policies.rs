@@ -4,9 +4,10 @@ use super::snapshots::{Engine, Snapshot};
 use super::volumes::InVolume;
 use crate::input::{Body, Path};
 use crate::output::Json;
-use crate::values::{Amount, Int, VolumeName};
+use crate::values::{Amount, Int, Interval, RetentionPolicy, VolumeName};
 use crate::{Call, Error};
 use manage::ErrorKind;
+use manage::backups::Retention;
 use manage::stores::{FullPolicy, UNLIMITED};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -40,7 +41,10 @@ pub struct SnapshotPolicy {
 struct Schedule {
     /// In seconds.
     interval: u64,
+    /// The most snapshots that stay.
     keep: u32,
+    /// Which snapshots stay, such as `24h,14d`. A count without a unit keeps that many of the newest.
+    retention: String,
 }
 
 type Reply = Result<Json<SnapshotPolicy>, Error>;
@@ -58,9 +62,14 @@ fn read(call: &Call, volume: &str) -> Reply {
         (_, Some((_, status))) => (Some(status.used), status.catalog.size_limit, status.catalog.when_full),
         _ => (listing.snapshots.is_empty().then_some(0), UNLIMITED, FullPolicy::default()),
     };
+    let schedules = listing.schedules.iter().map(|schedule| Schedule {
+        interval: schedule.interval,
+        keep: schedule.keep,
+        retention: listing.retention_of(schedule).to_string(),
+    });
     Ok(Json(SnapshotPolicy {
         engine,
-        schedules: listing.schedules.iter().map(|s| Schedule { interval: s.interval, keep: s.keep }).collect(),
+        schedules: schedules.collect(),
         used,
         size_limit: if size_limit == UNLIMITED { 0 } else { size_limit },
         when_full: if when_full == FullPolicy::FailWrites { WhenFull::Fail } else { WhenFull::Drop },
@@ -102,20 +111,27 @@ pub fn change(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<SnapshotPo
 pub struct InSchedule {
     volume: VolumeName,
     /// In seconds.
-    interval: Int<1, { 366 * 86_400 }>,
+    interval: Interval,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewSchedule {
-    /// How many of its snapshots stay.
-    keep: Int<1, 254>,
+    /// How many of its snapshots stay. Give either this or `retention`.
+    keep: Option<Int<1, 254>>,
+    /// Keeps the last snapshot of each of so many hours, days, weeks, months and years. It needs native snapshots.
+    retention: Option<RetentionPolicy>,
     engine: Option<Engine>,
 }
 
 pub fn set_schedule(call: Call, (Path(at), Body(new)): (Path<InSchedule>, Body<NewSchedule>)) -> Reply {
     let snapshots = call.cluster.snapshots().with_engine(new.engine.map(Into::into));
-    snapshots.set_schedule(&at.volume, Duration::from_secs(at.interval.get()), new.keep.get())?;
+    let retention = match (new.keep, new.retention) {
+        (Some(count), None) => Retention::newest(count.get()),
+        (None, Some(policy)) => policy.get()?,
+        _ => return Err(Error::of(ErrorKind::InvalidInput, "a schedule needs either `keep` or `retention`")),
+    };
+    snapshots.set_schedule_with_retention(&at.volume, Duration::from_secs(at.interval.get()), retention)?;
     read(&call, &at.volume)
 }
 

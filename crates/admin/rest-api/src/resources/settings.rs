@@ -87,6 +87,8 @@ macro_rules! with_settings {
             iops_limit: Option<$crate::values::Amount>,
             /// The most bytes per second through each gateway, at least 4096, or 0 for no limit.
             bandwidth_limit: Option<$crate::values::Amount>,
+            /// A backup schedule that includes the volume whatever its patterns are, or `none`.
+            backup_schedule: Option<$crate::values::BackupScheduleName>,
         }
 
         impl $name {
@@ -102,7 +104,9 @@ macro_rules! with_settings {
                     ..Default::default()
                 };
                 let (iops, bandwidth) = (self.iops_limit.map(Int::get), self.bandwidth_limit.map(Int::get));
-                let settings = manage::volumes::Settings { layout, access: self.access.map(Into::into), iops, bandwidth, ..Default::default() };
+                let backup_schedule = self.backup_schedule.as_deref().map(manage::backups::ScheduleName::parse_setting).transpose()?;
+                let access = self.access.map(Into::into);
+                let settings = manage::volumes::Settings { layout, access, iops, bandwidth, backup_schedule, ..Default::default() };
                 let replicas = (self.replicas.map(Int::get), self.min_replicas.map(Int::get));
                 $crate::resources::settings::complete(settings, replicas, self.chunk_size.map(Int::get))
             }

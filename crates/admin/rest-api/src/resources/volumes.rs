@@ -69,6 +69,8 @@ pub struct VolumeDetails {
     incomplete: Option<String>,
     /// It has lost data, or was made from data that has. Its new snapshots are damaged too.
     damaged: bool,
+    /// The backup schedule that the volume names. Other schedules can select it by their patterns.
+    backup_schedule: Option<String>,
     /// About this request, such as that the cluster is full.
     warnings: Vec<String>,
 }
@@ -112,6 +114,7 @@ pub fn details(call: &Call, name: &str) -> Result<VolumeDetails, Error> {
         replicas_for_clones: found.replicas_for_clones,
         incomplete: found.incomplete,
         damaged: found.damage.is_some(),
+        backup_schedule: found.backup_schedule,
         warnings: call.monitor.status().warnings,
     })
 }

@@ -1,0 +1,180 @@
+//! Lists, creates, restores and deletes the backups in a target.
+
+use super::backup_maintenance::{PruneResult, VerifyResult};
+use super::backup_targets::{InBackupTarget, start, with_target};
+use super::settings::with_settings;
+use super::volumes::with_key;
+use crate::input::{Body, Path, Query, Retry};
+use crate::output::{Accepted, Json};
+use crate::paging::{Limit, Page, Paging};
+use crate::values::{BackupId, BackupTargetName, Cursor, EncryptionKey, Int, Rate, Time, VolumeName};
+use crate::{Call, Error};
+use manage::ErrorKind;
+use manage::backups::{self, Defaults, METADATA, cluster_of, schedule_of};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+const VOLUMES_MAX: usize = 64;
+
+#[derive(Deserialize, JsonSchema)]
+pub struct InBackup {
+    target: BackupTargetName,
+    /// The id, or its start.
+    backup: BackupId,
+}
+
+#[derive(Clone, Serialize, JsonSchema)]
+pub struct Backup {
+    /// It is also the id of restic's snapshot.
+    id: String,
+    time: Time,
+    /// The name of the cluster that it comes from.
+    cluster: String,
+    /// The host that has made it.
+    host: String,
+    /// The schedule that has made it.
+    schedule: Option<String>,
+    volumes: Vec<BackedUpVolume>,
+    /// It holds the cluster's metadata.
+    metadata: bool,
+    /// Sorts the backups by time.
+    #[serde(skip)]
+    cursor: String,
+}
+
+#[derive(Clone, Serialize, JsonSchema)]
+struct BackedUpVolume {
+    name: String,
+    size: u64,
+}
+
+impl From<&backups::Backup> for Backup {
+    fn from(backup: &backups::Backup) -> Backup {
+        let volumes = backup.images.iter().filter(|image| image.name != METADATA);
+        Backup {
+            id: backup.id.to_string(),
+            time: Time(backup.time.as_second().try_into().unwrap_or(0)),
+            cluster: cluster_of(backup).into(),
+            host: backup.hostname.clone(),
+            schedule: schedule_of(backup).map(String::from),
+            volumes: volumes.map(|image| BackedUpVolume { name: image.name.clone(), size: image.size }).collect(),
+            metadata: backup.image(METADATA).is_some(),
+            cursor: format!("{:021}-{}", backup.time.as_nanosecond().max(0), backup.id),
+        }
+    }
+}
+
+/// The field for the kind of the operation is set, and the others are null.
+#[derive(Clone, Default, Serialize, JsonSchema)]
+pub struct BackupReport {
+    pub created: Option<CreatedBackup>,
+    pub verified: Option<VerifyResult>,
+    pub pruned: Option<PruneResult>,
+}
+
+#[derive(Clone, Serialize, JsonSchema)]
+pub struct CreatedBackup {
+    backup: Backup,
+    /// The bytes that were read from the volumes.
+    read: u64,
+    uploaded: u64,
+    /// The number of requests to the target.
+    requests: u64,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupFilter {
+    /// Lists only the backups that contain this volume.
+    volume: Option<VolumeName>,
+    /// The `next` of the previous page.
+    after: Option<Cursor>,
+    /// The most items in the page. The default is 1000.
+    limit: Option<Limit>,
+}
+
+pub fn list(
+    call: Call,
+    (Path(at), Query(BackupFilter { volume, after, limit })): (Path<InBackupTarget>, Query<BackupFilter>),
+) -> Result<Json<Page<Backup>>, Error> {
+    let all = with_target(&call, &at.target, |target| Ok(target.list()?))?;
+    let selected = all.iter().filter(|backup| volume.as_ref().is_none_or(|name| backup.image(name).is_some()));
+    Ok(Json(Paging { after, limit }.page(selected.map(Backup::from), |backup| &backup.cursor)))
+}
+
+pub fn get(call: Call, Path(InBackup { target, backup }): Path<InBackup>) -> Result<Json<Backup>, Error> {
+    let (_, found) = with_target(&call, &target, |target| Ok(target.find(std::slice::from_ref(&backup.0))?))?;
+    let damaged = || Error::of(ErrorKind::Other, format!("backup {} is damaged; verify its target", backup.0));
+    found.first().map(|backup| Json(backup.into())).ok_or_else(damaged)
+}
+
+pub fn delete(call: Call, Path(InBackup { target, backup }): Path<InBackup>) -> Result<(), Error> {
+    with_target(&call, &target, |target| Ok(target.delete(&target.find(&[backup.0])?.0)?))
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewBackup {
+    #[schemars(length(min = 1, max = VOLUMES_MAX), extend("uniqueItems" = true))]
+    volumes: Vec<VolumeName>,
+    /// The most bytes per second to read.
+    rate: Option<Rate>,
+}
+
+pub fn create(
+    call: Call,
+    (Path(at), Body(NewBackup { volumes, rate }), retry): (Path<InBackupTarget>, Body<NewBackup>, Retry),
+) -> Result<Accepted, Error> {
+    if !(1..=VOLUMES_MAX).contains(&volumes.len()) {
+        return Err(Error::malformed(format!("`volumes` must have 1 to {VOLUMES_MAX} names")));
+    }
+    let (monitor, only) = (call.monitor.clone(), volumes.first().filter(|_| volumes.len() == 1).cloned());
+    start(call, (at.target, only), retry, move |cluster, mut target| {
+        target.set_rate(rate.map(Int::get));
+        let backups::Created { backup, bytes_read: read, bytes_uploaded: uploaded, requests } =
+            cluster.backups().create(&target, &Vec::from_iter(volumes.iter().map(|name| &**name)))?;
+        let created = Some(CreatedBackup { backup: Backup::from(&backup), read, uploaded, requests });
+        monitor.report(BackupReport { created, ..BackupReport::default() });
+        Ok(())
+    })
+}
+
+with_settings! {
+    /// The settings that are absent are those that the volume had, except that it names no backup schedule.
+    pub struct Restoration {
+        /// The name that the volume had when it was backed up.
+        volume: VolumeName,
+        /// The name of the new volume. By default, it is `volume`.
+        name: Option<VolumeName>,
+        /// By default, an encrypted volume needs the key that it had. A plain one cannot be encrypted.
+        encryption_key: Option<EncryptionKey>,
+        /// The most bytes per second to write.
+        rate: Option<Rate>,
+    }
+}
+
+pub fn restore(
+    call: Call,
+    (Path(at), Body(how), retry): (Path<InBackup>, Body<Restoration>, Retry),
+) -> Result<Accepted, Error> {
+    let (settings, name) = (with_key(how.settings()?, &how.encryption_key)?, how.name.unwrap_or(how.volume.clone()));
+    let label = retry.0.as_ref().map(|fingerprint| fingerprint.label());
+    start(call, (at.target, Some(name.clone())), retry, move |cluster, mut target| {
+        let is_restored = || match cluster.volumes().state(&name)? {
+            Some(existing) if Some(&existing.label) != label.as_ref() => {
+                Err(Error::of(ErrorKind::Exists, format!("volume `{}` already exists; give another `name`", name.0)))
+            }
+            existing => Ok(existing.is_some()),
+        };
+        if is_restored()? {
+            return Ok(());
+        }
+        target.set_rate(how.rate.map(Int::get));
+        let (backup, label) = (target.open_volume(&how.volume, Some(&at.backup))?, label.as_deref());
+        match cluster.backups().provision(&backup, &name, &settings, Defaults::Backup, label.unwrap_or_default()) {
+            // Another server may have run the same request.
+            Err(e) if e.kind() == ErrorKind::Exists && is_restored()? => Ok(()),
+            result => Ok(result.map(drop)?),
+        }
+    })
+}

@@ -1,0 +1,71 @@
+//! The parts of requests that must not appear in responses or logs. Unlike those of `serde`, their errors quote nothing.
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::{self, Deserialize, Deserializer};
+use serde_json::{Map, Value, json};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+/// The fields that a request's description leaves out. A location with a password is refused, but only later.
+pub const UNLOGGED_FIELDS: [&str; 5] = ["secret", "password", "variables", "location", "ca_certificates"];
+
+/// Those that name a file are missing, because the file would be one of the server's host.
+const VARIABLES: [&str; 8] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_ENDPOINT_URL",
+    "HTTPS_PROXY",
+    "HTTP_PROXY",
+    "NO_PROXY",
+];
+
+pub struct Password(pub String);
+
+impl<'de> Deserialize<'de> for Password {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // `backup target add` and restic's password files ignore the same characters.
+        match Value::deserialize(deserializer)?.as_str().map(|text| text.trim_start_matches('\u{feff}').trim()) {
+            Some(text) if !text.is_empty() => Ok(Password(text.into())),
+            _ => Err(de::Error::custom("expected a string that is not blank")),
+        }
+    }
+}
+
+impl JsonSchema for Password {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Password".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "string", "format": "password", "pattern": r"\S", "writeOnly": true })
+    }
+}
+
+#[derive(Default)]
+pub struct S3Variables(pub BTreeMap<String, String>);
+
+impl<'de> Deserialize<'de> for S3Variables {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let all = serde_json::from_value::<BTreeMap<String, String>>(Value::deserialize(deserializer)?).ok();
+        let known = all.filter(|all| all.keys().all(|name| VARIABLES.contains(&name.as_str())));
+        let expected = || format!("expected an object of strings, with keys from {}", VARIABLES.join(", "));
+        known.map(S3Variables).ok_or_else(|| de::Error::custom(expected()))
+    }
+}
+
+impl JsonSchema for S3Variables {
+    fn schema_name() -> Cow<'static, str> {
+        "S3Variables".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let properties = Map::from_iter(VARIABLES.map(|name| (name.into(), json!({ "type": "string" }))));
+        json_schema!({ "type": "object", "properties": properties, "additionalProperties": false, "writeOnly": true })
+    }
+}
