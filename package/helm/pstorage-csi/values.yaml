@@ -12,6 +12,8 @@ nodeKey: ""
 existingSecret: ""
 # An existing Secret with one entry for each key that the StorageClass parameter encryptionKey names.
 encryptionSecret: ""
+# An existing Secret with files from /etc/pstorage/backup-targets. The controller restores claims from those targets.
+backupTargetsSecret: ""
 
 # Provide ReadWriteMany file systems. `key` must then be a server key, and `nodeKey` a client-only key.
 directories: false
@@ -41,8 +43,12 @@ controller:
   metrics: ""
   nodeSelector: {}
   tolerations: []
+  # Two restores from backups can run at a time. With a memory limit, allow 512 MiB for each.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
+  # Further volumes for the driver's container, such as a backup target's directory, or CA certificates in /etc/ssl/certs.
+  volumes: []
+  volumeMounts: []
 
 node:
   kubeletDir: /var/lib/kubelet
@@ -63,7 +69,7 @@ storageClass:
   default: false
   reclaimPolicy: Delete
   # replicas, tier, failureDomain, durability, encoding, encodeAfter, allowLessRedundancy, iops, bandwidth,
-  # encryptionKey and csi.storage.k8s.io/fstype.
+  # encryptionKey, backupSchedule and csi.storage.k8s.io/fstype.
   parameters: {}
   # XFS and ext4 are mounted with discard, unless this has nodiscard. Directories ignore the options that they do not know.
   mountOptions: []

@@ -2,7 +2,7 @@
 
 use crate::access::{self, CONTROLLER_KEY_ENTRY, KeyCopy, NODE_KEY_ENTRY, StateSecret};
 use crate::api::Api;
-use crate::controller::Controller;
+use crate::controller::{Controller, Restores};
 use crate::failover::Failover;
 use crate::grpc::{self, Plugin};
 use crate::helper::Helper;
@@ -32,7 +32,8 @@ const FAILOVER_DELAY_MIN: Duration = Duration::from_secs(15);
   pstorage -c mycl csi node --socket /csi/csi.sock --name worker1
 
 The Helm chart runs both plug-ins with the standard sidecars. The driver's name is csi.pstorage. A StorageClass can have the
-parameters replicas, tier, failureDomain, durability, iops and bandwidth, with the values of `pstorage volume create`.")]
+parameters replicas, tier, failureDomain, durability, iops, bandwidth and backupSchedule, with the values of
+`pstorage volume create`.")]
 pub struct Csi {
     #[command(subcommand)]
     plugin: Command,
@@ -44,7 +45,8 @@ enum Command {
     #[command(after_help = "Example:
   pstorage -c mycl csi controller --socket /csi/csi.sock --failover 25s
 
-It needs a key with the rights manage and snapshot on PREFIX-*, or with --directories a server key.")]
+It needs a key with the rights manage and snapshot on PREFIX-*, or with --directories a server key. Without a server key,
+it restores claims only from the targets in /etc/pstorage/backup-targets.")]
     Controller(ControllerOptions),
     /// Map, format and mount volumes on this Kubernetes node.
     #[command(after_help = "Example:
@@ -160,6 +162,8 @@ impl ControllerOptions {
             prefix,
             has_directories: *has_directories,
             in_progress: InProgress::default(),
+            backup_targets: Arc::default(),
+            restores: Restores::default(),
         });
         if *events {
             let (controller, api) = (controller.clone(), Api::in_cluster()?);

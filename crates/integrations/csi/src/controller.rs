@@ -1,6 +1,8 @@
 //! The controller plug-in, which changes the cluster through the management API.
 
+mod backups;
 mod creation;
+mod restores;
 mod snapshots;
 mod space;
 mod volumes;
@@ -11,6 +13,10 @@ use crate::plan::names::{DIRECTORIES, Prefix};
 use manage::Cluster;
 use manage::files::Subdirectory;
 use manage::volumes::VolumeState;
+use std::sync::Arc;
+
+pub use backups::BackupTargets;
+pub use restores::Restores;
 
 pub struct Controller {
     pub cluster: Cluster,
@@ -18,6 +24,8 @@ pub struct Controller {
     /// Whether it provides directories, which a scoped key cannot reach.
     pub has_directories: bool,
     pub in_progress: InProgress,
+    pub backup_targets: Arc<BackupTargets>,
+    pub restores: Restores,
 }
 
 impl Controller {

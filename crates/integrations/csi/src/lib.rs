@@ -1,8 +1,9 @@
 //! The Container Storage Interface (CSI) driver, through which Kubernetes provisions, attaches and mounts volumes.
 //!
 //! `plan` decides and performs no I/O. `controller` and `node` read the present state for every call, and take the steps that
-//! are still missing, so they keep no state of their own. Only `grpc` and `api` are asynchronous. No data passes through
-//! this crate: each staged volume has a `pstorage map` or `pstorage mount` process, which outlives the driver.
+//! are still missing, so they store no state of their own. Only `grpc` and `api` are asynchronous. Except for a restored
+//! backup, no data passes through this crate: each staged volume has a `pstorage map` or `pstorage mount` process, which
+//! outlives the driver.
 #![deny(unsafe_code)]
 
 #[macro_use]

@@ -62,15 +62,25 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: configuration, mountPath: /etc/pstorage}
+            - {name: cache, mountPath: /cache}
             - {name: state, mountPath: /state, readOnly: true}
             {{- if .Values.encryptionSecret }}
             - {name: encryption-keys, mountPath: /etc/pstorage/encryption-keys, readOnly: true}
             {{- end }}
-          {{- if include "pstorage.secret" . }}
+            {{- if .Values.backupTargetsSecret }}
+            - {name: backup-targets, mountPath: /etc/pstorage/backup-targets, readOnly: true}
+            {{- end }}
+            {{- if include "pstorage.secret" . }}
             - {name: key, mountPath: /secret, readOnly: true}
+            {{- end }}
+            {{- range .Values.controller.volumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
           env:
+            - {name: XDG_CACHE_HOME, value: /cache}
+            {{- if include "pstorage.secret" . }}
             - {name: PSTORAGE_KEY, value: /secret/controller.key}
-          {{- end }}
+            {{- end }}
         {{- range $name, $arguments := $sidecars }}
         - name: {{ $name }}
           image: {{ index $.Values.sidecars $name }}
@@ -84,6 +94,13 @@ spec:
       volumes:
         - {name: socket, emptyDir: {}}
         - {name: configuration, emptyDir: {}}
+        - {name: cache, emptyDir: {}}
+        {{- with .Values.backupTargetsSecret }}
+        - {name: backup-targets, secret: {secretName: {{ quote . }}, defaultMode: 256}}
+        {{- end }}
+        {{- range .Values.controller.volumes }}
+        - {{ toJson . }}
+        {{- end }}
         {{- with .Values.encryptionSecret }}
         - {name: encryption-keys, secret: {secretName: {{ quote . }}, defaultMode: 256}}
         {{- end }}

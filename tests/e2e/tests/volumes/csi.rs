@@ -1,5 +1,6 @@
 //! The CSI driver, through its gRPC sockets, with real devices and mounts.
 
+mod backups;
 mod claim;
 mod driver;
 mod file_systems;

@@ -6,7 +6,7 @@ use crate::operations::step;
 use crate::plan::attachment;
 use crate::plan::capability::{self, Capability};
 use crate::plan::capacity::Range;
-use crate::plan::names::{self, DIRECTORIES, SnapshotId, Storage};
+use crate::plan::names::{self, BackupHandle, DIRECTORIES, SnapshotId, Storage};
 use crate::plan::parameters::{Label, Parameters, Source};
 use bpfman_csi::v1::volume_content_source::Type;
 use bpfman_csi::v1::*;
@@ -22,12 +22,12 @@ const FLATTEN_DEPTH: usize = 16;
 const FLATTEN_WAIT: Duration = Duration::from_secs(20);
 
 /// A checked `CreateVolumeRequest`.
-struct Wanted {
+pub(super) struct Wanted {
     capabilities: Vec<Capability>,
-    range: Range,
-    parameters: Parameters,
-    settings: Settings,
-    source: Option<Source>,
+    pub range: Range,
+    pub parameters: Parameters,
+    pub settings: Settings,
+    pub source: Option<Source>,
 }
 
 impl Controller {
@@ -63,6 +63,11 @@ impl Controller {
     fn ensure_volume(&self, name: &str, wanted: Wanted) -> Result<u64> {
         let is_directory = self.has_directories && self.cluster.files().subdirectory(DIRECTORIES, name)?.is_some();
         require!(!is_directory, AlreadyExists, "`{name}` exists as a directory");
+        if let Some(Source::Snapshot(id)) = &wanted.source
+            && let Some(handle) = BackupHandle::parse(id)?
+        {
+            self.ensure_restored(name, handle, &wanted)?;
+        }
         let (size, label) = match self.cluster.volumes().state(name)? {
             Some(existing) => {
                 let label = Label::decode(&existing.label);
@@ -205,6 +210,7 @@ impl Controller {
 
     /// Snapshots must outlive their volume, so one that has any is only renamed.
     fn remove_volume(&self, name: &str) -> Result<()> {
+        self.restores.stop(name)?;
         let volumes = self.cluster.volumes();
         if let Some(volume) = volumes.state(name)? {
             if let Some(owner) = &volume.attachment.owner {

@@ -3,7 +3,7 @@
 use super::{Controller, bytes};
 use crate::error::{Result, required};
 use crate::operations::step;
-use crate::plan::names::{self, SnapshotId, Storage};
+use crate::plan::names::{self, BackupHandle, SnapshotId, Storage};
 use crate::plan::page;
 use crate::plan::parameters::Parameters;
 use bpfman_csi::v1::*;
@@ -127,6 +127,7 @@ impl Controller {
         Ok(CreateSnapshotResponse { snapshot: self.ensure_snapshots(&name, &[request.source_volume_id])?.pop() })
     }
 
+    /// The handle of a backup is not among the ids of this prefix, so its backup stays.
     pub fn delete_snapshot(&self, request: DeleteSnapshotRequest) -> Result<DeleteSnapshotResponse> {
         if let Some(id) = self.prefix.snapshot(required(&request.snapshot_id, "snapshot id")?) {
             let _guard = self.in_progress.begin(&format!("@{}", id.name))?;
@@ -139,6 +140,12 @@ impl Controller {
 
     pub fn list_snapshots(&self, request: ListSnapshotsRequest) -> Result<ListSnapshotsResponse> {
         let ListSnapshotsRequest { source_volume_id: source, snapshot_id: id, .. } = &request;
+        if let Some(handle) = BackupHandle::parse(id)? {
+            let found = self.describe_backup(id, &handle)?.filter(|_| source.is_empty() || *source == handle.volume);
+            let entries =
+                Vec::from_iter(found.map(|snapshot| list_snapshots_response::Entry { snapshot: Some(snapshot) }));
+            return Ok(ListSnapshotsResponse { entries, next_token: String::new() });
+        }
         let volume = id.split_once('@').map_or(source.as_str(), |(volume, _)| volume);
         let all = match self.prefix.storage(volume) {
             Some(Storage::Volume(name)) => self.snapshots_of(name)?,

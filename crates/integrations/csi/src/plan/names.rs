@@ -6,6 +6,7 @@
 //! | Directory | `/PREFIX-NAME` | `/kubernetes/PREFIX-NAME` |
 //! | Snapshot | `VOLUME@NAME` | the same |
 //! | Group snapshot | `group.NAME` | a snapshot of this name on each member |
+//! | Backup, as a snapshot | `backup:TARGET/VOLUME/ID` | nothing; an administrator writes this id |
 //! | Node | `PREFIX/NODE` | the owner of the volumes that are published to it |
 
 use crate::error::Result;
@@ -21,6 +22,7 @@ const NAME_MAX: usize = 52;
 const DELETED: &str = ".deleted";
 const GROUP: &str = "group.";
 const CLONE: &str = "clone.";
+const BACKUP: &str = "backup:";
 
 /// Separates the volumes of one Kubernetes cluster from all others. It has no `-`, so the pattern `PREFIX-*` of a scoped key
 /// matches no other prefix.
@@ -63,6 +65,31 @@ impl<'a> Storage<'a> {
 pub struct SnapshotId<'a> {
     pub volume: &'a str,
     pub name: &'a str,
+}
+
+/// One volume of a backup. The volume may have any name, because it can come from a cluster with another prefix.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupHandle {
+    pub target: String,
+    pub volume: String,
+    pub backup: String,
+}
+
+impl BackupHandle {
+    /// Returns `None` for the id of an ordinary snapshot. A handle must name its backup, because a snapshot never changes.
+    pub fn parse(id: &str) -> Result<Option<BackupHandle>> {
+        let is_backup_id = |text: &str| (8..=64).contains(&text.len()) && text.chars().all(|c| c.is_ascii_hexdigit());
+        match id.strip_prefix(BACKUP).map(|rest| Vec::from_iter(rest.split('/'))).as_deref() {
+            None => Ok(None),
+            Some(&[target, volume, backup]) if is_safe(target) && is_safe(volume) && is_backup_id(backup) => {
+                Ok(Some(BackupHandle { target: target.into(), volume: volume.into(), backup: backup.into() }))
+            }
+            Some(_) => Err(error!(
+                InvalidArgument,
+                "invalid snapshot handle `{id}`: expected {BACKUP}TARGET/VOLUME/ID, with an id from `pstorage backup list`"
+            )),
+        }
+    }
 }
 
 impl Prefix {

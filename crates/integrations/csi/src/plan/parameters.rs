@@ -2,6 +2,7 @@
 
 use super::names::Storage;
 use crate::error::Result;
+use manage::backups::ScheduleName;
 use manage::layout::Change;
 use manage::volumes::{KeyName, Settings, parse_bandwidth};
 use serde::{Deserialize, Serialize};
@@ -39,10 +40,14 @@ impl Parameters {
                 "encryptionKey" => {
                     settings.encryption_key = Some(value.parse::<KeyName>().map_err(|e| invalid(&e.to_string()))?)
                 }
+                "backupSchedule" => {
+                    let schedule = ScheduleName::parse_setting(value).map_err(|e| invalid(&e.to_string()))?;
+                    settings.backup_schedule = Some(schedule);
+                }
                 _ => {
                     return Err(error!(
                         InvalidArgument,
-                        "unknown parameter `{name}`: expected replicas, tier, failureDomain, durability, encoding, encodeAfter, allowLessRedundancy, iops, bandwidth, encryptionKey or {RESERVED}fstype"
+                        "unknown parameter `{name}`: expected replicas, tier, failureDomain, durability, encoding, encodeAfter, allowLessRedundancy, iops, bandwidth, encryptionKey, backupSchedule or {RESERVED}fstype"
                     ));
                 }
             }
@@ -62,6 +67,11 @@ impl Parameters {
             settings.encryption_key.is_none() || matches!(storage, Storage::Volume(_)),
             InvalidArgument,
             "a ReadWriteMany directory cannot be encrypted; use a class without the parameter encryptionKey"
+        );
+        require!(
+            settings.backup_schedule.flatten().is_none() || matches!(storage, Storage::Volume(_)),
+            InvalidArgument,
+            "a ReadWriteMany directory cannot be backed up; use a class without the parameter backupSchedule"
         );
         Ok(settings)
     }
@@ -123,7 +133,10 @@ mod tests {
         let encrypted = parameters("encryptionKey=tenant-1");
         assert_eq!(encrypted.settings().unwrap().encryption_key.unwrap().as_str(), "tenant-1");
         assert!(encrypted.settings_for(Storage::Directory("a")).is_err());
+        assert!(parameters("backupSchedule=hourly").settings_for(Storage::Directory("a")).is_err());
+        assert!(parameters("backupSchedule=none").settings_for(Storage::Directory("a")).is_ok());
         for wrong in [
+            "backupSchedule=",
             "encryptionKey=../a",
             "encryptionKey=",
             "replica=3",

@@ -161,6 +161,12 @@ impl Driver {
         }
     }
 
+    /// Makes a call that must fail, without repeating it.
+    pub fn failure(&self, plugin: &str, request: impl Message + 'static) -> Box<Status> {
+        let reply = exchange::<_, ()>(&self.ensure_running(plugin), request, TIMEOUT);
+        reply.expect("the plug-in must answer").expect_err("the call must fail")
+    }
+
     /// Makes a call that must succeed, and repeats it, which must change nothing.
     pub fn ok<Q, R>(&self, plugin: &str, request: Q) -> Result<R>
     where

@@ -1,0 +1,95 @@
+//! Presents a backup as a snapshot, from which claims can be restored.
+//!
+//! Only a VolumeSnapshotContent can name a backup. That object belongs to no namespace, so an administrator decides who gets
+//! which data. Nothing here deletes a backup.
+
+use super::creation::Wanted;
+use super::{Controller, bytes};
+use crate::error::{Error, Result};
+use crate::operations::step;
+use crate::plan::names::BackupHandle;
+use crate::plan::parameters::Label;
+use bpfman_csi::v1::Snapshot;
+use manage::backups::{Defaults, Target};
+use manage::{Cluster, ErrorKind};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use tonic::Code;
+
+/// Opens each target for one thread at a time, because deriving its key takes 64 MiB.
+#[derive(Default)]
+pub struct BackupTargets(Mutex<BTreeMap<String, Arc<Mutex<()>>>>);
+
+impl BackupTargets {
+    /// Reads the target's file each time, because the kubelet replaces that file when its Secret changes.
+    fn open(&self, cluster: &Cluster, name: &str) -> Result<Target> {
+        let turn = self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(name.into()).or_default().clone();
+        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        cluster.backups().targets().open(Some(name)).map_err(manage::Error::from).map_err(|e| match e.kind() {
+            ErrorKind::NotFound | ErrorKind::PermissionDenied => error!(
+                FailedPrecondition,
+                "the controller has no backup target `{name}`; put that file from /etc/pstorage/backup-targets into the Secret \
+                 that the chart's value `backupTargetsSecret` names"
+            ),
+            _ => e.into(),
+        })
+    }
+}
+
+fn classify(error: anyhow::Error) -> Error {
+    manage::Error::from(error).into()
+}
+
+impl Controller {
+    /// Returns `None` if the target has no such backup.
+    pub(super) fn describe_backup(&self, id: &str, handle: &BackupHandle) -> Result<Option<Snapshot>> {
+        let _guard = self.in_progress.begin(id)?;
+        let target = self.backup_targets.open(&self.cluster, &handle.target)?;
+        let backups = match target.find(std::slice::from_ref(&handle.backup)).map_err(classify) {
+            Err(e) if e.code == Code::NotFound => Vec::new(),
+            found => found?.1,
+        };
+        Ok(backups.first().and_then(|backup| {
+            Some(Snapshot {
+                size_bytes: bytes(backup.image(&handle.volume)?.size),
+                snapshot_id: id.into(),
+                source_volume_id: handle.volume.clone(),
+                creation_time: Some(prost_types::Timestamp { seconds: backup.time.as_second(), nanos: 0 }),
+                ready_to_use: true,
+                group_snapshot_id: String::new(),
+            })
+        }))
+    }
+
+    /// Succeeds once the volume exists. It then has the backup's size, and its label has the size that it should get.
+    pub(super) fn ensure_restored(&self, name: &str, handle: BackupHandle, wanted: &Wanted) -> Result<()> {
+        if self.cluster.volumes().state(name)?.is_some() {
+            // Another controller may have been faster.
+            return self.restores.stop(name);
+        }
+        let Wanted { range, settings, .. } = *wanted;
+        let request =
+            Label { size: range.required, source: wanted.source.clone(), parameters: wanted.parameters.clone() };
+        let (cluster, targets) = (self.cluster.clone().without_timeout(), self.backup_targets.clone());
+        let (volume, label) = (name.to_owned(), request.clone());
+        let result = self.restores.run(name, request, move |observer| {
+            let (cluster, BackupHandle { target, volume: original, backup: id }) =
+                (cluster.with_observer(observer), handle);
+            let backup = targets.open(&cluster, &target)?.open_volume(&original, Some(&id)).map_err(classify)?;
+            let label = Label { size: range.at_least(backup.size())?, ..label };
+            tracing::info!("restoring volume {volume} from {original} in backup {id} of target {target}");
+            cluster.backups().provision(&backup, &volume, &settings, Defaults::Cluster, &label.encode())?;
+            // The step may end the process, which must not leave its lock in the target.
+            drop(backup);
+            step(format_args!("restored volume {volume}"));
+            Ok(())
+        });
+        match result {
+            // Nothing is left, so the code must be final. Kubernetes would otherwise retry a damaged backup for a deleted claim.
+            Err(e) if e.code == Code::Unavailable && self.cluster.volumes().state(name)?.is_none() => {
+                Err(Error { code: Code::Internal, ..e })
+            }
+            result => result,
+        }
+    }
+}
