@@ -6,8 +6,7 @@ use std::fmt;
 /// These limits keep the record below `SCHEDULE_RECORD_MAX`, even if every character has to be escaped.
 const FAILURES_MAX: usize = 5;
 const CAUSE_BYTES_MAX: usize = 512;
-/// After so many hosts have failed, the fault is unlikely to be theirs.
-pub(crate) const FAILED_HOSTS_MAX: usize = 8;
+const FAILED_HOSTS_MAX: usize = 32;
 const DAY: u64 = 86_400;
 const VERIFY_INTERVAL: u64 = 7 * DAY;
 const PRUNE_INTERVAL: u64 = DAY;
@@ -27,7 +26,7 @@ pub struct Runs {
     pub failed: Vec<Failure>,
     /// The length that `failed` would have without its limit.
     pub failed_count: u32,
-    /// The hosts that could not use the target since the last run that could.
+    /// The hosts that could not use the target since the last run that could, with the latest attempt last.
     pub failed_hosts: Vec<String>,
     pub maintenance: Maintenance,
 }
@@ -150,9 +149,9 @@ impl Runs {
                 self.set_failed(all);
             }
             Outcome::Unusable(cause) => {
-                if !self.failed_hosts.contains(&attempt.host) && self.failed_hosts.len() < FAILED_HOSTS_MAX {
-                    self.failed_hosts.push(attempt.host.clone());
-                }
+                self.failed_hosts.retain(|host| *host != attempt.host);
+                self.failed_hosts.push(attempt.host.clone());
+                self.failed_hosts.drain(..self.failed_hosts.len().saturating_sub(FAILED_HOSTS_MAX));
                 self.set_failed(vec![Failure { volume: None, cause }]);
             }
         }

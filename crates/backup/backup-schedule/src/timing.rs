@@ -1,10 +1,13 @@
 //! When a schedule is due, and which host goes first.
 
-use crate::runs::FAILED_HOSTS_MAX;
 use crate::{Definition, Schedule};
 
 /// The head start of the host that ran the schedule last. That host has the target open and its index cached, which saves requests.
-pub(crate) const HANDOVER_DELAY: u64 = 10;
+const HANDOVER_DELAY: u64 = 10;
+/// Longer than the interval at which the hosts poll.
+const TURN_DELAY: u64 = 2;
+/// After so many hosts have failed, the fault is unlikely to be theirs, and the others wait like them.
+const QUICK_ATTEMPTS_MAX: usize = 8;
 const FIRST_RETRY_DELAY: u64 = 15;
 const RETRY_DELAY_MAX: u64 = 900;
 /// A stored time that is further ahead than this is from before the clock was set back.
@@ -56,13 +59,12 @@ impl Schedule {
     pub fn start_time(&self, host: &str, now: u64) -> Option<u64> {
         let (due, failed_hosts) = (self.due_time(now)?, &self.runs.failed_hosts);
         let Some(last) = &self.runs.last else { return Some(due) };
-        if failed_hosts.is_empty() || failed_hosts.len() == FAILED_HOSTS_MAX {
-            Some(due.saturating_add(if last.host == host { 0 } else { HANDOVER_DELAY }))
-        } else if failed_hosts.iter().any(|failed| failed == host) {
-            Some(due)
-        } else {
-            // The target may be a directory that only some hosts have, so the others try without waiting.
-            Some(due.min(last.ended.unwrap_or(due)))
-        }
+        // The target may be a directory that only some hosts have, so the hosts take turns until one succeeds.
+        Some(match failed_hosts.iter().position(|failed| failed == host) {
+            Some(position) => due.saturating_add(TURN_DELAY * (position as u64 + 1)),
+            None if failed_hosts.is_empty() && last.host != host => due.saturating_add(HANDOVER_DELAY),
+            None if (1..QUICK_ATTEMPTS_MAX).contains(&failed_hosts.len()) => due.min(last.ended.unwrap_or(due)),
+            None => due,
+        })
     }
 }

@@ -1,7 +1,9 @@
-//! The locks that a backup holds on its volumes. A thread keeps their session alive, and listens for commands that need a volume.
+//! The locks that a backup holds on its volumes. A thread keeps their session alive, and stops a scheduled backup
+//! when a command needs a volume or a guest needs the space.
 
 use anyhow::{Context, Result};
 use session::cluster::ClusterSpec;
+use session::error_as;
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
 use std::sync::Arc;
@@ -11,14 +13,18 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::volumes::{RELEASE_TIMEOUT, backups};
+use wire::names::{MetaOp, MetaOutcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// With less free space than this, and than a twentieth of its capacity, the cluster could be full before a snapshot is deleted.
+const HEADROOM: u64 = 1 << 30;
 
 #[derive(Default)]
 struct Flags {
     is_released: AtomicBool,
     is_stop_requested: AtomicBool,
+    is_space_low: AtomicBool,
 }
 
 /// Dropping it ends the session.
@@ -51,8 +57,13 @@ impl Claims {
         Ok(replies.recv()??.then_some(claims))
     }
 
-    pub fn is_stop_requested(&self) -> bool {
-        self.flags.is_stop_requested.load(Ordering::Relaxed)
+    fn should_stop(&self) -> bool {
+        self.flags.is_stop_requested.load(Ordering::Relaxed) || self.check_space().is_err()
+    }
+
+    /// Fails if the backup has been stopped for lack of space.
+    pub fn check_space(&self) -> Result<()> {
+        if self.flags.is_space_low.load(Ordering::Relaxed) { Err(space_error()) } else { Ok(()) }
     }
 }
 
@@ -73,7 +84,31 @@ fn lock_all(at: &ClusterSpec, volumes: &[InodeId], repository: u32, is_scheduled
             backups::mark_as_scheduled(&mut link, *ino)?;
         }
     }
+    if is_scheduled && endangers_writes(&mut link, volumes)? {
+        return Err(space_error());
+    }
     Ok(Some(link))
+}
+
+/// Without a snapshot, a guest can overwrite its blocks even on a full cluster.
+fn endangers_writes(link: &mut Link, volumes: &[InodeId]) -> Result<bool> {
+    if volumes.is_empty() {
+        return Ok(false);
+    }
+    let MetaOutcome::Statfs { total, free, .. } = link.meta(MetaOp::Statfs)?? else { return Ok(false) };
+    if total == 0 || free >= HEADROOM.min(total / 20) {
+        return Ok(false);
+    }
+    volumes.iter().try_fold(false, |is_any, ino| Ok(is_any || backups::is_attached(link, *ino)?))
+}
+
+/// The kind is not `NoSpace`, which would mean that the target is full.
+fn space_error() -> anyhow::Error {
+    error_as!(
+        Busy,
+        "the cluster is nearly full, so the backup's snapshot would make the guest's writes fail; free some space, or accept that \
+         and run `pstorage backup create`"
+    )
 }
 
 fn keep_alive(mut link: Link, watched: &[InodeId], flags: &Flags) -> Result<()> {
@@ -85,13 +120,14 @@ fn keep_alive(mut link: Link, watched: &[InodeId], flags: &Flags) -> Result<()> 
             for ino in watched {
                 flags.is_stop_requested.fetch_or(backups::is_stop_requested(&mut link, *ino)?, Ordering::Relaxed);
             }
+            flags.is_space_low.fetch_or(endangers_writes(&mut link, watched)?, Ordering::Relaxed);
             checked = Instant::now();
         }
     }
     link.close()
 }
 
-/// An observer that also cancels when a command needs one of the volumes.
+/// An observer that also cancels when the backup has to give way.
 pub(crate) struct Yielding<'a> {
     pub observer: &'a dyn Observer,
     pub claims: &'a Claims,
@@ -119,6 +155,6 @@ impl Observer for Yielding<'_> {
     }
 
     fn is_cancelled(&self) -> bool {
-        self.observer.is_cancelled() || self.claims.is_stop_requested()
+        self.observer.is_cancelled() || self.claims.should_stop()
     }
 }

@@ -98,6 +98,7 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
         let observer = &Yielding { observer, claims: &claims };
         Job { source, target, names, snapshot: &bases.name, origin, observer }.upload(&earlier)
     });
+    let result = result.map_err(|error| claims.check_space().err().unwrap_or(error));
     // A command that waits for the claims has the change lock, which deleting the snapshots needs.
     drop(claims);
     bases.delete_unneeded(result.is_ok());

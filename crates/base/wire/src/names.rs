@@ -1,6 +1,8 @@
 //! Namespace operations and their results. Every modifying operation is committed through the Raft log, with a
 //! timestamp assigned by the leader.
 
+mod required_features;
+
 use crate::details::{AclKind, InodeFlags, Quota, Space};
 use crate::file_snapshots;
 use crate::locks::{Lock, LockFamily, LockOwner, LockResult};
@@ -485,34 +487,6 @@ impl MetaOp {
                 | MetaOp::Waiting { .. }
                 | MetaOp::Settings
         )
-    }
-    /// Whether only a leader with [`crate::hello::Features::ATTACHMENTS`] knows the operation.
-    pub fn needs_attachments(&self) -> bool {
-        matches!(self, MetaOp::Attachment { .. } | MetaOp::ChangeAttachment { .. })
-    }
-    /// Whether only a leader with [`crate::hello::Features::FILE_SNAPSHOTS`] knows the operation.
-    pub fn needs_file_snapshots(&self) -> bool {
-        matches!(self, MetaOp::Snapshots(_) | MetaOp::ChangeSnapshots(_))
-    }
-    /// Whether only a leader with [`crate::hello::Features::OWNER_EXCHANGE`] knows the operation.
-    pub fn needs_owner_exchange(&self) -> bool {
-        matches!(self, MetaOp::ChangeAttachment { change, .. } if matches!(**change, Change::BecomeTarget { .. }))
-    }
-    /// Whether only a leader with [`crate::hello::Features::DAMAGE`] knows the operation.
-    pub fn needs_damage(&self) -> bool {
-        match self {
-            MetaOp::Snapshots(query) => matches!(**query, file_snapshots::Query::Damage { .. }),
-            MetaOp::ChangeSnapshots(change) => matches!(**change, file_snapshots::Change::SetDamage { .. }),
-            _ => false,
-        }
-    }
-    /// Whether only a leader with [`crate::volume::backups::BACKUPS`] knows the operation.
-    pub fn needs_retention(&self) -> bool {
-        match self {
-            MetaOp::Snapshots(query) => matches!(**query, file_snapshots::Query::Retention { .. }),
-            MetaOp::ChangeSnapshots(change) => matches!(**change, file_snapshots::Change::SetScheduleByAge { .. }),
-            _ => false,
-        }
     }
     /// Returns the directory in which the operation creates an inode, and the name unless it is a temporary file.
     pub fn creation(&self) -> Option<(InodeId, Option<&[u8]>)> {

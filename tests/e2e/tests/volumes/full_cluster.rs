@@ -4,6 +4,7 @@ use crate::snapshots::io;
 use crate::{MIB, empty_cluster};
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::process::wait_until;
 
@@ -39,6 +40,28 @@ fn a_writer_that_keeps_retrying_continues_on_new_servers() -> Result<()> {
     (3..=4).try_for_each(|n| c.add_cs(n))?;
     wait_until("the chunk to move", TIMEOUT, || io(&c, "filler", "-c 'write -P 8 100M 20M'").is_ok())?;
     io(&c, "filler", "-c 'read -P 9 0 32M' -c 'read -P 8 100M 20M'").map(drop)
+}
+
+#[test]
+fn backups_give_way_to_a_guest_that_overwrites_its_blocks() -> Result<()> {
+    let mut c = small_cluster("full-backups", 1)?;
+    for name in ["busy", "idle"] {
+        c.ok(&format!("volume create {name} --size 32M"))?;
+        io(&c, name, "-c 'write -P 1 0 16M'")?;
+    }
+    c.sh("mkdir nas; echo secret | pstorage backup target add nas nas -P; pstorage backup create busy")?;
+    fill(&c)?;
+    let mut guest = NbdClient::connect(&c.path("nbd.sock"), "busy")?;
+    wait_until("the snapshot to be dropped", TIMEOUT, || io(&c, "busy", "-c 'write -P 2 0 16M'").is_ok())?;
+    ensure!(crate::backups::snapshots(&c, "busy")?.is_empty());
+
+    fill(&c)?;
+    c.spawn_command("scheduler", c.command("backup scheduler"))?;
+    c.ok("backup schedule set s busy idle --every 365d")?;
+    c.refused("backup schedule run s", "volume `busy`: the cluster is nearly full")?;
+    guest.run(Request::Flush)?;
+    io(&c, "busy", "-c 'write -P 3 0 16M'")?;
+    c.sh("pstorage backup restore idle --to-file idle.img; pstorage volume export idle - | cmp - idle.img").map(drop)
 }
 
 #[test]

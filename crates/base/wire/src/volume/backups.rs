@@ -1,8 +1,9 @@
 //! The cluster's backup targets and schedules. Clients maintain them; see `docs/internals/formats/backup-schedules.md`.
 
-use super::VolumeUser;
+use super::{BASE_READER_BYTE, VolumeUser};
 use crate::hello::Features;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The feature level from which the cluster can store backup targets and schedules, and snapshot schedules can keep by age.
 pub const BACKUP_LEVEL: u16 = 16;
@@ -23,9 +24,25 @@ pub const RUNS_XATTR: &str = "trusted.pstorage.backup-runs";
 pub const VOLUME_SCHEDULE_XATTR: &str = "trusted.pstorage.backed-up-by";
 /// The session that runs a schedule holds an exclusive lock on this byte of its file.
 pub const RUNNER_BYTE: u64 = super::ATTACHED_BYTE;
+/// Scheduled backups hold a shared lock on this byte of their volumes. Adjacent locks would merge.
+pub const SCHEDULED_BYTE: u64 = BASE_READER_BYTE + 2;
+/// A command locks this byte of a volume to make its scheduled backups stop.
+pub const STOP_BYTE: u64 = BASE_READER_BYTE + 4;
+/// Each backup holds an exclusive lock on one of these bytes of its volumes, which depends on its repository.
+pub const CLAIM_BYTES: Range<u64> = BASE_READER_BYTE + (1 << 34)..BASE_READER_BYTE + (1 << 35);
+/// Starts the name of a snapshot that is kept only to find the changes for the volume's next backup.
+pub const BACKUP_PREFIX: &str = "pstorage-backup.";
 pub const BACKUP_SCHEDULES_MAX: usize = 64;
 /// The longest value of [`SCHEDULE_XATTR`] and [`RUNS_XATTR`].
 pub const SCHEDULE_RECORD_MAX: usize = 32 << 10;
+
+/// Whether the name consists of [`BACKUP_PREFIX`] and two groups of eight hexadecimal digits.
+pub fn is_backup_base(name: &str) -> bool {
+    let is_group = |text: &str| text.len() == 8 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+    name.strip_prefix(BACKUP_PREFIX)
+        .and_then(|rest| rest.split_once('.'))
+        .is_some_and(|(a, b)| is_group(a) && is_group(b))
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ScheduleListing {

@@ -5,7 +5,7 @@ use crate::background::{Cursor, JobStatus, LastError};
 use crate::context::Context;
 use crate::leases::Leases;
 use crate::servers::ChunkServers;
-use crate::volumes;
+use crate::volumes::{self, backups::unused_base};
 use host::node::Effects;
 use meta_state::SnapshottedFile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +36,8 @@ struct Measurement {
     has_writer: bool,
     /// Some of the old content is on a server that is nearly full.
     fills_server: bool,
+    /// One of its chunks is on a server that is nearly full.
+    has_full_server: bool,
 }
 
 #[derive(Default)]
@@ -103,8 +105,11 @@ impl SpaceMeter {
             self.cursor.schedule(cx.now + INTERVAL);
         }
         let files = cx.state.file_snapshots();
+        let is_any_full = servers.ids().any(|cs| is_nearly_full(servers, cs));
         let is_due = |(ino, file): &(InodeId, &SnapshottedFile)| {
-            let has_rule = file.settings.size_limit.is_some() || file.settings.when_full != FullPolicy::FailWrites;
+            let has_rule = file.settings.size_limit.is_some()
+                || file.settings.when_full != FullPolicy::FailWrites
+                || is_any_full && leases.writer(*ino).is_some() && unused_base(&cx.state, *ino).is_some();
             let may_have_changed =
                 || leases.writer(*ino).is_some() || self.stamps.get(ino) != Some(&Stamp::of(cx, *ino, file));
             file.terms.is_full || file.terms.newest > 0 && may_have_changed() && (has_rule || quota(cx, *ino).is_some())
@@ -146,11 +151,15 @@ impl SpaceMeter {
     }
 
     fn conclude(&mut self, cx: &Context) -> Option<Change> {
-        let Measurement { ino, bytes, has_writer, fills_server, .. } =
+        let Measurement { ino, bytes, has_writer, fills_server, has_full_server, .. } =
             self.running.take_if(|running| running.awaited.is_empty() && self.hidden.is_complete())?;
         let bytes = bytes + self.hidden.bytes(ino);
         let file = cx.state.file_snapshots().get(ino)?;
         let is_over = file.settings.size_limit.is_some_and(|limit| bytes > limit) | self.exceeds_quota(cx, ino, bytes);
+        // The user has not asked for a backup's snapshot, so it must not make writes fail, whatever the policy is.
+        if let Some(base) = (is_over || has_writer && has_full_server).then(|| unused_base(&cx.state, ino)).flatten() {
+            return Some(Change::Delete(base));
+        }
         let lacks_space = has_writer && fills_server && cx.now >= self.next_drop;
         if fills_server && file.needs_trim {
             self.next_drop = cx.now + REPORT_DELAY;
@@ -193,6 +202,7 @@ impl Measurement {
             }
         }
         let awaited = requests.keys().copied().collect();
+        let has_full_server = requests.keys().any(|cs| is_nearly_full(all, *cs));
         fx.send.extend(
             requests.into_iter().map(|(cs, chunks)| (NodeId::Cs(cs), VersionMsg::Measure { id, chunks }.into())),
         );
@@ -201,7 +211,7 @@ impl Measurement {
         let blocks =
             old.filter(|(snapshot, _)| cx.state.has_snapshot(ino, *snapshot)).map(|(_, blocks)| u64::from(blocks));
         let bytes = blocks.sum::<u64>() * u64::from(types::BLOCK);
-        Measurement { ino, id, started: cx.now, awaited, bytes, has_writer, fills_server: false }
+        Measurement { ino, id, started: cx.now, awaited, bytes, has_writer, fills_server: false, has_full_server }
     }
 }
 

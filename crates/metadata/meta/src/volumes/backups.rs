@@ -4,12 +4,15 @@
 use super::{attached_sessions, page_of, user_of, xattr};
 use crate::context::Context;
 use crate::sessions::Sessions;
-use meta_state::{EventRecord, messages};
+use meta_state::{EventRecord, State, messages};
+use types::InodeId;
+use wire::file_snapshots::SnapshotId;
+use wire::locks::LockFamily;
 use wire::names::{DirEntry, MetaOp};
 use wire::volume::VolumeMsg;
 use wire::volume::backups::{
-    BACKUP_SCHEDULES_MAX, BACKUP_TARGET_XATTR, BackupEvent, ListedSchedule, RUNS_XATTR, SCHEDULE_RECORD_MAX,
-    SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing,
+    BACKUP_SCHEDULES_MAX, BACKUP_TARGET_XATTR, BackupEvent, CLAIM_BYTES, ListedSchedule, RUNS_XATTR,
+    SCHEDULE_RECORD_MAX, SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing, is_backup_base,
 };
 
 /// The cause of a failure ends with its remedy, so it may be longer than other text from a client.
@@ -31,6 +34,17 @@ pub(crate) fn list_schedules(cx: &Context, sessions: &Sessions) -> VolumeMsg {
         now: u64::try_from(cx.wall_time() / 1_000_000_000).unwrap_or(0),
         schedules: entries.into_iter().take(BACKUP_SCHEDULES_MAX).map(describe).collect(),
     })
+}
+
+/// Returns a snapshot that is kept only for the file's next backup, unless a backup is running. Without it, that backup merely
+/// reads more.
+pub(crate) fn unused_base(state: &State, ino: InodeId) -> Option<SnapshotId> {
+    let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
+    if held.iter().any(|lock| CLAIM_BYTES.contains(&lock.start)) {
+        return None;
+    }
+    let bases = state.snapshots_of(ino).filter(|snapshot| !snapshot.is_deleted && is_backup_base(&snapshot.name));
+    bases.map(|base| SnapshotId { ino, id: base.id }).find(|base| !state.is_snapshot_in_use(*base))
 }
 
 pub(crate) fn reads_secrets(op: &MetaOp) -> bool {

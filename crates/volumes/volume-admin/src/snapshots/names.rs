@@ -4,16 +4,7 @@ use anyhow::Result;
 use session::ensure_as;
 use session::error::{ErrorKind, OrError};
 
-/// Starts the name of a snapshot that is kept only to find the changes for the volume's next backup.
-pub const BACKUP_PREFIX: &str = "pstorage-backup.";
-
-/// Whether the name consists of [`BACKUP_PREFIX`] and two groups of eight hexadecimal digits.
-pub fn is_backup_base(name: &str) -> bool {
-    let is_group = |text: &str| text.len() == 8 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-    name.strip_prefix(BACKUP_PREFIX)
-        .and_then(|rest| rest.split_once('.'))
-        .is_some_and(|(a, b)| is_group(a) && is_group(b))
-}
+pub use wire::volume::backups::{BACKUP_PREFIX, is_backup_base};
 
 /// Splits `VOLUME@NAME`, and checks both parts.
 pub fn parse_name(text: &str) -> Result<(&str, &str)> {

@@ -13,15 +13,9 @@ use std::time::Duration;
 use types::InodeId;
 use wire::locks::{LockKind, LockResult};
 use wire::names::MetaOutcome;
-use wire::volume::backups::VOLUME_SCHEDULE_XATTR;
-use wire::volume::{ATTACHED_BYTE, BASE_READER_BYTE};
+use wire::volume::ATTACHED_BYTE;
+use wire::volume::backups::{CLAIM_BYTES, SCHEDULED_BYTE, STOP_BYTE, VOLUME_SCHEDULE_XATTR};
 
-/// Scheduled backups hold a shared lock on this byte. Adjacent locks would merge.
-const SCHEDULED_BYTE: u64 = BASE_READER_BYTE + 2;
-/// A command locks this byte to make the scheduled backups stop.
-const STOP_BYTE: u64 = BASE_READER_BYTE + 4;
-/// Each backup holds an exclusive lock on a later byte, which depends on its repository.
-const FIRST_REPOSITORY_BYTE: u64 = BASE_READER_BYTE + (1 << 34);
 /// A backup stops once its requests in flight have ended. The session of one that has died ends after 35 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -40,7 +34,7 @@ fn is_locked(link: &mut Link, ino: InodeId, offset: u64) -> Result<bool> {
 
 /// Makes this session the only one that backs up the volume to a repository. Returns false if another one does.
 pub fn claim(link: &mut Link, ino: InodeId, repository: u32, limit: Duration) -> Result<bool> {
-    Ok(lock(link, ino, byte(FIRST_REPOSITORY_BYTE + 2 * u64::from(repository)), limit)?.is_ok())
+    Ok(lock(link, ino, byte(CLAIM_BYTES.start + 2 * u64::from(repository)), limit)?.is_ok())
 }
 
 /// Announces that this session's backup stops once [`is_stop_requested`]. The caller holds the change lock.
@@ -52,11 +46,16 @@ pub fn is_stop_requested(link: &mut Link, ino: InodeId) -> Result<bool> {
     is_locked(link, ino, STOP_BYTE)
 }
 
+/// Whether a gateway has the volume open.
+pub fn is_attached(link: &mut Link, ino: InodeId) -> Result<bool> {
+    is_locked(link, ino, ATTACHED_BYTE)
+}
+
 /// Stops the scheduled backups of a volume, and keeps them away until this session ends. If a gateway has the volume open, the
 /// caller is going to fail anyway, and they continue.
 pub(super) fn stop_scheduled(link: &mut Link, ino: InodeId) -> Result<()> {
     if is_locked(link, ino, SCHEDULED_BYTE)?
-        && !is_locked(link, ino, ATTACHED_BYTE)?
+        && !is_attached(link, ino)?
         && is_free(link, ino, STOP_BYTE, LockAction::Set { kind: LockKind::Write, wait: false })?
     {
         // After a timeout, the caller finds the volume in use, and names the holder.
