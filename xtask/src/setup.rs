@@ -120,6 +120,7 @@ pub fn for_image() -> Vec<String> {
         ("mkfs.ext4", "e2fsprogs", purpose),
         ("mkfs.xfs", "xfsprogs", purpose),
         ("modprobe", "kmod", purpose),
+        ("/usr/share/ca-certificates/mozilla", "ca-certificates", purpose),
     ])
 }
 

@@ -22,7 +22,9 @@ const PROGRAMS: [&str; 11] = [
     "/sbin/xfs_growfs",
     "/sbin/xfs_repair",
 ];
-const FILES: [&str; 1] = ["/etc/mke2fs.conf"];
+const FILES: [&str; 2] = ["/etc/mke2fs.conf", "/usr/share/doc/ca-certificates/copyright"];
+/// The public CAs, which a restore from S3 needs. This host's own bundle may also have private ones.
+const PUBLIC_CAS: &str = "/usr/share/ca-certificates/mozilla";
 const EMPTY_DIRS: [&str; 4] = ["etc/pstorage", "run", "tmp", "var/log"];
 
 /// Returns the path of the archive.
@@ -72,7 +74,15 @@ fn stage_files(contents: &Contents, stage: &Path) -> Result<(), String> {
         files.insert(format!("/usr/share/doc/{}/copyright", package_of(path)?));
     }
     files.iter().try_for_each(|path| write(&stage.join(&path[1..]), read(Path::new(path))?, 0o644))?;
+    write(&stage.join("etc/ssl/certs/ca-certificates.crt"), public_cas()?, 0o644)?;
     EMPTY_DIRS.iter().try_for_each(|dir| create_dir(&stage.join(dir)))
+}
+
+fn public_cas() -> Result<Vec<u8>, String> {
+    let list =
+        || std::fs::read_dir(PUBLIC_CAS)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<BTreeSet<_>>>();
+    let files = list().map_err(|e| format!("{PUBLIC_CAS}: {e}"))?;
+    Ok(files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?.join(&b'\n'))
 }
 
 /// Parses a line of ldd's output. The lines that name the programs are not indented.

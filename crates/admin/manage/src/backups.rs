@@ -14,8 +14,8 @@ use session::link::Link;
 pub use backup_schedule::{Attempt, Cause, Definition, Failure, Health, Progress, Runs, Schedule, Totals};
 pub use backup_scheduler::store::Listing as ScheduleListing;
 pub use backup_volumes::{
-    Backup, Created, Depth, Id, LockInfo, METADATA, NewTarget, Placement, PruneReport, SaveMetadata, Secret, Target,
-    TargetSummary, Targets, UnlockReport, VerifyReport, VolumeBackup, VolumeSettings, cluster_of, schedule_of,
+    Added, Backup, Created, Depth, Id, LockInfo, METADATA, NewTarget, Placement, PruneReport, SaveMetadata, Secret,
+    Target, TargetSummary, Targets, UnlockReport, VerifyReport, VolumeBackup, VolumeSettings, cluster_of, schedule_of,
     short_id,
 };
 pub use provisioning::Defaults;
@@ -23,8 +23,7 @@ pub use schedules::{ScheduleName, ScheduleOptions};
 pub use types::retention::Retention;
 
 /// What to do if no host runs a schedule.
-pub const NO_SCHEDULER_ADVICE: &str =
-    "check that a host with a server key runs its agent, and see `systemctl status pstorage-backups` there";
+pub const NO_SCHEDULER_ADVICE: &str = "check that a host with a server key runs its agent and the unit pstorage-backups, and is not busy with two other schedules";
 
 /// See [`Cluster::backups`].
 pub struct Backups<'a>(pub(crate) &'a Cluster);
@@ -34,6 +33,38 @@ impl Backups<'_> {
     /// This also works if the cluster is down or has no name.
     pub fn targets(&self) -> Targets {
         Targets::new(&self.0.at, self.0.observer.clone())
+    }
+
+    /// Like [`Targets::add`]. The target's schedules run at once if they have failed, or if their backups are gone.
+    pub fn add_target(&self, new: &NewTarget) -> Result<Added> {
+        let added = self.targets().add(new)?;
+        if added.target.is_shared {
+            self.change_schedules_of(new.name, |schedule, next| {
+                let old = schedule.definition.clone();
+                match added.has_other_repository {
+                    true => Some(Definition { requested: next, since: next, repository_since: next, ..old }),
+                    false => (!schedule.runs.failed.is_empty()).then_some(Definition { requested: next, ..old }),
+                }
+            })?;
+        }
+        Ok(added)
+    }
+
+    /// Like [`Target::verify`]. If the target's schedules know otherwise, they back up at once, which repairs what it can, and then
+    /// verify the target themselves.
+    pub fn verify(&self, target: &Target, depth: Depth) -> Result<VerifyReport> {
+        let report = target.verify(depth)?;
+        // Verifying must work without the cluster.
+        if target.is_shared() {
+            let request = |schedule: &Schedule, next| {
+                let is_news = report.is_healthy() == schedule.runs.maintenance.damage.is_some();
+                is_news.then(|| Definition { requested: next, verify_requested: next, ..schedule.definition.clone() })
+            };
+            if let Err(e) = self.change_schedules_of(target.name(), request) {
+                self.0.observer().warn(&format!("the target's schedules have not learned of the result: {e:#}"));
+            }
+        }
+        Ok(report)
     }
 
     /// Like [`Targets::remove`], but fails with [`crate::ErrorKind::InUse`] if a schedule needs the target.

@@ -30,6 +30,11 @@ impl Error {
         self.0.is::<HasSnapshots>()
     }
 
+    /// Whether this process may not use the directory that is a backup target.
+    pub fn is_directory_target_denied(&self) -> bool {
+        self.0.is::<backup_volumes::DirectoryDenied>()
+    }
+
     /// Whether this host's key is the cause. A fenced node is denied its sessions with a valid key.
     pub fn is_key_refused(&self) -> bool {
         let is_fenced = self.0.chain().any(|cause| cause.is::<wire::coordination::SessionDenial>());

@@ -12,6 +12,7 @@ use terminal::{escape, units};
 
 pub const OVERDUE_CODE: &str = "backup-overdue";
 pub const FAILING_CODE: &str = "backup-schedule";
+pub const UNMATCHED_CODE: &str = "backup-no-volume";
 pub const PAUSED_CODE: &str = "backup-paused";
 pub const RETENTION_CODE: &str = "backup-retention";
 pub const DAMAGED_CODE: &str = "backup-damaged";
@@ -29,7 +30,7 @@ fn time(seconds: u64) -> String {
     units::time(seconds.cast_signed().saturating_mul(1_000_000_000))
 }
 
-fn describe_progress(Progress { activity, done, total }: &Progress) -> String {
+fn describe_progress(Progress { activity, done, total, .. }: &Progress) -> String {
     let amount = format!(", {} of {}", units::bytes(*done), units::bytes(*total));
     format!("{activity}{}", if *total > 0 { &amount } else { "" })
 }
@@ -51,6 +52,13 @@ fn explain(schedule: &Schedule, cause: Cause) -> String {
                 "its runs on {host} take longer than its interval{doing}. That is usual for a first backup; otherwise raise its \
                  interval or its rate"
             )
+        }
+        Cause::Stalled(Attempt { host, progress, .. }) => {
+            let progress = progress.clone().unwrap_or_default();
+            let (doing, stalled) =
+                (describe_progress(&progress), units::duration(Duration::from_secs(progress.stalled)));
+            let note = progress.note.unwrap_or("check that the target responds".into());
+            format!("its run on {host} ({doing}) has not advanced for {stalled}: {note}")
         }
         Cause::Interrupted(Attempt { host, .. }) => {
             format!("its run on {host} was interrupted, and no host has continued it; {NO_SCHEDULER_ADVICE}")
@@ -80,6 +88,12 @@ pub fn problems(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
             format!("backup schedule `{name}` is overdue: {newest}, and {}", explain(schedule, cause)),
         )),
     }
+    let patterns = runs.unmatched.iter().filter(|pattern| definition.volumes.contains(pattern));
+    let patterns = Vec::from_iter(patterns.map(|pattern| format!("`{pattern}`"))).join(", ");
+    all.extend((!patterns.is_empty()).then(|| {
+        let advice = "if a volume was renamed or deleted, repeat `pstorage backup schedule set` with the current names";
+        (UNMATCHED_CODE, format!("backup schedule `{name}` has found no volume for {patterns}; {advice}"))
+    }));
     all.extend(maintenance.damage.as_ref().map(|damage| {
         (DAMAGED_CODE, format!("in backup target `{target}`, {damage}; run `pstorage backup verify --target {target}`"))
     }));
@@ -164,7 +178,7 @@ pub fn table(listing: &ScheduleListing) -> Table {
 pub fn details(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
     let Schedule { name, definition, runs, .. } = schedule;
     let patterns = |all: &[String]| Some(all.join(" ")).filter(|text| !text.is_empty());
-    let start = format!(", at {:02}:{:02} UTC", definition.offset / 3600, definition.offset % 3600 / 60);
+    let start = format!(", at {:02}:{:02} UTC", definition.offset / 3600 % 24, definition.offset % 3600 / 60);
     let last = runs.last.as_ref().map(|Attempt { host, started, totals, .. }| {
         let [read, uploaded] = [totals.read, totals.uploaded].map(units::bytes);
         let counts = format!("{} created, {} expired, {} requests", totals.created, totals.expired, totals.requests);

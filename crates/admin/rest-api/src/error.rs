@@ -99,8 +99,15 @@ impl Error {
     }
 }
 
+/// Unlike the commands, the web server has a sandbox.
+const DIRECTORY_ADVICE: &str = "Under systemd, the web server runs as the user _pstorage with a read-only file system. Give \
+    that user the directory and add it to ReadWritePaths= of the unit pstorage-web@, or use S3";
+
 impl From<manage::Error> for Error {
     fn from(error: manage::Error) -> Error {
+        if error.is_directory_target_denied() {
+            return Error::of(ErrorKind::PermissionDenied, format!("{error:#}. {DIRECTORY_ADVICE}"));
+        }
         Error::of(error.kind(), name_fields(&format!("{error:#}")))
     }
 }
@@ -112,7 +119,7 @@ fn name_fields(message: &str) -> String {
         0 => ["force", "from", "insecure", "iqn", "node", "resume"].iter().fold(part.into(), replace),
         _ => part.into(),
     });
-    Vec::from_iter(parts).join("`")
+    Vec::from_iter(parts).join("`").replace("AWS_CA_BUNDLE", "`ca_certificates`")
 }
 
 impl From<anyhow::Error> for Error {

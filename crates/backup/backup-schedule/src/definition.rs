@@ -6,6 +6,7 @@ use wire::access::{is_valid_pattern, matches};
 
 const INTERVAL_MAX: u64 = 366 * 86_400;
 const PATTERNS_MAX: usize = 64;
+const UNMATCHED_MAX: usize = 5;
 /// A lower rate would let a single blob hold up a request to stop for too long.
 const RATE_MIN: u64 = 64 << 10;
 
@@ -38,6 +39,10 @@ pub struct Definition {
     pub since: u64,
     /// Backups older than this are due at once.
     pub requested: u64,
+    /// When the schedule got its current repository. The results of earlier runs say nothing about that one.
+    pub repository_since: u64,
+    /// A verification older than this is repeated after the next run.
+    pub verify_requested: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -77,7 +82,21 @@ impl Definition {
 
     /// Whether a run that has started under `self` may go on under `other`.
     pub fn is_same_work(&self, other: &Definition) -> bool {
-        *self == Definition { requested: self.requested, ..other.clone() }
+        *self == Definition { requested: self.requested, verify_requested: self.verify_requested, ..other.clone() }
+    }
+
+    /// Returns the patterns that suggest a gap in the backups: the plain names of volumes that do not exist, or all patterns if the
+    /// schedule selects nothing.
+    pub fn unmatched(&self, selected: &[&str]) -> Vec<String> {
+        let is_missing = |pattern: &&String| {
+            !pattern.contains('*') && self.selects(pattern) && !selected.contains(&pattern.as_str())
+        };
+        self.volumes
+            .iter()
+            .filter(|pattern| selected.is_empty() || is_missing(pattern))
+            .take(UNMATCHED_MAX)
+            .cloned()
+            .collect()
     }
 }
 

@@ -7,6 +7,8 @@ use crate::{Attempt, Failure, Schedule};
 const GRACE_MIN: u64 = 30;
 /// Some host should have started a run so long after it was due.
 const START_TIMEOUT: u64 = 120;
+/// A run that has not advanced for so long is reported, although it has not given up.
+const STALL_TIMEOUT: u64 = 120;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health<'a> {
@@ -22,6 +24,8 @@ pub enum Health<'a> {
 pub enum Cause<'a> {
     /// The first few failures, and the number of all.
     Failed(&'a [Failure], u32),
+    /// The run is waiting for its target or the cluster.
+    Stalled(&'a Attempt),
     /// The run has not ended yet.
     Slow(&'a Attempt),
     /// The run has ended without a result, and no host has continued it yet.
@@ -44,19 +48,24 @@ impl Schedule {
         let due = due.max(credible(self.definition.since, now).unwrap_or(0));
         // A run that takes longer than the interval is due again before it ends.
         let idle_since = self.runs.last.as_ref().and_then(|attempt| attempt.ended).unwrap_or(0).max(due);
-        let is_stalled = !self.is_running && now > idle_since.saturating_add(START_TIMEOUT);
+        let is_abandoned = !self.is_running && now > idle_since.saturating_add(START_TIMEOUT);
+        let is_waiting = |attempt: &Attempt| {
+            attempt.ended.is_none()
+                && attempt.progress.as_ref().is_some_and(|progress| progress.stalled >= STALL_TIMEOUT)
+        };
         let cause = match &self.runs.last {
-            _ if !self.runs.failed.is_empty() && !is_stalled => {
+            Some(attempt) if self.is_running && is_waiting(attempt) => Cause::Stalled(attempt),
+            _ if !self.runs.failed.is_empty() && !is_abandoned => {
                 Cause::Failed(&self.runs.failed, self.runs.failed_count)
             }
             Some(attempt) if self.is_running => Cause::Slow(attempt),
             Some(attempt) if attempt.ended.is_none() => Cause::Interrupted(attempt),
-            Some(attempt) if !is_stalled && now <= idle_since.saturating_add(GRACE_MIN) => Cause::Slow(attempt),
+            Some(attempt) if !is_abandoned && now <= idle_since.saturating_add(GRACE_MIN) => Cause::Slow(attempt),
             _ => Cause::NotStarted,
         };
         if now > self.deadline(now) {
             Health::Overdue(cause)
-        } else if is_stalled || matches!(cause, Cause::Failed(..)) {
+        } else if is_abandoned || matches!(cause, Cause::Failed(..) | Cause::Stalled(_)) {
             Health::Failing(cause)
         } else {
             Health::Ok

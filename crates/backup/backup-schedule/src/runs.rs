@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// These limits keep the record below `SCHEDULE_RECORD_MAX`, even if every character has to be escaped.
-const FAILURES_MAX: usize = 5;
+const FAILURES_MAX: usize = 4;
 const CAUSE_BYTES_MAX: usize = 512;
 const FAILED_HOSTS_MAX: usize = 32;
 const DAY: u64 = 86_400;
@@ -28,6 +28,8 @@ pub struct Runs {
     pub failed_count: u32,
     /// The hosts that could not use the target since the last run that could, with the latest attempt last.
     pub failed_hosts: Vec<String>,
+    /// See [`crate::Definition::unmatched`].
+    pub unmatched: Vec<String>,
     pub maintenance: Maintenance,
 }
 
@@ -51,6 +53,10 @@ pub struct Progress {
     /// In bytes.
     pub done: u64,
     pub total: u64,
+    /// The seconds since it has last advanced.
+    pub stalled: u64,
+    /// What it has reported since then, such as a request that it repeats.
+    pub note: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -123,14 +129,36 @@ fn shorten(mut cause: String) -> String {
 
 impl Runs {
     pub fn start(&mut self, host: &str, now: u64) {
-        self.last = Some(Attempt { host: host.into(), started: now, ..Attempt::default() });
+        // One interruption is routine. A process that keeps crashing cannot record that itself.
+        if let Some(last) = self.last.as_ref().filter(|last| last.ended.is_none() && self.failures >= 2) {
+            let cause = format!(
+                "its scheduler has ended in the middle of a run again, on {}; see its log, and check that host's memory",
+                last.host
+            );
+            self.set_failed(vec![Failure { volume: None, cause }]);
+        }
+        let totals = Totals { volumes: self.last.as_ref().map_or(0, |last| last.totals.volumes), ..Totals::default() };
+        self.last = Some(Attempt { host: host.into(), started: now, totals, ..Attempt::default() });
         self.failures = self.failures.saturating_add(1);
     }
 
     pub fn set_progress(&mut self, progress: Option<Progress>, totals: Totals) {
         if let Some(attempt) = &mut self.last {
-            attempt.progress = progress.map(|progress| Progress { activity: shorten(progress.activity), ..progress });
+            attempt.progress = progress.map(|progress| Progress {
+                activity: shorten(progress.activity),
+                note: progress.note.map(shorten),
+                ..progress
+            });
             attempt.totals = totals;
+        }
+    }
+
+    /// Drops what only holds for a repository that the schedule has had before `since`.
+    pub fn forget_before(&mut self, since: u64) {
+        self.complete.take_if(|time| *time < since);
+        if self.maintenance.verified.max(self.maintenance.pruned) < since && self.complete.is_none() {
+            self.maintenance =
+                Maintenance { delete_error: self.maintenance.delete_error.take(), ..Maintenance::default() };
         }
     }
 
@@ -171,8 +199,9 @@ fn has_passed(interval: u64, since: u64, now: u64) -> bool {
 
 impl Maintenance {
     /// Damage is checked for more often, so that the warning ends soon after a repair.
-    pub fn is_verify_due(&self, now: u64) -> bool {
-        has_passed(if self.damage.is_some() { MAINTENANCE_RETRY } else { VERIFY_INTERVAL }, self.verified, now)
+    pub fn is_verify_due(&self, requested: u64, now: u64) -> bool {
+        (self.verified + 1..=now).contains(&requested)
+            || has_passed(if self.damage.is_some() { MAINTENANCE_RETRY } else { VERIFY_INTERVAL }, self.verified, now)
     }
 
     /// Pruning reads the list of blobs of every backup, so it does not follow each deletion.

@@ -1,6 +1,8 @@
 //! Simulates the schedulers of several hosts second by second, with crashes, faults and changes of the clock.
 
-use backup_schedule::{Candidate, Cause, Definition, Failure, Health, Maintenance, Outcome, Runs, Schedule, groups};
+use backup_schedule::{
+    Candidate, Cause, Definition, Failure, Health, Maintenance, Outcome, Progress, Runs, Schedule, Totals, groups,
+};
 use std::collections::BTreeMap;
 use types::rng::Rng;
 
@@ -64,7 +66,11 @@ impl World {
         if !self.hosts_with_target.contains(&host) {
             return self.schedule.runs.finish(Outcome::Unusable("no target".into()), self.now);
         }
-        let candidates = self.backups.keys().map(|name| Candidate { name: name.clone(), newest: self.newest(name) });
+        let candidates = self.backups.keys().map(|name| Candidate {
+            name: name.clone(),
+            newest: self.newest(name),
+            has_failed: self.broken_volume == Some(name),
+        });
         let remaining = groups(candidates.collect(), self.schedule.definition.cutoff(self.now), false).concat();
         let until = self.now + self.seconds_per_volume;
         self.run = Some(Run { host, started: self.now, remaining, until, failures: Vec::new() });
@@ -192,6 +198,30 @@ fn the_cause_says_whether_a_run_is_slow_interrupted_or_missing() {
 }
 
 #[test]
+fn a_scheduler_that_keeps_crashing_or_waits_is_reported_long_before_the_backups_are_overdue() {
+    let mut w = World::new(24 * HOUR);
+    w.seconds_per_volume = HOUR;
+    for crashes in 0..3 {
+        w.hosts = vec!["h1"];
+        w.advance(70);
+        assert_eq!(matches!(w.health(), Health::Failing(Cause::Failed(..))), crashes == 2);
+        w.crash("h1");
+    }
+    let mut w = World::new(24 * HOUR);
+    w.advance(1);
+    w.schedule.runs.set_progress(Some(Progress { stalled: 120, ..Progress::default() }), Totals::default());
+    assert!(matches!(w.health(), Health::Failing(Cause::Stalled(_))));
+}
+
+#[test]
+fn patterns_that_select_nothing_are_noticed() {
+    let definition = Definition { volumes: vec!["db".into(), "vm-*".into()], ..Definition::default() };
+    assert_eq!(definition.unmatched(&[]), ["db", "vm-*"]);
+    assert_eq!(definition.unmatched(&["vm-1"]), ["db"]);
+    assert!(definition.unmatched(&["db"]).is_empty() && Definition::default().unmatched(&[]).is_empty());
+}
+
+#[test]
 fn a_request_and_a_clock_that_is_set_back_cause_a_run_at_once() {
     let mut w = World::new(24 * HOUR);
     w.advance(100);
@@ -232,7 +262,11 @@ fn backups_recover_from_any_sequence_of_faults() {
 #[test]
 fn volumes_that_belong_together_are_backed_up_together_if_any_is_due() {
     let candidates = |times: [Option<u64>; 2]| {
-        Vec::from_iter(["a", "b"].into_iter().zip(times).map(|(name, newest)| Candidate { name: name.into(), newest }))
+        Vec::from_iter(["a", "b"].into_iter().zip(times).map(|(name, newest)| Candidate {
+            name: name.into(),
+            newest,
+            has_failed: false,
+        }))
     };
     assert_eq!(groups(candidates([Some(9), None]), 9, true), [["a", "b"]]);
     assert!(groups(candidates([Some(9), Some(9)]), 9, true).is_empty());

@@ -4,42 +4,73 @@ use backup_schedule::{Progress, Totals};
 use session::observer::Observer;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 /// It outlives a run, because the open target refers to it.
 pub(crate) struct Control {
     schedule: String,
     is_cancelled: AtomicBool,
-    state: Mutex<(Progress, Totals)>,
+    /// The next run is due, so the maintenance after this one should not wait for anything.
+    is_next_due: AtomicBool,
+    state: Mutex<State>,
+}
+
+struct State {
+    progress: Progress,
+    advanced: Instant,
+    totals: Totals,
+}
+
+impl Default for State {
+    fn default() -> State {
+        State { progress: Progress::default(), advanced: Instant::now(), totals: Totals::default() }
+    }
 }
 
 impl Control {
     pub fn new(schedule: &str) -> Control {
-        Control { schedule: schedule.into(), is_cancelled: AtomicBool::new(false), state: Mutex::default() }
+        Control {
+            schedule: schedule.into(),
+            is_cancelled: false.into(),
+            is_next_due: false.into(),
+            state: Mutex::default(),
+        }
     }
 
-    fn state(&self) -> MutexGuard<'_, (Progress, Totals)> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn reset(&self) {
         self.is_cancelled.store(false, Ordering::Relaxed);
-        *self.state() = Default::default();
+        self.set_next_due(false);
+        *self.state() = State::default();
     }
 
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
+    pub fn set_next_due(&self, is_due: bool) {
+        self.is_next_due.store(is_due, Ordering::Relaxed);
+    }
+
+    pub fn is_next_due(&self) -> bool {
+        self.is_next_due.load(Ordering::Relaxed)
+    }
+
     pub fn begin(&self, activity: String) {
-        self.state().0 = Progress { activity, done: 0, total: 0 };
+        let state = &mut *self.state();
+        (state.progress, state.advanced) = (Progress { activity, ..Progress::default() }, Instant::now());
     }
 
     pub fn count(&self, change: impl FnOnce(&mut Totals)) {
-        change(&mut self.state().1);
+        change(&mut self.state().totals);
     }
 
     pub fn current(&self) -> (Progress, Totals) {
-        self.state().clone()
+        let state = self.state();
+        (Progress { stalled: state.advanced.elapsed().as_secs(), ..state.progress.clone() }, state.totals)
     }
 }
 
@@ -50,6 +81,7 @@ impl Observer for Control {
 
     fn note(&self, message: &str) {
         tracing::info!("schedule {}: {message}", self.schedule);
+        self.state().progress.note = Some(message.into());
     }
 
     fn status(&self, message: &str) {
@@ -57,8 +89,8 @@ impl Observer for Control {
     }
 
     fn progress(&self, _: &'static str, done: u64, total: u64) {
-        let (progress, _) = &mut *self.state();
-        (progress.done, progress.total) = (done, total);
+        let State { progress, advanced, .. } = &mut *self.state();
+        (progress.done, progress.total, progress.note, *advanced) = (done, total, None, Instant::now());
     }
 
     fn is_cancelled(&self) -> bool {

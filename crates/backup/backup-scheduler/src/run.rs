@@ -23,7 +23,7 @@ const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(1);
 /// Each record of the progress is a commit.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Pruning waits at most this long for the backups of other schedules, which are due at the same times.
-const PRUNE_WAIT_MAX: u64 = 600;
+const PRUNE_WAIT_MAX: Duration = Duration::from_secs(600);
 /// A target that is too busy for pruning is reported after this many seconds.
 const PRUNE_POSTPONEMENT_MAX: u64 = 7 * 86_400;
 
@@ -70,13 +70,22 @@ struct Run<'a> {
 impl Run<'_> {
     /// Returns whether the target is full.
     fn back_up(&mut self, host: &Host, target: &mut Option<OpenTarget>) -> Result<bool> {
+        let was_failing = !self.runs.failed.is_empty();
         self.runs.start(&host.name, self.clock.now());
         self.save()?;
+        if let Some(cause) = self.runs.failed.first().filter(|_| !was_failing).map(ToString::to_string) {
+            self.link.report(VolumeEvent::Backup(BackupEvent::ScheduleFailed {
+                schedule: self.schedule.name.clone(),
+                cause,
+            }));
+        }
+        self.control.count(|totals| totals.volumes = self.runs.last.as_ref().map_or(0, |last| last.totals.volumes));
         let work = Work { host, schedule: self.schedule, control: self.control, clock: self.clock };
         let done = self.supervise(|| work.run(target))?;
         self.report(&done.outcome);
         self.runs.set_progress(None, self.control.current().1);
         self.runs.finish(done.outcome, self.clock.now());
+        done.unmatched.into_iter().for_each(|patterns| self.runs.unmatched = patterns);
         done.deleted.into_iter().for_each(|result| self.runs.maintenance.on_deleted(result));
         self.save().map(|()| done.is_full)
     }
@@ -111,7 +120,9 @@ impl Run<'_> {
         if definition.retention.is_some() && self.runs.maintenance.is_prune_due(is_full, self.clock.now()) {
             self.prune(target)?;
         }
-        if !self.control.is_cancelled() && self.runs.maintenance.is_verify_due(self.clock.now()) {
+        if !self.control.is_cancelled()
+            && self.runs.maintenance.is_verify_due(definition.verify_requested, self.clock.now())
+        {
             self.verify(target)?;
         }
         Ok(())
@@ -122,8 +133,8 @@ impl Run<'_> {
         let before = std::mem::replace(&mut self.runs.maintenance.pruned, now);
         self.save()?;
         self.control.begin(format!("pruning target {}", target.name()));
-        let patience = Duration::from_secs((definition.interval / 2).min(PRUNE_WAIT_MAX));
-        let result = self.supervise(|| target.prune_within(patience))?;
+        let (control, deadline) = (self.control, Instant::now() + PRUNE_WAIT_MAX);
+        let result = self.supervise(|| target.prune_unless(&|| control.is_next_due() || Instant::now() >= deadline))?;
         let may_postpone = now.saturating_sub(before.max(definition.since)) < PRUNE_POSTPONEMENT_MAX;
         match result.as_ref().map_err(ErrorKind::of) {
             Err(ErrorKind::Cancelled) => self.runs.maintenance.pruned = before,

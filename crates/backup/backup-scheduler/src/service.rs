@@ -85,6 +85,12 @@ impl Scheduler {
             if slot.run.as_ref().is_some_and(|(_, started)| !is_current(started)) {
                 slot.control.cancel();
             }
+            let idle = listing
+                .find(name)
+                .filter(|schedule| schedule.runs.last.as_ref().is_some_and(|last| last.ended.is_some()));
+            slot.control.set_next_due(
+                idle.and_then(|schedule| schedule.due_time(listing.now)).is_some_and(|time| time <= listing.now),
+            );
         }
         self.slots.retain(|name, slot| slot.run.is_some() || listing.find(name).is_some());
 

@@ -32,13 +32,16 @@ impl Listing {
             let name = String::from_utf8_lossy(name).into_owned();
             match serde_json::from_slice::<Definition>(definition).ok().filter(|definition| definition.check().is_ok())
             {
-                Some(definition) => listing.schedules.push(Schedule {
-                    name,
-                    definition,
+                Some(definition) => {
                     // Without its results, a schedule finds in the target what it has done.
-                    runs: serde_json::from_slice(runs).unwrap_or_default(),
-                    is_running: runner.as_ref().is_some_and(|runner| runner.is_responding),
-                }),
+                    let mut runs: Runs = serde_json::from_slice(runs).unwrap_or_default();
+                    // A time that is far ahead is from before the clock was set back.
+                    if definition.repository_since <= listed.now + 1 {
+                        runs.forget_before(definition.repository_since);
+                    }
+                    let is_running = runner.as_ref().is_some_and(|runner| runner.is_responding);
+                    listing.schedules.push(Schedule { name, definition, runs, is_running });
+                }
                 None => listing.unreadable.push(name),
             }
         }
@@ -139,8 +142,8 @@ mod tests {
     use backup_schedule::{Failure, Outcome, Progress, Totals};
     use wire::volume::backups::SCHEDULE_RECORD_MAX;
 
-    const DEFINITION: &str = r#"{"target":"offsite","interval":3600,"offset":60,"retention":"24h,14d","volumes":["vm-*"],"exclude":["vm-tmp"],"together":false,"metadata":true,"rate":1048576,"paused":false,"since":7,"requested":8}"#;
-    const RUNS: &str = r#"{"complete":9,"last":{"host":"h1","started":10,"ended":11,"progress":null,"totals":{"volumes":2,"created":1,"expired":0,"read":4096,"uploaded":512,"requests":7}},"failures":1,"failed":[{"volume":"vm-1","cause":"why"}],"failed_count":1,"failed_hosts":[],"maintenance":{"verified":5,"damage":null,"pruned":6,"needs_prune":true,"delete_error":null,"prune_error":null}}"#;
+    const DEFINITION: &str = r#"{"target":"offsite","interval":3600,"offset":60,"retention":"24h,14d","volumes":["vm-*"],"exclude":["vm-tmp"],"together":false,"metadata":true,"rate":1048576,"paused":false,"since":7,"requested":8,"repository_since":0,"verify_requested":4}"#;
+    const RUNS: &str = r#"{"complete":9,"last":{"host":"h1","started":10,"ended":11,"progress":null,"totals":{"volumes":2,"created":1,"expired":0,"read":4096,"uploaded":512,"requests":7}},"failures":1,"failed":[{"volume":"vm-1","cause":"why"}],"failed_count":1,"failed_hosts":[],"unmatched":["db"],"maintenance":{"verified":5,"damage":null,"pruned":6,"needs_prune":true,"delete_error":null,"prune_error":null}}"#;
 
     fn decode(definition: &str, runs: &str) -> Listing {
         let listed =
@@ -158,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_schedule_that_this_release_does_not_understand_never_runs() {
-        for definition in [DEFINITION.replace("since", "later"), DEFINITION.replace("3600", "0"), String::new()] {
+        for definition in [DEFINITION.replace("paused", "later"), DEFINITION.replace("3600", "0"), String::new()] {
             assert_eq!(decode(&definition, RUNS).unreadable, ["s"]);
         }
         assert_eq!(decode(DEFINITION, "damaged").schedules[0].runs, Runs::default());
@@ -169,7 +172,10 @@ mod tests {
         let (text, mut runs) = (|| "\u{1}".repeat(9000), Runs::default());
         runs.start(&"h".repeat(64), 0);
         runs.finish(Outcome::Failed(vec![Failure { volume: Some("v".repeat(128)), cause: text() }; 99]), 0);
-        runs.set_progress(Some(Progress { activity: text(), done: 0, total: 0 }), Totals::default());
+        runs.set_progress(
+            Some(Progress { activity: text(), note: Some(text()), ..Progress::default() }),
+            Totals::default(),
+        );
         runs.maintenance.on_deleted(Err(text()));
         runs.maintenance.on_pruned(Err(text()), 0);
         runs.maintenance.on_verified(Some(text()), 0);

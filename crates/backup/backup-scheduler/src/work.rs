@@ -5,7 +5,7 @@ use crate::service::Host;
 use crate::store;
 use anyhow::Result;
 use backup_schedule::{Candidate, Failure, Outcome, Schedule, groups};
-use backup_volumes::{Backup, Created, METADATA, Origin, Series, Target, Targets, expired};
+use backup_volumes::{Backup, Created, METADATA, Origin, Series, Target, TargetUnavailable, Targets, expired};
 use jiff::Timestamp;
 use session::error::ErrorKind;
 use session::link::with_link;
@@ -46,6 +46,9 @@ pub(crate) struct Done {
     pub outcome: Outcome,
     /// The number of expired backups that have been deleted, if that was attempted.
     pub deleted: Option<Result<u32, String>>,
+    /// The patterns that select nothing, if the run has got that far.
+    pub unmatched: Option<Vec<String>>,
+    /// The target is full, or may be.
     pub is_full: bool,
 }
 
@@ -72,7 +75,7 @@ impl Work<'_> {
             *open = None;
             let outcome =
                 if self.control.is_cancelled() { Outcome::Stopped } else { Outcome::Unusable(format!("{e:#}")) };
-            Done { outcome, deleted: None, is_full: false }
+            Done { outcome, deleted: None, unmatched: None, is_full: false }
         })
     }
 
@@ -86,8 +89,15 @@ impl Work<'_> {
         let (mut target, mut all, earlier_requests) = self.open_and_list(open.take())?;
         target.set_rate(definition.rate);
 
+        let unmatched = Some(definition.unmatched(&Vec::from_iter(volumes.iter().map(|(name, _)| name.as_str()))));
         let series = Series::of(&all, cluster, name);
-        let candidate = |name: &str, ino| Candidate { name: name.into(), newest: series.newest(name, ino, started) };
+        let has_failed =
+            |name: &str| self.schedule.runs.failed.iter().any(|failure| failure.volume.as_deref() == Some(name));
+        let candidate = |name: &str, ino| Candidate {
+            name: name.into(),
+            newest: series.newest(name, ino, started),
+            has_failed: has_failed(name),
+        };
         let metadata = Vec::from_iter(definition.has_metadata.then(|| candidate(METADATA, None)));
         let volumes = Vec::from_iter(volumes.iter().map(|(name, ino)| candidate(name, Some(*ino))));
         let cutoff = definition.cutoff(started);
@@ -120,7 +130,7 @@ impl Work<'_> {
             true => Outcome::Complete(oldest),
             false => Outcome::Failed(results.failures),
         };
-        Ok(Done { outcome, deleted, is_full: results.is_full })
+        Ok(Done { outcome, deleted, unmatched, is_full: results.is_full })
     }
 
     /// Also returns the target's backups, and the number of its requests that belong to earlier runs.
@@ -171,7 +181,7 @@ impl Work<'_> {
             ErrorKind::NotFound if self.is_any_missing(group)? => results.is_incomplete = true,
             _ if self.control.is_cancelled() => results.is_incomplete = true,
             kind => {
-                results.is_full |= kind == ErrorKind::NoSpace;
+                results.is_full |= kind == ErrorKind::NoSpace || error.is::<TargetUnavailable>();
                 let volume = group.first().filter(|first| group.len() == 1 && *first != METADATA).cloned();
                 let failure = Failure { volume, cause: format!("{error:#}") };
                 self.control.warn(&failure.to_string());

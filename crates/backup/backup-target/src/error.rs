@@ -41,7 +41,7 @@ pub enum ErrorKind {
     ClockSkew { seconds: Option<i64> },
     #[error("the target is full; add space or raise its quota")]
     Full,
-    #[error("TLS failed: {0}; if the server uses a private CA, name its certificate file in AWS_CA_BUNDLE")]
+    #[error("TLS failed: {0}; if the server uses a private CA, give its certificate with AWS_CA_BUNDLE")]
     Tls(String),
     #[error("the proxy rejected its user name or password; check HTTPS_PROXY or HTTP_PROXY")]
     WrongProxyCredential,

@@ -8,10 +8,11 @@ use crate::claims::Claims;
 use crate::source::version;
 use crate::targets::Target;
 use anyhow::Result;
-use backup_repository::Backup;
+use backup_repository::{Backup, Id};
 use session::cluster::ClusterSpec;
 use session::ensure_as;
 use session::error::ErrorKind;
+use session::leader::Leader;
 use session::link::{Link, with_link};
 use session::observer::Observer;
 use std::borrow::Cow;
@@ -26,6 +27,26 @@ use volume_admin::volumes::{self, VolumeFile, backups};
 use volume_admin::{Engines, snapshots};
 
 const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Starts the names of the snapshots for a repository.
+fn prefix_of(repository: Id) -> String {
+    format!("{BACKUP_PREFIX}{}.", short_id(repository))
+}
+
+/// Deletes the snapshots for a repository that is no longer used, because no later backup would. A failure causes a warning.
+pub(crate) fn delete_all(at: &ClusterSpec, repository: Id, observer: &dyn Observer) {
+    let delete = |link: &mut Link| {
+        for volume in volumes::all_volumes(&mut Leader::of(link)?)? {
+            if let Err(e) = backups::delete_bases_with_prefix(link, volume.ino, &prefix_of(repository)) {
+                observer.warn(&format!("volume `{}`: {e:#}", String::from_utf8_lossy(&volume.name)));
+            }
+        }
+        Ok(())
+    };
+    if let Err(e) = with_link(at, delete) {
+        observer.warn(&format!("the volumes keep their snapshots named {}*: {e:#}", prefix_of(repository)));
+    }
+}
 
 /// The snapshots of one backup.
 pub(crate) struct Bases<'a> {
@@ -48,7 +69,7 @@ impl<'a> Bases<'a> {
         names: &'a [&'a str],
         observer: &'a dyn Observer,
     ) -> Result<Bases<'a>> {
-        let prefix = format!("{BACKUP_PREFIX}{}.", short_id(target.repository.id()));
+        let prefix = prefix_of(target.repository.id());
         let name = format!("{prefix}{:08x}", host::random::nonzero_u64()? as u32);
         Ok(Bases { engines, at, target, names, prefix, name, observer })
     }

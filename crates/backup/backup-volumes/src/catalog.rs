@@ -10,7 +10,6 @@ use jiff::Timestamp;
 use session::error::{ErrorKind, OrError};
 use session::{bail_as, ensure_as};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use types::retention::Retention;
 use types::{ClusterId, InodeId};
 
@@ -18,12 +17,19 @@ pub(crate) const CLUSTER_TAG: &str = "pstorage-cluster/";
 pub(crate) const CLUSTER_ID_TAG: &str = "pstorage-cluster-id/";
 pub(crate) const SCHEDULE_TAG: &str = "pstorage-schedule/";
 const SHORT_ID_LEN: usize = 8;
+/// In seconds.
+const CLOCK_TOLERANCE: u64 = 600;
 /// A pack with less unused space is not worth downloading and uploading again.
 const UNUSED_PERCENT_MAX: u8 = 25;
 
 /// Starts the tag with a volume's inode number, which distinguishes it from other volumes that have had its name.
 pub(crate) fn volume_tag(name: &str) -> String {
     format!("pstorage-volume/{name}/")
+}
+
+/// Starts the tag with a volume's identity, which an import preserves although the volume gets another inode.
+pub(crate) fn identity_tag(name: &str) -> String {
+    format!("pstorage-identity/{name}/")
 }
 
 fn tag<'a>(backup: &'a Backup, prefix: &str) -> &'a str {
@@ -110,6 +116,17 @@ impl Target {
             BTreeSet::from_iter(all.iter().map(cluster_of)).len() <= 1,
             "the target has {what} of several clusters; choose from `pstorage backup list {volume}` with --backup"
         );
+        // Either that backup or this host has had a wrong clock, so the order of the backups is unknown.
+        if let [_, .., newest] = &all[..] {
+            ensure_as!(
+                InvalidInput,
+                seconds(newest.time) <= seconds(Timestamp::now()) + CLOCK_TOLERANCE,
+                "backup {} of {what} is dated {:.0}, which is in the future, so it may not be the newest; check this host's clock, or \
+                 choose from `pstorage backup list {volume}` with --backup",
+                short_id(newest.id),
+                newest.time
+            );
+        }
         let place = id.map_or(format!("target `{}`", self.name), |id| format!("backup {id}"));
         all.pop().or_error(ErrorKind::NotFound, || format!("{place} has no {what}; see `pstorage backup list`"))
     }
@@ -130,10 +147,10 @@ impl Target {
         self.prune_with(self.monitor(&*self.observer))
     }
 
-    /// Like [`Self::prune`], but fails as busy if other operations keep the target locked for longer than `limit`.
-    pub fn prune_within(&self, limit: Duration) -> Result<PruneReport> {
+    /// Like [`Self::prune`], but fails as busy if other operations keep the target locked until `is_out_of_patience`.
+    pub fn prune_unless(&self, is_out_of_patience: &(dyn Fn() -> bool + Sync)) -> Result<PruneReport> {
         let mut monitor = self.monitor(&*self.observer);
-        monitor.patience = Some(limit);
+        monitor.is_out_of_patience = is_out_of_patience;
         match self.prune_with(monitor) {
             Err(error) if ErrorKind::of(&error) == ErrorKind::Cancelled && !self.observer.is_cancelled() => {
                 bail_as!(
@@ -154,7 +171,12 @@ impl Target {
                 self.observer.note(
                     "the target is too full for repacking, so only unused packs are deleted; prune again afterwards",
                 );
-                prune(100)
+                prune(100).map_err(|error| match ErrorKind::of(&error) {
+                    ErrorKind::NoSpace => {
+                        error.context("pruning needs a few MiB of free space for its lock and the new index")
+                    }
+                    _ => error,
+                })
             }
             result => result,
         }
@@ -184,7 +206,9 @@ fn seconds(time: Timestamp) -> u64 {
 pub fn expired<'a>(policy: &Retention, all: &'a [Backup], now: u64) -> Vec<&'a Backup> {
     let entries = all.iter().enumerate().flat_map(|(position, backup)| {
         backup.images.iter().map(move |image| {
-            let series = (tag(backup, CLUSTER_ID_TAG), &image.name, tag(backup, &volume_tag(&image.name)));
+            let identity = Some(tag(backup, &identity_tag(&image.name))).filter(|identity| !identity.is_empty());
+            let volume = identity.unwrap_or_else(|| tag(backup, &volume_tag(&image.name)));
+            let series = (tag(backup, CLUSTER_ID_TAG), &image.name, volume);
             (series, position, seconds(backup.time))
         })
     });

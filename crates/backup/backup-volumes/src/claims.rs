@@ -6,13 +6,14 @@ use session::cluster::ClusterSpec;
 use session::error_as;
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::volumes::{RELEASE_TIMEOUT, backups};
+use volume_stack::{Abort, Volume};
 use wire::names::{MetaOp, MetaOutcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -25,6 +26,18 @@ struct Flags {
     is_released: AtomicBool,
     is_stop_requested: AtomicBool,
     is_space_low: AtomicBool,
+    /// The open snapshots. The backup may be waiting for its target, and could not close them in time.
+    readers: Mutex<Vec<Abort>>,
+}
+
+impl Flags {
+    fn should_stop(&self) -> bool {
+        self.is_stop_requested.load(Ordering::Relaxed) || self.is_space_low.load(Ordering::Relaxed)
+    }
+
+    fn readers(&self) -> MutexGuard<'_, Vec<Abort>> {
+        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Dropping it ends the session.
@@ -57,13 +70,22 @@ impl Claims {
         Ok(replies.recv()??.then_some(claims))
     }
 
-    fn should_stop(&self) -> bool {
-        self.flags.is_stop_requested.load(Ordering::Relaxed) || self.check_space().is_err()
+    /// The snapshot is closed at once if the backup has to give way.
+    pub fn add_reader(&self, snapshot: &Volume) {
+        self.flags.readers().push(snapshot.abort_handle());
     }
 
-    /// Fails if the backup has been stopped for lack of space.
-    pub fn check_space(&self) -> Result<()> {
-        if self.flags.is_space_low.load(Ordering::Relaxed) { Err(space_error()) } else { Ok(()) }
+    /// Closing a snapshot would otherwise wait for reads that cannot complete.
+    pub fn abort_readers(&self) {
+        self.flags.readers().iter().for_each(Abort::abort);
+    }
+
+    /// Returns why the backup has had to give way, if it has.
+    pub fn reason_to_stop(&self) -> Option<anyhow::Error> {
+        match self.flags.is_space_low.load(Ordering::Relaxed) {
+            true => Some(space_error()),
+            false => self.flags.should_stop().then(|| error_as!(Cancelled, "a command needs the volume")),
+        }
     }
 }
 
@@ -113,7 +135,7 @@ fn space_error() -> anyhow::Error {
 
 fn keep_alive(mut link: Link, watched: &[InodeId], flags: &Flags) -> Result<()> {
     let mut checked = Instant::now();
-    while !flags.is_released.load(Ordering::Relaxed) {
+    while !flags.is_released.load(Ordering::Relaxed) && !flags.should_stop() {
         link.set_deadline(Some(Instant::now() + CONNECT_TIMEOUT));
         link.poll(POLL_INTERVAL)?;
         if checked.elapsed() >= STOP_CHECK_INTERVAL {
@@ -123,6 +145,9 @@ fn keep_alive(mut link: Link, watched: &[InodeId], flags: &Flags) -> Result<()> 
             flags.is_space_low.fetch_or(endangers_writes(&mut link, watched)?, Ordering::Relaxed);
             checked = Instant::now();
         }
+    }
+    if flags.should_stop() {
+        flags.readers().iter().for_each(Abort::abort);
     }
     link.close()
 }
@@ -155,6 +180,6 @@ impl Observer for Yielding<'_> {
     }
 
     fn is_cancelled(&self) -> bool {
-        self.observer.is_cancelled() || self.claims.should_stop()
+        self.observer.is_cancelled() || self.claims.flags.should_stop()
     }
 }

@@ -1,8 +1,8 @@
 //! Backs up volumes from snapshots that are taken at one instant.
 
 use crate::bases::Bases;
-use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, short_id, volume_tag};
-use crate::claims::Yielding;
+use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, identity_tag, short_id, volume_tag};
+use crate::claims::{Claims, Yielding};
 use crate::error::{classify, to_io};
 use crate::settings::VolumeSettings;
 use crate::source::{Difference, SnapshotSource, version};
@@ -16,15 +16,21 @@ use session::link::{Link, with_link};
 use session::observer::Observer;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use types::snapshots::Snapshot;
 use types::{ClusterId, Layout};
 use volume_admin::snapshots::damage;
 use volume_admin::snapshots::history::History;
+use volume_admin::volumes::replacement;
 use volume_admin::{Engines, volumes};
 use wire::file_snapshots::GROUP_MAX;
 use wire::volume::VolumeEvent;
 use wire::volume::backups::BackupEvent;
+
+/// A schedule waits so long for one read, and then goes on to its other volumes.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Far more than comparing the largest volume takes, unless one of its chunks is unavailable.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug)]
 pub struct Created {
@@ -87,7 +93,11 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
         BTreeSet::from_iter(names).len() == names.len(),
         "a volume is named twice; name each once"
     );
-    ensure_as!(InvalidInput, (1..=GROUP_MAX).contains(&names.len()), "one backup can have 1 to {GROUP_MAX} volumes");
+    ensure_as!(
+        InvalidInput,
+        (1..=GROUP_MAX).contains(&names.len()),
+        "one backup can have 1 to {GROUP_MAX} volumes; divide them among several commands or schedules"
+    );
     let (mut earlier, is_scheduled) = match origin {
         Origin::Command => (Cow::Owned(target.list()?), false),
         Origin::Schedule { earlier, .. } => (Cow::Borrowed(*earlier), true),
@@ -96,9 +106,9 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
     let claims = bases.take(&mut earlier, is_scheduled)?;
     let result = observer.enable_cancellation().and_then(|()| {
         let observer = &Yielding { observer, claims: &claims };
-        Job { source, target, names, snapshot: &bases.name, origin, observer }.upload(&earlier)
+        Job { source, target, names, snapshot: &bases.name, origin, claims: &claims, observer }.upload(&earlier)
     });
-    let result = result.map_err(|error| claims.check_space().err().unwrap_or(error));
+    let result = result.map_err(|error| claims.reason_to_stop().unwrap_or(error));
     // A command that waits for the claims has the change lock, which deleting the snapshots needs.
     drop(claims);
     bases.delete_unneeded(result.is_ok());
@@ -128,6 +138,7 @@ struct Job<'a> {
     /// The name of the new snapshots.
     snapshot: &'a str,
     origin: &'a Origin<'a>,
+    claims: &'a Claims,
     observer: &'a dyn Observer,
 }
 
@@ -137,6 +148,7 @@ struct Member {
     snapshot: Snapshot,
     /// The encoded [`VolumeSettings`].
     settings: Vec<u8>,
+    identity: [u8; 16],
     /// The snapshot with which it has been compared.
     base: Option<Snapshot>,
 }
@@ -177,14 +189,17 @@ impl Job<'_> {
             encryption: key.map(|header| header.to_string()),
             is_damaged: history.is_damaged(&snapshot),
         };
-        Ok(Member { history, snapshot, settings: serde_json::to_vec(&settings)?, base: None })
+        let identity = replacement::identity(link, file.ino)?;
+        Ok(Member { history, snapshot, settings: serde_json::to_vec(&settings)?, identity, base: None })
     }
 
     /// Returns `None` if the whole volume has to be read.
     fn compare(&self, cluster: ClusterId, member: &mut Member, parent: &Backup) -> Option<Difference> {
         let base = member.base_in(cluster, parent)?.clone();
-        let changes =
-            with_link(&self.source.at, |link| member.history.changes(link, (&base, Some(&member.snapshot)), 0));
+        let changes = with_link(&self.source.at, |link| {
+            link.set_deadline(Some(Instant::now() + COMPARISON_TIMEOUT));
+            member.history.changes(link, (&base, Some(&member.snapshot)), 0)
+        });
         let name = &member.history.file.name;
         let explain =
             |e: &anyhow::Error| format!("all of volume `{name}` is read, because its changes are unknown: {e:#}");
@@ -203,8 +218,11 @@ impl Job<'_> {
         let bases = |backup: &&Backup| members.iter().filter_map(|member| member.base_in(cluster, backup)).count();
         let parent = earlier.iter().max_by_key(bases).filter(|backup| bases(backup) > 0);
         let open = |member: &mut Member| {
+            let content = member.history.open(&self.source.at, &member.snapshot)?;
+            self.claims.add_reader(&content);
             Ok(SnapshotSource {
-                content: member.history.open(&self.source.at, &member.snapshot)?,
+                content,
+                patience: matches!(self.origin, Origin::Schedule { .. }).then_some(READ_TIMEOUT),
                 size: member.snapshot.size,
                 version: version(cluster, &member.snapshot),
                 difference: parent.and_then(|parent| self.compare(cluster, member, parent)),
@@ -221,13 +239,17 @@ impl Job<'_> {
         let mut tags = self.origin.tags(&self.source.at, cluster)?;
         let files = members.iter().map(|member| &member.history.file);
         tags.extend(files.map(|file| format!("{}{}", volume_tag(&file.name), file.ino.0)));
+        tags.extend(members.iter().map(|member| {
+            format!("{}{:032x}", identity_tag(&member.history.file.name), u128::from_be_bytes(member.identity))
+        }));
         let check = || {
             with_link(&self.source.at, |link| members.iter().try_for_each(|member| self.check_intact(link, member)))
                 .map_err(to_io)
         };
         let (tags, parent) = (&Vec::from_iter(tags.iter().map(String::as_str)), parent.map(|parent| parent.id));
         let request = BackupRequest { images: &images, parent, tags, time, before_commit: Some(&check) };
-        self.target.repository.back_up(&request, &self.target.monitor(self.observer)).map_err(classify)
+        let result = self.target.repository.back_up(&request, &self.target.monitor(self.observer));
+        result.inspect_err(|_| self.claims.abort_readers()).map_err(classify)
     }
 
     /// A chunk whose loss is accepted during the backup reads as zeros, and its record of changes is gone too.

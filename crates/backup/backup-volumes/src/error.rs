@@ -4,11 +4,38 @@ use backup_repository::Error;
 use backup_target::ErrorKind as TargetKind;
 use session::error::ErrorKind;
 use std::io;
+use std::path::Path;
+
+/// This process may not read or write a target that is a directory.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct DirectoryDenied(String);
+
+/// The server has failed a request in every attempt, without a clear reason. Some do that to uploads when their disks are full.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct TargetUnavailable(String);
+
+/// The libraries below do not know the commands.
+fn advice(error: &Error) -> &'static str {
+    match (error, error.target_kind()) {
+        (Error::NotInitialised, _) => ". `pstorage backup target add` does that, also for an existing target",
+        (Error::Damaged { .. }, _) => "; run `pstorage backup verify --read-data`",
+        (_, Some(TargetKind::WrongCredential | TargetKind::ExpiredCredential)) => {
+            ", and give the new ones to `pstorage backup target add`"
+        }
+        _ => "",
+    }
+}
 
 pub(crate) fn classify(error: impl Into<Error>) -> anyhow::Error {
     let error = error.into();
     let kind = match &error {
         Error::Target(error) => match error.kind {
+            TargetKind::AccessDenied if Path::new(&error.subject).is_absolute() => {
+                return DirectoryDenied(error.to_string()).into();
+            }
+            TargetKind::Unavailable(_) => return TargetUnavailable(error.to_string()).into(),
             TargetKind::Full => ErrorKind::NoSpace,
             TargetKind::InvalidSetting(_) => ErrorKind::InvalidInput,
             _ => ErrorKind::Other,
@@ -26,7 +53,7 @@ pub(crate) fn classify(error: impl Into<Error>) -> anyhow::Error {
         Error::Cancelled => ErrorKind::Cancelled,
         _ => ErrorKind::Other,
     };
-    kind.error(error.to_string())
+    kind.error(format!("{error}{}", advice(&error)))
 }
 
 /// Converts the failure of a volume so that [`classify`] finds its kind again.

@@ -21,7 +21,8 @@ pub use backup_repository::{Backup, Depth, Id, LockInfo, PruneReport, UnlockRepo
 pub use backup_target::Secret;
 pub use catalog::{Series, cluster_of, expired, schedule_of, short_id};
 pub use create::{Created, Origin, VolumeSource, create};
+pub use error::{DirectoryDenied, TargetUnavailable};
 pub use metadata::{METADATA, SaveMetadata, create_metadata};
 pub use restore::VolumeBackup;
 pub use settings::VolumeSettings;
-pub use targets::{NewTarget, Placement, Target, TargetSummary, Targets};
+pub use targets::{Added, NewTarget, Placement, Target, TargetSummary, Targets};

@@ -22,7 +22,7 @@ pub(crate) struct Observed<'a> {
     /// In bytes per second.
     rate: Option<u64>,
     /// Shortens the wait for a lock.
-    pub patience: Option<Duration>,
+    pub is_out_of_patience: &'a (dyn Fn() -> bool + Sync),
     /// With the bytes of the current phase that have been charged.
     bucket: Mutex<(TokenBucket<BURST_MS>, u64)>,
 }
@@ -35,7 +35,7 @@ impl Target {
 
 impl<'a> Observed<'a> {
     pub fn new(observer: &'a dyn Observer, rate: Option<u64>) -> Observed<'a> {
-        Observed { observer, rate, patience: None, bucket: Mutex::default() }
+        Observed { observer, rate, is_out_of_patience: &|| false, bucket: Mutex::default() }
     }
 
     /// Waits until the rate allows for the bytes that a phase has processed so far.
@@ -64,7 +64,7 @@ impl Monitor for Observed<'_> {
         }
         match phase {
             Phase::BackUp | Phase::Restore => self.pace(done),
-            Phase::WaitForLock if self.patience.is_some_and(|limit| done >= limit.as_secs()) => {
+            Phase::WaitForLock if (self.is_out_of_patience)() => {
                 return ControlFlow::Break(());
             }
             Phase::Repack => self.pace(done.saturating_mul(PACK_BYTES)),
@@ -74,7 +74,8 @@ impl Monitor for Observed<'_> {
     }
 
     fn waiting_for(&self, conflict: &Error) {
-        self.observer.status(&format!("Waiting, because {conflict}."));
+        self.observer
+            .status(&format!("Waiting, because {conflict}. If its host has crashed, see `pstorage backup unlock`."));
     }
 }
 

@@ -6,6 +6,7 @@ use block::{Reply, Request};
 use session::observer::Observer;
 use std::io;
 use std::ops::Range;
+use std::time::{Duration, Instant};
 use types::ClusterId;
 use types::snapshots::Snapshot;
 use volume_admin::copy::pipeline::Pipeline;
@@ -28,7 +29,40 @@ pub(crate) struct SnapshotSource<'a> {
     pub size: u64,
     pub version: String,
     pub difference: Option<Difference>,
+    /// How long one request may take.
+    pub patience: Option<Duration>,
     pub observer: &'a dyn Observer,
+}
+
+/// Cancels a request that takes too long.
+struct Impatient<'a> {
+    observer: &'a dyn Observer,
+    deadline: Instant,
+}
+
+impl Observer for Impatient<'_> {
+    /// The only note is about the wait, and is worded for a terminal.
+    fn note(&self, _: &str) {
+        self.observer.note("waiting for the cluster to deliver the volume's data");
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.observer.is_cancelled() || Instant::now() >= self.deadline
+    }
+}
+
+impl SnapshotSource<'_> {
+    fn request<T>(&self, run: impl FnOnce(Pipeline) -> anyhow::Result<T>) -> io::Result<T> {
+        let Some(limit) = self.patience else { return run(Pipeline::new(&self.content, self.observer)).map_err(to_io) };
+        let observer = Impatient { observer: self.observer, deadline: Instant::now() + limit };
+        run(Pipeline::new(&self.content, &observer)).map_err(|error| match Instant::now() >= observer.deadline {
+            true => io::Error::other(format!(
+                "the cluster has not delivered its data within {} s; see `pstorage status`",
+                limit.as_secs()
+            )),
+            false => to_io(error),
+        })
+    }
 }
 
 impl Source for SnapshotSource<'_> {
@@ -43,7 +77,7 @@ impl Source for SnapshotSource<'_> {
     fn allocated(&self, visit: &mut dyn FnMut(Range<u64>)) -> io::Result<()> {
         let mut position = 0;
         while position < self.size {
-            for extent in Pipeline::new(&self.content, self.observer).extents(position..self.size).map_err(to_io)? {
+            for extent in self.request(|volume| volume.extents(position..self.size))? {
                 position = extent.offset + extent.length;
                 if extent.allocated {
                     visit(extent.offset..position);
@@ -63,7 +97,7 @@ impl Source for SnapshotSource<'_> {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let request = Request::Read { offset, length: buffer.len() as u32 };
-        let Reply::Data(data) = Pipeline::new(&self.content, self.observer).run(request).map_err(to_io)? else {
+        let Reply::Data(data) = self.request(|volume| volume.run(request))? else {
             return Err(io::Error::other("unexpected reply from the cluster: expected data"));
         };
         buffer.copy_from_slice(&data);

@@ -7,9 +7,10 @@ mod cluster_records;
 mod host_files;
 mod record;
 
+use crate::bases;
 use crate::error::classify;
 use anyhow::{Context, Result};
-use backup_repository::{Options, Repository};
+use backup_repository::{Id, Options, Repository};
 use backup_target::Secret;
 use record::Record;
 use session::cluster::ClusterSpec;
@@ -34,6 +35,15 @@ pub struct TargetSummary {
     pub location: String,
     /// The cluster stores it, so all hosts and schedules can use it.
     pub is_shared: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Added {
+    pub target: TargetSummary,
+    /// The repository has been created.
+    pub is_new: bool,
+    /// The target has existed with another repository, so its earlier backups are gone.
+    pub has_other_repository: bool,
 }
 
 /// Where a target is stored.
@@ -69,10 +79,11 @@ pub struct Target {
     /// The most bytes per second that a backup reads or a restore writes.
     pub(crate) rate: Option<u64>,
     record: Record,
+    is_shared: bool,
 }
 
 impl Target {
-    fn open(name: &str, record: Record, observer: Arc<dyn Observer>) -> Result<Target> {
+    fn open(name: &str, record: Record, is_shared: bool, observer: Arc<dyn Observer>) -> Result<Target> {
         let open = || {
             let objects = record.connect(observer.clone())?;
             let repository = Repository::open(objects.clone(), &record.password(), options()).map_err(classify)?;
@@ -85,11 +96,16 @@ impl Target {
             anyhow::Ok((objects, repository))
         };
         let (objects, repository) = open().with_context(|| format!("cannot open backup target `{name}`"))?;
-        Ok(Target { name: name.into(), objects, repository, observer, rate: None, record })
+        Ok(Target { name: name.into(), objects, repository, observer, rate: None, record, is_shared })
     }
 
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether the cluster has a target of this name, and has responded.
+    pub fn is_shared(&self) -> bool {
+        self.is_shared
     }
 
     /// Limits the bytes per second that a backup reads, that a restore writes, and that pruning copies.
@@ -115,9 +131,8 @@ impl Targets {
         Targets { at: at.name().is_ok().then(|| at.clone()), observer }
     }
 
-    /// Opens or creates the repository, and then stores the target. For an existing target, that replaces the credentials. Also
-    /// returns whether the repository is new.
-    pub fn add(&self, new: &NewTarget) -> Result<(TargetSummary, bool)> {
+    /// Opens or creates the repository, and then stores the target. For an existing target, that replaces the credentials.
+    pub fn add(&self, new: &NewTarget) -> Result<Added> {
         let (name, mut record) = (new.name, Record::new(new)?);
         check_name(name)?;
         let shared = match new.placement {
@@ -143,14 +158,28 @@ impl Targets {
         let is_new = !Repository::exists(objects.clone()).map_err(classify)?;
         let password = (new.password)(is_new)?;
         let open = if is_new { Repository::init } else { Repository::open };
-        record.set_repository(open(objects, &password, options()).map_err(classify)?.id(), &password);
+        let (id, former) =
+            (open(objects, &password, options()).map_err(classify)?.id(), existing.and_then(|old| old.repository));
+        record.set_repository(id, &password);
         if new.placement != Placement::Cluster {
             host_files::save(name, &record)?;
         }
+        let replaced = former.filter(|former| *former != id);
         if shared.is_some() {
             self.with_link(CONNECT_TIMEOUT, |link| cluster_records::save(link, name, &record, &*self.observer))?;
+            self.delete_unused_bases(replaced);
         }
-        Ok((TargetSummary { name: name.into(), location: record.location, is_shared: shared.is_some() }, is_new))
+        let target = TargetSummary { name: name.into(), location: record.location, is_shared: shared.is_some() };
+        Ok(Added { target, is_new, has_other_repository: replaced.is_some() })
+    }
+
+    /// Two targets can name one repository.
+    fn delete_unused_bases(&self, repository: Option<Id>) {
+        let is_unused =
+            |id: &Id| self.all().is_ok_and(|(all, _)| all.values().all(|other| other.repository != Some(*id)));
+        if let Some((at, repository)) = self.at.as_ref().zip(repository.filter(is_unused)) {
+            bases::delete_all(at, repository, &*self.observer);
+        }
     }
 
     pub fn list(&self) -> Result<Vec<TargetSummary>> {
@@ -167,11 +196,12 @@ impl Targets {
     pub fn open(&self, name: Option<&str>) -> Result<Target> {
         name.map(check_name).transpose()?;
         let own = name.map(host_files::find).transpose()?.flatten().filter(|record| record.is_local);
-        let (name, record) = match name.zip(own) {
-            Some((name, record)) => (name.to_owned(), record),
-            None => choose(self.all()?.0, name)?,
-        };
-        Target::open(&name, record, self.observer.clone())
+        if let Some((name, record)) = name.zip(own) {
+            return Target::open(name, record, false, self.observer.clone());
+        }
+        let (all, shared) = self.all()?;
+        let (name, record) = choose(all, name)?;
+        Target::open(&name, record, shared.contains(&name), self.observer.clone())
     }
 
     /// Opens a target of the cluster. `open` is returned instead if it has been opened with the current credentials.
@@ -179,7 +209,7 @@ impl Targets {
         let record = self.read_cluster(CONNECT_TIMEOUT, |_| Ok(()))?.remove(name).ok_or_else(|| not_found(name))?;
         match open.filter(|target| target.name == name && target.record == record) {
             Some(target) => Ok(target),
-            None => Target::open(name, record, self.observer.clone()),
+            None => Target::open(name, record, true, self.observer.clone()),
         }
     }
 
@@ -201,13 +231,15 @@ impl Targets {
         Ok(name)
     }
 
-    /// Deletes only the records of the target, even if they are damaged. Its backups stay.
+    /// Deletes the records of the target, even if they are damaged, and the snapshots that the volumes keep for it. Its backups stay.
     pub fn remove(&self, name: &str, placement: Placement) -> Result<()> {
         check_name(name)?;
         let is_in_cluster = placement == Placement::Cluster || placement == Placement::Both && self.at.is_some();
+        let shared = is_in_cluster.then(|| self.read_cluster(CONNECT_TIMEOUT, |_| Ok(())).ok()).flatten();
         let was_shared =
             is_in_cluster && self.with_link(CONNECT_TIMEOUT, |link| cluster_records::remove(link, name))?;
         let was_own = placement != Placement::Cluster && host_files::remove(name)?;
+        self.delete_unused_bases(shared.and_then(|all| all.get(name)?.repository));
         if was_shared || was_own { Ok(()) } else { Err(not_found(name)) }
     }
 

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 /// A policy such as `24h,14d,12mo`, which keeps the newest entry of each of the last 24 hours, 14 days and 12 months. A number
 /// without a unit keeps that many of the newest entries.
 ///
-/// Periods follow the calendar in UTC, and weeks start on Monday. They are counted back from the newest entry, so nothing
-/// expires while no entries are added.
+/// Periods follow the calendar in UTC, and weeks start on Monday. Only those that have an entry count. After an outage or a jump of
+/// the clock, one new entry therefore makes no more entries expire than usual.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
     /// In the order of [`Unit::ALL`].
@@ -60,7 +60,7 @@ impl Unit {
         }
     }
 
-    /// Consecutive periods have consecutive numbers. `ordinal` counts the entries from the oldest.
+    /// Numbers the periods. `ordinal` is the number of the entry.
     fn period(self, time: u64, ordinal: usize) -> u64 {
         let day = time / 86_400;
         match self {
@@ -111,10 +111,9 @@ impl Retention {
         let mut newest_first = Vec::from_iter((0..times.len()).filter(|&position| !is_kept[position]));
         newest_first.sort_by_key(|&position| Reverse((times[position], position)));
         for (unit, count) in Unit::ALL.into_iter().zip(self.counts) {
-            let period = |rank: usize| unit.period(times[newest_first[rank]], newest_first.len() - rank);
-            for (rank, &position) in newest_first.iter().enumerate() {
-                is_kept[position] |=
-                    rank == 0 || period(rank) != period(rank - 1) && period(0) - period(rank) < u64::from(count);
+            let period = |position: usize| unit.period(times[position], position);
+            for group in newest_first.chunk_by(|&a, &b| period(a) == period(b)).take(count as usize) {
+                is_kept[group[0]] = true;
             }
         }
         (0..times.len()).filter(|&position| !is_kept[position]).collect()
@@ -211,5 +210,6 @@ mod tests {
     fn outages_and_future_dates_expire_nothing() {
         assert!(expired("2d", &[0, DAY, u64::MAX], 999 * DAY).is_empty());
         assert!(expired("2d", &[], 0).is_empty());
+        assert_eq!(expired("3d", &[0, DAY, 2 * DAY, 800 * DAY], 800 * DAY), [0]);
     }
 }

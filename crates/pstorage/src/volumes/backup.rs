@@ -153,6 +153,10 @@ impl Output {
         if self.is_json { println!("{json}") } else { println!("{text}") }
     }
 
+    fn lines(self, json: Value, lines: impl IntoIterator<Item = String>) {
+        if self.is_json { println!("{json}") } else { lines.into_iter().for_each(|line| println!("{line}")) }
+    }
+
     fn table(self, json: Value, table: &Table, if_empty: &str) {
         if self.is_json || table.rows.is_empty() { self.line(json, if_empty) } else { table.print() }
     }

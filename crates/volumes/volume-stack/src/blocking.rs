@@ -10,7 +10,7 @@ use session::link::Link;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -24,8 +24,23 @@ pub struct Volume {
     info: Info,
     size: Arc<AtomicU64>,
     waker: Stop,
+    is_aborted: Arc<AtomicBool>,
     /// `None` once the volume is closed.
     worker: Option<(Sender<Job>, JoinHandle<io::Result<VolumeStack>>)>,
+}
+
+/// Ends the session of a volume from any thread.
+pub struct Abort {
+    waker: Stop,
+    is_aborted: Arc<AtomicBool>,
+}
+
+impl Abort {
+    /// The requests in flight and all later ones fail. Nothing is flushed, so this suits only a volume that is read.
+    pub fn abort(&self) {
+        self.is_aborted.store(true, Ordering::Relaxed);
+        self.waker.wake();
+    }
 }
 
 /// A request that has been started.
@@ -65,9 +80,15 @@ impl Volume {
         let waker = storage.link().event_loop().stop_handle();
         let size = Arc::new(AtomicU64::new(info.size));
         let ((jobs, queue), shared_size) = (channel(), size.clone());
-        let serve = move || serve(storage, handle, &queue, &shared_size);
+        let is_aborted = Arc::new(AtomicBool::new(false));
+        let shared_flag = is_aborted.clone();
+        let serve = move || serve(storage, handle, &queue, &shared_size, &shared_flag);
         let thread = std::thread::Builder::new().name("volume".into()).spawn(serve)?;
-        Ok(Volume { info, size, waker, worker: Some((jobs, thread)) })
+        Ok(Volume { info, size, waker, is_aborted, worker: Some((jobs, thread)) })
+    }
+
+    pub fn abort_handle(&self) -> Abort {
+        Abort { waker: self.waker.clone(), is_aborted: self.is_aborted.clone() }
     }
 
     /// The volume's properties, with its size as of about a second ago.
@@ -135,11 +156,20 @@ impl Drop for Volume {
 }
 
 /// Runs requests until their sender has gone, and then closes the volume.
-fn serve(mut storage: VolumeStack, handle: Handle, jobs: &Receiver<Job>, size: &AtomicU64) -> io::Result<VolumeStack> {
+fn serve(
+    mut storage: VolumeStack,
+    handle: Handle,
+    jobs: &Receiver<Job>,
+    size: &AtomicU64,
+    is_aborted: &AtomicBool,
+) -> io::Result<VolumeStack> {
     let mut waiting = BTreeMap::new();
     let mut events = Vec::new();
     let mut last_tag = 0;
     while !storage.is_idle() {
+        if is_aborted.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
         match jobs.try_recv() {
             Ok((request, reply)) => {
                 last_tag += 1;

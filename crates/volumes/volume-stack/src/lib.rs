@@ -20,7 +20,7 @@ mod stack;
 mod stores;
 
 pub use self::encryption::keyring;
-pub use blocking::{Completion, Volume};
+pub use blocking::{Abort, Completion, Volume};
 pub use devices::Devices;
 pub use identity::{format_time, identity};
 pub use layer::{Layer, StoreOption};

@@ -138,6 +138,47 @@ fn a_failing_schedule_is_reported_with_its_cause() -> Result<()> {
 }
 
 #[test]
+fn a_volume_whose_data_is_unavailable_holds_up_neither_a_pause_nor_its_deletion() -> Result<()> {
+    let mut c = start("schedule-unavailable", 1, "1:1")?;
+    start_scheduler(&mut c, "h1")?;
+    c.sh("head -c 32M /dev/urandom | pstorage volume import v -; pstorage backup schedule set s v --every 365d --rate 1M")?;
+    wait_for_backup_of(&c, "s", "v")?;
+    c.kill("cs1")?;
+    let is_waiting = |shown: &Value| shown["last_run"]["progress"]["stalled"].as_u64() > Some(1);
+    wait_for(&c, "s", "the backup to wait", is_waiting)?;
+    c.ok("backup schedule pause s")?;
+    wait_for(&c, "s", "the run to stop", |shown| shown["running"] == false)?;
+    c.ok("volume delete v").map(drop)
+}
+
+#[test]
+fn a_schedule_notices_a_replaced_repository_damage_and_a_renamed_volume() -> Result<()> {
+    let mut c = start("schedule-surprises", 1, "1:1")?;
+    start_scheduler(&mut c, "h1")?;
+    c.sh("head -c 2M /dev/urandom >image; pstorage backup schedule set s v --every 365d --keep 1
+         for round in 1 2; do pstorage volume import v image --yes; pstorage backup schedule run s; done")?;
+    assert_eq!(backed_up(&c)?, "v");
+    ensure!(c.ok("backup schedule show s")?.lines().count() > 5);
+
+    wait_for(&c, "s", "the end of the maintenance", |shown| shown["running"] == false)?;
+    c.sh("rm -r nas; mkdir nas; echo other | pstorage backup target add nas nas -P")?;
+    wait_for(&c, "s", "a new backup", |shown| shown["state"] == "ok")?;
+    assert_eq!((backed_up(&c)?, snapshots(&c, "v")?.len()), ("v".into(), 1));
+
+    // The volume no longer has the data of this backup, so nothing can repair it.
+    c.sh("pstorage backup create v; head -c 2M /dev/urandom | pstorage volume import v - --yes
+         find nas/data -type f -size +1024k -delete")?;
+    c.refused("backup verify", "is damaged")?;
+    c.wait_status("the damage", |status| warnings(status).contains("[backup-damaged]"))?;
+
+    c.sh("pstorage volume rename v w; pstorage backup schedule run s")?;
+    ensure!(warnings(&c.json("status")?).contains("has found no volume for `v`"));
+    c.sh("pstorage backup schedule remove s; pstorage backup target remove nas --yes")?;
+    ensure!(snapshots(&c, "w")?.is_empty());
+    Ok(())
+}
+
+#[test]
 fn only_hosts_with_a_server_key_get_the_secrets_of_a_target() -> Result<()> {
     let mut c = empty_cluster("schedule-secrets")?;
     c.sh(&format!("echo password | pstorage make-mds -a {} -r mds1 -I -P --replicas 1:1", c.address(1)))?;

@@ -128,6 +128,9 @@ fn a_full_or_damaged_target_leaves_nothing_behind_in_the_cluster() -> Result<()>
     c.refused("backup create v8M", "the target is full")?;
     ensure!(snapshots(&c, "v8M")?.is_empty());
     c.ok("backup create v2M")?;
+    c.sh("FAKETIME_DONT_FAKE_MONOTONIC=1 faketime -f +2d \"$0\" -c manual backup create v2M")?;
+    c.refused("backup restore v2M --as copy", "in the future")?;
+    c.sh("pstorage backup delete --yes $(pstorage backup list --json | jq -r '.backups[-1].id')")?;
     let pack = c.sh("pack=$(find nas/data -type f -size +1024k); chmod u+w $pack; echo damage | dd of=$pack seek=9 conv=notrunc; basename $pack")?;
     c.refused("backup restore v2M --as copy", pack.trim())?;
     c.refused("volume info copy", "does not exist")?;

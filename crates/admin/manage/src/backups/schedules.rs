@@ -18,6 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Within this time, some host starts a run that is due.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const DAY: u64 = 86_400;
+/// In seconds since 1970. Weekly backups are due on Sundays.
+const FIRST_SUNDAY: u64 = 3 * DAY;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ScheduleOptions {
@@ -86,9 +88,10 @@ impl Backups<'_> {
             time_of_day == 0 || time_of_day < DAY && (DAY.is_multiple_of(interval) || interval.is_multiple_of(DAY)),
             "a time of day must be before 24:00, and needs an interval of whole days or one that divides a day"
         );
+        let first_day = if interval.is_multiple_of(7 * DAY) { FIRST_SUNDAY } else { 0 };
         let mut definition = Definition {
             interval,
-            offset: time_of_day.checked_rem(interval).unwrap_or(0),
+            offset: (first_day + time_of_day).checked_rem(interval).unwrap_or(0),
             retention,
             volumes: options.volumes.clone(),
             exclude: options.exclude.clone(),
@@ -109,13 +112,30 @@ impl Backups<'_> {
             );
             store::update(link, name, |listing| {
                 let old = listing.find(name).map(|old| &old.definition);
-                let since = old.filter(|old| old.target == definition.target).map_or(listing.now, |old| old.since);
-                let new = Definition { since, is_paused: old.is_some_and(|old| old.is_paused), ..definition };
+                let kept = old.filter(|old| old.target == definition.target);
+                let (since, repository_since) = kept.map_or((listing.now, listing.now + 1), |old| (old.since, old.repository_since));
+                let new = Definition { since, repository_since, is_paused: old.is_some_and(|old| old.is_paused), ..definition };
                 // A tool that sets the same schedule again and again must not cause a run each time.
                 let requested = old.filter(|old| old.is_same_work(&new)).map_or(listing.now + 1, |old| old.requested);
                 Ok(Definition { requested, ..new })
             })?;
             Ok(selected.into_iter().map(|(name, _)| name).collect())
+        })
+    }
+
+    /// `change` gets each schedule of a target, and the leader's next second.
+    pub(super) fn change_schedules_of(
+        &self,
+        target: &str,
+        change: impl Fn(&Schedule, u64) -> Option<Definition>,
+    ) -> Result<()> {
+        let listing = self.schedules()?;
+        let affected =
+            listing.schedules.iter().filter(|old| old.definition.target == target && change(old, 0).is_some());
+        affected.into_iter().try_for_each(|Schedule { name, .. }| {
+            let apply =
+                |now: &Listing| now.get(name).map(|old| change(old, now.now + 1).unwrap_or(old.definition.clone()));
+            self.0.with_link(|link| store::update(link, name, apply).map(drop))
         })
     }
 

@@ -44,8 +44,8 @@ pub fn verify(
     (Path(at), Body(how), retry): (Path<InBackupTarget>, Body<Verification>, Retry),
 ) -> Result<Accepted, Error> {
     let monitor = call.monitor.clone();
-    start(call, (at.target, None), retry, move |_, target| {
-        let found = target.verify(if how.read_data { Depth::Data } else { Depth::Structure })?;
+    start(call, (at.target, None), retry, move |cluster, target| {
+        let found = cluster.backups().verify(&target, if how.read_data { Depth::Data } else { Depth::Structure })?;
         let verified = Some(VerifyResult {
             backups: found.snapshots,
             damaged_objects: found.damaged_objects.iter().map(damage).collect(),

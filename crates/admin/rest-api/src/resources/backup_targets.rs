@@ -8,7 +8,7 @@ use crate::paging::{Page, Paging};
 use crate::secrets::{Password, S3Variables};
 use crate::values::{BackupLocation, BackupTargetName, VolumeName};
 use crate::{Call, Error};
-use manage::backups::{NewTarget, Placement, Secret, Target, TargetSummary};
+use manage::backups::{Added, NewTarget, Placement, Secret, Target, TargetSummary};
 use manage::{Cluster, ErrorKind, Observer};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,9 +17,6 @@ use std::time::Duration;
 /// An unreachable target would otherwise keep one of the server's few slots for minutes. This is less than the time limit of a
 /// query, so that the response can name the cause.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(25);
-const CA_FILE_ADVICE: &str = "name its certificate file in AWS_CA_BUNDLE";
-const DIRECTORY_ADVICE: &str = "Under systemd, the web server runs as the user _pstorage with a read-only file system. Give \
-    that user the directory and add it to ReadWritePaths= of the unit pstorage-web@, or use S3";
 
 #[derive(Deserialize, JsonSchema)]
 pub struct InBackupTarget {
@@ -43,22 +40,8 @@ pub(super) fn find(cluster: &Cluster, name: &str) -> Result<BackupTarget, Error>
     found.ok_or_else(|| Error::not_found(format!("backup target `{name}` does not exist")))
 }
 
-/// Corrects the advice that suits only the commands. They have no sandbox, and read a private CA from a file.
-fn adapt_advice(error: Error, location: &str) -> Error {
-    let message = error.message();
-    if location.starts_with('/') && message.contains("access denied") {
-        Error::of(ErrorKind::PermissionDenied, format!("{message}. {DIRECTORY_ADVICE}"))
-    } else if message.contains(CA_FILE_ADVICE) {
-        Error::of(ErrorKind::Other, message.replace(CA_FILE_ADVICE, "set the target with `ca_certificates`"))
-    } else {
-        error
-    }
-}
-
 fn with_open<T>(cluster: &Cluster, name: &str, work: impl FnOnce(Target) -> Result<T, Error>) -> Result<T, Error> {
-    let location = find(cluster, name)?.location;
-    let target = cluster.backups().targets().open_shared(name, None).map_err(Error::from);
-    target.and_then(work).map_err(|e| adapt_advice(e, &location))
+    work(cluster.backups().targets().open_shared(name, None)?)
 }
 
 fn within_timeout<T>(call: &Call, name: &str, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
@@ -143,8 +126,9 @@ pub fn set(
         ca_certificates: new.ca_certificates.as_deref(),
         placement: Placement::Cluster,
     };
-    let add = || call.cluster.backups().targets().add(&wanted).map_err(|e| adapt_advice(e.into(), &new.location));
-    let (TargetSummary { name, location, .. }, repository_created) = within_timeout(&call, &at.target, add)?;
+    let add = || call.cluster.backups().add_target(&wanted).map_err(Error::from);
+    let Added { target: TargetSummary { name, location, .. }, is_new: repository_created, .. } =
+        within_timeout(&call, &at.target, add)?;
     let (target, warnings) = (BackupTarget { name, location }, call.monitor.status().warnings);
     Ok(Created { value: StoredBackupTarget { target, repository_created, warnings }, is_new })
 }

@@ -101,7 +101,9 @@ impl Client {
             _ if request.key.is_empty() => self.counter.lock().listings += 1,
             _ => self.counter.lock().reads += 1,
         }
-        let from_transport = |error| failure::from_transport(error, self.config.proxy.is_some());
+        let from_transport = |error| {
+            failure::from_transport(error, self.config.proxy.is_some(), request.body.len() >= EXPECT_CONTINUE_BYTES)
+        };
         let sent = Timestamp::now();
         let mut response = self.exchange(request, &self.sign(request, sent)?).map_err(from_transport)?;
         let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());

@@ -2,6 +2,7 @@
 
 use crate::{ErrorKind, Secret};
 use jiff::Timestamp;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 
 /// Stricter than Amazon's 15 minutes, because the repository's locks expire by the clocks of their holders.
 const MAX_SKEW_SECONDS: i64 = 300;
@@ -55,13 +56,17 @@ pub fn from_reply(status: u16, code: String, skew: Option<i64>, is_upload: bool)
     }
 }
 
-pub fn from_transport(error: ureq::Error, has_proxy: bool) -> ErrorKind {
+pub fn from_transport(error: ureq::Error, has_proxy: bool, is_large_upload: bool) -> ErrorKind {
     use ureq::Error as Http;
     let route = if has_proxy { ", through the proxy" } else { "" };
     match error {
         Http::BodyExceedsLimit(_) => ErrorKind::TooLarge,
         Http::Tls(reason) => ErrorKind::Tls(reason.into()),
         Http::Rustls(error) => ErrorKind::Tls(error.to_string()),
+        // A server whose disk fills up during an upload replies and closes the connection, and the reply can get lost.
+        Http::Io(error) if is_large_upload && matches!(error.kind(), ConnectionReset | BrokenPipe) => {
+            ErrorKind::Unavailable(format!("{error}{route}; check whether the target is full"))
+        }
         Http::Io(error) => match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             Some(rustls::Error::DecryptError) | None => ErrorKind::Unavailable(format!("{error}{route}")),
             Some(error) => ErrorKind::Tls(error.to_string()),

@@ -26,7 +26,9 @@ pub struct Verify {
 
 pub(super) fn verify(at: &ClusterSpec, a: &Verify, output: Output) -> Result<()> {
     let target = a.target.open(at, Arc::default())?;
-    let report = target.verify(if a.read_data { Depth::Data } else { Depth::Structure })?;
+    let report = crate::observer::cluster(at)
+        .backups()
+        .verify(&target, if a.read_data { Depth::Data } else { Depth::Structure })?;
     let (objects, backups) = (report.damaged_objects.iter(), report.unrestorable.iter());
     if !output.is_json {
         objects.clone().for_each(|(object, cause)| println!("Object {object} is damaged: {cause}."));
@@ -149,8 +151,8 @@ pub(super) fn unlock(at: &ClusterSpec, a: &Unlock, output: Output) -> Result<()>
     let removed = report.removed.iter().map(|lock| describe("Removed", lock));
     let lines = Vec::from_iter(removed.chain(report.kept.iter().map(|lock| describe("Kept", lock))));
     let [removed, kept] = [&report.removed, &report.kept].map(|all| Value::from_iter(all.iter().map(as_json)));
-    let text = if lines.is_empty() { "The target has no locks.".into() } else { lines.join("\n") };
-    output.line(json!({ "removed": removed, "kept": kept }), &text);
+    let lines = if lines.is_empty() { vec!["The target has no locks.".into()] } else { lines };
+    output.lines(json!({ "removed": removed, "kept": kept }), lines);
     Ok(())
 }
 

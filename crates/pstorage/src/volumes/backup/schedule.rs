@@ -68,7 +68,8 @@ enum Command {
   pstorage -c mycl backup schedule set nightly '*' --exclude 'tmp-*' --every 1d --at 02:30 --metadata --rate 50M
   pstorage -c mycl backup schedule set db db-data db-log --together --every 15m --keep 8,7d
 
-The first run starts at once, and the others at multiples of the interval in UTC. Volumes that match a pattern later are included then.
+The first run starts at once, and the others at multiples of the interval in UTC, or for weeks on Sundays.
+Volumes that match a pattern later are included then.
 A volume can also name a schedule: `pstorage volume set VOLUME --backup-schedule NAME`.
 
 The policy 24h,14d,12mo keeps a volume's last backup of each of 24 hours, 14 days and 12 months. A count without a unit keeps that many of
@@ -193,7 +194,7 @@ fn show(cluster: &Cluster, name: &str, output: Output) -> Result<()> {
     let fields = details(schedule, listing.now).into_iter().chain([("volumes", name_volumes(&volumes))]);
     let lines = fields.map(|(label, value)| format!("{:<15}{value}", format!("{label}:")));
     let warnings = problems(schedule, listing.now).into_iter().map(|(code, text)| format!("[{code}] {text}"));
-    output.line(json, &Vec::from_iter(lines.chain(warnings)).join("\n"));
+    output.lines(json, lines.chain(warnings));
     Ok(())
 }
 

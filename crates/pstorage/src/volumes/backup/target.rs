@@ -3,7 +3,7 @@
 use super::Output;
 use crate::setup::auth::read_password;
 use anyhow::{Context, Result};
-use manage::backups::{NewTarget, Placement, Secret, TargetSummary};
+use manage::backups::{Added, NewTarget, Placement, Secret, TargetSummary};
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use terminal::table::{Cell, Table};
@@ -85,7 +85,7 @@ pub(super) fn run(at: &ClusterSpec, a: &TargetArgs, output: Output) -> Result<()
                 ca_certificates: None,
                 placement: placement(*local),
             };
-            let (TargetSummary { name, location, is_shared }, is_new) = backups.targets().add(&new)?;
+            let Added { target: TargetSummary { name, location, is_shared }, is_new, .. } = backups.add_target(&new)?;
             let text = match is_new {
                 true => format!(
                     "Added target `{name}` with a new repository. Keep a copy of its password outside the cluster."

@@ -154,7 +154,8 @@ pub fn export(
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("export {name}"))?;
     let file = devices::get_device(engines, &mut link, name)?;
     let users = volumes::lock_holders(&mut link, file.ino)?;
-    if !users.is_empty() && volume::split_name(name).is_none() {
+    // Backups and other readers of snapshots have locks too.
+    if !users.is_empty() && volume::split_name(name).is_none() && volumes::backups::is_attached(&mut link, file.ino)? {
         observer.note(&format!("volume `{name}` is in use by {}, so the image may be inconsistent", users.join(", ")));
     }
     let is_closed = |e: &io::Error| options.open_stream.is_some() && e.kind() == io::ErrorKind::BrokenPipe;

@@ -2,7 +2,7 @@
 //! for a scheduled backup at this moment, so neither may prevent a change.
 
 use super::{VolumeFile, lock, lock_as, range_operation};
-use crate::snapshots::names::is_backup_base;
+use crate::snapshots::names::{BACKUP_PREFIX, is_backup_base};
 use crate::snapshots::native::{self, operations};
 use anyhow::{Context, Result};
 use client::{ClientAnswer, LockAction};
@@ -74,10 +74,17 @@ pub fn has_only_bases(link: &mut Link, ino: InodeId) -> Result<bool> {
 /// Deletes the snapshots that backups have left, so that the next backup reads the whole volume. The caller has locked out the
 /// volume's users.
 pub fn delete_bases(link: &mut Link, file: &VolumeFile) -> Result<()> {
-    let all = native::list(link, file.ino)?.snapshots.into_iter().map(|listed| operations::describe(listed.snapshot));
-    all.filter(|snapshot| !snapshot.is_deleted && is_backup_base(&snapshot.name)).try_for_each(|base| {
-        operations::delete(link, file.ino, &base)
-            .with_context(|| format!("cannot delete snapshot `{}@{}`", file.name, base.name))
+    delete_bases_with_prefix(link, file.ino, BACKUP_PREFIX)
+        .with_context(|| format!("cannot change volume `{}`", file.name))
+}
+
+/// Like [`delete_bases`], for the snapshots of one repository. It fails at one that is open.
+pub fn delete_bases_with_prefix(link: &mut Link, ino: InodeId, prefix: &str) -> Result<()> {
+    let all = native::list(link, ino)?.snapshots.into_iter().map(|listed| operations::describe(listed.snapshot));
+    let mut bases = all
+        .filter(|snapshot| !snapshot.is_deleted && is_backup_base(&snapshot.name) && snapshot.name.starts_with(prefix));
+    bases.try_for_each(|base| {
+        operations::delete(link, ino, &base).with_context(|| format!("cannot delete snapshot `{}`", base.name))
     })
 }
 
