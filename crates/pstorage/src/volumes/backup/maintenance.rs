@@ -83,9 +83,9 @@ pub(super) fn delete(at: &ClusterSpec, a: &Delete, output: Output) -> Result<()>
   pstorage backup prune --keep 24h,14d,12mo
   pstorage backup prune                                  delete no backup, only unused data
 
-The policy above keeps a volume's last backup of each of 24 hours, 14 days and 12 months. It counts back from that volume's newest
-backup, which always stays. It applies to all clusters and schedules that use the target. Pruning waits for running backups, and new
-ones wait for it.")]
+The policy above keeps a volume's last backup of each of 24 hours, 14 days and 12 months. Only those in which the volume has a
+backup count, so its newest backup always stays. The policy applies to all clusters and schedules that use the target. Pruning waits
+for running backups, and new ones wait for it.")]
 pub struct Prune {
     /// The backups to keep, in the units h, d, w, mo and y.
     #[arg(long, value_name = "POLICY")]
