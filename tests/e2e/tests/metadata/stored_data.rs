@@ -4,11 +4,11 @@ use crate::{cluster, warning};
 use anyhow::{Result, ensure};
 use std::fs;
 use std::path::Path;
-use testkit::manual_cluster::pattern;
+use testkit::manual_cluster::{ManualCluster, pattern};
 use testkit::tools::run_in;
 
-fn open_and_finalize(archive: &str) -> Result<()> {
-    let mut c = cluster(archive)?;
+fn unpack(test: &str, archive: &str) -> Result<ManualCluster> {
+    let c = cluster(test)?;
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/metadata/level-1/{archive}.tar.gz"));
     run_in(&c.path(""), "tar", ["-xzf".as_ref(), archive.as_os_str(), "--no-same-owner".as_ref()])?;
     let written_at = fs::read_to_string(c.path("address"))?;
@@ -18,6 +18,11 @@ fn open_and_finalize(archive: &str) -> Result<()> {
             fs::read_to_string(c.path(file))?.replace(&format!("{written_at}:"), &format!("{}:", c.address(1))),
         )?;
     }
+    Ok(c)
+}
+
+fn open_and_finalize(archive: &str) -> Result<()> {
+    let mut c = unpack(archive, archive)?;
     for round in 0..2 {
         ["mds1", "cs1"].into_iter().try_for_each(|name| c.start(name))?;
         let status = c.wait_healthy(1, 1)?;
@@ -56,4 +61,21 @@ fn a_cluster_that_was_stopped_opens() -> Result<()> {
 #[test]
 fn a_cluster_that_was_killed_opens() -> Result<()> {
     open_and_finalize("killed")
+}
+
+#[test]
+fn the_cluster_stores_a_backup_target_only_after_the_upgrade() -> Result<()> {
+    let mut c = unpack("backup-upgrade", "stopped")?;
+    ["mds1", "cs1"].into_iter().try_for_each(|name| c.start(name))?;
+    c.wait_healthy(1, 1)?;
+    c.spawn_command("scheduler", c.command("backup scheduler"))?;
+    let added = c.sh("mkdir nas; echo secret | pstorage backup target add nas nas -P 2>&1")?;
+    ensure!(added.contains("is added only to this host") && added.contains("upgrade finalize"), "{added}");
+    c.refused("backup schedule set s v --every 365d", "upgrade finalize")?;
+
+    c.ok("upgrade finalize")?;
+    c.sh("head -c 2M /dev/urandom >image; pstorage volume import v image --replicas 1:1
+         pstorage backup schedule set s v --every 365d; pstorage backup schedule run s
+         pstorage backup restore v --to-file restored; cmp image restored")
+        .map(drop)
 }

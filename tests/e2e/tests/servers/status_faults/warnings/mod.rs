@@ -20,7 +20,7 @@ use testkit::released::{self, THIRD_RELEASE};
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const COMMON: &str = include_str!("common.sh");
 /// The cases of a script share a cluster.
-const SCRIPTS: [(&str, &str); 12] = [
+const SCRIPTS: [(&str, &str); 13] = [
     ("servers", include_str!("servers.sh")),
     ("growth", include_str!("growth.sh")),
     ("single-points", include_str!("single_points.sh")),
@@ -31,6 +31,7 @@ const SCRIPTS: [(&str, &str); 12] = [
     ("disasters", include_str!("disasters.sh")),
     ("stripes", include_str!("stripes.sh")),
     ("volumes", include_str!("volumes.sh")),
+    ("backups", include_str!("backups.sh")),
     ("nodes", include_str!("nodes.sh")),
     ("upgrade", include_str!("upgrade.sh")),
 ];
