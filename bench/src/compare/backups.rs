@@ -2,6 +2,7 @@
 
 use super::blocks::{BlockLoad, FileAccess, RunParams};
 use super::table::median;
+use super::workloads::{READ, WRITE};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -117,30 +118,20 @@ fn latency(c: &mut ManualCluster, a: &Arguments) -> Result<String> {
     c.spawn_command("scheduler", c.command("backup scheduler"))?;
     let access = FileAccess::Nbd(format!("nbd+unix:///v?socket={}", c.path("nbd.sock").display()));
     let (params, mut rows) = (RunParams { mib: LATENCY_MIB, seconds: 3, seed: a.seed }, Vec::new());
-    let p99 = |pattern, round| {
-        let load = BlockLoad {
-            pattern,
-            bytes: 4096,
-            depth: 1,
-            writers: 1,
-            fsync: 0,
-            direct: true,
-            cached: false,
-            own_files: false,
-        };
+    let p99 = |load: BlockLoad, round| {
         anyhow::Ok(load.run(&access, &RunParams { seed: params.seed + round, ..params }, &c.path(""))?.p99_us)
     };
     for rate in ["0", "50M"] {
         let mut samples: [Vec<f64>; 4] = Default::default();
         for round in 0..a.rounds.unwrap_or(5) {
-            let idle = [p99("randread", 2 * round)?, p99("randwrite", 2 * round)?];
+            let idle = [p99(READ, 2 * round)?, p99(WRITE, 2 * round)?];
             c.sh(&format!(
                 "mkdir new; echo secret | pstorage backup target add new new -P
                  pstorage backup schedule set s v --every 365d --target new --rate {rate}"
             ))?;
             let show = || c.json("backup schedule show s").unwrap_or_default();
             wait_until("the backup", TIMEOUT, || show()["last_run"]["progress"]["done"].as_u64() > Some(0))?;
-            let busy = [p99("randread", 2 * round + 1)?, p99("randwrite", 2 * round + 1)?];
+            let busy = [p99(READ, 2 * round + 1)?, p99(WRITE, 2 * round + 1)?];
             ensure!(show()["last_complete"].is_null(), "the backup has ended before the measurement");
             c.ok("backup schedule pause s")?;
             wait_until("the backup to stop", TIMEOUT, || show()["running"] == false)?;

@@ -111,7 +111,7 @@ const fn everyday(name: &'static str, title: &'static str, command: TreeCommand)
     Workload::new(name, title, Load::Everyday(command)).against(&[MOOSEFS], &[WRITEBACK, LOCAL])
 }
 
-const READ: BlockLoad = BlockLoad {
+pub(super) const READ: BlockLoad = BlockLoad {
     pattern: "randread",
     bytes: 4096,
     depth: 1,
@@ -122,7 +122,7 @@ const READ: BlockLoad = BlockLoad {
     own_files: false,
 };
 const READ_32: BlockLoad = BlockLoad { depth: 32, ..READ };
-const WRITE: BlockLoad = BlockLoad { pattern: "randwrite", ..READ };
+pub(super) const WRITE: BlockLoad = BlockLoad { pattern: "randwrite", ..READ };
 const WRITE_32: BlockLoad = BlockLoad { depth: 32, ..WRITE };
 const LARGE_READ: BlockLoad = BlockLoad { pattern: "read", bytes: 1 << 20, depth: 8, ..READ };
 const LARGE_WRITE: BlockLoad = BlockLoad { pattern: "write", ..LARGE_READ };

@@ -25,6 +25,14 @@ pub use types::retention::Retention;
 /// What to do if no host runs a schedule.
 pub const NO_SCHEDULER_ADVICE: &str = "check that a host with a server key runs its agent and the unit pstorage-backups, and is not busy with two other schedules";
 
+/// Returns what to do about a target in which verification has found damage.
+pub fn advice_on_damage(report: &VerifyReport) -> &'static str {
+    match report.is_damage_recorded {
+        true => "back up its volumes again, which replaces the damaged data that they still have",
+        false => "it cannot be written, so new backups may share the damaged data; back up to a new target now",
+    }
+}
+
 /// See [`Cluster::backups`].
 pub struct Backups<'a>(pub(crate) &'a Cluster);
 

@@ -102,13 +102,9 @@ impl Snapshots<'_> {
         Ok(convert::convert(&self.0.at, volume, &|link, name| refuse_if_lun(link, name, "convert"), self.0.observer())?)
     }
 
-    /// Takes a snapshot once in each `interval` of whole seconds, and keeps the last `keep`, from 1 to 254.
-    pub fn set_schedule(&self, volume: &str, interval: Duration, keep: u32) -> Result<()> {
-        self.0.with_link(|link| schedules::set(ENGINES, link, volume, interval.as_secs(), Some(keep), self.1))
-    }
-
-    /// Like [`Self::set_schedule`], with a policy that may keep by age. That needs native snapshots.
-    pub fn set_schedule_with_retention(&self, volume: &str, interval: Duration, retention: Retention) -> Result<()> {
+    /// Takes a snapshot once in each `interval` of whole seconds. A plain count keeps the last 1 to 254. Keeping by age needs
+    /// native snapshots.
+    pub fn set_schedule(&self, volume: &str, interval: Duration, retention: Retention) -> Result<()> {
         self.0.with_link(|link| {
             schedules::set_with_retention(ENGINES, link, volume, interval.as_secs(), retention, self.1)
         })

@@ -150,7 +150,6 @@ pub(crate) fn space_of(link: &mut Link, ino: InodeId) -> anyhow::Result<Space> {
     }
 }
 
-/// Returns `None` if the volume has just been deleted.
 pub(crate) fn require_placeable(link: &mut Link, ino: InodeId, name: &str) -> anyhow::Result<()> {
     session::ensure_as!(NoSpace, space_of(link, ino)?.total > 0, "cannot create volume `{name}`: {TOO_FEW_SERVERS}");
     Ok(())
@@ -161,6 +160,7 @@ pub(crate) fn set_label(link: &mut Link, ino: InodeId, label: &str) -> anyhow::R
     Ok(())
 }
 
+/// Returns `None` if the volume has just been deleted.
 fn read_state(link: &mut Link, name: String, ino: InodeId, size: u64) -> anyhow::Result<Option<VolumeState>> {
     let mut read = || {
         let label = match link.meta(MetaOp::Getxattr { ino, name: LABEL_XATTR.into() })? {

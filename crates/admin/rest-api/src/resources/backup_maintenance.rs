@@ -7,7 +7,7 @@ use crate::output::{Accepted, Json};
 use crate::values::{RetentionPolicy, Time};
 use crate::{Call, Error};
 use manage::ErrorKind;
-use manage::backups::{Depth, LockInfo};
+use manage::backups::{Depth, LockInfo, advice_on_damage};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -52,11 +52,10 @@ pub fn verify(
             unrestorable: found.unrestorable.iter().map(damage).collect(),
         });
         monitor.report(BackupReport { verified, ..BackupReport::default() });
-        let advice = match found.is_damage_recorded {
-            _ if found.is_healthy() => return Ok(()),
-            true => "back up its volumes again, which replaces the damaged data that they still have",
-            false => "it cannot be written, so new backups may share the damaged data; back up to a new target now",
-        };
+        if found.is_healthy() {
+            return Ok(());
+        }
+        let advice = advice_on_damage(&found);
         Err(Error::of(ErrorKind::Other, format!("backup target `{}` is damaged; {advice}", target.name())))
     })
 }

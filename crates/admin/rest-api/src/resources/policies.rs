@@ -131,7 +131,7 @@ pub fn set_schedule(call: Call, (Path(at), Body(new)): (Path<InSchedule>, Body<N
         (None, Some(policy)) => policy.get()?,
         _ => return Err(Error::of(ErrorKind::InvalidInput, "a schedule needs either `keep` or `retention`")),
     };
-    snapshots.set_schedule_with_retention(&at.volume, Duration::from_secs(at.interval.get()), retention)?;
+    snapshots.set_schedule(&at.volume, Duration::from_secs(at.interval.get()), retention)?;
     read(&call, &at.volume)
 }
 

@@ -3,7 +3,7 @@
 use super::{Output, TargetChoice, list_json, table};
 use crate::observer::Terminal;
 use anyhow::{Result, ensure};
-use manage::backups::{Backup, Depth, Id, LockInfo, Retention, Target, short_id};
+use manage::backups::{Backup, Depth, Id, LockInfo, Retention, Target, advice_on_damage, short_id};
 use manage::{ClusterSpec, Observer};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -43,11 +43,7 @@ pub(super) fn verify(at: &ClusterSpec, a: &Verify, output: Output) -> Result<()>
     let what = if a.read_data { "all data" } else { "the structure" };
     let result = if report.is_healthy() { ", and found no damage" } else { "" };
     output.line(json, &format!("Checked {what} of {}{result}.", count(report.snapshots)));
-    let advice = match report.is_damage_recorded {
-        true => "back up its volumes again, which replaces the damaged data that they still have",
-        false => "it cannot be written, so new backups may share the damaged data; back up to a new target now",
-    };
-    ensure!(report.is_healthy(), "target `{}` is damaged; {advice}", target.name());
+    ensure!(report.is_healthy(), "target `{}` is damaged; {}", target.name(), advice_on_damage(&report));
     Ok(())
 }
 

@@ -192,7 +192,7 @@ pub fn schedule(cluster: &Cluster, a: &SetSchedule) -> Result<Outcome> {
     let (volume, interval, every) = (&a.volume, Duration::from_secs(a.every), interval_text(a.every));
     let text = match a.keep.filter(|_| !a.remove) {
         Some(keep) => {
-            cluster.snapshots().with_engine(a.choice.engine).set_schedule_with_retention(volume, interval, keep)?;
+            cluster.snapshots().with_engine(a.choice.engine).set_schedule(volume, interval, keep)?;
             format!("Volume `{volume}` gets a snapshot every {every}, and keeps {keep}.")
         }
         None => {
