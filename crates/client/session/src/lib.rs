@@ -31,7 +31,8 @@ pub fn host_name() -> String {
     cluster::config_dirs().into_iter().find_map(read).unwrap_or_else(system_host_name)
 }
 
-/// Returns the name that `hostname` prints.
+/// Returns the name that `hostname` prints, unless `PSTORAGE_HOST_NAME` replaces it. A pod needs that to go by its node's name.
 pub fn system_host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    let given = std::env::var("PSTORAGE_HOST_NAME").ok().filter(|name| !name.is_empty());
+    given.unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned())
 }

@@ -3,12 +3,12 @@
 //! The kubelet shows a Secret as read-only files, so a plug-in works with a copy of its key. The controller stores the renewed
 //! keys and the servers' addresses in a second Secret, from which a plug-in continues after its pod has been replaced.
 
-use crate::api::Api;
 use crate::helper;
 use crate::plan::{condition, names};
 use anyhow::{Context, Result};
 use data_encoding::BASE64;
 use hyper::Method;
+use kube_api::Api;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use session::cluster::{ClusterSpec, parse_bootstrap};

@@ -1,7 +1,6 @@
 //! The command `pstorage csi`.
 
 use crate::access::{self, CONTROLLER_KEY_ENTRY, KeyCopy, NODE_KEY_ENTRY, StateSecret};
-use crate::api::Api;
 use crate::controller::{Controller, Restores};
 use crate::failover::Failover;
 use crate::grpc::{self, Plugin};
@@ -11,6 +10,7 @@ use crate::node::{Daemons, Node};
 use crate::operations::{InProgress, repeat, repeat_every};
 use crate::plan::names::Prefix;
 use anyhow::{Context, Result, ensure};
+use kube_api::Api;
 use lifecycle::observe::{Ports, serve_metrics};
 use manage::Cluster;
 use session::cluster::ClusterSpec;

@@ -4,14 +4,14 @@
 //! elsewhere. A wrong verdict therefore restarts a pod, and cannot give a volume two writers. Several controllers can run this
 //! at once, because each change names the version of the object that it is meant for.
 
-use crate::api::Api;
-use crate::events::Events;
 use crate::operations::repeat;
 use crate::plan::attachment::place_of;
 use crate::plan::names::{Prefix, Storage};
 use crate::plan::release::{self, Claims, Heartbeats, Obstacle, items};
 use anyhow::Result;
 use hyper::Method;
+use kube_api::Api;
+use kube_api::Events;
 use manage::Cluster;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,8 @@ pub struct Failover {
 
 impl Failover {
     pub fn run(&self) -> ! {
-        let (mut heartbeats, mut events, mut examined) = (Heartbeats::default(), Events::default(), BTreeMap::new());
+        let (mut heartbeats, mut events, mut examined) =
+            (Heartbeats::default(), Events::new(crate::DRIVER_NAME), BTreeMap::new());
         repeat("failover", || match self.api.get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases") {
             Ok(leases) => {
                 let silent = heartbeats.observe(items(&leases["items"]), Instant::now(), self.delay);

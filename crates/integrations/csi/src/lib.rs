@@ -1,7 +1,7 @@
 //! The Container Storage Interface (CSI) driver, through which Kubernetes provisions, attaches and mounts volumes.
 //!
 //! `plan` decides and performs no I/O. `controller` and `node` read the present state for every call, and take the steps that
-//! are still missing, so they store no state of their own. Only `grpc` and `api` are asynchronous. Except for a restored
+//! are still missing, so they store no state of their own. Only `grpc` is asynchronous. Except for a restored
 //! backup, no data passes through this crate: each staged volume has a `pstorage map` or `pstorage mount` process, which
 //! outlives the driver.
 #![deny(unsafe_code)]
@@ -13,10 +13,8 @@ extern crate terminal;
 mod error;
 
 mod access;
-mod api;
 mod command;
 mod controller;
-mod events;
 mod failover;
 mod grpc;
 mod helper;

@@ -1,13 +1,13 @@
 //! Warns the users of claims before the cluster is full.
 
 use super::Controller;
-use crate::api::Api;
-use crate::events::Events;
 use crate::operations::repeat_every;
 use crate::plan::condition;
 use crate::plan::names::{DIRECTORIES, Storage};
 use crate::plan::release::{bound_volumes, items};
 use anyhow::Result;
+use kube_api::Api;
+use kube_api::Events;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 impl Controller {
     pub fn watch_space(&self, api: &Api) -> ! {
-        let mut events = Events::default();
+        let mut events = Events::new(crate::DRIVER_NAME);
         repeat_every(INTERVAL, "events", || {
             self.warn_of_space(api, &mut events).unwrap_or_else(|e| vec![format!("{e:#}")])
         })

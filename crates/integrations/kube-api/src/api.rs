@@ -1,10 +1,12 @@
 //! A blocking client of the Kubernetes API, with the credentials of the pod's service account.
 
 use anyhow::{Context, Result, ensure};
+use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Body, Method, Request, StatusCode};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,14 @@ pub struct Api {
     port: u16,
     tls: TlsConnector,
     runtime: Runtime,
+}
+
+fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
+    serde_json::from_slice(body).with_context(|| format!("GET {path}: unexpected reply"))
+}
+
+fn message_of(failure: &[u8]) -> Value {
+    serde_json::from_slice::<Value>(failure).unwrap_or_default().get("message").cloned().unwrap_or_default()
 }
 
 impl Api {
@@ -49,20 +59,30 @@ impl Api {
 
     pub fn get(&self, path: &str) -> Result<Value> {
         let (status, body) = self.request(Method::GET, path, Body::empty())?;
-        ensure!(status.is_success(), "GET {path}: {status}: {}", body["message"]);
-        Ok(body)
+        ensure!(status.is_success(), "GET {path}: {status}: {}", message_of(&body));
+        parse(path, &body)
+    }
+
+    /// Returns `None` if the object does not exist.
+    pub fn find<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
+        let (status, body) = self.request(Method::GET, path, Body::empty())?;
+        if status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        ensure!(status.is_success(), "GET {path}: {status}: {}", message_of(&body));
+        parse(path, &body).map(Some)
     }
 
     /// Returns false if the object has changed, is gone, or already exists.
     pub fn change(&self, method: Method, path: &str, body: &Value) -> Result<bool> {
         let (status, body) = self.request(method.clone(), path, body.to_string().into())?;
         let is_outdated = matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT);
-        ensure!(status.is_success() || is_outdated, "{method} {path}: {status}: {}", body["message"]);
+        ensure!(status.is_success() || is_outdated, "{method} {path}: {status}: {}", message_of(&body));
         Ok(!is_outdated)
     }
 
     /// Each request has a connection of its own, so that none waits on an API server that has failed with the node.
-    fn request(&self, method: Method, path: &str, body: Body) -> Result<(StatusCode, Value)> {
+    fn request(&self, method: Method, path: &str, body: Body) -> Result<(StatusCode, Bytes)> {
         // The kubelet replaces the token before it expires.
         let token =
             std::fs::read_to_string(format!("{ACCOUNT}/token")).context("failed to read the account's token")?;
@@ -81,7 +101,7 @@ impl Api {
                 hyper::client::conn::Builder::new().http2_only(true).handshake(stream).await?;
             tokio::spawn(connection);
             let (head, body) = sender.send_request(request).await?.into_parts();
-            anyhow::Ok((head.status, serde_json::from_slice(&hyper::body::to_bytes(body).await?)?))
+            anyhow::Ok((head.status, hyper::body::to_bytes(body).await?))
         };
         let result = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await? });
         result.with_context(|| format!("cannot reach the Kubernetes API at {host}:{}", self.port))

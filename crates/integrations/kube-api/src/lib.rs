@@ -1,0 +1,9 @@
+//! A small blocking client of the Kubernetes API, for programs that run in a pod.
+#![forbid(unsafe_code)]
+
+mod api;
+mod events;
+
+pub use api::Api;
+pub use events::{Events, Severity};
+pub use hyper::Method;
