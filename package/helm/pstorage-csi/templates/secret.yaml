@@ -3,7 +3,7 @@
 {{- end }}
 {{- if and .Values.key (not .Values.existingSecret) }}
 {{- if and .Values.directories (not .Values.nodeKey) }}
-{{- fail "with `directories`, set `nodeKey` to a client-only key, so that the nodes do not get the server key" }}
+{{- fail "with `directories`, set `nodeKey` to a weaker key, so that the nodes do not get the controller's" }}
 {{- end }}
 apiVersion: v1
 kind: Secret

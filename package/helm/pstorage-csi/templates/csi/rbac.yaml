@@ -1,5 +1,6 @@
 {{- /* The node plug-in does not use the Kubernetes API, and the controller reaches only its own Secret. */ -}}
 {{- $name := printf "%s-controller" .Release.Name -}}
+{{- $global := include "pstorage.globalName" (list . "controller") -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -9,7 +10,7 @@ metadata:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: {{ $name }}
+  name: {{ $global }}
 rules:
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update]}
@@ -32,6 +33,9 @@ rules:
     verbs: [get, list, watch, update, patch]
   - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents/status], verbs: [update, patch]}
   {{- end }}
+  {{- if .Values.storageCapacity }}
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+  {{- end }}
   {{- if .Values.failover }}
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
   - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
@@ -41,8 +45,8 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: {{ $name }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}}
+  name: {{ $global }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $global }}}
 subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -52,7 +56,12 @@ metadata:
   namespace: {{ .Release.Namespace }}
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
-  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ .Release.Name }}-state], verbs: [patch]}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pstorage.stateSecret" . }}], verbs: [get, patch]}
+  {{- if .Values.storageCapacity }}
+  - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
+  - {apiGroups: [""], resources: [pods], verbs: [get]}
+  - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -66,7 +75,7 @@ subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Name
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ $name }}
+  name: {{ $global }}
   namespace: kube-node-lease
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list]}
@@ -74,8 +83,8 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ $name }}
+  name: {{ $global }}
   namespace: kube-node-lease
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $global }}}
 subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}]
 {{- end }}

@@ -1,13 +1,17 @@
+{{- $driver := include "pstorage.driverName" . }}
+{{- $storageClass := include "pstorage.className" (list . .Values.storageClass) }}
+{{- $snapshotClass := include "pstorage.className" (list . .Values.snapshotClass) }}
 {{- with .Values.storageClass }}
-{{- if .name }}
+{{- if $storageClass }}
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
-  name: {{ .name }}
+  name: {{ $storageClass }}
   annotations:
     storageclass.kubernetes.io/is-default-class: {{ .default | quote }}
-provisioner: csi.pstorage
+provisioner: {{ $driver }}
 allowVolumeExpansion: true
+volumeBindingMode: {{ .volumeBindingMode | default "Immediate" }}
 reclaimPolicy: {{ .reclaimPolicy }}
 mountOptions: {{ toJson .mountOptions }}
 {{- with .parameters }}
@@ -19,21 +23,25 @@ parameters:
 {{- end }}
 {{- end }}
 {{- end }}
-{{- if and .Values.snapshotClass.name (include "pstorage.hasSnapshots" .) }}
+{{- if and $snapshotClass (include "pstorage.hasSnapshots" .) }}
 ---
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
-  name: {{ .Values.snapshotClass.name }}
-driver: csi.pstorage
+  name: {{ $snapshotClass }}
+  {{- if .Values.snapshotClass.default }}
+  annotations:
+    snapshot.storage.kubernetes.io/is-default-class: "true"
+  {{- end }}
+driver: {{ $driver }}
 deletionPolicy: {{ .Values.snapshotClass.deletionPolicy }}
 {{- if .Values.groupSnapshots }}
 ---
 apiVersion: groupsnapshot.storage.k8s.io/v1beta2
 kind: VolumeGroupSnapshotClass
 metadata:
-  name: {{ .Values.snapshotClass.name }}
-driver: csi.pstorage
+  name: {{ $snapshotClass }}
+driver: {{ $driver }}
 deletionPolicy: {{ .Values.snapshotClass.deletionPolicy }}
 {{- end }}
 {{- end }}

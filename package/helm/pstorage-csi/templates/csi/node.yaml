@@ -1,17 +1,18 @@
 {{- $labels := include "pstorage.labels" (list . "node") }}
 {{- $kubelet := .Values.node.kubeletDir | trimSuffix "/" }}
-{{- $plugin := printf "%s/plugins/csi.pstorage" $kubelet }}
+{{- $plugin := printf "%s/plugins/%s" $kubelet (include "pstorage.driverName" .) }}
+{{- $metrics := .Values.node.metrics }}
+{{- with .Values.storage }}
+{{- $metrics = $metrics | default (printf "127.0.0.1:%d" (add .port 3)) }}
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
-metadata:
-  name: {{ .Release.Name }}-node
-  namespace: {{ .Release.Namespace }}
+metadata: {{- include "pstorage.metadata" (list . "node") | nindent 2 }}
 spec:
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
-    metadata:
-      labels: {{- $labels | nindent 8 }}
+    metadata: {{- include "pstorage.podMetadata" (list . "node") | nindent 6 }}
     spec:
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
@@ -19,8 +20,8 @@ spec:
       hostNetwork: true
       hostPID: true
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.node.nodeSelector }}
-      tolerations: {{ toJson .Values.node.tolerations }}
+      {{- include "pstorage.placement" .Values.node | nindent 6 }}
+      enableServiceLinks: false
       containers:
         - name: driver
           {{- include "pstorage.image" . | nindent 10 }}
@@ -29,21 +30,26 @@ spec:
             {{- include "pstorage.clusterArguments" . | nindent 12 }}
             - node
             - --socket={{ $plugin }}/csi.sock
-            - --prefix={{ .Values.prefix }}
+            {{- include "pstorage.driverArguments" . | nindent 12 }}
             - --name=$(NODE_NAME)
             - --cgroups=/host/cgroup
             - --state=/state
             {{- with .Values.node.driver }}
             - --driver={{ . }}
             {{- end }}
-            {{- with .Values.node.metrics }}
+            {{- with $metrics }}
             - --metrics={{ . }}
             {{- end }}
           env:
+            {{- if .Values.storage }}
+            - {name: PSTORAGE_FIND_BY, value: list}
+            - {name: PSTORAGE_HOST_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- end }}
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             {{- if include "pstorage.secret" . }}
             - {name: PSTORAGE_KEY, value: /secret/node.key}
             {{- end }}
+          {{- include "pstorage.pluginProbes" (list $metrics true) | nindent 10 }}
           resources: {{ toJson .Values.node.resources }}
           volumeMounts:
             - {name: kubelet, mountPath: {{ $kubelet }}, mountPropagation: Bidirectional}
@@ -54,7 +60,7 @@ spec:
             - {name: mount-options, mountPath: /run/mount}
             - {name: state, mountPath: /state, readOnly: true}
             - {name: logs, mountPath: /var/log/pstorage}
-            {{- if .Values.encryptionSecret }}
+            {{- if include "pstorage.encryptionSecret" . }}
             - {name: encryption-keys, mountPath: /etc/pstorage/encryption-keys, readOnly: true}
             {{- end }}
             {{- if include "pstorage.secret" . }}
@@ -66,7 +72,7 @@ spec:
           # SELinux lets only a privileged container connect to the socket of another privileged one.
           securityContext: {privileged: true, readOnlyRootFilesystem: true}
           args: [--csi-address=/csi/csi.sock, --kubelet-registration-path={{ $plugin }}/csi.sock]
-          resources: {{ toJson .Values.node.resources }}
+          resources: {{ .Values.node.sidecarResources | default .Values.node.resources | toJson }}
           volumeMounts:
             - {name: plugin, mountPath: /csi}
             - {name: registration, mountPath: /registration}
@@ -81,7 +87,5 @@ spec:
         # systemd finds the option _netdev here.
         - {name: mount-options, hostPath: {path: /run/mount, type: DirectoryOrCreate}}
         - {name: logs, hostPath: {path: /var/log/pstorage, type: DirectoryOrCreate}}
-        {{- with .Values.encryptionSecret }}
-        - {name: encryption-keys, secret: {secretName: {{ quote . }}, defaultMode: 256}}
-        {{- end }}
+        {{- include "pstorage.encryptionVolume" . | nindent 8 }}
         {{- include "pstorage.secretVolumes" (list . "node.key") | nindent 8 }}

@@ -1,8 +1,9 @@
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
-  name: csi.pstorage
+  name: {{ include "pstorage.driverName" . }}
 spec:
   attachRequired: true
+  storageCapacity: {{ .Values.storageCapacity | default false }}
   fsGroupPolicy: File
   volumeLifecycleModes: [Persistent]

@@ -1,0 +1,184 @@
+# The name of the pstorage cluster. The default is the release's name. A new installation with the same name adopts the data on the nodes.
+cluster: ""
+# Volumes are named PREFIX-*. The prefix cannot change.
+prefix: k8s
+# The default is csi.pstorage for the release `pstorage`, and otherwise RELEASE.csi.pstorage. It cannot change once there are claims.
+driverName: ""
+
+storage:
+  # The directory on each node for the configuration and the metadata. The default is /var/lib/pstorage-kubernetes/CLUSTER.
+  dataDir: ""
+  # Each node's disks: block devices below /dev, which are formatted, or directories. A node without any keeps its data in dataDir.
+  disks: []
+  # Replaces `disks` for single nodes, such as {worker1: [/dev/nvme1n1, /mnt/ssd]}.
+  nodeDisks: {}
+  # The network for storage traffic, such as 10.1.0.0/24. The default is each node's address in Kubernetes.
+  network: ""
+  # This port and the next three are opened on the hosts, so a second release needs others. Chunk servers take free ports in 2700-2999.
+  port: 2510
+  # How long a cordon postpones the repair of a node's replicas.
+  maintenance: 30m
+  # How long after the deletion of a Node its servers are replaced.
+  replaceAfter: 10m
+  # These three choose the nodes that store data.
+  nodeSelector: {}
+  affinity: {}
+  tolerations: []
+  podAnnotations: {}
+  podLabels: {}
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  # Further volumes for the storage pods and the dashboard, such as a backup target's directory.
+  volumes: []
+  volumeMounts: []
+
+# Each storage node has a guard pod, whose PodDisruptionBudget delays a drain that would stop the storage.
+guard:
+  podAnnotations: {}
+  podLabels: {}
+  resources:
+    requests: {cpu: 1m, memory: 8Mi}
+
+# It runs on a storage node, and also serves the cluster's metrics.
+dashboard:
+  enabled: true
+  # Use "[::]" for IPv6 pods.
+  listen: 0.0.0.0
+  # Otherwise every pod can read the status and the names of volumes and claims. Actions always need a login.
+  requireLogin: false
+  # An existing Secret of the type kubernetes.io/tls. Without one, logins work only through `kubectl port-forward`.
+  tlsSecret: ""
+  service:
+    type: ClusterIP
+    annotations: {}
+  nodeSelector: {}
+  affinity: {}
+  # It also has storage.tolerations.
+  tolerations:
+    - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+    - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+  podAnnotations: {}
+  podLabels: {}
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
+# The first two are created if the Prometheus operator's CRDs exist when the chart is installed or upgraded. The rules and the Grafana
+# dashboard cover all clusters, so a second release can disable them.
+monitoring:
+  serviceMonitor:
+    enabled: true
+    # The labels that your Prometheus selects, such as {release: kube-prometheus-stack}.
+    labels: {}
+    interval: 30s
+    # Further fields of the dashboard's endpoint: tlsConfig for dashboard.tlsSecret, and authorization for dashboard.requireLogin.
+    dashboardEndpoint: {}
+  prometheusRule:
+    enabled: true
+    labels: {}
+  # A ConfigMap for Grafana's sidecar.
+  grafanaDashboard:
+    enabled: true
+    labels: {grafana_dashboard: "1"}
+    annotations: {}
+
+# The Secret with one entry for each key that the StorageClass parameter encryptionKey names. The default is RELEASE-encryption-keys.
+# Unless it exists, it is created with the entry `default`. Uninstalling leaves it in place.
+encryptionSecret: ""
+# An existing Secret with files from /etc/pstorage/backup-targets. The controller restores claims from those targets.
+backupTargetsSecret: ""
+
+# Provide ReadWriteMany file systems.
+directories: true
+# Move the pods of a node whose kubelet has been silent for this long, if the storage cannot reach it either. For that, the
+# controller may delete any pod and change the status of nodes. An empty value disables it.
+failover: 20s
+# Needs the VolumeGroupSnapshot CRDs, and a snapshot controller with that feature.
+groupSnapshots: false
+# Publish the free space to the scheduler, which uses it for classes with the volumeBindingMode WaitForFirstConsumer.
+storageCapacity: true
+# Take a volume from a node that has no VolumeAttachment for it, as after a rebuild of Kubernetes. That node is fenced first.
+releaseStaleAttachments: true
+# Create a ResourceQuota that admits the priority classes system-*. GKE needs one outside kube-system, and gets it without this value.
+priorityQuota: false
+
+# The image from `cargo xtask image`. The default tag is the chart's appVersion.
+image:
+  repository: localhost/pstorage
+  tag: ""
+  # sha256:..., which takes precedence over the tag.
+  digest: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+# Each may end with @sha256:...
+sidecars:
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.0.0
+  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.10.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.0.0
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.4.0
+  registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.15.0
+
+controller:
+  # Failover needs a controller on another node than the one that fails.
+  replicas: 2
+  # With Ignore, the controllers share a node only if nodeSelector and affinity admit no other. With Honor, they also do so while the
+  # other nodes are cordoned or tainted, and then stay together.
+  nodeTaintsPolicy: Ignore
+  # Where to serve Prometheus metrics, such as 0.0.0.0:2540, or [::]:2540 for IPv6 pods. The driver's probes need this port.
+  metrics: 0.0.0.0:2540
+  nodeSelector: {}
+  affinity: {}
+  podAnnotations: {}
+  podLabels: {}
+  tolerations:
+    # The second controller needs a node in a cluster with one worker too.
+    - {key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}
+    - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+    - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+  # Two restores from backups can run at a time. With a memory limit, allow 512 MiB for each.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  # For each sidecar. The default is `resources`.
+  sidecarResources: {}
+  # Further volumes for the driver's container, such as a backup target's directory, or CA certificates in /etc/ssl/certs.
+  volumes: []
+  volumeMounts: []
+
+node:
+  kubeletDir: /var/lib/kubelet
+  # ublk, nbd or loop. The default is the first that the kernel offers, but nbd if ublk devices cannot grow, as before Linux 6.16.
+  driver: ""
+  # This port is opened on the host. The driver's probes need it. The default is storage.port + 3 on 127.0.0.1.
+  metrics: ""
+  nodeSelector: {}
+  affinity: {}
+  podAnnotations: {}
+  podLabels: {}
+  tolerations:
+    - operator: Exists
+  # The volumes' processes run outside the pod, and are not counted here.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  # For each sidecar. The default is `resources`.
+  sidecarResources: {}
+
+storageClass:
+  enabled: true
+  # The default is the release's name.
+  name: ""
+  default: true
+  reclaimPolicy: Delete
+  volumeBindingMode: WaitForFirstConsumer
+  # replicas, tier, failureDomain, durability, encoding, encodeAfter, allowLessRedundancy, iops, bandwidth,
+  # encryptionKey, backupSchedule and csi.storage.k8s.io/fstype.
+  parameters: {}
+  # XFS and ext4 are mounted with discard, unless this has nodiscard. Directories ignore the options that they do not know.
+  mountOptions: []
+
+# It is created, and snapshots work, if the VolumeSnapshot CRDs exist when the chart is installed or upgraded.
+snapshotClass:
+  enabled: true
+  # The default is the release's name.
+  name: ""
+  # Whether it is the default among the snapshot classes of this driver.
+  default: true
+  deletionPolicy: Delete
