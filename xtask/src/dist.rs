@@ -1,5 +1,6 @@
 //! `cargo xtask dist`, `deb` and `image`: build the files of a release.
 
+mod charts;
 mod contents;
 mod deb;
 pub mod files;
@@ -38,24 +39,31 @@ pub fn build_deb(root: &Path, options: &Options) -> Result<[PathBuf; 3], String>
 
 /// Builds the container image and returns its path.
 pub fn build_image(root: &Path, options: &Options) -> Result<PathBuf, String> {
-    let (out, missing) = (root.join("target/image"), setup::for_image());
-    if !missing.is_empty() {
-        return Err(missing.join("\n"));
-    }
+    let out = root.join("target/image");
+    require(setup::for_image())?;
     image::build(&prepare(root, options, &out, false)?, &out)
 }
 
-/// Builds all packages and their checksum file, and returns their paths.
+/// Builds all packages, the image, the charts and their checksum file, and returns their paths.
 pub fn build_all(root: &Path, options: &Options) -> Result<Vec<PathBuf>, String> {
     let out = root.join("target/dist");
+    require(setup::for_image())?;
+    if run_tool(Command::new("helm").arg("version")).is_err() {
+        require(setup::for_kubernetes()).map_err(|_| "packaging the charts needs helm; install it, or micromamba")?;
+    }
     let contents = with_book(prepare(root, options, &out, true)?, options)?;
     let mut files = Vec::from(deb::build(&contents, &out)?);
-    files.extend([rpm::build(&contents, &out)?, tarball::build(&contents, &out)?]);
+    files.extend([rpm::build(&contents, &out)?, tarball::build(&contents, &out)?, image::build(&contents, &out)?]);
+    files.extend(charts::build(root, &out)?);
     let names = files.iter().filter_map(|file| file.file_name());
     let sums = out.join("SHA256SUMS");
     write(&sums, run_tool(Command::new("sha256sum").args(names).current_dir(&out))?, 0o644)?;
     files.push(sums);
     Ok(files)
+}
+
+fn require(missing: Vec<String>) -> Result<(), String> {
+    if missing.is_empty() { Ok(()) } else { Err(missing.join("\n")) }
 }
 
 /// Builds the book, with the commands of the binary that is packaged.
@@ -72,10 +80,7 @@ fn with_book(contents: Contents, options: &Options) -> Result<Contents, String> 
 
 /// Installs missing tools, builds the binary unless one is given, and empties `out`.
 fn prepare(root: &Path, options: &Options, out: &Path, has_rpm: bool) -> Result<Contents, String> {
-    let missing = setup::for_packages(has_rpm);
-    if !missing.is_empty() {
-        return Err(missing.join("\n"));
-    }
+    require(setup::for_packages(has_rpm))?;
     let program = match &options.program {
         Some(path) => path.clone(),
         None => {

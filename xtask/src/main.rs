@@ -64,9 +64,9 @@ enum Task {
     Book(book::Options),
     /// Build the Debian packages in target/deb
     Deb(dist::Options),
-    /// Build the Debian packages, an RPM, a tarball and their checksums in target/dist
+    /// Build the Debian packages, an RPM, a tarball, the OCI image, the Helm charts and their checksums in target/dist
     Dist(dist::Options),
-    /// Build the OCI image of the Kubernetes driver in target/image, without a container engine
+    /// Build the OCI image for Kubernetes in target/image, without a container engine
     Image(dist::Options),
 }
 

@@ -1,5 +1,5 @@
 //! The container image as an OCI archive. Its one layer has the `pstorage` binary, and this Debian
-//! host's programs that the CSI node plug-in runs, with their libraries and licences.
+//! host's programs that the CSI node plug-in and the storage pods run, with their libraries and licences.
 
 use super::VERSION;
 use super::contents::Contents;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PROGRAMS: [&str; 11] = [
+const PROGRAMS: [&str; 12] = [
     "/bin/mount",
     "/bin/umount",
     "/sbin/blkid",
@@ -19,6 +19,7 @@ const PROGRAMS: [&str; 11] = [
     "/sbin/mkfs.xfs",
     "/sbin/modprobe",
     "/sbin/resize2fs",
+    "/sbin/wipefs",
     "/sbin/xfs_growfs",
     "/sbin/xfs_repair",
 ];
@@ -121,13 +122,4 @@ fn add_blob(layout: &Path, kind: &str, content: &[u8]) -> Result<Value, String> 
     std::fs::rename(&new, layout.join("blobs").join(digest.replace(':', "/")))
         .map_err(|e| format!("{}: {e}", new.display()))?;
     Ok(json!({ "mediaType": media_type(kind), "digest": digest, "size": content.len() }))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_chart_names_this_version() {
-        let chart = std::fs::read_to_string(crate::root().join("package/helm/pstorage-csi/Chart.yaml")).unwrap();
-        assert!(chart.contains(&format!("\nappVersion: {}\n", super::VERSION)), "{chart}");
-    }
 }
