@@ -176,6 +176,8 @@ power_on() {
     import_images "$node"
     connect_node "$node" "$address"
     wait_for 300 "$node to become ready; see $dir/$node/log" is_node_ready "$node"
+    # The first request finds the API server's old connection to the kubelet, and fails.
+    wait_for 120 "the kubelet of $node" api "/api/v1/nodes/$node/proxy/healthz"
 }
 
 # The control plane's machine is the switch, and the router between the nodes' pod networks. It has no route out.

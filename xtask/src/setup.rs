@@ -82,6 +82,22 @@ const END_TO_END: &[Requirement] = &[
     ("promtool", "prometheus", "alert tests"),
     ("chromium", "chromium", "dashboard tests"),
 ];
+const KUBERNETES_NODES: &[Requirement] = &[
+    ("containerd", "containerd", "Kubernetes nodes"),
+    ("runc", "runc", "Kubernetes nodes"),
+    ("/usr/lib/cni/bridge", "containernetworking-plugins", "the pod network"),
+    ("ip", "iproute2", "the network between Kubernetes nodes"),
+    ("iptables", "iptables", "kube-proxy"),
+    ("conntrack", "conntrack", "kube-proxy"),
+    ("/usr/share/doc/busybox-static/copyright", "busybox-static", "test images"),
+    ("/usr/share/postgresql-common/supported-versions", "postgresql", "test images"),
+    ("psql", "postgresql-client", "database tests"),
+    ("openssl", "openssl", "the API server's certificate"),
+    ("curl", "curl", "requests to the API server"),
+    ("jq", "jq", "reading JSON in scripts"),
+];
+/// Packages of conda-forge.
+const KUBERNETES: &[&str] = &["etcd", "kubernetes-server", "kubernetes-node", "kubernetes-client", "kubernetes-helm"];
 
 /// The kernel parameter that enables FUSE over io_uring.
 const FUSE_URING_PARAMETER: &str = "/sys/module/fuse/parameters/enable_uring";
@@ -133,12 +149,25 @@ pub fn for_kubernetes() -> Vec<String> {
             .any(|name| !is_installed(name) && !dir.join("bin").join(name).exists())
     };
     if is_missing() {
-        install_from_conda_forge(&dir, &["etcd", "kubernetes-server", "kubernetes-client", "kubernetes-helm"]);
+        install_from_conda_forge(&dir, KUBERNETES);
     }
     Vec::from_iter(
         is_missing()
             .then(|| "the CSI tests need etcd, kube-apiserver, kubectl and helm; install them, or micromamba".into()),
     )
+}
+
+/// Installs what `tests/kubernetes/cluster.sh` needs. That script takes all of Kubernetes' programs from one directory.
+pub fn for_kubernetes_nodes() -> Vec<String> {
+    let mut problems = install_packages(KUBERNETES_NODES);
+    let dir = crate::root().join("target/kubernetes");
+    let is_missing = || std::env::var_os("PSTORAGE_KUBERNETES_BIN").is_none() && !dir.join("bin/kubelet").exists();
+    if is_missing() {
+        install_from_conda_forge(&dir, KUBERNETES);
+    }
+    let message = "target/kubernetes/bin has no kubelet; install micromamba, or set PSTORAGE_KUBERNETES_BIN";
+    problems.extend(is_missing().then(|| message.into()));
+    problems
 }
 
 /// Installs MinIO and SeaweedFS from conda-forge into `target/s3-servers`, with a restic that is newer than Debian's.

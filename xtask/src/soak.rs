@@ -33,8 +33,10 @@ enum Run {
     Advisories,
     /// Arguments for `ha-check`, which runs Pacemaker's `crm_simulate`.
     HaCheck(&'static str),
+    /// The path of a bash script.
+    Script(&'static str),
 }
-use Run::{Advisories, ApiDocs, Cargo, EndToEnd, HaCheck, Sim};
+use Run::{Advisories, ApiDocs, Cargo, EndToEnd, HaCheck, Script, Sim};
 
 /// Every test enforces its own limits and exits with a non-zero status if it misses one.
 const TESTS: &[(&str, Run)] = &[
@@ -112,6 +114,7 @@ const TESTS: &[(&str, Run)] = &[
     ("volume-snapshots", EndToEnd("volume-snapshots")),
     ("restore-seeds", Cargo("test --package e2e --test volumes -- --ignored --nocapture restore")),
     ("csi", Cargo("test --package e2e --test volumes -- --ignored --nocapture --test-threads 1 --skip iscsi csi::")),
+    ("kubernetes", Script("tests/kubernetes/soak.sh")),
     ("proxmox", Cargo("test --package e2e --test volumes -- --ignored --nocapture --test-threads 1 proxmox::")),
     ("snapshot-hosts", EndToEnd("snapshot-hosts")),
     ("snapshot-upgrade", EndToEnd("snapshot-upgrade")),
@@ -180,7 +183,7 @@ impl Run {
         match self {
             Sim(_) => "sim",
             EndToEnd(_) => "e2e",
-            Cargo(_) | ApiDocs | Advisories | HaCheck(_) => "other",
+            Cargo(_) | ApiDocs | Advisories | HaCheck(_) | Script(_) => "other",
         }
     }
 
@@ -194,6 +197,7 @@ impl Run {
                 .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"),
             Advisories => Step::cargo(name, "deny check advisories"),
             HaCheck(args) => Step::cargo(name, &format!("run --release --package ha-check -- {args}")),
+            Script(path) => Step::new(name, "bash", path),
         };
         let required_output = REQUIRED_OUTPUT.iter().find(|(test, _)| *test == name).map(|(_, text)| *text);
         Step { timeout: TIMEOUT, required_output, ..step }
@@ -206,7 +210,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
     let mut report = Report::default();
     if options.list {
         for (name, run) in tests {
-            println!("{name:24}{:7}cargo {}", run.group(), run.step(name).args.join(" "));
+            let step = run.step(name);
+            let program = step.program.rsplit('/').next().unwrap_or_default();
+            println!("{name:24}{:7}{program} {}", run.group(), step.args.join(" "));
         }
         return Ok(report);
     }
@@ -218,6 +224,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         }
         if tests.iter().any(|(name, _)| *name == "csi") {
             problems.extend(setup::for_kubernetes());
+        }
+        if tests.iter().any(|(name, _)| *name == "kubernetes") {
+            problems.extend(setup::for_kubernetes_nodes());
         }
         if tests.iter().any(|(name, _)| ["backup-servers", "backup-restore"].contains(name)) {
             problems.extend(setup::for_s3_servers());

@@ -1,0 +1,87 @@
+# Installing the chart, and what must work right afterwards.
+
+# Fails before anything slow has started.
+find_images() {
+    if [[ ! -d ${PSTORAGE_SIDECAR_IMAGES:-} ]] || ! compgen -G "$PSTORAGE_SIDECAR_IMAGES/*.tar" >/dev/null; then
+        die "the test cluster reaches no registry. Save each of these images with \`docker save -o NAME.tar IMAGE\`,
+and set PSTORAGE_SIDECAR_IMAGES to the directory of the archives:
+$(grep -ohE 'registry\.k8s\.io/[^" ]+' "$repository"/package/helm/*/values.yaml | sort -u)"
+    fi
+    image=${PSTORAGE_IMAGE:-$(cd "$repository" && cargo xtask image --quick | tail -1)}
+    [[ -f $image ]] || die "$image does not exist; set PSTORAGE_IMAGE to an archive from \`cargo xtask image\`"
+}
+
+step_images() {
+    local present needed name
+    cluster load "$image" "$PSTORAGE_SIDECAR_IMAGES"/*.tar
+    present=$(cluster run "$(nodes | tail -1)" ctr --namespace k8s.io images list --quiet)
+    needed=$(helm template "$release" "$chart" | grep -oP '^[ -]*image: "?\K[^" ]+')
+    for name in $needed; do
+        grep -qxF "$name" <<<"$present" || die "the chart needs the image $name; add its archive to $PSTORAGE_SIDECAR_IMAGES"
+    done
+}
+
+install_chart() { helm install "$release" "$chart" --create-namespace "$@" >"$state/notes-$release.txt"; }
+upgrade_chart() { helm upgrade "$release" "$chart" --reuse-values "$@" >/dev/null; }
+
+uninstall_chart() {
+    helm uninstall "$release"
+    # Helm leaves the pod of `helm test`.
+    eventually "the pods of $release to end" api_matches "$(pods_path)" '.items | all(.metadata.annotations["helm.sh/hook"])'
+}
+
+label_zones() {
+    local node
+    for node in $(nodes); do kubectl label --overwrite node "$node" "topology.kubernetes.io/zone=zone-${node#node}"; done
+}
+
+step_install() {
+    label_zones
+    local start=$EPOCHREALTIME
+    install_chart
+    create_claim ordinary ReadWriteOnce
+    fill_claims ordinary
+    check_target "from helm install to a written claim" "$(seconds_since "$start")" 120 s
+    wait_until_healthy
+    figure "from helm install to a healthy cluster: $(seconds_since "$start") s"
+}
+
+step_status() {
+    local volume
+    volume=$(volume_of ordinary)
+    pstorage status
+    pstorage volume list | tee "$state/volumes.txt"
+    grep -q "$volume.*default/ordinary" "$state/volumes.txt" || fail_later "volume list does not show the claim default/ordinary"
+}
+
+step_helm_test() { helm test "$release" --timeout "${patience}s" | grep -E '^Phase: +Succeeded'; }
+
+step_capacity() {
+    eventually "a CSIStorageCapacity with free space" api_matches /apis/storage.k8s.io/v1/csistoragecapacities \
+        ".items | any(.storageClassName == \"$release\" and (.capacity // \"0\") != \"0\")"
+}
+
+step_zones() {
+    eventually "each host's zone in its location" hosts_match \
+        'length == 3 and all((.name | sub("node"; "zone-")) as $zone | .location | contains($zone))'
+    pstorage host list
+}
+
+step_second_release() {
+    local release=second size=$((8 << 30)) disk volume
+    disk=$(cluster add-disk $size)
+    install_chart --set "storage.port=2610,storageClass.default=false,storage.disks={$disk}" \
+        --set "storage.nodeSelector.kubernetes\.io/hostname=$(nodes | tail -1)"
+    create_claim second ReadWriteOnce second
+    fill_claims second
+    wait_until_healthy 1
+    hosts_match ".[0].capacity | . > $size / 2 and . <= $size" || die "the second release does not have the capacity of $disk"
+    volume=$(volume_of second)
+    pstorage volume list | grep "$volume" || die "the second release does not have the volume of its claim"
+    verify_claims second ordinary
+    kubectl delete pvc second --timeout "${patience}s"
+    eventually "the deletion of $volume" api_matches /api/v1/persistentvolumes ".items | all(.metadata.name != \"$volume\")"
+    uninstall_chart
+    release=pstorage
+    wait_until_healthy
+}

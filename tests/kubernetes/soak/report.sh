@@ -1,0 +1,44 @@
+# Figures, failures that do not stop the run, and what is saved after a failure.
+
+figures=() failures=()
+
+figure() {
+    figures+=("$step: $*")
+    echo "   $*"
+}
+
+fail_later() {
+    failures+=("$step: $*")
+    echo "FAILED: $*"
+}
+
+# check_target WHAT VALUE LIMIT UNIT
+check_target() {
+    figure "$1: $2 $4 (target: under $3 $4)"
+    awk "BEGIN { exit !($2 < $3) }" || fail_later "$1: $2 $4, but the target is under $3 $4"
+}
+
+seconds_since() { awk "BEGIN { printf \"%.1f\", $EPOCHREALTIME - $1 }"; }
+
+print_summary() {
+    local line
+    echo "== summary after $SECONDS s"
+    for line in "${figures[@]}" "${failures[@]/#/FAILED }"; do echo "$line"; done
+}
+
+# The logs come from the nodes' directories, which works for nodes that are off too.
+save_diagnostics() {
+    local out machine command
+    out=$repository/target/kubernetes-soak/$(date -u +%Y%m%d-%H%M%S)-$step
+    mkdir -p "$out"
+    kubectl get nodes,pods,pdb,pvc,pv,volumeattachments,leases -A -o wide --request-timeout=30s &>"$out/objects.txt"
+    kubectl get nodes,pods,configmaps -A -o yaml --request-timeout=30s &>"$out/objects.yaml"
+    kubectl get events -A --sort-by=.metadata.creationTimestamp --request-timeout=30s &>"$out/events.txt"
+    for command in status "host list" "volume list" "event list"; do
+        (pstorage $command) &>"$out/pstorage-${command// /-}.txt" &
+    done
+    wait
+    for machine in "$dir"/control "$dir"/node?; do cp -r "$machine/log" "$out/${machine##*/}"; done
+    cp -r "$state" "$out/"
+    echo "Pods, events and logs are in $out"
+}
