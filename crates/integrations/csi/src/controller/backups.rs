@@ -21,9 +21,16 @@ use tonic::Code;
 pub struct BackupTargets(Mutex<BTreeMap<String, Arc<Mutex<()>>>>);
 
 impl BackupTargets {
+    /// The map keeps only the targets that threads are using, because a snapshot handle can have any name.
+    fn turn(&self, name: &str) -> Arc<Mutex<()>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, turn| Arc::strong_count(turn) > 1);
+        all.entry(name.into()).or_default().clone()
+    }
+
     /// Reads the target's file each time, because the kubelet replaces that file when its Secret changes.
     fn open(&self, cluster: &Cluster, name: &str) -> Result<Target> {
-        let turn = self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(name.into()).or_default().clone();
+        let turn = self.turn(name);
         let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
         cluster.backups().targets().open(Some(name)).map_err(manage::Error::from).map_err(|e| match e.kind() {
             ErrorKind::NotFound | ErrorKind::PermissionDenied => error!(
@@ -91,5 +98,19 @@ impl Controller {
             }
             result => result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_targets_in_use_have_a_mutex() {
+        let targets = BackupTargets::default();
+        let held = targets.turn("held");
+        (0..100).for_each(|n| drop(targets.turn(&n.to_string())));
+        assert!(Arc::ptr_eq(&held, &targets.turn("held")));
+        assert_eq!(targets.0.lock().unwrap().len(), 1);
     }
 }
