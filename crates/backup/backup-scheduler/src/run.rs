@@ -97,7 +97,8 @@ impl Run<'_> {
             Outcome::Stopped => return self.control.note("stopped before it was complete"),
             Outcome::Complete(_) => {
                 let totals = self.control.current().1;
-                self.control.note(&format!("created {} backups, and deleted {}", totals.created, totals.expired));
+                let noun = if totals.created == 1 { "backup" } else { "backups" };
+                self.control.note(&format!("created {} {noun}, and deleted {}", totals.created, totals.expired));
                 if was_failing {
                     self.link.report(VolumeEvent::Backup(BackupEvent::ScheduleRecovered { schedule }));
                 }
@@ -152,8 +153,9 @@ impl Run<'_> {
         match self.supervise(|| target.verify(Depth::Structure))? {
             Ok(report) => {
                 let (objects, backups) = (report.damaged_objects.len(), report.unrestorable.len());
-                let damage =
-                    format!("{objects} objects are damaged or missing, and {backups} backups cannot be restored");
+                let objects = if objects == 1 { "1 object is".into() } else { format!("{objects} objects are") };
+                let backups = if backups == 1 { "1 backup".into() } else { format!("{backups} backups") };
+                let damage = format!("{objects} damaged or missing, and {backups} cannot be restored");
                 self.runs.maintenance.on_verified(Some(damage).filter(|_| !report.is_healthy()), now);
             }
             Err(e) => {

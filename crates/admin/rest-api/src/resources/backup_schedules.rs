@@ -122,7 +122,8 @@ impl BackupSchedule {
             name,
             target: definition.target,
             interval: definition.interval,
-            time_of_day: definition.offset,
+            // The offset of a weekly schedule also has its day.
+            time_of_day: definition.offset % 86_400,
             retention: definition.retention.map(|policy| policy.to_string()),
             patterns: definition.volumes,
             exclude: definition.exclude,

@@ -104,6 +104,9 @@ fn a_schedule_backs_up_the_volumes_that_name_it() -> Result<()> {
     let shown = call(&admin, &schedule, 200);
     body.as_object().unwrap().iter().for_each(|(key, value)| assert_eq!(shown[key], *value, "{key}"));
     assert_eq!(shown["volumes"], json!(["db", "vm1"]));
+    let weekly = json!({ "target": "nas", "interval": 7 * 86_400, "time_of_day": 9000 });
+    assert_eq!(call(&admin, &format!("PUT backup-schedules/weekly {weekly}"), 201)["time_of_day"], 9000);
+    call(&admin, "DELETE backup-schedules/weekly", 204);
 
     assert_eq!(call(&admin, "POST backup-schedules/s/pause", 200)["problems"][0]["code"], "backup-paused");
     refused(&admin, "POST backup-schedules/s/run", 422, "invalid-input");
