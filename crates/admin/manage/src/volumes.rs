@@ -1,5 +1,6 @@
 //! Volumes: thin-provisioned, replicated disks.
 
+pub(crate) mod claims;
 mod deletion;
 mod formatting;
 mod freezing;
@@ -27,6 +28,7 @@ use wire::details::Space;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 
+pub use claims::Claim;
 pub use deletion::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Purged, Selection};
 pub use disk_image::Format;
 pub use formatting::Formatting;
@@ -73,6 +75,8 @@ pub struct VolumeInfo {
     pub summary: VolumeSummary,
     pub usage: Usage,
     pub limits: Limits,
+    /// Its claim in Kubernetes. [`Volumes::list_selected`] leaves this out.
+    pub claim: Option<Claim>,
 }
 
 #[derive(Clone, Debug)]
@@ -158,17 +162,21 @@ impl Volumes<'_> {
     /// It asks the chunk servers for the used space, and disturbs no guest.
     pub fn list(&self) -> Result<Vec<VolumeInfo>> {
         let mut inventory = Inventory::open(&self.0.at)?;
-        inventory.volumes()?.into_iter().map(|summary| measure(&mut inventory, summary)).collect()
+        let all = inventory.volumes()?.into_iter().map(|summary| measure(&mut inventory, summary));
+        let mut all = all.collect::<Result<Vec<_>>>()?;
+        self.add_claims(&mut all);
+        Ok(all)
     }
 
     pub fn info(&self, name: &str) -> Result<VolumeDetails> {
         let mut inventory = Inventory::open(&self.0.at)?;
         let found = inventory.volumes()?.into_iter().find(|volume| volume.name == name.as_bytes());
-        let info = measure(&mut inventory, found.ok_or_else(|| volumes::not_found(name))?)?;
+        let mut info = measure(&mut inventory, found.ok_or_else(|| volumes::not_found(name))?)?;
         let state = self.0.with_link(|link| {
             let marks = volumes::marks(link, info.summary.ino)?;
             let base = ENGINES.base(link, info.summary.ino)?.map_or(Ok(None), |base| base.describe(link))?;
             let damage = DamageState::of(ENGINES, link, info.summary.ino)?.explain(name);
+            info.claim = claims::read(link, info.summary.ino)?;
             let schedule = volumes::backups::schedule(link, info.summary.ino)?;
             Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text)), damage, schedule))
         });
@@ -229,7 +237,7 @@ impl Volumes<'_> {
 
 fn measure(inventory: &mut Inventory, summary: VolumeSummary) -> Result<VolumeInfo> {
     let (name, limits) = (String::from_utf8_lossy(&summary.name).into(), Limits::decode(&summary.limits));
-    Ok(VolumeInfo { name, usage: inventory.usage(&summary)?, limits, summary })
+    Ok(VolumeInfo { name, usage: inventory.usage(&summary)?, limits, summary, claim: None })
 }
 
 impl Settings {

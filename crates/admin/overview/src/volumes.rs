@@ -182,7 +182,7 @@ pub fn attachment_json(attachment: &Attachment) -> Value {
     })
 }
 
-fn info_json(VolumeInfo { summary: volume, usage, limits, .. }: &VolumeInfo) -> Value {
+fn info_json(VolumeInfo { summary: volume, usage, limits, claim, .. }: &VolumeInfo) -> Value {
     let layout = volume.layout;
     let users = volume.users.iter().map(|user| json!({ "client": user.description, "responding": user.is_responding }));
     let mut json = json!({
@@ -201,6 +201,7 @@ fn info_json(VolumeInfo { summary: volume, usage, limits, .. }: &VolumeInfo) -> 
         "encoding": layout.encoding().map(|encoding| encoding.scheme.to_string()),
         "encode_after": layout.encoding().map(|encoding| encoding.after),
         "encryption_key": volume.encryption_key,
+        "claim": claim,
         "iops_limit": limits.iops,
         "bandwidth_limit": limits.bandwidth,
         "created": units::time(volume.created),

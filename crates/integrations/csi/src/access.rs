@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use session::cluster::{ClusterSpec, parse_bootstrap};
 use session::keys;
-use session::probe::ProbeIdentity;
+use session::probe::{ClusterInfo, ProbeIdentity};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -43,6 +43,17 @@ pub fn with_stored_servers(at: &ClusterSpec, state: Option<&Path>) -> ClusterSpe
     addresses
         .extend(at.bootstrap.iter().filter(|&given| parse_bootstrap(std::slice::from_ref(given)).is_ok()).cloned());
     ClusterSpec { bootstrap: addresses, ..at.clone() }
+}
+
+fn find(at: &ClusterSpec) -> Result<ClusterInfo> {
+    session::find::find(at, ProbeIdentity::with_key(keys::client_id(at.name()?)?), Duration::ZERO)
+}
+
+/// Whether the cluster responds at the stored addresses, and at none that this process knows.
+pub fn has_moved(at: &ClusterSpec, stored: &ClusterSpec) -> bool {
+    let known = at.current_bootstrap();
+    let is_new = |address| !known.contains(address) && !at.bootstrap.contains(address);
+    stored.bootstrap.iter().any(is_new) && find(stored).is_ok() && find(at).is_err()
 }
 
 /// A key that the operator has given, and the copy of it that is renewed.
@@ -78,6 +89,11 @@ impl KeyCopy {
             newest.write(&path, &self.cluster).with_context(|| format!("failed to write `{}`", path.display()))?;
         }
         Ok(Some((path, newest.clone())))
+    }
+
+    fn is_stored(&self, key: &Key) -> bool {
+        let stored = self.state.as_ref().and_then(|state| Key::read(&state.join(self.entry)).ok().flatten());
+        stored.is_some_and(|stored| stored.certificate == key.certificate)
     }
 
     /// Makes this process use the copy.
@@ -127,24 +143,26 @@ impl StateSecret {
             data.insert(SERVERS_ENTRY, BASE64.encode(&serde_json::to_vec(&servers)?));
         }
         for copy in copies {
-            data.extend(
-                copy.update()?.map(|(_, key)| (copy.entry, BASE64.encode(key.to_text(&copy.cluster).as_bytes()))),
-            );
+            // Writing a key that has not changed could undo its replacement by the storage pods, which the kubelet shows late.
+            if let Some((_, key)) = copy.update()?
+                && !copy.is_stored(&key)
+            {
+                data.insert(copy.entry, BASE64.encode(key.to_text(&copy.cluster).as_bytes()));
+            }
         }
-        if data != self.written {
+        if !data.is_empty() && data != self.written {
             let path = format!("/api/v1/namespaces/{}/secrets/{}", Api::own_namespace()?, self.name);
             let exists = self.api.change(Method::PATCH, &path, &json!({ "data": data }))?;
             anyhow::ensure!(exists, "the Secret `{}` is missing; upgrade the chart to create it", self.name);
-            self.written = data;
         }
+        self.written = data;
         Ok(())
     }
 }
 
 /// Learns the current metadata servers, renews the keys that are due, and stores both. Returns what has failed.
 pub fn refresh(at: &ClusterSpec, copies: &[&KeyCopy], secret: Option<&mut StateSecret>) -> Vec<String> {
-    let find = || session::find::find(at, ProbeIdentity::with_key(keys::client_id(at.name()?)?), Duration::ZERO);
-    let found = match find() {
+    let found = match find(at) {
         Ok(found) => found,
         Err(e) => return vec![format!("{e:#}")],
     };

@@ -3,18 +3,21 @@
 use crate::access::{self, CONTROLLER_KEY_ENTRY, KeyCopy, NODE_KEY_ENTRY, StateSecret};
 use crate::controller::{Controller, Restores};
 use crate::failover::Failover;
-use crate::grpc::{self, Plugin};
+use crate::grpc::{self, Identity, Plugin};
 use crate::helper::Helper;
 use crate::metrics::Calls;
 use crate::node::{Daemons, Node};
 use crate::operations::{InProgress, repeat, repeat_every};
+use crate::plan::driver::{self, DriverName};
 use crate::plan::names::Prefix;
+use crate::print_volumes::PrintVolumes;
 use anyhow::{Context, Result, ensure};
 use kube_api::Api;
 use lifecycle::observe::{Ports, serve_metrics};
 use manage::Cluster;
 use session::cluster::ClusterSpec;
-use std::path::PathBuf;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +25,8 @@ use std::time::Duration;
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a plug-in asks for the metadata servers, and checks whether a key is due for renewal.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a plug-in reads the stored addresses of the metadata servers.
+const STORED_SERVERS_INTERVAL: Duration = Duration::from_secs(5);
 /// With less, a kubelet that reports on time could count as silent.
 const FAILOVER_DELAY_MIN: Duration = Duration::from_secs(15);
 
@@ -30,8 +35,9 @@ const FAILOVER_DELAY_MIN: Duration = Duration::from_secs(15);
 #[command(after_help = "Examples:
   pstorage -c mycl csi controller --socket /csi/csi.sock
   pstorage -c mycl csi node --socket /csi/csi.sock --name worker1
+  pstorage -c mycl csi print-volumes
 
-The Helm chart runs both plug-ins with the standard sidecars. The driver's name is csi.pstorage. A StorageClass can have the
+The Helm charts run both plug-ins with the standard sidecars. The default name is csi.pstorage. A StorageClass can have the
 parameters replicas, tier, failureDomain, durability, iops, bandwidth and backupSchedule, with the values of
 `pstorage volume create`.")]
 pub struct Csi {
@@ -45,16 +51,23 @@ enum Command {
     #[command(after_help = "Example:
   pstorage -c mycl csi controller --socket /csi/csi.sock --failover 25s
 
-It needs a key with the rights manage and snapshot on PREFIX-*, or with --directories a server key. Without a server key,
-it restores claims only from the targets in /etc/pstorage/backup-targets.")]
+It needs a key with the rights manage and snapshot on PREFIX-*, and with --directories on /kubernetes/PREFIX-*. Without
+a server key, it restores claims only from the targets in /etc/pstorage/backup-targets.")]
     Controller(ControllerOptions),
     /// Map, format and mount volumes on this Kubernetes node.
     #[command(after_help = "Example:
   pstorage -c mycl csi node --socket /csi/csi.sock --name worker1 --cgroups /sys/fs/cgroup
 
-It needs root, and a key with the right write on PREFIX-*, or for directories a client-only key. Each volume is served by a process
-of its own, which logs to /var/log/pstorage and keeps running when this one exits.")]
+It needs root, and a key with the right write on PREFIX-*, and for directories on /kubernetes/PREFIX-*. Each volume is served by a
+process of its own, which logs to /var/log/pstorage and keeps running when this one exits.")]
     Node(NodeOptions),
+    /// Print a PersistentVolume for each claim's volume or directory, to use them in a rebuilt Kubernetes.
+    #[command(after_help = "Example:
+  pstorage -c mycl csi print-volumes | kubectl apply -f -
+
+Each PersistentVolume is reserved for the claim that it had. Apply them before you create the claims, which would otherwise get new,
+empty volumes. The command changes nothing, and does not contact Kubernetes.")]
+    PrintVolumes(PrintVolumes),
     /// Run one step for a plug-in.
     #[command(hide = true, subcommand)]
     Helper(Helper),
@@ -74,6 +87,12 @@ struct ControllerOptions {
     /// Post Kubernetes events on the claims when the cluster is nearly full.
     #[arg(long)]
     events: bool,
+    /// Keep the claims that the volumes have recorded up to date with the PersistentVolumes.
+    #[arg(long, env = "PSTORAGE_CSI_RECORD_CLAIMS")]
+    record_claims: bool,
+    /// Before publishing or deleting a volume, fence and detach each node that has no VolumeAttachment for it.
+    #[arg(long)]
+    release_stale_attachments: bool,
     /// Store the renewed keys and the addresses of the metadata servers in this Secret of the pod's namespace.
     #[arg(long, value_name = "NAME")]
     state_secret: Option<String>,
@@ -98,13 +117,25 @@ struct NodeOptions {
 }
 
 #[derive(clap::Args)]
+pub(crate) struct Names {
+    /// Use only volumes named PREFIX-*. Each Kubernetes cluster needs a prefix of its own.
+    #[arg(long, env = "PSTORAGE_CSI_PREFIX", default_value = "k8s")]
+    pub prefix: Prefix,
+    /// The driver's name in Kubernetes. A second driver also needs another cluster name or prefix.
+    #[arg(long, value_name = "NAME", env = "PSTORAGE_CSI_DRIVER_NAME", default_value = driver::DEFAULT_NAME)]
+    pub driver_name: DriverName,
+}
+
+#[derive(clap::Args)]
 struct Endpoint {
     /// Listen on this Unix socket.
     #[arg(long, value_name = "PATH")]
     socket: PathBuf,
-    /// Use only volumes named PREFIX-*. Each Kubernetes cluster needs a prefix of its own.
-    #[arg(long, default_value = "k8s")]
-    prefix: Prefix,
+    #[command(flatten)]
+    names: Names,
+    /// Report one topology segment with all nodes, which publishing the storage capacity needs. Give it to both plug-ins.
+    #[arg(long)]
+    topology: bool,
     /// The directory that shows the controller's --state-secret.
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
@@ -126,11 +157,12 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
 }
 
 impl Csi {
-    /// Serves until a signal arrives. It starts even while the cluster is unavailable.
+    /// A plug-in serves until a signal arrives. It starts even while the cluster is unavailable.
     pub fn run(&self, at: &ClusterSpec) -> Result<()> {
         match &self.plugin {
             Command::Controller(options) => options.run(at),
             Command::Node(options) => options.run(at),
+            Command::PrintVolumes(options) => options.run(at),
             Command::Helper(helper) => helper.run(at),
         }
     }
@@ -138,33 +170,47 @@ impl Csi {
 
 impl ControllerOptions {
     fn run(&self, given: &ClusterSpec) -> Result<()> {
-        let ControllerOptions { endpoint, directories: has_directories, failover, events, state_secret, node_key } =
-            self;
-        let (at, name, prefix) = (endpoint.begin(given, "controller")?, given.name()?, endpoint.prefix.clone());
+        let ControllerOptions {
+            endpoint, directories: has_directories, failover, events, state_secret, node_key, ..
+        } = self;
+        let (at, name, prefix) = (endpoint.begin(given, "controller")?, given.name()?, endpoint.names.prefix.clone());
         let dir = session::cluster::config_dirs().into_iter().next().context("no configuration directory")?.join("csi");
         let own = endpoint.own_key(name, CONTROLLER_KEY_ENTRY, dir.join("controller"))?;
         let copy = |key: &PathBuf| {
             KeyCopy::new(name, key.clone(), NODE_KEY_ENTRY, endpoint.state.as_deref(), dir.join("node"))
         };
-        if *has_directories {
-            session::leader::require_server_key(name).context("--directories needs a server key")?;
+        let is_scoped = session::keys::find(name)?.is_some_and(|key| matches!(key.facts.role, trust::Role::Scoped(..)));
+        if *has_directories && !is_scoped {
+            session::leader::require_server_key(name).context("--directories needs a server key or a scoped key")?;
         }
         let secret = |secret: &String| anyhow::Ok(StateSecret::new(Api::in_cluster()?, secret, &given.bootstrap));
         keep_access(&at, own, node_key.as_ref().map(copy), state_secret.as_ref().map(secret).transpose()?)?;
-        let cluster = Cluster::new(at).with_timeout(CLUSTER_TIMEOUT);
+        let (cluster, driver) = (Cluster::new(at).with_timeout(CLUSTER_TIMEOUT), &endpoint.names.driver_name);
         if let Some(delay) = *failover {
-            let failover =
-                Failover { api: Api::in_cluster()?, cluster: cluster.clone(), prefix: prefix.clone(), delay };
+            let failover = Failover {
+                api: Api::in_cluster()?,
+                cluster: cluster.clone(),
+                driver: driver.clone(),
+                prefix: prefix.clone(),
+                delay,
+            };
             spawn("failover", move || failover.run())?;
         }
         let controller = Arc::new(Controller {
             cluster,
             prefix,
+            driver: driver.clone(),
+            attachments: self.release_stale_attachments.then(Api::in_cluster).transpose()?,
+            has_new_claim: false.into(),
             has_directories: *has_directories,
             in_progress: InProgress::default(),
             backup_targets: Arc::default(),
             restores: Restores::default(),
         });
+        if self.record_claims {
+            let (controller, api) = (controller.clone(), Api::in_cluster()?);
+            spawn("claims", move || controller.watch_claims(&api))?;
+        }
         if *events {
             let (controller, api) = (controller.clone(), Api::in_cluster()?);
             spawn("events", move || controller.watch_space(&api))?;
@@ -176,7 +222,7 @@ impl ControllerOptions {
 impl NodeOptions {
     fn run(&self, given: &ClusterSpec) -> Result<()> {
         let NodeOptions { endpoint, name: node_name, driver, cgroups } = self;
-        let (at, name, prefix) = (endpoint.begin(given, "node")?, given.name()?, endpoint.prefix.clone());
+        let (at, name, prefix) = (endpoint.begin(given, "node")?, given.name()?, endpoint.names.prefix.clone());
         ensure!(rustix::process::geteuid().is_root(), "only root can create block devices; run the command as root");
         let id = prefix.node_id(&node_name.clone().unwrap_or_else(session::system_host_name))?;
         let key = endpoint.own_key(name, NODE_KEY_ENTRY, Daemons::runtime_dir_of(name)?)?;
@@ -184,7 +230,9 @@ impl NodeOptions {
         keep_access(&at, key, None, None)?;
         let (cluster, driver) =
             (Cluster::new(at).with_timeout(CLUSTER_TIMEOUT), driver.or_else(blockdev::driver_for_growth));
-        let node = Arc::new(Node { cluster, prefix, id, driver, daemons, in_progress: InProgress::default() });
+        let topology = endpoint.topology.then(|| endpoint.names.driver_name.topology());
+        let node =
+            Arc::new(Node { cluster, prefix, id, topology, driver, daemons, in_progress: InProgress::default() });
         let [devices, directories, snapshots, space] = [(); 4].map(|()| node.clone());
         spawn("devices", move || repeat("devices", || devices.resume_paused_devices()))?;
         spawn("directories", move || repeat("directories", || directories.restore_directories()))?;
@@ -216,12 +264,31 @@ fn keep_access(
     })
 }
 
+/// Starts this program again in the same process once all metadata servers have new addresses. That also ends the calls that wait for
+/// the old ones. A plug-in can stop at any step, and the volumes' processes do not depend on it.
+fn restart_after_move(at: &ClusterSpec, given: &ClusterSpec, state: &Path) -> ! {
+    repeat_every(STORED_SERVERS_INTERVAL, "servers", || {
+        let stored = access::with_stored_servers(given, Some(state));
+        if !access::has_moved(at, &stored) {
+            return Vec::new();
+        }
+        tracing::warn!("restarting, because the metadata servers have moved to {}", stored.bootstrap.join(", "));
+        let error = lifecycle::notify::replacement().exec();
+        vec![format!("failed to restart: {error}; delete this pod")]
+    })
+}
+
 impl Endpoint {
     /// Returns the cluster, with the stored addresses of its servers.
     fn begin(&self, given: &ClusterSpec, role: &str) -> Result<ClusterSpec> {
         session::keys::find(given.name()?)?;
         lifecycle::logging::log_as_server(format!("csi {role}"));
-        Ok(access::with_stored_servers(given, self.state.as_deref()))
+        let at = access::with_stored_servers(given, self.state.as_deref());
+        if let Some(state) = self.state.clone() {
+            let (at, given) = (at.clone(), given.clone());
+            spawn("servers", move || restart_after_move(&at, &given, &state))?;
+        }
+        Ok(at)
     }
 
     /// Copies the key that `PSTORAGE_KEY` names to `dir`, and uses that copy. A host's own key is renewed where it is.
@@ -245,6 +312,7 @@ impl Endpoint {
             false => println!("{text}"),
         }
         lifecycle::notify::ready(&text);
-        grpc::serve(listener, plugin, calls, &stop)
+        let identity = Identity { driver: self.names.driver_name.clone(), has_topology: self.topology };
+        grpc::serve(listener, identity, plugin, calls, &stop)
     }
 }

@@ -1,27 +1,37 @@
 //! The controller plug-in, which changes the cluster through the management API.
 
 mod backups;
+mod claims;
 mod creation;
 mod restores;
 mod snapshots;
 mod space;
+mod stale_attachments;
 mod volumes;
 
 use crate::error::Result;
 use crate::operations::InProgress;
+use crate::plan::driver::DriverName;
 use crate::plan::names::{DIRECTORIES, Prefix};
+use kube_api::Api;
 use manage::Cluster;
 use manage::files::Subdirectory;
 use manage::volumes::VolumeState;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 pub use backups::BackupTargets;
+pub use claims::claim_of;
 pub use restores::Restores;
 
 pub struct Controller {
     pub cluster: Cluster,
     pub prefix: Prefix,
-    /// Whether it provides directories, which a scoped key cannot reach.
+    pub driver: DriverName,
+    /// Where to look up VolumeAttachments. Without it, a volume is never taken from a node.
+    pub attachments: Option<Api>,
+    /// Kubernetes is about to create a PersistentVolume, which has more to record than the request had.
+    pub has_new_claim: AtomicBool,
     pub has_directories: bool,
     pub in_progress: InProgress,
     pub backup_targets: Arc<BackupTargets>,

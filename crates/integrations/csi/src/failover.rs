@@ -6,6 +6,7 @@
 
 use crate::operations::repeat;
 use crate::plan::attachment::place_of;
+use crate::plan::driver::DriverName;
 use crate::plan::names::{Prefix, Storage};
 use crate::plan::release::{self, Claims, Heartbeats, Obstacle, items};
 use anyhow::Result;
@@ -23,6 +24,7 @@ const EXPLAIN_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Failover {
     pub api: Api,
     pub cluster: Cluster,
+    pub driver: DriverName,
     pub prefix: Prefix,
     /// How long a kubelet must have been silent.
     pub delay: Duration,
@@ -31,7 +33,7 @@ pub struct Failover {
 impl Failover {
     pub fn run(&self) -> ! {
         let (mut heartbeats, mut events, mut examined) =
-            (Heartbeats::default(), Events::new(crate::DRIVER_NAME), BTreeMap::new());
+            (Heartbeats::default(), Events::new(self.driver.as_str()), BTreeMap::new());
         repeat("failover", || match self.api.get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases") {
             Ok(leases) => {
                 let silent = heartbeats.observe(items(&leases["items"]), Instant::now(), self.delay);
@@ -50,7 +52,7 @@ impl Failover {
     /// Returns the volumes that the node owns, and whose writers the storage does not hear from either.
     fn silent_volumes(&self, node: &Value, name: &str) -> Result<BTreeSet<String>> {
         let (owner, mut silent) = (self.prefix.node_id(name)?, BTreeSet::new());
-        for id in release::volumes_of(node) {
+        for id in release::volumes_of(self.driver.as_str(), node) {
             if let Some(Storage::Volume(id)) = self.prefix.storage(id)
                 && let Some(volume) = self.cluster.volumes().state(id)?
                 && place_of(&volume.attachment, &owner).is_some()
@@ -71,10 +73,11 @@ impl Failover {
     /// Takes the next steps for a node whose kubelet is silent. `examined` has the nodes whose pods were examined recently.
     fn release(&self, name: &str, events: &mut Events, examined: &mut BTreeMap<String, Instant>) -> Result<()> {
         let node = &self.api.get(&format!("/api/v1/nodes/{name}"))?;
-        let silent = self.silent_volumes(node, name)?;
+        let (driver, silent) = (self.driver.as_str(), self.silent_volumes(node, name)?);
         if silent.is_empty() && examined.contains_key(name) {
             return Ok(());
-        } else if let Some(conditions) = release::conditions_of_unreachable(node).filter(|_| !silent.is_empty()) {
+        } else if let Some(conditions) = release::conditions_of_unreachable(driver, node).filter(|_| !silent.is_empty())
+        {
             if self.change_status(node, name, json!({ "conditions": conditions }))? {
                 tracing::warn!(
                     "node {name} has lost contact with Kubernetes and the storage, and is marked as unreachable"
@@ -87,7 +90,13 @@ impl Failover {
         examined.insert(name.into(), Instant::now());
         let pods = self.api.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}"))?;
         let volumes = self.api.get("/api/v1/persistentvolumes?resourceVersion=0")?;
-        let release = release::decide(node, items(&pods["items"]), &Claims::new(items(&volumes["items"])), &silent);
+        let release = release::decide(
+            driver,
+            node,
+            items(&pods["items"]),
+            &Claims::new(driver, items(&volumes["items"])),
+            &silent,
+        );
         for metadata in release.pods.iter().map(|pod| &pod["metadata"]) {
             let [namespace, pod] = ["namespace", "name"].map(|key| metadata[key].as_str().unwrap_or_default());
             let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": metadata["uid"] } });

@@ -13,7 +13,7 @@ use bpfman_csi::v1::node_server::NodeServer;
 use hyper::service::Service as _;
 use hyper::{Body, Request, Response};
 use net::SignalFlag;
-use services::{Identity, Service};
+use services::Service;
 use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -23,6 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 use tonic::body::BoxBody;
+
+pub use services::Identity;
 
 /// The longest time between checks for a signal.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,14 +52,22 @@ pub fn listen(path: &Path) -> Result<UnixListener> {
 }
 
 /// Returns once a signal has arrived.
-pub fn serve(listener: UnixListener, plugin: Plugin, calls: Arc<Calls>, stop: &SignalFlag) -> Result<()> {
+pub fn serve(
+    listener: UnixListener,
+    identity: Identity,
+    plugin: Plugin,
+    calls: Arc<Calls>,
+    stop: &SignalFlag,
+) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         let listener = tokio::net::UnixListener::from_std(listener)?;
         while !stop.is_set() {
             let Ok(accepted) = tokio::time::timeout(SIGNAL_INTERVAL, listener.accept()).await else { continue };
-            let (plugin, calls) = (plugin.clone(), calls.clone());
-            let service = hyper::service::service_fn(move |request| route(plugin.clone(), calls.clone(), request));
+            let (identity, plugin, calls) = (identity.clone(), plugin.clone(), calls.clone());
+            let service = hyper::service::service_fn(move |request| {
+                route(identity.clone(), plugin.clone(), calls.clone(), request)
+            });
             tokio::spawn(hyper::server::conn::Http::new().http2_only(true).serve_connection(accepted?.0, service));
         }
         anyhow::Ok(())
@@ -66,10 +76,15 @@ pub fn serve(listener: UnixListener, plugin: Plugin, calls: Arc<Calls>, stop: &S
     result
 }
 
-async fn route(plugin: Plugin, calls: Arc<Calls>, request: Request<Body>) -> Result<Response<BoxBody>, Infallible> {
+async fn route(
+    identity: Identity,
+    plugin: Plugin,
+    calls: Arc<Calls>,
+    request: Request<Body>,
+) -> Result<Response<BoxBody>, Infallible> {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();
     match (service.as_str(), plugin) {
-        ("csi.v1.Identity", _) => IdentityServer::new(Identity).call(request).await,
+        ("csi.v1.Identity", _) => IdentityServer::new(identity).call(request).await,
         ("csi.v1.Controller", Plugin::Controller(plugin)) => {
             ControllerServer::new(Service { plugin, calls }).call(request).await
         }

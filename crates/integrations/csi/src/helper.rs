@@ -49,6 +49,12 @@ pub enum Helper {
     },
     /// Stay connected until the key has been renewed.
     RenewKey,
+    /// Write a file, sync it, read it back and remove it.
+    WriteAndRead {
+        /// The directories to test.
+        #[arg(required = true)]
+        dirs: Vec<PathBuf>,
+    },
 }
 
 /// Returns the command for one of these steps.
@@ -78,6 +84,7 @@ impl Helper {
             Helper::Unmount { point, synced } => unmount(point, synced.as_deref()),
             Helper::Freeze { device, path, marker } => freeze(device, path, marker),
             Helper::RenewKey => await_renewal(at),
+            Helper::WriteAndRead { dirs } => dirs.iter().try_for_each(|dir| crate::write_test::run(dir)),
         }
     }
 }

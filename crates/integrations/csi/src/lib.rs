@@ -22,9 +22,8 @@ mod metrics;
 mod node;
 mod operations;
 mod plan;
+mod print_volumes;
 mod programs;
+mod write_test;
 
 pub use command::Csi;
-
-/// The name in `CSIDriver`, `StorageClass` and `PersistentVolume` objects.
-const DRIVER_NAME: &str = "csi.pstorage";

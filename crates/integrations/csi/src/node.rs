@@ -30,6 +30,7 @@ pub struct Node {
     pub prefix: Prefix,
     /// The id that Kubernetes knows, which is also the owner's name.
     pub id: String,
+    pub topology: Option<bpfman_csi::v1::Topology>,
     pub driver: Option<blockdev::Driver>,
     pub daemons: Daemons,
     pub in_progress: InProgress,

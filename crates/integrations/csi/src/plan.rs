@@ -3,8 +3,11 @@
 pub mod attachment;
 pub mod capability;
 pub mod capacity;
+pub mod claims;
 pub mod condition;
+pub mod driver;
 pub mod format;
+pub mod manifests;
 pub mod names;
 pub mod page;
 pub mod parameters;

@@ -5,6 +5,7 @@ mod claim;
 mod driver;
 mod file_systems;
 mod kernel_drivers;
+mod rebuilding;
 mod repairs;
 
 use anyhow::{Context, Result, ensure};

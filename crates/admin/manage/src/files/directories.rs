@@ -2,6 +2,7 @@
 
 use super::{Files, QuotaReport};
 use crate::Result;
+use crate::volumes::{Claim, claims};
 use session::link::Link;
 use transfer::path;
 use types::InodeId;
@@ -37,6 +38,16 @@ impl Files<'_> {
     /// Returns the space of the running servers that suit a directory's replicas and tier, or `None` if it does not exist.
     pub fn subdirectory_space(&self, parent: &str, name: &str) -> Result<Option<wire::details::Space>> {
         self.0.with_link(|link| find(link, parent, name)?.map(|ino| crate::volumes::space_of(link, ino)).transpose())
+    }
+
+    /// Returns `None` if the directory has no record, or does not exist.
+    pub fn subdirectory_claim(&self, parent: &str, name: &str) -> Result<Option<Claim>> {
+        self.0.with_link(|link| find(link, parent, name)?.map_or(Ok(None), |ino| claims::read(link, ino)))
+    }
+
+    /// Does nothing if the directory does not exist.
+    pub fn record_subdirectory_claim(&self, parent: &str, name: &str, claim: &Claim) -> Result<()> {
+        self.0.with_link(|link| find(link, parent, name)?.map_or(Ok(()), |ino| claims::write(link, ino, claim)))
     }
 
     /// Returns the directories whose names start with `prefix` and are longer than it, sorted by name.

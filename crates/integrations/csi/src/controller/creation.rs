@@ -3,11 +3,11 @@
 use super::{Controller, bytes};
 use crate::error::{Result, required};
 use crate::operations::step;
-use crate::plan::attachment;
 use crate::plan::capability::{self, Capability};
 use crate::plan::capacity::Range;
 use crate::plan::names::{self, BackupHandle, DIRECTORIES, SnapshotId, Storage};
 use crate::plan::parameters::{Label, Parameters, Source};
+use crate::plan::{attachment, claims};
 use bpfman_csi::v1::volume_content_source::Type;
 use bpfman_csi::v1::*;
 use manage::files::{Location, QuotaChange};
@@ -43,6 +43,7 @@ impl Controller {
             Some(Some(Type::Snapshot(source))) => Some(Source::Snapshot(source.snapshot_id)),
             Some(Some(Type::Volume(source))) => Some(Source::Volume(source.volume_id)),
         };
+        let claim = claims::from_request(&request.parameters, &capabilities);
         let wanted = Wanted {
             capabilities,
             range: Range::parse(request.capacity_range.as_ref())?,
@@ -55,6 +56,8 @@ impl Controller {
             Storage::Volume(name) => self.ensure_volume(name, wanted)?,
             Storage::Directory(name) => self.ensure_directory(name, &wanted)?,
         };
+        claim.map_or(Ok(()), |claim| self.record_new_claim(storage, claim))?;
+        // The volume gets no topology. Its PersistentVolume would get a node affinity, which can never change.
         let (volume_id, content_source) = (storage.id(), request.volume_content_source);
         let volume = Volume { capacity_bytes: bytes(size), volume_id, content_source, ..Volume::default() };
         Ok(CreateVolumeResponse { volume: Some(volume) })
@@ -211,6 +214,7 @@ impl Controller {
     /// Snapshots must outlive their volume, so one that has any is only renamed.
     fn remove_volume(&self, name: &str) -> Result<()> {
         self.restores.stop(name)?;
+        self.release_stale_attachments(name, None)?;
         let volumes = self.cluster.volumes();
         if let Some(volume) = volumes.state(name)? {
             if let Some(owner) = &volume.attachment.owner {

@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 impl Controller {
     pub fn watch_space(&self, api: &Api) -> ! {
-        let mut events = Events::new(crate::DRIVER_NAME);
+        let mut events = Events::new(self.driver.as_str());
         repeat_every(INTERVAL, "events", || {
             self.warn_of_space(api, &mut events).unwrap_or_else(|e| vec![format!("{e:#}")])
         })
@@ -25,7 +25,7 @@ impl Controller {
     fn warn_of_space(&self, api: &Api, events: &mut Events) -> Result<Vec<String>> {
         let (volumes, mut by_class) = (api.get("/api/v1/persistentvolumes?resourceVersion=0")?, BTreeMap::new());
         let mut failure = None;
-        for spec in bound_volumes(items(&volumes["items"])) {
+        for spec in bound_volumes(self.driver.as_str(), items(&volumes["items"])) {
             let Some(storage) = spec["csi"]["volumeHandle"].as_str().and_then(|id| self.prefix.storage(id)) else {
                 continue;
             };

@@ -5,7 +5,7 @@ use crate::error::{Result, required};
 use crate::operations::step;
 use crate::plan::attachment::{self, Change};
 use crate::plan::capability::Capability;
-use crate::plan::capacity::{BLOCK, Range};
+use crate::plan::capacity::{self, BLOCK, Range};
 use crate::plan::names::{DIRECTORIES, Storage};
 use crate::plan::parameters::Parameters;
 use crate::plan::{condition, page};
@@ -63,6 +63,9 @@ impl Controller {
         );
         capability.check_fits(storage)?;
         let _guard = self.in_progress.begin(storage.name())?;
+        if let Storage::Volume(name) = storage {
+            self.release_stale_attachments(name, Some(node))?;
+        }
         match storage {
             Storage::Volume(name) if !capability.is_read_only() => {
                 let change = attachment::publish(&self.volume(name)?, node, capability.allows_second_node())?;
@@ -88,7 +91,7 @@ impl Controller {
         Ok(ControllerUnpublishVolumeResponse {})
     }
 
-    fn change_attachment(&self, name: &str, node: &str, change: Change) -> Result<()> {
+    pub(super) fn change_attachment(&self, name: &str, node: &str, change: Change) -> Result<()> {
         let volumes = self.cluster.volumes();
         let after = match change {
             Change::None => return Ok(()),
@@ -154,10 +157,11 @@ impl Controller {
     }
 
     pub fn get_capacity(&self, request: GetCapacityRequest) -> Result<GetCapacityResponse> {
-        let replicas = Parameters::new(&request.parameters).settings()?.layout.replicas.map(|(norm, _)| norm);
+        let layout = Parameters::new(&request.parameters).settings()?.layout;
+        let free = self.cluster.volumes().free_space(layout.replicas.map(|(norm, _)| norm))?;
         Ok(GetCapacityResponse {
-            available_capacity: bytes(self.cluster.volumes().free_space(replicas)?),
-            maximum_volume_size: Some(bytes(volume_admin::volumes::SIZE_MAX)),
+            available_capacity: bytes(free),
+            maximum_volume_size: Some(bytes(capacity::largest_volume(free, layout.tier.is_some()))),
             minimum_volume_size: Some(bytes(BLOCK)),
         })
     }

@@ -1,10 +1,10 @@
 //! Connects the generated service traits to the plug-ins' blocking methods, and states their capabilities.
 
-use crate::DRIVER_NAME;
 use crate::controller::Controller;
 use crate::error::Result;
 use crate::metrics::Calls;
 use crate::node::Node;
+use crate::plan::driver::DriverName;
 use bpfman_csi::v1::*;
 use std::sync::Arc;
 use std::time::Instant;
@@ -130,17 +130,22 @@ impl Node {
     }
 
     fn node_get_info(&self, _: NodeGetInfoRequest) -> Result<NodeGetInfoResponse> {
-        Ok(NodeGetInfoResponse { node_id: self.id.clone(), ..NodeGetInfoResponse::default() })
+        let (node_id, accessible_topology) = (self.id.clone(), self.topology.clone());
+        Ok(NodeGetInfoResponse { node_id, accessible_topology, ..NodeGetInfoResponse::default() })
     }
 }
 
 /// It describes the driver as a whole, so it is the same in both plug-ins.
-pub struct Identity;
+#[derive(Clone)]
+pub struct Identity {
+    pub driver: DriverName,
+    pub has_topology: bool,
+}
 
 #[tonic::async_trait]
 impl identity_server::Identity for Identity {
     async fn get_plugin_info(&self, _: Request<GetPluginInfoRequest>) -> Reply<GetPluginInfoResponse> {
-        let (name, vendor_version) = (DRIVER_NAME.into(), env!("CARGO_PKG_VERSION").into());
+        let (name, vendor_version) = (self.driver.as_str().into(), env!("CARGO_PKG_VERSION").into());
         Ok(Response::new(GetPluginInfoResponse { name, vendor_version, ..GetPluginInfoResponse::default() }))
     }
 
@@ -154,7 +159,9 @@ impl identity_server::Identity for Identity {
             Type::Service(Service { r#type: service::Type::GroupControllerService.into() }),
             Type::VolumeExpansion(VolumeExpansion { r#type: volume_expansion::Type::Online.into() }),
         ];
-        let capabilities = all.map(|capability| PluginCapability { r#type: Some(capability) }).into();
+        let topology = Type::Service(Service { r#type: service::Type::VolumeAccessibilityConstraints.into() });
+        let all = all.into_iter().chain(self.has_topology.then_some(topology));
+        let capabilities = all.map(|capability| PluginCapability { r#type: Some(capability) }).collect();
         Ok(Response::new(GetPluginCapabilitiesResponse { capabilities }))
     }
 

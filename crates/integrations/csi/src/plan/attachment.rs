@@ -1,5 +1,6 @@
 //! Turns publishing and unpublishing into changes of a volume's exclusive attachment.
 
+use super::names::Prefix;
 use crate::error::Result;
 use manage::volumes::{Attachment, Migration, Owner, VolumeState};
 
@@ -20,6 +21,18 @@ fn is(place: &Option<Owner>, node: &str) -> bool {
 /// Returns the place of a node to which the volume is published for writing.
 pub fn place_of<'a>(attachment: &'a Attachment, node: &str) -> Option<&'a Owner> {
     attachment.owner.iter().chain(&attachment.target).find(|owner| owner.name == node)
+}
+
+/// Returns the id and the name of each node that should have a VolumeAttachment, apart from `except`. An owner without the prefix
+/// is an administrator's, and one that is not explicit leaves by itself.
+pub fn published_nodes<'a>(
+    attachment: &'a Attachment,
+    prefix: &Prefix,
+    except: Option<&str>,
+) -> Vec<(&'a str, &'a str)> {
+    let ids = attachment.target.iter().chain(&attachment.owner).map(|owner| owner.name.as_str());
+    let others = ids.filter(|id| attachment.is_explicit && Some(*id) != except);
+    others.filter_map(|id| Some((id, prefix.node_name(id)?))).collect()
 }
 
 /// What a node maps a volume for.
@@ -134,6 +147,16 @@ mod tests {
         assert_eq!(plan(Some("b"), None, true), Err(Code::Unavailable));
         assert_eq!(plan(Some("b"), Some("c"), true), Err(Code::FailedPrecondition));
         assert_eq!(publish(&VolumeState::default(), "a", false).unwrap_err().code, Code::FailedPrecondition);
+    }
+
+    #[test]
+    fn only_other_nodes_of_this_kubernetes_can_be_stale() {
+        let (prefix, mut both) = ("k8s".parse().unwrap(), volume(Some("k8s/a"), Some("k8s/b")).attachment);
+        assert_eq!(published_nodes(&both, &prefix, None), [("k8s/b", "b"), ("k8s/a", "a")]);
+        assert_eq!(published_nodes(&both, &prefix, Some("k8s/a")), [("k8s/b", "b")]);
+        assert_eq!(published_nodes(&volume(Some("host1"), Some("other/a")).attachment, &prefix, None), []);
+        both.is_explicit = false;
+        assert_eq!(published_nodes(&both, &prefix, None), []);
     }
 
     #[test]

@@ -85,6 +85,16 @@ impl Capability {
         all.iter().map(|capability| Capability::parse(Some(capability))).collect()
     }
 
+    /// The access mode from which the sidecars have made this capability.
+    pub fn kubernetes_mode(&self) -> &'static str {
+        match self.mode {
+            Mode::SingleNodeSingleWriter => "ReadWriteOncePod",
+            Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly => "ReadOnlyMany",
+            Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter => "ReadWriteMany",
+            Mode::SingleNodeWriter | Mode::SingleNodeMultiWriter | Mode::Unknown => "ReadWriteOnce",
+        }
+    }
+
     pub fn is_read_only(&self) -> bool {
         matches!(self.mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly)
     }

@@ -43,6 +43,12 @@ impl Range {
     }
 }
 
+/// The scheduler compares a claim with this size. Volumes are thin, so any fits until the cluster is full. `free` is the space of
+/// the default tier, which says nothing about a class that names its own.
+pub fn largest_volume(free: u64, has_own_tier: bool) -> u64 {
+    if free == 0 && !has_own_tier { 0 } else { SIZE_MAX }
+}
+
 fn minimum(form: Form) -> u64 {
     match form {
         Form::Block | Form::Directory => BLOCK,
@@ -58,6 +64,14 @@ fn minimum(form: Form) -> u64 {
 mod tests {
     use super::*;
     use tonic::Code;
+
+    #[test]
+    fn only_a_full_cluster_stops_the_scheduler() {
+        assert_eq!(
+            [largest_volume(1, false), largest_volume(0, false), largest_volume(0, true)],
+            [SIZE_MAX, 0, SIZE_MAX]
+        );
+    }
 
     #[test]
     fn sizes_stay_in_the_range() {

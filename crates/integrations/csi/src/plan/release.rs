@@ -1,7 +1,6 @@
 //! Decides which pods and volumes of a failed node Kubernetes should let go of.
 
 use super::names;
-use crate::DRIVER_NAME;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -29,13 +28,13 @@ impl Heartbeats {
 
 /// Returns the node's conditions with `Ready` set to `Unknown`, unless it is already. Kubernetes does the same after 50 s, and
 /// the kubelet undoes it when it returns.
-pub fn conditions_of_unreachable(node: &Value) -> Option<Vec<Value>> {
+pub fn conditions_of_unreachable(driver: &str, node: &Value) -> Option<Vec<Value>> {
     let mut conditions = items(&node["status"]["conditions"]).to_vec();
     let ready =
         conditions.iter_mut().find(|condition| condition["type"] == "Ready" && condition["status"] != "Unknown")?;
     ready["status"] = "Unknown".into();
     ready["reason"] = "NodeStatusUnknown".into();
-    ready["message"] = format!("{DRIVER_NAME}: the node has lost contact with both Kubernetes and the storage.").into();
+    ready["message"] = format!("{driver}: the node has lost contact with both Kubernetes and the storage.").into();
     Some(conditions)
 }
 
@@ -45,21 +44,21 @@ pub fn is_tainted(node: &Value) -> bool {
 }
 
 /// The name of a volume in a node's `status.volumesInUse`.
-fn unique_name(id: &str) -> String {
-    format!("kubernetes.io/csi/{DRIVER_NAME}^{id}")
+fn unique_name(driver: &str, id: &str) -> String {
+    format!("kubernetes.io/csi/{driver}^{id}")
 }
 
 /// Returns the ids of the driver's volumes that are attached to a node, or that it has reported as mounted.
-pub fn volumes_of(node: &Value) -> BTreeSet<&str> {
+pub fn volumes_of<'a>(driver: &str, node: &'a Value) -> BTreeSet<&'a str> {
     let attached = items(&node["status"]["volumesAttached"]).iter().map(|volume| &volume["name"]);
-    let (all, start) = (attached.chain(items(&node["status"]["volumesInUse"])), unique_name(""));
+    let (all, start) = (attached.chain(items(&node["status"]["volumesInUse"])), unique_name(driver, ""));
     all.filter_map(|name| name.as_str()?.strip_prefix(&start)).collect()
 }
 
 /// Returns the specifications of the driver's volumes that are bound to claims.
-pub fn bound_volumes(persistent_volumes: &[Value]) -> impl Iterator<Item = &Value> {
+pub fn bound_volumes<'a>(driver: &str, persistent_volumes: &'a [Value]) -> impl Iterator<Item = &'a Value> {
     let bound = persistent_volumes.iter().filter(|volume| volume["status"]["phase"] == "Bound");
-    bound.map(|volume| &volume["spec"]).filter(|spec| spec["csi"]["driver"] == DRIVER_NAME)
+    bound.map(|volume| &volume["spec"]).filter(move |spec| spec["csi"]["driver"] == driver)
 }
 
 /// What a pod does with one of its persistent volumes.
@@ -78,11 +77,11 @@ enum Use<'a> {
 pub struct Claims<'a>(BTreeMap<(&'a str, &'a str), &'a Value>);
 
 impl<'a> Claims<'a> {
-    pub fn new(persistent_volumes: &'a [Value]) -> Claims<'a> {
+    pub fn new(driver: &str, persistent_volumes: &'a [Value]) -> Claims<'a> {
         let entry = |spec: &'a Value| {
             Some(((spec["claimRef"]["namespace"].as_str()?, spec["claimRef"]["name"].as_str()?), spec))
         };
-        Claims(bound_volumes(persistent_volumes).filter_map(entry).collect())
+        Claims(bound_volumes(driver, persistent_volumes).filter_map(entry).collect())
     }
 
     /// Returns the name and the use of each of a pod's persistent volumes.
@@ -172,7 +171,13 @@ fn obstacle(pod: &Value, uses: &[(String, Use)], silent: &BTreeSet<String>) -> O
 /// `silent` has the volumes that the unreachable node owns, and whose writers have lost contact with the storage too.
 ///
 /// A pod is deleted only if all that it writes is silent, because nothing else would be fenced.
-pub fn decide<'a>(node: &'a Value, pods: &'a [Value], claims: &Claims, silent: &BTreeSet<String>) -> Release<'a> {
+pub fn decide<'a>(
+    driver: &str,
+    node: &'a Value,
+    pods: &'a [Value],
+    claims: &Claims,
+    silent: &BTreeSet<String>,
+) -> Release<'a> {
     let (mut deleted, mut kept, mut needed) = (Vec::new(), Vec::new(), Vec::new());
     for pod in pods.iter().filter(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))) {
         let uses = claims.of(pod);
@@ -186,7 +191,7 @@ pub fn decide<'a>(node: &'a Value, pods: &'a [Value], claims: &Claims, silent: &
         }
     }
     let released =
-        Vec::from_iter(silent.iter().filter(|id| !needed.contains(&Use::Volume(id))).map(|id| unique_name(id)));
+        Vec::from_iter(silent.iter().filter(|id| !needed.contains(&Use::Volume(id))).map(|id| unique_name(driver, id)));
     let before = items(&node["status"]["volumesInUse"]);
     let after = Vec::from_iter(before.iter().filter(|name| !released.iter().any(|gone| *name == gone)));
     Release { pods: deleted, kept, in_use: (after.len() < before.len()).then_some(after) }
@@ -196,6 +201,8 @@ pub fn decide<'a>(node: &'a Value, pods: &'a [Value], claims: &Claims, silent: &
 mod tests {
     use super::*;
     use serde_json::json;
+
+    const DRIVER: &str = "two.csi.pstorage";
 
     fn pod(owner: &str, claims: &str) -> Value {
         let volumes =
@@ -210,10 +217,10 @@ mod tests {
     fn only_pods_whose_writes_are_all_fenced_are_released() {
         let volumes = ["a", "b", "c", "d", "live", "models", "/shared"].map(|id| {
             let modes = [if id == "models" { "ReadOnlyMany" } else { "ReadWriteOnce" }];
-            let csi = json!({ "driver": DRIVER_NAME, "volumeHandle": id });
+            let csi = json!({ "driver": DRIVER, "volumeHandle": id });
             json!({ "spec": { "csi": csi, "accessModes": modes, "claimRef": { "namespace": "n", "name": id } }, "status": { "phase": "Bound" } })
         });
-        let in_use = ["a", "b", "c", "d", "live", "unused"].map(unique_name);
+        let in_use = ["a", "b", "c", "d", "live", "unused"].map(|id| unique_name(DRIVER, id));
         let node = json!({ "status": { "volumesInUse": in_use } });
         let pods = [
             pod("StatefulSet", "a models"),
@@ -226,7 +233,7 @@ mod tests {
             pod("StatefulSet", "models"),
         ];
         let silent = ["a", "b", "c", "d", "unused"].map(String::from).into();
-        let release = decide(&node, &pods, &Claims::new(&volumes), &silent);
+        let release = decide(DRIVER, &node, &pods, &Claims::new(DRIVER, &volumes), &silent);
         assert_eq!(release.pods, [&pods[0], &pods[7]]);
         let (foreign, directory) = (Obstacle::Foreign("foreign".into()), Obstacle::Directory("/shared".into()));
         assert_eq!(
@@ -234,10 +241,12 @@ mod tests {
             [foreign, Obstacle::NoController, Obstacle::NoController, Obstacle::StillWritten("live".into()), directory]
         );
         assert_eq!(json!(release.in_use), json!(in_use[1..5]));
-        let undecided = decide(&node, &pods, &Claims::new(&volumes), &BTreeSet::new());
+        let undecided = decide(DRIVER, &node, &pods, &Claims::new(DRIVER, &volumes), &BTreeSet::new());
         assert_eq!((undecided.pods, undecided.in_use), (vec![], None));
         assert_eq!(undecided.kept.last(), Some(&(&pods[7], Obstacle::OnlyReaders)));
-        assert_eq!(volumes_of(&node).len(), 6);
+        assert_eq!(volumes_of(DRIVER, &node).len(), 6);
+        let other = decide("csi.pstorage", &node, &pods, &Claims::new("csi.pstorage", &volumes), &silent);
+        assert_eq!(other, Release { pods: vec![], kept: vec![], in_use: None });
     }
 
     #[test]

@@ -44,15 +44,24 @@ fn print_table(volumes: &[VolumeInfo]) {
         println!("No volumes. Create one with `pstorage volume create NAME --size 10G`.");
     } else {
         let summaries = Vec::from_iter(volumes.iter().map(|volume| volume.summary.clone()));
-        let mut table =
-            Table { columns: &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "OWNER", "OPEN BY"], ..table(&summaries) };
-        if summaries.iter().any(|volume| volume.encryption_key.is_some()) {
-            table.columns = &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "ENCRYPTION KEY", "OWNER", "OPEN BY"];
-            for (row, volume) in table.rows.iter_mut().zip(&summaries) {
-                row.insert(4, Cell::text(volume.encryption_key.as_deref().unwrap_or("-")));
+        let has_keys = summaries.iter().any(|volume| volume.encryption_key.is_some());
+        let has_claims = volumes.iter().any(|volume| volume.claim.is_some());
+        let columns: &[&str] = match (has_keys, has_claims) {
+            (false, false) => &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "OWNER", "OPEN BY"],
+            (true, false) => &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "ENCRYPTION KEY", "OWNER", "OPEN BY"],
+            (false, true) => &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "CLAIM", "OWNER", "OPEN BY"],
+            (true, true) => {
+                &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "ENCRYPTION KEY", "CLAIM", "OWNER", "OPEN BY"]
             }
-        }
+        };
+        let mut table = Table { columns, ..table(&summaries) };
         for (row, volume) in table.rows.iter_mut().zip(volumes) {
+            if has_claims {
+                row.insert(4, volume.claim.as_ref().map_or(Cell::text("-"), Cell::text));
+            }
+            if has_keys {
+                row.insert(4, Cell::text(volume.summary.encryption_key.as_deref().unwrap_or("-")));
+            }
             row.insert(2, Cell::number(used(volume.usage), volume.usage.bytes as f64));
         }
         table.print();
@@ -62,7 +71,7 @@ fn print_table(volumes: &[VolumeInfo]) {
 pub fn info(details: VolumeDetails, as_json: bool) {
     let json = details_json(&details);
     let VolumeDetails {
-        info: VolumeInfo { name, summary: volume, usage, limits },
+        info: VolumeInfo { name, summary: volume, usage, limits, claim },
         clone_of,
         incomplete,
         damage,
@@ -100,6 +109,8 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         )
     };
     let optional = [
+        ("claim", claim.as_ref().map(|claim| escape::text(&claim.to_string()).to_string())),
+        ("Kubernetes PV", claim.as_ref().map(|claim| escape::text(&claim.persistent_volume).to_string())),
         ("owner", owner.as_ref().map(|owner| format!("{}, {until}", since(owner)))),
         ("writer", writer(owner)),
         ("local replicas", locality.map(|l| l.to_string())),

@@ -56,7 +56,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
-  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pstorage.stateSecret" . }}], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pstorage.stateSecret" . }}], verbs: [patch]}
   {{- if .Values.storageCapacity }}
   - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
   - {apiGroups: [""], resources: [pods], verbs: [get]}

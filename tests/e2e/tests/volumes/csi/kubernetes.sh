@@ -62,8 +62,8 @@ controller() {
 	name=$1 bootstrap=$2
 	shift 2
 	PSTORAGE_CONFIG=$PWD/$name PSTORAGE_KEY=controller.key KUBERNETES_SERVICE_HOST=$address KUBERNETES_SERVICE_PORT=6443 \
-		"$@" pstorage -b "$bootstrap" csi controller --socket "$name.sock" --failover 15s --events --state state \
-		--state-secret pstorage-state --node-key node.key >"$name.log" 2>&1 &
+		"$@" pstorage -b "$bootstrap" csi controller --socket "$name.sock" --failover 15s --events --record-claims --state state \
+		--release-stale-attachments --state-secret pstorage-state --node-key node.key >"$name.log" 2>&1 &
 	pids="$pids $!"
 }
 entry() { kubectl -n kube-system get secret pstorage-state -o json | jq -r ".data[\"$1\"] // empty" | base64 -d; }
@@ -94,3 +94,35 @@ await has_event data StorageNearlyFull '% full'
 cmp state/controller.key controller2/csi/controller/controller.key
 await has_event kept FailoverBlocked 'its volume local is not of this driver'
 test "$(kubectl get pods -o name)" = pod/kept
+
+# The volumes were not created by the driver, so their claims are known only from the PersistentVolumes.
+has_claim() { pstorage volume list | grep "default/$1"; }
+await has_claim data
+await has_claim shared
+kubectl patch pv data shared -p '{"metadata":{"finalizers":null}}'
+kubectl delete pv data shared
+pstorage csi print-volumes --claims | kubectl apply -f -
+test "$(kubectl get pvc shared -o 'jsonpath={.spec.volumeName} {.spec.accessModes[0]}')" = "shared ReadOnlyMany"
+
+# Node b gets the volume only once node a has no VolumeAttachment for it. The message is a ControllerPublishVolumeRequest.
+publish() {
+	printf '\0\0\0\0\31\12\10k8s-data\22\5k8s/b\32\6\12\0\32\2\10\1' |
+		curl -si --http2-prior-knowledge --unix-socket controller2.sock -H content-type:application/grpc --data-binary @- \
+			http://localhost/csi.v1.Controller/ControllerPublishVolume | grep -a "grpc-status: $1"
+	test "$(pstorage volume show k8s-data --json | jq -r .owner)" = "$2"
+}
+attachment=csi-$(printf %s k8s-data csi.pstorage a | sha256sum | cut -d' ' -f1)
+create "{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: $attachment},
+	spec: {attacher: csi.pstorage, nodeName: a, source: {persistentVolumeName: data}}}"
+publish 9 k8s/a
+kubectl delete volumeattachment "$attachment"
+publish 0 k8s/b
+
+# The API server accepts the chart with storage beside this one, and twice under one name.
+helm install own "$chart/../pstorage" -n first --create-namespace --set priorityQuota=true
+helm install own "$chart/../pstorage" -n second --create-namespace \
+	--set cluster=second,driverName=second.csi.pstorage,storage.port=2610,storageClass.name=second,storageClass.default=false
+helm get hooks own -n first | kubectl create -f -
+kubectl -n first patch secret own-keys -p '{"data":{"node.key":"eA=="}}'
+helm upgrade own "$chart/../pstorage" -n first --reuse-values --set storage.podLabels.upgraded=yes
+kubectl -n first get secret own-keys -o yaml | grep 'node.key: eA=='
