@@ -62,7 +62,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Single servers, for a setup by hand", "mds cs"),
     (
         "Daemons and hooks, which other programs start",
-        "mdsd csd agent ha-manager host-manager csi libvirt-hook proxmox",
+        "mdsd csd agent ha-manager host-manager csi kubernetes libvirt-hook proxmox",
     ),
 ];
 

@@ -12,6 +12,10 @@ storage:
   disks: []
   # Replaces `disks` for single nodes, such as {worker1: [/dev/nvme1n1, /mnt/ssd]}.
   nodeDisks: {}
+  # The percentage of dataDir's file system that stays free. The kubelet evicts pods from a node whose disk is nearly full.
+  keepFree: 20
+  # With false, the pods only adopt a cluster that the nodes already have.
+  createCluster: true
   # The network for storage traffic, such as 10.1.0.0/24. The default is each node's address in Kubernetes.
   network: ""
   # This port and the next three are opened on the hosts, so a second release needs others. Chunk servers take free ports in 2700-2999.

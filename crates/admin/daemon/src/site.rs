@@ -48,7 +48,7 @@ pub(crate) fn host_id() -> String {
 }
 
 /// Returns the path and the value of a configuration file that holds one value.
-fn read_value(name: &str) -> Result<Option<(PathBuf, String)>> {
+pub(crate) fn read_value(name: &str) -> Result<Option<(PathBuf, String)>> {
     let Some(path) = config_dirs().into_iter().map(|d| d.join(name)).find(|p| p.exists()) else { return Ok(None) };
     let text = input::config::read(&path).map_err(|why| anyhow!("failed to read `{}`: {why}", path.display()))?;
     Ok(text.as_deref().and_then(input::config::single_value).map(|value| (path, value.to_owned())))

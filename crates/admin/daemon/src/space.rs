@@ -2,9 +2,11 @@
 //! file system.
 
 use crate::repo;
+use anyhow::Context;
 use host::cow::{Overwrite, overwrite_of};
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Maximum space that a chunk server leaves free: enough for two log segments and a snapshot of a metadata server on
@@ -21,6 +23,16 @@ pub struct Space {
     dir: PathBuf,
     overwrite: Overwrite,
     total: u64,
+    /// What the file `keep_free` leaves to other users of the file system, in bytes.
+    kept_free: u64,
+}
+
+/// Returns the percentage in the configuration file `keep_free`, if that file is on the file system of `dir`.
+fn percent_to_keep_free(dir: &Path) -> anyhow::Result<u64> {
+    let Some((path, text)) = crate::site::read_value("keep_free")? else { return Ok(0) };
+    let percent = text.trim_end_matches(['%', ' ']).parse().ok().filter(|percent| *percent < 100);
+    let percent = percent.with_context(|| format!("expected a percentage below 100 in `{}`", path.display()))?;
+    Ok(if path.metadata()?.dev() == dir.metadata()?.dev() { percent } else { 0 })
 }
 
 impl Space {
@@ -30,7 +42,8 @@ impl Space {
         // A store without a superblock is rejected with a better message when it is opened.
         let overwrite = overwrite_of(&store.join("super")).unwrap_or(Overwrite::InPlace);
         let total = rustix::fs::statvfs(&store).map_or(0, |s| s.f_blocks * s.f_frsize);
-        let space = Space { dir: store, overwrite, total };
+        let percent = percent_to_keep_free(dir).inspect_err(|e| eprintln!("ignoring `keep_free`: {e:#}")).unwrap_or(0);
+        let space = Space { dir: store, overwrite, total, kept_free: total / 100 * percent };
         if overwrite != Overwrite::InPlace
             && let Err(e) = space.adjust_ballast(dir)
         {
@@ -65,7 +78,7 @@ impl Space {
     }
     /// Bytes that a chunk server leaves free when it grows.
     pub fn reserve(&self) -> u64 {
-        if self.is_copy_on_write() { self.total / 4 } else { (self.total / 8).min(RESERVE) }
+        self.kept_free.max(if self.is_copy_on_write() { self.total / 4 } else { (self.total / 8).min(RESERVE) })
     }
     /// Bytes by which the store may still grow, or `None` if the file system does not report its free space.
     pub fn free(&self) -> Option<u64> {

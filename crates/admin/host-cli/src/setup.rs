@@ -39,6 +39,7 @@ impl HostArgs {
             wipe: self.wipe,
             assumes_yes: self.yes,
             encryption_key: self.encryption.key(),
+            container: None,
         }
     }
 }

@@ -7,9 +7,10 @@ mod renumber;
 
 pub use init::{Password, init};
 pub use join::join;
+pub(crate) use renumber::renumber;
 
 use crate::disk::{self, AddOptions, Added};
-use crate::host_config::{DASHBOARD_ADDRESS, HostConfig};
+use crate::host_config::{Container, DASHBOARD_ADDRESS, HostConfig};
 use crate::manager::{self, MetadataKeeper};
 use crate::service::host::{self, HostService};
 use anyhow::{Result, bail};
@@ -41,6 +42,7 @@ pub struct HostOptions {
     pub assumes_yes: bool,
     /// The disks and the metadata server's directory are encrypted with this key.
     pub encryption_key: Option<KeyName>,
+    pub container: Option<Container>,
 }
 
 /// A host that is set up and running.

@@ -5,6 +5,7 @@
 //! the same calls complete it.
 
 mod add;
+pub(crate) mod attach;
 mod block_device;
 mod check;
 mod doubts;

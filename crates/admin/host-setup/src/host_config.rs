@@ -20,6 +20,15 @@ pub struct HostConfig {
     pub name: String,
     pub address: IpAddr,
     pub role: HostRole,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Container>,
+}
+
+/// The settings of a host in a [container](crate::container). Such a host has no gateway, dashboard or HA manager.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Container {
+    /// The containers of several clusters can share one address.
+    pub mds_port: u16,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,8 +42,15 @@ pub enum HostRole {
 }
 
 impl HostConfig {
-    pub(crate) fn new(cluster: &str, address: IpAddr, role: HostRole) -> HostConfig {
-        HostConfig { version: REPO_VERSION, cluster: cluster.into(), name: session::host_name(), address, role }
+    pub(crate) fn new(cluster: &str, address: IpAddr, role: HostRole, container: Option<Container>) -> HostConfig {
+        HostConfig {
+            version: REPO_VERSION,
+            cluster: cluster.into(),
+            name: session::host_name(),
+            address,
+            role,
+            container,
+        }
     }
 
     /// Returns `None` if the host is not set up.
@@ -64,7 +80,7 @@ impl HostConfig {
     }
 
     pub fn mds_address(&self) -> SocketAddr {
-        SocketAddr::new(self.address, MDS_PORT)
+        SocketAddr::new(self.address, self.container.map_or(MDS_PORT, |container| container.mds_port))
     }
 
     pub fn mds_repository(&self) -> PathBuf {

@@ -21,6 +21,7 @@
 mod addresses;
 pub mod auth;
 pub mod bootstrap;
+pub mod container;
 pub mod cs;
 pub mod dev;
 pub mod discover;

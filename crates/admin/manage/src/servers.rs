@@ -133,7 +133,16 @@ impl Servers<'_> {
     /// Finds what would be interrupted if these stopped now, along with the servers in maintenance. Each of `which` is the
     /// name of a host or the id of a chunk server. Nothing is changed.
     pub fn check_stop(&self, which: &[&str]) -> Result<StopCheck> {
-        let (name, hosts) = (self.0.name()?, self.0.hosts().list()?);
+        self.check_stop_beside(which, &[])
+    }
+
+    /// Like [`Self::check_stop`], for a caller that keeps the hosts `staying` from stopping although they are in maintenance.
+    pub fn check_stop_beside(&self, which: &[&str], staying: &[&str]) -> Result<StopCheck> {
+        let (name, mut hosts) = (self.0.name()?, self.0.hosts().list()?);
+        let servers = hosts.iter_mut().filter(|host| staying.contains(&&*host.name)).flat_map(|host| &mut host.cs);
+        for server in servers.filter(|server| server.state == CsState::Maintenance) {
+            server.state = if server.trouble.is_empty() { CsState::Active } else { CsState::Failed };
+        }
         self.0.with_link_within(CONNECT_TIMEOUT, |link| stop_check::check(link, name, &hosts, which))
     }
 

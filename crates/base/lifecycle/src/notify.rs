@@ -140,7 +140,10 @@ pub fn start(mut command: Command, log: &Path) -> Result<u32> {
         BufReader::new(out).read_line(&mut line).context("failed to wait for the server")?;
     }
     if line.trim_end() == READY {
-        return Ok(child.id());
+        let pid = child.id();
+        // A caller that keeps running would otherwise collect a zombie for each server that has ended.
+        _ = std::thread::Builder::new().name("reaper".into()).spawn(move || child.wait());
+        return Ok(pid);
     }
     let status = child.wait()?;
     let mut output = String::new();

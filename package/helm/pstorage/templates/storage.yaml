@@ -49,6 +49,10 @@ spec:
             - --port={{ $storage.port }}
             - --maintenance={{ $storage.maintenance }}
             - --replace-after={{ $storage.replaceAfter }}
+            - --keep-free={{ $storage.keepFree }}
+            {{- if not $storage.createCluster }}
+            - --no-init
+            {{- end }}
             {{- with $storage.network }}
             - --network={{ . }}
             {{- end }}

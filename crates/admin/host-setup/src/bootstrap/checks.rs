@@ -82,6 +82,7 @@ pub fn host(
         cluster,
         address,
         earlier.as_ref().map(|c| c.role).filter(|r| *r == HostRole::First).unwrap_or(role),
+        options.container,
     );
     match options.encryption_key {
         Some(_) if !config.is_storage_host() => {
@@ -114,7 +115,10 @@ pub fn host(
             problems.check(free_port(address, "metadata server"));
         }
         problems.check(daemon::check_chunk_server_ports(address, options.disks.len().saturating_sub(kinds.len())));
-        if !HostService::Dashboard.has_options(&config) && HostService::Dashboard.pid(&config).is_none() {
+        if config.container.is_none()
+            && !HostService::Dashboard.has_options(&config)
+            && HostService::Dashboard.pid(&config).is_none()
+        {
             problems.check(free_port(DASHBOARD_ADDRESS, "dashboard"));
         }
     }

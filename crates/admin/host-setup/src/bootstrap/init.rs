@@ -99,7 +99,7 @@ fn create(config: &HostConfig, typed: Option<Vec<u8>>) -> Result<()> {
         repository,
         address: config.mds_address(),
         extra_addresses: Vec::new(),
-        announce: true,
+        announce: config.container.is_none(),
         no_password: false,
     };
     let layout = Layout { norm: replicas::FIRST.0, min: replicas::FIRST.1, ..Layout::default() };

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 /// Stops the host's services, and changes the address in their repositories. It can be repeated until `host.json` is written.
-pub(super) fn renumber(old: &HostConfig, new: &HostConfig, program: &Path, observer: &dyn Observer) -> Result<()> {
+pub(crate) fn renumber(old: &HostConfig, new: &HostConfig, program: &Path, observer: &dyn Observer) -> Result<()> {
     observer.status(&format!("moving this host's servers from {} to {}", old.address, new.address));
     host::stop(old, program)?;
     let change = |text: &mut String| {

@@ -52,6 +52,11 @@ impl Disk {
         self.device.is_some() && self.entry.as_ref().is_none_or(|entry| entry.stage == Stage::Formatting)
     }
 
+    /// Names what formatting would destroy.
+    pub(crate) fn content(&self) -> Option<String> {
+        (!self.signatures.is_empty()).then(|| list(&self.signatures))
+    }
+
     /// `None` for a device that has yet to be formatted.
     pub(super) fn repository(&self) -> Option<&Path> {
         let known = self.entry.as_ref().map(|entry| entry.repository.as_path());

@@ -126,8 +126,13 @@ impl<'a> MetadataKeeper<'a> {
             repository.display()
         );
         remove_dir(&repository)?;
-        let options =
-            MdsOptions { repository, address, extra_addresses: Vec::new(), announce: true, no_password: false };
+        let options = MdsOptions {
+            repository,
+            address,
+            extra_addresses: Vec::new(),
+            announce: self.config.container.is_none(),
+            no_password: false,
+        };
         let id = mds::join(self.at, &options)?;
         self.start(locked, id)
     }

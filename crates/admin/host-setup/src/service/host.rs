@@ -33,6 +33,7 @@ impl HostService {
     pub fn all(config: &HostConfig) -> Vec<HostService> {
         let is_wanted = |service: &HostService| match service {
             HostService::Manager => config.is_storage_host() || !has_units(),
+            HostService::Gateway | HostService::Dashboard if config.container.is_some() => false,
             HostService::Dashboard => config.is_storage_host(),
             HostService::Gateway | HostService::Agent => true,
         };
@@ -66,6 +67,7 @@ impl HostService {
             HostService::Manager => vec!["--supervise".into()],
             HostService::Gateway => option("--socket", config.nbd_socket()),
             HostService::Dashboard => option("--state-dir", system_path("/var/lib/pstorage-web").join(&config.cluster)),
+            HostService::Agent if config.container.is_some() => vec!["--no-ha".into()],
             HostService::Agent => vec!["--restart-on-interrupt".into()],
         };
         let cluster = ["-c", &config.cluster].into_iter().filter(|_| self != HostService::Agent);
@@ -162,7 +164,7 @@ pub(crate) fn control_servers(kind: Kind, which: &str, verb: Verb, program: &Pat
     first
 }
 
-fn control_all_servers(config: &HostConfig, kind: Kind, verb: Verb, program: &Path) -> Result<()> {
+pub(crate) fn control_all_servers(config: &HostConfig, kind: Kind, verb: Verb, program: &Path) -> Result<()> {
     let has_any = registry::read()?.iter().any(|entry| entry.kind == kind && entry.cluster == config.cluster);
     if has_any { control_servers(kind, &config.cluster, verb, program) } else { Ok(()) }
 }
@@ -207,6 +209,10 @@ pub(crate) fn stop_services(config: &HostConfig) -> Result<()> {
 
 pub fn stop(config: &HostConfig, program: &Path) -> Result<()> {
     stop_services(config)?;
+    stop_servers(config, program)
+}
+
+pub(crate) fn stop_servers(config: &HostConfig, program: &Path) -> Result<()> {
     [Kind::Cs, Kind::Mds].map(|kind| control_all_servers(config, kind, Verb::Stop, program)).into_iter().collect()
 }
 

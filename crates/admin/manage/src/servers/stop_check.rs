@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 use types::{CsId, MdsId};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::status::CsReport;
 
 /// After this long, the remaining files count as unchecked.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
@@ -29,11 +30,16 @@ pub(super) fn check(link: &mut Link, cluster: &str, hosts: &[Host], which: &[&st
     let mut leader = Leader::of(link)?;
     let (stripes, snapshot) = (leader.encoding_status()?, leader.monitor().poll()?);
     let chunk_servers = Vec::from_iter(stop.cs.iter().copied());
+    let as_given =
+        |cs: &CsReport| hosts.iter().flat_map(|host| &host.cs).find(|given| given.id == cs.id).unwrap_or(cs).clone();
+    let servers = Vec::from_iter(snapshot.report.cs.iter().map(as_given));
+    // The leader's count can be older than the failure that has left chunks without a spare replica.
+    let risks = snapshot.risks.as_ref().filter(|_| snapshot.report.urgent + snapshot.report.standby == 0);
     let obstacles = [
         stop.check_quorum(),
-        if stop.is_covered_by(snapshot.risks.as_ref()) { None } else { search_replicas(link, &stop)? },
+        if stop.is_covered_by(risks) { None } else { search_replicas(link, &stop)? },
         stop.check_new_chunks(&layout::get(link, volume::ROOT)?.1),
-        encoding::check_stop(link, &stripes, &snapshot.report.cs, &chunk_servers)?,
+        encoding::check_stop(link, &stripes, &servers, &chunk_servers)?,
     ];
     let metadata_servers = stop.mds.into_iter().collect();
     Ok(StopCheck { chunk_servers, metadata_servers, obstacles: obstacles.into_iter().flatten().collect() })

@@ -1,0 +1,111 @@
+//! The work that one storage pod at a time does for the whole release. It can be interrupted at any point.
+
+mod admission;
+mod guards;
+mod keys;
+mod lease;
+mod records;
+mod replacement;
+
+use crate::logs::Repeats;
+use crate::objects::{Node, Object, Pod};
+use crate::pod::Context;
+use crate::release::{Release, STATE};
+use crate::report::Report;
+use anyhow::Result;
+use manage::hosts::{Host, Topology, Watcher};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+const TICK: Duration = Duration::from_secs(3);
+/// A round lists all nodes, so a large cluster gets fewer rounds.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(30);
+
+/// Kubernetes and the storage at the start of a round.
+struct View {
+    state: Object,
+    nodes: BTreeMap<String, Node>,
+    pods: Vec<Pod>,
+    /// `None` while the storage is unavailable.
+    topology: Option<Topology>,
+}
+
+impl View {
+    fn host(&self, name: &str) -> Option<&Host> {
+        self.topology.as_ref()?.host(name)
+    }
+
+    /// Returns the reports by node.
+    fn reports(&self) -> impl Iterator<Item = (&str, Report)> {
+        self.pods.iter().filter_map(|pod| Some((pod.spec.node_name.as_str(), Report::of(pod)?)))
+    }
+}
+
+pub struct Operator<'a> {
+    cx: &'a Context,
+    release: Release,
+    lease: lease::Lease,
+    watcher: Option<Watcher>,
+    admission: admission::Admission,
+    keys: keys::DriverKeys,
+    guards: guards::Guards,
+    replacements: replacement::Replacements,
+    next_round: Instant,
+}
+
+impl<'a> Operator<'a> {
+    pub fn new(cx: &'a Context, release: Release) -> Operator<'a> {
+        let (lease, watcher, admission, keys, replacements) = Default::default();
+        let (guards, next_round) = (guards::Guards::new(), Instant::now());
+        Operator { cx, release, lease, watcher, admission, keys, guards, replacements, next_round }
+    }
+
+    pub fn run(mut self) {
+        let mut repeats = Repeats::default();
+        while !self.cx.stop.is_set() {
+            let results = match self.lease.hold(self.cx, &self.release) {
+                Ok(true) if Instant::now() < self.next_round => None,
+                Ok(true) => Some(self.round().unwrap_or_else(|e| vec![Err(e)])),
+                other => {
+                    self.watcher = None;
+                    self.replacements.forget_absences();
+                    self.cx.health.get().delayed_drains.clear();
+                    Some(vec![other.map(drop)])
+                }
+            };
+            if let Some(results) = results {
+                repeats.log(
+                    results.into_iter().filter_map(|result| Some(format!("operator: {:#}", result.err()?))).collect(),
+                );
+            }
+            std::thread::sleep(TICK);
+        }
+    }
+
+    fn poll(&mut self) -> Option<Topology> {
+        let watcher = self.watcher.take();
+        if !self.cx.health.get().has_contact {
+            return None;
+        }
+        let mut watcher = watcher.or_else(|| self.cx.cluster.hosts().watch().ok())?;
+        watcher.poll().ok().inspect(|_| self.watcher = Some(watcher))
+    }
+
+    /// Returns the result of each task, because none may hold up another.
+    fn round(&mut self) -> Result<Vec<Result<()>>> {
+        let (cx, topology, release) = (self.cx, self.poll(), &mut self.release);
+        let nodes = release.nodes()?.into_iter().map(|node| (node.metadata.name.clone(), node)).collect();
+        let view = View { state: release.read(STATE)?, nodes, pods: release.storage_pods()?, topology };
+        self.next_round = Instant::now() + PAUSE_PER_NODE * view.nodes.len() as u32;
+        let records = records::update(cx, release, &view)?;
+        let mut results = vec![
+            records::apply_maintenance(cx, release, &view, &records),
+            self.guards.update(cx, release, &mut self.lease, &view, &records),
+            self.replacements.update(cx, release, &view, &records),
+        ];
+        if let Some(topology) = &view.topology {
+            results.extend([self.admission.answer(cx, release, &view), self.keys.update(cx, release, topology)]);
+        }
+        Ok(results)
+    }
+}

@@ -1,0 +1,118 @@
+//! Reads and changes the Kubernetes objects of one Helm release.
+
+use crate::objects::{List, Node, Object, Pod};
+use anyhow::{Context, Result, ensure};
+use data_encoding::BASE64;
+use kube_api::{Api, Events, Method, Severity};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// An API group and a resource in it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Kind(&'static str, &'static str);
+
+pub const PODS: Kind = Kind("api/v1", "pods");
+pub const POD_TEMPLATES: Kind = Kind("api/v1", "podtemplates");
+pub const SECRETS: Kind = Kind("api/v1", "secrets");
+pub const DAEMON_SETS: Kind = Kind("apis/apps/v1", "daemonsets");
+pub const BUDGETS: Kind = Kind("apis/policy/v1", "poddisruptionbudgets");
+pub const LEASES: Kind = Kind("apis/coordination.k8s.io/v1", "leases");
+
+/// A ConfigMap or Secret that the chart creates empty, and the pods fill.
+#[derive(Clone, Copy)]
+pub struct Store(Kind, &'static str);
+
+pub const STATE: Store = Store(Kind("api/v1", "configmaps"), "state");
+pub const ACCESS: Store = Store(SECRETS, "access");
+pub const KEYS: Store = Store(SECRETS, "keys");
+
+pub struct Release {
+    pub api: Api,
+    pub name: String,
+    namespace: String,
+    events: Events,
+}
+
+impl Release {
+    pub fn connect(name: &str) -> Result<Release> {
+        let (api, namespace) = (Api::in_cluster()?, Api::own_namespace()?);
+        Ok(Release { api, name: name.into(), namespace, events: Events::new(&format!("{name}-storage")) })
+    }
+
+    pub fn collection(&self, Kind(group, resource): Kind) -> String {
+        format!("/{group}/namespaces/{}/{resource}", self.namespace)
+    }
+
+    pub fn path(&self, kind: Kind, name: &str) -> String {
+        format!("{}/{name}", self.collection(kind))
+    }
+
+    /// Returns the chart's object `RELEASE-SUFFIX`.
+    pub fn get<T: DeserializeOwned>(&self, kind: Kind, suffix: &str) -> Result<T> {
+        let (Kind(_, resource), name) = (kind, format!("{}-{suffix}", self.name));
+        let found = self.api.find(&self.path(kind, &name))?;
+        found.with_context(|| format!("{resource}/{name} is missing; run `helm upgrade` to create it"))
+    }
+
+    pub fn labels(&self, component: &str) -> BTreeMap<String, String> {
+        let labels = [("name", "pstorage"), ("instance", &self.name), ("component", component)];
+        labels.map(|(name, value)| (format!("app.kubernetes.io/{name}"), value.into())).into()
+    }
+
+    pub fn list<T: DeserializeOwned>(&self, kind: Kind, component: &str) -> Result<Vec<T>> {
+        let labels = Vec::from_iter(self.labels(component).iter().map(|(name, value)| format!("{name}%3D{value}")));
+        self.items(&format!("{}?labelSelector={}", self.collection(kind), labels.join(",")))
+    }
+
+    fn items<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
+        Ok(self.api.find::<List<T>>(path)?.with_context(|| format!("the API server does not serve {path}"))?.items)
+    }
+
+    pub fn storage_pods(&self) -> Result<Vec<Pod>> {
+        self.list(PODS, "storage")
+    }
+
+    pub fn nodes(&self) -> Result<Vec<Node>> {
+        self.items("/api/v1/nodes")
+    }
+
+    /// The entries of a Secret are decoded.
+    pub fn read(&self, Store(kind, suffix): Store) -> Result<Object> {
+        let mut object: Object = self.get(kind, suffix)?;
+        for value in object.data.values_mut().filter(|_| kind == SECRETS) {
+            *value = String::from_utf8_lossy(&BASE64.decode(value.as_bytes()).unwrap_or_default()).into();
+        }
+        Ok(object)
+    }
+
+    /// Sets or deletes entries. Returns false if the object has changed since it was read.
+    pub fn try_write(&self, Store(kind, _): Store, read: &Object, changes: &[(&str, Option<&str>)]) -> Result<bool> {
+        let encode = |text: &str| if kind == SECRETS { BASE64.encode(text.as_bytes()) } else { text.into() };
+        let changes = changes.iter().filter(|(name, value)| read.data.get(*name).map(String::as_str) != *value);
+        let data = BTreeMap::from_iter(changes.map(|(name, value)| (name, value.map(encode))));
+        let patch = json!({ "metadata": { "resourceVersion": read.metadata.resource_version }, "data": data });
+        Ok(data.is_empty() || self.api.change(Method::PATCH, &self.path(kind, &read.metadata.name), &patch)?)
+    }
+
+    pub fn write(&self, store: Store, read: &Object, changes: &[(&str, Option<&str>)]) -> Result<()> {
+        ensure!(
+            self.try_write(store, read, changes)?,
+            "another pod has just changed `{}`; trying again",
+            read.metadata.name
+        );
+        Ok(())
+    }
+
+    /// Reports a lasting problem of a node. The event is repeated twice an hour. No step fails for lack of its event.
+    pub fn warn(&mut self, node: &str, reason: &str, message: &str) {
+        _ = self.events.post_on_node(&self.api, node, message, Severity::Warning, reason, message);
+    }
+
+    /// Reports a step that has just been taken.
+    pub fn announce(&mut self, node: &str, reason: &str, message: &str) {
+        tracing::info!("node {node}: {message}");
+        let time = session::keys::unix_time().to_string();
+        _ = self.events.post_on_node(&self.api, node, &time, Severity::Normal, reason, message);
+    }
+}
