@@ -33,7 +33,11 @@ impl PrintVolumes {
         } else if objects.is_empty() {
             eprintln!("No volume or directory named {}* has a recorded claim.", self.names.prefix.start());
         } else {
-            objects.iter().for_each(|object| println!("---\n{}", to_yaml(object, 0).trim_end()));
+            for object in &objects {
+                println!("---");
+                // This macro would escape a line break within its text.
+                to_yaml(object, 0).lines().for_each(|line| println!("{line}"));
+            }
         }
         Ok(())
     }

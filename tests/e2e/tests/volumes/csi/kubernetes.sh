@@ -109,7 +109,7 @@ publish() {
 	printf '\0\0\0\0\31\12\10k8s-data\22\5k8s/b\32\6\12\0\32\2\10\1' |
 		curl -si --http2-prior-knowledge --unix-socket controller2.sock -H content-type:application/grpc --data-binary @- \
 			http://localhost/csi.v1.Controller/ControllerPublishVolume | grep -a "grpc-status: $1"
-	test "$(pstorage volume show k8s-data --json | jq -r .owner)" = "$2"
+	test "$(pstorage volume info k8s-data --json | jq -r .owner)" = "$2"
 }
 attachment=csi-$(printf %s k8s-data csi.pstorage a | sha256sum | cut -d' ' -f1)
 create "{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: $attachment},

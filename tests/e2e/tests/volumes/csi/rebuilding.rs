@@ -30,11 +30,11 @@ fn recorded_claims_are_listed_and_printed() -> Result<()> {
         let (raw, unrecorded) = (create(d, "raw", restore("pvc-3"))?, Claim::create(d, restore("pvc-4"))?);
         media.expand("a", 1024)?;
 
-        for command in ["volume list", "volume show k8s-pvc-1"] {
+        for command in ["volume list", "volume info k8s-pvc-1"] {
             assert_eq!(d.cluster.ok(command)?.matches("shop/db").count(), 1, "{command}");
         }
         assert_eq!(json("volume list --json")?["volumes"][0]["claim"]["namespace"], "shop");
-        assert_eq!(json("volume show k8s-pvc-3 --json")?["claim"]["name"], "raw");
+        assert_eq!(json("volume info k8s-pvc-3 --json")?["claim"]["name"], "raw");
 
         let printed = json("csi print-volumes --json --driver-name two.csi.pstorage")?;
         let field =
@@ -51,7 +51,7 @@ fn recorded_claims_are_listed_and_printed() -> Result<()> {
         // The volume remains for its snapshot, but must not come back.
         db.delete()?;
         let yaml = d.cluster.sh("pstorage csi print-volumes --claims 2>&1")?;
-        assert_eq!(yaml.matches("PersistentVolumeClaim").count(), 2, "{yaml}");
+        assert_eq!(yaml.matches("\nkind: \"PersistentVolumeClaim\"\n").count(), 2, "{yaml}");
         assert!(yaml.contains("`k8s-pvc-4` is left out") && !yaml.contains("pvc-1"), "{yaml}");
         d.ok::<_, ()>(super::CONTROLLER, DeleteSnapshotRequest { snapshot_id, ..Default::default() })?;
         [media, raw, unrecorded].iter().try_for_each(Claim::delete)
