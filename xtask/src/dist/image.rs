@@ -9,8 +9,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PROGRAMS: [&str; 12] = [
+const PROGRAMS: [&str; 16] = [
+    "/bin/gzip",
     "/bin/mount",
+    "/bin/sh",
+    "/bin/tar",
     "/bin/umount",
     "/sbin/blkid",
     "/sbin/e2fsck",
@@ -22,6 +25,7 @@ const PROGRAMS: [&str; 12] = [
     "/sbin/wipefs",
     "/sbin/xfs_growfs",
     "/sbin/xfs_repair",
+    "/usr/bin/head",
 ];
 const FILES: [&str; 2] = ["/etc/mke2fs.conf", "/usr/share/doc/ca-certificates/copyright"];
 /// The public CAs, which a restore from S3 needs. This host's own bundle may also have private ones.

@@ -1,4 +1,4 @@
-//! Writes and reads a claim for `helm test`, because the image has no shell.
+//! Writes and reads a claim for `helm test`.
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{Advice, fadvise};

@@ -2,25 +2,30 @@
 
 use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;
+use hyper::client::conn::SendRequest;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Body, Method, Request, StatusCode};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio_rustls::TlsConnector;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// Only requests in quick succession share a connection, so that none waits on an API server that has failed with a node.
+const REUSE_TIME: Duration = Duration::from_millis(200);
 
 pub struct Api {
     host: String,
     port: u16,
     tls: TlsConnector,
     runtime: Runtime,
+    /// The last request's connection, and the time of its reply.
+    connection: Mutex<Option<(SendRequest<Body>, Instant)>>,
 }
 
 fn parse<T: DeserializeOwned>(path: &str, body: &[u8]) -> Result<T> {
@@ -47,7 +52,7 @@ impl Api {
             .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".into()];
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Api { host, port, tls: Arc::new(config).into(), runtime })
+        Ok(Api { host, port, tls: Arc::new(config).into(), runtime, connection: Mutex::default() })
     }
 
     pub fn own_namespace() -> Result<String> {
@@ -81,7 +86,19 @@ impl Api {
         Ok(!is_outdated)
     }
 
-    /// Each request has a connection of its own, so that none waits on an API server that has failed with the node.
+    async fn connect(&self) -> Result<SendRequest<Body>> {
+        let stream = tokio::net::TcpStream::connect((self.host.as_str(), self.port)).await?;
+        stream.set_nodelay(true)?;
+        let stream = self.tls.connect(ServerName::try_from(self.host.clone())?, stream).await?;
+        let (sender, connection) = hyper::client::conn::Builder::new().http2_only(true).handshake(stream).await?;
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+
+    fn last_connection(&self) -> MutexGuard<'_, Option<(SendRequest<Body>, Instant)>> {
+        self.connection.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn request(&self, method: Method, path: &str, body: Body) -> Result<(StatusCode, Bytes)> {
         // The kubelet replaces the token before it expires.
         let token =
@@ -94,14 +111,14 @@ impl Api {
             .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
             .header(CONTENT_TYPE, content_type)
             .body(body)?;
+        let recent = self.last_connection().take().filter(|(_, used)| used.elapsed() < REUSE_TIME);
         let exchange = async {
-            let stream = tokio::net::TcpStream::connect((self.host.as_str(), self.port)).await?;
-            let stream = self.tls.connect(ServerName::try_from(self.host.clone())?, stream).await?;
-            let (mut sender, connection) =
-                hyper::client::conn::Builder::new().http2_only(true).handshake(stream).await?;
-            tokio::spawn(connection);
+            let mut sender = if let Some((sender, _)) = recent { sender } else { self.connect().await? };
+            std::future::poll_fn(|context| sender.poll_ready(context)).await?;
             let (head, body) = sender.send_request(request).await?.into_parts();
-            anyhow::Ok((head.status, hyper::body::to_bytes(body).await?))
+            let body = hyper::body::to_bytes(body).await?;
+            *self.last_connection() = Some((sender, Instant::now()));
+            anyhow::Ok((head.status, body))
         };
         let result = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await? });
         result.with_context(|| format!("cannot reach the Kubernetes API at {host}:{}", self.port))

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use disks::Disks;
 use enrolment::Enrolment;
 use host_setup::container::{ContainerHost, write_setting};
-use manage::hosts::{Topology, Watcher};
+use manage::hosts::{HostState, Topology, Watcher};
 use std::net::{IpAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
@@ -45,6 +45,8 @@ pub struct Member<'a> {
     left: Option<Instant>,
     /// The processes have been started while the cluster still had old addresses.
     needs_restart: bool,
+    /// It saves most steps the processes that examine the servers.
+    are_servers_responding: bool,
 }
 
 /// Returns the address for this node's servers.
@@ -73,6 +75,7 @@ impl<'a> Member<'a> {
             caught_up_since: None,
             left: None,
             needs_restart: false,
+            are_servers_responding: false,
         }
     }
 
@@ -108,11 +111,12 @@ impl<'a> Member<'a> {
             host.config.cluster
         );
         let is_stopped = cx.data_dir.join(STOP_FILE).exists();
-        if !is_stopped {
+        let is_due = !cx.health.get().is_ready || self.refreshed.is_none_or(|time| time.elapsed() >= REFRESH_INTERVAL);
+        if !is_stopped && (!std::mem::take(&mut self.are_servers_responding) || is_due) {
             errors.extend(self.follow_network(&mut host).err());
             errors.extend(host.start().err());
         }
-        if !cx.health.get().is_ready || self.refreshed.is_none_or(|time| time.elapsed() >= REFRESH_INTERVAL) {
+        if is_due {
             self.refreshed = Some(Instant::now());
             errors.extend(
                 self.follow_node(Some(&host)).and_then(|_| self.enrolment.refresh(&mut self.release, &host)).err(),
@@ -209,6 +213,7 @@ impl<'a> Member<'a> {
     fn serve(&mut self, host: &ContainerHost, topology: &Topology, errors: &mut Vec<anyhow::Error>) -> Result<Waiting> {
         let (cx, own) = (self.cx, topology.host(&host.config.name));
         self.last_contact = Instant::now();
+        self.are_servers_responding = own.is_some_and(|own| own.state() == HostState::Up);
         self.enrolment.withdraw_request();
         cx.health.get().has_contact = self.enrolment.is_in_release();
         self.left = own.is_some_and(|own| own.is_leaving()).then(Instant::now);
@@ -219,7 +224,7 @@ impl<'a> Member<'a> {
         if std::mem::take(&mut self.needs_restart) {
             return host.restart_clients().map(|()| None);
         }
-        let servers = self.disks.update(cx, host, topology, &mut self.release, errors)?;
+        self.disks.update(cx, host, topology, &mut self.release, errors)?;
         if cx.health.get().is_ready {
             return Ok(None);
         }
@@ -228,7 +233,7 @@ impl<'a> Member<'a> {
         } else if !own.is_some_and(|own| own.mds.iter().all(|server| topology.has_caught_up(server))) {
             Some("waiting for this node's metadata server to catch up")
         } else {
-            readiness::obstacle(&topology.report, &servers)
+            readiness::obstacle(&topology.report, &Vec::from_iter(own.iter().flat_map(|own| &own.cs).map(|cs| cs.id)))
         };
         self.caught_up_since = obstacle.is_none().then(|| self.caught_up_since.unwrap_or_else(Instant::now));
         if self.caught_up_since.is_some_and(|since| since.elapsed() >= READY_AFTER) {

@@ -17,7 +17,8 @@ use manage::hosts::{Host, Topology, Watcher};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-const TICK: Duration = Duration::from_secs(3);
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+const IDLE_INTERVAL: Duration = Duration::from_secs(6);
 /// A round lists all nodes, so a large cluster gets fewer rounds.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(30);
 
@@ -51,13 +52,15 @@ pub struct Operator<'a> {
     guards: guards::Guards,
     replacements: replacement::Replacements,
     next_round: Instant,
+    /// The last round has found a node that is being drained, or is starting.
+    has_work: bool,
 }
 
 impl<'a> Operator<'a> {
     pub fn new(cx: &'a Context, release: Release) -> Operator<'a> {
         let (lease, watcher, admission, keys, replacements) = Default::default();
         let (guards, next_round) = (guards::Guards::new(), Instant::now());
-        Operator { cx, release, lease, watcher, admission, keys, guards, replacements, next_round }
+        Operator { cx, release, lease, watcher, admission, keys, guards, replacements, next_round, has_work: false }
     }
 
     pub fn run(mut self) {
@@ -78,7 +81,8 @@ impl<'a> Operator<'a> {
                     results.into_iter().filter_map(|result| Some(format!("operator: {:#}", result.err()?))).collect(),
                 );
             }
-            std::thread::sleep(TICK);
+            let is_busy = std::mem::take(&mut self.has_work) || !self.cx.health.get().is_ready;
+            std::thread::sleep(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL });
         }
     }
 
@@ -98,6 +102,8 @@ impl<'a> Operator<'a> {
         let view = View { state: release.read(STATE)?, nodes, pods: release.storage_pods()?, topology };
         self.next_round = Instant::now() + PAUSE_PER_NODE * view.nodes.len() as u32;
         let records = records::update(cx, release, &view)?;
+        let is_cordoned = |record: &records::Record| view.nodes.get(&record.node).is_some_and(Node::is_cordoned);
+        self.has_work = records.values().any(is_cordoned) || records.len() < view.pods.len();
         let mut results = vec![
             records::apply_maintenance(cx, release, &view, &records),
             self.guards.update(cx, release, &mut self.lease, &view, &records),

@@ -19,17 +19,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(20);
 pub struct Disks {
     /// The disks that are not in use yet, each with the time and the message of its last failure.
     pending: Vec<(PathBuf, Option<(Instant, String)>)>,
-    started: Instant,
 }
 
 impl Disks {
     pub fn new(cx: &Context) -> Disks {
         let mut paths = cx.options.disks_of(&cx.node);
         paths.extend(paths.is_empty().then(|| cx.data_dir.join(DEFAULT_DISK)));
-        Disks { pending: paths.into_iter().map(|path| (path, None)).collect(), started: Instant::now() }
+        Disks { pending: paths.into_iter().map(|path| (path, None)).collect() }
     }
 
-    /// Returns this node's chunk servers. A disk that cannot be used adds to `errors`, and holds up no other.
+    /// A disk that cannot be used adds to `errors`, and holds up no other.
     pub fn update(
         &mut self,
         cx: &Context,
@@ -37,12 +36,9 @@ impl Disks {
         topology: &Topology,
         release: &mut Release,
         errors: &mut Vec<anyhow::Error>,
-    ) -> Result<Vec<CsId>> {
-        let local = || {
-            anyhow::Ok(Vec::from_iter(disk::local_servers(&host.config.cluster)?.iter().map(|server| CsId(server.id))))
-        };
+    ) -> Result<()> {
         if topology.is_restoring() {
-            return local();
+            return Ok(());
         }
         self.pending.retain_mut(|(path, failure)| {
             if failure.as_ref().is_none_or(|(time, _)| time.elapsed() >= RETRY_INTERVAL) {
@@ -53,7 +49,7 @@ impl Disks {
             errors.extend(failure.iter().map(|(_, message)| anyhow!("{message}")));
             failure.is_some()
         });
-        let local = local()?;
+        let local = Vec::from_iter(disk::local_servers(&host.config.cluster)?.iter().map(|server| CsId(server.id)));
         let servers = topology.host(&host.config.name).into_iter().flat_map(|own| &own.cs);
         if servers.clone().any(|cs| cs.alive && cs.free == 0 && cs.allocated == 0) {
             errors.push(anyhow!(
@@ -64,11 +60,11 @@ impl Disks {
         }
         let lost = servers.filter(|cs| !cs.alive && cs.state != CsState::Releasing && !local.contains(&cs.id));
         let lost = Vec::from_iter(lost.map(|cs| cs.id));
-        if !lost.is_empty() && self.pending.is_empty() && self.started.elapsed() >= cx.options.replace_after {
+        if !lost.is_empty() && self.pending.is_empty() {
             errors
                 .extend(cx.cluster.disks().start_removal(&lost).context("this node has lost its earlier disks").err());
         }
-        Ok(local)
+        Ok(())
     }
 }
 
