@@ -165,6 +165,7 @@ node:
   # For each sidecar. The default is `resources`.
   sidecarResources: {}
 
+# Kubernetes cannot change most fields of a class. Delete the class before such an upgrade, which leaves its claims alone.
 storageClass:
   enabled: true
   # The default is the release's name.

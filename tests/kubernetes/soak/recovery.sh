@@ -66,3 +66,23 @@ step_rebuild() {
     start_database
     check_database "rebuilt Kubernetes"
 }
+
+step_new_addresses() {
+    local node
+    start_database
+    for node in $(nodes); do cluster power-off "$node"; done
+    for node in $(nodes); do cluster power-on "$node" --new-address; done
+    check_database "power cut, and new addresses"
+    wait_until_healthy
+}
+
+# The host is not `up` until its lost disk has been removed.
+step_reinstall_node() {
+    local node
+    start_database
+    node=$(nodes | grep -vx "$(postgres_node)" | tail -1)
+    cluster power-off "$node"
+    cluster power-on "$node" --empty-disk
+    wait_until_healthy
+    check_database "reinstallation of $node"
+}

@@ -24,6 +24,7 @@ mod unencrypted;
 pub mod unlock;
 
 pub use add::{AddOptions, Added, add};
+pub use attach::has_chunk_server;
 pub use check::{Disk, check, confirm, encrypt};
 pub use doubts::device_meant_by;
 pub(crate) use luks::check_usable as check_can_encrypt;

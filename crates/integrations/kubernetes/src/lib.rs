@@ -15,5 +15,6 @@ mod plan;
 mod pod;
 mod release;
 mod report;
+mod rollout;
 
 pub use command::Kubernetes;

@@ -81,13 +81,13 @@ impl<'a> Member<'a> {
 
     pub fn run(mut self) {
         let mut repeats = Repeats::default();
-        while !self.cx.stop.is_set() {
+        while !self.cx.is_stopping() {
             let mut errors = Vec::new();
             let waiting = self.step(&mut errors).unwrap_or_else(|e| {
                 errors.push(e);
                 None
             });
-            if self.cx.stop.is_set() {
+            if self.cx.is_stopping() {
                 return;
             }
             let errors = Vec::from_iter(errors.iter().map(|e| format!("{e:#}")));
@@ -162,8 +162,7 @@ impl<'a> Member<'a> {
     /// Applies the node's zone and annotations.
     fn follow_node(&mut self, host: Option<&ContainerHost>) -> Result<Node> {
         let (cx, stop_file) = (self.cx, self.cx.data_dir.join(STOP_FILE));
-        let node: Node =
-            self.release.api.find(&format!("/api/v1/nodes/{}", cx.node))?.context("this node has been deleted")?;
+        let node = self.release.node(&cx.node)?;
         if !node.metadata.has_flag(STOP_SERVERS) {
             _ = std::fs::remove_file(stop_file);
         } else if let Some(host) = host.filter(|_| !stop_file.exists()) {

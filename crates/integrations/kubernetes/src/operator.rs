@@ -65,7 +65,7 @@ impl<'a> Operator<'a> {
 
     pub fn run(mut self) {
         let mut repeats = Repeats::default();
-        while !self.cx.stop.is_set() {
+        while !self.cx.is_stopping() {
             let results = match self.lease.hold(self.cx, &self.release) {
                 Ok(true) if Instant::now() < self.next_round => None,
                 Ok(true) => Some(self.round().unwrap_or_else(|e| vec![Err(e)])),

@@ -14,6 +14,7 @@ use session::cluster::{ClusterSpec, config_dir_override};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -31,13 +32,20 @@ pub struct Context {
     pub data_dir: PathBuf,
     pub program: PathBuf,
     pub health: Health,
-    pub stop: SignalFlag,
+    is_stopping: AtomicBool,
+}
+
+impl Context {
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
 }
 
 pub fn run(at: &ClusterSpec, options: &Options) -> Result<()> {
     at.name()?;
     let data_dir = config_dir_override().context("PSTORAGE_CONFIG is not set; set it to the node's data directory")?;
-    let (for_member, for_operator) = (Release::connect(&options.release)?, Release::connect(&options.release)?);
+    let connect = || Release::connect(&options.release);
+    let (for_member, for_operator, mut for_signal) = (connect()?, connect()?, connect()?);
     lifecycle::logging::log_as_server("kubernetes".into());
     let _lock = lock(&data_dir)?;
     let cx = Arc::new(Context {
@@ -48,22 +56,32 @@ pub fn run(at: &ClusterSpec, options: &Options) -> Result<()> {
         data_dir,
         program: std::env::current_exe().context("failed to get the path of this executable")?,
         health: Health::default(),
-        stop: SignalFlag::install().context("failed to install signal handlers")?,
+        is_stopping: AtomicBool::new(false),
     });
+    let signal = SignalFlag::install().context("failed to install signal handlers")?;
+    let await_signal = move |cx: &Context| {
+        while !signal.is_set() {
+            std::thread::sleep(TICK);
+        }
+        crate::rollout::wait_until_safe(cx, &mut for_signal);
+        cx.is_stopping.store(true, Ordering::Relaxed);
+    };
     let (mut logs, listener) = (Forwarder::new(lifecycle::notify::log_dir()?), health::listen(options)?);
     let threads = [
+        spawn("signal", &cx, await_signal)?,
         spawn("health", &cx, |cx| health::serve(cx, listener))?,
         spawn("member", &cx, |cx| Member::new(cx, for_member).run())?,
         spawn("operator", &cx, |cx| Operator::new(cx, for_operator).run())?,
     ];
-    while !cx.stop.is_set() && !threads.iter().any(JoinHandle::is_finished) {
+    while !threads.iter().any(JoinHandle::is_finished) {
         logs.forward(&mut std::io::stderr());
         std::thread::sleep(TICK);
     }
+    let was_asked = cx.is_stopping.swap(true, Ordering::Relaxed);
     tracing::info!("stopping this node's servers");
     let stopped = ContainerHost::open(&cx.program)?.map_or(Ok(()), |host| host.stop());
     logs.forward(&mut std::io::stderr());
-    ensure!(cx.stop.is_set(), "a thread has failed; see above");
+    ensure!(was_asked, "a thread has failed; see above");
     stopped
 }
 

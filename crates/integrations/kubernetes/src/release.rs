@@ -73,6 +73,10 @@ impl Release {
         self.list(PODS, "storage")
     }
 
+    pub fn node(&self, name: &str) -> Result<Node> {
+        self.api.find(&format!("/api/v1/nodes/{name}"))?.with_context(|| format!("node {name} has been deleted"))
+    }
+
     pub fn nodes(&self) -> Result<Vec<Node>> {
         self.items("/api/v1/nodes")
     }

@@ -18,6 +18,8 @@ pub struct Report {
     pub cluster_id: Option<String>,
     /// The id and the address of the node's metadata server.
     pub mds: Option<(u32, SocketAddr)>,
+    /// The node is not set up, but one of its disks has a chunk server.
+    pub has_used_disks: bool,
     pub request: Option<JoinRequest>,
 }
 

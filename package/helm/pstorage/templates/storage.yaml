@@ -14,6 +14,11 @@
 {{- $_ := set $directories (clean . | sha256sum | trunc 12 | printf "disk-%s") (clean .) }}
 {{- end }}
 {{- end }}
+{{- /* A node that is down must count as unavailable in a rollout, and as unknown before a cluster is created. */}}
+{{- $tolerations := $storage.tolerations | default list }}
+{{- range list "not-ready" "unreachable" }}
+{{- $tolerations = append $tolerations (dict "key" (print "node.kubernetes.io/" .) "operator" "Exists" "effect" "NoSchedule") }}
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "pstorage.metadata" (list . "storage") | nindent 2 }}
@@ -33,10 +38,11 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       # The pause process then reaps the servers that have exited.
       shareProcessNamespace: true
-      terminationGracePeriodSeconds: 90
+      # A pod stops within seconds, except that a rollout waits while a degraded cluster needs this node.
+      terminationGracePeriodSeconds: 3600
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      {{- include "pstorage.placement" $storage | nindent 6 }}
+      {{- include "pstorage.placement" (dict "nodeSelector" $storage.nodeSelector "affinity" $storage.affinity "tolerations" $tolerations) | nindent 6 }}
       containers:
         - name: storage
           {{- include "pstorage.image" . | nindent 10 }}
@@ -81,7 +87,7 @@ spec:
             - {name: metadata-2, containerPort: {{ add $storage.port 1 }}}
             - {name: metrics, containerPort: {{ add $storage.port 2 }}}
           readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 5, timeoutSeconds: 5}
-          livenessProbe: {httpGet: {path: /livez, port: metrics}, initialDelaySeconds: 30, periodSeconds: 30, timeoutSeconds: 10, failureThreshold: 6}
+          livenessProbe: {httpGet: {path: /livez, port: metrics}, initialDelaySeconds: 30, periodSeconds: 30, timeoutSeconds: 10, failureThreshold: 6, terminationGracePeriodSeconds: 90}
           resources: {{ toJson $storage.resources }}
           volumeMounts:
             {{- include "pstorage.hostMounts" . | nindent 12 }}

@@ -5,6 +5,7 @@ use super::mount_table::MountTable;
 use super::{fstab, tool};
 use anyhow::{Context, Result};
 use daemon::disk_registry::{self, Entry, Lock, Stage};
+use daemon::registry::Kind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -39,6 +40,16 @@ fn mount(entry: &Entry) -> Result<()> {
     // A boot would make the same check. The mount reports what the check could not repair.
     _ = tool::output(tool::command("e2fsck").arg("-p").arg(&device.path), CHECK_TIMEOUT);
     fstab::mount_now(&device, point)
+}
+
+/// Whether a directory has a chunk server, or a device was formatted for one.
+pub fn has_chunk_server(path: &Path) -> bool {
+    match BlockDevice::at(path) {
+        Some(device) => {
+            device.signatures().is_ok_and(|all| all.iter().any(|found| found.label.as_deref() == Some(LABEL)))
+        }
+        None => path.join(Kind::Cs.config_file()).exists(),
+    }
 }
 
 /// Records a device that was formatted for a chunk server, but that this host does not know, if `accept` passes its repository.

@@ -1,7 +1,7 @@
 //! Makes this node part of the release's cluster: it reports what the node has, and creates, adopts or joins the cluster.
 
 use super::{Waiting, storage_address};
-use crate::objects::Object;
+use crate::objects::{Object, Pod};
 use crate::plan::initialization::{Step, Survey};
 use crate::pod::Context;
 use crate::release::{ACCESS, DAEMON_SETS, PODS, Release, SECRETS, STATE};
@@ -9,6 +9,7 @@ use crate::report::{ANNOTATION, JoinAnswer, JoinRequest, KeyFacts, Report};
 use anyhow::{Context as _, Result, bail, ensure};
 use host_setup::bootstrap::{self, HostOptions, Password};
 use host_setup::container::{ContainerHost, write_setting};
+use host_setup::disk::has_chunk_server;
 use host_setup::host_config::{Container, HostConfig};
 use kube_api::Method;
 use manage::access::Token;
@@ -74,7 +75,10 @@ impl<'a> Enrolment<'a> {
 
     fn publish(&mut self, release: &Release, host: Option<&ContainerHost>) -> Result<()> {
         let (cluster_id, mds) = (self.cluster_id()?, host.and_then(ContainerHost::metadata_server));
-        let report = Report { host: session::host_name(), cluster_id, mds, request: self.request.clone() };
+        let has_used_disks =
+            host.is_none() && self.cx.options.disks_of(&self.cx.node).iter().any(|path| has_chunk_server(path));
+        let report =
+            Report { host: session::host_name(), cluster_id, mds, has_used_disks, request: self.request.clone() };
         if self.published.as_ref() != Some(&report) {
             let patch = json!({ "metadata": { "annotations": { ANNOTATION: serde_json::to_string(&report)? } } });
             let exists = release.api.change(Method::PATCH, &release.path(PODS, &self.cx.options.pod), &patch)?;
@@ -119,11 +123,12 @@ impl<'a> Enrolment<'a> {
         // The count is 0 until the DaemonSet's controller has created the pods.
         let desired = set["status"]["desiredNumberScheduled"].as_u64().filter(|count| *count > 0);
         let reports = pods.iter().filter_map(|pod| Some((pod.spec.node_name.clone(), Report::of(pod)?.cluster_id)));
+        let has_used_disks = |pod: &&Pod| Report::of(pod).is_some_and(|report| report.has_used_disks);
         let has_pod = |node: &&String| pods.iter().any(|pod| pod.spec.node_name == **node);
         Ok(Survey {
             reports: reports.collect(),
             expected: desired.map_or(usize::MAX, |count| count as usize),
-            has_unready_nodes: release.nodes()?.iter().any(|node| !node.is_ready()),
+            with_used_disks: pods.iter().find(has_used_disks).map(|pod| pod.spec.node_name.clone()),
             initializer: state.data.get(INITIALIZER).filter(has_pod).cloned(),
             waited: self.started.elapsed(),
         })
@@ -165,10 +170,14 @@ impl<'a> Enrolment<'a> {
         let state = release.read(STATE)?;
         Ok(match self.choose_cluster(release, &state)? {
             Step::WaitForReports => {
-                Some("waiting for the pods on the other nodes, which may have an existing cluster".into())
+                Some("waiting for the pods on the other nodes, which may have an existing cluster; start or delete any node that is down".into())
             }
             Step::WaitForInitializer(node) => Some(format!("waiting for node {node} to create the cluster")),
-            Step::Initialize if self.cx.options.no_init => bail!(
+            Step::Refuse(node) => bail!(
+                "a disk of node {node} has the data of an earlier cluster, but no node has that cluster's data directory. Correct \
+                 `storage.dataDir`, or restore a backup of the metadata. To start an empty cluster instead, erase the disks"
+),
+Step::Initialize if self.cx.options.no_init => bail!(
                 "no node has an existing cluster; add the old nodes, correct `storage.dataDir`, or set `storage.createCluster`"
             ),
             Step::Initialize => {

@@ -2,7 +2,7 @@
 
 use super::View;
 use super::lease::Lease;
-use super::records::Records;
+use super::records::{Record, Records};
 use crate::objects::{ALLOW_DRAIN, Object, Phase, Pod};
 use crate::plan::drains::{Action, Delay, Drains, Guard, Node};
 use crate::pod::Context;
@@ -18,6 +18,7 @@ use std::time::Instant;
 const NODE_LABEL: &str = "pstorage/guard";
 /// The digest of the template from which a guard was created.
 const TEMPLATE_ANNOTATION: &str = "pstorage/template";
+const LATE_ANNOTATION: &str = "pstorage/created-after-cordon";
 
 pub struct Guards {
     drains: Drains,
@@ -47,8 +48,7 @@ impl Guards {
         records: &Records,
     ) -> Result<()> {
         let objects = Objects::read(release)?;
-        let nodes =
-            Vec::from_iter(records.iter().filter_map(|(host, record)| objects.describe(view, &record.node, host)));
+        let nodes = Vec::from_iter(records.iter().filter_map(|(host, record)| objects.describe(view, host, record)));
         let actions = self.drains.step(&nodes, self.started.elapsed(), |which| find_obstacle(cx, view, records, which));
         let delays = &self.drains.delays;
         cx.health.get().delayed_drains =
@@ -57,7 +57,7 @@ impl Guards {
         // A guard that cannot be created must not hold up the drain of another node.
         let results = Vec::from_iter(actions.into_iter().map(|(action, node)| match action {
             Action::CreateBudget => objects.create_budget(release, view, node),
-            Action::CreateGuard => objects.create_guard(release, view, node).inspect_err(|e| {
+            Action::CreateGuard { is_late } => objects.create_guard(release, view, node, is_late).inspect_err(|e| {
                 release.warn(
                     node,
                     "StorageProblem",
@@ -99,13 +99,14 @@ fn explain(node: &str, Delay { obstacle, stopped }: &Delay) -> String {
         names => format!("These nodes count as stopped until they are uncordoned and their pods run: {names}."),
     };
     format!(
-        "A drain of this node waits, because {obstacle}. {others} To accept a pause of the storage, run `kubectl annotate node \
+        "A drain of this node waits, because {obstacle}. {others} If a node will not return, move its data away with `pstorage \
+         host remove NODE`. To accept a pause of the storage until this node returns, run `kubectl annotate node \
          {node} {ALLOW_DRAIN}=true`."
     )
 }
 
 fn delete(release: &Release, kind: Kind, name: &str) -> Result<()> {
-    release.api.change(Method::DELETE, &release.path(kind, name), &json!({})).map(drop)
+    release.api.change(Method::DELETE, &release.path(kind, name), &json!({ "gracePeriodSeconds": 0 })).map(drop)
 }
 
 impl Objects {
@@ -122,7 +123,7 @@ impl Objects {
     }
 
     /// Returns `None` for a deleted node.
-    fn describe(&self, view: &View, name: &str, host: &str) -> Option<Node> {
+    fn describe(&self, view: &View, host: &str, Record { node: name, is_new, .. }: &Record) -> Option<Node> {
         let (node, object) = (view.nodes.get(name)?, self.name(name));
         let pod = self.pods.iter().find(|pod| pod.metadata.name == object);
         let has_failed = !node.is_ready() && !view.host(host).is_some_and(Host::is_responding);
@@ -130,7 +131,7 @@ impl Objects {
             name: name.into(),
             is_cordoned: node.is_cordoned(),
             is_exempt: has_failed || node.metadata.has_flag(ALLOW_DRAIN),
-            is_stopping: !view.pods.iter().any(|pod| pod.spec.node_name == name && pod.is_running()),
+            is_stopping: !view.pods.iter().any(|pod| pod.spec.node_name == *name && pod.is_running()),
             guard: match pod {
                 None => Guard::Missing,
                 Some(pod) if pod.is_running() => Guard::Running,
@@ -139,6 +140,8 @@ impl Objects {
             },
             is_guard_outdated: pod
                 .is_some_and(|pod| pod.metadata.annotations.get(TEMPLATE_ANNOTATION) != Some(&self.template_digest)),
+            is_guard_late: pod.is_some_and(|pod| pod.metadata.has_flag(LATE_ANNOTATION)),
+            is_new: *is_new,
             has_budget: self.budgets.iter().any(|budget| budget.metadata.name == object),
         })
     }
@@ -160,10 +163,11 @@ impl Objects {
         release.api.change(Method::POST, &release.collection(BUDGETS), &budget).map(drop)
     }
 
-    fn create_guard(&self, release: &Release, view: &View, node: &str) -> Result<()> {
+    fn create_guard(&self, release: &Release, view: &View, node: &str, is_late: bool) -> Result<()> {
         let mut pod = self.template.clone();
         self.set_metadata(&mut pod["metadata"], release, view, node);
         pod["metadata"]["annotations"][TEMPLATE_ANNOTATION] = self.template_digest.as_str().into();
+        pod["metadata"]["annotations"][LATE_ANNOTATION] = is_late.to_string().into();
         pod["spec"]["nodeName"] = node.into();
         release.api.change(Method::POST, &release.collection(PODS), &pod).map(drop)
     }
@@ -173,7 +177,7 @@ impl Objects {
         let budgets = self.budgets.iter().map(|budget| (BUDGETS, &budget.metadata));
         let all = budgets.chain(self.pods.iter().map(|pod| (PODS, &pod.metadata)));
         let is_needed = |name: &str| nodes.iter().any(|node| name.strip_prefix(&self.name_prefix) == Some(&node.name));
-        let mut others = all.filter(|(_, object)| !is_needed(&object.name) && object.deletion_timestamp.is_none());
+        let mut others = all.filter(|(_, object)| !is_needed(&object.name));
         others.try_for_each(|(kind, object)| delete(release, kind, &object.name))
     }
 }

@@ -22,6 +22,9 @@ pub struct Record {
     pub node: String,
     #[serde(default)]
     pub maintenance: Maintenance,
+    /// It has been added in this round.
+    #[serde(skip)]
+    pub is_new: bool,
 }
 
 /// By the name of the host.
@@ -42,7 +45,8 @@ pub fn update(cx: &Context, release: &Release, view: &View) -> Result<Records> {
         let maintenance = if is_inherited { Maintenance::Running(now) } else { Maintenance::None };
         // A node that has been reinstalled joins under its own name. Its earlier host then counts as deleted.
         records.values_mut().filter(|record| record.node == node).for_each(|record| record.node.clear());
-        records.entry(report.host).or_insert(Record { node: String::new(), maintenance }).node = node.into();
+        records.entry(report.host).or_insert(Record { node: String::new(), maintenance, is_new: true }).node =
+            node.into();
     }
     records.retain(|name, record| {
         let Some(host) = topology.host(name) else { return false };

@@ -36,7 +36,11 @@ pub struct Node {
     pub guard: Guard,
     /// The chart has changed since its guard was created.
     pub is_guard_outdated: bool,
+    /// Its guard was created after its cordon, so a drain may have ended without that guard.
+    pub is_guard_late: bool,
     pub has_budget: bool,
+    /// The operator sees it for the first time, so its lack of a budget does not stand for an allowed drain.
+    pub is_new: bool,
 }
 
 impl Node {
@@ -45,7 +49,7 @@ impl Node {
     }
 
     fn may_stop(&self) -> bool {
-        !self.is_protected() || self.is_stopping || (self.is_cordoned && self.is_exempt)
+        !self.is_protected() || self.is_stopping || (self.is_cordoned && (self.is_exempt || self.is_guard_late))
     }
 
     /// Whether its drain is still to be allowed or refused.
@@ -58,7 +62,7 @@ impl Node {
 pub enum Action {
     CreateBudget,
     DeleteBudget,
-    CreateGuard,
+    CreateGuard { is_late: bool },
     DeleteGuard,
 }
 
@@ -133,21 +137,18 @@ impl Drains {
 /// Returns the actions that need no check.
 fn maintain_guards(nodes: &[Node]) -> Vec<(Action, &str)> {
     let is_quiet = nodes.iter().all(|node| !node.is_cordoned && !node.may_stop());
-    let outdated = nodes.iter().find(|node| is_quiet && node.is_guard_outdated);
+    let outdated = nodes.iter().find(|node| is_quiet && (node.is_guard_outdated || node.is_guard_late));
     let mut actions = Vec::from_iter(outdated.map(|node| (Action::DeleteGuard, &*node.name)));
     for node in nodes {
+        let is_released = node.is_cordoned && node.is_exempt;
+        let needs_guard = !node.is_cordoned || (!is_released && (node.has_budget || node.is_new));
+        // On a failed node, an evicted guard never ends. An outdated one may have an image that does not exist.
+        let is_stuck = node.guard == Guard::Changing && (is_released || node.is_guard_outdated);
         let due = [
-            (Action::CreateBudget, !node.is_cordoned && !node.has_budget),
-            (Action::CreateGuard, !node.is_cordoned && node.guard == Guard::Missing),
-            // An outdated guard that does not start may have an image that does not exist.
-            (
-                Action::DeleteGuard,
-                node.guard == Guard::Exited || (node.guard == Guard::Changing && node.is_guard_outdated),
-            ),
-            (
-                Action::DeleteBudget,
-                node.is_cordoned && node.has_budget && (node.is_exempt || node.guard == Guard::Missing),
-            ),
+            (Action::CreateBudget, needs_guard && !node.has_budget),
+            (Action::CreateGuard { is_late: node.is_cordoned }, needs_guard && node.guard == Guard::Missing),
+            (Action::DeleteGuard, node.guard == Guard::Exited || is_stuck),
+            (Action::DeleteBudget, is_released && node.has_budget),
         ];
         actions.extend(due.into_iter().filter(|(_, is_due)| *is_due).map(|(action, _)| (action, &*node.name)));
     }

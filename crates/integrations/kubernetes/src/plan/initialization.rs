@@ -6,8 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a node that is not ready is waited for. It has no pod yet, but may have data.
-const NODE_WAIT: Duration = Duration::from_secs(60);
 /// After this time, a majority of the pods decides without the others.
 const POD_WAIT: Duration = Duration::from_secs(180);
 
@@ -17,7 +15,8 @@ pub struct Survey {
     pub reports: BTreeMap<String, Option<String>>,
     /// The number of pods that the DaemonSet is to have.
     pub expected: usize,
-    pub has_unready_nodes: bool,
+    /// A node that has lost its data directory, but has the disks of a cluster.
+    pub with_used_disks: Option<String>,
     /// The node that has won the right to create the cluster, while it has a pod.
     pub initializer: Option<String>,
     pub waited: Duration,
@@ -27,6 +26,8 @@ pub struct Survey {
 pub enum Step {
     WaitForReports,
     WaitForInitializer(String),
+    /// Only the disks of an earlier cluster are left, on this node among others.
+    Refuse(String),
     /// The caller must first record itself as the initializer, with a compare-and-swap.
     Initialize,
     Adopt(String),
@@ -38,8 +39,7 @@ impl Survey {
     }
 
     fn is_complete(&self) -> bool {
-        let has_all = self.reports.len() >= self.expected && (!self.has_unready_nodes || self.waited >= NODE_WAIT);
-        has_all || (self.is_majority(self.reports.len()) && self.waited >= POD_WAIT)
+        self.reports.len() >= self.expected || (self.is_majority(self.reports.len()) && self.waited >= POD_WAIT)
     }
 
     /// Returns the next step of `node`, while the release has no cluster.
@@ -53,7 +53,7 @@ impl Survey {
                 Step::Adopt(id.clone())
             }
             (None, Some(other)) if other != node => Step::WaitForInitializer(other.clone()),
-            (None, _) if self.is_complete() => Step::Initialize,
+            (None, _) if self.is_complete() => self.with_used_disks.clone().map_or(Step::Initialize, Step::Refuse),
             _ => Step::WaitForReports,
         }
     }
@@ -68,7 +68,7 @@ mod tests {
         let reported = nodes.char_indices().filter(|(_, c)| *c != '?');
         let reports = reported.map(|(n, c)| (n.to_string(), (c != '-').then(|| c.into()))).collect();
         let waited = Duration::from_secs(seconds);
-        Survey { reports, expected: nodes.len(), has_unready_nodes: false, initializer: None, waited }
+        Survey { reports, expected: nodes.len(), with_used_disks: None, initializer: None, waited }
     }
 
     #[test]
@@ -89,8 +89,8 @@ mod tests {
         ] {
             assert_eq!(survey(nodes, seconds).decide("0"), step, "{nodes} after {seconds} s");
         }
-        let with_unready = |seconds| Survey { has_unready_nodes: true, ..survey("-", seconds) }.decide("0");
-        assert_eq!([with_unready(59), with_unready(60)], [Step::WaitForReports, Step::Initialize]);
+        let with_disks = |nodes| Survey { with_used_disks: Some("1".into()), ..survey(nodes, 0) }.decide("0");
+        assert_eq!([with_disks("--"), with_disks("a-")], [Step::Refuse("1".into()), adopt()]);
     }
 
     #[test]

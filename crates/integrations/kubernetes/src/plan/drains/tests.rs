@@ -20,7 +20,9 @@ impl World {
             is_stopping: false,
             guard: Guard::Running,
             is_guard_outdated: false,
+            is_guard_late: false,
             has_budget: true,
+            is_new: false,
         };
         World { nodes: (0..count).map(node).collect(), drains: Drains::default(), spare, now: Duration::ZERO }
     }
@@ -36,7 +38,9 @@ impl World {
         let node = &mut self.nodes[n];
         match action {
             Action::CreateBudget | Action::DeleteBudget => node.has_budget = action == Action::CreateBudget,
-            Action::CreateGuard => (node.guard, node.is_guard_outdated) = (Guard::Changing, false),
+            Action::CreateGuard { is_late } => {
+                (node.guard, node.is_guard_outdated, node.is_guard_late) = (Guard::Changing, false, is_late)
+            }
             Action::DeleteGuard => node.guard = Guard::Missing,
         }
     }
@@ -90,6 +94,16 @@ fn a_failure_withdraws_a_drain_that_has_not_begun() {
 }
 
 #[test]
+fn a_cordoned_node_that_loses_its_guard_gets_another() {
+    let mut world = World::new(3, 1);
+    assert!(world.drain(0) && !world.drain(1));
+    world.nodes[1].guard = Guard::Exited;
+    assert!(!world.drain(1));
+    world.nodes[0].is_cordoned = false;
+    assert!(world.drain(1));
+}
+
+#[test]
 fn outdated_guards_are_replaced_one_at_a_time() {
     let mut world = World::new(3, 1);
     world.nodes.iter_mut().for_each(|node| node.is_guard_outdated = true);
@@ -128,11 +142,11 @@ fn random_drains_never_stop_the_storage_and_a_safe_one_never_hangs() {
                     None => pending = world.decide().into(),
                 },
             }
-            // A guard that was created in the meantime has to be evicted again.
-            drained.retain(|n| world.nodes[*n].guard == Guard::Missing);
+            // A drain that begins just before a guard is created is the known gap.
+            drained.retain(|n| world.nodes[*n].guard == Guard::Missing || world.nodes[*n].is_guard_late);
             assert!(drained.len() <= world.spare, "seed {seed}: {drained:?}");
         }
-        world.nodes.iter_mut().for_each(|node| node.is_cordoned = node.guard == Guard::Running);
+        world.nodes.iter_mut().for_each(|node| node.is_cordoned = node.guard == Guard::Running && !node.is_guard_late);
         assert!(world.drain(random(count)), "seed {seed}");
     }
 }
