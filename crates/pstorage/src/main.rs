@@ -198,18 +198,17 @@ fn main() -> ExitCode {
         node: args.node.filter(|name| !name.is_empty()),
         default_name: defaults::cluster,
     };
-    let needs_more_than_volumes = matches!(
-        args.command,
-        Command::Mount(_)
-            | Command::Fs(_)
-            | Command::Locks(_)
-            | Command::Bench(_)
-            | Command::Iscsi(_)
-            | Command::Agent(_)
-            | Command::Group(_)
-            | Command::Lock(_)
-    );
-    if needs_more_than_volumes && let Ok(Err(refusal)) = at.name().map(session::keys::check_unscoped) {
+    let key_check = match args.command {
+        Command::Mount(_) | Command::Fs(_) => at.name().ok().map(session::keys::check_directories),
+        Command::Locks(_)
+        | Command::Bench(_)
+        | Command::Iscsi(_)
+        | Command::Agent(_)
+        | Command::Group(_)
+        | Command::Lock(_) => at.name().ok().map(session::keys::check_unscoped),
+        _ => None,
+    };
+    if let Some(Err(refusal)) = key_check {
         return invocation.finish(Err(refusal));
     }
     let result = match args.command {

@@ -8,7 +8,7 @@ use serde_json::json;
 use session::bail_as;
 use std::path::{Path, PathBuf};
 
-/// Create keys that reach only some volumes, and list or revoke any key.
+/// Create keys that reach only some volumes and directories, and list or revoke any key.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage key create team-a --volumes 'team-a-*' --allow manage,snapshot
@@ -28,6 +28,7 @@ enum Command {
     #[command(after_help = "Examples:
   pstorage key create hypervisor1 --volumes 'vm-*'
   pstorage key create backup --volumes '*' --allow snapshot
+  pstorage key create k8s --volumes 'k8s-*' --directories '/kubernetes/k8s-*'
   pstorage key create grafana --allow monitor --output -
 
 The rights are:
@@ -37,14 +38,21 @@ The rights are:
   manage    Write, and create, import, clone, resize, rename, attach and delete volumes.
   monitor   Read the status and the events of the whole cluster, which name all its volumes.
 
+With --directories, read and write also apply to everything in the matching directories, which the key can mount as
+pstorage://CLUSTER/PATH. It needs manage to create and remove these directories, and to set quotas and layouts.
+
 To use the key, set PSTORAGE_KEY to its path, or install it as /etc/pstorage/clusters/CLUSTER/auth_digest.key with mode 600. It
-cannot mount the file system, run an agent, serve iSCSI, or open a volume that has csnap snapshots.")]
+cannot mount other directories, run an agent, serve iSCSI, or open a volume that has csnap snapshots.")]
     Create {
         /// The name under which it is listed and revoked. Defaults to `key-` and a random number.
         name: Option<String>,
         /// The names of its volumes, in which `*` stands for any text. Repeat the option, or separate patterns with commas.
         #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
         volumes: Vec<String>,
+        /// The paths of its directories. In the last name of a path, `*` stands for any text. Repeat the option, or separate
+        /// patterns with commas.
+        #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+        directories: Vec<String>,
         /// Its rights, separated by commas.
         #[arg(long, value_name = "RIGHTS", default_value = "read,write")]
         allow: Rights,
@@ -74,16 +82,26 @@ Its gateways can no longer read or write. For a storage host, use `pstorage host
     },
 }
 
+fn scope_of(volumes: &[String], directories: &[String], rights: Rights) -> Result<Scope> {
+    let is_path = |pattern: &str| pattern.trim().starts_with('/');
+    if let Some(pattern) = volumes.iter().find(|pattern| is_path(pattern)) {
+        bail_as!(InvalidInput, "invalid pattern `{pattern}` of volume names; pass a path with --directories");
+    }
+    if let Some(pattern) = directories.iter().find(|pattern| !is_path(pattern)) {
+        bail_as!(InvalidInput, "invalid directory pattern `{pattern}`: use the full path, which starts with `/`");
+    }
+    Ok(Scope { volumes: volumes.iter().chain(directories).map(|pattern| pattern.trim().into()).collect(), rights })
+}
+
 impl Key {
     pub fn run(&self, context: &Context<'_>) -> Result<()> {
         let cluster = context.cluster();
         match &self.command {
-            Command::Create { name, volumes, allow, output } => {
+            Command::Create { name, volumes, directories, allow, output } => {
                 let name = name
                     .clone()
                     .map_or_else(|| host::random::nonzero_u64().map(|n| format!("key-{:08x}", n as u32)), Ok)?;
-                let scope =
-                    Scope { volumes: volumes.iter().map(|pattern| pattern.trim().into()).collect(), rights: *allow };
+                let scope = scope_of(volumes, directories, *allow)?;
                 self.create(context, &name, scope, &output.clone().unwrap_or_else(|| format!("{name}.key").into()))?;
             }
             Command::List => match cluster.keys().list()? {
@@ -110,7 +128,10 @@ impl Key {
         if let Some(file) = file.filter(|file| file.symlink_metadata().is_ok()) {
             bail_as!(Exists, "`{}` exists already; remove it, or choose another file with --output", file.display());
         }
-        let mut result = json!({ "name": name, "volumes": scope.volumes, "allow": scope.rights.names(), "file": file });
+        let mut result = json!({
+            "name": name, "volumes": Vec::from_iter(scope.volume_patterns()),
+            "directories": Vec::from_iter(scope.directory_patterns()), "allow": scope.rights.names(), "file": file,
+        });
         let key = cluster.keys().create(name, scope)?;
         let text = key.to_text(cluster.name()?);
         match file {

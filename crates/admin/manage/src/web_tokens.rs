@@ -41,6 +41,11 @@ pub fn generate(name: &str, options: &WebTokenOptions) -> anyhow::Result<(WebTok
         (1..=NAME_MAX).contains(&name.len()) && name.bytes().all(is_allowed),
         "invalid token name `{name}`: use 1 to {NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_`, `-` and `@`"
     );
+    ensure_as!(
+        InvalidInput,
+        !options.scope.as_ref().is_some_and(Scope::has_directories),
+        "invalid pattern: a web token cannot reach directories; name only volumes"
+    );
     options.scope.iter().try_for_each(Scope::check).map_err(|e| error_as!(InvalidInput, "{e}"))?;
     let (secret, created) = (new_secret()?, unix_time());
     let token = WebToken {

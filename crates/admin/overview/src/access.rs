@@ -27,25 +27,35 @@ fn token_of(key: &KeyRecord) -> Option<String> {
 }
 
 pub fn to_json(key: &KeyRecord) -> Value {
-    let (volumes, rights) = scope_of(key).map(|scope| (&scope.volumes, scope.rights.names())).unzip();
+    let (volumes, rights) =
+        scope_of(key).map(|scope| (Vec::from_iter(scope.volume_patterns()), scope.rights.names())).unzip();
+    let directories = scope_of(key).map(|scope| Vec::from_iter(scope.directory_patterns()));
     json!({
         "name": key.name, "role": role_name(&key.kind), "volumes": volumes, "allow": rights, "since": key.since,
-        "token": token_of(key),
+        "token": token_of(key), "directories": directories,
     })
+}
+
+fn show_patterns<'a>(patterns: impl Iterator<Item = &'a str>) -> String {
+    let text = Vec::from_iter(patterns).join(" ");
+    if text.is_empty() { "-".into() } else { text }
 }
 
 pub fn table(keys: &[KeyRecord]) -> Table {
     let row = |key: &KeyRecord| {
         let (volumes, rights) = match (scope_of(key), &key.kind) {
-            (Some(scope), _) => (scope.volumes.join(" "), scope.rights.names().join(",")),
+            (Some(scope), _) => (show_patterns(scope.volume_patterns()), scope.rights.names().join(",")),
             (None, KeyKind::Server) => ("*".into(), "everything".into()),
             (None, _) => ("*".into(), "read,write,monitor".into()),
         };
+        let directories = scope_of(key).map_or("/".into(), |scope| show_patterns(scope.directory_patterns()));
         let token = token_of(key).unwrap_or("-".into());
-        [&key.name, role_name(&key.kind), &volumes, &rights, &show_time(key.since), &token].map(Cell::text).into()
+        [&key.name, role_name(&key.kind), &volumes, &directories, &rights, &show_time(key.since), &token]
+            .map(Cell::text)
+            .into()
     };
     Table {
-        columns: &["NAME", "ROLE", "VOLUMES", "ALLOW", "SINCE (UTC)", "TOKEN"],
+        columns: &["NAME", "ROLE", "VOLUMES", "DIRECTORIES", "ALLOW", "SINCE (UTC)", "TOKEN"],
         rows: keys.iter().map(row).collect(),
     }
 }

@@ -20,7 +20,7 @@ impl From<&KeyKind> for Role {
         match kind {
             KeyKind::Server => Role::Server,
             KeyKind::Client => Role::Client,
-            KeyKind::Scoped(scope) => Role::Scoped(scope.rights),
+            KeyKind::Scoped(scope) => Role::Scoped(scope.certified_rights()),
         }
     }
 }

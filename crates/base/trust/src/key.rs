@@ -115,6 +115,9 @@ impl Key {
         let role = match self.facts.role {
             Role::Server => "servers and clients",
             Role::Client => "clients only",
+            Role::Scoped(rights) if rights.contains(wire::access::Rights::DIRECTORIES) => {
+                "some volumes and directories only"
+            }
             Role::Scoped(_) => "some volumes only",
         };
         let mut text = format!(

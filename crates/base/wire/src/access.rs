@@ -4,7 +4,7 @@ mod permit;
 mod scope;
 
 pub use permit::{LeasePermit, Permit, Readable};
-pub use scope::{Rights, Scope, ScopeError, is_valid_pattern, matches};
+pub use scope::{Rights, Scope, ScopeError, is_valid_pattern, matches, matches_entry};
 
 use crate::Msg;
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,8 @@ use types::{ChunkId, Incarnation};
 
 /// The feature level that tokens and scoped keys need.
 pub const ACCESS_LEVEL: u16 = 11;
+/// The feature level from which a scope can have directories.
+pub const DIRECTORY_SCOPE_LEVEL: u16 = 16;
 /// The most tokens, counting those that have ended but are still listed.
 pub const TOKENS_MAX: usize = 1024;
 pub const KEYS_MAX: usize = 10_000;

@@ -761,8 +761,8 @@ pub enum MetaError {
     Exclusive,
     /// The key is scoped, and does not allow the operation. It is never the result of a logged operation.
     #[error(
-        "permission denied: this key does not have that right, or the volume is outside its scope or uses csnap; `pstorage key \
-         list` on a storage host shows what it allows"
+        "permission denied: this key does not have that right, or the volume or directory is outside its scope, or the volume \
+         uses csnap; `pstorage key list` on a storage host shows what it allows"
     )]
     OutOfScope,
     /// A restore has quarantined the file or snapshot. It is never the result of a logged operation.

@@ -367,7 +367,7 @@ impl Link {
         Ok(None)
     }
     fn check_permission(&self, op: &MetaOp) -> Result<()> {
-        if op.is_for_operators() { keys::check_administrator(self.key()) } else { Ok(()) }
+        keys::check_operation(self.key(), op)
     }
     /// Keeps the event loop running for `time`.
     pub fn sleep(&mut self, time: Duration) -> Result<()> {

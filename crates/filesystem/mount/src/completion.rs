@@ -248,7 +248,8 @@ impl FileSystem {
             ) => self.retry_path_walk(unique, sh),
             (Continuation::Parent { handle, listing }, _) => self.store_parent(unique, handle, None, listing, sh),
             (Continuation::StatFs(ino), ClientError::Meta(MetaError::NotFound)) if ino != ROOT => {
-                self.submit_meta(sh, unique, MetaOp::Space { ino: ROOT }, Continuation::StatFs(ROOT))
+                let ino = if ino == self.settings.root() { ROOT } else { self.settings.root() };
+                self.submit_meta(sh, unique, MetaOp::Space { ino }, Continuation::StatFs(ino))
             }
             // This is how rename(2) says that a flag is not supported.
             (Continuation::Renamed { .. }, ClientError::Meta(MetaError::LevelTooLow)) => {

@@ -18,7 +18,7 @@ use session::metrics::ClientRole;
 use std::path::PathBuf;
 use std::time::Duration;
 use types::Incarnation;
-use wire::names::{FileKind, MetaOp, MetaOutcome, SetAttr};
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
 use wire::settings::MOUNT_METADATA;
 
 /// Time limit for finding the cluster.
@@ -108,6 +108,17 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
                 );
             }
         }
+    }
+    // A scoped key can look up the directories above its own, but a mount of them would not work.
+    if session::keys::is_scoped(config.at.name()?)
+        && link.meta(MetaOp::Space { ino: config.settings.root() })? == Err(MetaError::OutOfScope)
+    {
+        link.close()?;
+        session::bail_as!(
+            PermissionDenied,
+            "cannot mount `{}`: permission denied; mount a directory in this key's scope as pstorage://CLUSTER/PATH",
+            config.options.fsname
+        );
     }
     if let Some(set) = config.root {
         let set = MetaOp::Setattr { ino: config.settings.root(), set };

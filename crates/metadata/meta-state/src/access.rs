@@ -6,7 +6,9 @@ use crate::router::State;
 use crate::table::{self, KEY, KeyBuf, Row, RowError, TOKEN};
 use crate::trust;
 use serde::{Deserialize, Serialize};
-use wire::access::{KEYS_MAX, KeyKind, KeyRecord, NewToken, PublicKey, Refusal, TOKENS_MAX, TokenId, TokenRecord};
+use wire::access::{
+    DIRECTORY_SCOPE_LEVEL, KEYS_MAX, KeyKind, KeyRecord, NewToken, PublicKey, Refusal, TOKENS_MAX, TokenId, TokenRecord,
+};
 
 /// A token that has ended is kept this long after its creation or expiry, so that its holder is told why it fails.
 const RETENTION_SECONDS: u64 = 7 * 86_400;
@@ -111,6 +113,9 @@ impl<K: Kv> State<K> {
                 }
                 let has_valid_scope = !matches!(&new.kind, KeyKind::Scoped(scope) if scope.check().is_err());
                 ensure(has_valid_scope && new.uses != Some(0) && new.lifetime != Some(0), Refusal::Invalid)?;
+                // Earlier releases take a directory pattern for an invalid one.
+                let has_directories = matches!(&new.kind, KeyKind::Scoped(scope) if scope.has_directories());
+                ensure(!has_directories || self.feature_level() >= DIRECTORY_SCOPE_LEVEL, Refusal::Invalid)?;
                 let valid = self.tokens().filter(|token| token.check(seconds(time)).is_ok());
                 ensure(valid.count() < TOKENS_MAX, Refusal::TooManyTokens)?;
             }

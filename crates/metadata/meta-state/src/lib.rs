@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod ancestry;
 mod attachments;
 mod bases;
 mod batches;

@@ -30,6 +30,8 @@ pub(crate) enum Restriction {
     Secrets,
     /// The volumes outside this scope.
     Scope(Box<Scope>),
+    /// All entries but the directories that match one of these patterns.
+    Subdirectories(Box<[String]>),
 }
 
 impl OpRequest {

@@ -1,5 +1,6 @@
 //! Tests tokens and scoped keys. The clients here speak the protocol themselves, as one that ignores its limits would.
 
+mod directories;
 mod messages;
 mod peer;
 mod scopes;
@@ -116,5 +117,12 @@ fn a_restore_keeps_later_revocations() {
 fn a_restore_ends_tokens_and_gives_a_lost_key_no_scope() {
     if testkit::prerequisite::can_mount() {
         crate::host_services::run("restored-keys", include_str!("restored_keys.sh"));
+    }
+}
+
+#[test]
+fn two_mounts_share_a_directory_under_a_scoped_key() {
+    if testkit::prerequisite::can_mount() {
+        crate::host_services::run("scoped-directories", include_str!("scoped_directories.sh"));
     }
 }

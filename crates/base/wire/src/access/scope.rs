@@ -1,4 +1,4 @@
-//! The volumes that a scoped key reaches, and its rights to them.
+//! The volumes and directories that a scoped key reaches, and its rights to them.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,8 @@ impl Rights {
     pub const MANAGE: Rights = Rights(8).with(Rights::WRITE);
     /// Read the status and the events of the whole cluster.
     pub const MONITOR: Rights = Rights(16);
+    /// Send the messages that only directories need. It is never part of a scope; see [`Scope::certified_rights`].
+    pub const DIRECTORIES: Rights = Rights(32);
     pub const NAMED: [(&str, Rights); 5] = [
         ("read", Rights::READ),
         ("write", Rights::WRITE),
@@ -64,19 +66,27 @@ pub enum ScopeError {
     NoVolumes,
     #[error("these rights give no access to volumes; add `read`, or name no volumes")]
     NoRights,
+    #[error(
+        "invalid directory pattern `{0}`: use a path such as `/teams/a-*` of at most {PATTERN_MAX} characters. Its names consist \
+         of letters, digits, `.`, `-` and `_`, and start with a letter or digit. Only the last name may have a `*`"
+    )]
+    DirectoryPattern(String),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Scope {
-    /// Volume names in which `*` stands for any text.
+    /// Volume names in which `*` stands for any text. An entry that starts with `/` is a pattern of directories instead.
     pub volumes: Vec<String>,
     pub rights: Rights,
 }
 
 impl Scope {
     pub fn check(&self) -> Result<(), ScopeError> {
-        if let Some(pattern) = self.volumes.iter().find(|pattern| !is_valid_pattern(pattern)) {
-            return Err(ScopeError::Pattern(pattern.clone()));
+        if let Some(pattern) = self.volume_patterns().find(|pattern| !is_valid_pattern(pattern)) {
+            return Err(ScopeError::Pattern(pattern.into()));
+        }
+        if let Some(pattern) = self.directory_patterns().find(|pattern| !is_valid_directory_pattern(pattern)) {
+            return Err(ScopeError::DirectoryPattern(pattern.into()));
         }
         match (self.volumes.len(), self.rights.contains(Rights::READ)) {
             (0, true) => Err(ScopeError::NoVolumes),
@@ -89,15 +99,38 @@ impl Scope {
 
     /// Whether it includes the volume with this name.
     pub fn includes(&self, name: &[u8]) -> bool {
-        let is_volume = |name: &&str| name.starts_with(|c: char| c.is_ascii_alphanumeric());
-        let name = str::from_utf8(name).ok().filter(is_volume);
-        name.is_some_and(|name| self.volumes.iter().any(|pattern| matches(pattern, name)))
+        self.volume_patterns().any(|pattern| matches_entry(pattern, name))
     }
 
-    /// The texts that the names in it start with.
-    pub fn prefixes(&self) -> impl Iterator<Item = &str> {
-        self.volumes.iter().filter_map(|pattern| pattern.split('*').next())
+    pub fn volume_patterns(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().map(String::as_str).filter(|pattern| !pattern.starts_with('/'))
     }
+
+    pub fn directory_patterns(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().map(String::as_str).filter(|pattern| pattern.starts_with('/'))
+    }
+
+    pub fn has_directories(&self) -> bool {
+        self.directory_patterns().next().is_some()
+    }
+
+    /// The rights in the key's certificate, which decide on the messages that it may send.
+    pub fn certified_rights(&self) -> Rights {
+        if self.has_directories() { self.rights.with(Rights::DIRECTORIES) } else { self.rights }
+    }
+}
+
+fn is_valid_directory_pattern(pattern: &str) -> bool {
+    let is_valid_name = |name: &str| is_valid_pattern(name) && !name.starts_with(['.', '-', '_']);
+    pattern.len() <= PATTERN_MAX
+        && pattern.split('/').skip(1).all(is_valid_name)
+        && pattern.rsplit_once('/').is_some_and(|(parent, _)| !parent.contains('*'))
+}
+
+/// Whether the name of a volume or directory matches a pattern. It has to start with a letter or digit, so that no pattern
+/// matches the cluster's own directories or a temporary name.
+pub fn matches_entry(pattern: &str, name: &[u8]) -> bool {
+    name.first().is_some_and(u8::is_ascii_alphanumeric) && str::from_utf8(name).is_ok_and(|name| matches(pattern, name))
 }
 
 pub fn is_valid_pattern(pattern: &str) -> bool {

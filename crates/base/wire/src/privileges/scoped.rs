@@ -1,7 +1,7 @@
 //! Which messages a scoped key may send. The link layer closes the connection on any other.
 //!
 //! This is an allow-list, so a new message is refused until it is added. A message that passes is checked against the key's
-//! volumes by `meta::permissions` or `chunk::permits`.
+//! scope by `meta::permissions` or `chunk::permits`.
 
 use crate::access::Rights;
 use crate::admin::{AdminMsg, Request};
@@ -9,6 +9,7 @@ use crate::coordination::CoordinationMsg;
 use crate::coordination::query::Query;
 use crate::health::HealthMsg;
 use crate::integrity::IntegrityMsg;
+use crate::names::MetaOp;
 use crate::stripes::StripeMsg;
 use crate::volume::{StoreMsg, VolumeEvent, VolumeMsg};
 use crate::{Msg, ToMds};
@@ -46,6 +47,9 @@ impl Msg {
                 VolumeMsg::ListBackupSchedules => Some(Rights::MONITOR),
                 _ => None,
             },
+            Msg::ToMds(ToMds::Meta { op: MetaOp::SetQuota { .. }, .. }) => {
+                Some(Rights::MANAGE.with(Rights::DIRECTORIES))
+            }
             _ if self.is_admin() => None,
             Msg::Stripe(message) if **message == StripeMsg::QueryStatus => Some(Rights::MONITOR),
             Msg::Data(_) | Msg::Version(_) | Msg::Stripe(_) | Msg::Reach(_) => Some(Rights::READ),
@@ -59,7 +63,7 @@ impl Msg {
                 CoordinationMsg::Query(Query::Overview | Query::WasUnfenced { .. }) => Some(Rights::MONITOR),
                 _ => None,
             },
-            Msg::ToMds(ToMds::Remove { .. }) => None,
+            Msg::ToMds(ToMds::Remove { .. }) | Msg::Directory(_) => Some(Rights::DIRECTORIES),
             Msg::ToMds(_) | Msg::Hello(_) | Msg::Trust(_) | Msg::Path(_) => Some(Rights::NONE),
             _ => None,
         }

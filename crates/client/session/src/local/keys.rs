@@ -14,6 +14,7 @@ use trust::{Identity, Key, Role, TrustManager};
 use types::Incarnation;
 use wire::Msg;
 use wire::access::Rights;
+use wire::names::MetaOp;
 
 /// File name within a cluster's configuration directory.
 pub const FILE: &str = "auth_digest.key";
@@ -151,6 +152,32 @@ pub(crate) fn check_administrator(key: Option<&Key>) -> Result<()> {
         )),
         Some(&Identity { role: Role::Scoped(rights), ref host, .. }) => Err(scope_error(host, rights)),
         Some(Identity { role: Role::Server, .. }) | None => Ok(()),
+    }
+}
+
+/// Fails if the key may not send the operation, on which a server would close the connection.
+pub(crate) fn check_operation(key: Option<&Key>, op: &MetaOp) -> Result<()> {
+    match (key.map(|key| key.facts.role), op) {
+        (Some(Role::Scoped(rights)), MetaOp::SetQuota { .. })
+            if rights.contains(Rights::MANAGE.with(Rights::DIRECTORIES)) =>
+        {
+            Ok(())
+        }
+        _ if op.is_for_operators() => check_administrator(key),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if this host's key is scoped and has no directories. A key that cannot be read passes.
+pub fn check_directories(name: &str) -> Result<()> {
+    match find(name).ok().flatten().map(|key| key.facts) {
+        Some(Identity { role: Role::Scoped(rights), host, .. }) if !rights.contains(Rights::DIRECTORIES) => {
+            Err(error_as!(
+                PermissionDenied,
+                "permission denied: the key `{host}` has no directories in its scope; create one with `pstorage key create --directories`"
+            ))
+        }
+        _ => Ok(()),
     }
 }
 

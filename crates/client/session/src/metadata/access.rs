@@ -13,7 +13,8 @@ use trust::{Key, Token};
 use types::{ClusterId, Incarnation, NodeId};
 use wire::Msg;
 use wire::access::{
-    AccessMsg, KeyKind, KeyRecord, NewToken, Redemption, Refusal, Reply, Request, TokenId, TokenRecord,
+    AccessMsg, DIRECTORY_SCOPE_LEVEL, KeyKind, KeyRecord, NewToken, Redemption, Refusal, Reply, Request, TokenId,
+    TokenRecord,
 };
 use wire::hello::Hello;
 
@@ -71,6 +72,15 @@ impl Access {
     /// `None` means without a limit.
     pub fn create_token(&mut self, kind: KeyKind, lifetime: Option<Duration>, uses: Option<u32>) -> Result<Token> {
         let own = keys::find(&self.name)?.ok_or_else(|| error_of(Refusal::NoPassword))?;
+        if matches!(&kind, KeyKind::Scoped(scope) if scope.has_directories())
+            && u16::from(self.leader.status(&wire::admin::Request::Status)?.level) < DIRECTORY_SCOPE_LEVEL
+        {
+            bail_as!(
+                Unsupported,
+                "a key for directories needs feature level {DIRECTORY_SCOPE_LEVEL}; upgrade all servers, and run `pstorage upgrade \
+                 finalize`"
+            );
+        }
         let servers = self.leader.monitor().poll()?.report.mds;
         let addresses = servers.iter().filter_map(|server| server.addr.parse().ok()).map(peer_address).collect();
         let token = Token::generate(&self.name, addresses, (&kind).into(), &own.authority);

@@ -133,6 +133,11 @@ impl Forest {
         (self.locate(node.closing()).1.tokens - self.locate(node.opening()).1.tokens) / 2
     }
 
+    /// Returns the number of tokens before a node in its tree.
+    pub fn position(&self, node: Node) -> u32 {
+        self.locate(node.opening()).1.tokens
+    }
+
     /// Returns true if `node` is `top` or one of its descendants.
     pub fn contains(&self, top: Node, node: Node) -> bool {
         let [first, at, last] = [top.opening(), node.opening(), top.closing()].map(|token| self.locate(token));

@@ -96,6 +96,9 @@ impl UsageTree {
             .zip(self.nodes.get(&directory))
             .is_some_and(|(top, node)| self.forest.contains(*top, *node))
     }
+    pub(crate) fn position(&self, directory: InodeId) -> Option<u32> {
+        self.nodes.get(&directory).map(|node| self.forest.position(*node))
+    }
     /// Returns those with a quota among a directory and the ones above it, nearest first.
     pub(super) fn limited_from(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
         let node = self.nodes.get(&directory).filter(|_| !self.limited.is_empty());

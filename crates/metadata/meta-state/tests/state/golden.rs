@@ -483,6 +483,21 @@ fn level_11_format_is_stable() {
     assert_eq!(keys, expected.map(|(name, kind)| (name.to_owned(), kind)));
 }
 
+#[test]
+fn a_scope_with_directories_is_stored_only_from_level_16() {
+    use wire::access::{KeyKind, NewToken, Rights, Scope};
+    use wire::trust::Secret;
+    let mut w = build();
+    w.apply(Command::InitTrust { authority: Secret(vec![1]), password: Secret(vec![2]) });
+    for (level, tokens) in [(15, 0), (16, 1)] {
+        let kind = KeyKind::Scoped(Scope { volumes: vec!["/a/b-*".into()], rights: Rights::WRITE });
+        let token = NewToken { public: [1; 32], kind, lifetime: None, uses: None };
+        w.apply(Command::FeatureLevel { level });
+        w.apply(Command::Access { change: meta_state::AccessChange::CreateToken(token), time: 0 });
+        assert_eq!(w.state.tokens().count(), tokens);
+    }
+}
+
 /// A state with a moved shard, a chunk over a stripe and a decoded chunk, and the encoding of each change.
 #[test]
 fn level_13_format_is_stable() {

@@ -4,7 +4,7 @@ use super::MetaServer;
 use crate::census::Census;
 use crate::details;
 use crate::permissions::ScopedClient;
-use crate::requests::{OpRequest, Restriction};
+use crate::requests::OpRequest;
 use crate::tokens::Tokens;
 use crate::volumes::{self, attachments};
 use host::node::Effects;
@@ -14,9 +14,10 @@ use trust::{Identity, Role};
 use types::InodeId;
 use types::{Incarnation, NodeId};
 use wire::access::{AccessMsg, Redemption, Reply, Rights};
+use wire::names::MetaError;
 use wire::stripes::{FILES_MAX, StripeMsg};
 use wire::volume::{StoreMsg, VolumeMsg};
-use wire::{Msg, ToMds};
+use wire::{LeaseKind, Msg, ToMds};
 
 impl MetaServer {
     /// Continues the redemption of a token. Returns the role with which the host process is to certify the public key, or else
@@ -52,23 +53,31 @@ impl MetaServer {
         let MetaServer { cx, leader, .. } = self;
         let scoped = ScopedClient::new(cx, &mut leader.reserved, client, key);
         let is_passed = match message {
-            _ if !message.is_allowed_with(scoped.scope.rights) && !matches!(message, Msg::Volume(_)) => false,
+            _ if !message.is_allowed_with(scoped.scope.certified_rights()) && !matches!(message, Msg::Volume(_)) => {
+                false
+            }
             Msg::ToMds(ToMds::Status { id }) if !scoped.has(Rights::MONITOR) => {
                 let census = Census::of_views(&cx.state);
                 return self.reporter().send_servers((client, id), census, fx);
             }
             Msg::ToMds(ToMds::Meta { session, incarnation, slot, seq, op, want }) if is_leader => {
-                let restriction = Restriction::Scope(Box::new(scoped.scope.clone()));
+                let restriction = scoped.restriction(&op);
                 let mut request = OpRequest { client, session, slot, seq, op, want, remover: None, restriction };
                 let verdict = scoped.check(&mut request);
-                return match verdict {
-                    _ if !self.admit(client, session, incarnation, fx) => {}
-                    Ok(()) => self.route_op(request, fx),
-                    Err(error) => details::send_reply(&self.cx, client, request.id(), Err(error), fx),
-                };
+                return self.route_checked(request, incarnation, verdict, fx);
             }
-            // A follower only redirects it.
-            Msg::ToMds(ToMds::Meta { .. }) => true,
+            Msg::ToMds(ToMds::Remove { session, incarnation, slot, seq, op, remover }) if is_leader => {
+                let (want, remover, restriction) = (LeaseKind::None, Some(remover), scoped.restriction(&op));
+                let mut request = OpRequest { client, session, slot, seq, op, want, remover, restriction };
+                let verdict = scoped.check(&mut request);
+                return self.route_checked(request, incarnation, verdict, fx);
+            }
+            // A follower only redirects them.
+            Msg::ToMds(ToMds::Meta { .. } | ToMds::Remove { .. }) => true,
+            Msg::Directory(ref mut message) => {
+                scoped.restrict_holder(message);
+                true
+            }
             Msg::ToMds(ref mut message) => scoped.restrict(message),
             Msg::Volume(ref query) if is_leader => {
                 let (scope, includes) = (Some(&scoped.scope), |ino| scoped.includes(ino));
@@ -107,6 +116,20 @@ impl MetaServer {
         };
         if is_passed {
             self.receive(from, message, fx);
+        }
+    }
+
+    fn route_checked(
+        &mut self,
+        request: OpRequest,
+        incarnation: Incarnation,
+        verdict: Result<(), MetaError>,
+        fx: &mut Effects,
+    ) {
+        match verdict {
+            _ if !self.admit(request.client, request.session, incarnation, fx) => {}
+            Ok(()) => self.route_op(request, fx),
+            Err(error) => details::send_reply(&self.cx, request.client, request.id(), Err(error), fx),
         }
     }
 

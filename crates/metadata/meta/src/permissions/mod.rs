@@ -1,11 +1,14 @@
 //! Keeps hosts with a client-only key from changing the configuration that is stored in files, from reading its secrets, and
 //! from fencing the clients of other hosts. See `docs/internals/decisions/0088-client-only-keys.md`. [`ScopedClient`] keeps a
-//! scoped key to its volumes, and [`protection`] keeps file operations away from volumes and records.
+//! scoped key to its volumes and directories, and [`protection`] keeps file operations away from volumes and records.
 
+mod directory_patterns;
 mod permits;
 pub(crate) mod protection;
 mod reserved;
 mod scoped;
+mod scoped_directories;
+mod subtrees;
 mod targets;
 
 pub(crate) use reserved::Reserved;
@@ -33,6 +36,11 @@ pub(crate) fn is_disks_directory(state: &meta_state::State, ino: InodeId) -> boo
     volumes::lookup(state, ROOT, wire::health::DISKS_DIRECTORY.into()) == Some(ino)
 }
 
+/// Whether the entry is a directory that has a quota or lies above one. A new directory in its place would have no quota.
+fn leads_to_quota(state: &meta_state::State, parent: InodeId, name: &[u8]) -> bool {
+    state.subdirectory(parent, name).is_some_and(|directory| state.quota_path_test()(directory))
+}
+
 /// Removes from the result of a query what the client's key must not see.
 pub(crate) fn restrict_reply(cx: &Context, sessions: &Sessions, query: &OpRequest, result: &mut OpResult) {
     match (&query.restriction, &query.op) {
@@ -44,7 +52,12 @@ pub(crate) fn restrict_reply(cx: &Context, sessions: &Sessions, query: &OpReques
             let (entries, end) = volumes::entries_in_scope(&cx.state, *ino, scope, after, *limit);
             *result = Ok(MetaOutcome::Names { entries, end });
         }
-        (Restriction::None | Restriction::Scope(_), _) => {}
+        (Restriction::Subdirectories(patterns), MetaOp::Readdir { ino, after, limit }) => {
+            let patterns = patterns.iter().map(String::as_str);
+            let (entries, end) = volumes::matching_entries(&cx.state, *ino, FileKind::Dir, patterns, after, *limit);
+            *result = Ok(MetaOutcome::Names { entries, end });
+        }
+        (Restriction::None | Restriction::Scope(_) | Restriction::Subdirectories(_), _) => {}
     }
 }
 
@@ -135,8 +148,9 @@ impl<'a> Permissions<'a> {
     fn allows(&self, request: &OpRequest) -> bool {
         let is_ordinary = |ino: &InodeId| !self.reserved.contains(*ino);
         let is_ordinary_entry = |parent: &InodeId, name: &[u8]| !self.reserved.contains_entry(*parent, name);
-        let is_movable =
-            |parent: &InodeId, name: &[u8]| is_ordinary_entry(parent, name) && !self.leads_to_quota(*parent, name);
+        let is_movable = |parent: &InodeId, name: &[u8]| {
+            is_ordinary_entry(parent, name) && !leads_to_quota(&self.cx.state, *parent, name)
+        };
         let has_size = |ino: &InodeId, size: u64| self.cx.state.inode(*ino).is_some_and(|i| i.attr.size == size);
         match &request.op {
             MetaOp::Create { parent, name, .. }
@@ -209,13 +223,6 @@ impl<'a> Permissions<'a> {
             | MetaOp::EndSession { .. }
             | MetaOp::SetQuota { .. } => false,
         }
-    }
-
-    /// Whether the entry is a directory that has a quota or lies above one. A new directory in its place would have no quota.
-    fn leads_to_quota(&self, parent: InodeId, name: &[u8]) -> bool {
-        let state = &self.cx.state;
-        let entry = state.query(&MetaOp::Lookup { parent, name: name.into() });
-        matches!(entry, Ok(MetaOutcome::Attr { attr, .. }) if attr.kind == FileKind::Dir && state.quota_path_test()(attr.ino))
     }
 
     /// A mount with the option `uid`, `gid` or `mode` sets these whenever it starts, so repeating them is allowed.

@@ -1,5 +1,6 @@
 //! The directories that hold the cluster's configuration, and the files in them.
 
+use super::subtrees::Subtrees;
 use meta_state::{ROOT, State};
 use std::collections::BTreeMap;
 use types::InodeId;
@@ -37,6 +38,8 @@ pub(crate) struct Reserved {
     listings: [Option<Listing>; NAMES.len()],
     /// The log index at which the listings were last checked.
     index: u64,
+    /// The listings for the directory patterns of scoped keys.
+    pub(super) subtrees: Subtrees,
 }
 
 impl Reserved {

@@ -1,5 +1,6 @@
-//! Keeps a client with a scoped key to its volumes. See `docs/internals/protocols/access.md`.
+//! Keeps a client with a scoped key to its volumes and directories. See `docs/internals/protocols/access.md`.
 
+use super::directory_patterns::DirectoryPatterns;
 use super::{Reserved, is_disks_directory};
 use crate::context::Context;
 use crate::requests::OpRequest;
@@ -7,6 +8,7 @@ use crate::volumes;
 use meta_state::ROOT;
 use types::{Incarnation, InodeId, SessionId};
 use wire::access::{KeyKind, Rights, Scope};
+use wire::details::REPORTED_SIZES_MAX;
 use wire::file_snapshots::{Change, Query, SnapshotId};
 use wire::health::DISKS_DIRECTORY;
 use wire::locks::LockKind;
@@ -26,8 +28,9 @@ const HIDDEN_DIRECTORIES: [&str; 2] = [STORES_DIRECTORY, TARGETS_DIRECTORY];
 
 pub(crate) struct ScopedClient<'a> {
     pub(super) cx: &'a Context,
-    reserved: &'a Reserved,
+    pub(super) reserved: &'a Reserved,
     pub scope: Scope,
+    pub(super) directories: DirectoryPatterns,
     pub(super) session: Option<SessionId>,
 }
 
@@ -43,7 +46,8 @@ impl<'a> ScopedClient<'a> {
             Some(KeyKind::Scoped(scope)) => scope,
             Some(KeyKind::Server | KeyKind::Client) | None => Scope::default(),
         };
-        ScopedClient { cx, reserved, scope, session: cx.state.session_of(client) }
+        let directories = DirectoryPatterns::resolve(&cx.state, &scope);
+        ScopedClient { cx, reserved, scope, directories, session: cx.state.session_of(client) }
     }
 
     pub fn has(&self, rights: Rights) -> bool {
@@ -63,13 +67,23 @@ impl<'a> ScopedClient<'a> {
         self.reserved.volume_directory() == Some(ino)
     }
 
-    /// Whether the session has created the file, or had it open when it was deleted.
+    /// Whether the session has created the volume, or had it open when it was deleted. An unlinked file of another directory
+    /// must not become a volume, because its mode and its type are not restricted.
     fn is_unnamed(&self, ino: InodeId) -> bool {
         self.session.is_some_and(|session| self.cx.state.is_orphan_of(session, ino))
+            && self
+                .cx
+                .state
+                .covering_directory(ino)
+                .is_some_and(|d| self.is_directory(d) || self.is_deleted_directory(d))
+    }
+
+    pub fn includes(&self, ino: InodeId) -> bool {
+        self.includes_volume(ino) || self.is_in_directories(ino)
     }
 
     /// Whether the file is a volume in the scope, or is about to become one.
-    pub fn includes(&self, ino: InodeId) -> bool {
+    fn includes_volume(&self, ino: InodeId) -> bool {
         self.reserved.volume_name(ino).map_or_else(|| self.is_unnamed(ino), |name| self.includes_name(name))
     }
 
@@ -112,12 +126,16 @@ impl<'a> ScopedClient<'a> {
         }
     }
 
-    /// The largest size that the client may give a volume.
+    /// The largest size that the client may give a file.
     pub(super) fn size_limit(&self, ino: InodeId) -> u64 {
-        if self.has(Rights::MANAGE) { u64::MAX } else { self.cx.state.inode(ino).map_or(0, |inode| inode.attr.size) }
+        if self.has(Rights::MANAGE) || self.is_in_directories(ino) {
+            u64::MAX
+        } else {
+            self.cx.state.inode(ino).map_or(0, |inode| inode.attr.size)
+        }
     }
 
-    fn may_report(&self, end: &FileEnd) -> bool {
+    pub(super) fn may_report(&self, end: &FileEnd) -> bool {
         self.may(Rights::WRITE, end.ino) && end.size <= self.size_limit(end.ino)
     }
 
@@ -185,29 +203,44 @@ impl<'a> ScopedClient<'a> {
         }
     }
 
-    /// Decides on an operation. The error does not depend on whether something outside the scope exists.
+    /// Decides on an operation. The error does not depend on whether a name outside the scope exists.
     pub fn check(&self, request: &mut OpRequest) -> Result<(), MetaError> {
+        if let MetaOp::ReportSizes { ends, .. } = &mut request.op {
+            ends.truncate(REPORTED_SIZES_MAX);
+            ends.retain(|end| !self.is_removed(end.ino));
+        }
         let leased = match &request.op {
             MetaOp::Lookup { parent: ROOT, name }
                 if HIDDEN_DIRECTORIES.iter().any(|hidden| hidden.as_bytes() == name) =>
             {
                 return Err(MetaError::NotFound);
             }
+            MetaOp::Lookup { parent, name }
+                if request.want != LeaseKind::None && self.is_entry_in_directories(*parent, name) =>
+            {
+                Some(*parent)
+            }
             // Its file is leased when it is opened.
-            MetaOp::Lookup { .. } => {
+            MetaOp::Lookup { .. } | MetaOp::Parent { .. } => {
                 request.want = LeaseKind::None;
                 None
             }
             MetaOp::Tmpfile { .. } => None,
             op => op.named_inodes().first().copied(),
         };
-        let is_allowed = leased.is_none_or(|ino| self.may_lease(request.want, ino)) && self.allows(&request.op);
+        let is_allowed = leased.is_none_or(|ino| self.may_lease(request.want, ino))
+            && (self.allows_in_directories(&request.op) || self.allows(&request.op));
         // The retry of an applied operation is served from the reply cache.
         let is_retry = || request.op.is_write() && self.cx.state.has_cached_reply(request.id());
         if !is_allowed && is_retry() {
             request.want = LeaseKind::None;
         } else if !is_allowed {
-            return Err(MetaError::OutOfScope);
+            let inodes = match request.op {
+                MetaOp::Space { ino } | MetaOp::TestLock { ino, .. } => vec![ino],
+                ref op => op.named_inodes(),
+            };
+            let is_removed = inodes.into_iter().any(|ino| self.is_removed(ino));
+            return Err(if is_removed { MetaError::NotFound } else { MetaError::OutOfScope });
         }
         Ok(())
     }
@@ -253,6 +286,7 @@ impl<'a> ScopedClient<'a> {
             MetaOp::ChangeSnapshots(change) => self.allows_change(change),
             MetaOp::ChangeAttachment { ino, volume, change } => {
                 self.scope.includes(volume.as_bytes())
+                    && self.includes_volume(*ino)
                     && self.may(if change.is_from_gateway() { Rights::WRITE } else { Rights::MANAGE }, *ino)
             }
             MetaOp::Unbody { ino, .. } => self.may(Rights::WRITE, *ino),
@@ -343,6 +377,7 @@ impl<'a> ScopedClient<'a> {
 
     fn may_set(&self, ino: InodeId, name: &[u8], value: &[u8]) -> bool {
         match str::from_utf8(name) {
+            _ if !self.includes_volume(ino) => false,
             Ok(OPENER_XATTR | FORMAT_XATTR) => self.may(Rights::WRITE, ino),
             // Other gateways would follow these marks into a store outside the scope.
             Ok(MARKS_XATTR) if uses_csnap(&Marks::decode(value)) => false,

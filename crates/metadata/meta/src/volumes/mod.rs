@@ -12,7 +12,7 @@ mod stores;
 
 pub(crate) use attachments::may_write;
 pub(crate) use purger::Purger;
-pub(crate) use scoped::entries_in_scope;
+pub(crate) use scoped::{entries_after, entries_in_scope, matching_entries};
 pub(crate) use stores::{bypasses_snapshots, check_removal, lookup, marks, xattr};
 
 use crate::context::Context;

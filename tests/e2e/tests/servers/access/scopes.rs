@@ -15,16 +15,20 @@ use wire::volume::backups::{BACKUP_TARGET_XATTR, BACKUP_TARGETS_DIRECTORY};
 use wire::volume::{MARKS_XATTR, OPENER_XATTR, VolumeMsg, attachment};
 use wire::{DataCtl, FromMds, LeaseKind, Msg, Refusal, ReplicaRequest, ToMds, WriteHeader, WriteKind, WriteMsg};
 
-const ROOT: InodeId = InodeId(1);
+pub(super) const ROOT: InodeId = InodeId(1);
 
-struct Session {
-    leader: Peer,
-    id: SessionId,
+pub(super) struct Session {
+    pub leader: Peer,
+    pub id: SessionId,
     seq: u32,
 }
 
 impl Session {
-    fn open(address: SocketAddr, key: &Key, held: Vec<HeldLease>) -> Session {
+    pub fn open(address: SocketAddr, key: &Key, held: Vec<HeldLease>) -> Session {
+        Session::attach(address, key, held, false)
+    }
+
+    pub fn attach(address: SocketAddr, key: &Key, held: Vec<HeldLease>, may_cache: bool) -> Session {
         let mut leader = Peer::connect(address, key, new_client(key));
         let (incarnation, session, sharing) = (leader.me, SessionId::NONE, Default::default());
         let description = "test".into();
@@ -33,7 +37,7 @@ impl Session {
             session,
             held: held.into_iter().collect(),
             ends: vec![],
-            may_cache: false,
+            may_cache,
             sharing,
             description,
             stamp: 1,
@@ -50,7 +54,7 @@ impl Session {
         Msg::ToMds(ToMds::Meta { session: self.id, incarnation: self.leader.me, slot: 0, seq: self.seq, op, want })
     }
 
-    fn run(&mut self, op: MetaOp, want: LeaseKind) -> Result<MetaOutcome, MetaError> {
+    pub fn run(&mut self, op: MetaOp, want: LeaseKind) -> Result<MetaOutcome, MetaError> {
         let request = self.request(op, want);
         let outcome = self.leader.call(&[request], |reply| match reply {
             Msg::FromMds(FromMds::MetaOk { outcome, .. }) => Some(outcome),
@@ -63,14 +67,14 @@ impl Session {
         outcome.unwrap()
     }
 
-    fn lookup(&mut self, parent: InodeId, name: &str) -> InodeId {
+    pub fn lookup(&mut self, parent: InodeId, name: &str) -> InodeId {
         match self.run(MetaOp::Lookup { parent, name: name.into() }, LeaseKind::None) {
             Ok(MetaOutcome::Attr { attr, .. }) => attr.ino,
             other => panic!("{other:?}"),
         }
     }
 
-    fn lease(&mut self, ino: InodeId, kind: LeaseKind) -> Grant {
+    pub fn lease(&mut self, ino: InodeId, kind: LeaseKind) -> Grant {
         let request = self.request(MetaOp::Open { ino }, kind);
         let grant = self.leader.call(&[request], |reply| match reply {
             Msg::FromMds(FromMds::MetaOk { grant, .. }) => grant,
@@ -144,7 +148,7 @@ fn operations(parent: InodeId, ino: InodeId, name: &str) -> Vec<(&'static str, M
     plain.chain(leases.map(|(rights, kind)| (rights, MetaOp::Open { ino }, kind))).collect()
 }
 
-fn leader_address(cluster: &Cluster) -> SocketAddr {
+pub(super) fn leader_address(cluster: &Cluster) -> SocketAddr {
     client_address((cluster.0.address(0), 2510).into())
 }
 
@@ -181,7 +185,7 @@ fn the_leader_allows_each_operation_only_with_its_right_and_in_the_scope() {
 }
 
 /// Returns why a chunk server refuses a request.
-fn refusal(server: &mut Peer, request: Msg) -> Option<Refusal> {
+pub(super) fn refusal(server: &mut Peer, request: Msg) -> Option<Refusal> {
     let reply = server.call(&[request], |reply| match reply {
         Msg::Read(data) => Some(data.ans.refusal),
         Msg::Data(DataCtl::Ack(ans) | DataCtl::State { ans, .. } | DataCtl::Allocated { ans, .. }) => Some(ans.refusal),
@@ -194,7 +198,7 @@ fn refusal(server: &mut Peer, request: Msg) -> Option<Refusal> {
     reply.unwrap()
 }
 
-fn requests(req: ReplicaRequest) -> [Msg; 6] {
+pub(super) fn requests(req: ReplicaRequest) -> [Msg; 6] {
     let (id, offset, length) = (1, 0, BLOCK);
     let all = [
         DataCtl::ChunkState(req),
