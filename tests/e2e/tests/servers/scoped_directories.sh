@@ -13,7 +13,7 @@ fails() {
 	grep -i "$pattern" out
 }
 start() {
-	PSTORAGE_KEY=$PWD/admin.key "$P" $1 -r $2 >$2.log 2>&1 &
+	PSTORAGE_KEY=$PWD/admin.key "$P" $1 -r $2 >$2.log 2>&1 3>&- 4<&- &
 	echo $! >$2.pid
 }
 

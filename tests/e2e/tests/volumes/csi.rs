@@ -166,7 +166,7 @@ fn volumes_survive_a_crash_after_each_step() -> Result<()> {
 
 #[test]
 fn directories_survive_a_crash_after_each_step() -> Result<()> {
-    with_driver("csi-directories", Keys::ForDirectories, Crashes::AfterEachStep, |d| directory_life_cycle(d))
+    with_driver("csi-directories", Keys::ScopedWithDirectories, Crashes::AfterEachStep, |d| directory_life_cycle(d))
 }
 
 #[test]

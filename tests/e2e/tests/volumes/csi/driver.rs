@@ -35,6 +35,8 @@ pub enum Crashes {
 #[derive(Clone, Copy, PartialEq)]
 pub enum Keys {
     Scoped,
+    ScopedWithDirectories,
+    /// A server key for the controller, and a client-only key for the nodes.
     ForDirectories,
 }
 
@@ -79,6 +81,10 @@ impl Driver {
                 "cp etc/clusters/*/auth_digest.key controller.key
                 echo secret | PSTORAGE_KEY=node.key pstorage auth-node -P --client-only --host node"
             }
+            Keys::ScopedWithDirectories => {
+                "pstorage key create controller --volumes 'k8s-*' --directories '/kubernetes/k8s-*' --allow manage,snapshot
+                pstorage key create node --volumes 'k8s-*' --directories '/kubernetes/k8s-*'"
+            }
         })?;
         for plugin in NODES.into_iter().chain([CONTROLLER]) {
             cluster.sh(&format!(
@@ -102,7 +108,7 @@ impl Driver {
         while !plugins.contains_key(plugin) {
             let role = match (plugin, self.keys) {
                 (CONTROLLER, Keys::Scoped) => "controller".into(),
-                (CONTROLLER, Keys::ForDirectories) => "controller --directories".into(),
+                (CONTROLLER, Keys::ScopedWithDirectories | Keys::ForDirectories) => "controller --directories".into(),
                 _ => format!("node --name {plugin} {}", self.node_options),
             };
             let metrics = format!("{}:2530-2539", self.cluster.address(1));

@@ -20,7 +20,7 @@ fn create<'a>(d: &'a Driver, claim: &str, mut request: CreateVolumeRequest) -> R
 
 #[test]
 fn recorded_claims_are_listed_and_printed() -> Result<()> {
-    with_driver("csi-records", Keys::ForDirectories, Crashes::Never, |d| {
+    with_driver("csi-records", Keys::ScopedWithDirectories, Crashes::Never, |d| {
         let json = |command| anyhow::Ok(d.cluster.ok(command)?.parse::<Value>()?);
         assert_eq!(json("csi print-volumes --json")?["items"], json!([]));
         let db = create(d, "db", creation("pvc-1", 16, capability("ext4", SingleNodeSingleWriter), None))?;

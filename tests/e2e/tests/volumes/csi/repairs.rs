@@ -25,7 +25,7 @@ fn a_pod_that_replaces_another_gets_a_working_file_system() -> Result<()> {
 
 #[test]
 fn a_directory_is_mounted_again_when_its_process_dies() -> Result<()> {
-    with_driver("csi-remount", Keys::ForDirectories, Crashes::Never, |d| {
+    with_driver("csi-remount", Keys::ScopedWithDirectories, Crashes::Never, |d| {
         let claim = new_claim(d, "shared", 1, "", MultiNodeMultiWriter)?;
         let writer = claim.start_pod("a")?.join("file");
         let target_path = format!("{}2", claim.publication("a").target_path);
