@@ -215,7 +215,7 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             ["volume", "create" | "resize" | "snapshot-limit"] => &["a", "--size", "1G"],
             ["volume", "rename" | "import" | "export"] => &["a", "file"],
             ["volume", "info" | "set" | "delete" | "map"] | ["map"] => &["a"],
-            ["csi", _] => &["--socket", "socket"],
+            ["csi", "controller" | "node"] => &["--socket", "socket"],
             ["nbd"] => &["--socket", "socket"],
             ["vhost-user"] => &["a", "--socket", "socket"],
             ["iscsi", "create"] => &["-n", "a"],

@@ -27,7 +27,7 @@ use tonic::body::BoxBody;
 pub use services::Identity;
 
 /// The longest time between checks for a signal.
-const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the calls in progress may take after a signal. Kubernetes repeats those that are cut off.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -197,6 +197,25 @@ fn an_upgraded_store_needs_few_open_files() {
 }
 
 #[test]
+fn keep_free_limits_only_the_servers_on_its_own_file_system() {
+    let mut fx = Fixture::new("keep-free");
+    if !fx.small_disk("etc", 400) || !fx.small_disk("disk", 400) {
+        return;
+    }
+    fs::write(fx.path("etc/keep_free"), "50 %\r\n").unwrap();
+    let mut fx = create_servers(fx, "1", &["etc/a", "disk/b"]);
+    fx.start("a", &["csd", "-r", "etc/a"], READY);
+    fx.start("b", &["csd", "-r", "disk/b"], READY);
+    wait_until("both capacities", TIMEOUT, || {
+        let status: serde_json::Value = run_on_cluster(&fx, &["status", "--json"]).text.parse().unwrap_or_default();
+        let [a, b] = [0, 1].map(|n| status["report"]["cs"][n]["capacity"].as_u64().unwrap_or(0) >> 20);
+        // The journal takes 72 MiB.
+        (64..=128).contains(&a) && b > 200
+    })
+    .unwrap();
+}
+
+#[test]
 fn a_server_starts_on_a_full_disk() {
     let mut fx = Fixture::new("full");
     if !fx.small_disk("disk", 128) {
