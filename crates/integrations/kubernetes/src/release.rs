@@ -110,7 +110,19 @@ impl Release {
 
     /// Reports a lasting problem of a node. The event is repeated twice an hour. No step fails for lack of its event.
     pub fn warn(&mut self, node: &str, reason: &str, message: &str) {
-        _ = self.events.post_on_node(&self.api, node, message, Severity::Warning, reason, message);
+        self.warn_since(0, node, reason, message);
+    }
+
+    /// Like [`Self::warn`], for a problem that gets a new event each time it begins. `since` is that Unix time.
+    pub fn warn_since(&mut self, since: u64, node: &str, reason: &str, message: &str) {
+        _ = self.events.post_on_node(
+            &self.api,
+            node,
+            &format!("{since} {message}"),
+            Severity::Warning,
+            reason,
+            message,
+        );
     }
 
     /// Reports a step that has just been taken.

@@ -19,7 +19,7 @@ const SET_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 /// Returns at once if the pod ends for another reason than a rollout, or if the storage is unavailable anyway.
 pub fn wait_until_safe(cx: &Context, release: &mut Release) {
-    let (started, mut failures) = (Instant::now(), FAILURES_MAX);
+    let (started, since, mut failures) = (Instant::now(), session::keys::unix_time(), FAILURES_MAX);
     while started.elapsed() < WAIT_MAX {
         match find_obstacle(cx, release) {
             Ok(Some(obstacle)) => {
@@ -29,7 +29,7 @@ pub fn wait_until_safe(cx: &Context, release: &mut Release) {
                      accept a pause of the storage, run `kubectl annotate node {} {ALLOW_DRAIN}=true`.",
                     cx.node
                 );
-                release.warn(&cx.node, "UpgradeDelayed", &message);
+                release.warn_since(since, &cx.node, "UpgradeDelayed", &message);
             }
             Err(_) if failures < FAILURES_MAX => failures += 1,
             Ok(None) | Err(_) => return,

@@ -12,6 +12,7 @@ use anyhow::{Result, ensure};
 use kube_api::Method;
 use manage::hosts::Host;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 /// A budget selects its guard by this label. Its value is a digest, because a node's name may be too long for a label.
@@ -23,6 +24,8 @@ const LATE_ANNOTATION: &str = "pstorage/created-after-cordon";
 pub struct Guards {
     drains: Drains,
     started: Instant,
+    /// For each cordoned node, the Unix time at which its drain was first delayed.
+    delayed_since: BTreeMap<String, u64>,
 }
 
 /// The guards, their budgets and their template, as they are in Kubernetes.
@@ -36,7 +39,7 @@ struct Objects {
 
 impl Guards {
     pub fn new() -> Guards {
-        Guards { drains: Drains::default(), started: Instant::now() }
+        Guards { drains: Drains::default(), started: Instant::now(), delayed_since: BTreeMap::new() }
     }
 
     pub fn update(
@@ -53,7 +56,11 @@ impl Guards {
         let delays = &self.drains.delays;
         cx.health.get().delayed_drains =
             nodes.iter().map(|node| (node.name.clone(), delays.contains_key(&node.name))).collect();
-        delays.iter().for_each(|(node, delay)| release.warn(node, "DrainDelayed", &explain(node, delay)));
+        self.delayed_since.retain(|name, _| view.nodes.get(name).is_some_and(|node| node.is_cordoned()));
+        for (node, delay) in delays {
+            let since = *self.delayed_since.entry(node.clone()).or_insert_with(session::keys::unix_time);
+            release.warn_since(since, node, "DrainDelayed", &explain(node, delay));
+        }
         // A guard that cannot be created must not hold up the drain of another node.
         let results = Vec::from_iter(actions.into_iter().map(|(action, node)| match action {
             Action::CreateBudget => objects.create_budget(release, view, node),
