@@ -78,6 +78,13 @@ step_second_release() {
     hosts_match ".[0].capacity | . > $size / 2 and . <= $size" || die "the second release does not have the capacity of $disk"
     volume=$(volume_of second)
     pstorage volume list | grep "$volume" || die "the second release does not have the volume of its claim"
+    # The new pod must find its disk without reading the claim's device, which waits for that disk.
+    start_pod holder "$(nodes | tail -1)" 'until rm /stop; do date >/second/time; sync /second/time; sleep 1; done' second
+    eventually "the pod holder to run" api_matches /api/v1/namespaces/default/pods/holder ready
+    delete_all_pods
+    wait_until_healthy 1
+    kubectl exec holder -- touch /stop
+    finish_pod holder
     verify_claims second ordinary
     kubectl delete pvc second --timeout "${patience}s"
     eventually "the deletion of $volume" api_matches /api/v1/persistentvolumes ".items | all(.metadata.name != \"$volume\")"

@@ -65,17 +65,24 @@ upgrade_all_pods() {
 
 step_upgrade() { expect_only_a_pause "chart upgrade" upgrade_all_pods; }
 
-# A cordoned node could be switched off at any time, so no other storage pod may stop.
+# A drained node could be switched off at any time, so no other storage pod may stop.
 step_delayed_upgrade() {
     local node events=/api/v1/events?fieldSelector=reason=UpgradeDelayed
     start_database
     node=$(nodes | tail -1)
-    kubectl cordon "$node"
-    eventually "maintenance of $node" hosts_match 'any(.state == "maintenance")'
+    start_drain "$node"
+    finish_drain "$node"
     kubectl -n $NAMESPACE rollout restart "ds/$release-storage"
     eventually "the event UpgradeDelayed" api_matches "$events" '.items | length > 0'
     figure "$(api "$events" | jq -r '.items[-1].message')"
     kubectl uncordon "$node"
     wait_until_healthy
     check_database "delayed upgrade"
+    # A node that is only cordoned must not hold up a rollout, which in turn holds up that node's drain.
+    kubectl cordon "$node"
+    eventually "maintenance of $node" hosts_match 'any(.state == "maintenance")'
+    kubectl -n $NAMESPACE rollout restart "ds/$release-storage"
+    eventually "the rollout beside a cordoned node" is_rolled_out
+    kubectl uncordon "$node"
+    wait_until_healthy
 }

@@ -9,12 +9,16 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PROGRAMS: [&str; 16] = [
+const PROGRAMS: [&str; 20] = [
+    "/bin/cat",
+    "/bin/df",
     "/bin/gzip",
+    "/bin/ls",
     "/bin/mount",
     "/bin/sh",
     "/bin/tar",
     "/bin/umount",
+    "/bin/uname",
     "/sbin/blkid",
     "/sbin/e2fsck",
     "/sbin/fstrim",

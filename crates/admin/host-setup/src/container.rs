@@ -72,17 +72,23 @@ impl Content {
 pub struct ContainerHost {
     pub config: HostConfig,
     program: PathBuf,
+    /// The disks that the container has been given.
+    disks: Vec<PathBuf>,
 }
 
 impl ContainerHost {
     /// Returns `None` if the host is not set up. `program` is the `pstorage` executable.
-    pub fn open(program: &Path) -> Result<Option<ContainerHost>> {
-        Ok(HostConfig::read()?.map(|config| ContainerHost { config, program: program.into() }))
+    pub fn open(program: &Path, disks: Vec<PathBuf>) -> Result<Option<ContainerHost>> {
+        Ok(HostConfig::read()?.map(|config| ContainerHost { config, program: program.into(), disks }))
     }
 
     /// Mounts the disks, and starts what is not running. A dead disk holds up nothing else.
     pub fn start(&self) -> Result<()> {
-        let mounted = attach::mount_all();
+        if attach::has_unmounted()? {
+            // The quorum must not wait for a slow disk. A failure is repeated and reported below.
+            _ = host::control_all_servers(&self.config, Kind::Mds, Verb::Start, &self.program);
+        }
+        let mounted = attach::mount_all(&self.disks);
         mounted.and(host::start(&self.config, &self.program))
     }
 
@@ -105,7 +111,7 @@ impl ContainerHost {
         let old = self.config.clone();
         self.config.address = address;
         // A disk that is missing gets a warning below.
-        _ = attach::mount_all();
+        _ = attach::mount_all(&self.disks);
         renumber(&old, &self.config, &self.program, &Unattended)?;
         self.config.write()
     }

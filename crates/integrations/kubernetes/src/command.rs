@@ -64,7 +64,7 @@ pub struct Options {
     disks: Vec<PathBuf>,
     /// A disk of one node. That node ignores --disk.
     #[arg(long = "node-disk", value_name = "NODE=PATH", value_parser = parse_node_disk)]
-    node_disks: Vec<(String, PathBuf)>,
+    pub node_disks: Vec<(String, PathBuf)>,
     /// Leave this share of the data directory's file system free. The kubelet evicts pods from a node whose disk is nearly full.
     #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = clap::value_parser!(u8).range(..100))]
     pub keep_free: u8,

@@ -41,8 +41,8 @@ pub struct Member<'a> {
     last_contact: Instant,
     refreshed: Option<Instant>,
     caught_up_since: Option<Instant>,
-    /// When the host was last seen to be leaving the cluster.
-    left: Option<Instant>,
+    /// When this pod last found the host set up. Only its removal from the cluster undoes that.
+    last_set_up: Option<Instant>,
     /// The processes have been started while the cluster still had old addresses.
     needs_restart: bool,
     /// It saves most steps the processes that examine the servers.
@@ -73,7 +73,7 @@ impl<'a> Member<'a> {
             last_contact: Instant::now(),
             refreshed: None,
             caught_up_since: None,
-            left: None,
+            last_set_up: None,
             needs_restart: false,
             are_servers_responding: false,
         }
@@ -102,9 +102,10 @@ impl<'a> Member<'a> {
     fn step(&mut self, errors: &mut Vec<anyhow::Error>) -> Result<Waiting> {
         let cx = self.cx;
         errors.extend(write_setting("keep_free", &cx.options.keep_free.to_string()).err());
-        let Some(mut host) = ContainerHost::open(&cx.program)?.filter(|_| !self.enrolment.is_initializing()) else {
+        let Some(mut host) = cx.host()?.filter(|_| !self.enrolment.is_initializing()) else {
             return self.set_up();
         };
+        self.last_set_up = Some(Instant::now());
         ensure!(
             host.config.cluster == cx.at.name()?,
             "the data directory belongs to cluster `{}`; set `cluster` to that name, or choose another `storage.dataDir`",
@@ -134,7 +135,7 @@ impl<'a> Member<'a> {
 
     fn set_up(&mut self) -> Result<Waiting> {
         *self.cx.health.get() = Default::default();
-        if self.left.is_some_and(|time| time.elapsed() < REJOIN_DELAY) {
+        if self.last_set_up.is_some_and(|time| time.elapsed() < REJOIN_DELAY) {
             bail!(
                 "this host has been removed from the cluster, and joins again in an hour; exclude its node with \
                  `storage.nodeSelector`, or delete its storage pod to let it join now"
@@ -215,8 +216,7 @@ impl<'a> Member<'a> {
         self.are_servers_responding = own.is_some_and(|own| own.state() == HostState::Up);
         self.enrolment.withdraw_request();
         cx.health.get().has_contact = self.enrolment.is_in_release();
-        self.left = own.is_some_and(|own| own.is_leaving()).then(Instant::now);
-        if self.left.is_some() {
+        if own.is_some_and(|own| own.is_leaving()) {
             return Ok(Some("this host is being removed from the cluster".into()));
         }
         host.update_record(&cx.cluster, topology)?;

@@ -1,11 +1,14 @@
 //! The work that one storage pod at a time does for the whole release. It can be interrupted at any point.
 
 mod admission;
+mod controllers;
 mod guards;
 mod keys;
 mod lease;
 mod records;
 mod replacement;
+
+pub use guards::protected_nodes;
 
 use crate::logs::Repeats;
 use crate::objects::{Node, Object, Pod};
@@ -50,6 +53,7 @@ pub struct Operator<'a> {
     admission: admission::Admission,
     keys: keys::DriverKeys,
     guards: guards::Guards,
+    controllers: controllers::Controllers,
     replacements: replacement::Replacements,
     next_round: Instant,
     /// The last round has found a node that is being drained, or is starting.
@@ -58,9 +62,21 @@ pub struct Operator<'a> {
 
 impl<'a> Operator<'a> {
     pub fn new(cx: &'a Context, release: Release) -> Operator<'a> {
-        let (lease, watcher, admission, keys, replacements) = Default::default();
+        let (lease, watcher, admission, keys, controllers, replacements) = Default::default();
         let (guards, next_round) = (guards::Guards::new(), Instant::now());
-        Operator { cx, release, lease, watcher, admission, keys, guards, replacements, next_round, has_work: false }
+        Operator {
+            cx,
+            release,
+            lease,
+            watcher,
+            admission,
+            keys,
+            guards,
+            controllers,
+            replacements,
+            next_round,
+            has_work: false,
+        }
     }
 
     pub fn run(mut self) {
@@ -108,7 +124,15 @@ impl<'a> Operator<'a> {
             records::apply_maintenance(cx, release, &view, &records),
             self.guards.update(cx, release, &mut self.lease, &view, &records),
             self.replacements.update(cx, release, &view, &records),
+            self.controllers.separate(release, &view),
         ];
+        for (node, _) in cx.options.node_disks.iter().filter(|(node, _)| !view.nodes.contains_key(node)) {
+            release.warn(
+                node,
+                "StorageProblem",
+                &format!("`storage.nodeDisks` names the node `{node}`, which does not exist; correct the values"),
+            );
+        }
         if let Some(topology) = &view.topology {
             results.extend([self.admission.answer(cx, release, &view), self.keys.update(cx, release, topology)]);
         }

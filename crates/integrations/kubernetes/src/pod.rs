@@ -36,6 +36,11 @@ pub struct Context {
 }
 
 impl Context {
+    /// Returns `None` if this node is not set up.
+    pub fn host(&self) -> Result<Option<ContainerHost>> {
+        ContainerHost::open(&self.program, self.options.disks_of(&self.node))
+    }
+
     pub fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed)
     }
@@ -79,7 +84,7 @@ pub fn run(at: &ClusterSpec, options: &Options) -> Result<()> {
     }
     let was_asked = cx.is_stopping.swap(true, Ordering::Relaxed);
     tracing::info!("stopping this node's servers");
-    let stopped = ContainerHost::open(&cx.program)?.map_or(Ok(()), |host| host.stop());
+    let stopped = cx.host()?.map_or(Ok(()), |host| host.stop());
     logs.forward(&mut std::io::stderr());
     ensure!(was_asked, "a thread has failed; see above");
     stopped

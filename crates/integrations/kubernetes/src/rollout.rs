@@ -3,8 +3,10 @@
 //! A DaemonSet knows only whether its other pods are ready. It does not know of a deleted node, a drained node or a dead disk.
 
 use crate::objects::{ALLOW_DRAIN, Node, Object};
+use crate::operator::protected_nodes;
 use crate::pod::Context;
 use crate::release::{DAEMON_SETS, PODS, Release};
+use crate::report::Report;
 use anyhow::Result;
 use manage::hosts::HostState;
 use std::time::{Duration, Instant};
@@ -52,11 +54,25 @@ fn find_obstacle(cx: &Context, release: &Release) -> Result<Option<String>> {
     if !cx.health.get().is_ready || !is_rollout(cx, release)? || is_exempt(release.node(&cx.node)?) {
         return Ok(None);
     }
+    let (nodes, pods) = (release.nodes()?, release.storage_pods()?);
+    let cordoned = nodes.iter().filter(|node| node.is_cordoned() && node.metadata.name != cx.node);
+    let mut drained = Vec::from_iter(cordoned.map(|node| node.metadata.name.as_str()));
+    // The drain of a protected node waits for this pod, so this pod must not wait for that node.
+    let protected = protected_nodes(release, &drained)?;
+    drained.retain(|node| !protected.contains(node));
     let (topology, own) = (cx.cluster.hosts().watch()?.poll()?, session::host_name());
+    let [mut stopping, staying] = [drained, protected].map(|nodes| {
+        let reports = pods.iter().filter(|pod| nodes.contains(&pod.spec.node_name.as_str())).filter_map(Report::of);
+        Vec::from_iter(reports.filter_map(|report| Some(topology.host(&report.host)?.name.as_str())))
+    });
     let mut others = topology.hosts.iter().filter(|host| host.is_storage_host() && host.name != own);
     // Waiting cannot help a healthy cluster that has too few nodes or replicas.
-    if others.all(|host| host.state() == HostState::Up) && topology.report.healthy == topology.report.chunks {
+    if stopping.is_empty()
+        && others.all(|host| host.state() == HostState::Up || staying.contains(&host.name.as_str()))
+        && topology.report.healthy == topology.report.chunks
+    {
         return Ok(None);
     }
-    Ok(cx.cluster.servers().check_stop(&[&own])?.obstacles.first().map(ToString::to_string))
+    stopping.push(&own);
+    Ok(cx.cluster.servers().check_stop_beside(&stopping, &staying)?.obstacles.first().map(ToString::to_string))
 }

@@ -6,33 +6,49 @@ use super::{fstab, tool};
 use anyhow::{Context, Result};
 use daemon::disk_registry::{self, Entry, Lock, Stage};
 use daemon::registry::Kind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Mounts the unencrypted devices that are not mounted. All are tried, and the first failure is returned.
-pub(crate) fn mount_all() -> Result<()> {
-    let entries =
-        disk_registry::read()?.into_iter().filter(|entry| entry.stage == Stage::Ready && entry.luks.is_none());
-    Vec::from_iter(entries.map(|entry| mount(&entry))).into_iter().collect()
+fn unmounted() -> Result<Vec<Entry>> {
+    let (mut entries, mounts) = (disk_registry::read()?, MountTable::read()?);
+    entries.retain(|entry| entry.stage == Stage::Ready && entry.uuid.is_some() && entry.luks.is_none());
+    entries.retain(|entry| entry.repository.parent().is_some_and(|point| mounts.at(point).is_none()));
+    Ok(entries)
 }
 
-fn mount(entry: &Entry) -> Result<()> {
+pub(crate) fn has_unmounted() -> Result<bool> {
+    Ok(!unmounted()?.is_empty())
+}
+
+/// Mounts the unencrypted devices that are not mounted. All are tried, and the first failure is returned.
+pub(crate) fn mount_all(named: &[PathBuf]) -> Result<()> {
+    Vec::from_iter(unmounted()?.iter().map(|entry| mount(entry, named))).into_iter().collect()
+}
+
+/// Reads no virtual device that is not `named`. It could be a volume of this cluster, whose reads wait for this very disk.
+fn find(uuid: &str, named: &[PathBuf]) -> Option<BlockDevice> {
+    let all = std::fs::read_dir("/sys/class/block").into_iter().flatten().flatten();
+    let all = all.filter_map(|entry| BlockDevice::at(&Path::new("/dev").join(entry.file_name())));
+    let physical = all.filter(|device| !device.sysfs.starts_with("/sys/devices/virtual"));
+    let link = Path::new("/dev/disk/by-uuid").join(uuid);
+    [&link].into_iter().chain(named).filter_map(|path| BlockDevice::at(path)).chain(physical).find(|device| {
+        let options = ["--probe", "--match-tag=UUID", "--output=value"];
+        tool::run(tool::command("blkid").args(options).arg(&device.path), PROBE_TIMEOUT)
+            .is_ok_and(|found| found.trim_ascii() == uuid.as_bytes())
+    })
+}
+
+fn mount(entry: &Entry, named: &[PathBuf]) -> Result<()> {
     let Some((uuid, point)) = entry.uuid.as_ref().zip(entry.repository.parent()) else { return Ok(()) };
-    if MountTable::read()?.at(point).is_some() {
-        return Ok(());
-    }
     // The disk may be in the middle of its release.
     let _lock = Lock::acquire()?;
     if !disk_registry::read()?.contains(entry) {
         return Ok(());
     }
-    let found =
-        tool::output(tool::command("blkid").args(["--cache-file", "/dev/null", "--uuid", uuid]), SEARCH_TIMEOUT);
-    let path = found.context("failed to run `blkid`")?.stdout;
-    let device = BlockDevice::at(Path::new(String::from_utf8_lossy(&path).trim())).with_context(|| {
+    let device = find(uuid, named).with_context(|| {
         format!(
             "no device has the file system {uuid}; attach its disk, or remove its server with `pstorage disk remove`"
         )

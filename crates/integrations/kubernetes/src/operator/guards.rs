@@ -81,6 +81,17 @@ impl Guards {
     }
 }
 
+/// Returns those of the cordoned `nodes` whose drain cannot have ended, and is not allowed now.
+pub fn protected_nodes<'a>(release: &Release, nodes: &[&'a str]) -> Result<Vec<&'a str>> {
+    let objects = Objects::read(release)?;
+    let is_in_time = |pod: &Pod| pod.is_running() && !pod.metadata.has_flag(LATE_ANNOTATION);
+    Ok(nodes
+        .iter()
+        .copied()
+        .filter(|node| objects.has_budget(node) && objects.guard(node).is_some_and(is_in_time))
+        .collect())
+}
+
 /// Says why the storage cannot do without these nodes now.
 fn find_obstacle(cx: &Context, view: &View, records: &Records, which: &[&str]) -> Option<String> {
     if view.topology.is_none() {
@@ -129,10 +140,19 @@ impl Objects {
         format!("{}{node}", self.name_prefix)
     }
 
+    fn guard(&self, node: &str) -> Option<&Pod> {
+        let name = self.name(node);
+        self.pods.iter().find(|pod| pod.metadata.name == name)
+    }
+
+    fn has_budget(&self, node: &str) -> bool {
+        let name = self.name(node);
+        self.budgets.iter().any(|budget| budget.metadata.name == name)
+    }
+
     /// Returns `None` for a deleted node.
     fn describe(&self, view: &View, host: &str, Record { node: name, is_new, .. }: &Record) -> Option<Node> {
-        let (node, object) = (view.nodes.get(name)?, self.name(name));
-        let pod = self.pods.iter().find(|pod| pod.metadata.name == object);
+        let (node, pod) = (view.nodes.get(name)?, self.guard(name));
         let has_failed = !node.is_ready() && !view.host(host).is_some_and(Host::is_responding);
         Some(Node {
             name: name.into(),
@@ -149,7 +169,7 @@ impl Objects {
                 .is_some_and(|pod| pod.metadata.annotations.get(TEMPLATE_ANNOTATION) != Some(&self.template_digest)),
             is_guard_late: pod.is_some_and(|pod| pod.metadata.has_flag(LATE_ANNOTATION)),
             is_new: *is_new,
-            has_budget: self.budgets.iter().any(|budget| budget.metadata.name == object),
+            has_budget: self.has_budget(name),
         })
     }
 
