@@ -6,7 +6,8 @@ export LC_ALL=C
 
 # Each name stands for a function step_NAME. The cluster limits its events about a server, so `delete-pods` is the first fault.
 readonly STEPS=(images install status helm-test capacity zones idle shared postgres delete-pods upgrade drains node-loss
-    two-drains override delayed-upgrade reinstall rebuild maintenance new-addresses reinstall-node replace-node second-release)
+    two-drains override controllers delayed-upgrade reinstall rebuild maintenance new-addresses reinstall-node replace-node
+    second-release)
 
 usage() {
     cat >&2 <<END

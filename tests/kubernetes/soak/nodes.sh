@@ -145,3 +145,21 @@ step_replace_node() {
     figure "from the deletion of $old to a healthy cluster with $new: $(seconds_since "$start") s"
     check_database "replacement of $old"
 }
+
+has_controllers_on_nodes() {
+    api_matches "$(pods_path controller)" ".items | length == 2 and all(ready) and (map(.spec.nodeName) | unique | length == $1)"
+}
+
+# With this policy, cordons put both controllers on one node, as an installation on one node does.
+step_controllers() {
+    local others
+    mapfile -t others < <(nodes | tail -2)
+    kubectl cordon "${others[@]}"
+    upgrade_chart --set controller.nodeTaintsPolicy=Honor
+    eventually "both controllers on one node" has_controllers_on_nodes 1
+    eventually "the operator to see the cordons" hosts_match 'any(.state == "maintenance")'
+    kubectl uncordon "${others[@]}"
+    eventually "the controllers on separate nodes" has_controllers_on_nodes 2
+    upgrade_chart --set controller.nodeTaintsPolicy=Ignore
+    wait_until_healthy
+}

@@ -31,7 +31,7 @@ impl Replacements {
                 Ok(()) => release.announce(
                     &host,
                     "StorageReplaced",
-                    "The node was deleted, and other nodes now have its data.",
+                    "The node was deleted, and its host has now been removed.",
                 ),
                 Err(e) => release.warn(
                     &host,
