@@ -195,6 +195,8 @@ impl ManualCluster {
     }
     /// Kills all processes, and makes the chunk servers take that for a power loss. Their files keep even unflushed data.
     pub fn cut_power(&mut self) {
+        // The processes end one after another, and a leader that outlived a chunk server would drop it from its chunks.
+        self.running.retain(|name, _| !name.starts_with("mds"));
         self.running.clear();
         self.remove_rings();
     }
