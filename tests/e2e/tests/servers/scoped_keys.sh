@@ -124,7 +124,12 @@ grep a-one out
 if grep 'a-imported\|b-template' out; then exit 1; fi
 nbdinfo --list "nbd+unix://?socket=writer.sock" >out
 if grep 'a-imported\|b-template' out; then exit 1; fi
-before=$(as admin volume list --json | sed 's/"used[a-z_]*":[0-9]*//g')
+# A gateway closes a volume a moment after its client has exited.
+closed_volumes() {
+	until as admin volume list --json >volumes.json && ! grep -q '"attached":true' volumes.json; do sleep 0.1; done
+	sed 's/"used[a-z_]*":[0-9a-z]*//g' volumes.json
+}
+before=$(closed_volumes)
 while read -r key command; do fails 'permission denied\|does not exist' as $key $command; done <<-END
 	tenant volume create b-new --size 1M
 	tenant volume delete b-template
@@ -158,7 +163,7 @@ while read -r key command; do fails 'permission denied\|does not exist' as $key 
 END
 if io reader a-imported -c 'write 0 4k'; then exit 1; fi
 if io tenant b-template -r -c 'read 0 4k'; then exit 1; fi
-test "$(as admin volume list --json | sed 's/"used[a-z_]*":[0-9]*//g')" = "$before"
+test "$(closed_volumes)" = "$before"
 
 as tenant volume info a-clone | grep "outside this key's scope"
 as watcher host list | grep "$(uname -n)"
