@@ -9,6 +9,7 @@ mod records;
 mod replacement;
 
 pub use guards::protected_nodes;
+pub use records::hosts_in_automatic_maintenance;
 
 use crate::logs::Repeats;
 use crate::objects::{Node, Object, Pod};

@@ -3,7 +3,7 @@
 //! A DaemonSet knows only whether its other pods are ready. It does not know of a deleted node, a drained node or a dead disk.
 
 use crate::objects::{ALLOW_DRAIN, Node, Object};
-use crate::operator::protected_nodes;
+use crate::operator::{hosts_in_automatic_maintenance, protected_nodes};
 use crate::pod::Context;
 use crate::release::{DAEMON_SETS, PODS, Release};
 use crate::report::Report;
@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 /// The chart gives the pod an hour to stop.
 const WAIT_MAX: Duration = Duration::from_secs(55 * 60);
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A pod that has begun to wait does not give up because of one election.
+/// A pod does not give up because of one election, or one request that has timed out.
 const FAILURES_MAX: u32 = 3;
 const POD_GENERATION: &str = "pod-template-generation";
 const SET_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// Returns at once if the pod ends for another reason than a rollout, or if the storage is unavailable anyway.
+/// Does not wait if the pod ends for another reason than a rollout, or if the storage is unavailable anyway.
 pub fn wait_until_safe(cx: &Context, release: &mut Release) {
-    let (started, since, mut failures) = (Instant::now(), session::keys::unix_time(), FAILURES_MAX);
+    let (started, since, mut failures) = (Instant::now(), session::keys::unix_time(), 0);
     while started.elapsed() < WAIT_MAX {
         match find_obstacle(cx, release) {
             Ok(Some(obstacle)) => {
@@ -61,10 +61,12 @@ fn find_obstacle(cx: &Context, release: &Release) -> Result<Option<String>> {
     let protected = protected_nodes(release, &drained)?;
     drained.retain(|node| !protected.contains(node));
     let (topology, own) = (cx.cluster.hosts().watch()?.poll()?, session::host_name());
-    let [mut stopping, staying] = [drained, protected].map(|nodes| {
+    let [mut stopping, mut staying] = [drained, protected].map(|nodes| {
         let reports = pods.iter().filter(|pod| nodes.contains(&pod.spec.node_name.as_str())).filter_map(Report::of);
         Vec::from_iter(reports.filter_map(|report| Some(topology.host(&report.host)?.name.as_str())))
     });
+    let automatic = hosts_in_automatic_maintenance(release)?;
+    staying.retain(|host| automatic.iter().any(|other| other == host));
     let mut others = topology.hosts.iter().filter(|host| host.is_storage_host() && host.name != own);
     // Waiting cannot help a healthy cluster that has too few nodes or replicas.
     if stopping.is_empty()

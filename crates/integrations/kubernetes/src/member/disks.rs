@@ -21,11 +21,16 @@ pub struct Disks {
     pending: Vec<(PathBuf, Option<(Instant, String)>)>,
 }
 
+/// Returns the disks that the chart names for this node, or else the default one.
+pub fn paths(cx: &Context) -> Vec<PathBuf> {
+    let mut paths = cx.options.disks_of(&cx.node);
+    paths.extend(paths.is_empty().then(|| cx.data_dir.join(DEFAULT_DISK)));
+    paths
+}
+
 impl Disks {
     pub fn new(cx: &Context) -> Disks {
-        let mut paths = cx.options.disks_of(&cx.node);
-        paths.extend(paths.is_empty().then(|| cx.data_dir.join(DEFAULT_DISK)));
-        Disks { pending: paths.into_iter().map(|path| (path, None)).collect() }
+        Disks { pending: paths(cx).into_iter().map(|path| (path, None)).collect() }
     }
 
     /// A disk that cannot be used adds to `errors`, and holds up no other.

@@ -75,8 +75,7 @@ impl<'a> Enrolment<'a> {
 
     fn publish(&mut self, release: &Release, host: Option<&ContainerHost>) -> Result<()> {
         let (cluster_id, mds) = (self.cluster_id()?, host.and_then(ContainerHost::metadata_server));
-        let has_used_disks =
-            host.is_none() && self.cx.options.disks_of(&self.cx.node).iter().any(|path| has_chunk_server(path));
+        let has_used_disks = host.is_none() && super::disks::paths(self.cx).iter().any(|path| has_chunk_server(path));
         let report =
             Report { host: session::host_name(), cluster_id, mds, has_used_disks, request: self.request.clone() };
         if self.published.as_ref() != Some(&report) {

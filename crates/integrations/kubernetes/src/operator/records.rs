@@ -34,9 +34,18 @@ fn is_in_maintenance(host: &Host) -> bool {
     host.state() == HostState::Maintenance
 }
 
+fn read(state: &crate::objects::Object) -> Records {
+    state.data.get(ENTRY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// Returns the hosts whose maintenance the operator has begun. A host that an administrator has put there may stop at any time.
+pub fn hosts_in_automatic_maintenance(release: &Release) -> Result<Vec<String>> {
+    let records = read(&release.read(STATE)?).into_iter();
+    Ok(records.filter(|(_, record)| record.maintenance.is_automatic()).map(|(host, _)| host).collect())
+}
+
 pub fn update(cx: &Context, release: &Release, view: &View) -> Result<Records> {
-    let mut records: Records =
-        view.state.data.get(ENTRY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let mut records = read(&view.state);
     let Some(topology) = view.topology.as_ref().filter(|topology| !topology.is_restoring()) else { return Ok(records) };
     let now = session::keys::unix_time();
     for (node, report) in view.reports().filter(|(_, report)| report.cluster_id.as_ref() == Some(&topology.report.id)) {
