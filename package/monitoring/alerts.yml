@@ -35,6 +35,16 @@ groups:
           description: "Start the metadata servers that `pstorage status` lists."
           runbook: /usr/share/doc/pstorage/runbooks/lost-quorum.md
 
+      - alert: PstorageSiteAtRisk
+        expr: min by (cluster, site) (pstorage_site_loss_survived) == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} would not survive the loss of site {{ $labels.site }}."
+          description: "`pstorage status` gives the reason."
+          runbook: /usr/share/doc/pstorage/guide/sites.md
+
       - alert: PstorageDataLost
         expr: max by (cluster) (pstorage_warning{code=~"lost|lost-chunks|quarantined"})
         labels:

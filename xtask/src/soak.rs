@@ -136,6 +136,7 @@ const TESTS: &[(&str, Run)] = &[
     ("first-use", EndToEnd("first-use")),
     ("first-year", EndToEnd("first-year")),
     ("guides", Cargo("test --package e2e --test servers -- --include-ignored --nocapture --test-threads 1 manual::")),
+    ("two-sites", Cargo("test --package e2e --test servers -- --ignored --nocapture sites::database")),
     ("host-changes", EndToEnd("host-changes")),
     ("hwflush-check", EndToEnd("hwflush-check")),
     ("installed-cluster", EndToEnd("installed-cluster")),
@@ -165,6 +166,7 @@ const TESTS: &[(&str, Run)] = &[
             "test --release --package backup-repository --test backups -- --ignored --nocapture --test-threads 1 scale::",
         ),
     ),
+    ("site-seeds", Cargo("test --release --package sim --test systems -- --ignored sites::")),
     ("ha-seeds", Cargo("test --package ha --test managers -- --ignored --nocapture")),
     ("ha-differential", HaCheck("differential")),
     ("ha-bench", HaCheck("bench")),
@@ -219,7 +221,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
     report.check("setup", || {
         let needs = |matches: fn(&Run) -> bool| tests.iter().any(|(_, run)| matches(run));
         let mut problems = Vec::new();
-        if needs(|run| matches!(run, EndToEnd(_))) || tests.iter().any(|(name, _)| *name == "guest") {
+        if needs(|run| matches!(run, EndToEnd(_)))
+            || tests.iter().any(|(name, _)| ["guest", "two-sites"].contains(name))
+        {
             problems.extend(setup::for_end_to_end());
         }
         if tests.iter().any(|(name, _)| *name == "csi") {

@@ -32,6 +32,7 @@ const COMMON: [(&str, &[(&str, &str)]); 2] = [
             ("join", "Add this host to a cluster"),
             ("token", "Create a token with which a host joins"),
             ("host", "List and remove hosts, and check whether they may stop"),
+            ("site", "List the sites, and put this host into one"),
             ("disk", "List, add, replace and remove disks"),
             ("maintenance", "Start and end the maintenance of a host"),
             ("config", "List, get and set the cluster's settings"),

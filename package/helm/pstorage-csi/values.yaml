@@ -26,6 +26,8 @@ failover: 25s
 groupSnapshots: false
 # Publish the free space to the scheduler, which uses it for classes with the volumeBindingMode WaitForFirstConsumer.
 storageCapacity: false
+# Report each node's site as its zone. Every node then needs the file /etc/pstorage/location.
+zones: false
 # Take a volume from a node that has no VolumeAttachment for it, as after a rebuild of Kubernetes. That node is fenced first.
 releaseStaleAttachments: false
 # Create a ResourceQuota that admits the priority classes system-*. GKE needs one outside kube-system, and gets it without this value.

@@ -100,6 +100,8 @@ failover: 20s
 groupSnapshots: false
 # Publish the free space to the scheduler, which uses it for classes with the volumeBindingMode WaitForFirstConsumer.
 storageCapacity: true
+# Report each node's site as its zone. Every node then needs the label topology.kubernetes.io/zone, and a storage pod.
+zones: false
 # Take a volume from a node that has no VolumeAttachment for it, as after a rebuild of Kubernetes. That node is fenced first.
 releaseStaleAttachments: true
 # Create a ResourceQuota that admits the priority classes system-*. GKE needs one outside kube-system, and gets it without this value.

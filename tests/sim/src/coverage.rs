@@ -94,7 +94,7 @@ kinds! {
     Msg::FromMds(FromMds::ReturnOk { .. }) => "ReturnOk",
     Msg::FromMds(FromMds::Revoke { .. }) => "Revoke",
     Msg::FromMds(FromMds::ViewUpdate { .. } | FromMds::JoinBegun { .. }) => "ViewUpdate",
-    Msg::FromMds(FromMds::Down { .. }) => "Down",
+    Msg::FromMds(FromMds::Down { .. } | FromMds::Sites(_)) => "Down",
     Msg::FromMds(FromMds::Orphaned { .. }) => "Orphaned",
     Msg::FromMds(FromMds::Status { .. }) => "Status (reply)",
     Msg::FromMds(FromMds::Events { .. }) => "Events (reply)",

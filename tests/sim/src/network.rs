@@ -66,6 +66,8 @@ pub struct Network {
     burst: (u32, u64),
     cuts: BTreeMap<(SlotId, SlotId), u64>,
     last: BTreeMap<(SlotId, SlotId), u64>,
+    /// The latency that a long link adds.
+    distances: BTreeMap<(SlotId, SlotId), u64>,
     /// Frame counters.
     pub stats: NetStats,
 }
@@ -73,12 +75,23 @@ pub struct Network {
 impl Network {
     /// Creates a network with this configuration.
     pub fn new(config: NetConfig) -> Network {
-        Network { config, burst: (0, 0), cuts: BTreeMap::new(), last: BTreeMap::new(), stats: NetStats::default() }
+        Network {
+            config,
+            burst: (0, 0),
+            cuts: BTreeMap::new(),
+            last: BTreeMap::new(),
+            distances: BTreeMap::new(),
+            stats: NetStats::default(),
+        }
     }
     /// Cuts one direction until `until`.
     pub fn cut(&mut self, from: SlotId, to: SlotId, until: u64) {
         let u = self.cuts.entry((from, to)).or_default();
         *u = until.max(*u);
+    }
+    /// Adds `delay` to all frames in one direction.
+    pub fn set_distance(&mut self, from: SlotId, to: SlotId, delay: u64) {
+        self.distances.insert((from, to), delay);
     }
     /// Restores one direction.
     pub fn heal(&mut self, from: SlotId, to: SlotId) {
@@ -118,7 +131,7 @@ impl Network {
         if !local && rng.ppm(c.late) {
             delay = rng.range(MS, c.late_max.max(2 * MS));
         }
-        let mut at = now + delay;
+        let mut at = now + delay + self.distances.get(&(from, to)).copied().unwrap_or(0);
         let last = self.last.entry((from, to)).or_default();
         if local || !rng.ppm(c.overtake) {
             at = at.max(*last + 1);

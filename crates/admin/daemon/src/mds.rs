@@ -103,6 +103,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
             host_id: crate::site::host_id(),
             disks: crate::hardware::disks([dir.into()]),
         }),
+        location: session::location::of_this_host(),
         ..meta::HostOptions::default()
     };
     let node = MetaServer::with_options(cfg, host_options, log_core, state, host::clock::now());

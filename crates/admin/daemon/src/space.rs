@@ -29,7 +29,7 @@ pub struct Space {
 
 /// Returns the percentage in the configuration file `keep_free`, if that file is on the file system of `dir`.
 fn percent_to_keep_free(dir: &Path) -> anyhow::Result<u64> {
-    let Some((path, text)) = crate::site::read_value("keep_free")? else { return Ok(0) };
+    let Some((path, text)) = session::location::read_value("keep_free")? else { return Ok(0) };
     let percent = text.trim_end_matches(['%', ' ']).parse().ok().filter(|percent| *percent < 100);
     let percent = percent.with_context(|| format!("expected a percentage below 100 in `{}`", path.display()))?;
     Ok(if path.metadata()?.dev() == dir.metadata()?.dev() { percent } else { 0 })

@@ -13,6 +13,7 @@ mod host;
 mod key;
 mod progress;
 mod setup;
+mod site;
 mod token;
 
 use std::process::ExitCode;
@@ -30,6 +31,7 @@ pub enum Command {
     Dissolve(dissolve::Dissolve),
     Host(host::Host),
     HostManager(host::HostManager),
+    Site(site::Site),
     Disk(disk::Disk),
     Token(token::Token),
     Key(key::Key),
@@ -43,6 +45,7 @@ impl Command {
             Command::Dissolve(command) => command.run(context),
             Command::Host(command) => return command.run(context),
             Command::HostManager(command) => command.run(context),
+            Command::Site(command) => command.run(context),
             Command::Disk(command) => command.run(context),
             Command::Token(command) => command.run(context),
             Command::Key(command) => command.run(context),

@@ -4,6 +4,7 @@ use crate::Context;
 use anyhow::{Result, anyhow, ensure};
 use host_setup::bootstrap::{self, HostOptions, Password, Ready};
 use host_setup::host_config::DASHBOARD_ADDRESS;
+use host_setup::site::{self, Location};
 use manage::access::{Token, TokenOptions};
 use manage::{Cluster, ClusterSpec};
 use serde_json::{Value, json};
@@ -18,6 +19,9 @@ struct HostArgs {
     /// Store data in these empty directories, or format these block devices for it.
     #[arg(long = "disk", value_name = "PATH", num_args = 1..)]
     disks: Vec<PathBuf>,
+    /// The site or server room that this host is in. Data is then kept in two or more sites.
+    #[arg(long, value_name = "NAME", value_parser = site::parse)]
+    site: Option<Location>,
     /// Format a device although it has a file system, partitions or another signature.
     #[arg(long)]
     wipe: bool,
@@ -40,6 +44,7 @@ impl HostArgs {
             assumes_yes: self.yes,
             encryption_key: self.encryption.key(),
             container: None,
+            location: self.site.clone(),
         }
     }
 }
@@ -52,6 +57,7 @@ impl HostArgs {
     after_help = "Examples:
   pstorage init mycl --disk /dev/sdb /dev/sdc
   pstorage init mycl --address 10.0.0.1 --disk /disk1/pstorage -p
+  pstorage init mycl --site a --disk /dev/sdb
 
 It starts a metadata server, a chunk server for each disk, the agent, an NBD gateway on a Unix socket and the dashboard on
 localhost, now and at every boot. The address defaults to that of the default route. Nothing is changed unless the clock, the
@@ -83,7 +89,9 @@ pub struct Init {
     after_help = "Examples:
   pstorage join TOKEN --disk /dev/sdb
   pstorage join TOKEN --address 10.0.0.2 --disk /disk1/pstorage /disk2/pstorage
-  pstorage join TOKEN                    without disks: a witness, or with a client's token a hypervisor
+  pstorage join TOKEN --site b --disk /dev/sdb
+  pstorage join TOKEN --witness          a small host outside the two sites
+  pstorage join TOKEN                    without disks, such as a hypervisor with a client's token
 
 With a storage token, the host gets the same services as from `init`, and a metadata server whenever the cluster needs one there.
 With a client's token, it gets only the agent and the NBD gateway. The address defaults to the one that leads to the cluster.
@@ -97,6 +105,9 @@ pub struct Join {
     /// The token. It names the cluster and its addresses, and fixes this host's role.
     #[arg(required_unless_present = "disks")]
     token: Option<String>,
+    /// Make this host a witness, which only votes, and decides which of two sites continues.
+    #[arg(long, conflicts_with_all = ["disks", "site"])]
+    witness: bool,
     #[command(flatten)]
     host: HostArgs,
 }
@@ -134,7 +145,8 @@ impl Init {
         print_services(&ready);
         password_file.iter().for_each(|path| println!("  password:    in {}, for root only", path.display()));
         print_risks(&ready);
-        println!("\nOn each further host, run:\n  pstorage join {token} --disk PATH");
+        let site = if ready.topology.sites.is_enabled { " --site NAME" } else { "" };
+        println!("\nOn each further host, run:\n  pstorage join {token}{site} --disk PATH");
         println!("Keep the token secret. It is valid for an hour; `pstorage token create` makes another.");
         Ok(())
     }
@@ -143,6 +155,7 @@ impl Init {
 impl Join {
     pub fn run(&self, context: &Context<'_>) -> Result<()> {
         let mut options = self.host.options();
+        options.location = options.location.or(self.witness.then_some(Location::Witness));
         // `--disk` takes all arguments that follow it.
         let text = self.token.clone().or_else(|| Some(options.disks.pop()?.display().to_string())).unwrap_or_default();
         // clap would repeat an invalid token, which may be nearly a valid one, in its message.
@@ -170,10 +183,12 @@ fn metadata_servers(ready: &Ready) -> Vec<u32> {
 
 fn to_json(ready: &Ready) -> Value {
     let (config, report) = (&ready.config, &ready.topology.report);
+    let location = session::location::of_this_host();
     let disks = ready.disks.iter().map(|disk| json!({ "id": disk.id, "repository": disk.repository }));
     json!({
         "cluster": config.cluster, "host": config.name, "address": config.address,
         "role": if config.is_storage_host() { "storage" } else { "client" },
+        "site": location.as_ref().and_then(Location::site), "witness": location == Some(Location::Witness),
         "metadata_servers": metadata_servers(ready), "chunk_servers": disks.collect::<Value>(),
         "nbd_socket": config.nbd_socket(), "starts_at_boot": ready.starts_at_boot,
         "replicas": format!("{}:{}", report.norm, report.min),
@@ -188,8 +203,16 @@ fn print_services(ready: &Ready) {
         .disks
         .iter()
         .for_each(|disk| println!("  disk:        chunk server {} in {}", disk.id, disk.repository.display()));
-    println!("  volumes:     over NBD at {}", config.nbd_socket().display());
-    if config.is_storage_host() {
+    let location = session::location::of_this_host();
+    let is_witness = location == Some(Location::Witness);
+    if let Some(site) = location.as_ref().and_then(Location::site).filter(|_| ready.topology.sites.is_enabled) {
+        println!("  site:        {site}");
+    }
+    match is_witness {
+        true => println!("  site:        none; this host is a witness"),
+        false => println!("  volumes:     over NBD at {}", config.nbd_socket().display()),
+    }
+    if config.is_storage_host() && !is_witness {
         println!("  dashboard:   http://{DASHBOARD_ADDRESS}");
     }
     println!(
@@ -201,7 +224,8 @@ fn print_services(ready: &Ready) {
 
 fn print_risks(ready: &Ready) {
     let topology = &ready.topology;
-    if let Some(risk) = topology.policy.and_then(|_| overview::hosts::describe_risk(&topology.report)) {
+    if let Some(risk) = topology.policy.and_then(|_| overview::hosts::describe_risk(&topology.report, &topology.sites))
+    {
         println!("\nWarning: {risk}.");
     }
 }

@@ -13,6 +13,7 @@ use crate::disk::{self, AddOptions, Added};
 use crate::host_config::{Container, DASHBOARD_ADDRESS, HostConfig};
 use crate::manager::{self, MetadataKeeper};
 use crate::service::host::{self, HostService};
+use crate::site::{self, Location};
 use anyhow::{Result, bail};
 use checks::Checked;
 use manage::hosts::{Host, Topology, Watcher, replicas};
@@ -43,6 +44,8 @@ pub struct HostOptions {
     /// The disks and the metadata server's directory are encrypted with this key.
     pub encryption_key: Option<KeyName>,
     pub container: Option<Container>,
+    /// `None` keeps the location in the host's configuration.
+    pub location: Option<Location>,
 }
 
 /// A host that is set up and running.
@@ -74,6 +77,7 @@ fn prepare_metadata_directory(config: &HostConfig, options: &HostOptions, observ
 fn finish(
     at: &ClusterSpec,
     Checked { config, disks }: Checked,
+    location: Option<&Location>,
     program: &Path,
     observer: &dyn Observer,
 ) -> Result<Ready> {
@@ -92,6 +96,10 @@ fn finish(
     }
     let starts_at_boot = host::enable(&setup.config, program, observer)?;
     let mut topology = setup.wait_for_services()?;
+    if setup.config.is_storage_host() && location.and_then(Location::site).is_some() {
+        let is_first = topology.hosts.iter().all(|host| host.cs.is_empty() || host.name == setup.config.name);
+        site::enable_if_complete(&Cluster::new(at.clone()), &mut topology, is_first, observer)?;
+    }
     if setup.config.is_storage_host() && topology.policy.is_some() {
         manager::register(&Cluster::new(at.clone()), &setup.config)?;
         topology = setup.settle()?;

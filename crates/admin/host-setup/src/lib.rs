@@ -32,5 +32,6 @@ pub mod manager;
 pub mod mds;
 mod reachability;
 pub mod service;
+pub mod site;
 pub mod ssd;
 pub mod token;

@@ -189,6 +189,7 @@ fn check(link: &mut Link, ids: &[CsId], new: Option<&NewDisk>) -> anyhow::Result
     let layout = volumes::by_inode(link, volume::ROOT)?.layout;
     let stripes = session::leader::Leader::of(link)?.encoding_status()?;
     let all = list(link)?;
-    removal::check_all(&all, ids, new, &layout, link.status()?.offline, Some(&stripes))?;
+    let sites = session::monitor::Monitor::of(&link.at, &link.group).poll()?.sites;
+    removal::check_all(&all, ids, new, &layout, link.status()?.offline, Some(&stripes), &sites)?;
     Ok(all.into_iter().filter(|disk| ids.contains(&disk.server.id)).collect())
 }

@@ -21,10 +21,13 @@ use crate::{Cluster, Result};
 use session::keys;
 use session::leader::Leader;
 use session::link::{CONNECT_TIMEOUT, Link};
+use session::quorum::NoQuorum;
 use std::collections::BTreeMap;
 use types::MdsId;
 use wire::names::MetaOp;
-use wire::settings::{KEEP_DELETED, MOUNT_METADATA, POWER_LOSS_WAIT, PROTECT_VOLUMES, VOLUME_ACCESS};
+use wire::settings::{KEEP_DELETED, MOUNT_METADATA, POWER_LOSS_WAIT, PROTECT_VOLUMES, SITES, VOLUME_ACCESS};
+use wire::sites::SitesReport;
+use wire::status::ClusterReport;
 use wire::volume::attachment::AccessMode;
 
 /// See [`Cluster::hosts`].
@@ -76,6 +79,22 @@ impl Hosts<'_> {
             link.meta(MetaOp::Configure { changes: vec![exclusive, writeback, wait, protect, keep], version: None })??;
             records::write_policy(link, &Policy { replicas: replicas::FIRST })
         })
+    }
+
+    /// Returns the servers, and what the loss of each site would do.
+    pub fn sites(&self) -> Result<(Box<ClusterReport>, SitesReport)> {
+        session::monitor::check_monitor(self.0.name()?)?;
+        let snapshot = Leader::open(&self.0.at)?.monitor().poll()?;
+        match snapshot.report.current {
+            true => Ok((snapshot.report, snapshot.sites)),
+            false => Err(anyhow::Error::from(NoQuorum::from_snapshot(self.0.name()?, &snapshot)).into()),
+        }
+    }
+
+    /// Makes the cluster treat its rooms as sites.
+    pub fn enable_sites(&self) -> Result<()> {
+        let changes = vec![(SITES.name.into(), "1".into())];
+        self.0.with_link(|link| Ok(link.meta(MetaOp::Configure { changes, version: None })?.map(drop)?))
     }
 
     /// Starts, answers or, with `None`, ends the check of a joining host's ports. Fails if the cluster has no policy.

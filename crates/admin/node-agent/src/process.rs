@@ -80,12 +80,13 @@ pub fn run(at: &ClusterSpec, a: &Options) -> Result<()> {
     let Some(found) = find_cluster(at, incarnation, &stop)? else { return Ok(()) };
     let identity = identity(cluster, name, &a.addresses, &found)?;
     let manager = ["ha-manager"].into_iter().chain(a.simulated.then_some("--simulated")).map(Into::into);
+    let is_witness = session::location::is_witness();
     let services = NodeServices::start(
         at,
         &identity.name,
-        (!a.no_ha).then(|| manager.collect()),
+        (!a.no_ha && !is_witness).then(|| manager.collect()),
         !a.no_disk_monitor && !a.simulated,
-        !a.no_backups,
+        !a.no_backups && !is_witness,
     )?;
     let mut leftovers = ha_exec::Leftovers::new(cluster, &identity.name)?;
     let handover = ha_exec::Handover::new(cluster, &identity.name, incarnation)?;

@@ -123,9 +123,9 @@ impl Advice<'_> {
     }
 
     fn is_removable(&self, ids: &[CsId], new: Option<&NewDisk>) -> bool {
-        let Snapshot { report, default_layout, encoding, .. } = self.snapshot;
+        let Snapshot { report, default_layout, encoding, sites, .. } = self.snapshot;
         let layout = default_layout.unwrap_or(Layout { norm: report.norm, domain: 1, ..Layout::default() });
-        is_removable(&crate::disks::of(self.snapshot), ids, new, &layout, report.offline, encoding.as_ref())
+        is_removable(&crate::disks::of(self.snapshot), ids, new, &layout, report.offline, encoding.as_ref(), sites)
     }
 
     /// Whether servers that run may have yet to register with the leader.

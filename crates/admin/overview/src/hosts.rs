@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
+use wire::sites::SitesReport;
 use wire::status::{ClusterReport, MdsReport};
 
 const COLUMNS: &[&str] = &["HOST", "STATE", "ROLE", "METADATA", "DISKS", "USED", "CAPACITY", "LOCATION", "ADDRESSES"];
@@ -21,7 +22,7 @@ fn role(host: &Host) -> &'static str {
     if host.is_storage_host() { "storage" } else { "client" }
 }
 
-fn mds_state(server: &MdsReport) -> &'static str {
+pub(crate) fn mds_state(server: &MdsReport) -> &'static str {
     match server {
         MdsReport { leaving: true, .. } => "leaving",
         MdsReport { alive: false, .. } => "down",
@@ -49,7 +50,7 @@ pub fn table(hosts: &[Host]) -> Table {
         vec![
             Cell::text(&host.name),
             Cell::text(host.state().name()),
-            Cell::text(role(host)),
+            Cell::text(if host.is_witness() { "witness" } else { role(host) }),
             list(host.mds.iter().map(|server| format!("{} ({})", server.id, mds_state(server))).collect()),
             Cell::number(
                 if running == disks { disks.to_string() } else { format!("{running} of {disks}") },
@@ -72,7 +73,7 @@ pub fn to_json(host: &Host) -> Value {
         "name": host.name, "state": host.state().name(), "role": role(host), "addresses": host.addresses,
         "location": location(host), "node": host.node.as_ref().map(|node| node.state),
         "metadata_servers": mds.collect::<Value>(), "chunk_servers": host.cs.iter().map(|cs| cs.id.0).collect::<Value>(),
-        "used": used, "capacity": capacity,
+        "used": used, "capacity": capacity, "witness": host.is_witness(),
     })
 }
 
@@ -101,9 +102,9 @@ pub(crate) fn down_hosts(snapshot: &Snapshot) -> Vec<Host> {
     hosts_of(snapshot).into_iter().filter(is_down).collect()
 }
 
-/// Says what is at risk in a cluster that `init` has created, until it has three replicas.
-pub fn describe_risk(report: &ClusterReport) -> Option<String> {
-    if !replicas::is_provisional((report.norm, report.min)) {
+/// Says what is at risk in a cluster that `init` has created, until it has three replicas. Two sites have warnings of their own.
+pub fn describe_risk(report: &ClusterReport, sites: &SitesReport) -> Option<String> {
+    if !replicas::is_provisional((report.norm, report.min)) || replicas::hosts_of_two_sites(report, sites).is_some() {
         return None;
     }
     let join = |hosts| {
@@ -125,7 +126,9 @@ pub fn describe_risk(report: &ClusterReport) -> Option<String> {
 }
 
 pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
-    if let Some(risk) = describe_risk(&advice.snapshot.report).filter(|_| advice.has_joined_hosts()) {
+    if let Some(risk) =
+        describe_risk(&advice.snapshot.report, &advice.snapshot.sites).filter(|_| advice.has_joined_hosts())
+    {
         verdict.warnings.retain(|warning| !SUPERSEDED.contains(&&*warning.code));
         verdict.warnings.insert(0, Warning::new("too-few-hosts", risk));
     }

@@ -25,6 +25,7 @@ pub mod restore;
 pub mod retained;
 pub mod risks;
 pub mod servers;
+pub mod sites;
 pub mod snapshots;
 pub mod stat;
 pub mod status;

@@ -22,8 +22,12 @@ fn shared_rack(servers: &[CsReport], layout: &Layout) -> Option<String> {
     Some(if rack[2].is_empty() { "the hosts without a location".into() } else { format!("rack {}", rack.join(".")) })
 }
 
-pub(crate) fn evaluate(cluster: &str, servers: &[CsReport], layout: &Layout, verdict: &mut Verdict) {
-    if let Some(rack) = shared_rack(servers, layout) {
+pub(crate) fn evaluate(cluster: &str, servers: &[CsReport], layout: &Layout, has_sites: bool, verdict: &mut Verdict) {
+    // The placement heeds the sites, so only the racks within each site can be ignored.
+    let mut sites: BTreeMap<_, Vec<CsReport>> = BTreeMap::new();
+    servers.iter().for_each(|cs| sites.entry(has_sites.then_some(&cs.site.location[0])).or_default().push(cs.clone()));
+    let layout = Layout { norm: usize::from(layout.norm).div_ceil(sites.len().max(1)) as u8, ..*layout };
+    if let Some(rack) = sites.values().find_map(|servers| shared_rack(servers, &layout)) {
         verdict.warn(Warning::new(
             "racks-ignored",
             format!(

@@ -228,7 +228,7 @@ pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
         by_remedy.entry(remedy).or_default().push(describe_chunks(point));
     }
     // `mds-unreachable` says when one more failure would stop the cluster, and `too-few-hosts` when hosts have yet to join.
-    let is_growing = advice.has_joined_hosts() && crate::hosts::describe_risk(r).is_some();
+    let is_growing = advice.has_joined_hosts() && crate::hosts::describe_risk(r, &advice.snapshot.sites).is_some();
     let is_news = r.mds.iter().all(|m| m.alive || !m.voter) && !is_growing;
     for point in distinct(risks, |p| Some((p.metadata?, p.mds.clone()))).filter(|p| is_news && !p.is_only_one) {
         let remedy = format!("The metadata must not depend on one host: {}", advice.add_metadata_servers());

@@ -5,6 +5,7 @@ use crate::encryption::DiskEncryption;
 use crate::native_snapshots::NativeSnapshots;
 use crate::retained::Retained;
 use crate::servers::{evaluate_servers, full_servers};
+use crate::sites::Sites;
 use crate::stores::Stores;
 use crate::volumes::{self, Totals};
 use crate::{Verdict, backups, disks, metadata, nodes, resources, risks, stripes};
@@ -29,11 +30,11 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     backups::of(snapshot).iter().for_each(|all| backups::evaluate(all, &mut verdict));
     crate::power_loss::evaluate(advice, &mut verdict);
     snapshot.risks.iter().for_each(|all| risks::evaluate(advice, all, &mut verdict));
-    snapshot
-        .default_layout
-        .iter()
-        .for_each(|root| crate::racks::evaluate(name, &snapshot.report.cs, root, &mut verdict));
+    snapshot.default_layout.iter().for_each(|root| {
+        crate::racks::evaluate(name, &snapshot.report.cs, root, snapshot.sites.is_enabled, &mut verdict)
+    });
     crate::hosts::evaluate(advice, &mut verdict);
+    Sites::of(snapshot).evaluate(advice, &mut verdict);
     crate::deleted_volumes::explain_low_space(advice, &mut verdict);
     crate::warning::fold(&mut verdict.warnings);
     crate::affected::add_volumes(snapshot, &mut verdict.warnings);
@@ -56,6 +57,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["deleted_volumes"] = json!(snapshot.deleted_volumes.as_deref().map(crate::deleted_volumes::totals_json));
     out["retained"] = json!(Retained::of(snapshot));
     out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(snapshot, all)));
+    out["sites"] = Sites::of(snapshot).to_json();
     out["erasure_coding"] = json!(stripes::of(snapshot).map(stripes::to_json));
     out["disks"] = disks::to_json(&disks::of(snapshot));
     out["disk_encryption"] = json!(DiskEncryption::of(snapshot));

@@ -6,12 +6,13 @@
 use types::{CsId, MdsId};
 
 /// The codes that can explain other warnings, from the deepest cause on.
-const CAUSES: [&str; 13] = [
+const CAUSES: [&str; 14] = [
     "no-quorum",
     "metadata-behind",
     "restoring",
     "power-loss",
     "maintenance",
+    "site-down",
     "host-down",
     "cs-error",
     "cs-unreachable",

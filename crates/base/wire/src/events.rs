@@ -133,6 +133,10 @@ kinds! {
     Lost = "lost", Cs, Err;
     /// A full scrub started or finished.
     Scrub = "scrub", Cs, Info;
+    /// A site was declared down, and writes continue without it.
+    SiteDown = "site-down", Mds, Warn;
+    /// A site that was declared down takes part in writes again, or has caught up.
+    SiteUp = "site-up", Mds, Info;
     /// Replicas were dropped, and their chunks continue in a degraded state.
     ReplicasDropped = "copies-dropped", Mds, Warn;
     /// Degraded chunks are being re-replicated.

@@ -4,6 +4,7 @@
 use crate::hello::Features;
 use crate::jobs::{Job, JobSummary};
 use crate::risks::{Hardware, Risks};
+use crate::sites::{Location, SITE_MESSAGES, SitesReport};
 use serde::{Deserialize, Serialize};
 use types::{CsId, Incarnation};
 
@@ -34,6 +35,12 @@ pub enum HealthMsg {
     QueryJobs,
     /// MDS → client. `None` unless the sender is the leader.
     Jobs(Option<Vec<JobSummary>>),
+    /// MDS → leader, while the metadata has another location for the sender.
+    Location(Option<Location>),
+    /// Client → MDS; needs no session.
+    QuerySites,
+    /// MDS → client. `None` unless the sender is the leader.
+    Sites(Option<Box<SitesReport>>),
 }
 
 impl HealthMsg {
@@ -42,6 +49,7 @@ impl HealthMsg {
             HealthMsg::Query | HealthMsg::Reply(_) | HealthMsg::Disk(_) => Features::HEALTH,
             HealthMsg::Hardware(_) | HealthMsg::QueryRisks | HealthMsg::Risks(_) => Features::RISKS,
             HealthMsg::QueryJobs | HealthMsg::Jobs(_) => Features::JOB_LIST,
+            HealthMsg::Location(_) | HealthMsg::QuerySites | HealthMsg::Sites(_) => SITE_MESSAGES,
         }
     }
 }

@@ -37,6 +37,7 @@ pub mod risks;
 pub mod server;
 pub mod settings;
 pub mod share;
+pub mod sites;
 pub mod snapshot;
 pub mod status;
 pub mod stripes;

@@ -493,6 +493,8 @@ pub enum FromMds {
     MappedHole { ino: InodeId, epoch: LeaseEpoch, id: u64, end: u32, has_stripes: bool },
     /// The chunk at `index` has a joining replica. The writer drives the join, so it has to map the chunk.
     JoinBegun { ino: InodeId, epoch: LeaseEpoch, index: u32 },
+    /// Follows an attach and each renewal, if servers have locations.
+    Sites(Box<crate::sites::SiteMap>),
 }
 
 impl FromMds {

@@ -286,6 +286,7 @@ impl Msg {
             | Msg::CsToMds(CsToMds::FencedWitness { .. }) => Features::WITNESSES,
             Msg::MdsToCs(MdsToCs::SessionsEnded(_) | MdsToCs::Registered { .. }) => Features::ENDED_SESSIONS,
             Msg::Health(m) => m.required_features(),
+            Msg::FromMds(FromMds::Sites(_)) => crate::sites::SITE_MESSAGES,
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(m) if matches!(**m, AdminMsg::Request(crate::admin::Request::DropShards { .. })) => {
                 Features::STRIPE_SALVAGE

@@ -359,8 +359,14 @@ impl DirectoryMsg {
 impl HealthMsg {
     fn is_admin(&self) -> bool {
         match self {
-            Self::Reply(..) | Self::Disk(..) | Self::Hardware(..) | Self::Risks(..) | Self::Jobs(..) => true,
-            Self::Query | Self::QueryRisks | Self::QueryJobs => false,
+            Self::Reply(..)
+            | Self::Disk(..)
+            | Self::Hardware(..)
+            | Self::Risks(..)
+            | Self::Jobs(..)
+            | Self::Location(..)
+            | Self::Sites(..) => true,
+            Self::Query | Self::QueryRisks | Self::QueryJobs | Self::QuerySites => false,
         }
     }
 }

@@ -80,6 +80,14 @@ pub const LOCALITY: Setting = Setting {
     description: "1 keeps one replica of an exclusive volume on the host of its writer, where space, tiers and failure \
          domains allow. 0 places it like any other.",
 };
+/// Whether rooms are [sites](crate::sites).
+pub const SITES: Setting = Setting {
+    name: "mds.alloc.sites",
+    default: 0,
+    range: (0, 1),
+    description: "1 treats the hosts' rooms as sites: all replicas spread evenly over them, and a write needs two sites \
+         until one is declared down.",
+};
 /// Limits the impact of recovery traffic on clients.
 pub const LATENCY_GROWTH: Setting = Setting {
     name: "mds.recovery.latency_growth",
@@ -275,7 +283,7 @@ pub const WRITE_INTENTS: &str = "cs.write.intents";
 pub const LOCAL_WRITES: &str = "client.write.local";
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 34] = [
+pub const ALL: [Setting; 35] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
@@ -287,6 +295,7 @@ pub const ALL: [Setting; 34] = [
     FILL_MARGIN,
     FREE_MARGIN,
     LOCALITY,
+    SITES,
     STRICT_TIER,
     BACKUP_COUNT,
     BACKUP_INTERVAL,

@@ -319,6 +319,12 @@ marks::switches! {
     confirmations_waited_for,
     /// A client that has read a server's file itself checks afterwards that the generations in the read map are unchanged.
     direct_reads_check_generations,
+    /// A chunk keeps members in two sites, until a site is declared down.
+    writes_need_two_sites,
+    /// The replicas of a lost site are not rebuilt in the other sites.
+    lost_sites_are_awaited,
+    /// A witness that wins an election serves nothing, and transfers the leadership.
+    witnesses_hand_over,
     }
 }
 

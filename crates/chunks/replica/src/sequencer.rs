@@ -4,6 +4,7 @@
 //! There is one [`Sequencer`] per chunk and lease. A client runs it under a write lease; the metadata leader runs it
 //! for idle chunks.
 
+pub use crate::route::OWN_SITE;
 use crate::route::Route;
 use crate::rules::Rules;
 use crate::state::{TAIL_BYTES_MAX, TAIL_MAX};
@@ -251,8 +252,11 @@ impl Sequencer {
     }
 
     /// Relays records of at least `min_bytes` bytes from member to member; `None` disables relaying. Each member still
-    /// needs a connection to this holder for its replies.
-    pub fn set_relay_threshold(&mut self, min_bytes: Option<u32>) {
+    /// needs a connection to this holder for its replies. `site_of` numbers the sites; see [`OWN_SITE`].
+    pub fn set_relaying(&mut self, min_bytes: Option<u32>, site_of: impl Fn(CsId) -> u8) {
+        if self.is_idle() || !self.route.is_relayed() {
+            self.route.set_sites(self.view.members.iter().map(|member| (site_of(member.cs), *member)));
+        }
         self.route.relay_min_bytes = min_bytes.filter(|_| (2..=RelayMsg::MAX_HOPS).contains(&self.view.members.len()));
     }
 
@@ -293,17 +297,19 @@ impl Sequencer {
         }
         self.announced = self.done;
     }
-    /// Sends record `seq` to the first member for relaying, provided that all members have been sent all earlier
+    /// Sends record `seq` to the first member of each chain, provided that all members have been sent all earlier
     /// records.
     fn relay(&mut self, seq: Seq, now: Nanos, out: &mut SeqOut) {
         let in_step = |m: &Member| self.peers.get(&m.cs).is_some_and(|p| p.sent.next() == seq && !p.reset);
-        let chain = self.view.members.split_first().filter(|_| self.view.members.iter().all(in_step));
-        let Some((first, onward)) = chain else { return self.leave_relay(now, out) };
-        let Some(write) = self.message_for(*first, seq, now) else { return };
-        let relayed = RelayMsg { write, holder: Incarnation::NONE, onward: onward.to_vec() };
-        out.send.push((first.cs, Msg::Relay(Box::new(relayed))));
-        for p in self.peers.values_mut().filter(|p| self.view.has(p.member)) {
-            p.sent = seq;
+        if !self.view.members.iter().all(in_step) {
+            return self.leave_relay(now, out);
+        }
+        for mut chain in self.route.chains(&self.view.members) {
+            let Some(write) = chain.first().and_then(|first| self.message_for(*first, seq, now)) else { return };
+            self.peers.values_mut().filter(|p| chain.contains(&p.member)).for_each(|p| p.sent = seq);
+            let first = chain.remove(0);
+            out.send
+                .push((first.cs, Msg::Relay(Box::new(RelayMsg { write, holder: Incarnation::NONE, onward: chain }))));
         }
     }
     /// Falls back to direct sends and resends what each member lacks, so that members downstream of a failed one are

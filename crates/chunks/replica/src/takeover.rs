@@ -54,6 +54,8 @@ pub enum Action {
     AllocateIds(u32),
     /// Log that the chunk keeps records which this session may have sent after its fence.
     ReportLateRecords(SessionId),
+    /// The takeover can continue only with the members on these servers. Declare the sites of the other members down.
+    DeclareSitesDown { kept: Vec<CsId> },
     /// Have a majority confirm the leadership. See [`Servers::is_leader_confirmed`].
     ConfirmLeadership,
     /// The takeover is complete: the chunk has no holder, and all members that replied have every record up to `last`.
@@ -110,6 +112,7 @@ pub struct Seal {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retry {
     timeouts: u32,
+    failed_replacements: u32,
     rollback: Option<Rollback>,
     has_merge_failed: bool,
     /// The only replica that could not apply a repeated merge, for example because it cannot reach the others.
@@ -122,6 +125,10 @@ pub trait Servers: SessionFences {
     fn is_dead(&self, cs: CsId) -> bool;
     /// Chooses up to `n` servers outside `members` for new replicas of a chunk that has replicas on `members`.
     fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId>;
+    /// Whether a view of `members` must not shrink to `kept`, because a single site would then acknowledge the writes.
+    fn lacks_second_site(&self, members: &[CsId], kept: &[CsId]) -> bool;
+    /// Chooses a server outside `members` and outside the site of `kept`.
+    fn choose_in_second_site(&self, members: &[CsId], kept: &[CsId]) -> Option<CsId>;
     /// Whether every lease holder of the file has confirmed its revocation or has an expired session.
     fn have_holders_stopped(&self) -> bool;
     /// Whether an operator has removed the server, or is removing it.
@@ -383,6 +390,7 @@ impl Takeover {
     }
 
     fn restart(&mut self, why: &'static str) -> Vec<Action> {
+        self.retry.failed_replacements += u32::from(matches!(self.phase, Phase::Replacing { .. }));
         self.phase = Phase::Over;
         vec![Action::Restart(why)]
     }
@@ -546,13 +554,14 @@ impl Takeover {
         } else if self.needs_confirmed_leader() && !servers.is_leader_confirmed() {
             coverage_point!("takeover.confirms-leadership");
             out.push(Action::ConfirmLeadership);
-        } else if self.clean.len() >= self.min {
+        } else if self.clean.len() >= self.min && !self.would_lose_second_site(servers) {
             decision = self.drop_members_or_merge(now);
         } else if all || waited >= WAIT_FOR_MEMBERS {
             decision = self.replace_missing(&silent, servers);
         }
         // The event goes first, so that it is committed before the records can be read.
-        let reported = suspected.filter(|_| !decision.is_empty() && self.rules.late_records_are_reported);
+        let is_decided = !matches!(decision[..], [] | [Action::DeclareSitesDown { .. }]);
+        let reported = suspected.filter(|_| is_decided && self.rules.late_records_are_reported);
         out.extend(reported.map(Action::ReportLateRecords).into_iter().chain(decision));
         out
     }
@@ -592,14 +601,23 @@ impl Takeover {
         Some(equals.iter().map(clear).collect())
     }
 
-    /// Called once enough clean replicas have replied. Drops the members that must leave the view, then merges.
-    fn drop_members_or_merge(&mut self, now: Nanos) -> Vec<Action> {
+    fn member_servers(&self) -> Vec<CsId> {
+        self.view.members.iter().map(|member| member.cs).collect()
+    }
+
+    fn would_lose_second_site(&self, servers: &dyn Servers) -> bool {
+        let (drop, mut kept) = (self.members_to_drop(), self.member_servers());
+        kept.retain(|cs| !drop.iter().any(|member| member.cs == *cs));
+        !drop.is_empty() && servers.lacks_second_site(&self.member_servers(), &kept)
+    }
+
+    /// Returns the members that must leave the view if enough clean replicas have replied.
+    fn members_to_drop(&self) -> Vec<Member> {
         let tails = self.clean.values().any(|r| !r.tail.is_empty()) && self.rules.silent_leave_tails;
         // If the next takeover's quorum could be disjoint from this one's, unresponsive members must leave the view
         // now.
         let quorums_may_be_disjoint = 2 * self.min <= self.view.members.len() && self.rules.silent_outranked;
-        let drop: Vec<Member> = self
-            .view
+        self.view
             .members
             .iter()
             .filter(|m| !self.has_clean_reply(m.cs))
@@ -607,7 +625,12 @@ impl Takeover {
                 self.unclean.contains_key(&m.cs) || tails || quorums_may_be_disjoint || self.suspects.contains(m)
             })
             .copied()
-            .collect();
+            .collect()
+    }
+
+    /// Called once enough clean replicas have replied. Drops the members that must leave the view, then merges.
+    fn drop_members_or_merge(&mut self, now: Nanos) -> Vec<Action> {
+        let drop = self.members_to_drop();
         if drop.is_empty() && self.view.joiner.is_none() {
             return self.merge(now);
         }

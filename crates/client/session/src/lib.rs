@@ -18,7 +18,7 @@ pub mod observer;
 pub mod records;
 
 pub use addressing::{cluster, find, known, known_paths, local_servers, probe};
-pub use local::{json_file, keys, node, service_user, timed_read};
+pub use local::{json_file, keys, location, node, service_user, timed_read};
 pub use metadata::{access, leader, monitor, placements, quorum};
 
 /// Returns this host's name in its cluster. After `init` or `join`, that is the name in `host.json`, so that a host does not

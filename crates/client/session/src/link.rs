@@ -170,6 +170,9 @@ impl Link {
         };
         let mut node = Client::new(cfg, host::clock::now());
         node.admission.origin = Some(crate::node::origin(at)?);
+        if let Some(wire::sites::Location::Site(site)) = crate::location::of_this_host() {
+            node.set_site(&site);
+        }
         let hello = Hello::new(group.cluster, name, NodeId::Client(me), me);
         let mut config = LoopConfig::new(hello);
         config.trust = trust;

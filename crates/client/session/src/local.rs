@@ -2,6 +2,7 @@
 
 pub mod json_file;
 pub mod keys;
+pub mod location;
 pub mod node;
 pub mod service_user;
 pub mod timed_read;

@@ -133,7 +133,7 @@ struct Endpoint {
     socket: PathBuf,
     #[command(flatten)]
     names: Names,
-    /// Report one topology segment with all nodes, which publishing the storage capacity needs. Give it to both plug-ins.
+    /// Report the nodes' topology, with their sites as zones. Publishing the storage capacity needs this. Give it to both plug-ins.
     #[arg(long)]
     topology: bool,
     /// The directory that shows the controller's --state-secret.
@@ -179,8 +179,7 @@ impl ControllerOptions {
         let copy = |key: &PathBuf| {
             KeyCopy::new(name, key.clone(), NODE_KEY_ENTRY, endpoint.state.as_deref(), dir.join("node"))
         };
-        let is_scoped = session::keys::find(name)?.is_some_and(|key| matches!(key.facts.role, trust::Role::Scoped(..)));
-        if *has_directories && !is_scoped {
+        if *has_directories && !session::keys::is_scoped(name) {
             session::leader::require_server_key(name).context("--directories needs a server key or a scoped key")?;
         }
         let secret = |secret: &String| anyhow::Ok(StateSecret::new(Api::in_cluster()?, secret, &given.bootstrap));
@@ -230,7 +229,9 @@ impl NodeOptions {
         keep_access(&at, key, None, None)?;
         let (cluster, driver) =
             (Cluster::new(at).with_timeout(CLUSTER_TIMEOUT), driver.or_else(blockdev::driver_for_growth));
-        let topology = endpoint.topology.then(|| endpoint.names.driver_name.topology());
+        let location = session::location::of_this_host();
+        let site = location.as_ref().and_then(|location| location.site());
+        let topology = endpoint.topology.then(|| endpoint.names.driver_name.topology(site));
         let node =
             Arc::new(Node { cluster, prefix, id, topology, driver, daemons, in_progress: InProgress::default() });
         let [devices, directories, snapshots, space] = [(); 4].map(|()| node.clone());

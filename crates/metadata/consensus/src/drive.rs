@@ -52,6 +52,8 @@ pub struct Consensus {
     me: MdsId,
     seed: u64,
     election: u32,
+    /// This member always has the longest election timeout.
+    campaigns_last: bool,
     backoff: ElectionBackoff,
     keep_entries: u64,
     piece_bytes: u32,
@@ -107,6 +109,7 @@ impl Consensus {
             me,
             seed: o.seed,
             election: o.election_ticks,
+            campaigns_last: false,
             backoff: ElectionBackoff::new(role.term),
             keep_entries: o.keep_entries,
             piece_bytes: o.piece_bytes,
@@ -139,8 +142,15 @@ impl Consensus {
         for x in [self.node.raft.term, 0x5851_f42d_4c95_7f2d] {
             z = Rng::new(z ^ x).next();
         }
-        let t = u64::from(self.election) + z % u64::from(self.election);
+        let base = u64::from(self.election);
+        let t = base + if self.campaigns_last { base - 1 } else { z % base };
         self.node.raft.set_randomized_election_timeout(t as usize);
+    }
+
+    /// Lets the other members start their elections first. This member still wins if only it has the whole log.
+    pub fn campaign_last(&mut self) {
+        self.campaigns_last = true;
+        self.pin_election_timeout();
     }
 
     /// Returns the membership as of the last delivered entry.

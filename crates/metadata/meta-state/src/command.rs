@@ -470,6 +470,13 @@ pub enum Command {
         /// Nanoseconds since 1970.
         time: i64,
     },
+    /// Records a server's location, or the state of a site. Feature level 16.
+    ChangeSite {
+        /// The change.
+        change: crate::SiteChange,
+        /// Nanoseconds since 1970.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -534,6 +541,7 @@ impl Command {
             Command::Encoding(_) | Command::Op { op: MetaOp::SetEncoding { .. }, .. } => wire::stripes::ENCODING_LEVEL,
             Command::ChangeBase { .. } => wire::bases::BASES_LEVEL,
             Command::PurgeVolume { .. } => wire::volume::deleted::UNDELETE_LEVEL,
+            Command::ChangeSite { .. } => wire::sites::SITES_LEVEL,
             Command::Access { .. } => wire::access::ACCESS_LEVEL,
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,
@@ -564,6 +572,7 @@ impl Command {
             | Command::Access { time, .. }
             | Command::ChangeBase { time, .. }
             | Command::PurgeVolume { time, .. }
+            | Command::ChangeSite { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

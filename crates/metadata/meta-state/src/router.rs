@@ -15,6 +15,7 @@ use crate::outcome::{AllocError, Outcome, Refused, RegisterResult, SessionRefusa
 use crate::restores;
 use crate::sessions::{self, Admission, Sessions};
 use crate::settings::{self, Cluster, TEXT_MAX};
+use crate::sites::Sites;
 use crate::table::{self, Row, RowError, system, system_key};
 use crate::trust;
 use marks::coverage_point;
@@ -46,6 +47,7 @@ pub struct State<K: Kv = MemoryKv> {
     pub(crate) directory_leases: DirectoryLeases,
     pub(crate) attachments: Attachments,
     pub(crate) snapshots: FileSnapshots,
+    pub(crate) sites: Sites,
 }
 
 impl State<MemoryKv> {
@@ -61,6 +63,7 @@ impl State<MemoryKv> {
             directory_leases: DirectoryLeases::default(),
             attachments: Attachments::default(),
             snapshots: FileSnapshots::default(),
+            sites: Sites::default(),
         }
     }
 }
@@ -91,7 +94,19 @@ impl<K: Kv> State<K> {
         let directory_leases = DirectoryLeases::open(&kv)?;
         let attachments = Attachments::open(&kv)?;
         let snapshots = FileSnapshots::open(&kv)?;
-        Ok(State { kv, namespace, chunks, sessions, locks, coordination, directory_leases, attachments, snapshots })
+        let sites = Sites::open(&kv)?;
+        Ok(State {
+            kv,
+            namespace,
+            chunks,
+            sessions,
+            locks,
+            coordination,
+            directory_leases,
+            attachments,
+            snapshots,
+            sites,
+        })
     }
 
     /// Disables one of [`crate::NAME_RULES`], for tests only. Panics if the rule is unknown.
@@ -116,6 +131,10 @@ impl<K: Kv> State<K> {
     /// Replaces the switches for the writers of volumes. For tests only.
     pub fn set_attachment_rules(&mut self, rules: AttachmentRules) {
         self.attachments.rules = rules;
+    }
+
+    pub fn sites(&self) -> &Sites {
+        &self.sites
     }
 
     /// Returns the state's position in the log.
@@ -375,6 +394,9 @@ impl<K: Kv> State<K> {
                 Some(gone) => Outcome::Ended { gone },
                 None => Outcome::Refused(Refused::Argument("deleted volume")),
             },
+            Command::ChangeSite { change, time } => {
+                done(self.sites.apply(kv, change, *time).ok_or(Refused::Argument("site")))
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }

@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 53] = [
+    const KNOWN: [u8; 55] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -311,6 +311,8 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::QUARANTINE,
         table::CLOSED_SESSION,
         table::SCHEDULE_RETENTION,
+        table::LOCATION,
+        table::DOWN_SITE,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

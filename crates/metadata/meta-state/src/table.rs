@@ -117,6 +117,10 @@ pub const QUARANTINE: u8 = 50;
 pub const CLOSED_SESSION: u8 = 51;
 /// The policy of a snapshot schedule that keeps by age: [ino][interval]. Feature level 16.
 pub const SCHEDULE_RETENTION: u8 = 52;
+/// The site of a server: [kind u8][mds or cs u32]. Feature level 16.
+pub const LOCATION: u8 = 53;
+/// A site that was declared down, and has not caught up: [name]. Feature level 16.
+pub const DOWN_SITE: u8 = 54;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

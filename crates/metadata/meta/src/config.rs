@@ -7,6 +7,7 @@ use replica::rules::Rules;
 use types::{MdsId, Nanos};
 use wire::admin::BackupToken;
 use wire::risks::Hardware;
+use wire::sites::Location;
 
 /// The startup configuration of a metadata server.
 #[derive(Clone, Debug)]
@@ -38,6 +39,8 @@ pub struct HostOptions {
     pub backup_token: Option<BackupToken>,
     /// The host and the disk of this server, if they are known.
     pub hardware: Option<Hardware>,
+    /// The site of this server, if it has one.
+    pub location: Option<Location>,
     /// The size of the log below which no snapshot is taken, in bytes.
     pub log_bytes_min: u64,
     /// How long after its fence a settled session is retired.
@@ -60,6 +63,7 @@ impl Default for HostOptions {
             directory: String::new(),
             backup_token: None,
             hardware: None,
+            location: None,
             log_bytes_min: LOG_BYTES_MIN,
             session_retention: SESSION_RETENTION,
             turn_budget: TURN_BUDGET,

@@ -9,7 +9,8 @@ use types::{ChunkId, CsId, Incarnation, InodeId, Layout, MdsId, Nanos, NodeId, S
 use wire::admin::BackupToken;
 use wire::hello::Features;
 use wire::jobs::Job;
-use wire::settings::{LOCALITY, STRICT_TIER, Setting};
+use wire::settings::{LOCALITY, SITES, STRICT_TIER, Setting};
+use wire::sites::Location;
 use wire::volume::attachment::Role;
 
 /// A term in which this server is the leader.
@@ -104,9 +105,19 @@ impl Context {
         if self.state.admin_state(cs) == AdminState::Releasing { Job::Release } else { Job::Replicate }
     }
 
+    /// Whether the rooms are sites.
+    pub fn has_sites(&self) -> bool {
+        self.state.sites().has_locations() && self.setting(&SITES) == 1
+    }
+
+    /// Whether this server only votes.
+    pub fn is_witness(&self) -> bool {
+        self.options.location == Some(Location::Witness) && self.rules.witnesses_hand_over
+    }
+
     /// Returns the placement rule for a file with this layout.
     pub fn rule(&self, layout: &Layout) -> Rule {
-        Rule::of(layout, self.setting(&STRICT_TIER) == 1)
+        Rule { has_sites: self.has_sites(), ..Rule::of(layout, self.setting(&STRICT_TIER) == 1) }
     }
 
     /// Returns the placement rule for the file that contains this chunk.

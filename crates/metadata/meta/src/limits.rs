@@ -83,9 +83,12 @@ pub const LEADER_TRANSFER_TIMEOUT: Nanos = Nanos::from_millis(1_500);
 /// After a larger change of the wall clock, earlier timestamps no longer tell how much time has passed.
 pub const CLOCK_STEP_MIN: Nanos = Nanos::from_secs(60);
 
+/// The maximum number of concurrent takeovers in any cluster.
+pub const TAKEOVERS_MAX: usize = 512;
+
 /// Returns the maximum number of concurrent takeovers in a cluster with this many servers.
 pub fn takeovers_max(servers: usize) -> usize {
-    (4 * servers).clamp(64, 512)
+    (4 * servers).clamp(64, TAKEOVERS_MAX)
 }
 
 /// A takeover that cannot finish with the running servers keeps its place only while no more than this many run.

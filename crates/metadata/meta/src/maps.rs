@@ -62,9 +62,9 @@ impl MapHandler<'_> {
         {
             return self.send_map_result(&request, Err(MetaError::NoSpace), fx);
         }
-        let mut chunks = vec![];
+        let (mut chunks, rule) = (vec![], self.cx.rule(&layout));
         for i in missing {
-            let (rule, seed) = (self.cx.rule(&layout), request.ino.0.rotate_left(32) ^ u64::from(i));
+            let seed = request.ino.0.rotate_left(32) ^ u64::from(i);
             let placing = self.servers.placing(self.cx);
             let mut servers = placing.choose_near(self.cx.home_of(request.ino), rule, seed);
             if let missing @ 1.. = usize::from(layout.min).saturating_sub(servers.len()) {
@@ -76,9 +76,10 @@ impl MapHandler<'_> {
             if servers.len() < layout.min.into() && inherits() {
                 servers = placing.choose_urgent(rule.replicas, rule, &[], seed);
             }
+            placing.add_second_site(rule, &mut servers, rule.has_sites && inherits(), seed);
             chunks.push((i, servers));
         }
-        // In both of the following cases the request is dropped, and the client retries.
+        // In each of the following cases the request is dropped, and the client retries.
         let placing = self.servers.placing(self.cx);
         // A new leader soon learns which servers are alive.
         if placing.has_unregistered_servers()
@@ -92,11 +93,19 @@ impl MapHandler<'_> {
         // offline servers too, because its guest would take the error for a full disk.
         if !enough && kind == LeaseKind::Write {
             let is_volume = volumes::attached_sessions(&self.cx.state, request.ino).next().is_some();
-            let awaited = placing.awaited_servers(self.cx.rule(&layout), &self.servers.offline(self.cx), is_volume);
+            let awaited = placing.awaited_servers(rule, &self.servers.offline(self.cx), is_volume);
             if chunks.iter().all(|(_, servers)| servers.len() + awaited >= min) {
                 return;
             }
         }
+        // A second site that is not full is about to return, or to be declared down.
+        let needed =
+            chunks.iter().flat_map(|(_, servers)| self.servers.sites().second_site_servers(self.cx, rule, servers));
+        let needed = Vec::from_iter(needed);
+        if enough && !needed.is_empty() && !self.servers.are_full(self.cx, rule, &needed) {
+            return;
+        }
+        let enough = enough && needed.is_empty();
         if !enough {
             let found = chunks.iter().map(|(_, servers)| servers.len()).min().unwrap_or(0);
             self.observations.record_no_space(self.cx.now, layout, found);

@@ -10,6 +10,7 @@ use wire::coordination::CoordinationMsg;
 use wire::ha::HaMsg;
 use wire::hello::Features;
 use wire::node_relay::{NodeMsg, NodeRelay};
+use wire::settings::FAILOVER_BUDGET;
 
 /// A client that still turns to a follower this long after it was redirected gets no reply from the leader.
 const PATIENCE: Nanos = Nanos::from_millis(250);
@@ -23,6 +24,10 @@ const TRANSFER_AFTER: Nanos = Nanos::from_secs(3);
 const TERM_MIN: Nanos = Nanos::from_secs(10);
 /// A route is forgotten after this long without a message.
 const ROUTE_LIFETIME: Nanos = Nanos::from_secs(10);
+
+fn failover_budget(cx: &Context) -> Nanos {
+    Nanos::from_millis(cx.setting(&FAILOVER_BUDGET))
+}
 
 /// Whether a message comes from an agent or a manager, and its sender's key has been checked completely by now.
 fn is_relayed(message: &Msg) -> bool {
@@ -87,11 +92,16 @@ impl Routes {
     }
 
     /// Returns false if the relayed message is to be ignored, because its sender has another route.
-    pub fn accept(&mut self, now: Nanos, client: Incarnation, via: MdsId, message: &Msg) -> bool {
-        let known = self.routes.get(&client);
+    ///
+    /// A witness relays only for the length of the failover budget. It cannot become the leader, so a node that depends on it has
+    /// no storage. That node's services outlast a short failure of the link between the sites, and then have to move.
+    pub fn accept(&mut self, cx: &Context, client: Incarnation, via: MdsId, message: &Msg) -> bool {
+        let (now, known) = (cx.now, self.routes.get(&client));
         let is_free = known.is_none_or(|route| route.via == Some(via) || now.since(route.heard) >= ROUTE_HOLD);
         let since = known.filter(|route| route.via.is_some()).map_or(now, |route| route.since);
-        let is_accepted = is_free && is_relayed(message);
+        let is_join = matches!(message, Msg::Coordination(inner) if matches!(**inner, CoordinationMsg::Join { .. }));
+        let is_cut_off = cx.state.sites().is_witness(via) && (is_join || now.since(since) >= failover_budget(cx));
+        let is_accepted = is_free && is_relayed(message) && !is_cut_off;
         self.routes.extend(is_accepted.then_some((client, Route { via: Some(via), since, heard: now })));
         is_accepted
     }
@@ -111,7 +121,11 @@ impl Routes {
     /// Returns a node and the voter that reaches it, if that should become the leader. Only then can the node's mounts,
     /// gateways and chunk servers reach the leader too.
     pub fn sweep<'a>(&mut self, cx: &'a Context, is_voter: impl Fn(MdsId) -> bool) -> Option<(&'a str, MdsId)> {
-        self.routes.retain(|_, route| cx.now.since(route.heard) < ROUTE_LIFETIME);
+        // A route through a witness must outlast the node's lease, or it would begin anew.
+        let is_witness = |via: MdsId| cx.state.sites().is_witness(via);
+        let extension =
+            |route: &Route| if route.via.is_some_and(is_witness) { failover_budget(cx) } else { Nanos::ZERO };
+        self.routes.retain(|_, route| cx.now.since(route.heard) < ROUTE_LIFETIME + extension(route));
         if cx.time_as_leader() < TERM_MIN || cx.now < self.next_transfer {
             return None;
         }
@@ -120,7 +134,10 @@ impl Routes {
                 let route = self.routes.get(&node.agent)?;
                 let is_lasting =
                     route.heard.since(route.since) >= TRANSFER_AFTER && cx.now.since(route.heard) < ROUTE_HOLD;
-                Some((node.identity.name.as_str(), route.via.filter(|via| is_lasting && is_voter(*via))?))
+                Some((
+                    node.identity.name.as_str(),
+                    route.via.filter(|via| is_lasting && is_voter(*via) && !is_witness(*via))?,
+                ))
             })?;
         self.next_transfer = cx.now + TERM_MIN;
         Some(found)

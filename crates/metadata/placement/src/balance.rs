@@ -1,6 +1,7 @@
 //! The ideal balanced distribution of data, and the moves that approach it.
 
 use crate::{Domain, Table};
+use std::ops::Range;
 use types::CsId;
 use types::rng::Rng;
 
@@ -18,35 +19,57 @@ pub struct Balance {
     deficit_sums: Vec<u64>,
 }
 
+/// A failure domain, and the bytes that it should store.
+struct Part {
+    slots: Range<usize>,
+    capacity: u64,
+    share: u64,
+}
+
+/// Divides `bytes` among the domains within `slots`, in proportion to their capacities. None gets more than `most`.
+fn divide(table: &Table, slots: Range<usize>, domain: Domain, bytes: u64, most: u64) -> Vec<Part> {
+    let mut parts: Vec<Part> = vec![];
+    for i in slots {
+        let capacity = table.server(i).capacity;
+        match parts.last_mut() {
+            Some(part) if table.domain(domain, part.slots.start) == table.domain(domain, i) => {
+                part.capacity += capacity;
+                part.slots.end = i + 1;
+            }
+            _ => parts.push(Part { slots: i..i + 1, capacity, share: 0 }),
+        }
+    }
+    parts.sort_by_key(|part| std::cmp::Reverse(part.capacity));
+    let (mut left, mut capacity_left) = (bytes, parts.iter().map(|part| part.capacity).sum::<u64>());
+    for part in &mut parts {
+        part.share = mul_div(left, part.capacity, capacity_left).min(most).min(part.capacity);
+        left -= part.share.min(left);
+        capacity_left -= part.capacity;
+    }
+    parts
+}
+
 impl Balance {
     /// Computes the distribution for `replicas` replicas in separate domains. A domain stores at most `1 / replicas` of
     /// all data, and the domains below that limit are equally full.
     pub fn new(table: &Table, domain: Domain, replicas: usize) -> Balance {
-        let n = table.len();
-        let mut parts: Vec<(u64, std::ops::Range<usize>)> = vec![];
-        for i in 0..n {
-            let capacity = table.server(i).capacity;
-            match parts.last_mut() {
-                Some((sum, r)) if table.domain(domain, r.start) == table.domain(domain, i) => {
-                    *sum += capacity;
-                    r.end = i + 1;
-                }
-                _ => parts.push((capacity, i..i + 1)),
-            }
-        }
-        let used: u64 = (0..n).map(|i| table.server(i).used).sum();
-        let most = used / replicas.max(1) as u64;
-        parts.sort_by_key(|(sum, _)| std::cmp::Reverse(*sum));
-        let (mut left, mut capacity_left) = (used, parts.iter().map(|p| p.0).sum::<u64>());
-        let mut shares = vec![0; n];
-        for (sum, range) in parts {
-            let even = mul_div(left, sum, capacity_left);
-            let share = even.min(most).min(sum);
-            for i in range {
-                shares[i] = mul_div(share, table.server(i).capacity, sum);
-            }
-            left -= share.min(left);
-            capacity_left -= sum;
+        let used = table.used();
+        Balance::of(table, divide(table, 0..table.len(), domain, used, used / replicas.max(1) as u64))
+    }
+    /// Like [`Self::new`], for replicas that are spread evenly over the rooms, and over domains of this kind within each room.
+    pub(crate) fn over_rooms(table: &Table, domain: Domain, replicas: usize) -> Balance {
+        let (used, per_room) = (table.used(), replicas.div_ceil(table.rooms().max(1)) as u64);
+        let one_replica = used / replicas.max(1) as u64;
+        let rooms = divide(table, 0..table.len(), Domain::Room, used, one_replica * per_room);
+        Balance::of(
+            table,
+            rooms.into_iter().flat_map(|room| divide(table, room.slots, domain, room.share, one_replica)),
+        )
+    }
+    fn of(table: &Table, parts: impl IntoIterator<Item = Part>) -> Balance {
+        let mut shares = vec![0; table.len()];
+        for Part { slots, capacity, share } in parts {
+            slots.for_each(|i| shares[i] = mul_div(share, table.server(i).capacity, capacity));
         }
         let mut deficit_sums = vec![0];
         for (i, share) in shares.iter().enumerate() {
@@ -84,6 +107,9 @@ fn mul_div(of: u64, n: u64, d: u64) -> u64 {
 }
 
 impl Table {
+    fn used(&self) -> u64 {
+        (0..self.len()).map(|i| self.server(i).used).sum()
+    }
     /// Returns the member that is furthest above its share, or least below it.
     pub fn fullest(&self, balance: &Balance, members: &[CsId]) -> Option<CsId> {
         let beyond = |i: &usize| {

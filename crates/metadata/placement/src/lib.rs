@@ -9,6 +9,7 @@
 //! Sampling alone would choose it too rarely, and the other domains would fill up before it.
 
 mod balance;
+mod rooms;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -48,7 +49,7 @@ impl Domain {
 impl Table {
     /// Chooses up to `n` more servers for a chunk that has replicas on `members`. Each is in a domain without a
     /// replica, as long as such a domain has an `open` server. After that, narrower kinds of domain are tried, down to
-    /// disks.
+    /// disks. Rooms get equal numbers of replicas.
     pub fn choose(
         &self,
         n: usize,
@@ -57,16 +58,16 @@ impl Table {
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Vec<CsId> {
-        self.choose_among(&[self], n, domain, members, open, seed)
+        self.choose_among(&[self], n, (domain, domain == Domain::Room), members, open, seed)
     }
     /// Like `choose`, but samples from `groups`. Each group is a table of the same servers in which only some have
     /// capacity. Earlier groups are preferred, but a separate domain in a later group beats a shared domain in an
-    /// earlier one.
+    /// earlier one. With `uses_rooms`, an even spread over the rooms comes before both.
     fn choose_among(
         &self,
         groups: &[&Table],
         n: usize,
-        domain: Domain,
+        (domain, uses_rooms): (Domain, bool),
         members: &[CsId],
         open: impl Fn(CsId) -> bool,
         seed: u64,
@@ -74,7 +75,8 @@ impl Table {
         let mut rng = Rng::new(seed);
         let mut taken: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
         let known = taken.len();
-        for d in DOMAINS.into_iter().rev().filter(|d| *d <= domain) {
+        let uses_rooms = uses_rooms && self.rooms() > 1;
+        for d in DOMAINS.into_iter().rev().filter(|d| if uses_rooms { *d == Domain::Room } else { *d <= domain }) {
             for group in groups {
                 while taken.len() < known + n && self.has_free_domain(d, &taken) {
                     let free = |i: usize| !self.shares_domain(d, &taken, i) && open(self.server(i).cs);
@@ -84,6 +86,12 @@ impl Table {
                     taken.push(i);
                 }
             }
+        }
+        while uses_rooms
+            && taken.len() < known + n
+            && let Some(slot) = self.sample_evenly(groups, domain, &taken, &open, &mut rng)
+        {
+            taken.push(slot);
         }
         let mut chosen: Vec<CsId> = taken[known..].iter().map(|i| self.server(*i).cs).collect();
         // The first replica has more work than the others. Rotate randomly, because the order of selection depends on

@@ -16,19 +16,26 @@ const LOCAL_KEEP_FILL: u64 = 85;
 pub struct Rule {
     /// The kind of domain that should hold at most one replica.
     pub domain: Domain,
+    /// The replicas are spread evenly over the rooms, whatever `domain` is.
+    pub has_sites: bool,
     /// The preferred tier.
     pub tier: u8,
     /// True if replicas must not spill to other tiers.
     pub strict: bool,
     /// Number of replicas.
     pub replicas: usize,
+    /// Number of replicas that a write needs.
+    pub min: usize,
 }
 
 impl Rule {
     /// Returns the rule for a file with this layout.
     pub fn of(layout: &Layout, strict: bool) -> Rule {
         let (domain, tier) = (Domain::from_layout(layout.domain), layout.tier.min(TIERS - 1));
-        Rule { domain, tier, strict, replicas: layout.norm.into() }
+        Rule { domain, has_sites: false, tier, strict, replicas: layout.norm.into(), min: layout.min.into() }
+    }
+    fn uses_rooms(&self) -> bool {
+        self.has_sites || self.domain == Domain::Room
     }
     /// Returns true if a new replica may be placed on `tier`.
     pub fn allows(&self, tier: u8) -> bool {
@@ -41,9 +48,9 @@ impl Rule {
     }
 }
 
-/// The quality of a placement; greater is better. It compares the number of distinct domains, from the widest relevant
-/// kind to the narrowest, and then the distance from the preferred tier.
-type Score = ([usize; DOMAINS.len()], Reverse<usize>);
+/// The quality of a placement; greater is better. It compares the pairs of replicas that share a room, the number of distinct
+/// domains from the widest relevant kind to the narrowest, and then the distance from the preferred tier.
+type Score = (Reverse<usize>, [usize; DOMAINS.len()], Reverse<usize>);
 
 /// All servers, by tier.
 pub struct Tiers {
@@ -75,14 +82,29 @@ impl Tiers {
     /// Returns the table and balanced distribution of the rule's tier, or of its first spill-over tier if that tier has
     /// no servers.
     fn balance(&mut self, rule: Rule) -> (&Table, &Balance) {
+        let within_rooms = self.domain_within_rooms(rule);
         let (_, table) = self.tables.iter().min_by_key(|(t, _)| rule.rank(*t)).unwrap_or(&self.tables[0]);
-        (table, self.balances.entry(rule).or_insert_with(|| Balance::new(table, rule.domain, rule.replicas)))
+        let compute = || match within_rooms {
+            Some(domain) => Balance::over_rooms(table, domain, rule.replicas),
+            None => Balance::new(table, rule.domain, rule.replicas),
+        };
+        (table, self.balances.entry(rule).or_insert_with(compute))
+    }
+    /// Returns the kind of domain by which each room is balanced, if the replicas are spread over several rooms.
+    fn domain_within_rooms(&self, rule: Rule) -> Option<Domain> {
+        let domain = if rule.domain == Domain::Room { Domain::Host } else { rule.domain };
+        (rule.uses_rooms() && self.sites().rooms() > 1).then_some(domain)
     }
     fn score(&self, rule: Rule, members: &[CsId]) -> Score {
         let mut spreads =
             DOMAINS.map(|d| if d <= rule.domain { self.sites().spread(d, members) } else { members.len() });
         spreads.reverse();
-        (spreads, Reverse(members.iter().filter_map(|cs| self.tiers.get(cs)).map(|t| rule.rank(*t)).sum()))
+        let pairs = if rule.uses_rooms() { self.sites().pairs_in_rooms(members) } else { 0 };
+        (
+            Reverse(pairs),
+            spreads,
+            Reverse(members.iter().filter_map(|cs| self.tiers.get(cs)).map(|t| rule.rank(*t)).sum()),
+        )
     }
 
     /// Like [`Table::choose`], but prefers the rule's tier as long as it has domains with free space.
@@ -90,7 +112,7 @@ impl Tiers {
         let mut groups: Vec<&(u8, Table)> = self.tables.iter().filter(|(t, _)| rule.allows(*t)).collect();
         groups.sort_by_key(|(t, _)| rule.rank(*t));
         let groups: Vec<&Table> = groups.into_iter().map(|(_, table)| table).collect();
-        self.sites().choose_among(&groups, n, rule.domain, members, open, seed)
+        self.sites().choose_among(&groups, n, (rule.domain, rule.uses_rooms()), members, open, seed)
     }
     /// See [`Table::spread`].
     pub fn spread(&self, domain: Domain, members: &[CsId]) -> usize {
@@ -109,7 +131,8 @@ impl Tiers {
         seed: u64,
     ) -> Option<(CsId, CsId)> {
         let now = self.score(rule, members);
-        if now == ([members.len(); DOMAINS.len()], Reverse(0)) {
+        let pairs = if rule.uses_rooms() { self.sites().fewest_pairs_in_rooms(members.len()) } else { 0 };
+        if now == (Reverse(pairs), [members.len(); DOMAINS.len()], Reverse(0)) {
             return None;
         }
         let moved = |from: &CsId| {
@@ -156,8 +179,10 @@ impl Tiers {
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Option<CsId> {
+        let (within_rooms, members) = (self.domain_within_rooms(rule), replicas.members);
         let (table, level) = self.balance(rule);
-        table.rebalance(level, rule.domain, replicas, open, seed).map(|(_, to)| to)
+        let (from, to) = table.rebalance(level, within_rooms.unwrap_or(rule.domain), replicas, open, seed)?;
+        (within_rooms.is_none() || self.is_at_least_as_good(rule, &without(members, from), to, from)).then_some(to)
     }
     /// Returns the total deficit in bytes over all tiers, for files spread as `rule` requires. 0 means sufficiently
     /// balanced.
@@ -197,7 +222,7 @@ mod tests {
         let server = |n: u32| Server { cs: CsId(n), capacity: 100 << 20, used: u64::from(n) << 20 };
         Tiers::new(&all.iter().zip(0..).map(|(s, n)| (["", "", s.0, s.1], s.2, server(n))).collect::<Vec<_>>())
     }
-    const RULE: Rule = Rule { domain: Domain::Host, tier: 2, strict: false, replicas: 2 };
+    const RULE: Rule = Rule { domain: Domain::Host, has_sites: false, tier: 2, strict: false, replicas: 2, min: 1 };
 
     #[test]
     fn replicas_spill_downwards_then_upwards_and_move_back() {

@@ -145,6 +145,9 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     );
     print_verdict(v);
     snapshot.risks.iter().for_each(|all| println!("  failures:  {}", risks::summary(snapshot, all)));
+    let sites = overview::sites::Sites::of(snapshot);
+    sites.lines().iter().for_each(|line| println!("  site:      {line}"));
+    sites.witness_lines().iter().for_each(|line| println!("  witness:   {line}"));
     println!("  chunks:    {}", chunk_states(r));
     if let Some(all) = stripes::of(snapshot) {
         println!("  stripes:   {}\n  encoding:  {}", stripes::states_line(all), stripes::space_line(all));

@@ -15,7 +15,7 @@ const BLOCKS: usize = 512;
 /// The blocks are spread over two chunks.
 const STRIDE: u64 = 256 << 10;
 
-fn token_in(output: &str) -> Result<String> {
+pub fn token_in(output: &str) -> Result<String> {
     let line = output.lines().find_map(|line| line.trim().strip_prefix("pstorage join "));
     Ok(line.and_then(|rest| rest.split(' ').next()).with_context(|| format!("no token in: {output}"))?.into())
 }
@@ -43,7 +43,7 @@ fn expect_healthy(o: &mut Operator) -> Result<()> {
     Ok(())
 }
 
-fn print_diagnosis(o: &mut Operator) {
+pub fn print_diagnosis(o: &mut Operator) {
     let logs = (1..=o.hosts.count()).map(|host| (host, "tail -n 12 /var/log/pstorage/[ahn]*.log"));
     for (host, script) in logs.chain([(1, "pstorage host list; pstorage status")]) {
         o.run(host, script).iter().for_each(|output| println!("host{host}: {}{}", output.stdout, output.stderr));

@@ -17,5 +17,6 @@ mod operator;
 mod security;
 mod server_faults;
 mod single_failures;
+mod sites;
 mod ssd;
 mod status_faults;

@@ -26,6 +26,12 @@ fn the_readme_and_the_guides_to_operating_work_as_printed() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs five hosts; run `cargo xtask soak guides`"]
+fn the_guide_to_sites_works_as_printed() -> Result<()> {
+    follow("sites-guide", 5, &["docs/guide/sites.md"])
+}
+
+#[test]
 fn getting_started_and_the_guides_to_volumes_work_as_printed() -> Result<()> {
     let guides = [
         "getting-started",

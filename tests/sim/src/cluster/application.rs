@@ -71,6 +71,7 @@ pub fn open(
     (caches_attrs, pages): (bool, bool),
     relays: bool,
     sizes: Sizes,
+    site: &str,
 ) -> Result<Box<dyn Actor>, String> {
     let wall_base = ctx.wall.saturating_sub_unsigned(ctx.now.0);
     let cfg = ClientConfig {
@@ -86,6 +87,7 @@ pub fn open(
     let origin = Origin { name: format!("host-of-{:?}", ctx.slot), boot: Some(BootId(ctx.boot.0.into())) };
     application.client.admission.origin = Some(origin);
     application.client.set_local(true);
+    application.client.set_site(site);
     Ok(Box::new(application))
 }
 

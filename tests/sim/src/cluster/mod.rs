@@ -28,6 +28,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use survey::Survey;
 use types::{CsId, Durability, Incarnation, Layout, MdsId};
+use wire::sites::Location;
 
 pub use application::Application;
 use pages::PageCache;
@@ -57,6 +58,8 @@ pub struct ClusterConfig {
     pub clients: u32,
     /// Number of chunk servers.
     pub servers: u32,
+    /// Number of sites, over which the hosts are dealt in turn, or 0. With two, the third metadata server is a witness.
+    pub sites: u32,
     /// If files are erasure coded, the fewest parity shards that they have.
     pub parity: Option<u8>,
     /// The gateways may use write proxies.
@@ -94,6 +97,19 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Returns the site of the chunk server or the client with this index. It is empty if there are no sites.
+    fn site_of(&self, index: u32) -> String {
+        index.checked_rem(self.sites).map(|site| format!("site{site}")).unwrap_or_default()
+    }
+
+    fn location_of(&self, mds: MdsId) -> Option<Location> {
+        if self.sites == 2 && mds.0 == 3 {
+            Some(Location::Witness)
+        } else {
+            Location::of_room(&self.site_of(mds.0 - 1))
+        }
+    }
+
     /// Returns [`Self::read_map_bytes`] for a run. About half of the runs have direct reads, some with a map that overflows.
     pub fn read_map_for(seed: u64) -> Option<usize> {
         match seed.wrapping_mul(11) % 29 {
@@ -113,6 +129,7 @@ impl Default for ClusterConfig {
             files: 3,
             clients: 2,
             servers: 4,
+            sites: 0,
             parity: None,
             shares: true,
             switches: Switches::ALL,
@@ -197,6 +214,24 @@ impl Cluster {
         }
     }
 
+    /// Adds the metadata server with the index `i` to a host.
+    fn add_metadata_server(&self, world: &mut World, i: u32, host: HostId, state: &[u8]) {
+        let (roster, state, over) = (self.survey.roster.clone(), state.to_vec(), self.ended_sessions.clone());
+        let config = self.config;
+        let maker = move |ctx| {
+            let all = &roster.borrow().mds;
+            servers::start_metadata_server(ctx, all[i as usize], all, &state, &config, over.clone())
+        };
+        let slot = world.add_slot(&format!("mds {}", i + 1), Role::Mds, host, 4096, Box::new(maker));
+        let roster = self.survey.roster.clone();
+        let leaves = move |why: &str| {
+            let all = &mut roster.borrow_mut().mds;
+            all[i as usize] = MdsId(all.iter().map(|m| m.0).max().unwrap_or(0) + 1);
+            why.contains("has left the group")
+        };
+        world.allow_exit(slot, Box::new(leaves));
+    }
+
     /// Whether all data would survive the loss of this chunk server's disk.
     fn can_do_without(&self, world: &World, slot: SlotId) -> bool {
         let here = |m: &types::Member| self.survey.slot(*m) == Some(slot);
@@ -237,23 +272,11 @@ impl System for Cluster {
         *shared_roster.borrow_mut() =
             Roster { ids: (0..count).map(id).collect(), spare, mds: mds.clone(), ..Roster::default() };
         let rules = self.config.switches.rules;
+        let is_witness = |id: &MdsId| self.config.location_of(*id) == Some(Location::Witness);
         for i in 0..count {
             let host = world.add_host();
-            if let Some(id) = mds.get(i as usize).copied() {
-                let (roster, state, over) = (shared_roster.clone(), state.clone(), self.ended_sessions.clone());
-                let config = self.config;
-                let maker = move |ctx| {
-                    let all = &roster.borrow().mds;
-                    servers::start_metadata_server(ctx, all[i as usize], all, &state, &config, over.clone())
-                };
-                let slot = world.add_slot(&format!("mds {}", id.0), Role::Mds, host, 4096, Box::new(maker));
-                let roster = shared_roster.clone();
-                let leaves = move |why: &str| {
-                    let all = &mut roster.borrow_mut().mds;
-                    all[i as usize] = MdsId(all.iter().map(|m| m.0).max().unwrap_or(0) + 1);
-                    why.contains("has left the group")
-                };
-                world.allow_exit(slot, Box::new(leaves));
+            if mds.get(i as usize).is_some_and(|id| !is_witness(id)) {
+                self.add_metadata_server(world, i, host, &state);
             }
             let (cs, site) = (id(i), (i, u8::from(self.config.membership_changes && i + 1 == count)));
             let shape = self.config;
@@ -288,14 +311,19 @@ impl System for Cluster {
             };
             world.allow_exit(slot, Box::new(leaves));
         }
+        for id in mds.iter().filter(|id| is_witness(id)) {
+            let host = world.add_host();
+            self.add_metadata_server(world, id.0 - 1, host, &state);
+        }
         for i in 0..self.config.clients {
             let (host, roster) = (world.add_host(), shared_roster.clone());
             let (relays, sizes) = (self.config.relays, self.config.sizes);
             let caching = (self.config.caches_attrs, self.config.pages && i % 2 == 1);
+            let site = self.config.site_of(i);
             let (is_gateway, fua) = (self.config.gateways, self.config.fua);
             let maker = move |ctx| match is_gateway {
                 true => Ok(gateway::open(ctx, roster.borrow().mds.clone(), rules, sizes, fua)),
-                false => application::open(ctx, roster.borrow().mds.clone(), rules, caching, relays, sizes),
+                false => application::open(ctx, roster.borrow().mds.clone(), rules, caching, relays, sizes, &site),
             };
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));
         }

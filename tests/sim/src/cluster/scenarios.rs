@@ -27,6 +27,7 @@ mod relay;
 mod repairs;
 mod restored;
 mod share;
+pub mod sites;
 mod sizes;
 mod takeover;
 mod unresponsive;
@@ -47,6 +48,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     let mut all = takeover::all();
     all.extend(power::all());
     all.extend(missing_host::all());
+    all.extend(sites::all());
     all.extend(joins::all());
     all.extend(content::all());
     all.extend(names::all());
@@ -273,6 +275,9 @@ fn leader_change(mutant: Option<&str>) -> Result<(), String> {
 
 /// Pairs of a rule and a scenario that must fail when that rule is disabled. Every protocol rule appears at least once.
 pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
+    ("writes_need_two_sites", "site-fails-after-the-other-sites-replicas"),
+    ("lost_sites_are_awaited", "site-stays-down"),
+    ("witnesses_hand_over", "witness-wins-an-election"),
     ("unclean_are_compared", "digest-resync-after-power-loss"),
     ("restored_are_unclean", "restored-after-missed-write"),
     ("digests_are_strong", "same-checksum-other-bytes"),

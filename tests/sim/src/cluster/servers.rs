@@ -61,6 +61,9 @@ pub fn initial_state(layout: Layout, servers: u32, cluster_config: &ClusterConfi
     all.push(Command::SetSetting { key: "mds.wd.offline_tout".into(), value: "8000".into() });
     let restart = if cluster_config.waits_for_restarts { "5000" } else { "0" };
     all.push(Command::SetSetting { key: "mds.wd.restart_tout".into(), value: restart.into() });
+    if cluster_config.sites > 0 {
+        all.push(Command::SetSetting { key: wire::settings::SITES.name.into(), value: "1".into() });
+    }
     if cluster_config.upgrade_at.is_none() {
         all.push(Command::FeatureLevel { level: FEATURE_LEVEL.into() });
     }
@@ -133,6 +136,7 @@ pub fn start_metadata_server(
     };
     let mut host = meta::HostOptions { log_bytes_min, session_retention: SESSION_RETENTION, ..Default::default() };
     host.writeback_reservation = cluster_config.sizes.segment / 8;
+    host.location = cluster_config.location_of(id);
     host.locality_delay = Nanos::from_secs(1);
     host.encoding_bytes_min = ENCODING_BYTES_MIN;
     host.turn_budget = cluster_config.turn_budget.unwrap_or(host.turn_budget);
@@ -186,7 +190,11 @@ pub fn start_chunk_server(
         bounds,
         addr: format!("cs{}", cs.0),
         host: format!("host{host}"),
-        site: wire::server::Site { tier, ..Default::default() },
+        site: wire::server::Site {
+            tier,
+            location: [cluster_config.site_of(host), String::new(), String::new()],
+            ..Default::default()
+        },
         wall_base: ctx.wall.saturating_sub_unsigned(ctx.now.0),
         mds: mds.to_vec(),
         rules,

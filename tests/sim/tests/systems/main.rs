@@ -5,3 +5,4 @@ mod idle;
 mod mixed;
 mod quorum;
 mod rules;
+mod sites;

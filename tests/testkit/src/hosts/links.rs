@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// The name of the bridge interface.
-const BRIDGE: &str = "bridge0";
+pub(super) const BRIDGE: &str = "bridge0";
 const SECOND_BRIDGE: &str = "bridge1";
 /// The address of the bridge itself, used by clients that run outside any host.
 pub const BRIDGE_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 0, 254);
@@ -138,6 +138,13 @@ impl Links {
     /// Reverts [`Self::cut`].
     pub fn heal(&self, from: usize, to: usize) -> Result<()> {
         self.update_set("delete", "cut", &self.on_all_networks(|n| format!("{} . {}", n.address(from), n.address(to))))
+    }
+    /// Cuts or heals both directions between two groups of hosts, all at the same moment.
+    pub fn set_partition(&self, [first, second]: [&[usize]; 2], is_cut: bool) -> Result<()> {
+        let pairs = first.iter().flat_map(|a| second.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
+        let elements =
+            pairs.map(|(from, to)| self.on_all_networks(|n| format!("{} . {}", n.address(from), n.address(to))));
+        self.update_set(if is_cut { "add" } else { "delete" }, "cut", &Vec::from_iter(elements).join(", "))
     }
     /// Drops all packets to and from a host.
     pub fn isolate(&self, host: usize) -> Result<()> {

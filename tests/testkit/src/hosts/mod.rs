@@ -18,6 +18,7 @@ mod host;
 mod image;
 pub mod init;
 mod links;
+mod long_link;
 mod namespaces;
 mod operator;
 mod shell;
@@ -36,7 +37,9 @@ pub use worker::WorkerProcess;
 
 use anyhow::{Context, Result};
 use links::Links;
+use long_link::LongLink;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// A set of hosts and their network. Hosts are numbered from 1: host 2 has the name `host2` and the address
 /// 192.168.0.2.
@@ -44,6 +47,7 @@ pub struct Hosts {
     /// Declared before the bridge, so that the hosts are dropped first.
     hosts: Vec<Host>,
     links: Links,
+    long_links: Vec<LongLink>,
     dir: PathBuf,
 }
 
@@ -64,7 +68,7 @@ impl Hosts {
         let links = Links::new(&tool, &dir.join("bridge.log"), networks)?;
         let names: String = (1..=count).map(|n| format!("{} host{n}\n", address(n))).collect();
         std::fs::write(dir.join("names"), format!("127.0.0.1 localhost\n{names}"))?;
-        let mut hosts = Hosts { hosts: Vec::new(), links, dir: dir.into() };
+        let mut hosts = Hosts { hosts: Vec::new(), links, long_links: Vec::new(), dir: dir.into() };
         for number in 1..=count {
             hosts.hosts.push(Host::new(number, &tool, dir, options)?);
             hosts.start(number)?;
@@ -96,6 +100,9 @@ impl Hosts {
         let host = &mut self.hosts[number - 1];
         let (generation, init_pid) = host.boot()?;
         self.links.connect(number, generation, init_pid)?;
+        if let Some(link) = self.long_links.iter().find(|link| link.hosts.contains(&number)) {
+            link.attach(self.links.namespaces(), number, generation)?;
+        }
         self.links.reconnect(number)
     }
     /// Kills all processes of a host at once. The kernel still closes their connections, so peers notice.
@@ -149,6 +156,21 @@ impl Hosts {
     pub fn limit_bandwidth(&mut self, number: usize, megabits: u32) -> Result<()> {
         let host = &self.hosts[number - 1];
         self.links.limit_bandwidth(number, host.generation, host.namespaces()?, megabits)
+    }
+    /// Delays all packets between these running hosts and the others, by `delay` in each direction.
+    pub fn add_long_link(&mut self, hosts: &[usize], delay: Duration) -> Result<()> {
+        let link = LongLink::new(self.bridge(), self.long_links.len(), hosts, delay)?;
+        hosts.iter().try_for_each(|host| link.attach(self.bridge(), *host, self.hosts[host - 1].generation))?;
+        self.long_links.push(link);
+        Ok(())
+    }
+    /// Returns the bytes that have crossed the long link of this host, in both directions.
+    pub fn bytes_on_long_link(&self, host: usize) -> u64 {
+        self.long_links.iter().filter(|link| link.hosts.contains(&host)).map(LongLink::bytes).sum()
+    }
+    /// Drops all packets between two groups of hosts, or lets them pass again.
+    pub fn set_partition(&mut self, groups: [&[usize]; 2], is_cut: bool) -> Result<()> {
+        self.links.set_partition(groups, is_cut)
     }
     /// Adds latency and a bandwidth limit to new TCP connections from and to a host.
     pub fn add_slow_link(&mut self, number: usize, slow: SlowLink) -> Result<()> {

@@ -4,6 +4,7 @@ use super::HostOptions;
 use crate::disk::{self, Disk};
 use crate::host_config::{DASHBOARD_ADDRESS, HostConfig, HostRole, config_dir};
 use crate::service::host::HostService;
+use crate::site::Location;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use daemon::registry::{self, Kind};
 use nix::net::if_::InterfaceFlags;
@@ -64,7 +65,13 @@ pub fn host(
     problems.check(daemon::site::of_this_host());
     let earlier = problems.check(earlier_config(cluster, role)).flatten();
     let server = if servers.is_empty() { None } else { problems.check(reachable_server(servers)) };
+    let is_witness = options.location.clone().or_else(session::location::of_this_host) == Some(Location::Witness);
     let mut disks = match role {
+        HostRole::Client if is_witness => {
+            problems.check(Err(anyhow!("the token is for a client, which cannot be a witness; use a storage token")))
+        }
+        _ if is_witness && !options.disks.is_empty() => problems
+            .check(Err(anyhow!("this host is a witness, which stores no data; give it a site with --site NAME"))),
         HostRole::Client if !options.disks.is_empty() => problems.check(Err(anyhow!(
             "the token is for a client, which cannot have disks; omit --disk, or use a storage token"
         ))),
@@ -116,6 +123,7 @@ pub fn host(
         }
         problems.check(daemon::check_chunk_server_ports(address, options.disks.len().saturating_sub(kinds.len())));
         if config.container.is_none()
+            && !is_witness
             && !HostService::Dashboard.has_options(&config)
             && HostService::Dashboard.pid(&config).is_none()
         {

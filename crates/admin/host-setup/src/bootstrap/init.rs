@@ -4,7 +4,7 @@ use super::checks::{self, Problems};
 use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, remove_dir, remove_file, set_default_umask};
 use crate::mds::{self, MdsOptions};
-use crate::{disk, manager, service};
+use crate::{disk, manager, service, site};
 use anyhow::{Context, Result, bail, ensure};
 use daemon::registry::{self, Kind};
 use manage::Cluster;
@@ -46,6 +46,7 @@ pub fn init(
     disk::confirm(&checked.disks, options.assumes_yes, observer)?;
     let config = &checked.config;
     prepare_metadata_directory(config, options, observer)?;
+    options.location.iter().try_for_each(|new| site::apply(name, new, program, observer))?;
     let has_repository = || config.mds_repository().join(Kind::Mds.config_file()).try_exists();
     // The metadata server may have moved to another host since an earlier call.
     if !has_repository()? && keys::find(name)?.is_none() {
@@ -59,7 +60,7 @@ pub fn init(
         manager::start_server(config, MdsId(id), program, observer)?;
     }
     Cluster::new(at.clone()).hosts().create_policy()?;
-    finish(at, checked, program, observer)
+    finish(at, checked, options.location.as_ref(), program, observer)
 }
 
 /// Keeps `init` from adopting or shadowing a cluster that it has not created.

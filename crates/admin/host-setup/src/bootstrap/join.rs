@@ -5,7 +5,7 @@ use super::renumber::renumber;
 use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, set_default_umask};
 use crate::service::host;
-use crate::{auth, disk, manager, reachability, token};
+use crate::{auth, disk, manager, reachability, site, token};
 use anyhow::{Context, Result, bail};
 use manage::hosts::{Host, Topology};
 use manage::{Cluster, ErrorKind};
@@ -57,10 +57,17 @@ pub fn join(
         }
         None => redeem(token)?,
     }
+    if options.location.is_some() || config.is_storage_host() {
+        // A repeated call may be what brings the quorum back.
+        topology(at).iter().try_for_each(|now| {
+            site::check(now, options.location.as_ref(), config.is_storage_host(), options.assumes_yes, observer)
+        })?;
+    }
     check_network(at, &config, options, observer)?;
     prepare_metadata_directory(&config, options, observer)?;
+    options.location.iter().try_for_each(|new| site::apply(name, new, program, observer))?;
     config.write()?;
-    finish(at, checked, program, observer)
+    finish(at, checked, options.location.as_ref(), program, observer)
 }
 
 fn check_network(at: &ClusterSpec, config: &HostConfig, options: &HostOptions, observer: &dyn Observer) -> Result<()> {

@@ -33,7 +33,11 @@ impl HostService {
     pub fn all(config: &HostConfig) -> Vec<HostService> {
         let is_wanted = |service: &HostService| match service {
             HostService::Manager => config.is_storage_host() || !has_units(),
-            HostService::Gateway | HostService::Dashboard if config.container.is_some() => false,
+            HostService::Gateway | HostService::Dashboard
+                if config.container.is_some() || session::location::is_witness() =>
+            {
+                false
+            }
             HostService::Dashboard => config.is_storage_host(),
             HostService::Gateway | HostService::Agent => true,
         };

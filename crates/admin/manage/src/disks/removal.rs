@@ -3,11 +3,12 @@
 
 use super::Disk;
 use crate::servers::{CsId, format_ids};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use session::ensure_as;
 use std::collections::{BTreeMap, BTreeSet};
 use terminal::units;
 use types::Layout;
+use wire::sites::SitesReport;
 use wire::status::CsState;
 use wire::stripes::EncodingStatus;
 
@@ -30,8 +31,9 @@ pub fn is_removable(
     layout: &Layout,
     offline_chunks: u64,
     stripes: Option<&EncodingStatus>,
+    sites: &SitesReport,
 ) -> bool {
-    ids.is_empty() || check_all(all, ids, new, layout, offline_chunks, stripes).is_ok()
+    ids.is_empty() || check_all(all, ids, new, layout, offline_chunks, stripes, sites).is_ok()
 }
 
 pub fn check_all(
@@ -41,10 +43,40 @@ pub fn check_all(
     layout: &Layout,
     offline_chunks: u64,
     stripes: Option<&EncodingStatus>,
+    sites: &SitesReport,
 ) -> Result<()> {
-    check(all, ids, new, layout, offline_chunks + stripes.map_or(0, |status| status.counts.unreadable))?;
+    let offline_chunks = offline_chunks + stripes.map_or(0, |status| status.counts.unreadable);
+    if !check_sites(all, ids, new, layout, offline_chunks, sites)? {
+        check(all, ids, new, layout, offline_chunks)?;
+    }
     let shards = stripes.iter().flat_map(|status| &status.schemes).map(|(scheme, _)| scheme.shards()).max();
     check_shards(all, ids, new, shards.unwrap_or(0), layout.domain > 0)
+}
+
+/// Checks each site that loses some of its disks as if it were a cluster, because it keeps its share of the replicas. Returns
+/// whether that has covered all of `ids`.
+fn check_sites(
+    all: &[Disk],
+    ids: &[CsId],
+    new: Option<&NewDisk>,
+    layout: &Layout,
+    offline_chunks: u64,
+    sites: &SitesReport,
+) -> Result<bool> {
+    let sites = Vec::from_iter(sites.sites.iter().filter(|site| !site.cs.is_empty()));
+    let (share, mut checked) = (usize::from(layout.norm) / sites.len().max(1), 0);
+    for site in sites.iter().filter(|_| sites.len() > 1 && share > 0) {
+        let disks = Vec::from_iter(all.iter().filter(|disk| site.cs.contains(&disk.server.id)).cloned());
+        let leaving = ids.iter().filter(|id| site.cs.contains(id)).count();
+        if leaving > 0 && (leaving < disks.len() || new.is_some()) {
+            let layout = Layout { norm: share.min(disks.len()) as u8, ..*layout };
+            check(&disks, ids, new, &layout, offline_chunks).with_context(|| {
+                format!("site `{}` must keep its share of the replicas", terminal::escape::text(&site.name))
+            })?;
+            checked += leaving;
+        }
+    }
+    Ok(checked == ids.len())
 }
 
 fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, offline_chunks: u64) -> Result<()> {
@@ -145,6 +177,18 @@ mod tests {
             ..CsReport::default()
         };
         (0..).zip(hosts.split(' ')).map(|pair| Disk { server: server(pair), record: None }).collect()
+    }
+
+    #[test]
+    fn each_site_keeps_its_share_whatever_the_other_has() {
+        let site =
+            |ids: std::ops::Range<u32>| wire::sites::SiteReport { cs: ids.map(CsId).collect(), ..Default::default() };
+        let sites = SitesReport { sites: vec![site(0..2), site(2..5)], ..SitesReport::default() };
+        let (layout, new) =
+            (Layout { norm: 4, domain: 1, ..Layout::default() }, NewDisk { host: "a".into(), bytes: 6 });
+        let allows = |hosts, id, new| is_removable(&disks(hosts), &[CsId(id)], new, &layout, 0, None, &sites);
+        assert!(!allows("a b c d e", 0, None) && allows("a b c d e", 4, None));
+        assert!(allows("A b C D E", 0, Some(&new)));
     }
 
     #[test]

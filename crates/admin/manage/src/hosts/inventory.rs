@@ -4,6 +4,7 @@ use super::{Record, RecordState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use wire::coordination::query::{NodeInfo, NodeState, Overview};
+use wire::sites::Location;
 use wire::status::{ClusterReport, CsReport, CsState, MdsReport};
 
 #[derive(Clone, Debug, Default)]
@@ -73,6 +74,10 @@ impl Host {
 
     pub fn is_storage_host(&self) -> bool {
         self.record.is_some() || !self.mds.is_empty() || !self.cs.is_empty()
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.location().first().and_then(|room| Location::of_room(room)) == Some(Location::Witness)
     }
 
     /// Its room, row and rack. Each is empty if it is not configured.

@@ -8,10 +8,12 @@ mod tests;
 
 use super::FailureDomains;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use types::MdsId;
 
 /// The most servers that a cluster accepts, including those that are leaving.
 const MEMBERS_MAX: usize = 7;
+const HOSTS_FOR_FIVE: usize = 7;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
@@ -53,7 +55,16 @@ pub enum Step {
 
 /// Returns the number of servers for this many storage hosts. The second of two does not vote, but has the metadata.
 pub fn wanted(hosts: usize) -> usize {
-    if hosts >= 7 { 5 } else { hosts.clamp(1, 3) }
+    if hosts >= HOSTS_FOR_FIVE { 5 } else { hosts.clamp(1, 3) }
+}
+
+/// Returns the number of hosts by which a cluster with sites is planned. It keeps three servers while one site would get three of
+/// five, because the loss of that site would then leave no quorum.
+pub fn hosts_that_count<'a>(hosts: impl Iterator<Item = &'a FailureDomains>) -> usize {
+    let mut sites: BTreeMap<&str, usize> = BTreeMap::new();
+    hosts.for_each(|[room, ..]| *sites.entry(room).or_default() += 1);
+    let (all, places): (usize, usize) = (sites.values().sum(), sites.values().map(|hosts| hosts.min(&2)).sum());
+    if sites.len() >= 3 && places < 5 { all.min(HOSTS_FOR_FIVE - 1) } else { all }
 }
 
 /// Counts the `members`, apart from `except`, that are in the same room, row, rack and machine. Less is better.

@@ -5,20 +5,23 @@ use crate::Observer;
 use anyhow::{Context, Result};
 use client::{ClientAnswer, ClientError, ClientOp};
 use session::link::Link;
-use session::monitor::Monitor;
+use session::monitor::{Monitor, Snapshot};
 use std::collections::BTreeSet;
 use transfer::path::DirReader;
 use types::{InodeId, LayoutChange};
 use volume::ROOT;
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
-use wire::status::{ClusterReport, CsState};
+use wire::sites::SitesReport;
+use wire::status::{ClusterReport, CsReport, CsState};
 
 /// The replicas and their minimum, in the order in which a cluster gets them. The minimum rises last, because writes to a chunk
 /// would wait until it has a second replica.
 const STAGES: [(u8, u8); 4] = [FIRST, (2, 1), (3, 1), LAST];
 pub const FIRST: (u8, u8) = (1, 1);
 pub const LAST: (u8, u8) = (3, 2);
+/// Takes the place of [`LAST`] with two sites, because each site needs the minimum to continue alone.
+const LAST_OF_TWO_SITES: (u8, u8) = (4, 2);
 /// Maximum number of requests in flight.
 const BATCH: usize = 64;
 /// A file can be moved from a directory that a pass has yet to visit to one that it has visited.
@@ -31,12 +34,37 @@ pub fn is_provisional(replicas: (u8, u8)) -> bool {
 
 /// Counts the machines whose chunk servers accept replicas.
 pub fn usable_hosts(report: &ClusterReport) -> usize {
-    let usable = report.cs.iter().filter(|cs| cs.alive && matches!(cs.state, CsState::Active | CsState::Slow));
+    count_usable(report.cs.iter())
+}
+
+fn count_usable<'a>(servers: impl Iterator<Item = &'a CsReport>) -> usize {
+    let usable = servers.filter(|cs| cs.alive && matches!(cs.state, CsState::Active | CsState::Slow));
     BTreeSet::from_iter(usable.map(|cs| if cs.site.host_id.is_empty() { &cs.host } else { &cs.site.host_id })).len()
 }
 
-pub(super) fn next(policy: Policy, report: &ClusterReport) -> Option<(u8, u8)> {
-    next_stage(policy.replicas, (report.norm, report.min), usable_hosts(report))
+/// Returns the usable hosts of each site, if exactly two sites have disks.
+pub fn hosts_of_two_sites(report: &ClusterReport, sites: &SitesReport) -> Option<[usize; 2]> {
+    let with_disks = sites.sites.iter().filter(|site| !site.cs.is_empty());
+    Vec::from_iter(with_disks.map(|site| count_usable(report.cs.iter().filter(|cs| site.cs.contains(&cs.id)))))
+        .try_into()
+        .ok()
+}
+
+pub(super) fn next(policy: Policy, report: &ClusterReport, sites: &SitesReport) -> Option<(u8, u8)> {
+    let root = (report.norm, report.min);
+    match hosts_of_two_sites(report, sites) {
+        Some(hosts) => next_stage_of_two_sites(policy.replicas, root, hosts),
+        None => next_stage(policy.replicas, root, usable_hosts(report)),
+    }
+}
+
+/// Like [`next_stage`]. The minimum stays at 1 while a site has only one host.
+fn next_stage_of_two_sites(completed: (u8, u8), root: (u8, u8), hosts: [usize; 2]) -> Option<(u8, u8)> {
+    let next = match hosts {
+        [first, second] if first.min(second) >= 2 && completed >= STAGES[2] => LAST_OF_TWO_SITES,
+        [first, second] => STAGES[(first + second).clamp(1, 3) - 1],
+    };
+    ((STAGES.contains(&root) || root == next) && root >= completed && next > completed).then_some(next)
 }
 
 /// `root` is ahead of `completed` during a step. Any other difference is an operator's choice, which ends the steps.
@@ -50,15 +78,18 @@ fn next_stage(completed: (u8, u8), root: (u8, u8), hosts: usize) -> Option<(u8, 
 
 /// Whether a step can be taken without making writes wait.
 pub fn is_due(next: (u8, u8), report: &ClusterReport) -> bool {
-    next != LAST || report.urgent + report.blocked + report.standby == 0
+    next.1 == 1 || report.urgent + report.blocked + report.standby == 0
 }
 
 pub(super) fn raise(link: &mut Link, observer: &dyn Observer) -> Result<bool> {
     if !records::try_lock_replicas(link)? {
         return Ok(false);
     }
-    let (Some(policy), report) = (records::read_policy(link)?, link.status()?) else { return Ok(false) };
-    let Some(to) = next(policy, &report).filter(|to| report.current && is_due(*to, &report)) else { return Ok(false) };
+    let Some(policy) = records::read_policy(link)? else { return Ok(false) };
+    let Snapshot { report, sites, .. } = Monitor::of(&link.at, &link.group).poll()?;
+    let Some(to) = next(policy, &report, &sites).filter(|to| report.current && is_due(*to, &report)) else {
+        return Ok(false);
+    };
     observer
         .status(&format!("raising the replicas from {}:{} to {}:{}", policy.replicas.0, policy.replicas.1, to.0, to.1));
     let mut pass = Pass { link, from: policy.replicas, to, has_changed: false };
@@ -130,6 +161,22 @@ impl Pass<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_of_two_sites_always_has_the_minimum() {
+        for (completed, root, hosts, next) in [
+            ((1, 1), (1, 1), [1, 1], Some((2, 1))),
+            ((2, 1), (2, 1), [2, 2], Some((3, 1))),
+            ((3, 1), (3, 1), [5, 1], None),
+            ((3, 1), (3, 1), [3, 0], None),
+            ((3, 1), (3, 1), [2, 2], Some((4, 2))),
+            ((3, 2), (4, 2), [3, 2], Some((4, 2))),
+            ((4, 2), (4, 2), [3, 3], None),
+            ((3, 2), (2, 1), [3, 3], None),
+        ] {
+            assert_eq!(next_stage_of_two_sites(completed, root, hosts), next, "{completed:?} {root:?} {hosts:?}");
+        }
+    }
 
     #[test]
     fn replicas_only_rise_and_an_operators_default_stays() {

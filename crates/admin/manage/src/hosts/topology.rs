@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use types::MdsId;
 use wire::admin::MetadataStatus;
 use wire::coordination::query::{Answer, Query};
+use wire::sites::{SITES_LEVEL, SitesReport};
 use wire::status::{ClusterReport, MdsReport};
 use wire::volume::HOSTS_DIRECTORY;
 
@@ -23,6 +24,7 @@ const CAUGHT_UP_LAG_MAX: u64 = 256;
 pub struct Topology {
     pub report: Box<ClusterReport>,
     pub hosts: Vec<Host>,
+    pub sites: SitesReport,
     /// `None` if the cluster is never reconfigured automatically.
     pub policy: Option<Policy>,
     /// By the name of the joining host.
@@ -34,6 +36,15 @@ pub struct Topology {
 impl Topology {
     pub fn host(&self, name: &str) -> Option<&Host> {
         self.hosts.iter().find(|host| host.name == name)
+    }
+
+    /// Fails if the cluster's feature level is too low for sites and witnesses.
+    pub fn check_sites_supported(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.metadata.as_ref().is_some_and(|status| u16::from(status.level) >= SITES_LEVEL),
+            "sites and witnesses need feature level {SITES_LEVEL}; upgrade all hosts, and run `pstorage upgrade finalize`"
+        );
+        Ok(())
     }
 
     /// Whether the metadata may be outdated, so that nothing must be concluded from it.
@@ -97,14 +108,18 @@ impl Topology {
     /// Returns the next change of the metadata servers.
     pub fn next_step(&self) -> Option<Step> {
         self.policy.filter(|_| !self.is_restoring())?;
-        let hosts = self.hosts.iter().filter(|host| host.record.is_some() && !host.is_leaving()).count();
+        let records = self.hosts.iter().filter(|host| !host.is_leaving()).filter_map(|host| host.record.as_ref());
+        let hosts = match self.sites.is_enabled {
+            true => membership::hosts_that_count(records.map(|record| &record.domains)),
+            false => records.count(),
+        };
         let members = self.hosts.iter().flat_map(|host| host.mds.iter().map(|server| self.member(host, server)));
         membership::plan(hosts, &Vec::from_iter(members), &self.candidates())
     }
 
     /// Returns the replicas, and their minimum, that files are to get next. The step may still have to wait for replication.
     pub fn next_replicas(&self) -> Option<(u8, u8)> {
-        replicas::next(self.policy.filter(|_| !self.is_restoring())?, &self.report)
+        replicas::next(self.policy.filter(|_| !self.is_restoring())?, &self.report, &self.sites)
     }
 }
 
@@ -167,6 +182,14 @@ impl Watcher {
         let lost = self.silent_since.iter().filter(|(_, since)| since.elapsed() >= LOST_AFTER).map(|(id, _)| *id);
         let hosts = assemble(&report, snapshot.nodes.as_ref(), &self.records);
         let (policy, port_checks) = (self.policy, self.port_checks.clone());
-        Ok(Topology { report, hosts, policy, port_checks, metadata: snapshot.metadata, lost: lost.collect() })
+        Ok(Topology {
+            report,
+            hosts,
+            sites: snapshot.sites,
+            policy,
+            port_checks,
+            metadata: snapshot.metadata,
+            lost: lost.collect(),
+        })
     }
 }

@@ -22,7 +22,14 @@ pub enum ServerError {
 impl CsReport {
     /// Returns `None` if the server reports no error.
     pub fn error_kind(&self) -> Option<ServerError> {
-        let text = self.trouble.to_ascii_lowercase();
+        ServerError::of(&self.trouble)
+    }
+}
+
+impl ServerError {
+    /// Classifies the error in a heartbeat. Returns `None` for an empty text.
+    pub fn of(text: &str) -> Option<ServerError> {
+        let text = text.to_ascii_lowercase();
         if text.is_empty() {
             None
         } else if text.starts_with(DISK_FAILED) {

@@ -1,4 +1,4 @@
-//! The part of a takeover that makes new replicas, because fewer than `min` members are clean.
+//! The part of a takeover that makes new replicas, because fewer than `min` members are clean, or all of those are in one site.
 
 use super::{Action, Phase, RETRY_INTERVAL, Servers, Takeover};
 use alloc::collections::BTreeSet;
@@ -10,6 +10,9 @@ use wire::{MdsToCs, ReplicaReport};
 
 /// Stands for any replica on a server outside the view. Such a replica is older than the new one and safe to destroy.
 const OUTSIDE: ReplicaId = ReplicaId(u32::MAX);
+
+/// After this many failed replacements, a chunk gives up on its second site.
+const SECOND_SITE_TRIES: u32 = 2;
 
 /// The server for a new replica, and the existing replica there that it may destroy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,7 +93,7 @@ impl Takeover {
         self.phase = Phase::Committing;
         vec![Action::Change { drop, add, loss: None }]
     }
-    /// Starts replacing replicas when fewer than `min` are clean.
+    /// Starts replacing replicas when the clean ones are not enough.
     pub(super) fn replace_missing(&mut self, silent: &[Member], servers: &dyn Servers) -> Vec<Action> {
         let (targets, all_unclean): (Vec<Target>, bool) = if self.clean.is_empty() {
             // Every member that has replied is unclean, so the best one is promoted.
@@ -101,6 +104,10 @@ impl Takeover {
                 return actions;
             }
             let stays = |m: &&Member| !silent.contains(m) || !self.rules.all_reply_before_reset;
+            let kept = Vec::from_iter(self.view.members.iter().filter(stays).map(|member| member.cs));
+            if servers.lacks_second_site(&self.member_servers(), &kept) {
+                return vec![Action::DeclareSitesDown { kept }];
+            }
             let all = self.view.members.iter().filter(stays).map(|m| Target {
                 cs: m.cs,
                 supersedes: self.replica_on(m.cs),
@@ -108,19 +115,29 @@ impl Takeover {
             });
             (all.collect(), true)
         } else {
+            let (mut members, kept) = (self.member_servers(), Vec::from_iter(self.clean_servers()));
+            let mut list = Vec::new();
+            if servers.lacks_second_site(&members, &kept) {
+                let Some(target) = self.target_in_second_site(&members, &kept, servers) else {
+                    return vec![Action::DeclareSitesDown { kept }];
+                };
+                members.extend((!members.contains(&target.cs)).then_some(target.cs));
+                list.push(target);
+            }
             if !servers.have_holders_stopped() && self.rules.holders_leave_first {
                 coverage_point!("takeover.waits-for-holders");
                 self.waiting_for_holders = true;
                 return vec![];
             }
-            let missing = self.min - self.clean.len();
-            let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs));
+            let (missing, first) =
+                (self.min.saturating_sub(kept.len()).max(list.len()), list.first().map(|target| target.cs));
+            let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs) && Some(*cs) != first);
             let are_dead = silent.iter().all(|m| servers.is_dead(m.cs));
             let silent = silent.iter().filter(|_| !self.rules.silent_not_replaced);
             let silent = silent.map(|m| Target::new(m.cs, m.replica()));
-            let mut list: Vec<Target> = silent.chain(unclean.map(|cs| Target::new(cs, self.replica_on(cs)))).collect();
+            list.extend(silent.chain(unclean.map(|cs| Target::new(cs, self.replica_on(cs)))));
             list.truncate(missing);
-            let members: Vec<CsId> = self.view.members.iter().map(|m| m.cs).collect();
+
             let outside = servers.choose(missing - list.len(), &members);
             list.extend(outside.into_iter().map(|cs| Target::new(cs, OUTSIDE)));
             if list.len() < missing {
@@ -133,6 +150,16 @@ impl Takeover {
         let n = u32::try_from(targets.len()).expect("views are small");
         self.phase = Phase::AllocatingIds { targets, all_unclean };
         vec![Action::AllocateIds(n)]
+    }
+    /// An unclean member is preferred, because it has most of the data.
+    fn target_in_second_site(&self, members: &[CsId], kept: &[CsId], servers: &dyn Servers) -> Option<Target> {
+        if self.retry.failed_replacements >= SECOND_SITE_TRIES {
+            return None;
+        }
+        let is_suitable =
+            |cs: &&CsId| !servers.is_dead(**cs) && !servers.lacks_second_site(members, &[kept, &[**cs]].concat());
+        let unclean = self.unclean.keys().find(is_suitable).map(|cs| Target::new(*cs, self.replica_on(*cs)));
+        unclean.or_else(|| Some(Target::new(servers.choose_in_second_site(members, kept)?, OUTSIDE)))
     }
     /// Where the view's replica is lost, the server may hold an older one, which may be destroyed as well.
     fn replica_on(&self, cs: CsId) -> ReplicaId {

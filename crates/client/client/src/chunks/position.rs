@@ -41,7 +41,9 @@ impl ChunkHandler<'_> {
             };
             fx.send.push((NodeId::Cs(member.cs), Msg::Data(DataCtl::ChunkState(request))));
         }
-        if now.since(chunk.since) >= POSITION_TIMEOUT {
+        let is_lost = |member: &Member| self.servers.sites.is_lost(member.cs);
+        let needs_lost_site = chunk.known_last.is_none() && chunk.view.members.iter().any(is_lost);
+        if needs_lost_site || now.since(chunk.since) >= POSITION_TIMEOUT {
             coverage_point!("client.members-silent");
             self.request_takeover(index, fx);
         }

@@ -21,7 +21,7 @@ impl ChunkHandler<'_> {
         let chunk = self.chunks.mapped.get_mut(&index)?;
         let sequencer = chunk.sequencer.as_mut()?;
         let relay_min = self.env.config().relay_min.filter(|_| self.servers.may_relay(&sequencer.view().members, now));
-        sequencer.set_relay_threshold(relay_min);
+        sequencer.set_relaying(relay_min, |cs| self.servers.sites.number_of(cs));
         let mut out = SeqOut::default();
         let (id, seq) = (chunk.id, sequencer.write(record, token, now, &mut out));
         if let Some(ops) = &mut chunk.ops {

@@ -91,6 +91,10 @@ impl Client {
     pub fn set_local(&mut self, is_local: bool) {
         self.session.set_local(is_local);
     }
+    /// Names the site of this host, whose replicas reads then prefer. A host with a chunk server does not need this.
+    pub fn set_site(&mut self, site: &str) {
+        self.data.servers.sites.configured = Some(site.into());
+    }
     /// The cluster settings for clients as (name, value) pairs, from the last renewal.
     pub fn settings(&self) -> &[(String, String)] {
         self.session.settings()

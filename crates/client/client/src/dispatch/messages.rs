@@ -226,6 +226,7 @@ impl Client {
             FromMds::ViewUpdate { ino, epoch, chunk, view } => {
                 self.files_handler().with_file(ino, |file| file.drive_chunks(|c| c.on_view(epoch, chunk, view, fx)));
             }
+            FromMds::Sites(map) => self.data.servers.sites.update(&map),
             FromMds::Down { cs } => {
                 self.detours.on_down(cs);
                 self.on_chunk_server_reset(cs, true, fx);

@@ -5,6 +5,7 @@ use super::{Fetch, Fetched, Fetcher, Found, HEDGE_DELAY, Purpose, RmwKind};
 use crate::chunks::{ChunkRange, Ready};
 use crate::env::BUSY_TICK;
 use crate::op::ClientError;
+use crate::servers::Distance;
 use crate::servers::{READ_LEASE_DURATION, READ_LEASE_MARGIN};
 use host::node::Effects;
 use marks::coverage_point;
@@ -83,7 +84,7 @@ impl Fetcher<'_> {
         let is_slow = |member: &Member| self.fetches.slow_servers.get(&member.cs).is_some_and(|until| now < *until);
         let untried = members.iter().cycle().skip(start % members.len()).take(members.len());
         let untried = untried.filter(|member| !fetch.tried.contains(&member.cs)).copied();
-        let member = match best_to_read(untried, is_slow, |member| self.servers.is_local(member.cs)) {
+        let member = match best_to_read(untried, is_slow, |member| self.servers.distance(member.cs)) {
             Some(member) => member,
             None => {
                 fetch.tried.clear();
@@ -126,11 +127,16 @@ impl Fetcher<'_> {
         {
             return;
         }
+        let lost = Vec::from_iter(members.iter().map(|member| member.cs).filter(|cs| self.servers.sites.is_lost(*cs)));
+        let needs_lost = members.len() - lost.len() < sequencer.read_leases_needed();
         for member in members.iter().filter(|member| !has_lease(member.cs) && awaited != Some(member.cs)) {
             fx.send.push((NodeId::Cs(member.cs), Msg::Data(DataCtl::ReadLease(sequencer.request(*member, now)))));
         }
         if let Some(fetch) = self.fetches.window.get_mut(&id) {
             fetch.leases_requested_at = now;
+        }
+        if let Some(index) = index.filter(|_| !lost.is_empty() && needs_lost) {
+            self.chunk_handler().report_unresponsive(index, &lost, fx);
         }
     }
     /// Whether the data, if `found` already, is used only in a record. Such a fetch needs no read leases: if the file's
@@ -206,22 +212,24 @@ impl Fetcher<'_> {
     }
 }
 
-/// Returns the first of the best candidates. One on this host saves the network's latency and bandwidth, unless it is slow.
+/// Returns the first of the best candidates. A near one saves the network's latency and bandwidth, unless it is slow.
 fn best_to_read<M>(
     candidates: impl Iterator<Item = M>,
     is_slow: impl Fn(&M) -> bool,
-    is_local: impl Fn(&M) -> bool,
+    distance: impl Fn(&M) -> Distance,
 ) -> Option<M> {
-    candidates.min_by_key(|member| (is_slow(member), !is_local(member)))
+    candidates.min_by_key(|member| (is_slow(member), distance(member)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::best_to_read;
+    use super::{Distance, best_to_read};
 
     #[test]
     fn a_local_replica_is_read_unless_its_disk_is_slow() {
-        let best = |slow: &[u8], local: &[u8]| best_to_read(1..=3, |n| slow.contains(n), |n| local.contains(n));
+        let distance = |is_local| if is_local { Distance::SameHost } else { Distance::SameSite };
+        let best =
+            |slow: &[u8], local: &[u8]| best_to_read(1..=3, |n| slow.contains(n), |n| distance(local.contains(n)));
         assert_eq!([best(&[], &[]), best(&[], &[3]), best(&[1, 3], &[3])], [Some(1), Some(3), Some(2)]);
         assert_eq!(best(&[1, 2, 3], &[3]), Some(3));
     }

@@ -1,9 +1,12 @@
 //! What the client knows about each chunk server: its responsiveness, its backlog, its write credit and its read lease,
 //! whether relaying works, and to which files the chunks in its replies belong.
 
+mod sites;
+
 use crate::env::Env;
 use crate::session::Session;
-use replica::sequencer::{SeqOut, Sequencer};
+use replica::sequencer::{OWN_SITE, SeqOut, Sequencer};
+use sites::Sites;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Nanos};
 use wire::ReplicaReply;
@@ -35,6 +38,15 @@ struct ReadLease {
     fence: LeaseEpoch,
 }
 
+/// How far away a server is, from the nearest on.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Distance {
+    SameHost,
+    SameSite,
+    OtherSite,
+    LostSite,
+}
+
 /// The chunk servers that this client has used.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkServers {
@@ -46,6 +58,7 @@ pub(crate) struct ChunkServers {
     down: BTreeMap<CsId, Nanos>,
     /// The connected servers that run on this host.
     local: BTreeSet<CsId>,
+    pub sites: Sites,
     /// The write credit in bytes that each server last granted.
     credits: BTreeMap<CsId, u64>,
     /// When a server last granted a credit of 0, which means that it has used reserved space.
@@ -123,15 +136,21 @@ impl ChunkServers {
     pub fn note_local(&mut self, cs: CsId) {
         self.local.insert(cs);
     }
-    pub fn is_local(&self, cs: CsId) -> bool {
-        self.local.contains(&cs)
+    pub fn distance(&self, cs: CsId) -> Distance {
+        match self.sites.number_of(cs) {
+            _ if self.sites.is_lost(cs) => Distance::LostSite,
+            _ if self.local.contains(&cs) => Distance::SameHost,
+            OWN_SITE => Distance::SameSite,
+            _ => Distance::OtherSite,
+        }
     }
     pub fn note_down(&mut self, cs: CsId, now: Nanos) {
         self.down.insert(cs, now);
     }
     /// Lets a new sequencer report the servers that are down with its first write, instead of after a timeout.
     pub fn prime(&self, sequencer: &mut Sequencer, now: Nanos) {
-        for (cs, _) in self.down.iter().filter(|(_, since)| now.since(**since) < DOWN_TTL) {
+        let down = self.down.iter().filter(|(_, since)| now.since(**since) < DOWN_TTL).map(|(cs, _)| cs);
+        for cs in down.chain(self.sites.lost()) {
             // It has issued no record yet, so it has nothing to send.
             sequencer.on_server_down(*cs, now, &mut SeqOut::default());
         }

@@ -165,7 +165,7 @@ impl Requests {
         let start = request.index as usize + first.map_or(0, |block| block as usize >> 8);
         let in_turn = chunk.members.iter().cycle().skip(start % chunk.members.len().max(1)).take(chunk.members.len());
         let is_slow = |cs: CsId| self.slow_servers.get(&cs).is_some_and(|until| now < *until);
-        let rank = |cs: CsId| (is_slow(cs), owner != Some(cs), !servers.is_local(cs));
+        let rank = |cs: CsId| (is_slow(cs), owner != Some(cs), servers.distance(cs));
         let untried = in_turn.filter(|member| member.cs.is_some() && !request.tried.contains(&member.cs));
         let Some(member) = untried.min_by_key(|member| rank(member.cs)) else { return false };
         request.tried.push(member.cs);

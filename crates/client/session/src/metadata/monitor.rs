@@ -23,6 +23,7 @@ use wire::health::{DISKS_DIRECTORY, Health, HealthMsg};
 use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::risks::Risks;
+use wire::sites::{SITE_MESSAGES, SitesReport};
 use wire::status::ClusterReport;
 use wire::stripes::{EncodingStatus, StripeMsg};
 use wire::trust::RejectReason;
@@ -66,6 +67,8 @@ pub struct Snapshot {
     pub ha: Option<Update>,
     /// `None` without a leader, or if its release does not assess them.
     pub risks: Option<Risks>,
+    /// Empty without a leader, or if its release has no sites.
+    pub sites: SitesReport,
     /// The chunks that wait for servers after a power loss.
     pub waiting: Vec<wire::power_loss::WaitingChunks>,
     /// `None` without a leader, or if its release has no erasure coding.
@@ -127,12 +130,21 @@ impl Connection {
             _ => None,
         };
         let risks = self.features.contains(Features::RISKS).then(|| self.risks()).transpose()?.flatten();
+        let sites = self.features.contains(SITE_MESSAGES).then(|| self.sites()).transpose()?.unwrap_or_default();
         let encoding = self.serves_encoding().then(|| self.encoding_status()).transpose()?.flatten();
         let waiting = match self.serves_waiting_chunks().then(|| self.request(Request::WaitingChunks)).transpose()? {
             Some(Reply::Waiting(waiting)) => waiting,
             _ => Vec::new(),
         };
-        Ok(Snapshot { report, health, metadata, nodes, risks, waiting, encoding, ..Snapshot::default() })
+        Ok(Snapshot { report, health, metadata, nodes, risks, sites, waiting, encoding, ..Snapshot::default() })
+    }
+
+    fn sites(&mut self) -> Result<SitesReport> {
+        self.call(Msg::Health(HealthMsg::QuerySites), |reply| match reply {
+            Msg::Health(HealthMsg::Sites(sites)) => Some(sites),
+            _ => None,
+        })?
+        .map_or_else(|| bail!("the server is no longer the leader"), |sites| Ok(*sites))
     }
 
     fn risks(&mut self) -> Result<Option<Risks>> {

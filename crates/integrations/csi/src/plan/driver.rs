@@ -31,9 +31,10 @@ impl DriverName {
         &self.0
     }
 
-    /// All nodes reach all volumes, so they are in one segment. The kubelet makes it a label of the node.
-    pub fn topology(&self) -> Topology {
-        Topology { segments: [(format!("{}/available", self.0), "true".into())].into() }
+    /// All nodes reach all volumes, so they share one segment. A node's site is its zone. The kubelet makes both labels of the node.
+    pub fn topology(&self, site: Option<&str>) -> Topology {
+        let segments = [("available", "true")].into_iter().chain(site.map(|site| ("zone", site)));
+        Topology { segments: segments.map(|(key, value)| (format!("{}/{key}", self.0), value.into())).collect() }
     }
 
     /// The name of the VolumeAttachment, as Kubernetes' controller and the kubelet both compute it.

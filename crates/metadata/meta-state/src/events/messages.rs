@@ -134,6 +134,13 @@ messages! {
     cs_offline(cs, location, duration): CsOffline,
         "chunk server {cs} ({location}) has been offline for {duration}; its replicas are being rebuilt on other servers \
          where possible";
+    site_lost(site): SiteDown,
+        "site {site} is declared down, because none of its chunk servers works; writes continue without it";
+    site_without_replacement(site): SiteDown,
+        "site {site} is declared down, because none of its chunk servers can replace a failed replica; writes no longer \
+         wait for it";
+    site_up(site): SiteUp, "site {site} is up again, and receives the changes that it has missed";
+    site_caught_up(site): SiteUp, "site {site} has caught up";
     cs_slow(cs, location, ms): CsSlow,
         "chunk server {cs} ({location}) is slow: disk requests take {ms} ms, many times longer than on other servers. It \
          receives no new replicas, and writes avoid it; check the disk";

@@ -126,6 +126,7 @@ impl ClientHandler<'_> {
             FromMds::AttachOk { session, term: cx.term(), settled, revoked, servers, stamp },
             fx,
         );
+        self.send_sites(session, fx);
         if self.pressure.is_inline_full() {
             self.send_renewal(session, settled, 0, fx);
         }
@@ -170,6 +171,16 @@ impl ClientHandler<'_> {
         let hints = hints.map(|name| (name.into(), "1".into()));
         let settings = self.cx.state.settings().filter(|(name, _)| name.starts_with("client.")).chain(hints).collect();
         self.sessions.send(session, FromMds::RenewOk { term: self.cx.term(), settled, servers, settings, stamp }, fx);
+        self.send_sites(session, fx);
+    }
+
+    fn send_sites(&self, session: SessionId, fx: &mut Effects) {
+        let host = self.cx.state.coordination().origins.get(session).map_or("", |origin| &origin.name);
+        if let Some(map) =
+            self.sessions.get(session).and_then(|client| self.servers.site_map(self.cx, client.incarnation, host))
+        {
+            self.sessions.send(session, FromMds::Sites(Box::new(map)), fx);
+        }
     }
 
     /// Sends the current addresses and settings to all clients.

@@ -77,7 +77,7 @@ impl DirectoryHandler<'_> {
         for ino in batch.updates.iter().filter(|u| u.content == Some(NewContent::Chunk)).map(|u| u.ino) {
             let Some(layout) = layouts.get(&ino).copied().or_else(|| stored(&ino)) else { continue };
             let servers = choose(&layout, ino.0.rotate_left(32));
-            if servers.len() >= layout.min.into() {
+            if self.servers.placing(cx).suffices(cx.rule(&layout), &servers) {
                 places.push((ino, servers));
             } else if self.servers.placing(cx).has_unregistered_servers() {
                 return None;

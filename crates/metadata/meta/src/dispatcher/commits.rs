@@ -51,7 +51,7 @@ impl MetaServer {
             if wants_snapshot {
                 self.log.request_snapshot(&self.cx);
             }
-            if let Some(role) = role.filter(|role| role.ready && !self.is_leader()) {
+            if let Some(role) = role.filter(|role| role.ready && !self.is_leader() && !self.cx.is_witness()) {
                 self.become_leader(Term(role.term), fx);
             }
             if self.is_leader() {
@@ -63,7 +63,7 @@ impl MetaServer {
         }
     }
 
-    fn become_leader(&mut self, term: Term, fx: &mut Effects) {
+    pub(super) fn become_leader(&mut self, term: Term, fx: &mut Effects) {
         fx.log.push(format!("leading in term {}", term.0));
         self.cx.leadership = Some(Leadership { term, since: self.cx.now });
         let (cx, mut leases) = (&self.cx, Leases::new(term));
@@ -119,6 +119,7 @@ impl MetaServer {
             (then, _) => then,
         };
         match command {
+            Command::ChangeSite { .. } => self.servers.invalidate_placement(),
             Command::ChangeBase { change: BaseChange::Protect { ino, .. }, .. } => {
                 self.recovery.on_placement_changed();
                 self.leader.encoding.on_encoding_changed(ino);

@@ -67,7 +67,7 @@ impl MetaServer {
                 let message = message.into();
                 if cx.other_leader() == Some(peer) {
                     fx.send.push((NodeId::Client(client), message));
-                } else if cx.is_leader() && leader.routes.accept(cx.now, client, peer, &message) {
+                } else if cx.is_leader() && leader.routes.accept(cx, client, peer, &message) {
                     self.route(NodeId::Client(client), message, fx);
                 }
             }
@@ -105,6 +105,15 @@ impl MetaServer {
             (NodeId::Client(_), Msg::Health(HealthMsg::QueryRisks)) => {
                 let risks = self.risks.report(Cluster { cx, log, members, servers });
                 fx.send.push((from, Msg::Health(HealthMsg::Risks(risks.map(Box::new)))));
+            }
+            (NodeId::Client(_), Msg::Health(HealthMsg::QuerySites)) => {
+                let sites = self.risks.report_sites(Cluster { cx, log, members, servers });
+                fx.send.push((from, Msg::Health(HealthMsg::Sites(sites.map(Box::new)))));
+            }
+            (NodeId::Mds(peer), Msg::Health(HealthMsg::Location(location)))
+                if cx.is_leader() && cx.state.member(peer).is_some() =>
+            {
+                log.propose_location(cx, from, location)
             }
             (NodeId::Client(_), Msg::Health(HealthMsg::QueryJobs)) => {
                 fx.send.push((from, Msg::Health(HealthMsg::Jobs(self.list_jobs()))));

@@ -52,7 +52,7 @@ use consensus::{Consensus, Membership};
 use host::node::{Effects, Input, Node};
 use meta_state::{Command, State};
 use std::collections::BTreeMap;
-use types::{MdsId, Nanos, NodeId};
+use types::{MdsId, Nanos, NodeId, Term};
 use wire::Msg;
 use wire::events::Kind;
 use wire::hello::Features;
@@ -317,6 +317,9 @@ impl MetaServer {
         if self.log.tick(&self.cx) {
             self.members.send_report(&self.cx, &mut self.log, fx);
             self.risks.announce(&self.cx, fx);
+            if self.members.hand_over_if_unfit(&self.cx, &mut self.log) && !self.is_leader() {
+                self.become_leader(Term(self.log.raft().role().term), fx);
+            }
         }
         let stall = self.cx.now.since(self.next_sweep);
         if self.is_leader() && stall >= LEADER_STALL_MAX && self.cx.rules.stalled_leaders_step_down {
@@ -332,6 +335,11 @@ impl MetaServer {
 
     /// Runs the leader's periodic tasks.
     fn sweep(&mut self, fx: &mut Effects) {
+        if self.servers.refresh_sites(&self.cx) {
+            self.recovery.on_placement_changed();
+            self.clients().notify_all(fx);
+        }
+        self.servers.sweep_sites(&self.cx, &mut self.log);
         let Leader { leases, sessions, takeovers, .. } = &mut self.leader;
         leases.sweep_shares(|ino| takeovers.all_in(ino).next().is_some());
         self.origins.record_missing(&self.cx, &mut self.log, sessions);

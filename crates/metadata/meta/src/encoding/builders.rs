@@ -105,6 +105,9 @@ impl EncodingHandler<'_> {
             (Goal::Replicas, count) if count < norm => {
                 Err(no_space(format!("fewer than {norm} running chunk servers have space for its replicas")))
             }
+            (Goal::Replicas, _) if !placing.suffices(targets.rule, &chosen) => {
+                Err(no_space("only one site has space for its replicas".into()))
+            }
             _ => Ok(chosen),
         }
     }

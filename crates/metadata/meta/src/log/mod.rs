@@ -7,6 +7,7 @@ mod events;
 mod leader_lease;
 mod reads;
 mod scrub;
+mod sites;
 mod snapshots;
 mod spare_followers;
 mod upgrade;
@@ -71,7 +72,10 @@ pub(crate) struct Polled {
 }
 
 impl RaftLog {
-    pub fn new(cx: &Context, consensus: Consensus, nonce: u64) -> RaftLog {
+    pub fn new(cx: &Context, mut consensus: Consensus, nonce: u64) -> RaftLog {
+        if cx.is_witness() {
+            consensus.campaign_last();
+        }
         RaftLog {
             consensus,
             out: consensus::Out::default(),
@@ -124,7 +128,7 @@ impl RaftLog {
 
     /// Starts the election without waiting for the timeout, if it is the leader that has died.
     pub fn peer_died(&mut self, cx: &Context, peer: MdsId) {
-        if cx.other_leader() == Some(peer) && !cx.is_leader() {
+        if cx.other_leader() == Some(peer) && !cx.is_leader() && !cx.is_witness() {
             self.consensus.campaign();
         }
     }

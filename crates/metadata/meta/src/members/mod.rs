@@ -6,6 +6,7 @@ mod addresses;
 mod histories;
 mod planner;
 mod reports;
+mod succession;
 
 use crate::context::Context;
 use crate::limits::{MDS_SWAP_TIMEOUT, MDS_TIMEOUT, STARTUP_VOTE_DELAY, TICK};
@@ -19,6 +20,7 @@ use meta_state::{Command, messages};
 use planner::{MembershipPlanner, Step};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use succession::{Fitness, Succession};
 use types::{MdsId, Nanos, NodeId};
 use wire::Msg;
 use wire::admin::MemberReport;
@@ -54,6 +56,8 @@ pub(crate) struct Members {
     backup_error: String,
     next_report: Nanos,
     next_step: Nanos,
+    /// Set while this server has the leadership, but does not suit as the leader.
+    succession: Option<Succession>,
 }
 
 impl Members {
@@ -71,6 +75,7 @@ impl Members {
             backup_error: String::new(),
             next_report: Nanos::ZERO,
             next_step: cx.now,
+            succession: None,
         }
     }
 
@@ -100,10 +105,12 @@ impl Members {
         self.last_seen(id).is_some_and(|at| cx.now.since(at) < timeout)
     }
 
-    /// Chooses the next leader: the reachable voter with the longest log.
+    /// Chooses the next leader: the reachable voter with the longest log. Its [`Fitness`] comes first.
     pub fn successor(&self, cx: &Context, log: &RaftLog) -> Option<MdsId> {
         let voters = log.raft().membership().voters.into_iter();
-        voters.filter(|id| self.was_seen_within(cx, *id, MDS_TIMEOUT)).max_by_key(|id| log.raft().matched(*id))
+        voters
+            .filter(|id| self.was_seen_within(cx, *id, MDS_TIMEOUT))
+            .max_by_key(|id| (Fitness::of(cx, *id), log.raft().matched(*id)))
     }
 
     /// Passes a peer's message to Raft, unless it has to be ignored.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{MdsId, NodeId};
 use wire::Msg;
 use wire::admin::{AdminMsg, MemberReport};
+use wire::health::HealthMsg;
 use wire::integrity::IntegrityMsg;
 use wire::load::ResourceUsage;
 
@@ -36,7 +37,7 @@ impl Members {
     }
 
     /// Sends this server's report to the leader, and to all peers while they may not know its address. The leader stores
-    /// changed addresses.
+    /// changed addresses and locations.
     pub fn send_report(&mut self, cx: &Context, log: &mut RaftLog, fx: &mut Effects) {
         if cx.now < self.next_report {
             return;
@@ -52,7 +53,14 @@ impl Members {
         for id in addressees.collect::<BTreeSet<_>>() {
             fx.send.push((NodeId::Mds(id), AdminMsg::Member(self.report_of(cx, log, cx.id)).into()));
         }
+        let location = &cx.options.location;
+        if let Some(leader) = cx.other_leader()
+            && cx.state.sites().location(NodeId::Mds(cx.id)) != location.as_ref()
+        {
+            fx.send.push((NodeId::Mds(leader), Msg::Health(HealthMsg::Location(location.clone()))));
+        }
         if cx.is_leader() {
+            log.propose_location(cx, NodeId::Mds(cx.id), location.clone());
             for (mds, addr) in moved {
                 log.propose(cx, &Command::SetMdsAddress { mds, addr, time: cx.wall_time() }, OnApply::Nothing);
             }

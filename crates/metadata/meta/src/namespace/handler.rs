@@ -94,13 +94,7 @@ impl NamespaceHandler<'_> {
         match op {
             MetaOp::Create { parent, body: None, layout, .. } => {
                 let layout = layout.or_else(|| self.cx.state.inode(*parent).map(|i| i.layout))?;
-                let servers = self.servers.placing(self.cx).choose(
-                    usize::from(layout.norm),
-                    self.cx.rule(&layout),
-                    &[],
-                    self.log.seed(ChunkId::NONE),
-                );
-                (servers.len() >= usize::from(layout.min)).then_some(servers)
+                self.servers.placing(self.cx).choose_all(self.cx.rule(&layout), self.log.seed(ChunkId::NONE))
             }
             _ => None,
         }

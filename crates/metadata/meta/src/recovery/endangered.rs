@@ -25,7 +25,7 @@ pub(super) struct Endangered {
 
 impl Endangered {
     pub fn scan(&mut self, cx: &Context, servers: &ChunkServers) {
-        if servers.leaving().len() + cx.state.degraded().len() == 0 {
+        if servers.leaving().len() + cx.state.degraded().len() == 0 && !cx.state.sites().has_down_site() {
             return *self = Endangered::default();
         }
         let has_changed = std::mem::replace(&mut self.leaving, servers.leaving().len()) != self.leaving;

@@ -200,8 +200,10 @@ impl Planner<'_> {
                 return;
             }
             let step = self.plan_new_replica(chunk, Reason::Repair, draft, |record, former| {
-                let missing =
-                    || record.is_degraded().then(|| searches.next().and(self.place_missing(chunk, record, former)))?;
+                let missing = || {
+                    (record.is_degraded() || self.servers.sites().has_lost_member(self.cx, &record.view))
+                        .then(|| searches.next().and(self.place_missing(chunk, record, former)))?
+                };
                 self.place_replacement(chunk, record).or_else(missing)
             });
             if matches!(step, Step::Joining | Step::Skipped) {
@@ -320,7 +322,9 @@ impl Planner<'_> {
         let has_source = record.view.members.iter().any(|m| self.servers.is_running(self.cx, m.cs));
         // A move ends with dropping a member, which requires all remaining members to be healthy.
         let is_healthy = |m: &Member| {
-            self.servers.is_leaving(m.cs) || self.servers.is_running(self.cx, m.cs) && self.servers.has_inventory(m.cs)
+            self.servers.sites().is_in_lost_site(self.cx, m.cs)
+                || self.servers.is_leaving(m.cs)
+                || self.servers.is_running(self.cx, m.cs) && self.servers.has_inventory(m.cs)
         };
         let may_start = has_source && (why == Reason::Repair || record.view.members.iter().all(is_healthy));
         if !may_start || record.view.members.len() > usize::from(record.norm) {
@@ -336,7 +340,9 @@ impl Planner<'_> {
         if waited_for || self.leases.has_suspects(record.ino) || self.leases.has_revocations(record.ino) {
             return Step::Skipped;
         }
-        let can_join = written || self.leases.is_last_known(record.ino, chunk);
+        // A takeover first drops the members in a lost site.
+        let can_join = (written || self.leases.is_last_known(record.ino, chunk))
+            && !self.servers.sites().has_lost_member(self.cx, &record.view);
         if transfers.is_full(why) {
             return Step::Limited;
         } else if !can_join && *takeovers_left == 0 {
@@ -353,7 +359,7 @@ impl Planner<'_> {
         }
         *takeovers_left -= 1;
         match self.leases.has_holders(record.ino) {
-            true => plan.suspects.push(chunk), // Only readers hold the file. Their leases are recalled for the takeover.
+            true => plan.suspects.push(chunk), // The leases are recalled for the takeover.
             false => plan.takeovers.push((record.ino, chunk)),
         }
         Step::Preparing
@@ -362,12 +368,15 @@ impl Planner<'_> {
     /// Chooses the server for a degraded chunk's new replica.
     fn place_missing(&self, chunk: ChunkId, record: &ChunkRecord, former: &FormerMembers) -> Option<CsId> {
         let members: Vec<CsId> = record.view.members.iter().map(|m| m.cs).collect();
+        let place = || self.servers.place_joiner(self.cx, chunk, &members, &former.all, self.log.seed(chunk));
         // Wait for a restarting server. It needs only a small resync, whereas any other server needs the whole chunk.
         if members.len() > 1 && former.returning.iter().any(|cs| self.cx.state.has_resync_base(*cs, chunk)) {
             coverage_point!("recovery.awaited");
-            return None;
+            // The servers of a site return one by one, and the first must not wait for the last.
+            let has_returned = |cs: &CsId| self.cx.state.has_resync_base(*cs, chunk);
+            return self.cx.has_sites().then(place).flatten().filter(has_returned);
         }
-        self.servers.place_joiner(self.cx, chunk, &members, &former.all, self.log.seed(chunk))
+        place()
     }
 
     /// Chooses the server that replaces a leaving server's replica.
@@ -379,7 +388,13 @@ impl Planner<'_> {
         }
         coverage_point!("recovery.elsewhere");
         let (rule, seed) = (self.cx.rule_of(chunk), self.log.seed(chunk));
-        self.servers.placing(self.cx).choose_excluding(&go, 1, rule, &stay, seed).first().copied()
+        let placing = self.servers.placing(self.cx);
+        let to = placing.choose_excluding(&go, 1, rule, &stay, seed).pop()?;
+        if !self.servers.sites().forbids(self.cx, rule, &[&stay[..], &go].concat(), &[&stay[..], &[to]].concat()) {
+            return Some(to);
+        }
+        let is_urgent = go.iter().any(|cs| !self.servers.is_running(self.cx, *cs));
+        placing.choose_in_second_site(rule, &stay, is_urgent, |_| true, seed)
     }
 
     /// Returns a better server for one of the chunk's replicas, if a move is worthwhile.
@@ -401,8 +416,11 @@ impl Planner<'_> {
         Some(to)
     }
 
-    /// Balancing runs last, because moves by other jobs change the usage and prefer emptier servers anyway.
+    /// Balancing runs last, because moves by other jobs change the usage and prefer emptier servers anyway. So does a site
+    /// that catches up.
     fn may_balance(&self) -> bool {
-        !self.cx.is_paused(Job::Balance) && !self.jobs.has_priority_moves()
+        !self.cx.is_paused(Job::Balance)
+            && !self.jobs.has_priority_moves()
+            && self.cx.state.sites().behind().all(|site| self.servers.sites().is_lost(site))
     }
 }

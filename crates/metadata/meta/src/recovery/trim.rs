@@ -78,7 +78,13 @@ impl Planner<'_> {
         let worst =
             || self.servers.placing(self.cx).worst(self.cx.rule_of(chunk), &servers, self.cx.home_of(record.ino));
         let full = servers.iter().copied().find(|cs| self.servers.is_out_of_space(*cs));
-        let victim = gone.or(full).or_else(worst)?;
+        let is_spare = |cs: &CsId| !self.servers.is_needed_for_second_site(self.cx, chunk, &record.view, *cs);
+        let any_spare = || servers.iter().copied().rfind(is_spare);
+        let victim = gone
+            .filter(is_spare)
+            .or(full.filter(is_spare))
+            .or_else(|| worst().filter(is_spare))
+            .or_else(|| any_spare().filter(|_| !servers.iter().all(is_spare)))?;
         record.view.members.iter().copied().find(|m| m.cs == victim)
     }
 }

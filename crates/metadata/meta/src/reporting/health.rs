@@ -32,12 +32,22 @@ impl Reporter<'_> {
             let found =
                 self.servers.placing(self.cx).choose(layout.min.into(), self.cx.rule(&layout), &[], 0).len() as u8;
             let default_layout = (layout.min, layout.tier) == (root.min, root.tier);
-            (found < layout.min).then_some(Shortage { default_layout, tier: layout.tier, needed: layout.min, found })
+            // The servers of one site count as one.
+            let (needed, found) =
+                if found >= layout.min && self.is_second_site_full(&layout) { (2, 1) } else { (layout.min, found) };
+            (found < needed).then_some(Shortage { default_layout, tier: layout.tier, needed, found })
         };
         // A cluster may keep all its files on other tiers than that of the root directory.
         let root_tier_exists = self.servers.values().any(|s| self.cx.rule(&root).allows(s.tier()));
         let refused = observations.refused_layout(self.cx.now);
         root_tier_exists.then_some(root).into_iter().chain(refused).find_map(check)
+    }
+
+    fn is_second_site_full(&self, layout: &Layout) -> bool {
+        let (placing, rule) = (self.servers.placing(self.cx), self.cx.rule(layout));
+        let mut chosen = placing.choose(rule.replicas, rule, &[], 0);
+        placing.add_second_site(rule, &mut chosen, false, 0);
+        self.servers.are_full(self.cx, rule, &self.servers.sites().second_site_servers(self.cx, rule, &chosen))
     }
 
     pub fn failing(&self, observations: &Observations) -> Vec<Failing> {

@@ -1,16 +1,20 @@
-//! Counts the existing chunks that depend on each host and disk. It walks the index of replicas, and reads no chunk record.
+//! Counts the existing chunks that depend on each site, host and disk. It walks the index of replicas, and reads no chunk record.
 
 use super::topology::Topology;
 use crate::budget::{Budget, ENTRIES_PER_UNIT};
-use meta_state::ReplicaIndex;
+use meta_state::{ReplicaIndex, State};
 use std::collections::BTreeSet;
-use types::{ChunkId, CsId, Nanos};
+use types::{ChunkId, CsId, InodeId, Nanos};
 
 /// The chunks that a failure would affect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Affected {
     pub lost: u64,
+    /// Those of the lost chunks whose files ask for one replica.
+    pub unreplicated: u64,
     pub blocked: u64,
+    /// The stripes that would be unreadable. They are counted only for sites.
+    pub stripes: u64,
 }
 
 /// A count, which may take several steps. Chunks that change meanwhile are counted in their old or new state.
@@ -23,6 +27,7 @@ pub(super) struct Count {
     finished: Vec<Affected>,
     current: Affected,
     next_chunk: ChunkId,
+    next_stripe: (InodeId, u32),
 }
 
 fn down(topology: &Topology) -> BTreeSet<CsId> {
@@ -32,7 +37,15 @@ fn down(topology: &Topology) -> BTreeSet<CsId> {
 impl Count {
     pub fn new(topology: Topology, started: Nanos) -> Count {
         let down = down(&topology);
-        Count { topology, down, started, finished: Vec::new(), current: Affected::default(), next_chunk: ChunkId::NONE }
+        Count {
+            topology,
+            down,
+            started,
+            finished: Vec::new(),
+            current: Affected::default(),
+            next_chunk: ChunkId::NONE,
+            next_stripe: Default::default(),
+        }
     }
 
     pub fn is_valid_for(&self, topology: &Topology) -> bool {
@@ -45,7 +58,34 @@ impl Count {
     }
 
     /// Continues until the budget is spent. Returns true at the end.
-    pub fn step(&mut self, index: &ReplicaIndex, budget: &mut Budget) -> bool {
+    pub fn step(&mut self, state: &State, budget: &mut Budget) -> bool {
+        self.count_chunks(state.replicas(), budget) && self.count_stripes(state, budget)
+    }
+
+    fn count_stripes(&mut self, state: &State, budget: &mut Budget) -> bool {
+        let Some(first_site) = self.topology.domains.iter().position(|domain| domain.site.is_some()) else {
+            return true;
+        };
+        for (place, stripe) in state.stripes().from(self.next_stripe) {
+            if budget.is_spent() {
+                self.next_stripe = place;
+                return false;
+            }
+            budget.charge(1);
+            let Some(record) = state.stripe(stripe) else { continue };
+            for (site, affected) in self.topology.domains.iter().zip(&mut self.finished).skip(first_site) {
+                let left =
+                    record.servers().filter(|cs| cs.is_some() && !site.cs.contains(cs) && !self.down.contains(cs));
+                affected.stripes += u64::from(
+                    left.count() < usize::from(record.scheme().data)
+                        && record.servers().any(|cs| site.cs.contains(&cs)),
+                );
+            }
+        }
+        true
+    }
+
+    fn count_chunks(&mut self, index: &ReplicaIndex, budget: &mut Budget) -> bool {
         while let Some(domain) = self.topology.domains.get(self.finished.len()) {
             if budget.is_spent() {
                 return false;
@@ -65,6 +105,7 @@ impl Count {
                 // The failure changes nothing for a chunk that cannot be written as it is.
                 let is_writable = redundancy.members - down_here - down_elsewhere >= redundancy.min;
                 self.current.lost += u64::from(elsewhere == 0);
+                self.current.unreplicated += u64::from(elsewhere == 0 && redundancy.norm == 1);
                 self.current.blocked +=
                     u64::from(elsewhere > 0 && is_writable && elsewhere - down_elsewhere < redundancy.min);
                 visited += 1 + self.down.len();

@@ -1,7 +1,8 @@
-//! Finds the disks and hosts whose failure would block writes or lose data.
+//! Finds the disks, hosts and sites whose failure would block writes or lose data.
 
 mod chunks;
 mod new_chunks;
+mod sites;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -97,7 +98,7 @@ impl RiskAssessor {
             self.cursor.schedule(cx.now + ANNOUNCE_INTERVAL);
         }
         let mut budget = Budget::new(ENTRIES_PER_SWEEP / ENTRIES_PER_UNIT);
-        if let Some(count) = self.running.take_if(|count| count.step(cx.state.replicas(), &mut budget)) {
+        if let Some(count) = self.running.take_if(|count| count.step(&cx.state, &mut budget)) {
             self.latest = Some(count);
             self.cursor.finish();
             self.cursor.schedule(cx.now + COUNT_INTERVAL);
@@ -106,24 +107,35 @@ impl RiskAssessor {
         }
     }
 
-    /// Returns `None` on a follower.
-    pub fn report(&mut self, cluster: Cluster<'_>) -> Option<Risks> {
+    /// Returns the current topology, and keeps only a count that fits it.
+    fn refresh(&mut self, cluster: Cluster<'_>) -> Topology {
         let cx = cluster.cx;
-        cx.leadership?;
         let topology = self.topology(cluster);
         if !is_large(cx) {
             let mut count = Count::new(topology.clone(), cx.now);
-            count.step(cx.state.replicas(), &mut Budget::new(usize::MAX / ENTRIES_PER_UNIT));
+            count.step(&cx.state, &mut Budget::new(usize::MAX / ENTRIES_PER_UNIT));
             self.latest = Some(count);
         }
         // A count says nothing about other servers than it was made for.
         if self.latest.take_if(|count| !count.is_valid_for(&topology)).is_some() {
             self.cursor.schedule(Nanos::ZERO);
         }
+        topology
+    }
+
+    fn age_of_count(&self, cx: &Context) -> Option<u64> {
+        self.latest.as_ref().map(|count| cx.now.since(count.started).as_millis() / 1000)
+    }
+
+    /// Returns `None` on a follower.
+    pub fn report(&mut self, cluster: Cluster<'_>) -> Option<Risks> {
+        let cx = cluster.cx;
+        cx.leadership?;
+        let topology = self.refresh(cluster);
         let layouts: Vec<_> = cx.state.layouts().map(|layout| (layout, cx.rule(&layout))).collect();
         Some(Risks {
             points: assess(&topology, self.latest.as_ref(), &layouts),
-            counted: self.latest.as_ref().map(|count| cx.now.since(count.started).as_millis() / 1000),
+            counted: self.age_of_count(cx),
             unreachable: self.unreachable.clone(),
         })
     }
@@ -153,12 +165,18 @@ impl RiskAssessor {
             is_voter: membership.voters.contains(&id),
             is_running: id == cx.id || members.was_seen_within(cx, id, SILENCE),
         });
-        Topology::new(cs.collect(), mds.collect())
+        let mut topology = Topology::new(cs.collect(), mds.collect());
+        if cx.has_sites() {
+            let sites = sites::domains(cx, &topology);
+            topology.domains.extend(sites);
+        }
+        topology
     }
 }
 
 fn is_large(cx: &Context) -> bool {
-    cx.state.replicas().redundancies().map(|(r, chunks)| u64::from(r.members) * chunks).sum::<u64>()
+    let stripes = if cx.has_sites() { cx.state.stripes().totals().stripes * ENTRIES_PER_UNIT as u64 } else { 0 };
+    stripes + cx.state.replicas().redundancies().map(|(r, chunks)| u64::from(r.members) * chunks).sum::<u64>()
         > REPLICAS_PER_QUERY
 }
 
@@ -170,19 +188,23 @@ fn assess(
 ) -> Vec<FailurePoint> {
     let candidates: Vec<_> =
         layouts.iter().map(|(layout, rule)| new_chunks::Candidates::new(topology, *layout, *rule)).collect();
-    let points = topology.domains.iter().enumerate().map(|(index, domain)| {
-        let chunks = count.map(|count| count.of(index)).unwrap_or_default();
-        FailurePoint {
-            host: domain.host_name.clone(),
-            disk: domain.disk.clone(),
-            cs: domain.cs.iter().copied().collect(),
-            mds: domain.mds.iter().copied().collect(),
-            is_only_one: topology.is_only_one(domain),
-            lost_chunks: chunks.lost,
-            blocked_chunks: chunks.blocked,
-            new_chunks: candidates.iter().filter_map(|c| c.without(domain)).max_by_key(|new| (new.effect, new.cause)),
-            metadata: topology.effect_on_metadata(domain),
-        }
-    });
+    let points =
+        topology.domains.iter().enumerate().filter(|(_, domain)| domain.site.is_none()).map(|(index, domain)| {
+            let chunks = count.map(|count| count.of(index)).unwrap_or_default();
+            FailurePoint {
+                host: domain.host_name.clone(),
+                disk: domain.disk.clone(),
+                cs: domain.cs.iter().copied().collect(),
+                mds: domain.mds.iter().copied().collect(),
+                is_only_one: topology.is_only_one(domain),
+                lost_chunks: chunks.lost,
+                blocked_chunks: chunks.blocked,
+                new_chunks: candidates
+                    .iter()
+                    .filter_map(|c| c.without(domain))
+                    .max_by_key(|new| (new.effect, new.cause)),
+                metadata: topology.effect_on_metadata(domain),
+            }
+        });
     points.filter(|p| p.lost_chunks + p.blocked_chunks > 0 || p.new_chunks.is_some() || p.metadata.is_some()).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use types::{CsId, MdsId};
+use types::{CsId, MdsId, NodeId};
 use wire::risks::{Effect, Hardware};
 
 #[derive(Clone, Debug)]
@@ -26,13 +26,15 @@ pub(super) struct MetadataServer {
     pub is_running: bool,
 }
 
-/// A host or a disk, with the servers that fail with it.
+/// A site, a host or a disk, with the servers that fail with it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Domain {
     /// The host's id, or else its name.
     pub host: String,
     pub host_name: String,
     pub disk: Option<String>,
+    /// A site has neither a host nor a disk.
+    pub site: Option<String>,
     pub cs: BTreeSet<CsId>,
     pub mds: BTreeSet<MdsId>,
 }
@@ -41,7 +43,7 @@ pub(super) struct Domain {
 pub(super) struct Topology {
     pub cs: Vec<ChunkServer>,
     mds: Vec<MetadataServer>,
-    /// Each host is followed by its disks.
+    /// Each host is followed by its disks. The sites come last.
     pub domains: Vec<Domain>,
 }
 
@@ -75,6 +77,10 @@ impl Topology {
         cs.iter().for_each(|server| add(&server.hardware, format!("cs{}", server.id), Some(server.id), None));
         mds.iter().for_each(|server| add(&locate(server, &cs), format!("mds{}", server.id), None, Some(server.id)));
         Topology { cs, mds, domains: domains.into_values().collect() }
+    }
+
+    pub fn servers(&self) -> impl Iterator<Item = NodeId> {
+        self.mds.iter().map(|server| NodeId::Mds(server.id)).chain(self.cs.iter().map(|server| NodeId::Cs(server.id)))
     }
 
     /// Whether the cluster was set up without a second host or disk. On loopback addresses, the two kinds of servers cannot

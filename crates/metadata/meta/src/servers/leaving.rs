@@ -28,10 +28,15 @@ impl ChunkServers {
     /// Returns the servers that have been unreachable for so long that they are no longer waited for.
     pub fn offline(&self, cx: &Context) -> BTreeSet<CsId> {
         let timeout = Nanos::from_millis(cx.setting(&OFFLINE_TIMEOUT));
-        let long = |s: &Server| s.is_dead(cx.now) && cx.now.since(s.last_seen) >= timeout && !is_in_maintenance(cx, s);
+        let long = |cs, s: &Server| {
+            s.is_dead(cx.now)
+                && self.sites().silence(cx, cs, s) >= timeout
+                && !is_in_maintenance(cx, s)
+                && !self.sites().is_in_lost_site(cx, cs)
+        };
         self.servers
             .iter()
-            .filter(|(_, s)| s.admin_state != AdminState::Dropped && long(s))
+            .filter(|(cs, s)| s.admin_state != AdminState::Dropped && long(**cs, s))
             .map(|(cs, _)| *cs)
             .collect()
     }
@@ -46,15 +51,17 @@ impl ChunkServers {
         (limit > 0 && hosts > limit).then_some((hosts, limit))
     }
 
-    /// Returns the servers that went down only recently or are down for maintenance.
+    /// Returns the servers that went down only recently or are down for maintenance. Those of a lost site are left out, because
+    /// they must not delay repairs in the other sites.
     pub fn expected_back(&self, cx: &Context) -> Vec<CsId> {
         let soon = Nanos::from_millis(cx.setting(&RESTART_TIMEOUT).min(cx.setting(&OFFLINE_TIMEOUT)));
-        let recent = |s: &Server| {
+        let recent = |cs, s: &Server| {
             s.admin_state.is_in_service()
                 && s.is_dead(cx.now)
-                && (cx.now.since(s.last_seen) < soon || is_in_maintenance(cx, s))
+                && !self.sites().is_in_lost_site(cx, cs)
+                && (self.sites().silence(cx, cs, s) < soon || is_in_maintenance(cx, s))
         };
-        self.servers.iter().filter(|(_, s)| recent(s)).map(|(cs, _)| *cs).collect()
+        self.servers.iter().filter(|(cs, s)| recent(**cs, s)).map(|(cs, _)| *cs).collect()
     }
 
     /// Returns the chunk's servers if all are running and none is leaving. Otherwise the placement cannot be judged,
@@ -76,10 +83,16 @@ impl ChunkServers {
         let root = cx.state.inode(ROOT)?.layout;
         // Assume that its replicas belong on its own tier. Knowing for sure would require scanning every file.
         let rule = cx.rule(&types::Layout { tier: this.tier(), ..root });
-        let (domain, norm) = (rule.domain, rule.replicas);
+        // Its replicas stay in its site, unless it is the last server there.
+        let share = rule.replicas / self.sites().count().max(1);
+        let site = self.sites().servers().find(|site| share > 0 && site.len() > 1 && site.contains(cs));
+        let (domain, norm) = (rule.domain, site.map_or(rule.replicas, |_| share));
         let others = |all: bool| -> Vec<CsId> {
             let stays = |id: &CsId, s: &Server| {
-                cx.state.admin_state(*id).is_in_service() && rule.allows(s.tier()) && s.is_running(cx.now)
+                cx.state.admin_state(*id).is_in_service()
+                    && rule.allows(s.tier())
+                    && s.is_running(cx.now)
+                    && site.is_none_or(|site| site.contains(id))
             };
             self.servers.iter().filter(|(id, s)| stays(id, s) && (all || *id != cs)).map(|(id, _)| *id).collect()
         };
@@ -91,7 +104,11 @@ impl ChunkServers {
         let free: u64 = after.iter().map(|cs| self.servers[cs].free()).sum();
         // The data on other servers that are being released needs space too.
         let releasing = self.servers.iter().filter(|(id, _)| cx.state.admin_state(**id) == AdminState::Releasing);
-        let going: u64 = releasing.map(|(_, s)| s.space.allocated).sum();
+        let site_of = |id: &CsId| cx.state.sites().site_of(*id);
+        let going: u64 = releasing
+            .filter(|(id, _)| site.is_none() || site_of(id) == site_of(cs))
+            .map(|(_, s)| s.space.allocated)
+            .sum();
         (free < this.space.allocated + going).then_some(MetaError::CsFull)
     }
 

@@ -15,6 +15,7 @@ mod placing;
 mod registration;
 mod reservations;
 pub(crate) mod shard_targets;
+mod sites;
 mod space;
 
 pub(crate) use address_updates::Sent;
@@ -169,6 +170,7 @@ struct TermState {
     cut_off: BTreeMap<(SessionId, CsId), Nanos>,
     address_changes: AddressChanges,
     deletions: Deletions,
+    sites: sites::Sites,
 }
 
 /// Returns the bytes that new replicas must leave free on a server with this capacity.
@@ -190,6 +192,7 @@ impl ChunkServers {
             self.servers.entry(cs).or_insert_with(|| Server::unregistered(&record.addr, &record.host, cx.now));
         }
         self.reports.values_mut().for_each(Report::forget_proposals);
+        self.refresh_sites(cx);
     }
 
     pub fn end_term(&mut self, discarded: &mut Discarded) {

@@ -1,9 +1,10 @@
 //! Chooses servers for replicas by passing the leader's view of the chunk servers to [`placement`].
 
 use super::move_history::MoveHistory;
+use super::sites::Sites;
 use super::{ChunkServers, Server};
 use crate::context::Context;
-use meta_state::{ROOT, State};
+use meta_state::ROOT;
 use placement::{Domain, Replicas, Rule, Tiers};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,8 +38,8 @@ pub(crate) struct Placing<'a> {
     cache: &'a PlacementCache,
     /// Servers that accept no replicas because theirs are being rebuilt elsewhere.
     excluded: &'a BTreeSet<CsId>,
-    state: &'a State,
-    now: Nanos,
+    sites: &'a Sites,
+    cx: &'a Context,
 }
 
 impl Placing<'_> {
@@ -56,7 +57,49 @@ impl Placing<'_> {
     }
     /// Like [`Self::choose`], but never chooses a server in `not`. Those servers do not occupy their domains.
     pub fn choose_excluding(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
-        self.with(|cached| cached.table.choose(n, rule, members, |cs| self.is_eligible(cs) && !not.contains(&cs), seed))
+        let n = n.min(self.sites.new_replicas_max(self.cx, rule, members));
+        let mut chosen = self.with(|cached| {
+            cached.table.choose(n, rule, members, |cs| self.is_eligible(cs) && !not.contains(&cs), seed)
+        });
+        self.sites.keep_shares(self.cx, rule, members, &mut chosen);
+        chosen
+    }
+    /// Whether a new chunk may be created on these servers.
+    pub fn suffices(&self, rule: Rule, servers: &[CsId]) -> bool {
+        servers.len() >= rule.min && self.sites.second_site_servers(self.cx, rule, servers).is_empty()
+    }
+    /// Chooses the servers for a new chunk, if there are enough.
+    pub fn choose_all(&self, rule: Rule, seed: u64) -> Option<Vec<CsId>> {
+        Some(self.choose(rule.replicas, rule, &[], seed)).filter(|servers| self.suffices(rule, servers))
+    }
+    /// Chooses a server that `is_suitable` to give a chunk on `kept` the second site that it needs. It may be slow, and with
+    /// `is_urgent` it may use the reserved margin of its disk.
+    pub fn choose_in_second_site(
+        &self,
+        rule: Rule,
+        kept: &[CsId],
+        is_urgent: bool,
+        is_suitable: impl Fn(CsId) -> bool,
+        seed: u64,
+    ) -> Option<CsId> {
+        let is_usable =
+            |cs, s: &Server| s.is_running(self.cx.now) && self.is_in_use(cs, s) && (is_urgent || s.free() > 0);
+        let mut all = self.sites.second_site_servers(self.cx, rule, kept);
+        all.retain(|cs| is_suitable(*cs) && self.servers.get(cs).is_some_and(|server| is_usable(*cs, server)));
+        if all.iter().any(|cs| self.is_eligible(*cs)) {
+            all.retain(|cs| self.is_eligible(*cs));
+        }
+        self.choose_among(|cs| all.contains(&cs), all.len().min(1), rule, kept, seed).pop()
+    }
+    /// Gives the `servers` of a new chunk one in a second site, if they need that. See [`Self::choose_in_second_site`].
+    pub fn add_second_site(&self, rule: Rule, servers: &mut Vec<CsId>, is_urgent: bool, seed: u64) {
+        if !servers.is_empty()
+            && self.sites.count() > 0
+            && let Some(cs) = self.choose_in_second_site(rule, servers, is_urgent, |_| true, seed)
+        {
+            servers.truncate(rule.replicas - 1);
+            servers.push(cs);
+        }
     }
     /// Like [`Self::choose`], but among the `candidates`, however full they are.
     pub fn choose_among(
@@ -73,7 +116,7 @@ impl Placing<'_> {
     pub fn choose_slow(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         let is_slow = |cs: CsId| {
             let Some(s) = self.servers.get(&cs).filter(|_| !not.contains(&cs)) else { return false };
-            s.is_running(self.now) && s.is_slow(self.now) && self.is_in_use(cs, s) && s.free() > 0
+            s.is_running(self.cx.now) && s.is_slow(self.cx.now) && self.is_in_use(cs, s) && s.free() > 0
         };
         self.choose_among(is_slow, n, rule, members, seed)
     }
@@ -83,7 +126,7 @@ impl Placing<'_> {
         let mut all = self.choose(n, rule, members, seed);
         if all.len() < n {
             let taken = [members, all.as_slice()].concat();
-            let runs = |cs: CsId| self.servers.get(&cs).is_some_and(|s| s.is_running(self.now));
+            let runs = |cs: CsId| self.servers.get(&cs).is_some_and(|s| s.is_running(self.cx.now));
             all.extend(
                 self.with(|cached| {
                     cached.table.choose(n - all.len(), Rule { strict: false, ..rule }, &taken, runs, seed)
@@ -126,7 +169,7 @@ impl Placing<'_> {
         let bytes = |cs| self.replica_bytes(chunk).min(self.servers.get(&cs).map_or(u64::MAX, average));
         let replicas = Replicas { members, kept: self.local_member(members, home), bytes: &bytes };
         let mut moves = self.cache.moves.borrow_mut();
-        moves.expire(self.now);
+        moves.expire(self.cx.now);
         let is_open = |cs| self.is_eligible(cs) && !moves.contains(chunk, cs);
         self.with(|cached| cached.table.rebalance(rule, replicas, is_open, seed))
     }
@@ -153,15 +196,18 @@ impl Placing<'_> {
         self.servers.get(&cs).is_some_and(|s| self.is_responsive(s) && self.is_in_use(cs, s) && s.free() > 0)
     }
     fn is_responsive(&self, s: &Server) -> bool {
-        s.is_running(self.now) && !s.is_slow(self.now)
+        s.is_running(self.cx.now) && !s.is_slow(self.cx.now)
     }
-    /// Returns true unless the server has failed or is being emptied.
+    /// Returns true unless the server has failed, is being emptied, or lacks a site.
     fn is_in_use(&self, cs: CsId, s: &Server) -> bool {
-        s.last_error.is_empty() && s.admin_state.is_in_service() && !self.excluded.contains(&cs)
+        s.last_error.is_empty()
+            && s.admin_state.is_in_service()
+            && !self.excluded.contains(&cs)
+            && self.sites.admits(self.cx, cs)
     }
     /// Returns true if a server has neither registered with this leader nor timed out.
     pub fn has_unregistered_servers(&self) -> bool {
-        self.servers.values().any(|s| !s.registered && !s.is_dead(self.now))
+        self.servers.values().any(|s| !s.registered && !s.is_dead(self.cx.now))
     }
     /// Counts the servers that take no replicas under `rule` now but are expected to again without an operator's help.
     /// The `offline` ones count only if the caller `waits_for_offline`.
@@ -180,15 +226,15 @@ impl Placing<'_> {
     /// Records a move that has not been proposed yet, and reserves space for it.
     pub fn record_move(&self, chunk: ChunkId, to: CsId) {
         self.reserve_bytes(to, self.replica_bytes(chunk));
-        let members = self.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
-        self.cache.moves.borrow_mut().record(self.now, chunk, members.iter().map(|member| member.cs).chain([to]));
+        let members = self.cx.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
+        self.cache.moves.borrow_mut().record(self.cx.now, chunk, members.iter().map(|member| member.cs).chain([to]));
     }
     pub fn reserve_bytes(&self, cs: CsId, bytes: u64) {
         self.with(|cached| cached.table.reserve(cs, bytes));
     }
     /// Returns an upper bound for the size of a replica of this chunk, based on the committed file size.
     pub fn replica_bytes(&self, chunk: ChunkId) -> u64 {
-        let file = self.state.chunk(chunk).and_then(|c| Some((c.index, self.state.inode(c.ino)?)));
+        let file = self.cx.state.chunk(chunk).and_then(|c| Some((c.index, self.cx.state.inode(c.ino)?)));
         file.map_or(0, |(index, i)| {
             let log2 = u32::from(i.layout.chunk_log2);
             i.attr.size.saturating_sub(u64::from(index) << log2).min(1 << log2)
@@ -196,11 +242,12 @@ impl Placing<'_> {
     }
     fn with<T>(&self, f: impl FnOnce(&mut CachedTable) -> T) -> T {
         let mut places = self.cache.table.borrow_mut();
-        let good =
-            |cached: &CachedTable| self.now.since(cached.at) < REFRESH_INTERVAL && cached.servers == self.servers.len();
+        let good = |cached: &CachedTable| {
+            self.cx.now.since(cached.at) < REFRESH_INTERVAL && cached.servers == self.servers.len()
+        };
         let made = match places.take().filter(good) {
             Some(cached) => places.insert(cached),
-            None => places.insert(CachedTable { at: self.now, servers: self.servers.len(), table: self.table() }),
+            None => places.insert(CachedTable { at: self.cx.now, servers: self.servers.len(), table: self.table() }),
         };
         f(made)
     }
@@ -208,7 +255,7 @@ impl Placing<'_> {
         // Count joining replicas in full. Their servers have reported little of them so far, and concurrent joins would
         // overfill a server.
         let mut coming: BTreeMap<CsId, (u64, u64)> = BTreeMap::new();
-        for (c, j) in self.state.joining().filter_map(|c| Some((c, self.state.chunk(c)?.view.joiner?))) {
+        for (c, j) in self.cx.state.joining().filter_map(|c| Some((c, self.cx.state.chunk(c)?.view.joiner?))) {
             let (n, bytes) = coming.entry(j.cs).or_default();
             (*n, *bytes) = (*n + 1, *bytes + self.replica_bytes(c));
         }
@@ -222,7 +269,7 @@ impl Placing<'_> {
             // Replica counts change faster than servers report, so extrapolate the usage. A replica that was joining at
             // the time of the report is partly included in it.
             let (n, bytes) = coming.get(cs).copied().unwrap_or_default();
-            let (replicas, then) = (self.state.replicas_on(*cs), s.replicas);
+            let (replicas, then) = (self.cx.state.replicas_on(*cs), s.replicas);
             let each = s.space.allocated / then.max(1);
             let new = replicas.saturating_sub(then).saturating_sub(n);
             let used = s.space.allocated.saturating_add(new * each).saturating_add(bytes);
@@ -231,7 +278,7 @@ impl Placing<'_> {
             let ([room, row, rack], host) =
                 (&site.location, if site.host_id.is_empty() { &s.host } else { &site.host_id });
             let server = placement::Server { cs: *cs, capacity: s.space.capacity, used };
-            ([room, row, rack, host].map(String::as_str), s.tier(), server)
+            ([self.cx.state.sites().site_of(*cs).unwrap_or(room), row, rack, host], s.tier(), server)
         });
         Tiers::new(&all.collect::<Vec<_>>())
     }
@@ -240,7 +287,7 @@ impl Placing<'_> {
 impl ChunkServers {
     pub fn placing<'a>(&'a self, cx: &'a Context) -> Placing<'a> {
         let (servers, cache, excluded) = (&self.servers, &self.placement_cache, &self.leaving);
-        Placing { servers, cache, excluded, state: &cx.state, now: cx.now }
+        Placing { servers, cache, excluded, sites: self.sites(), cx }
     }
     /// Discards the placement table after a change of servers, their capacities or their replicas.
     pub fn invalidate_placement(&mut self) {
@@ -257,7 +304,18 @@ impl ChunkServers {
         seed: u64,
     ) -> Option<CsId> {
         let (placing, rule) = (self.placing(cx), cx.rule_of(chunk));
-        let chosen = *placing.choose(1, rule, members, seed).first()?;
+        let Some(chosen) = placing.choose(1, rule, members, seed).pop() else {
+            // No other site takes the share of a full one, and a former replica needs little space.
+            let has_base =
+                |cs: &CsId| self.sites().count() > 0 && !members.contains(cs) && cx.state.has_resync_base(*cs, chunk);
+            let is_usable = |cs: &CsId| {
+                self.get(*cs).is_some_and(|s| s.is_running(cx.now) && placing.is_in_use(*cs, s))
+                    && !self.is_out_of_space(*cs)
+            };
+            let mut usable = Vec::from_iter(former.iter().copied().filter(has_base).filter(is_usable));
+            self.sites().keep_shares(cx, rule, members, &mut usable);
+            return usable.first().copied();
+        };
         let former = former.iter().copied().filter(|cs| placing.is_eligible(*cs));
         let former = former.filter(|cs| !members.contains(cs) && cx.state.has_resync_base(*cs, chunk));
         let mut former = former.filter(|cs| rule.allows(self.servers[cs].tier()));
@@ -275,7 +333,9 @@ impl ChunkServers {
         let lacks_space = |cs| self.is_out_of_space(cs) || self.get(cs).is_none_or(|server| server.free() < needed);
         let unsuitable = Vec::from_iter(self.ids().filter(|cs| *cs == old || lacks_space(*cs)));
         let fast = placing.choose_excluding(&unsuitable, 1, rule, &others, seed).pop();
-        fast.or_else(|| placing.choose_slow(&unsuitable, 1, rule, &others, seed).pop())
+        let successor = fast.or_else(|| placing.choose_slow(&unsuitable, 1, rule, &others, seed).pop())?;
+        let [before, after] = [old, successor].map(|cs| [&others[..], &[cs]].concat());
+        (!self.sites().forbids(cx, rule, &before, &after)).then_some(successor)
     }
     /// Returns the servers' total deficit in bytes under the root directory's layout.
     pub fn imbalance(&self, cx: &Context) -> u64 {

@@ -71,6 +71,9 @@ impl ChunkServers {
         (server.addr, server.host, server.site, server.proxy) = (addr.clone(), host.clone(), Some(site), proxy);
         (server.space, server.reserved) = (space, super::reserved_bytes(cx, space.capacity));
         server.replicas = cx.state.replicas_on(cs);
+        if cx.state.server(cs).is_some() {
+            server.propose_location(cx, log, cs);
+        }
         self.share_free_space(cx, cs, incarnation);
         self.invalidate_placement();
         fx.address.push((NodeId::Cs(cs), addr.clone()));

@@ -78,7 +78,8 @@ impl ChunkServers {
             let (rule, norm) = (cx.rule(layout), usize::from(layout.norm));
             let (any, reserved) =
                 (placing.choose(norm, rule, &[], 0), placing.choose_excluding(&unreserved, norm, rule, &[], 0));
-            reserved.len() >= any.len().max(layout.min.into())
+            reserved.len() >= any.len()
+                && placing.suffices(rule, &reserved)
                 && placing.spread(rule.domain, &reserved) >= placing.spread(rule.domain, &any)
         };
         // An older server would not receive the writes if it became a member.
@@ -107,6 +108,7 @@ impl ChunkServers {
                 chosen.extend(placing.choose_among(has_some, wanted.saturating_sub(chosen.len()), rule, &chosen, seed));
                 chosen.extend(placing.choose(wanted.saturating_sub(chosen.len()), rule, &chosen, seed));
             }
+            placing.add_second_site(rule, &mut chosen, true, seed);
             chosen
         }
     }

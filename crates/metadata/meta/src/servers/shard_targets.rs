@@ -1,6 +1,7 @@
 //! Chooses the servers for shards. Unlike replicas, two shards are never put into one failure domain, because the failure of that
 //! would then cost more than the scheme suggests.
 
+use super::sites::even_share;
 use super::{ChunkServers, Server};
 use crate::context::Context;
 use meta_state::StripeRecord;
@@ -100,6 +101,17 @@ impl<'a> Targets<'a> {
             .or_else(|| self.choose_among(is_open, self.rule.replicas, &[], seed))
     }
 
+    /// Whether a new stripe is spread over the sites as evenly as their servers allow, including those that are down or full. It
+    /// replaces replicas that survive the loss of a site.
+    fn is_even(&self, chosen: &[CsId]) -> bool {
+        let is_allowed = |cs: &&CsId| {
+            self.servers.get(**cs).is_some_and(|server| server.site.is_none() || self.rule.allows(server.tier()))
+        };
+        let domains = |site: &[CsId]| self.spread(&Vec::from_iter(site.iter().filter(is_allowed).copied()));
+        let share = even_share(chosen.len(), Vec::from_iter(self.servers.sites().servers().map(domains)).into_iter());
+        self.servers.sites().servers().all(|site| chosen.iter().filter(|cs| site.contains(cs)).count() <= share)
+    }
+
     fn choose_among(
         &self,
         is_open: impl Fn(CsId) -> bool,
@@ -107,8 +119,21 @@ impl<'a> Targets<'a> {
         occupied: &[CsId],
         seed: u64,
     ) -> Option<Vec<CsId>> {
-        let chosen = self.servers.placing(self.cx).choose_among(is_open, count, self.rule, occupied, seed);
-        (self.spread(&[occupied, &chosen].concat()) == self.spread(occupied) + count).then_some(chosen)
+        let placing = self.servers.placing(self.cx);
+        let mut chosen = placing.choose_among(&is_open, count, self.rule, occupied, seed);
+        if self.rule.has_sites && self.spread(&[occupied, &chosen].concat()) < self.spread(occupied) + count {
+            // A small site has too few domains for its share, so the shards are placed one by one.
+            chosen.clear();
+            for step in 0..count as u64 {
+                let taken = [occupied, &chosen].concat();
+                let is_apart =
+                    |cs: &CsId| is_open(*cs) && self.spread(&[&taken[..], &[*cs]].concat()) > self.spread(&taken);
+                let apart = Vec::from_iter(self.servers.ids().filter(is_apart));
+                chosen.push(placing.choose_among(|cs| apart.contains(&cs), 1, self.rule, &taken, seed ^ step).pop()?);
+            }
+        }
+        let is_spread = self.spread(&[occupied, &chosen].concat()) == self.spread(occupied) + count;
+        (is_spread && (!occupied.is_empty() || self.is_even(&chosen))).then_some(chosen)
     }
 }
 

@@ -3,24 +3,36 @@
 use super::ChunkServers;
 use crate::context::Context;
 use meta_state::{ROOT, StripeTotals};
-use types::Layout;
+use placement::Rule;
+use std::collections::BTreeMap;
+use types::{CsId, Layout};
 
 impl ChunkServers {
     /// Returns the total and the free space for files with this layout, in bytes.
     pub fn space(&self, cx: &Context, layout: &Layout) -> (u64, u64) {
         let rule = cx.rule(layout);
-        let usable_servers = self
-            .servers
-            .values()
-            .filter(|s| s.is_running(cx.now) && s.admin_state.is_in_service() && rule.allows(s.tier()));
+        let usable_servers = self.servers.iter().filter(|(cs, s)| {
+            s.is_running(cx.now)
+                && self.sites().admits(cx, **cs)
+                && s.admin_state.is_in_service()
+                && rule.allows(s.tier())
+        });
         let (total, free): (Vec<u64>, Vec<u64>) = usable_servers
-            .map(|s| {
+            .clone()
+            .map(|(_, s)| {
                 let usable = s.space.capacity.saturating_sub(s.reserved);
                 let free = if s.last_error.is_empty() { s.free() } else { 0 };
                 (usable, free)
             })
             .unzip();
-        let replicas = |v| placeable(v, layout.norm.into(), layout.min.into());
+        let norm = rule.replicas.min(self.sites().new_replicas_max(cx, rule, &[]));
+        let replicas = |space: Vec<u64>| {
+            let mut sites: BTreeMap<_, u64> = BTreeMap::new();
+            for ((cs, _), bytes) in usable_servers.clone().zip(&space).filter(|_| rule.has_sites) {
+                *sites.entry(cx.state.sites().site_of(*cs)).or_default() += bytes;
+            }
+            placeable(space, norm, rule.min).min(placeable_in_sites(sites.into_values().collect(), norm))
+        };
         // Stripes count with their content, so encoding adds to the total as much as to the free space.
         let StripeTotals { content_blocks, stored_blocks, .. } = cx.state.stripes().totals();
         let gained =
@@ -28,9 +40,33 @@ impl ChunkServers {
         (replicas(total) + gained, replicas(free))
     }
 
+    /// Whether some of these servers are full, and none of the others is expected back.
+    pub fn are_full(&self, cx: &Context, rule: Rule, servers: &[CsId]) -> bool {
+        let is_full = |cs: &CsId| {
+            self.get(*cs).is_some_and(|s| {
+                s.is_running(cx.now) && (s.free() == 0 || self.is_out_of_space(*cs) || !rule.allows(s.tier()))
+            })
+        };
+        servers.iter().any(is_full) && !self.expected_back(cx).iter().any(|cs| servers.contains(cs))
+    }
+
     /// Like [`Self::space`], for the layout of the root directory.
     pub fn default_space(&self, cx: &Context) -> (u64, u64) {
         cx.state.inode(ROOT).map_or((0, 0), |root| self.space(cx, &root.layout))
+    }
+}
+
+/// Returns the bytes that can be stored with `norm` replicas that are spread evenly over sites with this much space.
+fn placeable_in_sites(sites: Vec<u64>, norm: usize) -> u64 {
+    match sites.len() {
+        ..2 => u64::MAX,
+        count if norm <= count => placeable(sites, norm, norm.min(2)),
+        count => {
+            let share = |space: &u64| space / (norm / count) as u64;
+            // With three sites, the other two continue when one is full.
+            let with_space = sites.iter().filter(|space| **space > 0);
+            if with_space.clone().count() < 2 { 0 } else { with_space.map(share).min().unwrap_or(0) }
+        }
     }
 }
 
@@ -51,7 +87,14 @@ fn placeable(mut space: Vec<u64>, norm: usize, min: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::placeable;
+    use super::{placeable, placeable_in_sites};
+
+    #[test]
+    fn the_smaller_site_limits_the_space() {
+        assert_eq!([1, 2, 3, 4].map(|norm| placeable_in_sites(vec![100, 20], norm)), [120, 20, 20, 10]);
+        assert_eq!([1, 2, 4].map(|norm| placeable_in_sites(vec![100, 0], norm)), [100, 0, 0]);
+        assert_eq!(placeable_in_sites(vec![100, 50, 0], 3), 50);
+    }
 
     /// Reference implementation that places one unit at a time on the emptiest servers.
     fn greedy(mut space: Vec<u64>, replicas: usize) -> u64 {

@@ -178,8 +178,7 @@ impl SnapshotHandler<'_> {
     fn place_first_chunk(&self, ino: InodeId) -> Option<Vec<CsId>> {
         let layout = self.cx.state.inode(ino)?.layout;
         let (rule, seed) = (self.cx.rule(&layout), self.log.seed(ChunkId::NONE));
-        let servers = self.servers.placing(self.cx).choose(usize::from(layout.norm), rule, &[], seed);
-        (servers.len() >= usize::from(layout.min)).then_some(servers)
+        self.servers.placing(self.cx).choose_all(rule, seed)
     }
 
     pub fn on_op_applied(&mut self, op: OpId, change: &Change, outcome: &Outcome) {

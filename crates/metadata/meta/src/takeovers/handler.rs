@@ -252,6 +252,12 @@ impl TakeoverHandler<'_> {
                 Action::AllocateIds(count) => {
                     self.log.propose(cx, &Command::MintReplicaIds { chunk, count }, OnApply::Takeover { chunk, epoch });
                 }
+                // A server that has yet to register with this leader may be able to take the replica.
+                Action::DeclareSitesDown { .. } if self.servers.placing(cx).has_unregistered_servers() => {}
+                Action::DeclareSitesDown { kept } => {
+                    let members = cx.state.chunk(chunk).into_iter().flat_map(|record| record.view.members);
+                    self.servers.give_up_sites(cx, &Vec::from_iter(members.map(|member| member.cs)), &kept);
+                }
                 Action::ReportLateRecords(session) => self.report_late_records(session, ino),
                 Action::ConfirmLeadership if cx.now < self.takeovers.next_confirmation => {}
                 Action::ConfirmLeadership => {
@@ -356,6 +362,20 @@ impl Servers for ServersFor<'_> {
 
     fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId> {
         self.servers.placing(self.cx).choose_urgent(n, self.rule, members, self.seed)
+    }
+
+    fn lacks_second_site(&self, members: &[CsId], kept: &[CsId]) -> bool {
+        self.servers.sites().forbids(self.cx, self.rule, members, kept)
+    }
+
+    fn choose_in_second_site(&self, members: &[CsId], kept: &[CsId]) -> Option<CsId> {
+        self.servers.placing(self.cx).choose_in_second_site(
+            self.rule,
+            kept,
+            true,
+            |cs| !members.contains(&cs),
+            self.seed,
+        )
     }
 
     fn have_holders_stopped(&self) -> bool {

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::hold::Hold;
 use crate::joins::Joins;
 use crate::leases::Leases;
-use crate::limits::{DELAYED_TAKEOVERS_MAX, TICK, takeovers_max};
+use crate::limits::{DELAYED_TAKEOVERS_MAX, TAKEOVERS_MAX, TICK, takeovers_max};
 use crate::views::Views;
 use marks::coverage_point;
 use queue::TakeoverQueue;
@@ -177,7 +177,12 @@ impl Takeovers {
 
     fn start_queued(&mut self, cx: &Context, leases: &mut Leases, views: &mut Views, joins: &mut Joins) {
         // The limit matters if the queue holds the chunks of a large file that has been deleted.
-        let most = takeovers_max(cx.state.replicas().servers().len());
+        // Without a site, every chunk needs a takeover, and each commit waits for the distant witness.
+        let most = if cx.state.sites().has_down_site() {
+            TAKEOVERS_MAX
+        } else {
+            takeovers_max(cx.state.replicas().servers().len())
+        };
         for _ in 0..4 * most {
             if self.running.len() >= most || self.delayed.len() >= DELAYED_TAKEOVERS_MAX {
                 return;
@@ -221,9 +226,13 @@ impl Takeovers {
             [one] => *one,
             _ => SessionId::NONE,
         };
+        let sites = cx.state.sites();
+        let in_down_site =
+            view.members.iter().filter(|member| sites.site_of(member.cs).is_some_and(|site| sites.is_down(site)));
+        let accused = views.unwanted_members(chunk).chain(in_down_site.copied()).collect();
         let takeover =
             Takeover::new(rules, chunk, epoch, usize::from(record.min), view, ReplicaId(record.initial), against, now);
-        let accused = views.unwanted_members(chunk).collect();
+
         let takeover =
             takeover.with_suspects(accused).with_previous_seal(self.seals.get(&chunk).copied()).retrying(retry);
         self.running.insert(chunk, Running { takeover, ino: record.ino, restarts, replied_at: now });

@@ -16,6 +16,9 @@ use meta_state::{Command, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, InodeId, Member, Nanos, ViewVer};
 
+/// A member that is reported again within this time has answered the takeover, but still fails its writes.
+const REPLACEMENT_TTL: Nanos = Nanos::from_secs(30);
+
 /// A lease holder's unconfirmed complaint about a member.
 #[derive(Clone, Copy, Debug)]
 struct Complaint {
@@ -32,6 +35,8 @@ pub(crate) struct Views {
     /// Members to drop unless they reply during the takeover of their chunk.
     unwanted: BTreeSet<(ChunkId, Member)>,
     pub full_members: FullMembers,
+    /// The last members of their sites that a takeover was recently started to replace, and when.
+    to_replace: BTreeMap<(ChunkId, Member), Nanos>,
 }
 
 impl Views {
@@ -82,6 +87,7 @@ impl Views {
     /// Removes complaints that were not repeated in time.
     pub fn expire_complaints(&mut self, cx: &Context) {
         let now = cx.now;
+        self.to_replace.retain(|_, since| now.since(*since) < REPLACEMENT_TTL);
         let before = self.complaints.len();
         self.complaints.retain(|_, complaint| now.since(complaint.newest) <= COMPLAINT_TTL);
         if self.complaints.len() < before {

@@ -12,7 +12,7 @@ use crate::sessions::Sessions;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{ViewChange, messages};
-use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, NodeId, SessionId, ViewVer};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Nanos, NodeId, SessionId, View, ViewVer};
 use wire::hello::Features;
 use wire::jobs::Job;
 use wire::meta::{DropReason, ViewRequest};
@@ -124,10 +124,11 @@ impl ViewHandler<'_> {
         let (gone, alone) = (dead(&member), others().all(dead));
         let complaint = self.views.complaints.entry((chunk, member)).or_insert(Complaint { first: now, newest: now });
         complaint.newest = now;
+        let since = complaint.first;
         if !proof && !gone {
             let client = self.sessions.get(by);
             let can_detour = client.is_some_and(|c| self.cx.client_supports(c.incarnation, Features::WITNESSES));
-            let reporter = Reporter { session: by, can_detour, since: complaint.first };
+            let reporter = Reporter { session: by, can_detour, since };
             match self.servers.judge_complaint(self.cx, &view, member.cs, reporter, fx) {
                 Verdict::Confirmed => {}
                 Verdict::Wait => return,
@@ -149,12 +150,16 @@ impl ViewHandler<'_> {
             coverage_point!("views.all-silent");
             return;
         }
+        let is_last_of_site = self.servers.is_needed_for_second_site(self.cx, chunk, &view, member.cs);
+        if is_last_of_site && !proof && !self.has_replacement_in_second_site(chunk, &view, member.cs, since) {
+            return;
+        }
         self.views.complaints.remove(&(chunk, member));
         // A replica that is unclean or has an unexpected id may hold the last of some data, which only a takeover can
         // determine. Likewise, dropping an unresponsive member while another is unclean may drop the last good replica.
         let doubtful = others().any(|other| self.servers.is_unverified(chunk, other));
         let lost = matches!(reason, DropReason::Refused(Refusal::Unclean | Refusal::NoReplica)) || doubtful;
-        if view.members.len() > usize::from(record.min) && !lost {
+        if view.members.len() > usize::from(record.min) && !lost && !is_last_of_site {
             self.drop_member(by, chunk, view.ver, member, reason);
         } else {
             // The member cannot simply be dropped. Revoke the lease, so that a takeover repairs the chunk by merging or
@@ -165,9 +170,29 @@ impl ViewHandler<'_> {
                 self.views.full_members.insert(now, ino, chunk, member.cs);
             }
             self.views.unwanted.insert((chunk, member));
+            self.views.to_replace.extend((is_last_of_site && !proof && !gone).then_some(((chunk, member), now)));
             self.leases.mark_unsettled(ino, chunk);
             self.leases.revoke_all(self.cx, self.sessions, ino, fx);
         }
+    }
+
+    /// Whether a server that has been heard from `since` the complaint began can replace the member on `cs`. Otherwise the whole
+    /// site may have failed, and the holder keeps its lease until that is declared down.
+    fn has_replacement_in_second_site(&mut self, chunk: ChunkId, view: &View, cs: CsId, since: Nanos) -> bool {
+        let members = Vec::from_iter(view.members.iter().map(|member| member.cs));
+        let kept = Vec::from_iter(members.iter().copied().filter(|other| *other != cs));
+        let (placing, rule) = (self.servers.placing(self.cx), self.cx.rule_of(chunk));
+        let was_tried = view.on(cs).is_some_and(|member| self.views.to_replace.contains_key(&(chunk, member)));
+        let [exists, is_confirmed] = [Nanos::ZERO, since].map(|since| {
+            let is_suitable = |other| {
+                !was_tried && other != cs && self.servers.get(other).is_some_and(|server| server.last_seen > since)
+            };
+            placing.choose_in_second_site(rule, &kept, true, is_suitable, 0).is_some()
+        });
+        if !exists && !placing.has_unregistered_servers() {
+            self.servers.give_up_sites(self.cx, &members, &kept);
+        }
+        is_confirmed
     }
 
     /// Handles a holder's report that a member is slow. The member is dropped only if its server also measures a slow
@@ -178,7 +203,9 @@ impl ViewHandler<'_> {
         let dead = |other: &Member| self.servers.is_dead(self.cx, other.cs);
         let others = || record.view.members.iter().filter(|other| other.cs != member.cs);
         let slow = self.servers.get(member.cs).is_some_and(|s| s.is_slow(now));
-        let enough = record.view.members.len() > usize::from(record.min) && !others().all(dead);
+        let enough = record.view.members.len() > usize::from(record.min)
+            && !others().all(dead)
+            && !self.servers.is_needed_for_second_site(self.cx, chunk, &record.view, member.cs);
         if slow && enough && !others().any(|other| self.servers.is_unverified(chunk, other)) {
             coverage_point!("views.spared");
             self.drop_member(by, chunk, record.view.ver, member, DropReason::Late);

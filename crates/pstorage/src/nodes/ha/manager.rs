@@ -59,6 +59,10 @@ pub fn run(at: &ClusterSpec, a: &HaManager) -> Result<ExitCode> {
         Some(guard) => worker::run(&site, guard),
         None if a.clean_up => guard::clean_up(&site),
         None if a.resign => resignation::send(&site),
+        None if session::location::is_witness() => {
+            tracing::info!("this host is a witness, and runs no resources");
+            Ok(())
+        }
         None => guard::run(&site, a.watchdog.clone().or_else(default_watchdog), a.agent),
     }?;
     Ok(ExitCode::SUCCESS)

@@ -214,6 +214,10 @@ pub struct Scheduler {
 pub(super) fn scheduler(at: &ClusterSpec, a: &Scheduler) -> Result<()> {
     lifecycle::stop_with_parent(a.exit_with_parent)?;
     lifecycle::logging::log_as_server("backups".into());
+    if session::location::is_witness() {
+        tracing::info!("this host is a witness, and runs no backups");
+        return Ok(());
+    }
     host::open_files::raise_limit();
     // An agent's child inherits its protection from the OOM killer. The scheduler works without either change.
     _ = std::fs::write("/proc/self/oom_score_adj", "0");

@@ -90,7 +90,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- if ne (include "pstorage.driverName" .) "csi.pstorage" }}
 - --driver-name={{ include "pstorage.driverName" . }}
 {{- end }}
-{{- if .Values.storageCapacity }}
+{{- if or .Values.storageCapacity .Values.zones }}
 - --topology
 {{- end }}
 {{- end }}

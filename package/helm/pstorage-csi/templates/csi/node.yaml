@@ -2,7 +2,9 @@
 {{- $kubelet := .Values.node.kubeletDir | trimSuffix "/" }}
 {{- $plugin := printf "%s/plugins/%s" $kubelet (include "pstorage.driverName" .) }}
 {{- $metrics := .Values.node.metrics }}
+{{- $config := "/etc/pstorage" }}
 {{- with .Values.storage }}
+{{- $config = include "pstorage.dataDir" $ }}
 {{- $metrics = $metrics | default (printf "127.0.0.1:%d" (add .port 3)) }}
 {{- end }}
 apiVersion: apps/v1
@@ -60,6 +62,9 @@ spec:
             - {name: mount-options, mountPath: /run/mount}
             - {name: state, mountPath: /state, readOnly: true}
             - {name: logs, mountPath: /var/log/pstorage}
+            {{- if .Values.zones }}
+            - {name: location, mountPath: /etc/pstorage/location, readOnly: true}
+            {{- end }}
             {{- if include "pstorage.encryptionSecret" . }}
             - {name: encryption-keys, mountPath: /etc/pstorage/encryption-keys, readOnly: true}
             {{- end }}
@@ -87,5 +92,8 @@ spec:
         # systemd finds the option _netdev here.
         - {name: mount-options, hostPath: {path: /run/mount, type: DirectoryOrCreate}}
         - {name: logs, hostPath: {path: /var/log/pstorage, type: DirectoryOrCreate}}
+        {{- if .Values.zones }}
+        - {name: location, hostPath: {path: {{ printf "%s/location" $config | quote }}, type: File}}
+        {{- end }}
         {{- include "pstorage.encryptionVolume" . | nindent 8 }}
         {{- include "pstorage.secretVolumes" (list . "node.key") | nindent 8 }}

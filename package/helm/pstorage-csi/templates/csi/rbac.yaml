@@ -33,7 +33,7 @@ rules:
     verbs: [get, list, watch, update, patch]
   - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents/status], verbs: [update, patch]}
   {{- end }}
-  {{- if .Values.storageCapacity }}
+  {{- if or .Values.storageCapacity .Values.zones }}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
   {{- end }}
   {{- if .Values.failover }}

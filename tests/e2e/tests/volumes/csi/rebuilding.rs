@@ -66,8 +66,11 @@ fn a_running_plugin_follows_the_stored_servers() -> Result<()> {
             fs::write(d.cluster.path("servers.json"), json!({ "bootstrap": [], "addresses": [address] }).to_string())
         };
         store(format!("{}:9", d.cluster.address(1)))?;
+        fs::create_dir_all(d.cluster.path("a"))?;
+        fs::write(d.cluster.path("a/location"), "north.0.0")?;
         let info: NodeGetInfoResponse = d.ok("a", NodeGetInfoRequest {})?;
-        assert_eq!(info.accessible_topology.unwrap().segments["two.csi.pstorage/available"], "true");
+        let segments = info.accessible_topology.unwrap().segments;
+        assert_eq!(json!(segments), json!({ "two.csi.pstorage/available": "true", "two.csi.pstorage/zone": "north" }));
         store(d.cluster.address(1).to_string())?;
         let claim = create(d, "db", creation("pvc-1", 32, capability("ext4", SingleNodeWriter), None))?;
         let starts = || fs::read_to_string(d.cluster.path("a.log")).unwrap().matches("Serving").count();

@@ -198,3 +198,12 @@ fn no_combination_of_failures_loses_the_quorum() {
         }
     }
 }
+
+#[test]
+fn no_site_gets_a_majority_of_five_servers() {
+    let servers = |rooms: &str| {
+        let hosts = Vec::from_iter(rooms.chars().map(|room| [room; 4].map(String::from)));
+        wanted(hosts_that_count(hosts.iter()))
+    };
+    assert_eq!(["aabbw", "aaaaabw", "aaaabbw", "aaaabbb"].map(servers), [3, 3, 5, 5]);
+}

@@ -5,7 +5,10 @@ use std::path::Path;
 use testkit::tools::workspace;
 
 /// The codes that a test outside this soak provokes, follows and sees clear, with its file below `tests/e2e`.
-const TESTED_ELSEWHERE: [(&str, &str); 4] = [
+const TESTED_ELSEWHERE: [(&str, &str); 7] = [
+    ("no-site", "tests/servers/sites.rs"),
+    ("site-at-risk", "tests/servers/sites.rs"),
+    ("site-down", "tests/servers/sites.rs"),
     ("power-loss", "tests/volumes/power_cut.rs"),
     ("ha-unreadable", "tests/servers/status_faults/warnings/unreadable.rs"),
     ("mixed-versions", "src/operations/upgrade.rs"),

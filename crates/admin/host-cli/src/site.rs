@@ -1,0 +1,81 @@
+//! `site`: lists the sites, and puts this host into one.
+
+use crate::Context;
+use anyhow::Result;
+use host_setup::site::{self, Location};
+use overview::sites::Sites;
+use serde_json::json;
+
+/// List the sites, and put this host into one.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage site list
+  pstorage site set b
+
+A site is a server room or a building that can fail as a whole. `pstorage init` and `pstorage join` take one with --site.")]
+pub struct Site {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// List the sites, and whether the cluster would survive the loss of each.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Example:
+  pstorage site list"
+    )]
+    List,
+    /// Put this host into a site, or make it a witness.
+    #[command(after_help = "Examples:
+  pstorage site set b
+  pstorage site set --witness
+
+It restarts this host's servers, so run it on one host at a time. Sites take effect once all hosts with disks have one. Replicas
+and metadata servers then move until they are spread evenly.")]
+    Set {
+        /// The name of the site.
+        #[arg(value_name = "NAME", value_parser = site::parse, required_unless_present = "witness")]
+        site: Option<Location>,
+        /// Make this host a witness. It must have no disks.
+        #[arg(long, conflicts_with = "site")]
+        witness: bool,
+        /// Do not ask for confirmation.
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+impl Site {
+    pub fn run(&self, context: &Context<'_>) -> Result<()> {
+        match &self.command {
+            Command::List => {
+                let (report, sites) = context.cluster().hosts().sites()?;
+                let sites = Sites::new(&report, &sites);
+                match sites.table() {
+                    _ if self.json => println!("{}", sites.to_json()),
+                    Some(table) => table.print(),
+                    None => {
+                        println!("The cluster has no sites. To add them, run `pstorage site set NAME` on each host.")
+                    }
+                }
+            }
+            Command::Set { site, witness, yes } => {
+                let (location, host) = (site.clone().unwrap_or(Location::Witness), session::host_name());
+                let is_enabled = site::set(context.at, &location, *yes, &context.program()?, &*context.observer())?;
+                match location.site() {
+                    site if self.json => {
+                        println!("{}", json!({ "host": host, "site": site, "witness": witness, "enabled": is_enabled }))
+                    }
+                    Some(site) => println!("Host `{host}` is in site `{site}`."),
+                    None => println!("Host `{host}` is a witness."),
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,334 @@
+//! Presents the sites, and whether the cluster would survive the loss of each.
+
+use crate::advice::Advice;
+use crate::warning::Part;
+use crate::{Verdict, Warning};
+use serde_json::{Value, json};
+use session::monitor::Snapshot;
+use std::collections::BTreeSet;
+use terminal::prometheus::{Metrics, label};
+use terminal::table::{Cell, Table};
+use terminal::{escape, units};
+use types::{Layout, MdsId, NodeId};
+use wire::sites::{SiteReport, SitesReport};
+use wire::status::{ClusterReport, CsReport};
+
+const COLUMNS: &[&str] = &["SITE", "STATE", "HOSTS", "METADATA", "USED", "CAPACITY", "LOSS"];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Up,
+    /// Its servers run, but writes do not wait for it yet, or it lacks recent ones.
+    CatchingUp,
+    Down,
+}
+
+impl State {
+    fn name(self) -> &'static str {
+        match self {
+            State::Up => "up",
+            State::CatchingUp => "catching-up",
+            State::Down => "down",
+        }
+    }
+}
+
+/// A reason why the cluster depends on a site.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Dependency {
+    SoleChunks(u64),
+    UnreplicatedChunks(u64),
+    BlockedChunks(u64),
+    Stripes(u64),
+    NewChunks(Layout),
+    /// Writes do not wait for any other site.
+    NewWrites,
+    Quorum,
+}
+
+fn count(n: u64, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+}
+
+impl Dependency {
+    fn describe(self) -> String {
+        match self {
+            Dependency::SoleChunks(n) => format!("it is the only holder of recent writes to {}", count(n, "chunk")),
+            Dependency::UnreplicatedChunks(n) => {
+                format!("it holds {} of files with one replica, for which a failover can wait too", count(n, "chunk"))
+            }
+            Dependency::BlockedChunks(n) => format!("writes to {} would wait for new replicas", count(n, "chunk")),
+            Dependency::Stripes(n) => format!("{} would be unreadable", count(n, "erasure-coded stripe")),
+            Dependency::NewChunks(Layout { norm, min, .. }) => {
+                format!("files with replicas={norm}:{min} get too few replicas elsewhere")
+            }
+            Dependency::NewWrites => "writes do not wait for another site".into(),
+            Dependency::Quorum => "the other metadata servers are no quorum".into(),
+        }
+    }
+}
+
+/// Whether the cluster would survive the loss of a site.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Survival {
+    Yes,
+    No(Vec<Dependency>),
+    Unknown(&'static str),
+}
+
+impl Survival {
+    fn answer(&self) -> Option<bool> {
+        (!matches!(self, Survival::Unknown(_))).then_some(*self == Survival::Yes)
+    }
+
+    fn describe(&self) -> String {
+        match self {
+            Survival::Yes => "survived".into(),
+            Survival::No(reasons) => format!(
+                "NOT survived: {}",
+                Vec::from_iter(reasons.iter().map(|reason| reason.describe())).join(", and ")
+            ),
+            Survival::Unknown(why) => format!("not assessed: {why}"),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Sites<'a> {
+    cluster: &'a ClusterReport,
+    report: &'a SitesReport,
+}
+
+impl<'a> Sites<'a> {
+    pub fn new(cluster: &'a ClusterReport, report: &'a SitesReport) -> Sites<'a> {
+        Sites { cluster, report }
+    }
+
+    pub fn of(snapshot: &'a Snapshot) -> Sites<'a> {
+        Sites::new(&snapshot.report, &snapshot.sites)
+    }
+
+    fn servers(self, site: &'a SiteReport) -> impl Iterator<Item = &'a CsReport> {
+        self.cluster.cs.iter().filter(|cs| site.cs.contains(&cs.id))
+    }
+
+    fn hosts(self, site: &'a SiteReport) -> Vec<&'a str> {
+        BTreeSet::from_iter(self.servers(site).map(|cs| cs.host.as_str())).into_iter().collect()
+    }
+
+    /// Returns the allocated bytes and the capacity.
+    fn space(self, site: &'a SiteReport) -> [u64; 2] {
+        [self.servers(site).map(|cs| cs.allocated).sum(), self.servers(site).map(|cs| cs.capacity).sum()]
+    }
+
+    fn others_with_disks(self, site: &'a SiteReport) -> impl Iterator<Item = &'a SiteReport> {
+        self.report.sites.iter().filter(|other| other.name != site.name && !other.cs.is_empty())
+    }
+
+    fn is_running(self, mds: MdsId) -> bool {
+        self.cluster.mds.iter().any(|server| server.id == mds && server.alive)
+    }
+
+    fn state(self, site: &'a SiteReport) -> State {
+        match &site.cs[..] {
+            [] if site.mds.iter().any(|mds| self.is_running(*mds)) => State::Up,
+            [] => State::Down,
+            _ if site.is_lost => State::Down,
+            _ if site.behind_since.is_some() => State::CatchingUp,
+            _ => State::Up,
+        }
+    }
+
+    fn survival(self, site: &'a SiteReport) -> Survival {
+        let counted = |n, dependency: fn(u64) -> Dependency| (n > 0).then(|| dependency(n));
+        let is_alone = !site.cs.is_empty() && !site.is_lost && self.others_with_disks(site).all(|other| other.is_down);
+        let replicas = counted(site.sole_chunks, Dependency::SoleChunks)
+            .or(is_alone.then_some(Dependency::NewWrites))
+            .or(counted(site.unreplicated_chunks, Dependency::UnreplicatedChunks))
+            .or(counted(site.blocked_chunks, Dependency::BlockedChunks))
+            .or(site.dependent_layout.map(Dependency::NewChunks));
+        let all =
+            [replicas, counted(site.dependent_stripes, Dependency::Stripes), site.metadata.map(|_| Dependency::Quorum)];
+        let dependencies = Vec::from_iter(all.into_iter().flatten());
+        if !dependencies.is_empty() {
+            Survival::No(dependencies)
+        } else if self.report.counted.is_none() {
+            Survival::Unknown("the replicas are being counted")
+        } else if !self.report.unassigned.is_empty() {
+            Survival::Unknown("some servers are in no site")
+        } else if self.cluster.cs.iter().any(|cs| cs.alive && cs.unclean > 0 && !site.cs.contains(&cs.id)) {
+            Survival::Unknown("replicas in another site are being checked")
+        } else {
+            Survival::Yes
+        }
+    }
+
+    /// The `site` lines of `status`.
+    pub fn lines(self) -> Vec<String> {
+        let line = |site| {
+            let state = match (self.state(site), site.behind_since) {
+                (State::Down, Some(since)) => format!("down since {} UTC", units::time(since)),
+                (state, _) => state.name().replace('-', " "),
+            };
+            format!("{} is {state}; its loss is {}", escape::text(&site.name), self.survival(site).describe())
+        };
+        self.report.sites.iter().map(line).collect()
+    }
+
+    /// The `witness` lines of `status`.
+    pub fn witness_lines(self) -> Vec<String> {
+        let witnesses = self.cluster.mds.iter().filter(|server| self.report.witnesses.contains(&server.id));
+        witnesses.map(|server| format!("metadata server {} ({})", server.id, crate::hosts::mds_state(server))).collect()
+    }
+
+    /// Returns `None` if the cluster has no sites.
+    pub fn table(self) -> Option<Table> {
+        let list = |items: Vec<String>| Cell::text(if items.is_empty() { "-".into() } else { items.join(", ") });
+        let row = |site: &'a SiteReport| {
+            let [used, capacity] = self.space(site).map(|n| Cell::number(units::bytes(n), n as f64));
+            vec![
+                Cell::text(&site.name),
+                Cell::text(self.state(site).name()),
+                list(self.hosts(site).into_iter().map(Into::into).collect()),
+                list(site.mds.iter().map(ToString::to_string).collect()),
+                used,
+                capacity,
+                Cell::text(self.survival(site).describe()),
+            ]
+        };
+        self.report.is_enabled.then(|| Table { columns: COLUMNS, rows: self.report.sites.iter().map(row).collect() })
+    }
+
+    /// The output of `site list --json`, and the value of `sites` in `status --json`.
+    pub fn to_json(self) -> Value {
+        let site = |site: &'a SiteReport| {
+            let (survival, [used, capacity]) = (self.survival(site), self.space(site));
+            json!({
+                "name": site.name, "state": self.state(site).name(), "hosts": self.hosts(site),
+                "declared_down": site.is_down, "behind_since": site.behind_since.map(|nanos| nanos / 1_000_000_000),
+                "chunk_servers": site.cs, "metadata_servers": site.mds, "used": used, "capacity": capacity,
+                "loss_survived": survival.answer(), "loss": survival.describe(), "sole_chunks": site.sole_chunks,
+                "blocked_chunks": site.blocked_chunks, "dependent_stripes": site.dependent_stripes,
+                "unreplicated_chunks": site.unreplicated_chunks,
+            })
+        };
+        json!({
+            "enabled": self.report.is_enabled, "sites": self.report.sites.iter().map(site).collect::<Value>(),
+            "witnesses": self.report.witnesses, "counted_seconds_ago": self.report.counted,
+        })
+    }
+
+    pub(crate) fn add_metrics(self, m: &mut Metrics) {
+        let each = |value: &dyn Fn(&'a SiteReport) -> Option<f64>| {
+            Vec::from_iter(self.report.sites.iter().filter_map(|site| Some((label("site", &site.name), value(site)?))))
+        };
+        m.gauge(
+            "site_up",
+            "0 if no chunk server of the site works.",
+            each(&|site| Some((self.state(site) != State::Down).into())),
+        );
+        m.gauge(
+            "site_loss_survived",
+            "1 if the cluster would survive the loss of the site. Absent while that is unknown.",
+            each(&|site| self.survival(site).answer().map(f64::from)),
+        );
+        m.gauge(
+            "site_sole_chunks",
+            "Chunks whose current replicas are all in the site.",
+            each(&|site| self.report.counted.map(|_| site.sole_chunks as f64)),
+        );
+    }
+
+    fn remedy(self, advice: Advice, site: &'a SiteReport, dependency: Dependency) -> String {
+        let token = advice.command("token create");
+        let others = self.others_with_disks(site).count();
+        match (dependency, site.dependent_layout) {
+            _ if others == 0 => format!("Run {token}, and let hosts in a second site join with --site NAME"),
+            (Dependency::Quorum, _) if self.report.sites.len() + self.report.witnesses.len() < 3 => {
+                format!("Run {token}, and let a host outside both sites join with --witness")
+            }
+            (Dependency::Quorum, _) => format!(
+                "Each site must have less than half of the voting metadata servers; see {}",
+                advice.command("host list")
+            ),
+            (Dependency::Stripes(_), _) => {
+                "Use replicas for these files, or a scheme with as many parity shards as one site holds".into()
+            }
+            (Dependency::UnreplicatedChunks(_) | Dependency::NewChunks(_), _)
+            | (Dependency::BlockedChunks(_), Some(_)) => {
+                let has_two_hosts = self.report.sites.iter().all(|site| self.hosts(site).len() != 1);
+                let replicas = if others > 1 {
+                    "3:2"
+                } else if has_two_hosts {
+                    "4:2"
+                } else {
+                    "2:1"
+                };
+                format!(
+                    "Run {} on the files that matter",
+                    advice.command(&format!("attr set -p -R PATH replicas={replicas}"))
+                )
+            }
+            _ => format!(
+                "Wait for the copying that {} shows. If it has stopped, add disks to the other site",
+                advice.command("jobs")
+            ),
+        }
+    }
+
+    pub(crate) fn evaluate(self, advice: Advice, verdict: &mut Verdict) {
+        let silent =
+            self.cluster.mds.iter().filter(|server| !server.alive).map(|server| Part::MetadataServer(server.id));
+        for site in &self.report.sites {
+            let name = escape::text(&site.name);
+            if site.sole_chunks > 0 && self.others_with_disks(site).next().is_some() {
+                verdict.safe.add_detail(&format!(
+                    "only site {name} has the recent writes to {}",
+                    count(site.sole_chunks, "chunk")
+                ));
+            }
+            // If its hosts respond, the warnings about their disks say more.
+            let down_hosts = crate::hosts::down_hosts(advice.snapshot);
+            if site.is_lost
+                && self.servers(site).all(|cs| down_hosts.iter().any(|host| host.cs.iter().any(|own| own.id == cs.id)))
+            {
+                let remedy = "Check its power and its link. It catches up by itself when it returns. If it is lost for good, let \
+                              new hosts join it, and then remove the old ones";
+                let warning = Warning::new("site-down", format!("site {name} is down")).advise(remedy);
+                verdict.warn(
+                    warning
+                        .about_servers(site.cs.iter().copied())
+                        .about(site.mds.iter().copied().map(Part::MetadataServer)),
+                );
+            }
+            let Survival::No(dependencies) = self.survival(site) else { continue };
+            for dependency in dependencies {
+                let finding = format!("the cluster depends on site {name}: {}", dependency.describe());
+                let warning = Warning::new("site-at-risk", finding).advise(self.remedy(advice, site, dependency));
+                verdict.warn(match dependency {
+                    Dependency::Quorum => warning.about(silent.clone()),
+                    _ => warning.about_servers(advice.unavailable_servers()),
+                });
+            }
+        }
+        self.warn_of_unassigned(advice, verdict);
+    }
+
+    fn warn_of_unassigned(self, advice: Advice, verdict: &mut Verdict) {
+        let is_unassigned = |server| self.report.unassigned.contains(&server);
+        let mut hosts = crate::hosts::hosts_of(advice.snapshot);
+        hosts.retain(|host| {
+            host.cs
+                .iter()
+                .map(|cs| NodeId::Cs(cs.id))
+                .chain(host.mds.iter().map(|mds| NodeId::Mds(mds.id)))
+                .any(is_unassigned)
+        });
+        for host in hosts {
+            let (name, effect) =
+                (escape::text(&host.name), if host.cs.is_empty() { "" } else { ", so its disks get no new replicas" });
+            let remedy = format!("Run {} on {name}", advice.command("site set NAME"));
+            verdict.warn(Warning::new("no-site", format!("host {name} is in no site{effect}")).advise(remedy));
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The conditions that sites put on the members of a chunk.
+//!
+//! A write goes to all members of a view. The rule that it needs two sites is therefore a condition on new views, and costs a write
+//! nothing.
+
+use super::{Site, Sites};
+use crate::context::Context;
+use placement::Rule;
+use types::CsId;
+
+/// Returns the most of `count` items that one site gets if they are spread evenly. Each site can take as many as its `places`.
+pub(crate) fn even_share(count: usize, places: impl Iterator<Item = usize> + Clone) -> usize {
+    (1..count).find(|share| places.clone().map(|places| places.min(*share)).sum::<usize>() >= count).unwrap_or(count)
+}
+
+impl Sites {
+    /// Removes those of the `chosen` servers that would give a site more than its share of a chunk on `members`, unless the chunk
+    /// needs them for `min`. A site that is down or full would otherwise make the others fill up.
+    pub fn keep_shares(&self, cx: &Context, rule: Rule, members: &[CsId], chosen: &mut Vec<CsId>) {
+        if self.sites.is_empty() || !cx.rules.lost_sites_are_awaited {
+            return;
+        }
+        let (share, stored) =
+            (even_share(rule.replicas, self.sites.values().map(|site| site.places(rule))), cx.state.sites());
+        let mut taken = Vec::from_iter(members.iter().copied().filter(|cs| !self.is_in_lost_site(cx, *cs)));
+        let beyond = Vec::from_iter(chosen.extract_if(.., |cs| {
+            let fits = taken.iter().filter(|other| stored.site_of(**other) == stored.site_of(*cs)).count() < share;
+            taken.extend(fits.then_some(*cs));
+            !fits
+        }));
+        chosen.extend(beyond.into_iter().take(rule.min.saturating_sub(taken.len())));
+    }
+
+    /// Returns how many replicas may be added to `members`. The share of each lost site is left for its return.
+    pub fn new_replicas_max(&self, cx: &Context, rule: Rule, members: &[CsId]) -> usize {
+        let suitable = || self.sites.values().filter(|site| site.suits(rule));
+        match suitable().filter(|site| site.is_lost && cx.rules.lost_sites_are_awaited).count() {
+            0 => usize::MAX,
+            lost => {
+                let allowed = (rule.replicas - rule.replicas / suitable().count() * lost).max(rule.min);
+                allowed.saturating_sub(members.iter().filter(|cs| !self.is_in_lost_site(cx, **cs)).count())
+            }
+        }
+    }
+
+    /// If the servers `kept` are all in one site, returns the other sites that are not declared down.
+    fn missing<'a>(&'a self, cx: &'a Context, rule: Rule, kept: &[CsId]) -> impl Iterator<Item = &'a Site> + use<'a> {
+        let stored = cx.state.sites();
+        let mut present = kept.iter().filter_map(|cs| stored.site_of(*cs));
+        let first = present.next();
+        let applies = rule.replicas > 1 && cx.rules.writes_need_two_sites && present.all(|site| Some(site) == first);
+        let is_missing =
+            move |name: &str, site: &Site| Some(name) != first && !stored.is_down(name) && site.suits(rule);
+        self.sites.iter().filter(move |(name, site)| applies && is_missing(name, site)).map(|(_, site)| site)
+    }
+
+    /// Returns the servers of which a new chunk on `chosen` needs one. There are none if the chunk may be created as it is.
+    pub fn second_site_servers(&self, cx: &Context, rule: Rule, chosen: &[CsId]) -> Vec<CsId> {
+        self.missing(cx, rule, chosen).flat_map(|site| &site.servers).copied().collect()
+    }
+
+    /// Whether a view of `members` must not become one of `kept`, because a single site would then acknowledge the writes.
+    pub fn forbids(&self, cx: &Context, rule: Rule, members: &[CsId], kept: &[CsId]) -> bool {
+        let has_member =
+            |site: &Site| members.iter().filter_map(|cs| self.of(cx, *cs)).any(|own| own.name == site.name);
+        self.missing(cx, rule, kept).any(has_member)
+    }
+}

@@ -1,0 +1,33 @@
+//! Runs the seeds that lose sites, the witness and the link between the sites.
+#![cfg(feature = "cluster")]
+
+use sim::cluster::scenarios::sites::seeds::run;
+use std::ops::Range;
+
+fn check(seeds: Range<u64>) {
+    let failures = Vec::from_iter(seeds.filter_map(|seed| Some(format!("seed {seed}: {}", run(seed, None).err()?))));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn no_write_is_lost_and_only_one_side_writes() {
+    check(0..12);
+}
+
+#[test]
+fn a_seed_fails_without_the_rule_of_two_sites() {
+    assert!((0..12).any(|seed| run(seed, Some("writes_need_two_sites")).is_err_and(|e| e.contains("in one site"))));
+}
+
+/// `SITES_SEED` replays one seed with a trace.
+#[test]
+#[ignore = "takes minutes; run `cargo xtask soak site-seeds`"]
+fn many_seeds() {
+    match std::env::var("SITES_SEED").map(|seed| seed.parse().expect("a seed is a number")) {
+        Ok(seed) => {
+            sim::scenario::print_traces();
+            check(seed..seed + 1)
+        }
+        Err(_) => check(12..300),
+    }
+}
