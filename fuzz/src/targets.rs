@@ -9,6 +9,7 @@ mod images;
 mod iscsi;
 mod ledger;
 mod messages;
+mod mirrors;
 mod nbd;
 mod requests;
 mod rings;
@@ -41,6 +42,7 @@ pub fn all() -> Vec<Target> {
     all.extend(configuration::all());
     all.extend(nbd::all());
     all.extend(snapshots::all());
+    all.extend(mirrors::all());
     all.extend(stripes::all());
     all.extend(ledger::all());
     all.extend(images::all());

@@ -127,6 +127,10 @@ tests:
       - {series: 'pstorage_backup_target_damaged{cluster="c",schedule="hourly",target="nas"}', values: 1x40}
       - {series: 'pstorage_backup_target_damaged{cluster="c",schedule="daily",target="nas"}', values: 1x40}
       - {series: 'pstorage_warning{cluster="c",code="backup-overdue"}', values: 1x40}
+      - {series: 'pstorage_mirror_overdue{cluster="c",mirror="db",peer="west"}', values: 1x40}
+      - {series: 'pstorage_mirror_overdue{cluster="c",mirror="vm",peer="west"}', values: 0x40}
+      - {series: 'pstorage_mirror_conflict{cluster="c",mirror="vm",peer="west"}', values: 1x40}
+      - {series: 'pstorage_warning{cluster="c",code="mirror-overdue"}', values: 1x40}
       - {series: 'pstorage_csi_key_expiry_timestamp_seconds{cluster="c",role="csi-node"}', values: 5000000x40}
       - {series: 'pstorage_csi_key_expiry_timestamp_seconds{cluster="c",role="csi-controller"}', values: 6000000x40}
     promql_expr_test:
@@ -145,5 +149,7 @@ tests:
           - {labels: '{alertname="PstorageHaResourceDown"}', value: 1}
           - {labels: '{alertname="PstorageBackupOverdue"}', value: 1}
           - {labels: '{alertname="PstorageBackupTargetDamaged"}', value: 1}
+          - {labels: '{alertname="PstorageMirrorOverdue"}', value: 1}
+          - {labels: '{alertname="PstorageMirrorConflict"}', value: 1}
           - {labels: '{alertname="PstorageCsiKeyExpires"}', value: 1}
           - {labels: '{alertname="PstorageWarning"}', value: 1}

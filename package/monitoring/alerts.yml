@@ -211,6 +211,26 @@ groups:
           description: "`pstorage backup verify --target {{ $labels.target }}` names the affected backups."
           runbook: /usr/share/doc/pstorage/guide/backups.md
 
+      - alert: PstorageMirrorOverdue
+        expr: max by (cluster, mirror) (pstorage_mirror_overdue) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} of cluster {{ $labels.cluster }} is overdue."
+          description: "`pstorage mirror status {{ $labels.mirror }}` shows the lag and the cause."
+          runbook: /usr/share/doc/pstorage/guide/mirroring.md
+
+      - alert: PstorageMirrorConflict
+        expr: max by (cluster, mirror) (pstorage_mirror_conflict) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} of cluster {{ $labels.cluster }} has stopped until you choose its primary."
+          description: "`pstorage mirror status {{ $labels.mirror }}` shows the lag and the cause."
+          runbook: /usr/share/doc/pstorage/guide/mirroring.md
+
       - alert: PstorageCsiKeyExpires
         expr: min by (cluster, role) (pstorage_csi_key_expiry_timestamp_seconds) - time() < 60 * 86400
         labels:
@@ -225,7 +245,7 @@ groups:
           max by (cluster, code) (pstorage_warning{
             code!~"lost|lost-chunks|quarantined|full|metadata-full|space-low|no-quorum|lost-quorum|no-leader|offline-chunks",
             code!~"cs-unreachable|mds-unreachable|cs-slow|disk-failing|node-down|ha-down|maintenance|cleanup|stripes-unreadable",
-            code!~"backup-overdue|backup-damaged"
+            code!~"backup-overdue|backup-damaged|mirror-overdue|mirror-conflict"
           })
         for: 15m
         labels:

@@ -159,6 +159,8 @@ const TESTS: &[(&str, Run)] = &[
     ("backup-servers", Cargo("test --package backup-repository --test backups -- --ignored --nocapture servers::")),
     ("backup-restore", Cargo("test --package e2e --test volumes -- --ignored --nocapture backup_servers::")),
     ("backup-seeds", Cargo("test --package backup-repository --test backups -- --ignored --nocapture seeded::")),
+    ("mirror-seeds", Cargo("test --package mirror --test mirror -- --ignored --nocapture seeded::")),
+    ("mirror-link", Cargo("test --package e2e --test volumes -- --ignored --nocapture mirror_link::")),
     (
         "backup-scale",
         Cargo(

@@ -31,7 +31,7 @@ use session::{cluster, find};
 use setup::{auth, dev, discover, hwflush, make, servers, service, ssd};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use volumes::{backup, csnap, iscsi, libvirt_hook, map, nbd, vhost_user, volume};
+use volumes::{backup, csnap, iscsi, libvirt_hook, map, mirror, nbd, vhost_user, volume};
 
 /// Highly available storage for virtual machines and containers on ordinary Linux hosts.
 #[derive(Parser)]
@@ -140,6 +140,7 @@ enum Command {
     Mount(mount::MountArgs),
     Volume(volume::Volume),
     Backup(backup::BackupArgs),
+    Mirror(mirror::MirrorArgs),
     Csnap(csnap::Csnap),
     Nbd(nbd::Nbd),
     VhostUser(vhost_user::VhostUser),
@@ -263,6 +264,7 @@ fn main() -> ExitCode {
         Command::Mount(a) => mount::mount(at, a, invocation.is_mount_helper()),
         Command::Volume(a) => volume::volume(&at, &a),
         Command::Backup(a) => backup::backup(&at, &a),
+        Command::Mirror(a) => mirror::mirror(&at, &a),
         Command::Csnap(a) => return invocation.finish(csnap::csnap(&at, &a)),
         Command::Nbd(a) => nbd::nbd(&at, &a),
         Command::Iscsi(a) => iscsi::iscsi(&at, &a),

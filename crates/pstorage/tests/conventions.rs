@@ -200,6 +200,9 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             ["backup", "create" | "restore"] => &["a"],
             // They must work when the cluster is gone.
             ["backup", ..] => continue,
+            ["mirror", "add" | "sync" | "pause" | "resume" | "test" | "switch" | "failback" | "remove"] => &["a"],
+            ["mirror", "promote"] => &["a", "--force"],
+            ["mirror", "peer", "token" | "add" | "set"] => &["a", "--volumes", "a"],
             // They serve whichever clusters the devices of this host belong to.
             ["proxmox", "monitor"] | ["disk", "unlock"] => continue,
             ["proxmox", "status" | "list"] => &["--storage", "a"],

@@ -32,6 +32,7 @@ pub mod ha;
 pub mod hosts;
 pub mod jobs;
 pub mod layout;
+pub mod mirrors;
 pub mod nodes;
 mod requests;
 pub mod retained;
@@ -100,6 +101,10 @@ impl Cluster {
 
     pub fn backups(&self) -> backups::Backups<'_> {
         backups::Backups(self)
+    }
+
+    pub fn mirrors(&self) -> mirrors::Mirrors<'_> {
+        mirrors::Mirrors(self)
     }
 
     pub fn stores(&self) -> stores::Stores<'_> {

@@ -358,6 +358,7 @@ pub(crate) fn resize(
     if size == file.size {
         return Ok(Resized { volume: file, old_size });
     }
+    snapshots::mirrored::check_not_copy(link, &file, "resize")?;
     if size < file.size {
         snapshots::check_plain(ENGINES, link, &file, "shrink")?;
         rewrite::check_complete(link, &file)?;

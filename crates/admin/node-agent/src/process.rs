@@ -38,6 +38,7 @@ pub struct Options {
     pub no_ha: bool,
     pub no_disk_monitor: bool,
     pub no_backups: bool,
+    pub no_mirroring: bool,
     /// SIGINT leaves the HA resources running for the next agent.
     pub restart_on_interrupt: bool,
     pub exit_with_parent: bool,
@@ -86,6 +87,7 @@ pub fn run(at: &ClusterSpec, a: &Options) -> Result<()> {
         (!a.no_ha).then(|| manager.collect()),
         !a.no_disk_monitor && !a.simulated,
         !a.no_backups,
+        !a.no_mirroring,
     )?;
     let mut leftovers = ha_exec::Leftovers::new(cluster, &identity.name)?;
     let handover = ha_exec::Handover::new(cluster, &identity.name, incarnation)?;

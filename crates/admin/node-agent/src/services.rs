@@ -44,12 +44,14 @@ pub struct NodeServices(Sender<Update>);
 impl NodeServices {
     /// `ha_manager` is the command to run once the cluster has an HA configuration. With `monitors_disks`, the disk monitor runs
     /// once this host has a disk. With `runs_backups`, the backup scheduler runs once the cluster has a backup schedule.
+    /// With `runs_mirrors`, the mirror service runs once the cluster has a mirror peer.
     pub fn start(
         at: &ClusterSpec,
         node: &str,
         ha_manager: Option<Vec<OsString>>,
         monitors_disks: bool,
         runs_backups: bool,
+        runs_mirrors: bool,
     ) -> Result<NodeServices> {
         let (sender, updates) = channel();
         let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
@@ -58,7 +60,7 @@ impl NodeServices {
         let started = thread("supervisor").spawn(move || supervise(own, &updates));
         let started = started.and_then(|_| {
             thread("configuration")
-                .spawn(move || follow(&at, &node, ha_manager, monitors_disks, runs_backups, &updater))
+                .spawn(move || follow(&at, &node, ha_manager, monitors_disks, runs_backups, runs_mirrors, &updater))
         });
         started.context("failed to start a thread")?;
         Ok(NodeServices(sender))
@@ -111,6 +113,7 @@ fn follow(
     mut ha_manager: Option<Vec<OsString>>,
     mut monitors_disks: bool,
     mut runs_backups: bool,
+    mut runs_mirrors: bool,
     updates: &Sender<Update>,
 ) {
     let mut known: Vec<(Option<u64>, Services)> = SOURCES.iter().map(|_| Default::default()).collect();
@@ -150,6 +153,10 @@ fn follow(
             known
                 .push((None, Services::from([("backup scheduler".into(), vec!["backup".into(), "scheduler".into()])])));
         }
+        if runs_mirrors && leader.as_mut().is_some_and(|leader| needs_mirror_service(at, leader)) {
+            runs_mirrors = false;
+            known.push((None, Services::from([("mirror service".into(), vec!["mirror".into(), "service".into()])])));
+        }
         let mut services: Services = known.iter().flat_map(|(_, services)| services.clone()).collect();
         if leader.as_mut().is_none_or(|leader| placement.select(leader, node, &mut services).is_err()) {
             // The snapshot servers stay where they are until the leader answers.
@@ -174,6 +181,10 @@ fn has_added_disks(at: &ClusterSpec) -> bool {
 fn needs_backup_scheduler(at: &ClusterSpec, leader: &mut Leader) -> bool {
     at.name().and_then(require_server_key).is_ok()
         && leader.backup_schedules().is_ok_and(|all| !all.schedules.is_empty())
+}
+
+fn needs_mirror_service(at: &ClusterSpec, leader: &mut Leader) -> bool {
+    at.name().and_then(require_server_key).is_ok() && leader.mirror_summary().is_ok_and(|summary| summary.has_peers)
 }
 
 /// Whether this host is to run a manager. A configuration is never deleted, so the answer stays true.

@@ -15,6 +15,7 @@ pub mod hosts;
 pub mod jobs;
 pub mod metadata;
 pub mod metrics;
+pub mod mirrors;
 pub mod native_snapshots;
 pub mod nodes;
 pub mod page;

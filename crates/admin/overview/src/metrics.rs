@@ -127,6 +127,7 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
     current.iter().flat_map(|s| &s.deleted_volumes).for_each(|all| crate::deleted_volumes::add_metrics(&mut m, all));
     current.and_then(crate::retained::Retained::of).iter().for_each(|all| all.add_metrics(&mut m));
     current.and_then(crate::backups::of).iter().for_each(|all| crate::backups::add_metrics(&mut m, all));
+    current.and_then(crate::mirrors::of).iter().for_each(|all| crate::mirrors::add_metrics(&mut m, all));
     current.iter().for_each(|snapshot| crate::power_loss::add_metrics(&mut m, &snapshot.waiting));
     current.and_then(crate::stripes::of).iter().for_each(|all| crate::stripes::add_metrics(&mut m, all));
     current.iter().for_each(|snapshot| crate::hosts::add_metrics(&mut m, snapshot));

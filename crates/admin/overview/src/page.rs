@@ -46,6 +46,10 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         out.push_str("<h2>Backups</h2>");
         table(&mut out, &crate::backups::table(&listing));
     }
+    if let Some(listing) = crate::mirrors::of(snapshot).filter(|listing| !listing.mirrors.is_empty()) {
+        out.push_str("<h2>Mirrors</h2>");
+        table(&mut out, &crate::mirrors::table(&listing));
+    }
     let stores = Stores::of(snapshot);
     if let Some(line) = stores.line() {
         let _ = write!(out, "<h2>Snapshots</h2><div>{}</div>", markup(&line));

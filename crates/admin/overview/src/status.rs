@@ -7,7 +7,7 @@ use crate::retained::Retained;
 use crate::servers::{evaluate_servers, full_servers};
 use crate::stores::Stores;
 use crate::volumes::{self, Totals};
-use crate::{Verdict, backups, disks, metadata, nodes, resources, risks, stripes};
+use crate::{Verdict, backups, disks, metadata, mirrors, nodes, resources, risks, stripes};
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
@@ -27,6 +27,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     snapshot.incomplete_volumes.iter().for_each(|all| volumes::evaluate(all, &mut verdict));
     snapshot.metadata.iter().for_each(|status| metadata::evaluate(advice, status, &mut verdict));
     backups::of(snapshot).iter().for_each(|all| backups::evaluate(all, &mut verdict));
+    mirrors::of(snapshot).iter().for_each(|all| mirrors::evaluate(all, &mut verdict));
     crate::power_loss::evaluate(advice, &mut verdict);
     snapshot.risks.iter().for_each(|all| risks::evaluate(advice, all, &mut verdict));
     snapshot
@@ -52,6 +53,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["snapshot_stores"] = json!(Stores::of(snapshot));
     out["native_snapshots"] = json!(NativeSnapshots::of(snapshot));
     out["backups"] = json!(backups::of(snapshot).as_ref().map(backups::to_json));
+    out["mirrors"] = json!(mirrors::of(snapshot).as_ref().map(mirrors::to_json));
     out["power_loss"] = crate::power_loss::to_json(&snapshot.waiting);
     out["deleted_volumes"] = json!(snapshot.deleted_volumes.as_deref().map(crate::deleted_volumes::totals_json));
     out["retained"] = json!(Retained::of(snapshot));

@@ -1,4 +1,4 @@
-//! The REST API below `/api/v2`, for volumes, snapshots, attachments, backups and iSCSI targets.
+//! The REST API below `/api/v2`, for volumes, snapshots, attachments, backups, mirrors and iSCSI targets.
 //!
 //! The table in `routes` and the types of its handlers are the only description of the API: they parse the requests, and they
 //! generate the OpenAPI [`document`]. So the comments on those types are written for the API's users. The dashboard's server

@@ -8,7 +8,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-const INTRODUCTION: &str = "Manages the volumes, snapshots, attachments, backups and iSCSI targets of a pstorage cluster. Sizes \
+const INTRODUCTION: &str = "Manages the volumes, snapshots, attachments, backups, mirrors and iSCSI targets of a pstorage cluster. Sizes \
     are in bytes. Later releases may add routes, optional inputs and fields of responses. Every request may be repeated after a \
     failure, unless its description has a warning. If the first attempt has deleted or renamed an object, the next does not \
     find it.";

@@ -7,6 +7,8 @@ pub mod backup_targets;
 pub mod backups;
 pub mod deleted_volumes;
 pub mod encoding;
+pub mod mirror_peers;
+pub mod mirrors;
 pub mod operations;
 pub mod policies;
 pub mod retained;

@@ -2,8 +2,8 @@
 
 use crate::caller::Needs;
 use crate::resources::{
-    attachments, backup_maintenance, backup_schedules, backup_targets, backups, deleted_volumes, encoding, operations,
-    policies, retained, snapshots, targets, transfers, volumes,
+    attachments, backup_maintenance, backup_schedules, backup_targets, backups, deleted_volumes, encoding,
+    mirror_peers, mirrors, operations, policies, retained, snapshots, targets, transfers, volumes,
 };
 use crate::route::Route;
 use manage::access::Rights;
@@ -162,6 +162,38 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "Resume a paused backup schedule.";
         "POST /backup-schedules/{schedule}/run", run_backup_schedule, UNSCOPED, backup_schedules::run,
             "Run a backup schedule now. Cancelling ends only the wait.";
+    }
+    routes! { "mirrors":
+        "GET /mirror-peers", list_mirror_peers, UNSCOPED, mirror_peers::list,
+            "List the mirror peers, by name.";
+        "POST /mirror-peers/{peer}/token", create_mirror_token, UNSCOPED, mirror_peers::invite,
+            "Create the token with which another cluster becomes this peer. It works once, within a day, and replaces an unused one.";
+        "POST /mirror-peers", add_mirror_peer, UNSCOPED, mirror_peers::add,
+            "Become the peer of the cluster that has issued a token.";
+        "PATCH /mirror-peers/{peer}", change_mirror_peer, UNSCOPED, mirror_peers::change,
+            "Replace the scope or the addresses of a mirror peer.";
+        "DELETE /mirror-peers/{peer}", delete_mirror_peer, UNSCOPED, mirror_peers::delete,
+            "Revoke a mirror peer. Its mirrors stop, and their volumes stay.";
+        "GET /mirrors", list_mirrors, UNSCOPED, mirrors::list,
+            "List the mirrors, by name.";
+        "POST /mirrors", add_mirror, UNSCOPED, mirrors::add,
+            "Mirror volumes to a peer as one consistent group. The first transfer runs in the background.";
+        "GET /mirrors/{mirror}", get_mirror, UNSCOPED, mirrors::get,
+            "Show a mirror.";
+        "PATCH /mirrors/{mirror}", change_mirror, UNSCOPED, mirrors::change,
+            "Change, pause or resume a mirror in its primary cluster.";
+        "DELETE /mirrors/{mirror}", delete_mirror, UNSCOPED, mirrors::delete,
+            "End a mirror in this cluster. Its volumes stay, and become writable.";
+        "POST /mirrors/{mirror}/sync", sync_mirror, UNSCOPED, mirrors::sync,
+            "Send the changes now.";
+        "POST /mirrors/{mirror}/test", test_mirror, UNSCOPED, mirrors::test,
+            "Make writable clones of the newest complete copy.";
+        "POST /mirrors/{mirror}/switch", switch_mirror, UNSCOPED, mirrors::switch,
+            "Make the peer the primary, without loss. The volumes must not be attached.";
+        "POST /mirrors/{mirror}/promote", promote_mirror, UNSCOPED, mirrors::promote,
+            "Make this cluster the primary when the peer is gone. The volumes return to the newest complete copy.";
+        "POST /mirrors/{mirror}/failback", fail_back_mirror, UNSCOPED, mirrors::fail_back,
+            "Make this cluster the copy. The `results` name the snapshots that keep the present content.";
     }
     routes! { "operations":
         "GET /operations", list_operations, READ, operations::list,

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The fields that a request's description leaves out. A location with a password is refused, but only later.
-pub const UNLOGGED_FIELDS: [&str; 5] = ["secret", "password", "variables", "location", "ca_certificates"];
+pub const UNLOGGED_FIELDS: [&str; 6] = ["secret", "token", "password", "variables", "location", "ca_certificates"];
 
 /// Those that name a file are missing, because the file would be one of the server's host.
 const VARIABLES: [&str; 8] = [

@@ -235,6 +235,10 @@ kinds! {
     Backup = "backup", Clnt, Info;
     /// A backup schedule has begun to fail.
     BackupFailed = "backup-failed", Clnt, Warn;
+    /// A mirror or a peer was added, changed or removed, a mirror has changed its role, or a failing mirror has recovered.
+    Mirror = "mirror", Clnt, Info;
+    /// A mirror is failing, and its copy is overdue or needs an operator's decision.
+    MirrorFailed = "mirror-failed", Clnt, Warn;
     /// An event of a kind that this version does not know.
     Other = "other", Mds, Info;
 }

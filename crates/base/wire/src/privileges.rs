@@ -229,9 +229,11 @@ impl VolumeMsg {
             | Self::Deleted { .. }
             | Self::Encrypted { .. }
             | Self::BackupSchedules(..)
+            | Self::Mirrors(..)
             | Self::Incomplete { .. } => true,
             Self::ListAttachments { .. } | Self::ListSnapshotted { .. } | Self::ListEncrypted { .. } => false,
             Self::ListBases { .. } | Self::ListDeleted { .. } | Self::ListBackupSchedules => false,
+            Self::ListMirrors { .. } => false,
             Self::List { .. } | Self::ListChunks { .. } | Self::QueryUsage(..) | Self::ListIncomplete { .. } => false,
         }
     }
@@ -250,6 +252,7 @@ impl VolumeEvent {
             | Self::TargetChanged { .. }
             | Self::TargetDeleted { .. }
             | Self::Backup(..)
+            | Self::Mirror(..)
             | Self::Snapshot { .. } => true,
             Self::WriterRefused { .. } => false,
             Self::GatewayStarted | Self::GatewayStopped | Self::GatewayFailed { .. } | Self::Lun { .. } => false,

@@ -234,6 +234,13 @@ pub const GROUP_LAST_PORT: Setting = Setting {
     description: "Highest TCP port that is given to a new service group.",
 };
 
+pub const MIRROR_PORT: Setting = Setting {
+    name: "mirror.port",
+    default: 2513,
+    range: (1024, 65_535),
+    description: "TCP port on which the hosts accept the transfers of mirror peers.",
+};
+
 /// The access mode of new volumes, as an index into [`AccessMode::NAMES`].
 pub const VOLUME_ACCESS: Setting = Setting {
     name: "volume.access",
@@ -275,7 +282,7 @@ pub const WRITE_INTENTS: &str = "cs.write.intents";
 pub const LOCAL_WRITES: &str = "client.write.local";
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 34] = [
+pub const ALL: [Setting; 35] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
@@ -307,6 +314,7 @@ pub const ALL: [Setting; 34] = [
     MAX_OFFLINE_HOSTS,
     OFFLINE_TIMEOUT,
     RESTART_TIMEOUT,
+    MIRROR_PORT,
     VOLUME_ACCESS,
     KEEP_DELETED,
     PROTECT_VOLUMES,

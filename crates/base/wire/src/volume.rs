@@ -6,6 +6,7 @@ pub mod attachment;
 pub mod backups;
 pub mod deleted;
 mod marks;
+pub mod mirrors;
 mod name;
 mod restore;
 mod store_refusal;
@@ -116,6 +117,10 @@ pub enum VolumeMsg {
     ListBackupSchedules,
     /// The reply.
     BackupSchedules(backups::ScheduleListing),
+    /// Client → leader: lists the mirrors whose names sort after this one.
+    ListMirrors { after: Vec<u8> },
+    /// The reply.
+    Mirrors(mirrors::MirrorListing),
 }
 
 impl VolumeMsg {
@@ -139,6 +144,9 @@ impl VolumeMsg {
             VolumeMsg::ListBackupSchedules
             | VolumeMsg::BackupSchedules(_)
             | VolumeMsg::Report(VolumeEvent::Backup(_)) => backups::BACKUPS,
+            VolumeMsg::ListMirrors { .. } | VolumeMsg::Mirrors(_) | VolumeMsg::Report(VolumeEvent::Mirror(_)) => {
+                mirrors::MIRRORS
+            }
             _ => Features::VOLUMES,
         }
     }
@@ -199,6 +207,7 @@ pub enum VolumeEvent {
     WriterRefused { volume: String, reason: String },
     Rekeyed { volume: String, key: String },
     Backup(backups::BackupEvent),
+    Mirror(mirrors::MirrorEvent),
 }
 
 /// A change of the state that the gateways of a LUN share. Ports are relative target port ids.

@@ -330,7 +330,8 @@ impl Link {
     pub fn depend_on_session(&mut self) {
         self.locked_in = self.locked_in.or(Some(self.event_loop().node().session()));
     }
-    fn check_session(&mut self) -> Result<()> {
+    /// Fails if the session of [`Self::depend_on_session`] is known to have ended.
+    pub fn check_session(&mut self) -> Result<()> {
         if self.locked_in.is_some_and(|session| session != self.event_loop().node().session()) {
             bail!("the session with the cluster has ended, so this command cannot continue safely; run it again");
         }

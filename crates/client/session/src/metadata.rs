@@ -5,6 +5,7 @@ mod backup_schedules;
 mod bases;
 mod deleted_volumes;
 pub mod leader;
+mod mirrors;
 pub mod monitor;
 pub mod placements;
 pub mod quorum;

@@ -40,6 +40,11 @@ pub fn put(link: &mut Link, directory: &str, name: &str, attribute: &str, value:
     if let Some(ino) = find(link, directory, name)? {
         return files::set_xattr(link, ino, attribute, Some(value));
     }
+    put_new(link, directory, name, attribute, value)
+}
+
+/// Like [`put`], but fails if the file exists.
+pub fn put_new(link: &mut Link, directory: &str, name: &str, attribute: &str, value: Vec<u8>) -> Result<()> {
     let parent = files::create_directory(link, directory)?;
     let ino = files::create_unnamed(link, parent, name)?.ino;
     files::set_xattr(link, ino, attribute, Some(value))?;

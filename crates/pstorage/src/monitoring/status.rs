@@ -161,6 +161,10 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     Stores::of(snapshot).line().iter().for_each(|line| println!("  snapshots: {line}"));
     let backups = overview::backups::of(snapshot);
     backups.iter().flat_map(overview::backups::lines).for_each(|line| println!("  backup:    {line}"));
+    overview::mirrors::of(snapshot)
+        .as_ref()
+        .and_then(overview::mirrors::line)
+        .inspect(|line| println!("  mirrors:   {line}"));
     let deleted = snapshot.deleted_volumes.as_deref().and_then(overview::deleted_volumes::line);
     deleted.iter().for_each(|line| println!("  deleted:   {line}"));
     Retained::of(snapshot).and_then(|all| all.line()).iter().for_each(|line| println!("  retained:  {line}"));

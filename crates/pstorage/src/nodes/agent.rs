@@ -39,6 +39,9 @@ pub struct AgentArgs {
     /// Do not start `backup scheduler`, because it runs separately or this host should make no backups.
     #[arg(long)]
     no_backups: bool,
+    /// Do not start `mirror service`, because it runs separately or this host should carry no mirror traffic.
+    #[arg(long)]
+    no_mirroring: bool,
     /// Take SIGINT for the start of a restart: exit, and leave the HA resources running for the next agent.
     #[arg(long)]
     restart_on_interrupt: bool,
@@ -58,6 +61,7 @@ pub fn agent(at: &ClusterSpec, a: AgentArgs) -> Result<()> {
         no_ha,
         no_disk_monitor,
         no_backups,
+        no_mirroring,
         restart_on_interrupt,
         exit_with_parent,
         simulated,
@@ -69,6 +73,7 @@ pub fn agent(at: &ClusterSpec, a: AgentArgs) -> Result<()> {
         no_ha,
         no_disk_monitor,
         no_backups,
+        no_mirroring,
         restart_on_interrupt,
         exit_with_parent,
         simulated,

@@ -15,6 +15,8 @@ use std::sync::Arc;
 use terminal::table::{Cell, Table};
 use terminal::units;
 
+pub(super) use schedule::start_in_background;
+
 /// Back up volumes to S3 or a directory, and restore them.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
@@ -144,20 +146,20 @@ fn create(at: &ClusterSpec, a: &Create, output: Output) -> Result<()> {
 }
 
 #[derive(Clone, Copy)]
-struct Output {
-    is_json: bool,
+pub(super) struct Output {
+    pub is_json: bool,
 }
 
 impl Output {
-    fn line(self, json: Value, text: &str) {
+    pub fn line(self, json: Value, text: &str) {
         if self.is_json { println!("{json}") } else { println!("{text}") }
     }
 
-    fn lines(self, json: Value, lines: impl IntoIterator<Item = String>) {
+    pub fn lines(self, json: Value, lines: impl IntoIterator<Item = String>) {
         if self.is_json { println!("{json}") } else { lines.into_iter().for_each(|line| println!("{line}")) }
     }
 
-    fn table(self, json: Value, table: &Table, if_empty: &str) {
+    pub fn table(self, json: Value, table: &Table, if_empty: &str) {
         if self.is_json || table.rows.is_empty() { self.line(json, if_empty) } else { table.print() }
     }
 }

@@ -5,6 +5,7 @@ pub mod csnap;
 pub mod iscsi;
 pub mod libvirt_hook;
 pub mod map;
+pub mod mirror;
 pub mod nbd;
 pub mod serve;
 pub mod vhost_user;

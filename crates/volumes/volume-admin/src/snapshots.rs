@@ -8,6 +8,7 @@ pub mod engine;
 pub mod history;
 pub mod interval;
 pub mod listing;
+pub mod mirrored;
 pub mod names;
 pub mod native;
 pub mod receive;
@@ -50,9 +51,9 @@ pub struct VolumeSnapshots {
     pub resume: Option<u64>,
 }
 
-/// Records an event about the snapshots of a volume. Those of backups come and go too often for the event log.
+/// Records an event about the snapshots of a volume. Those of backups and mirrors come and go too often for the event log.
 pub fn report(link: &mut Link, volume: &str, event: SnapshotEvent) {
-    if !matches!(&event, SnapshotEvent::Taken(name) | SnapshotEvent::Deleted(name) if names::is_backup_base(name)) {
+    if !matches!(&event, SnapshotEvent::Taken(name) | SnapshotEvent::Deleted(name) if names::is_internal(name)) {
         link.report(VolumeEvent::Snapshot { volume: volume.into(), event });
     }
 }
@@ -138,6 +139,9 @@ pub fn get_for_change(engines: Engines, link: &mut Link, text: &str) -> Result<(
 
 pub fn delete(engines: Engines, link: &mut Link, text: &str) -> Result<Snapshot> {
     let (History { file, mut catalog, .. }, snapshot) = get_for_change(engines, link, text)?;
+    if wire::volume::mirrors::is_mirror_snapshot(&snapshot.name) {
+        mirrored::check_not_copy(link, &file, "delete this snapshot of")?;
+    }
     catalog.delete(link, &snapshot).with_context(|| format!("cannot delete snapshot `{text}`"))?;
     report(link, &file.name, SnapshotEvent::Deleted(snapshot.name.clone()));
     catalog.tidy(link, &file)?;
@@ -176,6 +180,7 @@ pub fn delete_history(engines: Engines, link: &mut Link, file: &VolumeFile, chec
 
 /// Fails with [`HasSnapshots`] if the volume has any. `action` completes "cannot …".
 pub fn check_no_snapshots(engines: Engines, link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
+    mirrored::check_not_copy(link, file, action)?;
     let catalog = engines.catalog(link, file)?;
     let name = &file.name;
     let first = if catalog.schedules().is_empty() {

@@ -238,6 +238,7 @@ pub fn lock_detached(link: &mut Link, file: &VolumeFile, action: &str) -> Result
 
 /// Like [`lock_detached`], for the users whose locks are in a range.
 pub(crate) fn lock_against_users(link: &mut Link, file: &VolumeFile, range: Range<u64>, action: &str) -> Result<()> {
+    snapshots::mirrored::check_not_copy(link, file, action)?;
     // A gateway gives up its claim before its lock, so the owner is checked last. It makes the better message.
     let locked = lock_out_users(link, file, range, action);
     attachment::check_unowned(link, file.ino, &file.name, action)?;

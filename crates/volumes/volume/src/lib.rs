@@ -422,6 +422,18 @@ impl Volumes {
             let result = match attachment.state() {
                 State::Attached
                     if attachment.has_refreshed(refresh)
+                        && attachment.marks().mirror.is_some()
+                        && !self.opens_incomplete
+                        && (access == Access::ReadWrite || attachment.marks().incomplete.is_some()) =>
+                {
+                    let remedy = "clone it with `pstorage mirror test`, or see `pstorage mirror promote --help`";
+                    Err(match attachment.marks().incomplete {
+                        Some(_) => Error::Io(format!("the volume is a mirror's copy, and is being updated; {remedy}")),
+                        None => Error::Owned(format!("the volume is a mirror's read-only copy; {remedy}")),
+                    })
+                }
+                State::Attached
+                    if attachment.has_refreshed(refresh)
                         && attachment.marks().incomplete.is_some()
                         && !self.opens_incomplete =>
                 {

@@ -43,6 +43,11 @@ fn getting_started_and_the_guides_to_volumes_work_as_printed() -> Result<()> {
     follow("volumes", 3, &pages.each_ref().map(String::as_str))
 }
 
+#[test]
+fn the_disaster_drill_works_as_printed() -> Result<()> {
+    follow("mirroring", 2, &["docs/guide/mirroring.md"])
+}
+
 fn read(page: &str) -> Result<String> {
     std::fs::read_to_string(workspace().join(page)).with_context(|| format!("failed to read {page}"))
 }
@@ -127,6 +132,9 @@ impl Reader {
         let output = host.run(command, 4 * TIMEOUT)?;
         if let Some(rest) = output.stdout.lines().find_map(|line| line.trim().strip_prefix("pstorage join ")) {
             self.token = rest.split(' ').next().unwrap_or_default().into();
+        }
+        if output.stdout.starts_with("psm1") {
+            self.token = output.stdout.trim().into();
         }
         Ok((output.status.success(), output.stdout))
     }

@@ -22,6 +22,8 @@ mod iscsi;
 mod large;
 mod libvirt_hook;
 mod management;
+mod mirror_link;
+mod mirrors;
 mod multipath;
 mod nbd;
 mod power_cut;

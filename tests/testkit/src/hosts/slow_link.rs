@@ -12,8 +12,9 @@ use nix::sys::socket::sockopt::{Mark, OriginalDst};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, connect, getsockopt, setsockopt, socket};
 use std::ffi::OsString;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddrV4, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -79,6 +80,38 @@ pub fn serve(slow: SlowLink) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// A slow link to one address, which needs no namespaces. It runs until the process exits.
+pub struct Relay {
+    pub address: SocketAddr,
+    limiters: [Arc<RateLimiter>; 2],
+}
+
+impl Relay {
+    pub fn start(to: SocketAddr, slow: SlowLink) -> Result<Relay> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let limiters = [(); 2].map(|()| Arc::new(RateLimiter::new(slow)));
+        let relay = Relay { address: listener.local_addr()?, limiters: limiters.clone() };
+        std::thread::spawn(move || {
+            for inner in listener.incoming().flatten() {
+                if let Ok(outer) = TcpStream::connect(to) {
+                    proxy(inner, outer, limiters.clone());
+                }
+            }
+        });
+        Ok(relay)
+    }
+
+    /// A link that is cut delivers nothing, and reports nothing to either end.
+    pub fn set_cut(&self, is_cut: bool) {
+        self.limiters.iter().for_each(|limiter| limiter.is_cut.store(is_cut, Ordering::Relaxed));
+    }
+
+    /// Returns the bytes of TCP payload so far, in both directions.
+    pub fn carried(&self) -> u64 {
+        self.limiters.iter().map(|limiter| limiter.carried.load(Ordering::Relaxed)).sum()
+    }
+}
+
 /// Connects to the original destination of a redirected connection.
 fn connect_upstream(inner: &TcpStream) -> Result<TcpStream> {
     let original = getsockopt(inner, OriginalDst)?;
@@ -126,6 +159,10 @@ fn deliver(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>, limiter: &R
     while let Ok((at, piece)) = pieces.recv() {
         let at = at.max(limiter.reserve(piece.len()));
         std::thread::sleep(at.saturating_duration_since(Instant::now()));
+        while limiter.is_cut.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        limiter.carried.fetch_add(piece.len() as u64, Ordering::Relaxed);
         if piece.is_empty() || to.write_all(&piece).is_err() {
             break;
         }
@@ -137,10 +174,12 @@ fn deliver(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>, limiter: &R
 struct RateLimiter {
     slow: SlowLink,
     idle_at: Mutex<Instant>,
+    is_cut: AtomicBool,
+    carried: AtomicU64,
 }
 impl RateLimiter {
     fn new(slow: SlowLink) -> RateLimiter {
-        RateLimiter { slow, idle_at: Mutex::new(Instant::now()) }
+        RateLimiter { slow, idle_at: Mutex::new(Instant::now()), is_cut: false.into(), carried: 0.into() }
     }
     /// Reserves bandwidth for `bytes` and returns the time at which they have been transmitted.
     fn reserve(&self, bytes: usize) -> Instant {

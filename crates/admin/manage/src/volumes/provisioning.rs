@@ -181,7 +181,7 @@ fn read_state(link: &mut Link, name: String, ino: InodeId, size: u64) -> anyhow:
                 .snapshots
                 .into_iter()
                 .map(|listed| listed.snapshot)
-                .filter(|s| !s.is_deleted && !names::is_backup_base(&s.name))
+                .filter(|s| !s.is_deleted && !names::is_internal(&s.name))
                 .collect(),
             incomplete: volumes::marks(link, ino)?.incomplete.map(|operation| rewrite::explain(&name, &operation)),
         })

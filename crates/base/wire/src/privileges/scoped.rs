@@ -44,7 +44,7 @@ impl Msg {
                 | VolumeMsg::ListDeleted { .. }
                 | VolumeMsg::ListEncrypted { .. }
                 | VolumeMsg::Store(StoreMsg::List { .. }) => Some(Rights::NONE),
-                VolumeMsg::ListBackupSchedules => Some(Rights::MONITOR),
+                VolumeMsg::ListBackupSchedules | VolumeMsg::ListMirrors { .. } => Some(Rights::MONITOR),
                 _ => None,
             },
             Msg::ToMds(ToMds::Meta { op: MetaOp::SetQuota { .. }, .. }) => {

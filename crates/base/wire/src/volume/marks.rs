@@ -1,6 +1,7 @@
 //! The extended attribute that makes a file take part in snapshots, and the lock by which a client shows that it knows.
 
 use super::{ATTACHED_BYTE, RestoreFault};
+use types::InodeId;
 
 pub const MARKS_XATTR: &str = "trusted.pstorage.snapshots";
 /// Readers of a volume's snapshots lock this byte instead of [`ATTACHED_BYTE`].
@@ -18,6 +19,8 @@ pub struct Marks {
     pub clone: Option<(u128, u32)>,
     /// The unfinished operation that has left the content incomplete. It has no spaces.
     pub incomplete: Option<String>,
+    /// The volume is a read-only copy, and this is the file of its mirror.
+    pub mirror: Option<InodeId>,
 }
 
 impl Marks {
@@ -31,6 +34,7 @@ impl Marks {
             origin: value("origin=").and_then(store),
             clone: value("clone=").and_then(clone),
             incomplete: value("incomplete=").map(String::from),
+            mirror: value("mirror=").and_then(|ino| ino.parse().ok()).map(InodeId),
         }
     }
 
@@ -38,7 +42,8 @@ impl Marks {
         let origin = self.origin.map(|store| format!("origin={store:032x}"));
         let clone = self.clone.map(|(store, id)| format!("clone={store:032x}:{id}"));
         let incomplete = self.incomplete.as_ref().map(|operation| format!("incomplete={operation}"));
-        [origin, clone, incomplete].into_iter().flatten().collect::<Vec<_>>().join(" ").into_bytes()
+        let mirror = self.mirror.map(|ino| format!("mirror={}", ino.0));
+        [origin, clone, incomplete, mirror].into_iter().flatten().collect::<Vec<_>>().join(" ").into_bytes()
     }
 
     pub fn restore_fault(&self) -> Option<RestoreFault> {
@@ -63,7 +68,12 @@ mod tests {
 
     #[test]
     fn marks_round_trip_and_have_their_own_locks() {
-        let marks = Marks { origin: Some(0xab), clone: Some((7 << 64, 3)), incomplete: Some("rollback:a".into()) };
+        let marks = Marks {
+            origin: Some(0xab),
+            clone: Some((7 << 64, 3)),
+            incomplete: Some("rollback:a".into()),
+            mirror: Some(InodeId(9)),
+        };
         assert_eq!(Marks::decode(&[b"future=1 ", &marks.encode()[..]].concat()), marks);
         assert_eq!(Marks::decode(b"\xff origin=x clone=1").tracking_byte(true), None);
         assert_ne!(marks.tracking_byte(true), marks.tracking_byte(false));

@@ -60,6 +60,8 @@ pub struct Snapshot {
     pub deleted_volumes: Option<Vec<wire::volume::deleted::DeletedSummary>>,
     /// Filled in likewise.
     pub backup_schedules: Option<wire::volume::backups::ScheduleListing>,
+    /// Filled in likewise.
+    pub mirrors: Option<wire::volume::mirrors::MirrorListing>,
     /// `None` without a leader, or below the feature level that nodes need.
     pub nodes: Option<Overview>,
     /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
@@ -180,6 +182,10 @@ impl Connection {
 
     pub fn serves_backups(&self) -> bool {
         self.features.contains(wire::volume::backups::BACKUPS)
+    }
+
+    pub fn serves_mirrors(&self) -> bool {
+        self.features.contains(wire::volume::mirrors::MIRRORS)
     }
 
     pub fn serves_bases(&self) -> bool {
@@ -504,6 +510,10 @@ impl Monitor {
         if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_backups()) {
             snapshot.backup_schedules = leader.backup_schedules().ok().flatten();
             self.leader.take_if(|_| snapshot.backup_schedules.is_none());
+        }
+        if let Some(leader) = self.leader.as_mut().filter(|c| c.serves_mirrors()) {
+            snapshot.mirrors = leader.mirrors(&[]).ok().flatten();
+            self.leader.take_if(|_| snapshot.mirrors.is_none());
         }
         if let (Some(leader), Some(volumes)) = (self.leader.as_mut(), &snapshot.volumes) {
             let has_stripes = snapshot.encoding.as_ref().is_some_and(|status| !status.schemes.is_empty());

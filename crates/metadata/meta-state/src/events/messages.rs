@@ -278,6 +278,16 @@ messages! {
     backup_schedule_failed(schedule, client, cause): BackupFailed, "backup schedule {schedule} has failed on {client}: {cause}";
     backup_schedule_recovered(schedule): Backup, "backup schedule {schedule} works again";
 
+    // Mirroring between clusters.
+    mirror_peer_set(peer, client): Mirror, "mirror peer {peer} was added or changed from {client}";
+    mirror_peer_removed(peer, client): Mirror, "mirror peer {peer} was removed from {client}";
+    mirror_set(mirror, client): Mirror, "mirror {mirror} was added or changed from {client}";
+    mirror_removed(mirror, client): Mirror, "mirror {mirror} was removed from {client}";
+    mirror_promoted(mirror, client): Mirror, "this cluster was made the primary of mirror {mirror} from {client}";
+    mirror_demoted(mirror, client): Mirror, "this cluster was made the copy of mirror {mirror} from {client}";
+    mirror_failed(mirror, client, cause): MirrorFailed, "mirror {mirror} has failed on {client}: {cause}";
+    mirror_recovered(mirror): Mirror, "mirror {mirror} works again";
+
     // Nodes, service groups and the lock manager.
     node_joined(node, id, addresses): Node, "node {node} (id {id}) has joined from {addresses}";
     node_left(node): Node, "node {node} has left: its agent was stopped";

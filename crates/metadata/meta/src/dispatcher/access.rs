@@ -89,6 +89,9 @@ impl MetaServer {
                     VolumeMsg::ListBackupSchedules if scoped.has(Rights::MONITOR) => {
                         volumes::backups::list_schedules(cx, &leader.sessions)
                     }
+                    VolumeMsg::ListMirrors { after } if scoped.has(Rights::MONITOR) => {
+                        volumes::mirrors::list(cx, &leader.sessions, after)
+                    }
                     VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, includes),
                     VolumeMsg::ListSnapshotted { after } => {
                         VolumeMsg::Snapshotted(leader.snapshots.summaries(&cx.state, after, includes))

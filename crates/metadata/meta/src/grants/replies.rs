@@ -77,6 +77,8 @@ pub(crate) fn check_lease(
     // A write proxy acts only for sessions that have passed this check.
     if sessions.sharing(session) == Sharing::WriteProxy {
         return Ok(());
+    } else if want != LeaseKind::Read && volumes::mirrors::is_read_only(&cx.state, ino, session) {
+        return Err(MetaError::NotPermitted);
     } else if want != LeaseKind::Read && !volumes::may_write(cx, ino, session) {
         return Err(MetaError::Exclusive);
     } else if volumes::is_hidden_from(cx, client, ino, want) || crate::bases::has_lost_content(&cx.state, ino) {

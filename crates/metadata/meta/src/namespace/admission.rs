@@ -98,6 +98,7 @@ impl Admission<'_> {
             .or_else(|| volumes::check_removal(&cx.state, op))
             .or_else(|| volumes::attachments::check(&cx.state, op))
             .or_else(|| volumes::deleted::check_attach(&cx.state, op))
+            .or_else(|| volumes::mirrors::check_change(&cx.state, request.session, op))
             .or_else(|| check_snapshots(cx, request))
             .or_else(|| volumes::quarantine::check_operation(&cx.state, op))
             .or_else(|| crate::bases::old_clients::check_open(cx, request.client, op))

@@ -8,9 +8,10 @@ use wire::health::{DISK_REQUESTS_DIRECTORY, DISKS_DIRECTORY};
 use wire::names::{Attr, MetaOp, MetaOutcome};
 use wire::volume::backups::{BACKUP_TARGETS_DIRECTORY, SCHEDULES_DIRECTORY};
 use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
+use wire::volume::mirrors::{MIRRORS_DIRECTORY, PEERS_DIRECTORY};
 use wire::volume::{DIRECTORY, HOSTS_DIRECTORY, SERVICES_DIRECTORY, STORES_DIRECTORY, TARGETS_DIRECTORY};
 
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 12] = [
     DIRECTORY,
     DELETED_DIRECTORY,
     HOSTS_DIRECTORY,
@@ -21,6 +22,8 @@ const NAMES: [&str; 10] = [
     DISK_REQUESTS_DIRECTORY,
     BACKUP_TARGETS_DIRECTORY,
     SCHEDULES_DIRECTORY,
+    PEERS_DIRECTORY,
+    MIRRORS_DIRECTORY,
 ];
 
 #[derive(Debug)]

@@ -199,6 +199,7 @@ impl<'a> ScopedClient<'a> {
             | VolumeEvent::TargetChanged { .. }
             | VolumeEvent::TargetDeleted { .. }
             | VolumeEvent::Backup(_)
+            | VolumeEvent::Mirror(_)
             | VolumeEvent::Lun { .. } => false,
         }
     }
@@ -381,6 +382,7 @@ impl<'a> ScopedClient<'a> {
             Ok(OPENER_XATTR | FORMAT_XATTR) => self.may(Rights::WRITE, ino),
             // Other gateways would follow these marks into a store outside the scope.
             Ok(MARKS_XATTR) if uses_csnap(&Marks::decode(value)) => false,
+            Ok(MARKS_XATTR) if Marks::decode(value).mirror.is_some() => false,
             Ok(MARKS_XATTR) if self.has(Rights::SNAPSHOT) => self.may(Rights::WRITE, ino),
             Ok(name) if name.starts_with("trusted.pstorage.") || name.starts_with("user.") => {
                 self.may(Rights::MANAGE, ino)

@@ -221,5 +221,6 @@ fn victim(cx: &Context, ino: InodeId) -> Option<SnapshotId> {
         return None;
     }
     let all = cx.state.snapshots_of(ino).map(|snapshot| (snapshot.priority, SnapshotId { ino, id: snapshot.id }));
+    let all = all.filter(|(_, snapshot)| !volumes::mirrors::is_recovery_point(&cx.state, *snapshot));
     all.filter(|(_, snapshot)| !cx.state.is_snapshot_in_use(*snapshot)).min().map(|(_, snapshot)| snapshot)
 }

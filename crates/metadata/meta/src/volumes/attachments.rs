@@ -19,8 +19,11 @@ pub(crate) fn is_exclusive(state: &State, ino: InodeId) -> bool {
     state.attachments().get(ino).is_some_and(|attachment| attachment.is_exclusive())
 }
 
-/// Whether the file's attachment lets the session have a write lease.
+/// Whether the file's attachment and its mirror let the session have a write lease.
 pub(crate) fn may_write(cx: &Context, ino: InodeId, session: SessionId) -> bool {
+    if super::mirrors::is_read_only(&cx.state, ino, session) {
+        return false;
+    }
     let is_maintaining = || {
         let held = cx.state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
         held.iter().any(|lock| (lock.owner.session, lock.start) == (session, MAINTENANCE_BYTE))

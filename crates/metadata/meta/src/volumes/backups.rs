@@ -16,22 +16,32 @@ use wire::volume::backups::{
 };
 
 /// The cause of a failure ends with its remedy, so it may be longer than other text from a client.
-const CAUSE_MAX: usize = 1024;
+pub(super) const CAUSE_MAX: usize = 1024;
+
+pub(super) fn wall_seconds(cx: &Context) -> u64 {
+    u64::try_from(cx.wall_time() / 1_000_000_000).unwrap_or(0)
+}
+
+/// `attributes` names the extended attributes with the definition and with the runs.
+pub(super) fn describe_record(
+    cx: &Context,
+    sessions: &Sessions,
+    entry: DirEntry,
+    attributes: [&str; 2],
+) -> ListedSchedule {
+    let DirEntry { name, attr, .. } = entry;
+    let record = |name| xattr(&cx.state, attr.ino, name).filter(|value| value.len() <= SCHEDULE_RECORD_MAX);
+    let [definition, runs] = attributes.map(|name| record(name).unwrap_or_default());
+    let runner = attached_sessions(&cx.state, attr.ino).next().map(|session| user_of(sessions, session, cx.now));
+    ListedSchedule { name, definition, runs, runner }
+}
 
 /// Answers [`VolumeMsg::ListBackupSchedules`].
 pub(crate) fn list_schedules(cx: &Context, sessions: &Sessions) -> VolumeMsg {
-    let describe = |DirEntry { name, attr, .. }| {
-        let record = |name| xattr(&cx.state, attr.ino, name).filter(|value| value.len() <= SCHEDULE_RECORD_MAX);
-        ListedSchedule {
-            name,
-            definition: record(SCHEDULE_XATTR).unwrap_or_default(),
-            runs: record(RUNS_XATTR).unwrap_or_default(),
-            runner: attached_sessions(&cx.state, attr.ino).next().map(|session| user_of(sessions, session, cx.now)),
-        }
-    };
+    let describe = |entry| describe_record(cx, sessions, entry, [SCHEDULE_XATTR, RUNS_XATTR]);
     let (entries, _) = page_of(&cx.state, SCHEDULES_DIRECTORY, Vec::new());
     VolumeMsg::BackupSchedules(ScheduleListing {
-        now: u64::try_from(cx.wall_time() / 1_000_000_000).unwrap_or(0),
+        now: wall_seconds(cx),
         schedules: entries.into_iter().take(BACKUP_SCHEDULES_MAX).map(describe).collect(),
     })
 }

@@ -5,6 +5,7 @@ pub(crate) mod attachments;
 pub(crate) mod backups;
 pub(crate) mod deleted;
 pub(crate) mod encryption;
+pub(crate) mod mirrors;
 mod purger;
 pub(crate) mod quarantine;
 mod scoped;
@@ -65,6 +66,7 @@ pub(crate) fn handle(
         | VolumeMsg::ListBases { .. }
         | VolumeMsg::ListDeleted { .. }
         | VolumeMsg::ListBackupSchedules
+        | VolumeMsg::ListMirrors { .. }
         | VolumeMsg::ListEncrypted { .. }
         | VolumeMsg::Store(_)
             if !cx.is_leader() =>
@@ -76,6 +78,7 @@ pub(crate) fn handle(
         VolumeMsg::ListEncrypted { after } => encryption::list(&cx.state, None, after),
         VolumeMsg::ListDeleted { after } => deleted::list(cx, None, after),
         VolumeMsg::ListBackupSchedules => backups::list_schedules(cx, sessions),
+        VolumeMsg::ListMirrors { after } => mirrors::list(cx, sessions, after),
         VolumeMsg::ListChunks { ino, first } => list_chunks(&cx.state, ino, first),
         VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, |_| true),
         VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {
@@ -182,8 +185,9 @@ pub(crate) fn list_incomplete(cx: &Context, sessions: &Sessions, scope: Option<&
     };
     let (entries, next) = page(state, scope, after);
     let volumes = entries.into_iter().filter_map(|entry| {
-        let operation =
-            stores::marks(state, entry.attr.ino)?.incomplete.filter(|_| !is_being_changed(entry.attr.ino))?;
+        // A mirror completes its copies by itself, and has its own warnings.
+        let marks = stores::marks(state, entry.attr.ino).filter(|marks| marks.mirror.is_none())?;
+        let operation = marks.incomplete.filter(|_| !is_being_changed(entry.attr.ino))?;
         Some(IncompleteVolume { name: entry.name, operation: operation.chars().take(TEXT_MAX).collect() })
     });
     VolumeMsg::Incomplete { volumes: volumes.collect(), next }
@@ -239,6 +243,7 @@ fn record_of(event: &VolumeEvent, client: &str) -> EventRecord {
         VolumeEvent::Snapshot { volume, event } => stores::record_of(text(volume), event, client, text),
         VolumeEvent::WriterRefused { volume, reason } => messages::writer_refused(client, text(volume), text(reason)),
         VolumeEvent::Backup(event) => backups::record_of(event, client, text),
+        VolumeEvent::Mirror(event) => mirrors::record_of(event, client, text),
         VolumeEvent::GatewayStarted => messages::gateway_started(client),
         VolumeEvent::GatewayStopped => messages::gateway_stopped(client),
         VolumeEvent::GatewayFailed { reason } => messages::gateway_failed(client, text(reason)),

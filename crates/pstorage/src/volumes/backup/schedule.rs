@@ -211,14 +211,19 @@ pub struct Scheduler {
     exit_with_parent: bool,
 }
 
-pub(super) fn scheduler(at: &ClusterSpec, a: &Scheduler) -> Result<()> {
-    lifecycle::stop_with_parent(a.exit_with_parent)?;
-    lifecycle::logging::log_as_server("backups".into());
+/// Prepares a process that copies data in the background, and returns its stop signal.
+pub fn start_in_background(role: &str, exits_with_parent: bool) -> Result<SignalFlag> {
+    lifecycle::stop_with_parent(exits_with_parent)?;
+    lifecycle::logging::log_as_server(role.into());
     host::open_files::raise_limit();
-    // An agent's child inherits its protection from the OOM killer. The scheduler works without either change.
+    // An agent's child inherits its protection from the OOM killer. The process works without either change.
     _ = std::fs::write("/proc/self/oom_score_adj", "0");
     _ = rustix::process::setpriority_process(None, SCHEDULER_PRIORITY);
-    let stop = SignalFlag::install().context("failed to install signal handlers")?;
+    SignalFlag::install().context("failed to install signal handlers")
+}
+
+pub(super) fn scheduler(at: &ClusterSpec, a: &Scheduler) -> Result<()> {
+    let stop = start_in_background("backups", a.exit_with_parent)?;
     let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
     let cluster = Cluster::new(at.clone());
     let save_metadata = move |file: &std::path::Path| meta_recovery::backup(&at, file, None, &Unattended).map(drop);

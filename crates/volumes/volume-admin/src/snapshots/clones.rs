@@ -42,6 +42,7 @@ pub fn clone(
 pub fn flatten(engines: Engines, at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<VolumeFile> {
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("flatten {name}"))?;
     let file = volumes::get(&mut link, name)?;
+    snapshots::mirrored::check_not_copy(&mut link, &file, "flatten")?;
     let base = engines
         .base(&mut link, file.ino)?
         .or_error(ErrorKind::InvalidInput, || format!("volume `{name}` is not a clone"))?;

@@ -6,6 +6,11 @@ use session::error::{ErrorKind, OrError};
 
 pub use wire::volume::backups::{BACKUP_PREFIX, is_backup_base};
 
+/// Whether a backup or a mirror has taken the snapshot for its own use.
+pub fn is_internal(name: &str) -> bool {
+    is_backup_base(name) || wire::volume::mirrors::is_mirror_snapshot(name)
+}
+
 /// Splits `VOLUME@NAME`, and checks both parts.
 pub fn parse_name(text: &str) -> Result<(&str, &str)> {
     let (volume, name) = volume::split_name(text)

@@ -79,7 +79,7 @@ fn receive_one(
     let start = progress.clone();
     loop {
         let (recorded, result);
-        (link, result) = apply(engines, link, &file, &mut decoder, progress.offset, observer)
+        (link, result) = apply(engines, link, &file, &mut decoder, progress.offset, CHECKPOINT_BYTES, observer)
             .map_err(|error| undo_if_full(engines, at, &file, &start, error.context(resumable(progress.offset))))?;
         (recorded, progress.offset) =
             (progress.offset, if matches!(result.end, Ok(true)) { header.size } else { result.offset });
@@ -191,18 +191,7 @@ fn prepare(
         untouched.begin(&Rewrite::Receive(progress.clone()), &mut link, &file, "change")?;
         history.mark_rewrite(&mut link, header.is_damaged)?;
     }
-    // After a rekey, the sender may destroy the old wrapping key. A site that has its own must not lose access, though.
-    let is_followed = |(key, own): &(encryption::Header, encryption::Header)| {
-        key.generation > own.generation && (encryption::can_unlock(key) || !encryption::can_unlock(own))
-    };
-    // Release 0.3 did not record that a key came with a stream.
-    if let Some(key) = key.as_ref().filter(|key| own_key.as_ref().is_some_and(|own| own.is_unmarked_copy_of(key))) {
-        encryption::set_header(&mut link, file.ino, key)?;
-    }
-    if let Some((key, own)) = key.zip(own_key).filter(is_followed) {
-        encryption::set_header(&mut link, file.ino, &key)?;
-        observer.note(&format!("volume `{}` now needs encryption key `{}` instead of `{}`", to.name, key.key, own.key));
-    }
+    follow_key(&mut link, &file, key, own_key, observer)?;
     (to.configure)(&mut link, &file)?;
     // A larger volume keeps its size, as after a rollback. The rest of it has only zeros.
     if file.size < header.size {
@@ -210,6 +199,30 @@ fn prepare(
         file.size = header.size;
     }
     Ok((link, file, progress))
+}
+
+/// Gives the volume the stream's encryption header, if that is newer than its own.
+pub(super) fn follow_key(
+    link: &mut Link,
+    file: &VolumeFile,
+    key: Option<encryption::Header>,
+    own_key: Option<encryption::Header>,
+    observer: &dyn Observer,
+) -> Result<()> {
+    // After a rekey, the sender may destroy the old wrapping key. A site that has its own must not lose access, though.
+    let is_followed = |(key, own): &(encryption::Header, encryption::Header)| {
+        key.generation > own.generation && (encryption::can_unlock(key) || !encryption::can_unlock(own))
+    };
+    // Release 0.3 did not record that a key came with a stream.
+    if let Some(key) = key.as_ref().filter(|key| own_key.as_ref().is_some_and(|own| own.is_unmarked_copy_of(key))) {
+        encryption::set_header(link, file.ino, key)?;
+    }
+    if let Some((key, own)) = key.zip(own_key).filter(is_followed) {
+        encryption::set_header(link, file.ino, &key)?;
+        observer
+            .note(&format!("volume `{}` now needs encryption key `{}` instead of `{}`", file.name, key.key, own.key));
+    }
+    Ok(())
 }
 
 /// Fails if the stream leaves out data for which the receiver's copy of the base cannot be trusted.
@@ -263,20 +276,21 @@ fn equals_snapshot(
     Ok((volume.close()?, result))
 }
 
-struct Applied {
+pub(super) struct Applied {
     /// Everything before this offset is durable.
-    offset: u64,
+    pub offset: u64,
     /// Whether the stream is complete, or why it cannot be read further.
-    end: Result<bool>,
+    pub end: Result<bool>,
 }
 
 /// Writes records up to the next checkpoint.
-fn apply(
+pub(super) fn apply(
     engines: Engines,
     link: Link,
     file: &VolumeFile,
     decoder: &mut Decoder<impl Read>,
     mut offset: u64,
+    checkpoint_bytes: u64,
     observer: &dyn Observer,
 ) -> Result<(Link, Applied)> {
     let volume = open_for_rewrite(engines.raw_storage(link), &file.name)?;
@@ -298,7 +312,7 @@ fn apply(
                 Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false }
             }
         })?;
-        if written >= CHECKPOINT_BYTES {
+        if written >= checkpoint_bytes {
             break Ok(false);
         }
     };
@@ -306,7 +320,13 @@ fn apply(
     Ok((volume.close()?, Applied { offset, end }))
 }
 
-fn finish(engines: Engines, link: &mut Link, file: &VolumeFile, header: &Header, engine: Option<Engine>) -> Result<()> {
+pub(super) fn finish(
+    engines: Engines,
+    link: &mut Link,
+    file: &VolumeFile,
+    header: &Header,
+    engine: Option<Engine>,
+) -> Result<()> {
     // An earlier attempt may have got this far.
     if !History::of(engines, link, file)?.snapshots.iter().any(|snapshot| snapshot.uuid == header.uuid) {
         let name = header.name.clone();

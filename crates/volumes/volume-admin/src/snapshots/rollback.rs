@@ -122,17 +122,7 @@ pub fn rollback(engines: Engines, at: &ClusterSpec, name: &str, observer: &dyn O
         if file.size < snapshot.size {
             volumes::set_size(&mut link, &mut file, snapshot.size)?;
         }
-        let mut storage = engines.raw_storage(link);
-        storage.set_store_option(StoreOption::KeepSnapshots);
-        let target = open_for_rewrite(storage, volume)?;
-        observer.enable_cancellation()?;
-        match copy_ranges(&source, &target, &changes, observer, write_sparsely) {
-            Err(error) if ErrorKind::of(&error) == ErrorKind::NoSpace => {
-                copy_ranges(&source, &target, &changes, observer, write_differences)?
-            }
-            result => result?,
-        }
-        target.close()
+        write_back(engines, link, volume, &source, &changes, observer)
     };
     let mut link = rewrite().with_context(|| {
         format!("the rollback is incomplete, and volume `{volume}` cannot be attached until it is run again")
@@ -143,7 +133,29 @@ pub fn rollback(engines: Engines, at: &ClusterSpec, name: &str, observer: &dyn O
     link.close().map(|()| file)
 }
 
-fn discard(writes: &mut Pipeline<'_>, bytes: Range<u64>) -> Result<()> {
+/// Gives the changed ranges of a volume the content of its snapshot `source`.
+pub(super) fn write_back(
+    engines: Engines,
+    link: Link,
+    volume: &str,
+    source: &Volume,
+    changes: &[Changed],
+    observer: &dyn Observer,
+) -> Result<Link> {
+    let mut storage = engines.raw_storage(link);
+    storage.set_store_option(StoreOption::KeepSnapshots);
+    let target = open_for_rewrite(storage, volume)?;
+    observer.enable_cancellation()?;
+    match copy_ranges(source, &target, changes, observer, write_sparsely) {
+        Err(error) if ErrorKind::of(&error) == ErrorKind::NoSpace => {
+            copy_ranges(source, &target, changes, observer, write_differences)?
+        }
+        result => result?,
+    }
+    target.close()
+}
+
+pub(super) fn discard(writes: &mut Pipeline<'_>, bytes: Range<u64>) -> Result<()> {
     let mut offset = bytes.start;
     while offset < bytes.end {
         let end = (offset + 1).next_multiple_of(DISCARD_MAX).min(bytes.end);

@@ -109,7 +109,15 @@ pub fn finish(link: &mut Link, ino: InodeId) -> Result<()> {
 }
 
 pub fn check_complete(link: &mut Link, file: &VolumeFile) -> Result<()> {
-    let mark = volumes::marks(link, file.ino)?.incomplete;
+    let marks = volumes::marks(link, file.ino)?;
+    let mark = marks.incomplete;
+    if mark.is_some() && marks.mirror.is_some() {
+        bail_as!(
+            InUse,
+            "volume `{}` is a mirror's copy, and is being updated; try again later, or use `pstorage mirror test`",
+            file.name
+        );
+    }
     mark.map_or(Ok(()), |mark| bail_as!(InUse, "in volume `{}`, {}", file.name, explain(&file.name, &mark)))
 }
 

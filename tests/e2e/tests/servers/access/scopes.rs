@@ -12,6 +12,7 @@ use wire::meta::{Grant, HeldLease};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, XattrMode};
 use wire::versions::{self, VersionMsg};
 use wire::volume::backups::{BACKUP_TARGET_XATTR, BACKUP_TARGETS_DIRECTORY};
+use wire::volume::mirrors::{PEER_XATTR, PEERS_DIRECTORY};
 use wire::volume::{MARKS_XATTR, OPENER_XATTR, VolumeMsg, attachment};
 use wire::{DataCtl, FromMds, LeaseKind, Msg, Refusal, ReplicaRequest, ToMds, WriteHeader, WriteKind, WriteMsg};
 
@@ -320,12 +321,14 @@ fn a_client_only_key_neither_reads_nor_writes_a_backup_target() {
     };
     let (mut storage, mut client) = (session("storage"), session("client"));
     let new = NewInode { mode: 0o700, uid: 0, gid: 0, mtime: None, exact: true };
-    storage.run(MetaOp::Mkdir { parent: ROOT, name: BACKUP_TARGETS_DIRECTORY.into(), new }, LeaseKind::None).unwrap();
-    let (ino, name) = (storage.lookup(ROOT, BACKUP_TARGETS_DIRECTORY), Vec::from(BACKUP_TARGET_XATTR));
-    let set = MetaOp::Setxattr { ino, name: name.clone(), value: "secret".into(), mode: XattrMode::Either };
-    let get = MetaOp::Getxattr { ino, name };
-    storage.run(set.clone(), LeaseKind::None).unwrap();
-    assert_eq!(storage.run(get.clone(), LeaseKind::None), Ok(MetaOutcome::Body("secret".into())));
-    assert_eq!(client.run(get, LeaseKind::None), Err(MetaError::ClientOnlyKey));
-    assert_eq!(client.run(set, LeaseKind::None), Err(MetaError::ClientOnlyKey));
+    for (directory, attribute) in [(BACKUP_TARGETS_DIRECTORY, BACKUP_TARGET_XATTR), (PEERS_DIRECTORY, PEER_XATTR)] {
+        storage.run(MetaOp::Mkdir { parent: ROOT, name: directory.into(), new }, LeaseKind::None).unwrap();
+        let (ino, name) = (storage.lookup(ROOT, directory), Vec::from(attribute));
+        let set = MetaOp::Setxattr { ino, name: name.clone(), value: "secret".into(), mode: XattrMode::Either };
+        let get = MetaOp::Getxattr { ino, name };
+        storage.run(set.clone(), LeaseKind::None).unwrap();
+        assert_eq!(storage.run(get.clone(), LeaseKind::None), Ok(MetaOutcome::Body("secret".into())));
+        assert_eq!(client.run(get, LeaseKind::None), Err(MetaError::ClientOnlyKey));
+        assert_eq!(client.run(set, LeaseKind::None), Err(MetaError::ClientOnlyKey));
+    }
 }

@@ -44,7 +44,7 @@ pub fn change(link: &mut Link, change: &Change) -> Result<Vec<Snapshot>> {
 }
 
 /// Deletes a snapshot, after waiting a few seconds for its readers to go. Its clones keep their content.
-pub(crate) fn delete(link: &mut Link, ino: InodeId, snapshot: &Snapshot) -> Result<()> {
+pub fn delete(link: &mut Link, ino: InodeId, snapshot: &Snapshot) -> Result<()> {
     if let Some(rewrite) = Rewrite::of(link, ino)? {
         ensure_as!(InUse, !rewrite.depends_on(snapshot), "the volume still needs it: {}", rewrite.explain());
     }

@@ -20,7 +20,7 @@ use testkit::released::{self, THIRD_RELEASE};
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const COMMON: &str = include_str!("common.sh");
 /// The cases of a script share a cluster.
-const SCRIPTS: [(&str, &str); 13] = [
+const SCRIPTS: [(&str, &str); 14] = [
     ("servers", include_str!("servers.sh")),
     ("growth", include_str!("growth.sh")),
     ("single-points", include_str!("single_points.sh")),
@@ -32,6 +32,7 @@ const SCRIPTS: [(&str, &str); 13] = [
     ("stripes", include_str!("stripes.sh")),
     ("volumes", include_str!("volumes.sh")),
     ("backups", include_str!("backups.sh")),
+    ("mirrors", include_str!("mirrors.sh")),
     ("nodes", include_str!("nodes.sh")),
     ("upgrade", include_str!("upgrade.sh")),
 ];

@@ -1,0 +1,219 @@
+//! The operations of an operator. Each takes the mirror from a running transfer, which resumes later.
+
+use crate::channel::{Channel, Unreachable};
+use crate::site::ClusterSite;
+use crate::store::{self, Listing};
+use crate::{members, peers};
+use anyhow::{Context, Result};
+use mirror::{Found, Mirror, Point, Refusal, Role, Settings, Side, Status};
+use session::cluster::ClusterSpec;
+use session::error::ErrorKind;
+use session::leader::{Leader, require_server_key};
+use session::link::{CONNECT_TIMEOUT, Link};
+use session::observer::Observer;
+use session::{bail_as, ensure_as, records};
+use volume_admin::Engines;
+use volume_admin::snapshots::engine::Engine;
+use volume_admin::snapshots::{clones, mirrored};
+use volume_admin::volumes;
+use wire::volume::mirrors::{MIRRORS_DIRECTORY, MirrorEvent, snapshot_name};
+
+/// The cluster that this process belongs to.
+#[derive(Clone, Copy)]
+pub struct Local<'a> {
+    pub engines: Engines,
+    pub at: &'a ClusterSpec,
+    pub observer: &'a dyn Observer,
+}
+
+/// What is `None` stays as it is.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Change {
+    /// In seconds.
+    pub interval: Option<u64>,
+    /// In bytes per second, or 0 for no limit.
+    pub rate: Option<u64>,
+    pub is_paused: Option<bool>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    pub status: Status,
+    /// The point to which a promotion has returned the volumes.
+    pub reverted_to: Option<Point>,
+    /// The name of the snapshots that have the volumes' earlier content.
+    pub preserved: Option<String>,
+}
+
+/// Gives an error the kind that the management API reports.
+fn classify(error: anyhow::Error) -> anyhow::Error {
+    let kind = match error.downcast_ref() {
+        Some(Refusal::NameTaken | Refusal::Unrelated(_)) => ErrorKind::Exists,
+        Some(Refusal::Changed(_)) => ErrorKind::Busy,
+        Some(Refusal::Unexpected) => ErrorKind::Unsupported,
+        Some(refusal) if refusal.is_conflict() => ErrorKind::InUse,
+        Some(_) => ErrorKind::InvalidInput,
+        None if error.is::<Unreachable>() => ErrorKind::TimedOut,
+        None => return error,
+    };
+    kind.error(format!("{error:#}"))
+}
+
+fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
+    if !side.release()? {
+        side.site.local.observer.warn(
+            "the copy could not return to a complete recovery point, so its volumes may be inconsistent; check them, roll them back \
+             or delete them",
+        );
+    }
+    let (name, volumes) = (side.site.name.clone(), Vec::from_iter(side.members()?.into_iter().map(|(name, _)| name)));
+    side.site
+        .with_locked(&volumes, |link, files| files.iter().try_for_each(|file| members::assign(link, file, None)))?;
+    records::delete(side.site.link()?, MIRRORS_DIRECTORY, &name)?;
+    side.site.report(|mirror| MirrorEvent::Removed { mirror });
+    Ok(())
+}
+
+impl<'a> Local<'a> {
+    fn link(self) -> Result<Link> {
+        require_server_key(self.at.name()?)?;
+        Link::open(self.at, CONNECT_TIMEOUT)
+    }
+
+    /// Runs `steps` under the mirror's lock. `action` completes "cannot …".
+    fn run(
+        self,
+        name: &str,
+        action: &str,
+        steps: impl FnOnce(&mut Side<ClusterSite<'a>>) -> Result<()>,
+    ) -> Result<Outcome> {
+        let mut link = self.link()?;
+        let ino = store::get(&mut link, name)?;
+        store::seize(&mut link, ino)?;
+        let mut side = ClusterSite::load(self, link, name, ino)?;
+        steps(&mut side).map_err(classify).with_context(|| format!("cannot {action} mirror `{name}`"))?;
+        let outcome = Outcome { status: side.site.status(), reverted_to: None, preserved: side.site.preserved.take() };
+        side.site.close().map(|()| outcome)
+    }
+
+    /// Adds a mirror, unless the peer refuses it. The mirror services then make the first copy.
+    pub fn add(self, name: &str, volumes: &[String], peer: Option<&str>, settings: Settings) -> Result<Outcome> {
+        let channel = self.create(name, volumes, peer, settings).map_err(classify)?;
+        self.run(name, "add", |side| {
+            side.site.channel = Some(channel);
+            side.open().map(drop).or_else(|error| remove(side).and(Err(error)))?;
+            side.update(|mirror| mirror.is_paused = false)
+        })
+    }
+
+    /// The new mirror is paused, so that no service competes with the command.
+    fn create(self, name: &str, names: &[String], peer: Option<&str>, settings: Settings) -> Result<Channel> {
+        let (mut link, mut names) = (self.link()?, names.to_vec());
+        names.sort();
+        let (peer, mut leader) = (peers::get(&mut link, peer)?.paired()?, Leader::of(&link)?);
+        let summary = leader.mirror_summary()?;
+        let mirror =
+            Mirror::new(host::random::nonzero_u64()?, &peer.name, names, settings, summary.restore, summary.now)?;
+        let files =
+            mirror.volumes.iter().map(|name| volumes::get_for_change(&mut link, name)).collect::<Result<Vec<_>>>()?;
+        let is_new = store::find(&mut link, name)?.is_none();
+        ensure_as!(
+            Exists,
+            is_new,
+            "mirror `{name}` already exists; change it with `pstorage mirror set`, or choose another --name"
+        );
+        let others = Listing::read(&mut leader)?.mirrors;
+        for file in &files {
+            let volume = &file.name;
+            if let Some(other) = others.iter().find(|other| other.mirror.volumes.contains(volume)) {
+                bail_as!(InUse, "volume `{volume}` belongs to mirror `{}` already; remove that first", other.name);
+            }
+            mirrored::check_not_copy(&mut link, file, "mirror")?;
+            ensure_as!(
+                Unsupported,
+                Engine::of(&mut link, file.ino)? != Some(Engine::Csnap),
+                "mirrors need native snapshots, but volume `{volume}` uses csnap; run `pstorage volume convert {volume}` first"
+            );
+        }
+        let channel = Channel::dial_patiently(&mut link, &peer.name, &peer.addresses, &peer.key()?)?;
+        files.iter().try_for_each(|file| members::assign(&mut link, file, Some(mirror.id)))?;
+        store::create(&mut link, name, &Mirror { is_paused: true, ..mirror })?;
+        link.close().map(|()| channel)
+    }
+
+    pub fn set(self, name: &str, change: Change) -> Result<Outcome> {
+        self.run(name, "change", |side| {
+            anyhow::ensure!(side.mirror.is_primary(), Refusal::NotPrimary);
+            let old = side.mirror.settings;
+            let settings = Settings {
+                interval: change.interval.unwrap_or(old.interval),
+                rate: change.rate.or(old.rate).filter(|rate| *rate > 0),
+            };
+            settings.check()?;
+            side.update(|mirror| {
+                (mirror.settings, mirror.is_paused) = (settings, change.is_paused.unwrap_or(mirror.is_paused))
+            })?;
+            side.site.report(|mirror| MirrorEvent::Set { mirror });
+            Ok(())
+        })
+    }
+
+    pub fn sync(self, name: &str) -> Result<Outcome> {
+        self.run(name, "sync", |side| {
+            anyhow::ensure!(side.mirror.role != Role::Copy, Refusal::NotPrimary);
+            ClusterSite::record(side, Side::sync)
+        })
+    }
+
+    pub fn switch(self, name: &str) -> Result<Outcome> {
+        self.run(name, "switch", |side| {
+            side.switch().map_err(|error| match side.mirror.role {
+                Role::HandingOver(_) => {
+                    error.context("the volumes stay read-only here until the peer confirms that it has taken over")
+                }
+                _ => error,
+            })
+        })
+    }
+
+    pub fn promote(self, name: &str) -> Result<Outcome> {
+        let mut reverted_to = None;
+        let outcome = self.run(name, "promote", |side| side.promote().map(|point| reverted_to = point))?;
+        Ok(Outcome { reverted_to, ..outcome })
+    }
+
+    pub fn fail_back(self, name: &str) -> Result<Outcome> {
+        self.run(name, "fail back", Side::fail_back)
+    }
+
+    pub fn remove(self, name: &str) -> Result<Outcome> {
+        self.run(name, "remove", remove)
+    }
+
+    /// Clones the last complete point, and returns it with the names of the clones. Transfers continue meanwhile.
+    pub fn test(self, name: &str, suffix: &str) -> Result<(Point, Vec<String>)> {
+        let mut link = self.link()?;
+        let ino = store::get(&mut link, name)?;
+        let mirror = store::read(&mut link, name, ino)?;
+        let incomplete = || classify(Refusal::NoCompletePoint.into());
+        mirror.complete.ok_or_else(incomplete)?;
+        // No snapshot is deleted under these locks, so the point that is complete afterwards stays.
+        members::lock(&mut link, mirror.id, &mirror.volumes).map_err(classify)?;
+        let point = store::read(&mut link, name, ino)?.complete.ok_or_else(incomplete)?;
+        let names = Vec::from_iter(mirror.volumes.iter().map(|volume| format!("{volume}-{suffix}")));
+        for (volume, clone) in mirror.volumes.iter().zip(&names) {
+            wire::volume::check_name(clone)?;
+            let is_new = volumes::peek(&mut link, clone)?.is_none();
+            ensure_as!(Exists, is_new, "volume `{clone}` already exists; delete it, or choose another --suffix");
+            match members::inspect(self.engines, &mut link, mirror.id, volume)? {
+                Found::Member(found) if found.at(point).is_some() => {}
+                _ => return Err(incomplete()),
+            }
+        }
+        for (volume, clone) in mirror.volumes.iter().zip(&names) {
+            let base = format!("{volume}@{}", snapshot_name(point.id));
+            clones::clone(self.engines, &mut link, &base, clone, &|_, _| Ok(()), self.observer)?;
+        }
+        link.close().map(|()| (point, names))
+    }
+}

@@ -1,0 +1,100 @@
+//! Serves one connection of a peer, which redeems a token or works on one mirror.
+
+use crate::channel::{Channel, keep_session};
+use crate::peers::{self, Peer};
+use crate::site::ClusterSite;
+use crate::{Local, store};
+use anyhow::{Result, ensure};
+use mirror::{Frame, Refusal, Reply, Request, Rules, Side};
+use session::leader::Leader;
+use session::link::{CONNECT_TIMEOUT, Link};
+use std::time::{Duration, Instant};
+use trust::Role;
+use volume_admin::volumes;
+
+/// Longer than a receiver that hangs, or whose link was cut, keeps the lock. A peer never fences: the holder may be a promotion.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(45);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+enum Start<'a> {
+    Answered(Frame),
+    Locked(Box<Side<ClusterSite<'a>>>, Request),
+}
+
+pub(crate) fn serve(local: Local, mut channel: Channel, peer: &Peer) -> Result<()> {
+    let (mut side, request) = match start(local, &mut channel, peer) {
+        Ok(Start::Locked(side, request)) => (side, request),
+        Ok(Start::Answered(reply)) => return Ok(channel.writer.send(&reply, &[])?),
+        Err(error) => {
+            channel.fail(&error);
+            return Err(error);
+        }
+    };
+    side.site.channel = Some(channel);
+    let result = handle_all(&mut side, peer, request);
+    let channel = side.site.channel.take();
+    let closed = side.site.close();
+    if let Some((channel, error)) = channel.zip(result.as_ref().err()) {
+        channel.fail(error);
+    }
+    result.and(closed)
+}
+
+fn start<'a>(local: Local<'a>, channel: &mut Channel, peer: &Peer) -> Result<Start<'a>> {
+    let started = Instant::now();
+    let first = channel.receive(|| {
+        ensure!(started.elapsed() < FIRST_REQUEST_TIMEOUT, "no request has arrived");
+        Ok(())
+    })?;
+    let mut link = Link::open(local.at, CONNECT_TIMEOUT)?;
+    let (name, request) = match (first, channel.identity.role) {
+        (Frame::Join { addresses }, Role::Client) => {
+            return Ok(Start::Answered(Frame::Joined { key: peers::redeem(&mut link, peer, addresses)? }));
+        }
+        (Frame::Request { mirror, request }, Role::Server) => (mirror, request),
+        _ => return Err(Refusal::Unexpected.into()),
+    };
+    if let Some(reply) = admit(&mut link, peer, &name, &request)? {
+        return Ok(Start::Answered(Frame::Reply(reply)));
+    }
+    let ino = store::get(&mut link, &name)?;
+    ensure!(
+        store::try_lock(&mut link, ino, LOCK_TIMEOUT)?,
+        "a command or an earlier transfer still has the mirror; try again later"
+    );
+    // The removal of a peer fences only the holders of locks.
+    peers::confirm(&mut link, peer)?;
+    Ok(Start::Locked(Box::new(ClusterSite::load(local, link, &name, ino)?), request))
+}
+
+/// Creates the record of a new copy, or checks a request against the existing record.
+fn admit(link: &mut Link, peer: &Peer, name: &str, request: &Request) -> Result<Option<Reply>> {
+    let (peer, summary) = (peers::confirm(link, peer)?, Leader::of(link)?.mirror_summary()?);
+    if let Some(ino) = store::find(link, name)? {
+        return Ok(store::read(link, name, ino)?.admit(&peer.name, request, summary.restore, Rules::ALL)?);
+    }
+    let Request::Open(offer) = request else { return Err(store::not_found(name)) };
+    let mirror = offer.new_copy(&peer.name, &peer.volumes, summary.restore, summary.now)?;
+    // The id is what makes a volume a member, so a second record with it would reach the volumes of the first.
+    let others = store::Listing::read(&mut Leader::of(link)?)?.mirrors;
+    ensure!(others.iter().all(|other| other.mirror.id != mirror.id || other.name == name), Refusal::NameTaken);
+    for volume in &mirror.volumes {
+        ensure!(volumes::peek(link, volume)?.is_none(), Refusal::Unrelated(volume.clone()));
+    }
+    store::create(link, name, &mirror).map(|()| None)
+}
+
+fn handle_all(side: &mut Side<ClusterSite>, peer: &Peer, mut request: Request) -> Result<()> {
+    let observer = side.site.local.observer;
+    loop {
+        let reply = side.handle(&peer.name, &request)?;
+        let (link, channel) = side.site.connections()?;
+        reply.map_or(Ok(()), |reply| channel.writer.send(&Frame::Reply(reply), &[]))?;
+        request = match channel.receive(|| observer.check_cancelled().and_then(|()| keep_session(link))) {
+            Ok(Frame::Request { mirror, request }) if mirror == side.site.name => request,
+            Ok(_) => return Err(Refusal::Unexpected.into()),
+            // A sender ends by closing the connection, and reports any other failure itself.
+            Err(_) => return Ok(()),
+        };
+    }
+}

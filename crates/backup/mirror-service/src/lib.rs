@@ -1,0 +1,30 @@
+//! Stores mirrors and their peers, and transfers volumes between two clusters. The `mirror` crate makes the decisions.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`peers`] | Pairs two clusters, and stores their keys. |
+//! | `token` | The text that one cluster's operator passes to the other. |
+//! | `channel` | An authenticated and encrypted connection. |
+//! | [`store`] | Lists and locks the mirrors. |
+//! | `members` | Finds the volumes of a mirror. |
+//! | `site` | Runs the steps of the state machine in this cluster. |
+//! | `outgoing` | Sends requests and streams. |
+//! | `incoming` | Serves one connection of a peer. |
+//! | `commands` | The operations of an operator. |
+//! | `service` | Accepts connections, and starts the transfers that are due. |
+#![forbid(unsafe_code)]
+
+mod channel;
+mod commands;
+mod incoming;
+mod members;
+mod outgoing;
+pub mod peers;
+mod service;
+mod site;
+pub mod store;
+mod token;
+
+pub use commands::{Change, Local, Outcome};
+pub use service::serve;
+pub use token::Token;

@@ -1,0 +1,164 @@
+//! Sends a mirror's requests and streams, limits their rate, and records their progress and their result.
+
+use crate::channel::{Channel, PAYLOAD_MAX, POLL_INTERVAL, Writer, keep_session, supervise};
+use crate::site::ClusterSite;
+use crate::{Local, members, peers};
+use anyhow::{Result, ensure};
+use mirror::{Attempt, Failure, Frame, Progress, Refusal, Reply, Request, Side, Site, Transfer};
+use session::files;
+use session::link::Link;
+use session::observer::Observer;
+use std::io::{self, BufWriter, Write};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{Duration, Instant};
+use types::rate_limit::TokenBucket;
+use types::{InodeId, Nanos};
+use volume_admin::snapshots::send::{Selection, send};
+use wire::volume::mirrors::{ATTEMPT_XATTR, MirrorEvent};
+
+const BURST_MS: u64 = 100;
+const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(1);
+/// Each record of the progress is a commit.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const CAUSE_MAX: usize = 1000;
+
+/// Connects the thread of a stream with the one that holds the mirror's lock.
+#[derive(Default)]
+struct Meter {
+    done: AtomicU64,
+    total: AtomicU64,
+    sent: AtomicU64,
+    is_aborted: AtomicBool,
+}
+
+impl Observer for Meter {
+    fn progress(&self, _: &'static str, done: u64, total: u64) {
+        self.done.store(done, Relaxed);
+        self.total.store(total, Relaxed);
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.is_aborted.load(Relaxed)
+    }
+}
+
+struct DataFrames<'a> {
+    writer: Writer,
+    meter: &'a Meter,
+    rate: Option<u64>,
+    bucket: TokenBucket<BURST_MS>,
+}
+
+impl Write for DataFrames<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let part = &bytes[..bytes.len().min(PAYLOAD_MAX)];
+        if let Some(cost) = self.rate.and_then(|rate| (part.len() as u64 * 1_000_000_000).checked_div(rate)) {
+            self.bucket.spend(host::clock::now(), Nanos(cost));
+            while let Some(until) = self.bucket.blocked_until(host::clock::now()).filter(|_| !self.meter.is_cancelled())
+            {
+                std::thread::sleep(Duration::from_nanos(until.since(host::clock::now()).0).min(POLL_INTERVAL));
+            }
+        }
+        self.writer.send(&Frame::Data, part)?;
+        self.meter.sent.fetch_add(part.len() as u64, Relaxed);
+        Ok(part.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn save_attempt(link: &mut Link, ino: InodeId, attempt: &Attempt) -> Result<()> {
+    files::set_xattr(link, ino, ATTEMPT_XATTR, Some(serde_json::to_vec(attempt)?))
+}
+
+impl ClusterSite<'_> {
+    pub fn call_peer(&mut self, request: Request) -> Result<Reply> {
+        if self.channel.is_none() {
+            let (name, link) = (self.stored.peer.clone(), self.link()?);
+            let peer = peers::get(link, Some(&name))?.paired()?;
+            self.channel = Some(Channel::dial(link, &name, &peer.addresses, &peer.key()?)?);
+        }
+        let frame = Frame::Request { mirror: self.name.clone(), request };
+        let (link, channel) = self.connections()?;
+        match channel.call(link, &frame)? {
+            Frame::Reply(reply) => Ok(reply),
+            _ => Err(Refusal::Unexpected.into()),
+        }
+    }
+
+    pub fn send_stream(&mut self, transfer: Transfer) -> Result<()> {
+        let (Local { engines, at, observer }, ino, rate) = (self.local, self.ino, self.stored.settings.rate);
+        let (snapshot, base) = (members::name_of(transfer.snapshot), transfer.base.map(members::name_of));
+        let selection =
+            Selection { volume: &transfer.volume, snapshot: &snapshot, from: base.as_deref(), resume: transfer.offset };
+        let request = Frame::Request { mirror: self.name.clone(), request: Request::Transfer(transfer.clone()) };
+        let (mut attempt, meter) = (self.attempt.clone(), Meter { sent: self.attempt.sent.into(), ..Meter::default() });
+        let (link, channel) = self.connections()?;
+        let frames = DataFrames { writer: channel.writer.clone(), meter: &meter, rate, bucket: TokenBucket::default() };
+        let work = || {
+            frames.writer.send(&request, &[])?;
+            send(engines, at, &selection, BufWriter::with_capacity(PAYLOAD_MAX, frames), &meter)
+        };
+        let mut next_record = Instant::now() + FIRST_PROGRESS_DELAY;
+        let idle = || {
+            observer.check_cancelled()?;
+            ensure!(channel.poll(Duration::ZERO)?.is_none(), Refusal::Unexpected);
+            let (done, total) = (meter.done.load(Relaxed), meter.total.load(Relaxed));
+            if total > 0 {
+                observer.progress("sending", done, total);
+            }
+            if Instant::now() >= next_record {
+                next_record = Instant::now() + PROGRESS_INTERVAL;
+                attempt.progress = Some(Progress { volume: transfer.volume.clone(), done, total });
+                attempt.sent = meter.sent.load(Relaxed);
+                // An earlier failure is over, even if this transfer takes days.
+                attempt.failure.take_if(|_| done > transfer.offset);
+                save_attempt(link, ino, &attempt)?;
+            }
+            keep_session(link)
+        };
+        let result = supervise(work, idle, || {
+            meter.is_aborted.store(true, Relaxed);
+            channel.close();
+        });
+        observer.end_progress();
+        // The reader knows why a write has failed.
+        let result =
+            result.map_err(|e| if meter.is_cancelled() { e } else { channel.poll(POLL_INTERVAL).err().unwrap_or(e) });
+        self.attempt.sent = meter.sent.load(Relaxed);
+        result
+    }
+
+    /// Runs steps that contact the peer, and records their result. The event log gets only the failures that last.
+    pub fn record(side: &mut Side<Self>, steps: fn(&mut Side<Self>) -> Result<()>) -> Result<()> {
+        let (host, ino) = (session::node::name(side.site.local.at)?, side.site.ino);
+        let failure = side.site.attempt.failure.take();
+        let was_reported = failure.as_ref().is_some_and(|failure| failure.is_reported);
+        side.site.attempt = Attempt { host, started: side.site.now(), failure, ..Attempt::default() };
+        let result = steps(side);
+        let site = &mut side.site;
+        if result.is_err() && site.local.observer.is_cancelled() {
+            return result;
+        }
+        site.attempt.failure = result.as_ref().err().map(|error| {
+            let is_conflict = error.downcast_ref().is_some_and(Refusal::is_conflict);
+            let is_reported = was_reported || is_conflict || site.status().is_overdue();
+            Failure { cause: format!("{error:#}").chars().take(CAUSE_MAX).collect(), is_conflict, is_reported }
+        });
+        site.attempt.ended = Some(site.now());
+        let attempt = site.attempt.clone();
+        let saved = site.link().and_then(|link| save_attempt(link, ino, &attempt));
+        match attempt.failure {
+            _ if saved.is_err() => {}
+            Some(Failure { cause, is_reported: true, .. }) if !was_reported => {
+                site.report(|mirror| MirrorEvent::Failed { mirror, cause })
+            }
+            None if was_reported => site.report(|mirror| MirrorEvent::Recovered { mirror }),
+            _ => {}
+        }
+        result.and(saved)
+    }
+}

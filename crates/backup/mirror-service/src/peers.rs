@@ -1,0 +1,253 @@
+//! Pairs two clusters, and stores their keys.
+//!
+//! Each pair has a certificate authority of its own, which signs three keys and is then discarded. Neither cluster's servers
+//! trust it, so a peer can do only what the mirror service offers.
+
+use crate::channel::Channel;
+use crate::{Token, store};
+use anyhow::{Context, Result};
+use input::address::Address;
+use mirror::{Frame, Refusal};
+use serde::{Deserialize, Serialize};
+use session::error::{ErrorKind, OrError};
+use session::leader::Leader;
+use session::link::Link;
+use session::{bail_as, ensure_as, error_as, records};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use trust::key::NewKey;
+use trust::{Authority, Identity, Key, Role};
+use types::ClusterId;
+use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT};
+use wire::names::{MetaOp, MetaOutcome};
+use wire::settings::MIRROR_PORT;
+use wire::volume::VolumeEvent;
+use wire::volume::mirrors::{MIRROR_LEVEL, MirrorEvent, PEER_XATTR, PEERS_DIRECTORY};
+
+const PEERS_MAX: usize = 16;
+const ADDRESSES_MAX: usize = 16;
+const PATTERNS_MAX: usize = 64;
+/// In seconds.
+const TOKEN_LIFETIME: u64 = 86_400;
+/// A key ends with its peer. An expiry would stop the mirrors at a time that no operator has chosen.
+const KEY_LIFETIME: u64 = 100 * 365 * 86_400;
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Peer {
+    #[serde(skip)]
+    pub name: String,
+    /// Of its mirror services. Any one of them is enough.
+    pub addresses: Vec<String>,
+    /// The patterns of the volumes that it may create in this cluster.
+    pub volumes: Vec<String>,
+    /// This cluster's key, as in a key file.
+    key: String,
+    /// The peer's key, until the peer has fetched it.
+    unclaimed: Option<String>,
+}
+
+impl Peer {
+    /// False until its token has been used.
+    pub fn is_paired(&self) -> bool {
+        self.unclaimed.is_none()
+    }
+
+    pub(crate) fn paired(self) -> Result<Peer> {
+        ensure_as!(
+            InvalidInput,
+            self.is_paired(),
+            "peer `{}` has not used its token yet; run `pstorage mirror peer add` there",
+            self.name
+        );
+        Ok(self)
+    }
+
+    pub(crate) fn key(&self) -> Result<Key> {
+        Key::parse(&self.key)
+            .ok()
+            .with_context(|| format!("peer `{}` has an invalid key; remove it, and add it again", self.name))
+    }
+}
+
+pub(crate) fn parse_address(text: &str) -> Result<Address> {
+    Address::parse(text, MIRROR_PORT.default as u16)
+        .map_err(|why| error_as!(InvalidInput, "invalid address `{text}`: {why}"))
+}
+
+fn check_addresses(all: &[String]) -> Result<()> {
+    ensure_as!(
+        InvalidInput,
+        (1..=ADDRESSES_MAX).contains(&all.len()),
+        "a cluster needs 1 to {ADDRESSES_MAX} addresses; name them, or add a disk first"
+    );
+    all.iter().try_for_each(|address| parse_address(address).map(drop))
+}
+
+fn check_patterns(all: &[String]) -> Result<()> {
+    ensure_as!(
+        InvalidInput,
+        all.len() <= PATTERNS_MAX && all.iter().all(|pattern| wire::access::is_valid_pattern(pattern)),
+        "invalid scope: use at most {PATTERNS_MAX} volume names, in which `*` stands for any text"
+    );
+    Ok(())
+}
+
+pub(crate) fn port(link: &mut Link) -> Result<u16> {
+    let MetaOutcome::Settings { set, .. } = link.meta(MetaOp::Settings)?? else {
+        anyhow::bail!("unexpected reply from the cluster: expected settings");
+    };
+    Ok(MIRROR_PORT.value_in(&set).try_into()?)
+}
+
+/// The default is the hosts of the chunk servers.
+fn own_addresses(link: &mut Link, given: &[String]) -> Result<Vec<String>> {
+    let mut all = given.to_vec();
+    if all.is_empty() {
+        let (port, report) = (port(link)?, link.status()?);
+        let hosts =
+            BTreeSet::from_iter(report.cs.iter().filter_map(|cs| Some(cs.addr.parse::<SocketAddr>().ok()?.ip())));
+        all.extend(hosts.into_iter().take(ADDRESSES_MAX).map(|ip| SocketAddr::new(ip, port).to_string()));
+    }
+    check_addresses(&all).map(|()| all)
+}
+
+pub fn list(link: &mut Link) -> Result<Vec<Peer>> {
+    let mut all = Vec::new();
+    for (name, attr) in records::list(link, PEERS_DIRECTORY)? {
+        all.extend(records::read(link, attr.ino, PEER_XATTR)?.map(|peer| Peer { name, ..peer }));
+    }
+    Ok(all)
+}
+
+fn not_found(name: &str) -> anyhow::Error {
+    error_as!(
+        NotFound,
+        "mirror peer `{name}` does not exist; see `pstorage mirror peer list` and `pstorage mirror peer --help`"
+    )
+}
+
+/// Returns the peer with this name, or else the only one.
+pub fn get(link: &mut Link, name: Option<&str>) -> Result<Peer> {
+    let mut all = list(link)?;
+    match name {
+        Some(name) => all.into_iter().find(|peer| peer.name == name).ok_or_else(|| not_found(name)),
+        None if all.len() > 1 => bail_as!(InvalidInput, "the cluster has several mirror peers; choose one with --peer"),
+        None => all
+            .pop()
+            .or_error(ErrorKind::InvalidInput, || "the cluster has no mirror peer; see `pstorage mirror peer --help`"),
+    }
+}
+
+/// Keeps other changes of the peer away until the session ends. Returns false if it does not exist.
+fn lock(link: &mut Link, name: &str) -> Result<bool> {
+    let Some(ino) = records::find(link, PEERS_DIRECTORY, name)? else { return Ok(false) };
+    let is_locked = volumes::lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)?.is_ok();
+    ensure_as!(Busy, is_locked, "another command is changing mirror peer `{name}`; try again later");
+    Ok(true)
+}
+
+fn save(link: &mut Link, peer: &Peer) -> Result<()> {
+    records::put(link, PEERS_DIRECTORY, &peer.name, PEER_XATTR, serde_json::to_vec(peer)?)?;
+    link.report(VolumeEvent::Mirror(MirrorEvent::PeerSet { peer: peer.name.clone() }));
+    Ok(())
+}
+
+/// A peer whose token has not been used can be replaced.
+fn check_new(link: &mut Link, name: &str, scope: &[String]) -> Result<()> {
+    store::check_name("peer", name)?;
+    check_patterns(scope)?;
+    volumes::require_level(link, MIRROR_LEVEL, "mirroring")?;
+    if lock(link, name)? {
+        let is_paired = get(link, Some(name))?.is_paired();
+        ensure_as!(Exists, !is_paired, "mirror peer `{name}` already exists; choose another name, or remove it first");
+    } else {
+        ensure_as!(
+            InvalidInput,
+            list(link)?.len() < PEERS_MAX,
+            "the cluster has {PEERS_MAX} mirror peers already; remove one"
+        );
+    }
+    Ok(())
+}
+
+/// Adds a peer that may create the volumes in `scope`, and returns its token. `addresses` are those of this cluster.
+pub fn invite(link: &mut Link, name: &str, scope: &[String], addresses: &[String]) -> Result<Token> {
+    check_new(link, name, scope)?;
+    let (addresses, now) = (own_addresses(link, addresses)?, Leader::of(link)?.mirror_summary()?.now);
+    let authority = Authority::generate(ClusterId(host::random::nonzero_u128()?))?;
+    let issue = |host: &str, role, lifetime: u64| {
+        let identity =
+            Identity { cluster: authority.cluster(), host: host.into(), role, number: 0, until: now + lifetime };
+        let key = NewKey::generate();
+        let certificate = authority.sign(&identity, key.public())?;
+        let (addresses, authority) = (addresses.clone(), authority.certificate().into());
+        anyhow::Ok(Token { addresses, private: key.encode(), certificate, authority })
+    };
+    let permanent = |host| anyhow::Ok(issue(host, Role::Server, KEY_LIFETIME)?.key()?.to_text("mirror"));
+    let (key, unclaimed) = (permanent("issuer")?, Some(permanent("joiner")?));
+    save(link, &Peer { name: name.into(), addresses: Vec::new(), volumes: scope.into(), key, unclaimed })?;
+    issue("token", Role::Client, TOKEN_LIFETIME)
+}
+
+/// Adds the cluster that has issued a token. The other arguments are those of [`invite`].
+pub fn join(link: &mut Link, name: &str, token: &Token, scope: &[String], addresses: &[String]) -> Result<Peer> {
+    check_new(link, name, scope)?;
+    check_addresses(&token.addresses)?;
+    let (addresses, key) = (own_addresses(link, addresses)?, token.key()?);
+    let is_own =
+        list(link)?.iter().any(|peer| !peer.is_paired() && peer.key().is_ok_and(|own| own.authority == key.authority));
+    ensure_as!(InvalidInput, !is_own, "this cluster has issued the token; use it in the other cluster");
+    let has_expired = key.facts.until <= Leader::of(link)?.mirror_summary()?.now;
+    ensure_as!(InvalidInput, !has_expired, "the token has expired; create another with `pstorage mirror peer token`");
+    let mut channel = Channel::dial_patiently(link, name, &token.addresses, &key)?;
+    let Frame::Joined { key } = channel.call(link, &Frame::Join { addresses })? else {
+        return Err(Refusal::Unexpected.into());
+    };
+    let peer =
+        Peer { name: name.into(), addresses: token.addresses.clone(), volumes: scope.into(), key, unclaimed: None };
+    peer.key()?;
+    save(link, &peer).map(|()| peer)
+}
+
+/// Returns the current record of a peer that has authenticated itself. Fails if it has been removed since.
+pub(crate) fn confirm(link: &mut Link, known: &Peer) -> Result<Peer> {
+    let current = list(link)?.into_iter().find(|peer| peer.name == known.name && peer.key == known.key);
+    current.context("the peer has been removed; pair the clusters again")
+}
+
+/// Returns the permanent key to the first holder of a token.
+pub(crate) fn redeem(link: &mut Link, known: &Peer, addresses: Vec<String>) -> Result<String> {
+    check_addresses(&addresses)?;
+    lock(link, &known.name)?;
+    let mut peer = Peer { addresses, ..confirm(link, known)? };
+    let key =
+        peer.unclaimed.take().context("the token has been used already; remove its peer, and create another token")?;
+    save(link, &peer).map(|()| key)
+}
+
+/// Replaces the scope of a peer, or its addresses. Existing mirrors are not checked against the new scope.
+pub fn set(link: &mut Link, name: &str, scope: Option<&[String]>, addresses: Option<&[String]>) -> Result<Peer> {
+    scope.map_or(Ok(()), check_patterns)?;
+    addresses.map_or(Ok(()), check_addresses)?;
+    lock(link, name)?;
+    let mut peer = get(link, Some(name))?;
+    peer.volumes = scope.map_or(peer.volumes, Vec::from);
+    peer.addresses = addresses.map_or(peer.addresses, Vec::from);
+    save(link, &peer).map(|()| peer)
+}
+
+/// Revokes a peer, and stops its transfers. Returns its mirrors, which stay.
+pub fn remove(link: &mut Link, name: &str) -> Result<Vec<String>> {
+    if !lock(link, name)? {
+        return Err(not_found(name));
+    }
+    records::delete(link, PEERS_DIRECTORY, name)?;
+    link.report(VolumeEvent::Mirror(MirrorEvent::PeerRemoved { peer: name.into() }));
+    let mut mirrors = store::Listing::read(&mut Leader::of(link)?)?.mirrors;
+    mirrors.retain(|status| status.mirror.peer == name);
+    for status in &mirrors {
+        store::find(link, &status.name)?.map_or(Ok(()), |ino| store::fence(link, ino))?;
+    }
+    Ok(mirrors.into_iter().map(|status| status.name).collect())
+}

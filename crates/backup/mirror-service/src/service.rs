@@ -1,0 +1,249 @@
+//! Accepts the connections of peers, and starts a thread for each mirror that is due on this host.
+
+use crate::channel::{Channel, IS_CUT_OFF};
+use crate::peers::{self, Peer};
+use crate::site::ClusterSite;
+use crate::store::{self, Listing};
+use crate::{Local, incoming};
+use anyhow::{Context, Result};
+use mirror::{Side, Status};
+use session::cluster::ClusterSpec;
+use session::leader::{Leader, require_server_key};
+use session::link::{CONNECT_TIMEOUT, Link, with_link};
+use session::observer::Observer;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use volume_admin::Engines;
+use volume_admin::volumes::RELEASE_TIMEOUT;
+use wire::coordination::query::{Answer, Query};
+use wire::volume::mirrors::PEERS_DIRECTORY;
+
+const TICK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const FAILURE_DELAY: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// These limits bound the memory. First copies get only half of the senders, so that they cannot delay all other mirrors.
+const SENDERS_MAX: usize = 8;
+const RECEIVERS_MAX: usize = 32;
+const HANDSHAKES_MAX: usize = 64;
+const WARNINGS_MAX: usize = 2048;
+
+struct Shared {
+    engines: Engines,
+    at: ClusterSpec,
+    host: String,
+    is_stopping: AtomicBool,
+    /// By the id of the pair. A connection thus causes no work in the cluster before it has authenticated itself.
+    peers: Mutex<BTreeMap<u128, Peer>>,
+    handshakes: AtomicUsize,
+    receivers: AtomicUsize,
+    /// The last warning about each subject, which is not repeated.
+    warnings: Mutex<BTreeMap<String, String>>,
+}
+
+impl Observer for Shared {
+    fn is_cancelled(&self) -> bool {
+        self.is_stopping.load(Relaxed)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
+    std::thread::Builder::new().name(name.into()).spawn(work).context("failed to start a thread")
+}
+
+impl Shared {
+    fn local(&self) -> Local<'_> {
+        Local { engines: self.engines, at: &self.at, observer: self }
+    }
+
+    fn query<T>(&self, read: fn(&mut Link) -> Result<T>) -> Result<T> {
+        with_link(&self.at, |link| {
+            link.set_deadline(Some(Instant::now() + CONNECT_TIMEOUT));
+            read(link)
+        })
+    }
+
+    fn log(&self, subject: &str, result: Result<()>) {
+        let mut warnings = lock(&self.warnings);
+        let Err(text) = result.map_err(|e| format!("{e:#}")) else { return drop(warnings.remove(subject)) };
+        if warnings.len() >= WARNINGS_MAX {
+            warnings.clear();
+        }
+        if warnings.insert(subject.into(), text.clone()).as_ref() != Some(&text) && !self.is_cancelled() {
+            tracing::warn!("{subject}: {}", terminal::escape::text(&text));
+        }
+    }
+
+    fn accept_all(self: Arc<Self>, listener: &TcpListener) {
+        while !self.is_cancelled() {
+            match listener.accept() {
+                Ok((socket, from))
+                    if self.handshakes.load(Relaxed) < HANDSHAKES_MAX
+                        && !IS_CUT_OFF.load(Relaxed)
+                        && self.receivers.load(Relaxed) < RECEIVERS_MAX =>
+                {
+                    self.handshakes.fetch_add(1, Relaxed);
+                    let (shared, subject) = (self.clone(), format!("connection from {}", from.ip().to_canonical()));
+                    if spawn("mirror-receive", move || shared.log(&subject, shared.receive(socket))).is_err() {
+                        self.handshakes.fetch_sub(1, Relaxed);
+                    }
+                }
+                // The sender tries another host.
+                Ok(_) => {}
+                Err(_) => std::thread::sleep(TICK),
+            }
+        }
+    }
+
+    fn receive(&self, socket: TcpStream) -> Result<()> {
+        let accepted = Channel::accept(socket, |id| lock(&self.peers).get(&id).cloned());
+        self.handshakes.fetch_sub(1, Relaxed);
+        let (channel, peer) = accepted?;
+        let is_admitted = self.receivers.fetch_add(1, Relaxed) < RECEIVERS_MAX;
+        let result = if is_admitted { incoming::serve(self.local(), channel, &peer) } else { Ok(()) };
+        self.receivers.fetch_sub(1, Relaxed);
+        result
+    }
+
+    /// Runs a mirror, unless another host is running it or just has.
+    fn send(&self, name: &str, subject: &str) -> Result<()> {
+        let mut link = Link::open(&self.at, CONNECT_TIMEOUT)?;
+        let Some(ino) = store::find(&mut link, name)? else { return Ok(()) };
+        if !store::try_lock(&mut link, ino, RELEASE_TIMEOUT)? {
+            return Ok(());
+        }
+        let mut side = ClusterSite::load(self.local(), link, name, ino)?;
+        if side.site.status().due_since(&self.host).is_some() {
+            self.log(subject, ClusterSite::record(&mut side, Side::advance));
+        }
+        side.site.close()
+    }
+}
+
+struct Run {
+    thread: JoinHandle<()>,
+    is_first_copy: bool,
+}
+
+struct Service {
+    shared: Arc<Shared>,
+    address: Option<SocketAddr>,
+    /// When to try to listen. `None` once that has succeeded.
+    listen_at: Option<Instant>,
+    leader: Option<Leader>,
+    peers_version: Option<u64>,
+    runs: BTreeMap<String, Run>,
+}
+
+/// Sends and receives until `should_stop`. Without `address`, it listens on all addresses, at the port of the setting `mirror.port`.
+pub fn serve(
+    engines: Engines,
+    at: &ClusterSpec,
+    address: Option<SocketAddr>,
+    should_stop: impl Fn() -> bool,
+) -> Result<()> {
+    let (is_stopping, peers, handshakes, receivers, warnings) = Default::default();
+    let host = session::node::name(at)?;
+    let shared =
+        Arc::new(Shared { engines, at: at.clone(), host, is_stopping, peers, handshakes, receivers, warnings });
+    let mut next_poll = Instant::now();
+    let mut service = Service {
+        shared: shared.clone(),
+        address,
+        listen_at: Some(next_poll),
+        leader: None,
+        peers_version: None,
+        runs: BTreeMap::new(),
+    };
+    while !should_stop() {
+        if service.collect_finished() || Instant::now() >= next_poll {
+            let result = service.poll();
+            IS_CUT_OFF.store(result.is_err(), Relaxed);
+            shared.log("cannot run mirrors, and will keep trying", result);
+            next_poll = Instant::now() + POLL_INTERVAL;
+        }
+        std::thread::sleep(TICK);
+    }
+    shared.is_stopping.store(true, Relaxed);
+    let started = Instant::now();
+    while service.runs.len() + shared.receivers.load(Relaxed) > 0 && started.elapsed() < STOP_TIMEOUT {
+        std::thread::sleep(TICK);
+        service.collect_finished();
+    }
+    Ok(())
+}
+
+impl Service {
+    /// Returns whether a run has ended.
+    fn collect_finished(&mut self) -> bool {
+        self.runs.extract_if(.., |_, run| run.thread.is_finished()).count() > 0
+    }
+
+    fn poll(&mut self) -> Result<()> {
+        let shared = self.shared.clone();
+        require_server_key(shared.at.name()?)?;
+        let mut leader = self.leader.take().map_or_else(|| Leader::open(&shared.at), Ok)?;
+        if let Answer::Version(version) = leader.query(&Query::DirectoryVersion { name: PEERS_DIRECTORY.into() })?
+            && version != self.peers_version
+        {
+            let all = shared.query(peers::list)?.into_iter();
+            *lock(&shared.peers) = all.filter_map(|peer| Some((peer.key().ok()?.facts.cluster.0, peer))).collect();
+            self.peers_version = version;
+        }
+        if self.listen_at.is_some_and(|time| time <= Instant::now()) {
+            let result = self.listen();
+            self.listen_at = result.is_err().then(|| Instant::now() + FAILURE_DELAY);
+            shared.log("cannot receive", result);
+        }
+        let idle = Listing::read(&mut leader)?.mirrors.into_iter().filter(|status| !status.is_running);
+        self.leader = Some(leader);
+        let mut due = Vec::from_iter(idle.filter_map(|status| Some((status.due_since(&shared.host)?, status))));
+        due.sort_by_key(|(time, _)| *time);
+        due.into_iter().try_for_each(|(_, status)| self.start(status))
+    }
+
+    fn listen(&self) -> Result<()> {
+        let addresses = match self.address {
+            Some(address) => vec![address],
+            None => {
+                let port = self.shared.query(peers::port)?;
+                vec![(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()]
+            }
+        };
+        let listener = TcpListener::bind(&addresses[..])
+            .with_context(|| format!("cannot listen on {} (see the setting `mirror.port`)", addresses[0]))?;
+        tracing::info!("the mirror service is listening on {}", listener.local_addr()?);
+        let shared = self.shared.clone();
+        spawn("mirror-accept", move || shared.accept_all(&listener)).map(drop)
+    }
+
+    fn start(&mut self, Status { name, mirror, .. }: Status) -> Result<()> {
+        let (is_first_copy, first_copies) =
+            (mirror.complete.is_none(), self.runs.values().filter(|run| run.is_first_copy).count());
+        if self.runs.contains_key(&name)
+            || self.runs.len() >= SENDERS_MAX
+            || is_first_copy && first_copies >= SENDERS_MAX / 2
+        {
+            return Ok(());
+        }
+        let (shared, own, subject) = (self.shared.clone(), name.clone(), format!("mirror {name}"));
+        let thread = spawn("mirror-send", move || {
+            if let Err(error) = shared.send(&own, &subject) {
+                shared.log(&subject, Err(error));
+                // The cluster has no record of this failure, so nothing else delays the next attempt.
+                std::thread::sleep(FAILURE_DELAY);
+            }
+        })?;
+        self.runs.insert(name, Run { thread, is_first_copy });
+        Ok(())
+    }
+}

@@ -1,0 +1,219 @@
+//! Runs the steps of a mirror's state machine in this cluster. Every change uses the one session that holds the mirror's lock.
+
+use crate::channel::{Channel, keep_session};
+use crate::{Local, members, store};
+use anyhow::{Context, Result, ensure};
+use mirror::{
+    Attempt, Found, Frame, Mirror, Point, Refusal, Reply, Request, Role, Side, Site, Snapshot, Status, Transfer,
+};
+use session::error::ErrorKind;
+use session::leader::Leader;
+use session::link::Link;
+use session::{files, records};
+use snapshot_stream::Decoder;
+use std::time::Instant;
+use types::InodeId;
+use volume_admin::snapshots::engine::Engine;
+use volume_admin::snapshots::{self, mirrored, native};
+use volume_admin::volumes::{self, VolumeFile, attachment};
+use wire::volume::VolumeEvent;
+use wire::volume::attachment::AccessMode;
+use wire::volume::mirrors::{ATTEMPT_XATTR, MIRROR_XATTR, MirrorEvent, snapshot_name};
+
+const NO_SESSION: &str = "the session has ended after an earlier failure";
+
+pub(crate) struct ClusterSite<'a> {
+    pub local: Local<'a>,
+    pub name: String,
+    /// The file of the mirror.
+    pub ino: InodeId,
+    /// The record as it was last saved.
+    pub stored: Mirror,
+    pub attempt: Attempt,
+    /// `None` while a copy is being written through it, and after that has failed.
+    pub link: Option<Link>,
+    pub channel: Option<Channel>,
+    /// The name of the snapshots from [`Site::preserve`].
+    pub preserved: Option<String>,
+    restore: u64,
+    /// A reading of the leader's clock.
+    clock: (u64, Instant),
+}
+
+impl<'a> ClusterSite<'a> {
+    /// The link must hold the lock of the mirror.
+    pub fn load(local: Local<'a>, mut link: Link, name: &str, ino: InodeId) -> Result<Side<ClusterSite<'a>>> {
+        let summary = Leader::of(&link)?.mirror_summary()?;
+        let mirror = store::read(&mut link, name, ino)?;
+        let site = ClusterSite {
+            local,
+            name: name.into(),
+            ino,
+            stored: mirror.clone(),
+            attempt: records::read(&mut link, ino, ATTEMPT_XATTR)?.unwrap_or_default(),
+            link: Some(link),
+            channel: None,
+            preserved: None,
+            restore: summary.restore,
+            clock: (summary.now, Instant::now()),
+        };
+        Ok(Side::new(site, mirror))
+    }
+
+    pub fn link(&mut self) -> Result<&mut Link> {
+        self.link.as_mut().context(NO_SESSION)
+    }
+
+    pub fn connections(&mut self) -> Result<(&mut Link, &mut Channel)> {
+        self.link.as_mut().zip(self.channel.as_mut()).context(NO_SESSION)
+    }
+
+    /// The status that the mirror has once this session has released it.
+    pub fn status(&self) -> Status {
+        let (name, mirror, attempt) = (self.name.clone(), self.stored.clone(), self.attempt.clone());
+        Status { name, is_held: mirror.is_held(self.restore), mirror, attempt, is_running: false, now: self.now() }
+    }
+
+    pub fn report(&mut self, event: impl FnOnce(String) -> MirrorEvent) {
+        if let Some(link) = &mut self.link {
+            link.report(VolumeEvent::Mirror(event(self.name.clone())));
+        }
+    }
+
+    pub fn close(self) -> Result<()> {
+        drop(self.channel);
+        self.link.map_or(Ok(()), Link::close)
+    }
+
+    /// Holds the change locks of some volumes for one step only, so that a long transfer delays no command.
+    pub fn with_locked(
+        &mut self,
+        names: &[String],
+        step: impl FnOnce(&mut Link, &[VolumeFile]) -> Result<()>,
+    ) -> Result<()> {
+        let (id, link) = (self.stored.id, self.link()?);
+        let files = members::lock(link, id, names)?;
+        let result = step(link, &files);
+        result.and(files.iter().try_for_each(|file| mirrored::unlock(link, file.ino)))
+    }
+}
+
+impl Site for ClusterSite<'_> {
+    type Error = anyhow::Error;
+
+    fn restore(&self) -> u64 {
+        self.restore
+    }
+
+    fn now(&self) -> u64 {
+        self.clock.0 + self.clock.1.elapsed().as_secs()
+    }
+
+    fn random(&mut self) -> Result<u64> {
+        Ok(host::random::nonzero_u64()?)
+    }
+
+    fn save(&mut self, mirror: &Mirror) -> Result<()> {
+        let ino = self.ino;
+        files::set_xattr(self.link()?, ino, MIRROR_XATTR, Some(serde_json::to_vec(mirror)?))?;
+        let old = std::mem::replace(&mut self.stored, mirror.clone());
+        if mirror.is_primary() && mirror.generation != old.generation {
+            self.report(|mirror| MirrorEvent::Promoted { mirror });
+            self.attempt = Attempt::default();
+            files::set_xattr(self.link()?, ino, ATTEMPT_XATTR, None)?;
+        } else if mirror.role == Role::Copy && old.generation.is_some() && mirror.generation != old.generation {
+            self.report(|mirror| MirrorEvent::Demoted { mirror });
+        }
+        Ok(())
+    }
+
+    fn inspect(&mut self, volume: &str) -> Result<Found> {
+        let (engines, id) = (self.local.engines, self.stored.id);
+        members::inspect(engines, self.link()?, id, volume)
+    }
+
+    fn set_read_only(&mut self, volume: &str, is_read_only: bool) -> Result<()> {
+        let mirror = self.ino;
+        self.with_locked(&[volume.into()], |link, files| match is_read_only {
+            true => mirrored::make_read_only(link, &files[0], mirror),
+            false => volumes::change_marks(link, files[0].ino, |marks| marks.mirror = None),
+        })
+    }
+
+    fn take(&mut self, volumes: &[String], point: Point) -> Result<()> {
+        let engines = self.local.engines;
+        let names = Vec::from_iter(volumes.iter().map(|volume| format!("{volume}@{}", snapshot_name(point.id))));
+        let (names, uuid) =
+            (Vec::from_iter(names.iter().map(String::as_str)), |random| Snapshot::uuid_in(point.id, random as u64));
+        self.with_locked(volumes, |link, _| {
+            snapshots::take_with_uuids(engines, link, &names, Some(Engine::Native), &uuid).map(drop)
+        })
+    }
+
+    fn preserve(&mut self, volumes: &[String]) -> Result<()> {
+        let name = format!("unsent-{}-{:04x}", terminal::units::compact_utc(self.now()), self.random()? as u16);
+        let engines = self.local.engines;
+        self.with_locked(volumes, |link, files| mirrored::keep(engines, link, files, &name))?;
+        self.preserved = Some(name);
+        Ok(())
+    }
+
+    fn delete_snapshot(&mut self, volume: &str, uuid: u128) -> Result<()> {
+        // In a primary, the reader is usually a sender that has just been fenced or killed.
+        let is_patient = self.stored.is_primary();
+        let result = self.with_locked(&[volume.into()], |link, files| {
+            let mut all = native::list(link, files[0].ino)?.snapshots.into_iter();
+            let found = all.find(|listed| {
+                listed.snapshot.uuid == uuid && !listed.snapshot.is_deleted && (is_patient || !listed.is_open)
+            });
+            found.map_or(Ok(()), |listed| {
+                native::operations::delete(link, files[0].ino, &native::operations::describe(listed.snapshot))
+            })
+        });
+        result.or_else(|e| if ErrorKind::of(&e) == ErrorKind::InUse { Ok(()) } else { Err(e) })
+    }
+
+    fn revert(&mut self, volume: &str, uuid: Option<u128>) -> Result<()> {
+        let Local { engines, observer, .. } = self.local;
+        let mut link = self.link.take().context(NO_SESSION)?;
+        let file = members::lock(&mut link, self.stored.id, &[volume.into()])?.remove(0);
+        let link = match uuid {
+            Some(uuid) => mirrored::revert(engines, link, file.clone(), uuid, observer),
+            None => mirrored::clear(engines, link, &file, observer),
+        };
+        mirrored::unlock(
+            self.link.insert(link.with_context(|| format!("cannot roll back volume `{volume}`"))?),
+            file.ino,
+        )
+    }
+
+    fn receive(&mut self, transfer: &Transfer) -> Result<()> {
+        let (Local { engines, observer, .. }, id, name) = (self.local, self.stored.id, &transfer.volume);
+        let (mut link, channel) = self.link.take().zip(self.channel.as_mut()).context(NO_SESSION)?;
+        // The sender may take long to find the changes.
+        ensure!(channel.receive(|| keep_session(&mut link))? == Frame::Data, Refusal::Unexpected);
+        let (decoder, header) = Decoder::new(channel)?;
+        let is_announced = (header.uuid, header.start) == (transfer.snapshot, transfer.offset)
+            && header.base.as_ref().map(|(uuid, _)| *uuid) == transfer.base
+            && header.name == members::name_of(header.uuid);
+        ensure!(is_announced && !header.is_damaged, Refusal::Changed(name.clone()));
+        if volumes::peek(&mut link, name)?.is_none() {
+            ensure!(header.base.is_none() && header.start == 0, Refusal::Changed(name.clone()));
+            let mode = if transfer.is_exclusive { AccessMode::Exclusive } else { AccessMode::Shared };
+            mirrored::create(&mut link, name, &header, self.ino, &|link, file| {
+                attachment::set_mode(link, file, mode).and_then(|()| members::assign(link, file, Some(id)))
+            })?;
+        }
+        let file = members::lock(&mut link, id, std::slice::from_ref(name))?.remove(0);
+        let link = mirrored::apply(engines, link, file.clone(), (decoder, header), observer);
+        mirrored::unlock(self.link.insert(link.with_context(|| format!("cannot receive volume `{name}`"))?), file.ino)
+    }
+
+    fn call(&mut self, request: Request) -> Result<Reply> {
+        self.call_peer(request)
+    }
+
+    fn send(&mut self, transfer: Transfer) -> Result<()> {
+        self.send_stream(transfer)
+    }
+}

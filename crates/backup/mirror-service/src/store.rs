@@ -1,0 +1,119 @@
+//! Lists, creates and locks the records of mirrors.
+
+use anyhow::{Result, bail};
+use mirror::{Mirror, Status};
+use session::error::{ErrorKind, OrError};
+use session::leader::Leader;
+use session::link::Link;
+use session::{bail_as, ensure_as, error_as, records};
+use std::time::Duration;
+use types::InodeId;
+use volume_admin::volumes::{self, RELEASE_TIMEOUT};
+use wire::names::{MetaOp, MetaOutcome};
+use wire::volume::VolumeEvent;
+use wire::volume::mirrors::{HOLDER_BYTE, MIRROR_XATTR, MIRRORS_DIRECTORY, MIRRORS_MAX, MirrorEvent, MirrorListing};
+
+/// Each waiter that is ahead in the queue of the lock takes one round.
+const FENCE_ROUNDS: usize = 16;
+
+#[derive(Clone, Debug, Default)]
+pub struct Listing {
+    pub mirrors: Vec<Status>,
+    /// The names of the mirrors that need a later release.
+    pub unreadable: Vec<String>,
+}
+
+impl Listing {
+    pub fn read(leader: &mut Leader) -> Result<Listing> {
+        Ok(Listing::decode(&leader.mirrors()?))
+    }
+
+    pub fn decode(stored: &MirrorListing) -> Listing {
+        let mut listing = Listing::default();
+        for listed in &stored.mirrors {
+            let name = String::from_utf8_lossy(&listed.name).into_owned();
+            match serde_json::from_slice::<Mirror>(&listed.definition) {
+                Ok(mirror) => listing.mirrors.push(Status {
+                    name,
+                    attempt: serde_json::from_slice(&listed.runs).unwrap_or_default(),
+                    is_running: listed.runner.as_ref().is_some_and(|runner| runner.is_responding),
+                    is_held: mirror.is_held(stored.restore),
+                    now: stored.now,
+                    mirror,
+                }),
+                Err(_) => listing.unreadable.push(name),
+            }
+        }
+        listing
+    }
+
+    pub fn get(&self, name: &str) -> Result<&Status> {
+        self.mirrors.iter().find(|status| status.name == name).ok_or_else(|| not_found(name))
+    }
+}
+
+pub(crate) fn not_found(name: &str) -> anyhow::Error {
+    error_as!(NotFound, "mirror `{name}` does not exist; `pstorage mirror status` shows the existing ones")
+}
+
+pub(crate) fn check_name(kind: &str, name: &str) -> Result<()> {
+    wire::volume::check_name(name).map_err(|_| {
+        error_as!(InvalidInput, "invalid {kind} name `{name}`: use 1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit")
+    })
+}
+
+pub(crate) fn find(link: &mut Link, name: &str) -> Result<Option<InodeId>> {
+    check_name("mirror", name)?;
+    records::find(link, MIRRORS_DIRECTORY, name)
+}
+
+pub(crate) fn get(link: &mut Link, name: &str) -> Result<InodeId> {
+    find(link, name)?.ok_or_else(|| not_found(name))
+}
+
+pub(crate) fn read(link: &mut Link, name: &str, ino: InodeId) -> Result<Mirror> {
+    let mirror = records::read(link, ino, MIRROR_XATTR)?;
+    ensure_as!(Busy, get(link, name)? == ino, "mirror `{name}` has just been replaced; try again");
+    mirror.or_error(ErrorKind::Unsupported, || {
+        format!("mirror `{name}` needs a newer release of pstorage; upgrade this host")
+    })
+}
+
+pub(crate) fn create(link: &mut Link, name: &str, mirror: &Mirror) -> Result<()> {
+    ensure_as!(
+        InvalidInput,
+        records::list(link, MIRRORS_DIRECTORY)?.len() < MIRRORS_MAX,
+        "the cluster has {MIRRORS_MAX} mirrors already; remove one, or put more volumes into each"
+    );
+    records::put_new(link, MIRRORS_DIRECTORY, name, MIRROR_XATTR, serde_json::to_vec(mirror)?)?;
+    link.report(VolumeEvent::Mirror(MirrorEvent::Set { mirror: name.into() }));
+    Ok(())
+}
+
+/// Returns false if another session still holds the lock after `limit`. Waiting ends the session of a disconnected holder.
+pub(crate) fn try_lock(link: &mut Link, ino: InodeId, limit: Duration) -> Result<bool> {
+    Ok(volumes::lock(link, ino, HOLDER_BYTE..HOLDER_BYTE + 1, limit)?.is_ok())
+}
+
+/// Takes the lock from a holder that does not finish soon. For that holder, this is like a crash.
+pub(crate) fn seize(link: &mut Link, ino: InodeId) -> Result<()> {
+    for _ in 0..FENCE_ROUNDS {
+        if try_lock(link, ino, RELEASE_TIMEOUT)? {
+            return Ok(());
+        }
+        fence(link, ino)?;
+    }
+    bail_as!(Busy, "other commands keep taking the mirror; try again later")
+}
+
+/// Ends the session that holds the lock.
+pub(crate) fn fence(link: &mut Link, ino: InodeId) -> Result<()> {
+    let MetaOutcome::Lockers(holders) = link.meta(MetaOp::Lockers { inos: vec![ino] })?? else {
+        bail!("unexpected reply from the cluster: expected lock holders");
+    };
+    let own = link.event_loop().node().session();
+    for (session, ..) in holders.into_iter().filter(|(session, ..)| *session != own) {
+        link.meta(MetaOp::EndSession { session })??;
+    }
+    Ok(())
+}

@@ -1,0 +1,144 @@
+//! Switch, promotion, failback and removal.
+
+use crate::{Point, Refusal, Request, Role, Side, Site, Volume};
+
+impl<S: Site> Side<S> {
+    /// Exchanges the roles without loss. If it fails before the peer has everything, this side stays the primary.
+    pub fn switch(&mut self) -> Result<(), S::Error> {
+        if matches!(self.mirror.role, Role::HandingOver(_)) {
+            return self.settle();
+        }
+        self.settle()?;
+        if !self.mirror.is_primary() {
+            return Err(Refusal::NotPrimary.into());
+        }
+        self.while_changing(|side| match side.rules.switch_freezes_first {
+            true => side.set_read_only(true).and_then(|()| side.send_present()),
+            false => side.send_present().and_then(|()| side.set_read_only(true)),
+        })?;
+        let next = self.site.random()?;
+        if self.rules.handover_is_recorded {
+            self.update(|mirror| mirror.role = Role::HandingOver(next))?;
+        }
+        self.hand_over(next)
+    }
+
+    pub(crate) fn hand_over(&mut self, next: u64) -> Result<(), S::Error> {
+        let point = self.mirror.complete.ok_or(Refusal::NoCompletePoint)?;
+        self.site.call(Request::HandOver { offer: self.offer()?, point, next })?;
+        self.update(|mirror| (mirror.role, mirror.generation) = (Role::Copy, Some(next)))
+    }
+
+    /// Makes this side the primary without the peer. A copy returns to its last complete point, which is the result.
+    pub fn promote(&mut self) -> Result<Option<Point>, S::Error> {
+        if self.mirror.is_primary() && !self.is_held() {
+            return self.thaw().map(|()| None);
+        }
+        let generation = self.site.random()?;
+        if self.mirror.is_primary() {
+            return self.become_primary(generation).map(|()| None);
+        }
+        let members = self.members()?;
+        let point = self.complete_point(&members).ok_or(Refusal::NoCompletePoint)?;
+        if self.may_have_own_writes(&members) {
+            self.preserve_doubtful(&members)?;
+        }
+        if self.rules.promotion_reverts {
+            self.revert_all(&members, point)?;
+        }
+        self.become_primary(generation).map(|()| Some(point))
+    }
+
+    /// Makes this side a copy of whatever the peer has, after preserving its own content.
+    pub fn fail_back(&mut self) -> Result<(), S::Error> {
+        let members = self.members()?;
+        let mut complete = self.complete_point(&members);
+        if self.mirror.is_primary() {
+            let is_usable =
+                members.iter().filter(|(_, volume)| !volume.is_incomplete).count() == self.mirror.volumes.len();
+            complete = self.while_changing(|side| {
+                side.set_read_only(true)?;
+                side.preserve(&members)?;
+                // With this point, a promotion undoes a failback in the wrong cluster.
+                if is_usable { side.take_point().map(Some) } else { Ok(complete) }
+            })?;
+        } else if self.may_have_own_writes(&members) {
+            self.preserve_doubtful(&members)?;
+        } else if self.mirror.generation.is_some() {
+            complete.map_or(Ok(()), |point| self.revert_all(&members, point))?;
+            self.preserve(&members)?;
+        }
+        let restore = Some(self.site.restore());
+        self.update(|mirror| {
+            (mirror.role, mirror.generation, mirror.restore) = (Role::Copy, None, restore);
+            (mirror.complete, mirror.pending) = (complete, None);
+        })
+    }
+
+    /// Makes the volumes ordinary ones, before the record is deleted. Returns false if a copy could not return to a complete
+    /// point. It then keeps its content and its snapshots.
+    pub fn release(&mut self) -> Result<bool, S::Error> {
+        let members = self.members()?;
+        let point =
+            self.complete_point(&members).filter(|_| !self.mirror.is_primary() && !self.may_have_own_writes(&members));
+        point.map_or(Ok(()), |point| self.revert_all(&members, point))?;
+        self.update(|mirror| mirror.restore = None)?;
+        self.set_read_only(false)?;
+        let is_consistent = self.mirror.is_primary() || point.is_some() || members.is_empty();
+        self.prune(&members, |_| !is_consistent).map(|()| is_consistent)
+    }
+
+    fn complete_point(&self, members: &[(String, Volume)]) -> Option<Point> {
+        self.mirror.complete.filter(|point| self.has_point(members, *point))
+    }
+
+    /// A restored record may be from before a promotion, while the volumes have the writes from after it.
+    fn may_have_own_writes(&self, members: &[(String, Volume)]) -> bool {
+        self.is_held() || members.iter().any(|(_, volume)| !volume.is_read_only)
+    }
+
+    /// The mirror is held first, because a read-only volume no longer shows that guests have written it.
+    fn preserve_doubtful(&mut self, members: &[(String, Volume)]) -> Result<(), S::Error> {
+        self.update(|mirror| mirror.restore = None)?;
+        self.set_read_only(true)?;
+        self.preserve(members)
+    }
+
+    fn preserve(&mut self, members: &[(String, Volume)]) -> Result<(), S::Error> {
+        let names = Vec::from_iter(members.iter().map(|(name, _)| name.clone()));
+        if names.is_empty() || !self.rules.failback_preserves { Ok(()) } else { self.site.preserve(&names) }
+    }
+
+    pub(crate) fn revert_all(&mut self, members: &[(String, Volume)], point: Point) -> Result<(), S::Error> {
+        members.iter().try_for_each(|(name, volume)| {
+            self.site.revert(name, Some(volume.at(point).ok_or(Refusal::NoCompletePoint)?.uuid))
+        })
+    }
+
+    /// The role is saved before any volume is writable, so that no later attempt reverts a guest's writes.
+    pub(crate) fn become_primary(&mut self, generation: u64) -> Result<(), S::Error> {
+        let restore = Some(self.site.restore());
+        self.update(|mirror| {
+            (mirror.role, mirror.generation, mirror.restore) = (Role::Changing, Some(generation), restore);
+            mirror.pending = None;
+        })?;
+        self.thaw()
+    }
+
+    /// Runs steps that make a primary's volumes read-only, and makes them writable again after a failure.
+    fn while_changing<T>(&mut self, steps: impl FnOnce(&mut Self) -> Result<T, S::Error>) -> Result<T, S::Error> {
+        self.update(|mirror| mirror.role = Role::Changing)?;
+        // If the thaw fails too, the next holder of the lock repeats it.
+        steps(self).inspect_err(|_| _ = self.thaw())
+    }
+
+    pub(crate) fn thaw(&mut self) -> Result<(), S::Error> {
+        self.set_read_only(false)?;
+        self.update(|mirror| mirror.role = Role::Primary)
+    }
+
+    fn set_read_only(&mut self, is_read_only: bool) -> Result<(), S::Error> {
+        let mut others = self.members()?.into_iter().filter(|(_, volume)| volume.is_read_only != is_read_only);
+        others.try_for_each(|(name, _)| self.site.set_read_only(&name, is_read_only))
+    }
+}

@@ -1,0 +1,123 @@
+//! When a mirror is due, and whether it is healthy. All times are in seconds.
+
+use crate::{Mirror, Role};
+use serde::{Deserialize, Serialize};
+
+const RETRY_DELAY: u64 = 10;
+/// Longer than the interval at which the hosts poll, so that they rarely compete for a mirror.
+const HEAD_START: u64 = 3;
+/// The time that a transfer may take at least, even with a shorter interval.
+const ALLOWANCE_MIN: u64 = 30;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Progress {
+    pub volume: String,
+    /// The offset that the stream has reached.
+    pub done: u64,
+    pub total: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Failure {
+    pub cause: String,
+    #[serde(rename = "conflict")]
+    pub is_conflict: bool,
+    /// The event log has it.
+    #[serde(rename = "reported")]
+    pub is_reported: bool,
+}
+
+/// The sender's current or last attempt. Safety does not depend on it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attempt {
+    pub host: String,
+    pub started: u64,
+    pub ended: Option<u64>,
+    /// The bytes of its streams, after compression.
+    pub sent: u64,
+    pub progress: Option<Progress>,
+    /// Of the last attempt that has ended.
+    pub failure: Option<Failure>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Health {
+    Ok,
+    /// The first transfer is not complete.
+    Initial,
+    /// After a failback, the primary has not connected yet.
+    Waiting,
+    Switching,
+    Paused,
+    Failing,
+    Overdue,
+    /// An operator has to choose the primary.
+    Conflict,
+}
+
+/// A mirror at one time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Status {
+    pub name: String,
+    pub mirror: Mirror,
+    pub attempt: Attempt,
+    /// A responding session holds its lock.
+    pub is_running: bool,
+    pub is_held: bool,
+    pub now: u64,
+}
+
+impl Status {
+    /// The age of the newest complete copy.
+    pub fn lag(&self) -> Option<u64> {
+        self.mirror.complete.map(|point| self.now.saturating_sub(point.time))
+    }
+
+    pub fn failure(&self) -> Option<&Failure> {
+        self.attempt.failure.as_ref().filter(|_| self.mirror.role != Role::Copy)
+    }
+
+    /// Whether a whole interval has been missed. A first transfer may take any time while it is running.
+    pub fn is_overdue(&self) -> bool {
+        let interval = self.mirror.settings.interval;
+        let waited =
+            (!self.is_running || self.failure().is_some()).then(|| self.now.saturating_sub(self.mirror.created));
+        self.lag().or(waited).is_some_and(|age| age > interval.saturating_add(interval.max(ALLOWANCE_MIN)))
+    }
+
+    pub fn health(&self) -> Health {
+        match self.mirror.role {
+            _ if self.is_held || self.failure().is_some_and(|failure| failure.is_conflict) => Health::Conflict,
+            Role::Primary if self.mirror.is_paused => Health::Paused,
+            _ if self.is_overdue() => Health::Overdue,
+            _ if self.failure().is_some() => Health::Failing,
+            Role::Changing | Role::HandingOver(_) => Health::Switching,
+            _ if self.mirror.generation.is_none() => Health::Waiting,
+            _ if self.mirror.complete.is_none() => Health::Initial,
+            Role::Primary | Role::Copy => Health::Ok,
+        }
+    }
+
+    /// Returns since when a host should have run the mirror, if it is due.
+    pub fn due_since(&self, host: &str) -> Option<u64> {
+        let Status { mirror, attempt, .. } = self;
+        // A time in the future is from another clock, and must not postpone anything.
+        let after =
+            |time: u64, delay: u64| if time > self.now.saturating_add(1) { 0 } else { time.saturating_add(delay) };
+        let interval = mirror.settings.interval;
+        let due = match (mirror.role, attempt.ended.filter(|_| attempt.failure.is_some())) {
+            _ if self.is_held => return None,
+            (Role::Copy, _) => return None,
+            (Role::Primary, _) if mirror.is_paused => return None,
+            (_, Some(failed)) => after(failed, RETRY_DELAY.min(interval)),
+            (Role::Primary, None) if mirror.pending.is_none() => {
+                mirror.complete.map_or(0, |point| after(point.time, interval))
+            }
+            _ => 0,
+        };
+        // A host that has failed goes last, because it may be the only one that cannot reach the peer.
+        let goes_first = (attempt.host == host) == attempt.failure.is_none();
+        Some(due.saturating_add(if goes_first { 0 } else { HEAD_START })).filter(|time| *time <= self.now)
+    }
+}

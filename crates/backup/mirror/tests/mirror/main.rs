@@ -1,0 +1,6 @@
+//! Tests the decisions of mirroring without a cluster.
+
+mod decisions;
+mod seeded;
+mod site;
+mod world;

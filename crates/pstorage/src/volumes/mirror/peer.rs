@@ -1,0 +1,124 @@
+//! `mirror peer`: pairs two clusters.
+
+use super::Output;
+use anyhow::{Context, Result};
+use manage::mirrors::{Mirrors, Peer};
+use serde_json::{Value, json};
+use std::io::{IsTerminal, Read};
+use terminal::table::{Cell, Table};
+
+const TOKEN_MAX: u64 = 64 << 10;
+
+/// Pair this cluster with another one.
+#[derive(clap::Args)]
+#[command(after_help = "Example:
+  pstorage -c west mirror peer token east --volumes 'db-*' > token
+  pstorage -c east mirror peer add west < token
+
+The storage hosts of each cluster must reach those of the other on TCP port 2513.")]
+pub struct PeerArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Args)]
+struct NewPeer {
+    /// This cluster's name for the other one.
+    name: String,
+    /// The volumes that the peer may create here, in which * stands for any text.
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    volumes: Vec<String>,
+    /// The addresses at which the peer reaches this cluster. Defaults to those of the storage hosts.
+    #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
+    advertise: Vec<String>,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Print a token with which another cluster becomes a peer.
+    #[command(mut_arg("volumes", |arg| arg.required(true)), after_help = "Example:
+  pstorage -c west mirror peer token east --volumes 'db-*,vm-*' > token
+
+Run it in the cluster that is to get the copies. The token is a secret. It works once, within a day.")]
+    Token(NewPeer),
+    /// Become the peer of the cluster that has issued a token.
+    #[command(after_help = "Example:
+  pstorage -c east mirror peer add west < token
+
+Without --volumes, the peer can add no mirrors of its own here. A switch and a failback work without it.")]
+    Add {
+        #[command(flatten)]
+        peer: NewPeer,
+        /// Defaults to standard input, which other users cannot see.
+        token: Option<String>,
+    },
+    /// List the peers.
+    #[command(visible_alias = "ls", after_help = "Example:\n  pstorage -c east mirror peer list")]
+    List,
+    /// Replace the scope or the addresses of a peer.
+    #[command(after_help = "Example:\n  pstorage -c east mirror peer set west --address 10.1.0.1,10.1.0.2")]
+    Set {
+        name: String,
+        /// The volumes that the peer may create here from now on.
+        #[arg(long, value_name = "PATTERN", value_delimiter = ',', num_args = 0..=1, required_unless_present = "address")]
+        volumes: Option<Vec<String>>,
+        /// The addresses of the peer's hosts.
+        #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
+        address: Option<Vec<String>>,
+    },
+    /// Revoke a peer. Its mirrors stop, and their volumes stay.
+    #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c east mirror peer remove west")]
+    Remove { name: String },
+}
+
+fn to_json(peer: &Peer) -> Value {
+    json!({ "name": peer.name, "paired": peer.is_paired(), "addresses": peer.addresses, "volumes": peer.volumes })
+}
+
+fn read_token() -> Result<String> {
+    let (mut text, input) = (String::new(), std::io::stdin());
+    let result = if input.is_terminal() {
+        eprintln!("Paste the token:");
+        input.read_line(&mut text)
+    } else {
+        input.take(TOKEN_MAX).read_to_string(&mut text)
+    };
+    result.context("cannot read the token from standard input").map(|_| text)
+}
+
+pub(super) fn run(mirrors: &Mirrors, a: &PeerArgs, output: Output) -> Result<()> {
+    match &a.command {
+        Command::Token(NewPeer { name, volumes, advertise }) => {
+            let token = mirrors.invite_peer(name, volumes, advertise)?;
+            output.line(json!({ "name": name, "token": token }), &token);
+        }
+        Command::Add { peer: NewPeer { name, volumes, advertise }, token } => {
+            let peer = mirrors.add_peer(name, &token.clone().map_or_else(read_token, Ok)?, volumes, advertise)?;
+            output.line(to_json(&peer), &format!("Added peer `{name}`."));
+        }
+        Command::List => {
+            let all = mirrors.peers()?;
+            let list = |all: &[String]| Cell::text(if all.is_empty() { "-".into() } else { all.join(",") });
+            let row = |peer: &Peer| {
+                let state = if peer.is_paired() { "paired" } else { "invited" };
+                vec![Cell::text(&peer.name), Cell::text(state), list(&peer.volumes), list(&peer.addresses)]
+            };
+            let table =
+                Table { columns: &["PEER", "STATE", "MAY CREATE", "ADDRESSES"], rows: all.iter().map(row).collect() };
+            output.table(
+                json!({ "peers": Value::from_iter(all.iter().map(to_json)) }),
+                &table,
+                "The cluster has no mirror peers.",
+            );
+        }
+        Command::Set { name, volumes, address } => {
+            let peer = mirrors.set_peer(name, volumes.as_deref(), address.as_deref())?;
+            output.line(to_json(&peer), &format!("Changed peer `{name}`."));
+        }
+        Command::Remove { name } => {
+            mirrors.remove_peer(name)?;
+            output.line(json!({ "name": name }), &format!("Removed peer `{name}`."));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,155 @@
+//! Changes the read-only copies of a mirror.
+//!
+//! Every change goes through the caller's session, which holds the lock of the mirror, so the end of that session fences all of
+//! them. A function that takes the link by value drops it on failure. The readers of a copy never delay a change.
+//! The caller holds the change lock of every volume that it passes in.
+
+use crate::Engines;
+use crate::copy::Configure;
+use crate::copy::pipeline::Pipeline;
+use crate::snapshots::engine::Engine;
+use crate::snapshots::history::History;
+use crate::snapshots::native::operations::new_snapshot;
+use crate::snapshots::{self, diff, receive, rollback};
+use crate::volumes::rewrite::{self, Progress, Rewrite};
+use crate::volumes::{self, VolumeFile, attachment, encryption};
+use anyhow::{Context, Result};
+use client::LockAction;
+use session::ensure_as;
+use session::link::Link;
+use session::observer::Observer;
+use snapshot_stream::{Decoder, Header};
+use std::io::Read;
+use types::InodeId;
+
+/// After a crash of the receiver, at most this much data crosses the link again.
+const CHECKPOINT_BYTES: u64 = 32 << 20;
+
+/// Explains what the leader would refuse. `action` completes "cannot …".
+pub fn check_not_copy(link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
+    ensure_as!(
+        InUse,
+        volumes::marks(link, file.ino)?.mirror.is_none(),
+        "cannot {action} volume `{}`: it is a mirror's read-only copy; change the primary instead, or end the mirror with \
+         `pstorage mirror remove`",
+        file.name
+    );
+    Ok(())
+}
+
+/// Releases the locks that this session's commands have taken on a volume.
+pub fn unlock(link: &mut Link, ino: InodeId) -> Result<()> {
+    link.run(volumes::range_operation(ino, volumes::WHOLE_FILE, LockAction::Clear))??;
+    Ok(())
+}
+
+/// Makes a volume from [`volumes::get_for_change`] a copy of the mirror with this file. Fails if it is attached.
+pub fn make_read_only(link: &mut Link, file: &VolumeFile, mirror: InodeId) -> Result<()> {
+    rewrite::while_detached(link, file, "demote", |link| {
+        volumes::fence_gateways(link, file)?;
+        volumes::change_marks(link, file.ino, |marks| marks.mirror = Some(mirror))
+    })
+}
+
+/// Takes a snapshot of each volume at one instant, even if it is incomplete.
+pub fn keep(engines: Engines, link: &mut Link, files: &[VolumeFile], name: &str) -> Result<()> {
+    let new = files.iter().map(|file| new_snapshot(file.ino, name)).collect::<Result<_>>()?;
+    snapshots::take_locked(engines, link, files, new, Some(Engine::Native)).map(drop)
+}
+
+/// Gives a copy the content and the size of its snapshot with this UUID.
+pub fn revert(
+    engines: Engines,
+    mut link: Link,
+    mut file: VolumeFile,
+    uuid: u128,
+    observer: &dyn Observer,
+) -> Result<Link> {
+    let (at, mut history) = (link.at.clone(), History::of(engines, &mut link, &file)?);
+    let snapshot = history.snapshots.iter().find(|snapshot| snapshot.uuid == uuid && !history.is_damaged(snapshot));
+    let snapshot = snapshot.context("its snapshot has just been deleted or damaged; try again")?.clone();
+    let changes = history.changes(&mut link, (&snapshot, None), 0)?;
+    let is_unchanged = changes.is_empty() && file.size == snapshot.size && !history.damage.is_damaged();
+    if is_unchanged && Rewrite::of(&mut link, file.ino)?.is_none() {
+        return Ok(link);
+    }
+    Rewrite::Rollback(snapshot.name.clone()).record(&mut link, file.ino)?;
+    history.mark_rewrite(&mut link, false)?;
+    attachment::allow_maintenance(&mut link, file.ino)?;
+    resize(&mut link, &mut file, snapshot.size)?;
+    let source = history.open(&at, &snapshot)?;
+    let mut link = rollback::write_back(engines, link, &file.name, &source, &changes, observer)?;
+    source.close()?.close()?;
+    rewrite::finish(&mut link, file.ino).map(|()| link)
+}
+
+/// Discards the content of a copy, so that a full stream applies to it. Its snapshots stay.
+pub fn clear(engines: Engines, mut link: Link, file: &VolumeFile, observer: &dyn Observer) -> Result<Link> {
+    Rewrite::Import.record(&mut link, file.ino)?;
+    History::of(engines, &mut link, file)?.mark_rewrite(&mut link, false)?;
+    attachment::allow_maintenance(&mut link, file.ino)?;
+    let volume = rollback::open_for_rewrite(engines.raw_storage(link), &file.name)?;
+    let mut writes = Pipeline::new(&volume, observer);
+    diff::each_allocated(&volume, 0..file.size, |bytes| rollback::discard(&mut writes, bytes))?;
+    while writes.pop()?.is_some() {}
+    volume.close()
+}
+
+fn resize(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
+    if file.size == size { Ok(()) } else { volumes::set_size(link, file, size) }
+}
+
+fn key_of(header: &Header) -> Result<Option<encryption::Header>> {
+    let key = header.encryption.as_ref().map(|text| encryption::Header::decode(text.as_bytes())).transpose()?;
+    Ok(key.map(encryption::Header::into_received))
+}
+
+fn mark_of(header: &Header, offset: u64) -> Rewrite {
+    let base = header.base.as_ref().map_or(0, |(uuid, _)| *uuid);
+    Rewrite::Receive(Progress { uuid: header.uuid, name: header.name.clone(), base, offset })
+}
+
+/// Creates the empty copy for a full stream. It is read-only before it has a name.
+pub fn create(
+    link: &mut Link,
+    name: &str,
+    header: &Header,
+    mirror: InodeId,
+    configure: Configure,
+) -> Result<VolumeFile> {
+    let file = volumes::prepare(link, name, header.size)?;
+    key_of(header)?.iter().try_for_each(|key| encryption::set_header(link, file.ino, key))?;
+    configure(link, &file)?;
+    volumes::change_marks(link, file.ino, |marks| {
+        (marks.mirror, marks.incomplete) = (Some(mirror), Some(mark_of(header, 0).text()));
+    })?;
+    volumes::publish(link, &file).map(|()| file)
+}
+
+/// Applies a stream, and takes its snapshot. The copy must have the stream's base, and everything before the stream's start.
+pub fn apply(
+    engines: Engines,
+    mut link: Link,
+    mut file: VolumeFile,
+    (mut decoder, header): (Decoder<impl Read>, Header),
+    observer: &dyn Observer,
+) -> Result<Link> {
+    let key = key_of(&header)?;
+    let own_key = encryption::check_same_key(&mut link, file.ino, key.as_ref())?;
+    receive::follow_key(&mut link, &file, key, own_key, observer)?;
+    let mut offset = header.start;
+    mark_of(&header, offset).record(&mut link, file.ino)?;
+    attachment::allow_maintenance(&mut link, file.ino)?;
+    resize(&mut link, &mut file, header.size)?;
+    // The mark keeps other changes away from now on, and the snapshots can be cloned meanwhile.
+    link.run(volumes::range_operation(file.ino, volumes::CHANGE_LOCK, LockAction::Clear))??;
+    loop {
+        let applied;
+        (link, applied) = receive::apply(engines, link, &file, &mut decoder, offset, CHECKPOINT_BYTES, observer)?;
+        offset = applied.offset;
+        mark_of(&header, offset).record(&mut link, file.ino)?;
+        if applied.end? {
+            return receive::finish(engines, &mut link, &file, &header, Some(Engine::Native)).map(|()| link);
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Mirrors between two clusters, through the commands.
+
+use crate::backups::{io, snapshots};
+use crate::{MIB, cluster};
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use testkit::manual_cluster::{ManualCluster, TIMEOUT};
+use testkit::process::wait_until;
+use testkit::qemu_io::QemuIo;
+
+/// Starts the mirror service of host `hN`.
+fn start_service(c: &mut ManualCluster, n: usize) -> Result<()> {
+    let command = c.command(&format!("--node h{n} mirror service --listen {}", c.address(n)));
+    Ok(c.spawn_command(&format!("h{n}"), command)?.wait_for("is listening", 0, TIMEOUT)?)
+}
+
+pub fn site(name: &str) -> Result<ManualCluster> {
+    let mut c = cluster(name, 1, 1, "1:1")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    start_service(&mut c, 1).map(|()| c)
+}
+
+/// East may create the volumes `v*` in west.
+fn pair(test: &str) -> Result<(ManualCluster, ManualCluster, String)> {
+    let (east, west) = (site(&format!("{test}-east"))?, site(&format!("{test}-west"))?);
+    let token =
+        west.ok(&format!("mirror peer token east --volumes v* --advertise {},{}", west.address(1), west.address(2)))?;
+    east.sh(&format!("echo '{token}' | pstorage mirror peer add west"))?;
+    Ok((east, west, token))
+}
+
+/// Returns a hash of each of the space-separated volumes or snapshots.
+pub fn content(c: &ManualCluster, names: &str) -> Result<String> {
+    c.sh(&format!(
+        "for name in {names}; do rm -f out.img; pstorage volume export -q $name out.img >&2; md5sum <out.img; done"
+    ))
+}
+
+fn wait_for(c: &ManualCluster, what: &str, is_reached: impl Fn(&Value) -> bool) -> Result<Value> {
+    let mut shown = Value::Null;
+    let waited = wait_until(what, TIMEOUT, || {
+        shown = c.json("mirror status m").unwrap_or_default()["mirrors"][0].take();
+        is_reached(&shown)
+    });
+    waited.with_context(|| shown.to_string())?;
+    Ok(shown)
+}
+
+/// Returns the bytes that were sent.
+fn sync(c: &ManualCluster) -> Result<usize> {
+    Ok(c.json("mirror sync m")?["mirrors"][0]["last_transfer"]["sent"].as_u64().context("no count")? as usize)
+}
+
+/// Returns the name of the snapshots with the earlier content.
+fn fail_back(c: &ManualCluster) -> Result<String> {
+    Ok(c.json("mirror failback m")?["mirrors"][0]["preserved"].as_str().context("no snapshot")?.into())
+}
+
+fn wait_until_used(c: &ManualCluster, volume: &str, bytes: usize) -> Result<()> {
+    wait_until("a part of the stream", TIMEOUT, || crate::used(c, volume).ok().flatten() >= Some(bytes as u64))?;
+    Ok(())
+}
+
+#[test]
+fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()> {
+    let (east, west, token) = pair("mirror-switch")?;
+    for c in [&east, &west] {
+        c.sh("umask 077; mkdir -p etc/encryption-keys; echo 0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef >etc/encryption-keys/default")?;
+    }
+    east.refused(&format!("mirror peer add again {}", token.trim()), "used already")?;
+    east.refused(&format!("mirror peer add again {}", &token[..200]), "incomplete")?;
+    west.ok("volume create vx --size 1M")?;
+    east.sh("head -c 4M /dev/urandom | pstorage volume import base -; pstorage volume snapshot base@a; pstorage volume clone base@a v1
+         pstorage volume create v2 --size 4M --encrypt --access exclusive; pstorage volume create vx --size 1M")?;
+    east.refused("mirror add base", "outside the scope")?;
+    east.refused("mirror add vx", "does not belong to the mirror")?;
+    west.refused("mirror add vx", "outside the scope")?;
+    east.ok("mirror add v1 v2 --name m --every 365d")?;
+    east.refused("mirror add v2", "belongs to mirror `m`")?;
+    wait_for(&east, "the first copy", |shown| shown["state"] == "ok")?;
+
+    east.ok("volume resize v1 --size 6M")?;
+    io(&east, "v1", &["discard 1M 1M", "write -P 1 5M 4k"])?;
+    io(&east, "v2", &["write -P 2 8k 4k"])?;
+    ensure!(sync(&east)? < 16 << 10);
+    west.ok("mirror test m")?;
+    assert_eq!(content(&west, "v1-test v2-test")?, content(&east, "v1 v2")?);
+    io(&west, "v1-test", &["write -P 9 0 4k"])?;
+    ensure!(io(&west, "v1", &["write -P 9 0 4k"]).is_err());
+    let point = &snapshots(&west, "v1")?[0];
+    for change in [
+        "resize v1 --size 9M",
+        "rename v1 other",
+        "delete v1 --with-snapshots",
+        &format!("rollback {point}"),
+        &format!("delete {point}"),
+    ] {
+        west.refused(&format!("volume {change}"), "read-only copy")?;
+    }
+    west.ok("config set volume.protect=0")?;
+    west.refused("fs mv /.volumes/v1 /moved", "not permitted")?;
+    west.refused("mirror switch m", "in the primary cluster")?;
+
+    let mut guest = QemuIo::open(&east.path("nbd.sock"), "v2")?;
+    guest.run("write -P 3 0 4k")?;
+    east.refused("mirror switch m", "stop its writer")?;
+    io(&east, "v1", &["write -P 4 0 4k"])?;
+    guest.quit()?;
+    east.ok("mirror switch m")?;
+    ensure!(io(&east, "v1", &["write -P 9 0 4k"]).is_err());
+    io(&west, "v1", &["read -P 4 0 4k", "discard 3M 64k"])?;
+    io(&west, "v2", &["read -P 3 0 4k", "write -P 5 0 4k"])?;
+    ensure!(sync(&west)? < 16 << 10);
+    let last = content(&west, "v1 v2")?;
+
+    west.ok("volume delete v2 --with-snapshots")?;
+    west.refused("mirror sync m", "has been deleted or renamed")?;
+    east.ok("mirror peer remove west")?;
+    west.refused("mirror sync m", "peer `east`")?;
+    east.ok("mirror remove m")?;
+    assert_eq!((content(&east, "v1 v2")?, snapshots(&east, "v1")?), (last, Vec::new()));
+    let events = east.ok("event list")?;
+    ensure!(events.contains("made the copy of mirror m") && !events.contains("pstorage-mirror."), "{events}");
+    io(&east, "v1", &["write -P 6 0 4k"])
+}
+
+#[test]
+fn a_transfer_resumes_after_its_sender_and_its_receiver_are_killed() -> Result<()> {
+    let (mut east, mut west, _) = pair("mirror-kill")?;
+    // At this rate, the transfer takes longer than any wait.
+    east.sh(
+        "head -c 64M /dev/urandom | pstorage volume import v -; pstorage mirror add v --name m --every 5s --rate 512K",
+    )?;
+    wait_until_used(&west, "v", MIB)?;
+    west.refused("mirror test m", "no complete recovery point")?;
+    east.kill("h1")?;
+    start_service(&mut east, 2)?;
+    wait_for(&east, "another sender", |shown| shown["last_transfer"]["host"] == "h2" && shown["progress"].is_object())?;
+    west.kill("h1")?;
+    start_service(&mut west, 2)?;
+    east.sh("pstorage mirror pause m; pstorage mirror set m --rate 0")?;
+    io(&east, "v", &["write -P 1 0 4k"])?;
+    let sent = sync(&east)?;
+    ensure!((MIB..63 * MIB + MIB / 2).contains(&sent), "{sent}");
+    assert_eq!(content(&west, "v")?, content(&east, "v")?);
+    assert_eq!((snapshots(&east, "v")?.len(), snapshots(&west, "v")?.len()), (1, 1));
+    east.stop("h2")
+}
+
+#[test]
+fn a_promotion_fences_a_hung_receiver_and_a_failback_keeps_the_unsent_writes() -> Result<()> {
+    let (mut east, mut west, _) = pair("mirror-promote")?;
+    east.sh("for name in v1 v2; do head -c 4M /dev/urandom | pstorage volume import $name -; done
+         pstorage mirror add v1 v2 --name m --every 365d; pstorage mirror sync m
+         pstorage mirror set m --rate 512K; pstorage mirror pause m; head -c 1M /dev/urandom >noise")?;
+    let complete = content(&east, "v1 v2")?;
+    east.ok("volume resize v2 --size 68M")?;
+    io(&east, "v1", &["write -P 1 0 4k"])?;
+    io(&east, "v2", &["write -P 1 0 4k", "write -s noise 4M 64M"])?;
+    let unsent = content(&east, "v1 v2")?;
+    east.spawn_command("sync", east.command("mirror sync m"))?;
+    wait_until_used(&west, "v2", 5 * MIB)?;
+    west.ok("mirror test m")?;
+    west.process("h1")?.signal(Signal::SIGSTOP)?;
+    west.sh("pstorage mirror promote m --force; pstorage mirror pause m")?;
+    west.process("h1")?.signal(Signal::SIGCONT)?;
+    ensure!(!east.process("sync")?.wait(TIMEOUT)?.success());
+    west.process("h1")?.wait_for("cannot receive volume `v2`", 0, TIMEOUT)?;
+    assert_eq!(content(&west, "v1 v2 v1-test v2-test")?, complete.repeat(2));
+
+    west.ok("volume resize v2 --size 8M")?;
+    io(&west, "v2", &["read -P 0 4M 4M", "write -P 2 1M 4k"])?;
+    for c in [&east, &west] {
+        c.refused("mirror sync m", "both clusters are primary")?;
+        ensure!(c.run("status")?.stdout.contains("[mirror-conflict]"));
+    }
+    let kept = fail_back(&east)?;
+    ensure!(sync(&west)? < 16 << 10);
+    west.ok("mirror switch m")?;
+    assert_eq!(content(&east, "v1 v2")?, content(&west, "v1 v2")?);
+    assert_eq!(content(&east, &format!("v1@{kept} v2@{kept}"))?, unsent);
+    io(&east, "v2", &["read -P 2 1M 4k", "write -P 3 0 4k"])
+}
+
+fn restore_metadata(c: &mut ManualCluster) -> Result<()> {
+    c.kill("mds1 nbd h1")?;
+    c.sh("rm -r mds1; pstorage metadata restore saved -r mds1")?;
+    c.start("mds1")?;
+    c.wait_status("the restore to finish", |status| status["metadata"]["restore"]["is_finished"] == true)?;
+    c.ok("volume recover --all")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    start_service(c, 1)
+}
+
+#[test]
+fn after_a_restore_of_the_metadata_nothing_is_overwritten_without_a_command() -> Result<()> {
+    let (mut east, mut west, _) = pair("mirror-restore")?;
+    east.sh("pstorage volume create v --size 200M; pstorage mirror add v --name m --every 365d")?;
+    io(&east, "v", &["write -P 1 0 64k"])?;
+    sync(&east)?;
+    [&east, &west].iter().try_for_each(|c| c.ok("metadata backup saved").map(drop))?;
+    io(&east, "v", &["write -P 2 0 4k", "write -P 2 130M 4k"])?;
+    sync(&east)?;
+
+    // West forgets that it was promoted.
+    west.ok("mirror promote m --force")?;
+    io(&west, "v", &["write -P 3 1M 4k"])?;
+    restore_metadata(&mut west)?;
+    east.refused("mirror sync m", "the metadata was restored")?;
+    west.ok(&format!("volume clone v@{} kept", fail_back(&west)?))?;
+    sync(&east)?;
+    io(&west, "kept", &["read -P 3 1M 4k"])?;
+
+    // East loses a write that west has.
+    restore_metadata(&mut east)?;
+    east.refused("mirror sync m", "the metadata was restored")?;
+    east.ok("mirror promote m --force")?;
+    east.refused("mirror sync m", "may have newer data")?;
+    fail_back(&east)?;
+    west.sh("pstorage mirror promote m --force; pstorage mirror switch m")?;
+    io(&east, "v", &["read -P 2 0 4k", "read -P 1 4k 60k", "read -P 0 1M 4k", "read -P 2 130M 4k"])
+}
