@@ -12,6 +12,7 @@ pub mod replacement;
 pub mod rewrite;
 pub(crate) mod space;
 
+pub(crate) use marks::set_byte_lock;
 pub use marks::{change_marks, claim_direct_access, marks};
 pub use session::files::{ClusterFile as VolumeFile, by_inode, create_directory, create_unnamed, directory, lookup};
 

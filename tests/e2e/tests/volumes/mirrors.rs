@@ -183,6 +183,24 @@ fn a_promotion_fences_a_hung_receiver_and_a_failback_keeps_the_unsent_writes() -
     io(&east, "v2", &["read -P 2 1M 4k", "write -P 3 0 4k"])
 }
 
+/// The rollback has nothing to write in this case, so only the end of its session stops the receiver.
+#[test]
+fn a_receiver_that_has_not_written_yet_cannot_write_after_a_promotion() -> Result<()> {
+    let (mut east, mut west, _) = pair("mirror-late")?;
+    east.sh("pstorage volume create v --size 64M; pstorage mirror add v --name m --every 365d; pstorage mirror sync m
+         pstorage mirror set m --rate 512K; pstorage mirror pause m; head -c 1M /dev/urandom >noise")?;
+    io(&east, "v", &["write -s noise 0 64M"])?;
+    east.spawn_command("sync", east.command("mirror sync m"))?;
+    wait_until("the start of the stream", TIMEOUT, || {
+        west.json("volume info v").is_ok_and(|info| info["incomplete"].is_string())
+    })?;
+    east.process("sync")?.signal(Signal::SIGSTOP)?;
+    west.ok("mirror promote m --force")?;
+    east.process("sync")?.signal(Signal::SIGCONT)?;
+    west.process("h1")?.wait_for("cannot receive volume `v`", 0, TIMEOUT)?;
+    io(&west, "v", &["read -P 0 0 64M"])
+}
+
 fn restore_metadata(c: &mut ManualCluster) -> Result<()> {
     c.kill("mds1 nbd h1")?;
     c.sh("rm -r mds1; pstorage metadata restore saved -r mds1")?;

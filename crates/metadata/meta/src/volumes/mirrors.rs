@@ -7,6 +7,7 @@ use crate::sessions::Sessions;
 use meta_state::{EventRecord, ROOT, State, messages};
 use types::{InodeId, SessionId};
 use wire::file_snapshots::{Change, SnapshotId};
+use wire::locks::LockFamily;
 use wire::names::{MetaError, MetaOp};
 use wire::volume::mirrors::{
     ATTEMPT_XATTR, MEMBER_XATTR, MIRROR_XATTR, MIRRORS_DIRECTORY, MirrorEvent, MirrorListing, PEER_XATTR,
@@ -67,7 +68,29 @@ pub(crate) fn check_change(state: &State, session: SessionId, op: &MetaOp) -> Op
         }
         _ => false,
     };
-    is_refused.then_some(MetaError::NotPermitted)
+    (is_refused || is_from_fenced_holder(state, session, op)).then_some(MetaError::NotPermitted)
+}
+
+/// A client whose session ends sends its queued operation in the next session, which has no locks. The copy may have been promoted
+/// by then, so its mark cannot decide.
+fn is_from_fenced_holder(state: &State, session: SessionId, op: &MetaOp) -> bool {
+    let lacks_lock = |ino: InodeId| {
+        let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
+        held.iter().all(|lock| lock.owner.session != session)
+    };
+    match op {
+        // A new record is written before it has a name.
+        MetaOp::Setxattr { ino, name, .. } if name == MIRROR_XATTR.as_bytes() => {
+            lacks_lock(*ino) && state.inode(*ino).is_some_and(|inode| inode.attr.nlink > 0)
+        }
+        MetaOp::Setxattr { ino, name, value, .. } if name == MARKS_XATTR.as_bytes() => {
+            Marks::decode(value).mirror.is_some_and(lacks_lock) && lacks_lock(*ino)
+        }
+        MetaOp::ChangeSnapshots(change) => {
+            matches!(&**change, Change::Take(all) if all.iter().any(|new| is_mirror_snapshot(&new.name) && lacks_lock(new.ino)))
+        }
+        _ => false,
+    }
 }
 
 pub(crate) fn reads_key(op: &MetaOp) -> bool {

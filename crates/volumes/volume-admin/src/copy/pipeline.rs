@@ -39,6 +39,16 @@ impl<'a> Pipeline<'a> {
         Ok(Some((offset, self.wait(&completion)?)))
     }
 
+    /// Drops the replies of the oldest requests that have completed, without waiting.
+    pub fn drop_completed(&mut self) -> Result<()> {
+        while let Some(result) = self.in_flight.front().and_then(|(_, completion)| completion.wait_for(Duration::ZERO))
+        {
+            self.in_flight.pop_front();
+            result?;
+        }
+        Ok(())
+    }
+
     /// Starts to read some bytes. `visit` gets the offset and data of earlier reads, in order.
     pub fn read(&mut self, bytes: Range<u64>, visit: &mut dyn FnMut(u64, Bytes) -> Result<()>) -> Result<()> {
         for offset in bytes.clone().step_by(PIECE as usize) {

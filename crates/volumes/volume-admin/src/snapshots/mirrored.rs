@@ -21,6 +21,8 @@ use session::observer::Observer;
 use snapshot_stream::{Decoder, Header};
 use std::io::Read;
 use types::InodeId;
+use volume_stack::{Volume, VolumeStack};
+use wire::volume::ATTACHED_BYTE;
 
 /// After a crash of the receiver, at most this much data crosses the link again.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
@@ -78,7 +80,7 @@ pub fn revert(
     attachment::allow_maintenance(&mut link, file.ino)?;
     resize(&mut link, &mut file, snapshot.size)?;
     let source = history.open(&at, &snapshot)?;
-    let mut link = rollback::write_back(engines, link, &file.name, &source, &changes, observer)?;
+    let mut link = rollback::write_back(engines, link, |storage| open(storage, &file), &source, &changes, observer)?;
     source.close()?.close()?;
     rewrite::finish(&mut link, file.ino).map(|()| link)
 }
@@ -88,11 +90,19 @@ pub fn clear(engines: Engines, mut link: Link, file: &VolumeFile, observer: &dyn
     Rewrite::Import.record(&mut link, file.ino)?;
     History::of(engines, &mut link, file)?.mark_rewrite(&mut link, false)?;
     attachment::allow_maintenance(&mut link, file.ino)?;
-    let volume = rollback::open_for_rewrite(engines.raw_storage(link), &file.name)?;
+    let volume = open(engines.raw_storage(link), file)?;
     let mut writes = Pipeline::new(&volume, observer);
     diff::each_allocated(&volume, 0..file.size, |bytes| rollback::discard(&mut writes, bytes))?;
     while writes.pop()?.is_some() {}
     volume.close()
+}
+
+/// Opens a copy for this session only, which must have a lock on it. A volume that is opened by its name continues in the next
+/// session, and the leader would allow that once the copy has been promoted.
+fn open(mut storage: VolumeStack, file: &VolumeFile) -> Result<Volume> {
+    storage.link().check_session()?;
+    storage.volumes().adopt(&file.name, file.ino, file.size);
+    rollback::open_for_rewrite(storage, &file.name)
 }
 
 fn resize(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
@@ -141,11 +151,13 @@ pub fn apply(
     mark_of(&header, offset).record(&mut link, file.ino)?;
     attachment::allow_maintenance(&mut link, file.ino)?;
     resize(&mut link, &mut file, header.size)?;
+    volumes::set_byte_lock(&mut link, file.ino, ATTACHED_BYTE, true)?;
     // The mark keeps other changes away from now on, and the snapshots can be cloned meanwhile.
     link.run(volumes::range_operation(file.ino, volumes::CHANGE_LOCK, LockAction::Clear))??;
     loop {
         let applied;
-        (link, applied) = receive::apply(engines, link, &file, &mut decoder, offset, CHECKPOINT_BYTES, observer)?;
+        (link, applied) =
+            receive::apply(open(engines.raw_storage(link), &file)?, &mut decoder, offset, CHECKPOINT_BYTES, observer)?;
         offset = applied.offset;
         mark_of(&header, offset).record(&mut link, file.ino)?;
         if applied.end? {

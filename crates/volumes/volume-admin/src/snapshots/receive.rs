@@ -21,6 +21,7 @@ use session::{bail_as, ensure_as};
 use snapshot_stream::{Decoder, Header, Record};
 use std::io::{BufRead, Read};
 use types::snapshots::Snapshot;
+use volume_stack::Volume;
 use wire::file_snapshots::NewSnapshot;
 use wire::names::{MetaOp, SetAttr};
 
@@ -79,7 +80,8 @@ fn receive_one(
     let start = progress.clone();
     loop {
         let (recorded, result);
-        (link, result) = apply(engines, link, &file, &mut decoder, progress.offset, CHECKPOINT_BYTES, observer)
+        (link, result) = open_for_rewrite(engines.raw_storage(link), &file.name)
+            .and_then(|volume| apply(volume, &mut decoder, progress.offset, CHECKPOINT_BYTES, observer))
             .map_err(|error| undo_if_full(engines, at, &file, &start, error.context(resumable(progress.offset))))?;
         (recorded, progress.offset) =
             (progress.offset, if matches!(result.end, Ok(true)) { header.size } else { result.offset });
@@ -285,15 +287,12 @@ pub(super) struct Applied {
 
 /// Writes records up to the next checkpoint.
 pub(super) fn apply(
-    engines: Engines,
-    link: Link,
-    file: &VolumeFile,
+    volume: Volume,
     decoder: &mut Decoder<impl Read>,
     mut offset: u64,
     checkpoint_bytes: u64,
     observer: &dyn Observer,
 ) -> Result<(Link, Applied)> {
-    let volume = open_for_rewrite(engines.raw_storage(link), &file.name)?;
     let mut writes = Pipeline::new(&volume, observer);
     let mut written = 0;
     let end = loop {
@@ -312,6 +311,8 @@ pub(super) fn apply(
                 Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false }
             }
         })?;
+        // With a slow stream, a failure would otherwise go unnoticed until the pipeline is full.
+        writes.drop_completed()?;
         if written >= checkpoint_bytes {
             break Ok(false);
         }

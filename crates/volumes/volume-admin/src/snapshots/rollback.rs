@@ -122,7 +122,7 @@ pub fn rollback(engines: Engines, at: &ClusterSpec, name: &str, observer: &dyn O
         if file.size < snapshot.size {
             volumes::set_size(&mut link, &mut file, snapshot.size)?;
         }
-        write_back(engines, link, volume, &source, &changes, observer)
+        write_back(engines, link, |storage| open_for_rewrite(storage, volume), &source, &changes, observer)
     };
     let mut link = rewrite().with_context(|| {
         format!("the rollback is incomplete, and volume `{volume}` cannot be attached until it is run again")
@@ -137,14 +137,14 @@ pub fn rollback(engines: Engines, at: &ClusterSpec, name: &str, observer: &dyn O
 pub(super) fn write_back(
     engines: Engines,
     link: Link,
-    volume: &str,
+    open: impl FnOnce(VolumeStack) -> Result<Volume>,
     source: &Volume,
     changes: &[Changed],
     observer: &dyn Observer,
 ) -> Result<Link> {
     let mut storage = engines.raw_storage(link);
     storage.set_store_option(StoreOption::KeepSnapshots);
-    let target = open_for_rewrite(storage, volume)?;
+    let target = open(storage)?;
     observer.enable_cancellation()?;
     match copy_ranges(source, &target, changes, observer, write_sparsely) {
         Err(error) if ErrorKind::of(&error) == ErrorKind::NoSpace => {
