@@ -178,7 +178,7 @@ impl Volumes<'_> {
             let damage = DamageState::of(ENGINES, link, info.summary.ino)?.explain(name);
             info.claim = claims::read(link, info.summary.ino)?;
             let schedule = volumes::backups::schedule(link, info.summary.ino)?;
-            Ok((base, marks.incomplete.map(|text| rewrite::explain(name, &text)), damage, schedule))
+            Ok((base, rewrite::explain_marks(name, &marks), damage, schedule))
         });
         // A fenced node gets no session, but may still look at volumes.
         let (clone_of, incomplete, damage, backup_schedule) = state.unwrap_or_else(|e| {

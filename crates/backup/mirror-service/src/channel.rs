@@ -96,7 +96,9 @@ pub(crate) fn supervise<T: Send>(
 
 /// Keeps a session alive during a wait, and fails if it has been fenced.
 pub(crate) fn keep_session(link: &mut Link) -> Result<()> {
-    link.poll(Duration::ZERO).and_then(|()| link.check_session())
+    link.poll(Duration::ZERO).and_then(|()| {
+        link.check_session().ok().context("a command has taken over the mirror, or the session has expired")
+    })
 }
 
 fn explain(error: io::Error) -> anyhow::Error {

@@ -1,14 +1,17 @@
 //! Lists, creates and locks the records of mirrors.
 
+use crate::channel::POLL_INTERVAL;
 use anyhow::{Result, bail};
+use client::ClientAnswer;
 use mirror::{Mirror, Status};
 use session::error::{ErrorKind, OrError};
 use session::leader::Leader;
 use session::link::Link;
 use session::{bail_as, ensure_as, error_as, records};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::volumes::{self, RELEASE_TIMEOUT};
+use wire::locks::LockResult;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 use wire::volume::mirrors::{HOLDER_BYTE, MIRROR_XATTR, MIRRORS_DIRECTORY, MIRRORS_MAX, MirrorEvent, MirrorListing};
@@ -97,9 +100,18 @@ pub(crate) fn try_lock(link: &mut Link, ino: InodeId, limit: Duration) -> Result
 
 /// Takes the lock from a holder that does not finish soon. For that holder, this is like a crash.
 pub(crate) fn seize(link: &mut Link, ino: InodeId) -> Result<()> {
+    // The request stays in the queue during the fence. Otherwise a service would take the free lock first.
+    let ticket = link.submit(volumes::lock_operation(ino, HOLDER_BYTE..HOLDER_BYTE + 1, true));
     for _ in 0..FENCE_ROUNDS {
-        if try_lock(link, ino, RELEASE_TIMEOUT)? {
-            return Ok(());
+        let started = Instant::now();
+        while started.elapsed() < RELEASE_TIMEOUT {
+            if let Some(answer) = link.take_result(ticket) {
+                let is_held = answer? == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held));
+                ensure_as!(Busy, is_held, "the mirror cannot be locked now; try again");
+                link.depend_on_session();
+                return Ok(());
+            }
+            link.poll(POLL_INTERVAL)?;
         }
         fence(link, ino)?;
     }

@@ -119,6 +119,8 @@ impl<S: Site> Side<S> {
     pub(crate) fn become_primary(&mut self, generation: u64) -> Result<(), S::Error> {
         let restore = Some(self.site.restore());
         self.update(|mirror| {
+            // A pause from an earlier tenure would leave the new primary unprotected.
+            mirror.is_paused &= mirror.is_primary();
             (mirror.role, mirror.generation, mirror.restore) = (Role::Changing, Some(generation), restore);
             mirror.pending = None;
         })?;

@@ -36,7 +36,7 @@ server keeps running while the cluster is down. SIGHUP reloads the certificate.
 Without --require-login, any client that can reach the server sees host names, mount points, volume names, events and the names
 of unreadable files. Actions always need a login, with the cluster password or a token. Logins from other hosts need TLS.
 
-The REST API below /api/v2/ manages volumes, snapshots, attachments and iSCSI targets. `pstorage web openapi` describes it.
+The REST API below /api/v2/ manages volumes, snapshots, attachments, backups, mirrors and iSCSI targets. `pstorage web openapi` describes it.
 
 Below /api/v1/, GET serves status, history, events, jobs, volumes, volumes/NAME, volumes/NAME/snapshots, iscsi/targets, ha,
 ha/resources/NAME/placement and hosts/NAME/ok-to-stop. POST to volumes, volumes/NAME/resize, volumes/NAME/snapshots or

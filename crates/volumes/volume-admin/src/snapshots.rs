@@ -124,7 +124,7 @@ pub fn list(engines: Engines, link: &mut Link, name: &str) -> Result<VolumeSnaps
         engine,
         listing,
         is_clone: marks.clone.is_some() || native::list(link, ino)?.base.is_some(),
-        incomplete: marks.incomplete.map(|operation| rewrite::explain(name, &operation)),
+        incomplete: rewrite::explain_marks(name, &marks),
         damage: DamageState::of(engines, link, ino)?.explain(name),
         resume: if let Some(Rewrite::Receive(progress)) = rewrite { Some(progress.offset) } else { None },
     })

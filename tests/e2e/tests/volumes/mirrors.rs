@@ -64,7 +64,7 @@ fn wait_until_used(c: &ManualCluster, volume: &str, bytes: usize) -> Result<()> 
 
 #[test]
 fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()> {
-    let (east, west, token) = pair("mirror-switch")?;
+    let (east, mut west, token) = pair("mirror-switch")?;
     for c in [&east, &west] {
         c.sh("umask 077; mkdir -p etc/encryption-keys; echo 0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef >etc/encryption-keys/default")?;
     }
@@ -100,6 +100,10 @@ fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()>
     }
     west.ok("config set volume.protect=0")?;
     west.refused("fs mv /.volumes/v1 /moved", "not permitted")?;
+    if testkit::prerequisite::can_mount() {
+        west.mount("mnt")?;
+        west.sh("dd if=/dev/zero of=mnt/.volumes/v1 count=1 conv=notrunc,fsync 2>&1 | grep 'not permitted'")?;
+    }
     west.refused("mirror switch m", "in the primary cluster")?;
 
     let mut guest = QemuIo::open(&east.path("nbd.sock"), "v2")?;
@@ -134,6 +138,9 @@ fn a_transfer_resumes_after_its_sender_and_its_receiver_are_killed() -> Result<(
     )?;
     wait_until_used(&west, "v", MIB)?;
     west.refused("mirror test m", "no complete recovery point")?;
+    // The service wants the mirror back as soon as the command has fenced it.
+    east.ok("mirror set m --rate 500K")?;
+    wait_until_used(&west, "v", crate::used(&west, "v")?.context("no usage")? as usize + MIB)?;
     east.kill("h1")?;
     start_service(&mut east, 2)?;
     wait_for(&east, "another sender", |shown| shown["last_transfer"]["host"] == "h2" && shown["progress"].is_object())?;

@@ -183,7 +183,7 @@ fn read_state(link: &mut Link, name: String, ino: InodeId, size: u64) -> anyhow:
                 .map(|listed| listed.snapshot)
                 .filter(|s| !s.is_deleted && !names::is_internal(&s.name))
                 .collect(),
-            incomplete: volumes::marks(link, ino)?.incomplete.map(|operation| rewrite::explain(&name, &operation)),
+            incomplete: rewrite::explain_marks(&name, &volumes::marks(link, ino)?),
         })
     };
     match read() {

@@ -8,7 +8,7 @@ use session::link::Link;
 use session::{bail_as, files};
 use types::InodeId;
 use types::snapshots::Snapshot;
-use wire::volume::{ATTACHED_BYTE, OPENER_XATTR, RestoreFault};
+use wire::volume::{ATTACHED_BYTE, Marks, OPENER_XATTR, RestoreFault};
 
 /// How much of a stream a volume has.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -109,16 +109,16 @@ pub fn finish(link: &mut Link, ino: InodeId) -> Result<()> {
 }
 
 pub fn check_complete(link: &mut Link, file: &VolumeFile) -> Result<()> {
-    let marks = volumes::marks(link, file.ino)?;
-    let mark = marks.incomplete;
-    if mark.is_some() && marks.mirror.is_some() {
-        bail_as!(
-            InUse,
-            "volume `{}` is a mirror's copy, and is being updated; try again later, or use `pstorage mirror test`",
-            file.name
-        );
-    }
-    mark.map_or(Ok(()), |mark| bail_as!(InUse, "in volume `{}`, {}", file.name, explain(&file.name, &mark)))
+    let cause = explain_marks(&file.name, &volumes::marks(link, file.ino)?);
+    cause.map_or(Ok(()), |cause| bail_as!(InUse, "in volume `{}`, {cause}", file.name))
+}
+
+/// Like [`explain`], for any volume. A mirror completes its copies by itself.
+pub fn explain_marks(volume: &str, marks: &Marks) -> Option<String> {
+    marks.incomplete.as_ref().map(|mark| match marks.mirror {
+        Some(_) => "a transfer of its mirror is incomplete; wait for it, or use `pstorage mirror test`".into(),
+        None => explain(volume, mark),
+    })
 }
 
 /// Says why a volume is incomplete, and how to go on. `mark` is from an operation or from a restore of the metadata.

@@ -26,7 +26,7 @@ fn a_mirror_is_added_promoted_failed_back_and_switched() -> Result<()> {
     assert!(!c.process("web")?.output()?.contains("psm1"));
     c.ok("volume create v --size 1M")?;
     let add = r#"POST mirrors {"name": "m", "peer": "west", "volumes": ["v"], "interval": 86400}"#;
-    refused(&east, add, 400, "invalid-input");
+    refused(&east, add, 422, "invalid-input");
     call(&west, r#"PATCH mirror-peers/east {"volumes": ["v*"]}"#, 200);
     for status in [201, 200] {
         assert_eq!(call(&east, add, status)["role"], "primary");
@@ -37,7 +37,7 @@ fn a_mirror_is_added_promoted_failed_back_and_switched() -> Result<()> {
         west.get("/metrics").is_ok_and(|page| page.body.contains("pstorage_mirror_lag_seconds{"))
     })?;
     assert_eq!(call(&west, r#"POST mirrors/m/test {"suffix": "t"}"#, 200)["volumes"], json!(["v-t"]));
-    refused(&west, r#"POST mirrors/m/promote {"force": false}"#, 400, "invalid-input");
+    refused(&west, r#"POST mirrors/m/promote {"force": false}"#, 422, "invalid-input");
     complete(&west, r#"POST mirrors/m/promote {"force": true}"#);
     let failback = call(&east, &format!("GET operations/{}", complete(&east, "POST mirrors/m/failback")), 200);
     assert!(failback["results"][0].as_str().is_some_and(|name| name.starts_with("v@unsent-")), "{failback}");

@@ -322,7 +322,7 @@ fn a_client_only_key_neither_reads_nor_writes_a_backup_target() {
     let (mut storage, mut client) = (session("storage"), session("client"));
     let new = NewInode { mode: 0o700, uid: 0, gid: 0, mtime: None, exact: true };
     for (directory, attribute) in [(BACKUP_TARGETS_DIRECTORY, BACKUP_TARGET_XATTR), (PEERS_DIRECTORY, PEER_XATTR)] {
-        storage.run(MetaOp::Mkdir { parent: ROOT, name: directory.into(), new }, LeaseKind::None).unwrap();
+        storage.run(MetaOp::Mkdir { parent: ROOT, name: directory.into(), new: new.clone() }, LeaseKind::None).unwrap();
         let (ino, name) = (storage.lookup(ROOT, directory), Vec::from(attribute));
         let set = MetaOp::Setxattr { ino, name: name.clone(), value: "secret".into(), mode: XattrMode::Either };
         let get = MetaOp::Getxattr { ino, name };
