@@ -85,7 +85,7 @@ fn client(f: &mut Fixture) -> Result<String> {
     Ok("a generated client created, snapshotted, attached, rolled back and deleted a volume".into())
 }
 
-/// The cluster has no agent, so no generated portal is ever opened. No backup target is added, because the server would contact
+/// The cluster has no agent, so no generated portal is ever opened. No backup target or mirror peer is added, because the server would contact
 /// its generated location.
 fn schemathesis(f: &mut Fixture) -> Result<String> {
     // The document's examples name these.
@@ -93,13 +93,16 @@ fn schemathesis(f: &mut Fixture) -> Result<String> {
     f.call("PUT", "iscsi/targets/disks", &Value::Null, 201)?;
     // These also replace the values that are meant to be invalid, so they suit only valid requests.
     let pinned = "[parameters]\nvolume = 'vm1'\nsnapshot = 'monday'\ntarget = 'disks'\n";
-    let keeps_objects =
-        "--exclude-operation-id-regex '^(export|send|resize|rename|set_backup_target|delete_(volume|snapshot|target))'";
+    let keeps_objects = "--exclude-operation-id-regex '^(export|send|resize|rename|set_backup_target|add_mirror_peer|delete_(volume|snapshot|target))'";
     // A generated size can be a petabyte, which would take hours to download or to roll back.
     let runs = [
         ("downloads", "", "--include-operation-id-regex '^(export|send)'".into()),
         ("existing", pinned, format!("{keeps_objects} --phases coverage,fuzzing --mode positive")),
-        ("generated", "", "--exclude-operation-id-regex '^(export|send|resize|set_backup_target)'".into()),
+        (
+            "generated",
+            "",
+            "--exclude-operation-id-regex '^(export|send|resize|set_backup_target|add_mirror_peer)'".into(),
+        ),
         ("resizing", "", "--include-operation-id resize_volume".into()),
     ];
     let mut summaries = Vec::new();
