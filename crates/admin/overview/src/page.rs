@@ -19,6 +19,9 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
     if let Some(all) = &snapshot.risks {
         let _ = write!(out, "<div>Failures: {}</div>", markup(&risks::summary(snapshot, all)));
     }
+    for line in crate::sites::Sites::of(snapshot).lines() {
+        let _ = write!(out, "<div>Site {}</div>", markup(&line));
+    }
     if r.current {
         for warning in status::evaluate(name, snapshot).lines() {
             let _ = write!(out, "<div class=warn>{}</div>", markup(&warning));

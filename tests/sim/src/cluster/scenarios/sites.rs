@@ -183,15 +183,15 @@ fn returns_in_part(mutant: Option<&str>) -> Result<(), String> {
 
 fn drained_while_alone(mutant: Option<&str>) -> Result<(), String> {
     let mut s = Sites::start(config(2, 6, (4, 2)), mutant)?;
-    s.c.settled_write(s.c.clients[0], 0)?;
-    s.power_off(1);
+    s.c.settled_write(s.c.clients[1], 0)?;
+    s.power_off(0);
     s.c.driver.run_for(10 * S);
-    let drained = members_in(&mut s, 0)?[0];
+    let drained = members_in(&mut s, 1)?[0];
     s.c.release(drained)?;
     s.c.driver.run_for(40 * S);
-    let members = members_in(&mut s, 0)?;
+    let members = members_in(&mut s, 1)?;
     ensure(members.len() == 2 && !members.contains(&drained), "the replica has not moved")?;
-    s.power_on(1);
+    s.power_on(0);
     s.settle()?;
     s.c.driver.finish()
 }
