@@ -121,7 +121,7 @@ impl Routes {
     /// Returns a node and the voter that reaches it, if that should become the leader. Only then can the node's mounts,
     /// gateways and chunk servers reach the leader too.
     pub fn sweep<'a>(&mut self, cx: &'a Context, is_voter: impl Fn(MdsId) -> bool) -> Option<(&'a str, MdsId)> {
-        // A route through a witness must outlast the node's lease, or it would begin anew.
+        // A route through a witness must outlast the node's lease, or it would begin again.
         let is_witness = |via: MdsId| cx.state.sites().is_witness(via);
         let extension =
             |route: &Route| if route.via.is_some_and(is_witness) { failover_budget(cx) } else { Nanos::ZERO };

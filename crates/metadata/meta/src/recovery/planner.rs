@@ -172,15 +172,17 @@ impl Planner<'_> {
         let surplus: Vec<ChunkId> =
             self.cx.state.surplus_after(cursor.position_or_start()).take(DEGRADED_SCAN_BATCH).collect();
         cursor.advance_or_finish(surplus.get(DEGRADED_SCAN_BATCH - 1).copied());
-        for chunk in surplus.into_iter().filter(|_| !self.cx.is_paused(Job::Trim)) {
-            match self.plan_trim(chunk) {
-                Some(Surplus::Drop(ver, m)) => draft.plan.trims.push((chunk, ver, m)),
-                Some(Surplus::NeedsTakeover) if draft.takeovers_left > 0 => {
-                    draft.takeovers_left -= 1;
-                    draft.plan.suspects.push(chunk);
-                }
-                _ => {}
+        surplus.into_iter().for_each(|chunk| self.trim(chunk, draft));
+    }
+
+    fn trim(&self, chunk: ChunkId, draft: &mut Draft) {
+        match (!self.cx.is_paused(Job::Trim)).then(|| self.plan_trim(chunk)).flatten() {
+            Some(Surplus::Drop(ver, m)) => draft.plan.trims.push((chunk, ver, m)),
+            Some(Surplus::NeedsTakeover) if draft.takeovers_left > 0 => {
+                draft.takeovers_left -= 1;
+                draft.plan.suspects.push(chunk);
             }
+            _ => {}
         }
     }
 
@@ -230,8 +232,16 @@ impl Planner<'_> {
 
     fn scan_leaving(&self, Scans { leaving, prepared, .. }: &mut Scans, may_move: bool, draft: &mut Draft) {
         let replace = |chunk: ChunkId, draft: &mut Draft| {
+            let Some(record) = self.cx.state.chunk(chunk) else { return Step::Skipped };
+            let members = &record.view.members;
+            if members.len() <= record.norm.into()
+                && self.replaced_member(chunk, &record).is_some()
+                && self.place_replacement(chunk, &record).is_none()
+            {
+                self.trim(chunk, draft);
+                return Step::Skipped;
+            }
             // Replicas on an offline server are repaired, and those on a running server are moved.
-            let members = self.cx.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
             let mut going = members.iter().map(|member| member.cs).filter(|cs| self.is_being_emptied(*cs)).peekable();
             let why = match going.peek().is_some() {
                 true if going.any(|cs| !self.servers.is_running(self.cx, cs)) => Reason::Repair,

@@ -37,16 +37,13 @@ impl Planner<'_> {
     pub fn plan_trim(&self, chunk: ChunkId) -> Option<Surplus> {
         let record = self.cx.state.chunk(chunk)?;
         let busy = self.leases.has_suspects(record.ino) || self.leases.has_revocations(record.ino);
-        let fits = record.view.members.len() <= usize::from(record.norm);
-        if fits
-            || busy
-            || self.views.is_changing(chunk)
-            || self.takeovers.contains(chunk)
-            || record.view.joiner.is_some()
-        {
+        if busy || self.views.is_changing(chunk) || self.takeovers.contains(chunk) || record.view.joiner.is_some() {
             return None;
         }
-        let victim = self.worst_member(chunk, &record)?;
+        let victim = match record.view.members.len() > usize::from(record.norm) {
+            true => self.worst_member(chunk, &record)?,
+            false => self.replaced_member(chunk, &record)?,
+        };
         // The member may hold the only copy of some data, so it stays until the others are known to have it too.
         let known = |m: &Member| {
             self.servers.is_running(self.cx, m.cs)
@@ -67,6 +64,19 @@ impl Planner<'_> {
             return Some(Surplus::NeedsTakeover);
         }
         Some(Surplus::Drop(record.view.ver, victim))
+    }
+
+    /// Returns a leaving member whose site has its share without it. The chunk gets no surplus while another site lacks its share.
+    pub fn replaced_member(&self, chunk: ChunkId, record: &ChunkRecord) -> Option<Member> {
+        let sites = Some(self.servers.sites()).filter(|sites| sites.count() > 0)?;
+        let (leaving, staying): (Vec<CsId>, Vec<CsId>) =
+            record.view.members.iter().map(|member| member.cs).partition(|cs| self.servers.is_leaving(*cs));
+        let is_replaced = |cs: &CsId| {
+            let mut needed = vec![*cs];
+            sites.keep_shares(self.cx, self.cx.rule_of(chunk), &staying, &mut needed);
+            needed.is_empty()
+        };
+        record.view.on(leaving.into_iter().find(is_replaced)?)
     }
 
     /// Returns the member whose removal harms the chunk least.
