@@ -111,8 +111,10 @@ impl Sites {
         self.sites.is_empty() || cx.state.sites().site_of(cs).is_some()
     }
 
+    /// False for a server that is being removed, which may still run.
     pub fn is_in_lost_site(&self, cx: &Context, cs: CsId) -> bool {
-        self.of(cx, cs).is_some_and(|site| site.is_lost) && cx.rules.lost_sites_are_awaited
+        let is_lost = |site: &Site| site.is_lost && site.servers.binary_search(&cs).is_ok();
+        self.of(cx, cs).is_some_and(is_lost) && cx.rules.lost_sites_are_awaited
     }
 
     /// Returns for how long a server has been silent, not counting the time until its site has returned.
