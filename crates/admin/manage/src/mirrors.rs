@@ -82,8 +82,9 @@ impl Mirrors<'_> {
     }
 
     /// Makes this cluster the primary at the last complete recovery point. The caller must know that the peer's guests have stopped.
-    pub fn force_promotion(&self, name: &str) -> Result<Outcome> {
-        Ok(self.local().promote(name)?)
+    /// With `as_is`, a copy keeps its present content after a restore of the metadata, or if it has no usable recovery point.
+    pub fn force_promotion(&self, name: &str, as_is: bool) -> Result<Outcome> {
+        Ok(self.local().promote(name, as_is)?)
     }
 
     /// Makes this cluster the copy. The present content of its volumes stays in snapshots.

@@ -91,6 +91,8 @@ pub struct VolumeDetails {
     pub locality: Option<Locality>,
     /// The replicas of the chunks that its clones read, if the clones require more than the volume has by itself.
     pub replicas_for_clones: Option<u8>,
+    /// It is read-only, and follows a volume of another cluster.
+    pub is_mirror_copy: bool,
     /// See [`Settings::backup_schedule`].
     pub backup_schedule: Option<String>,
 }
@@ -178,12 +180,12 @@ impl Volumes<'_> {
             let damage = DamageState::of(ENGINES, link, info.summary.ino)?.explain(name);
             info.claim = claims::read(link, info.summary.ino)?;
             let schedule = volumes::backups::schedule(link, info.summary.ino)?;
-            Ok((base, rewrite::explain_marks(name, &marks), damage, schedule))
+            Ok((base, rewrite::explain_marks(name, &marks), damage, schedule, marks.mirror.is_some()))
         });
         // A fenced node gets no session, but may still look at volumes.
-        let (clone_of, incomplete, damage, backup_schedule) = state.unwrap_or_else(|e| {
+        let (clone_of, incomplete, damage, backup_schedule, is_mirror_copy) = state.unwrap_or_else(|e| {
             self.0.observer.warn(&format!("cannot tell whether the volume is a clone, incomplete or damaged: {e:#}"));
-            (None, None, None, None)
+            (None, None, None, None, false)
         });
         let own = inventory.bases()?.into_iter().find(|base| base.ino == info.summary.ino);
         let replicas_for_clones =
@@ -191,6 +193,7 @@ impl Volumes<'_> {
         Ok(VolumeDetails {
             locality: inventory.locality(&info.summary)?,
             replicas_for_clones,
+            is_mirror_copy,
             info,
             clone_of,
             incomplete,

@@ -60,7 +60,8 @@ pub fn problem(status: &Status) -> Option<(&'static str, String)> {
     let cause = match status.failure() {
         _ if status.is_held => format!(
             "the metadata was restored, or a change of its role was interrupted; run `pstorage mirror failback {name}` to make this \
-             cluster the copy, or `pstorage mirror promote {name} --force` to make it the primary"
+             cluster the copy, or `pstorage mirror promote {name} --force` to make it the primary (with --as-is, if guests have \
+             written here since the backup)"
         ),
         Some(failure) => failure.cause.clone(),
         None if !status.mirror.is_primary() => format!("run `pstorage mirror status` in the cluster of peer `{peer}`"),

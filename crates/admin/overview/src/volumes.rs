@@ -222,6 +222,7 @@ pub fn details_json(details: &VolumeDetails) -> Value {
     json["incomplete"] = json!(details.incomplete);
     json["damaged"] = json!(details.damage.is_some());
     json["replicas_for_clones"] = json!(details.replicas_for_clones);
+    json["mirror_copy"] = json!(details.is_mirror_copy);
     json["backup_schedule"] = json!(details.backup_schedule);
     json["locality"] = json!(details.locality.map(|l| json!({"local_chunks": l.local_chunks, "chunks": l.chunks})));
     json

@@ -27,6 +27,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
 const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// Keep-alives continue while either cluster's I/O hangs. A healthy copy may be busy with a rollback for minutes.
+const STALL_MINUTES: u64 = 15;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Set while this process cannot reach its own cluster. Its connections then end, because they would keep the peer from using
@@ -99,6 +101,15 @@ pub(crate) fn keep_session(link: &mut Link) -> Result<()> {
     link.poll(Duration::ZERO).and_then(|()| {
         link.check_session().ok().context("a command has taken over the mirror, or the session has expired")
     })
+}
+
+/// Fails if the last progress was too long ago.
+pub(crate) fn check_progress(last: Instant) -> Result<()> {
+    ensure!(
+        last.elapsed().as_secs() < STALL_MINUTES * 60,
+        "the transfer has made no progress for {STALL_MINUTES} minutes; check `pstorage status` in both clusters"
+    );
+    Ok(())
 }
 
 fn explain(error: io::Error) -> anyhow::Error {
@@ -275,7 +286,8 @@ impl Channel {
     pub fn call(&mut self, link: &mut Link, frame: &Frame) -> Result<Frame> {
         // If the write fails, the reader has the cause.
         _ = self.writer.send(frame, &[]);
-        self.receive(|| keep_session(link))
+        let started = Instant::now();
+        self.receive(|| check_progress(started).and_then(|()| keep_session(link)))
     }
 
     /// Sends an error, and waits for the peer to close. Closing with unread data would reset the connection, and lose the error.

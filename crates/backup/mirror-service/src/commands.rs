@@ -1,11 +1,12 @@
 //! The operations of an operator. Each takes the mirror from a running transfer, which resumes later.
 
 use crate::channel::{Channel, Unreachable};
+use crate::outgoing::save_attempt;
 use crate::site::ClusterSite;
 use crate::store::{self, Listing};
 use crate::{members, peers};
 use anyhow::{Context, Result};
-use mirror::{Found, Mirror, Point, Refusal, Role, Settings, Side, Status};
+use mirror::{Attempt, Found, Mirror, Point, Refusal, Role, Settings, Side, Status};
 use session::cluster::ClusterSpec;
 use session::error::ErrorKind;
 use session::leader::{Leader, require_server_key};
@@ -41,8 +42,18 @@ pub struct Outcome {
     pub status: Status,
     /// The point to which a promotion has returned the volumes.
     pub reverted_to: Option<Point>,
+    /// That point has this cluster's content from before a failback, and its time does not tell the age of the data.
+    pub has_undone_failback: bool,
     /// The name of the snapshots that have the volumes' earlier content.
     pub preserved: Option<String>,
+}
+
+/// Where a command works.
+#[derive(Clone, Copy)]
+enum Scope {
+    Primary,
+    /// In either role, and without the peer.
+    Local,
 }
 
 /// Gives an error the kind that the management API reports.
@@ -66,7 +77,13 @@ fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
              or delete them",
         );
     }
-    let (name, volumes) = (side.site.name.clone(), Vec::from_iter(side.members()?.into_iter().map(|(name, _)| name)));
+    let found = side.members()?;
+    for (name, _) in found.iter().filter(|(_, volume)| volume.is_incomplete) {
+        side.site.local.observer.warn(&format!(
+            "volume `{name}` is incomplete, and cannot be attached; roll it back to a snapshot, or delete it"
+        ));
+    }
+    let (name, volumes) = (side.site.name.clone(), Vec::from_iter(found.into_iter().map(|(name, _)| name)));
     side.site
         .with_locked(&volumes, |link, files| files.iter().try_for_each(|file| members::assign(link, file, None)))?;
     records::delete(side.site.link()?, MIRRORS_DIRECTORY, &name)?;
@@ -85,21 +102,35 @@ impl<'a> Local<'a> {
         self,
         name: &str,
         action: &str,
+        scope: Scope,
         steps: impl FnOnce(&mut Side<ClusterSite<'a>>) -> Result<()>,
     ) -> Result<Outcome> {
         let mut link = self.link()?;
         let ino = store::get(&mut link, name)?;
-        store::seize(&mut link, ino)?;
+        let context = || format!("cannot {action} mirror `{name}`");
+        match scope {
+            // A command that is going to be refused must not end a promotion or a transfer.
+            Scope::Primary if store::read(&mut link, name, ino)?.role == Role::Copy => {
+                return Err(classify(Refusal::NotPrimary.into()).context(context()));
+            }
+            Scope::Primary => store::seize(&mut link, ino)?,
+            Scope::Local => store::seize(&mut link, ino).and_then(|()| store::mark_as_local(&mut link, ino))?,
+        }
         let mut side = ClusterSite::load(self, link, name, ino)?;
-        steps(&mut side).map_err(classify).with_context(|| format!("cannot {action} mirror `{name}`"))?;
-        let outcome = Outcome { status: side.site.status(), reverted_to: None, preserved: side.site.preserved.take() };
+        steps(&mut side).map_err(classify).with_context(context)?;
+        let outcome = Outcome {
+            status: side.site.status(),
+            reverted_to: None,
+            has_undone_failback: false,
+            preserved: side.site.preserved.take(),
+        };
         side.site.close().map(|()| outcome)
     }
 
     /// Adds a mirror, unless the peer refuses it. The mirror services then make the first copy.
     pub fn add(self, name: &str, volumes: &[String], peer: Option<&str>, settings: Settings) -> Result<Outcome> {
         let channel = self.create(name, volumes, peer, settings).map_err(classify)?;
-        self.run(name, "add", |side| {
+        self.run(name, "add", Scope::Primary, |side| {
             side.site.channel = Some(channel);
             side.open().map(drop).or_else(|error| remove(side).and(Err(error)))?;
             side.update(|mirror| mirror.is_paused = false)
@@ -142,7 +173,7 @@ impl<'a> Local<'a> {
     }
 
     pub fn set(self, name: &str, change: Change) -> Result<Outcome> {
-        self.run(name, "change", |side| {
+        self.run(name, "change", Scope::Primary, |side| {
             anyhow::ensure!(side.mirror.is_primary(), Refusal::NotPrimary);
             let old = side.mirror.settings;
             let settings = Settings {
@@ -159,14 +190,14 @@ impl<'a> Local<'a> {
     }
 
     pub fn sync(self, name: &str) -> Result<Outcome> {
-        self.run(name, "sync", |side| {
+        self.run(name, "sync", Scope::Primary, |side| {
             anyhow::ensure!(side.mirror.role != Role::Copy, Refusal::NotPrimary);
             ClusterSite::record(side, Side::sync)
         })
     }
 
     pub fn switch(self, name: &str) -> Result<Outcome> {
-        self.run(name, "switch", |side| {
+        self.run(name, "switch", Scope::Primary, |side| {
             side.switch().map_err(|error| match side.mirror.role {
                 Role::HandingOver(_) => {
                     error.context("the volumes stay read-only here until the peer confirms that it has taken over")
@@ -176,18 +207,24 @@ impl<'a> Local<'a> {
         })
     }
 
-    pub fn promote(self, name: &str) -> Result<Outcome> {
-        let mut reverted_to = None;
-        let outcome = self.run(name, "promote", |side| side.promote().map(|point| reverted_to = point))?;
-        Ok(Outcome { reverted_to, ..outcome })
+    /// For `as_is`, see [`Side::promote_as_is`].
+    pub fn promote(self, name: &str, as_is: bool) -> Result<Outcome> {
+        let (mut reverted_to, mut undo) = (None, None);
+        let outcome = self.run(name, "promote", Scope::Local, |side| {
+            undo = side.mirror.undo;
+            reverted_to = if as_is { side.promote_as_is()? } else { side.promote()? };
+            let (ino, attempt) = (side.site.ino, Attempt { is_due: true, ..side.site.attempt.clone() });
+            save_attempt(side.site.link()?, ino, &attempt)
+        })?;
+        Ok(Outcome { reverted_to, has_undone_failback: undo.is_some() && reverted_to == undo, ..outcome })
     }
 
     pub fn fail_back(self, name: &str) -> Result<Outcome> {
-        self.run(name, "fail back", Side::fail_back)
+        self.run(name, "fail back", Scope::Local, Side::fail_back)
     }
 
     pub fn remove(self, name: &str) -> Result<Outcome> {
-        self.run(name, "remove", remove)
+        self.run(name, "remove", Scope::Local, remove)
     }
 
     /// Clones the last complete point, and returns it with the names of the clones. Transfers continue meanwhile.

@@ -1,16 +1,20 @@
 //! Serves one connection of a peer, which redeems a token or works on one mirror.
 
 use crate::channel::{Channel, keep_session};
+use crate::outgoing::save_attempt;
 use crate::peers::{self, Peer};
 use crate::site::ClusterSite;
 use crate::{Local, store};
 use anyhow::{Result, ensure};
-use mirror::{Frame, Refusal, Reply, Request, Rules, Side};
+use mirror::{Attempt, Failure, Frame, Refusal, Reply, Request, Rules, Side};
 use session::leader::Leader;
 use session::link::{CONNECT_TIMEOUT, Link};
+use session::records;
 use std::time::{Duration, Instant};
 use trust::Role;
+use types::InodeId;
 use volume_admin::volumes;
+use wire::volume::mirrors::ATTEMPT_XATTR;
 
 /// Longer than a receiver that hangs, or whose link was cut, keeps the lock. A peer never fences: the holder may be a promotion.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(45);
@@ -71,7 +75,11 @@ fn start<'a>(local: Local<'a>, channel: &mut Channel, peer: &Peer) -> Result<Sta
 fn admit(link: &mut Link, peer: &Peer, name: &str, request: &Request) -> Result<Option<Reply>> {
     let (peer, summary) = (peers::confirm(link, peer)?, Leader::of(link)?.mirror_summary()?);
     if let Some(ino) = store::find(link, name)? {
-        return Ok(store::read(link, name, ino)?.admit(&peer.name, request, summary.restore, Rules::ALL)?);
+        let verdict = store::read(link, name, ino)?.admit(&peer.name, request, summary.restore, Rules::ALL);
+        if verdict == Err(Refusal::BothPrimary) {
+            record_conflict(link, ino, summary.now)?;
+        }
+        return Ok(verdict?);
     }
     let Request::Open(offer) = request else { return Err(store::not_found(name)) };
     let mirror = offer.new_copy(&peer.name, &peer.volumes, summary.restore, summary.now)?;
@@ -82,6 +90,16 @@ fn admit(link: &mut Link, peer: &Peer, name: &str, request: &Request) -> Result<
         ensure!(volumes::peek(link, volume)?.is_none(), Refusal::Unrelated(volume.clone()));
     }
     store::create(link, name, &mirror).map(|()| None)
+}
+
+/// This cluster's own next transfer may be a whole interval away. It needs no lock, because the next attempt corrects the record.
+fn record_conflict(link: &mut Link, ino: InodeId, now: u64) -> Result<()> {
+    let last: Attempt = records::read(link, ino, ATTEMPT_XATTR)?.unwrap_or_default();
+    if last.failure.as_ref().is_some_and(|failure| failure.is_conflict) {
+        return Ok(());
+    }
+    let failure = Failure { cause: Refusal::BothPrimary.to_string(), is_conflict: true, is_reported: false };
+    save_attempt(link, ino, &Attempt { ended: Some(now), failure: Some(failure), ..last })
 }
 
 fn handle_all(side: &mut Side<ClusterSite>, peer: &Peer, mut request: Request) -> Result<()> {

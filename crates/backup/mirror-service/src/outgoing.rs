@@ -1,6 +1,6 @@
 //! Sends a mirror's requests and streams, limits their rate, and records their progress and their result.
 
-use crate::channel::{Channel, PAYLOAD_MAX, POLL_INTERVAL, Writer, keep_session, supervise};
+use crate::channel::{Channel, PAYLOAD_MAX, POLL_INTERVAL, Writer, check_progress, keep_session, supervise};
 use crate::site::ClusterSite;
 use crate::{Local, members, peers};
 use anyhow::{Result, ensure};
@@ -70,7 +70,7 @@ impl Write for DataFrames<'_> {
     }
 }
 
-fn save_attempt(link: &mut Link, ino: InodeId, attempt: &Attempt) -> Result<()> {
+pub(crate) fn save_attempt(link: &mut Link, ino: InodeId, attempt: &Attempt) -> Result<()> {
     files::set_xattr(link, ino, ATTEMPT_XATTR, Some(serde_json::to_vec(attempt)?))
 }
 
@@ -103,10 +103,16 @@ impl ClusterSite<'_> {
             send(engines, at, &selection, BufWriter::with_capacity(PAYLOAD_MAX, frames), &meter)
         };
         let mut next_record = Instant::now() + FIRST_PROGRESS_DELAY;
+        let (mut position, mut advanced_at) = ((0, 0), Instant::now());
         let idle = || {
             observer.check_cancelled()?;
             ensure!(channel.poll(Duration::ZERO)?.is_none(), Refusal::Unexpected);
             let (done, total) = (meter.done.load(Relaxed), meter.total.load(Relaxed));
+            let latest = (done, meter.sent.load(Relaxed));
+            if latest != position {
+                (position, advanced_at) = (latest, Instant::now());
+            }
+            check_progress(advanced_at)?;
             if total > 0 {
                 observer.progress("sending", done, total);
             }

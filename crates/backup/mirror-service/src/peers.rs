@@ -247,7 +247,7 @@ pub fn remove(link: &mut Link, name: &str) -> Result<Vec<String>> {
     let mut mirrors = store::Listing::read(&mut Leader::of(link)?)?.mirrors;
     mirrors.retain(|status| status.mirror.peer == name);
     for status in &mirrors {
-        store::find(link, &status.name)?.map_or(Ok(()), |ino| store::fence(link, ino))?;
+        store::find(link, &status.name)?.map_or(Ok(()), |ino| store::stop_transfer(link, ino))?;
     }
     Ok(mirrors.into_iter().map(|status| status.name).collect())
 }

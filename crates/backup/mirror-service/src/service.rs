@@ -12,7 +12,7 @@ use session::leader::{Leader, require_server_key};
 use session::link::{CONNECT_TIMEOUT, Link, with_link};
 use session::observer::Observer;
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,7 +30,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// These limits bound the memory. First copies get only half of the senders, so that they cannot delay all other mirrors.
 const SENDERS_MAX: usize = 8;
 const RECEIVERS_MAX: usize = 32;
-const HANDSHAKES_MAX: usize = 64;
+const HANDSHAKES_MAX: usize = 128;
+const HANDSHAKES_PER_ADDRESS: usize = 32;
 const WARNINGS_MAX: usize = 2048;
 
 struct Shared {
@@ -40,13 +41,20 @@ struct Shared {
     is_stopping: AtomicBool,
     /// By the id of the pair. A connection thus causes no work in the cluster before it has authenticated itself.
     peers: Mutex<BTreeMap<u128, Peer>>,
-    handshakes: AtomicUsize,
+    /// The source of each connection that has not shown a peer's permanent key.
+    handshakes: Mutex<Vec<IpAddr>>,
     receivers: AtomicUsize,
     /// The last warning about each subject, which is not repeated.
     warnings: Mutex<BTreeMap<String, String>>,
 }
 
 impl Observer for Shared {
+    fn warn(&self, text: &str) {
+        if lock(&self.warnings).insert(text.into(), String::new()).is_none() {
+            tracing::warn!("{}", terminal::escape::text(text));
+        }
+    }
+
     fn is_cancelled(&self) -> bool {
         self.is_stopping.load(Relaxed)
     }
@@ -87,14 +95,14 @@ impl Shared {
         while !self.is_cancelled() {
             match listener.accept() {
                 Ok((socket, from))
-                    if self.handshakes.load(Relaxed) < HANDSHAKES_MAX
-                        && !IS_CUT_OFF.load(Relaxed)
-                        && self.receivers.load(Relaxed) < RECEIVERS_MAX =>
+                    if !IS_CUT_OFF.load(Relaxed)
+                        && self.receivers.load(Relaxed) < RECEIVERS_MAX
+                        && self.begin_handshake(from.ip()) =>
                 {
-                    self.handshakes.fetch_add(1, Relaxed);
                     let (shared, subject) = (self.clone(), format!("connection from {}", from.ip().to_canonical()));
-                    if spawn("mirror-receive", move || shared.log(&subject, shared.receive(socket))).is_err() {
-                        self.handshakes.fetch_sub(1, Relaxed);
+                    if spawn("mirror-receive", move || shared.log(&subject, shared.receive(socket, from.ip()))).is_err()
+                    {
+                        self.end_handshake(from.ip());
                     }
                 }
                 // The sender tries another host.
@@ -104,10 +112,32 @@ impl Shared {
         }
     }
 
-    fn receive(&self, socket: TcpStream) -> Result<()> {
+    /// Returns false if there are too many already.
+    fn begin_handshake(&self, from: IpAddr) -> bool {
+        let mut all = lock(&self.handshakes);
+        let is_admitted =
+            all.len() < HANDSHAKES_MAX && all.iter().filter(|other| **other == from).count() < HANDSHAKES_PER_ADDRESS;
+        all.extend(is_admitted.then_some(from));
+        is_admitted
+    }
+
+    fn end_handshake(&self, from: IpAddr) {
+        let mut all = lock(&self.handshakes);
+        if let Some(index) = all.iter().position(|other| *other == from) {
+            all.swap_remove(index);
+        }
+    }
+
+    fn receive(&self, socket: TcpStream, from: IpAddr) -> Result<()> {
         let accepted = Channel::accept(socket, |id| lock(&self.peers).get(&id).cloned());
-        self.handshakes.fetch_sub(1, Relaxed);
-        let (channel, peer) = accepted?;
+        let (channel, peer) = accepted.inspect_err(|_| self.end_handshake(from))?;
+        // A token authenticates even after its use, so it must not occupy a receiver.
+        if channel.identity.role != trust::Role::Server {
+            let result = incoming::serve(self.local(), channel, &peer);
+            self.end_handshake(from);
+            return result;
+        }
+        self.end_handshake(from);
         let is_admitted = self.receivers.fetch_add(1, Relaxed) < RECEIVERS_MAX;
         let result = if is_admitted { incoming::serve(self.local(), channel, &peer) } else { Ok(()) };
         self.receivers.fetch_sub(1, Relaxed);

@@ -1,6 +1,6 @@
 //! Runs the steps of a mirror's state machine in this cluster. Every change uses the one session that holds the mirror's lock.
 
-use crate::channel::{Channel, keep_session};
+use crate::channel::{Channel, POLL_INTERVAL, keep_session};
 use crate::{Local, members, store};
 use anyhow::{Context, Result, ensure};
 use mirror::{
@@ -11,16 +11,19 @@ use session::leader::Leader;
 use session::link::Link;
 use session::{files, records};
 use snapshot_stream::Decoder;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::{self, mirrored, native};
+use volume_admin::volumes::rewrite::Rewrite;
 use volume_admin::volumes::{self, VolumeFile, attachment};
 use wire::volume::VolumeEvent;
 use wire::volume::attachment::AccessMode;
 use wire::volume::mirrors::{ATTEMPT_XATTR, MIRROR_XATTR, MirrorEvent, snapshot_name};
 
 const NO_SESSION: &str = "the session has ended after an earlier failure";
+/// A chunk server that is offline frees no space, and must not hold up a promotion.
+const TRIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct ClusterSite<'a> {
     pub local: Local<'a>,
@@ -36,6 +39,8 @@ pub(crate) struct ClusterSite<'a> {
     /// The name of the snapshots from [`Site::preserve`].
     pub preserved: Option<String>,
     restore: u64,
+    /// Until when a rollback waits for the space of the snapshots that this session has deleted.
+    trim_deadline: Instant,
     /// A reading of the leader's clock.
     clock: (u64, Instant),
 }
@@ -54,6 +59,7 @@ impl<'a> ClusterSite<'a> {
             link: Some(link),
             channel: None,
             preserved: None,
+            trim_deadline: Instant::now(),
             restore: summary.restore,
             clock: (summary.now, Instant::now()),
         };
@@ -151,6 +157,7 @@ impl Site for ClusterSite<'_> {
     }
 
     fn preserve(&mut self, volumes: &[String]) -> Result<()> {
+        // The leader never drops a snapshot whose name has this form.
         let name = format!("unsent-{}-{:04x}", terminal::units::compact_utc(self.now()), self.random()? as u16);
         let engines = self.local.engines;
         self.with_locked(volumes, |link, files| mirrored::keep(engines, link, files, &name))?;
@@ -160,16 +167,21 @@ impl Site for ClusterSite<'_> {
 
     fn delete_snapshot(&mut self, volume: &str, uuid: u128) -> Result<()> {
         // In a primary, the reader is usually a sender that has just been fenced or killed.
-        let is_patient = self.stored.is_primary();
+        let is_primary = self.stored.is_primary();
         let result = self.with_locked(&[volume.into()], |link, files| {
             let mut all = native::list(link, files[0].ino)?.snapshots.into_iter();
             let found = all.find(|listed| {
-                listed.snapshot.uuid == uuid && !listed.snapshot.is_deleted && (is_patient || !listed.is_open)
+                listed.snapshot.uuid == uuid && !listed.snapshot.is_deleted && (is_primary || !listed.is_open)
             });
-            found.map_or(Ok(()), |listed| {
-                native::operations::delete(link, files[0].ino, &native::operations::describe(listed.snapshot))
-            })
+            let Some(listed) = found else { return Ok(()) };
+            let (ino, snapshot) = (files[0].ino, native::operations::describe(listed.snapshot));
+            if !is_primary && Rewrite::of(link, ino)?.is_some_and(|rewrite| rewrite.depends_on(&snapshot)) {
+                // The partial stream is given up together with its base. The copy stays incomplete until its next rollback.
+                Rewrite::Import.record(link, ino)?;
+            }
+            native::operations::delete(link, ino, &snapshot)
         });
+        self.trim_deadline = Instant::now() + TRIM_TIMEOUT;
         result.or_else(|e| if ErrorKind::of(&e) == ErrorKind::InUse { Ok(()) } else { Err(e) })
     }
 
@@ -177,6 +189,9 @@ impl Site for ClusterSite<'_> {
         let Local { engines, observer, .. } = self.local;
         let mut link = self.link.take().context(NO_SESSION)?;
         let file = members::lock(&mut link, self.stored.id, &[volume.into()])?.remove(0);
+        while Instant::now() < self.trim_deadline && native::list(&mut link, file.ino)?.is_trimming {
+            link.sleep(POLL_INTERVAL)?;
+        }
         let link = match uuid {
             Some(uuid) => mirrored::revert(engines, link, file.clone(), uuid, observer),
             None => mirrored::clear(engines, link, &file, observer),

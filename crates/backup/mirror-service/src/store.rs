@@ -2,22 +2,25 @@
 
 use crate::channel::POLL_INTERVAL;
 use anyhow::{Result, bail};
-use client::ClientAnswer;
+use client::{ClientAnswer, LockAction};
 use mirror::{Mirror, Status};
 use session::error::{ErrorKind, OrError};
 use session::leader::Leader;
 use session::link::Link;
 use session::{bail_as, ensure_as, error_as, records};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::volumes::{self, RELEASE_TIMEOUT};
-use wire::locks::LockResult;
+use wire::locks::{LockKind, LockResult};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 use wire::volume::mirrors::{HOLDER_BYTE, MIRROR_XATTR, MIRRORS_DIRECTORY, MIRRORS_MAX, MirrorEvent, MirrorListing};
 
 /// Each waiter that is ahead in the queue of the lock takes one round.
 const FENCE_ROUNDS: usize = 16;
+/// The holder also locks this range if it does not use the peer. Adjacent locks would merge.
+const LOCAL_WORK: Range<u64> = HOLDER_BYTE + 2..HOLDER_BYTE + 3;
 
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
@@ -118,8 +121,20 @@ pub(crate) fn seize(link: &mut Link, ino: InodeId) -> Result<()> {
     bail_as!(Busy, "other commands keep taking the mirror; try again later")
 }
 
+/// Exempts the holder of the lock from [`stop_transfer`].
+pub(crate) fn mark_as_local(link: &mut Link, ino: InodeId) -> Result<()> {
+    volumes::lock(link, ino, LOCAL_WORK, RELEASE_TIMEOUT).map(drop)
+}
+
+/// Ends the session that holds the lock, unless it works without the peer, as a promotion does.
+pub(crate) fn stop_transfer(link: &mut Link, ino: InodeId) -> Result<()> {
+    let test = volumes::range_operation(ino, LOCAL_WORK, LockAction::Test { kind: LockKind::Write });
+    let may_use_peer = link.run(test)?? == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held));
+    if may_use_peer { fence(link, ino) } else { Ok(()) }
+}
+
 /// Ends the session that holds the lock.
-pub(crate) fn fence(link: &mut Link, ino: InodeId) -> Result<()> {
+fn fence(link: &mut Link, ino: InodeId) -> Result<()> {
     let MetaOutcome::Lockers(holders) = link.meta(MetaOp::Lockers { inos: vec![ino] })?? else {
         bail!("unexpected reply from the cluster: expected lock holders");
     };

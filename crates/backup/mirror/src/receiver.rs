@@ -92,6 +92,9 @@ impl<S: Site> Side<S> {
             self.site.delete_snapshot(name, snapshot)?;
         }
         if exists && offset == 0 && self.rules.receiver_reverts {
+            // Each attempt that fails before its commit would otherwise leave one more snapshot.
+            let mut abandoned = copy.after(self.mirror.recovery_point()).filter(|uuid| Some(*uuid) != base);
+            abandoned.try_for_each(|uuid| self.site.delete_snapshot(name, uuid))?;
             self.site.revert(name, base)?;
         }
         self.site.receive(transfer)
@@ -102,13 +105,13 @@ impl<S: Site> Side<S> {
         if let Some((name, _)) = copies.iter().find(|(_, copy)| copy.at(point).is_none()) {
             return Err(Refusal::Changed(name.clone()).into());
         }
-        self.update(|mirror| mirror.complete = Some(point))?;
+        self.update(|mirror| (mirror.complete, mirror.undo) = (Some(point), None))?;
         self.prune(&copies, |uuid| Snapshot::point_of(uuid) == point.id)
     }
 
     fn take_over(&mut self, point: Point, next: u64) -> Result<(), S::Error> {
         let copies = self.copies()?;
-        if self.mirror.complete != Some(point) || !self.has_point(&copies, point) {
+        if self.mirror.recovery_point() != Some(point) || !self.has_point(&copies, point) {
             return Err(Refusal::NoCompletePoint.into());
         }
         self.is_open = false;

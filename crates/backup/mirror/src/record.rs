@@ -62,9 +62,12 @@ pub struct Mirror {
     pub restore: Option<u64>,
     /// The newest point that the copy has completely.
     pub complete: Option<Point>,
+    /// The point with which a promotion undoes a failback, until a transfer is complete. The peer may never have had it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: Option<Point>,
     /// The point that the primary is sending.
     pub pending: Option<Point>,
-    /// When the record was created, in seconds since 1970.
+    /// When the record was created, or last promoted or failed back, in seconds since 1970.
     pub created: u64,
 }
 
@@ -93,9 +96,15 @@ impl Mirror {
             generation: Some(id),
             restore: Some(restore),
             complete: None,
+            undo: None,
             pending: None,
             created: now,
         })
+    }
+
+    /// The point to which a promotion returns a copy.
+    pub fn recovery_point(&self) -> Option<Point> {
+        self.complete.or(self.undo)
     }
 
     /// Whether guests write in this cluster.

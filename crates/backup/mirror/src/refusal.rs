@@ -51,6 +51,13 @@ pub enum Refusal {
     InvalidSettings,
     #[error("unexpected message; check that both clusters run the same release")]
     Unexpected,
+    #[error(
+        "the copy's recovery point is damaged, or was lost in a restore of the metadata; to promote the volumes with their present \
+         content, add --as-is"
+    )]
+    LostPoint,
+    #[error("volume `{0}` is missing or incomplete, so it cannot be promoted as it is; see `pstorage volume info {0}`")]
+    Incomplete(String),
 }
 
 impl Refusal {

@@ -26,7 +26,7 @@ impl<S: Site> Side<S> {
     pub(crate) fn hand_over(&mut self, next: u64) -> Result<(), S::Error> {
         let point = self.mirror.complete.ok_or(Refusal::NoCompletePoint)?;
         self.site.call(Request::HandOver { offer: self.offer()?, point, next })?;
-        self.update(|mirror| (mirror.role, mirror.generation) = (Role::Copy, Some(next)))
+        self.update(|mirror| (mirror.role, mirror.generation, mirror.is_paused) = (Role::Copy, Some(next), false))
     }
 
     /// Makes this side the primary without the peer. A copy returns to its last complete point, which is the result.
@@ -35,11 +35,14 @@ impl<S: Site> Side<S> {
             return self.thaw().map(|()| None);
         }
         let generation = self.site.random()?;
+        let members = self.members()?;
+        let point = self.complete_point(&members);
         if self.mirror.is_primary() {
+            self.update(|mirror| mirror.complete = point)?;
             return self.become_primary(generation).map(|()| None);
         }
-        let members = self.members()?;
-        let point = self.complete_point(&members).ok_or(Refusal::NoCompletePoint)?;
+        let is_lost = self.is_held() || self.mirror.recovery_point().is_some();
+        let point = point.ok_or(if is_lost { Refusal::LostPoint } else { Refusal::NoCompletePoint })?;
         if self.may_have_own_writes(&members) {
             self.preserve_doubtful(&members)?;
         }
@@ -49,47 +52,70 @@ impl<S: Site> Side<S> {
         self.become_primary(generation).map(|()| Some(point))
     }
 
+    /// Like [`Self::promote`], but a copy keeps its present content if guests may have written it, or if it has no usable point.
+    /// That content need not be from one instant.
+    pub fn promote_as_is(&mut self) -> Result<Option<Point>, S::Error> {
+        let members = self.members()?;
+        let point = self.complete_point(&members);
+        if self.mirror.is_primary() || point.is_some() && !self.may_have_own_writes(&members) {
+            return self.promote();
+        }
+        let is_usable = |name: &String| members.iter().any(|(own, volume)| own == name && !volume.is_incomplete);
+        if let Some(name) = self.mirror.volumes.iter().find(|name| !is_usable(name)) {
+            return Err(Refusal::Incomplete(name.clone()).into());
+        }
+        let generation = self.site.random()?;
+        self.become_primary(generation)?;
+        self.update(|mirror| mirror.complete = None).map(|()| None)
+    }
+
     /// Makes this side a copy of whatever the peer has, after preserving its own content.
     pub fn fail_back(&mut self) -> Result<(), S::Error> {
         let members = self.members()?;
-        let mut complete = self.complete_point(&members);
+        let mut undo = self.complete_point(&members);
         if self.mirror.is_primary() {
             let is_usable =
                 members.iter().filter(|(_, volume)| !volume.is_incomplete).count() == self.mirror.volumes.len();
-            complete = self.while_changing(|side| {
+            undo = self.while_changing(|side| {
                 side.set_read_only(true)?;
                 side.preserve(&members)?;
                 // With this point, a promotion undoes a failback in the wrong cluster.
-                if is_usable { side.take_point().map(Some) } else { Ok(complete) }
+                if is_usable { side.take_point().map(Some) } else { Ok(undo) }
             })?;
         } else if self.may_have_own_writes(&members) {
             self.preserve_doubtful(&members)?;
         } else if self.mirror.generation.is_some() {
-            complete.map_or(Ok(()), |point| self.revert_all(&members, point))?;
+            undo.map_or(Ok(()), |point| self.revert_all(&members, point))?;
             self.preserve(&members)?;
         }
-        let restore = Some(self.site.restore());
+        let (restore, now) = (Some(self.site.restore()), self.site.now());
         self.update(|mirror| {
             (mirror.role, mirror.generation, mirror.restore) = (Role::Copy, None, restore);
-            (mirror.complete, mirror.pending) = (complete, None);
+            (mirror.complete, mirror.undo, mirror.pending) = (None, undo, None);
+            (mirror.is_paused, mirror.created) = (false, now);
         })
     }
 
     /// Makes the volumes ordinary ones, before the record is deleted. Returns false if a copy could not return to a complete
-    /// point. It then keeps its content and its snapshots.
+    /// point. All volumes then keep their snapshots, and those that lack the point keep their content.
     pub fn release(&mut self) -> Result<bool, S::Error> {
         let members = self.members()?;
         let point =
-            self.complete_point(&members).filter(|_| !self.mirror.is_primary() && !self.may_have_own_writes(&members));
-        point.map_or(Ok(()), |point| self.revert_all(&members, point))?;
+            self.mirror.recovery_point().filter(|_| !self.mirror.is_primary() && !self.may_have_own_writes(&members));
+        if let Some(point) = point {
+            let intact = Vec::from_iter(members.iter().filter(|(_, volume)| volume.at(point).is_some()).cloned());
+            self.revert_all(&intact, point)?;
+        }
         self.update(|mirror| mirror.restore = None)?;
         self.set_read_only(false)?;
-        let is_consistent = self.mirror.is_primary() || point.is_some() || members.is_empty();
+        let is_consistent = self.mirror.is_primary()
+            || point.is_some_and(|point| self.has_point(&members, point))
+            || members.is_empty();
         self.prune(&members, |_| !is_consistent).map(|()| is_consistent)
     }
 
     fn complete_point(&self, members: &[(String, Volume)]) -> Option<Point> {
-        self.mirror.complete.filter(|point| self.has_point(members, *point))
+        self.mirror.recovery_point().filter(|point| self.has_point(members, *point))
     }
 
     /// A restored record may be from before a promotion, while the volumes have the writes from after it.
@@ -110,6 +136,10 @@ impl<S: Site> Side<S> {
     }
 
     pub(crate) fn revert_all(&mut self, members: &[(String, Volume)], point: Point) -> Result<(), S::Error> {
+        // A later snapshot would keep every block that the rollback overwrites, and the cluster may be full.
+        for (name, volume) in members {
+            volume.after(Some(point)).try_for_each(|uuid| self.site.delete_snapshot(name, uuid))?;
+        }
         members.iter().try_for_each(|(name, volume)| {
             self.site.revert(name, Some(volume.at(point).ok_or(Refusal::NoCompletePoint)?.uuid))
         })
@@ -117,12 +147,12 @@ impl<S: Site> Side<S> {
 
     /// The role is saved before any volume is writable, so that no later attempt reverts a guest's writes.
     pub(crate) fn become_primary(&mut self, generation: u64) -> Result<(), S::Error> {
-        let restore = Some(self.site.restore());
+        let (restore, now) = (Some(self.site.restore()), self.site.now());
         self.update(|mirror| {
             // A pause from an earlier tenure would leave the new primary unprotected.
             mirror.is_paused &= mirror.is_primary();
             (mirror.role, mirror.generation, mirror.restore) = (Role::Changing, Some(generation), restore);
-            mirror.pending = None;
+            (mirror.undo, mirror.pending, mirror.created) = (None, None, now);
         })?;
         self.thaw()
     }

@@ -61,6 +61,10 @@ impl<S: Site> Side<S> {
     /// Completes an interrupted point, and then sends a new one. No snapshot is taken while the peer is unreachable.
     pub(crate) fn send_present(&mut self) -> Result<(), S::Error> {
         let (mut copies, mut sources) = (self.open()?, self.sources()?);
+        let is_usable = |point: Point| copies.iter().all(|copy| copy.at(point).is_some());
+        if !self.mirror.complete.into_iter().chain(self.mirror.pending).any(is_usable) {
+            self.update(|mirror| mirror.complete = None)?;
+        }
         let pending = self.mirror.pending.filter(|point| self.has_point(&sources, *point));
         if let Some(point) = pending.filter(|point| copies.iter().any(|copy| has_begun(copy, *point))) {
             self.send_point(point, &copies)?;

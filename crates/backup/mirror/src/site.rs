@@ -47,6 +47,12 @@ impl Volume {
         self.snapshots.iter().copied().find(|own| own.is_intact && Snapshot::point_of(own.uuid) == point.id)
     }
 
+    /// Returns its snapshots from after a point, or all of them if it lacks that point.
+    pub(crate) fn after(&self, point: Option<Point>) -> impl Iterator<Item = u128> {
+        let newest_first = self.snapshots.iter().rev().map(|own| own.uuid);
+        newest_first.take_while(move |uuid| point.is_none_or(|point| Snapshot::point_of(*uuid) != point.id))
+    }
+
     pub(crate) fn has(&self, uuid: u128) -> bool {
         self.snapshots.iter().any(|own| own.is_intact && own.uuid == uuid)
     }

@@ -39,6 +39,9 @@ pub struct Attempt {
     pub progress: Option<Progress>,
     /// Of the last attempt that has ended.
     pub failure: Option<Failure>,
+    /// The next attempt does not wait for the interval. After a forced promotion, it finds out whether both clusters are primary.
+    #[serde(rename = "due")]
+    pub is_due: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,7 +49,7 @@ pub enum Health {
     Ok,
     /// The first transfer is not complete.
     Initial,
-    /// After a failback, the primary has not connected yet.
+    /// After a failback, no transfer is complete yet.
     Waiting,
     Switching,
     Paused,
@@ -93,7 +96,7 @@ impl Status {
             _ if self.is_overdue() => Health::Overdue,
             _ if self.failure().is_some() => Health::Failing,
             Role::Changing | Role::HandingOver(_) => Health::Switching,
-            _ if self.mirror.generation.is_none() => Health::Waiting,
+            _ if self.mirror.generation.is_none() || self.mirror.undo.is_some() => Health::Waiting,
             _ if self.mirror.complete.is_none() => Health::Initial,
             Role::Primary | Role::Copy => Health::Ok,
         }
@@ -111,7 +114,7 @@ impl Status {
             (Role::Copy, _) => return None,
             (Role::Primary, _) if mirror.is_paused => return None,
             (_, Some(failed)) => after(failed, RETRY_DELAY.min(interval)),
-            (Role::Primary, None) if mirror.pending.is_none() => {
+            (Role::Primary, None) if mirror.pending.is_none() && !attempt.is_due => {
                 mirror.complete.map_or(0, |point| after(point.time, interval))
             }
             _ => 0,

@@ -5,7 +5,7 @@ mod peer;
 use super::backup::{Output, start_in_background};
 use crate::observer::Terminal;
 use anyhow::{Result, ensure};
-use manage::mirrors::{Change, Mirrors, Outcome, Settings};
+use manage::mirrors::{Change, Health, Mirrors, Outcome, Role, Settings, Status};
 use manage::snapshots::{interval_text, parse_interval};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
@@ -36,13 +36,39 @@ pub struct MirrorArgs {
 }
 
 #[derive(clap::Args)]
-#[group(required = true, multiple = false)]
 struct Selection {
-    #[arg(value_name = "MIRROR")]
+    #[arg(value_name = "MIRROR", required_unless_present = "all", conflicts_with_all = ["all", "peer"])]
     names: Vec<String>,
-    /// All mirrors of the cluster.
+    /// All mirrors to which the command applies.
     #[arg(long)]
     all: bool,
+    /// With --all, only the mirrors of this peer.
+    #[arg(long, value_name = "NAME")]
+    peer: Option<String>,
+}
+
+impl Selection {
+    /// Returns the names. `--all` selects the mirrors to which the command `applies`.
+    fn resolve(&self, mirrors: &Mirrors, applies: fn(&Status) -> bool) -> Result<Vec<String>> {
+        if !self.all {
+            return Ok(self.names.clone());
+        }
+        let mut all = mirrors.list()?.mirrors;
+        if let Some(peer) = &self.peer {
+            all.retain(|status| status.mirror.peer == *peer);
+            ensure!(!all.is_empty(), "no mirror has the peer `{peer}`; see `pstorage mirror status`");
+        }
+        Ok(all.into_iter().filter(applies).map(|status| status.name).collect())
+    }
+
+    /// Like [`Self::resolve`], for a command that deals with the loss of one site, and would harm the mirrors of the others.
+    fn resolve_for_one_peer(&self, mirrors: &Mirrors, applies: fn(&Status) -> bool) -> Result<Vec<String>> {
+        if self.all && self.peer.is_none() {
+            let has_one_peer = mirrors.list()?.mirrors.windows(2).all(|two| two[0].mirror.peer == two[1].mirror.peer);
+            ensure!(has_one_peer, "the mirrors have several peers; choose one with --peer");
+        }
+        self.resolve(mirrors, applies)
+    }
 }
 
 #[derive(clap::Args)]
@@ -137,6 +163,10 @@ When that cluster is back, run `mirror failback` there.")]
         /// Accept that the newest writes are missing. If the primary still works, use `mirror switch` instead.
         #[arg(long, required = true)]
         force: bool,
+        /// Keep the present content after a restore of the metadata, or if there is no usable recovery point. The volumes may then be
+        /// from different instants.
+        #[arg(long)]
+        as_is: bool,
     },
     /// Make this cluster the copy after the other one was promoted.
     #[command(
@@ -145,7 +175,7 @@ When that cluster is back, run `mirror failback` there.")]
   pstorage -c east mirror failback db
 
 Stop the guests first. Each volume keeps its present content in a snapshot named unsent-*, and then receives the other cluster's changes.
-To move the guests back afterwards, run `mirror switch` in the other cluster."
+To move the guests back afterwards, run `mirror switch` in the other cluster. --all selects the mirrors in the state `conflict`."
     )]
     Failback(Confirmed),
     /// End a mirror in this cluster. Its volumes stay, and become writable.
@@ -179,17 +209,13 @@ fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 
 /// Runs an operation on each selected mirror. In a disaster, one failure must not keep the other mirrors down.
 fn each(
-    (mirrors, output): (&Mirrors, Output),
-    selection: &Selection,
+    output: Output,
+    names: &[String],
     operation: impl Fn(&str) -> manage::Result<Outcome>,
     describe: impl Fn(&str, &Outcome) -> String,
 ) -> Result<()> {
-    let names = match selection.all {
-        true => mirrors.list()?.mirrors.into_iter().map(|status| status.name).collect(),
-        false => selection.names.clone(),
-    };
     let mut done = Vec::new();
-    for name in &names {
+    for name in names {
         match operation(name) {
             Ok(outcome) => {
                 let mut json = mirror_json(&outcome.status);
@@ -206,7 +232,10 @@ fn each(
             Err(error) => eprintln!("pstorage: {error:#}"),
         }
     }
-    output.lines(json!({ "mirrors": done }), names.is_empty().then(|| "The cluster has no mirrors.".to_owned()));
+    output.lines(
+        json!({ "mirrors": done }),
+        names.is_empty().then(|| "The command applies to no mirror; see `pstorage mirror status`.".to_owned()),
+    );
     ensure!(done.len() == names.len(), "{} of {} mirrors have failed", names.len() - done.len(), names.len());
     Ok(())
 }
@@ -215,9 +244,14 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
     let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
     let (cluster, output) = (Terminal::default().quiet(a.quiet).manage(&at), Output { is_json: a.json });
     let mirrors = &cluster.mirrors();
-    let both = (mirrors, output);
+    let primaries = |selection: &Selection| selection.resolve(mirrors, |status| status.mirror.role != Role::Copy);
     let set = |selection, change, verb| {
-        each(both, selection, |name| mirrors.set(name, change), |name, _| format!("{verb} mirror `{name}`."))
+        each(
+            output,
+            &primaries(selection)?,
+            |name| mirrors.set(name, change),
+            |name, _| format!("{verb} mirror `{name}`."),
+        )
     };
     match &a.command {
         Command::Peer(a) => peer::run(mirrors, a, output)?,
@@ -250,8 +284,8 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
             set(selection, Change { is_paused: Some(false), ..Change::default() }, "Resumed")?
         }
         Command::Sync(selection) => each(
-            both,
-            selection,
+            output,
+            &primaries(selection)?,
             |name| mirrors.sync(name),
             |name, done| {
                 format!("The copy of mirror `{name}` is up to date; sent {}.", units::bytes(done.status.attempt.sent))
@@ -263,8 +297,8 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
             output.line(json!({ "name": mirror, "time": time(point.time), "volumes": clones }), &text);
         }
         Command::Switch(selection) => each(
-            both,
-            selection,
+            output,
+            &primaries(selection)?,
             |name| mirrors.switch(name),
             |name, done| {
                 format!(
@@ -273,22 +307,29 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
                 )
             },
         )?,
-        Command::Promote { selection, .. } => each(
-            both,
-            selection,
-            |name| mirrors.force_promotion(name),
+        Command::Promote { selection, as_is, .. } => each(
+            output,
+            &selection.resolve_for_one_peer(mirrors, |_| true)?,
+            |name| mirrors.force_promotion(name, *as_is),
             |name, done| {
-                let content = done
-                    .reverted_to
-                    .map_or("its present content".into(), |point| format!("the content of {}", time(point.time)));
+                let content = match done.reverted_to {
+                    None => "its present content".into(),
+                    Some(_) if done.has_undone_failback => "its own content from before the failback".into(),
+                    Some(point) => format!("the content of {}", time(point.time)),
+                };
                 format!("This cluster is the primary of mirror `{name}`, with {content}.")
             },
         )?,
         Command::Failback(Confirmed { selection, yes }) => {
-            confirm(&format!("Make the volumes in cluster `{}` read-only copies of the peer's?", at.name()?), *yes)?;
+            let names = selection.resolve_for_one_peer(mirrors, |status| status.health() == Health::Conflict)?;
+            let (list, here) = (names.join(", "), at.name()?);
+            confirm(
+                &format!("Make the volumes of {list} in cluster `{here}` read-only copies of the peer's?"),
+                *yes || names.is_empty(),
+            )?;
             each(
-                both,
-                selection,
+                output,
+                &names,
                 |name| mirrors.fail_back(name),
                 |name, done| {
                     format!(
@@ -299,10 +340,14 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
             )?
         }
         Command::Remove(Confirmed { selection, yes }) => {
-            confirm("Stop mirroring? Starting again needs a full transfer.", *yes)?;
+            let names = selection.resolve(mirrors, |_| true)?;
+            confirm(
+                &format!("Stop mirroring {}? Starting again needs a full transfer.", names.join(", ")),
+                *yes || names.is_empty(),
+            )?;
             each(
-                both,
-                selection,
+                output,
+                &names,
                 |name| mirrors.remove(name),
                 |name, _| format!("Removed mirror `{name}` from this cluster. Its volumes remain."),
             )?

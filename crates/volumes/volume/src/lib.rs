@@ -86,6 +86,8 @@ pub struct Volumes {
     /// The byte whose lock marks a volume as open.
     byte: u64,
     opens_incomplete: bool,
+    /// The session whose locks have allowed [`Self::open_incomplete`] has ended.
+    has_lost_change_lock: bool,
     /// `None` if this client claims no volumes.
     identity: Option<Identity>,
     /// A switch for the simulator. See `claims_wait_for_writes` among the protocol rules.
@@ -112,6 +114,7 @@ impl Volumes {
             me,
             byte: ATTACHED_BYTE,
             opens_incomplete: false,
+            has_lost_change_lock: false,
             identity: None,
             claims_wait_for_writes: true,
             remarked: BTreeSet::new(),
@@ -138,7 +141,8 @@ impl Volumes {
         Volumes { byte: BASE_READER_BYTE, out, ..Volumes::for_snapshot_readers(cluster, me) }
     }
 
-    /// Allows opening volumes that a rollback, a stream or a restore has left incomplete.
+    /// Allows opening volumes that a rollback, a stream or a restore has left incomplete. The caller holds their change locks, so
+    /// the volumes fail once the session has ended: another command may have completed them since.
     pub fn open_incomplete(&mut self) {
         self.opens_incomplete = true;
     }
@@ -230,6 +234,7 @@ impl Volumes {
     pub fn on_client_event(&mut self, event: &client::Event) {
         match *event {
             client::Event::SessionLost => {
+                self.has_lost_change_lock = self.opens_incomplete && self.byte == ATTACHED_BYTE;
                 for volume in self.open.values_mut() {
                     volume.attachment.on_session_lost(&mut self.out);
                     volume.tracking.reset();
@@ -397,6 +402,9 @@ impl Volumes {
         if attachment.take_overtaken() && !claims.is_exclusive() {
             handles.fence_writers(requests.handles());
             claims.on_overtaken();
+        }
+        if self.has_lost_change_lock && *attachment.state() == State::Attached {
+            attachment.fail(Error::Io(ClientError::SessionLost.to_string()));
         }
         if let Some(fault) = attachment.marks().restore_fault().filter(|_| *attachment.state() == State::Attached) {
             // The snapshots of a volume do not depend on its reservations, or on an unfinished rewrite.

@@ -92,12 +92,16 @@ fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()>
     for change in [
         "resize v1 --size 9M",
         "rename v1 other",
+        "delete v1",
         "delete v1 --with-snapshots",
         &format!("rollback {point}"),
         &format!("delete {point}"),
     ] {
         west.refused(&format!("volume {change}"), "read-only copy")?;
     }
+    ensure!(
+        west.ok("volume info v1")?.contains("read-only copy") && east.json("volume info v1")?["mirror_copy"] == false
+    );
     west.ok("config set volume.protect=0")?;
     west.refused("fs mv /.volumes/v1 /moved", "not permitted")?;
     if testkit::prerequisite::can_mount() {
@@ -118,7 +122,7 @@ fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()>
     ensure!(sync(&west)? < 16 << 10);
     let last = content(&west, "v1 v2")?;
 
-    west.ok("volume delete v2 --with-snapshots")?;
+    west.ok("volume delete v2")?;
     west.refused("mirror sync m", "has been deleted or renamed")?;
     east.ok("mirror peer remove west")?;
     west.refused("mirror sync m", "peer `east`")?;
@@ -208,6 +212,75 @@ fn a_receiver_that_has_not_written_yet_cannot_write_after_a_promotion() -> Resul
     io(&west, "v", &["read -P 0 0 64M"])
 }
 
+fn wait_until_full(c: &ManualCluster) -> Result<()> {
+    wait_until("the snapshot limit", TIMEOUT, || {
+        c.run("status").is_ok_and(|shown| shown.stdout.contains("[snapshots-full]"))
+    })?;
+    Ok(())
+}
+
+#[test]
+fn a_copy_at_its_snapshot_limit_is_promoted_in_a_transfer() -> Result<()> {
+    let (mut east, west, _) = pair("mirror-full")?;
+    east.sh("head -c 4M /dev/urandom | pstorage volume import v1 -; pstorage volume create v2 --size 64M
+         pstorage mirror add v1 v2 --name m --every 365d; pstorage mirror sync m
+         pstorage mirror set m --rate 512K; pstorage mirror pause m; head -c 1M /dev/urandom >noise")?;
+    let complete = content(&east, "v1")?;
+    west.ok("volume snapshot-limit v1 --size 1M")?;
+    // Only the last block exceeds the limit, so no write is refused.
+    io(&east, "v1", &["write -P 1 0 1028k"])?;
+    io(&east, "v2", &["write -s noise 0 64M"])?;
+    east.spawn_command("sync", east.command("mirror sync m"))?;
+    wait_until("the uncommitted point", TIMEOUT, || snapshots(&west, "v1").is_ok_and(|all| all.len() == 2))?;
+    east.kill("sync")?;
+    wait_until_full(&west)?;
+    west.ok("mirror promote --all --peer east --force")?;
+    assert_eq!(content(&west, "v1")?, complete);
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_limit_takes_the_base_of_a_stopped_mirror_but_never_the_unsent_writes() -> Result<()> {
+    let (east, west, _) = pair("mirror-unsent")?;
+    east.sh("pstorage volume create v --size 4M; pstorage mirror add v --name m --every 365d; pstorage mirror sync m")?;
+    ensure!(east.ok("mirror failback --all")?.contains("applies to no mirror"));
+    io(&east, "v", &["write -P 1 0 1028k"])?;
+    let unsent = content(&east, "v")?;
+    west.ok("mirror promote m --force")?;
+    for c in [&east, &west] {
+        wait_for(c, "the conflict", |shown| shown["state"] == "conflict")?;
+    }
+    west.ok("mirror pause m")?;
+    let kept = fail_back(&east)?;
+    east.ok("volume snapshot-limit v --size 1M --when-full drop")?;
+    sync(&west)?;
+    wait_until_full(&east)?;
+    assert_eq!(content(&east, &format!("v@{kept}"))?, unsent);
+
+    east.ok(&format!("volume delete v@{kept}"))?;
+    east.ok("volume snapshot-limit v --size unlimited")?;
+    io(&west, "v", &["write -P 2 0 4M"])?;
+    sync(&west)?;
+    west.ok("volume snapshot-limit v --size 1M")?;
+    io(&west, "v", &["write -P 3 0 1028k"])?;
+    wait_until("the deletion of the base", TIMEOUT, || snapshots(&west, "v").is_ok_and(|all| all.is_empty()))?;
+    io(&west, "v", &["write -P 3 2M 2M"])
+}
+
+/// `volume receive` shares its code with the receiver of a mirror, but no mark of a copy protects its volume.
+#[test]
+fn a_stream_whose_session_has_ended_writes_no_more() -> Result<()> {
+    let c = cluster("receive-fenced", 1, 1, "1:1")?;
+    c.sh("head -c 8M /dev/urandom | pstorage volume import v -; pstorage volume snapshot v@a; pstorage volume send v@a >stream
+         { head -c 4k stream
+           for try in $(seq 600); do pstorage volume info copy --json | jq -e '.open_by | length > 0' >&2 && break; sleep 0.1; done
+           pstorage revoke -p --force /.volumes/copy >&2
+           tail -c +4097 stream
+         } | pstorage volume receive copy || touch failed; test -e failed")?;
+    assert_eq!(crate::used(&c, "copy")?, Some(0));
+    Ok(())
+}
+
 fn restore_metadata(c: &mut ManualCluster) -> Result<()> {
     c.kill("mds1 nbd h1")?;
     c.sh("rm -r mds1; pstorage metadata restore saved -r mds1")?;
@@ -245,4 +318,18 @@ fn after_a_restore_of_the_metadata_nothing_is_overwritten_without_a_command() ->
     fail_back(&east)?;
     west.sh("pstorage mirror promote m --force; pstorage mirror switch m")?;
     io(&east, "v", &["read -P 2 0 4k", "read -P 1 4k 60k", "read -P 0 1M 4k", "read -P 2 130M 4k"])
+}
+
+#[test]
+fn a_restored_cluster_that_has_forgotten_a_switch_is_promoted_as_it_is() -> Result<()> {
+    let (east, mut west, _) = pair("mirror-as-is")?;
+    east.sh("head -c 1M /dev/urandom | pstorage volume import v -; pstorage mirror add v --name m --every 365d; pstorage mirror sync m")?;
+    west.ok("metadata backup saved")?;
+    east.ok("mirror switch m")?;
+    io(&west, "v", &["write -P 1 0 4k"])?;
+    restore_metadata(&mut west)?;
+    west.ok("mirror promote m --force --as-is")?;
+    fail_back(&east)?;
+    west.ok("mirror switch m")?;
+    io(&east, "v", &["read -P 1 0 4k"])
 }

@@ -55,7 +55,8 @@ pub struct Selection<'a> {
 }
 
 impl Volumes<'_> {
-    /// Fails with [`ErrorKind::InUse`] if the volume is attached, is a LUN or has snapshots other than those of its backups.
+    /// Fails with [`ErrorKind::InUse`] if the volume is attached, is a LUN or has snapshots other than those of its backups
+    /// and its mirror.
     pub fn delete(&self, name: &str) -> Result<VolumeFile> {
         Ok(self.delete_with(name, DeleteOptions::default())?.volume)
     }
@@ -70,7 +71,8 @@ impl Volumes<'_> {
         self.0.with_link(|link| {
             let volume = volumes::get_for_change(link, name)?;
             check_unused(link, name)?;
-            let with_snapshots = options.with_snapshots || volumes::backups::has_only_bases(link, volume.ino)?;
+            let with_snapshots =
+                options.with_snapshots || volumes::backups::has_only_internal_snapshots(link, volume.ino)?;
             let period = if options.purge { None } else { deleted::period(link)? };
             if period.is_some() && keep(link, &volume, with_snapshots, self.0.observer())? {
                 return Ok(Deleted { volume, kept_for: period });

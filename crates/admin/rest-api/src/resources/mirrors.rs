@@ -193,6 +193,9 @@ pub fn fail_back(call: Call, input: (Path<InMirror>, Retry)) -> Result<Accepted,
 pub struct Promotion {
     /// It must be true, which accepts that the newest writes are missing.
     force: bool,
+    /// Keeps the present content after a restore of the metadata, or if there is no usable recovery point.
+    #[serde(default)]
+    as_is: bool,
 }
 
 pub fn promote(
@@ -205,5 +208,8 @@ pub fn promote(
             "a promotion lacks the newest writes; set `force`, or switch in the primary cluster",
         ));
     }
-    start(call, (at, retry), |mirrors, name| mirrors.force_promotion(name))
+    match how.as_is {
+        true => start(call, (at, retry), |mirrors, name| mirrors.force_promotion(name, true)),
+        false => start(call, (at, retry), |mirrors, name| mirrors.force_promotion(name, false)),
+    }
 }

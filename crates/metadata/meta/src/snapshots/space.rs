@@ -5,7 +5,7 @@ use crate::background::{Cursor, JobStatus, LastError};
 use crate::context::Context;
 use crate::leases::Leases;
 use crate::servers::ChunkServers;
-use crate::volumes::{self, backups::unused_base};
+use crate::volumes::{self, backups::unused_base, mirrors};
 use host::node::Effects;
 use meta_state::SnapshottedFile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,9 +107,10 @@ impl SpaceMeter {
         let files = cx.state.file_snapshots();
         let is_any_full = servers.ids().any(|cs| is_nearly_full(servers, cs));
         let is_due = |(ino, file): &(InodeId, &SnapshottedFile)| {
+            let has_base = || unused_base(&cx.state, *ino).or_else(|| mirrors::unused_base(&cx.state, *ino)).is_some();
             let has_rule = file.settings.size_limit.is_some()
                 || file.settings.when_full != FullPolicy::FailWrites
-                || is_any_full && leases.writer(*ino).is_some() && unused_base(&cx.state, *ino).is_some();
+                || is_any_full && leases.writer(*ino).is_some() && has_base();
             let may_have_changed =
                 || leases.writer(*ino).is_some() || self.stamps.get(ino) != Some(&Stamp::of(cx, *ino, file));
             file.terms.is_full || file.terms.newest > 0 && may_have_changed() && (has_rule || quota(cx, *ino).is_some())
@@ -161,6 +162,16 @@ impl SpaceMeter {
             return Some(Change::Delete(base));
         }
         let lacks_space = has_writer && fills_server && cx.now >= self.next_drop;
+        // The same holds for a mirror. A working mirror frees its space soon, and a full transfer would need more of it.
+        if let Some(base) = (is_over || lacks_space).then(|| mirrors::unused_base(&cx.state, ino)).flatten() {
+            match mirrors::activity(&cx.state, ino) {
+                // The last deletion may free enough.
+                _ if file.needs_trim => {}
+                mirrors::Activity::Stopped => return Some(Change::Delete(base)),
+                mirrors::Activity::Idle if is_over => return Some(Change::Delete(base)),
+                mirrors::Activity::Idle | mirrors::Activity::Sending => {}
+            }
+        }
         if fills_server && file.needs_trim {
             self.next_drop = cx.now + REPORT_DELAY;
         }
@@ -220,7 +231,8 @@ fn victim(cx: &Context, ino: InodeId) -> Option<SnapshotId> {
     if volumes::marks(&cx.state, ino).is_some_and(|marks| marks.incomplete.is_some()) {
         return None;
     }
-    let all = cx.state.snapshots_of(ino).map(|snapshot| (snapshot.priority, SnapshotId { ino, id: snapshot.id }));
-    let all = all.filter(|(_, snapshot)| !volumes::mirrors::is_recovery_point(&cx.state, *snapshot));
+    let all = cx.state.snapshots_of(ino).filter(|snapshot| !mirrors::has_unsent_writes(&snapshot.name));
+    let all = all.map(|snapshot| (snapshot.priority, SnapshotId { ino, id: snapshot.id }));
+    let all = all.filter(|(_, snapshot)| !mirrors::is_recovery_point(&cx.state, *snapshot));
     all.filter(|(_, snapshot)| !cx.state.is_snapshot_in_use(*snapshot)).min().map(|(_, snapshot)| snapshot)
 }

@@ -1,10 +1,11 @@
 //! The leader's part in mirroring: it keeps copies read-only, lists the mirrors, hides the keys of peers, and logs events.
 
 use super::backups::{CAUSE_MAX, describe_record, wall_seconds};
-use super::{attached_sessions, entries_after, lookup, marks};
+use super::{attached_sessions, entries_after, lookup, marks, xattr};
 use crate::context::Context;
 use crate::sessions::Sessions;
 use meta_state::{EventRecord, ROOT, State, messages};
+use serde_json::Value;
 use types::{InodeId, SessionId};
 use wire::file_snapshots::{Change, SnapshotId};
 use wire::locks::LockFamily;
@@ -43,6 +44,50 @@ pub(crate) fn is_read_only(state: &State, ino: InodeId, session: SessionId) -> b
 pub(crate) fn is_recovery_point(state: &State, SnapshotId { ino, id }: SnapshotId) -> bool {
     marks(state, ino).is_some_and(|marks| marks.mirror.is_some())
         && state.snapshots_of(ino).any(|snapshot| snapshot.id == id && is_mirror_snapshot(&snapshot.name))
+}
+
+/// Whether the name has the form `unsent-TIME-XXXX`. A failback leaves the only copy of some writes in such a snapshot.
+pub(crate) fn has_unsent_writes(name: &str) -> bool {
+    name.strip_prefix("unsent-").and_then(|rest| rest.rsplit_once('-')).is_some_and(|(time, id)| {
+        time.starts_with(|c: char| c.is_ascii_digit()) && id.len() == 4 && id.bytes().all(|c| c.is_ascii_hexdigit())
+    })
+}
+
+/// Returns a snapshot that a primary keeps only for its next transfer. Without it, that transfer merely sends more.
+pub(crate) fn unused_base(state: &State, ino: InodeId) -> Option<SnapshotId> {
+    xattr(state, ino, MEMBER_XATTR)?;
+    if marks(state, ino).is_some_and(|marks| marks.mirror.is_some() || marks.incomplete.is_some()) {
+        return None;
+    }
+    let bases = state.snapshots_of(ino).filter(|snapshot| !snapshot.is_deleted && is_mirror_snapshot(&snapshot.name));
+    // The copy is most likely to have the oldest one.
+    bases.rev().map(|base| SnapshotId { ino, id: base.id }).find(|base| !state.is_snapshot_in_use(*base))
+}
+
+pub(crate) enum Activity {
+    Sending,
+    Idle,
+    /// The mirror is paused, or its last transfer has failed.
+    Stopped,
+}
+
+/// Returns what the mirror of a volume is doing. It reads the records of all mirrors.
+pub(crate) fn activity(state: &State, volume: InodeId) -> Activity {
+    let json = |ino, name| serde_json::from_slice::<Value>(&xattr(state, ino, name)?).ok();
+    let find = || {
+        let member = String::from_utf8(xattr(state, volume, MEMBER_XATTR)?).ok()?;
+        let id = u64::from_str_radix(member.split_once(' ')?.0, 16).ok()?;
+        let files = entries_after(state, lookup(state, ROOT, MIRRORS_DIRECTORY.into())?, Vec::new());
+        files
+            .filter_map(|file| Some((file.attr.ino, json(file.attr.ino, MIRROR_XATTR)?)))
+            .find(|(_, record)| record["id"] == id)
+    };
+    match find() {
+        Some((ino, _)) if json(ino, ATTEMPT_XATTR).is_some_and(|last| last["failure"].is_object()) => Activity::Stopped,
+        Some((ino, _)) if attached_sessions(state, ino).next().is_some() => Activity::Sending,
+        Some((_, record)) if record["paused"] == false => Activity::Idle,
+        _ => Activity::Stopped,
+    }
 }
 
 /// Refuses those changes of a copy that need no write lease.

@@ -185,8 +185,9 @@ pub(crate) fn list_incomplete(cx: &Context, sessions: &Sessions, scope: Option<&
     };
     let (entries, next) = page(state, scope, after);
     let volumes = entries.into_iter().filter_map(|entry| {
-        // A mirror completes its copies by itself, and has its own warnings.
-        let marks = stores::marks(state, entry.attr.ino).filter(|marks| marks.mirror.is_none())?;
+        // A mirror completes its copies by itself, except after a restore, and has its own warnings.
+        let marks = stores::marks(state, entry.attr.ino)
+            .filter(|marks| marks.mirror.is_none() || marks.restore_fault().is_some())?;
         let operation = marks.incomplete.filter(|_| !is_being_changed(entry.attr.ino))?;
         Some(IncompleteVolume { name: entry.name, operation: operation.chars().take(TEXT_MAX).collect() })
     });

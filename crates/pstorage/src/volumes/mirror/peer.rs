@@ -59,7 +59,7 @@ Without --volumes, the peer can add no mirrors of its own here. A switch and a f
     #[command(after_help = "Example:\n  pstorage -c east mirror peer set west --address 10.1.0.1,10.1.0.2")]
     Set {
         name: String,
-        /// The volumes that the peer may create here from now on.
+        /// The volumes that the peer may create here for new mirrors. Existing mirrors continue.
         #[arg(long, value_name = "PATTERN", value_delimiter = ',', num_args = 0..=1, required_unless_present = "address")]
         volumes: Option<Vec<String>>,
         /// The addresses of the peer's hosts.

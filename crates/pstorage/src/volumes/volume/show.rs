@@ -77,6 +77,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         damage,
         locality,
         replicas_for_clones,
+        is_mirror_copy,
         backup_schedule,
     } = details;
     if as_json {
@@ -124,6 +125,7 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         ("encryption key", volume.encryption_key.as_ref().map(|key| escape::text(key).to_string())),
         ("for clones", replicas_for_clones.map(|count| format!("{count} replicas of the chunks that they read"))),
         ("backup schedule", backup_schedule.map(|name| escape::text(&name).to_string())),
+        ("mirror", is_mirror_copy.then(|| "read-only copy; see `pstorage mirror status`".into())),
         ("clone of", clone_of.map(|base| base.to_string())),
         ("incomplete", incomplete),
         ("damaged", damage),

@@ -97,10 +97,8 @@ pub fn clear(engines: Engines, mut link: Link, file: &VolumeFile, observer: &dyn
     volume.close()
 }
 
-/// Opens a copy for this session only, which must have a lock on it. A volume that is opened by its name continues in the next
-/// session, and the leader would allow that once the copy has been promoted.
+/// Opens a copy for this session only, which must have a lock on it.
 fn open(mut storage: VolumeStack, file: &VolumeFile) -> Result<Volume> {
-    storage.link().check_session()?;
     storage.volumes().adopt(&file.name, file.ino, file.size);
     rollback::open_for_rewrite(storage, &file.name)
 }
@@ -112,6 +110,25 @@ fn resize(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
 fn key_of(header: &Header) -> Result<Option<encryption::Header>> {
     let key = header.encryption.as_ref().map(|text| encryption::Header::decode(text.as_bytes())).transpose()?;
     Ok(key.map(encryption::Header::into_received))
+}
+
+/// Adopts the source's new wrapping key only if this site is known to have it. That key may be lost together with the primary.
+fn follow_rekey(
+    link: &mut Link,
+    file: &VolumeFile,
+    new: &encryption::Header,
+    own: &encryption::Header,
+    observer: &dyn Observer,
+) -> Result<()> {
+    if encryption::can_unlock(new) {
+        return encryption::set_header(link, file.ino, new);
+    }
+    observer.warn(&format!(
+        "the copy of volume `{}` still needs encryption key `{}`, because this host lacks its source's new key `{}`; see \
+         `pstorage volume rekey --help`",
+        file.name, own.key, new.key
+    ));
+    Ok(())
 }
 
 fn mark_of(header: &Header, offset: u64) -> Rewrite {
@@ -146,7 +163,9 @@ pub fn apply(
 ) -> Result<Link> {
     let key = key_of(&header)?;
     let own_key = encryption::check_same_key(&mut link, file.ino, key.as_ref())?;
-    receive::follow_key(&mut link, &file, key, own_key, observer)?;
+    if let Some((key, own)) = key.zip(own_key).filter(|(key, own)| own.is_received && key.generation > own.generation) {
+        follow_rekey(&mut link, &file, &key, &own, observer)?;
+    }
     let mut offset = header.start;
     mark_of(&header, offset).record(&mut link, file.ino)?;
     attachment::allow_maintenance(&mut link, file.ino)?;

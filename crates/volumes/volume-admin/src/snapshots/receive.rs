@@ -204,7 +204,7 @@ fn prepare(
 }
 
 /// Gives the volume the stream's encryption header, if that is newer than its own.
-pub(super) fn follow_key(
+fn follow_key(
     link: &mut Link,
     file: &VolumeFile,
     key: Option<encryption::Header>,

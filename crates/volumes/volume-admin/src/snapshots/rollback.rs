@@ -27,6 +27,7 @@ const DISCARD_MAX: u64 = 1 << 30;
 
 /// Opens a volume that may be incomplete, over the link that holds its change lock.
 pub(crate) fn open_for_rewrite(mut storage: VolumeStack, name: &str) -> Result<Volume> {
+    storage.link().check_session()?;
     storage.volumes().open_incomplete();
     Volume::open_in(storage.for_maintenance(), name, Access::ReadWrite)
 }

@@ -2,7 +2,7 @@
 //! for a scheduled backup at this moment, so neither may prevent a change.
 
 use super::{VolumeFile, lock, lock_as, range_operation};
-use crate::snapshots::names::{BACKUP_PREFIX, is_backup_base};
+use crate::snapshots::names::{BACKUP_PREFIX, is_backup_base, is_internal};
 use crate::snapshots::native::{self, operations};
 use anyhow::{Context, Result};
 use client::{ClientAnswer, LockAction};
@@ -66,9 +66,18 @@ pub(super) fn stop_scheduled(link: &mut Link, ino: InodeId) -> Result<()> {
 
 /// Whether the volume has snapshots, and all of them belong to its backups.
 pub fn has_only_bases(link: &mut Link, ino: InodeId) -> Result<bool> {
+    has_only(link, ino, is_backup_base)
+}
+
+/// Like [`has_only_bases`], but the snapshots may also belong to its mirror.
+pub fn has_only_internal_snapshots(link: &mut Link, ino: InodeId) -> Result<bool> {
+    has_only(link, ino, is_internal)
+}
+
+fn has_only(link: &mut Link, ino: InodeId, is_selected: fn(&str) -> bool) -> Result<bool> {
     let mut live = native::list(link, ino)?.snapshots;
     live.retain(|listed| !listed.snapshot.is_deleted);
-    Ok(!live.is_empty() && live.iter().all(|listed| is_backup_base(&listed.snapshot.name)))
+    Ok(!live.is_empty() && live.iter().all(|listed| is_selected(&listed.snapshot.name)))
 }
 
 /// Deletes the snapshots that backups have left, so that the next backup reads the whole volume. The caller has locked out the

@@ -91,7 +91,7 @@ impl Rewrite {
         // Rewriting a volume resolves only an earlier rewrite.
         let fault = volumes::marks(link, ino)?.restore_fault();
         if let Some(fault) = fault.filter(|fault| fault.clone_has_gaps || fault.has_reservations) {
-            bail_as!(InUse, "{}", fault.explain("VOLUME"));
+            bail_as!(InUse, "{}", fault.explain("--all"));
         }
         volumes::change_marks(link, ino, |marks| marks.incomplete = Some(self.text()))
     }
@@ -116,8 +116,10 @@ pub fn check_complete(link: &mut Link, file: &VolumeFile) -> Result<()> {
 /// Like [`explain`], for any volume. A mirror completes its copies by itself.
 pub fn explain_marks(volume: &str, marks: &Marks) -> Option<String> {
     marks.incomplete.as_ref().map(|mark| match marks.mirror {
-        Some(_) => "a transfer of its mirror is incomplete; wait for it, or use `pstorage mirror test`".into(),
-        None => explain(volume, mark),
+        Some(_) if marks.restore_fault().is_none() => {
+            "a transfer of its mirror is incomplete; wait for it, or use `pstorage mirror test`".into()
+        }
+        _ => explain(volume, mark),
     })
 }
 
