@@ -319,17 +319,3 @@ fn after_a_restore_of_the_metadata_nothing_is_overwritten_without_a_command() ->
     west.sh("pstorage mirror promote m --force; pstorage mirror switch m")?;
     io(&east, "v", &["read -P 2 0 4k", "read -P 1 4k 60k", "read -P 0 1M 4k", "read -P 2 130M 4k"])
 }
-
-#[test]
-fn a_restored_cluster_that_has_forgotten_a_switch_is_promoted_as_it_is() -> Result<()> {
-    let (east, mut west, _) = pair("mirror-as-is")?;
-    east.sh("head -c 1M /dev/urandom | pstorage volume import v -; pstorage mirror add v --name m --every 365d; pstorage mirror sync m")?;
-    west.ok("metadata backup saved")?;
-    east.ok("mirror switch m")?;
-    io(&west, "v", &["write -P 1 0 4k"])?;
-    restore_metadata(&mut west)?;
-    west.ok("mirror promote m --force --as-is")?;
-    fail_back(&east)?;
-    west.ok("mirror switch m")?;
-    io(&east, "v", &["read -P 1 0 4k"])
-}
