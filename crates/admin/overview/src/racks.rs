@@ -16,6 +16,11 @@ fn shared_rack(servers: &[CsReport], layout: &Layout) -> Option<String> {
         let host = if cs.site.host_id.is_empty() { &cs.host } else { &cs.site.host_id };
         racks.entry(&cs.site.location).or_default().insert(host);
     }
+    // `site set` declares no racks, and has not reached every host yet.
+    let (unset, set): (Vec<&&[String; 3]>, Vec<_>) = racks.keys().partition(|rack| rack[2].is_empty());
+    if !unset.is_empty() && set.iter().all(|rack| rack[1..] == ["0", "0"]) {
+        return None;
+    }
     let hosts: usize = racks.values().map(BTreeSet::len).sum();
     let has_choice = layout.domain < RACK && layout.norm > 1 && racks.len() > 1 && hosts > layout.norm.into();
     let (rack, _) = racks.iter().find(|(_, hosts)| has_choice && hosts.len() > 1)?;

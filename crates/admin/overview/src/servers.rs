@@ -264,12 +264,23 @@ fn lacks_hosts(r: &ClusterReport, shortage: &Shortage) -> bool {
     !shortage.default_layout && hosts.len() <= usize::from(shortage.found)
 }
 
+fn is_a_room_full(r: &ClusterReport) -> bool {
+    let running = || r.cs.iter().filter(|c| c.alive);
+    running().any(|a| running().all(|b| b.site.location[0] != a.site.location[0] || b.free == 0))
+}
+
 /// Explains why writes fail with ENOSPC, if they do.
 fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
     let nothing_new = |found: usize, needed| {
         format!("no new data can be written: {found} chunk servers have free space, and {needed} are needed")
     };
     match (health.shortage, fill(r)) {
+        // The servers with space share a site or another failure domain.
+        (Some(s), Some((_, with_space)))
+            if s.default_layout && with_space >= usize::from(s.needed) && is_a_room_full(r) =>
+        {
+            Some("no new data can be written: it needs a replica in a site or room that is full".into())
+        }
         (Some(s), _) if s.default_layout => Some(nothing_new(s.found.into(), s.needed)),
         // A leader of an older release reports no shortage.
         (_, Some((_, with_space))) if with_space < usize::from(r.min) => Some(nothing_new(with_space, r.min)),

@@ -53,7 +53,7 @@ fn count(n: u64, noun: &str) -> String {
 impl Dependency {
     fn describe(self) -> String {
         match self {
-            Dependency::SoleChunks(n) => format!("it is the only holder of recent writes to {}", count(n, "chunk")),
+            Dependency::SoleChunks(n) => format!("it has the only current replicas of {}", count(n, "chunk")),
             Dependency::UnreplicatedChunks(n) => {
                 format!("it holds {} of files with one replica, for which a failover can wait too", count(n, "chunk"))
             }
@@ -283,7 +283,7 @@ impl<'a> Sites<'a> {
             let name = escape::text(&site.name);
             if site.sole_chunks > 0 && self.others_with_disks(site).next().is_some() {
                 verdict.safe.add_detail(&format!(
-                    "only site {name} has the recent writes to {}",
+                    "only site {name} has current replicas of {}",
                     count(site.sole_chunks, "chunk")
                 ));
             }

@@ -56,7 +56,7 @@ fn lose_first_site(o: &mut Operator) -> Result<()> {
     o.hosts.kill(1)?;
     await_warning(o, 2, "site-down")?;
     o.run_ok(2, "seq 300000 >data; pstorage fs cat /before | cmp - data; pstorage fs put data /after")?;
-    await_status(o, 2, r#".sites.sites[1].loss | contains("the only holder of recent writes")"#)?;
+    await_status(o, 2, r#".sites.sites[1].loss | contains("the only current replicas")"#)?;
     o.boot(1)?;
     await_redundancy(o)?;
     o.run_ok(1, "pstorage fs cat /after | cmp - data; pstorage get-event | grep 'site a is up again'").map(drop)

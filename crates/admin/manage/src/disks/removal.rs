@@ -71,7 +71,10 @@ fn check_sites(
         if leaving > 0 && (leaving < disks.len() || new.is_some()) {
             let layout = Layout { norm: share.min(disks.len()) as u8, ..*layout };
             check(&disks, ids, new, &layout, offline_chunks).with_context(|| {
-                format!("site `{}` must keep its share of the replicas", terminal::escape::text(&site.name))
+                format!(
+                    "site `{}` must keep its share of the replicas, so only its disks count",
+                    terminal::escape::text(&site.name)
+                )
             })?;
             checked += leaving;
         }
