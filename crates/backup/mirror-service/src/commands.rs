@@ -70,6 +70,12 @@ fn classify(error: anyhow::Error) -> anyhow::Error {
     kind.error(format!("{error:#}"))
 }
 
+/// Makes the services start a transfer without waiting for the interval.
+fn make_due(site: &mut ClusterSite) -> Result<()> {
+    let (ino, attempt) = (site.ino, Attempt { is_due: true, ..site.attempt.clone() });
+    save_attempt(site.link()?, ino, &attempt)
+}
+
 fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
     if !side.release()? {
         side.site.local.observer.warn(
@@ -185,7 +191,8 @@ impl<'a> Local<'a> {
                 (mirror.settings, mirror.is_paused) = (settings, change.is_paused.unwrap_or(mirror.is_paused))
             })?;
             side.site.report(|mirror| MirrorEvent::Set { mirror });
-            Ok(())
+            // The copy learns the interval from a transfer, and would report the mirror as overdue until then.
+            if settings.interval > old.interval { make_due(&mut side.site) } else { Ok(()) }
         })
     }
 
@@ -213,8 +220,7 @@ impl<'a> Local<'a> {
         let outcome = self.run(name, "promote", Scope::Local, |side| {
             undo = side.mirror.undo;
             reverted_to = if as_is { side.promote_as_is()? } else { side.promote()? };
-            let (ino, attempt) = (side.site.ino, Attempt { is_due: true, ..side.site.attempt.clone() });
-            save_attempt(side.site.link()?, ino, &attempt)
+            make_due(&mut side.site)
         })?;
         Ok(Outcome { reverted_to, has_undone_failback: undo.is_some() && reverted_to == undo, ..outcome })
     }

@@ -275,6 +275,11 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
             output.table(to_json(&listing), &table(&listing), "The cluster has no mirrors.");
             let problems = listing.mirrors.iter().filter(|_| !a.json).filter_map(problem);
             problems.for_each(|(code, text)| println!("[{code}] {text}"));
+            if !a.json && listing.mirrors.iter().any(|status| status.mirror.generation.is_none()) {
+                println!(
+                    "A waiting copy needs a primary. If both clusters are waiting, run `pstorage mirror promote --force` in one."
+                );
+            }
         }
         Command::Set { selection, every, rate } => {
             set(selection, Change { interval: *every, rate: *rate, is_paused: None }, "Changed")?

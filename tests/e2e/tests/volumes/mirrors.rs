@@ -243,6 +243,8 @@ fn a_copy_at_its_snapshot_limit_is_promoted_in_a_transfer() -> Result<()> {
 fn a_snapshot_limit_takes_the_base_of_a_stopped_mirror_but_never_the_unsent_writes() -> Result<()> {
     let (east, west, _) = pair("mirror-unsent")?;
     east.sh("pstorage volume create v --size 4M; pstorage mirror add v --name m --every 365d; pstorage mirror sync m")?;
+    east.ok("mirror set m --every 366d")?;
+    wait_for(&west, "the new interval", |shown| shown["every"] == "366d" && shown["running"] == false)?;
     ensure!(east.ok("mirror failback --all")?.contains("applies to no mirror"));
     io(&east, "v", &["write -P 1 0 1028k"])?;
     let unsent = content(&east, "v")?;
