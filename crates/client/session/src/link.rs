@@ -331,6 +331,7 @@ impl Link {
     }
     /// Makes [`Self::run`] fail once the current session has ended, because the caller relies on its locks.
     pub fn depend_on_session(&mut self) {
+        self.event_loop().node_mut().depend_on_session();
         self.locked_in = self.locked_in.or(Some(self.event_loop().node().session()));
     }
     /// Fails if the session of [`Self::depend_on_session`] is known to have ended.

@@ -98,12 +98,23 @@ pub(crate) struct Calls {
     handovers: VecDeque<Call>,
     /// The first of the slots that are reserved for `handovers`.
     first_reserved: usize,
+    /// Unsent changes must not outlive the current session.
+    depends_on_session: bool,
 }
 
 impl Calls {
     pub fn new() -> Calls {
         let slots = (0..SLOTS).map(|_| Slot::default()).collect();
-        Calls { slots, queue: VecDeque::new(), handovers: VecDeque::new(), first_reserved: SLOTS }
+        Calls {
+            slots,
+            queue: VecDeque::new(),
+            handovers: VecDeque::new(),
+            first_reserved: SLOTS,
+            depends_on_session: false,
+        }
+    }
+    pub fn depend_on_session(&mut self) {
+        self.depends_on_session = true;
     }
     pub fn reserve_handover_slots(&mut self) {
         self.first_reserved = SLOTS - HANDOVER_SLOTS;
@@ -220,6 +231,10 @@ impl Calls {
     pub fn on_session_ended(&mut self) -> Vec<Call> {
         let mut failed = Vec::new();
         self.handovers.clear();
+        if std::mem::take(&mut self.depends_on_session) {
+            failed.extend(self.queue.iter().filter(|call| call.op.is_write()).cloned());
+            self.queue.retain(|call| !call.op.is_write());
+        }
         for call in self.slots.iter_mut().filter_map(|slot| std::mem::take(slot).call) {
             match call.purpose {
                 _ if call.op.is_write() => failed.push(call),
@@ -269,4 +284,22 @@ pub(crate) fn plain_reply(
     cacheable: Option<AttrCacheGrant>,
 ) -> DetailedReply {
     DetailedReply { session, slot, seq, outcome, grant, cacheable, details: Vec::new(), terms: LeaseTerms::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unsent_change_fails_only_with_a_session_that_it_depends_on() {
+        let (mut calls, ino) = (Calls::new(), InodeId(7));
+        calls.call(CallPurpose::Application(1), MetaOp::Removexattr { ino, name: "user.a".into() });
+        calls.call(CallPurpose::Application(2), MetaOp::Getattr { ino });
+        assert!(calls.on_session_ended().is_empty());
+
+        calls.depend_on_session();
+        let failed = calls.on_session_ended();
+        assert!(failed.iter().map(|call| call.purpose).eq([CallPurpose::Application(1)]));
+        assert!(calls.all().map(|call| call.purpose).eq([CallPurpose::Application(2)]));
+    }
 }

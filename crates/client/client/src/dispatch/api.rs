@@ -91,6 +91,10 @@ impl Client {
     pub fn set_local(&mut self, is_local: bool) {
         self.session.set_local(is_local);
     }
+    /// Makes unsent changes of the metadata fail when the current session ends. Otherwise they run in the next one, without its locks.
+    pub fn depend_on_session(&mut self) {
+        self.calls.depend_on_session();
+    }
     /// Names the site of this host, whose replicas reads then prefer. A host with a chunk server does not need this.
     pub fn set_site(&mut self, site: &str) {
         self.data.servers.sites.configured = Some(site.into());

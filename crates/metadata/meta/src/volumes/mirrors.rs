@@ -116,7 +116,7 @@ pub(crate) fn check_change(state: &State, session: SessionId, op: &MetaOp) -> Op
     (is_refused || is_from_fenced_holder(state, session, op)).then_some(MetaError::NotPermitted)
 }
 
-/// A client whose session ends sends its queued operation in the next session, which has no locks. The copy may have been promoted
+/// A client whose session ends continues in a new session, which has no locks. The copy may have been promoted
 /// by then, so its mark cannot decide.
 fn is_from_fenced_holder(state: &State, session: SessionId, op: &MetaOp) -> bool {
     let lacks_lock = |ino: InodeId| {
