@@ -7,8 +7,9 @@ use crate::site::ClusterSite;
 use crate::{Local, store};
 use anyhow::{Result, ensure};
 use mirror::{Attempt, Failure, Frame, Refusal, Reply, Request, Rules, Side};
+use session::error::ErrorKind;
 use session::leader::Leader;
-use session::link::{CONNECT_TIMEOUT, Link};
+use session::link::{CONNECT_TIMEOUT, Link, with_link};
 use session::records;
 use std::time::{Duration, Instant};
 use trust::Role;
@@ -36,8 +37,12 @@ pub(crate) fn serve(local: Local, mut channel: Channel, peer: &Peer) -> Result<(
     };
     side.site.channel = Some(channel);
     let result = handle_all(&mut side, peer, request);
-    let channel = side.site.channel.take();
-    let closed = side.site.close();
+    let (channel, ino) = (side.site.channel.take(), side.site.ino);
+    let mut closed = side.site.close();
+    if let Some(error) = result.as_ref().err().filter(|error| ErrorKind::of(error) == ErrorKind::NoSpace) {
+        // The failure has ended the transfer's session.
+        closed = closed.and(with_link(local.at, |link| record_lack_of_space(link, ino, error)));
+    }
     if let Some((channel, error)) = channel.zip(result.as_ref().err()) {
         channel.fail(error);
     }
@@ -102,10 +107,21 @@ fn record_conflict(link: &mut Link, ino: InodeId, now: u64) -> Result<()> {
     save_attempt(link, ino, &Attempt { ended: Some(now), failure: Some(failure), ..last })
 }
 
+/// Only this cluster's operator can free the space, so its own status must name the mirror.
+fn record_lack_of_space(link: &mut Link, ino: InodeId, error: &anyhow::Error) -> Result<()> {
+    let last: Attempt = records::read(link, ino, ATTEMPT_XATTR)?.unwrap_or_default();
+    let failure = Failure { cause: format!("{error:#}"), is_conflict: false, is_reported: false };
+    save_attempt(link, ino, &Attempt { no_space: Some(failure), ..last })
+}
+
 fn handle_all(side: &mut Side<ClusterSite>, peer: &Peer, mut request: Request) -> Result<()> {
     let observer = side.site.local.observer;
     loop {
         let reply = side.handle(&peer.name, &request)?;
+        if matches!(request, Request::Commit(_)) && side.site.attempt.no_space.take().is_some() {
+            let (ino, attempt) = (side.site.ino, side.site.attempt.clone());
+            save_attempt(side.site.link()?, ino, &attempt)?;
+        }
         let (link, channel) = side.site.connections()?;
         reply.map_or(Ok(()), |reply| channel.writer.send(&Frame::Reply(reply), &[]))?;
         request = match channel.receive(|| observer.check_cancelled().and_then(|()| keep_session(link))) {

@@ -42,6 +42,9 @@ pub struct Attempt {
     /// The next attempt does not wait for the interval. After a forced promotion, it finds out whether both clusters are primary.
     #[serde(rename = "due")]
     pub is_due: bool,
+    /// In a copy: a transfer has lacked space here, and none has been completed since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_space: Option<Failure>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,7 +81,7 @@ impl Status {
     }
 
     pub fn failure(&self) -> Option<&Failure> {
-        self.attempt.failure.as_ref().filter(|_| self.mirror.role != Role::Copy)
+        if self.mirror.role == Role::Copy { self.attempt.no_space.as_ref() } else { self.attempt.failure.as_ref() }
     }
 
     /// Whether a whole interval has been missed. A first transfer may take any time while it is running.

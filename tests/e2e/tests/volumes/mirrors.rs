@@ -321,3 +321,21 @@ fn after_a_restore_of_the_metadata_nothing_is_overwritten_without_a_command() ->
     west.sh("pstorage mirror promote m --force; pstorage mirror switch m")?;
     io(&east, "v", &["read -P 2 0 4k", "read -P 1 4k 60k", "read -P 0 1M 4k", "read -P 2 130M 4k"])
 }
+
+#[test]
+fn a_copy_reports_its_lack_of_space() -> Result<()> {
+    let (east, west, _) = pair("mirror-space")?;
+    east.sh("head -c 4M /dev/urandom | pstorage volume import v -
+         pstorage mirror add v --name m --every 365d; pstorage mirror sync m")?;
+    west.sh("pstorage volume snapshot v@kept; pstorage volume snapshot-limit v --size 1M")?;
+    io(&east, "v", &["write -P 1 0 1028k"])?;
+    sync(&east)?;
+    wait_until_full(&west)?;
+    io(&east, "v", &["write -P 2 2M 1M"])?;
+    east.refused("mirror sync m", "space")?;
+    wait_for(&west, "the failure", |shown| shown["state"] == "failing")?;
+
+    west.ok("volume snapshot-limit v --size 1G")?;
+    wait_until("a transfer", TIMEOUT, || sync(&east).is_ok())?;
+    wait_for(&west, "the recovery", |shown| shown["state"] == "ok").map(drop)
+}
