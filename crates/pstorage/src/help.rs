@@ -54,7 +54,7 @@ const COMMON_NOTES: &str = "Examples:
 /// Each heading of the full page with its commands. The older names follow them.
 const GROUPS: [(&str, &str); 9] = [
     ("Everyday commands", "status volume backup mirror mount fs attr ha event top help"),
-    ("Setting up", "dev init join token host disk service discover dissolve"),
+    ("Setting up", "dev init join token host site disk service discover dissolve"),
     ("Operating", "maintenance config jobs scrub encode upgrade shutdown startup metadata trash"),
     ("Monitoring and testing", "web stat report bench hwflush-check"),
     ("Access control", "auth key"),
