@@ -1,14 +1,18 @@
 //! The cluster's event log, of which the metadata servers retain the last 1024 events.
 
-use crate::{Cluster, Result};
+use crate::{Cluster, Result, web_files};
 use session::link::Link;
 use std::time::Duration;
 use terminal::compat::EVENT_KINDS;
+use wire::names::{MetaOp, XattrMode};
+use wire::volume::{WEB_EVENTS_FILE, WEB_EVENTS_MAX, WEB_EVENTS_XATTR};
 
 pub use wire::events::{Kind, Severity};
 pub use wire::status::EventReport;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A full batch must fit into an extended attribute.
+const WEB_EVENT_BYTES_MAX: usize = 1024;
 
 /// The default selects all events. Times are in nanoseconds since 1970.
 #[derive(Clone, Debug, Default)]
@@ -39,6 +43,25 @@ impl Filter {
     }
 }
 
+/// An event of the dashboard.
+#[derive(Clone, Debug)]
+pub struct WebEvent {
+    /// One of the kinds for web requests, web users and notifications. The leader ignores others.
+    pub kind: Kind,
+    /// The user or the channel that it concerns. It may be empty.
+    pub subject: String,
+    pub text: String,
+}
+
+impl WebEvent {
+    fn line(&self) -> String {
+        let subject = self.subject.replace(|c: char| c.is_whitespace() || c.is_control(), "_");
+        let mut line = wire::events::format_line(self.kind, subject, self.text.replace(char::is_control, " "));
+        line.truncate(line.floor_char_boundary(WEB_EVENT_BYTES_MAX));
+        line + "\n"
+    }
+}
+
 /// See [`Cluster::events`].
 pub struct Events<'a>(pub(crate) &'a Cluster);
 
@@ -49,6 +72,19 @@ impl Events<'_> {
         let mut link = Link::open_for_queries(&self.0.at, CONNECT_TIMEOUT)?;
         link.set_deadline(deadline);
         Ok(filter.select(link.events(0)?))
+    }
+
+    /// Adds events to the log. It needs a server key. A leader of release 0.3 ignores them.
+    pub fn log_web(&self, events: &[WebEvent]) -> Result<()> {
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| {
+            let ino =
+                web_files::find(link, WEB_EVENTS_FILE)?.map_or_else(|| web_files::create(link, WEB_EVENTS_FILE), Ok)?;
+            for batch in events.chunks(WEB_EVENTS_MAX) {
+                let value = String::from_iter(batch.iter().map(WebEvent::line)).into_bytes();
+                link.meta(MetaOp::Setxattr { ino, name: WEB_EVENTS_XATTR.into(), value, mode: XattrMode::Either })??;
+            }
+            Ok(())
+        })
     }
 }
 

@@ -43,6 +43,7 @@ pub mod stores;
 pub mod targets;
 pub mod upgrade;
 pub mod volumes;
+mod web_files;
 pub mod web_tokens;
 
 pub use error::{Error, Result};

@@ -11,6 +11,8 @@ pub(crate) enum Needs {
     Rights(Rights),
     /// The route can affect volumes that it does not name, so no scope is enough.
     NoScope,
+    /// The route changes the cluster itself, or who has access to it.
+    Administrator,
 }
 
 impl Needs {
@@ -51,7 +53,7 @@ impl Caller {
                 format!("volume `{volume}` is outside the token's scope, {}", scope.volumes.join(", "))
             }
             (Needs::Rights(_), _) => return Ok(()),
-            (Needs::NoScope, _) => format!("this needs {}", needs.describe()),
+            (Needs::NoScope | Needs::Administrator, _) => format!("this needs {}", needs.describe()),
         };
         Err(Error::of(ErrorKind::PermissionDenied, format!("{why}; see `pstorage web token create --help`")))
     }

@@ -1,5 +1,12 @@
 //! The table of routes.
 
+/// Appends a group of routes to `$all`.
+macro_rules! routes {
+    ($all:ident, $tag:literal: $($line:literal, $id:ident, $needs:ident, $handler:path, $text:literal;)+) => {
+        $all.extend([$(crate::route::Route::new($tag, $line, stringify!($id), $needs, $handler, $text)),+]);
+    };
+}
+
 use crate::caller::Needs;
 use crate::resources::{
     attachments, backup_maintenance, backup_schedules, backup_targets, backups, deleted_volumes, encoding,
@@ -15,15 +22,11 @@ pub const MANAGE: Needs = Needs::Rights(Rights::MANAGE);
 pub const WRITE_AND_SNAPSHOT: Needs = Needs::Rights(Rights::WRITE.with(Rights::SNAPSHOT));
 pub const MANAGE_AND_SNAPSHOT: Needs = Needs::Rights(Rights::MANAGE.with(Rights::SNAPSHOT));
 const UNSCOPED: Needs = Needs::NoScope;
+pub const ADMINISTRATOR: Needs = Needs::Administrator;
 
 pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let mut all = Vec::new();
-    macro_rules! routes {
-        ($tag:literal: $($line:literal, $id:ident, $needs:ident, $handler:path, $text:literal;)+) => {
-            all.extend([$(Route::new($tag, $line, stringify!($id), $needs, $handler, $text)),+]);
-        };
-    }
-    routes! { "volumes":
+    routes! { all, "volumes":
         "GET /volumes", list_volumes, READ, volumes::list,
             "List the volumes in the token's scope, by name.";
         "POST /volumes", create_volume, MANAGE, volumes::create,
@@ -65,7 +68,7 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "GET /space", get_space, READ, volumes::space,
             "Show the cluster's free space.";
     }
-    routes! { "attachments":
+    routes! { all, "attachments":
         "GET /volumes/{volume}/attachment", get_attachment, READ, attachments::get,
             "Show who may write a volume.";
         "PUT /volumes/{volume}/attachment", attach_volume, MANAGE, attachments::attach,
@@ -82,7 +85,7 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "POST /volumes/{volume}/migration/abort", abort_migration, MANAGE, attachments::abort_migration,
             "End a migration, and fence its target's writer.";
     }
-    routes! { "snapshots":
+    routes! { all, "snapshots":
         "GET /volumes/{volume}/snapshots", list_snapshots, READ, snapshots::list,
             "List the snapshots of a volume, by name.";
         "POST /volumes/{volume}/snapshots", take_snapshot, SNAPSHOT, snapshots::take,
@@ -119,15 +122,15 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "POST /volumes/{volume}/convert", convert_snapshots, UNSCOPED, operations::convert,
             "Move a detached volume and its clones from csnap to native snapshots.";
     }
-    routes! { "backups":
+    routes! { all, "backups":
         "GET /backup-targets", list_backup_targets, UNSCOPED, backup_targets::list,
             "List the cluster's backup targets, by name.";
         "GET /backup-targets/{target}", get_backup_target, UNSCOPED, backup_targets::get,
             "Show a backup target, without its secrets.";
-        "PUT /backup-targets/{target}", set_backup_target, UNSCOPED, backup_targets::set,
+        "PUT /backup-targets/{target}", set_backup_target, ADMINISTRATOR, backup_targets::set,
             "Add a backup target, or replace its credentials. It creates a repository there unless one exists. The location \
             of a target cannot change.";
-        "DELETE /backup-targets/{target}", delete_backup_target, UNSCOPED, backup_targets::delete,
+        "DELETE /backup-targets/{target}", delete_backup_target, ADMINISTRATOR, backup_targets::delete,
             "Remove a backup target and its secrets from the cluster. Its backups stay. No schedule may use it.";
         "GET /backup-targets/{target}/backups", list_backups, UNSCOPED, backups::list,
             "List the backups in a target, oldest first.";
@@ -163,16 +166,16 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "POST /backup-schedules/{schedule}/run", run_backup_schedule, UNSCOPED, backup_schedules::run,
             "Run a backup schedule now. Cancelling ends only the wait.";
     }
-    routes! { "mirrors":
+    routes! { all, "mirrors":
         "GET /mirror-peers", list_mirror_peers, UNSCOPED, mirror_peers::list,
             "List the mirror peers, by name.";
-        "POST /mirror-peers/{peer}/token", create_mirror_token, UNSCOPED, mirror_peers::invite,
+        "POST /mirror-peers/{peer}/token", create_mirror_token, ADMINISTRATOR, mirror_peers::invite,
             "Create the token with which another cluster becomes this peer. It works once, within a day, and replaces an unused one.";
-        "POST /mirror-peers", add_mirror_peer, UNSCOPED, mirror_peers::add,
+        "POST /mirror-peers", add_mirror_peer, ADMINISTRATOR, mirror_peers::add,
             "Become the peer of the cluster that has issued a token.";
-        "PATCH /mirror-peers/{peer}", change_mirror_peer, UNSCOPED, mirror_peers::change,
+        "PATCH /mirror-peers/{peer}", change_mirror_peer, ADMINISTRATOR, mirror_peers::change,
             "Replace the scope or the addresses of a mirror peer.";
-        "DELETE /mirror-peers/{peer}", delete_mirror_peer, UNSCOPED, mirror_peers::delete,
+        "DELETE /mirror-peers/{peer}", delete_mirror_peer, ADMINISTRATOR, mirror_peers::delete,
             "Revoke a mirror peer. Its mirrors stop, and their volumes stay.";
         "GET /mirrors", list_mirrors, UNSCOPED, mirrors::list,
             "List the mirrors, by name.";
@@ -195,7 +198,7 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "POST /mirrors/{mirror}/failback", fail_back_mirror, UNSCOPED, mirrors::fail_back,
             "Make this cluster the copy. The `results` name the snapshots that keep the present content.";
     }
-    routes! { "operations":
+    routes! { all, "operations":
         "GET /operations", list_operations, READ, operations::list,
             "List the operations that the token could have started, by id. The server remembers the last 1000.";
         "GET /operations/{id}", get_operation, READ, operations::get,
@@ -204,7 +207,7 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "Ask an operation to stop. It ends once its reads and writes in flight have completed. The token must be one \
             that could have started it.";
     }
-    routes! { "targets":
+    routes! { all, "targets":
         "GET /iscsi/targets", list_targets, UNSCOPED, targets::list,
             "List the iSCSI targets, by name.";
         "GET /iscsi/targets/{target}", get_target, UNSCOPED, targets::get,

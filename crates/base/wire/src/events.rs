@@ -243,6 +243,14 @@ kinds! {
     Mirror = "mirror", Clnt, Info;
     /// A mirror is failing, and its copy is overdue or needs an operator's decision.
     MirrorFailed = "mirror-failed", Clnt, Warn;
+    /// A user or a token has changed something through the dashboard or its APIs, or has tried to.
+    WebRequest = "web-request", Auth, Info;
+    /// A user of the dashboard was added, changed or removed.
+    WebUser = "web-user", Auth, Info;
+    /// A notification channel was added, changed or removed, or a failing one has recovered.
+    Notification = "notification", Clnt, Info;
+    /// Notifications cannot be delivered to a channel.
+    NotificationFailed = "notification-failed", Clnt, Warn;
     /// An event of a kind that this version does not know.
     Other = "other", Mds, Info;
 }

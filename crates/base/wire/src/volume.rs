@@ -66,6 +66,17 @@ pub const STATUS_XATTR: &str = "trusted.pstorage.status";
 pub const WEB_TOKENS_FILE: &str = ".web-tokens";
 /// The extended attribute with the web tokens. Mounts refuse to get or set a name in this namespace.
 pub const WEB_TOKENS_XATTR: &str = "system.pstorage.web-tokens";
+/// The start of the names of the dashboard's files among the hosts' records.
+pub const WEB_FILE_PREFIX: &str = ".web-";
+/// The start of the names of all the dashboard's extended attributes. Only a server key reads them.
+pub const WEB_XATTR_PREFIX: &str = "system.pstorage.web-";
+/// The file among the hosts' records through which dashboards add events to the log.
+pub const WEB_EVENTS_FILE: &str = ".web-events";
+/// When this extended attribute of [`WEB_EVENTS_FILE`] is set, the leader logs its lines as events. Unlike a
+/// [`VolumeMsg::Report`], the change is acknowledged, has no rate limit, and needs a server key.
+pub const WEB_EVENTS_XATTR: &str = "system.pstorage.web-events";
+/// The most events in one [`WEB_EVENTS_XATTR`].
+pub const WEB_EVENTS_MAX: usize = 32;
 /// The most chunks in one [`VolumeMsg::QueryUsage`].
 pub const USAGE_CHUNKS_MAX: usize = 512;
 

@@ -2,29 +2,14 @@
 
 use super::TIMEOUT;
 use super::list::{PasswordId, TokenList, VERSION};
-use crate::Cluster;
+use crate::{Cluster, web_files};
 use anyhow::{Context, Result, bail};
 use session::bail_as;
 use session::link::Link;
 use types::InodeId;
 use volume_admin::volumes::{self, CHANGE_LOCK};
 use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
-use wire::volume::{HOSTS_DIRECTORY, WEB_TOKENS_FILE, WEB_TOKENS_XATTR};
-
-fn find(link: &mut Link) -> Result<Option<InodeId>> {
-    let Some(parent) = volumes::directory(link, HOSTS_DIRECTORY)? else { return Ok(None) };
-    Ok(volumes::lookup(link, parent, WEB_TOKENS_FILE)?.map(|(_, file)| file.ino))
-}
-
-fn create(link: &mut Link) -> Result<InodeId> {
-    let parent = volumes::create_directory(link, HOSTS_DIRECTORY)?;
-    let ino = volumes::create_unnamed(link, parent, WEB_TOKENS_FILE)?.ino;
-    match link.meta(MetaOp::Link { ino, parent, name: WEB_TOKENS_FILE.into() })? {
-        Ok(_) => Ok(ino),
-        Err(MetaError::Exists) => find(link)?.context("the list of web tokens was removed"),
-        Err(e) => Err(e.into()),
-    }
-}
+use wire::volume::{WEB_TOKENS_FILE, WEB_TOKENS_XATTR};
 
 fn read(link: &mut Link, ino: InodeId) -> Result<Option<TokenList>> {
     match link.meta(MetaOp::Getxattr { ino, name: WEB_TOKENS_XATTR.into() })? {
@@ -58,11 +43,11 @@ pub(super) fn update<T>(
     };
     cluster.clone().with_timeout(3 * TIMEOUT).with_link_within(TIMEOUT, |link| {
         // Most calls change nothing, and then commit nothing and wait for no lock.
-        let existing = find(link)?;
+        let existing = web_files::find(link, WEB_TOKENS_FILE)?;
         if let (false, list, result) = apply(existing.map_or(Ok(None), |ino| read(link, ino))?)? {
             return Ok((list, result));
         }
-        let ino = existing.map_or_else(|| create(link), Ok)?;
+        let ino = existing.map_or_else(|| web_files::create(link, WEB_TOKENS_FILE), Ok)?;
         if let Err(holders) = volumes::lock(link, ino, CHANGE_LOCK, TIMEOUT)? {
             bail_as!(Busy, "the web tokens are being changed by {}; try again later", holders.join(", "));
         }

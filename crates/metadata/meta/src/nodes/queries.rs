@@ -12,7 +12,7 @@ use wire::coordination::query::{Answer, FenceDelay, NodeInfo, NodeState, Overvie
 use wire::coordination::{BATCH_REQUESTS_MAX, COORDINATION_LEVEL, HostId, Refusal};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::HOSTS_DIRECTORY;
-use wire::volume::WEB_TOKENS_FILE;
+use wire::volume::WEB_FILE_PREFIX;
 
 /// A page of a listing ends once it has about this many bytes.
 const PAGE_BYTES: usize = 256 << 10;
@@ -170,14 +170,16 @@ fn page<T>(mut items: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Ve
 
 /// Mixes the inode numbers and change times of a directory's entries.
 ///
-/// The file of the web tokens has a version of its own, because any version of its directory means that hosts have records.
+/// Each of the dashboard's files has a version of its own, because any version of its directory means that hosts have records.
 fn directory_version(state: &State, name: String) -> Option<u64> {
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
-    let tokens = web_tokens::file(state);
-    if name.split_once('/') == Some((HOSTS_DIRECTORY, WEB_TOKENS_FILE)) {
-        return tokens.map(|file| file.ino.0.wrapping_mul(MULTIPLIER) ^ file.ctime.cast_unsigned());
+    if let Some((HOSTS_DIRECTORY, file)) = name.split_once('/')
+        && file.starts_with(WEB_FILE_PREFIX)
+    {
+        return web_tokens::host_file(state, file)
+            .map(|file| file.ino.0.wrapping_mul(MULTIPLIER) ^ file.ctime.cast_unsigned());
     }
-    let tokens = tokens.map(|file| file.ino);
+    let has_web_files = name == HOSTS_DIRECTORY;
     let Ok(MetaOutcome::Attr { attr, .. }) = state.query(&MetaOp::Lookup { parent: ROOT, name: name.into() }) else {
         return None;
     };
@@ -185,7 +187,8 @@ fn directory_version(state: &State, name: String) -> Option<u64> {
     for _ in 0..VERSION_PAGES_MAX {
         let page = state.query(&MetaOp::Readdir { ino: attr.ino, after, limit: 1024 });
         let Ok(MetaOutcome::Names { mut entries, .. }) = page else { break };
-        let counted = entries.iter().filter(|entry| Some(entry.attr.ino) != tokens);
+        let counted =
+            entries.iter().filter(|entry| !(has_web_files && entry.name.starts_with(WEB_FILE_PREFIX.as_bytes())));
         for number in counted.flat_map(|entry| [entry.attr.ino.0, entry.attr.ctime.cast_unsigned()]) {
             version = Some((version.unwrap_or(0u64) ^ number).wrapping_mul(MULTIPLIER).rotate_left(32));
         }
