@@ -1,32 +1,45 @@
-// The client of the JSON API. The session's token is kept per tab.
+// The client of the two JSON APIs, and the session, which is kept per tab. A route starts with its version, as in `v2/volumes`.
 
 const KEY = "pstorage-session";
 const READ_TIMEOUT_MS = 45_000;
 const STATUS_TIMEOUT_MS = 12_000;
+const ROLES = ["viewer", "operator", "administrator"];
+
+/** The last response of `GET session`. */
+export const session = {};
+/** The server's clock minus the browser's, in seconds. */
+let clockOffset = 0;
 
 /** `status` is the HTTP status, or 0 if the server did not answer. */
-export class ApiError extends Error {
+class ApiError extends Error {
   constructor(status, message) {
     super(message);
     this.status = status;
   }
 }
 
-/** A template tag that encodes the values in a path. */
-export const path = (parts, ...values) => String.raw({ raw: parts }, ...values.map(encodeURIComponent));
+/** A template tag that encodes the values in a path. A browser would resolve a value of dots, and so reach another route. */
+export const path = (parts, ...values) =>
+  String.raw({ raw: parts }, ...values.map(value => (/^\.\.?$/.test(value) ? `${value}%00` : encodeURIComponent(value))));
 
+/** `body` is a blob, or is sent as JSON. */
 export async function call(method, route, body) {
-  const token = sessionStorage.getItem(KEY);
-  const headers = { "Content-Type": "application/json", ...(token && { Authorization: `Bearer ${token}` }) };
-  const limit = ["session", "status"].includes(route) ? STATUS_TIMEOUT_MS : READ_TIMEOUT_MS;
+  const [token, isData] = [sessionStorage.getItem(KEY), body instanceof Blob];
+  const headers = {
+    "Content-Type": isData ? "application/octet-stream" : "application/json",
+    ...(token && { Authorization: `Bearer ${token}` }),
+  };
+  const limit = ["v1/session", "v1/status"].includes(route) ? STATUS_TIMEOUT_MS : READ_TIMEOUT_MS;
   const signal = method === "GET" ? AbortSignal.timeout(limit) : undefined;
   let response, result;
   try {
-    response = await fetch(`api/v1/${route}`, { method, headers, signal, body: body && JSON.stringify(body) });
-    result = await response.json();
+    response = await fetch(`api/${route}`, { method, headers, signal, body: isData ? body : body && JSON.stringify(body) });
+    result = response.status === 204 ? {} : await response.json();
   } catch {
     const effect = method === "GET" ? "" : ", so the outcome is unknown";
-    throw new ApiError(0, `The dashboard's server does not answer${effect}.`);
+    const cause =
+      response && !response.ok ? `A proxy has answered with HTTP status ${response.status}` : "The dashboard's server does not answer";
+    throw new ApiError(0, `${cause}${effect}.`);
   }
   if (response.ok) return result;
   if (response.status === 401 && token && token === sessionStorage.getItem(KEY)) {
@@ -37,13 +50,39 @@ export async function call(method, route, body) {
 }
 
 export const get = route => call("GET", route);
-export const isLoggedIn = () => sessionStorage.getItem(KEY) !== null;
 
-export async function logIn(credentials) {
-  sessionStorage.setItem(KEY, (await call("POST", "session", credentials)).token);
+/** Returns the items on all pages of a list of the REST API. */
+export async function list(route) {
+  let page = await get(route);
+  const { items } = page;
+  while (page.next) {
+    page = await get(`${route}${route.includes("?") ? "&" : "?"}${path`after=${page.next}`}`);
+    items.push(...page.items);
+  }
+  return items;
 }
 
-export async function logOut() {
-  await call("DELETE", "session").catch(() => {});
-  sessionStorage.removeItem(KEY);
+export const isLoggedIn = () => sessionStorage.getItem(KEY) !== null;
+/** The server enforces the roles. This only decides which buttons to show. */
+export const hasRole = role => ROLES.indexOf(session.role) >= ROLES.indexOf(role);
+/** By the server's clock, so that ages are right on a workstation whose clock is not. */
+export const now = () => Date.now() / 1000 + clockOffset;
+
+export async function refreshSession() {
+  const token = sessionStorage.getItem(KEY);
+  const current = await get("v1/session");
+  if (token !== sessionStorage.getItem(KEY)) return refreshSession();
+  Object.assign(session, current);
+  clockOffset = current.time - Date.now() / 1000;
+}
+
+export async function startSession(credentials) {
+  sessionStorage.setItem(KEY, (await call("POST", "v1/session", credentials)).token);
+  await refreshSession();
+}
+
+export async function endSession() {
+  await call("DELETE", "v1/session").catch(() => {});
+  sessionStorage.clear();
+  location.reload();
 }

@@ -1,115 +1,137 @@
 // The frame around the pages: navigation, polling, and what is shown when the state is unknown.
 //
-// A page has a `title`, an optional `load` that fetches what it needs beyond the status, and a `draw`.
+// A page has a `title` and a `draw`, which gets the status and the rest of the address. It asks `data.js` for anything else.
 
-import * as api from "./api.js";
-import { events, hosts, jobs } from "./cluster.js";
-import { logIn, notify } from "./dialogs.js";
-import { ha } from "./ha.js";
-import { LEVELS, overview } from "./overview.js";
-import { iscsi, volumes } from "./storage.js";
-import { alert, badge, button, empty, h, icon, update, utc } from "./ui.js";
+import { endSession, get, now, refreshSession, session, startSession } from "./api.js";
+import { batchCard } from "./batches.js";
+import { dropAll, dropUnused, refreshAll, show, use } from "./data.js";
+import { notify } from "./dialogs.js";
+import { h, redraw, update } from "./dom.js";
+import { sentence, utc } from "./format.js";
+import { logIn, loginPrompt } from "./login.js";
+import { operationCards, pollOperations } from "./operations.js";
+import { backupTargetPage } from "./pages/backup-list.js";
+import { backupsPage } from "./pages/backups.js";
+import { deletedPage } from "./pages/deleted.js";
+import { eventsPage } from "./pages/events.js";
+import { haPage } from "./pages/ha.js";
+import { hostsPage } from "./pages/hosts.js";
+import { iscsiPage } from "./pages/iscsi.js";
+import { jobsPage } from "./pages/jobs.js";
+import { mirrorsPage } from "./pages/mirrors.js";
+import { LEVELS, overviewPage } from "./pages/overview.js";
+import { settingsPage } from "./pages/settings.js";
+import { volumePage } from "./pages/volume.js";
+import { volumesPage } from "./pages/volumes.js";
+import { alert, badge, button, empty, icon, note } from "./ui.js";
 
-const PAGES = { overview, hosts, volumes, iscsi, ha, jobs, events };
+const NAVIGATION = {
+  overview: overviewPage,
+  volumes: volumesPage,
+  hosts: hostsPage,
+  backups: backupsPage,
+  mirrors: mirrorsPage,
+  iscsi: iscsiPage,
+  ha: haPage,
+  jobs: jobsPage,
+  events: eventsPage,
+  settings: settingsPage,
+};
+const PAGES = { ...NAVIGATION, deleted: deletedPage };
+/** The pages of one volume or target, which its name is the title of. */
+const ITEM_PAGES = { volumes: volumePage, backups: backupTargetPage };
 const POLL_MS = 5000;
+/** A tab that was hidden for longer shows nothing until it has new figures. */
+const HIDDEN_MAX_MS = 30_000;
 
-/** `status` and `content` are null while unknown, so that old figures never pass for current ones. */
-const state = { session: null, status: null, error: null, updated: null, content: null };
+let updated = null;
+let hiddenSince = 0;
+
+function decode(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
 
 function route() {
-  const [name, argument] = location.hash.slice(2).split("/");
-  const known = Object.hasOwn(PAGES, name) ? name : "overview";
-  return { name: known, page: PAGES[known], argument };
+  const [first, argument] = location.hash.slice(2).split("/").map(decode);
+  const name = Object.hasOwn(PAGES, first) ? first : "overview";
+  const page = (argument && ITEM_PAGES[name]) || PAGES[name];
+  return { name, section: page.section ?? name, page, argument, title: page.title ?? argument };
 }
 
-const isLocked = () => state.session?.login_required && !state.session.user;
+const isLocked = () => session.login_required && !session.user;
 
-/** Returns a function that runs `load` unless an earlier call is still waiting. With `force`, it supersedes that call. */
-function poller(load, store) {
-  let running = null;
-  return async force => {
-    if (running && !force) return;
-    const { hash } = location;
-    const call = (running = load().then(value => ({ value, hash }), error => ({ error, hash })));
-    const result = await call;
-    if (call !== running) return;
-    running = null;
-    store(result);
-    draw();
-  };
+async function loadStatus() {
+  await refreshSession();
+  redraw();
+  if (isLocked()) return null;
+  const status = await get("v1/status");
+  updated = now();
+  return status;
 }
 
-const pollStatus = poller(
-  async () => {
-    state.session = await api.get("session");
-    return isLocked() ? null : api.get("status");
-  },
-  ({ value = null, error = null }) => Object.assign(state, { status: value, error }, value && { updated: Date.now() / 1000 }),
-);
-
-const pollContent = poller(
-  async () => (isLocked() ? null : route().page.load?.(route().argument)),
-  result => (state.content = result),
-);
-
-function poll(force) {
-  pollStatus(force);
-  pollContent(force);
-}
-
-const loginPrompt = text => h("section.card.prompt", empty(text), button("Log in", null, logIn, ".primary"));
-
-function body({ name, page, argument }) {
-  const { status, error, updated } = state;
-  // The address changes before its event arrives, so the content may still be that of the previous page.
-  const content = state.content?.hash === location.hash ? state.content : null;
+function body({ page, argument }, { value: status, error }) {
   if (error) {
     const since = updated ? ` The last update was at ${utc(updated)} UTC.` : "";
-    return alert("idle", `The state of the cluster is unknown. ${error.message}${since}`);
+    return alert("idle", `The state of the cluster is unknown. ${sentence(error.message)}${since}`);
   }
-  if (isLocked()) return loginPrompt("This dashboard needs a login.");
-  if (!status || (page.load && !content && name !== "overview")) return empty("Loading…");
-  if (name === "overview") return page.draw(status, content?.value);
-  const problem = status.level === "critical" || status.level === "degraded";
-  const [tone, , summary] = LEVELS[status.level];
-  const banner = problem && h(`a.alert.${tone}`, { href: "#/overview" }, icon(tone), h("p", `${summary} `, h("u", "See what to do")));
-  if (content?.error?.status === 401) return [banner, loginPrompt("This page needs a login, except on the dashboard's own host.")];
-  if (content?.error) return [banner, alert("idle", content.error.message)];
-  return [banner, page.draw(status, content?.value, argument)];
+  if (isLocked()) return h("div.card", loginPrompt("This dashboard needs a login."));
+  if (!session.cluster || (!status && !page.needsNoStatus)) return show({});
+  if (page.needsLeader && status?.quorum === false) return h("div.card", empty("This is unknown while the cluster has no leader."));
+  if (page.needsLogin && !session.user) return h("div.card", loginPrompt("This page needs a login."));
+  return page.draw(status, argument);
 }
 
-async function logOut() {
-  await api.logOut();
-  poll(true);
+function banner(status) {
+  if (status?.level !== "critical" && status?.level !== "degraded") return null;
+  const [tone, , summary] = LEVELS[status.level];
+  return h(`a.alert.${tone}`, { href: "#/overview" }, icon(tone), h("p", `${summary} `, h("u", "See what to do")));
+}
+
+function account() {
+  if (!session.user) return [!isLocked() && h("span.note", "Read-only"), button("Log in", null, logIn)];
+  const name = session.user_name ? h("a", { href: "#/settings/users" }, session.user_name) : sentence(session.user);
+  return [h("div.who", h("b", name), note(sentence(session.role ?? ""))), button("Log out", null, endSession)];
 }
 
 function draw() {
-  const { session, status, updated } = state;
-  const current = route();
+  const [current, result] = [route(), use("status", { load: loadStatus })];
+  const status = result.value;
   const [tone, level] = LEVELS[status?.level] ?? ["idle", "Unknown"];
   const link = ([name, { title, label = title }]) =>
-    h("a", { href: `#/${name}`, "aria-current": name === current.name && "page" }, icon(name), h("span", label));
-  const account = session?.user
-    ? [h("span.note", `Logged in with the ${session.user}`), button("Log out", null, logOut)]
-    : [!isLocked() && h("span.note", "Read-only"), button("Log in", null, logIn)];
+    h("a", { href: `#/${name}`, "aria-current": name === current.section && "page" }, icon(name), h("span", label));
+  const parent = !current.page.title && [h("a", { href: `#/${current.name}` }, PAGES[current.name].title), h("span.slash", " / ")];
   const frame = h(
     "div",
-    button("Skip to the content", null, () => document.querySelector("main").focus(), ".skip"),
     h(
       "aside",
-      h("div.brand", h("img", { src: "assets/icon.svg", alt: "" }), h("div", h("b", session?.cluster ?? "…"), h("small", "pstorage ", session?.version))),
-      h("nav", { "aria-label": "Pages" }, Object.entries(PAGES).map(link)),
-      h("div.account", account),
+      button("Skip to the content", null, () => document.querySelector("main").focus(), ".skip"),
+      h(
+        "div.brand",
+        h("img", { src: "assets/icon.svg", alt: "" }),
+        h("div", h("b", session.cluster ?? "…"), h("small", "pstorage ", session.version)),
+      ),
+      h("nav", { "aria-label": "Pages" }, Object.entries(NAVIGATION).map(link)),
+      h("div.account", account()),
     ),
     h(
       "main",
       { tabindex: -1 },
-      h("header", h("h1", current.page.title), badge(tone, level), status && h("span.note", `Updated ${utc(updated).slice(11)} UTC`)),
-      h("div.page", { id: `page-${current.name}` }, body(current)),
+      h(
+        "header",
+        h("h1", parent, current.title),
+        h("div.tools", status && note(`Updated ${utc(updated).slice(11)} UTC`), badge(tone, `Cluster: ${level}`)),
+      ),
+      h("div.page.above", current.name !== "overview" && banner(status), batchCard(), operationCards()),
+      h("div.page", { id: `page-${current.name}` }, body(current, result)),
     ),
   );
   update(document.getElementById("app"), frame);
-  document.title = `${level} · ${current.page.title} · ${session?.cluster ?? "pstorage"}`;
+  dropUnused();
+  document.title = `${level} · ${current.title} · ${session.cluster ?? "pstorage"}`;
 }
 
 /** `pstorage dev` prints an address with a token in its fragment, which browsers do not send to servers. */
@@ -117,24 +139,37 @@ async function logInFromAddress() {
   const token = location.hash.match(/^#token=(.+)/)?.[1];
   if (!token) return;
   history.replaceState(null, "", "#/overview");
-  await api.logIn({ token }).catch(error => notify("bad", error.message));
+  await startSession({ token }).catch(error => notify("bad", error.message));
+  poll(true);
 }
 
-async function open() {
-  await logInFromAddress();
-  state.content = null;
+function poll(force) {
+  // A hidden tab keeps only its title up to date.
+  refreshAll(force, document.hidden ? "status" : null);
+  if (!document.hidden) pollOperations();
   draw();
-  poll(true);
 }
 
 addEventListener("redraw", draw);
 addEventListener("reload", () => poll(true));
-addEventListener("hashchange", () => open().then(() => scrollTo(0, 0)));
-document.addEventListener("visibilitychange", () => {
-  if (document.hidden) return;
-  if (Date.now() / 1000 - state.updated > 30) state.status = null;
-  open();
+addEventListener("hashchange", async () => {
+  await logInFromAddress();
+  draw();
+  // Otherwise the keyboard would start again at the top when the link has left with its page.
+  if (document.activeElement === document.body) document.querySelector("main").focus();
+  scrollTo(0, 0);
 });
-// A hidden tab keeps its title up to date, but runs no commands.
-setInterval(() => (document.hidden ? pollStatus(false) : poll(false)), POLL_MS);
-open();
+addEventListener("keydown", event => {
+  const search = document.querySelector("main [type=search]");
+  if (event.key !== "/" || !search || event.target.closest("dialog, [type=search]")) return;
+  event.preventDefault();
+  search.focus();
+});
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) return (hiddenSince = Date.now());
+  if (Date.now() - hiddenSince > HIDDEN_MAX_MS) dropAll();
+  poll(true);
+});
+setInterval(() => poll(false), POLL_MS);
+await logInFromAddress();
+poll(false);

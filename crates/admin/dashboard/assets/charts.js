@@ -1,9 +1,13 @@
 // Line charts over the history. A time without a measurement is a gap, never a zero.
 
-import { UNKNOWN, h, redraw, utc } from "./ui.js";
+import { show } from "./data.js";
+import { h, redraw } from "./dom.js";
+import { UNKNOWN, bytes, latency, number, short, utc } from "./format.js";
+import { card } from "./ui.js";
 
 const WIDTH = 1000;
 const HEIGHT = 100;
+const RANGES = { "15m": "15 min", "1h": "1 hour", "1d": "1 day", "7d": "7 days", "30d": "30 days" };
 
 /** The time under the pointer, which all charts share. */
 let hovered = null;
@@ -60,7 +64,10 @@ export function chart(history, { title, series, format, floor, base = 10 }) {
   return h(
     "figure.chart",
     h("figcaption", series.map(legend)),
-    h("div.y", [top, top / 2, 0].map(value => h("span", format(value)))),
+    h(
+      "div.y",
+      [top, top / 2, 0].map(value => h("span", format(value))),
+    ),
     h(
       "svg",
       { ...frame, onpointermove, onpointerleave: () => hover(null) },
@@ -69,5 +76,55 @@ export function chart(history, { title, series, format, floor, base = 10 }) {
       hovered && shown && h("line.cursor", { x1: x(shown.time), x2: x(shown.time), y2: HEIGHT }),
     ),
     h("div.x", h("span", label(start)), hovered && shown && h("b", label(shown.time)), h("span", `${label(end)} UTC`)),
+  );
+}
+
+const LOAD_CHARTS = [
+  {
+    title: "IOPS",
+    series: [
+      ["reads", "Read"],
+      ["writes", "Write"],
+    ],
+    format: n => (n < 100 ? short(n) : number(n)),
+    floor: 10,
+  },
+  {
+    title: "Throughput",
+    series: [
+      ["read_bytes", "Read"],
+      ["written_bytes", "Write"],
+    ],
+    format: n => `${bytes(n)}/s`,
+    floor: 2 ** 20,
+    base: 1024,
+  },
+  {
+    title: "Latency",
+    series: [
+      ["latency", "Average"],
+      ["p99_latency", "Worst p99"],
+    ],
+    format: latency,
+    floor: 0.001,
+  },
+];
+
+/** IOPS, throughput and latency. The user sets `period.range` to one of `period.choices`. */
+export function loadCharts(title, history, period) {
+  const choice = range => {
+    const onclick = () => Object.assign(period, { range }) && redraw();
+    return h("button", { type: "button", "aria-pressed": String(range === period.range), onclick }, RANGES[range]);
+  };
+  return h(
+    "div.page",
+    { id: "load" },
+    h("div.heading", h("h2", title), h("div.choices", { role: "group", "aria-label": "Time range" }, period.choices.map(choice))),
+    show(history, value =>
+      h(
+        "div.columns.three",
+        LOAD_CHARTS.map(options => card(options.title, null, chart(value, options))),
+      ),
+    ),
   );
 }

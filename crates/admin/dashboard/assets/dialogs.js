@@ -1,96 +1,132 @@
-// The dialogs for logging in and for actions, and the notices about their results.
+// Forms in dialogs, and the notices about their results.
 
-import * as api from "./api.js";
-import { alert, button, h, message, reload } from "./ui.js";
+import { h, reload, update } from "./dom.js";
+import { alert, button, message } from "./ui.js";
 
 const NOTICE_MS = 8000;
+const NOTICES_MAX = 4;
+
+let lastId = 0;
 
 export function notify(tone, text) {
-  const notice = alert(tone, text);
+  const [notice, all] = [alert(tone, text), document.getElementById("notices")];
   notice.append(button("Close", null, () => notice.remove(), ".quiet"));
-  document.getElementById("notices").append(notice);
+  all.append(notice);
+  if (all.children.length > NOTICES_MAX) (all.querySelector(".good") ?? all.firstChild).remove();
   if (tone === "good") setTimeout(() => notice.remove(), NOTICE_MS);
 }
 
-function field({ name, label, hint, choices, ...attributes }) {
-  const control = choices
-    ? h("select", { name }, choices.map(([value, text]) => h("option", { value }, text)))
-    : h("input", { name, required: true, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...attributes });
-  return h("label", h("span", label), control, hint && h("small", message(hint)));
+/** `choices` makes a menu, of values or of pairs of a value and its text. `suggestions` only offer values. */
+function control({ choices, suggestions, optional, ...attributes }) {
+  const { type, value, id } = attributes;
+  if (choices) {
+    const pairs = choices.map(choice => (Array.isArray(choice) ? choice : [choice, choice]));
+    return h(
+      "select",
+      { ...attributes, value: null },
+      pairs.map(([own, text]) => h("option", { value: own, selected: own === value }, text)),
+    );
+  }
+  if (type === "checkbox") return h("input", attributes);
+  const typing = {
+    required: !optional,
+    autocomplete: type === "password" ? "new-password" : "off",
+    autocapitalize: "off",
+    spellcheck: "false",
+  };
+  if (type === "lines") return h("textarea", { ...typing, ...attributes, type: null });
+  const offers =
+    suggestions &&
+    h(
+      "datalist",
+      { id: `${id}-list` },
+      suggestions.map(own => h("option", { value: own })),
+    );
+  return [h("input", { ...typing, list: offers?.id, ...attributes }), offers];
 }
 
-/** Shows a form until `submit` has succeeded or the user cancels. Resolves to whether it has succeeded. */
-export function ask({ title, text, content, fields = [], verb, isDangerous, submit }) {
-  const problem = h("div", { role: "alert" });
-  const confirm = h(isDangerous ? "button.danger" : "button.primary", { type: "submit" }, verb);
-  const cancel = button("Cancel", null, () => dialog.close());
-  const onsubmit = async event => {
-    event.preventDefault();
-    // The keyboards of phones add a space after a word.
-    const trim = ([name, value]) => [name, name === "secret" ? value : value.trim()];
-    const values = [...new FormData(event.target)].map(trim).filter(([, value]) => value !== "");
-    problem.replaceChildren();
-    [confirm.disabled, confirm.textContent, cancel.textContent] = [true, "Working…", "Hide"];
-    try {
-      await submit(Object.fromEntries(values));
-      dialog.close("done");
-    } catch (error) {
-      if (dialog.open) problem.append(alert("bad", error.message));
-      else notify("bad", `${title}: ${error.message}`);
-    }
-    [confirm.disabled, confirm.textContent, cancel.textContent] = [false, verb, "Cancel"];
-    reload();
-  };
-  const heading = h("h2", title);
-  const form = h("form", { onsubmit }, heading, text && h("p", message(text)), content, fields.map(field), problem, h("footer", cancel, confirm));
-  const dialog = h("dialog", { "aria-label": title }, form);
-  document.body.append(dialog);
-  dialog.showModal();
-  return new Promise(resolve =>
-    dialog.addEventListener("close", () => {
-      dialog.remove();
-      resolve(dialog.returnValue === "done");
-    }),
+function field({ label, hint, when, ...rest }) {
+  const id = `field-${++lastId}`;
+  return h(
+    rest.type === "checkbox" ? "div.field.check" : "div.field",
+    h("label", { for: id }, label, rest.optional && h("span.note", " (optional)")),
+    control({ id, "aria-describedby": hint ? `${id}-hint` : null, ...rest }),
+    hint && h("small", { id: `${id}-hint` }, message(hint)),
   );
 }
 
-export async function logIn() {
-  let session;
-  try {
-    session = await api.get("session");
-  } catch (error) {
-    return notify("bad", error.message);
-  }
-  if (!session.login_possible) {
-    return notify("warn", "Logins from other hosts need TLS. Start `pstorage web` with `--tls-cert`, or use an SSH tunnel.");
-  }
-  const label = session.has_password ? "Cluster password or token" : "Token";
-  const hint = `To get a token, run \`pstorage -c ${session.cluster} web token create NAME\` on the dashboard's host.`;
-  const isToken = secret => !session.has_password || /^\s*pst_[0-9a-f]{64}\s*$/.test(secret);
-  return ask({
-    title: `Log in to ${session.cluster}`,
-    fields: [{ name: "secret", label, hint, type: "password", autocomplete: "current-password" }],
-    verb: "Log in",
-    submit: ({ secret }) => api.logIn(isToken(secret) ? { token: secret } : { password: secret }),
-  });
+function valueOf(input) {
+  if (input.type === "checkbox") return input.checked;
+  if (input.type === "file") return input.files[0];
+  // The keyboards of phones add a space after a word.
+  return (input.type === "password" ? input.value : input.value.trim()) || undefined;
 }
 
-/** Returns a click handler that asks for a login and a confirmation, and sends the fields and `body` to `route`.
- * With `next`, that gets the result and the fields once the dialog has closed, instead of a notice. */
-export const action = ({ method = "POST", route, body, done, next, ...dialog }) => async () => {
-  if (!api.isLoggedIn() && !(await logIn())) return;
-  let outcome;
-  const submit = async fields => {
-    const values = { ...fields, ...body };
-    const result = await api.call(method, route, values).catch(async error => {
-      if (error.status !== 401) throw error;
-      if (!(await logIn())) throw new Error("The session has ended, and nothing was changed. Log in again.");
-      return api.call(method, route, values);
-    });
-    outcome = [result, values];
-    // Further lines suggest commands.
-    if (!next) notify("good", done ?? result.message.split("\n")[0]);
-    result.warnings.forEach(warning => notify("warn", warning));
+/** Shows a form until `submit` has succeeded or the user cancels. Resolves to whether it has succeeded.
+ *
+ * A field with `when` is shown only while that holds for the values of the fields before it. `preview` draws what follows
+ * from the values, and `isReady` says whether they may be submitted. Without `submit`, the dialog only informs. */
+export function ask({ title, text, content, fields = [], preview, isReady, verb, isDangerous, submit }) {
+  const all = fields.filter(Boolean).map(own => ({ ...own, element: field(own) }));
+  const [problem, previewed] = [h("div", { role: "alert" }), h("div.page")];
+  const confirm = h(isDangerous ? "button.danger" : "button.primary", { type: "submit" }, verb);
+  const cancel = button(submit ? "Cancel" : "Close", null, () => dialog.close());
+  let isWorking = false;
+  const read = () => {
+    const values = {};
+    for (const { name, when, element } of all) {
+      const input = element.querySelector("[name]");
+      element.hidden = input.disabled = when ? !when(values) : false;
+      if (!input.disabled) values[name] = valueOf(input);
+    }
+    update(previewed, h("div", preview?.(values)));
+    confirm.setAttribute("aria-disabled", isWorking || isReady?.(values) === false);
+    return values;
   };
-  if ((await ask({ ...dialog, submit })) && outcome) await next?.(...outcome);
-};
+  const setWorking = value => {
+    [isWorking, confirm.textContent, cancel.textContent] = value ? [true, "Working…", "Hide"] : [false, verb, "Cancel"];
+    read();
+  };
+  let finish;
+  const onsubmit = async event => {
+    event.preventDefault();
+    const values = read();
+    if (!submit || confirm.getAttribute("aria-disabled") === "true") return;
+    problem.replaceChildren();
+    setWorking(true);
+    try {
+      await submit(values);
+      finish(true);
+    } catch (error) {
+      setWorking(false);
+      problem.append(alert("bad", error.message));
+      problem.scrollIntoView({ block: "center" });
+      if (dialog.open) return;
+      notify("bad", `${title}: ${error.message}`);
+      finish(false);
+    } finally {
+      reload();
+    }
+  };
+  const parts = [h("h2", title), text && h("p", message(text)), content, all.map(own => own.element), previewed, problem];
+  const dialog = h(
+    "dialog",
+    { "aria-label": title },
+    h("form", { onsubmit, oninput: read }, parts, h("footer", cancel, submit && confirm)),
+  );
+  read();
+  document.body.append(dialog);
+  dialog.showModal();
+  const first = dialog.querySelector("[name]:enabled") ?? (isDangerous || !submit ? cancel : confirm);
+  first.focus();
+  first.select?.();
+  return new Promise(resolve => {
+    finish = hasSucceeded => {
+      dialog.close();
+      dialog.remove();
+      resolve(hasSucceeded);
+    };
+    // A hidden dialog still delivers its result, which may be a secret that is shown only once.
+    dialog.addEventListener("close", () => (isWorking ? dialog.remove() : finish(false)));
+  });
+}

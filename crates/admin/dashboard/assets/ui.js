@@ -1,83 +1,16 @@
-// Elements, formats and the components that all pages share. Text only ever becomes text nodes.
+// The components that all pages share.
 
-const SVG_TAGS = new Set(["svg", "path", "rect", "line", "circle"]);
-const HANDLERS = ["onclick", "oninput", "onsubmit", "onpointermove", "onpointerleave"];
-const UNSAFE = /[\u0000-\u001f\u007f-\u009f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/g;
-const ROWS_MAX = 300;
+import { now, path } from "./api.js";
+import { h, redraw } from "./dom.js";
+import { UNKNOWN, duration, number, seconds, sentence, utc } from "./format.js";
 
-/** Shows control characters as the command line does, so that a name cannot reorder the text around it. */
-const visible = text => String(text).replace(UNSAFE, c => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
-
-/** Builds an element from `tag.class.class`, optional attributes, and children. */
-export function h(selector, ...children) {
-  const [tag, ...classes] = selector.split(".");
-  const element = SVG_TAGS.has(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
-  if (classes.length) element.setAttribute("class", classes.join(" "));
-  for (const [name, value] of Object.entries(children[0]?.constructor === Object ? children.shift() : {})) {
-    if (HANDLERS.includes(name)) element[name] = value;
-    else if (value != null && value !== false) element.setAttribute(name, value === true ? "" : value);
-  }
-  const shown = children.flat(Infinity).filter(child => child != null && child !== false && child !== "");
-  element.append(...shown.map(child => (child instanceof Node ? child : visible(child))));
-  return element;
-}
-
-/** Updates the children of `current` in place, which keeps the focus, the selection and what is being typed. */
-export function update(current, wanted) {
-  const children = [...wanted.childNodes];
-  children.forEach((next, index) => {
-    const old = current.childNodes[index];
-    if (!old) return current.append(next);
-    if (old.nodeName !== next.nodeName || old.id !== next.id) return old.replaceWith(next);
-    if (old.nodeType === Node.TEXT_NODE) return old.data === next.data || (old.data = next.data);
-    const isStale = name => !next.hasAttribute(name) && name !== "open";
-    old.getAttributeNames().filter(isStale).forEach(name => old.removeAttribute(name));
-    for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-    HANDLERS.forEach(name => (old[name] = next[name]));
-    update(old, next);
-  });
-  while (current.childNodes.length > children.length) current.lastChild.remove();
-}
-
-export const redraw = () => dispatchEvent(new Event("redraw"));
-export const reload = () => dispatchEvent(new Event("reload"));
-
-export const UNKNOWN = "–";
-export const number = n => Math.round(n).toLocaleString("en");
-export const count = (n, noun) => `${number(n)} ${noun}${n === 1 ? "" : "s"}`;
-export const sum = (items, value) => items.reduce((total, item) => total + value(item), 0);
-/** Capitalises an ordinary first word, but not a name such as `iSCSI`, `vm1` or `db:`. */
-export const sentence = text => text.replace(/^[a-z](?=[a-z-]*(?:[ ,.]|$))/, letter => letter.toUpperCase());
-export const short = n => String(Number(n.toFixed(n >= 100 ? 0 : n >= 10 ? 1 : 2)));
-
-export function bytes(n) {
-  const power = Math.min(Math.max(Math.floor(Math.log2(Math.abs(n)) / 10), 0), 6);
-  return `${short(n / 1024 ** power)}\u00a0${["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power]}`;
-}
-
-export const latency = seconds => (seconds >= 1 ? `${short(seconds)}\u00a0s` : `${short(seconds * 1000)}\u00a0ms`);
-
-export function duration(seconds) {
-  const [size, unit] = [[86_400, "day"], [3600, "hour"], [60, "minute"]].find(([size]) => seconds >= 1.5 * size) ?? [1, "second"];
-  return count(Math.round(seconds / size), unit);
-}
-
-/** In UTC, like the command line and the logs. */
-export const utc = seconds => new Date(seconds * 1000).toISOString().slice(0, 19).replace("T", " ");
-
-/** The figures of a `load` object. The latency is null without operations. */
-export function rates(load) {
-  const seconds = Math.max(load.seconds, 1);
-  const operations = load.reads + load.writes + load.flushes;
-  return {
-    iops: (load.reads + load.writes) / seconds,
-    throughput: (load.read_bytes + load.write_bytes) / seconds,
-    latency: operations ? load.total_latency_us / operations / 1e6 : null,
-  };
-}
+const ROWS_PER_PAGE = 50;
 
 /** Messages put commands between backticks. */
-export const message = text => sentence(text).split("`").map((part, index) => (index % 2 ? h("code", part) : part));
+export const message = text =>
+  sentence(text)
+    .split("`")
+    .map((part, index) => (index % 2 ? h("code", part) : part));
 
 const ICONS = {
   good: "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18ZM8 12.3l2.8 2.7L16 9.5",
@@ -90,6 +23,11 @@ const ICONS = {
   iscsi: "M9 3v5M15 3v5M6 8h12v4a6 6 0 0 1-12 0V8ZM12 18v3",
   ha: "M12 3 4.5 6v6c0 4.5 3 7.5 7.5 9 4.5-1.5 7.5-4.5 7.5-9V6L12 3Z",
   jobs: "M20 11a8 8 0 0 0-14.5-3.5M5 4v4h4M4 13a8 8 0 0 0 14.5 3.5M19 20v-4h-4",
+  backups: "M3 5h18v4H3zM5 9v10h14V9M10 13h4",
+  mirrors: "M4 8h15M15 4l4 4-4 4M20 16H5M9 12l-4 4 4 4",
+  settings: "M4 7h9M17 7h3M4 17h3M11 17h9M15 5a2 2 0 1 0 0 4 2 2 0 0 0 0-4ZM9 15a2 2 0 1 0 0 4 2 2 0 0 0 0-4Z",
+  snapshot: "M4 8h4l1.5-3h5L16 8h4v11H4zM12 10a3 3 0 1 0 0 6 3 3 0 0 0 0-6Z",
+  info: "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18ZM12 11v5M12 8v.1",
   events: "M8 6h12M8 12h12M8 18h12M4 6h.1M4 12h.1M4 18h.1",
 };
 
@@ -97,6 +35,8 @@ export const icon = name => h("svg.icon", { viewBox: "0 0 24 24", "aria-hidden":
 
 /** A tone is `good`, `warn`, `bad`, `info` or `idle`. It always comes with words. */
 export const badge = (tone, text) => h(`span.badge.${tone}`, text);
+/** `known` maps a state to its tone and name. A newer server may send other states. */
+export const stateBadge = (known, state) => badge(...(known[state] ?? ["idle", sentence(state)]));
 export const note = text => h("div.note", text);
 export const empty = text => h("p.empty", message(text));
 export const alert = (tone, text) => h(`div.alert.${tone}`, icon(tone), h("p", message(text)));
@@ -118,31 +58,129 @@ export function bar(parts) {
 
 export const usageTone = share => (share >= 0.95 ? "bad" : share >= 0.8 ? "warn" : "info");
 
+export function progress(label, done, total) {
+  const share = total ? Math.min(done / total, 1) : null;
+  const attributes = { role: "progressbar", "aria-label": label, "aria-valuenow": share !== null && Math.floor(100 * share) };
+  return h(share === null ? "div.waiting" : "div", attributes, bar([["info", share ?? 0.3]]));
+}
+
 export const card = (title, extra, ...body) => h("section.card", h("header", h("h2", title), h("div.tools", extra)), body);
 
-/** A column is a title, a function from a row to its cell, and an optional class. */
-export function table(columns, rows, whenEmpty) {
+/** Gives an element an identity across updates. */
+export const keyed = (id, element) => Object.assign(element, { id: encodeURIComponent(id) });
+
+/** `pairs` are a name and a value. Those without a value are left out. */
+export const facts = pairs =>
+  h(
+    "dl",
+    pairs.filter(([, value]) => value).map(([name, value]) => h("div", h("dt", name), h("dd", value))),
+  );
+
+/** How long ago or ahead a time is, with the exact time as its tooltip. */
+export function relative(time) {
+  const age = now() - seconds(time);
+  const text = Math.abs(age) < 10 ? "just now" : age > 0 ? `${duration(age)} ago` : `in ${duration(-age)}`;
+  return h("span", { title: `${utc(seconds(time))} UTC` }, text);
+}
+
+export const volumeLink = name => h("a", { href: path`#/volumes/${name.split("@")[0]}` }, name);
+
+/** `links` are pairs of an address and its text. */
+export const tabs = (label, current, links) =>
+  h(
+    "nav.tabs",
+    { id: "tabs", "aria-label": label },
+    links.map(([href, text]) => h("a", { href, "aria-current": href === current && "page" }, text)),
+  );
+
+/** Holds the buttons that are used less often. */
+export function menu(subject, ...items) {
+  const shown = items.flat().filter(Boolean);
+  return shown.length > 0 && h("details.menu", h("summary", { "aria-label": `More: ${subject}` }, "More"), h("div", shown));
+}
+
+function closeMenus({ type, key, target }) {
+  for (const open of document.querySelectorAll(".menu[open]")) {
+    const isDone = key === "Escape" || (type === "click" && target.closest("button"));
+    if (open.contains(target) && isDone) open.firstChild.focus();
+    if (!open.contains(target) || isDone) open.open = false;
+  }
+}
+["click", "keydown", "focusin"].forEach(type => addEventListener(type, closeMenus, true));
+
+/** Lines to copy. Browsers offer the clipboard only over TLS and on loopback, so otherwise the button selects them. */
+export function copyable(label, text) {
+  const copy = async ({ currentTarget: own }) => {
+    getSelection().selectAllChildren(own.closest(".copyable").lastChild);
+    const isCopied = await navigator.clipboard?.writeText(text).then(
+      () => true,
+      () => false,
+    );
+    own.textContent = isCopied ? "Copied" : "Selected";
+  };
+  const lines = text.split("\n").map(line => h("span", line));
+  return h("div.copyable", h("div", h("small", label), button("Copy", label, copy, ".quiet")), h("code", { tabindex: 0 }, lines));
+}
+
+/** The page that each long list shows, by the list's name. */
+const pages = new Map();
+addEventListener("hashchange", () => pages.clear());
+
+/** Returns the items on the current page of a list, and the buttons that turn the page. */
+export function paged(name, items, size = ROWS_PER_PAGE) {
+  const last = Math.max(Math.ceil(items.length / size) - 1, 0);
+  const page = Math.min(pages.get(name) ?? 0, last);
+  const turn = (text, to) => {
+    const onclick = () => pages.set(name, to) && redraw();
+    return h("button", { type: "button", "aria-label": `${text}: ${name}`, disabled: to < 0 || to > last, onclick }, text);
+  };
+  const shown = items.slice(page * size, (page + 1) * size);
+  const range = `${number(page * size + 1)} to ${number(page * size + shown.length)} of ${number(items.length)}`;
+  return [shown, last > 0 && h("div.pager", note(range), turn("Previous", page - 1), turn("Next", page + 1))];
+}
+
+/** Shows a list from its start, after its filter or its order has changed. */
+export function restartLists() {
+  pages.clear();
+  redraw();
+}
+
+/** A column is a title, a function from a row to its cell, an optional class, and optionally the content of its header.
+ * `name` is unique on the page. */
+export function table(name, columns, rows, whenEmpty, size) {
   if (!rows.length) return empty(whenEmpty);
-  const head = columns.map(([title, , style = ""]) => h(`th${style}`, { scope: "col" }, title || h("span.hidden", "Actions")));
+  const head = columns.map(([title, , style = "", header]) =>
+    h(`th${style}`, { scope: "col" }, header ?? (title || h("span.hidden", "Actions"))),
+  );
   const cell = (row, [title, value, style = ""]) => {
     const content = value(row);
     return h(`td${style}${content === UNKNOWN ? ".unknown" : ""}`, { "data-label": title }, h("div", content));
   };
-  const body = rows.slice(0, ROWS_MAX).map(row => h("tr", columns.map(column => cell(row, column))));
-  const rest = rows.length > ROWS_MAX && empty(`Showing the first ${ROWS_MAX} of ${number(rows.length)}.`);
-  return [h("table", h("thead", h("tr", head)), h("tbody", body)), rest];
+  const draw = row => {
+    const [element, key] = [
+      h(
+        "tr",
+        columns.map(column => cell(row, column)),
+      ),
+      row.id ?? row.name,
+    ];
+    return key == null ? element : keyed(`${name}-${key}`, element);
+  };
+  const [shown, pager] = paged(name, rows, size);
+  return [h("table", { "aria-label": name }, h("thead", h("tr", head)), h("tbody", shown.map(draw))), pager];
 }
 
 /** A form control whose value lives in `state[key]`. With `choices`, pairs of a value and its text, it is a menu. */
 export function filter(label, state, key, choices) {
   const oninput = event => {
     state[key] = event.target.value;
-    redraw();
+    restartLists();
   };
   const attributes = { id: `filter-${key}`, "aria-label": label, oninput };
   if (!choices) return h("input", { ...attributes, type: "search", placeholder: label, value: state[key] });
-  return h("select", attributes, choices.map(([value, text]) => h("option", { value, selected: value === state[key] }, text)));
+  return h(
+    "select",
+    attributes,
+    choices.map(([value, text]) => h("option", { value, selected: value === state[key] }, text)),
+  );
 }
-
-export const matches = (text, search) => text.toLowerCase().includes(search.trim().toLowerCase());
-export const compareNames = new Intl.Collator("en", { numeric: true }).compare;

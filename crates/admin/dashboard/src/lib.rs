@@ -7,6 +7,7 @@
 mod access;
 mod actions;
 mod api;
+mod assets;
 mod cluster;
 mod error;
 mod history;

@@ -13,26 +13,11 @@ use std::sync::Arc;
 const API: &str = "/api/v1/";
 const API_METHODS: &str = "GET, HEAD, POST, DELETE";
 const HTML: &str = "text/html; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 const INDEX: &str = include_str!("../assets/index.html");
 /// The place in [`INDEX`] for the summary that needs no JavaScript.
 const SUMMARY: &str = "<!-- summary -->";
-const ASSETS: [(&str, &str, &str); 12] = [
-    ("style.css", "text/css; charset=utf-8", include_str!("../assets/style.css")),
-    ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
-    ("app.js", SCRIPT, include_str!("../assets/app.js")),
-    ("api.js", SCRIPT, include_str!("../assets/api.js")),
-    ("charts.js", SCRIPT, include_str!("../assets/charts.js")),
-    ("dialogs.js", SCRIPT, include_str!("../assets/dialogs.js")),
-    ("ui.js", SCRIPT, include_str!("../assets/ui.js")),
-    ("overview.js", SCRIPT, include_str!("../assets/overview.js")),
-    ("cluster.js", SCRIPT, include_str!("../assets/cluster.js")),
-    ("disks.js", SCRIPT, include_str!("../assets/disks.js")),
-    ("storage.js", SCRIPT, include_str!("../assets/storage.js")),
-    ("ha.js", SCRIPT, include_str!("../assets/ha.js")),
-];
 
 pub struct Site {
     pub cluster: Arc<Cluster>,
@@ -78,8 +63,8 @@ impl Site {
                 Ok(report) => Response::new(200, JSON, report),
                 Err(why) => Response::new(503, TEXT, why + "\n"),
             },
-            path => match ASSETS.iter().find(|(name, ..)| path.strip_prefix("/assets/") == Some(name)) {
-                Some((_, content_type, content)) => Response::new(200, content_type, *content),
+            path => match path.strip_prefix("/assets/").and_then(crate::assets::find) {
+                Some((content_type, content)) => Response::new(200, content_type, content),
                 None => Response::new(404, TEXT, format!("not found; use /, /metrics, /status.json or {API}status\n")),
             },
         })
@@ -96,6 +81,7 @@ impl Site {
                 Ok(json!({}))
             }
             ("GET" | "HEAD", ["session"]) => Ok(json!({
+                "time": crate::unix_seconds(),
                 "cluster": self.cluster.name(),
                 "version": env!("CARGO_PKG_VERSION"),
                 "user": self.access.user(request)?.map(|user| user.to_string()),

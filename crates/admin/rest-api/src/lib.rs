@@ -17,6 +17,7 @@ mod route;
 mod routes;
 mod running;
 mod secrets;
+mod upload_pipe;
 mod values;
 
 pub use caller::Caller;

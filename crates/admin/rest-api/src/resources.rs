@@ -7,6 +7,7 @@ pub mod backup_targets;
 pub mod backups;
 pub mod deleted_volumes;
 pub mod encoding;
+pub mod imports;
 pub mod mirror_peers;
 pub mod mirrors;
 pub mod operations;

@@ -9,7 +9,7 @@ macro_rules! routes {
 
 use crate::caller::Needs;
 use crate::resources::{
-    attachments, backup_maintenance, backup_schedules, backup_targets, backups, deleted_volumes, encoding,
+    attachments, backup_maintenance, backup_schedules, backup_targets, backups, deleted_volumes, encoding, imports,
     mirror_peers, mirrors, operations, policies, retained, snapshots, targets, transfers, volumes,
 };
 use crate::route::Route;
@@ -38,6 +38,8 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "DELETE /volumes/{volume}", delete_volume, MANAGE, volumes::delete,
             "Delete a volume. It must be neither attached nor a LUN. It can be restored for the time of the setting \
             `volume.keep_deleted`.";
+        "GET /deletion-policy", get_deletion_policy, READ, deleted_volumes::policy,
+            "Show how long a deleted volume can be restored.";
         "GET /deleted-volumes", list_deleted_volumes, READ, deleted_volumes::list,
             "List the deleted volumes in the token's scope that can be restored.";
         "POST /deleted-volumes/{volume}/undelete", undelete_volume, MANAGE, deleted_volumes::undelete,
@@ -61,6 +63,9 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "Download a volume as a raw image. It may be inconsistent if the volume is in use.";
         "PUT /volumes/{volume}/content", import_volume, MANAGE, transfers::import,
             "Upload a raw image. It creates the volume or replaces its content, but only once it is complete.";
+        "POST /volumes/{volume}/imports", start_import, MANAGE, imports::start,
+            "Begin the upload of a disk image in any format, as a new volume. Send the file to the operation's `data`. The \
+            import fails after ten minutes without data.";
         "POST /recovery", recover_volumes, UNSCOPED, operations::recover,
             "Make volumes usable again after a restore of the metadata.";
         "GET /retained", list_retained, UNSCOPED, retained::list,
@@ -203,6 +208,8 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "List the operations that the token could have started, by id. The server remembers the last 1000.";
         "GET /operations/{id}", get_operation, READ, operations::get,
             "Show an operation.";
+        "PUT /operations/{id}/data", send_import_data, MANAGE, imports::append,
+            "Send an import's file, or a part of it. After an interruption, continue at the operation's `received`.";
         "POST /operations/{id}/cancel", cancel_operation, READ, operations::cancel,
             "Ask an operation to stop. It ends once its reads and writes in flight have completed. The token must be one \
             that could have started it.";

@@ -5,11 +5,12 @@
 use crate::caller::Needs;
 use crate::idempotency::Fingerprint;
 use crate::resources::backups::BackupReport;
+use crate::upload_pipe::UploadPipe;
 use crate::values::Time;
 use crate::{Caller, Error};
-use manage::Observer;
+use manage::{ErrorKind, Observer};
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use terminal::escape;
 
@@ -43,6 +44,8 @@ pub struct Status {
 pub struct Monitor {
     status: Mutex<Status>,
     changed: Condvar,
+    /// The source of an import.
+    pub upload: OnceLock<Arc<UploadPipe>>,
 }
 
 impl Monitor {
@@ -62,6 +65,14 @@ impl Monitor {
 
     pub fn cancel_after(&self, limit: Duration) {
         lock(&self.status).deadline = Some(Instant::now() + limit);
+    }
+
+    pub fn clear_deadline(&self) {
+        lock(&self.status).deadline = None;
+    }
+
+    pub fn is_overdue(&self) -> bool {
+        lock(&self.status).deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
     pub fn report(&self, report: BackupReport) {
@@ -94,8 +105,7 @@ impl Observer for Monitor {
     }
 
     fn is_cancelled(&self) -> bool {
-        let status = lock(&self.status);
-        status.is_cancelled || status.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+        self.is_overdue() || lock(&self.status).is_cancelled
     }
 }
 
@@ -152,6 +162,11 @@ impl Running {
     pub fn admit(self: &Arc<Self>, new: Entry) -> Result<(Arc<Entry>, Option<Slot>), Error> {
         let mut all = lock(&self.operations);
         if let Some(old) = all.iter().find(|old| old.answers(&new)) {
+            // Equal requests can be for different files, whose parts must not be mixed.
+            if new.monitor.upload.get().is_some() && new.fingerprint.is_none() {
+                let why = format!("an upload to this volume is running as operation {}; continue or cancel it", old.id);
+                return Err(Error::of(ErrorKind::Busy, why));
+            }
             return Ok((old.clone(), None));
         }
         let (slot, new) = (self.slot()?, Arc::new(new));

@@ -17,6 +17,8 @@ use tempfile::TempDir;
 const DEFAULT_PARENT: &str = "/var/tmp";
 /// Blocks of zeros of this size become holes.
 const BLOCK: usize = 64 << 10;
+/// This much stays free, or a fiftieth of a small file system. A metadata server may keep its log on the same one.
+const RESERVE: u64 = 512 << 20;
 
 pub(crate) struct Scratch<'a> {
     directory: TempDir,
@@ -46,7 +48,7 @@ impl<'a> Scratch<'a> {
                 break;
             }
             if block != [0; BLOCK] {
-                file.write_all_at(&block, length).map_err(failed)?;
+                require_space(&file).and_then(|()| file.write_all_at(&block, length)).map_err(failed)?;
             }
             length += block.len() as u64;
         }
@@ -55,6 +57,12 @@ impl<'a> Scratch<'a> {
         self.files.push(file);
         Ok(path)
     }
+}
+
+fn require_space(file: &File) -> io::Result<()> {
+    let space = rustix::fs::fstatvfs(file)?;
+    let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
+    if free < RESERVE.min(total / 50) { Err(rustix::io::Errno::NOSPC.into()) } else { Ok(()) }
 }
 
 fn link(file: &File, path: &Path) -> io::Result<()> {

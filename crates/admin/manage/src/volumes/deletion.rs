@@ -85,6 +85,11 @@ impl Volumes<'_> {
         })
     }
 
+    /// Returns how long a volume that is deleted now can be restored.
+    pub fn keep_deleted(&self) -> Result<Option<Duration>> {
+        self.0.with_link(deleted::period)
+    }
+
     /// Lists the deleted volumes that can still be restored and whose names are selected, oldest first.
     pub fn deleted(&self, is_selected: impl Fn(&str) -> bool) -> Result<Vec<DeletedVolume>> {
         let (mut inventory, mut all) = (Inventory::open(&self.0.at)?, Vec::new());

@@ -77,3 +77,15 @@ pub fn purge(call: Call, (Path(at), Query(how)): (Path<InVolume>, Query<Purge>))
     let failures = call.cluster.volumes().purge(selected)?.failures;
     failures.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
 }
+
+#[derive(Serialize, JsonSchema)]
+pub struct DeletionPolicy {
+    /// In seconds. With 0, a deletion is final.
+    keep_deleted: u64,
+}
+
+pub fn policy(call: Call, (): ()) -> Result<Json<DeletionPolicy>, Error> {
+    Ok(Json(DeletionPolicy {
+        keep_deleted: call.cluster.volumes().keep_deleted()?.map_or(0, |period| period.as_secs()),
+    }))
+}

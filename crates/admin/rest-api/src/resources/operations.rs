@@ -6,10 +6,10 @@ use super::volumes::{InVolume, require_complete};
 use crate::caller::Needs;
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Accepted, Local};
-use crate::paging::{Page, Paging};
+use crate::paging::{Limit, Page, Paging};
 use crate::routes::{MANAGE, WRITE_AND_SNAPSHOT};
 use crate::running::{Entry, Status};
-use crate::values::{FullSnapshotName, Int, OperationId, Time, VolumeName};
+use crate::values::{Cursor, FullSnapshotName, Int, OperationId, Time, VolumeName};
 use crate::{Call, Error};
 use manage::snapshots::VolumeSnapshots;
 use manage::volumes::RecoverOptions;
@@ -44,6 +44,8 @@ pub struct Operation {
     /// The bytes that have been processed, if that is known.
     done: Option<u64>,
     total: Option<u64>,
+    /// The bytes of an import that have arrived.
+    received: Option<u64>,
     /// What a conversion or a recovery has done.
     results: Vec<String>,
     /// What an operation on backups has done or found. A verification that has failed also has it.
@@ -53,7 +55,12 @@ pub struct Operation {
 }
 
 impl Operation {
-    fn new(entry: &Entry, Status { warnings, progress, result, is_cancelled, backup_report, .. }: Status) -> Operation {
+    pub(super) fn new(
+        entry: &Entry,
+        Status { warnings, progress, result, is_cancelled, backup_report, .. }: Status,
+    ) -> Operation {
+        let upload = entry.monitor.upload.get().map(|pipe| (pipe.received(), pipe.length));
+        let (received, progress) = (upload.map(|(received, _)| received), upload.or(progress));
         let ((ended, result), (done, total)) = (result.unzip(), progress.unzip());
         let (state, done, results, error) = match result {
             None => (OperationState::Running, done, Vec::new(), None),
@@ -63,7 +70,21 @@ impl Operation {
         };
         let (id, request, volume, started) =
             (entry.id.clone(), entry.request.clone(), entry.volume.clone(), entry.started);
-        Operation { id, request, volume, state, started, ended, done, total, results, backup_report, warnings, error }
+        Operation {
+            id,
+            request,
+            volume,
+            state,
+            started,
+            ended,
+            done,
+            total,
+            received,
+            results,
+            backup_report,
+            warnings,
+            error,
+        }
     }
 }
 
@@ -157,7 +178,7 @@ pub fn recover(call: Call, (Body(how), retry): (Body<Recovery>, Retry)) -> Resul
 
 #[derive(Deserialize, JsonSchema)]
 pub struct InOperation {
-    id: OperationId,
+    pub id: OperationId,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -167,15 +188,32 @@ pub struct Wait {
     wait: Option<Int<0, 60>>,
 }
 
-fn find(call: &Call, id: &str) -> Result<Arc<Entry>, Error> {
+pub(super) fn find(call: &Call, id: &str) -> Result<Arc<Entry>, Error> {
     let missing = || format!("there is no operation {id}; if the server has restarted, repeat the request");
     let found = call.running.visible_to(&call.caller).into_iter().find(|entry| entry.id == id);
     found.ok_or_else(|| Error::not_found(missing()))
 }
 
-pub fn list(call: Call, Query(paging): Query<Paging>) -> Result<Local<Page<Operation>>, Error> {
-    let all = call.running.visible_to(&call.caller).into_iter();
-    Ok(Local(paging.page(all.map(|entry| Operation::new(&entry, entry.monitor.status())), |operation| &operation.id)))
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Selection {
+    /// Leaves out those that have ended.
+    #[serde(default)]
+    running: bool,
+    /// The `next` of the previous page.
+    after: Option<Cursor>,
+    /// The most items in the page. The default is 1000.
+    limit: Option<Limit>,
+}
+
+pub fn list(
+    call: Call,
+    Query(Selection { running, after, limit }): Query<Selection>,
+) -> Result<Local<Page<Operation>>, Error> {
+    let all =
+        call.running.visible_to(&call.caller).into_iter().map(|entry| Operation::new(&entry, entry.monitor.status()));
+    let selected = all.filter(|operation| !running || operation.ended.is_none());
+    Ok(Local(Paging { after, limit }.page(selected, |operation| &operation.id)))
 }
 
 pub fn get(call: Call, (Path(at), Query(how)): (Path<InOperation>, Query<Wait>)) -> Result<Local<Operation>, Error> {

@@ -1,7 +1,8 @@
 //! The content of volumes and the streams of snapshots, which pass through the connection without being stored.
 //!
-//! Images are raw only. Other formats would need scratch space and `qemu-img`, and can name files on the server's host.
+//! Images are raw only. `imports` takes the other formats.
 
+use super::imports::import_pipe;
 use super::snapshots::InSnapshot;
 use super::volumes::{InVolume, VolumeDetails, details, require_complete, with_key};
 use crate::input::{Chunked, Data, Path, Query};
@@ -11,13 +12,13 @@ use crate::{Call, Error};
 use http_server::Response;
 use manage::ErrorKind;
 use manage::snapshots::Selection;
-use manage::volumes::{ExportOptions, Format, ImportOptions, Settings};
+use manage::volumes::{ExportOptions, Format, Settings};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::marker::PhantomData;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::thread::{self, ScopedJoinHandle};
 
 fn log<T>(call: &Call, result: Result<T, Error>) -> Result<T, Error> {
@@ -67,12 +68,7 @@ pub fn import(
     let settings = with_key(Settings::default(), &how.encryption_key)?;
     upload(call, move |call, body| {
         let ((reader, mut writer), name) = (io::pipe()?, &at.volume);
-        let path = format!("/proc/self/fd/{}", reader.as_raw_fd());
-        let run = || {
-            let (_reader, options) = (reader, ImportOptions { format: Some(Format::Raw), member: None });
-            let imported = call.cluster.volumes().import(name, path.as_ref(), &options, &settings);
-            imported.map_err(|e| Error::of(e.kind(), format!("{e:#}").replace(&format!("`{path}`"), "the body")))
-        };
+        let run = || import_pipe(&call.cluster, name, (reader, "the body"), Some(Format::Raw), &settings);
         thread::scope(|scope| {
             let import = thread::Builder::new().name("import".into()).spawn_scoped(scope, run)?;
             let broken = io::copy(body, &mut writer).err().filter(|e| e.kind() != io::ErrorKind::BrokenPipe);

@@ -1,9 +1,11 @@
 // The first page: is the data safe, is it available, what to do next; then capacity and load.
 
-import { get } from "./api.js";
-import { chart } from "./charts.js";
-import { eventTable } from "./cluster.js";
-import { bar, bytes, card, count, duration, empty, h, icon, latency, message, note, number, reload, sentence, short, sum, usageTone } from "./ui.js";
+import { chart, loadCharts } from "../charts.js";
+import { use } from "../data.js";
+import { h } from "../dom.js";
+import { bytes, count, duration, number, sentence, sum } from "../format.js";
+import { bar, card, empty, icon, message, note, usageTone } from "../ui.js";
+import { eventTable } from "./events.js";
 
 /** The tone, name and summary of each level of `status`. */
 export const LEVELS = {
@@ -12,17 +14,19 @@ export const LEVELS = {
   degraded: ["warn", "Degraded", "The cluster is degraded."],
   critical: ["bad", "Critical", "Data is unavailable or at risk."],
 };
-const RANGES = { "15m": "15 min", "1h": "1 hour", "1d": "1 day", "7d": "7 days", "30d": "30 days" };
 /** The page that shows more about a warning, by its code. */
 const RELATED_PAGES = [
   [/^(host-|cs-|mds-|node-|too-few-cs|maintenance|no-quorum|space-low|full)/, "hosts", "the hosts"],
+  [/^site-/, "hosts", "the sites"],
+  [/^backup-/, "backups", "the backups"],
+  [/^mirror-/, "mirrors", "the mirrors"],
+  [/^volume-/, "volumes", "the volumes"],
   [/^ha-/, "ha", "the resources"],
   [/^(paused|failing|no-placement|no-shard-placement|stripes-degraded)/, "jobs", "the jobs"],
   [/^(lost|encoding-failed)$/, "events", "the events"],
 ];
 const WARNINGS_PER_CODE_MAX = 2;
-
-let range = "15m";
+const period = { range: "15m", choices: ["15m", "1h", "1d", "7d", "30d"] };
 
 function answer(question, tone, headline, detail) {
   return h(`section.card.answer.${tone}`, h("h2", question), h("p.headline", icon(tone), sentence(headline)), detail);
@@ -39,7 +43,12 @@ function safety({ safe, report, erasure_coding: coding }) {
   const isWhole = report && hasAllShards && report.healthy === report.chunks && report.single === 0 && report.norm > 1;
   const tone = safe.startsWith("no") ? "bad" : safe.startsWith("unknown") ? "idle" : isWhole ? "good" : "warn";
   const [headline, reason] = split(safe);
-  return answer("Is my data safe?", tone, headline, report?.chunks === 0 && !coding?.stripes.total && isWhole ? h("p", "No chunks are stored yet.") : reason);
+  return answer(
+    "Is my data safe?",
+    tone,
+    headline,
+    report?.chunks === 0 && !coding?.stripes.total && isWhole ? h("p", "No chunks are stored yet.") : reason,
+  );
 }
 
 function availability({ available }) {
@@ -51,16 +60,28 @@ function nextSteps({ warnings, level, healthy }) {
   const question = "What should I do next?";
   if (!warnings.length) {
     if (healthy) return answer(question, "good", "Nothing", h("p", "There are no warnings."));
-    return answer(question, LEVELS[level][0], "Watch the repair", h("p", h("a", { href: "#/jobs" }, "Background jobs"), " shows its progress."));
+    return answer(
+      question,
+      LEVELS[level][0],
+      "Watch the repair",
+      h("p", h("a", { href: "#/jobs" }, "Background jobs"), " shows its progress."),
+    );
   }
   const consequences = cause => {
     const own = warnings.filter(warning => warnings[warning.cause] === cause);
-    return own.length > 0 && h("details", h("summary", "Consequences"), own.map(warning => h("p", message(`${warning.message}.`))));
+    return (
+      own.length > 0 &&
+      h(
+        "details",
+        h("summary", "Consequences"),
+        own.map(warning => h("p", message(`${warning.message}.`))),
+      )
+    );
   };
   const causes = warnings.filter(warning => warning.cause === null);
   const step = ([code, all]) => {
     const [, page, name] = RELATED_PAGES.find(([pattern]) => pattern.test(code)) ?? [];
-    const shown = all.slice(0, WARNINGS_PER_CODE_MAX).flatMap(warning => [h("p", message(`${warning.message}.`)), consequences(warning)]);
+    const shown = all.slice(0, WARNINGS_PER_CODE_MAX).map(warning => [h("p", message(`${warning.message}.`)), consequences(warning)]);
     const rest = all.length > shown.length && note(`and ${all.length - shown.length} more of this kind`);
     return h("li", shown, h("div", rest, page && h("a", { href: `#/${page}` }, `Show ${name}`), h("span.tag", code)));
   };
@@ -125,7 +146,11 @@ function redundancy({ report: r }) {
   return card(
     "Redundancy",
     note(`a write needs ${r.min} of ${count(r.norm, "replica")}`),
-    h("p.figure", h("b", number(r.chunks)), ` chunk${r.chunks === 1 ? "" : "s"}, in ${bytes(sum(r.cs, server => server.allocated))} on disk`),
+    h(
+      "p.figure",
+      h("b", number(r.chunks)),
+      ` chunk${r.chunks === 1 ? "" : "s"}, in ${bytes(sum(r.cs, server => server.allocated))} on disk`,
+    ),
     bar(states.map(([tone, , chunks]) => [tone, chunks / r.chunks])),
     h("ul.states", states.map(stateRow)),
   );
@@ -150,31 +175,17 @@ function erasureCoding({ stripes, schemes, survives, content_bytes: content, sto
   );
 }
 
-function performance(history) {
-  const choose = value => () => {
-    range = value;
-    reload();
-  };
-  const choice = ([value, text]) => h("button", { type: "button", "aria-pressed": String(value === range), onclick: choose(value) }, text);
-  const charts = [
-    { title: "IOPS", series: [["reads", "Read"], ["writes", "Write"]], format: n => (n < 100 ? short(n) : number(n)), floor: 10 },
-    { title: "Throughput", series: [["read_bytes", "Read"], ["written_bytes", "Write"]], format: n => `${bytes(n)}/s`, floor: 2 ** 20, base: 1024 },
-    { title: "Latency", series: [["latency", "Average"], ["p99_latency", "Worst p99"]], format: latency, floor: 0.001 },
-  ];
-  return [
-    h("div.heading", h("h2", "Load of all clients"), h("div.choices", { role: "group", "aria-label": "Time range" }, Object.entries(RANGES).map(choice))),
-    history ? h("div.columns.three", charts.map(options => card(options.title, null, chart(history, options)))) : empty("Loading…"),
-  ];
-}
-
-export const overview = {
+export const overviewPage = {
   title: "Overview",
-  load: () => get(`history?range=${range}`),
-  draw: (status, history) => [
-    h(status.warnings.length ? "div.answers.steps" : "div.answers", safety(status), availability(status), nextSteps(status)),
-    status.quorum && [tiles(status), h("div.columns.two", capacity(status, history), redundancy(status))],
-    status.erasure_coding && erasureCoding(status.erasure_coding),
-    performance(history),
-    status.quorum && card("Latest events", h("a", { href: "#/events" }, "All events"), eventTable(status.report.events.slice(-5).reverse())),
-  ],
+  draw(status) {
+    const history = use(`v1/history?range=${period.range}`);
+    return [
+      h(status.warnings.length ? "div.answers.steps" : "div.answers", safety(status), availability(status), nextSteps(status)),
+      status.quorum && [tiles(status), h("div.columns.two", capacity(status, history.value), redundancy(status))],
+      status.erasure_coding && erasureCoding(status.erasure_coding),
+      loadCharts("Load of all clients", history, period),
+      status.quorum &&
+        card("Latest events", h("a", { href: "#/events" }, "All events"), eventTable(status.report.events.slice(-5).reverse())),
+    ];
+  },
 };

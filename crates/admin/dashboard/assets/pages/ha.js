@@ -1,8 +1,11 @@
 // The page of the HA resources, with the reason for each placement, and of their nodes.
 
-import { get, path } from "./api.js";
-import { action } from "./dialogs.js";
-import { UNKNOWN, alert, badge, button, card, h, note, reload, sentence, table } from "./ui.js";
+import { operatorButton } from "../actions.js";
+import { get, path } from "../api.js";
+import { show, use } from "../data.js";
+import { h, reload } from "../dom.js";
+import { UNKNOWN, sentence } from "../format.js";
+import { alert, badge, button, card, note, table } from "../ui.js";
 
 const RESOURCE_TONES = { running: "good", stopped: "idle", starting: "info", stopping: "info" };
 const NODE_TONES = { online: "good", standby: "info", maintenance: "info", stopping: "info" };
@@ -16,12 +19,12 @@ const requested = new Set();
 let cache = { basis: null, until: 0, placements: new Map() };
 
 async function load() {
-  const status = await get("ha");
+  const status = await get("v1/ha");
   const basis = JSON.stringify(status);
   if (basis !== cache.basis || Date.now() > cache.until) cache = { basis, until: Date.now() + EXPLANATION_MS, placements: new Map() };
   const { placements } = cache;
   const wanted = status.resources.filter(({ name }, index) => !placements.has(name) && (index < EXPLAINED_MAX || requested.has(name)));
-  const explain = ({ name }) => get(path`ha/resources/${name}/placement`).catch(error => ({ error: error.message }));
+  const explain = ({ name }) => get(path`v1/ha/resources/${name}/placement`).catch(error => ({ error: error.message }));
   (await Promise.all(wanted.map(explain))).forEach((placement, index) => placements.set(wanted[index].name, placement));
   return { ...status, placements };
 }
@@ -42,33 +45,44 @@ function reason(resource, placement) {
   return h("details", h("summary", isElsewhere && "Planned: ", choice(first)), placement.instances.map(details));
 }
 
-function moveButton(resource, nodes) {
-  const others = nodes.filter(node => node.state === "online" && !resource.nodes.includes(node.name));
-  const move = action({
-    route: path`ha/resources/${resource.name}/move`,
-    title: `Move ${resource.name}`,
+function moveButton({ name, state, nodes: current }, nodes) {
+  const others = nodes.filter(node => node.state === "online" && !current.includes(node.name));
+  const move = () => ({
+    title: `Move ${name}`,
     text: "Unless it can migrate, it stops here and starts on the other node. No constraint is left behind.",
-    fields: [{ name: "node", label: "To", choices: [["", "The best other node"], ...others.map(node => [node.name, node.name])] }],
+    fields: [{ name: "node", label: "To", choices: [["", "The best other node"], ...others.map(node => node.name)] }],
     verb: "Move",
+    request: ({ node }) => ["POST", path`ha/resources/${name}/move`, { node }],
+    command: ({ node }) => ["ha move", name, node],
   });
-  return resource.state === "running" && button("Move", resource.name, move);
+  return state === "running" && operatorButton("Move", name, move);
 }
 
 function standbyButton({ name, state }) {
   const route = path`ha/nodes/${name}/standby`;
   if (state === "standby") {
-    const [title, done] = [`Bring ${name} online`, `Node ${name} may run resources again.`];
-    return button("Bring online", name, action({ method: "DELETE", route, title, verb: "Bring online", done }));
+    return operatorButton("Bring online", name, () => ({
+      title: `Bring ${name} online`,
+      verb: "Bring online",
+      request: () => ["DELETE", route],
+      command: () => ["ha node online", name],
+      done: `Node ${name} may run resources again.`,
+    }));
   }
-  const [title, done] = [`Put ${name} on standby`, `Standby was requested for node ${name}.`];
-  const text = "Its resources move to other nodes, or stop if no other node can run them.";
-  return button("Standby", name, action({ route, title, text, verb: "Put on standby", done }));
+  return operatorButton("Standby", name, () => ({
+    title: `Put ${name} on standby`,
+    text: "Its resources move to other nodes, or stop if no other node can run them.",
+    verb: "Put on standby",
+    request: () => ["PUT", route],
+    command: () => ["ha node standby", name],
+    done: `Standby was requested for node ${name}.`,
+  }));
 }
 
-function draw(status, { resources, nodes, controller, failures, warnings, placements }) {
+function draw({ resources, nodes, controller, failures, warnings, placements }) {
   const resourceColumns = [
     ["Resource", resource => [h("b", resource.name), note([...new Set(resource.members.map(member => member.agent))].join(", "))]],
-    ["State", resource => badge(RESOURCE_TONES[resource.state] ?? "bad", sentence(resource.state))],
+    ["State", resource => badge(RESOURCE_TONES[resource.state] ?? "bad", sentence(resource.state)), ".state"],
     ["Node", resource => resource.nodes.join(", ") || UNKNOWN],
     ["Why there", resource => reason(resource, placements.get(resource.name)), ".wide"],
     ["", resource => moveButton(resource, nodes), ".actions"],
@@ -76,8 +90,15 @@ function draw(status, { resources, nodes, controller, failures, warnings, placem
   const roles = node => [node.name === controller && "controller", node.spare && "spare"].filter(Boolean).join(", ");
   const nodeColumns = [
     ["Node", node => [h("b", node.name), note(roles(node))]],
-    ["State", node => badge(NODE_TONES[node.state] ?? "bad", sentence(node.state))],
-    ["Resources", node => resources.filter(resource => resource.nodes.includes(node.name)).map(({ name }) => name).join(", ") || "None"],
+    ["State", node => badge(NODE_TONES[node.state] ?? "bad", sentence(node.state)), ".state"],
+    [
+      "Resources",
+      node =>
+        resources
+          .filter(resource => resource.nodes.includes(node.name))
+          .map(({ name }) => name)
+          .join(", ") || "None",
+    ],
     ["", standbyButton, ".actions"],
   ];
   const failureColumns = [
@@ -87,11 +108,15 @@ function draw(status, { resources, nodes, controller, failures, warnings, placem
     ["Reason", failure => failure.reason],
   ];
   return [
-    h("div.page", warnings.map(warning => alert("warn", warning.message))),
-    card("Resources", null, table(resourceColumns, resources, "There are no resources. Add one with `pstorage ha add`.")),
-    nodes.length > 0 && card("Nodes", null, table(nodeColumns, nodes)),
-    failures.length > 0 && card("Failures", note(["cleared by ", h("code", "pstorage ha cleanup")]), table(failureColumns, failures)),
+    h(
+      "div.page",
+      warnings.map(warning => alert("warn", warning.message)),
+    ),
+    card("Resources", null, table("Resources", resourceColumns, resources, "There are no resources. Add one with `pstorage ha add`.")),
+    nodes.length > 0 && card("Nodes", null, table("Nodes", nodeColumns, nodes)),
+    failures.length > 0 &&
+      card("Failures", note(["cleared by ", h("code", "pstorage ha cleanup")]), table("Failures", failureColumns, failures)),
   ];
 }
 
-export const ha = { title: "High availability", label: "HA", load, draw };
+export const haPage = { title: "High availability", label: "HA", needsLeader: true, draw: () => show(use("ha", { load }), draw) };

@@ -1,0 +1,69 @@
+// An action on many volumes, as one request after the other. After a reload it waits, because the user may have reloaded to stop it.
+
+import { call, get, isLoggedIn } from "./api.js";
+import { notify } from "./dialogs.js";
+import { h, redraw, reload } from "./dom.js";
+import { number } from "./format.js";
+import { logIn } from "./login.js";
+import { activity, isOperation } from "./operations.js";
+import { button, message, progress } from "./ui.js";
+
+const KEY = "pstorage-batch";
+const FAILURES_SHOWN = 20;
+/** With these statuses, the remaining requests would fail too. */
+const PAUSING = [0, 401, 503, 504];
+
+let batch = JSON.parse(sessionStorage.getItem(KEY));
+let isRunning = false;
+
+function store(value) {
+  batch = value;
+  sessionStorage.setItem(KEY, JSON.stringify(batch));
+  redraw();
+}
+
+async function sendAndWait([method, route, body]) {
+  let result = await call(method, `v2/${route}`, body);
+  while (isOperation(result) && result.state === "running") result = await get(`v2/operations/${result.id}?wait=20`);
+  if (result.error) throw new Error(result.error.message);
+}
+
+async function run() {
+  if (isRunning || (!isLoggedIn() && !(await logIn()))) return;
+  const own = batch;
+  isRunning = true;
+  while (isRunning && batch === own && own.left.length > 0) {
+    // A request is never sent twice, so one that a reload interrupts stays in the list of failures.
+    const { subject, request } = own.left.shift();
+    own.failures.push(`${subject}: the outcome is unknown, because the page was reloaded`);
+    store(own);
+    const error = await sendAndWait(request).catch(error => error);
+    own.failures.splice(-1, 1, ...(error ? [`${subject}: ${error.message}`] : []));
+    isRunning = !PAUSING.includes(error?.status);
+  }
+  isRunning = false;
+  const isComplete = batch === own && own.left.length + own.failures.length === 0;
+  if (isComplete) notify("good", `${own.title}: done.`);
+  store(isComplete ? null : batch);
+  reload();
+}
+
+/** Each step has a `subject` and a `request`. */
+export function startBatch(title, steps) {
+  if (isRunning || batch?.left.length) throw new Error("Another action on several volumes has not ended. Wait for it, or stop it.");
+  store({ title, total: steps.length, left: steps, failures: [] });
+  run();
+}
+
+export function batchCard() {
+  if (!batch) return null;
+  const { title, total, left } = batch;
+  const failures = isRunning ? batch.failures.slice(0, -1) : batch.failures;
+  const [succeeded, isPaused] = [total - left.length - batch.failures.length, !isRunning && left.length > 0];
+  const detail = [
+    `${number(succeeded)} of ${number(total)} done${failures.length ? `, ${number(failures.length)} failed` : ""}${isPaused ? ", paused" : ""}`,
+    failures.slice(-FAILURES_SHOWN).map(failure => h("p.problem", message(failure))),
+  ];
+  const end = button(isRunning || isPaused ? "Stop" : "Close", title, () => store(null));
+  return activity("batch", title, progress(title, succeeded, total), detail, isPaused && button("Continue", title, run, ".primary"), end);
+}

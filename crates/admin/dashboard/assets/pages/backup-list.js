@@ -1,0 +1,111 @@
+// The backups in a target, and the actions that make, restore and delete them.
+
+import { operatorButton } from "../actions.js";
+import { list, path, session } from "../api.js";
+import { show, useList } from "../data.js";
+import { h, reload } from "../dom.js";
+import { UNKNOWN, matches, namesOf, seconds, some, utc } from "../format.js";
+import { button, card, filter, note, relative, table } from "../ui.js";
+import { every } from "../values.js";
+import { scheduleAction, targetField } from "./backup-schedules.js";
+import { describe, inGroups, instants } from "./volume-actions.js";
+
+/** A listing reads from the target, which may charge for each request. */
+const LISTING_MS = 5 * 60_000;
+const view = { backup: "" };
+
+export const backUpButton = (volumes, subject) =>
+  operatorButton("Back up", subject, async () => ({
+    title: `Back up ${describe(volumes)}`,
+    text: `A backup sends only what the target lacks, and guests keep running. ${instants(volumes)}`,
+    fields: [await targetField()],
+    verb: "Back up",
+    each: inGroups(namesOf(volumes)),
+    request: ({ target }, group) => ["POST", path`backup-targets/${target}/backups`, { volumes: group }],
+    command: ({ target }, group) => ["backup create", group, "--target", target],
+  }));
+
+function backupButtons(target, backup, only) {
+  const [id, time, names] = [backup.id.slice(0, 8), utc(seconds(backup.time)), namesOf(backup.volumes)];
+  const [route, choices] = [path`backup-targets/${target}/backups/${backup.id}`, only ? [only] : names];
+  const restore = () => ({
+    title: `Restore the backup of ${time} UTC`,
+    text: "It becomes a new volume, so no existing data changes.",
+    fields: [
+      { name: "volume", label: "Volume in the backup", choices },
+      { name: "name", label: "Name of the new volume", value: choices.length === 1 && `${choices[0]}-restored` },
+    ],
+    verb: "Restore",
+    request: values => ["POST", `${route}/restore`, values],
+    command: ({ volume, name }) => ["backup restore", volume, "--target", target, "--backup", id, "--as", name],
+  });
+  const remove = () => ({
+    title: `Delete backup ${id}`,
+    text: "The other backups stay complete. Pruning the target then frees the space.",
+    loses: `The backup of ${backup.metadata ? "the metadata" : some(names)} from ${time} UTC is lost for good.`,
+    confirm: id,
+    verb: "Delete",
+    request: () => ["DELETE", route],
+    command: () => ["backup delete", id, "--target", target],
+    done: `Deleted backup ${id}.`,
+  });
+  return [
+    names.length > 0 && operatorButton("Restore", `backup ${id}`, restore),
+    operatorButton("Delete", `backup ${id}`, remove, ".destroy"),
+  ];
+}
+
+/** `only` is the volume whose page shows the table. */
+function backupTable(target, only) {
+  const content = ({ metadata, volumes, cluster }) => [
+    metadata ? "Metadata" : some(namesOf(volumes), 3),
+    cluster !== session.cluster && note(`from cluster ${cluster}`),
+  ];
+  const columns = [
+    ["Taken", backup => [h("b", relative(backup.time)), note(`${utc(seconds(backup.time))} UTC`)]],
+    ["Backup", backup => [h("span.tag", backup.id.slice(0, 8)), only && note(`in ${target}`)], ".half"],
+    ["Content", content, ".half"],
+    ["Schedule", backup => backup.schedule ?? UNKNOWN, ".half"],
+    ["", backup => backupButtons(target, backup, only), ".actions"],
+  ];
+  const isFound = backup => only || matches([backup.id, ...namesOf(backup.volumes)].join(" "), view.backup);
+  const draw = all =>
+    table(
+      `Backups in ${target}`,
+      columns,
+      all.filter(isFound).reverse(),
+      all.length ? "No backup matches." : `There are none in ${target}.`,
+      only && 5,
+    );
+  return show(useList(path`backup-targets/${target}/backups` + (only ? path`?volume=${only}` : ""), LISTING_MS), draw);
+}
+
+function joinScheduleButton({ name, backup_schedule: current }) {
+  return operatorButton("Schedule backups", name, async () => {
+    const all = await list("v2/backup-schedules");
+    if (!all.length) return scheduleAction({ patterns: [name] }, all);
+    const choice = schedule => [schedule.name, `${schedule.name}: ${every(schedule.interval).toLowerCase()}, to ${schedule.target}`];
+    return {
+      title: `Schedule backups of ${name}`,
+      text: "Schedules whose patterns match the volume's name back it up in any case.",
+      fields: [{ name: "schedule", label: "Schedule", value: current, choices: [...all.map(choice), ["none", "None"]] }],
+      verb: "Save",
+      request: ({ schedule }) => ["PATCH", path`volumes/${name}`, { backup_schedule: schedule }],
+      command: ({ schedule }) => ["volume set", name, "--backup-schedule", schedule],
+      done: `Changed the backup schedule of ${name}.`,
+    };
+  });
+}
+
+export function volumeBackups(volume) {
+  const none = () => h("p.empty", "There is no ", h("a", { href: "#/backups" }, "backup target"), " yet.");
+  const draw = targets => (targets.length ? targets.map(target => backupTable(target.name, volume.name)) : none());
+  return card("Backups", joinScheduleButton(volume), show(useList("backup-targets", LISTING_MS), draw));
+}
+
+export const backupTargetPage = {
+  needsLeader: true,
+  needsLogin: true,
+  draw: (_, target) =>
+    card("Backups", [filter("Find a volume or backup", view, "backup"), button("Refresh", null, reload)], backupTable(target)),
+};

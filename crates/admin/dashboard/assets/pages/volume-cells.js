@@ -1,0 +1,26 @@
+// What the pages show about a volume in a few words.
+
+import { h } from "../dom.js";
+import { UNKNOWN, bytes } from "../format.js";
+import { badge, bar, note, relative } from "../ui.js";
+
+/** The worst state comes first. */
+export const HEALTH = {
+  damaged: ["bad", "Damaged"],
+  unavailable: ["bad", "Unavailable"],
+  "read-only": ["bad", "Read-only"],
+  incomplete: ["bad", "Incomplete"],
+  degraded: ["warn", "Degraded"],
+  unknown: ["idle", "Unknown"],
+  healthy: ["good", "Healthy"],
+};
+
+export function usage({ used, size, used_is_exact: isExact = true }) {
+  if (used === null) return note(`${UNKNOWN} of ${bytes(size)}`);
+  return [bar([["info", used / size]]), note(`${isExact ? "" : "at most "}${bytes(used)} of ${bytes(size)}`)];
+}
+
+export const lastBackup = ({ last_backup: time, backup_overdue: isOverdue }) => [
+  time === null ? h("span.muted", "Never") : relative(time),
+  isOverdue && h("div", badge("warn", "Overdue")),
+];

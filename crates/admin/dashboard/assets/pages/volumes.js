@@ -1,0 +1,160 @@
+// The list of volumes, with its search, its order and the actions on several volumes.
+
+import { get, hasRole, session } from "../api.js";
+import { show, use } from "../data.js";
+import { h, redraw } from "../dom.js";
+import { UNKNOWN, bytes, compareNames, count, latency, matches, number, some } from "../format.js";
+import { button, card, filter, note, restartLists, stateBadge, table, tabs, volumeLink } from "../ui.js";
+import { parseList } from "../values.js";
+import { backUpButton } from "./backup-list.js";
+import { scheduleButton, snapshotButton } from "./snapshots.js";
+import { createButton, deleteButton, limitButton, uploadButton } from "./volume-actions.js";
+import { HEALTH, lastBackup, usage } from "./volume-cells.js";
+
+const RANKS = Object.keys(HEALTH);
+
+const iopsOf = ({ load }) => (load ? load.reads + load.writes : -1);
+const throughputOf = ({ load }) => (load ? load.read_bytes + load.written_bytes : -1);
+/** The lowest value comes first, and equal ones are in the order of their names. */
+const ORDERS = {
+  Health: volume => RANKS.indexOf(volume.health),
+  Volume: () => 0,
+  Used: volume => -(volume.used ?? -1),
+  IOPS: volume => -iopsOf(volume),
+  Throughput: volume => -throughputOf(volume),
+  Latency: volume => -(volume.load?.latency ?? -1),
+  "Last backup": volume => volume.last_backup ?? 0,
+};
+const SUBSETS = {
+  "All volumes": () => true,
+  "Not healthy": volume => volume.health !== "healthy",
+  "In use": volume => volume.open_by.length > 0,
+  "Not in use": volume => volume.open_by.length === 0,
+  "Never backed up": volume => volume.last_backup === null,
+  "Backup overdue": volume => volume.backup_overdue,
+};
+
+const view = { volume: "", subset: "All volumes", order: "Health", isReversed: false };
+const selected = new Set();
+
+export const volumeTabs = current =>
+  tabs("Volumes", current, [
+    ["#/volumes", "Volumes"],
+    ["#/deleted", "Deleted"],
+  ]);
+
+function owner({ owner, open_by: users }) {
+  if (!users.length) return owner ? [owner, note("not in use")] : h("span.muted", "Not in use");
+  return [
+    owner,
+    (owner ? note : String)(
+      some(
+        users.map(user => user || "unknown client"),
+        1,
+      ),
+    ),
+  ];
+}
+
+function relations({ clone_of: base, snapshots, mirror }) {
+  const all = [base && `clone of ${base}`, snapshots > 0 && count(snapshots, "snapshot"), mirror && "mirrored"].filter(Boolean);
+  return all.length > 0 && note(all.join(" · "));
+}
+
+function checkbox(label, volumes) {
+  const oninput = ({ target }) => {
+    volumes.forEach(({ name }) => (target.checked ? selected.add(name) : selected.delete(name)));
+    redraw();
+  };
+  return h("input", { type: "checkbox", "aria-label": label, checked: volumes.every(({ name }) => selected.has(name)), oninput });
+}
+
+function sortable([title, cell, style, header]) {
+  if (!ORDERS[title]) return [title, cell, style, header];
+  const isCurrent = view.order === title;
+  const onclick = () => Object.assign(view, { order: title, isReversed: isCurrent && !view.isReversed }) && restartLists();
+  const attributes = { type: "button", "aria-label": `Sort by ${title}`, "aria-pressed": String(isCurrent), onclick };
+  return [title, cell, style, h("button.sort", attributes, title, isCurrent && (view.isReversed ? " ↑" : " ↓"))];
+}
+
+function selectionBar(chosen) {
+  const subject = "selected volumes";
+  const clear = () => {
+    selected.clear();
+    redraw();
+  };
+  const buttons = [snapshotButton, backUpButton, scheduleButton, limitButton, deleteButton].map(make => make(chosen, subject));
+  return h(
+    "div.selection",
+    { id: "selection" },
+    h("b", `${number(chosen.length)} selected`),
+    buttons,
+    button("Clear", subject, clear, ".quiet"),
+  );
+}
+
+function volumeList(volumes) {
+  // Another volume may get the name of a deleted one.
+  const names = new Set(volumes.map(volume => volume.name));
+  selected.forEach(name => names.has(name) || selected.delete(name));
+  const words = parseList(view.volume);
+  const isFound = volume => words.every(word => matches([volume.name, volume.owner, ...volume.open_by].join(" "), word));
+  const [rank, shown] = [ORDERS[view.order], volumes.filter(SUBSETS[view.subset]).filter(isFound)];
+  shown.sort((a, b) => rank(a) - rank(b));
+  if (view.isReversed) shown.reverse();
+  const figure = format => volume => (volume.load && volume.open_by.length ? format(volume) : UNKNOWN);
+  const canSelect = !session.user || hasRole("operator");
+  const columns = [
+    canSelect && ["Select", volume => checkbox(`Select: ${volume.name}`, [volume]), ".select", checkbox("Select all that match", shown)],
+    ["Volume", volume => [h("b", volumeLink(volume.name)), relations(volume)], ".name"],
+    ["Health", volume => h("span", { title: volume.health_reason }, stateBadge(HEALTH, volume.health)), ".state"],
+    ["Owner", owner, ".half"],
+    ["Used", usage, ".half.usage"],
+    ["IOPS", figure(volume => [number(iopsOf(volume)), volume.load.limited && note("limited")]), ".number"],
+    ["Throughput", figure(volume => `${bytes(throughputOf(volume))}/s`), ".number"],
+    ["Latency", figure(({ load }) => (load.latency === null ? UNKNOWN : latency(load.latency))), ".number"],
+    ["Last backup", lastBackup, ".number"],
+  ];
+  // An action never reaches a volume that the search hides.
+  const chosen = shown.filter(volume => selected.has(volume.name));
+  return [
+    table(
+      "Volumes",
+      columns.filter(Boolean).map(sortable),
+      shown,
+      volumes.length ? "No volume matches." : "There are no volumes yet. Create one, or upload an image.",
+    ),
+    canSelect && chosen.length > 0 && selectionBar(chosen),
+  ];
+}
+
+const load = async route => (await get(route)).volumes.sort((a, b) => compareNames(a.name, b.name));
+const same = name => [name, name];
+
+export const volumesPage = {
+  title: "Volumes",
+  needsLeader: true,
+  needsNoStatus: true,
+  draw() {
+    const result = use("v1/volume-summaries", { load });
+    const tools = [
+      filter("Find by name or owner", view, "volume"),
+      filter("Show", view, "subset", Object.keys(SUBSETS).map(same)),
+      h(
+        "span.narrow",
+        filter(
+          "Sort by",
+          view,
+          "order",
+          Object.keys(ORDERS).map(name => [name, `Sort: ${name}`]),
+        ),
+      ),
+      uploadButton(),
+      createButton(),
+    ];
+    return [
+      volumeTabs("#/volumes"),
+      card(result.value ? count(result.value.length, "volume") : "Volumes", tools, show(result, volumeList)),
+    ];
+  },
+};

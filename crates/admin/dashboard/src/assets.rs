@@ -1,0 +1,60 @@
+//! The scripts, the style sheet and the icon, which are part of the program.
+
+macro_rules! embed {
+    ($($name:literal,)+) => { &[$(($name, include_str!(concat!("../assets/", $name)))),+] };
+}
+
+const ALL: &[(&str, &str)] = embed![
+    "actions.js",
+    "api.js",
+    "app.js",
+    "batches.js",
+    "charts.js",
+    "data.js",
+    "dialogs.js",
+    "dom.js",
+    "format.js",
+    "icon.svg",
+    "login.js",
+    "operations.js",
+    "style.css",
+    "ui.js",
+    "uploads.js",
+    "values.js",
+    "pages/backup-list.js",
+    "pages/backup-schedules.js",
+    "pages/backups.js",
+    "pages/connect.js",
+    "pages/deleted.js",
+    "pages/disks.js",
+    "pages/events.js",
+    "pages/ha.js",
+    "pages/host-actions.js",
+    "pages/hosts.js",
+    "pages/iscsi-actions.js",
+    "pages/iscsi.js",
+    "pages/jobs.js",
+    "pages/keys.js",
+    "pages/mirror-peers.js",
+    "pages/mirrors.js",
+    "pages/notifications.js",
+    "pages/overview.js",
+    "pages/settings.js",
+    "pages/snapshots.js",
+    "pages/users.js",
+    "pages/volume-actions.js",
+    "pages/volume-cells.js",
+    "pages/volume.js",
+    "pages/volumes.js",
+];
+
+/// Returns the media type and the content.
+pub fn find(name: &str) -> Option<(&'static str, &'static str)> {
+    let (_, content) = ALL.iter().find(|(own, _)| *own == name)?;
+    let media_type = match name.rsplit('.').next() {
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    Some((media_type, content))
+}
