@@ -12,8 +12,8 @@ use manage::servers::CsId;
 use manage::volumes::{Settings, parse_new_size, parse_size};
 use manage::{Cluster, Observer};
 use overview::changes::{
-    describe_cancelled, describe_created, describe_draining, describe_maintenance, describe_maintenance_ended,
-    describe_resized, describe_taken,
+    describe_cancelled, describe_candidate, describe_created, describe_draining, describe_maintenance,
+    describe_maintenance_ended, describe_replacing, describe_resized, describe_taken,
 };
 use serde_json::{Value, json};
 use std::fmt;
@@ -138,16 +138,16 @@ impl Action {
                 }
             }
             Action::CheckDisk { id, path } => {
-                let candidate = cluster.disks().check_on_host(parse_id(id, "<DISK>")?, path)?;
+                let old = parse_id(id, "<DISK>")?;
+                let candidate = cluster.disks().check_on_host(old, path)?;
                 details = json!(candidate);
-                vec![format!("{} on {} can replace the disk of chunk server {id}.", candidate.disk, candidate.host)]
+                vec![describe_candidate(&candidate, old)]
             }
             Action::ReplaceDisk { id, path, disk } => {
-                let new = cluster.disks().replace_on_host(parse_id(id, "<DISK>")?, path, disk)?;
+                let old = parse_id(id, "<DISK>")?;
+                let new = cluster.disks().replace_on_host(old, path, disk)?;
                 details = json!({ "id": new });
-                vec![format!(
-                    "Added {path} as chunk server {new}. Chunk server {id} is removed once its data has moved."
-                )]
+                vec![describe_replacing(path, new, old)]
             }
             Action::CreateToken { role } => {
                 let (role, disk) = match role.as_str() {

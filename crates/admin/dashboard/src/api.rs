@@ -115,6 +115,7 @@ pub fn query(path: &[&str], request: &Request) -> Result<Query, Failure> {
         ["ha", "resources", name, "placement"] => Query::Placement(name.into()),
         ["jobs"] => Query::Jobs,
         ["disks"] => Query::Disks,
+        ["hosts"] => Query::Hosts,
         ["hosts", name, "ok-to-stop"] => Query::OkToStop(name.into()),
         ["events"] => Query::Events(request.parameters().map(event_parameter).collect::<Result<_, _>>()?),
         _ => return Err(not_found(request)),

@@ -21,6 +21,7 @@ pub enum Query {
     Placement(String),
     Jobs,
     Disks,
+    Hosts,
     OkToStop(String),
     /// The parameters stay as they were sent, because a time may be relative.
     Events(Vec<(EventParameter, String)>),
@@ -56,6 +57,7 @@ impl Query {
             Query::Placement(name) => ha_cli::placement_json(name, &cluster.ha().explain(check_text(name)?)?),
             Query::Jobs => jobs::to_json(&cluster.jobs().status()?),
             Query::Disks => json!({ "disks": disks::to_json(&cluster.disks().list()?) }),
+            Query::Hosts => rest_api::hosts_and_upgrade(cluster)?,
             // A query may need no login.
             Query::OkToStop(host) => changes::stop_check_json(
                 &cluster.servers().check_stop(&[check_text(host)?])?,

@@ -4,6 +4,7 @@ use crate::{Context, show_progress};
 use anyhow::Result;
 use host_setup::disk::{self, AddOptions, Added, Replacement};
 use manage::volumes::KeyName;
+use overview::changes::{describe_added, describe_disk_removed};
 use overview::disks;
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -71,6 +72,17 @@ LATENCY is the mean of the last 20 seconds. SMART is one of:
   unknown   There is no current result, for example without smartctl, or behind a RAID controller."
     )]
     List,
+    /// List the block devices that the cluster does not use, and whether they can be added.
+    #[command(after_help = "Examples:
+  pstorage disk devices
+  pstorage disk devices --host host2
+
+A device is usable if it is empty, has at least 1 GiB and is not in use. Partitions are not listed, but can be added too.")]
+    Devices {
+        /// Ask the disk monitor of this host. By default, the command examines the local devices, which needs root.
+        #[arg(long, value_name = "HOST")]
+        host: Option<String>,
+    },
     /// Add directories or block devices of this host to the cluster.
     #[command(after_help = "Examples:
   pstorage disk add /dev/sdb
@@ -135,12 +147,12 @@ The encryption key KEY is the systemd credential pstorage.encryption-key.KEY, th
 output of `/etc/pstorage/encryption-key-command KEY`. It must have at least 32 bytes, as from `openssl rand -hex 32`. Keep a copy.
 A disk that stays locked at boot is tried again every 10 seconds, and its server then starts.")]
     Unlock,
-    /// Publish the SMART health of this host's disks, and replace them at the dashboard's request.
+    /// Publish the SMART health of this host's disks, and add or replace disks at the dashboard's request.
     #[command(after_help = "Example:
   pstorage disk monitor --interval 1m
 
 It needs root and smartctl 7.0 or later. With systemd, it is the unit pstorage-disks, which starts with the agent. Otherwise the
-agent runs it on hosts where `disk add` has been used.")]
+agent runs it on storage hosts where `init`, `join` or `disk add` has been used.")]
     Monitor {
         /// The time between SMART checks.
         #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_interval)]
@@ -173,6 +185,18 @@ impl Disk {
                     all => disks::lines(all).iter().for_each(|line| self.say(line)),
                 }
                 json!({ "disks": disks::to_json(&all) })
+            }
+            Command::Devices { host } => {
+                let all = match host {
+                    Some(host) => context.cluster().disks().unused_devices(host)?,
+                    None => disk::unused_devices(name)?,
+                };
+                if all.is_empty() {
+                    self.say("The host has no unused block device.");
+                } else if !self.json {
+                    disks::devices_table(&all).print();
+                }
+                disks::devices_json(&all)
             }
             Command::Add { paths, formatting, tier, address, no_password } => {
                 let mut disks = disk::check(name, paths, formatting.wipe)?;
@@ -239,7 +263,7 @@ impl Disk {
     fn report_added(&self, disk: &disk::Disk, added: Added) -> Value {
         let (path, id) = (disk.path().display(), added.id);
         self.say(&match added.is_new {
-            true => format!("Added {path} as chunk server {id}."),
+            true => describe_added(&path.to_string(), id),
             false => format!("{path} has been added already; its chunk server {id} is running."),
         });
         json!(added)
@@ -262,14 +286,7 @@ impl Disk {
                     server.repository.display()
                 ));
             } else if let Some(disk) = disk {
-                self.say(&match disk.record {
-                    Some(_) => {
-                        format!("Removed chunk server {id}. The disk monitor on {} unregisters it.", disk.host())
-                    }
-                    None => format!(
-                        "Removed chunk server {id}. To unregister it, run `pstorage disk remove {id}` on its host."
-                    ),
-                });
+                self.say(&describe_disk_removed(disk));
             } else {
                 self.say(&format!("Cluster `{name}` has no chunk server {id}, so there is nothing to remove."));
                 continue;

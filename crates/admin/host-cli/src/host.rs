@@ -92,7 +92,7 @@ impl Host {
                 context.cluster().hosts().cancel_removal(name)?;
                 match self.json {
                     true => println!("{}", json!({ "name": name, "state": "kept" })),
-                    false => println!("Host `{name}` stays in the cluster."),
+                    false => println!("{}", overview::changes::describe_host_kept(name)),
                 }
             }
             Command::Remove { name, yes, .. } => {
@@ -101,7 +101,7 @@ impl Host {
                 host["state"] = json!("removed");
                 match self.json {
                     true => println!("{host}"),
-                    false => println!("Host `{name}` is removed."),
+                    false => println!("{}", overview::changes::describe_host_removed(name)),
                 }
             }
         }

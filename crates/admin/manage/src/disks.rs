@@ -1,20 +1,22 @@
 //! The disks of the chunk servers: their health, their removal and their replacement.
 
+pub mod host_requests;
 mod removal;
 
 use crate::jobs::JobReport;
 use crate::servers::CsId;
 use crate::{Cluster, ErrorKind, Result};
-use session::bail_as;
 use session::disks::requests::{Action, Reply, Request};
 use session::disks::{self, Cache};
 use session::link::Link;
+use session::{bail_as, error_as};
 use std::collections::BTreeMap;
 use std::mem::replace;
 use std::time::{Duration, Instant};
 use volume_admin::volumes;
 use wire::status::{CsReport, CsState};
 
+pub use host_requests::{CheckedDisk, UnusedDevice};
 pub use removal::{NewDisk, is_removable};
 pub use session::disks::requests::Candidate;
 pub use session::disks::{Device, Health, Record};
@@ -82,7 +84,16 @@ fn list(link: &mut Link) -> anyhow::Result<Vec<Disk>> {
     Ok(Disk::join(&link.status()?.cs, &cache.records()))
 }
 
+fn find(link: &mut Link, id: CsId) -> anyhow::Result<Disk> {
+    let found = list(link)?.into_iter().find(|disk| disk.server.id == id);
+    found.ok_or_else(|| error_as!(NotFound, "there is no chunk server {id}; `pstorage disk list` shows the ids"))
+}
+
 impl Disks<'_> {
+    pub fn get(&self, id: CsId) -> Result<Disk> {
+        self.0.with_link(|link| find(link, id))
+    }
+
     pub fn list(&self) -> Result<Vec<Disk>> {
         self.0.with_link(list)
     }
@@ -154,14 +165,12 @@ impl Disks<'_> {
     fn ask_host(&self, cs: CsId, action: Action) -> Result<Reply> {
         self.0.require_server_key()?;
         self.0.with_link(|link| {
-            let Some(disk) = list(link)?.into_iter().find(|disk| disk.server.id == cs) else {
-                bail_as!(NotFound, "there is no chunk server {cs}; `pstorage disk list` shows the ids");
-            };
+            let disk = find(link, cs)?;
             let (request, started) = (Request::submit(link, cs, action)?, Instant::now());
             let result = loop {
                 match request.reply(link)? {
                     None if started.elapsed() > CLAIM_TIMEOUT && request.claim(link)? => {
-                        break Err(ErrorKind::Other.error(format!(
+                        break Err(ErrorKind::Busy.error(format!(
                             "the disk monitor on host {} does not respond, so nothing was changed; run `pstorage disk \
                              replace {cs} PATH` on that host",
                             disk.host()
@@ -171,7 +180,7 @@ impl Disks<'_> {
                         bail_as!(TimedOut, "host {} has not finished; see `pstorage disk list`", disk.host())
                     }
                     None | Some(Reply::Running) => link.sleep(POLL_INTERVAL)?,
-                    Some(Reply::Failed(why)) => break Err(anyhow::anyhow!("host {}: {why}", disk.host())),
+                    Some(Reply::Failed(why)) => break Err(error_as!(InvalidInput, "host {}: {why}", disk.host())),
                     Some(reply) => break Ok(reply),
                 }
             };
@@ -180,7 +189,7 @@ impl Disks<'_> {
     }
 }
 
-fn unexpected(reply: &Reply) -> crate::Error {
+fn unexpected(reply: &impl std::fmt::Debug) -> crate::Error {
     anyhow::anyhow!("unexpected reply from the disk monitor: {reply:?}").into()
 }
 

@@ -4,6 +4,7 @@
 //! such a cluster is reconfigured automatically; see `docs/internals/protocols/metadata-group.md`.
 
 mod inventory;
+mod machines;
 pub mod membership;
 mod port_checks;
 mod records;
@@ -12,8 +13,10 @@ pub mod replicas;
 mod topology;
 
 pub use inventory::{Host, HostState, assemble, is_silent};
+pub use machines::Machine;
 pub use port_checks::PortCheck;
 pub use records::{FailureDomains, Policy, Record, RecordState};
+pub use removal::RemovalPlan;
 pub use topology::{Topology, Watcher};
 
 use crate::jobs::JobReport;
@@ -51,6 +54,11 @@ impl Hosts<'_> {
     /// Fails, without changing anything, if [`Self::remove`] would refuse.
     pub fn check_removal(&self, name: &str) -> Result<Host> {
         removal::check(self.0, name)
+    }
+
+    /// Like [`Self::check_removal`], but also returns the host if its removal would be refused.
+    pub fn plan_removal(&self, name: &str) -> Result<RemovalPlan> {
+        removal::plan(self.0, name)
     }
 
     /// Removes a host's servers and its node, and revokes its key. The host may be dead. After an interruption, a second call

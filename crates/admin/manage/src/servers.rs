@@ -75,8 +75,11 @@ impl Servers<'_> {
 
     /// Waits until draining servers have been removed. Fails if the removal of one is cancelled.
     pub fn wait_until_removed(&self, ids: &[CsId], on_progress: impl FnMut(&JobReport)) -> Result<()> {
-        let follow =
-            |link: &mut Link| jobs::follow(link, &[Job::Release, Job::Trim], |r, _| are_removed(r, ids), on_progress);
+        let is_done = |report: &ClusterReport, _: &_| match are_removed(report, ids)? {
+            true => Ok(true),
+            false => self.0.observer().check_cancelled().map(|()| false),
+        };
+        let follow = |link: &mut Link| jobs::follow(link, &[Job::Release, Job::Trim], is_done, on_progress);
         self.0.with_link_within(CONNECT_TIMEOUT, follow)
     }
 

@@ -5,7 +5,8 @@ use session::bail_as;
 use session::leader::{self, Leader};
 use std::time::{Duration, Instant};
 use types::NodeId;
-use wire::admin::Request;
+use wire::admin::{Request, Support};
+use wire::hello::Release;
 
 pub use wire::admin::{MetadataStatus, ProcessVersion};
 pub use wire::hello::FEATURE_LEVEL;
@@ -54,6 +55,13 @@ impl Upgrade<'_> {
         }
         Ok((before, status))
     }
+}
+
+/// Returns the newest version among these processes and this one.
+pub fn newest(processes: &[ProcessVersion]) -> Support {
+    let own = Support { release: Release::CURRENT, level: FEATURE_LEVEL };
+    let all = processes.iter().filter_map(|process| process.support).chain([own]);
+    all.max_by_key(|support| (support.release, support.level)).unwrap_or(own)
 }
 
 /// Returns the kind of a process, and for a server its id.

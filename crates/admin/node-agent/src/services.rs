@@ -43,7 +43,7 @@ pub struct NodeServices(Sender<Update>);
 
 impl NodeServices {
     /// `ha_manager` is the command to run once the cluster has an HA configuration. With `monitors_disks`, the disk monitor runs
-    /// once this host has a disk. With `runs_backups`, the backup scheduler runs once the cluster has a backup schedule.
+    /// on a storage host. With `runs_backups`, the backup scheduler runs once the cluster has a backup schedule.
     /// With `runs_mirrors`, the mirror service runs once the cluster has a mirror peer.
     pub fn start(
         at: &ClusterSpec,
@@ -144,7 +144,7 @@ fn follow(
         let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| needs_ha_manager(at, leader));
         let manager = ha_manager.take_if(is_wanted);
         known.extend(manager.map(|command| (None, Services::from([(HA_MANAGER.into(), command)]))));
-        if monitors_disks && has_added_disks(at) {
+        if monitors_disks && (has_added_disks(at) || has_joined_for_storage(at)) {
             monitors_disks = false;
             known.push((None, Services::from([("disk monitor".into(), vec!["disk".into(), "monitor".into()])])));
         }
@@ -176,6 +176,13 @@ fn follow(
 
 fn has_added_disks(at: &ClusterSpec) -> bool {
     daemon::disk_registry::read().is_ok_and(|all| all.iter().any(|disk| at.name.as_ref() == Some(&disk.cluster)))
+}
+
+/// Such a host can get its first disk from the dashboard.
+fn has_joined_for_storage(at: &ClusterSpec) -> bool {
+    session::cluster::config_dirs().iter().any(|dir| dir.join("host.json").exists())
+        && !session::location::is_witness()
+        && at.name().and_then(require_server_key).is_ok()
 }
 
 fn needs_backup_scheduler(at: &ClusterSpec, leader: &mut Leader) -> bool {

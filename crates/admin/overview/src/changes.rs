@@ -2,6 +2,8 @@
 
 use crate::servers::format_ids;
 use anyhow::Result;
+use manage::config::{Change, Values};
+use manage::disks::{Candidate, Disk};
 use manage::servers::{Cancelled, CsId, Maintenance, Obstacle, StopCheck};
 use manage::volumes::{Resized, VolumeFile};
 use serde_json::{Value, json};
@@ -66,6 +68,44 @@ pub fn describe_maintenance(
 
 pub fn describe_maintenance_ended(ids: &[CsId]) -> String {
     format!("Maintenance ended for chunk servers: {}.", format_ids(ids))
+}
+
+pub fn describe_added(path: &str, id: CsId) -> String {
+    format!("Added {path} as chunk server {id}.")
+}
+
+pub fn describe_candidate(candidate: &Candidate, old: CsId) -> String {
+    format!("{} on {} can replace the disk of chunk server {old}.", candidate.disk, candidate.host)
+}
+
+pub fn describe_replacing(path: &str, new: CsId, old: CsId) -> String {
+    format!("{} Chunk server {old} is removed once its data has moved.", describe_added(path, new))
+}
+
+/// For a disk that its host has yet to unregister.
+pub fn describe_disk_removed(disk: &Disk) -> String {
+    let id = disk.server.id;
+    match disk.record {
+        Some(_) => format!("Removed chunk server {id}. The disk monitor on {} unregisters it.", disk.host()),
+        None => format!("Removed chunk server {id}. To unregister it, run `pstorage disk remove {id}` on its host."),
+    }
+}
+
+pub fn describe_host_removed(name: &str) -> String {
+    format!("Host `{name}` is removed.")
+}
+
+pub fn describe_host_kept(name: &str) -> String {
+    format!("Host `{name}` stays in the cluster.")
+}
+
+pub fn describe_finalized(cluster: &str, before: u8, level: u8) -> String {
+    format!("Cluster `{cluster}` is {} at feature level {level}.", if before < level { "now" } else { "already" })
+}
+
+pub fn describe_settings(changes: &[Change], values: &Values) -> Vec<String> {
+    let line = |Change { setting, .. }: &Change| format!("{} = {}", setting.name, setting.show(values.get(setting)));
+    changes.iter().map(line).chain([format!("Settings are now at version {}.", values.version)]).collect()
 }
 
 /// The result of `host ok-to-stop`. `describe` gives the message for an obstacle.

@@ -4,7 +4,7 @@ use crate::advice::Advice;
 use crate::servers::{format_ids, has_disk_failed};
 use crate::view::state_of;
 use crate::{Verdict, Warning};
-use manage::disks::{Device, Disk, Health};
+use manage::disks::{Device, Disk, Health, UnusedDevice};
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use std::collections::BTreeMap;
@@ -50,6 +50,31 @@ pub fn to_json(disks: &[Disk]) -> Value {
         })
     };
     disks.iter().map(one).collect()
+}
+
+/// The output of `disk devices --json`.
+pub fn devices_json(devices: &[UnusedDevice]) -> Value {
+    let one = |device: &UnusedDevice| {
+        let mut value = json!(device);
+        value["usable"] = json!(device.reason.is_none());
+        value
+    };
+    json!({ "devices": devices.iter().map(one).collect::<Value>() })
+}
+
+/// The output of `disk devices`.
+pub fn devices_table(devices: &[UnusedDevice]) -> Table {
+    let row = |device: &UnusedDevice| {
+        vec![
+            Cell::text(&device.path),
+            Cell::number(units::bytes(device.size), device.size as f64),
+            Cell::text(if device.rotational { "HDD" } else { "SSD" }),
+            Cell::text(device.model.as_deref().unwrap_or(UNKNOWN)),
+            Cell::text(device.serial.as_deref().unwrap_or(UNKNOWN)),
+            Cell::text(device.reason.as_ref().map_or("yes".into(), |reason| format!("no: {reason}"))),
+        ]
+    };
+    Table { columns: &["DEVICE", "SIZE", "TYPE", "MODEL", "SERIAL", "USABLE"], rows: devices.iter().map(row).collect() }
 }
 
 /// The output of `disk list`: a table, and the reasons for each health other than `ok`.

@@ -77,6 +77,40 @@ pub fn to_json(host: &Host) -> Value {
     })
 }
 
+/// Says what `host remove` would move, remove and delete.
+pub fn describe_removal(cluster: &str, host: &Host, revokes_key: bool) -> Vec<String> {
+    let disks = host.cs.iter().map(|cs| match (cs.copies, cs.alive) {
+        (1.., true) => {
+            format!("Disk {} is removed once its {} have moved to other hosts.", cs.id, units::bytes(cs.allocated))
+        }
+        (1.., false) => format!("Disk {} is removed once its data has been re-replicated from other hosts.", cs.id),
+        (0, _) => format!("Disk {} is removed once no data depends on it.", cs.id),
+    });
+    let successor =
+        if host.record.is_some() { " If the cluster needs one, a host without one creates another." } else { "" };
+    let mut all = Vec::from_iter(disks);
+    all.extend(host.mds.iter().map(|mds| format!("Metadata server {} is removed.{successor}", mds.id)));
+    all.extend(
+        host.node
+            .iter()
+            .map(|node| format!("Node `{}` is removed, and runs no HA resources or gateways any more.", node.name)),
+    );
+    all.extend(
+        revokes_key.then(|| "The host's key is revoked. To return, the host must join again with empty disks.".into()),
+    );
+    all.extend(host.is_running().then(|| match host.record {
+        Some(_) => "The host stops its pstorage services. Its disks are not erased.".into(),
+        None => "The host's other services keep running until you stop them. Its disks are not erased.".into(),
+    }));
+    if host.record.as_ref().is_some_and(|record| record.has_password) {
+        all.push(format!(
+            "The cluster password in /etc/pstorage/{cluster}.password on the host is lost. Copy it first, or set a new one with \
+             `pstorage auth change-password`."
+        ));
+    }
+    all
+}
+
 pub(crate) fn hosts_of(snapshot: &Snapshot) -> Vec<Host> {
     assemble(&snapshot.report, snapshot.nodes.as_ref(), &BTreeMap::new())
 }

@@ -65,6 +65,14 @@ fn from_form<T: Fields>(form: &str, part: &str) -> Result<T, Error> {
     deserialize(serde_urlencoded::Deserializer::new(form_urlencoded::parse(form.as_bytes())), part)
 }
 
+impl Input for () {
+    fn parse(_: &Parts) -> Result<Self, Error> {
+        Ok(())
+    }
+
+    fn describe(_: &mut Description) {}
+}
+
 pub struct Path<T>(pub T);
 
 impl<T: Fields> Input for Path<T> {

@@ -22,6 +22,7 @@ mod values;
 pub use caller::Caller;
 pub use error::Error;
 pub use openapi::document;
+pub use resources::hosts::hosts_and_upgrade;
 pub use route::Lane;
 
 use http_server::{Request, Response};

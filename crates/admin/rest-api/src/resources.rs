@@ -1,12 +1,18 @@
 //! The handlers, with the types of their requests and responses.
 
+pub mod action_result;
 pub mod attachments;
 pub mod backup_maintenance;
 pub mod backup_schedules;
 pub mod backup_targets;
 pub mod backups;
+pub mod cluster_settings;
 pub mod deleted_volumes;
+pub mod disks;
 pub mod encoding;
+pub mod ha;
+pub mod hosts;
+pub mod jobs;
 pub mod mirror_peers;
 pub mod mirrors;
 pub mod operations;
@@ -17,4 +23,5 @@ pub mod snapshots;
 pub mod target_state;
 pub mod targets;
 pub mod transfers;
+pub mod upgrade;
 pub mod volumes;

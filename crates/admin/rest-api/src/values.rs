@@ -71,6 +71,13 @@ texts! {
     OwnerName: 1..=255, "^[A-Za-z0-9][A-Za-z0-9._:/@-]*$", "host1",
         "1 to 255 letters, digits and `._-:/@`, starting with a letter or a digit";
     NodeName: 1..=64, "^[A-Za-z0-9_][A-Za-z0-9._-]*$", "host1", "a name from `pstorage node list`";
+    HostName: 1..=255, PRINTABLE, "host1", "a name from `pstorage host list`";
+    DiskPath: 2..=4096, r"^/[^\x00-\x1f\x7f-\x9f]+$", "/dev/sdb", "an absolute path, such as /dev/sdb";
+    DiskDescription: 1..=8192, r"^[^\x00]+$", "/dev/sdb (ACME HD, serial number S1, 3.6 TiB)", "the `disk` of the check";
+    SettingName: 1..=64, NAME, "cs.scrub.days", "a name from `pstorage config list`";
+    SettingText: 1..=64, PRINTABLE, "14d", "1 to 64 characters, such as 10m";
+    JobName: 1..=64, NAME, "balance", "a name from `pstorage jobs`";
+    ResourceName: 1..=255, PRINTABLE, "db", "a name from `pstorage ha status`";
     TargetName: 1..=63, "^[a-z0-9][a-z0-9.-]*$", "disks",
         "1 to 63 lower-case letters, digits, `.` and `-`, starting with a letter or a digit";
     IscsiName: 1..=223,

@@ -107,9 +107,6 @@ pub fn get_config(at: &ClusterSpec, a: &GetConfig) -> Result<()> {
 pub fn set_config(at: &ClusterSpec, a: &SetConfig) -> Result<()> {
     let changes = parse_changes(&a.changes)?;
     let values = cluster(at).config().set(&changes, a.version)?;
-    changes
-        .iter()
-        .for_each(|change| println!("{} = {}", change.setting.name, change.setting.show(values.get(change.setting))));
-    println!("Settings are now at version {}.", values.version);
+    overview::changes::describe_settings(&changes, &values).iter().for_each(|line| println!("{line}"));
     Ok(())
 }

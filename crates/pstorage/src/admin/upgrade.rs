@@ -47,10 +47,9 @@ pub fn upgrade(at: &ClusterSpec, a: &Upgrade) -> Result<()> {
         Command::Status { json: false } => print_status(name, &cluster(at).upgrade().status()?),
         Command::Finalize { yes, json } => {
             let (before, status) = Terminal::default().assuming_yes(yes).manage(at).upgrade().finalize()?;
-            match (json, before < status.level) {
-                (true, _) => println!("{}", to_json(&status)),
-                (false, true) => println!("Cluster `{name}` is now at feature level {}.", status.level),
-                (false, false) => println!("Cluster `{name}` is already at feature level {}.", status.level),
+            match json {
+                true => println!("{}", to_json(&status)),
+                false => println!("{}", overview::changes::describe_finalized(name, before, status.level)),
             }
         }
     }

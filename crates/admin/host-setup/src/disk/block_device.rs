@@ -53,6 +53,11 @@ impl BlockDevice {
         Some(BlockDevice { path: path.canonicalize().ok()?, ..BlockDevice::numbered(&number_of(path)?)? })
     }
 
+    /// Returns the devices that are not partitions.
+    pub fn all() -> impl Iterator<Item = BlockDevice> {
+        entries("/sys/block").filter_map(|dir| BlockDevice::in_sysfs(&dir)).filter(|device| device.path.exists())
+    }
+
     pub fn of_mount(mount: &Mount) -> Option<BlockDevice> {
         let by_source = || BlockDevice::at(Some(Path::new(&mount.source)).filter(|source| source.starts_with("/dev"))?);
         if mount.number.starts_with("0:") { by_source() } else { BlockDevice::numbered(&mount.number) }
@@ -79,6 +84,22 @@ impl BlockDevice {
 
     pub fn is_read_only(&self) -> bool {
         self.attribute("ro").is_some_and(|flag| flag != "0")
+    }
+
+    pub fn is_rotational(&self) -> bool {
+        self.attribute("queue/rotational").is_some_and(|flag| flag != "0")
+    }
+
+    /// False for memory, for optical drives, and for the kinds of devices as which the cluster's own volumes appear.
+    pub fn is_storage(&self, mounts: &MountTable) -> bool {
+        self.disks().iter().all(|disk| {
+            let name = disk.sysfs.file_name().unwrap_or_default().to_string_lossy();
+            let is_on_fuse =
+                |file: String| mounts.holding(Path::new(&file)).is_some_and(|mount| mount.kind.starts_with("fuse"));
+            !["ram", "zram", "sr", "fd", "nbd", "ublk"].iter().any(|prefix| name.starts_with(prefix))
+                && !disk.attribute("loop/backing_file").is_some_and(is_on_fuse)
+                && !disk.attribute("device/vendor").is_some_and(|vendor| vendor.eq_ignore_ascii_case("pstorage"))
+        })
     }
 
     /// Returns the devices that this one is built on.

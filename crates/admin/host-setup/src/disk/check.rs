@@ -57,6 +57,11 @@ impl Disk {
         (!self.signatures.is_empty()).then(|| list(&self.signatures))
     }
 
+    /// Says why a new disk may be a mistake.
+    pub(super) fn warning(&self) -> Option<String> {
+        Some(format!("`{}` {}", self.path.display(), self.doubt.as_ref()?))
+    }
+
     /// `None` for a device that has yet to be formatted.
     pub(super) fn repository(&self) -> Option<&Path> {
         let known = self.entry.as_ref().map(|entry| entry.repository.as_path());
@@ -132,7 +137,7 @@ pub fn encrypt(disks: &mut [Disk], key: KeyName) -> Result<()> {
 /// Warns of doubtful disks, and asks once before they are used or devices are formatted. Without a terminal, formatting needs
 /// `yes`.
 pub fn confirm(disks: &[Disk], yes: bool, observer: &dyn Observer) -> Result<()> {
-    let doubts = disks.iter().filter_map(|disk| Some(format!("`{}` {}", disk.path.display(), disk.doubt.as_ref()?)));
+    let doubts = disks.iter().filter_map(Disk::warning);
     let has_doubts = doubts.inspect(|doubt| observer.warn(doubt)).count() > 0;
     let describe = |disk: &Disk| match &disk.signatures[..] {
         [] => disk.to_string(),

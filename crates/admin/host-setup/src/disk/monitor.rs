@@ -2,6 +2,7 @@
 //!
 //! It is a process of its own because it needs root and may wait for a disk that hangs, unlike the servers and the agent.
 
+mod additions;
 mod requests;
 
 use super::inventory;

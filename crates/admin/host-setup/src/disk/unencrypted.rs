@@ -14,8 +14,8 @@ fn is_on_encrypted_disk(mounts: &MountTable, path: &Path) -> bool {
     existing.is_ok_and(|path| is_encrypted(mounts, &path))
 }
 
-/// Returns the mounts if this host stores some of the cluster's data on an encrypted disk. Since this serves only a warning,
-/// an unreadable file counts as empty.
+/// Returns the mounts if this host stores some of the cluster's data on an encrypted disk. An unreadable file counts as empty,
+/// because adding a disk fails on it anyway.
 fn mounts_if_host_is_encrypted(cluster: &str) -> Option<MountTable> {
     let (mounts, disks) = (MountTable::read().ok()?, disk_registry::read().unwrap_or_default());
     let mut servers = registry::read().unwrap_or_default().into_iter().filter(|server| server.cluster == cluster);
@@ -24,14 +24,18 @@ fn mounts_if_host_is_encrypted(cluster: &str) -> Option<MountTable> {
     is_host_encrypted.then_some(mounts)
 }
 
-/// Warns of each new disk that will be plain.
-pub fn warn_of_plain_disks(cluster: &str, disks: &[Disk], observer: &dyn Observer) {
-    let Some(mounts) = mounts_if_host_is_encrypted(cluster) else { return };
-    let is_plain = |disk: &&Disk| match &disk.device {
+/// Whether a new disk would hold plain text although this host has encrypted ones.
+pub(super) fn is_plain_on_encrypted_host(cluster: &str, disk: &Disk) -> bool {
+    let is_plain = |mounts: MountTable| match &disk.device {
         Some(device) => disk.needs_formatting() && !device.is_encrypted(),
         None => disk.is_new() && !is_on_encrypted_disk(&mounts, disk.path()),
     };
-    for disk in disks.iter().filter(|disk| disk.key.is_none()).filter(is_plain) {
+    disk.key.is_none() && mounts_if_host_is_encrypted(cluster).is_some_and(is_plain)
+}
+
+/// Warns of each new disk that will be plain.
+pub fn warn_of_plain_disks(cluster: &str, disks: &[Disk], observer: &dyn Observer) {
+    for disk in disks.iter().filter(|disk| is_plain_on_encrypted_host(cluster, disk)) {
         observer.warn(&format!(
             "this host has encrypted disks, but `{}` will hold plain text; to avoid that, add a block device with --encrypt",
             disk.path().display()

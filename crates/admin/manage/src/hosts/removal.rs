@@ -24,15 +24,34 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a host may take to stop its services, which includes moving its HA resources away.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// See [`Hosts::plan_removal`](super::Hosts::plan_removal).
+#[derive(Debug)]
+pub struct RemovalPlan {
+    pub host: Host,
+    pub revokes_key: bool,
+    /// Why the host cannot be removed now.
+    pub refusal: Option<crate::Error>,
+}
+
+/// Returns the host whose key this process uses.
+pub(super) fn own_host(cluster: &Cluster) -> anyhow::Result<Option<String>> {
+    Ok(keys::find(cluster.name()?)?.map(|key| key.facts.host.clone()))
+}
+
 pub(super) fn check(cluster: &Cluster, name: &str) -> Result<Host> {
+    let RemovalPlan { host, refusal, .. } = plan(cluster, name)?;
+    refusal.map_or(Ok(host), Err)
+}
+
+pub(super) fn plan(cluster: &Cluster, name: &str) -> Result<RemovalPlan> {
     cluster.require_server_key()?;
     let topology = cluster.hosts().watch()?.poll()?;
-    let host = &find(cluster, &topology, name)?;
+    let (host, own) = (&find(cluster, &topology, name)?, own_host(cluster)?);
     let checks = || -> anyhow::Result<()> {
         ensure_as!(
             InvalidInput,
-            keys::find(cluster.name()?)?.is_none_or(|key| key.facts.host != name),
-            "it is this host, whose key would be revoked; run the command on another storage host"
+            own.as_deref() != Some(name),
+            "it is this host, whose key would be revoked; run the command on another storage host, or use the dashboard there"
         );
         topology.check_not_restoring()?;
         check_quorum(&topology, host)?;
@@ -41,8 +60,8 @@ pub(super) fn check(cluster: &Cluster, name: &str) -> Result<Host> {
         }
         check_unused(cluster, &topology, host)
     };
-    checks().with_context(|| format!("cannot remove host `{name}`"))?;
-    Ok(host.clone())
+    let refusal = checks().with_context(|| format!("cannot remove host `{name}`")).err().map(Into::into);
+    Ok(RemovalPlan { host: host.clone(), revokes_key: own.is_some(), refusal })
 }
 
 /// A host whose `join` or removal was interrupted may have only a key.

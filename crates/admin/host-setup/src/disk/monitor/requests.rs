@@ -1,13 +1,13 @@
 //! Carries out the requests for this host's disks, with the checks of the commands and without `--wipe`.
 
-use super::with_session;
+use super::{additions, with_session};
 use crate::disk::mount_table::MountTable;
 use crate::disk::{Replacement, local_servers, release};
 use anyhow::{Result, bail, ensure};
 use manage::Cluster;
 use session::cluster::ClusterSpec;
 use session::disks::requests::{Action, Candidate, Reply, Request};
-use session::leader::{Leader, unexpected};
+use session::leader::{Leader, require_server_key, unexpected};
 use session::observer::Unattended;
 use session::{disks, keys};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use wire::health::DISK_REQUESTS_DIRECTORY;
 use wire::status::CsState;
 
 /// The sender of an older request has stopped waiting for it.
-const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
+pub(super) const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 /// The feature level from which every metadata server keeps client-only keys from writing requests.
 const PROTECTED_LEVEL: u16 = wire::access::ACCESS_LEVEL;
 
@@ -44,7 +44,7 @@ impl Server {
 
     pub fn poll(&mut self) -> Result<()> {
         let servers = local_servers(self.at.name()?)?;
-        if servers.is_empty() {
+        if servers.is_empty() && require_server_key(self.at.name()?).is_err() {
             return Ok(());
         }
         let answer = self.leader()?.query(&Query::DirectoryVersion { name: DISK_REQUESTS_DIRECTORY.into() })?;
@@ -55,6 +55,7 @@ impl Server {
             let (releases, others): (_, Vec<_>) =
                 all.into_iter().partition(|request| request.action == Action::Release);
             others.iter().try_for_each(|request| self.serve(request))?;
+            additions::serve_all(&self.at, &self.program, is_local)?;
             (self.version, self.releases) = (version, releases);
         }
         self.release_removed_servers()
@@ -74,24 +75,8 @@ impl Server {
     fn run(&mut self, old: CsId, action: &Action) -> Result<Reply> {
         let (Action::Check { path } | Action::Replace { path, .. }) = action else { bail!("unexpected request") };
         let instead = format!("run `pstorage disk replace {old} PATH` on this host");
-        ensure!(
-            keys::find(self.at.name()?)?.is_some(),
-            "the cluster has no password, so requests to format a disk cannot be authenticated; {instead}"
-        );
-        let level = self.leader()?.monitor().poll()?.metadata.map_or(0, |status| u16::from(status.level));
-        ensure!(
-            level >= PROTECTED_LEVEL,
-            "this needs feature level {PROTECTED_LEVEL}; finalize the upgrade, or {instead}"
-        );
         let path = Path::new(path);
-        ensure!(path.is_absolute(), "`{}` is not an absolute path, such as /dev/sdb", path.display());
-        // This also keeps a request from listing or creating files elsewhere.
-        let is_device = path.canonicalize().is_ok_and(|path| path.starts_with("/dev") && !path.is_dir());
-        ensure!(
-            is_device || MountTable::read()?.at(path).is_some_and(|mount| Path::new(&mount.source).starts_with("/dev")),
-            "`{}` is neither a block device nor the mount point of one; for another directory, {instead}",
-            path.display()
-        );
+        check_remote_use(&self.at, path, &instead)?;
         let replacement = Replacement::check(&self.at, old, path, false, None)?;
         let disk = replacement.disk.to_string();
         let Action::Replace { disk: confirmed, .. } = action else {
@@ -124,4 +109,23 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// Fails unless another host may ask to make `path` a disk. `instead` is the remedy.
+pub(super) fn check_remote_use(at: &ClusterSpec, path: &Path, instead: &str) -> Result<()> {
+    ensure!(
+        keys::find(at.name()?)?.is_some(),
+        "the cluster has no password, so requests to format a disk cannot be authenticated; {instead}"
+    );
+    let level = Leader::open(at)?.monitor().poll()?.metadata.map_or(0, |status| u16::from(status.level));
+    ensure!(level >= PROTECTED_LEVEL, "this needs feature level {PROTECTED_LEVEL}; finalize the upgrade, or {instead}");
+    ensure!(path.is_absolute(), "`{}` is not an absolute path, such as /dev/sdb", path.display());
+    // This also keeps a request from listing or creating files elsewhere.
+    let is_device = path.canonicalize().is_ok_and(|path| path.starts_with("/dev") && !path.is_dir());
+    ensure!(
+        is_device || MountTable::read()?.at(path).is_some_and(|mount| Path::new(&mount.source).starts_with("/dev")),
+        "`{}` is neither a block device nor the mount point of one; for another directory, {instead}",
+        path.display()
+    );
+    Ok(())
 }

@@ -1,0 +1,71 @@
+//! The routes for hosts, disks, upgrades, settings, HA and jobs.
+
+use super::{ADMINISTRATOR, UNSCOPED};
+use crate::resources::{cluster_settings, disks, ha, hosts, jobs, upgrade};
+use crate::route::Route;
+
+pub fn add(all: &mut Vec<Route>) {
+    routes! { all, "hosts":
+        "GET /hosts", list_hosts, UNSCOPED, hosts::list,
+            "List the machines, by name. Every server, node and client belongs to one of them.";
+        "GET /hosts/{host}", get_host, UNSCOPED, hosts::get,
+            "Show a host.";
+        "PUT /hosts/{host}/maintenance", start_maintenance, UNSCOPED, hosts::start_maintenance,
+            "Start the maintenance of a host. Its data is not re-replicated while it is offline. The response has a warning if \
+            stopping the host would interrupt the cluster. The id of a chunk server may take the place of the host.";
+        "DELETE /hosts/{host}/maintenance", end_maintenance, UNSCOPED, hosts::end_maintenance,
+            "End the maintenance of a host.";
+        "GET /hosts/{host}/removal", check_host_removal, UNSCOPED, hosts::check_removal,
+            "Show whether a host can be removed now, and what that would do.";
+        "DELETE /hosts/{host}", remove_host, ADMINISTRATOR, hosts::remove,
+            "Remove a running or dead host, with its servers, its node and its key. It is refused if data or the quorum would be \
+            lost, and for the server's own host. Cancelling the operation while replicas move keeps the host.";
+        "DELETE /hosts/{host}/removal", cancel_host_removal, ADMINISTRATOR, hosts::cancel_removal,
+            "End an unfinished removal, and keep the host.";
+    }
+    routes! { all, "disks":
+        "GET /hosts/{host}/devices", list_devices, UNSCOPED, disks::list_devices,
+            "List the block devices of a host that the cluster does not use. The host must run its disk monitor.";
+        "POST /hosts/{host}/disks/check", check_new_disk, ADMINISTRATOR, disks::check_addition,
+            "Check whether a device can be added. Nothing is changed.";
+        "POST /hosts/{host}/disks", add_disk, ADMINISTRATOR, disks::add,
+            "Format an empty device, and start a chunk server on it. A host with encrypted disks encrypts the new one too. The \
+            operation cannot be cancelled.";
+        "POST /disks/{disk}/check", check_replacement, ADMINISTRATOR, disks::check_replacement,
+            "Check whether a device of the same host can replace a disk. Nothing is changed.";
+        "POST /disks/{disk}/replace", replace_disk, ADMINISTRATOR, disks::replace,
+            "Add an empty device of the same host, and start to remove the disk.";
+        "PUT /disks/{disk}/drain", drain_disk, ADMINISTRATOR, disks::drain,
+            "Start to move all replicas off a disk. Its chunk server leaves the cluster once it is empty.";
+        "DELETE /disks/{disk}/drain", cancel_drain, ADMINISTRATOR, disks::cancel_drain,
+            "End the draining or the removal of a disk, and keep the disk.";
+        "DELETE /disks/{disk}", remove_disk, ADMINISTRATOR, disks::remove,
+            "Move the data of a working or dead disk to the others, and remove the disk. It is refused if data or redundancy \
+            would be lost. Cancelling the operation keeps the disk.";
+    }
+    routes! { all, "cluster":
+        "GET /upgrade", get_upgrade, UNSCOPED, upgrade::get,
+            "Show the feature level, and what keeps it from being raised.";
+        "POST /upgrade/finalize", finalize_upgrade, ADMINISTRATOR, upgrade::finalize,
+            "Raise the feature level to that of this server's release. The upgrade cannot be rolled back afterwards.";
+        "GET /settings", list_settings, UNSCOPED, cluster_settings::list,
+            "List the cluster's settings, by name.";
+        "PUT /settings/{setting}", change_setting, ADMINISTRATOR, cluster_settings::set,
+            "Change a setting. All servers and mounts apply it within seconds.";
+        "DELETE /settings/{setting}", reset_setting, ADMINISTRATOR, cluster_settings::reset,
+            "Restore the default of a setting.";
+        "PUT /jobs/{job}/pause", pause_job, UNSCOPED, jobs::pause,
+            "Pause a background job.";
+        "DELETE /jobs/{job}/pause", resume_job, UNSCOPED, jobs::resume,
+            "Resume a background job.";
+    }
+    routes! { all, "ha":
+        "POST /ha/resources/{resource}/move", move_resource, UNSCOPED, ha::move_resource,
+            "Move an HA resource, and wait for up to 90 s until it runs. Warning: without a `node`, a repeated request moves it \
+            again.";
+        "PUT /ha/nodes/{node}/standby", start_standby, UNSCOPED, ha::start_standby,
+            "Start to move all HA resources off a node.";
+        "DELETE /ha/nodes/{node}/standby", end_standby, UNSCOPED, ha::end_standby,
+            "Let a node run HA resources again.";
+    }
+}
