@@ -43,7 +43,7 @@ pub struct NodeServices(Sender<Update>);
 
 impl NodeServices {
     /// `ha_manager` is the command to run once the cluster has an HA configuration. With `monitors_disks`, the disk monitor runs
-    /// on a storage host. With `runs_backups`, the backup scheduler runs once the cluster has a backup schedule.
+    /// on a storage host. With `runs_backups`, the backup scheduler runs once schedules or the dashboard need it.
     /// With `runs_mirrors`, the mirror service runs once the cluster has a mirror peer.
     pub fn start(
         at: &ClusterSpec,
@@ -187,7 +187,13 @@ fn has_joined_for_storage(at: &ClusterSpec) -> bool {
 
 fn needs_backup_scheduler(at: &ClusterSpec, leader: &mut Leader) -> bool {
     at.name().and_then(require_server_key).is_ok()
-        && leader.backup_schedules().is_ok_and(|all| !all.schedules.is_empty())
+        && (leader.backup_schedules().is_ok_and(|all| !all.schedules.is_empty()) || may_need_backup_proxy(leader))
+}
+
+/// A dashboard that runs as the service user reaches a directory target only through the scheduler.
+fn may_need_backup_proxy(leader: &mut Leader) -> bool {
+    let query = Query::DirectoryVersion { name: wire::volume::backups::BACKUP_TARGETS_DIRECTORY.into() };
+    session::service_user::Account::service().is_some() && matches!(leader.query(&query), Ok(Answer::Version(Some(_))))
 }
 
 fn needs_mirror_service(at: &ClusterSpec, leader: &mut Leader) -> bool {

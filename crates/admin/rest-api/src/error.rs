@@ -100,8 +100,8 @@ impl Error {
 }
 
 /// Unlike the commands, the web server has a sandbox.
-const DIRECTORY_ADVICE: &str = "Under systemd, the web server runs as the user _pstorage with a read-only file system. Give \
-    that user the directory and add it to ReadWritePaths= of the unit pstorage-web@, or use S3";
+const DIRECTORY_ADVICE: &str = "As a service, the web server may not use directories itself. Add the target as root with \
+    `pstorage backup target add`, and check that this host runs its agent and the unit pstorage-backups";
 
 impl From<manage::Error> for Error {
     fn from(error: manage::Error) -> Error {

@@ -25,4 +25,4 @@ pub use error::{DirectoryDenied, TargetUnavailable};
 pub use metadata::{METADATA, SaveMetadata, create_metadata};
 pub use restore::VolumeBackup;
 pub use settings::VolumeSettings;
-pub use targets::{Added, NewTarget, Placement, Target, TargetSummary, Targets};
+pub use targets::{Added, NewTarget, Placement, Target, TargetSummary, Targets, serve_directories};

@@ -5,13 +5,18 @@
 
 mod cluster_records;
 mod host_files;
+mod proxy;
 mod record;
+
+pub use proxy::serve_directories;
 
 use crate::bases;
 use crate::error::classify;
+use crate::location::Location;
 use anyhow::{Context, Result};
 use backup_repository::{Id, Options, Repository};
 use backup_target::Secret;
+use proxy::Proxy;
 use record::Record;
 use session::cluster::ClusterSpec;
 use session::error::ErrorKind;
@@ -84,8 +89,18 @@ pub struct Target {
 
 impl Target {
     fn open(name: &str, record: Record, is_shared: bool, observer: Arc<dyn Observer>) -> Result<Target> {
+        Target::open_in(record.connect(observer.clone()), name, record, is_shared, observer)
+    }
+
+    fn open_in(
+        objects: Result<Arc<dyn backup_target::Target>>,
+        name: &str,
+        record: Record,
+        is_shared: bool,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Target> {
         let open = || {
-            let objects = record.connect(observer.clone())?;
+            let objects = objects?;
             let repository = Repository::open(objects.clone(), &record.password(), options()).map_err(classify)?;
             ensure_as!(
                 InvalidInput,
@@ -206,11 +221,25 @@ impl Targets {
 
     /// Opens a target of the cluster. `open` is returned instead if it has been opened with the current credentials.
     pub fn open_shared(&self, name: &str, open: Option<Target>) -> Result<Target> {
-        let record = self.read_cluster(CONNECT_TIMEOUT, |_| Ok(()))?.remove(name).ok_or_else(|| not_found(name))?;
+        let record = self.shared_record(name)?;
         match open.filter(|target| target.name == name && target.record == record) {
             Some(target) => Ok(target),
-            None => Target::open(name, record, true, self.observer.clone()),
+            None => Target::open_in(self.connect_shared(name, &record), name, record, true, self.observer.clone()),
         }
+    }
+
+    fn shared_record(&self, name: &str) -> Result<Record> {
+        self.read_cluster(CONNECT_TIMEOUT, |_| Ok(()))?.remove(name).ok_or_else(|| not_found(name))
+    }
+
+    /// The service user reaches a directory through this host's scheduler, if that runs.
+    fn connect_shared(&self, name: &str, record: &Record) -> Result<Arc<dyn backup_target::Target>> {
+        if let (Some(at), Location::Directory(_)) = (&self.at, Location::parse(&record.location)?)
+            && let Some(proxy) = Proxy::open(at.name()?, name, &record.location).map_err(classify)?
+        {
+            return Ok(Arc::new(proxy));
+        }
+        record.connect(self.observer.clone())
     }
 
     /// Returns the name of a target that the cluster stores. One that only this host has is copied there first.

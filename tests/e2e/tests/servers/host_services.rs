@@ -62,7 +62,7 @@ fn systemd_keeps_the_order_of_the_units_when_one_fails_or_crashes() {
 #[test]
 fn servers_migrate_to_the_service_user() {
     if has_root() {
-        run("service-user", include_str!("service_user.sh"));
+        run("service-user", concat!(include_str!("service_user.sh"), include_str!("directory_target.sh")));
     }
 }
 

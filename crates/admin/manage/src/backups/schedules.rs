@@ -239,6 +239,9 @@ impl Backups<'_> {
         should_stop: impl Fn() -> bool,
     ) -> Result<()> {
         let name = session::node::name(&self.0.at)?;
+        if let Err(e) = backup_volumes::serve_directories(&self.0.at) {
+            self.0.observer().warn(&format!("this host's dashboard cannot use backup targets in directories: {e:#}"));
+        }
         serve(Host { name, source: self.source(), save_metadata: Box::new(save_metadata) }, should_stop);
         Ok(())
     }

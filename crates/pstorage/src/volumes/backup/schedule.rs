@@ -204,7 +204,9 @@ fn show(cluster: &Cluster, name: &str, output: Output) -> Result<()> {
   pstorage -c mycl backup scheduler
 
 It needs a server key. With systemd, it is the unit pstorage-backups, which starts with the agent. Otherwise the agent runs it once the
-cluster has a schedule.")]
+cluster has a schedule or, if the user _pstorage exists, a target.
+
+It also reads and writes targets in directories for this host's dashboard, which may not do that itself.")]
 pub struct Scheduler {
     /// Stop when the parent process exits.
     #[arg(long)]

@@ -193,7 +193,7 @@ fn the_secrets_of_a_target_come_from_the_request_and_are_never_shown() -> Result
         wait_until("the server", TIMEOUT, || admin.get("/api/v2/backup-targets").is_ok_and(|r| r.status == 200))?;
         c.ok("volume create v --size 1M")?;
         let denied = ended(&admin, &call(&admin, &format!(r#"POST {BACKUPS} {{"volumes": ["v"]}}"#), 202)["id"]);
-        assert!(denied["error"]["message"].to_string().contains("ReadWritePaths="), "{denied}");
+        assert!(denied["error"]["message"].to_string().contains("pstorage-backups"), "{denied}");
     }
     Ok(())
 }

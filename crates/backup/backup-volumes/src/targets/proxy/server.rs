@@ -1,0 +1,143 @@
+//! The scheduler's side. Each connection has a thread, whose root directory is the target.
+
+use super::SOCKET_DIRECTORY;
+use super::messages::{self, Action, Failure, Open, PART_BYTES_MAX, Reply, Request};
+use crate::Targets;
+use crate::error::classify;
+use crate::location::Location;
+use anyhow::{Context, Result, bail};
+use backup_repository::{Id, Options, Repository};
+use backup_target::{Directory, Error, ErrorKind, Target};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use session::cluster::ClusterSpec;
+use session::observer::Unattended;
+use session::service_user::Account;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, chown, chroot};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::Arc;
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+/// As many as a dashboard has queries, actions and operations.
+const CONNECTIONS_MAX: usize = 16;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The parts of a repository that backing up and pruning change.
+const WRITABLE: [&str; 4] = ["data", "index", "locks", "snapshots"];
+
+/// Serves the cluster's directory targets to the service user until the process ends. Does nothing unless this process is root,
+/// and the host has that user.
+pub fn serve_directories(at: &ClusterSpec) -> Result<()> {
+    let user = Account::service().filter(|_| nix::unistd::geteuid().is_root());
+    let Some((user, path)) = user.zip(super::socket_path(at.name()?)) else { return Ok(()) };
+    let listen = || {
+        fs::create_dir_all(SOCKET_DIRECTORY)?;
+        fs::set_permissions(SOCKET_DIRECTORY, Permissions::from_mode(0o755))?;
+        if UnixStream::connect(&path).is_err() {
+            _ = fs::remove_file(&path);
+        }
+        let listener = UnixListener::bind(&path)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+        chown(&path, Some(user.uid), None).map(|()| listener)
+    };
+    let (listener, at) = (listen().with_context(|| format!("cannot listen on `{}`", path.display()))?, at.clone());
+    Builder::new()
+        .name("proxy".into())
+        .spawn(move || accept(&listener, &at, user))
+        .context("failed to start a thread")?;
+    Ok(())
+}
+
+fn accept(listener: &UnixListener, at: &ClusterSpec, user: Account) {
+    let mut threads: Vec<JoinHandle<_>> = Vec::new();
+    for stream in listener.incoming() {
+        let Ok(stream) = stream.inspect_err(|_| std::thread::sleep(ACCEPT_RETRY_DELAY)) else { continue };
+        threads.retain(|thread| !thread.is_finished());
+        if threads.len() < CONNECTIONS_MAX
+            && getsockopt(&stream, PeerCredentials).is_ok_and(|peer| peer.uid() == user.uid)
+        {
+            let at = at.clone();
+            threads.extend(Builder::new().name("proxy".into()).spawn(move || serve(stream, &at)));
+        }
+    }
+}
+
+fn serve(mut stream: UnixStream, at: &ClusterSpec) -> io::Result<()> {
+    let (Open { target }, _) = messages::receive(&mut stream)?;
+    let directory = match enter(at, &target) {
+        Ok(directory) => directory,
+        Err(e) => return messages::send(&mut stream, &Reply::Err(Failure::Other(format!("{e:#}"))), &[]),
+    };
+    messages::send(&mut stream, &Reply::Ok(()), &[])?;
+    loop {
+        let (request, data) = messages::receive(&mut stream)?;
+        match run(&directory, &request, &data) {
+            Ok(data) => messages::send(&mut stream, &Reply::Ok(()), &data)?,
+            Err(e) => messages::send(&mut stream, &Reply::Err(e.kind.into()), &[])?,
+        }
+    }
+}
+
+/// Makes the target the root directory of this thread, so that no symbolic link leads out of it. The repository is checked only
+/// afterwards, when the path can no longer be exchanged.
+fn enter(at: &ClusterSpec, name: &str) -> Result<Arc<Directory>> {
+    let record = Targets::new(at, Arc::new(Unattended)).shared_record(name)?;
+    let Location::Directory(path) = Location::parse(&record.location)? else { bail!("the target is not a directory") };
+    let options = Options::new(&session::host_name());
+    unshare(CloneFlags::CLONE_FS).context("the backup scheduler cannot confine itself to the directory")?;
+    match chroot(path).and_then(|()| std::env::set_current_dir("/")) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => bail!(ErrorKind::MissingDirectory),
+        result => result.context("the backup scheduler cannot enter the directory")?,
+    }
+    let directory = Arc::new(Directory::new("/"));
+    Repository::open(directory.clone(), &record.password(), options).map_err(classify)?;
+    Ok(directory)
+}
+
+/// The directory may hold other files beside the repository. Its keys and its configuration are only read.
+fn is_allowed(Request { name, action }: &Request) -> bool {
+    let top = name.split('/').next().unwrap_or_default();
+    let is_object = name.rsplit(['/', '-']).next().is_some_and(|id| id.parse::<Id>().is_ok());
+    let is_readable = WRITABLE.contains(&top) || top == "keys";
+    match action {
+        Action::Create | Action::Delete => is_object && WRITABLE.contains(&top),
+        Action::Read { .. } => is_object && is_readable || name == "config",
+        Action::ReadRange { length, .. } => is_object && is_readable && *length <= PART_BYTES_MAX,
+        Action::List => is_readable,
+        Action::RemovePartialUploads => true,
+    }
+}
+
+fn run(directory: &Directory, request: &Request, data: &[u8]) -> Result<Vec<u8>, Error> {
+    let (name, no_data) = (&request.name, |()| Vec::new());
+    match request.action {
+        _ if !is_allowed(request) => Err(ErrorKind::AccessDenied.at(name)),
+        Action::Create => directory.create(name, data).map(no_data),
+        Action::Read { limit } => directory.read(name, limit.min(PART_BYTES_MAX)),
+        Action::ReadRange { offset, length } => directory.read_range(name, offset, length),
+        Action::List => {
+            let all = Vec::from_iter(directory.list(name)?.into_iter().map(|object| (object.name, object.size)));
+            serde_json::to_vec(&all).map_err(|e| ErrorKind::Io(e.into()).at(name))
+        }
+        Action::Delete => directory.delete(name).map(no_data),
+        Action::RemovePartialUploads => directory.remove_partial_uploads().map(no_data),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_objects_of_the_repository_can_be_written() {
+        let root = tempfile::tempdir().unwrap();
+        let can_create = |name: &str| {
+            let request = Request { name: name.replace("ID", &"ab".repeat(32)), action: Action::Create };
+            run(&Directory::new(root.path()), &request, b"x").is_ok()
+        };
+        assert!(["data/ab/ID", "locks/damage-ID", "snapshots/ID"].into_iter().all(can_create));
+        assert!(!["config", "keys/ID", "ID", "data/notes", "data/../ID", "other/ID"].into_iter().any(can_create));
+    }
+}
