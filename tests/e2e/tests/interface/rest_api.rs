@@ -1,6 +1,7 @@
 //! The REST API on real clusters. The soak test `rest-api` adds generated requests, a generated client, and faults.
 
 mod backups;
+mod cluster;
 mod mirrors;
 
 use crate::web::{cluster, start_web};

@@ -12,6 +12,7 @@ mod fixture;
 mod host_services;
 mod host_stop;
 mod hosts;
+mod hosts_api;
 mod manual;
 mod operator;
 mod security;

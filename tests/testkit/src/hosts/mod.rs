@@ -23,6 +23,7 @@ mod namespaces;
 mod operator;
 mod shell;
 pub mod slow_link;
+mod spare_disk;
 mod worker;
 
 pub use cluster::{Cluster, move_repository};
@@ -33,6 +34,7 @@ pub use namespaces::Namespaces;
 pub use operator::{Operator, PASSWORD};
 pub use shell::{Shell, ShellOutput};
 pub use slow_link::SlowLink;
+pub use spare_disk::SpareDisk;
 pub use worker::WorkerProcess;
 
 use anyhow::{Context, Result};

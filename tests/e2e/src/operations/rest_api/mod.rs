@@ -86,7 +86,7 @@ fn client(f: &mut Fixture) -> Result<String> {
 }
 
 /// The cluster has no agent, so no generated portal is ever opened. No backup target or mirror peer is added, because the server would contact
-/// its generated location.
+/// its generated location. The routes for disks are left out, because they would name devices of this machine.
 fn schemathesis(f: &mut Fixture) -> Result<String> {
     // The document's examples name these.
     f.c.sh("pstorage volume create vm1 --size 1M --access exclusive; pstorage volume snapshot vm1@monday")?;
@@ -110,7 +110,7 @@ fn schemathesis(f: &mut Fixture) -> Result<String> {
         fs::write(f.c.path("schemathesis.toml"), [include_str!("schemathesis.toml"), configuration].concat())?;
         let (Fixture { url, token, .. }, log) = (&*f, f.c.path(&format!("{name}.log")));
         f.python(&format!(
-            "exec schemathesis run {url}/api/v2/openapi.json -H 'Authorization: Bearer {token}' --checks all {options} \
+            "exec schemathesis run {url}/api/v2/openapi.json --exclude-tag disks -H 'Authorization: Bearer {token}' --checks all {options} \
              --max-examples 20 --request-timeout 130 --continue-on-failure --no-color > {log:?} 2>&1"
         ))
         .with_context(|| format!("see {}", log.display()))?;
