@@ -46,6 +46,7 @@ const TESTS: &[Requirement] = &[
     ("/lib/systemd/systemd", "systemd", "testing the order of the units"),
     ("jq", "jq", "reading JSON in scripts"),
     ("restic", "restic", "checking backups independently"),
+    ("chromium", "chromium", "dashboard tests"),
 ];
 const END_TO_END: &[Requirement] = &[
     ("/usr/share/postgresql-common/supported-versions", "postgresql", "database tests"),
@@ -80,7 +81,7 @@ const END_TO_END: &[Requirement] = &[
     ("tmux", "tmux", "terminal tests"),
     ("/usr/share/doc/python3-venv", "python3-venv", "REST API tests"),
     ("promtool", "prometheus", "alert tests"),
-    ("chromium", "chromium", "dashboard tests"),
+    ("npm", "npm", "fetching the accessibility checker"),
 ];
 const KUBERNETES_NODES: &[Requirement] = &[
     ("containerd", "containerd", "Kubernetes nodes"),

@@ -126,7 +126,7 @@ const TESTS: &[(&str, Run)] = &[
     ("alerts", EndToEnd("alerts")),
     ("hanging-disk", Cargo("test --package e2e --test servers -- --ignored --nocapture a_hanging_disk")),
     ("warnings", Cargo("test --package e2e --test servers -- --ignored --nocapture warnings::")),
-    ("dashboard", EndToEnd("dashboard")),
+    ("dashboard", Cargo("test --package e2e --test dashboard -- --ignored --nocapture --test-threads 1")),
     ("debian-package", EndToEnd("debian-package")),
     ("discovery", EndToEnd("discovery")),
     ("drain", EndToEnd("drain")),

@@ -174,9 +174,6 @@ enum Command {
     /// promtool accepts the metrics and the rules, and Prometheus raises the right alerts.
     #[command(name = "alerts")]
     Alerts(Flags),
-    /// Chromium drives every page and action of the dashboard. With --keep, the screenshots stay.
-    #[command(name = "dashboard")]
-    Dashboard(Flags),
     /// schemathesis and a generated client accept the REST API, and it copes with many volumes and with faults.
     #[command(name = "rest-api")]
     RestApi(Flags),
@@ -334,7 +331,6 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::VolumePowerLoss(flags) => run_test(name, flags, volumes::power_loss::run),
         Command::AdminCommands(flags) => run_test(name, flags, operations::admin_commands::run),
         Command::Alerts(flags) => run_test(name, flags, operations::alerts::run),
-        Command::Dashboard(flags) => run_test(name, flags, operations::dashboard::run),
         Command::RestApi(flags) => run_test(name, flags, operations::rest_api::run),
         Command::DebianPackage(flags) => run_test(name, flags, operations::debian_package::run),
         Command::EncryptedDisks(flags) => run_test(name, flags, operations::encrypted_disks::run),

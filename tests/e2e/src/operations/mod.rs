@@ -2,7 +2,6 @@
 
 pub mod admin_commands;
 pub mod alerts;
-pub mod dashboard;
 pub mod debian_package;
 pub mod discovery;
 pub mod drain;

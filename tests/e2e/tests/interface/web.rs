@@ -1,4 +1,4 @@
-//! The dashboard's API on real clusters: actions, logins and TLS. The soak test `dashboard` drives the pages.
+//! The dashboard's API on real clusters: actions, logins and TLS. The tests in `tests/dashboard` drive the pages.
 
 use crate::fixture::program;
 use anyhow::Result;

@@ -4,12 +4,14 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
+use testkit::process::wait_until;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
+const CLICK_ATTEMPTS: usize = 10;
 
 /// Chromium resolves no name, and makes no request of its own.
 const FLAGS: [&str; 11] = [
@@ -37,7 +39,16 @@ pub struct Screen {
 pub const DESKTOP: Screen = Screen { name: "desktop", width: 1360, height: 860, scale: 1 };
 pub const PHONE: Screen = Screen { name: "phone", width: 390, height: 844, scale: 2 };
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Network {
+    Fast,
+    Slow,
+    Offline,
+}
+
 pub struct Browser {
+    /// It has the profile and the downloads.
+    pub dir: PathBuf,
     process: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
@@ -45,13 +56,15 @@ pub struct Browser {
     session: Value,
     screen: Screen,
     /// Exceptions, and violations of the content security policy.
-    pub problems: Vec<String>,
+    problems: Vec<String>,
 }
 
 impl Browser {
-    pub fn start(dir: &Path) -> Result<Browser> {
+    /// `command` runs `sh` in the network namespace of the dashboard.
+    pub fn start(mut command: Command, dir: &Path) -> Result<Browser> {
+        fs::create_dir_all(dir)?;
         // The protocol uses the descriptors 3 and 4.
-        let mut command = Command::new("sh");
+
         command.args(["-c", r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#, "sh"]).args(FLAGS);
         command.arg(format!("--user-data-dir={}", dir.join("profile").display())).env("HOME", dir);
         let mut process = command
@@ -61,14 +74,24 @@ impl Browser {
             .spawn()?;
         let (input, output) =
             process.stdin.take().zip(process.stdout.take().map(BufReader::new)).context("no pipes")?;
-        let mut browser =
-            Browser { process, input, output, last_id: 0, session: Value::Null, screen: DESKTOP, problems: Vec::new() };
+        let mut browser = Browser {
+            dir: dir.into(),
+            process,
+            input,
+            output,
+            last_id: 0,
+            session: Value::Null,
+            screen: DESKTOP,
+            problems: Vec::new(),
+        };
+        browser.call("Browser.setDownloadBehavior", json!({ "behavior": "allow", "downloadPath": dir }))?;
         let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }))?["targetId"].take();
         browser.session =
             browser.call("Target.attachToTarget", json!({ "targetId": target, "flatten": true }))?["sessionId"].take();
         for domain in ["Runtime", "Log"] {
             browser.call(&format!("{domain}.enable"), json!({}))?;
         }
+        browser.set_screen(DESKTOP)?;
         Ok(browser)
     }
 
@@ -111,10 +134,34 @@ impl Browser {
         .map(drop)
     }
 
-    pub fn open(&mut self, url: &str) -> Result<()> {
-        let result = self.call("Page.navigate", json!({ "url": url }))?;
-        ensure!(result["errorText"].is_null(), "{url}: {result}");
+    pub fn set_network(&mut self, network: Network) -> Result<()> {
+        let (latency, rate) = if network == Network::Slow { (300, 512 << 10) } else { (0, -1) };
+        let conditions = json!({
+            "offline": network == Network::Offline, "latency": latency, "uploadThroughput": rate, "downloadThroughput": -1,
+        });
+        self.call("Network.enable", json!({ "maxPostDataSize": 1 }))?;
+        self.call("Network.emulateNetworkConditions", conditions).map(drop)
+    }
+
+    /// Waits for the document that `leave` leads to.
+    pub fn replace_document(&mut self, leave: impl FnOnce(&mut Browser) -> Result<()>) -> Result<()> {
+        self.evaluate("window.isOld = true")?;
+        leave(self)?;
+        let is_loaded = "!window.isOld && document.readyState === 'complete'";
+        wait_until("the page", TIMEOUT, || self.evaluate(is_loaded).is_ok_and(|value| value == true))?;
         Ok(())
+    }
+
+    pub fn open(&mut self, url: &str) -> Result<()> {
+        self.replace_document(|browser| {
+            let result = browser.call("Page.navigate", json!({ "url": url }))?;
+            ensure!(result["errorText"].is_null(), "{url}: {result}");
+            Ok(())
+        })
+    }
+
+    pub fn reload(&mut self) -> Result<()> {
+        self.replace_document(|browser| browser.call("Page.reload", json!({})).map(drop))
     }
 
     pub fn evaluate(&mut self, expression: &str) -> Result<Value> {
@@ -150,16 +197,53 @@ impl Browser {
         self.wait(&format!("[...document.querySelectorAll({})].some({shows_all})", json!(selector))).map(drop)
     }
 
-    /// Clicks the button or link with this accessible name, once nothing covers it.
+    /// Clicks the button, link or checkbox with this accessible name. If it is in a menu, that is opened first.
     pub fn click(&mut self, name: &str) -> Result<()> {
-        let point = self.wait(&format!(
-            "[...document.querySelectorAll('a, button')].filter(e => (e.ariaLabel ?? e.innerText.trim()) === {}).map(e => {{
-                e.scrollIntoView({{ block: 'center' }});
-                const box = e.getBoundingClientRect(), x = box.x + box.width / 2, y = box.y + box.height / 2;
-                return e.contains(document.elementFromPoint(x, y)) && {{ x, y }};
-            }}).find(Boolean)",
+        let named = format!(
+            "[...document.querySelectorAll('a, button, input')].filter(e => (e.ariaLabel ?? e.textContent) === {})",
             json!(name)
-        ))?;
+        );
+        let menu = "closest('.menu:not([open])')";
+        if self.wait(&format!("(all => all.length > 0 && [all.every(e => e.{menu})])({named})"))?[0] == true {
+            self.click_element(&format!("{named}.map(e => e.{menu}.firstChild)"))?;
+        }
+        self.click_element(&named)
+    }
+
+    /// Clicks one of the elements of an expression, once nothing covers it. The page may move at any time, so a click
+    /// that would land elsewhere is dropped and repeated.
+    pub fn click_element(&mut self, elements: &str) -> Result<()> {
+        for _ in 0..CLICK_ATTEMPTS {
+            let point = self.wait(&format!(
+                "(() => {{ for (const e of {elements}) {{
+                    e.scrollIntoView({{ block: 'center' }});
+                    const box = e.getBoundingClientRect(), x = box.x + box.width / 2, y = box.y + box.height / 2;
+                    if (!e.contains(document.elementFromPoint(x, y))) continue;
+                    removeEventListener('click', window.guard, true);
+                    window.hasMissed = true;
+                    window.guard = event => {{
+                        hasMissed = !{elements}.some(own => own.contains(event.target));
+                        if (hasMissed) event.preventDefault(), event.stopPropagation();
+                    }};
+                    addEventListener('click', guard, {{ capture: true, once: true }});
+                    return {{ x, y }};
+                }} }})()"
+            ))?;
+            self.press_mouse(&point)?;
+            // The click may have replaced the document.
+            if !self.evaluate("window.hasMissed").is_ok_and(|has_missed| has_missed == true) {
+                return Ok(());
+            }
+        }
+        bail!("no click has reached {elements}")
+    }
+
+    pub fn choose_file(&mut self, input: &str, path: &str) -> Result<()> {
+        let object = self.call("Runtime.evaluate", json!({ "expression": input }))?["result"]["objectId"].take();
+        self.call("DOM.setFileInputFiles", json!({ "objectId": object, "files": [path] })).map(drop)
+    }
+
+    fn press_mouse(&mut self, point: &Value) -> Result<()> {
         for kind in ["mousePressed", "mouseReleased"] {
             self.call(
                 "Input.dispatchMouseEvent",
@@ -196,7 +280,7 @@ impl Browser {
         let size = self.evaluate("scrollTo(0, 0), [document.documentElement.scrollWidth, document.documentElement.scrollHeight, !!document.querySelector('dialog')]")?;
         let screen = self.screen;
         let height = size[1].as_u64().filter(|_| size[2] == false).unwrap_or(screen.height);
-        self.set_screen(Screen { height: height.min(3 * screen.height), ..screen })?;
+        self.set_screen(Screen { height: height.min(4 * screen.height), ..screen })?;
         let image = self.call("Page.captureScreenshot", json!({}))?;
         fs::write(path, data_encoding::BASE64.decode(image["data"].as_str().context("no image")?.as_bytes())?)?;
         ensure!(size[0].as_u64() <= Some(screen.width), "`{}` is {} pixels wide", path.display(), size[0]);

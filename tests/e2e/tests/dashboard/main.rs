@@ -1,0 +1,24 @@
+//! Drives the dashboard in Chromium against real clusters, and checks each action with the commands. The ignored tests are the
+//! soak test `dashboard`.
+
+mod access;
+mod appearance;
+mod backups;
+mod browser;
+mod cluster;
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
+#[path = "../fixture/mod.rs"]
+mod fixture;
+mod hosts;
+mod many_volumes;
+mod page;
+mod services;
+mod uploads;
+mod volumes;
+
+use std::process::Command;
+use testkit::prerequisite::{has, has_root};
+
+fn can_run() -> bool {
+    has_root() && has("chromium", Command::new("chromium").arg("--version").output().is_ok())
+}

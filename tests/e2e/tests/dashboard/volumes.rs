@@ -1,0 +1,136 @@
+//! The actions on volumes and snapshots.
+
+use crate::browser::{Network, PHONE};
+use crate::can_run;
+use crate::cluster::{self, check};
+use anyhow::Result;
+use testkit::qemu_io::QemuIo;
+
+#[test]
+fn a_volume_goes_through_its_life_on_a_phone() -> Result<()> {
+    if !can_run() {
+        return Ok(());
+    }
+    let mut c = cluster::small("volume")?;
+    let mut b = cluster::browse(&c)?;
+    b.set_screen(PHONE)?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock --owner kvm1")?;
+    b.click("Volumes")?;
+    b.refused("Create volume", &[("name", "vm"), ("size", "10")], "needs a unit")?;
+    b.act("Create volume", &[("name", "vm "), ("size", "1.5 GB"), ("access", "exclusive")], "Created volume vm")?;
+    b.refused("Create volume", &[("name", "vm"), ("size", "1G")], "already exists")?;
+    b.click("vm")?;
+    b.refused("Resize: vm", &[("size", "1G")], "Cannot shrink")?;
+    b.act("Resize: vm", &[("size", "+512M")], "Resized")?;
+    b.act("Limit: vm", &[("iops", "500"), ("bandwidth", "20M")], "limits")?;
+    check(
+        &c,
+        "volume info vm",
+        r#"[.size, .access, .iops_limit, .bandwidth_limit] == [2147483648, "exclusive", 500, 20971520]"#,
+    )?;
+
+    let mut guest = QemuIo::open(&c.path("nbd.sock"), "vm")?;
+    guest.run("write -P 1 0 64k")?;
+    b.act("Snapshot: vm", &[("name", "monday")], "Took snapshot")?;
+    guest.run("write -P 2 0 64k")?;
+    b.act("Clone: vm@monday", &[("name", "copy")], "Created volume copy")?;
+    c.sh("pstorage volume snapshot copy@first; pstorage volume clone copy@first grandchild")?;
+    b.wait_for_text(".tree li li li li li", &["grandchild"])?;
+    b.shows(&["kvm1", "disk 1025", "1 replica", "vm@monday was taken"])?;
+    b.refused("Roll back: vm@monday", &[("confirmation", "vm")], "attached")?;
+    b.destroy("Detach: vm", "is fenced", "vm", "Detached")?;
+    assert!(guest.run("write -P 3 0 64k").is_err());
+    drop(guest);
+    check(&c, "volume info vm", ".owner == null and .attached == false")?;
+    b.destroy("Roll back: vm@monday", "written to vm since", "vm", "Rollback of vm to monday is complete")?;
+
+    b.click("Connect: vm")?;
+    assert!(b.copyable("In <devices>")?.contains("<source protocol='nbd' name='vm'>"));
+    b.fill(&[("way", "QEMU, over NBD")])?;
+    let options = b.copyable("Options")?.replace("/run/pstorage/nbd/manual.sock", "nbd.sock");
+    c.sh(&format!("set -- {options}; qemu-io -r --image-opts driver=$2 -c 'read -P 1 0 64k'"))?;
+    b.click("Close")?;
+
+    b.act("Schedule snapshots: vm", &[("interval", "1h"), ("keep", "24h, 7d")], "Scheduled")?;
+    check(&c, "volume snapshots vm", r#".schedules[0] | .every == "1h" and .retention == "24h,7d""#)?;
+    b.act("End schedule: 1h", &[], "ended")?;
+    b.click("copy")?;
+    b.act("Flatten: copy", &[], "Flattening of copy is complete")?;
+    b.act("Rename: copy", &[("name", "web")], "Renamed")?;
+    b.wait_for_text("h1", &["web"])?;
+    check(&c, "volume info web", ".clone_of == null")?;
+    b.go("volumes/vm")?;
+    b.destroy("Delete: vm@monday", "lost for good", "monday", "Deleted snapshot")?;
+    check(&c, "volume snapshots vm", r#".schedules == [] and all(.snapshots[]; .name != "monday")"#)?;
+
+    b.go("volumes/grandchild")?;
+    b.destroy("Delete: grandchild", "cannot be undone", "grandchild", "Deleted volume")?;
+    c.refused("volume info grandchild", "does not exist")?;
+    c.ok("config set volume.keep_deleted=2d")?;
+    b.click("web")?;
+    b.destroy(
+        "Delete: web",
+        "and 1 snapshot. No backup of it is on record. You can undelete for 2 days",
+        "web",
+        "Deleted",
+    )?;
+    b.click("Deleted")?;
+    b.act("Undelete: web", &[("name", "back")], "Restored volume back")?;
+    c.sh("qemu-io -r -f raw 'nbd+unix:///back?socket=nbd.sock' -c 'read -P 1 0 64k'")?;
+    c.sh("pstorage volume create old --size 1M; pstorage volume delete old")?;
+    b.destroy("Purge: old", "lost for good", "old", "Purged")?;
+    c.refused("volume undelete old", "no deleted volume")
+}
+
+#[test]
+fn actions_reach_the_selected_volumes_and_no_others() -> Result<()> {
+    if !can_run() {
+        return Ok(());
+    }
+    let mut c = cluster::small("selection")?;
+    let mut b = cluster::browse(&c)?;
+    c.sh("for name in db $(seq -f vm-%g 70); do pstorage volume create $name --size 1M; done")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    let _guest = QemuIo::open(&c.path("nbd.sock"), "vm-70")?;
+    b.go("volumes")?;
+    b.click("Select: db")?;
+    b.search("VM-")?;
+    b.click("Select all that match")?;
+    b.shows(&["70 selected", "1 to 50 of 70"])?;
+    b.act("Snapshot: selected volumes", &[("name", "all")], "70 volumes: done")?;
+    b.act("Limit: selected volumes", &[("iops", "100")], "70 volumes: done")?;
+    check(&c, "volume list", r#"[.volumes[] | select(.iops_limit != 100) | .name] == ["db"]"#)?;
+    check(&c, "status", ".native_snapshots.volumes | length == 70")?;
+
+    b.set_network(Network::Slow)?;
+    b.click("Delete: selected volumes")?;
+    b.confirm("and 70 snapshots", "70 volumes")?;
+    b.wait("/[1-9]\\d* of 70 done/.test(document.querySelector('#batch')?.innerText)")?;
+    b.reload()?;
+    b.set_network(Network::Fast)?;
+    b.click("Continue: Delete 70 volumes")?;
+    b.wait_for_text("#batch", &["vm-70: ", "attached", "the outcome is unknown", "Close"])?;
+    // The request that the reload has interrupted may not have been sent.
+    check(&c, "volume list", r#"[.volumes[].name] | length <= 3 and contains(["db", "vm-70"])"#)
+}
+
+#[test]
+fn the_list_shows_which_volume_is_busy_and_which_cannot_be_read() -> Result<()> {
+    if !can_run() {
+        return Ok(());
+    }
+    let mut c = cluster::small("health")?;
+    let mut b = cluster::browse(&c)?;
+    c.sh("pstorage volume create empty --size 8M; pstorage volume create noisy --size 8M --iops 200")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    cluster::start_guest(&mut c, "noisy", 1000)?;
+    b.go("volumes")?;
+    b.click("Sort by IOPS")?;
+    b.wait_for_text("tbody tr:first-child", &["noisy", "Healthy", "limited"])?;
+    b.click("noisy")?;
+    b.wait("parseFloat(document.querySelector('figcaption b')?.innerText) > 0")?;
+    c.kill("guest-noisy cs1")?;
+    b.shows(&["Unavailable", "Not responding"])?;
+    b.go("volumes")?;
+    b.wait_for_text("tr", &["noisy", "Unavailable"])
+}
