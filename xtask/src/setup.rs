@@ -81,7 +81,6 @@ const END_TO_END: &[Requirement] = &[
     ("tmux", "tmux", "terminal tests"),
     ("/usr/share/doc/python3-venv", "python3-venv", "REST API tests"),
     ("promtool", "prometheus", "alert tests"),
-    ("npm", "npm", "fetching the accessibility checker"),
 ];
 const KUBERNETES_NODES: &[Requirement] = &[
     ("containerd", "containerd", "Kubernetes nodes"),
@@ -120,6 +119,11 @@ pub fn for_tests() -> Vec<String> {
 /// Prepares the machine for the long end-to-end tests and the benchmarks.
 pub fn for_end_to_end() -> Vec<String> {
     [for_tests(), install_packages(END_TO_END)].concat()
+}
+
+/// Prepares the machine for the dashboard's long tests.
+pub fn for_dashboard() -> Vec<String> {
+    [for_tests(), for_s3_servers(), install_packages(&[("npm", "npm", "fetching the accessibility checker")])].concat()
 }
 
 /// Installs the tools that build the Debian packages, and with `has_rpm` also the RPM.

@@ -240,6 +240,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         if tests.iter().any(|(name, _)| *name == "backup-scale") {
             problems.extend(setup::for_tests());
         }
+        if tests.iter().any(|(name, _)| *name == "dashboard") {
+            problems.extend(setup::for_dashboard());
+        }
         if needs(|run| matches!(run, Advisories)) {
             problems.extend(setup::for_advisories());
         }

@@ -22,15 +22,15 @@ class ApiError extends Error {
 export const path = (parts, ...values) =>
   String.raw({ raw: parts }, ...values.map(value => (/^\.\.?$/.test(value) ? `${value}%00` : encodeURIComponent(value))));
 
-/** `body` is a blob, or is sent as JSON. */
-export async function call(method, route, body) {
+/** `body` is a blob, or is sent as JSON. The signal `abort` ends a `GET`. */
+export async function call(method, route, body, abort) {
   const [token, isData] = [sessionStorage.getItem(KEY), body instanceof Blob];
   const headers = {
     "Content-Type": isData ? "application/octet-stream" : "application/json",
     ...(token && { Authorization: `Bearer ${token}` }),
   };
   const limit = ["v1/session", "v1/status"].includes(route) ? STATUS_TIMEOUT_MS : READ_TIMEOUT_MS;
-  const signal = method === "GET" ? AbortSignal.timeout(limit) : undefined;
+  const signal = method === "GET" ? AbortSignal.any([AbortSignal.timeout(limit), abort].filter(Boolean)) : undefined;
   let response, result;
   try {
     response = await fetch(`api/${route}`, { method, headers, signal, body: isData ? body : body && JSON.stringify(body) });
@@ -44,19 +44,19 @@ export async function call(method, route, body) {
   if (response.ok) return result;
   if (response.status === 401 && token && token === sessionStorage.getItem(KEY)) {
     sessionStorage.removeItem(KEY);
-    if (method === "GET") return call(method, route);
+    if (method === "GET") return call(method, route, body, abort);
   }
   throw new ApiError(response.status, result.error?.message ?? `HTTP status ${response.status}`);
 }
 
-export const get = route => call("GET", route);
+export const get = (route, abort) => call("GET", route, undefined, abort);
 
 /** Returns the items on all pages of a list of the REST API. */
-export async function list(route) {
-  let page = await get(route);
+export async function list(route, abort) {
+  let page = await get(route, abort);
   const { items } = page;
   while (page.next) {
-    page = await get(`${route}${route.includes("?") ? "&" : "?"}${path`after=${page.next}`}`);
+    page = await get(`${route}${route.includes("?") ? "&" : "?"}${path`after=${page.next}`}`, abort);
     items.push(...page.items);
   }
   return items;

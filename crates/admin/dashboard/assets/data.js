@@ -7,23 +7,26 @@ import { alert } from "./ui.js";
 
 /** While a response is this late, the older one is not shown, so that old figures never pass for current ones. */
 const LATE_MS = 15_000;
+const RETRY_MS = 15_000;
 
 const entries = new Map();
 
 async function refresh(entry) {
-  const request = (entry.request = { started: performance.now() });
-  const result = await entry.load().then(
+  // A browser makes only six requests to a server at a time.
+  entry.request?.controller.abort();
+  const request = (entry.request = { started: entry.request?.started ?? performance.now(), controller: new AbortController() });
+  const result = await entry.load(request.controller.signal).then(
     value => ({ value }),
     error => ({ error }),
   );
   if (entry.request !== request) return;
-  Object.assign(entry, { result, request: null, loaded: performance.now() });
+  Object.assign(entry, { result, request: null, loaded: request.isOutdated ? -Infinity : performance.now() });
   redraw();
 }
 
 /** Returns `{ value }` or `{ error }`, or `{}` while loading. It is read again at each poll, or after `maxAgeMs`. */
 export function use(route, { load = get, maxAgeMs = 0 } = {}) {
-  if (!entries.has(route)) refresh(entries.set(route, { load: () => load(route), maxAgeMs, result: {} }).get(route));
+  if (!entries.has(route)) refresh(entries.set(route, { load: abort => load(route, abort), maxAgeMs, result: {} }).get(route));
   const entry = Object.assign(entries.get(route), { isUsed: true });
   return entry.request && entry.result.value && performance.now() - entry.request.started > LATE_MS ? {} : entry.result;
 }
@@ -41,7 +44,7 @@ export function show({ value, error }, draw) {
 /** Forgets what has not been used since the last call. */
 export function dropUnused() {
   for (const [route, entry] of entries) {
-    if (!entry.isUsed) entries.delete(route);
+    if (!entry.isUsed && entries.delete(route)) entry.request?.controller.abort();
     entry.isUsed = false;
   }
 }
@@ -52,6 +55,9 @@ export const dropAll = () => entries.clear();
 export function refreshAll(force, only) {
   for (const [route, entry] of entries) {
     if (only && route !== only) continue;
-    if (force || (!entry.request && performance.now() - entry.loaded >= entry.maxAgeMs)) refresh(entry);
+    const maxAge = entry.result.error ? Math.min(entry.maxAgeMs, RETRY_MS) : entry.maxAgeMs;
+    // The server keeps working on a slow request, so repeating it would only add to that.
+    if (entry.request && entry.maxAgeMs > 0) entry.request.isOutdated ||= force;
+    else if (force || (!entry.request && performance.now() - entry.loaded >= maxAge)) refresh(entry);
   }
 }
