@@ -110,6 +110,7 @@ pub fn query(path: &[&str], request: &Request) -> Result<Query, Failure> {
         ["volumes"] => Query::Volumes,
         ["volumes", name] => Query::Volume(name.into()),
         ["volumes", name, "snapshots"] => Query::Snapshots(name.into()),
+        ["volumes", name, "placement"] => Query::VolumePlacement(name.into()),
         ["iscsi", "targets"] => Query::Targets,
         ["ha"] => Query::Ha,
         ["ha", "resources", name, "placement"] => Query::Placement(name.into()),

@@ -17,6 +17,7 @@ mod rest;
 mod routes;
 mod runner;
 mod tokens;
+mod volumes;
 
 pub use cluster::Cluster;
 pub use http_server::Tls;
@@ -68,6 +69,7 @@ impl Dashboard {
             observer,
             rest: rest_api::Api::default(),
             runner: Runner::new(cluster.management()),
+            volumes: volumes::Volumes::start(cluster.management())?,
             cluster,
         });
         let (sampled, served) = (site.clone(), site.clone());

@@ -78,7 +78,7 @@ impl Observer {
     /// Runs for the life of the process.
     pub fn record_history(&self) {
         loop {
-            if let Some(measurement) = self.current().measurement()
+            if let Some(measurement) = self.cluster.measure()
                 && lock(&self.history).record(unix_seconds(), measurement)
             {
                 self.save_history();

@@ -16,6 +16,7 @@ pub enum Query {
     Volumes,
     Volume(String),
     Snapshots(String),
+    VolumePlacement(String),
     Targets,
     Ha,
     Placement(String),
@@ -33,15 +34,17 @@ pub enum EventParameter {
     Since,
     Until,
     Lines,
+    Volume,
 }
 
 impl EventParameter {
-    pub const ALL: [(&str, EventParameter); 5] = [
+    pub const ALL: [(&str, EventParameter); 6] = [
         ("severity", Self::Severity),
         ("kind", Self::Kind),
         ("since", Self::Since),
         ("until", Self::Until),
         ("lines", Self::Lines),
+        ("volume", Self::Volume),
     ];
 }
 
@@ -51,6 +54,7 @@ impl Query {
             Query::Volumes => volumes::list_json(&cluster.volumes().list()?),
             Query::Volume(name) => volumes::details_json(&cluster.volumes().info(check_text(name)?)?),
             Query::Snapshots(name) => snapshots::volume_json(name, &cluster.snapshots().list(check_text(name)?)?),
+            Query::VolumePlacement(name) => json!(cluster.volumes().placement(check_text(name)?)?),
             Query::Targets => targets::list_json(&cluster.targets().list()?),
             Query::Ha => ha_cli::status_json(&cluster.ha().status()?),
             Query::Placement(name) => ha_cli::placement_json(name, &cluster.ha().explain(check_text(name)?)?),
@@ -94,6 +98,7 @@ fn event_filter(parameters: &[(EventParameter, String)]) -> Result<Filter, Failu
             }
             EventParameter::Since => set_once(&mut filter.since, "--since <TIME>", text, units::parse_time(text))?,
             EventParameter::Until => set_once(&mut filter.until, "--until <TIME>", text, units::parse_time(text))?,
+            EventParameter::Volume => set_once(&mut filter.volume, "--volume <NAME>", text, Ok(text.into()))?,
             EventParameter::Lines => {
                 set_once(&mut filter.last, "--lines <COUNT>", text, text.parse::<usize>().map_err(|e| e.to_string()))?
             }

@@ -3,10 +3,13 @@
 use crate::Cluster;
 use crate::access::{self, Access, SESSION_LIFETIME, User};
 use crate::api;
+use crate::cluster::Observation;
+use crate::error::Error;
 use crate::http::{Failure, JSON, Request, Response, TEXT, percent_decode};
 use crate::observer::Observer;
 use crate::queries::Query;
 use crate::runner::Runner;
+use crate::volumes::Volumes;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -39,6 +42,7 @@ pub struct Site {
     pub observer: Arc<Observer>,
     pub access: Access,
     pub runner: Runner,
+    pub volumes: Arc<Volumes>,
     pub rest: rest_api::Api,
 }
 
@@ -51,6 +55,7 @@ impl Site {
             Some(_) if !API_METHODS.split(", ").any(|method| method == request.method) => {
                 Ok(Response::from(Failure::new(405, format!("use one of {API_METHODS}"))).allowing(API_METHODS))
             }
+            Some("volume-summaries" | "volume-summaries/") if request.is_read() => self.volume_summaries(request),
             Some(rest) => {
                 let segments: Vec<String> = rest.trim_end_matches('/').split('/').map(percent_decode).collect();
                 self.api(&segments.iter().map(String::as_str).collect::<Vec<_>>(), request)
@@ -73,7 +78,7 @@ impl Site {
                 };
                 Response::new(status, HTML, INDEX.replace(SUMMARY, &summary))
             }
-            "/metrics" => Response::new(200, METRICS, state()?.metrics()),
+            "/metrics" => Response::new(200, METRICS, self.metrics(&*state()?, request)),
             "/status.json" => match state()?.report() {
                 Ok(report) => Response::new(200, JSON, report),
                 Err(why) => Response::new(503, TEXT, why + "\n"),
@@ -108,13 +113,40 @@ impl Site {
         }
     }
 
-    fn read(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
+    /// A scoped token gets the series of only its own volumes.
+    fn metrics(&self, state: &Observation, request: &Request) -> String {
+        if state.outage().is_some() {
+            return state.metrics();
+        }
+        let scope = self.access.user(request).map(|user| user.and_then(|user| user.scope().cloned()));
+        let is_visible =
+            |name: &str| scope.as_ref().is_ok_and(|scope| scope.iter().all(|s| s.includes(name.as_bytes())));
+        state.metrics() + &self.volumes.metrics(self.cluster.name(), is_visible)
+    }
+
+    fn volume_summaries(&self, request: &Request) -> Result<Response, Failure> {
+        access::require_same_origin(request)?;
+        self.allow_query(&["volumes"], request)?;
+        Ok(Response::new(200, JSON, self.volumes.summaries(request)?))
+    }
+
+    fn allow_query(&self, path: &[&str], request: &Request) -> Result<(), Failure> {
         let user = self.access.allow_reading(request)?;
-        if matches!(path, ["volumes" | "iscsi", ..]) {
+        let is_about_volume = path == ["events"] && request.parameters().any(|(name, _)| name == "volume");
+        if is_about_volume || matches!(path, ["volumes" | "iscsi", ..]) {
             user.as_ref().map_or(Ok(()), User::require_no_scope)?;
         }
-        user.as_ref().map_or(Ok(()), User::require_monitor)?;
+        user.as_ref().map_or(Ok(()), User::require_monitor)
+    }
+
+    fn read(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
+        self.allow_query(path, request)?;
         match path {
+            ["volumes", name, "history"] => self.volumes.history(request, || {
+                let name = api::check_text(name)?.to_owned();
+                self.require_leader()?;
+                self.runner.run_query(move |cluster| Ok(cluster.volumes().inode(&name).map_err(Error::from)?))
+            }),
             ["status"] => Ok(self.observer.current().status()),
             ["history"] => Ok(self.observer.history(api::history_range(request)?.as_secs())),
             _ => match api::query(path, request)? {

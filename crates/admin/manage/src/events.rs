@@ -1,7 +1,9 @@
 //! The cluster's event log, of which the metadata servers retain the last 1024 events.
 
 use crate::{Cluster, Result, web_files};
+use session::ensure_as;
 use session::link::Link;
+use session::monitor::{Connection, check_monitor};
 use std::time::Duration;
 use terminal::compat::EVENT_KINDS;
 use wire::names::{MetaOp, XattrMode};
@@ -25,9 +27,38 @@ pub struct Filter {
     pub until: Option<i64>,
     /// Only so many of the latest events that the log has now.
     pub last: Option<usize>,
+    /// Only the events about this volume. The metadata servers select them, so [`Self::fetch`] applies this.
+    pub volume: Option<String>,
 }
 
 impl Filter {
+    /// Returns the candidates for [`Self::matches`] that have sequence numbers above `after`.
+    pub fn fetch(&self, link: &mut Link, after: u64) -> anyhow::Result<Vec<EventReport>> {
+        let Some(volume) = &self.volume else { return link.events(after) };
+        let name = link.at.name()?.to_owned();
+        check_monitor(&name)?;
+        // That is the leader, if there is one.
+        let first = types::MdsId(link.status()?.answered_by);
+        let mut servers = link.group.peer_addresses();
+        servers.sort_by_key(|(id, _)| *id != first);
+        let ask = |address| {
+            let addresses = link.group.address_book.expand_metadata_servers(vec![address]);
+            let mut server = Connection::open(&name, &addresses, Some(link.cluster))?;
+            ensure_as!(
+                Unsupported,
+                server.serves_volume_status(),
+                "metadata servers of release {} cannot select the events of a volume; upgrade them first",
+                server.release()
+            );
+            server.volume_events(volume, after)
+        };
+        let mut result = Err(anyhow::anyhow!("the cluster has no known metadata server"));
+        for (_, address) in servers {
+            result = result.or_else(|_| ask(address));
+        }
+        result
+    }
+
     pub fn matches(&self, event: &EventReport) -> bool {
         let severity = || Severity::ALL.into_iter().find(|severity| severity.name() == event.severity);
         self.severity.is_none_or(|least| severity().is_none_or(|severity| severity >= least))
@@ -71,7 +102,7 @@ impl Events<'_> {
         let deadline = self.0.deadline();
         let mut link = Link::open_for_queries(&self.0.at, CONNECT_TIMEOUT)?;
         link.set_deadline(deadline);
-        Ok(filter.select(link.events(0)?))
+        Ok(filter.select(filter.fetch(&mut link, 0)?))
     }
 
     /// Adds events to the log. It needs a server key. A leader of release 0.3 ignores them.

@@ -4,9 +4,14 @@ pub(crate) mod claims;
 mod deletion;
 mod formatting;
 mod freezing;
+mod health;
+mod load;
 mod owners;
+mod placement;
 pub(crate) mod provisioning;
 mod size;
+mod status;
+mod watcher;
 
 use crate::backups::{ScheduleName, schedules};
 use crate::encoding::{Conversion, EncodingReport, Setter};
@@ -33,10 +38,15 @@ pub use deletion::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Purged
 pub use disk_image::Format;
 pub use formatting::Formatting;
 pub use freezing::{Freeze, FreezeEnd, FreezeWatcher};
+pub use health::Health;
+pub use load::{Load, Ranking};
 pub use owners::Migration;
+pub use placement::{PlacedOn, Placement};
 pub(crate) use provisioning::space_of;
 pub use provisioning::{Content, NativeSnapshot, TOO_FEW_SERVERS, VolumeState};
 pub use size::{NewSize, parse_bandwidth, parse_new_size, parse_size};
+pub use status::{Status, Statuses};
+pub use types::InodeId;
 pub use volume::Limits;
 pub use volume_admin::copy::{ExportOptions, Exported, ImportOptions, Imported};
 pub use volume_admin::recover::RecoverOptions;
@@ -45,6 +55,7 @@ pub use volume_admin::volumes::VolumeFile;
 pub use volume_admin::volumes::attachment::parse_owner;
 pub use volume_admin::volumes::encryption::KeyName;
 pub use volume_admin::volumes::inventory::{Locality, Usage};
+pub use watcher::{ListedVolume, Measurer, Watcher};
 pub use wire::volume::VolumeSummary;
 pub use wire::volume::attachment::{AccessMode, Attachment, Owner};
 
@@ -75,6 +86,7 @@ pub struct VolumeInfo {
     pub summary: VolumeSummary,
     pub usage: Usage,
     pub limits: Limits,
+    pub status: Status,
     /// Its claim in Kubernetes. [`Volumes::list_selected`] leaves this out.
     pub claim: Option<Claim>,
 }
@@ -163,9 +175,7 @@ impl Volumes<'_> {
 
     /// It asks the chunk servers for the used space, and disturbs no guest.
     pub fn list(&self) -> Result<Vec<VolumeInfo>> {
-        let mut inventory = Inventory::open(&self.0.at)?;
-        let all = inventory.volumes()?.into_iter().map(|summary| measure(&mut inventory, summary));
-        let mut all = all.collect::<Result<Vec<_>>>()?;
+        let mut all = self.list_selected(|_| true, usize::MAX)?;
         self.add_claims(&mut all);
         Ok(all)
     }
@@ -173,7 +183,7 @@ impl Volumes<'_> {
     pub fn info(&self, name: &str) -> Result<VolumeDetails> {
         let mut inventory = Inventory::open(&self.0.at)?;
         let found = inventory.volumes()?.into_iter().find(|volume| volume.name == name.as_bytes());
-        let mut info = measure(&mut inventory, found.ok_or_else(|| volumes::not_found(name))?)?;
+        let mut info = measure(&mut inventory, Vec::from_iter(found))?.pop().ok_or_else(|| volumes::not_found(name))?;
         let state = self.0.with_link(|link| {
             let marks = volumes::marks(link, info.summary.ino)?;
             let base = ENGINES.base(link, info.summary.ino)?.map_or(Ok(None), |base| base.describe(link))?;
@@ -207,7 +217,7 @@ impl Volumes<'_> {
         let mut inventory = Inventory::open(&self.0.at)?;
         let all = inventory.volumes()?.into_iter();
         let selected = all.filter(|volume| is_selected(&String::from_utf8_lossy(&volume.name))).take(limit);
-        selected.map(|summary| measure(&mut inventory, summary)).collect()
+        measure(&mut inventory, selected.collect())
     }
 
     /// Copies the disk image at `path`, or for `-` standard input, into a volume. A new volume appears, and an existing one
@@ -238,9 +248,16 @@ impl Volumes<'_> {
     }
 }
 
-fn measure(inventory: &mut Inventory, summary: VolumeSummary) -> Result<VolumeInfo> {
-    let (name, limits) = (String::from_utf8_lossy(&summary.name).into(), Limits::decode(&summary.limits));
-    Ok(VolumeInfo { name, usage: inventory.usage(&summary)?, limits, summary, claim: None })
+/// The volumes must be sorted by name.
+fn measure(inventory: &mut Inventory, all: Vec<VolumeSummary>) -> Result<Vec<VolumeInfo>> {
+    let usages = all.iter().map(|summary| inventory.usage(summary)).collect::<anyhow::Result<Vec<_>>>()?;
+    // Measuring can take long, so the health is read afterwards.
+    let statuses = inventory.leader().call(|_| true, |leader| Statuses::read(leader, &all).map(Some))?;
+    let describe = |(summary, usage): (VolumeSummary, Usage)| {
+        let (name, limits) = (String::from_utf8_lossy(&summary.name).into(), Limits::decode(&summary.limits));
+        VolumeInfo { name, usage, limits, status: statuses.of(&summary), summary, claim: None }
+    };
+    Ok(all.into_iter().zip(usages).map(describe).collect())
 }
 
 impl Settings {

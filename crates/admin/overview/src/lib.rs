@@ -36,6 +36,7 @@ pub mod targets;
 pub mod top;
 mod verdict;
 pub mod view;
+pub mod volume_status;
 pub mod volumes;
 mod warning;
 

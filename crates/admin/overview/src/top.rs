@@ -3,7 +3,9 @@
 
 use crate::stat::DisplayOptions;
 use crate::view;
+use crate::volume_status::{TOP_COLUMNS, top_table};
 use anyhow::{Context, Result};
+use manage::volumes::Statuses;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
@@ -39,6 +41,11 @@ h  this help";
 /// Number of samples kept for the read and write graphs.
 const HISTORY: usize = 300;
 
+/// Sorts the volumes by IOPS.
+const BUSIEST_FIRST: Key = Key { column: 2, descending: true };
+/// The pane with all tables shows this many volumes.
+const FIRST_VOLUMES: usize = 5;
+
 /// The display state.
 struct Screen {
     name: String,
@@ -53,6 +60,9 @@ struct Screen {
     reads: VecDeque<u64>,
     writes: VecDeque<u64>,
     snapshot: Option<Snapshot>,
+    /// With their health and load.
+    volumes: Table,
+    volume_order: Key,
     last_error: Option<String>,
 }
 
@@ -69,10 +79,14 @@ impl Screen {
             reads: VecDeque::new(),
             writes: VecDeque::new(),
             snapshot: None,
+            volumes: Table { columns: TOP_COLUMNS, rows: Vec::new() },
+            volume_order: BUSIEST_FIRST,
             last_error: None,
         }
     }
-    fn update(&mut self, snapshot: Snapshot) {
+    fn update(&mut self, snapshot: Snapshot, statuses: &Statuses) {
+        self.volumes = top_table(snapshot.volumes.as_deref().unwrap_or_default(), statuses);
+        self.volumes.sort(&[self.volume_order]);
         let l = snapshot.report.load;
         for (history, bytes) in [(&mut self.reads, l.read_bytes), (&mut self.writes, l.write_bytes)] {
             history.push_back(l.rate(bytes) as u64);
@@ -129,6 +143,10 @@ impl Screen {
     /// Changes the sort order of the visible table, or of the chunk server table if all are visible.
     fn sort(&mut self, to: impl Fn(Key, usize) -> Key) {
         let (i, columns) = match self.pane {
+            Pane::Volumes => {
+                self.volume_order = to(self.volume_order, TOP_COLUMNS.len());
+                return self.volumes.sort(&[self.volume_order]);
+            }
             Pane::Mds => (0, view::MDS.len()),
             Pane::Clients => (2, view::CLIENTS.len()),
             _ => (1, view::CS.len()),
@@ -151,7 +169,7 @@ impl Screen {
     }
     /// Returns the lines of the lower pane. The flag is set for table headers.
     fn body(&self) -> Vec<(bool, String)> {
-        let Some(Snapshot { report: r, volumes, .. }) = &self.snapshot else { return vec![] };
+        let Some(Snapshot { report: r, .. }) = &self.snapshot else { return vec![] };
         let plain = |lines: Vec<String>| lines.into_iter().map(|l| (false, l)).collect::<Vec<_>>();
         let shown = |t: &Table| {
             let mut t = t.clone();
@@ -163,8 +181,13 @@ impl Screen {
             Pane::Mds => shown(&mds),
             Pane::Cs => shown(&cs),
             Pane::Clients => shown(&clients),
-            Pane::Volumes => shown(&crate::volumes::table(volumes.as_deref().unwrap_or_default())),
-            Pane::All => [shown(&mds), shown(&cs), shown(&clients)].join(&(false, String::new())),
+            Pane::Volumes => shown(&self.volumes),
+            Pane::All => {
+                let mut tables = vec![shown(&mds), shown(&cs), shown(&clients)];
+                let rows = Vec::from_iter(self.volumes.rows.iter().take(FIRST_VOLUMES).cloned());
+                tables.extend((!rows.is_empty()).then(|| shown(&Table { columns: TOP_COLUMNS, rows })));
+                tables.join(&(false, String::new()))
+            }
             Pane::Help => plain(HELP.lines().map(str::to_owned).collect()),
             Pane::Events => {
                 let wanted = |l: &String| l.to_lowercase().contains(&self.filter.to_lowercase());
@@ -228,12 +251,21 @@ pub fn run(mut monitor: Monitor, name: &str, options: DisplayOptions, every: Dur
     ended
 }
 
+/// After a failure, the health and the load of all volumes are unknown.
+fn read_statuses(monitor: &mut Monitor, snapshot: &Snapshot) -> Statuses {
+    let Some((leader, volumes)) = monitor.leader().zip(snapshot.volumes.as_ref()) else { return Statuses::default() };
+    Statuses::read(leader, volumes).inspect_err(|_| monitor.forget_leader()).unwrap_or_default()
+}
+
 fn show(monitor: &mut Monitor, terminal: &mut DefaultTerminal, screen: &mut Screen, every: Duration) -> Result<()> {
     let mut last_poll: Option<Instant> = None;
     loop {
         if last_poll.is_none_or(|t| t.elapsed() >= every) {
             match monitor.poll_with_space() {
-                Ok(snapshot) => screen.update(snapshot),
+                Ok(snapshot) => {
+                    let statuses = read_statuses(monitor, &snapshot);
+                    screen.update(snapshot, &statuses);
+                }
                 Err(e) => (screen.snapshot, screen.last_error) = (None, Some(format!("{e:#}"))),
             }
             last_poll = Some(Instant::now());
@@ -264,7 +296,7 @@ mod tests {
         let mut s = Screen::new("mycl", options);
         let cs = |id: u32| CsReport { id: CsId(id), addr: format!("host{id}:1"), ..CsReport::default() };
         let r = ClusterReport { current: true, cs: (1025..1065).map(cs).collect(), ..ClusterReport::default() };
-        s.update(Snapshot { report: Box::new(r), ..Snapshot::default() });
+        s.update(Snapshot { report: Box::new(r), ..Snapshot::default() }, &Statuses::default());
         s
     }
     fn shown(s: &mut Screen) -> Vec<String> {

@@ -41,7 +41,7 @@ pub fn name_of(volume: &VolumeSummary) -> String {
     String::from_utf8_lossy(&volume.name).into_owned()
 }
 
-fn describe(user: &VolumeUser) -> String {
+pub fn describe_user(user: &VolumeUser) -> String {
     let description = if user.description.is_empty() { "unknown client" } else { &user.description };
     format!("{description}{}", if user.is_responding { "" } else { " (not responding)" })
 }
@@ -49,7 +49,7 @@ fn describe(user: &VolumeUser) -> String {
 pub fn users(volume: &VolumeSummary) -> String {
     match &volume.users[..] {
         [] => "-".into(),
-        users => users.iter().map(describe).collect::<Vec<_>>().join("; "),
+        users => users.iter().map(describe_user).collect::<Vec<_>>().join("; "),
     }
 }
 
@@ -182,7 +182,7 @@ pub fn attachment_json(attachment: &Attachment) -> Value {
     })
 }
 
-fn info_json(VolumeInfo { summary: volume, usage, limits, claim, .. }: &VolumeInfo) -> Value {
+fn info_json(VolumeInfo { summary: volume, usage, limits, claim, status, .. }: &VolumeInfo) -> Value {
     let layout = volume.layout;
     let users = volume.users.iter().map(|user| json!({ "client": user.description, "responding": user.is_responding }));
     let mut json = json!({
@@ -205,6 +205,9 @@ fn info_json(VolumeInfo { summary: volume, usage, limits, claim, .. }: &VolumeIn
         "iops_limit": limits.iops,
         "bandwidth_limit": limits.bandwidth,
         "created": units::time(volume.created),
+        "health": status.health.name(),
+        "health_reason": status.reason,
+        "load": status.load,
     });
     if let (Some(all), Value::Object(more)) = (json.as_object_mut(), attachment_json(&volume.attachment)) {
         all.extend(more);

@@ -17,4 +17,5 @@ pub mod snapshots;
 pub mod target_state;
 pub mod targets;
 pub mod transfers;
+pub mod volume_status;
 pub mod volumes;

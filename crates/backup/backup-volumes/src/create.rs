@@ -104,11 +104,15 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
     };
     let bases = Bases::new(source.engines, at, target, names, observer)?;
     let claims = bases.take(&mut earlier, is_scheduled)?;
+    let taken = origin.now();
     let result = observer.enable_cancellation().and_then(|()| {
         let observer = &Yielding { observer, claims: &claims };
         Job { source, target, names, snapshot: &bases.name, origin, claims: &claims, observer }.upload(&earlier)
     });
     let result = result.map_err(|error| claims.reason_to_stop().unwrap_or(error));
+    if result.is_ok() {
+        record_success(at, names, taken);
+    }
     // A command that waits for the claims has the change lock, which deleting the snapshots needs.
     drop(claims);
     bases.delete_unneeded(result.is_ok());
@@ -121,6 +125,18 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
         });
     }
     Ok(created)
+}
+
+/// The backup exists, so a failure is ignored. The volumes then show the time of an earlier backup.
+fn record_success(at: &ClusterSpec, names: &[&str], time: Timestamp) {
+    _ = with_link(at, |link| {
+        for name in names {
+            if let Some((ino, _)) = volumes::peek(link, name)? {
+                volumes::backups::record_success(link, ino, time.as_second())?;
+            }
+        }
+        Ok(())
+    });
 }
 
 /// The work is done, so a failure is ignored.

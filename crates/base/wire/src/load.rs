@@ -12,15 +12,15 @@ const SECOND: u64 = 1_000_000_000;
 /// The 99th percentile is not reported for fewer operations than this.
 const MIN_P99_SAMPLES: u32 = 50;
 /// The number of latency histogram buckets: eight per power of two, up to about a minute.
-const BUCKETS: usize = 192;
+pub const BUCKETS: usize = 192;
 
 /// Returns the histogram bucket for a latency in microseconds.
-fn bucket(took: u64) -> usize {
+pub fn bucket(took: u64) -> usize {
     let shift = (took | 8).ilog2() - 3;
     (shift as usize * 8 + (took >> shift) as usize).min(BUCKETS - 1)
 }
 /// Returns the exclusive upper bound of a bucket, in microseconds.
-fn bucket_end(class: usize) -> u64 {
+pub fn bucket_end(class: usize) -> u64 {
     let shift = (class / 8).saturating_sub(1);
     ((class - shift * 8) as u64 + 1) << shift
 }

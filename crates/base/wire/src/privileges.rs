@@ -230,10 +230,11 @@ impl VolumeMsg {
             | Self::Encrypted { .. }
             | Self::BackupSchedules(..)
             | Self::Mirrors(..)
+            | Self::StatusReply(..)
             | Self::Incomplete { .. } => true,
             Self::ListAttachments { .. } | Self::ListSnapshotted { .. } | Self::ListEncrypted { .. } => false,
             Self::ListBases { .. } | Self::ListDeleted { .. } | Self::ListBackupSchedules => false,
-            Self::ListMirrors { .. } => false,
+            Self::ListMirrors { .. } | Self::StatusRequest(..) => false,
             Self::List { .. } | Self::ListChunks { .. } | Self::QueryUsage(..) | Self::ListIncomplete { .. } => false,
         }
     }

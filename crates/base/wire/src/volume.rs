@@ -9,6 +9,7 @@ mod marks;
 pub mod mirrors;
 mod name;
 mod restore;
+pub mod status;
 mod store_refusal;
 
 pub use marks::{BASE_READER_BYTE, MARKS_XATTR, Marks, READER_BYTE};
@@ -83,13 +84,24 @@ pub const USAGE_CHUNKS_MAX: usize = 512;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VolumeMsg {
     /// Client → leader: lists the volumes whose names sort after this one.
-    List { after: Vec<u8> },
+    List {
+        after: Vec<u8>,
+    },
     /// The reply. `next` is the name after which the listing continues, unless it has ended.
-    Volumes { volumes: Vec<VolumeSummary>, next: Option<Vec<u8>> },
+    Volumes {
+        volumes: Vec<VolumeSummary>,
+        next: Option<Vec<u8>>,
+    },
     /// Client → leader: lists a file's chunks from this index on.
-    ListChunks { ino: InodeId, first: u32 },
+    ListChunks {
+        ino: InodeId,
+        first: u32,
+    },
     /// The reply: each chunk with the servers of its members. `next` is the index at which the listing continues.
-    Chunks { chunks: Vec<(ChunkId, Vec<CsId>)>, next: Option<u32> },
+    Chunks {
+        chunks: Vec<(ChunkId, Vec<CsId>)>,
+        next: Option<u32>,
+    },
     /// The reply of a metadata server that is not the leader.
     NotLeader,
     /// Client → chunk server.
@@ -101,37 +113,65 @@ pub enum VolumeMsg {
     /// Client ↔ leader.
     Store(StoreMsg),
     /// Client → leader: like [`VolumeMsg::List`], for the incomplete volumes that no command is working on.
-    ListIncomplete { after: Vec<u8> },
+    ListIncomplete {
+        after: Vec<u8>,
+    },
     /// The reply. A page may be empty although the listing continues.
-    Incomplete { volumes: Vec<IncompleteVolume>, next: Option<Vec<u8>> },
+    Incomplete {
+        volumes: Vec<IncompleteVolume>,
+        next: Option<Vec<u8>>,
+    },
     /// Client → leader: lists the attachments of the files above this one.
-    ListAttachments { after: InodeId },
+    ListAttachments {
+        after: InodeId,
+    },
     /// The reply. An empty one ends the listing.
     Attachments(Vec<(InodeId, Attachment)>),
     /// Client → leader: lists the files above this one that take part in native snapshots.
-    ListSnapshotted { after: InodeId },
+    ListSnapshotted {
+        after: InodeId,
+    },
     /// The reply. An empty one ends the listing.
     Snapshotted(Vec<crate::file_snapshots::FileSummary>),
     /// Client → leader: like [`VolumeMsg::List`], for the encrypted volumes.
-    ListEncrypted { after: Vec<u8> },
+    ListEncrypted {
+        after: Vec<u8>,
+    },
     /// The reply, with the name of each volume's wrapping key. A page may be empty although the listing continues.
-    Encrypted { volumes: Vec<(InodeId, String)>, next: Option<Vec<u8>> },
+    Encrypted {
+        volumes: Vec<(InodeId, String)>,
+        next: Option<Vec<u8>>,
+    },
     /// Client → leader: lists the retained files above this one, and the live bases that their clones exceed in redundancy.
-    ListBases { after: InodeId },
+    ListBases {
+        after: InodeId,
+    },
     /// The reply. A page may be empty although the listing continues after `next`.
-    Bases { bases: Vec<crate::bases::BaseSummary>, next: Option<InodeId> },
+    Bases {
+        bases: Vec<crate::bases::BaseSummary>,
+        next: Option<InodeId>,
+    },
     /// Client → leader: lists the deleted volumes that can be restored, oldest first, after this directory entry.
-    ListDeleted { after: Vec<u8> },
+    ListDeleted {
+        after: Vec<u8>,
+    },
     /// The reply. A page may be empty although the listing continues.
-    Deleted { volumes: Vec<deleted::DeletedSummary>, next: Option<Vec<u8>> },
+    Deleted {
+        volumes: Vec<deleted::DeletedSummary>,
+        next: Option<Vec<u8>>,
+    },
     /// Client → leader.
     ListBackupSchedules,
     /// The reply.
     BackupSchedules(backups::ScheduleListing),
     /// Client → leader: lists the mirrors whose names sort after this one.
-    ListMirrors { after: Vec<u8> },
+    ListMirrors {
+        after: Vec<u8>,
+    },
     /// The reply.
     Mirrors(mirrors::MirrorListing),
+    StatusRequest(status::StatusRequest),
+    StatusReply(status::StatusReply),
 }
 
 impl VolumeMsg {
@@ -158,6 +198,7 @@ impl VolumeMsg {
             VolumeMsg::ListMirrors { .. } | VolumeMsg::Mirrors(_) | VolumeMsg::Report(VolumeEvent::Mirror(_)) => {
                 mirrors::MIRRORS
             }
+            VolumeMsg::StatusRequest(_) | VolumeMsg::StatusReply(_) => status::VOLUME_STATUS,
             _ => Features::VOLUMES,
         }
     }

@@ -10,3 +10,4 @@ pub mod monitor;
 pub mod placements;
 pub mod quorum;
 mod stripes;
+mod volume_status;

@@ -370,6 +370,10 @@ impl<K: Kv> State<K> {
     pub fn events(&self, count: usize) -> Vec<Event> {
         events::newest(&self.kv, count)
     }
+    /// Returns the selected events with sequence numbers above `after`, oldest first.
+    pub fn events_matching(&self, after: u64, is_selected: impl Fn(&events::EventRecord) -> bool) -> Vec<Event> {
+        events::matching(&self.kv, after, is_selected)
+    }
     /// Returns totals over the state in O(1).
     pub fn counts(&self) -> Counts {
         let t = self.namespace.totals();

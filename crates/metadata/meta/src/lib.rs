@@ -14,7 +14,8 @@
 //! - Disasters: [`ledger`] has the chunk servers keep what a restore must not undo.
 //! - Sessions: [`sessions`] tracks the attached clients, [`volumes`] and [`details`] hold the rules for special files,
 //!   [`attr_caches`] and [`leases`] record what the clients cache and hold, [`fences`] ends sessions against their
-//!   will, and [`displaced`] stops those that have lost an exclusive volume.
+//!   will, and [`displaced`] stops those that have lost an exclusive volume. [`volume_status`] reports the health and
+//!   the load of each volume.
 //! - Chunks: [`views`] changes views, [`joins`] adds replicas, [`takeovers`] settles chunks, [`suspects`] finds those
 //!   that need it, and [`maps`] locates and allocates them.
 //! - Requests: [`permissions`] restricts client-only hosts, [`grants`] decides when a waiter gets its lease,
@@ -76,6 +77,7 @@ mod suspects;
 mod takeovers;
 mod tokens;
 mod views;
+mod volume_status;
 mod volumes;
 mod web_tokens;
 

@@ -34,6 +34,7 @@ enum Command {
   pstorage -c mycl event list -n 20 -f                  show the last 20, then follow new ones
   pstorage -c mycl event list --severity warn --since 12h
   pstorage -c mycl event list --kind cs-unreachable,cs-online --since '2026-12-01 08:00'
+  pstorage -c mycl event list --volume vm1
   pstorage -c mycl event list --json | jq -r .text
 
 The metadata servers retain the last 1024 events. Times are in UTC. `pstorage-eventlog` is an alias for this command.")]
@@ -50,6 +51,9 @@ pub struct GetEvent {
     /// Show only events of these kinds, separated by commas.
     #[arg(short, long, value_name = "KIND", value_delimiter = ',', ignore_case = true, value_parser = kinds())]
     kind: Vec<Kind>,
+    /// Show only events about this volume.
+    #[arg(long, value_name = "NAME")]
+    volume: Option<String>,
     /// Show only events at or after TIME: `30m`, `12h`, `3d`, `08:00`, `2026-12-01` or `2026-12-01 08:00`.
     #[arg(long, value_name = "TIME", value_parser = units::parse_time)]
     since: Option<i64>,
@@ -80,6 +84,7 @@ impl GetEvent {
             since: self.since,
             until: self.until,
             last: self.lines,
+            volume: self.volume.clone(),
         }
     }
     fn print(&self, events: &[EventReport]) {
@@ -114,7 +119,8 @@ pub fn get_event(at: &ClusterSpec, a: &GetEvent) -> Result<()> {
 }
 
 fn print_events(link: &mut Link, a: &GetEvent) -> Result<()> {
-    let (filter, all) = (a.filter(), link.events(0)?);
+    let filter = a.filter();
+    let all = filter.fetch(link, 0)?;
     let mut newest = all.last().map_or(0, |e| e.seq);
     if !a.json {
         println!("{}", row("TIME", "SYS", "SEV", "MESSAGE"));
@@ -122,7 +128,7 @@ fn print_events(link: &mut Link, a: &GetEvent) -> Result<()> {
     a.print(&filter.select(all));
     while a.follow && !terminal::output::is_closed() {
         link.sleep(POLL_INTERVAL)?;
-        let news = link.events(newest)?;
+        let news = filter.fetch(link, newest)?;
         newest = news.last().map_or(newest, |e| e.seq);
         a.print(&news.into_iter().filter(|e| filter.matches(e)).collect::<Vec<_>>());
     }

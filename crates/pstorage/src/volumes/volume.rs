@@ -59,17 +59,26 @@ bytes, as from `openssl rand -hex 32`. Keep a copy: without it, the data is lost
         #[command(flatten)]
         settings: NewSettings,
     },
-    /// List the volumes with their sizes, used space, owners and users.
+    /// List the volumes with their sizes, used space, owners, users, health and load.
     #[command(
         visible_alias = "ls",
         after_help = "Examples:
   pstorage -c mycl volume list
+  pstorage -c mycl volume list --sort latency
   pstorage -c mycl volume list --json | jq '.volumes[].name'
 
 USED is the data in one replica, and in erasure-coded chunks. It is marked with <= while some of a volume's chunk servers cannot be
-asked, or while recent writes hide parts of such chunks."
+asked, or while recent writes hide parts of such chunks.
+
+HEALTH is healthy, degraded, read-only, unavailable, damaged, incomplete or unknown; `volume info` gives the reason. The load is that
+of a recent interval of 5 s, or ? if a gateway does not report it. LATENCY is the mean, and P99 the 99th percentile. WAITS is `limit`
+if requests wait for the volume's limits, and otherwise `stalled` if one has been waiting for a second or more."
     )]
-    List,
+    List {
+        /// Sort by this column. The worst health or the highest figure comes first.
+        #[arg(long, value_name = "COLUMN", default_value = "name", ignore_case = true)]
+        sort: show::Order,
+    },
     /// List the deleted volumes and files that remain for their clones.
     #[command(after_help = "Examples:
   pstorage -c mycl volume retained
@@ -215,7 +224,7 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
     let cluster = cluster(at);
     let volumes = cluster.volumes();
     let outcome = match &a.command {
-        Command::List => return show::list(&volumes, a.json),
+        Command::List { sort } => return show::list(&volumes, *sort, a.json),
         Command::Retained => return Ok(volumes.retained().map(|all| show::retained(&all, a.json))?),
         Command::Info { name } => return Ok(volumes.info(name).map(|details| show::info(details, a.json))?),
         Command::Attach(attach) => owners::attach(&volumes, attach)?,

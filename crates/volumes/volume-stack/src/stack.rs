@@ -12,25 +12,28 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
-use types::Nanos;
 use types::snapshots::StoreId;
-use volume::{Identity, Owner, Volumes};
+use types::{Nanos, NodeId};
+use volume::{Identity, LoadMeter, Owner, Volumes};
 use wire::volume::VolumeEvent;
 use wire::volume::attachment::WriterId;
+use wire::volume::status::{REPORTED_VOLUMES_MAX, StatusRequest};
 
 /// The cluster's volumes, their clones, and under the names `VOLUME@NAME` their snapshots.
 pub struct VolumeStack {
     link: Link,
     top: Box<dyn Layer>,
     sessions_lost: u64,
+    /// It is above all layers, so that it counts neither more requests nor less time than the guest does.
+    meter: LoadMeter,
 }
 
 impl VolumeStack {
     pub fn new(link: Link, plug: Plug) -> VolumeStack {
-        let VolumeStack { mut link, top, sessions_lost } = VolumeStack::raw(link, plug);
+        let VolumeStack { mut link, top, sessions_lost, meter } = VolumeStack::raw(link, plug);
         let waker = link.event_loop().stop_handle();
         let top = Box::new(Encryption::new(link.cluster, Arc::new(move || waker.wake()), top));
-        VolumeStack { link, top, sessions_lost }
+        VolumeStack { link, top, sessions_lost, meter }
     }
 
     /// Serves what is stored, which for an encrypted volume is cipher text. It needs no key.
@@ -51,7 +54,7 @@ impl VolumeStack {
         volume::configure(link.event_loop().node_mut());
         let mut devices = Devices::new(link.cluster, link.me);
         devices.volumes.set_identity(Some(identity(&link)));
-        VolumeStack { link, top: plug(devices), sessions_lost: 0 }
+        VolumeStack { link, top: plug(devices), sessions_lost: 0, meter: LoadMeter::default() }
     }
 
     /// Replaces the node's name as the owner of exclusive volumes, and this process as the writer behind [`Backend::open`].
@@ -113,6 +116,19 @@ impl VolumeStack {
         Ok(now)
     }
 
+    /// The connection drops the report if the leader's release does not know it.
+    fn report_load(&mut self, now: Nanos) {
+        let mut loads = self.meter.take_report(now);
+        loads.iter_mut().for_each(|(ino, load)| load.is_limited = self.volumes().take_limited(*ino));
+        let event_loop = self.link.event_loop();
+        if event_loop.node().attached() {
+            let leader = NodeId::Mds(event_loop.node().presumed_leader());
+            let reports = loads.chunks(REPORTED_VOLUMES_MAX).map(|part| StatusRequest::ReportLoad(part.into()));
+            event_loop
+                .apply(Effects { send: reports.map(|report| (leader, report.into())).collect(), ..Effects::default() });
+        }
+    }
+
     fn collect_results(&mut self) {
         for event in self.link.event_loop().node_mut().events() {
             self.sessions_lost += u64::from(event == client::Event::SessionLost);
@@ -155,18 +171,31 @@ impl Backend for VolumeStack {
         self.top.dirty_bitmaps(name)
     }
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
+        self.meter.on_submitted(self.link.event_loop().now(), tag, handle, &request);
         self.top.submit(tag, handle, request);
     }
     fn close(&mut self, handle: Handle) {
+        self.meter.on_closed(handle);
         self.top.close(handle);
     }
     fn take_events(&mut self, events: &mut Vec<Event>) {
         let first = events.len();
         self.top.take_events(events);
+        let mut now = None;
         for event in &mut events[first..] {
-            // The layers need the id of the file, so the identity that users see is put in above them.
-            if let Event::Opened { result: Ok((_, info)), .. } = event {
-                info.id = self.volumes().identity(info.id);
+            match event {
+                Event::Opened { result: Ok((handle, info)), .. } => {
+                    if let Some(ino) = self.volumes().file_of(info.id) {
+                        self.meter.on_opened(*handle, ino);
+                    }
+                    // The layers need the id of the file, so the identity that users see is put in above them.
+                    info.id = self.volumes().identity(info.id);
+                }
+                Event::Completed { tag, result } => {
+                    let now = *now.get_or_insert_with(|| self.link.event_loop().now());
+                    self.meter.on_completed(now, *tag, result.is_ok());
+                }
+                _ => {}
             }
         }
     }
@@ -187,7 +216,10 @@ impl Storage for VolumeStack {
         let limit = limit.min(self.top.exchange_calls(&mut self.link)?);
         let now = self.submit_operations()?;
         self.collect_results();
-        let until_due = Duration::from_nanos(self.top.devices().deadline().since(now).0);
+        if now >= self.meter.deadline() {
+            self.report_load(now);
+        }
+        let until_due = Duration::from_nanos(self.top.devices().deadline().min(self.meter.deadline()).since(now).0);
         let limit = if self.top.has_output() { Duration::ZERO } else { limit.min(until_due) };
         self.link.event_loop().turn(Some(limit)).map_err(io::Error::other)?;
         self.collect_results();

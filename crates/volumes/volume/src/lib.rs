@@ -11,6 +11,7 @@ mod directory;
 mod handles;
 mod identity;
 mod limits;
+mod meter;
 mod outbox;
 mod owner;
 mod requests;
@@ -21,6 +22,7 @@ mod tracking;
 pub use claims::{Identity, is_served};
 pub use identity::{IDENTITY_XATTR, decode_identity, encode_identity};
 pub use limits::Limits;
+pub use meter::LoadMeter;
 pub use owner::Owner;
 pub use requests::Counters;
 pub use snapshots::{Snapshots, snapshot_device_id};
@@ -163,6 +165,16 @@ impl Volumes {
     pub fn identity(&self, id: [u8; 16]) -> [u8; 16] {
         let volume = self.open.get(&inode_of(self.cluster, id)).filter(|volume| volume.info.id == id);
         volume.and_then(|volume| volume.attachment.inherited_identity()).unwrap_or(id)
+    }
+
+    /// Returns the file of the open volume with this [`device_id`].
+    pub fn file_of(&self, id: [u8; 16]) -> Option<InodeId> {
+        Some(inode_of(self.cluster, id)).filter(|ino| self.open.get(ino).is_some_and(|volume| volume.info.id == id))
+    }
+
+    /// Returns whether a request has waited for the volume's rate limits since the last call.
+    pub fn take_limited(&mut self, ino: InodeId) -> bool {
+        self.open.get_mut(&ino).is_some_and(|volume| volume.requests.take_throttled())
     }
 
     /// Returns a number for a handle's volume, and the marks under which its requests run.

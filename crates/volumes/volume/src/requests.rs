@@ -61,6 +61,7 @@ pub(crate) struct Requests {
     size_check: Option<u64>,
     throttle: Throttle,
     throttled_until: Nanos,
+    was_throttled: bool,
     order: RangeOrder,
     /// Free to start once the volume is attached.
     runnable: VecDeque<u64>,
@@ -87,6 +88,7 @@ impl Requests {
             size_check: None,
             throttle: Throttle::default(),
             throttled_until: Nanos::NEVER,
+            was_throttled: false,
             order: RangeOrder::default(),
             runnable: VecDeque::new(),
             running: 0,
@@ -110,6 +112,11 @@ impl Requests {
     }
     pub fn deadline(&self) -> Nanos {
         self.throttled_until
+    }
+
+    /// Returns whether a request has waited for the throttle since the last call.
+    pub fn take_throttled(&mut self) -> bool {
+        std::mem::replace(&mut self.was_throttled, self.throttled_until != Nanos::NEVER)
     }
 
     /// The handle of each unfinished request.
@@ -215,7 +222,7 @@ impl Requests {
                 && let Some(bytes) = transferred_bytes(request)
                 && let Err(later) = self.throttle.admit(now, bytes)
             {
-                self.throttled_until = later;
+                (self.throttled_until, self.was_throttled) = (later, true);
                 return;
             }
             self.arrived.pop_front();
@@ -332,7 +339,7 @@ impl Pending {
 }
 
 /// Returns the bytes that count against the bandwidth limit, or `None` for a request that the limits ignore.
-fn transferred_bytes(request: &Request) -> Option<u64> {
+pub(crate) fn transferred_bytes(request: &Request) -> Option<u64> {
     match request {
         Request::Read { length, .. } => Some(u64::from(*length)),
         Request::Write { data, .. } | Request::CompareAndWrite { data, .. } => Some(data.len() as u64),

@@ -3,6 +3,7 @@
 use super::attachments::Attachment;
 use super::settings::{Durability, FailureDomain, with_settings};
 use super::snapshots::InSnapshot;
+use super::volume_status::{VolumeHealth, VolumeLoad};
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Created, Json};
 use crate::paging::{Page, Paging};
@@ -45,6 +46,11 @@ pub struct Volume {
     encryption_key: Option<String>,
     open_by: Vec<Client>,
     attachment: Attachment,
+    health: VolumeHealth,
+    /// Why it is not healthy.
+    health_reason: Option<String>,
+    /// Null if a gateway that has it open does not report its load.
+    load: Option<VolumeLoad>,
 }
 
 /// A client that has a volume open.
@@ -76,7 +82,7 @@ pub struct VolumeDetails {
 }
 
 impl From<VolumeInfo> for Volume {
-    fn from(VolumeInfo { name, summary, usage, limits, .. }: VolumeInfo) -> Volume {
+    fn from(VolumeInfo { name, summary, usage, limits, status, .. }: VolumeInfo) -> Volume {
         let (layout, users) = (summary.layout, summary.users.into_iter());
         Volume {
             name,
@@ -97,6 +103,9 @@ impl From<VolumeInfo> for Volume {
             encryption_key: summary.encryption_key,
             open_by: users.map(|user| Client { client: user.description, responding: user.is_responding }).collect(),
             attachment: summary.attachment.into(),
+            health: status.health.into(),
+            health_reason: status.reason,
+            load: status.load.map(Into::into),
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::health::HealthMsg;
 use crate::integrity::IntegrityMsg;
 use crate::names::MetaOp;
 use crate::stripes::StripeMsg;
+use crate::volume::status::StatusRequest;
 use crate::volume::{StoreMsg, VolumeEvent, VolumeMsg};
 use crate::{Msg, ToMds};
 
@@ -45,6 +46,11 @@ impl Msg {
                 | VolumeMsg::ListEncrypted { .. }
                 | VolumeMsg::Store(StoreMsg::List { .. }) => Some(Rights::NONE),
                 VolumeMsg::ListBackupSchedules | VolumeMsg::ListMirrors { .. } => Some(Rights::MONITOR),
+                VolumeMsg::StatusRequest(ref request) => Some(match request {
+                    StatusRequest::List { .. } | StatusRequest::ListLoads { .. } => Rights::NONE,
+                    StatusRequest::ReportLoad(_) | StatusRequest::Placement { .. } => Rights::READ,
+                    StatusRequest::Events { .. } => Rights::MONITOR,
+                }),
                 _ => None,
             },
             Msg::ToMds(ToMds::Meta { op: MetaOp::SetQuota { .. }, .. }) => {

@@ -22,6 +22,8 @@ pub const SCHEDULE_XATTR: &str = "trusted.pstorage.backup-schedule";
 pub const RUNS_XATTR: &str = "trusted.pstorage.backup-runs";
 /// The extended attribute of a volume with the name of a schedule that backs it up, whatever that schedule's patterns are.
 pub const VOLUME_SCHEDULE_XATTR: &str = "trusted.pstorage.backed-up-by";
+/// The extended attribute of a volume with the time of its latest successful backup, in decimal seconds since 1970.
+pub const LAST_BACKUP_XATTR: &str = "trusted.pstorage.last-backup";
 /// The session that runs a schedule holds an exclusive lock on this byte of its file.
 pub const RUNNER_BYTE: u64 = super::ATTACHED_BYTE;
 /// Scheduled backups hold a shared lock on this byte of their volumes. Adjacent locks would merge.

@@ -82,6 +82,10 @@ impl Client {
     pub fn attached(&self) -> bool {
         self.session.is_attached()
     }
+    /// The metadata server that the client takes for the leader.
+    pub fn presumed_leader(&self) -> MdsId {
+        self.session.leader()
+    }
     /// The session id, or `SessionId::NONE` if there is no session.
     pub fn session(&self) -> types::SessionId {
         self.session.id()

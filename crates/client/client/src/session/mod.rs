@@ -140,7 +140,7 @@ impl Session {
         &self.settings
     }
 
-    fn leader(&self) -> MdsId {
+    pub fn leader(&self) -> MdsId {
         self.servers[self.current % self.servers.len()]
     }
     pub fn leader_supports(&self, feature: Features) -> bool {

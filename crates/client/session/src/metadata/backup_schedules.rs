@@ -8,7 +8,7 @@ use wire::volume::backups::ScheduleListing;
 
 impl Connection {
     /// Returns `None` if the server is no longer the leader. A release that does not list them has none.
-    pub(crate) fn backup_schedules(&mut self) -> Result<Option<ScheduleListing>> {
+    pub fn backup_schedules(&mut self) -> Result<Option<ScheduleListing>> {
         if !self.serves_backups() {
             return Ok(Some(ScheduleListing::default()));
         }

@@ -10,7 +10,7 @@ use wire::volume::deleted::DeletedSummary;
 
 impl Connection {
     /// Returns `None` if the server is no longer the leader. A release that does not list them keeps none.
-    pub(crate) fn deleted_volumes(&mut self) -> Result<Option<Vec<DeletedSummary>>> {
+    pub fn deleted_volumes(&mut self) -> Result<Option<Vec<DeletedSummary>>> {
         let (mut all, mut position) = (Vec::new(), self.serves_deleted_volumes().then(Vec::new));
         while let Some(after) = position {
             let VolumeMsg::Deleted { volumes, next } = self.query_volumes(VolumeMsg::ListDeleted { after })? else {

@@ -8,7 +8,7 @@ use wire::volume::mirrors::MirrorListing;
 
 impl Connection {
     /// Returns `None` if the server is no longer the leader. A release that does not list them has none.
-    pub(crate) fn mirrors(&mut self, after: &[u8]) -> Result<Option<MirrorListing>> {
+    pub fn mirrors(&mut self, after: &[u8]) -> Result<Option<MirrorListing>> {
         let mut all = MirrorListing { next: self.serves_mirrors().then(|| after.into()), ..MirrorListing::default() };
         while let Some(after) = all.next.take() {
             let VolumeMsg::Mirrors(mut page) = self.query_volumes(VolumeMsg::ListMirrors { after })? else {

@@ -200,6 +200,10 @@ impl Connection {
         self.features.contains(wire::volume::mirrors::MIRRORS)
     }
 
+    pub fn serves_volume_status(&self) -> bool {
+        self.features.contains(wire::volume::status::VOLUME_STATUS)
+    }
+
     pub fn serves_bases(&self) -> bool {
         self.features.contains(Features::BASES)
     }

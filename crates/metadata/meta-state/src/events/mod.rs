@@ -91,6 +91,19 @@ pub fn newest<K: Kv>(kv: &K, count: usize) -> Vec<Event> {
     list
 }
 
+/// Returns the selected events with sequence numbers above `after`, oldest first.
+pub fn matching<K: Kv>(kv: &K, after: u64, is_selected: impl Fn(&EventRecord) -> bool) -> Vec<Event> {
+    let mut list: Vec<Event> = table::scan::<EventRow, K>(kv, &[EVENT])
+        .rev()
+        .map(|(k, row)| (KeyReader::new(&k).u64().unwrap_or_default(), row))
+        .take_while(|(seq, _)| *seq > after)
+        .filter(|(_, row)| is_selected(&row.record))
+        .map(|(seq, row)| Event { seq, time: row.time, text: row.record.line() })
+        .collect();
+    list.reverse();
+    list
+}
+
 /// Validates every row of this module.
 pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     table::read_all::<EventRow, K>(kv, EVENT, |mut k, _| {

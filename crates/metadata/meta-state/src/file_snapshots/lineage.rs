@@ -5,7 +5,7 @@ use crate::kv::Kv;
 use crate::router::State;
 use std::collections::BTreeSet;
 use types::{ChunkId, InodeId};
-use wire::file_snapshots::SnapshotId;
+use wire::file_snapshots::{Base, Snapshot, SnapshotId};
 
 impl FileSnapshots {
     /// Returns each snapshot of a file with each snapshot or current content that reads from it directly.
@@ -34,6 +34,13 @@ impl<K: Kv> State<K> {
     pub fn newest_cloned_chunk(&self, ino: InodeId) -> ChunkId {
         let is_cloned = |id| self.snapshots.has_clones(SnapshotId { ino, id });
         rows(&self.kv, ino).rfind(|row| is_cloned(row.snapshot.id)).map_or(ChunkId::NONE, |row| row.newest_chunk)
+    }
+
+    /// Returns the snapshots from which a file reads, nearest first. Each comes with its file and the highest chunk id in it.
+    pub fn base_snapshots(&self, ino: InodeId) -> impl Iterator<Item = (InodeId, Snapshot, ChunkId)> {
+        let read = move |base: Option<Base>| Some((base?.snapshot.ino, row(&self.kv, base?.snapshot)?));
+        std::iter::successors(read(self.snapshots.terms(ino).base), move |(_, row)| read(row.base))
+            .map(|(ino, row)| (ino, row.snapshot, row.newest_chunk))
     }
 
     /// Returns the files from which a snapshot or a current content reads, nearest first.

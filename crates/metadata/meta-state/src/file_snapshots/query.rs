@@ -24,6 +24,11 @@ impl<K: Kv> State<K> {
         rows(&self.kv, ino).map(|row| row.snapshot)
     }
 
+    /// Returns a file's own record of damage, which does not consider its base.
+    pub fn damage(&self, ino: InodeId) -> wire::file_snapshots::Damage {
+        damage::get(&self.kv, ino)
+    }
+
     /// Whether a snapshot exists, if only for its clones.
     pub fn has_snapshot(&self, ino: InodeId, id: u32) -> bool {
         self.kv.get(&super::snapshot_key(SnapshotId { ino, id })).is_some()

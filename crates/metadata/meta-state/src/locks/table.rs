@@ -206,6 +206,11 @@ impl Table {
         }
         Ok(())
     }
+    /// Returns the files above `ino` that have locks or waiters, once for each family.
+    pub fn files_after(&self, ino: InodeId) -> impl Iterator<Item = InodeId> {
+        self.files.range((InodeId(ino.0.saturating_add(1)), LockFamily::Bytes)..).map(|((ino, _), _)| *ino)
+    }
+
     /// Returns every held lock with its inode and family.
     pub fn held(&self) -> impl Iterator<Item = (InodeId, LockFamily, &Lock)> {
         self.files.iter().flat_map(|((i, y), f)| f.ranges.held().iter().map(|h| (*i, *y, h)))

@@ -6,6 +6,7 @@ use crate::details;
 use crate::permissions::ScopedClient;
 use crate::requests::OpRequest;
 use crate::tokens::Tokens;
+use crate::volume_status::Facts;
 use crate::volumes::{self, attachments};
 use host::node::Effects;
 use meta_state::AccessChange;
@@ -50,7 +51,7 @@ impl MetaServer {
 
     pub(super) fn receive_from_scoped(&mut self, client: Incarnation, key: &str, mut message: Msg, fx: &mut Effects) {
         let (from, is_leader) = (NodeId::Client(client), self.is_leader());
-        let MetaServer { cx, leader, .. } = self;
+        let MetaServer { cx, servers, leader, .. } = self;
         let scoped = ScopedClient::new(cx, &mut leader.reserved, client, key);
         let is_passed = match message {
             _ if !message.is_allowed_with(scoped.scope.certified_rights()) && !matches!(message, Msg::Volume(_)) => {
@@ -79,7 +80,7 @@ impl MetaServer {
                 true
             }
             Msg::ToMds(ref mut message) => scoped.restrict(message),
-            Msg::Volume(ref query) if is_leader => {
+            Msg::Volume(ref query) if is_leader || matches!(**query, VolumeMsg::StatusRequest(_)) => {
                 let (scope, includes) = (Some(&scoped.scope), |ino| scoped.includes(ino));
                 let reply = match (**query).clone() {
                     VolumeMsg::List { after } => volumes::list(cx, &leader.sessions, scope, after),
@@ -103,6 +104,12 @@ impl MetaServer {
                     }
                     VolumeMsg::ListChunks { .. } => VolumeMsg::Chunks { chunks: Vec::new(), next: None },
                     VolumeMsg::Store(StoreMsg::List { .. }) => VolumeMsg::Store(StoreMsg::Stores(Vec::new())),
+                    VolumeMsg::StatusRequest(request) => {
+                        let (sessions, encoding) = (&leader.sessions, &leader.encoding);
+                        let facts = Facts { cx, servers, sessions, encoding, scoped: Some(&scoped) };
+                        let Some(reply) = leader.volume_statuses.handle(&facts, client, request) else { return };
+                        reply
+                    }
                     VolumeMsg::Report(event) if scoped.may_log(&event) => return self.receive(from, message, fx),
                     _ => return,
                 };

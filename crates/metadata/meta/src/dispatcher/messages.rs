@@ -8,6 +8,7 @@ use crate::requests::{Attaching, MapRequest, OpRequest, Restriction, ReturnedLea
 use crate::risks::Cluster;
 use crate::servers;
 use crate::servers::{Heartbeat, Registration};
+use crate::volume_status::Facts;
 use crate::volumes;
 use host::node::Effects;
 use marks::coverage_point;
@@ -83,6 +84,12 @@ impl MetaServer {
                 }
                 VolumeMsg::ListBases { after } if cx.is_leader() => {
                     fx.send.push((from, leader.bases.list(cx, after).into()))
+                }
+                VolumeMsg::StatusRequest(request) => {
+                    let facts =
+                        Facts { cx, servers, sessions: &leader.sessions, encoding: &leader.encoding, scoped: None };
+                    let reply = leader.volume_statuses.handle(&facts, client, request);
+                    fx.send.extend(reply.map(|reply| (from, reply.into())));
                 }
                 message => volumes::handle(cx, log, &leader.sessions, &mut self.volume_events, client, message, fx),
             },

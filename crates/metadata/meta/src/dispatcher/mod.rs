@@ -47,6 +47,7 @@ use crate::snapshots::Snapshots;
 use crate::suspects::Marking;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
+use crate::volume_status::VolumeStatuses;
 use crate::volumes::{EventBudget, Purger};
 use consensus::{Consensus, Membership};
 use host::node::{Effects, Input, Node};
@@ -120,6 +121,7 @@ struct Leader {
     watchers: Watchers,
     coordinator: Coordinator,
     counting: Counting,
+    volume_statuses: VolumeStatuses,
 }
 
 impl MetaServer {

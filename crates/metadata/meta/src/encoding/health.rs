@@ -106,6 +106,10 @@ impl ShardHealth {
         self.faults.range((from, CsId::NONE)..).next().map(|((stripe, _), _)| *stripe)
     }
 
+    pub fn is_missing(&self, stripe: ChunkId, cs: CsId) -> bool {
+        self.faults.get(&(stripe, cs)) == Some(&Fault::Missing)
+    }
+
     /// Returns the servers on which some shard is missing.
     pub fn servers_with_gaps(&self) -> BTreeSet<CsId> {
         self.faults.iter().filter(|(_, fault)| **fault == Fault::Missing).map(|((_, cs), _)| *cs).collect()

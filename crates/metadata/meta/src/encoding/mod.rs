@@ -90,6 +90,16 @@ impl Encoding {
         self.census.unreadable_files()
     }
 
+    /// Returns the first stripe from `from` on in which a single shard has a fault.
+    pub fn next_faulty_stripe(&self, from: ChunkId) -> Option<ChunkId> {
+        self.health.next_faulty(from)
+    }
+
+    /// Whether the server's inventory lacks its shard of the stripe.
+    pub fn is_shard_missing(&self, stripe: ChunkId, cs: CsId) -> bool {
+        self.health.is_missing(stripe, cs)
+    }
+
     /// Has the files examined soon, because an encoding has changed.
     pub fn on_encoding_changed(&mut self, ino: InodeId) {
         self.problems.clear(ino);

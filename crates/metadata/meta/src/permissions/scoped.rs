@@ -15,7 +15,7 @@ use wire::locks::LockKind;
 use wire::meta::FileEnd;
 use wire::names::{MetaError, MetaOp, RenameMode, SetAttr};
 use wire::share::Sharing;
-use wire::volume::backups::BackupEvent;
+use wire::volume::backups::{BackupEvent, LAST_BACKUP_XATTR};
 use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::{
     DIRECTORY, FORMAT_XATTR, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, TARGETS_DIRECTORY,
@@ -380,6 +380,7 @@ impl<'a> ScopedClient<'a> {
         match str::from_utf8(name) {
             _ if !self.includes_volume(ino) => false,
             Ok(OPENER_XATTR | FORMAT_XATTR) => self.may(Rights::WRITE, ino),
+            Ok(LAST_BACKUP_XATTR) if self.has(Rights::SNAPSHOT) => self.may(Rights::READ, ino),
             // Other gateways would follow these marks into a store outside the scope.
             Ok(MARKS_XATTR) if uses_csnap(&Marks::decode(value)) => false,
             Ok(MARKS_XATTR) if Marks::decode(value).mirror.is_some() => false,

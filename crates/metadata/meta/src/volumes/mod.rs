@@ -31,7 +31,7 @@ use wire::hello::Features;
 use wire::locks::{LockFamily, LockKind};
 use wire::names::{DirEntry, FileKind, MetaOp, MetaOutcome};
 use wire::volume::{
-    ATTACHED_BYTE, DIRECTORY, IncompleteVolume, LIMITS_XATTR, LunEvent, VolumeEvent, VolumeMsg, VolumeSummary,
+    ATTACHED_BYTE, DIRECTORY, IncompleteVolume, LIMITS_XATTR, LunEvent, Marks, VolumeEvent, VolumeMsg, VolumeSummary,
     VolumeUser,
 };
 
@@ -40,7 +40,7 @@ const CHUNKS_PER_PAGE: usize = 4096;
 /// A client that has sent nothing for this long is reported as not responding.
 const SILENCE: Nanos = Nanos::from_secs(10);
 /// Longer text from a client is cut to this many characters.
-const TEXT_MAX: usize = 255;
+pub(crate) const TEXT_MAX: usize = 255;
 const EVENT_WINDOW_SECONDS: u64 = 60;
 const EVENTS_PER_WINDOW: u32 = 100;
 
@@ -111,8 +111,13 @@ pub(crate) fn attached_sessions(state: &State, ino: InodeId) -> impl Iterator<It
 
 /// Whether the session serves the file as a gateway. A gateway never changes the size.
 pub(crate) fn is_gateway_of(state: &State, ino: InodeId, session: SessionId) -> bool {
+    gateway_sessions(state, ino).any(|gateway| gateway == session)
+}
+
+/// Returns the sessions that serve the file as gateways. A session may appear several times.
+pub(crate) fn gateway_sessions(state: &State, ino: InodeId) -> impl Iterator<Item = SessionId> {
     let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
-    held.iter().any(|lock| (lock.owner.session, lock.start, lock.kind) == (session, ATTACHED_BYTE, LockKind::Read))
+    held.iter().filter(|lock| (lock.start, lock.kind) == (ATTACHED_BYTE, LockKind::Read)).map(|lock| lock.owner.session)
 }
 
 /// Whether a lease would let an older client overwrite what a snapshot needs, or misread a clone.
@@ -131,7 +136,7 @@ pub(crate) fn is_unreadable(cx: &Context, client: Incarnation, content: Snapshot
             .any(|ino| cx.state.stripes().has_any_in(ino))
 }
 
-fn is_responding(client: &Attached, now: Nanos) -> bool {
+pub(crate) fn is_responding(client: &Attached, now: Nanos) -> bool {
     client.reset.is_none() && now.since(client.last_seen) < SILENCE
 }
 
@@ -175,21 +180,25 @@ fn page_of(state: &State, directory: &str, after: Vec<u8>) -> (Vec<DirEntry>, Op
     (entries, next)
 }
 
-pub(crate) fn list_incomplete(cx: &Context, sessions: &Sessions, scope: Option<&Scope>, after: Vec<u8>) -> VolumeMsg {
-    let (state, now) = (&cx.state, cx.now);
+/// Returns the operation that has left a volume incomplete, unless a command is working on it.
+pub(crate) fn interrupted_operation(cx: &Context, sessions: &Sessions, ino: InodeId, marks: Marks) -> Option<String> {
     // A command holds the change lock while it works. The lock of one that has died stays until its session ends.
-    let is_being_changed = |ino: InodeId| {
-        let held = state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
+    let is_being_changed = || {
+        let held = cx.state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
         let changers = held.iter().filter(|lock| (lock.start..lock.end).contains(&(ATTACHED_BYTE + 1)));
-        changers.filter_map(|lock| sessions.get(lock.owner.session)).any(|client| is_responding(client, now))
+        changers.filter_map(|lock| sessions.get(lock.owner.session)).any(|client| is_responding(client, cx.now))
     };
-    let (entries, next) = page(state, scope, after);
-    let volumes = entries.into_iter().filter_map(|entry| {
-        // A mirror completes its copies by itself, except after a restore, and has its own warnings.
-        let marks = stores::marks(state, entry.attr.ino)
-            .filter(|marks| marks.mirror.is_none() || marks.restore_fault().is_some())?;
-        let operation = marks.incomplete.filter(|_| !is_being_changed(entry.attr.ino))?;
-        Some(IncompleteVolume { name: entry.name, operation: operation.chars().take(TEXT_MAX).collect() })
+    // A mirror completes its copies by itself, except after a restore, and has its own warnings.
+    let needs_operator = marks.mirror.is_none() || marks.restore_fault().is_some();
+    let operation = marks.incomplete.filter(|_| needs_operator && !is_being_changed())?;
+    Some(operation.chars().take(TEXT_MAX).collect())
+}
+
+pub(crate) fn list_incomplete(cx: &Context, sessions: &Sessions, scope: Option<&Scope>, after: Vec<u8>) -> VolumeMsg {
+    let (entries, next) = page(&cx.state, scope, after);
+    let volumes = entries.into_iter().filter_map(|DirEntry { name, attr, .. }| {
+        let operation = interrupted_operation(cx, sessions, attr.ino, marks(&cx.state, attr.ino)?)?;
+        Some(IncompleteVolume { name, operation })
     });
     VolumeMsg::Incomplete { volumes: volumes.collect(), next }
 }

@@ -2,7 +2,8 @@
 
 use manage::ErrorKind;
 use manage::retained::RetainedFile;
-use manage::volumes::{Attachment, Owner, Usage, VolumeDetails, VolumeInfo, Volumes};
+use manage::volumes::{Attachment, Owner, Ranking, Usage, VolumeDetails, VolumeInfo, Volumes};
+use overview::volume_status;
 use overview::volumes::{details_json, list_json, table, users};
 use terminal::escape;
 use terminal::table::{Cell, Table};
@@ -12,8 +13,25 @@ fn used(usage: Usage) -> String {
     format!("{}{}", if usage.is_exact { "" } else { "<= " }, units::bytes(usage.bytes))
 }
 
-pub fn list(cluster: &Volumes, as_json: bool) -> anyhow::Result<()> {
-    let volumes = cluster.list()?;
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub enum Order {
+    Name,
+    Health,
+    Iops,
+    Throughput,
+    Latency,
+}
+
+pub fn list(cluster: &Volumes, order: Order, as_json: bool) -> anyhow::Result<()> {
+    let mut volumes = cluster.list()?;
+    let load = |volume: &VolumeInfo| volume.status.load;
+    match order {
+        Order::Name => {}
+        Order::Health => volumes.sort_by_key(|volume| std::cmp::Reverse(volume.status.health)),
+        Order::Iops => Ranking::Iops.sort(&mut volumes, load),
+        Order::Throughput => Ranking::Throughput.sort(&mut volumes, load),
+        Order::Latency => Ranking::Latency.sort(&mut volumes, load),
+    }
     let retained = match cluster.retained() {
         Err(e) if e.kind() == ErrorKind::Unsupported => Vec::new(),
         result => result?,
@@ -46,15 +64,11 @@ fn print_table(volumes: &[VolumeInfo]) {
         let summaries = Vec::from_iter(volumes.iter().map(|volume| volume.summary.clone()));
         let has_keys = summaries.iter().any(|volume| volume.encryption_key.is_some());
         let has_claims = volumes.iter().any(|volume| volume.claim.is_some());
-        let columns: &[&str] = match (has_keys, has_claims) {
-            (false, false) => &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "OWNER", "OPEN BY"],
-            (true, false) => &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "ENCRYPTION KEY", "OWNER", "OPEN BY"],
-            (false, true) => &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "CLAIM", "OWNER", "OPEN BY"],
-            (true, true) => {
-                &["VOLUME", "SIZE", "USED", "REPLICAS", "TIER", "ENCRYPTION KEY", "CLAIM", "OWNER", "OPEN BY"]
-            }
-        };
-        let mut table = Table { columns, ..table(&summaries) };
+        let mut columns = vec!["VOLUME", "SIZE", "USED", "REPLICAS", "TIER"];
+        columns.extend(has_keys.then_some("ENCRYPTION KEY"));
+        columns.extend(has_claims.then_some("CLAIM"));
+        columns.extend(["OWNER", "OPEN BY"].into_iter().chain(volume_status::COLUMNS));
+        let mut table = Table { columns: columns.leak(), ..table(&summaries) };
         for (row, volume) in table.rows.iter_mut().zip(volumes) {
             if has_claims {
                 row.insert(4, volume.claim.as_ref().map_or(Cell::text("-"), Cell::text));
@@ -63,6 +77,7 @@ fn print_table(volumes: &[VolumeInfo]) {
                 row.insert(4, Cell::text(volume.summary.encryption_key.as_deref().unwrap_or("-")));
             }
             row.insert(2, Cell::number(used(volume.usage), volume.usage.bytes as f64));
+            row.extend(volume_status::cells(&volume.status));
         }
         table.print();
     }
@@ -71,7 +86,7 @@ fn print_table(volumes: &[VolumeInfo]) {
 pub fn info(details: VolumeDetails, as_json: bool) {
     let json = details_json(&details);
     let VolumeDetails {
-        info: VolumeInfo { name, summary: volume, usage, limits, claim },
+        info: VolumeInfo { name, summary: volume, usage, limits, claim, status },
         clone_of,
         incomplete,
         damage,
@@ -132,5 +147,6 @@ pub fn info(details: VolumeDetails, as_json: bool) {
     ]
     .into_iter()
     .filter_map(|(label, value)| Some((label, value?)));
-    lines.into_iter().chain(optional).for_each(|(label, value)| println!("{:<17}{value}", format!("{label}:")));
+    let all = lines.into_iter().chain(optional).chain(volume_status::lines(&status));
+    all.for_each(|(label, value)| println!("{:<17}{value}", format!("{label}:")));
 }

@@ -14,7 +14,7 @@ use types::InodeId;
 use wire::locks::{LockKind, LockResult};
 use wire::names::MetaOutcome;
 use wire::volume::ATTACHED_BYTE;
-use wire::volume::backups::{CLAIM_BYTES, SCHEDULED_BYTE, STOP_BYTE, VOLUME_SCHEDULE_XATTR};
+use wire::volume::backups::{CLAIM_BYTES, LAST_BACKUP_XATTR, SCHEDULED_BYTE, STOP_BYTE, VOLUME_SCHEDULE_XATTR};
 
 /// A backup stops once its requests in flight have ended. The session of one that has died ends after 35 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
@@ -104,4 +104,9 @@ pub fn schedule(link: &mut Link, ino: InodeId) -> Result<Option<String>> {
 
 pub fn set_schedule(link: &mut Link, ino: InodeId, schedule: Option<&str>) -> Result<()> {
     files::set_xattr(link, ino, VOLUME_SCHEDULE_XATTR, schedule.map(Vec::from))
+}
+
+/// Records a successful backup, so that listings need not contact its target. `time` is in seconds since 1970.
+pub fn record_success(link: &mut Link, ino: InodeId, time: i64) -> Result<()> {
+    files::set_xattr(link, ino, LAST_BACKUP_XATTR, Some(time.to_string().into()))
 }

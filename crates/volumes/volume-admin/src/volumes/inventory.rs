@@ -68,6 +68,10 @@ impl Inventory {
         self.leader.call(Connection::serves_volumes, |leader| leader.volumes().map(Some))
     }
 
+    pub fn leader(&mut self) -> &mut Leader {
+        &mut self.leader
+    }
+
     /// See [`Leader::bases`].
     pub fn bases(&mut self) -> Result<Vec<wire::bases::BaseSummary>> {
         self.leader.bases().map(Option::unwrap_or_default)
