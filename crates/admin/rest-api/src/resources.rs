@@ -25,4 +25,5 @@ pub mod target_state;
 pub mod targets;
 pub mod transfers;
 pub mod upgrade;
+pub mod volume_status;
 pub mod volumes;
