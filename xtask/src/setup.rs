@@ -123,7 +123,7 @@ pub fn for_end_to_end() -> Vec<String> {
 
 /// Prepares the machine for the dashboard's long tests.
 pub fn for_dashboard() -> Vec<String> {
-    [for_tests(), for_s3_servers(), install_packages(&[("npm", "npm", "fetching the accessibility checker")])].concat()
+    [for_s3_servers(), install_packages(&[("npm", "npm", "fetching the accessibility checker")])].concat()
 }
 
 /// Installs the tools that build the Debian packages, and with `has_rpm` also the RPM.
