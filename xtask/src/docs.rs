@@ -22,6 +22,7 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/shared-memory.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
     ("docs/internals/formats/ha.md", "crates/ha/ha/src/documents.rs", "DOCUMENT_VERSION"),
     ("docs/internals/formats/dashboard.md", "crates/admin/manage/src/web_tokens/list.rs", "VERSION"),
+    ("docs/internals/formats/dashboard.md", "crates/admin/manage/src/web_records.rs", "VERSION"),
     ("docs/internals/formats/dashboard.md", "crates/admin/dashboard/src/history.rs", "VERSION"),
     ("docs/internals/formats/backup-schedules.md", "crates/backup/backup-volumes/src/targets/record.rs", "VERSION"),
     ("docs/internals/formats/key-file.md", "crates/base/trust/src/authority.rs", "VERSION"),

@@ -35,7 +35,10 @@ const SEE_ALSO: &[(&str, &str)] = &[
     ("pstorage-service", "mdsd(1), csd(1), pstorage-mds(1), pstorage-cs(1), pstorage-config-files(7)"),
     ("pstorage-revoke", "pstorage-locks(1), pstorage-auth-node(1)"),
     ("pstorage-hwflush-check", "pstorage-ssd(7), pstorage-cs(1), hdparm(8)"),
-    ("pstorage-web", "pstorage-web-token(1), pstorage-status(1), pstorage-config-files(7)"),
+    (
+        "pstorage-web",
+        "pstorage-web-expose(1), pstorage-web-user(1), pstorage-web-token(1), pstorage-status(1), pstorage-config-files(7)",
+    ),
     ("pstorage-discover", "pstorage-discovery(7)"),
     ("pstorage-auth-node", "pstorage-config-files(7)"),
     ("pstorage-get-event", "pstorage-eventlog(1), pstorage-status(1), journalctl(1)"),

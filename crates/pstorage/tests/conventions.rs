@@ -227,6 +227,8 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             ["mount"] => &["."],
             ["web", "token", "create" | "revoke"] => &["a"],
             ["lock", "run"] => &["a", "--", "true"],
+            ["web", "user", "add" | "set"] => &["a", "--role", "viewer"],
+            ["web", "user", "password" | "remove"] => &["a"],
             ["group", "resolve"] => &["a:b"],
             ["node", "fence" | "unfence" | "remove"]
             | ["group", "members" | "watch" | "join"]

@@ -30,7 +30,14 @@ const HOST_FILES: [&str; 7] =
 const CLUSTER_FILES: [&str; 3] = [session::keys::FILE, session::known::FILE, session::known_paths::FILE];
 /// Holds the state directories of the dashboards that run as services.
 const DASHBOARD_STATE: &str = "/var/lib/pstorage-web";
-const DASHBOARD_TOKENS: [&str; 2] = ["web-token-list.json", "web-tokens.json"];
+const DASHBOARD_FILES: [&str; 6] = [
+    "web-token-list.json",
+    "web-tokens.json",
+    "web-users.json",
+    "web-exposure.json",
+    "web-exposure-report.json",
+    "web-certificate.pem",
+];
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// Whether this process has already switched from root. If so, it has inherited the log file that root opened.
@@ -63,7 +70,7 @@ pub fn switch_dashboard(cluster: &str, state_dir: Option<&Path>, port: u16, tls_
         check_access(user, &[Path::new(DASHBOARD_STATE)], tls_files)?;
         let handover = Handover::begin(user, &state)?;
         handover.give_directory(&state, |_| true)?;
-        give_cluster_directory(&handover, cluster, &DASHBOARD_TOKENS)
+        give_cluster_directory(&handover, cluster, &DASHBOARD_FILES)
     };
     switch_if_prepared(user, prepare(), || {})
 }

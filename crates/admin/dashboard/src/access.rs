@@ -3,23 +3,27 @@
 //! Credentials travel only in the `Authorization` header, which a browser never adds by itself. Cookies would also be sent to
 //! every other port of the host.
 
+use crate::attempts::{Attempts, PASSWORD_CHANGES_MAX};
 use crate::http::{Failure, Request};
 use crate::observer::Observer;
 use crate::tokens::{Found, Tokens};
+use crate::users::Users;
 use crate::{Cluster, PasswordFailure, lock};
 use input::address::Address;
 use manage::access::{Rights, Scope};
 use manage::web_tokens::{self as tokens, WebToken};
+use manage::web_users::{WebRole, WebUser, is_password_of};
 use serde::Deserialize;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use trust::throttle::Throttle;
 
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// A further login ends the oldest session.
 const SESSIONS_MAX: usize = 1024;
+/// While there are [`SESSIONS_MAX`] sessions, a caller with this many loses one of their own instead.
+const OWN_SESSIONS_MAX: usize = 16;
 
 /// What a user has proved. A session ends when this is no longer valid.
 #[derive(Clone)]
@@ -27,15 +31,45 @@ pub enum User {
     /// The password with this [id](Cluster::password_id).
     Password(Vec<u8>),
     Token(WebToken),
+    Named(WebUser),
 }
 
 impl User {
-    /// `None` allows everything.
-    pub fn scope(&self) -> Option<&Scope> {
+    pub fn role(&self) -> WebRole {
         match self {
-            User::Password(_) => None,
-            User::Token(token) => token.scope.as_ref(),
+            User::Password(_) => WebRole::Administrator,
+            User::Token(token) => token.role(),
+            User::Named(user) => user.role,
         }
+    }
+
+    /// `None` allows all that the role does.
+    pub fn scope(&self) -> Option<&Scope> {
+        if let User::Token(token) = self { token.scope() } else { None }
+    }
+
+    pub fn user_name(&self) -> Option<&str> {
+        if let User::Named(user) = self { Some(&user.name) } else { None }
+    }
+
+    /// No name has a colon, so a user cannot pass for a token.
+    pub fn event_subject(&self) -> String {
+        match self {
+            User::Password(_) => String::new(),
+            User::Token(token) => format!("token:{}", token.name),
+            User::Named(user) => user.name.clone(),
+        }
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        // The right `write` alone allows no change through the APIs.
+        let allows_changes =
+            |scope: &Scope| scope.rights.contains(Rights::SNAPSHOT) || scope.rights.contains(Rights::MANAGE);
+        self.role() == WebRole::Viewer || !self.scope().is_none_or(allows_changes)
+    }
+
+    pub fn require_role(&self, needed: WebRole) -> Result<(), Failure> {
+        self.role().require(needed).map_err(|why| Failure::new(403, why))
     }
 
     /// For the routes that do not look at scopes.
@@ -57,6 +91,7 @@ impl fmt::Display for User {
         match self {
             User::Password(_) => f.write_str("cluster password"),
             User::Token(token) => write!(f, "token {}", token.name),
+            User::Named(user) => write!(f, "user {}", user.name),
         }
     }
 }
@@ -64,6 +99,7 @@ impl fmt::Display for User {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Credentials {
+    user: Option<String>,
     password: Option<String>,
     token: Option<String>,
 }
@@ -74,7 +110,7 @@ struct Session {
     started: Instant,
 }
 
-/// Who may read without a login.
+/// Who may read on a port without a login.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Readers {
     None,
@@ -87,17 +123,17 @@ pub struct Access {
     cluster: Arc<Cluster>,
     observer: Arc<Observer>,
     tokens: Arc<Tokens>,
-    readers: Readers,
+    users: Arc<Users>,
     sessions: Mutex<VecDeque<Session>>,
-    throttle: Mutex<Throttle>,
+    attempts: Mutex<Attempts>,
     /// Hashing a password takes much memory, so only one is checked at a time.
     password_check: Mutex<()>,
 }
 
 impl Access {
-    pub fn new(cluster: Arc<Cluster>, observer: Arc<Observer>, tokens: Arc<Tokens>, readers: Readers) -> Access {
-        let (sessions, throttle, password_check) = Default::default();
-        Access { cluster, observer, tokens, readers, sessions, throttle, password_check }
+    pub fn new(cluster: Arc<Cluster>, observer: Arc<Observer>, tokens: Arc<Tokens>, users: Arc<Users>) -> Access {
+        let (sessions, attempts, password_check) = Default::default();
+        Access { cluster, observer, tokens, users, sessions, attempts, password_check }
     }
 
     /// Returns `None` for a request without credentials. Invalid ones are an error even where none are needed.
@@ -109,6 +145,10 @@ impl Access {
         let user = match session {
             Some(User::Password(id)) => self.cluster.password_id().filter(|now| *now == id).map(User::Password),
             Some(User::Token(token)) => self.find_token(&token.sha256, request)?,
+            Some(User::Named(earlier)) => {
+                let found = self.users.find(&earlier.name, &self.observer)?;
+                admit(found.filter(|now| now.entry.has_credentials_of(&earlier)), request)?.map(User::Named)
+            }
             None => self.find_token(&hash, request)?,
         };
         user.map(Some).ok_or_else(|| {
@@ -117,9 +157,20 @@ impl Access {
     }
 
     fn find_token(&self, hash: &str, request: &Request) -> Result<Option<User>, Failure> {
-        match self.tokens.find(hash, &self.observer)? {
-            Some(Found { doubt: Some(why), .. }) if !is_diagnostic(request) => Err(Failure::new(503, why)),
-            found => Ok(found.map(|found| User::Token(found.token))),
+        Ok(admit(self.tokens.find(hash, &self.observer)?, request)?.map(User::Token))
+    }
+
+    pub fn has_users(&self) -> bool {
+        self.users.has_any()
+    }
+
+    /// Counts an attempt of a user to change their own password. The error is the message for that user.
+    pub fn admit_password_change(&self, user: &User) -> Result<(), String> {
+        match lock(&self.attempts).admit_password_change(host::clock::now(), &user.event_subject()) {
+            true => Ok(()),
+            false => Err(format!(
+                "you have made {PASSWORD_CHANGES_MAX} attempts within a day; ask an administrator to set your password"
+            )),
         }
     }
 
@@ -130,49 +181,71 @@ impl Access {
     }
 
     /// For `/`, `/metrics` and `/status.json`, which have always answered under any host name.
-    pub fn allow_status_page(&self, request: &Request) -> Result<(), Failure> {
-        if self.readers == Readers::None { self.require_user(request)?.require_monitor() } else { Ok(()) }
+    pub fn allow_status_page(&self, request: &Request, readers: Readers) -> Result<(), Failure> {
+        if readers == Readers::None { self.require_user(request)?.require_monitor() } else { Ok(()) }
     }
 
-    pub fn requires_login_for_api(&self, request: &Request) -> bool {
-        self.readers == Readers::None || self.readers == Readers::ThisHost && !names_loopback(request)
+    pub fn requires_login_for_api(&self, request: &Request, readers: Readers) -> bool {
+        readers == Readers::None || readers == Readers::ThisHost && !names_loopback(request)
     }
 
-    pub fn allow_reading(&self, request: &Request) -> Result<Option<User>, Failure> {
-        if self.requires_login_for_api(request) { self.require_user(request).map(Some) } else { self.user(request) }
+    pub fn allow_reading(&self, request: &Request, readers: Readers) -> Result<Option<User>, Failure> {
+        if self.requires_login_for_api(request, readers) {
+            self.require_user(request).map(Some)
+        } else {
+            self.user(request)
+        }
     }
 
     /// For data that helps to get at volumes, such as the initiator names of an ACL.
-    pub fn allow_reading_sensitive(&self, request: &Request) -> Result<(), Failure> {
-        if is_local(request) { self.allow_reading(request).map(drop) } else { self.require_user(request).map(drop) }
+    pub fn allow_reading_sensitive(&self, request: &Request, readers: Readers) -> Result<(), Failure> {
+        if is_local(request) {
+            self.allow_reading(request, readers).map(drop)
+        } else {
+            self.require_user(request).map(drop)
+        }
     }
 
     /// Returns the secret of a new session.
     pub fn log_in(&self, request: &Request) -> Result<(String, User), Failure> {
         require_private(request)?;
-        let (credentials, from) = (request.json()?, request.peer.ip);
-        lock(&self.throttle).try_attempt(host::clock::now(), from).map_err(|wait| {
+        let (credentials, from) = (request.json::<Credentials>()?, request.peer.ip);
+        lock(&self.attempts).try_login(host::clock::now(), from, credentials.user.as_deref()).map_err(|wait| {
             let seconds = wait.as_millis().div_ceil(1000);
             let message = format!("too many failed logins; try again in {seconds} s");
             Failure { retry_after: Some(seconds), ..Failure::new(429, message) }
         })?;
         let user =
             self.verify(credentials, request).inspect_err(|e| tracing::warn!("{from}: login failed: {}", e.message))?;
-        lock(&self.throttle).record_success(from);
+        lock(&self.attempts).record_login(from, user.user_name());
         tracing::info!("{from}: logged in with the {user}");
         let secret = tokens::new_secret().map_err(|e| Failure::new(500, format!("{e:#}")))?;
         let mut sessions = lock(&self.sessions);
+        let subject = user.event_subject();
+        let is_own = |session: &Session| session.user.event_subject() == subject;
+        if sessions.len() >= SESSIONS_MAX
+            && sessions.iter().filter(|session| is_own(session)).count() >= OWN_SESSIONS_MAX
+            && let Some(oldest) = sessions.iter().rposition(is_own)
+        {
+            sessions.remove(oldest);
+        }
         sessions.truncate(SESSIONS_MAX - 1);
         sessions.push_front(Session { hash: tokens::hash(&secret), user: user.clone(), started: Instant::now() });
         Ok((secret, user))
     }
 
     fn verify(&self, credentials: Credentials, request: &Request) -> Result<User, Failure> {
-        match (credentials.password, credentials.token) {
-            (None, Some(token)) => self
+        match (credentials.user, credentials.password, credentials.token) {
+            (Some(name), Some(password), None) => {
+                let user = self.users.find(name.trim(), &self.observer)?.map(|found| found.entry);
+                let is_correct = is_password_of(user.as_ref(), &password);
+                let wrong = || Failure::new(401, "wrong user name or password");
+                user.filter(|_| is_correct).map(User::Named).ok_or_else(wrong)
+            }
+            (None, None, Some(token)) => self
                 .find_token(&tokens::hash(token.trim()), request)?
                 .ok_or_else(|| Failure::new(401, "the token is unknown, expired or revoked")),
-            (Some(password), None) => {
+            (None, Some(password), None) => {
                 let no_password = "the cluster has no password; log in with a token from `pstorage web token create`";
                 let id = self.cluster.password_id().ok_or_else(|| Failure::new(401, no_password))?;
                 let _turn = lock(&self.password_check);
@@ -184,7 +257,7 @@ impl Access {
                     }
                 }
             }
-            _ => Err(Failure::new(400, "send either `password` or `token`")),
+            _ => Err(Failure::new(400, "send either `password` or `token`, or `user` with `password`")),
         }
     }
 
@@ -194,13 +267,20 @@ impl Access {
     }
 }
 
+fn admit<T>(found: Option<Found<T>>, request: &Request) -> Result<Option<T>, Failure> {
+    match found {
+        Some(Found { doubt: Some(why), .. }) if !is_diagnostic(request) => Err(Failure::new(503, why)),
+        found => Ok(found.map(|found| found.entry)),
+    }
+}
+
 /// Other schemes are ignored, because a reverse proxy may use them for its own login.
 fn bearer(request: &Request) -> Option<&str> {
     let (scheme, secret) = request.header("authorization")?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| secret.trim())
 }
 
-/// Whether the request only helps to find out what is wrong. A token that may have been revoked can do no more than that.
+/// Whether the request only helps to find out what is wrong. A login that may have been revoked can do no more than that.
 fn is_diagnostic(request: &Request) -> bool {
     const PATHS: [&str; 6] = ["/", "/metrics", "/status.json", "/api/v1/status", "/api/v1/history", "/api/v1/events"];
     let path = request.path.as_str();
@@ -208,7 +288,7 @@ fn is_diagnostic(request: &Request) -> bool {
 }
 
 fn require_private(request: &Request) -> Result<(), Failure> {
-    let message = "logins from other hosts need TLS; start `pstorage web` with --tls-cert, or use an SSH tunnel";
+    let message = "logins from other hosts need TLS; run `pstorage web expose`, or use an SSH tunnel";
     if request.peer.is_private { Ok(()) } else { Err(Failure::new(403, message)) }
 }
 

@@ -4,6 +4,7 @@ use crate::actions::Action;
 use crate::history::RANGES;
 use crate::http::{Failure, Request};
 use crate::queries::{EventParameter, Query};
+use manage::web_users::WebRole;
 use serde::Deserialize;
 use serde_json::Value;
 use std::time::Duration;
@@ -119,6 +120,14 @@ pub fn query(path: &[&str], request: &Request) -> Result<Query, Failure> {
         ["events"] => Query::Events(request.parameters().map(event_parameter).collect::<Result<_, _>>()?),
         _ => return Err(not_found(request)),
     })
+}
+
+/// Returns the least role for the actions below a path. A new path is for administrators until it is listed here.
+pub fn role_for_action(path: &[&str]) -> WebRole {
+    match path {
+        ["volumes" | "maintenance" | "ha" | "jobs", ..] => WebRole::Operator,
+        _ => WebRole::Administrator,
+    }
 }
 
 pub fn action(path: &[&str], request: &Request) -> Result<Action, Failure> {

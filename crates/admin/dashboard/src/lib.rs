@@ -7,8 +7,11 @@
 mod access;
 mod actions;
 mod api;
+mod attempts;
+mod audit;
 mod cluster;
 mod error;
+mod exposure;
 mod history;
 mod http;
 mod observer;
@@ -17,6 +20,7 @@ mod rest;
 mod routes;
 mod runner;
 mod tokens;
+mod users;
 
 pub use cluster::Cluster;
 pub use http_server::Tls;
@@ -63,8 +67,11 @@ impl Dashboard {
         };
         let observer = Arc::new(Observer::new(cluster.clone(), state_dir)?);
         let tokens = Arc::new(tokens::Tokens::new(cluster.management(), own_token));
+        let users = Arc::new(users::Users::new(cluster.management(), tokens.clone()));
+        let audit = Arc::new(audit::Audit::new(cluster.management()));
         let site = Arc::new(Site {
-            access: Access::new(cluster.clone(), observer.clone(), tokens.clone(), readers),
+            access: Access::new(cluster.clone(), observer.clone(), tokens.clone(), users.clone()),
+            audit: audit.clone(),
             observer,
             rest: rest_api::Api::default(),
             runner: Runner::new(cluster.management()),
@@ -73,7 +80,10 @@ impl Dashboard {
         let (sampled, served) = (site.clone(), site.clone());
         std::thread::Builder::new().name("history".into()).spawn(move || sampled.observer.record_history())?;
         std::thread::Builder::new().name("tokens".into()).spawn(move || tokens.keep_current())?;
-        let serve = move || http::serve(socket, tls, |request| served.respond(request));
+        std::thread::Builder::new().name("users".into()).spawn(move || users.keep_current())?;
+        std::thread::Builder::new().name("audit".into()).spawn(move || audit.send_events())?;
+        exposure::start(site.clone())?;
+        let serve = move || http::serve(socket, tls, |request| served.respond(request, readers));
         std::thread::Builder::new().name("http".into()).spawn(serve)?;
         Ok(Dashboard { scheme, address, site })
     }
@@ -88,6 +98,7 @@ impl Dashboard {
 impl Drop for Dashboard {
     fn drop(&mut self) {
         self.site.observer.save_history();
+        self.site.audit.flush();
     }
 }
 

@@ -1,6 +1,7 @@
 //! Authenticates and runs the requests of the REST API.
 
-use crate::access;
+use crate::access::{self, User};
+use crate::audit::Outcome;
 use crate::http::{JSON, Request, Response};
 use crate::routes::Site;
 use manage::ErrorKind;
@@ -19,17 +20,47 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
         _ => failure.into(),
     })?;
     let name = format!("{} ({user})", request.peer.ip);
-    let caller = Caller { name: name.clone(), scope: user.scope().cloned() };
-    let (description, result) = match site.rest.prepare(found, request, caller) {
-        Ok(prepared) if request.is_read() => return run(site, prepared),
-        Ok(prepared) => (prepared.description.clone(), run(site, prepared)),
-        Err(e) if request.is_read() => return Err(e),
-        Err(e) => (terminal::escape::text(&format!("{} {}", request.method, request.path)).into(), Err(e)),
+    let caller = Caller::new(name.clone(), user.role(), user.scope().cloned(), user.user_name().map(String::from));
+    let prepared = site.rest.prepare(found, request, caller);
+    if request.is_read() {
+        return run(site, prepared?);
+    }
+    let description = match &prepared {
+        Ok(prepared) => prepared.description.clone(),
+        Err(_) => terminal::escape::text(&format!("{} {}", request.method, request.path)).into(),
     };
+    let result = run_change(site, &user, request, prepared);
     let success = if rest_api::is_upload(request) { "started" } else { "done" };
     let outcome = result.as_ref().map_or_else(|e| format!("failed: {}", e.message()), |_| success.into());
     tracing::info!("{name}: `{description}`: {outcome}");
     result
+}
+
+/// Runs a change unless it was refused, and records the outcome in the event log.
+fn run_change(
+    site: &Site,
+    user: &User,
+    request: &Request,
+    prepared: Result<Prepared, Error>,
+) -> Result<Response, Error> {
+    let mut entry = site.audit.begin(user, request);
+    let success =
+        if prepared.as_ref().is_ok_and(|prepared| prepared.continues) { Outcome::Started } else { Outcome::Done };
+    let result = prepared.and_then(|mut prepared| {
+        entry.describe(&prepared.description, &prepared.other_volumes);
+        if prepared.checks_password {
+            site.access.admit_password_change(user).map_err(|why| Error::of(ErrorKind::PermissionDenied, why))?;
+        }
+        let entry = entry.clone();
+        prepared.on_end(move |error| entry.record(error.map_or(Outcome::Done, outcome_of)));
+        run(site, prepared)
+    });
+    entry.record(result.as_ref().map_or_else(outcome_of, |_| success));
+    result
+}
+
+fn outcome_of(error: &Error) -> Outcome<'_> {
+    Outcome::Failed(error.status(), error.message())
 }
 
 fn run(site: &Site, prepared: Prepared) -> Result<Response, Error> {

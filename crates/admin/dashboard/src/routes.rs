@@ -1,8 +1,10 @@
 //! Maps a request to a file, to the cluster's state or to a management operation.
 
 use crate::Cluster;
-use crate::access::{self, Access, SESSION_LIFETIME, User};
+use crate::access::{self, Access, Readers, SESSION_LIFETIME, User};
+use crate::actions::Action;
 use crate::api;
+use crate::audit::{Audit, Outcome};
 use crate::http::{Failure, JSON, Request, Response, TEXT, percent_decode};
 use crate::observer::Observer;
 use crate::queries::Query;
@@ -38,12 +40,13 @@ pub struct Site {
     pub cluster: Arc<Cluster>,
     pub observer: Arc<Observer>,
     pub access: Access,
+    pub audit: Arc<Audit>,
     pub runner: Runner,
     pub rest: rest_api::Api,
 }
 
 impl Site {
-    pub fn respond(&self, request: &Request) -> Response {
+    pub fn respond(&self, request: &Request, readers: Readers) -> Response {
         if rest_api::is_api_path(&request.path) {
             return crate::rest::respond(self, request).unwrap_or_else(Response::from);
         }
@@ -53,17 +56,17 @@ impl Site {
             }
             Some(rest) => {
                 let segments: Vec<String> = rest.trim_end_matches('/').split('/').map(percent_decode).collect();
-                self.api(&segments.iter().map(String::as_str).collect::<Vec<_>>(), request)
+                self.api(&segments.iter().map(String::as_str).collect::<Vec<_>>(), request, readers)
                     .map(|value| Response::json(&value))
             }
-            None if request.is_read() => self.page(request),
+            None if request.is_read() => self.page(request, readers),
             None => Ok(Response::new(405, TEXT, "method not allowed; use GET\n").allowing("GET, HEAD")),
         };
         response.unwrap_or_else(Response::from)
     }
 
-    fn page(&self, request: &Request) -> Result<Response, Failure> {
-        let state = || self.access.allow_status_page(request).map(|()| self.observer.current());
+    fn page(&self, request: &Request, readers: Readers) -> Result<Response, Failure> {
+        let state = || self.access.allow_status_page(request, readers).map(|()| self.observer.current());
         Ok(match request.path.as_str() {
             "/" => {
                 let (status, summary) = match state().map(|state| state.html()) {
@@ -85,7 +88,7 @@ impl Site {
         })
     }
 
-    fn api(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
+    fn api(&self, path: &[&str], request: &Request, readers: Readers) -> Result<Value, Failure> {
         access::require_same_origin(request)?;
         match (request.method.as_str(), path) {
             ("POST", ["session"]) => self.access.log_in(request).map(|(secret, user)| {
@@ -95,21 +98,24 @@ impl Site {
                 self.access.log_out(request);
                 Ok(json!({}))
             }
-            ("GET" | "HEAD", ["session"]) => Ok(json!({
+            ("GET" | "HEAD", ["session"]) => self.access.user(request).map(|user| json!({
                 "cluster": self.cluster.name(),
                 "version": env!("CARGO_PKG_VERSION"),
-                "user": self.access.user(request)?.map(|user| user.to_string()),
-                "login_required": self.access.requires_login_for_api(request),
+                "user": user.as_ref().map(User::to_string),
+                "user_name": user.as_ref().and_then(User::user_name),
+                "role": user.as_ref().map(User::role),
+                "has_users": self.access.has_users(),
+                "login_required": self.access.requires_login_for_api(request, readers),
                 "login_possible": request.peer.is_private,
                 "has_password": self.cluster.password_id().is_some(),
             })),
-            _ if request.is_read() => self.read(path, request),
+            _ if request.is_read() => self.read(path, request, readers),
             _ => self.act(path, request),
         }
     }
 
-    fn read(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
-        let user = self.access.allow_reading(request)?;
+    fn read(&self, path: &[&str], request: &Request, readers: Readers) -> Result<Value, Failure> {
+        let user = self.access.allow_reading(request, readers)?;
         if matches!(path, ["volumes" | "iscsi", ..]) {
             user.as_ref().map_or(Ok(()), User::require_no_scope)?;
         }
@@ -125,7 +131,7 @@ impl Site {
                 }),
                 query => {
                     if query == Query::Targets {
-                        self.access.allow_reading_sensitive(request)?;
+                        self.access.allow_reading_sensitive(request, readers)?;
                     }
                     self.require_leader().and_then(|()| self.runner.query(&query))
                 }
@@ -135,11 +141,23 @@ impl Site {
 
     fn act(&self, path: &[&str], request: &Request) -> Result<Value, Failure> {
         let user = self.access.require_user(request)?;
-        let action = user.require_no_scope().and_then(|()| api::action(path, request))?;
-        let result = self.require_leader().and_then(|()| self.runner.act(&action));
-        self.observer.invalidate();
+        let action = user
+            .require_no_scope()
+            .and_then(|()| user.require_role(api::role_for_action(path)))
+            .and_then(|()| api::action(path, request));
+        let mut entry = self.audit.begin(&user, request);
+        let line = terminal::escape::text(&format!("{} {API}{}", request.method, path.join("/"))).into_owned();
+        let description = action.as_ref().map_or(line.clone(), Action::to_string);
+        let result = action.and_then(|action| {
+            let created = if let Action::CreateVolume { name, .. } = &action { Some(name.clone()) } else { None };
+            entry.describe(&format!("{line} ({action})"), created.as_slice());
+            let result = self.require_leader().and_then(|()| self.runner.act(&action));
+            self.observer.invalidate();
+            result
+        });
+        entry.record(result.as_ref().map_or_else(|e| Outcome::Failed(e.status, &e.message), |_| Outcome::Done));
         let outcome = result.as_ref().map_or_else(|failure| format!("failed: {}", failure.message), |_| "done".into());
-        tracing::info!("{} ({user}): `{action}`: {outcome}", request.peer.ip);
+        tracing::info!("{} ({user}): `{description}`: {outcome}", request.peer.ip);
         result
     }
 

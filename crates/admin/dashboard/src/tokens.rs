@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How much older than the start of an outage this host's copy can be.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+pub const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct Found {
-    pub token: WebToken,
-    /// Why it is unknown whether the token has been revoked.
+/// A token or a user.
+pub struct Found<T> {
+    pub entry: T,
+    /// Why it is unknown whether the entry has been revoked.
     pub doubt: Option<String>,
 }
 
@@ -34,11 +35,11 @@ impl Tokens {
     }
 
     /// Returns the valid token with this hash.
-    pub fn find(&self, hash: &str, observer: &Observer) -> Result<Option<Found>, Failure> {
+    pub fn find(&self, hash: &str, observer: &Observer) -> Result<Option<Found<WebToken>>, Failure> {
         let pick = |tokens: &[WebToken]| {
             tokens.iter().find(|token| token.sha256 == hash && !token.has_expired(unix_seconds())).cloned()
         };
-        let certain = |token: Option<WebToken>| Ok(token.map(|token| Found { token, doubt: None }));
+        let certain = |token: Option<WebToken>| Ok(token.map(|entry| Found { entry, doubt: None }));
         let unreadable = |e: manage::Error| {
             tracing::warn!("{e:#}");
             Failure::new(500, "the tokens cannot be read; see the log of `pstorage web`")
@@ -57,11 +58,17 @@ impl Tokens {
                 Err(e) => terminal::escape::text(&format!("the token cannot be checked: {e:#}")).into_owned(),
             },
         };
+        self.require_accepted_key()?;
+        Ok(pick(&stored.last_known().map_err(unreadable)?).map(|entry| Found { entry, doubt: Some(doubt) }))
+    }
+
+    /// A host whose key is refused learns of no revocation, so its copies must not be used.
+    pub fn require_accepted_key(&self) -> Result<(), Failure> {
         if self.is_refused.load(Ordering::Relaxed) {
-            let why = "the cluster refuses the key of the dashboard's host, so no token is valid; run `pstorage status` there";
+            let why = "the cluster refuses the key of the dashboard's host, so no login is valid; run `pstorage status` there";
             return Err(Failure::new(401, why));
         }
-        Ok(pick(&stored.last_known().map_err(unreadable)?).map(|token| Found { token, doubt: Some(doubt) }))
+        Ok(())
     }
 
     /// Runs for the life of the process.

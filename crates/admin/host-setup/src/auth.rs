@@ -319,6 +319,12 @@ pub fn change_password(
     if let Some(e) = record_password().or(earlier_failure) {
         observer.warn(&format!("failed to update the web tokens: {e:#}; check `pstorage web token list`"));
     }
+    // Reading the list stores the locks.
+    let cluster = manage::Cluster::new(at.clone());
+    if cluster.web_users().list().is_ok_and(|users| !users.is_empty()) {
+        observer
+            .note("the dashboard's users are locked; give each a new password with `pstorage web user password NAME`");
+    }
     link.close()
 }
 

@@ -72,6 +72,11 @@ impl Tokens<'_> {
 pub struct Keys<'a>(pub(crate) &'a Cluster);
 
 impl Keys<'_> {
+    /// False in a cluster without a password, which has neither keys nor join tokens.
+    pub fn are_used(&self) -> Result<bool> {
+        Ok(session::keys::find(self.0.name()?)?.is_some())
+    }
+
     /// Returns a new scoped key, of which the cluster keeps no copy.
     pub fn create(&self, name: &str, scope: Scope) -> Result<Key> {
         Ok(self.try_create(name, scope).with_context(|| format!("cannot create the key `{name}`"))?)

@@ -43,8 +43,11 @@ pub mod stores;
 pub mod targets;
 pub mod upgrade;
 pub mod volumes;
+pub mod web_exposure;
 mod web_files;
+mod web_records;
 pub mod web_tokens;
+pub mod web_users;
 
 pub use error::{Error, Result};
 pub use session::cluster::ClusterSpec;
@@ -162,6 +165,14 @@ impl Cluster {
 
     pub fn web_tokens(&self) -> web_tokens::WebTokens<'_> {
         web_tokens::WebTokens(self)
+    }
+
+    pub fn web_users(&self) -> web_users::WebUsers<'_> {
+        web_users::WebUsers(self)
+    }
+
+    pub fn web_exposure(&self) -> web_exposure::WebExposure<'_> {
+        web_exposure::WebExposure(self)
     }
 
     pub fn keys(&self) -> access::Keys<'_> {

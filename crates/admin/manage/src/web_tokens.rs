@@ -8,10 +8,12 @@ mod list;
 mod record;
 mod watcher;
 
+pub(crate) use list::PasswordId;
 pub use list::WebToken;
 pub use watcher::TokenWatcher;
 
-use crate::access::Scope;
+use crate::access::{Rights, Scope};
+use crate::web_users::WebRole;
 use crate::{Cluster, ErrorKind, Result};
 use files::Files;
 use list::{Origin, Refusal, TokenList};
@@ -27,20 +29,28 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default)]
 pub struct WebTokenOptions {
-    /// `None` allows everything.
+    /// The default is administrator. With a scope, the rights decide the role.
+    pub role: Option<WebRole>,
+    /// `None` allows all that the role does.
     pub scope: Option<Scope>,
     /// `None` means never.
     pub expires: Option<Duration>,
 }
 
-/// Returns a token that is stored nowhere yet, and its secret.
-pub fn generate(name: &str, options: &WebTokenOptions) -> anyhow::Result<(WebToken, String)> {
+/// `what` is "token" or "user".
+pub(crate) fn check_name(what: &str, name: &str) -> anyhow::Result<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     ensure_as!(
         InvalidInput,
         (1..=NAME_MAX).contains(&name.len()) && name.bytes().all(is_allowed),
-        "invalid token name `{name}`: use 1 to {NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_`, `-` and `@`"
+        "invalid {what} name `{name}`: use 1 to {NAME_MAX} characters from a-z, A-Z, 0-9, `.`, `_`, `-` and `@`"
     );
+    Ok(())
+}
+
+/// Returns a token that is stored nowhere yet, and its secret.
+pub fn generate(name: &str, options: &WebTokenOptions) -> anyhow::Result<(WebToken, String)> {
+    check_name("token", name)?;
     ensure_as!(
         InvalidInput,
         !options.scope.as_ref().is_some_and(Scope::has_directories),
@@ -48,16 +58,24 @@ pub fn generate(name: &str, options: &WebTokenOptions) -> anyhow::Result<(WebTok
     );
     options.scope.iter().try_for_each(Scope::check).map_err(|e| error_as!(InvalidInput, "{e}"))?;
     let (secret, created) = (new_secret()?, unix_time());
+    let role = options.role.filter(|role| *role != WebRole::Administrator && options.scope.is_none());
     let token = WebToken {
         name: name.into(),
         created,
         expires: options.expires.map(|lifetime| created.saturating_add(lifetime.as_secs())),
         sha256: hash(&secret),
-        scope: options.scope.clone(),
+        scope: options.scope.clone().or(role.map(|_| Scope { volumes: Vec::new(), rights: Rights::MONITOR })),
+        role,
         host: session::host_name(),
         origin: Origin::Cluster,
         is_local: false,
     };
+    ensure_as!(
+        InvalidInput,
+        options.role.is_none_or(|role| role == token.role()),
+        "a token with these volumes and rights has the role {}; give either a role, or volumes and rights",
+        token.role()
+    );
     Ok((token, secret))
 }
 
@@ -67,11 +85,7 @@ pub fn new_secret() -> anyhow::Result<String> {
 
 /// Secrets are random, so a fast hash is enough, and the timing of a comparison of hashes reveals nothing useful.
 pub fn hash(secret: &str) -> String {
-    digest(secret.as_bytes())
-}
-
-fn digest(bytes: &[u8]) -> String {
-    trust::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&trust::digest(secret.as_bytes()))
 }
 
 /// Where a change was made.

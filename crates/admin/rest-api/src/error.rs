@@ -16,7 +16,7 @@ pub(crate) const STATUSES: [(u16, &str); 14] = [
     (401, "`login`: the token is missing, wrong or revoked."),
     (
         403,
-        "`permission-denied`: the token or the server's key does not allow it, or it is from another host without TLS.",
+        "`permission-denied`: the role, the scope or the server's key does not allow it, or it is from another host without TLS.",
     ),
     (404, "`not-found`: a named object does not exist."),
     (409, "`exists`: the name is taken. `in-use`: it is attached, or another object depends on it. `busy`: try again."),
@@ -88,6 +88,10 @@ impl Error {
 
     pub fn wrong_method(allowed: &str) -> Error {
         Error { status: 405, allowed: Some(allowed.into()), ..Error::malformed(format!("use one of {allowed}")) }
+    }
+
+    pub fn status(&self) -> u16 {
+        self.status
     }
 
     pub fn message(&self) -> &str {

@@ -24,6 +24,24 @@ impl Parts<'_> {
         self.path.iter().find(|(name, _)| *name == "volume").map(|(_, value)| value.as_str())
     }
 
+    /// Returns the volumes that a valid request to the route with this path concerns, apart from one in `/volumes/NAME`.
+    pub fn other_volumes(&self, route: &str) -> Vec<String> {
+        let fields: &[&str] = match route.rsplit('/').next() {
+            Some("volumes" | "clones" | "rename" | "undelete" | "restore") => &["volume", "name"],
+            Some("backups" | "mirrors" | "snapshot-groups") => &["volumes", "snapshots"],
+            _ => &["volume"],
+        };
+        let body = if crate::is_upload(self.request) { Map::new() } else { self.object().unwrap_or_default() };
+        let values = fields.iter().filter_map(|field| body.get(*field));
+        let values = values.flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
+        let in_path = self.volume().filter(|_| !route.starts_with("/volumes/"));
+        in_path
+            .into_iter()
+            .chain(values.filter_map(|value| value.as_str()?.split('@').next()))
+            .map(String::from)
+            .collect()
+    }
+
     fn object(&self) -> Result<Map<String, Value>, Error> {
         match self.request.json()? {
             Value::Object(object) => Ok(object),

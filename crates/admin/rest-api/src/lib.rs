@@ -82,12 +82,23 @@ pub struct Prepared {
     pub lane: Lane,
     /// The request without its secrets, for the log.
     pub description: String,
+    /// The volumes that it concerns, apart from one that its path names as `/volumes/NAME`.
+    pub other_volumes: Vec<String>,
+    /// A successful [`Self::run`] only starts the change.
+    pub continues: bool,
+    /// It checks the caller's password, so its attempts must be limited.
+    pub checks_password: bool,
     work: Work,
     caller: Caller,
     running: Arc<Running>,
 }
 
 impl Prepared {
+    /// Has `report` called with the error, if any, when a transfer or an operation in the background ends.
+    pub fn on_end(&mut self, report: impl Fn(Option<&Error>) + Send + Sync + 'static) {
+        self.caller.on_end = Some(Arc::new(report));
+    }
+
     pub fn run(self, cluster: Cluster) -> Result<Response, Error> {
         let (Prepared { description, work, caller, running, .. }, monitor) = (self, Arc::new(Monitor::default()));
         work(Call { cluster: cluster.with_observer(monitor.clone()), caller, monitor, running, description })
@@ -104,8 +115,21 @@ impl Api {
     /// Checks a request without contacting the cluster.
     pub fn prepare(&self, Found { route, path }: Found, request: &Request, caller: Caller) -> Result<Prepared, Error> {
         let parts = Parts { request, path };
+        // A scope allows no more than its role does, and its refusal names the missing right.
+        if caller.scope.is_none() {
+            caller.require_role(route.role())?;
+        }
         let work = (route.parse)(&parts)?;
         caller.require(route.needs, parts.volume())?;
-        Ok(Prepared { lane: route.lane, description: parts.describe(), work, caller, running: self.running.clone() })
+        Ok(Prepared {
+            lane: route.lane,
+            description: parts.describe(),
+            other_volumes: parts.other_volumes(route.path),
+            continues: route.continues,
+            checks_password: matches!(route.needs, caller::Needs::OwnPassword),
+            work,
+            caller,
+            running: self.running.clone(),
+        })
     }
 }

@@ -1,5 +1,6 @@
 //! Generates the OpenAPI document from the routes.
 
+use crate::caller::Needs;
 use crate::error::{ErrorResponse, STATUSES};
 use crate::route::Route;
 use crate::{Lane, PREFIX, routes};
@@ -91,7 +92,14 @@ impl Description<'_> {
         self.parameters.sort_by_key(|p| route.path.find(&format!("{{{}}}", p["name"].as_str()?)).or(Some(usize::MAX)));
         let mut operation = self.operation;
         (operation["summary"], operation["operationId"]) = (json!(summary), json!(route.id));
-        operation["description"] = json!(format!("{details} This needs {}.", route.needs.describe()).trim_start());
+        let (role, needs) = (route.role(), route.needs.describe());
+        let access = match route.needs {
+            Needs::Rights(_) => format!("This needs the role `{role}`. A scoped token needs {needs}."),
+            Needs::NoScope | Needs::Administrator => format!("This needs the role `{role}`, and no scope."),
+            Needs::OwnPassword => format!("This needs {needs}, with any role."),
+        };
+        operation["description"] = json!(format!("{details} {access}").trim_start());
+        operation["x-role"] = json!(role);
         operation["parameters"] = json!(self.parameters);
         operation
     }

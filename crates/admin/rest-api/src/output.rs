@@ -12,6 +12,8 @@ use std::marker::PhantomData;
 pub trait Output {
     /// By default it follows from the method.
     const LANE: Option<Lane> = None;
+    /// The change continues after the handler has returned.
+    const CONTINUES: bool = false;
     fn into_response(self) -> Response;
     fn describe(description: &mut Description);
 }
@@ -77,6 +79,8 @@ impl<T: Serialize + JsonSchema> Output for Created<T> {
 pub struct Accepted(pub Operation);
 
 impl Output for Accepted {
+    const CONTINUES: bool = true;
+
     fn into_response(self) -> Response {
         respond(202, &self.0).with_header("Location", &format!("{PREFIX}/operations/{}", self.0.id))
     }
@@ -91,6 +95,7 @@ pub struct Upload<T>(pub Response, pub PhantomData<T>);
 
 impl<T: Output> Output for Upload<T> {
     const LANE: Option<Lane> = Some(Lane::Upload);
+    const CONTINUES: bool = true;
 
     fn into_response(self) -> Response {
         self.0

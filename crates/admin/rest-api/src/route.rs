@@ -6,6 +6,7 @@ use crate::openapi::Description;
 use crate::output::Output;
 use crate::{Call, Error};
 use http_server::{Response, percent_decode};
+use manage::web_users::WebRole;
 
 /// How a request is to be run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +35,8 @@ pub struct Route {
     /// A summary, which further sentences may follow.
     pub text: &'static str,
     pub lane: Lane,
+    /// See [`Output::CONTINUES`].
+    pub continues: bool,
     pub parse: Box<dyn Fn(&Parts) -> Result<Work, Error> + Send + Sync>,
     pub describe: fn(&mut Description),
 }
@@ -58,7 +61,17 @@ impl Route {
             O::describe(description);
         };
         let lane = O::LANE.unwrap_or(if method == "GET" { Lane::Query } else { Lane::Action });
-        Route { tag, method, path, id, needs, text, lane, parse: Box::new(parse), describe }
+        Route { tag, method, path, id, needs, text, lane, continues: O::CONTINUES, parse: Box::new(parse), describe }
+    }
+
+    /// The least role that may use it. A viewer gets neither changes nor data, whatever a route declares.
+    pub fn role(&self) -> WebRole {
+        match self.needs {
+            Needs::Administrator => WebRole::Administrator,
+            Needs::OwnPassword => WebRole::Viewer,
+            _ if self.method == "GET" && self.lane != Lane::Download => WebRole::Viewer,
+            _ => WebRole::Operator,
+        }
     }
 
     /// Returns the decoded values in a path of this route.

@@ -167,7 +167,7 @@ impl Running {
         lock(&self.operations).retain(|entry| entry.id != id);
     }
 
-    /// Returns the operations that the caller could have started.
+    /// Returns the operations within the caller's scope. Only administrators see those that need their role.
     pub fn visible_to(&self, caller: &Caller) -> Vec<Arc<Entry>> {
         let all = lock(&self.operations);
         all.iter().filter(|entry| caller.require(entry.needs, entry.volume.as_deref()).is_ok()).cloned().collect()

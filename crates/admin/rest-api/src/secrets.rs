@@ -1,5 +1,6 @@
 //! The parts of requests that must not appear in responses or logs. Unlike those of `serde`, their errors quote nothing.
 
+use manage::web_users::PASSWORD_CHARS;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
@@ -7,7 +8,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The fields that a request's description leaves out. A location with a password is refused, but only later.
-pub const UNLOGGED_FIELDS: [&str; 6] = ["secret", "token", "password", "variables", "location", "ca_certificates"];
+pub const UNLOGGED_FIELDS: [&str; 7] =
+    ["secret", "token", "password", "old_password", "variables", "location", "ca_certificates"];
 
 /// Those that name a file are missing, because the file would be one of the server's host.
 const VARIABLES: [&str; 8] = [
@@ -44,6 +46,34 @@ impl JsonSchema for Password {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({ "type": "string", "format": "password", "pattern": r"\S", "writeOnly": true })
+    }
+}
+
+/// Unlike a [`Password`], it keeps its white space.
+pub struct UserPassword(pub String);
+
+impl<'de> Deserialize<'de> for UserPassword {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (least, most) = PASSWORD_CHARS.into_inner();
+        match Value::deserialize(deserializer)? {
+            Value::String(text) if PASSWORD_CHARS.contains(&text.chars().count()) => Ok(UserPassword(text)),
+            _ => Err(de::Error::custom(format!("expected {least} to {most} characters"))),
+        }
+    }
+}
+
+impl JsonSchema for UserPassword {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "UserPassword".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let (least, most) = PASSWORD_CHARS.into_inner();
+        json_schema!({ "type": "string", "format": "password", "minLength": least, "maxLength": most, "writeOnly": true })
     }
 }
 

@@ -1,6 +1,8 @@
 //! `web`: runs the dashboard.
 
+mod expose;
 mod token;
+mod user;
 
 use anyhow::{Context, Result, ensure};
 use dashboard::{Cluster, Config, Dashboard, Tls};
@@ -24,7 +26,9 @@ const DEV_TOKEN: &str = "pstorage-dev";
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl web                             serve on http://localhost:2520
-  pstorage -c mycl web token create alice          print a token for logging in
+  pstorage -c mycl web expose                      let other machines reach the running dashboard
+  pstorage -c mycl web user add alice --role operator
+  pstorage -c mycl web token create script         print a token for the API
   curl -s localhost:2520/metrics
   curl -s localhost:2520/api/v2/volumes -H \"Authorization: Bearer $TOKEN\" -d '{\"name\": \"vm1\", \"size\": 1073741824}'
   openssl req -x509 -newkey rsa:3072 -nodes -days 365 -subj /CN=host1 -addext subjectAltName=DNS:host1 -keyout web.key -out web.crt
@@ -34,7 +38,8 @@ const DEV_TOKEN: &str = "pstorage-dev";
 server keeps running while the cluster is down. SIGHUP reloads the certificate.
 
 Without --require-login, any client that can reach the server sees host names, mount points, volume names, events and the names
-of unreadable files. Actions always need a login, with the cluster password or a token. Logins from other hosts need TLS.
+of unreadable files. Actions always need a login: as a user, with a token, or with the cluster password. Logins from other hosts
+need TLS.
 
 The REST API below /api/v2/ manages volumes, snapshots, attachments, backups, mirrors and iSCSI targets. `pstorage web openapi` describes it.
 
@@ -64,6 +69,39 @@ pub struct Web {
 
 #[derive(clap::Subcommand)]
 enum Command {
+    Expose(expose::Expose),
+    /// Print the certificate of the authority that signs the certificates of `web expose`.
+    #[command(after_help = "Examples:
+  pstorage -c mycl web certificate > mycl-dashboards.crt
+  curl --cacert mycl-dashboards.crt https://host1:2443/metrics -H \"Authorization: Bearer $TOKEN\"
+
+All hosts share the authority. A change of the cluster password replaces it. A browser that imports it trusts the cluster's
+administrators for every web site, so use a separate browser profile or your own certificate if that is too much.")]
+    Certificate {
+        /// Print JSON, with the SHA-256 fingerprint.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Manage the named users of the dashboard.
+    #[command(after_help = "Examples:
+  pstorage -c mycl web user add alice --role operator
+  pstorage -c mycl web user list
+  pstorage -c mycl web user remove alice
+
+The roles are:
+  viewer         Read everything except secrets and the content of volumes.
+  operator       Also manage volumes, snapshots, backups, mirrors, iSCSI targets, HA resources, jobs and maintenance.
+  administrator  Also manage hosts, disks, settings, upgrades, backup targets, mirror peers, notifications and access.
+
+Users belong to the cluster, and can log in on every storage host. While the cluster has no quorum, they still see the status and
+the events. A change of the cluster password locks all users until they are given new passwords.")]
+    User {
+        #[command(subcommand)]
+        command: user::Command,
+        /// Print JSON.
+        #[arg(long, global = true)]
+        json: bool,
+    },
     /// Manage the tokens for logging in to the dashboard and its API.
     #[command(after_help = "Examples:
   pstorage -c mycl web token create alice
@@ -110,12 +148,20 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 }
 
 pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
-    if let Some(Command::Token { command, json }) = &a.command {
-        return token::run(at, command, *json);
-    } else if let Some(Command::Openapi) = a.command {
-        terminal::output::write_raw(dashboard::openapi_document().as_bytes());
-        return Ok(());
+    match &a.command {
+        Some(Command::Expose(expose)) => expose.run(at),
+        Some(Command::Certificate { json }) => expose::print_certificate(at, *json),
+        Some(Command::User { command, json }) => user::run(at, command, *json),
+        Some(Command::Token { command, json }) => token::run(at, command, *json),
+        Some(Command::Openapi) => {
+            terminal::output::write_raw(dashboard::openapi_document().as_bytes());
+            Ok(())
+        }
+        None => serve(at, a),
     }
+}
+
+fn serve(at: &ClusterSpec, a: &Web) -> Result<()> {
     let Listen { address: listen, name: host } = a.listen.clone();
     let (name, is_exposed) = (at.name()?, !listen.ip().to_canonical().is_loopback());
     let tls_files: Vec<&Path> = a.tls_cert.iter().chain(&a.tls_key).map(PathBuf::as_path).collect();

@@ -1,5 +1,6 @@
 //! The REST API on real clusters. The soak test `rest-api` adds generated requests, a generated client, and faults.
 
+mod access;
 mod backups;
 mod mirrors;
 

@@ -102,7 +102,21 @@ fn a_scoped_key_manages_and_serves_its_volumes_and_no_others() {
 #[test]
 fn web_tokens_belong_to_the_cluster_and_end_with_its_password() {
     if testkit::prerequisite::can_mount() {
-        crate::host_services::run("web-tokens", include_str!("web_tokens.sh"));
+        crate::host_services::run("web-tokens", concat!(include_str!("web_hosts.sh"), include_str!("web_tokens.sh")));
+    }
+}
+
+#[test]
+fn web_users_belong_to_the_cluster_and_log_in_without_a_quorum() {
+    if testkit::prerequisite::has_root() {
+        crate::host_services::run("web-users", concat!(include_str!("web_hosts.sh"), include_str!("web_users.sh")));
+    }
+}
+
+#[test]
+fn web_expose_opens_a_port_with_tls_and_a_login() {
+    if testkit::prerequisite::has_root() {
+        crate::host_services::run("web-expose", concat!(include_str!("web_hosts.sh"), include_str!("web_expose.sh")));
     }
 }
 

@@ -31,6 +31,8 @@ fn dissolving_restores_each_host_and_spares_what_is_not_the_clusters() -> Result
     let token = text(&mut o, 1, "init mycl --disk /srv/a", "token")?;
     (2..=3).try_for_each(|host| o.run_ok(host, &format!("pstorage join {token} --disk /srv/a")).map(drop))?;
     o.run_ok(1, "pstorage volume create vm --size 1M; pstorage web token create alice")?;
+    o.run_ok(1, "echo password | pstorage web user add bob --role viewer")?;
+    o.run_ok(2, "pstorage web expose --json | jq -e .serving")?;
     o.run_ok(2, "echo mine >/srv/a/notes; mkdir mnt; pstorage mount mnt")?;
     o.hosts.power_cut(3)?;
     o.retry(1, "pstorage host list | grep 'host3 *down'")?;

@@ -61,6 +61,8 @@ until grep Serving web.log; do kill -0 $!; sleep 0.1; done
 test "$(stat -c %u /proc/$!)" = $user
 $P web token create alice
 test "$(stat -c %u:%a $cluster/web-token-list.json)" = $user:600
+$P web expose --json | jq -e .serving
+test "$(stat -c %u:%a $cluster/web-certificate.pem)" = $user:600
 kill $!
 wait $!
 test -z "$(find pstorage-web/host -user 0)"

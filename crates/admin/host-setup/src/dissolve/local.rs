@@ -20,8 +20,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// What commands and services write in a cluster's configuration directory. `bs.list` is the administrator's.
-const CLUSTER_FILES: [&str; 7] =
-    [known::FILE, known_paths::FILE, "node", "fenced", "join.key", "web-token-list.json", "web-tokens.json"];
+const CLUSTER_FILES: [&str; 11] = [
+    known::FILE,
+    known_paths::FILE,
+    "node",
+    "fenced",
+    "join.key",
+    "web-token-list.json",
+    "web-tokens.json",
+    "web-users.json",
+    "web-exposure.json",
+    "web-exposure-report.json",
+    "web-certificate.pem",
+];
 /// How many digits of the cluster's id a confirmation has.
 const CONFIRMATION_DIGITS: usize = 8;
 

@@ -1,16 +1,13 @@
 //! This host's copy of the list of web tokens, and the file in which release 0.3 kept the host's tokens.
 
-use super::digest;
 use super::list::{Origin, PasswordId, TokenList, VERSION, WebToken};
+use crate::web_records::HostFiles;
 use anyhow::{Context, Result, bail};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use session::cluster::config_dirs;
-use session::keys;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use trust::Role;
 
 /// In a cluster's configuration directory.
 const COPY_FILE: &str = "web-token-list.json";
@@ -35,18 +32,8 @@ pub(super) struct Files {
 
 impl Files {
     pub fn open(cluster: &str) -> Result<Files> {
-        let dir =
-            config_dirs().into_iter().next().context("no configuration directory; set HOME or XDG_CONFIG_HOME")?;
-        let key = keys::find(cluster)?;
-        Ok(Files {
-            dir: dir.join("clusters").join(cluster),
-            can_read_cluster: key.as_ref().is_none_or(|key| key.facts.role == Role::Server),
-            password: key.map(|key| PasswordId {
-                cluster: format!("{:032x}", key.facts.cluster.0),
-                authority: digest(&key.authority),
-                trust_version: key.facts.number,
-            }),
-        })
+        let HostFiles { dir, password, can_read_cluster } = HostFiles::open(cluster)?;
+        Ok(Files { dir, password, can_read_cluster })
     }
 
     /// Returns the copy, with the tokens of the old file and without those of an earlier password.

@@ -7,7 +7,8 @@
 mod tests;
 
 use crate::ErrorKind;
-use crate::access::Scope;
+use crate::access::{Rights, Scope};
+use crate::web_users::WebRole;
 use serde::{Deserialize, Serialize};
 
 pub(super) const VERSION: u32 = 1;
@@ -30,9 +31,12 @@ pub struct WebToken {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
     pub sha256: String,
-    /// `None` allows everything.
+    /// With a `role`, it allows only monitoring. A program that ignores or drops the role then grants less instead of everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<Scope>,
+    pub(super) scope: Option<Scope>,
+    /// It replaces the scope.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) role: Option<WebRole>,
     /// Where it was created.
     #[serde(default)]
     pub host: String,
@@ -44,6 +48,29 @@ pub struct WebToken {
 }
 
 impl WebToken {
+    /// `None` allows all that the role does.
+    pub fn scope(&self) -> Option<&Scope> {
+        self.scope.as_ref().filter(|_| self.role.is_none())
+    }
+
+    /// For a scoped token, it is the least role that includes its rights.
+    pub fn role(&self) -> WebRole {
+        self.role.unwrap_or(match &self.scope {
+            None => WebRole::Administrator,
+            Some(scope) if scope.rights == Rights::MONITOR => WebRole::Viewer,
+            Some(_) => WebRole::Operator,
+        })
+    }
+
+    /// For lists: `valid`, `expired` or `local`.
+    pub fn state(&self, now: u64) -> &'static str {
+        match self.is_local {
+            _ if self.has_expired(now) => "expired",
+            true => "local",
+            false => "valid",
+        }
+    }
+
     pub fn has_expired(&self, now: u64) -> bool {
         self.expires.is_some_and(|expires| now >= expires)
     }
@@ -67,11 +94,23 @@ pub(super) enum Origin {
 
 /// Identifies a password by the certificate authority that was created with it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct PasswordId {
+pub(crate) struct PasswordId {
     pub cluster: String,
     pub authority: String,
     /// The trust version of any key from that authority. The keys of a later password have higher ones.
     pub trust_version: u64,
+}
+
+impl PasswordId {
+    /// Whether `current` has replaced `stored`. During a change, a host may still have a key of the earlier password.
+    pub fn has_changed(stored: Option<&PasswordId>, current: Option<&PasswordId>) -> bool {
+        match (stored, current) {
+            (Some(stored), Some(current)) if stored.cluster == current.cluster => {
+                stored.authority != current.authority && stored.trust_version <= current.trust_version
+            }
+            _ => current.is_some(),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -151,11 +190,11 @@ impl TokenList {
         self.tokens.iter().any(|own| own.sha256 == token.sha256)
     }
 
-    /// Ends all tokens if `current` is a later password. During a change, a host may still have a key of the earlier one.
+    /// Ends all tokens if `current` is a later password.
     pub fn follow_password(&mut self, current: Option<&PasswordId>) {
         let Some(current) = current else { return };
         match self.password.as_ref().filter(|own| own.cluster == current.cluster) {
-            Some(own) if own.authority == current.authority || own.trust_version > current.trust_version => {}
+            Some(own) if !PasswordId::has_changed(Some(own), Some(current)) => {}
             Some(_) => {
                 let ended = std::mem::take(&mut self.tokens);
                 *self = TokenList { has_password_changed: true, ..TokenList::new(Some(current)) };

@@ -83,6 +83,7 @@ pub(super) fn start(
             let result = work(&cluster.without_timeout());
             let outcome = result.as_ref().map_or_else(|e| format!("failed: {}", e.message()), |_| "done".into());
             tracing::info!("{}: operation {} (`{}`): {outcome}", caller.name, own.id, own.request);
+            caller.report_end(&result);
             drop(slot);
             own.monitor.finish(result);
         };

@@ -23,6 +23,7 @@ use std::thread::{self, ScopedJoinHandle};
 fn log<T>(call: &Call, result: Result<T, Error>) -> Result<T, Error> {
     let outcome = result.as_ref().map_or_else(|e| format!("failed: {}", e.message()), |_| "done".into());
     tracing::info!("{}: `{}`: {outcome}", call.caller.name, call.description);
+    call.caller.report_end(&result);
     result
 }
 

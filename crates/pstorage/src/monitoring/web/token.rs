@@ -5,6 +5,7 @@ use anyhow::Result;
 use host_cli::{Lifetime, parse_lifetime};
 use manage::access::{Rights, Scope};
 use manage::web_tokens::{WebToken, WebTokenOptions};
+use manage::web_users::WebRole;
 use overview::access::show_time;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
@@ -17,10 +18,12 @@ pub enum Command {
     #[command(after_help = "Examples:
   TOKEN=$(pstorage -c mycl web token create alice)
   pstorage -c mycl web token create team-a --volumes 'team-a-*' --allow manage,snapshot
-  pstorage -c mycl web token create contractor --expires 30d
+  pstorage -c mycl web token create contractor --role viewer --expires 30d
   pstorage -c mycl web token create prometheus --allow monitor
 
-Without --volumes and --allow, a token allows everything. The rights of a scoped token are:
+Without --role, --volumes and --allow, a token allows everything. `pstorage web user --help` describes the roles.
+
+The rights of a scoped token are:
   read      List and download the volumes and their snapshots.
   write     Read, and with snapshot also roll back.
   snapshot  Read, and take, schedule and delete snapshots.
@@ -31,6 +34,9 @@ A scoped token reaches its volumes below /api/v2/, and no iSCSI target. Unless t
 without any token can still list all volumes below /api/v1/.")]
     Create {
         name: String,
+        /// viewer, operator or administrator. The default is administrator.
+        #[arg(long)]
+        role: Option<WebRole>,
         /// Limit it to these volumes, in whose names `*` stands for any text. Repeat the option, or separate patterns with commas.
         #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
         volumes: Vec<String>,
@@ -60,45 +66,42 @@ If several hosts had a token with this name before they were upgraded from relea
 
 /// Returns the patterns and the rights.
 fn describe(token: &WebToken) -> (Option<Vec<&str>>, Option<Vec<&str>>) {
-    token.scope.as_ref().map(|scope| (scope.volumes.iter().map(String::as_str).collect(), scope.rights.names())).unzip()
-}
-
-fn state(token: &WebToken) -> &'static str {
-    match token.is_local {
-        _ if token.has_expired(unix_time()) => "expired",
-        true => "local",
-        false => "valid",
-    }
+    token.scope().map(|scope| (scope.volumes.iter().map(String::as_str).collect(), scope.rights.names())).unzip()
 }
 
 fn to_json(token: &WebToken) -> Value {
     let (volumes, allow) = describe(token);
     json!({
         "name": token.name, "created": show_time(token.created), "volumes": volumes, "allow": allow,
-        "expires": token.expires.map(show_time), "state": state(token), "host": token.host,
+        "expires": token.expires.map(show_time), "state": token.state(unix_time()), "host": token.host,
+        "role": token.role(),
     })
 }
 
 fn to_row(token: &WebToken) -> Vec<Cell> {
-    let list = |items: Option<Vec<&str>>| match items {
+    let list = |items: Option<Vec<&str>>, unlimited: &str| match items {
         Some(items) if items.is_empty() => "-".into(),
         Some(items) => items.join(","),
-        None => "(all)".into(),
+        None => unlimited.into(),
     };
     let ((volumes, allow), expires) = (describe(token), token.expires.map_or("never".into(), show_time));
-    let (name, state, host) = (token.name.clone(), state(token).into(), token.host.clone());
-    [name, show_time(token.created), list(volumes), list(allow), state, expires, host].map(Cell::text).into()
+    let rights = list(allow, if token.role() == WebRole::Administrator { "(all)" } else { "(role)" });
+    let (name, state, host) = (token.name.clone(), token.state(unix_time()).into(), token.host.clone());
+    [name, show_time(token.created), list(volumes, "(all)"), rights, state, expires, host, token.role().to_string()]
+        .map(Cell::text)
+        .into()
 }
 
 pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
     let cluster = crate::observer::cluster(at);
     match command {
-        Command::Create { name, volumes, allow, expires: Lifetime(expires) } => {
+        Command::Create { name, role, volumes, allow, expires: Lifetime(expires) } => {
             let scope = (allow.is_some() || !volumes.is_empty()).then(|| Scope {
                 volumes: volumes.iter().map(|pattern| pattern.trim().into()).collect(),
                 rights: allow.unwrap_or(Rights::WRITE),
             });
-            let (token, secret) = cluster.web_tokens().create(name, &WebTokenOptions { scope, expires: *expires })?;
+            let (token, secret) =
+                cluster.web_tokens().create(name, &WebTokenOptions { role: *role, scope, expires: *expires })?;
             let mut json = to_json(&token);
             json["token"] = json!(secret);
             Outcome { json, text: secret }.print(as_json);
@@ -115,7 +118,7 @@ pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
             all if as_json => println!("{}", json!({ "tokens": Vec::from_iter(all.iter().map(to_json)) })),
             all if all.is_empty() => println!("No tokens. Create one with `pstorage web token create NAME`."),
             all => {
-                let columns = &["TOKEN", "CREATED", "VOLUMES", "RIGHTS", "STATE", "EXPIRES", "CREATED ON"];
+                let columns = &["TOKEN", "CREATED", "VOLUMES", "RIGHTS", "STATE", "EXPIRES", "CREATED ON", "ROLE"];
                 Table { columns, rows: all.iter().map(to_row).collect() }.print();
             }
         },

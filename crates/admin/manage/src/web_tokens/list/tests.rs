@@ -12,7 +12,17 @@ fn empty() -> TokenList {
 
 fn token(name: &str, secret: &str, origin: Origin) -> WebToken {
     let (sha256, is_local) = (crate::web_tokens::hash(secret), origin != Origin::Cluster);
-    WebToken { name: name.into(), created: 100, expires: None, sha256, scope: None, host: "h".into(), origin, is_local }
+    WebToken {
+        name: name.into(),
+        created: 100,
+        expires: None,
+        sha256,
+        scope: None,
+        role: None,
+        host: "h".into(),
+        origin,
+        is_local,
+    }
 }
 
 /// A host whose file of release 0.3 has one token.

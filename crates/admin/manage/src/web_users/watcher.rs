@@ -1,0 +1,45 @@
+//! Keeps a dashboard's users current.
+
+use super::list::UserList;
+use super::{WebUser, store_copy};
+use crate::web_records::{HostFiles, Record};
+use crate::{Cluster, Result};
+use session::leader::Leader;
+use wire::coordination::query::{Answer, Query};
+use wire::volume::HOSTS_DIRECTORY;
+
+/// It needs a session only after a change. Otherwise a call costs one query.
+pub struct UserWatcher {
+    cluster: Cluster,
+    leader: Option<Leader>,
+    /// With the version of its file.
+    known: Option<(u64, UserList)>,
+}
+
+impl UserWatcher {
+    pub(super) fn new(cluster: Cluster) -> UserWatcher {
+        UserWatcher { cluster, leader: None, known: None }
+    }
+
+    /// Returns the users as the leader has them now, and refreshes this host's copy. A host without a server key has none.
+    pub fn current(&mut self) -> Result<Vec<WebUser>> {
+        let files = HostFiles::open(self.cluster.name()?)?;
+        let version = if files.can_read_cluster { self.version()? } else { None };
+        self.known.take_if(|(known, _)| Some(*known) != version);
+        if let (Some(version), None) = (version, &self.known) {
+            self.known = Some((version, self.cluster.web_users().change(|list| Ok(list.clone()))?));
+        }
+        let list = UserList::under(files.password.as_ref(), self.known.as_ref().map(|(_, list)| list.clone()));
+        // A slow command may have stored an older list. If the copy cannot be written, reading the list has warned of that.
+        _ = store_copy(&files, &list);
+        Ok(list.users)
+    }
+
+    fn version(&mut self) -> anyhow::Result<Option<u64>> {
+        let mut leader = self.leader.take().map_or_else(|| Leader::open(&self.cluster.at), Ok)?;
+        let query = Query::DirectoryVersion { name: format!("{HOSTS_DIRECTORY}/{}", UserList::file_name()) };
+        let answer = leader.call(|_| true, |leader| leader.query_nodes(query.clone()))?;
+        self.leader = Some(leader);
+        Ok(if let Answer::Version(version) = answer { version } else { None })
+    }
+}
