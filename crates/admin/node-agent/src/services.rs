@@ -43,7 +43,7 @@ pub struct NodeServices(Sender<Update>);
 
 impl NodeServices {
     /// `ha_manager` is the command to run once the cluster has an HA configuration. With `monitors_disks`, the disk monitor runs
-    /// once this host has a disk. With `runs_backups`, the backup scheduler runs once the cluster has a backup schedule.
+    /// on a storage host. With `runs_backups`, the backup scheduler runs once schedules or the dashboard need it.
     /// With `runs_mirrors`, the mirror service runs once the cluster has a mirror peer.
     pub fn start(
         at: &ClusterSpec,
@@ -144,7 +144,7 @@ fn follow(
         let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| needs_ha_manager(at, leader));
         let manager = ha_manager.take_if(is_wanted);
         known.extend(manager.map(|command| (None, Services::from([(HA_MANAGER.into(), command)]))));
-        if monitors_disks && has_added_disks(at) {
+        if monitors_disks && (has_added_disks(at) || has_joined_for_storage(at)) {
             monitors_disks = false;
             known.push((None, Services::from([("disk monitor".into(), vec!["disk".into(), "monitor".into()])])));
         }
@@ -178,9 +178,22 @@ fn has_added_disks(at: &ClusterSpec) -> bool {
     daemon::disk_registry::read().is_ok_and(|all| all.iter().any(|disk| at.name.as_ref() == Some(&disk.cluster)))
 }
 
+/// Such a host can get its first disk from the dashboard.
+fn has_joined_for_storage(at: &ClusterSpec) -> bool {
+    session::cluster::config_dirs().iter().any(|dir| dir.join("host.json").exists())
+        && !session::location::is_witness()
+        && at.name().and_then(require_server_key).is_ok()
+}
+
 fn needs_backup_scheduler(at: &ClusterSpec, leader: &mut Leader) -> bool {
     at.name().and_then(require_server_key).is_ok()
-        && leader.backup_schedules().is_ok_and(|all| !all.schedules.is_empty())
+        && (leader.backup_schedules().is_ok_and(|all| !all.schedules.is_empty()) || may_need_backup_proxy(leader))
+}
+
+/// A dashboard that runs as the service user reaches a directory target only through the scheduler.
+fn may_need_backup_proxy(leader: &mut Leader) -> bool {
+    let query = Query::DirectoryVersion { name: wire::volume::backups::BACKUP_TARGETS_DIRECTORY.into() };
+    session::service_user::Account::service().is_some() && matches!(leader.query(&query), Ok(Answer::Version(Some(_))))
 }
 
 fn needs_mirror_service(at: &ClusterSpec, leader: &mut Leader) -> bool {

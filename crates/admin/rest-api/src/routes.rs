@@ -8,6 +8,7 @@ macro_rules! routes {
 }
 
 mod access;
+mod cluster;
 
 use crate::caller::Needs;
 use crate::resources::{
@@ -247,5 +248,6 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "Remove a portal.";
     }
     access::add(&mut all);
+    cluster::add(&mut all);
     all
 });

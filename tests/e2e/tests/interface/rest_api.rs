@@ -2,6 +2,7 @@
 
 mod access;
 mod backups;
+mod cluster;
 mod mirrors;
 
 use crate::web::{cluster, start_web};

@@ -85,7 +85,8 @@ fn every_route_checks_the_role_before_it_reads_the_request() -> Result<()> {
         }
     }
     // A program that does not know roles sees tokens that may only monitor.
-    let stored = c.sh("jq -c '[.tokens[] | select(.role) | .scope] | unique' etc/clusters/manual/web-token-list.json")?;
+    let stored =
+        c.sh("jq -c '[.tokens[] | select(.role) | .scope] | unique' etc/clusters/manual/web-token-list.json")?;
     assert_eq!(stored.trim(), r#"[{"volumes":[],"rights":16}]"#);
     Ok(())
 }
