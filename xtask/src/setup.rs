@@ -37,6 +37,7 @@ const TESTS: &[Requirement] = &[
         "python3-cryptography",
         "decrypting a volume independently",
     ),
+    ("/usr/lib/python3/dist-packages/aiosmtpd/__init__.py", "python3-aiosmtpd", "notification tests"),
     ("curl", "curl", "HTTP tests"),
     ("openssl", "openssl", "certificates for NBD tests"),
     ("certtool", "gnutls-bin", "certificates for NBD tests"),

@@ -56,7 +56,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Everyday commands", "status volume backup mirror mount fs attr ha event top help"),
     ("Setting up", "dev init join token host site disk service discover dissolve"),
     ("Operating", "maintenance config jobs scrub encode upgrade shutdown startup metadata trash"),
-    ("Monitoring and testing", "web stat report bench hwflush-check"),
+    ("Monitoring and testing", "web notify stat report bench hwflush-check"),
     ("Access control", "auth key"),
     ("Gateways and snapshot stores", "nbd vhost-user iscsi csnap"),
     ("Nodes and coordination", "node group lock"),

@@ -24,7 +24,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use files::{attributes, encode, fs, locks, mount};
 use invocation::Invocation;
 use lifecycle::logging;
-use monitoring::{bench, events, report, stat, status, web};
+use monitoring::{bench, events, notify, report, stat, status, web};
 use nodes::{agent, group, ha, lock, node};
 use older::Older;
 use session::{cluster, find};
@@ -126,6 +126,7 @@ enum Command {
     Stat(stat::Stat),
     Top(stat::Top),
     Web(web::Web),
+    Notify(notify::Notify),
     GetEvent(Older<events::GetEvent>),
     GetConfig(Older<config::GetConfig>),
     SetConfig(Older<config::SetConfig>),
@@ -252,6 +253,7 @@ fn main() -> ExitCode {
         Command::Stat(a) => stat::stat(&at, &a),
         Command::Top(a) => stat::top(&at, &a),
         Command::Web(a) => web::web(&at, &a),
+        Command::Notify(a) => notify::notify(&at, &a),
         Command::GetEvent(Older(a)) => events::get_event(&at, &a),
         Command::GetConfig(Older(a)) => config::get_config(&at, &a),
         Command::SetConfig(Older(a)) => config::set_config(&at, &a),

@@ -94,6 +94,17 @@ impl Observation {
         }
     }
 
+    /// Returns what notifications report, as seen from `host`, and the overall health.
+    pub(crate) fn causes(&self, host: &str) -> (notification::Status, &'static str) {
+        match self.current() {
+            Ok(snapshot) => {
+                let verdict = status::evaluate(&self.name, snapshot);
+                (overview::causes::of_cluster(snapshot, &verdict, host), verdict.level().name())
+            }
+            Err(outage) => (overview::causes::of_outage(&outage, host), overview::Level::Critical.name()),
+        }
+    }
+
     /// The body of `/status.json`. Fails if no metadata server responds, as does [`Self::html`].
     pub(crate) fn report(&self) -> Result<String, String> {
         Ok(escape::text(&compat::json("report", &self.snapshot()?.report).to_string()).into_owned())

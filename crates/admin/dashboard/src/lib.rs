@@ -11,6 +11,7 @@ mod cluster;
 mod error;
 mod history;
 mod http;
+mod notifications;
 mod observer;
 mod queries;
 mod rest;
@@ -25,6 +26,7 @@ pub use rest_api::document as openapi_document;
 use access::{Access, Readers};
 use anyhow::{Context, Result};
 use cluster::{Observation, PasswordFailure};
+use notifications::Notifications;
 use observer::Observer;
 use routes::Site;
 use runner::Runner;
@@ -40,7 +42,7 @@ pub struct Config {
     pub requires_login: bool,
     /// A token that only this server accepts, besides those of the cluster.
     pub own_token: Option<manage::web_tokens::WebToken>,
-    /// The directory in which the charts' history survives restarts.
+    /// The directory in which the charts' history and the copy of the notification channels survive restarts.
     pub state_dir: Option<PathBuf>,
 }
 
@@ -61,11 +63,14 @@ impl Dashboard {
             false if listen.ip().to_canonical().is_loopback() => Readers::ThisHost,
             false => Readers::All,
         };
-        let observer = Arc::new(Observer::new(cluster.clone(), state_dir)?);
+        let observer = Arc::new(Observer::new(cluster.clone(), state_dir.clone())?);
+        let notifications =
+            Notifications::start(cluster.clone(), observer.clone(), address.port(), state_dir.as_deref())?;
         let tokens = Arc::new(tokens::Tokens::new(cluster.management(), own_token));
         let site = Arc::new(Site {
             access: Access::new(cluster.clone(), observer.clone(), tokens.clone(), readers),
             observer,
+            notifications,
             rest: rest_api::Api::default(),
             runner: Runner::new(cluster.management()),
             cluster,

@@ -4,6 +4,7 @@ use crate::Cluster;
 use crate::access::{self, Access, SESSION_LIFETIME, User};
 use crate::api;
 use crate::http::{Failure, JSON, Request, Response, TEXT, percent_decode};
+use crate::notifications::Notifications;
 use crate::observer::Observer;
 use crate::queries::Query;
 use crate::runner::Runner;
@@ -37,6 +38,7 @@ const ASSETS: [(&str, &str, &str); 12] = [
 pub struct Site {
     pub cluster: Arc<Cluster>,
     pub observer: Arc<Observer>,
+    pub notifications: Notifications,
     pub access: Access,
     pub runner: Runner,
     pub rest: rest_api::Api,
@@ -73,7 +75,7 @@ impl Site {
                 };
                 Response::new(status, HTML, INDEX.replace(SUMMARY, &summary))
             }
-            "/metrics" => Response::new(200, METRICS, state()?.metrics()),
+            "/metrics" => Response::new(200, METRICS, state()?.metrics() + &self.notifications.metrics()),
             "/status.json" => match state()?.report() {
                 Ok(report) => Response::new(200, JSON, report),
                 Err(why) => Response::new(503, TEXT, why + "\n"),

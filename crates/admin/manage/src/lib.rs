@@ -34,6 +34,7 @@ pub mod jobs;
 pub mod layout;
 pub mod mirrors;
 pub mod nodes;
+pub mod notifications;
 mod requests;
 pub mod retained;
 pub mod scrub;
@@ -146,6 +147,10 @@ impl Cluster {
 
     pub fn nodes(&self) -> nodes::Nodes<'_> {
         nodes::Nodes(self)
+    }
+
+    pub fn notifications(&self) -> notifications::Notifications<'_> {
+        notifications::Notifications(self)
     }
 
     pub fn ha(&self) -> ha::Ha<'_> {

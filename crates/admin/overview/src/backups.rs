@@ -115,12 +115,12 @@ pub fn evaluate(listing: &ScheduleListing, verdict: &mut Verdict) {
     for schedule in &listing.schedules {
         for (code, text) in problems(schedule, listing.now) {
             verdict.healthy &= ![OVERDUE_CODE, DAMAGED_CODE].contains(&code);
-            verdict.warn(Warning::new(code, text));
+            verdict.warn(Warning::new(code, text).with_subject(&schedule.name));
         }
     }
     for name in &listing.unreadable {
         let text = format!("backup schedule `{name}` needs a newer release of pstorage, so its state is unknown");
-        verdict.warn(Warning::new(FAILING_CODE, escape::text(&text).to_string()));
+        verdict.warn(Warning::new(FAILING_CODE, escape::text(&text).to_string()).with_subject(name));
     }
 }
 

@@ -115,7 +115,12 @@ pub(crate) fn evaluate(advice: Advice, disks: &[Disk], verdict: &mut Verdict) {
             let finding = format!("{device} of chunk server {id} on {host} is failing: {reason}");
             let remedy = format!("Before it fails, {}", advice.replace_disk(&disk.server));
             let failed = Some(id).filter(|_| has_disk_failed(&disk.server));
-            verdict.warn(Warning::new("disk-failing", finding).advise(remedy).about_servers(failed));
+            verdict.warn(
+                Warning::new("disk-failing", finding)
+                    .with_subject(format!("{id} {}", device.path))
+                    .advise(remedy)
+                    .about_servers(failed),
+            );
         }
     }
 }

@@ -140,6 +140,7 @@ pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
         );
         verdict.warn(
             Warning::new("host-down", format!("host {} is down", escape::text(&host.name)))
+                .with_subject(&host.name)
                 .advise(remedy)
                 .about_servers(host.cs.iter().map(|cs| cs.id))
                 .about(host.mds.iter().map(|mds| Part::MetadataServer(mds.id)))

@@ -6,6 +6,7 @@ pub mod access;
 mod advice;
 mod affected;
 pub mod backups;
+pub mod causes;
 pub mod changes;
 pub mod deleted_volumes;
 pub mod disks;

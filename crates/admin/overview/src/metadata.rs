@@ -73,25 +73,31 @@ fn check_member(m: &MemberStatus, v: &mut Verdict) {
     let (id, report) = (m.id, &m.report);
     let is_behind = m.needs_snapshot || m.lag.is_some_and(|lag| lag > LAG_WARNING);
     if m.is_stuck {
-        v.warn(Warning::new(
-            "mds-behind",
-            format!("metadata server {id} needs a snapshot that is too large for its release: upgrade it"),
-        ));
+        v.warn(
+            Warning::new(
+                "mds-behind",
+                format!("metadata server {id} needs a snapshot that is too large for its release: upgrade it"),
+            )
+            .with_subject(id),
+        );
     } else if is_behind {
-        v.warn(Warning::new(
-            "mds-behind",
-            format!("metadata server {id} has not caught up ({}): keep the other servers running", lag(m)),
-        ));
+        v.warn(
+            Warning::new(
+                "mds-behind",
+                format!("metadata server {id} has not caught up ({}): keep the other servers running", lag(m)),
+            )
+            .with_subject(id),
+        );
     }
     if !report.snapshot_error.is_empty() {
         v.warn(Warning::new("snapshot-failing", format!("the log of metadata server {id} keeps growing: {}. Correct that on its host; the server tries again by itself",
             report.snapshot_error
-        )));
+        )).with_subject(id));
     }
     if !report.backup_error.is_empty() {
         v.warn(Warning::new("backup-failing", format!("the automatic backup of metadata server {id} failed: {}. Correct that on its host; the server tries again by itself",
             report.backup_error
-        )));
+        )).with_subject(id));
     }
     v.healthy &= !is_behind && report.snapshot_error.is_empty();
 }

@@ -86,20 +86,21 @@ pub fn problem(status: &Status) -> Option<(&'static str, String)> {
 /// A cut link affects all mirrors, so there is one warning for each code.
 pub fn evaluate(listing: &Listing, verdict: &mut Verdict) {
     let unreadable = listing.unreadable.iter().map(|name| {
-        (
-            FAILING_CODE,
-            format!("mirror `{}` needs a newer release of pstorage, so its state is unknown", escape::text(name)),
-        )
+        let text =
+            format!("mirror `{}` needs a newer release of pstorage, so its state is unknown", escape::text(name));
+        (name, (FAILING_CODE, text))
     });
-    let mut by_code = BTreeMap::new();
-    for (code, text) in listing.mirrors.iter().filter_map(problem).chain(unreadable) {
-        by_code.entry(code).or_insert((text, 0)).1 += 1;
+    let problems = listing.mirrors.iter().filter_map(|status| Some((&status.name, problem(status)?)));
+    let mut by_code = BTreeMap::<_, Vec<_>>::new();
+    for (name, (code, text)) in problems.chain(unreadable) {
+        by_code.entry(code).or_default().push((name.clone(), text));
     }
-    for (code, (text, count)) in by_code {
+    for (code, each) in by_code {
+        let (text, count) = (each[0].1.clone(), each.len());
         verdict.healthy &= ![OVERDUE_CODE, CONFLICT_CODE].contains(&code);
         let more =
             if count > 1 { format!(". `pstorage mirror status` shows {} more", count - 1) } else { String::new() };
-        verdict.warn(Warning::new(code, text + &more));
+        verdict.warn(Warning::new(code, text + &more).with_subjects(each));
     }
 }
 

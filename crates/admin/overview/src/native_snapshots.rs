@@ -122,7 +122,10 @@ impl NativeSnapshots {
     pub fn evaluate(&self, verdict: &mut Verdict) {
         verdict.healthy &= self.problems.is_empty();
         for code in [DAMAGED_CODE, FULL_CODE, SCHEDULE_FAILED_CODE] {
-            verdict.warnings.extend(self.problems(code).take(WARNINGS_MAX).map(|p| Warning::new(code, &p.message)));
+            verdict.warnings.extend(self.problems(code).take(WARNINGS_MAX).map(|p| {
+                Warning::new(code, &p.message)
+                    .with_subject(p.volume.as_deref().or(p.path.as_deref()).unwrap_or_default())
+            }));
             if let more @ 1.. = self.problems(code).skip(WARNINGS_MAX).count() {
                 verdict.warn(Warning::new(
                     code,

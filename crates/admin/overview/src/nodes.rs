@@ -99,7 +99,8 @@ pub(crate) fn evaluate(advice: Advice, o: &Overview, verdict: &mut Verdict) {
         if let Some(delay) = &node.fence_delay {
             verdict.limit(&format!("the locks and groups of node {name} wait for its fence"));
             let cause = explain_delay(delay).replace("fence NODE", &format!("fence {word}"));
-            let warning = Warning::new("fencing", format!("node {name} is not fenced yet, because {cause}"));
+            let warning =
+                Warning::new("fencing", format!("node {name} is not fenced yet, because {cause}")).with_subject(name);
             // A fence that waits for chunk servers has a remedy of its own.
             verdict.warn(if matches!(delay, FenceDelay::ChunkServers(_)) {
                 warning
@@ -118,12 +119,19 @@ pub(crate) fn evaluate(advice: Advice, o: &Overview, verdict: &mut Verdict) {
                 let noun = if advice.has_joined_hosts() { "host" } else { "node" };
                 remedy += &format!(". If the host is gone, run {}", advice.command(&format!("{noun} remove {word}")));
             }
-            verdict.warn(Warning::new("node-down", format!("no agent responds on {name}")).advise(remedy).about(part));
+            verdict.warn(
+                Warning::new("node-down", format!("no agent responds on {name}"))
+                    .with_subject(name)
+                    .advise(remedy)
+                    .about(part),
+            );
         }
         if node.state == NodeState::Fenced && node.fenced_by_operator {
             let unfence = advice.command(&format!("node unfence {word}"));
-            verdict
-                .warn(Warning::new("node-fenced", format!("an operator has fenced {name}: {unfence} lifts the fence")));
+            verdict.warn(
+                Warning::new("node-fenced", format!("an operator has fenced {name}: {unfence} lifts the fence"))
+                    .with_subject(name),
+            );
         }
     }
     if o.nodes.len() > 1 && advice.snapshot.report.mds.iter().filter(|mds| mds.voter).count() < 3 {

@@ -40,9 +40,12 @@ pub(crate) fn evaluate(advice: Advice, status: &Status, verdict: &mut Verdict) {
     if !down.is_empty() {
         verdict.healthy = false;
         let names = down.join(", ");
+        let each = down.iter().map(|name| (name.to_string(), format!("HA resource {name} is down")));
         let cleanup = advice.command(&format!("ha cleanup {}", down[0]));
         let remedy = format!("{} shows why. Once that is corrected, run {cleanup}", advice.command("ha status"));
-        verdict.warn(Warning::new("ha-down", format!("HA resources are down ({names})")).advise(remedy));
+        verdict.warn(
+            Warning::new("ha-down", format!("HA resources are down ({names})")).with_subjects(each).advise(remedy),
+        );
     }
     for (code, message) in status.warnings.iter().filter(|(code, _)| code.starts_with("ha-")) {
         verdict.warn(match *code {

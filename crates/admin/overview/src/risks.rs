@@ -199,16 +199,22 @@ pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
             .unreachable
             .iter()
             .for_each(|(id, ip)| servers.entry((*ip).into()).or_default().push(describe_server(r, *id)));
+        let finding =
+            |ip| format!("a redundant network has failed: running servers are unreachable at {ip}. Check that link");
+        let each = Vec::from_iter(servers.keys().map(|ip| (ip.to_string(), finding(*ip))));
         let addresses = servers.into_iter().map(|(ip, servers)| format!("{ip} ({})", join(servers, ", "))).collect();
-        verdict.warn(Warning::new(
-            "network-down",
-            format!(
-                "a redundant network has failed: running servers are unreachable at {}. Check their links and the \
+        verdict.warn(
+            Warning::new(
+                "network-down",
+                format!(
+                    "a redundant network has failed: running servers are unreachable at {}. Check their links and the \
              switch, and the link of metadata server {}, which does the probing",
-                join(addresses, ", "),
-                r.answered_by
-            ),
-        ));
+                    join(addresses, ", "),
+                    r.answered_by
+                ),
+            )
+            .with_subjects(each),
+        );
     }
     // The flag is set if servers that are unavailable are to blame.
     let mut by_remedy: BTreeMap<(String, bool), Vec<String>> = BTreeMap::new();

@@ -78,7 +78,8 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         // A takeover that waits after a power loss becomes overdue.
         let waiting = advice.snapshot.waiting.iter().filter(|_| f.task == Task::Takeover);
         let awaited = waiting.flat_map(|chunks| chunks.servers.iter().copied());
-        v.warn(Warning::new("failing", &f.detail).advise(remedy).about_servers(awaited));
+        let task = if let Task::Job(job) = f.task { job.name().into() } else { format!("{:?}", f.task).to_lowercase() };
+        v.warn(Warning::new("failing", &f.detail).with_subject(task).advise(remedy).about_servers(awaited));
     }
     r.cs.iter().for_each(|server| check_chunk_server(advice, server, &mut v));
     check_repair(advice, &mut v);
@@ -137,7 +138,11 @@ fn check_space(advice: Advice, v: &mut Verdict) {
     if !full.is_empty() {
         v.healthy = false;
         let names = Vec::from_iter(full.iter().copied().map(describe)).join(", ");
-        let warning = Warning::new("cs-full", format!("chunk servers {names} are full and refuse writes"));
+        let warning = Warning::new("cs-full", format!("chunk servers {names} are full and refuse writes"))
+            .with_subjects(
+                full.iter()
+                    .map(|c| (c.id.to_string(), format!("chunk server {} is full and refuses writes", describe(c)))),
+            );
         let remedy = format!("Delete files, free space on their disks, or add a disk with {add_disk}");
         v.warn(warning.advise(remedy).about_servers(full.iter().map(|c| c.id)));
     }
@@ -159,6 +164,7 @@ fn check_chunk_server(advice: Advice, c: &CsReport, v: &mut Verdict) {
         let servers = Some(c.id).filter(|_| c.alive || has_disk_failed(c));
         v.warn(
             Warning::new("cs-error", format!("chunk server {name}: {}", c.trouble))
+                .with_subject(c.id)
                 .advise(remedy)
                 .about_servers(servers),
         );
@@ -169,11 +175,13 @@ fn check_chunk_server(advice: Advice, c: &CsReport, v: &mut Verdict) {
         });
         v.warn(
             Warning::new("cs-unreachable", format!("chunk server {name} is not responding"))
+                .with_subject(c.id)
                 .advise(remedy)
                 .about_servers([c.id]),
         );
     } else if c.state == CsState::Slow {
-        let warning = Warning::new("cs-slow", format!("chunk server {name} is slow and is being avoided"));
+        let warning =
+            Warning::new("cs-slow", format!("chunk server {name} is slow and is being avoided")).with_subject(c.id);
         v.warn(warning.advise(format!("If its disk stays slow, {}", advice.replace_disk(c))).about_servers([c.id]));
     }
 }
@@ -207,6 +215,7 @@ fn check_metadata_servers(advice: Advice, v: &mut Verdict) {
                     "mds-unreachable",
                     format!("metadata server {} ({}) is not responding; {quorum}", m.id, m.addr),
                 )
+                .with_subject(m.id)
                 .advise(remedy)
                 .about([Part::MetadataServer(m.id)]),
             );

@@ -294,7 +294,8 @@ impl<'a> Sites<'a> {
             {
                 let remedy = "Check its power and its link. It catches up by itself when it returns. If it is lost for good, let \
                               new hosts join it, and then remove the old ones";
-                let warning = Warning::new("site-down", format!("site {name} is down")).advise(remedy);
+                let warning =
+                    Warning::new("site-down", format!("site {name} is down")).with_subject(&name).advise(remedy);
                 verdict.warn(
                     warning
                         .about_servers(site.cs.iter().copied())
@@ -304,7 +305,9 @@ impl<'a> Sites<'a> {
             let Survival::No(dependencies) = self.survival(site) else { continue };
             for dependency in dependencies {
                 let finding = format!("the cluster depends on site {name}: {}", dependency.describe());
-                let warning = Warning::new("site-at-risk", finding).advise(self.remedy(advice, site, dependency));
+                let warning = Warning::new("site-at-risk", finding)
+                    .with_subject(&name)
+                    .advise(self.remedy(advice, site, dependency));
                 verdict.warn(match dependency {
                     Dependency::Quorum => warning.about(silent.clone()),
                     _ => warning.about_servers(advice.unavailable_servers()),
@@ -328,7 +331,11 @@ impl<'a> Sites<'a> {
             let (name, effect) =
                 (escape::text(&host.name), if host.cs.is_empty() { "" } else { ", so its disks get no new replicas" });
             let remedy = format!("Run {} on {name}", advice.command("site set NAME"));
-            verdict.warn(Warning::new("no-site", format!("host {name} is in no site{effect}")).advise(remedy));
+            verdict.warn(
+                Warning::new("no-site", format!("host {name} is in no site{effect}"))
+                    .with_subject(&name)
+                    .advise(remedy),
+            );
         }
     }
 }

@@ -85,7 +85,10 @@ impl Stores {
         let problems: Vec<_> = used.clone().filter_map(|row| Some((row.label(), row.problem.as_deref()?))).collect();
         for (label, problem) in problems.iter().take(WARNINGS_MAX) {
             verdict.healthy = false;
-            verdict.warn(Warning::new("snapshot-store", format!("`{label}` has a snapshot store, and its {problem}")));
+            verdict.warn(
+                Warning::new("snapshot-store", format!("`{label}` has a snapshot store, and its {problem}"))
+                    .with_subject(label),
+            );
         }
         let blocked = used.filter(|row| row.blocks_writes).count();
         if blocked > 0 {

@@ -93,6 +93,17 @@ pub enum Level {
     Critical = 3,
 }
 
+impl Level {
+    pub fn name(self) -> &'static str {
+        match self {
+            Level::Healthy => "healthy",
+            Level::Warning => "warning",
+            Level::Degraded => "degraded",
+            Level::Critical => "critical",
+        }
+    }
+}
+
 impl Verdict {
     #[cfg(test)]
     pub(crate) fn healthy() -> Verdict {

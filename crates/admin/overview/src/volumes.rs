@@ -91,7 +91,10 @@ pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
     for volume in incomplete.iter().take(WARNINGS_MAX) {
         let name = String::from_utf8_lossy(&volume.name);
         let cause = rewrite::explain(&name, &volume.operation);
-        verdict.warn(Warning::new("volume-incomplete", format!("volume `{name}` cannot be attached, because {cause}")));
+        verdict.warn(
+            Warning::new("volume-incomplete", format!("volume `{name}` cannot be attached, because {cause}"))
+                .with_subject(name),
+        );
     }
     if let more @ 1.. = incomplete.len().saturating_sub(WARNINGS_MAX) {
         verdict.warn(Warning::new(

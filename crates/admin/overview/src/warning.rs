@@ -39,6 +39,8 @@ pub struct Warning {
     finding: String,
     remedy: Option<String>,
     parts: Vec<Part>,
+    /// What tells it from other warnings with its code. If it covers several subjects, each has a finding of its own.
+    subjects: Vec<(String, Option<String>)>,
     /// The volumes that are known to be affected.
     pub volumes: Vec<String>,
     /// The index of the warning that explains this one. That warning has no cause itself.
@@ -49,7 +51,15 @@ impl Warning {
     /// A warning that can be a consequence keeps its remedy out of `finding`; see [`Self::advise`].
     pub fn new(code: &str, finding: impl Into<String>) -> Warning {
         let (code, finding) = (code.into(), finding.into());
-        Warning { code, finding, remedy: None, parts: Vec::new(), volumes: Vec::new(), cause: None }
+        Warning {
+            code,
+            finding,
+            remedy: None,
+            parts: Vec::new(),
+            subjects: Vec::new(),
+            volumes: Vec::new(),
+            cause: None,
+        }
     }
 
     /// Adds the sentences that say what to do.
@@ -64,6 +74,27 @@ impl Warning {
 
     pub fn about_servers(self, servers: impl IntoIterator<Item = CsId>) -> Warning {
         self.about(servers.into_iter().map(Part::ChunkServer))
+    }
+
+    /// Names the server, host or other object, if several can have this warning. Notifications report each one.
+    pub fn with_subject(self, subject: impl ToString) -> Warning {
+        Warning { subjects: vec![(subject.to_string(), None)], ..self }
+    }
+
+    /// Like [`Self::with_subject`], for a warning that sums up these subjects and findings.
+    pub fn with_subjects(self, all: impl IntoIterator<Item = (String, String)>) -> Warning {
+        Warning { subjects: all.into_iter().map(|(subject, finding)| (subject, Some(finding))).collect(), ..self }
+    }
+
+    /// Returns each subject with its finding. The subject of a warning about the whole cluster is empty.
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = (&str, &str)> {
+        let named =
+            self.subjects.iter().map(|(subject, own)| (subject.as_str(), own.as_deref().unwrap_or(&self.finding)));
+        named.chain(self.subjects.is_empty().then_some(("", self.finding())))
+    }
+
+    pub(crate) fn remedy(&self) -> Option<&str> {
+        self.remedy.as_deref()
     }
 
     pub fn is_about(&self, part: &Part) -> bool {

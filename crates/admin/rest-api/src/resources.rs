@@ -9,6 +9,7 @@ pub mod deleted_volumes;
 pub mod encoding;
 pub mod mirror_peers;
 pub mod mirrors;
+pub mod notification_channels;
 pub mod operations;
 pub mod policies;
 pub mod retained;

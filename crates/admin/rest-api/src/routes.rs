@@ -7,6 +7,8 @@ macro_rules! routes {
     };
 }
 
+mod notifications;
+
 use crate::caller::Needs;
 use crate::resources::{
     attachments, backup_maintenance, backup_schedules, backup_targets, backups, deleted_volumes, encoding,
@@ -244,5 +246,6 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "DELETE /iscsi/targets/{target}/portals/{node}/{portal}", delete_portal, UNSCOPED, targets::delete_portal,
             "Remove a portal.";
     }
+    notifications::add(&mut all);
     all
 });

@@ -7,7 +7,18 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The fields that a request's description leaves out. A location with a password is refused, but only later.
-pub const UNLOGGED_FIELDS: [&str; 6] = ["secret", "token", "password", "variables", "location", "ca_certificates"];
+pub const UNLOGGED_FIELDS: [&str; 10] = [
+    "secret",
+    "token",
+    "password",
+    "variables",
+    "location",
+    "ca_certificates",
+    "webhook",
+    "email",
+    "url",
+    "authorization",
+];
 
 /// Those that name a file are missing, because the file would be one of the server's host.
 const VARIABLES: [&str; 8] = [
@@ -67,5 +78,21 @@ impl JsonSchema for S3Variables {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         let properties = Map::from_iter(VARIABLES.map(|name| (name.into(), json!({ "type": "string" }))));
         json_schema!({ "type": "object", "properties": properties, "additionalProperties": false, "writeOnly": true })
+    }
+}
+
+/// An object with secrets. The usual error would quote a secret that was sent in place of the object.
+#[derive(JsonSchema)]
+#[schemars(transparent)]
+pub struct Confidential<T>(pub T);
+
+impl<'de, T: de::DeserializeOwned> Deserialize<'de> for Confidential<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match Value::deserialize(deserializer)? {
+            object @ Value::Object(_) => {
+                serde_path_to_error::deserialize(object).map(Confidential).map_err(de::Error::custom)
+            }
+            _ => Err(de::Error::custom("expected an object")),
+        }
     }
 }

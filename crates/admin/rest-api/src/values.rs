@@ -88,6 +88,7 @@ texts! {
         "an absolute path, s3:https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX]";
     BackupId: 8..=64, "^[0-9a-f]+$", "4f1c09ab", "8 to 64 hexadecimal digits";
     BackupScheduleName: 1..=64, NAME, "hourly", "1 to 64 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
+    ChannelName: 1..=64, NAME, "chat", "1 to 64 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
     MirrorName: 1..=128, NAME, "db", "1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
     PeerName: 1..=128, NAME, "west", "1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
     PeerAddress: 1..=260, "^[!-~]+$", "192.0.2.1:2513", "a host name or an IP address, with an optional port";

@@ -2,6 +2,7 @@
 
 pub mod bench;
 pub mod events;
+pub mod notify;
 pub mod report;
 pub mod stat;
 pub mod status;

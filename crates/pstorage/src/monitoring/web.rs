@@ -55,7 +55,7 @@ pub struct Web {
     /// Require a login for reading too, including /metrics.
     #[arg(long)]
     require_login: bool,
-    /// Keep the history of the charts in this directory. Otherwise it starts again with the server.
+    /// Keep the history of the charts and a copy of the notification channels in this directory, so that they survive a restart.
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
     #[command(subcommand)]

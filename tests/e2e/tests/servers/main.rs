@@ -13,6 +13,7 @@ mod host_services;
 mod host_stop;
 mod hosts;
 mod manual;
+mod notifications;
 mod operator;
 mod security;
 mod server_faults;

@@ -240,7 +240,9 @@ impl LocalHost {
     fn remove_files(&self, kept: &mut Vec<String>) -> Result<()> {
         let (config, name) = (&self.config, &self.config.cluster);
         let (state, socket) = (system_path("/var/lib/pstorage-web").join(name), config.nbd_socket());
-        remove_entries(&state, |file| is_version_of("web-history.json", file))?;
+        remove_entries(&state, |file| {
+            is_version_of("web-history.json", file) || is_version_of("web-notifications.json", file)
+        })?;
         [socket.with_added_extension("json"), socket.clone(), config.password_file()]
             .iter()
             .try_for_each(|path| remove_file(path))?;

@@ -85,15 +85,15 @@ fn client(f: &mut Fixture) -> Result<String> {
     Ok("a generated client created, snapshotted, attached, rolled back and deleted a volume".into())
 }
 
-/// The cluster has no agent, so no generated portal is ever opened. No backup target or mirror peer is added, because the server would contact
-/// its generated location.
+/// The cluster has no agent, so no generated portal is ever opened. No backup target, mirror peer or notification channel is added,
+/// because the server would contact its generated location.
 fn schemathesis(f: &mut Fixture) -> Result<String> {
     // The document's examples name these.
     f.c.sh("pstorage volume create vm1 --size 1M --access exclusive; pstorage volume snapshot vm1@monday")?;
     f.call("PUT", "iscsi/targets/disks", &Value::Null, 201)?;
     // These also replace the values that are meant to be invalid, so they suit only valid requests.
     let pinned = "[parameters]\nvolume = 'vm1'\nsnapshot = 'monday'\ntarget = 'disks'\n";
-    let keeps_objects = "--exclude-operation-id-regex '^(export|send|resize|rename|set_backup_target|add_mirror_peer|delete_(volume|snapshot|target))'";
+    let keeps_objects = "--exclude-operation-id-regex '^(export|send|resize|rename|set_backup_target|add_mirror_peer|(set|test)_notification_channel|delete_(volume|snapshot|target))'";
     // A generated size can be a petabyte, which would take hours to download or to roll back.
     let runs = [
         ("downloads", "", "--include-operation-id-regex '^(export|send)'".into()),
@@ -101,7 +101,7 @@ fn schemathesis(f: &mut Fixture) -> Result<String> {
         (
             "generated",
             "",
-            "--exclude-operation-id-regex '^(export|send|resize|set_backup_target|add_mirror_peer)'".into(),
+            "--exclude-operation-id-regex '^(export|send|resize|set_backup_target|add_mirror_peer|(set|test)_notification_channel)'".into(),
         ),
         ("resizing", "", "--include-operation-id resize_volume".into()),
     ];

@@ -1,0 +1,84 @@
+//! Connects a dashboard's [`Notifier`] to what the cluster stores.
+
+use super::Channel;
+use super::store::{self, FILE, HEARTBEAT_FILE, Store};
+use crate::events::Kind;
+use crate::{Cluster, Result};
+use notification::{Notifier, Now, Record};
+use session::leader::Leader;
+use wire::coordination::query::{Answer, Query};
+use wire::volume::HOSTS_DIRECTORY;
+
+/// It needs a session only after a change. Without channels, a refresh costs one query.
+pub struct NotificationWatcher {
+    cluster: Cluster,
+    leader: Option<Leader>,
+    /// `store` is at least as new as this version of its file.
+    version: Option<u64>,
+    store: Store,
+}
+
+impl NotificationWatcher {
+    pub(super) fn new(cluster: Cluster) -> NotificationWatcher {
+        NotificationWatcher { cluster, leader: None, version: None, store: Store::default() }
+    }
+
+    /// Gives the current state to the notifier, and returns the channels.
+    pub fn refresh(&mut self, notifier: &mut Notifier) -> Result<Vec<Channel>> {
+        let version = self.version_of(FILE)?;
+        if version != self.version {
+            (self.store, self.version) = (store::with_link(&self.cluster, Store::read)?, version);
+        }
+        let heartbeat = if self.store.channels.is_empty() { None } else { self.version_of(HEARTBEAT_FILE)? };
+        notifier.on_read(self.store.subscriptions(), self.store.record.clone(), heartbeat);
+        Ok(self.store.channels.clone())
+    }
+
+    /// Stores the notifier's proposal, if it has one.
+    pub fn publish(&mut self, notifier: &mut Notifier, now: Now) -> Result<()> {
+        if notifier.proposal(now).is_none() {
+            return Ok(());
+        }
+        let stored = store::with_link(&self.cluster.clone(), |link| {
+            let change = Store::update(link, |store| {
+                // The caller lacks the destinations of channels that are newer than its last refresh.
+                if store.channels != self.store.channels {
+                    return Ok(None);
+                }
+                notifier.on_read(store.subscriptions(), store.record.clone(), self.version_of(HEARTBEAT_FILE)?);
+                Ok(notifier.proposal(now).map(|new| (std::mem::replace(&mut store.record, new.clone()), new)))
+            })?;
+            if change.as_ref().is_some_and(|(_, new)| notifier.is_sender_in(new)) {
+                store::write_heartbeat(link, now.wall)?;
+            }
+            Ok(change)
+        });
+        if let Some((old, new)) = stored.inspect_err(|_| notifier.on_store_failed())? {
+            self.log_changes(&old, &new);
+            notifier.on_stored(new, now);
+        }
+        Ok(())
+    }
+
+    fn log_changes(&self, old: &Record, new: &Record) {
+        let notifications = self.cluster.notifications();
+        for (name, progress) in &new.progress {
+            match (old.progress.get(name).map_or(0, |old| old.failures), progress.failures, &progress.last_error) {
+                (0, 1.., Some(error)) => {
+                    notifications.log(Kind::NotificationFailed, name, &format!("is failing {error}"))
+                }
+                (1.., 0, _) => notifications.log_recovery(name),
+                _ => {}
+            }
+        }
+    }
+
+    fn version_of(&mut self, file: &str) -> anyhow::Result<Option<u64>> {
+        let open = || self.cluster.require_server_key().and_then(|()| Leader::open(&self.cluster.at));
+        let mut leader = self.leader.take().map_or_else(open, Ok)?;
+        let query = Query::DirectoryVersion { name: format!("{HOSTS_DIRECTORY}/{file}") };
+        let answer = leader.call(|_| true, |leader| leader.query_nodes(query.clone()))?;
+        self.leader = Some(leader);
+        Ok(if let Answer::Version(version) = answer { version } else { None })
+    }
+}

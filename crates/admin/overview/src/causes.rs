@@ -1,0 +1,143 @@
+//! Turns the warnings of `status` into the causes that notifications report.
+
+use crate::{Verdict, Warning};
+use notification::{Cause, Finding, Level, Status};
+use session::monitor::Snapshot;
+use session::quorum::NoQuorum;
+
+/// As in the packaged alerting rules: data is lost, unavailable or without a current backup, or a disk has failed.
+const CRITICAL: [&str; 16] = [
+    "lost",
+    "lost-chunks",
+    "quarantined",
+    "offline-chunks",
+    "stripes-unreadable",
+    "power-loss",
+    "metadata-behind",
+    "site-down",
+    "cs-error",
+    "full",
+    "snapshots-full",
+    "ha-down",
+    "backup-overdue",
+    "backup-damaged",
+    "mirror-overdue",
+    "mirror-conflict",
+];
+/// These are critical while some data is unavailable.
+const CRITICAL_IF_UNAVAILABLE: [&str; 5] = ["host-down", "cs-unreachable", "cs-full", "too-few-cs", "failing"];
+/// It needs no action.
+const IGNORED: &str = "cleanup";
+/// `status` shows the first code instead of the second, which is therefore not resolved.
+const REPLACES: [(&str, &str); 8] = [
+    ("backup-overdue", "backup-schedule"),
+    ("mirror-overdue", "mirror-failing"),
+    ("mirror-conflict", "mirror-failing"),
+    ("mirror-conflict", "mirror-overdue"),
+    ("full", "space-low"),
+    ("too-few-cs", "space-low"),
+    ("too-few-cs", "full"),
+    ("cs-unreachable", "cs-slow"),
+];
+
+/// `host` is the one that observes the cluster.
+pub fn of_cluster(snapshot: &Snapshot, verdict: &Verdict, host: &str) -> Status {
+    // The leader refuses to store the state of the notifications then.
+    if let Some(full) = verdict.warnings.iter().find(|warning| warning.code == "metadata-full") {
+        let message = format!("{}. Other notifications wait until then", full.message());
+        let responding = snapshot.report.mds.iter().filter(|server| server.alive).map(|server| server.id).collect();
+        return Status::Outage { cause: Cause::new(&full.code, "", Level::Critical, &message, None), responding };
+    }
+    let own = crate::hosts::hosts_of(snapshot).into_iter().find(|other| other.name == host);
+    Status::Known {
+        findings: findings(verdict),
+        is_complete: snapshot.volumes.is_some() && snapshot.backup_schedules.is_some() && snapshot.mirrors.is_some(),
+        own_server: own.and_then(|own| own.mds.first().map(|server| server.id)),
+    }
+}
+
+/// An outage is one cause, although its warnings change as servers come and go. The host may only be cut off from the others.
+pub fn of_outage(outage: &NoQuorum, host: &str) -> Status {
+    let message = format!("host {host} reaches no metadata leader ({}), so its operations wait", outage.cause());
+    let advice = outage.steps().first().map(|step| format!("Next step: {}", step.text));
+    Status::Outage {
+        cause: Cause::new("no-quorum", host, Level::Critical, &message, advice.as_deref()),
+        responding: outage.members.iter().filter(|member| member.alive).filter_map(|member| member.id).collect(),
+    }
+}
+
+fn findings(verdict: &Verdict) -> Vec<Finding> {
+    let is_unavailable = verdict.level() == crate::Level::Critical;
+    let is_critical = |warning: &Warning| {
+        CRITICAL.contains(&&*warning.code) || is_unavailable && CRITICAL_IF_UNAVAILABLE.contains(&&*warning.code)
+    };
+    let mut all = Vec::new();
+    for (index, warning) in verdict.warnings.iter().enumerate().filter(|(_, warning)| warning.code != IGNORED) {
+        let mut consequences = verdict.warnings.iter().filter(|other| other.cause == Some(index));
+        let level =
+            if is_critical(warning) || consequences.any(is_critical) { Level::Critical } else { Level::Warning };
+        for (subject, message) in warning.subjects() {
+            let cause = |code| Cause::new(code, subject, level, message, warning.remedy());
+            all.push(Finding { cause: cause(&warning.code), is_consequence: warning.cause.is_some() });
+            let replaced = REPLACES.iter().filter(|(code, _)| *code == warning.code);
+            all.extend(replaced.map(|(_, code)| Finding { cause: cause(code), is_consequence: true }));
+        }
+    }
+    // No warning states this, and the warnings that lead to it may all have been announced before.
+    if is_unavailable {
+        let message =
+            format!("data is unavailable or at risk. Available: {}. Safe: {}", verdict.available, verdict.safe);
+        all.push(Finding {
+            cause: Cause::new("unavailable", "", Level::Critical, &message, None),
+            is_consequence: false,
+        });
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::CsId;
+    use wire::status::{ClusterReport, CsReport};
+
+    fn announced(verdict: &Verdict) -> Vec<String> {
+        let causes =
+            findings(verdict).into_iter().filter(|finding| !finding.is_consequence).map(|finding| finding.cause);
+        causes.map(|Cause { id, level, .. }| format!("{} {} {}", level.name(), id.code, id.subject)).collect()
+    }
+
+    #[test]
+    fn each_server_is_a_cause_and_blocked_writes_make_it_critical() {
+        let with = |down: u32, blocked| {
+            let server = |n| CsReport {
+                id: CsId(n),
+                alive: n > down,
+                host: "h".into(),
+                free: 9,
+                capacity: 9,
+                ..CsReport::default()
+            };
+            let report = ClusterReport {
+                current: true,
+                norm: 3,
+                min: 2,
+                blocked,
+                cs: (1..=5).map(server).collect(),
+                ..Default::default()
+            };
+            announced(&crate::status::evaluate("c", &Snapshot { report: Box::new(report), ..Snapshot::default() }))
+        };
+        assert_eq!(with(1, 0), ["warning cs-unreachable 1"]);
+        assert_eq!(with(2, 7), ["critical cs-unreachable 1", "critical cs-unreachable 2", "critical unavailable "]);
+    }
+
+    #[test]
+    fn a_failing_schedule_is_not_resolved_by_becoming_overdue() {
+        let mut verdict = Verdict::healthy();
+        verdict.warn(Warning::new("backup-overdue", "late").with_subject("daily"));
+        assert_eq!(announced(&verdict), ["critical backup-overdue daily"]);
+        let kept = findings(&verdict).pop().unwrap().cause.id;
+        assert_eq!((&*kept.code, &*kept.subject), ("backup-schedule", "daily"));
+    }
+}
