@@ -7,6 +7,7 @@ macro_rules! routes {
     };
 }
 
+mod cluster;
 mod notifications;
 
 use crate::caller::Needs;
@@ -247,5 +248,6 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "Remove a portal.";
     }
     notifications::add(&mut all);
+    cluster::add(&mut all);
     all
 });
