@@ -1,7 +1,7 @@
 //! One dashboard's decisions.
 
 use crate::debounce::{Debounce, HOLD_TIME};
-use crate::{Entry, Finding, Now, Progress, Record, Rules, Status, Subscription, doubled};
+use crate::{Entry, Finding, Level, Now, Progress, Record, Rules, Status, Subscription, doubled};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::MdsId;
@@ -98,8 +98,10 @@ impl Notifier {
 
     /// The deliveries to a channel that have failed since the last success, including this dashboard's reports of outages.
     pub fn failures(&self, channel: &str) -> u32 {
-        let of = |record: &Record| record.progress.get(channel).map_or(0, |progress| progress.failures);
-        of(&self.state.cluster).max(of(&self.state.outages))
+        let LocalState { cluster, outages, .. } = &self.state;
+        // A report that has expired is not retried, so no success would ever reset its count.
+        let own = outages.progress.get(channel).filter(|own| !outages.journal.pending(own, Level::Warning).is_empty());
+        own.into_iter().chain(cluster.progress.get(channel)).map(|progress| progress.failures).max().unwrap_or(0)
     }
 
     pub fn observe(&mut self, status: &Status, now: Now) {

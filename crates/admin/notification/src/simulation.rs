@@ -253,6 +253,10 @@ fn a_lost_quorum_is_reported_by_one_host_first(w: &mut World) -> Check {
     lose_quorum(w);
     w.expect(200, &[])?;
     w.repair();
+    // A new leader needs a moment to learn of some causes.
+    w.set("a", None);
+    w.advance(15)?;
+    w.set("a", Some(Level::Warning));
     w.expect(200, &["Resolved no-quorum"])?;
     w.crash(survivor)?;
     lose_quorum(w);
@@ -336,7 +340,7 @@ const SCENARIOS: [(fn(&mut World) -> Check, u64); 7] = [
     (a_receiver_that_was_down_learns_what_it_has_missed, 10),
     (a_sender_that_is_cut_off_stops_retrying, 3),
     (many_warnings_leave_room_for_a_critical_cause, 1),
-    (random_faults, 150),
+    (random_faults, 50),
 ];
 
 fn run_all(rules: Rules) -> Check {
