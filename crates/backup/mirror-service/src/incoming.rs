@@ -97,21 +97,25 @@ fn admit(link: &mut Link, peer: &Peer, name: &str, request: &Request) -> Result<
     store::create(link, name, &mirror).map(|()| None)
 }
 
+/// Replaces the record of the last attempt, unless `change` returns `None`.
+fn update_attempt(link: &mut Link, ino: InodeId, change: impl FnOnce(Attempt) -> Option<Attempt>) -> Result<()> {
+    let last = records::read(link, ino, ATTEMPT_XATTR)?.unwrap_or_default();
+    change(last).map_or(Ok(()), |attempt| save_attempt(link, ino, &attempt))
+}
+
 /// This cluster's own next transfer may be a whole interval away. It needs no lock, because the next attempt corrects the record.
 fn record_conflict(link: &mut Link, ino: InodeId, now: u64) -> Result<()> {
-    let last: Attempt = records::read(link, ino, ATTEMPT_XATTR)?.unwrap_or_default();
-    if last.failure.as_ref().is_some_and(|failure| failure.is_conflict) {
-        return Ok(());
-    }
     let failure = Failure { cause: Refusal::BothPrimary.to_string(), is_conflict: true, is_reported: false };
-    save_attempt(link, ino, &Attempt { ended: Some(now), failure: Some(failure), ..last })
+    update_attempt(link, ino, |last| {
+        let is_known = last.failure.as_ref().is_some_and(|failure| failure.is_conflict);
+        (!is_known).then_some(Attempt { ended: Some(now), failure: Some(failure), ..last })
+    })
 }
 
 /// Only this cluster's operator can free the space, so its own status must name the mirror.
 fn record_lack_of_space(link: &mut Link, ino: InodeId, error: &anyhow::Error) -> Result<()> {
-    let last: Attempt = records::read(link, ino, ATTEMPT_XATTR)?.unwrap_or_default();
     let failure = Failure { cause: format!("{error:#}"), is_conflict: false, is_reported: false };
-    save_attempt(link, ino, &Attempt { no_space: Some(failure), ..last })
+    update_attempt(link, ino, |last| Some(Attempt { no_space: Some(failure), ..last }))
 }
 
 fn handle_all(side: &mut Side<ClusterSite>, peer: &Peer, mut request: Request) -> Result<()> {

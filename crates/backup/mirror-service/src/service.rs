@@ -50,7 +50,7 @@ struct Shared {
 
 impl Observer for Shared {
     fn warn(&self, text: &str) {
-        if lock(&self.warnings).insert(text.into(), String::new()).is_none() {
+        if self.remember_warning(text, "") {
             tracing::warn!("{}", terminal::escape::text(text));
         }
     }
@@ -80,13 +80,18 @@ impl Shared {
         })
     }
 
-    fn log(&self, subject: &str, result: Result<()>) {
+    /// Returns whether the warning differs from the last one about its subject.
+    fn remember_warning(&self, subject: &str, text: &str) -> bool {
         let mut warnings = lock(&self.warnings);
-        let Err(text) = result.map_err(|e| format!("{e:#}")) else { return drop(warnings.remove(subject)) };
         if warnings.len() >= WARNINGS_MAX {
             warnings.clear();
         }
-        if warnings.insert(subject.into(), text.clone()).as_ref() != Some(&text) && !self.is_cancelled() {
+        warnings.insert(subject.into(), text.into()).as_deref() != Some(text)
+    }
+
+    fn log(&self, subject: &str, result: Result<()>) {
+        let Err(text) = result.map_err(|e| format!("{e:#}")) else { return drop(lock(&self.warnings).remove(subject)) };
+        if self.remember_warning(subject, &text) && !self.is_cancelled() {
             tracing::warn!("{subject}: {}", terminal::escape::text(&text));
         }
     }
