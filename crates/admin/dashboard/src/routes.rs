@@ -6,6 +6,7 @@ use crate::actions::Action;
 use crate::api;
 use crate::audit::{Audit, Outcome};
 use crate::http::{Failure, JSON, Request, Response, TEXT, percent_decode};
+use crate::notifications::Notifications;
 use crate::observer::Observer;
 use crate::queries::Query;
 use crate::runner::Runner;
@@ -39,6 +40,7 @@ const ASSETS: [(&str, &str, &str); 12] = [
 pub struct Site {
     pub cluster: Arc<Cluster>,
     pub observer: Arc<Observer>,
+    pub notifications: Notifications,
     pub access: Access,
     pub audit: Arc<Audit>,
     pub runner: Runner,
@@ -76,7 +78,7 @@ impl Site {
                 };
                 Response::new(status, HTML, INDEX.replace(SUMMARY, &summary))
             }
-            "/metrics" => Response::new(200, METRICS, state()?.metrics()),
+            "/metrics" => Response::new(200, METRICS, state()?.metrics() + &self.notifications.metrics()),
             "/status.json" => match state()?.report() {
                 Ok(report) => Response::new(200, JSON, report),
                 Err(why) => Response::new(503, TEXT, why + "\n"),

@@ -17,6 +17,7 @@ pub mod join_tokens;
 pub mod keys;
 pub mod mirror_peers;
 pub mod mirrors;
+pub mod notification_channels;
 pub mod operations;
 pub mod policies;
 pub mod retained;

@@ -9,6 +9,7 @@ macro_rules! routes {
 
 mod access;
 mod cluster;
+mod notifications;
 
 use crate::caller::Needs;
 use crate::resources::{
@@ -248,6 +249,7 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "Remove a portal.";
     }
     access::add(&mut all);
+    notifications::add(&mut all);
     cluster::add(&mut all);
     all
 });

@@ -1,8 +1,3 @@
-start_dashboard() { # HOST PORT
-	: >$1.log
-	PSTORAGE_CONFIG=$PWD/$1 "$P" web --listen $2 >$1.log 2>&1 &
-	await grep -q Serving $1.log
-}
 serves() { # STATUS AUTHORITY HOST:PORT/PATH [CURL OPTIONS]
 	status=$1 authority=$2 url=https://$3
 	shift 3
@@ -48,6 +43,7 @@ setting=a/clusters/host/web-exposure.json
 jq '.issued.time -= 181 * 86400 | .id = 1' $setting >aged
 mv aged $setting
 start_dashboard a 2520
+dashboard=$!
 await serves 200 ca.crt 192.0.2.1:2443/api/v1/status -H "$token"
 test "$(fingerprint)" = $first
 start_server
@@ -58,14 +54,19 @@ serves 200 ca.crt storage.example.org:2443/
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=own -addext subjectAltName=DNS:own.example.org -keyout own.key -out own.crt
 on b web expose --listen 0.0.0.0:9443 --name own.example.org --tls-cert own.crt --tls-key own.key
 is_closed 8443
+kill $dashboard $other
+wait $dashboard $other
 echo changed | on a auth-node --change-password -P
+echo changed | on b auth-node -P --host b
+start_dashboard a 2520
+start_dashboard b 2521
 on a web certificate >new.crt
 await serves 200 new.crt storage.example.org:2443/
 serves 000 ca.crt storage.example.org:2443/
-serves 200 own.crt own.example.org:9443/
+await serves 200 own.crt own.example.org:9443/
 
 on b web expose --off
 is_closed 9443
 test ! -e b/clusters/host/web-certificate.pem
-kill -0 $other
+curl -fso body 127.0.0.1:2521/metrics
 on b web expose --off | grep 'not exposed'

@@ -16,6 +16,11 @@ start_server() {
 	server=$!
 	await grep -q 'leading in term' mds.log
 }
+start_dashboard() { # HOST PORT
+	: >$1.log
+	PSTORAGE_CONFIG=$PWD/$1 "$P" web --listen $2 >$1.log 2>&1 &
+	await grep -q Serving $1.log
+}
 start_dashboards() {
 	dashboards=
 	for place in a:2520 b:2521 guest:2522; do

@@ -56,8 +56,10 @@ start_server
 await answers 200 2521 $ann v2/volumes
 
 # A change of the cluster password locks the users, and keeps their roles.
+kill $dashboards
+wait $dashboards
 echo changed | on a auth-node --change-password -P 2>&1 | grep 'users are locked'
-await answers 401 2521 $ann v1/status
+start_dashboard a 2520
 fails null log_in 2520 ann second-secret
 on a web user list | grep 'ann  *operator  *locked'
 has_event web-user 'all web users were locked'
