@@ -20,8 +20,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// What commands and services write in a cluster's configuration directory. `bs.list` is the administrator's.
-const CLUSTER_FILES: [&str; 7] =
-    [known::FILE, known_paths::FILE, "node", "fenced", "join.key", "web-token-list.json", "web-tokens.json"];
+const CLUSTER_FILES: [&str; 11] = [
+    known::FILE,
+    known_paths::FILE,
+    "node",
+    "fenced",
+    "join.key",
+    "web-token-list.json",
+    "web-tokens.json",
+    "web-users.json",
+    "web-exposure.json",
+    "web-exposure-report.json",
+    "web-certificate.pem",
+];
 /// How many digits of the cluster's id a confirmation has.
 const CONFIRMATION_DIGITS: usize = 8;
 
@@ -240,7 +251,9 @@ impl LocalHost {
     fn remove_files(&self, kept: &mut Vec<String>) -> Result<()> {
         let (config, name) = (&self.config, &self.config.cluster);
         let (state, socket) = (system_path("/var/lib/pstorage-web").join(name), config.nbd_socket());
-        remove_entries(&state, |file| is_version_of("web-history.json", file))?;
+        remove_entries(&state, |file| {
+            is_version_of("web-history.json", file) || is_version_of("web-notifications.json", file)
+        })?;
         [socket.with_added_extension("json"), socket.clone(), config.password_file()]
             .iter()
             .try_for_each(|path| remove_file(path))?;
