@@ -6,7 +6,7 @@
 //   each     items, for each of which `request` and `command` are called, with the item as their second argument
 //   loses    what is destroyed; the user then has to type `confirm`
 //   done     the notice, or a function of the result; by default the server's message
-//   next     instead of a notice, gets the result and the values once the dialog has closed
+//   next     instead of the notices, gets the result and the values once the dialog has closed
 
 import { hasRole, isLoggedIn, session } from "./api.js";
 import { startBatch } from "./batches.js";
@@ -55,8 +55,9 @@ export async function perform({
     const result = await send(request(values, each[0]));
     outcome = [result, values];
     if (isOperation(result)) return follow(result);
+    if (next) return;
     // Further lines of a message suggest commands.
-    if (!next) notify("good", (done instanceof Function ? done(result, values) : done) ?? result.message.split("\n")[0]);
+    notify("good", (done instanceof Function ? done(result, values) : done) ?? result.message.split("\n")[0]);
     result.warnings?.forEach(warning => notify("warn", warning));
   };
   const hasSucceeded = await ask({

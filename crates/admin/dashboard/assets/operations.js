@@ -6,7 +6,7 @@ import { ask, notify } from "./dialogs.js";
 import { h, redraw, reload } from "./dom.js";
 import { bytes, count, sentence, some } from "./format.js";
 import { send } from "./login.js";
-import { button, note, progress, relative } from "./ui.js";
+import { button, message, note, progress, relative } from "./ui.js";
 import { forgetUpload, uploadState } from "./uploads.js";
 
 const KEY = "pstorage-operations";
@@ -97,7 +97,9 @@ export const activity = (id, title, meter, detail, ...buttons) =>
 function cancel(operation) {
   return ask({
     title: `Stop: ${titleOf(operation)}`,
-    text: "This has the effect of interrupting the command. A volume whose rollback was stopped cannot be used until you repeat the rollback.",
+    text: operation.request.endsWith("/rollback")
+      ? "The volume then cannot be used until you repeat the rollback."
+      : "It ends as soon as it safely can.",
     verb: "Stop",
     isDangerous: true,
     submit: async () => follow(await send(["POST", `operations/${operation.id}/cancel`])),
@@ -110,6 +112,13 @@ export function operationCards() {
     const upload = uploadState(operation);
     const detail = upload.detail ?? [total > 0 && `${bytes(done)} of ${bytes(total)}, `, "started ", relative(started)];
     const stop = hasRole("operator") && button("Stop", title, () => cancel(operation), ".action");
-    return activity(`operation-${id}`, title, progress(title, done, total), detail, upload.button, stop);
+    return activity(
+      `operation-${id}`,
+      title,
+      progress(title, done, total),
+      [detail, operation.warnings.slice(-1).map(warning => h("p.problem", message(warning)))],
+      upload.button,
+      stop,
+    );
   });
 }

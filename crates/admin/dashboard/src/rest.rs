@@ -22,7 +22,7 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
     let name = format!("{} ({user})", request.peer.ip);
     let caller = Caller::new(name.clone(), user.role(), user.scope().cloned(), user.user_name().map(String::from));
     let prepared = site.rest.prepare(found, request, caller);
-    if request.is_read() {
+    if request.is_read() || prepared.as_ref().is_ok_and(|prepared| prepared.lane == Lane::Part) {
         return run(site, prepared?);
     }
     let description = match &prepared {
@@ -70,11 +70,12 @@ fn run(site: &Site, prepared: Prepared) -> Result<Response, Error> {
     }
     match prepared.lane {
         Lane::Query => site.runner.run_query(|cluster| Ok(prepared.run(cluster)))?,
+        Lane::Remote => site.runner.run_remote_query(|cluster| Ok(prepared.run(cluster)))?,
         Lane::Action => {
             let result = site.runner.run_action(|cluster| Ok(prepared.run(cluster)));
             site.observer.invalidate();
             result?
         }
-        Lane::Local | Lane::Upload | Lane::Download => prepared.run(site.cluster.management()),
+        Lane::Local | Lane::Upload | Lane::Part | Lane::Download => prepared.run(site.cluster.management()),
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use terminal::escape;
 
-/// The limit applies to queries and to actions separately, so that readers cannot keep an operator waiting.
+/// The limit applies to each kind of work separately, so that readers cannot keep an operator waiting.
 const RUNNING_MAX: usize = 4;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,13 +99,20 @@ struct Cache {
 pub struct Runner {
     cluster: Cluster,
     queries: Arc<Slots>,
+    remote_queries: Arc<Slots>,
     actions: Arc<Slots>,
     cache: Mutex<Cache>,
 }
 
 impl Runner {
     pub fn new(cluster: Cluster) -> Runner {
-        Runner { cluster, queries: Arc::default(), actions: Arc::default(), cache: Mutex::default() }
+        Runner {
+            cluster,
+            queries: Arc::default(),
+            remote_queries: Arc::default(),
+            actions: Arc::default(),
+            cache: Mutex::default(),
+        }
     }
 
     pub fn query(&self, query: &Query) -> Result<Value, Failure> {
@@ -144,6 +151,14 @@ impl Runner {
     ) -> Result<T, Failure> {
         let cluster = self.cluster_for(QUERY_TIMEOUT);
         Slot::acquire(&self.queries)?.run(QUERY_TIMEOUT, move || work(cluster))
+    }
+
+    pub fn run_remote_query<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Cluster) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let cluster = self.cluster_for(QUERY_TIMEOUT);
+        Slot::acquire(&self.remote_queries)?.run(QUERY_TIMEOUT, move || work(cluster))
     }
 
     pub fn run_action<T: Send + 'static>(

@@ -136,7 +136,7 @@ impl Disks<'_> {
             if stuck_since.is_some_and(|since| since.elapsed() > STUCK_AFTER) && !replace(&mut has_warned, true) {
                 self.0.observer().warn(
                     "no other chunk server can take some replicas. Add a disk or a host, or lower the replicas of files and \
-                     volumes that have more than `/`. To keep the disks instead, press Ctrl-C, and run `pstorage host remove \
+                     volumes that have more than `/`. To keep the disks instead, interrupt this, and run `pstorage host remove \
                      --cancel HOST` or `pstorage cs remove --undo ID`",
                 );
             }

@@ -43,7 +43,7 @@ pub fn is_api_path(path: &str) -> bool {
 
 /// Whether the body of a request is data for a volume, which may have any size.
 pub fn is_upload(request: &Request) -> bool {
-    is_api_path(&request.path) && find(request).is_ok_and(|found| found.route.lane == Lane::Upload)
+    is_api_path(&request.path) && find(request).is_ok_and(|found| matches!(found.route.lane, Lane::Upload | Lane::Part))
 }
 
 /// A route with the values in its path.

@@ -80,8 +80,8 @@ impl Description<'_> {
         (route.describe)(&mut self);
         let is_possible = |status: u16| match route.lane {
             Lane::Local => matches!(status, 400..=404 | 411 | 413 | 431 | 500),
-            Lane::Query | Lane::Download => status != 507,
-            Lane::Action | Lane::Upload => true,
+            Lane::Query | Lane::Remote | Lane::Download => status != 507,
+            Lane::Action | Lane::Upload | Lane::Part => true,
         };
         for (status, _) in STATUSES.into_iter().filter(|(status, _)| is_possible(*status)) {
             self.operation["responses"][status.to_string()] =

@@ -59,6 +59,21 @@ impl<T: Serialize + JsonSchema> Output for Local<T> {
     }
 }
 
+/// Like [`Json`], from a handler that asks a backup target or another host.
+pub struct Remote<T>(pub T);
+
+impl<T: Serialize + JsonSchema> Output for Remote<T> {
+    const LANE: Option<Lane> = Some(Lane::Remote);
+
+    fn into_response(self) -> Response {
+        Json(self.0).into_response()
+    }
+
+    fn describe(description: &mut Description) {
+        Json::<T>::describe(description);
+    }
+}
+
 pub struct Created<T> {
     pub value: T,
     /// False if an earlier request has made it.
@@ -103,6 +118,21 @@ impl<T: Output> Output for Upload<T> {
 
     fn describe(description: &mut Description) {
         T::describe(description);
+    }
+}
+
+/// A response that first passes the request's body to an operation, and then shows that.
+pub struct PartUpload(pub Response);
+
+impl Output for PartUpload {
+    const LANE: Option<Lane> = Some(Lane::Part);
+
+    fn into_response(self) -> Response {
+        self.0
+    }
+
+    fn describe(description: &mut Description) {
+        Json::<Operation>::describe(description);
     }
 }
 

@@ -14,9 +14,13 @@ pub enum Lane {
     /// It needs no cluster, so it also works without a leader.
     Local,
     Query,
+    /// A query that waits for something outside the cluster, which must not hold up the other queries.
+    Remote,
     Action,
     /// The response does the work, without a time limit, as for a download.
     Upload,
+    /// An upload of data for an operation, whose start and end are logged instead.
+    Part,
     Download,
 }
 

@@ -53,7 +53,7 @@ fn settings_and_channels_are_changed() -> Result<()> {
     let c = cluster::small("settings")?;
     let mut b = cluster::browse(&c)?;
     b.click("Settings")?;
-    b.refused("Change: volume.access", &[("value", "mine")], "exclusive")?;
+    b.refused("Change: volume.keep_deleted", &[("value", "long")], "long")?;
     b.act("Change: volume.access", &[("value", "exclusive")], "Changed")?;
     assert_eq!(c.ok("config get volume.access")?.trim(), "exclusive");
     b.act("Reset: volume.access", &[], "Reset")?;

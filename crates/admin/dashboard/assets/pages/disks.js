@@ -59,10 +59,11 @@ async function chooseDisk({ host, title, verb, check, route, command, sequel }) 
     .map(({ path, size, model, serial }) => [path, [path, bytes(size), model, serial].filter(Boolean).join(", ")]);
   const others = all.filter(device => !device.usable);
   const pathOf = values => values.device ?? values.path;
-  const confirm = ({ disk, needs_formatting: isFormatted }, values) =>
+  const confirm = ({ message: finding, warnings, disk, needs_formatting: isFormatted }, values) =>
     perform({
       title,
-      text: `\`${disk}\` on ${host} is added to the cluster. ${sequel}`,
+      text: `${finding} ${sequel}`,
+      content: warnings.map(warning => alert("warn", warning)),
       loses: isFormatted && "The device is formatted, which destroys all data on it.",
       confirm: pathOf(values),
       verb: isFormatted ? `Format and ${verb}` : sentence(verb),

@@ -79,6 +79,15 @@ export function removeHostButton(host) {
   return adminButton("Remove host", host, remove, ".destroy");
 }
 
+export const keepHostButton = host =>
+  adminButton("Keep host", host, () => ({
+    title: `Keep ${host}`,
+    text: "This ends its removal. The replicas that have moved stay where they are.",
+    verb: "Keep it",
+    request: () => ["DELETE", path`hosts/${host}/removal`],
+    command: () => ["host remove", host, "--cancel"],
+  }));
+
 export function finalizeButton({ newest_level: level }) {
   const finalize = () => ({
     title: "Finalize the upgrade",

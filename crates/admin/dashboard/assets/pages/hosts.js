@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { UNKNOWN, bytes, compareNames, count, duration, latency, matches, namesOf, number, rates, sentence, some, sum } from "../format.js";
 import { badge, card, empty, facts, filter, keyed, menu, message, note, paged, progress, stateBadge, table } from "../ui.js";
 import { addDiskButton, diskTable } from "./disks.js";
-import { addHostButton, finalizeButton, maintenanceButton, removeHostButton } from "./host-actions.js";
+import { addHostButton, finalizeButton, keepHostButton, maintenanceButton, removeHostButton } from "./host-actions.js";
 import { isOpen, jobProgress } from "./jobs.js";
 import { usage } from "./volume-cells.js";
 
@@ -76,6 +76,7 @@ function hostCard(host, { report, disks, coordination }) {
   const canHaveDisks = host.roles.includes("storage") && host.state !== "removing";
   const tools = [
     canHaveDisks && addDiskButton(name),
+    host.state === "removing" && keepHostButton(name),
     servers.length > 0 && maintenanceButton(name, servers),
     menu(name, host.removable && removeHostButton(name)),
   ];

@@ -12,12 +12,20 @@ import { userCards } from "./users.js";
 
 const view = { setting: "" };
 
-function buttons({ name, value, default: usual, is_default: isDefault, description }) {
+function buttons({ name, value, default: usual, is_default: isDefault, description, choices }) {
   const route = path`settings/${name}`;
   const change = () => ({
     title: `Change ${name}`,
     text: description,
-    fields: [{ name: "value", label: "Value", value, hint: `The default is \`${usual}\`. All servers apply a change within seconds.` }],
+    fields: [
+      {
+        name: "value",
+        label: "Value",
+        value,
+        choices: choices?.length ? choices : null,
+        hint: `The default is \`${usual}\`. All servers apply a change within seconds.`,
+      },
+    ],
     verb: "Save",
     request: values => ["PUT", route, values],
     command: values => ["config set", `${name}=${values.value}`],

@@ -5,7 +5,7 @@ use super::backup_targets::{InBackupTarget, start, with_target};
 use super::settings::with_settings;
 use super::volumes::with_key;
 use crate::input::{Body, Path, Query, Retry};
-use crate::output::{Accepted, Json};
+use crate::output::{Accepted, Remote};
 use crate::paging::{Limit, Page, Paging};
 use crate::values::{BackupId, BackupTargetName, Cursor, EncryptionKey, Int, Rate, Time, VolumeName};
 use crate::{Call, Error};
@@ -96,16 +96,16 @@ pub struct BackupFilter {
 pub fn list(
     call: Call,
     (Path(at), Query(BackupFilter { volume, after, limit })): (Path<InBackupTarget>, Query<BackupFilter>),
-) -> Result<Json<Page<Backup>>, Error> {
+) -> Result<Remote<Page<Backup>>, Error> {
     let all = with_target(&call, &at.target, |target| Ok(target.list()?))?;
     let selected = all.iter().filter(|backup| volume.as_ref().is_none_or(|name| backup.image(name).is_some()));
-    Ok(Json(Paging { after, limit }.page(selected.map(Backup::from), |backup| &backup.cursor)))
+    Ok(Remote(Paging { after, limit }.page(selected.map(Backup::from), |backup| &backup.cursor)))
 }
 
-pub fn get(call: Call, Path(InBackup { target, backup }): Path<InBackup>) -> Result<Json<Backup>, Error> {
+pub fn get(call: Call, Path(InBackup { target, backup }): Path<InBackup>) -> Result<Remote<Backup>, Error> {
     let (_, found) = with_target(&call, &target, |target| Ok(target.find(std::slice::from_ref(&backup.0))?))?;
     let damaged = || Error::of(ErrorKind::Other, format!("backup {} is damaged; verify its target", backup.0));
-    found.first().map(|backup| Json(backup.into())).ok_or_else(damaged)
+    found.first().map(|backup| Remote(backup.into())).ok_or_else(damaged)
 }
 
 pub fn delete(call: Call, Path(InBackup { target, backup }): Path<InBackup>) -> Result<(), Error> {

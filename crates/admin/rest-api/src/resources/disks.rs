@@ -4,7 +4,7 @@ use super::action_result::ActionResult;
 use super::hosts::InHost;
 use super::operations;
 use crate::input::{Body, Path, Retry};
-use crate::output::{Accepted, Json};
+use crate::output::{Accepted, Json, Remote};
 use crate::routes::ADMINISTRATOR;
 use crate::running::Monitor;
 use crate::values::{DiskDescription, DiskPath, Int};
@@ -51,7 +51,7 @@ pub struct BlockDevices {
     devices: Vec<BlockDevice>,
 }
 
-pub fn list_devices(call: Call, Path(at): Path<InHost>) -> Result<Json<BlockDevices>, Error> {
+pub fn list_devices(call: Call, Path(at): Path<InHost>) -> Result<Remote<BlockDevices>, Error> {
     let describe = |UnusedDevice { path, size, model, serial, rotational, reason }| BlockDevice {
         path,
         size,
@@ -62,7 +62,7 @@ pub fn list_devices(call: Call, Path(at): Path<InHost>) -> Result<Json<BlockDevi
         reason,
     };
     let all = call.cluster.disks().unused_devices(&at.host)?;
-    Ok(Json(BlockDevices { devices: all.into_iter().map(describe).collect() }))
+    Ok(Remote(BlockDevices { devices: all.into_iter().map(describe).collect() }))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -5,7 +5,7 @@
 use super::operations::{self, InOperation, Operation};
 use super::volumes::{InVolume, with_key};
 use crate::input::{Body, Data, Path, Query, Retry};
-use crate::output::{Accepted, Json, Output, Upload};
+use crate::output::{Accepted, Json, Output, PartUpload};
 use crate::routes::MANAGE;
 use crate::upload_pipe::UploadPipe;
 use crate::values::{Amount, EncryptionKey, Size};
@@ -16,7 +16,6 @@ use manage::{Cluster, ErrorKind};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::io::{PipeReader, Read};
-use std::marker::PhantomData;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +81,7 @@ pub struct Part {
 pub fn append(
     call: Call,
     (Path(at), Query(part), Data): (Path<InOperation>, Query<Part>, Data),
-) -> Result<Upload<Json<Operation>>, Error> {
+) -> Result<PartUpload, Error> {
     let entry = operations::find(&call, &at.id)?;
     let pipe = entry.monitor.upload.get().cloned();
     let pipe = pipe.ok_or_else(|| Error::not_found(format!("operation {} is not an import", entry.id)))?;
@@ -94,5 +93,5 @@ pub fn append(
         let appended = pipe.append(part.offset.map_or(0, Amount::get), body, on_data);
         appended.map_or_else(Response::from, |()| Json(Operation::new(&entry, entry.monitor.status())).into_response())
     };
-    Ok(Upload(Response::upload(receive), PhantomData))
+    Ok(PartUpload(Response::upload(receive)))
 }
