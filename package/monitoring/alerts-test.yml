@@ -122,6 +122,11 @@ tests:
       - {series: 'pstorage_node_up{cluster="c",node="n1"}', values: 0x40}
       - {series: 'pstorage_ha_resource_down{cluster="c",resource="db"}', values: 1x40}
       - {series: 'pstorage_ha_resource_down{cluster="c",resource="web"}', values: 0x40}
+      - {series: 'pstorage_volumes_by_health{cluster="c",health="unavailable"}', values: 2x40}
+      - {series: 'pstorage_volumes_by_health{cluster="c",health="degraded"}', values: 9x40}
+      - {series: 'pstorage_volumes_by_health{cluster="c",health="damaged"}', values: 0x40}
+      - {series: 'pstorage_volume_stalled_seconds{cluster="c",volume="db"}', values: 0+60x40}
+      - {series: 'pstorage_volume_stalled_seconds{cluster="c",volume="vm"}', values: 2x40}
       - {series: 'pstorage_backup_overdue{cluster="c",schedule="hourly",target="nas"}', values: 1x40}
       - {series: 'pstorage_backup_overdue{cluster="c",schedule="daily",target="nas"}', values: 0x40}
       - {series: 'pstorage_backup_target_damaged{cluster="c",schedule="hourly",target="nas"}', values: 1x40}
@@ -147,6 +152,8 @@ tests:
           - {labels: '{alertname="PstorageFull"}', value: 1}
           - {labels: '{alertname="PstorageNodeDown"}', value: 1}
           - {labels: '{alertname="PstorageHaResourceDown"}', value: 1}
+          - {labels: '{alertname="PstorageVolumesUnusable"}', value: 1}
+          - {labels: '{alertname="PstorageVolumeStalled"}', value: 1}
           - {labels: '{alertname="PstorageBackupOverdue"}', value: 1}
           - {labels: '{alertname="PstorageBackupTargetDamaged"}', value: 1}
           - {labels: '{alertname="PstorageMirrorOverdue"}', value: 1}

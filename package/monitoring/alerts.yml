@@ -202,6 +202,26 @@ groups:
           description: "`pstorage ha status` shows the cause."
           runbook: /usr/share/doc/pstorage/guide/ha.md
 
+      - alert: PstorageVolumesUnusable
+        expr: max by (cluster, health) (pstorage_volumes_by_health{health=~"read-only|unavailable|damaged"}) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} volumes of cluster {{ $labels.cluster }} are {{ $labels.health }}."
+          description: "`pstorage volume list --sort health` names them, and `pstorage status` shows the cause."
+          runbook: /usr/share/doc/pstorage/guide/monitoring.md
+
+      - alert: PstorageVolumeStalled
+        expr: max by (cluster, volume) (pstorage_volume_stalled_seconds) > 30
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Requests to volume {{ $labels.volume }} of cluster {{ $labels.cluster }} wait for more than 30 s."
+          description: "`pstorage volume info {{ $labels.volume }}` shows its health and its limits."
+          runbook: /usr/share/doc/pstorage/guide/monitoring.md
+
       - alert: PstorageBackupOverdue
         expr: max by (cluster, schedule) (pstorage_backup_overdue) == 1
         for: 5m

@@ -50,6 +50,11 @@ impl EventParameter {
 }
 
 impl Query {
+    /// A volume's servers are shown beside its health, which is never cached.
+    pub fn is_cacheable(&self) -> bool {
+        !matches!(self, Query::VolumePlacement(_))
+    }
+
     pub fn run(&self, cluster: &Cluster) -> Result<Value, Error> {
         Ok(match self {
             Query::Volumes => volumes::list_json(&cluster.volumes().list()?),

@@ -120,7 +120,7 @@ impl Runner {
         let (cluster, own) = (self.cluster_for(QUERY_TIMEOUT), query.clone());
         let result = slot.run(QUERY_TIMEOUT, move || Ok(own.run(&cluster)?))?;
         let mut cache = lock(&self.cache);
-        if cache.finished_actions == before {
+        if cache.finished_actions == before && query.is_cacheable() {
             cache.results.insert(query.clone(), (Instant::now(), result.clone()));
         }
         Ok(result)

@@ -127,9 +127,18 @@ fn a_failing_schedule_is_reported_with_its_cause() -> Result<()> {
     let overdue = r#"pstorage_backup_overdue{cluster="manual",schedule="s",target="nas"} 1"#;
     let scrape = format!("curl -s --noproxy '*' http://{address}/metrics");
     wait_until("the metric", TIMEOUT, || c.sh(&scrape).is_ok_and(|text| text.contains(overdue)))?;
+    let web = testkit::http::Client::new(address.parse()?);
+    let summary = || crate::health_and_load::summaries(&web).map(|mut all| all["v"].take());
+    let late = summary()?;
+    ensure!(late["backup_overdue"] == true && late["last_backup"].is_u64() && late["snapshots"] == 0, "{late}");
 
     c.sh("mv away nas")?;
     c.wait_status("the schedule to recover", |status| status["healthy"] == true)?;
+    let recent = summary()?;
+    ensure!(
+        recent["backup_overdue"] == false && recent["last_backup"].as_u64() > late["last_backup"].as_u64(),
+        "{recent}"
+    );
     let events = c.ok("event list --kind backup --kind backup-failed")?;
     ensure!(events.matches("has failed").count() == 1 && events.contains("works again"), "{events}");
     c.ok("backup schedule pause s")?;

@@ -17,6 +17,7 @@ mod file_snapshots;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod full_cluster;
+mod health_and_load;
 mod images;
 mod iscsi;
 mod large;

@@ -1,6 +1,7 @@
 //! Mirrors between two clusters, through the commands.
 
 use crate::backups::{io, snapshots};
+use crate::health_and_load::{start_web, summaries};
 use crate::{MIB, cluster};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -79,6 +80,8 @@ fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()>
     east.ok("mirror add v1 v2 --name m --every 365d")?;
     east.refused("mirror add v2", "belongs to mirror `m`")?;
     wait_for(&east, "the first copy", |shown| shown["state"] == "ok")?;
+    let copies = summaries(&start_web(&mut west)?)?;
+    assert_eq!(["v1", "vx"].map(|name| copies[name]["mirror"].as_str()), [Some("m"), None]);
 
     east.ok("volume resize v1 --size 6M")?;
     io(&east, "v1", &["discard 1M 1M", "write -P 1 5M 4k"])?;

@@ -188,6 +188,7 @@ fn streams(sender: &str, receiver: &str) -> Result<()> {
     let offset = c.json("volume snapshots b")?["resume"].as_u64().unwrap_or_default();
     assert!(offset > 0);
     let status = c.wait_status("the incomplete volume", |s| s["volumes"]["incomplete"] == json!(["b"]))?;
+    assert_eq!(c.json("volume info b")?["health"], "incomplete");
     let warnings = status["warnings"].to_string();
     assert!(warnings.contains("volume-incomplete") && warnings.contains(&format!("--resume {offset}")), "{warnings}");
     c.refused("volume resize b --size 1M --shrink", "incomplete")?;

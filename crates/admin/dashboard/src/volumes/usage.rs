@@ -16,6 +16,7 @@ const SHORT_LIFETIME: Duration = Duration::from_secs(10);
 const LONG_LIFETIME: Duration = Duration::from_secs(120);
 /// Measuring alternates with pauses of the same length.
 const BATCH: Duration = Duration::from_millis(500);
+const URGENT_MAX: usize = 64;
 
 #[derive(Clone, Default)]
 pub struct Measured {
@@ -29,6 +30,8 @@ struct Entry {
     /// When the last attempt to measure it has ended, and the chunks that the volume had.
     attempt: Option<(Instant, Option<u32>)>,
     was_open: bool,
+    /// It was requested among few others. A volume's own page then does not wait for the whole list.
+    is_urgent: bool,
     requested: Instant,
 }
 
@@ -68,9 +71,11 @@ impl UsageCache {
             if volume.chunks == Some(0) && !is_csnap_clone(volume) {
                 return Measured { usage: Some(Usage { bytes: 0, is_exact: true }), base: None };
             }
-            let new = Entry { measured: Measured::default(), attempt: None, was_open: false, requested };
+            let new =
+                Entry { measured: Measured::default(), attempt: None, was_open: false, is_urgent: false, requested };
             let entry = state.entries.entry(volume.summary.ino).or_insert(new);
             entry.requested = requested;
+            entry.is_urgent |= wanted.len() <= URGENT_MAX;
             entry.was_open |= !volume.summary.users.is_empty();
             entry.measured.clone()
         };
@@ -90,14 +95,17 @@ impl UsageCache {
         }
     }
 
-    /// Returns the volumes, and the indexes of those to measure. The oldest measurements come first.
+    /// Returns the volumes, and the indexes of those to measure. The urgent ones come first, and then the oldest measurements.
     fn wait_for_work(&self) -> (List, Vec<usize>) {
         let waited = self.requested.wait_while(lock(&self.state), |state| !state.has_work);
         let State { volumes, entries, has_work } = &mut *waited.unwrap_or_else(PoisonError::into_inner);
         let existing = BTreeSet::from_iter(volumes.iter().map(|volume| volume.summary.ino));
         entries.retain(|ino, _| existing.contains(ino));
         let due = volumes.iter().enumerate().filter_map(|(index, volume)| {
-            entries.get(&volume.summary.ino).filter(|entry| entry.is_due(volume)).map(|entry| (entry.attempt, index))
+            entries
+                .get(&volume.summary.ino)
+                .filter(|entry| entry.is_due(volume))
+                .map(|entry| ((!entry.is_urgent, entry.attempt), index))
         });
         let due = BTreeSet::from_iter(due);
         *has_work = !due.is_empty();
@@ -111,6 +119,7 @@ impl UsageCache {
             let base = if is_csnap_clone(volume) { measurer.base(volume).ok().flatten() } else { None };
             if let Some(entry) = lock(&self.state).entries.get_mut(&volume.summary.ino) {
                 entry.measured = Measured { usage, base };
+                entry.is_urgent = false;
                 entry.attempt = Some((Instant::now(), volume.chunks));
                 entry.was_open = !volume.summary.users.is_empty();
             }

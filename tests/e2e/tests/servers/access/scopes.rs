@@ -13,6 +13,7 @@ use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr,
 use wire::versions::{self, VersionMsg};
 use wire::volume::backups::{BACKUP_TARGET_XATTR, BACKUP_TARGETS_DIRECTORY};
 use wire::volume::mirrors::{PEER_XATTR, PEERS_DIRECTORY};
+use wire::volume::status::{StatusReply, StatusRequest};
 use wire::volume::{MARKS_XATTR, OPENER_XATTR, VolumeMsg, attachment};
 use wire::{DataCtl, FromMds, LeaseKind, Msg, Refusal, ReplicaRequest, ToMds, WriteHeader, WriteKind, WriteMsg};
 
@@ -176,6 +177,12 @@ fn the_leader_allows_each_operation_only_with_its_right_and_in_the_scope() {
         let listing = session.run(MetaOp::Readdir { ino: parent, after: vec![], limit: 99 }, LeaseKind::None).unwrap();
         assert!(listing.inodes().all(|attr| attr.ino != other), "{right}");
         assert_eq!(listing.inodes().any(|attr| attr.ino == own), right != "monitor");
+        let list = StatusRequest::List { after: vec![], last: None, may_repeat: false };
+        let reply =
+            session.leader.call(&[list.into()], |reply| if let Msg::Volume(m) = reply { Some(*m) } else { None });
+        let Some(VolumeMsg::StatusReply(StatusReply::Volumes { volumes, .. })) = reply else { panic!("{right}") };
+        let is_listed = |ino| volumes.iter().any(|volume| volume.ino == ino);
+        assert_eq!([own, other].map(is_listed), [right != "monitor", false], "{right}");
         let chunks =
             session.leader.call(&[VolumeMsg::ListChunks { ino: other, first: 0 }.into()], |reply| match reply {
                 Msg::Volume(reply) => Some(*reply),

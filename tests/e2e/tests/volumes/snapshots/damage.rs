@@ -36,6 +36,8 @@ fn damaged(c: &ManualCluster, volume: &str) -> Result<String> {
     let listing = c.json(&format!("volume snapshots {volume}"))?;
     let snapshots = listing["snapshots"].as_array().into_iter().flatten().filter(|s| s["damaged"] == true);
     let names = snapshots.filter_map(|s| s["name"].as_str()).chain((listing["damaged"] == true).then_some("now"));
+    let info = c.json(&format!("volume info {volume}"))?;
+    ensure!((info["health"] == "damaged") == (listing["damaged"] == true), "{info}");
     Ok(Vec::from_iter(names).join(" "))
 }
 
