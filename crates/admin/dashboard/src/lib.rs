@@ -7,16 +7,21 @@
 mod access;
 mod actions;
 mod api;
+mod attempts;
+mod audit;
 mod cluster;
 mod error;
+mod exposure;
 mod history;
 mod http;
+mod notifications;
 mod observer;
 mod queries;
 mod rest;
 mod routes;
 mod runner;
 mod tokens;
+mod users;
 mod volumes;
 
 pub use cluster::Cluster;
@@ -26,6 +31,7 @@ pub use rest_api::document as openapi_document;
 use access::{Access, Readers};
 use anyhow::{Context, Result};
 use cluster::{Observation, PasswordFailure};
+use notifications::Notifications;
 use observer::Observer;
 use routes::Site;
 use runner::Runner;
@@ -41,7 +47,7 @@ pub struct Config {
     pub requires_login: bool,
     /// A token that only this server accepts, besides those of the cluster.
     pub own_token: Option<manage::web_tokens::WebToken>,
-    /// The directory in which the charts' history survives restarts.
+    /// The directory in which the charts' history and the copy of the notification channels survive restarts.
     pub state_dir: Option<PathBuf>,
 }
 
@@ -62,11 +68,17 @@ impl Dashboard {
             false if listen.ip().to_canonical().is_loopback() => Readers::ThisHost,
             false => Readers::All,
         };
-        let observer = Arc::new(Observer::new(cluster.clone(), state_dir)?);
+        let observer = Arc::new(Observer::new(cluster.clone(), state_dir.clone())?);
+        let notifications =
+            Notifications::start(cluster.clone(), observer.clone(), address.port(), state_dir.as_deref())?;
         let tokens = Arc::new(tokens::Tokens::new(cluster.management(), own_token));
+        let users = Arc::new(users::Users::new(cluster.management(), tokens.clone()));
+        let audit = Arc::new(audit::Audit::new(cluster.management()));
         let site = Arc::new(Site {
-            access: Access::new(cluster.clone(), observer.clone(), tokens.clone(), readers),
+            access: Access::new(cluster.clone(), observer.clone(), tokens.clone(), users.clone()),
+            audit: audit.clone(),
             observer,
+            notifications,
             rest: rest_api::Api::default(),
             runner: Runner::new(cluster.management()),
             volumes: volumes::Volumes::start(cluster.management())?,
@@ -75,7 +87,10 @@ impl Dashboard {
         let (sampled, served) = (site.clone(), site.clone());
         std::thread::Builder::new().name("history".into()).spawn(move || sampled.observer.record_history())?;
         std::thread::Builder::new().name("tokens".into()).spawn(move || tokens.keep_current())?;
-        let serve = move || http::serve(socket, tls, |request| served.respond(request));
+        std::thread::Builder::new().name("users".into()).spawn(move || users.keep_current())?;
+        std::thread::Builder::new().name("audit".into()).spawn(move || audit.send_events())?;
+        exposure::start(site.clone())?;
+        let serve = move || http::serve(socket, tls, |request| served.respond(request, readers));
         std::thread::Builder::new().name("http".into()).spawn(serve)?;
         Ok(Dashboard { scheme, address, site })
     }
@@ -90,6 +105,7 @@ impl Dashboard {
 impl Drop for Dashboard {
     fn drop(&mut self) {
         self.site.observer.save_history();
+        self.site.audit.flush();
     }
 }
 

@@ -34,6 +34,7 @@ pub mod jobs;
 pub mod layout;
 pub mod mirrors;
 pub mod nodes;
+pub mod notifications;
 mod requests;
 pub mod retained;
 pub mod scrub;
@@ -43,8 +44,11 @@ pub mod stores;
 pub mod targets;
 pub mod upgrade;
 pub mod volumes;
+pub mod web_exposure;
 mod web_files;
+mod web_records;
 pub mod web_tokens;
+pub mod web_users;
 
 pub use error::{Error, Result};
 pub use session::cluster::ClusterSpec;
@@ -148,6 +152,10 @@ impl Cluster {
         nodes::Nodes(self)
     }
 
+    pub fn notifications(&self) -> notifications::Notifications<'_> {
+        notifications::Notifications(self)
+    }
+
     pub fn ha(&self) -> ha::Ha<'_> {
         ha::Ha(self)
     }
@@ -162,6 +170,14 @@ impl Cluster {
 
     pub fn web_tokens(&self) -> web_tokens::WebTokens<'_> {
         web_tokens::WebTokens(self)
+    }
+
+    pub fn web_users(&self) -> web_users::WebUsers<'_> {
+        web_users::WebUsers(self)
+    }
+
+    pub fn web_exposure(&self) -> web_exposure::WebExposure<'_> {
+        web_exposure::WebExposure(self)
     }
 
     pub fn keys(&self) -> access::Keys<'_> {

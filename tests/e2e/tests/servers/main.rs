@@ -14,6 +14,7 @@ mod host_stop;
 mod hosts;
 mod hosts_api;
 mod manual;
+mod notifications;
 mod operator;
 mod security;
 mod server_faults;

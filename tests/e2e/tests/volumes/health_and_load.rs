@@ -147,6 +147,13 @@ fn a_clone_has_the_health_of_the_chunks_that_it_inherits() -> Result<()> {
         ensure!(!text.contains("vm2") && !text.contains("early"), "{text}");
     }
 
+    let admin = web.with_token(c.ok("web token create admin")?.trim());
+    assert_eq!(admin.send("POST", "/api/v2/volumes/vm2/snapshots", r#"{"name": "a"}"#)?.status, 201);
+    assert_eq!(summaries(&web)?["vm2"]["snapshots"], 1);
+    let requests = |volume: &str| c.ok(&format!("event list --kind web-request --json --volume {volume}"));
+    wait_until("the request's event", TIMEOUT, || requests("vm2").is_ok_and(|events| !events.is_empty()))?;
+    assert_eq!(requests("vm")?, "");
+
     c.ok("volume delete gold --with-snapshots")?;
     let all = summaries(&web)?;
     assert_eq!(json!([all["gold"], all["vm"]["clone_of"], all["vm"]["base_deleted"]]), json!([null, "gold@a", true]));
