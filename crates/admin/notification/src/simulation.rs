@@ -69,7 +69,7 @@ impl World {
             settled: BTreeSet::new(),
         };
         world.repair();
-        world.advance(10).unwrap();
+        world.advance(10).expect("nothing is sent without a cause");
         world
     }
 
@@ -94,7 +94,7 @@ impl World {
     }
 
     fn sender(&self) -> usize {
-        self.record.sender.as_ref().unwrap().parse().unwrap()
+        self.record.sender.as_ref().and_then(|name| name.parse().ok()).expect("a host has become the sender")
     }
 
     /// The hosts' clocks disagree.

@@ -78,8 +78,7 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         // A takeover that waits after a power loss becomes overdue.
         let waiting = advice.snapshot.waiting.iter().filter(|_| f.task == Task::Takeover);
         let awaited = waiting.flat_map(|chunks| chunks.servers.iter().copied());
-        let task = if let Task::Job(job) = f.task { job.name().into() } else { format!("{:?}", f.task).to_lowercase() };
-        v.warn(Warning::new("failing", &f.detail).with_subject(task).advise(remedy).about_servers(awaited));
+        v.warn(Warning::new("failing", &f.detail).with_subject(f.task.name()).advise(remedy).about_servers(awaited));
     }
     r.cs.iter().for_each(|server| check_chunk_server(advice, server, &mut v));
     check_repair(advice, &mut v);
