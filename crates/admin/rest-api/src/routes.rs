@@ -7,6 +7,7 @@ macro_rules! routes {
     };
 }
 
+mod access;
 mod cluster;
 mod notifications;
 
@@ -247,6 +248,7 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "DELETE /iscsi/targets/{target}/portals/{node}/{portal}", delete_portal, UNSCOPED, targets::delete_portal,
             "Remove a portal.";
     }
+    access::add(&mut all);
     notifications::add(&mut all);
     cluster::add(&mut all);
     all
