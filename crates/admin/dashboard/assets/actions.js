@@ -4,7 +4,8 @@
 //   request  returns the method, the route and the body; or `run` does the work itself
 //   command  returns the subcommand and its arguments; `commandHost` is where it must run
 //   each     items, for each of which `request` and `command` are called, with the item as their second argument
-//   loses    what is destroyed; the user then has to type `confirm`
+//   loses    what is destroyed; the user then has to type `confirm`. It may be a function.
+//   check    runs just before the request, and throws if what the dialog has said no longer holds
 //   done     the notice, or a function of the result; by default the server's message
 //   next     instead of the notices, gets the result and the values once the dialog has closed
 
@@ -15,7 +16,7 @@ import { h } from "./dom.js";
 import { some } from "./format.js";
 import { logIn, send } from "./login.js";
 import { follow, isOperation } from "./operations.js";
-import { alert, button, copyable } from "./ui.js";
+import { button, copyable } from "./ui.js";
 import { commandLine } from "./values.js";
 
 /** One action is being prepared, so that a double click opens one dialog. */
@@ -24,6 +25,7 @@ let isPreparing = false;
 export async function perform({
   request,
   run,
+  check,
   command,
   commandHost,
   each = [undefined],
@@ -32,7 +34,6 @@ export async function perform({
   done,
   next,
   fields = [],
-  content,
   ...dialog
 }) {
   const required = fields.filter(field => field && !field.optional && !field.choices && field.type !== "checkbox");
@@ -44,8 +45,10 @@ export async function perform({
       each.map(item => commandLine(command(shown, item))).join("\n"),
     );
   };
+  const lossOf = values => (loses instanceof Function ? loses(values) : loses);
   let outcome;
   const submit = async values => {
+    await check?.();
     if (run) return run(values);
     if (each.length > 1)
       return startBatch(
@@ -61,11 +64,14 @@ export async function perform({
     result.warnings?.forEach(warning => notify("warn", warning));
   };
   const hasSucceeded = await ask({
-    isDangerous: Boolean(loses),
+    isDangerous: typeof loses === "string",
     ...dialog,
-    content: [loses && alert("warn", loses), content],
-    fields: [...fields, loses && { name: "confirmation", label: ["To confirm, type ", h("code", confirm)] }],
-    isReady: values => !loses || values.confirmation === String(confirm).trim(),
+
+    fields: [
+      ...fields,
+      { name: "confirmation", when: values => Boolean(lossOf(values)), warning: lossOf, label: ["To confirm, type ", h("code", confirm)] },
+    ],
+    isReady: values => !lossOf(values) || values.confirmation === String(confirm).trim(),
     preview,
     submit,
   });

@@ -25,7 +25,7 @@ function store(value) {
 async function sendAndWait([method, route, body]) {
   let result = await call(method, `v2/${route}`, body);
   while (isOperation(result) && result.state === "running") result = await get(`v2/operations/${result.id}?wait=20`);
-  if (result.error) throw new Error(result.error.message);
+  return result;
 }
 
 async function run() {
@@ -37,12 +37,13 @@ async function run() {
     const { subject, request } = own.left.shift();
     own.failures.push(`${subject}: the outcome is unknown, because the page was reloaded`);
     store(own);
-    const error = await sendAndWait(request).catch(error => error);
+    const { error, warnings = [] } = await sendAndWait(request).catch(error => ({ error }));
+    own.warnings = [...new Set([...own.warnings, ...warnings])].slice(0, FAILURES_SHOWN);
     own.failures.splice(-1, 1, ...(error ? [`${subject}: ${error.message}`] : []));
     isRunning = !PAUSING.includes(error?.status);
   }
   isRunning = false;
-  const isComplete = batch === own && own.left.length + own.failures.length === 0;
+  const isComplete = batch === own && own.left.length + own.failures.length + own.warnings.length === 0;
   if (isComplete) notify("good", `${own.title}: done.`);
   store(isComplete ? null : batch);
   reload();
@@ -51,7 +52,7 @@ async function run() {
 /** Each step has a `subject` and a `request`. */
 export function startBatch(title, steps) {
   if (isRunning || batch?.left.length) throw new Error("Another action on several volumes has not ended. Wait for it, or stop it.");
-  store({ title, total: steps.length, left: steps, failures: [] });
+  store({ title, total: steps.length, left: steps, failures: [], warnings: [] });
   run();
 }
 
@@ -63,6 +64,7 @@ export function batchCard() {
   const detail = [
     `${number(succeeded)} of ${number(total)} done${failures.length ? `, ${number(failures.length)} failed` : ""}${isPaused ? ", paused" : ""}`,
     failures.slice(-FAILURES_SHOWN).map(failure => h("p.problem", message(failure))),
+    batch.warnings.map(warning => h("p", message(warning))),
   ];
   const end = button(isRunning || isPaused ? "Stop" : "Close", title, () => store(null));
   return activity("batch", title, progress(title, succeeded, total), detail, isPaused && button("Continue", title, run, ".primary"), end);

@@ -45,12 +45,13 @@ function control({ choices, suggestions, optional, ...attributes }) {
   return [h("input", { ...typing, list: offers?.id, ...attributes }), offers];
 }
 
-function field({ label, hint, when, ...rest }) {
+function field({ label, hint, when, warning, ...rest }) {
   const id = `field-${++lastId}`;
   return h(
     rest.type === "checkbox" ? "div.field.check" : "div.field",
+    warning && h("div.warning", { id: `${id}-hint` }),
     h("label", { for: id }, label, rest.optional && h("span.note", " (optional)")),
-    control({ id, "aria-describedby": hint ? `${id}-hint` : null, ...rest }),
+    control({ id, "aria-describedby": hint || warning ? `${id}-hint` : null, ...rest }),
     hint && h("small", { id: `${id}-hint` }, message(hint)),
   );
 }
@@ -64,8 +65,8 @@ function valueOf(input) {
 
 /** Shows a form until `submit` has succeeded or the user cancels. Resolves to whether it has succeeded.
  *
- * A field with `when` is shown only while that holds for the values of the fields before it. `preview` draws what follows
- * from the values, and `isReady` says whether they may be submitted. Without `submit`, the dialog only informs. */
+ * A field with `when` is shown only while that holds for the values of the fields before it, and its `warning` gets them too.
+ * `preview` draws what follows from the values, and `isReady` says whether they may be submitted. Without `submit`, the dialog only informs. */
 export function ask({ title, text, content, fields = [], preview, isReady, verb, isDangerous, submit }) {
   const all = fields.filter(Boolean).map(own => ({ ...own, element: field(own) }));
   const [problem, previewed] = [h("div", { role: "alert" }), h("div.page")];
@@ -74,9 +75,10 @@ export function ask({ title, text, content, fields = [], preview, isReady, verb,
   let isWorking = false;
   const read = () => {
     const values = {};
-    for (const { name, when, element } of all) {
+    for (const { name, when, warning, element } of all) {
       const input = element.querySelector("[name]");
       element.hidden = input.disabled = when ? !when(values) : false;
+      if (!input.disabled && warning) update(element.firstChild, h("div", alert("warn", warning(values))));
       if (!input.disabled) values[name] = valueOf(input);
     }
     update(previewed, h("div", preview?.(values)));
@@ -117,7 +119,7 @@ export function ask({ title, text, content, fields = [], preview, isReady, verb,
   read();
   document.body.append(dialog);
   dialog.showModal();
-  const first = dialog.querySelector("[name]:enabled") ?? (isDangerous || !submit ? cancel : confirm);
+  const first = dialog.querySelector("[name]:enabled:not([type=checkbox])") ?? (isDangerous || !submit ? cancel : confirm);
   first.focus();
   first.select?.();
   return new Promise(resolve => {

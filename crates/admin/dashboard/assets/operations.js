@@ -50,6 +50,8 @@ function report(title, { state, error, results = [], warnings = [], backup_repor
   if (state === "succeeded") notify("good", [`${title} is complete.`, freed, verified, sentence(some(results))].filter(Boolean).join(" "));
   else if (state === "cancelled") notify("warn", `${title} was cancelled. ${sentence(error.message)}`);
   else notify("bad", `${title} has failed: ${error.message}`);
+  const lost = backups?.verified?.unrestorable.map(({ name, cause }) => `${name} (${cause})`) ?? [];
+  if (lost.length > 0) notify("bad", `These cannot be restored: ${some(lost)}.`);
   warnings.forEach(warning => notify("warn", warning));
 }
 

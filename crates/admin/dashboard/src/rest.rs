@@ -20,7 +20,13 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
         _ => failure.into(),
     })?;
     let name = format!("{} ({user})", request.peer.ip);
-    let caller = Caller::new(name.clone(), user.role(), user.scope().cloned(), user.user_name().map(String::from));
+    let caller = Caller::new(
+        name.clone(),
+        user.to_string(),
+        user.role(),
+        user.scope().cloned(),
+        user.user_name().map(String::from),
+    );
     let prepared = site.rest.prepare(found, request, caller);
     if request.is_read() || prepared.as_ref().is_ok_and(|prepared| prepared.lane == Lane::Part) {
         return run(site, prepared?);

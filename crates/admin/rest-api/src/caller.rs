@@ -41,6 +41,8 @@ impl Needs {
 pub struct Caller {
     /// For the log.
     pub name: String,
+    /// The user or the token, whatever its address is.
+    pub login: String,
     pub role: WebRole,
     /// `None` allows all that the role does.
     pub scope: Option<Scope>,
@@ -51,8 +53,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub fn new(name: String, role: WebRole, scope: Option<Scope>, user_name: Option<String>) -> Caller {
-        Caller { name, role, scope, user_name, on_end: None }
+    pub fn new(name: String, login: String, role: WebRole, scope: Option<Scope>, user_name: Option<String>) -> Caller {
+        Caller { name, login, role, scope, user_name, on_end: None }
     }
 
     /// Reports the outcome of an upload, or of an operation in the background.

@@ -10,6 +10,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 pub struct UploadPipe {
     pub length: u64,
+    /// The login that the events name.
+    pub sender: String,
     /// It changes only while `writer` is locked.
     received: AtomicU64,
     /// The reader takes the end of the pipe for the end of the image, so this stays open until all data has arrived.
@@ -17,9 +19,12 @@ pub struct UploadPipe {
 }
 
 impl UploadPipe {
-    pub fn new(length: u64) -> io::Result<(PipeReader, UploadPipe)> {
+    pub fn new(length: u64, sender: &str) -> io::Result<(PipeReader, UploadPipe)> {
         let (reader, writer) = io::pipe()?;
-        Ok((reader, UploadPipe { length, received: AtomicU64::new(0), writer: Mutex::new(Some(writer)) }))
+        Ok((
+            reader,
+            UploadPipe { length, sender: sender.into(), received: AtomicU64::new(0), writer: Mutex::new(Some(writer)) },
+        ))
     }
 
     pub fn received(&self) -> u64 {
@@ -76,7 +81,7 @@ mod tests {
 
     #[test]
     fn parts_may_overlap_but_leave_no_gap() {
-        let (reader, pipe) = UploadPipe::new(8).unwrap();
+        let (reader, pipe) = UploadPipe::new(8, "").unwrap();
         let append = |offset, part: &str| pipe.append(offset, &mut part.as_bytes(), drop).is_ok();
         assert!(append(0, "abc") && append(0, "ab") && append(2, "cde"));
         assert!(!append(6, "gh") && !append(5, "fghi") && pipe.received() == 5);

@@ -195,7 +195,7 @@ impl Images<'_> {
         // Unlike the import, this fails if the name is taken.
         self.create(disk, size, settings)?;
         let fill = || {
-            let options = ImportOptions { format: Some(Format::Raw), member: None };
+            let options = ImportOptions { format: Some(Format::Raw), ..ImportOptions::default() };
             let found = self.cluster.volumes().import(&name, Path::new("-"), &options, settings)?.image_size;
             ensure_as!(
                 InvalidInput,
@@ -204,7 +204,7 @@ impl Images<'_> {
             );
             if disk.name.is_template() { self.snapshot(disk, TEMPLATE_SNAPSHOT) } else { Ok(()) }
         };
-        let for_good = manage::volumes::DeleteOptions { with_snapshots: true, purge: true };
+        let for_good = manage::volumes::DeleteOptions { with_snapshots: true, purge: true, require_kept: false };
         fill().inspect_err(|_| drop(self.cluster.volumes().delete_with(&name, for_good)))
     }
 }

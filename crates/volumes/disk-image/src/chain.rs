@@ -20,6 +20,8 @@ pub(crate) enum References {
     None,
     /// The files that were unpacked beside it.
     Unpacked,
+    /// The same, except as backing files, whose format QEMU may guess differently.
+    UnpackedExtents,
     Any,
 }
 
@@ -78,7 +80,9 @@ impl Chain {
         let is_url = name.split('/').next().is_some_and(|first| first.contains(':'));
         match self.references {
             References::None => Err(Error::UntrustedReference { name: name.into(), format: self.format }),
-            References::Unpacked if is_url || name.contains('/') || !path.is_symlink() => {
+            References::Unpacked | References::UnpackedExtents
+                if is_url || name.contains('/') || !path.is_symlink() =>
+            {
                 Err(Error::OutsideReference(name.into()))
             }
             References::Any if is_url => Err(Error::UnverifiableReference(name.into())),
@@ -127,6 +131,9 @@ impl Chain {
             return Err(Error::Corrupt("its extents do not have the sizes that its descriptor lists".into()));
         }
         let Some(name) = info["backing-filename"].as_str() else { return Ok((size, None)) };
+        if self.references == References::UnpackedExtents {
+            return Err(Error::Unusable("it has a backing file; merge them with `qemu-img convert` first"));
+        }
         let backing = self.resolve(path, name)?;
         let known = |format| Format::of_name(format).ok_or_else(|| Error::UnverifiableReference(name.into()));
         let format = info["backing-filename-format"].as_str().map(known).transpose()?;

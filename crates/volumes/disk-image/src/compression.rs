@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 const BUFFER: usize = 128 << 10;
 /// The largest window of `zstd --long`.
 const ZSTD_WINDOW_LOG2: u32 = 31;
+/// Enough for all presets of xz and zstd.
+const UNTRUSTED_WINDOW_LOG2: u32 = 27;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Compression {
@@ -35,19 +37,24 @@ impl Compression {
         matches.into_iter().find_map(|(is_match, compression)| is_match.then_some(compression))
     }
 
-    pub fn decode(self, input: Stream<'_>) -> Result<Stream<'_>, Error> {
+    pub fn decode(self, input: Stream<'_>, is_untrusted: bool) -> Result<Stream<'_>, Error> {
+        let memory = if is_untrusted { 1 << UNTRUSTED_WINDOW_LOG2 } else { u64::MAX };
         let input = BufReader::with_capacity(BUFFER, input);
         match self {
             Compression::Gzip => Stream::new(Decoded("gzip file", GzipMembers(Some(GzDecoder::new(input))))),
-            Compression::Xz => Stream::new(Decoded("xz file", liblzma::bufread::XzDecoder::new_multi_decoder(input))),
+            Compression::Xz => {
+                let state = liblzma::stream::Stream::new_auto_decoder(memory, liblzma::stream::CONCATENATED)
+                    .map_err(io::Error::from)?;
+                Stream::new(Decoded("xz file", liblzma::bufread::XzDecoder::new_stream(input, state)))
+            }
             Compression::Lzma => {
-                let state = liblzma::stream::Stream::new_lzma_decoder(u64::MAX).map_err(io::Error::from)?;
+                let state = liblzma::stream::Stream::new_lzma_decoder(memory).map_err(io::Error::from)?;
                 Stream::new(Decoded("LZMA file", liblzma::bufread::XzDecoder::new_stream(input, state)))
             }
             Compression::Bzip2 => Stream::new(Decoded("bzip2 file", bzip2::bufread::MultiBzDecoder::new(input))),
             Compression::Zstd => {
                 let mut decoder = zstd::Decoder::with_buffer(input)?;
-                decoder.window_log_max(ZSTD_WINDOW_LOG2)?;
+                decoder.window_log_max(if is_untrusted { UNTRUSTED_WINDOW_LOG2 } else { ZSTD_WINDOW_LOG2 })?;
                 Stream::new(Decoded("zstd file", decoder))
             }
         }

@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 /// An archive can contain itself.
 const LAYERS_MAX: u32 = 8;
+/// Enough for a compressed image in a compressed archive.
+const UNTRUSTED_LAYERS_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Default)]
 pub struct Options<'a> {
@@ -21,6 +23,8 @@ pub struct Options<'a> {
     pub format: Option<Format>,
     /// The file to take from an archive.
     pub member: Option<&'a str>,
+    /// The input comes from a user without access to this host. It gets little memory, and may have no backing file.
+    pub is_untrusted: bool,
 }
 
 pub enum Disk<'a> {
@@ -92,10 +96,11 @@ impl<'a> Layers<'a> {
     /// Decides how to read the current layer. A fixed VHD has its only header in `last_sector`.
     fn identify(&mut self, head: &[u8], last_sector: &[u8]) -> Result<Content, Error> {
         self.depth += 1;
+        let layers_max = if self.options.is_untrusted { UNTRUSTED_LAYERS_MAX } else { LAYERS_MAX };
         let (content, has_footer) = (Content::of(head), tables::is_vhd_footer(last_sector));
         match (content, self.options.format) {
             _ if head.is_empty() => Err(Error::Empty),
-            _ if self.depth > LAYERS_MAX => Err(Error::Unusable("it is packed too many times; unpack it first")),
+            _ if self.depth > layers_max => Err(Error::Unusable("it is packed too many times; unpack it first")),
             _ if self.is_verbatim() => Ok(Content::Unknown),
             _ if content.is_packed() && !has_footer => Ok(content),
             _ if self.options.member.is_some() => Err(Error::Unusable("it is not an archive; leave out --member")),
@@ -124,6 +129,7 @@ impl<'a> Layers<'a> {
             content if content.is_packed() => self.unpack(content, Stream::new(watched)?),
             Content::Image(format) => {
                 let references = match (&scratch, self.options.format) {
+                    (Some(_), _) if self.options.is_untrusted => References::UnpackedExtents,
                     (Some(_), _) => References::Unpacked,
                     (None, Some(_)) => References::Any,
                     (None, None) => References::None,
@@ -150,7 +156,7 @@ impl<'a> Layers<'a> {
         match content {
             Content::Compressed(compression) => {
                 self.name = plain_name(&self.name);
-                self.open_stream(compression.decode(stream)?)
+                self.open_stream(compression.decode(stream, self.options.is_untrusted)?)
             }
             Content::Tar => self.open_archive(|members| read_tar(stream, members)),
             // The other formats cannot be read from front to back.

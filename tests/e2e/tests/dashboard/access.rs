@@ -126,7 +126,7 @@ fn users_tokens_and_keys_are_managed() -> Result<()> {
     b.click("Close")?;
     c.sh("chmod 600 browser/team.key; export PSTORAGE_KEY=browser/team.key; pstorage volume create team-1 --size 1M")?;
     b.destroy("Revoke: key team", "lose their disks", "team", "Revoked")?;
-    c.sh("pstorage key list | grep team | grep revoked")?;
+    assert!(!c.ok("key list")?.contains("team"));
     let id = c.sh("pstorage token create --json | jq -j .id")?;
     b.destroy(&format!("Revoke: join token {id}"), "No further host", &id, "Revoked")?;
     assert!(!c.ok("token list")?.contains(&id));
@@ -148,7 +148,7 @@ fn revoked_tokens_and_other_sites_are_refused() -> Result<()> {
     b.fill(&[("secret", &token), ("name", "forbidden")])?;
     c.ok("web token revoke revoked")?;
     b.fill(&[("size", "1G\n"), ("secret", &token)])?;
-    b.wait_for_text("dialog .bad", &["unknown or revoked"])?;
+    b.wait_for_text("dialog .bad", &["unknown, expired or revoked"])?;
 
     // Another port of the same host is another origin. Its page even has a valid token.
     let (token, body) = (c.ok("web token create stolen")?, json!({ "name": "forbidden", "size": 1 << 20 }).to_string());

@@ -31,9 +31,9 @@ fn a_volume_is_backed_up_and_restored() -> Result<()> {
     b.go("backups")?;
     b.act("Add schedule", &[("name", "daily"), ("patterns", "db-* web"), ("at", "02:30")], "selects 1 volume")?;
     b.refused("Add schedule", &[("name", "daily")], "is taken")?;
-    b.act("Change: daily", &[("keep", "3d")], "Saved")?;
+    b.act("Change: daily", &[("keep", "3d"), ("confirmation", "daily")], "Saved")?;
     b.act("Pause: daily", &[], "Paused")?;
-    c.sh("pstorage backup schedule list | grep 02:30 | grep 3d | grep paused")?;
+    check(&c, "backup schedule list", r#".schedules[0] | .offset == 9000 and .keep == "3d" and .paused"#)?;
     b.act("Resume: daily", &[], "Resumed")?;
     b.go("volumes/db")?;
     b.act("Schedule backups: db", &[("schedule", "daily")], "Changed")?;
@@ -67,7 +67,7 @@ fn a_bucket_is_added_and_its_outage_spares_the_rest_of_the_page() -> Result<()> 
     for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
         b.act("Snapshot: db", &[("name", name)], "Took snapshot")?;
     }
-    b.wait_for_text(".tree", &["9 snapshots"])?;
+    b.wait_for_text(".tree", &["1 to 8 of"])?;
     b.wait_for_text(".alert", &["127.0.0.1"])
 }
 

@@ -203,10 +203,6 @@ impl Browser {
             "[...document.querySelectorAll('a, button, input')].filter(e => (e.ariaLabel ?? e.textContent) === {})",
             json!(name)
         );
-        let menu = "closest('.menu:not([open])')";
-        if self.wait(&format!("(all => all.length > 0 && [all.every(e => e.{menu})])({named})"))?[0] == true {
-            self.click_element(&format!("{named}.map(e => e.{menu}.firstChild)"))?;
-        }
         self.click_element(&named)
     }
 
@@ -215,7 +211,8 @@ impl Browser {
     pub fn click_element(&mut self, elements: &str) -> Result<()> {
         for _ in 0..CLICK_ATTEMPTS {
             let point = self.wait(&format!(
-                "(() => {{ for (const e of {elements}) {{
+                "(() => {{ for (const wanted of {elements}) {{
+                    const e = wanted.closest('.menu:not([open])')?.firstChild ?? wanted;
                     e.scrollIntoView({{ block: 'center' }});
                     const box = e.getBoundingClientRect(), x = box.x + box.width / 2, y = box.y + box.height / 2;
                     if (!e.contains(document.elementFromPoint(x, y))) continue;
@@ -223,7 +220,7 @@ impl Browser {
                     window.hasMissed = true;
                     window.guard = event => {{
                         hasMissed = !{elements}.some(own => own.contains(event.target));
-                        if (hasMissed) event.preventDefault(), event.stopPropagation();
+                        if (hasMissed && !e.contains(event.target)) event.preventDefault(), event.stopPropagation();
                     }};
                     addEventListener('click', guard, {{ capture: true, once: true }});
                     return {{ x, y }};

@@ -18,7 +18,7 @@ fn a_target_is_built_and_a_resource_is_moved() -> Result<()> {
     b.click("iSCSI")?;
     b.act("Create target", &[("name", "san")], "Created")?;
     b.act("Add LUN: san", &[("volume", "esx")], "Added")?;
-    b.act("Add portal: san", &[("node", "a"), ("address", &portal)], "Added")?;
+    b.act("Add portal: san", &[("node", "a"), ("address", &c.address(1).to_string())], "Added")?;
     b.act("Add CHAP account: san", &[("user", "esx1"), ("secret", "twelve-letters")], "Saved")?;
     b.act("Allow initiator: san", &[("initiator", initiator)], "Allowed")?;
     b.act("Start: san", &[], "Started")?;
@@ -66,7 +66,7 @@ fn settings_and_channels_are_changed() -> Result<()> {
         &[("name", "chat"), ("url", &format!("http://{receiver}/hook")), ("level", "critical")],
         "Added",
     )?;
-    b.act("Send a test: chat", &[], "chat")?;
+    b.act("Send a test: chat", &[], "Sent a test")?;
     assert!(requests.try_recv()?.starts_with("POST /hook "));
     let server = format!("{}:2525", c.address(1));
     let addresses = [("to", "a@example.org, b@example.org"), ("from", "storage@example.org"), ("server", &server)];

@@ -14,6 +14,7 @@ fn an_upload_continues_after_a_lost_connection_and_a_reload() -> Result<()> {
     let mut b = cluster::browse(&c)?;
     c.sh("(head -c 1M /dev/zero; head -c 40M /dev/urandom) >disk.raw; qemu-img convert -O qcow2 disk.raw 'my disk.qcow2'")?;
     c.sh("head -c 20M 'my disk.qcow2' >cut.qcow2; qemu-img create -f qcow2 -F raw -b $PWD/disk.raw overlay.qcow2")?;
+    c.sh("zstd --long=30 <disk.raw >greedy.zst")?;
     let path = |name| c.path(name).display().to_string();
     b.go("volumes")?;
     b.set_network(Network::Slow)?;
@@ -34,9 +35,10 @@ fn an_upload_continues_after_a_lost_connection_and_a_reload() -> Result<()> {
     b.set_network(Network::Fast)?;
     b.notice("Upload of debian is complete")?;
     b.refused("Upload image", &[("name", "debian"), ("file", &path("cut.qcow2"))], "already exists")?;
+    c.refused("volume import debian disk.raw --new", "already exists")?;
     c.sh("pstorage volume export debian - | cmp - disk.raw")?;
 
-    for (file, cause) in [("cut.qcow2", "truncated"), ("overlay.qcow2", "disk.raw")] {
+    for (file, cause) in [("cut.qcow2", "truncated"), ("overlay.qcow2", "backing file"), ("greedy.zst", "memory")] {
         b.click("Upload image")?;
         b.submit(&[("name", "bad"), ("file", &path(file))])?;
         b.wait_for_text("#notices .bad", &["Upload of bad has failed", cause, "no volume was created"])?;

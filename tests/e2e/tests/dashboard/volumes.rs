@@ -37,7 +37,7 @@ fn a_volume_goes_through_its_life_on_a_phone() -> Result<()> {
     c.sh("pstorage volume snapshot copy@first; pstorage volume clone copy@first grandchild")?;
     b.wait_for_text(".tree li li li li li", &["grandchild"])?;
     b.shows(&["kvm1", "disk 1025", "1 replica", "vm@monday was taken"])?;
-    b.refused("Roll back: vm@monday", &[("confirmation", "vm")], "attached")?;
+    b.refused("Roll back: vm@monday", &[("confirmation", "vm")], "stop its writer")?;
     b.destroy("Detach: vm", "is fenced", "vm", "Detached")?;
     assert!(guest.run("write -P 3 0 64k").is_err());
     drop(guest);
@@ -53,6 +53,10 @@ fn a_volume_goes_through_its_life_on_a_phone() -> Result<()> {
 
     b.act("Schedule snapshots: vm", &[("interval", "1h"), ("keep", "24h, 7d")], "Scheduled")?;
     check(&c, "volume snapshots vm", r#".schedules[0] | .every == "1h" and .retention == "24h,7d""#)?;
+    b.click("Schedule snapshots: vm")?;
+    b.fill(&[("interval", "1h")])?;
+    b.wait_for_text("dialog .warn", &["replaces the schedule that keeps 24h,7d"])?;
+    b.click("Cancel")?;
     b.act("End schedule: 1h", &[], "ended")?;
     b.click("copy")?;
     b.act("Flatten: copy", &[], "Flattening of copy is complete")?;
@@ -79,7 +83,17 @@ fn a_volume_goes_through_its_life_on_a_phone() -> Result<()> {
     c.sh("qemu-io -r -f raw 'nbd+unix:///back?socket=nbd.sock' -c 'read -P 1 0 64k'")?;
     c.sh("pstorage volume create old --size 1M; pstorage volume delete old")?;
     b.destroy("Purge: old", "lost for good", "old", "Purged")?;
-    c.refused("volume undelete old", "no deleted volume")
+    c.refused("volume undelete old", "no deleted volume")?;
+
+    // The dialog has said that it can be undone, which no longer holds.
+    b.go("volumes/vm")?;
+    b.click("Delete: vm")?;
+    b.wait_for_text("dialog", &["You can undelete"])?;
+    c.ok("config set volume.keep_deleted=0")?;
+    b.submit(&[("confirmation", "vm")])?;
+    b.wait_for_text("dialog .bad", &["nothing was deleted"])?;
+    b.submit(&[("purge", "")])?;
+    b.notice("Deleted volume vm")
 }
 
 #[test]

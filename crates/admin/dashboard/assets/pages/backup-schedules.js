@@ -42,9 +42,13 @@ export async function scheduleAction(old, existing) {
   });
   return {
     title: old.name ? `Change schedule ${old.name}` : "Add a backup schedule",
-    text: old.name
-      ? "It runs at once, and deletes the backups that the new policy does not keep."
-      : "It runs at once, and then in each interval.",
+    text: "It runs at once, and then in each interval.",
+    loses: ({ keep }) =>
+      old.name &&
+      keep &&
+      policy(keep) !== old.retention &&
+      `Until now it has kept ${old.retention ?? "all backups"}. Its backups that the new policy does not keep are deleted.`,
+    confirm: old.name,
     fields: [
       !old.name && { name: "name", label: "Name" },
       {

@@ -59,6 +59,11 @@ const allowInitiator = target => () => ({
   done: "Allowed the initiator.",
 });
 
+function withPort(address) {
+  if (/^(\[.*\]|[^:]*):\d+$/.test(address)) return address;
+  return /^[^[]*:/.test(address) ? `[${address}]:3260` : `${address}:3260`;
+}
+
 const addPortal = (target, nodes) => () => {
   if (!nodes.length) throw new Error("A portal needs a node, but no host runs `pstorage agent`.");
   return {
@@ -73,7 +78,7 @@ const addPortal = (target, nodes) => () => {
       },
     ],
     verb: "Add",
-    request: ({ node, address }) => ["PUT", routeOf(target) + path`/portals/${node}/${address}`],
+    request: ({ node, address }) => ["PUT", routeOf(target) + path`/portals/${node}/${withPort(address)}`],
     command: ({ node, address }) => commandOn(target, "portal-add", "--node", node, "-a", address),
     done: "Added the portal.",
   };

@@ -6,7 +6,7 @@ import { show, useList } from "../data.js";
 import { ask } from "../dialogs.js";
 import { h } from "../dom.js";
 import { sentence } from "../format.js";
-import { badge, button, card, copyable, empty, note, relative, stateBadge, table } from "../ui.js";
+import { button, card, copyable, empty, note, relative, stateBadge, table } from "../ui.js";
 import { option, parseInterval, parseList, quote } from "../values.js";
 import { addHostButton } from "./host-actions.js";
 import { onlyForAdministrators, roleField } from "./users.js";
@@ -104,9 +104,9 @@ function keyCard() {
     );
   const columns = [
     ["Key", key => h("b", key.name)],
-    ["State", key => (key.revoked ? badge("idle", "Revoked") : badge("good", "Valid")), ".state"],
+
     ["Access", access],
-    ["", key => !key.revoked && revoke(key), ".actions"],
+    ["", revoke, ".actions"],
   ];
   return card(
     "Keys of hosts and programs",

@@ -72,7 +72,7 @@ function buttons({ name, role, state, peer, paused, interval, rate, last_complet
     return operatorButton(verb, `mirror ${name}`, () => ({ ...usual, ...rest }), rest?.loses ? ".destroy" : "");
   };
   const remove = step("Remove", "remove", {
-    loses: "The copy gets no further changes, and a new mirror would send everything again. The volumes here stay, and are writable.",
+    loses: `The copy gets no further changes, and a new mirror would send everything again. The volumes here stay${role === "copy" && (!complete || state === "conflict") ? ", but may be incomplete or inconsistent" : ", and are writable"}.`,
     request: () => ["DELETE", route],
     done: `Removed mirror ${name}.`,
   });
@@ -80,6 +80,32 @@ function buttons({ name, role, state, peer, paused, interval, rate, last_complet
     text: `Stop the guests first. ${peer} gets the last changes and becomes the primary. The volumes here become read-only.`,
     isDangerous: true,
   });
+  const promote = step("Promote", "promote", {
+    text:
+      state === "conflict"
+        ? `Do this in the cluster with the better data, and fail back in the other.`
+        : `Do this only if ${peer} is gone. While it works, switch over there, which loses nothing.`,
+    fields: [
+      role === "copy" && {
+        name: "asIs",
+        label: "Keep the present content",
+        type: "checkbox",
+        hint: "For use after a restore of the metadata, or without a usable copy. Check the volumes in the guest afterwards.",
+      },
+    ],
+    loses: ({ asIs }) =>
+      role === "copy" && complete && !asIs
+        ? `The volumes here return to the newest complete copy. They lack everything that was written in ${peer} since ${utc(seconds(complete))} UTC, or here.`
+        : `The volumes here lack what has not arrived from ${peer}.`,
+    isDangerous: true,
+    request: ({ asIs }) => ["POST", `${route}/promote`, { force: true, as_is: asIs }],
+    command: ({ asIs }) => ["mirror promote", name, "--force", option("--as-is", asIs)],
+  });
+  const failBack = step("Fail back", "failback", {
+    text: `Do this only if ${peer} is the primary and has the better data. Stop the guests here first.`,
+    loses: `The volumes here get the content from ${peer}. Their present content stays only in snapshots named unsent-*.`,
+  });
+  if (state === "conflict") return menu(`mirror ${name}`, promote, failBack, remove);
   if (role === "copy") {
     const test = step("Test", "test", {
       text: "This makes writable clones of the newest complete copy, for a drill. The mirror goes on.",
@@ -87,14 +113,6 @@ function buttons({ name, role, state, peer, paused, interval, rate, last_complet
       request: values => ["POST", `${route}/test`, values],
       command: ({ suffix }) => ["mirror test", name, "--suffix", suffix],
       done: ({ volumes }) => `Created ${some(volumes)}.`,
-    });
-    const promote = step("Promote", "promote", {
-      text: `Do this only if ${peer} is gone. While it works, switch over there, which loses nothing.`,
-      loses: complete
-        ? `The volumes here lack everything that was written in ${peer} since ${utc(seconds(complete))} UTC.`
-        : "There is no complete copy yet.",
-      request: () => ["POST", `${route}/promote`, { force: true }],
-      command: () => ["mirror promote", name, "--force"],
     });
     return [state === "switching" ? switchOver : test, menu(`mirror ${name}`, promote, remove)];
   }
@@ -106,11 +124,7 @@ function buttons({ name, role, state, peer, paused, interval, rate, last_complet
   });
   const verb = paused ? "Resume" : "Pause";
   const pause = step(verb, verb.toLowerCase(), { request: () => ["PATCH", route, { paused: !paused }], done: `${verb}d mirror ${name}.` });
-  const failBack = step("Fail back", "failback", {
-    text: `Both clusters are primaries. Do this in the one whose content is outdated, after stopping its guests.`,
-    loses: `The volumes here get the content from ${peer}. Their present content stays only in snapshots named unsent-*.`,
-  });
-  return [step("Send now", "sync"), menu(`mirror ${name}`, change, pause, state === "conflict" ? failBack : switchOver, remove)];
+  return [step("Send now", "sync"), menu(`mirror ${name}`, change, pause, switchOver, remove)];
 }
 
 const COLUMNS = [
@@ -126,6 +140,7 @@ const COLUMNS = [
     "Transfer",
     ({ name, progress: own }) =>
       own ? [progress(`Transfer of ${name}`, own.done, own.total), note(`${bytes(own.done)} of ${bytes(own.total)}`)] : UNKNOWN,
+    ".usage",
   ],
   ["", buttons, ".actions"],
 ];

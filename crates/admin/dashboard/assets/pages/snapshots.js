@@ -1,7 +1,7 @@
 // A volume's snapshots and clones as a tree, its schedules, and the actions on them.
 
 import { operatorButton } from "../actions.js";
-import { now, path } from "../api.js";
+import { get, now, path } from "../api.js";
 import { show, use } from "../data.js";
 import { h } from "../dom.js";
 import { bytes, compareNames, count, namesOf, utc } from "../format.js";
@@ -28,10 +28,27 @@ export const snapshotButton = (volumes, subject) =>
     done: (_, { name }) => `Took snapshot ${name} of ${describe(volumes)}.`,
   }));
 
+/** A new schedule replaces the one with the same interval, and may keep fewer of its snapshots. */
+async function replacement(volumes) {
+  const confirm = describe(volumes);
+  if (volumes.length > 1) {
+    const text =
+      "Where a volume has a schedule with this interval, it is replaced. Its snapshots that the new one does not keep are deleted.";
+    return { confirm, loses: () => volumes.some(volume => volume.snapshots > 0) && text };
+  }
+  const { schedules } = await get(path`v2/volumes/${confirm}/snapshot-policy`);
+  const loses = ({ interval }) => {
+    const old = schedules.find(schedule => schedule.interval === parseInterval(interval));
+    return old && `This replaces the schedule that keeps ${old.retention}. Its snapshots that the new one does not keep are deleted.`;
+  };
+  return { confirm, loses };
+}
+
 export const scheduleButton = (volumes, subject) =>
-  operatorButton("Schedule snapshots", subject, () => ({
+  operatorButton("Schedule snapshots", subject, async () => ({
+    ...(await replacement(volumes)),
     title: `Schedule snapshots of ${describe(volumes)}`,
-    text: "This replaces a schedule with the same interval, and deletes its snapshots beyond the new number.",
+    text: "A volume can have one schedule for each interval.",
     fields: [
       intervalField(["15m", "1h", "6h", "1w"], "1d"),
       { name: "keep", label: "Keep", value: "7", hint: "A number of snapshots, or a policy such as 24h,14d,12mo." },
@@ -64,7 +81,7 @@ function scheduleLine(volume, { every: interval, retention }) {
   );
 }
 
-function snapshotButtons(volume, { name, created }) {
+function snapshotButtons(volume, { name, created, damaged }) {
   const [full, route] = [`${volume}@${name}`, path`volumes/${volume}/snapshots/${name}`];
   const clone = () => ({
     title: `Clone ${full}`,
@@ -78,7 +95,7 @@ function snapshotButtons(volume, { name, created }) {
   const rollBack = () => ({
     title: `Roll ${volume} back to ${name}`,
     text: "Stop the guest first. All snapshots stay, so take one now if you may want the present content again.",
-    loses: `Everything that was written to ${volume} since ${created} UTC is lost, unless a later snapshot has it.`,
+    loses: `Everything that was written to ${volume} since ${created} UTC is lost, unless a later snapshot has it.${damaged ? " This snapshot is damaged, so the volume will be too." : ""}`,
     confirm: volume,
     verb: "Roll back",
     request: () => ["POST", `${route}/rollback`],
@@ -155,7 +172,7 @@ function tree(volume, { snapshots, retained }, family) {
     volume.clone_of &&
     node(
       "snapshot",
-      /^\S+@\S+$/.test(volume.clone_of) ? volumeLink(volume.clone_of) : volume.clone_of,
+      !volume.base_deleted && /^\S+@\S+$/.test(volume.clone_of) ? volumeLink(volume.clone_of) : volume.clone_of,
       "the snapshot from which it was cloned",
     );
   return h("ul.tree", base ? h("li", base, h("ul", own)) : own);

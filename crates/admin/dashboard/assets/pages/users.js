@@ -7,7 +7,7 @@ import { notify } from "../dialogs.js";
 import { h } from "../dom.js";
 import { sentence } from "../format.js";
 import { send } from "../login.js";
-import { button, card, empty, facts, menu, relative, table } from "../ui.js";
+import { badge, button, card, empty, facts, menu, note, relative, table } from "../ui.js";
 
 const ROLES = [
   ["viewer", "Viewer: changes nothing"],
@@ -98,7 +98,13 @@ function ownAccount() {
 
 export function userCards() {
   const columns = [
-    ["User", user => h("b", user.name)],
+    [
+      "User",
+      user => [
+        h("b", user.name),
+        user.locked && [" ", badge("warn", "Locked"), note("The cluster password has changed, so set a new password.")],
+      ],
+    ],
     ["Role", user => sentence(user.role), ".half"],
     ["Added", user => relative(user.created), ".half"],
     ["", buttons, ".actions"],

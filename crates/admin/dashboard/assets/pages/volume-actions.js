@@ -19,6 +19,11 @@ export const instants = ({ length }) =>
 /** Leaves the page of a volume that has lost its name, unless the user has gone elsewhere meanwhile. */
 const leave = (name, address) => location.hash === path`#/volumes/${name}` && location.replace(address);
 
+function mirrorWarning(volumes) {
+  const mirrors = [...new Set(volumes.map(volume => volume.mirror).filter(Boolean))];
+  return mirrors.length > 0 && `Mirror ${some(mirrors)} then fails for all its volumes, so remove it first.`;
+}
+
 function parseReplicas(text) {
   const [norm, min] = text?.split(":").map(parseCount) ?? [];
   return { replicas: norm, min_replicas: min };
@@ -73,7 +78,7 @@ export const uploadButton = () =>
     ],
     verb: "Upload",
     run: async ({ name, file, raw }) => follow(await startUpload(name, file, raw)),
-    command: ({ name, file, raw }) => ["volume import", name, file.name ?? file, raw && ["--format", "raw"]],
+    command: ({ name, file, raw }) => ["volume import", name, file.name ?? file, "--new", raw && ["--format", "raw"]],
   }));
 
 export function resizeButton({ name }) {
@@ -96,11 +101,13 @@ export function resizeButton({ name }) {
   });
 }
 
-export const renameButton = ({ name }) =>
+export const renameButton = ({ name, mirror }) =>
   operatorButton("Rename", name, () => ({
     title: `Rename ${name}`,
     text: "Guests, keys and the patterns of backup schedules refer to a volume by its name, so check them afterwards.",
     fields: [{ name: "name", label: "New name", value: name }],
+    loses: mirrorWarning([{ mirror }]),
+    confirm: name,
     verb: "Rename",
     request: values => ["POST", path`volumes/${name}/rename`, values],
     command: values => ["volume rename", name, values.name],
@@ -148,6 +155,11 @@ export function detachButton({ name, owner, writer }) {
       force &&
       `The guest on ${writer.host} is fenced. It gets I/O errors at once, and loses what it has not yet written. Stop it first if you can.`,
     confirm: name,
+    async check() {
+      const current = await get(path`v2/volumes/${name}/attachment`);
+      if (current.owner !== owner || (current.writer && current.writer.client !== writer?.client))
+        throw new Error("Its owner or its writer has changed meanwhile, so nothing was done.");
+    },
     verb: force ? "Fence and detach" : "Detach",
     request: () => ["DELETE", path`volumes/${name}/attachment?force=${force}`],
     command: () => ["volume detach", name, option("--force", force)],
@@ -172,22 +184,31 @@ async function deletion(volumes) {
   const [snapshots, unsaved] = [sum(volumes, volume => volume.snapshots), volumes.filter(volume => volume.last_backup === null)];
   // Without the flag, the server refuses a volume that has got its first snapshot since this was read.
   const withSnapshots = new Set(namesOf(volumes.filter(volume => volume.snapshots > 0)));
-  const loses = [
-    `This deletes the content of ${some(namesOf(volumes))}${snapshots ? `, and ${count(snapshots, "snapshot")}` : ""}.`,
-    unsaved.length > 0 && `No backup of ${volumes.length > 1 ? `${unsaved.length} of them` : "it"} is on record.`,
-    kept
-      ? `You can undelete for ${duration(kept)}, unless the cluster needs the space.`
-      : "This cluster keeps no deleted volumes, so it cannot be undone.",
-  ];
+  const loses = ({ purge }) =>
+    [
+      `This deletes the content of ${some(namesOf(volumes))}${snapshots ? `, and ${count(snapshots, "snapshot")}` : ""}.`,
+      unsaved.length > 0
+        ? `No backup of ${volumes.length > 1 ? `${unsaved.length} of them` : "it"} is on record.`
+        : "If you rely on a backup, check that its target still has it.",
+      kept && !purge ? `You can undelete for ${duration(kept)}, unless the cluster needs the space.` : "This cannot be undone.",
+      mirrorWarning(volumes),
+    ]
+      .filter(Boolean)
+      .join(" ");
   return {
     title: `Delete ${describe(volumes)}`,
     text: "Clones and backups stay. A volume that is in use is not deleted.",
-    loses: loses.filter(Boolean).join(" "),
+    fields: [kept > 0 && { name: "purge", label: "Purge: free the space now", type: "checkbox" }],
+    loses,
+    isDangerous: true,
     confirm: describe(volumes),
     verb: "Delete",
     each: namesOf(volumes),
-    request: (_, name) => ["DELETE", path`volumes/${name}?with_snapshots=${withSnapshots.has(name)}`],
-    command: (_, name) => ["volume delete", name, option("--with-snapshots", withSnapshots.has(name))],
+    request: ({ purge = false }, name) => [
+      "DELETE",
+      path`volumes/${name}?with_snapshots=${withSnapshots.has(name)}&purge=${purge}&require_kept=${kept > 0 && !purge}`,
+    ],
+    command: ({ purge }, name) => ["volume delete", name, option("--purge", purge), option("--with-snapshots", withSnapshots.has(name))],
     next() {
       notify("good", `Deleted volume ${volumes[0].name}.`);
       leave(volumes[0].name, "#/volumes");

@@ -1,7 +1,7 @@
 // What the pages show about a volume in a few words.
 
 import { h } from "../dom.js";
-import { UNKNOWN, bytes } from "../format.js";
+import { UNKNOWN, bytes, number } from "../format.js";
 import { badge, bar, note, relative } from "../ui.js";
 
 /** The worst state comes first. */
@@ -14,6 +14,9 @@ export const HEALTH = {
   unknown: ["idle", "Unknown"],
   healthy: ["good", "Healthy"],
 };
+
+/** The age of a request that has had no answer. */
+export const stall = load => load?.stalled > 0 && badge("bad", `Stalled ${number(load.stalled)} s`);
 
 export function usage({ used, size, used_is_exact: isExact = true }) {
   if (used === null) return note(`${UNKNOWN} of ${bytes(size)}`);

@@ -11,7 +11,7 @@ import { connectButton } from "./connect.js";
 import { eventTable } from "./events.js";
 import { snapshotButton, snapshotCard } from "./snapshots.js";
 import { deleteButton, detachButton, flattenButton, limitButton, renameButton, resizeButton } from "./volume-actions.js";
-import { HEALTH, lastBackup, usage } from "./volume-cells.js";
+import { HEALTH, lastBackup, stall, usage } from "./volume-cells.js";
 
 const EVENTS_PER_PAGE = 8;
 const period = { range: "15m", choices: ["15m", "1h", "1d"] };
@@ -80,7 +80,7 @@ function draw(status, name, family) {
   return [
     h("div.page", problems(status, summary)),
     card(
-      stateBadge(HEALTH, summary.health),
+      [stateBadge(HEALTH, summary.health), " ", stall(summary.load)],
       buttons(volume),
       show(info, () => details(volume)),
     ),

@@ -9,7 +9,7 @@ import { parseList } from "../values.js";
 import { backUpButton } from "./backup-list.js";
 import { scheduleButton, snapshotButton } from "./snapshots.js";
 import { createButton, deleteButton, limitButton, uploadButton } from "./volume-actions.js";
-import { HEALTH, lastBackup, usage } from "./volume-cells.js";
+import { HEALTH, lastBackup, stall, usage } from "./volume-cells.js";
 
 const RANKS = Object.keys(HEALTH);
 
@@ -22,7 +22,7 @@ const ORDERS = {
   Used: volume => -(volume.used ?? -1),
   IOPS: volume => -iopsOf(volume),
   Throughput: volume => -throughputOf(volume),
-  Latency: volume => -(volume.load?.latency ?? -1),
+  Latency: volume => -Math.max(volume.load?.latency ?? -1, volume.load?.stalled ?? -1),
   "Last backup": volume => volume.last_backup ?? 0,
 };
 const SUBSETS = {
@@ -112,7 +112,7 @@ function volumeList(volumes) {
     ["Used", usage, ".half.usage"],
     ["IOPS", figure(volume => [number(iopsOf(volume)), volume.load.limited && note("limited")]), ".number"],
     ["Throughput", figure(volume => `${bytes(throughputOf(volume))}/s`), ".number"],
-    ["Latency", figure(({ load }) => (load.latency === null ? UNKNOWN : latency(load.latency))), ".number"],
+    ["Latency", figure(({ load }) => stall(load) || (load.latency === null ? UNKNOWN : latency(load.latency))), ".number"],
     ["Last backup", lastBackup, ".number"],
   ];
   // An action never reaches a volume that the search hides.

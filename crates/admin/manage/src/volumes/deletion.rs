@@ -1,7 +1,7 @@
 //! Deletes volumes. While the setting `volume.keep_deleted` is on, they can be restored until they are purged.
 
 use super::{Usage, VolumeFile, Volumes};
-use crate::{ErrorKind, Observer, Result};
+use crate::{ErrorKind, Result};
 use csnap_engine::ENGINES;
 use iscsi_cluster::store::refuse_if_lun;
 use session::ensure_as;
@@ -21,6 +21,8 @@ pub struct DeleteOptions {
     pub with_snapshots: bool,
     /// Frees the space at once, so that the volume cannot be restored.
     pub purge: bool,
+    /// Fails instead of deleting anything for good.
+    pub require_kept: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -63,7 +65,7 @@ impl Volumes<'_> {
 
     /// See [`DeleteOptions::with_snapshots`].
     pub fn delete_with_snapshots(&self, name: &str) -> Result<VolumeFile> {
-        Ok(self.delete_with(name, DeleteOptions { with_snapshots: true, purge: false })?.volume)
+        Ok(self.delete_with(name, DeleteOptions { with_snapshots: true, ..DeleteOptions::default() })?.volume)
     }
 
     /// Like [`Self::delete`], and tells whether the volume can be restored.
@@ -74,7 +76,19 @@ impl Volumes<'_> {
             let with_snapshots =
                 options.with_snapshots || volumes::backups::has_only_internal_snapshots(link, volume.ino)?;
             let period = if options.purge { None } else { deleted::period(link)? };
-            if period.is_some() && keep(link, &volume, with_snapshots, self.0.observer())? {
+            let accept_loss = |why: String| {
+                ensure_as!(
+                    InUse,
+                    !options.require_kept,
+                    "{why}; nothing was deleted. To delete it for good, choose `purge`"
+                );
+                self.0.observer().warn(&why);
+                Ok(())
+            };
+            if period.is_none() && options.require_kept {
+                accept_loss(format!("volume `{name}` would not be kept; see the setting `volume.keep_deleted`"))?;
+            }
+            if period.is_some() && keep(link, &volume, with_snapshots, &accept_loss)? {
                 return Ok(Deleted { volume, kept_for: period });
             }
             match with_snapshots {
@@ -160,17 +174,22 @@ fn check_unused(link: &mut Link, name: &str) -> anyhow::Result<()> {
 }
 
 /// Deletes a volume so that it can be restored. Returns false if it can only be deleted for good.
-fn keep(link: &mut Link, file: &VolumeFile, with_snapshots: bool, observer: &dyn Observer) -> anyhow::Result<bool> {
+fn keep(
+    link: &mut Link,
+    file: &VolumeFile,
+    with_snapshots: bool,
+    accept_loss: &dyn Fn(String) -> anyhow::Result<()>,
+) -> anyhow::Result<bool> {
     let (name, marks) = (&file.name, volumes::marks(link, file.ino)?);
     // A csnap store finds its origin and its clones among the volumes.
     if marks.clone.is_some() {
-        observer.warn(&format!("volume `{name}` is a csnap clone, so it cannot be undeleted"));
+        accept_loss(format!("volume `{name}` is a csnap clone, so it cannot be undeleted"))?;
         return Ok(false);
     } else if !with_snapshots {
         snapshots::check_no_snapshots(ENGINES, link, file, "delete")?;
     } else if marks.origin.is_some() {
+        accept_loss(format!("volume `{name}` uses csnap, so its snapshots cannot be undeleted"))?;
         delete_history(ENGINES, link, file, &check_unused)?;
-        observer.warn(&format!("volume `{name}` uses csnap, so its snapshots cannot be undeleted"));
     } else {
         let snapshots = native::list(link, file.ino)?.snapshots.into_iter().map(|listed| listed.snapshot);
         snapshots
@@ -182,7 +201,7 @@ fn keep(link: &mut Link, file: &VolumeFile, with_snapshots: bool, observer: &dyn
     match deleted::keep(link, file) {
         // Deleting must work when a quota or the memory for metadata is used up.
         Err(e) if ErrorKind::of(&e) == ErrorKind::NoSpace => {
-            observer.warn(&format!("volume `{name}` cannot be kept, so it cannot be undeleted: {e:#}"));
+            accept_loss(format!("volume `{name}` cannot be kept, so it cannot be undeleted: {e:#}"))?;
             Ok(false)
         }
         result => result.map(|()| true),

@@ -39,11 +39,11 @@ pub(super) fn import_pipe(
     cluster: &Cluster,
     name: &str,
     (pipe, source): (PipeReader, &str),
-    format: Option<Format>,
+    options: &ImportOptions,
     settings: &Settings,
 ) -> Result<(), Error> {
     let path = format!("/proc/self/fd/{}", pipe.as_raw_fd());
-    let imported = cluster.volumes().import(name, path.as_ref(), &ImportOptions { format, member: None }, settings);
+    let imported = cluster.volumes().import(name, path.as_ref(), options, settings);
     imported.map(drop).map_err(|e| Error::of(e.kind(), format!("{e:#}").replace(&format!("`{path}`"), source)))
 }
 
@@ -52,15 +52,18 @@ pub fn start(
     (Path(at), Body(new), retry): (Path<InVolume>, Body<NewImport>, Retry),
 ) -> Result<Accepted, Error> {
     let (settings, name) = (with_key(Settings::default(), &new.encryption_key)?, at.volume.0.clone());
-    let (reader, pipe) = UploadPipe::new(new.length.get())?;
+    let (reader, pipe) = UploadPipe::new(new.length.get(), &call.caller.login)?;
     let (monitor, pipe) = (call.monitor.clone(), Arc::new(pipe));
     monitor.upload.get_or_init(|| pipe.clone());
     monitor.cancel_after(IDLE_LIMIT);
     operations::start(call, (MANAGE, Some(at.volume)), retry, move |cluster| {
-        if cluster.volumes().state(&name)?.is_some() {
-            return Err(Error::of(ErrorKind::Exists, format!("volume `{name}` already exists; choose another name")));
-        }
-        let result = import_pipe(cluster, &name, (reader, "the image"), new.raw.then_some(Format::Raw), &settings);
+        let options = ImportOptions {
+            format: new.raw.then_some(Format::Raw),
+            member: None,
+            must_be_new: true,
+            is_untrusted: true,
+        };
+        let result = import_pipe(cluster, &name, (reader, "the image"), &options, &settings);
         pipe.close();
         result.map(|()| Vec::new()).map_err(|e| match monitor.is_overdue() {
             true => {
@@ -85,6 +88,12 @@ pub fn append(
     let entry = operations::find(&call, &at.id)?;
     let pipe = entry.monitor.upload.get().cloned();
     let pipe = pipe.ok_or_else(|| Error::not_found(format!("operation {} is not an import", entry.id)))?;
+    if pipe.sender != call.caller.login {
+        return Err(Error::of(
+            ErrorKind::PermissionDenied,
+            "only the user or token that has begun an import can send its data",
+        ));
+    }
     let receive = move |body: &mut dyn Read| {
         let on_data = |is_complete| match is_complete {
             true => entry.monitor.clear_deadline(),

@@ -50,8 +50,6 @@ pub struct Key {
     rights: Option<Vec<&'static str>>,
     /// When it was issued, or first used.
     since: Time,
-    /// Always false, because the cluster does not list a key once it is revoked.
-    revoked: bool,
 }
 
 impl From<KeyRecord> for Key {
@@ -64,7 +62,6 @@ impl From<KeyRecord> for Key {
             directories: scope.map(|scope| texts(scope.directory_patterns().collect())),
             rights: scope.map(|scope| scope.rights.names()),
             since: Time(since),
-            revoked: false,
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::{Call, Error};
 use http_server::Response;
 use manage::ErrorKind;
 use manage::snapshots::Selection;
-use manage::volumes::{ExportOptions, Format, Settings};
+use manage::volumes::{ExportOptions, Format, ImportOptions, Settings};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::fs::File;
@@ -69,7 +69,8 @@ pub fn import(
     let settings = with_key(Settings::default(), &how.encryption_key)?;
     upload(call, move |call, body| {
         let ((reader, mut writer), name) = (io::pipe()?, &at.volume);
-        let run = || import_pipe(&call.cluster, name, (reader, "the body"), Some(Format::Raw), &settings);
+        let options = ImportOptions { format: Some(Format::Raw), ..ImportOptions::default() };
+        let run = || import_pipe(&call.cluster, name, (reader, "the body"), &options, &settings);
         thread::scope(|scope| {
             let import = thread::Builder::new().name("import".into()).spawn_scoped(scope, run)?;
             let broken = io::copy(body, &mut writer).err().filter(|e| e.kind() != io::ErrorKind::BrokenPipe);

@@ -268,15 +268,19 @@ pub struct Deletion {
     /// Frees the space now, so that the volume cannot be restored.
     #[serde(default)]
     purge: bool,
+    /// Refuses a deletion that could not be undone, as that of a csnap clone.
+    #[serde(default)]
+    require_kept: bool,
 }
 
 pub fn delete(call: Call, (Path(at), Query(how)): (Path<InVolume>, Query<Deletion>)) -> Result<(), Error> {
     if how.with_snapshots {
         call.caller.require(crate::routes::MANAGE_AND_SNAPSHOT, None)?;
     }
-    call.cluster
-        .volumes()
-        .delete_with(&at.volume, DeleteOptions { with_snapshots: how.with_snapshots, purge: how.purge })?;
+    call.cluster.volumes().delete_with(
+        &at.volume,
+        DeleteOptions { with_snapshots: how.with_snapshots, purge: how.purge, require_kept: how.require_kept },
+    )?;
     Ok(())
 }
 

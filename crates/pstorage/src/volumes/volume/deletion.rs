@@ -80,7 +80,7 @@ pub fn delete(cluster: &Cluster, a: &Delete) -> Result<Outcome> {
         });
     }
     let Deleted { volume, kept_for } =
-        match cluster.volumes().delete_with(name, DeleteOptions { with_snapshots, purge }) {
+        match cluster.volumes().delete_with(name, DeleteOptions { with_snapshots, purge, require_kept: false }) {
             Err(e) if e.is_due_to_snapshots() && !with_snapshots => {
                 return Err(e.kind().error(format!("{e:#}. To delete them with the volume, add --with-snapshots")));
             }

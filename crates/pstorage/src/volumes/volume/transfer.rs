@@ -42,6 +42,9 @@ pub struct Import {
     /// The file to import from an archive that has several disks.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     member: Option<String>,
+    /// Refuse a volume that exists, instead of replacing its content.
+    #[arg(long)]
+    new: bool,
     /// Do not show a progress bar.
     #[arg(short, long)]
     quiet: bool,
@@ -129,8 +132,10 @@ fn open_stdout() -> Result<File> {
 pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
     // Each file from an archive stays open.
     host::open_files::raise_limit();
-    let (cluster, options) =
-        (Terminal::default().quiet(a.quiet).manage(at), ImportOptions { format: a.format, member: a.member.clone() });
+    let (cluster, options) = (
+        Terminal::default().quiet(a.quiet).manage(at),
+        ImportOptions { format: a.format, member: a.member.clone(), must_be_new: a.new, is_untrusted: false },
+    );
     let Imported { volume, image_size } = cluster.volumes().import(&a.name, &a.file, &options, &a.settings.parse()?)?;
     let (image, total) = (units::bytes(image_size), units::bytes(volume.size));
     Ok(Outcome::of(

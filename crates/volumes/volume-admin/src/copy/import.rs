@@ -29,6 +29,10 @@ pub struct ImportOptions {
     pub format: Option<Format>,
     /// The file to import from an archive that has several disks.
     pub member: Option<String>,
+    /// Refuses a volume that exists.
+    pub must_be_new: bool,
+    /// See [`Options::is_untrusted`].
+    pub is_untrusted: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -71,7 +75,7 @@ pub fn import(
     let failed = || format!("cannot import `{}`", path.display());
     let input = Input::open(path).with_context(failed)?;
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("import {name}"))?.with_local(true);
-    let (mut file, old_size) = prepare(engines, &mut link, name, configure)?;
+    let (mut file, old_size) = prepare(engines, &mut link, name, options.must_be_new, configure)?;
     let (mut link, size) = fill(engines, link, &mut file, old_size.unwrap_or(0), input, options, observer)
         .map_err(|e| kind_of(&e).error(format!("{}: {e:#}; {}", failed(), aftermath(&e, old_size.is_some()))))?;
     match old_size {
@@ -103,9 +107,16 @@ fn aftermath(error: &anyhow::Error, has_old_content: bool) -> &'static str {
 }
 
 /// Returns a file without a name for the new content, and the size of the volume that it will replace.
-fn prepare(engines: Engines, link: &mut Link, name: &str, configure: Configure) -> Result<(VolumeFile, Option<u64>)> {
+fn prepare(
+    engines: Engines,
+    link: &mut Link,
+    name: &str,
+    must_be_new: bool,
+    configure: Configure,
+) -> Result<(VolumeFile, Option<u64>)> {
     volume::check_name(name)?;
     let (file, old_size) = if volumes::find(link, name)?.is_some() {
+        ensure_as!(Exists, !must_be_new, "volume `{name}` already exists; choose another name");
         let old = volumes::get_for_change(link, name)?;
         (replacement::prepare(engines, link, &old)?, Some(old.size))
     } else {
@@ -127,7 +138,8 @@ fn fill(
 ) -> Result<(Link, u64)> {
     observer.enable_cancellation()?;
     let progress = ImageProgress(observer);
-    let options = Options { format: options.format, member: options.member.as_deref() };
+    let options =
+        Options { format: options.format, member: options.member.as_deref(), is_untrusted: options.is_untrusted };
     let disk = keep_session(&mut link, || input.examine(options, &progress))?;
     // Ctrl-C also ends `qemu-img`, whose failure then says nothing about the image.
     observer.check_cancelled()?;
