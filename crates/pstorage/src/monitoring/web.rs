@@ -149,7 +149,15 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 
 pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     match &a.command {
-        Some(Command::Expose(expose)) => expose.run(at),
+        Some(Command::Expose(expose)) => {
+            // Ignoring an address here would expose the dashboard on all of them.
+            let has_options = a.listen.address != host_setup::host_config::DASHBOARD_ADDRESS || a.tls_cert.is_some();
+            ensure!(
+                !has_options,
+                "options before `expose` are for the main port; put --listen and --tls-cert after it"
+            );
+            expose.run(at)
+        }
         Some(Command::Certificate { json }) => expose::print_certificate(at, *json),
         Some(Command::User { command, json }) => user::run(at, command, *json),
         Some(Command::Token { command, json }) => token::run(at, command, *json),

@@ -35,6 +35,7 @@ fn open_and_finalize(archive: &str) -> Result<()> {
                 "{status}"
             );
             c.refused("metadata accept-loss --all", "pstorage upgrade finalize")?;
+            c.refused("web certificate", "pstorage upgrade finalize")?;
             ensure!(c.json("upgrade status")?["can_finalize"] == true);
             c.stop("cs1")?;
             c.wait_status("the server to be down", |s| warning(s, "cs-unreachable").is_some())?;

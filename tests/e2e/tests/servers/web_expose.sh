@@ -31,6 +31,7 @@ serves 200 ca.crt 192.0.2.1:2443/
 grep 'Logging in needs JavaScript' body
 
 # A wrong setting leaves the previous one.
+fails 'options before' on a web --listen 192.0.2.1 expose
 fails 'invalid name' on a web expose --name https://a.example.org
 fails 'no unencrypted private key' on a web expose --tls-cert ca.crt --tls-key ca.crt
 fails 'choose another port' on a web expose --listen 192.0.2.1:8443
