@@ -36,7 +36,7 @@ fn a_viewer_changes_nothing_and_markup_stays_text() -> Result<()> {
     if !can_run() {
         return Ok(());
     }
-    let (mut c, _peer, _initiator) = cluster::full("roles")?;
+    let (mut c, _peer) = cluster::full("roles")?;
     let mut b = cluster::browse(&c)?;
     cluster::add_disk(&mut c, 7, MARKUP)?;
     c.sh(&format!("mkdir -p '{MARKUP}'; echo secret | pstorage backup target add odd \"$PWD\"/'{MARKUP}' -P"))?;

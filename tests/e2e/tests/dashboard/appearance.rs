@@ -61,7 +61,7 @@ fn capture_pages(b: &mut Browser, state: &str) -> Result<()> {
 #[test]
 #[ignore = "takes minutes, and downloads axe-core"]
 fn every_page_is_accessible_and_fits_its_screen() -> Result<()> {
-    let (mut c, peer, _initiator) = cluster::full("appearance")?;
+    let (mut c, peer) = cluster::full("appearance")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock --owner host1")?;
     for (volume, iops) in [("db", 240), ("web1", 40), ("web2", 15)] {
         cluster::start_guest(&mut c, volume, iops)?;
@@ -80,7 +80,8 @@ fn every_page_is_accessible_and_fits_its_screen() -> Result<()> {
     b.go("overview")?;
     b.shows(&["safe? Yes All", "available? Yes", "next? Nothing"])?;
     b.wait("[...document.querySelectorAll('.three figcaption b')].every(figure => parseFloat(figure.innerText) > 0)")?;
-    capture_pages(&mut b, "healthy")?;
+    b.go("iscsi").and_then(|()| b.shows(&["pstorage:initiator1 from 127."]))?;
+capture_pages(&mut b, "healthy")?;
     b.go("volumes")?;
     ["Select: web1", "Select: web2", "Delete: selected volumes"].into_iter().try_for_each(|name| b.click(name))?;
     b.confirm("web1, web2", "2 volumes")?;

@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
-use testkit::block_client::IscsiClient;
+use std::time::Duration;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::multipath::{Action, Commands, Paths};
 use testkit::process::wait_until;
@@ -25,7 +25,7 @@ pub const PAGES: [(&str, &[&str]); 17] = [
     ("backups", &["nightly", "nas"]),
     ("backups/nas", &["nas"]),
     ("mirrors", &["sends to west", "Paired"]),
-    ("iscsi", &["pstorage:initiator1 from 127.", "Write exclusive, registrants only", "key 0xa1"]),
+    ("iscsi", &["pstorage:initiator1", "Write exclusive, registrants only", "key 0xa1"]),
     ("ha", &["postgres", "Running", "ahead of"]),
     ("jobs", &["replicate", "Scrubbing", "% done"]),
     ("events", &["cs-started", "volume-snapshot"]),
@@ -73,9 +73,8 @@ pub fn small(test: &str) -> Result<ManualCluster> {
     Ok(c)
 }
 
-/// Three hosts with two disks each, and something to show on every page. It comes with its mirror peer, and with an
-/// initiator that holds a reservation.
-pub fn full(test: &str) -> Result<(ManualCluster, ManualCluster, IscsiClient)> {
+/// Three hosts with two disks each, and something to show on every page. It comes with its mirror peer.
+pub fn full(test: &str) -> Result<(ManualCluster, ManualCluster)> {
     let (mut c, mut peer) = (with_metadata_server(test, "3:2")?, small(&format!("{test}-peer"))?);
     (2..=3).try_for_each(|n| c.add_mds(n, ""))?;
     (1..=6).try_for_each(|n| add_disk(&mut c, n, &format!("host{}", n.div_ceil(2))))?;
@@ -83,6 +82,8 @@ pub fn full(test: &str) -> Result<(ManualCluster, ManualCluster, IscsiClient)> {
     let mut initiator = Paths::new(&mut c)?.connect("initiator1", 0)?;
     initiator.change(0, Action::Register(0xa1))?;
     initiator.change(0xa1, Action::Reserve)?;
+// The target would end an idle session.
+std::thread::spawn(move || { while initiator.write(0, &[1; 512]).is_ok() { std::thread::sleep(Duration::from_secs(1)); } });
     c.spawn_command("scheduler", c.command("backup scheduler"))?;
     [&mut c, &mut peer].into_iter().try_for_each(start_mirror_service)?;
     c.ok(&format!("mirror peer add west {}", peer.ok("mirror peer token east --volumes *")?.trim()))?;
@@ -91,7 +92,7 @@ pub fn full(test: &str) -> Result<(ManualCluster, ManualCluster, IscsiClient)> {
     for (user, role) in [("admin", "administrator"), ("helpdesk", "viewer")] {
         c.sh(&format!("echo {PASSWORD} | pstorage web user add {user} --role {role}"))?;
     }
-    Ok((c, peer, initiator))
+    Ok((c, peer))
 }
 
 /// Adds chunk server `csN`, which gets the id 1024 + N. Each two share an address.

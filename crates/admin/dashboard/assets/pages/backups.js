@@ -21,7 +21,11 @@ function targetAction(old, existing) {
     title: old.name ? `Replace the credentials of ${old.name}` : "Add a backup target",
     fields: [
       !old.name && { name: "name", label: "Name" },
-      !old.name && { name: "location", label: "Location", hint: "`s3:https://HOST/BUCKET`, or a directory that all hosts have mounted." },
+      !old.name && {
+        name: "location",
+        label: "Location",
+        hint: "`s3:https://HOST/BUCKET`, or a directory that all hosts have mounted. Only root can add a directory, with the command below.",
+      },
       { name: "key", label: "Access key ID", when: isS3, hint: "The command takes it from `AWS_ACCESS_KEY_ID`." },
       {
         name: "secret",

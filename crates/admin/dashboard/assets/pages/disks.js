@@ -4,7 +4,7 @@ import { adminButton, perform } from "../actions.js";
 import { get, path } from "../api.js";
 import { h } from "../dom.js";
 import { UNKNOWN, bytes, count, latency, number, rates, sentence } from "../format.js";
-import { alert, badge, bar, menu, message, note, stateBadge, table, usageTone } from "../ui.js";
+import { alert, badge, bar, message, note, stateBadge, table, usageTone } from "../ui.js";
 
 const DISK_STATES = {
   active: ["good", "Active"],
@@ -23,8 +23,8 @@ function devices(disk) {
   return disk.devices.length ? disk.devices.map(device => h("div", describe(device))) : UNKNOWN;
 }
 
-const smartHealth = ({ health, reason }) =>
-  health === "unknown" ? h("span.muted", { title: reason }, "Unknown") : [stateBadge(SMART, health), reason && note(message(reason))];
+const smartHealth = ({ health, reason, devices }) =>
+  health === "unknown" && !devices.length ? UNKNOWN : [stateBadge(SMART, health), reason && note(message(reason))];
 
 function diskState({ state, alive, last_error: error, integrity }) {
   const shown = state === "failed" && /no space|no free map leaves/i.test(error) ? "full" : state;
@@ -41,7 +41,7 @@ function diskState({ state, alive, last_error: error, integrity }) {
 function diskUsage({ alive, allocated, free }) {
   if (!alive) return UNKNOWN;
   const share = allocated / Math.max(allocated + free, 1);
-  return [bar([[usageTone(share), share]]), note(`${bytes(allocated)} used, ${bytes(free)} free`)];
+  return [bar([[usageTone(share), share]]), note(`${bytes(allocated)} of ${bytes(allocated + free)}`)];
 }
 
 /** A server that does not respond has only old figures. */
@@ -137,17 +137,17 @@ function diskButtons(host, { id, state, replicas }) {
       sequel,
     });
   if (state === "releasing") return adminButton("Keep", subject, keep);
-  return menu(subject, adminButton("Replace", subject, replace), adminButton("Remove", subject, remove, ".destroy"));
+  return [adminButton("Replace", subject, replace), adminButton("Remove", subject, remove, ".destroy")];
 }
 
 /** Each server has its `disk`. */
 export function diskTable(host, servers) {
   const columns = [
-    ["Disk", server => [h("b", server.id), note(`tier ${server.site.tier}, ${count(server.replicas, "replica")}`)]],
+    ["Disk", server => [h("b", `Disk ${server.id}`), note(`tier ${server.site.tier}, ${count(server.replicas, "replica")}`)]],
     ["Device", server => devices(server.disk), ".half"],
     ["State", diskState, ".state"],
     ["SMART", server => smartHealth(server.disk), ".half"],
-    ["Space", diskUsage, ".wide"],
+    ["Space", diskUsage, ".wide.half"],
     ["Latency", diskLoad, ".half"],
     ["", server => diskButtons(host, server), ".actions"],
   ];

@@ -23,7 +23,7 @@ const view = { host: "" };
 
 function metadataRole({ id, alive, leader, leaving, voter, usage }) {
   const role = leaving ? "Leaving" : leader ? "Leader" : voter ? "Follower" : "Non-voter";
-  const figures = alive && usage ? `, ${bytes(usage.memory)}, up ${duration(usage.up)}` : "";
+  const figures = alive && usage ? `, up ${duration(usage.up)}` : "";
   return h("div", alive ? role : badge("bad", "Not responding"), note(`server ${id}${figures}`));
 }
 

@@ -128,7 +128,7 @@ export function targetButtons(target, nodes) {
   return [
     operatorButton("Add LUN", name, addLun(target)),
     operatorButton("Add portal", name, addPortal(target, nodes)),
-    !target.started && operatorButton("Start", name, start),
+    !target.started && target.ports.some(port => port.managed) && operatorButton("Start", name, start),
     menu(name, rare),
   ];
 }

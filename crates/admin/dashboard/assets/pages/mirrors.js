@@ -128,7 +128,7 @@ function buttons({ name, role, state, peer, paused, interval, rate, last_complet
 }
 
 const COLUMNS = [
-  ["Mirror", mirror => [h("b", mirror.name), note(some(mirror.volumes, 3))]],
+  ["Mirror", mirror => [h("b", mirror.name), mirror.volumes.join() !== mirror.name && note(some(mirror.volumes, 3))]],
   ["State", mirror => stateBadge(STATES, mirror.state), ".state"],
   ["This cluster", ({ role, peer }) => [sentence(role), note(role === "copy" ? `receives from ${peer}` : `sends to ${peer}`)], ".half"],
   [

@@ -2,9 +2,9 @@
 
 import { adminButton } from "../actions.js";
 import { list, path } from "../api.js";
-import { show, useList } from "../data.js";
+import { show, use } from "../data.js";
 import { h } from "../dom.js";
-import { badge, card, message, note, relative, table } from "../ui.js";
+import { alert, badge, card, message, note, relative, table } from "../ui.js";
 import { option, parseList, requireNew } from "../values.js";
 
 const THRESHOLDS = { warning: "Warnings and worse", critical: "Only critical problems" };
@@ -99,7 +99,12 @@ export function notificationCard() {
     ["Last notification", delivery, ".half"],
     ["", buttons, ".actions"],
   ];
-  const draw = all =>
-    table("Channels", columns, all, "Add a channel to get a webhook or an e-mail when the health changes or a backup is overdue.");
-  return card("Notification channels", adminButton("Add channel", null, add, ".primary"), show(useList("notification-channels"), draw));
+  const draw = ({ items: all, warnings }) => [
+    h(
+      "div.page",
+      warnings.map(warning => alert("warn", warning)),
+    ),
+    table("Channels", columns, all, "Add a channel to get a webhook or an e-mail when the health changes or a backup is overdue."),
+  ];
+  return card("Notification channels", adminButton("Add channel", null, add, ".primary"), show(use("v2/notification-channels"), draw));
 }

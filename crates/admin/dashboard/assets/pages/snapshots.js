@@ -12,6 +12,8 @@ import { HEALTH } from "./volume-cells.js";
 
 const SNAPSHOTS_PER_PAGE = 8;
 const CLONES_PER_PAGE = 8;
+/** The snapshots from which the next backup or transfer takes the changes. */
+const INTERNAL = /^pstorage-(backup|mirror)\./;
 
 export const snapshotButton = (volumes, subject) =>
   operatorButton("Snapshot", subject, () => ({
@@ -154,19 +156,19 @@ function tree(volume, { snapshots, retained }, family) {
     const detail = [`${own.created} UTC`, own.used !== null && `uses ${bytes(own.used)}`, own.schedule && "scheduled"]
       .filter(Boolean)
       .join(" · ");
-    const buttons = !isDeleted && snapshotButtons(volume.name, own);
+    const keeper = own.name.match(INTERNAL)?.[1];
+    const label = keeper
+      ? h("span.muted", { title: own.name }, keeper === "backup" ? "Kept for the next backup" : "Kept for the mirror")
+      : h("b", own.name);
+    const buttons = !isDeleted && !keeper && snapshotButtons(volume.name, own);
     return h(
       "li",
       { id: `snapshot-${own.uuid}` },
-      node("snapshot", [h("b", own.name), marks.map(mark => mark && [" ", mark])], detail, buttons),
+      node("snapshot", [label, marks.map(mark => mark && [" ", mark])], detail, buttons),
       clones(own.name, own.clones),
     );
   };
-  const root = node(
-    "volumes",
-    h("b", volume.name),
-    snapshots.length ? count(snapshots.length, "snapshot") : "This volume has no snapshots.",
-  );
+  const root = node("volumes", h("b", volume.name), volume.snapshots ? count(volume.snapshots, "snapshot") : "no snapshots");
   const own = h("li", root, branch("snapshots", [...snapshots.toReversed(), ...retained], SNAPSHOTS_PER_PAGE, snapshot));
   const base =
     volume.clone_of &&

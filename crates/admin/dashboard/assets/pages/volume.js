@@ -11,12 +11,13 @@ import { connectButton } from "./connect.js";
 import { eventTable } from "./events.js";
 import { snapshotButton, snapshotCard } from "./snapshots.js";
 import { deleteButton, detachButton, flattenButton, limitButton, renameButton, resizeButton } from "./volume-actions.js";
-import { HEALTH, lastBackup, stall, usage } from "./volume-cells.js";
+import { HEALTH, clientName, lastBackup, stall, usage } from "./volume-cells.js";
 
 const EVENTS_PER_PAGE = 8;
 const period = { range: "15m", choices: ["15m", "1h", "1d"] };
 
-const user = ({ client, responding }) => h("div", client || "unknown client", !responding && [" ", badge("bad", "Not responding")]);
+const user = ({ client, responding }) =>
+  h("div", { title: client }, clientName(client), !responding && [" ", badge("bad", "Not responding")]);
 
 function details(volume) {
   const limits = [volume.iops_limit && `${number(volume.iops_limit)} IOPS`, volume.bandwidth_limit && `${bytes(volume.bandwidth_limit)}/s`];
@@ -24,7 +25,7 @@ function details(volume) {
   return facts([
     ["Used", usage(volume)],
     ["Access", sentence(volume.access)],
-    ["Owner", volume.owner && [volume.owner, migration, note(`since ${volume.owner_since} UTC`)]],
+    ["Owner", volume.owner && [volume.owner, migration, note(["attached ", relative(volume.owner_since)])]],
     ["In use by", volume.attached ? volume.open_by.map(user) : "No client"],
     ["Replicas", [volume.replicas, note(`a write needs ${volume.min_replicas}`)]],
     ["Erasure coding", volume.encoding && [volume.encoding, note(`after ${duration(volume.encode_after)} without a write`)]],

@@ -9,7 +9,7 @@ import { parseList } from "../values.js";
 import { backUpButton } from "./backup-list.js";
 import { scheduleButton, snapshotButton } from "./snapshots.js";
 import { createButton, deleteButton, limitButton, uploadButton } from "./volume-actions.js";
-import { HEALTH, lastBackup, stall, usage } from "./volume-cells.js";
+import { HEALTH, clientName, lastBackup, stall, usage } from "./volume-cells.js";
 
 const RANKS = Object.keys(HEALTH);
 
@@ -45,15 +45,7 @@ export const volumeTabs = current =>
 
 function owner({ owner, open_by: users }) {
   if (!users.length) return owner ? [owner, note("not in use")] : h("span.muted", "Not in use");
-  return [
-    owner,
-    (owner ? note : String)(
-      some(
-        users.map(user => user || "unknown client"),
-        1,
-      ),
-    ),
-  ];
+  return [owner, (owner ? note : String)(some([...new Set(users.map(clientName))], 1))];
 }
 
 function relations({ clone_of: base, snapshots, mirror }) {
@@ -108,21 +100,24 @@ function volumeList(volumes) {
     canSelect && ["Select", volume => checkbox(`Select: ${volume.name}`, [volume]), ".select", checkbox("Select all that match", shown)],
     ["Volume", volume => [h("b", volumeLink(volume.name)), relations(volume)], ".name"],
     ["Health", volume => h("span", { title: volume.health_reason }, stateBadge(HEALTH, volume.health)), ".state"],
-    ["Owner", owner, ".half"],
-    ["Used", usage, ".half.usage"],
+    ["Owner", owner],
+    ["Used", usage, ".usage"],
     ["IOPS", figure(volume => [number(iopsOf(volume)), volume.load.limited && note("limited")]), ".number"],
-    ["Throughput", figure(volume => `${bytes(throughputOf(volume))}/s`), ".number"],
+    ["Throughput", figure(volume => `${bytes(throughputOf(volume))}/s`), ".number.rate"],
     ["Latency", figure(({ load }) => stall(load) || (load.latency === null ? UNKNOWN : latency(load.latency))), ".number"],
-    ["Last backup", lastBackup, ".number"],
+    ["Last backup", lastBackup, ".number.backup"],
   ];
   // An action never reaches a volume that the search hides.
   const chosen = shown.filter(volume => selected.has(volume.name));
   return [
-    table(
-      "Volumes",
-      columns.filter(Boolean).map(sortable),
-      shown,
-      volumes.length ? "No volume matches." : "There are no volumes yet. Create one, or upload an image.",
+    h(
+      "div.volumes",
+      table(
+        "Volumes",
+        columns.filter(Boolean).map(sortable),
+        shown,
+        volumes.length ? "No volume matches." : "There are no volumes yet. Create one, or upload an image.",
+      ),
     ),
     canSelect && chosen.length > 0 && selectionBar(chosen),
   ];

@@ -130,7 +130,7 @@ fn only<T>(mut all: impl Iterator<Item = T>) -> Option<T> {
 fn merge_by_address(all: &mut Vec<Machine>, other: Machine) {
     let shares_address = |machine: &&mut Machine| {
         let mut addresses = machine.host.cs.iter().filter_map(|cs| ip_of(&cs.addr));
-        addresses.any(|ip| !ip.is_loopback() && other.host.addresses.contains(&ip))
+        addresses.any(|ip| other.host.addresses.contains(&ip))
     };
     let Some(machine) = only(all.iter_mut().filter(shares_address)) else { return all.push(other) };
     machine.nodes.extend(other.nodes);
