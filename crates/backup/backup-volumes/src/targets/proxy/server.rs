@@ -13,16 +13,18 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use session::cluster::ClusterSpec;
 use session::observer::Unattended;
 use session::service_user::Account;
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown, chroot};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 /// As many as a dashboard has queries, actions and operations.
-const CONNECTIONS_MAX: usize = 16;
+const TARGET_CONNECTIONS_MAX: usize = 16;
+const CONNECTIONS_MAX: usize = 32 * TARGET_CONNECTIONS_MAX;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The parts of a repository that backing up and pruning change.
 const WRITABLE: [&str; 4] = ["data", "index", "locks", "snapshots"];
@@ -50,24 +52,42 @@ pub fn serve_directories(at: &ClusterSpec) -> Result<()> {
     Ok(())
 }
 
+/// Counts the connections of each target. A file server that hangs keeps its threads, and must not use up those of other targets.
+#[derive(Default)]
+struct Slots(Mutex<BTreeMap<String, Arc<()>>>);
+
+impl Slots {
+    /// Dropping the result frees the slot.
+    fn acquire(&self, target: &str) -> Result<Arc<()>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, slot| Arc::strong_count(slot) > 1);
+        let slot = all.entry(target.into()).or_default();
+        if Arc::strong_count(slot) > TARGET_CONNECTIONS_MAX {
+            bail!("{TARGET_CONNECTIONS_MAX} earlier requests are still waiting for the directory; check its mount");
+        }
+        Ok(slot.clone())
+    }
+}
+
 fn accept(listener: &UnixListener, at: &ClusterSpec, user: Account) {
     let mut threads: Vec<JoinHandle<_>> = Vec::new();
+    let slots = Arc::new(Slots::default());
     for stream in listener.incoming() {
         let Ok(stream) = stream.inspect_err(|_| std::thread::sleep(ACCEPT_RETRY_DELAY)) else { continue };
         threads.retain(|thread| !thread.is_finished());
         if threads.len() < CONNECTIONS_MAX
             && getsockopt(&stream, PeerCredentials).is_ok_and(|peer| peer.uid() == user.uid)
         {
-            let at = at.clone();
-            threads.extend(Builder::new().name("proxy".into()).spawn(move || serve(stream, &at)));
+            let (at, slots) = (at.clone(), slots.clone());
+            threads.extend(Builder::new().name("proxy".into()).spawn(move || serve(stream, &at, &slots)));
         }
     }
 }
 
-fn serve(mut stream: UnixStream, at: &ClusterSpec) -> io::Result<()> {
+fn serve(mut stream: UnixStream, at: &ClusterSpec, slots: &Slots) -> io::Result<()> {
     let (Open { target }, _) = messages::receive(&mut stream)?;
-    let directory = match enter(at, &target) {
-        Ok(directory) => directory,
+    let (_slot, directory) = match slots.acquire(&target).and_then(|slot| Ok((slot, enter(at, &target)?))) {
+        Ok(entered) => entered,
         Err(e) => return messages::send(&mut stream, &Reply::Err(Failure::Other(format!("{e:#}"))), &[]),
     };
     messages::send(&mut stream, &Reply::Ok(()), &[])?;
@@ -129,6 +149,16 @@ fn run(directory: &Directory, request: &Request, data: &[u8]) -> Result<Vec<u8>,
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_target_that_hangs_uses_only_its_own_slots() {
+        let slots = Slots::default();
+        let mut held = Vec::from_iter((0..100).filter_map(|_| slots.acquire("hung").ok()));
+        assert_eq!(held.len(), TARGET_CONNECTIONS_MAX);
+        assert!(slots.acquire("healthy").is_ok());
+        held.pop();
+        assert!(slots.acquire("hung").is_ok());
+    }
 
     #[test]
     fn only_the_objects_of_the_repository_can_be_written() {
