@@ -48,6 +48,7 @@ spec:
             - --tls-key=/tls/tls.key
             {{- end }}
           env: {{- include "pstorage.hostEnvironment" . | nindent 12 }}
+            - {name: TMPDIR, value: /uploads}
           ports: [{name: dashboard, containerPort: 2520}]
           # It listens only once its node has joined the cluster.
           startupProbe: {tcpSocket: {port: dashboard}, periodSeconds: 3, failureThreshold: 1200}
@@ -55,11 +56,13 @@ spec:
           resources: {{ toJson $dashboard.resources }}
           volumeMounts:
             {{- include "pstorage.hostMounts" . | nindent 12 }}
+            - {name: uploads, mountPath: /uploads}
             {{- if $dashboard.tlsSecret }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
       volumes:
         {{- include "pstorage.hostVolumes" . | nindent 8 }}
+        - {name: uploads, emptyDir: {}}
         {{- with $dashboard.tlsSecret }}
         - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 256}}
         {{- end }}
