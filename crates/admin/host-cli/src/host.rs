@@ -89,10 +89,11 @@ impl Host {
                 }
             }
             Command::Remove { name, cancel: true, .. } => {
-                context.cluster().hosts().cancel_removal(name)?;
+                let message =
+                    overview::changes::describe_host_kept(name, context.cluster().hosts().cancel_removal(name)?);
                 match self.json {
-                    true => println!("{}", json!({ "name": name, "state": "kept" })),
-                    false => println!("{}", overview::changes::describe_host_kept(name)),
+                    true => println!("{}", json!({ "name": name, "state": "kept", "message": message })),
+                    false => println!("{message}"),
                 }
             }
             Command::Remove { name, yes, .. } => {

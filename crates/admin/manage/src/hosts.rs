@@ -16,7 +16,7 @@ pub use inventory::{Host, HostState, assemble, is_silent};
 pub use machines::Machine;
 pub use port_checks::PortCheck;
 pub use records::{FailureDomains, Policy, Record, RecordState};
-pub use removal::RemovalPlan;
+pub use removal::{MetadataServerAfterCancel, RemovalPlan};
 pub use topology::{Topology, Watcher};
 
 use crate::jobs::JobReport;
@@ -68,7 +68,7 @@ impl Hosts<'_> {
     }
 
     /// Ends an unfinished removal. Replicas that have moved stay where they are.
-    pub fn cancel_removal(&self, name: &str) -> Result<()> {
+    pub fn cancel_removal(&self, name: &str) -> Result<MetadataServerAfterCancel> {
         removal::cancel(self.0, name)
     }
 

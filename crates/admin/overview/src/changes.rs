@@ -4,6 +4,7 @@ use crate::servers::format_ids;
 use anyhow::Result;
 use manage::config::{Change, Values};
 use manage::disks::{Candidate, Disk};
+use manage::hosts::MetadataServerAfterCancel;
 use manage::servers::{Cancelled, CsId, Maintenance, Obstacle, StopCheck};
 use manage::volumes::{Resized, VolumeFile};
 use serde_json::{Value, json};
@@ -95,8 +96,14 @@ pub fn describe_host_removed(name: &str) -> String {
     format!("Host `{name}` is removed.")
 }
 
-pub fn describe_host_kept(name: &str) -> String {
-    format!("Host `{name}` stays in the cluster.")
+pub fn describe_host_kept(name: &str, server: MetadataServerAfterCancel) -> String {
+    let kept = format!("Host `{name}` stays in the cluster.");
+    let remedy = match server {
+        MetadataServerAfterCancel::Kept => return kept,
+        MetadataServerAfterCancel::AddedIfNeeded => "The cluster adds one if it has too few; check `pstorage status`",
+        MetadataServerAfterCancel::Absent => "To replace it, run `pstorage mds create` on that host",
+    };
+    format!("{kept} If it had a metadata server, that server is already removed. {remedy}.")
 }
 
 pub fn describe_finalized(cluster: &str, before: u8, level: u8) -> String {

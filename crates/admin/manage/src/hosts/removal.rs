@@ -33,6 +33,16 @@ pub struct RemovalPlan {
     pub refusal: Option<crate::Error>,
 }
 
+/// The metadata server of a host whose removal was cancelled. A removal takes that server away before the replicas have moved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MetadataServerAfterCancel {
+    Kept,
+    /// The host has none, and gets one if the cluster has too few.
+    AddedIfNeeded,
+    /// The host has none, and only an operator can create one.
+    Absent,
+}
+
 /// Returns the host whose key this process uses.
 pub(super) fn own_host(cluster: &Cluster) -> anyhow::Result<Option<String>> {
     Ok(keys::find(cluster.name()?)?.map(|key| key.facts.host.clone()))
@@ -143,9 +153,10 @@ pub(super) fn remove(cluster: &Cluster, name: &str, on_progress: impl FnMut(&Job
     Ok(host)
 }
 
-pub(super) fn cancel(cluster: &Cluster, name: &str) -> Result<()> {
+pub(super) fn cancel(cluster: &Cluster, name: &str) -> Result<MetadataServerAfterCancel> {
     cluster.require_server_key()?;
-    let host = find(cluster, &cluster.hosts().watch()?.poll()?, name)?;
+    let topology = cluster.hosts().watch()?.poll()?;
+    let host = find(cluster, &topology, name)?;
     let state = host.record.as_ref().map(|record| record.state);
     let draining = Vec::from_iter(host.cs.iter().filter(|cs| cs.state == CsState::Releasing).map(|cs| cs.id));
     match state {
@@ -159,7 +170,14 @@ pub(super) fn cancel(cluster: &Cluster, name: &str) -> Result<()> {
         _ if draining.is_empty() => Err(error_as!(InvalidInput, "host `{name}` is not being removed"))?,
         _ => {}
     }
-    cluster.servers().cancel_drain(&draining).map(drop)
+    cluster.servers().cancel_drain(&draining)?;
+    Ok(if host.mds.iter().any(|server| !server.leaving) {
+        MetadataServerAfterCancel::Kept
+    } else if topology.policy.is_some() && host.record.is_some() {
+        MetadataServerAfterCancel::AddedIfNeeded
+    } else {
+        MetadataServerAfterCancel::Absent
+    })
 }
 
 struct Removal<'a> {

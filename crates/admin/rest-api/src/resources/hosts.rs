@@ -164,8 +164,8 @@ pub fn remove(call: Call, (Path(at), retry): (Path<InHost>, Retry)) -> Result<Ac
         match cluster.hosts().remove(&at.host, report_progress(&monitor)) {
             Ok(_) => Ok(vec![describe_host_removed(&at.host)]),
             Err(_) if monitor.is_cancelled() => {
-                cluster.hosts().cancel_removal(&at.host)?;
-                Err(Error::of(ErrorKind::Cancelled, describe_host_kept(&at.host)))
+                let server = cluster.hosts().cancel_removal(&at.host)?;
+                Err(Error::of(ErrorKind::Cancelled, describe_host_kept(&at.host, server)))
             }
             Err(e) => Err(e.into()),
         }
@@ -173,6 +173,6 @@ pub fn remove(call: Call, (Path(at), retry): (Path<InHost>, Retry)) -> Result<Ac
 }
 
 pub fn cancel_removal(call: Call, Path(at): Path<InHost>) -> Result<Json<ActionResult>, Error> {
-    call.cluster.hosts().cancel_removal(&at.host)?;
-    Ok(Json(ActionResult::new(&call, &[describe_host_kept(&at.host)])))
+    let server = call.cluster.hosts().cancel_removal(&at.host)?;
+    Ok(Json(ActionResult::new(&call, &[describe_host_kept(&at.host, server)])))
 }
