@@ -215,6 +215,23 @@ fn a_receiver_that_has_not_written_yet_cannot_write_after_a_promotion() -> Resul
     io(&west, "v", &["read -P 0 0 64M"])
 }
 
+#[test]
+fn a_copy_is_incomplete_only_while_no_transfer_works_on_it() -> Result<()> {
+    let (mut east, west, _) = pair("mirror-health")?;
+    east.sh("pstorage volume create v --size 16M; pstorage mirror add v --name m --every 365d; pstorage mirror sync m
+         pstorage mirror set m --rate 512K; pstorage mirror pause m; head -c 1M /dev/urandom >noise")?;
+    io(&east, "v", &["write -s noise 0 16M"])?;
+    east.spawn_command("sync", east.command("mirror sync m"))?;
+    let is_partial_and = |health: &str| {
+        west.json("volume info v").is_ok_and(|info| info["incomplete"].is_string() && info["health"] == health)
+    };
+    wait_until("the transfer", TIMEOUT, || is_partial_and("healthy"))?;
+    east.kill("sync")?;
+    wait_until("the interruption", TIMEOUT, || is_partial_and("incomplete"))?;
+    assert!(west.ok("volume info v")?.contains("A transfer to this copy was interrupted"));
+    Ok(())
+}
+
 fn wait_until_full(c: &ManualCluster) -> Result<()> {
     wait_until("the snapshot limit", TIMEOUT, || {
         c.run("status").is_ok_and(|shown| shown.stdout.contains("[snapshots-full]"))

@@ -3,8 +3,8 @@
 use csnap_engine::condition::Problem;
 use csnap_engine::registry::{self, Report};
 use volume_admin::volumes::rewrite;
-use wire::volume::StoreSummary;
 use wire::volume::status::{Effect, Fault, Part};
+use wire::volume::{Marks, StoreSummary};
 
 /// Least severe first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -13,7 +13,7 @@ pub enum Health {
     /// It has fewer replicas or shards than wanted.
     Degraded,
     Unknown,
-    /// It can be read, but some writes wait.
+    /// It can be read, but some writes wait or fail.
     ReadOnly,
     /// An interrupted command has left it unusable.
     Incomplete,
@@ -50,7 +50,7 @@ impl Health {
 /// A health other than [`Health::Healthy`], with a sentence that gives the reason.
 pub(super) type Finding = (Health, String);
 
-pub(super) fn of_fault(volume: &str, Fault { effect, part }: Fault) -> Finding {
+pub(super) fn of_fault(volume: &str, Fault { effect, part }: Fault, has_csnap_store: bool) -> Finding {
     const ADVICE: &str = "`pstorage status` shows the cause";
     let data = match part {
         Part::Own | Part::NewChunks => "its data",
@@ -69,6 +69,13 @@ pub(super) fn of_fault(volume: &str, Fault { effect, part }: Fault) -> Finding {
             Health::ReadOnly,
             format!("Writes that need a new chunk wait, because too few chunk servers run; {ADVICE}."),
         ),
+        Effect::WritesWait if part == Part::Store && !has_csnap_store => (
+            Health::ReadOnly,
+            format!(
+                "Writes over data that a snapshot shares fail, because its snapshots are at their limit; delete a snapshot, or see \
+                 `pstorage volume snapshot-limit {volume}`."
+            ),
+        ),
         Effect::WritesWait => {
             (Health::ReadOnly, format!("Writes wait, because some of {data} has too few usable replicas; {ADVICE}."))
         }
@@ -76,6 +83,10 @@ pub(super) fn of_fault(volume: &str, Fault { effect, part }: Fault) -> Finding {
             Health::Damaged,
             format!("Some of {data} was lost, and may be zeros or outdated; see `pstorage volume info {volume}`."),
         ),
+        // The base may also be waiting for `volume recover`.
+        Effect::Unreadable if part == Part::Base => {
+            (Health::Unavailable, format!("Some of {data} cannot be read; {ADVICE}."))
+        }
         Effect::Unreadable => (
             Health::Unavailable,
             format!("Some of {data} cannot be read, because too many replicas or shards are unavailable; {ADVICE}."),
@@ -88,6 +99,10 @@ pub(super) fn of_fault(volume: &str, Fault { effect, part }: Fault) -> Finding {
 }
 
 pub(super) fn of_interruption(volume: &str, operation: &str) -> Finding {
+    if Marks::decode(operation.as_bytes()).mirror.is_some() {
+        let reason = "A transfer to this copy was interrupted, and none is running; see `pstorage mirror status`.";
+        return (Health::Incomplete, reason.into());
+    }
     (Health::Incomplete, format!("It cannot be attached, because {}.", rewrite::explain(volume, operation)))
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use types::InodeId;
 use types::snapshots::StoreId;
 use wire::volume::StoreSummary;
-use wire::volume::status::VolumeStatus;
+use wire::volume::status::{Part, VolumeStatus};
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Status {
@@ -57,9 +57,10 @@ impl Statuses {
         };
         let name = || String::from_utf8_lossy(&volume.name);
         let of_stores = status.stores.iter().filter_map(|(id, part)| health::of_store(self.stores.get(id), *part));
+        let has_csnap_store = status.stores.iter().any(|(_, part)| *part == Part::Store);
         let (health, reason) = of_stores
             .chain(status.incomplete.as_ref().map(|operation| health::of_interruption(&name(), operation)))
-            .chain(status.fault.map(|fault| health::of_fault(&name(), fault)))
+            .chain(status.fault.map(|fault| health::of_fault(&name(), fault, has_csnap_store)))
             .max_by_key(|(health, _)| *health)
             .unzip();
         Status { health: health.unwrap_or(Health::Healthy), reason, load: status.load.map(Load::from) }

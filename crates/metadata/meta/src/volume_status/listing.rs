@@ -11,6 +11,7 @@ use meta_state::State;
 use types::InodeId;
 use wire::file_snapshots::Snapshot;
 use wire::names::{DirEntry, FileKind};
+use wire::volume::Marks;
 use wire::volume::backups::{LAST_BACKUP_XATTR, VOLUME_SCHEDULE_XATTR, is_backup_base};
 use wire::volume::deleted::DeletedName;
 use wire::volume::mirrors::is_mirror_snapshot;
@@ -81,10 +82,11 @@ fn describe(
         }
         None => Some(Fault { effect: Effect::Unknown, part: Part::Own }),
     };
+    let abandoned = abandoned_copy(facts, &marks);
     VolumeStatus {
         ino,
-        fault,
-        incomplete: volumes::interrupted_operation(facts.cx, facts.sessions, ino, marks),
+        fault: fault.max(snapshot_limit_fault(state, ino)),
+        incomplete: volumes::interrupted_operation(facts.cx, facts.sessions, ino, marks).or(abandoned),
         load: loads.of(facts, ino),
         chunks,
         snapshots,
@@ -94,6 +96,22 @@ fn describe(
         last_backup: text(LAST_BACKUP_XATTR).and_then(|time| time.parse().ok()),
         backup_schedule: text(VOLUME_SCHEDULE_XATTR),
     }
+}
+
+/// Native snapshots count as the store of a volume that has no csnap store.
+fn snapshot_limit_fault(state: &State, ino: InodeId) -> Option<Fault> {
+    state.file_snapshots().terms(ino).is_full.then_some(Fault { effect: Effect::WritesWait, part: Part::Store })
+}
+
+/// Returns the mirror's mark for an incomplete copy on which no transfer is working. It stands in for the operation, because only
+/// the mirror can complete the copy.
+fn abandoned_copy(facts: &Facts, marks: &Marks) -> Option<String> {
+    let mirror = marks.mirror.filter(|_| marks.incomplete.is_some() && marks.restore_fault().is_none())?;
+    let mut holders = volumes::attached_sessions(&facts.cx.state, mirror).filter_map(|id| facts.sessions.get(id));
+    if holders.any(|holder| volumes::is_responding(holder, facts.cx.now)) {
+        return None;
+    }
+    String::from_utf8(Marks { mirror: Some(mirror), ..Marks::default() }.encode()).ok()
 }
 
 /// A write to a part without a replicated chunk waits until enough servers run to allocate one.

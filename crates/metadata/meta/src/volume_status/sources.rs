@@ -57,8 +57,12 @@ pub(super) fn of(state: &State, volume: InodeId, own_marks: &Marks) -> Vec<Sourc
         // A clone from an early release does not name its snapshot, so any of them counts.
         let is_any_damaged = damage.is_damaged || !damage.exceptions.is_empty();
         let is_damaged = base_uuid(state, reader).map_or(is_any_damaged, |uuid| damage.includes_csnap_snapshot(uuid));
-        all.push(Source::whole(origin, Part::Base).with_damage(is_quarantined(origin), is_damaged));
-        (reader, base_store) = (origin, marks(state, origin).and_then(|marks| marks.clone));
+        let base = Source::whole(origin, Part::Base).with_damage(is_quarantined(origin), is_damaged);
+        let marks = marks(state, origin).unwrap_or_default();
+        // The leader refuses to open such a base until it has been recovered.
+        let has_gaps = marks.restore_fault().is_some_and(|fault| fault.clone_has_gaps);
+        all.push(Source { damage: base.damage.max(has_gaps.then_some(Effect::Unreadable)), ..base });
+        (reader, base_store) = (origin, marks.clone);
     }
     all.extend(state.base_snapshots(reader).map(|(ino, snapshot, newest_chunk)| {
         let is_quarantined = snapshot.is_damaged && state.quarantine(ino).damaged.contains(&snapshot.id);
