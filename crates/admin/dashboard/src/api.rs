@@ -1,6 +1,7 @@
 //! Turns a request into a query or an action. `docs/reference/web-api.md` describes the routes.
 
 use crate::actions::Action;
+use crate::audience::Audience;
 use crate::history::RANGES;
 use crate::http::{Failure, Request};
 use crate::queries::{EventParameter, Query};
@@ -99,7 +100,7 @@ pub fn invalid_value(value: &str, option: &str, why: &str) -> Failure {
     Failure::new(400, escape::text(&format!("invalid value '{value}' for '{option}'{separator} {why}")))
 }
 
-pub fn query(path: &[&str], request: &Request) -> Result<Query, Failure> {
+pub fn query(path: &[&str], request: &Request, audience: Audience) -> Result<Query, Failure> {
     let event_parameter = |(name, value): (String, String)| {
         let known = || EventParameter::ALL.map(|(name, _)| name).join(", ");
         let found = EventParameter::ALL.into_iter().find(|(known, _)| *known == name);
@@ -119,7 +120,7 @@ pub fn query(path: &[&str], request: &Request) -> Result<Query, Failure> {
         ["disks"] => Query::Disks,
         ["hosts"] => Query::Hosts,
         ["hosts", name, "ok-to-stop"] => Query::OkToStop(name.into()),
-        ["events"] => Query::Events(request.parameters().map(event_parameter).collect::<Result<_, _>>()?),
+        ["events"] => Query::Events(request.parameters().map(event_parameter).collect::<Result<_, _>>()?, audience),
         _ => return Err(not_found(request)),
     })
 }
@@ -166,6 +167,15 @@ pub fn action(path: &[&str], request: &Request) -> Result<Action, Failure> {
     }
 }
 
+/// Returns the path of an action with a placeholder for the name in it.
+pub fn route_of_action(path: &[&str]) -> String {
+    let mut route = path.to_vec();
+    if let Some(name) = route.get_mut(if path.starts_with(&["ha"]) { 2 } else { 1 }) {
+        *name = "{name}";
+    }
+    format!("/{}", route.join("/"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,6 +193,9 @@ mod tests {
         let shrink = action(&["volumes", "a", "resize"], &post(r#"{"size": 1, "shrink": true}"#));
         assert!(shrink.unwrap_err().message.contains("unknown field `shrink`"));
         assert!(action(&["volumes", "a", "resize"], &post(r#"{"size": "+5"}"#)).unwrap_err().message.contains("`+5G`"));
-        assert_eq!(query(&["events"], &request(LOCAL, "GET /?follow=1", &[], "")).unwrap_err().status, 400);
+        assert_eq!(
+            query(&["events"], &request(LOCAL, "GET /?follow=1", &[], ""), Audience::Full).unwrap_err().status,
+            400
+        );
     }
 }

@@ -3,23 +3,27 @@
 //! Requests do not wait for their events. One thread sends them in batches, and repeats a batch until the cluster has it.
 
 mod backlog;
+mod summaries;
 
 use crate::access::User;
 use crate::http::{Request, percent_decode};
 use crate::lock;
 use backlog::Backlog;
 use std::net::IpAddr;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
+use summaries::Change;
 use terminal::escape;
 
 /// The pause after a batch. Each batch needs a session.
 const BATCH_INTERVAL: Duration = Duration::from_millis(500);
+const SUMMARY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// An event has 1,024 bytes, and a long request must not displace its outcome.
 const REQUEST_BYTES_MAX: usize = 400;
 const VOLUMES_BYTES_MAX: usize = 280;
+const ROUTE_BYTES_MAX: usize = 120;
 
 pub struct Audit {
     cluster: manage::Cluster,
@@ -32,14 +36,20 @@ impl Audit {
         Audit { cluster: cluster.with_timeout(SEND_TIMEOUT), backlog: Mutex::default(), changed: Condvar::new() }
     }
 
-    /// The entry has only the method and the path, because an invalid body can have a secret in any place.
-    pub fn begin(self: &Arc<Self>, user: &User, request: &Request) -> Entry {
+    /// The entry has only the method and the path, because an invalid body can have a secret in any place. `route` is the path
+    /// below the version of the API, with placeholders in braces.
+    pub fn begin(self: &Arc<Self>, user: &User, request: &Request, route: &str) -> Entry {
+        let segments = Vec::from_iter(request.path.split('/'));
+        let (api, below) = segments.split_at(segments.len().min(3));
+        let named = route.rfind('{').and_then(|at| below.get(..route[..at].matches('/').count()));
         let line = shorten(&format!("{} {}", request.method, percent_decode(&request.path)), REQUEST_BYTES_MAX);
         Entry {
             audit: self.clone(),
             user: user.clone(),
             from: request.peer.ip,
             request: line,
+            route: shorten(&format!("{} {}{route}", request.method, api.join("/")), ROUTE_BYTES_MAX),
+            objects: Vec::from_iter(named.map(|path| format!("/{}", percent_decode(&path.join("/"))))),
             has_ended: Arc::default(),
         }
     }
@@ -48,8 +58,14 @@ impl Audit {
     pub fn send_events(&self) {
         let mut is_failing = false;
         loop {
-            let backlog = self.changed.wait_while(lock(&self.backlog), |backlog| backlog.is_empty());
-            let events = backlog.unwrap_or_else(PoisonError::into_inner).pending();
+            let mut backlog = lock(&self.backlog);
+            backlog.release_summaries(Some(host::clock::now()));
+            if backlog.is_empty() {
+                drop(self.changed.wait_timeout(backlog, SUMMARY_CHECK_INTERVAL));
+                continue;
+            }
+            let events = backlog.pending();
+            drop(backlog);
             let failure = self.cluster.events().log_web(&events).err();
             if let Some(e) = failure.as_ref().filter(|_| !is_failing) {
                 tracing::warn!("cannot add requests to the cluster's event log: {e:#}");
@@ -66,6 +82,8 @@ impl Audit {
 
     /// Waits briefly until the cluster has all events.
     pub fn flush(&self) {
+        lock(&self.backlog).release_summaries(None);
+        self.changed.notify_all();
         drop(self.changed.wait_timeout_while(lock(&self.backlog), SHUTDOWN_TIMEOUT, |backlog| !backlog.is_empty()));
     }
 }
@@ -86,6 +104,9 @@ pub struct Entry {
     user: User,
     from: IpAddr,
     request: String,
+    route: String,
+    /// What a summary lists for this request.
+    objects: Vec<String>,
     /// A short operation ends before its request is answered.
     has_ended: Arc<Mutex<bool>>,
 }
@@ -95,6 +116,7 @@ impl Entry {
     /// by which the page of a volume finds its events.
     pub fn describe(&mut self, description: &str, volumes: &[String]) {
         self.request = shorten(description, REQUEST_BYTES_MAX);
+        self.objects.extend(volumes.iter().map(|name| format!("/volumes/{name}")));
         if !volumes.is_empty() {
             self.request += &shorten(&format!(" for /volumes/{}", volumes.join(" /volumes/")), VOLUMES_BYTES_MAX);
         }
@@ -106,22 +128,34 @@ impl Entry {
             return;
         }
         *has_ended = !matches!(outcome, Outcome::Started);
-        let result = match outcome {
-            Outcome::Started => "started".into(),
-            Outcome::Done => "done".into(),
+        let (result, why) = match outcome {
+            Outcome::Started => ("started", None),
+            Outcome::Done => ("done", None),
             // The message can quote the body.
-            Outcome::Failed(400, _) => "refused: the request is invalid".into(),
-            Outcome::Failed(403, why) => format!("refused: {why}"),
-            Outcome::Failed(504, why) => format!("outcome unknown: {why}"),
-            Outcome::Failed(_, why) => format!("failed: {why}"),
+            Outcome::Failed(400, _) => ("refused", Some("the request is invalid")),
+            Outcome::Failed(403, why) => ("refused", Some(why)),
+            Outcome::Failed(504, why) => ("outcome unknown", Some(why)),
+            Outcome::Failed(_, why) => ("failed", Some(why)),
         };
+        let why = why.map(|why| format!(": {why}")).unwrap_or_default();
         let Entry { audit, user, from, request, .. } = self;
-        let (subject, text) = (user.event_subject(), format!("{user} from {from}: {request}: {result}"));
+        let (subject, text) = (user.event_subject(), format!("{user} from {from}: {request}: {result}{why}"));
         match outcome {
             Outcome::Failed(..) if user.is_read_only() => {
                 lock(&audit.backlog).push_refusal(host::clock::now(), &subject, text)
             }
-            _ => lock(&audit.backlog).push(&subject, text),
+            _ => {
+                let objects = if self.objects.is_empty() { std::slice::from_ref(request) } else { &self.objects[..] };
+                let change = Change {
+                    subject,
+                    user: user.to_string(),
+                    is_failure: matches!(outcome, Outcome::Failed(..)),
+                    title: format!("from {from}: {}: {result}", self.route),
+                    objects: objects.iter().map(|object| shorten(object, VOLUMES_BYTES_MAX)).collect(),
+                    text,
+                };
+                lock(&audit.backlog).push_change(host::clock::now(), change)
+            }
         }
         audit.changed.notify_all();
     }

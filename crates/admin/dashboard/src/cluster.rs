@@ -1,5 +1,6 @@
 //! The cluster as the dashboard sees it.
 
+use crate::audience::Audience;
 use crate::history::Measurement;
 use anyhow::Result;
 use overview::{Verdict, metrics, page, status};
@@ -93,11 +94,15 @@ impl Observation {
     }
 
     /// The output of `status --json`.
-    pub(crate) fn status(&self) -> Value {
-        match self.current() {
+    pub(crate) fn status(&self, audience: Audience) -> Value {
+        let mut status = match self.current() {
             Ok(snapshot) => status::to_json(snapshot, &status::evaluate(&self.name, snapshot), self.is_encrypted),
             Err(outage) => status::outage_json(&outage, &self.snapshot().err().unwrap_or_else(|| outage.to_string())),
+        };
+        if let Some(Value::Array(events)) = status.pointer_mut("/report/events") {
+            events.retain(|event| event["kind"].as_str().is_some_and(|kind| audience.sees(kind)));
         }
+        status
     }
 
     /// Returns what notifications report, as seen from `host`, and the overall health.
@@ -112,13 +117,17 @@ impl Observation {
     }
 
     /// The body of `/status.json`. Fails if no metadata server responds, as does [`Self::html`].
-    pub(crate) fn report(&self) -> Result<String, String> {
-        Ok(escape::text(&compat::json("report", &self.snapshot()?.report).to_string()).into_owned())
+    pub(crate) fn report(&self, audience: Audience) -> Result<String, String> {
+        let mut report = self.snapshot()?.report.clone();
+        report.events.retain(|event| audience.sees(&event.kind));
+        Ok(escape::text(&compat::json("report", &report).to_string()).into_owned())
     }
 
     /// A summary for browsers without JavaScript. The error is HTML too.
-    pub(crate) fn html(&self) -> Result<String, String> {
-        self.snapshot().map(|snapshot| page::html(&self.name, snapshot)).map_err(|why| escape::markup(&why))
+    pub(crate) fn html(&self, audience: Audience) -> Result<String, String> {
+        self.snapshot()
+            .map(|snapshot| page::html(&self.name, snapshot, |kind| audience.sees(kind)))
+            .map_err(|why| escape::markup(&why))
     }
 
     pub(crate) fn metrics(&self) -> String {
@@ -154,16 +163,16 @@ mod tests {
     #[test]
     fn each_form_has_its_content() {
         let mut poll = Observation { name: "mycl".into(), is_encrypted: false, result: Err(anyhow::anyhow!("<down>")) };
-        assert_eq!(poll.html(), Err("&lt;down&gt;".into()));
+        assert_eq!(poll.html(Audience::Full), Err("&lt;down&gt;".into()));
         assert!(poll.metrics().contains("pstorage_answers{cluster=\"mycl\"} 0\n") && poll.measurement().is_none());
-        assert_eq!(poll.status()["level"], "critical");
+        assert_eq!(poll.status(Audience::Full)["level"], "critical");
         let cs = CsReport { id: CsId(1025), alive: true, capacity: 7, host: "a\"\\\n".into(), ..CsReport::default() };
         let about = "<script>".into();
         let client = ClientReport { session: SessionId(3), about, leases: 0, load: Default::default() };
         let r = ClusterReport { current: true, cs: vec![cs], clients: vec![client], ..ClusterReport::default() };
         let health = Health { allocatable_free: 5, allocatable_total: 9, ..Health::default() };
         poll.result = Ok(Snapshot { report: Box::new(r), health, ..Snapshot::default() });
-        let page = poll.html().unwrap();
+        let page = poll.html(Audience::Full).unwrap();
         assert!(page.contains("1025") && page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
         let metrics = poll.metrics();
         for line in [
@@ -173,6 +182,8 @@ mod tests {
         ] {
             assert!(metrics.lines().any(|l| l == line), "{line} is missing: {metrics}");
         }
-        assert!(poll.report().unwrap().starts_with('{') && poll.measurement().unwrap().space == Some((4, 9)));
+        assert!(
+            poll.report(Audience::Full).unwrap().starts_with('{') && poll.measurement().unwrap().space == Some((4, 9))
+        );
     }
 }

@@ -9,6 +9,7 @@ mod actions;
 mod api;
 mod assets;
 mod attempts;
+mod audience;
 mod audit;
 mod cluster;
 mod error;
@@ -70,9 +71,14 @@ impl Dashboard {
             false => Readers::All,
         };
         let observer = Arc::new(Observer::new(cluster.clone(), state_dir.clone())?);
-        let notifications =
-            Notifications::start(cluster.clone(), observer.clone(), address.port(), state_dir.as_deref())?;
         let tokens = Arc::new(tokens::Tokens::new(cluster.management(), own_token));
+        let notifications = Notifications::start(
+            cluster.clone(),
+            observer.clone(),
+            tokens.clone(),
+            address.port(),
+            state_dir.as_deref(),
+        )?;
         let users = Arc::new(users::Users::new(cluster.management(), tokens.clone()));
         let audit = Arc::new(audit::Audit::new(cluster.management()));
         let site = Arc::new(Site {

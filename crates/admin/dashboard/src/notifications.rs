@@ -2,11 +2,12 @@
 
 use crate::history::SAMPLE_INTERVAL;
 use crate::observer::Observer;
+use crate::tokens::Tokens;
 use crate::{Cluster, lock, unix_seconds};
 use anyhow::Result;
 use manage::ErrorKind;
 use manage::notifications::{Channel, Message, NotificationWatcher};
-use notification::{Delivery, LocalState, Notifier, Now, Status};
+use notification::{Delivery, LocalState, Notifier, Now, SendResult, Status};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -19,7 +20,7 @@ const COPY_VERSION: u32 = 1;
 /// Tests divide all delays by this number.
 const SPEEDUP_ENV: &str = "PSTORAGE_TEST_NOTIFY_SPEEDUP";
 
-type Outcome = (Delivery, Result<(), String>);
+type Outcome = (Delivery, SendResult);
 
 /// Lets a dashboard that starts during an outage report it, unless it has done so before.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -51,6 +52,7 @@ impl Notifications {
     pub fn start(
         cluster: Arc<Cluster>,
         observer: Arc<Observer>,
+        tokens: Arc<Tokens>,
         port: u16,
         state_dir: Option<&Path>,
     ) -> Result<Notifications> {
@@ -71,6 +73,7 @@ impl Notifications {
             metrics: metrics.clone(),
             cluster,
             observer,
+            tokens,
             host,
             file,
             saved,
@@ -88,6 +91,7 @@ impl Notifications {
 struct Worker {
     cluster: Arc<Cluster>,
     observer: Arc<Observer>,
+    tokens: Arc<Tokens>,
     host: String,
     notifier: Notifier,
     watcher: NotificationWatcher,
@@ -114,8 +118,10 @@ impl Worker {
             let pause = Duration::from_secs(SAMPLE_INTERVAL - unix_seconds() % SAMPLE_INTERVAL) / self.speedup;
             for (delivery, result) in outcomes.recv_timeout(pause).into_iter().chain(outcomes.try_iter()) {
                 match &result {
-                    Ok(()) => tracing::info!("sent a notification to channel `{}`", delivery.channel.name),
-                    Err(e) => tracing::warn!("a notification to channel `{}` has failed {e}", delivery.channel.name),
+                    Ok(None) => tracing::info!("sent a notification to channel `{}`", delivery.channel.name),
+                    Ok(Some(e)) | Err(e) => {
+                        tracing::warn!("a notification to channel `{}` has failed {e}", delivery.channel.name)
+                    }
                 }
                 self.notifier.on_delivered(&delivery, result, self.now());
                 self.save();
@@ -124,6 +130,10 @@ impl Worker {
     }
 
     fn step(&mut self) {
+        // To a host that is shut out, a healthy cluster looks like one without a quorum.
+        if self.tokens.is_refused() {
+            return;
+        }
         if self.channels.is_empty() {
             let result = self.refresh();
             self.log_failure(result);

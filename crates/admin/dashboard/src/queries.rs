@@ -1,6 +1,7 @@
 //! The queries of the API. Each returns what a command prints with `--json`.
 
 use crate::api::{check_text, invalid_value};
+use crate::audience::Audience;
 use crate::error::Error;
 use crate::http::Failure;
 use manage::Cluster;
@@ -25,7 +26,7 @@ pub enum Query {
     Hosts,
     OkToStop(String),
     /// The parameters stay as they were sent, because a time may be relative.
-    Events(Vec<(EventParameter, String)>),
+    Events(Vec<(EventParameter, String)>, Audience),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,8 +73,11 @@ impl Query {
                 &cluster.servers().check_stop(&[check_text(host)?])?,
                 Obstacle::without_file_name,
             ),
-            Query::Events(parameters) => {
-                let events = cluster.events().list(&event_filter(parameters)?)?;
+            Query::Events(parameters, audience) => {
+                let filter = event_filter(parameters)?;
+                let mut events = cluster.events().list(&Filter { last: None, ..filter.clone() })?;
+                events.retain(|event| audience.sees(&event.kind));
+                let events = filter.select(events);
                 json!({ "events": events.iter().map(|event| compat::json("events", event)).collect::<Value>() })
             }
         })

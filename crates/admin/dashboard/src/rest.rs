@@ -27,6 +27,7 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
         user.scope().cloned(),
         user.user_name().map(String::from),
     );
+    let route = found.route();
     let prepared = site.rest.prepare(found, request, caller);
     if request.is_read() || prepared.as_ref().is_ok_and(|prepared| prepared.lane == Lane::Part) {
         return run(site, prepared?);
@@ -35,7 +36,7 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
         Ok(prepared) => prepared.description.clone(),
         Err(_) => terminal::escape::text(&format!("{} {}", request.method, request.path)).into(),
     };
-    let result = run_change(site, &user, request, prepared);
+    let result = run_change(site, &user, request, route, prepared);
     let success = if rest_api::is_upload(request) { "started" } else { "done" };
     let outcome = result.as_ref().map_or_else(|e| format!("failed: {}", e.message()), |_| success.into());
     tracing::info!("{name}: `{description}`: {outcome}");
@@ -47,9 +48,10 @@ fn run_change(
     site: &Site,
     user: &User,
     request: &Request,
+    route: &str,
     prepared: Result<Prepared, Error>,
 ) -> Result<Response, Error> {
-    let mut entry = site.audit.begin(user, request);
+    let mut entry = site.audit.begin(user, request, route);
     let success =
         if prepared.as_ref().is_ok_and(|prepared| prepared.continues) { Outcome::Started } else { Outcome::Done };
     let result = prepared.and_then(|mut prepared| {

@@ -4,6 +4,7 @@ use crate::Cluster;
 use crate::access::{self, Access, Readers, SESSION_LIFETIME, User};
 use crate::actions::Action;
 use crate::api;
+use crate::audience::Audience;
 use crate::audit::{Audit, Outcome};
 use crate::cluster::Observation;
 use crate::error::Error;
@@ -13,6 +14,7 @@ use crate::observer::Observer;
 use crate::queries::Query;
 use crate::runner::Runner;
 use crate::volumes::Volumes;
+use manage::access::{Rights, Scope};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -61,9 +63,10 @@ impl Site {
 
     fn page(&self, request: &Request, readers: Readers) -> Result<Response, Failure> {
         let state = || self.access.allow_status_page(request, readers).map(|()| self.observer.current());
+        let audience = || Audience::of(self.access.user(request).ok().flatten().as_ref());
         Ok(match request.path.as_str() {
             "/" => {
-                let (status, summary) = match state().map(|state| state.html()) {
+                let (status, summary) = match state().map(|state| state.html(audience())) {
                     Ok(Ok(summary)) => (200, summary),
                     Ok(Err(why)) => (503, why),
                     Err(_) => (200, "Logging in needs JavaScript.".into()),
@@ -73,7 +76,7 @@ impl Site {
             "/metrics" => {
                 Response::new(200, METRICS, self.metrics(&*state()?, request) + &self.notifications.metrics())
             }
-            "/status.json" => match state()?.report() {
+            "/status.json" => match state()?.report(audience()) {
                 Ok(report) => Response::new(200, JSON, report),
                 Err(why) => Response::new(503, TEXT, why + "\n"),
             },
@@ -111,14 +114,14 @@ impl Site {
         }
     }
 
-    /// A scoped token gets the series of only its own volumes.
+    /// A scoped token gets the series of only its own volumes, unless it is just for monitoring.
     fn metrics(&self, state: &Observation, request: &Request) -> String {
         if state.outage().is_some() {
             return state.metrics();
         }
         let scope = self.access.user(request).map(|user| user.and_then(|user| user.scope().cloned()));
-        let is_visible =
-            |name: &str| scope.as_ref().is_ok_and(|scope| scope.iter().all(|s| s.includes(name.as_bytes())));
+        let covers = |scope: &Scope, name: &str| scope.rights == Rights::MONITOR || scope.includes(name.as_bytes());
+        let is_visible = |name: &str| scope.as_ref().is_ok_and(|scope| scope.iter().all(|s| covers(s, name)));
         state.metrics() + &self.volumes.metrics(self.cluster.name(), is_visible)
     }
 
@@ -128,28 +131,29 @@ impl Site {
         Ok(Response::new(200, JSON, self.volumes.summaries(request)?))
     }
 
-    fn allow_query(&self, path: &[&str], request: &Request, readers: Readers) -> Result<(), Failure> {
+    fn allow_query(&self, path: &[&str], request: &Request, readers: Readers) -> Result<Audience, Failure> {
         let user = self.access.allow_reading(request, readers)?;
         let is_about_volume = path == ["events"] && request.parameters().any(|(name, _)| name == "volume");
         if is_about_volume || matches!(path, ["volumes" | "iscsi", ..]) {
             user.as_ref().map_or(Ok(()), User::require_no_scope)?;
         }
-        user.as_ref().map_or(Ok(()), User::require_monitor)
+        user.as_ref().map_or(Ok(()), User::require_monitor)?;
+        Ok(Audience::of(user.as_ref()))
     }
 
     fn read(&self, path: &[&str], request: &Request, readers: Readers) -> Result<Value, Failure> {
-        self.allow_query(path, request, readers)?;
+        let audience = self.allow_query(path, request, readers)?;
         match path {
             ["volumes", name, "history"] => self.volumes.history(request, || {
                 let name = api::check_text(name)?.to_owned();
                 self.require_leader()?;
                 self.runner.run_query(move |cluster| Ok(cluster.volumes().inode(&name).map_err(Error::from)?))
             }),
-            ["status"] => Ok(self.observer.current().status()),
+            ["status"] => Ok(self.observer.current().status(audience)),
             ["history"] => Ok(self.observer.history(api::history_range(request)?.as_secs())),
-            _ => match api::query(path, request)? {
+            _ => match api::query(path, request, audience)? {
                 // The event log can be read without a leader.
-                query @ Query::Events(_) => self.runner.query(&query).map_err(|e| match e.status {
+                query @ Query::Events(..) => self.runner.query(&query).map_err(|e| match e.status {
                     422 => self.require_leader().err().unwrap_or(e),
                     _ => e,
                 }),
@@ -169,7 +173,7 @@ impl Site {
             .require_no_scope()
             .and_then(|()| user.require_role(api::role_for_action(path)))
             .and_then(|()| api::action(path, request));
-        let mut entry = self.audit.begin(&user, request);
+        let mut entry = self.audit.begin(&user, request, &api::route_of_action(path));
         let line = terminal::escape::text(&format!("{} {API}{}", request.method, path.join("/"))).into_owned();
         let description = action.as_ref().map_or(line.clone(), Action::to_string);
         let result = action.and_then(|action| {

@@ -62,9 +62,13 @@ impl Tokens {
         Ok(pick(&stored.last_known().map_err(unreadable)?).map(|entry| Found { entry, doubt: Some(doubt) }))
     }
 
+    pub fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
+    }
+
     /// A host whose key is refused learns of no revocation, so its copies must not be used.
     pub fn require_accepted_key(&self) -> Result<(), Failure> {
-        if self.is_refused.load(Ordering::Relaxed) {
+        if self.is_refused() {
             let why = "the cluster refuses the key of the dashboard's host, so no login is valid; run `pstorage status` there";
             return Err(Failure::new(401, why));
         }

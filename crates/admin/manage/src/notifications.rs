@@ -10,7 +10,7 @@ pub use watcher::NotificationWatcher;
 use crate::events::{Kind, WebEvent};
 use crate::{Cluster, Result};
 use anyhow::anyhow;
-use notification::{Subscription, TAKEOVER_TIME};
+use notification::{SendResult, Subscription, TAKEOVER_TIME};
 use serde::{Deserialize, Serialize};
 use session::{ensure_as, error_as};
 use std::time::{Duration, UNIX_EPOCH};
@@ -155,7 +155,7 @@ impl Notifications<'_> {
         let record = |store: &mut Store| {
             let is_same = store.find(name) == Some(&channel);
             let Some(progress) = store.record.progress.get_mut(name).filter(|_| is_same) else { return Ok(false) };
-            let has_recovered = progress.failures > 0 && result.is_ok();
+            let has_recovered = progress.failures > 0 && result == Ok(None);
             progress.on_tested(result.clone(), time);
             Ok(has_recovered)
         };
@@ -164,7 +164,9 @@ impl Notifications<'_> {
             Ok(false) => {}
             Err(e) => self.0.observer().warn(&format!("the result of the test was not recorded: {e:#}")),
         }
-        result.map_err(|cause| anyhow!("the test of channel `{name}` has failed {cause}"))?;
+        result
+            .and_then(|warning| warning.map_or(Ok(()), Err))
+            .map_err(|cause| anyhow!("the test of channel `{name}` has failed {cause}"))?;
         Ok(format!("Sent a test message to {}.", channel.destination.describe()))
     }
 
@@ -187,9 +189,8 @@ impl Notifications<'_> {
 
 impl Channel {
     /// Makes one attempt. The error names the sending host, because others may reach the destination.
-    pub fn send(&self, message: &Message) -> std::result::Result<(), String> {
-        self.destination
-            .send(message)
-            .map_err(|e| terminal::escape::text(&format!("on {}: {e:#}", message.host)).into())
+    pub fn send(&self, message: &Message) -> SendResult {
+        let on_host = |text: String| terminal::escape::text(&format!("on {}: {text}", message.host)).into_owned();
+        self.destination.send(message).map(|warning| warning.map(on_host)).map_err(|e| on_host(format!("{e:#}")))
     }
 }

@@ -6,7 +6,8 @@ use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::{Certificate, CertificateStore, SmtpConnection, TlsParameters};
-use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
+use lettre::transport::smtp::extension::{ClientId, Extension, MailParameter};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock, mpsc};
 use url::{Host, Url};
@@ -44,6 +45,11 @@ fn mailbox(text: &str) -> Result<Mailbox> {
     parsed.with_context(|| format!("invalid e-mail address `{}`; expected NAME@DOMAIN", terminal::escape::text(text)))
 }
 
+/// Returns the name for the greeting.
+fn client_id(host: &str) -> ClientId {
+    ClientId::Domain(host.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-"))
+}
+
 impl Email {
     fn address(&self) -> Result<(String, u16)> {
         let is_plain = self.server.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c));
@@ -72,7 +78,7 @@ impl Email {
         self.ca_certificates.iter().try_for_each(|pem| certificates::parse(pem).map(drop))
     }
 
-    pub(crate) fn send(&self, message: &Message) -> Result<()> {
+    pub(crate) fn send(&self, message: &Message) -> Result<Option<String>> {
         let from = mailbox(&self.from)?;
         let unique = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         let id = format!("<pstorage.{unique}.{}@{}>", std::process::id(), from.email.domain());
@@ -81,6 +87,7 @@ impl Email {
             mail = mail.to(mailbox(recipient)?);
         }
         let mail = mail.header(ContentType::TEXT_PLAIN).body(message.to_plain_text())?;
+        let client = client_id(&message.host);
 
         // The library limits only single reads and writes, so a thread provides the limit for the whole delivery.
         let (slot, email, (done, result)) = (CONNECTIONS.clone(), self.clone(), mpsc::channel());
@@ -89,9 +96,9 @@ impl Email {
             "too many SMTP connections are stalled; check the mail servers"
         );
         std::thread::Builder::new().name("smtp".into()).spawn(move || {
-            match email.submit(&mail) {
+            match email.connect(&client) {
                 Ok(mut connection) => {
-                    _ = done.send(Ok(()));
+                    _ = done.send(email.submit(&mut connection, &mail));
                     _ = connection.quit();
                 }
                 Err(error) => _ = done.send(Err(error)),
@@ -109,10 +116,10 @@ impl Email {
         Ok(tls.build()?)
     }
 
-    fn submit(&self, mail: &lettre::Message) -> Result<SmtpConnection> {
-        let ((host, port), client) = (self.address()?, ClientId::default());
+    fn connect(&self, client: &ClientId) -> Result<SmtpConnection> {
+        let (host, port) = self.address()?;
         let tls = (self.security == Security::Tls).then(|| self.tls(&host)).transpose()?;
-        let mut connection = SmtpConnection::connect((&*host, port), Some(TIMEOUT), &client, tls.as_ref(), None)
+        let mut connection = SmtpConnection::connect((&*host, port), Some(TIMEOUT), client, tls.as_ref(), None)
             .map_err(|e| self.explain(&e, "the connection", "check the port and the security"))?;
         if self.security == Security::Starttls {
             ensure!(
@@ -120,15 +127,41 @@ impl Email {
                 "{} does not offer STARTTLS; check the port, or choose another security",
                 self.server
             );
-            connection.starttls(&self.tls(&host)?, &client).map_err(|e| self.explain(&e, "STARTTLS", "see its log"))?;
+            connection.starttls(&self.tls(&host)?, client).map_err(|e| self.explain(&e, "STARTTLS", "see its log"))?;
         }
         if let Some((user, password)) = self.user.clone().zip(self.password.clone()) {
             let login = connection.auth(DEFAULT_MECHANISMS, &Credentials::new(user, password));
             login.map_err(|e| self.explain(&e, "the login", "check the user and the password"))?;
         }
-        let sent = connection.send(mail.envelope(), &mail.formatted());
-        sent.map_err(|e| self.explain(&e, "the message", "check the addresses, and whether it needs a login"))?;
         Ok(connection)
+    }
+
+    /// Unlike [`SmtpConnection::send`], this names the recipients that the server has refused while it accepted others.
+    fn submit(&self, connection: &mut SmtpConnection, mail: &lettre::Message) -> Result<Option<String>> {
+        let failed = |e| self.explain(&e, "the message", "check the addresses, and whether it needs a login");
+        let (server, envelope, content) = (&self.server, mail.envelope(), mail.formatted());
+        // The library encodes everything but the addresses as ASCII.
+        let needs_utf8 = !content.is_ascii();
+        ensure!(
+            !needs_utf8 || connection.server_info().supports_feature(Extension::SmtpUtfEight),
+            "{server} does not offer SMTPUTF8; use addresses with only ASCII characters"
+        );
+        let options = Vec::from_iter(needs_utf8.then_some(MailParameter::SmtpUtfEight));
+        connection.command(Mail::new(envelope.from().cloned(), options)).map_err(failed)?;
+        let mut refused = Vec::new();
+        for recipient in envelope.to() {
+            let Err(error) = connection.command(Rcpt::new(recipient.clone(), Vec::new())) else { continue };
+            match error.status() {
+                Some(code) if refused.len() + 1 < envelope.to().len() => {
+                    refused.push(format!("{recipient} with SMTP status {code}"))
+                }
+                _ => return Err(failed(error)),
+            }
+        }
+        connection.command(Data).and_then(|_| connection.message(&content)).map_err(failed)?;
+        Ok((!refused.is_empty()).then(|| {
+            format!("{server} refused {}, but accepted the other recipients; check the addresses", refused.join(", "))
+        }))
     }
 
     /// Leaves out the text of the server's reply, which can quote the login.

@@ -50,10 +50,10 @@ impl Destination {
         }
     }
 
-    /// Makes one attempt, which takes at most 20 seconds.
-    pub fn send(&self, message: &Message) -> Result<()> {
+    /// Makes one attempt, which takes at most 20 seconds. Returns a warning if only some recipients got the message.
+    pub fn send(&self, message: &Message) -> Result<Option<String>> {
         match self {
-            Destination::Webhook(webhook) => webhook.send(message),
+            Destination::Webhook(webhook) => webhook.send(message).map(|()| None),
             Destination::Email(email) => email.send(message),
         }
     }

@@ -36,7 +36,8 @@ fn describe(Entry { cause: Cause { id, level, message, advice }, state, .. }: &E
         (State::New, Level::Critical) => "Critical",
         (State::New, Level::Warning) => "Warning",
     };
-    let advice = advice.as_ref().map(|advice| format!(". {advice}")).unwrap_or_default();
+    let advice = advice.as_ref().filter(|_| *state != State::Resolved);
+    let advice = advice.map(|advice| format!(". {advice}")).unwrap_or_default();
     escape::text(&format!("{label}: [{}] {message}{advice}", id.code)).into()
 }
 

@@ -66,6 +66,6 @@ pub enum Status {
         /// The metadata server on the dashboard's host.
         own_server: Option<MdsId>,
     },
-    /// The dashboard reaches no leader, or the leader can store nothing.
+    /// The dashboard reaches no leader.
     Outage { cause: Cause, responding: Vec<MdsId> },
 }

@@ -18,7 +18,7 @@ mod simulation;
 pub use cause::{Cause, CauseId, Finding, Level, Status};
 pub use journal::{Entry, State};
 pub use notifier::{Delivery, LocalState, Notifier, TAKEOVER_TIME};
-pub use record::{Progress, Record, Subscription};
+pub use record::{Progress, Record, SendResult, Subscription};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Now {

@@ -1,7 +1,7 @@
 //! One dashboard's decisions.
 
 use crate::debounce::{Debounce, HOLD_TIME};
-use crate::{Entry, Finding, Level, Now, Progress, Record, Rules, Status, Subscription, doubled};
+use crate::{Entry, Finding, Level, Now, Progress, Record, Rules, SendResult, Status, Subscription, doubled};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::MdsId;
@@ -236,7 +236,7 @@ impl Notifier {
         deliveries
     }
 
-    pub fn on_delivered(&mut self, delivery: &Delivery, result: Result<(), String>, now: Now) {
+    pub fn on_delivered(&mut self, delivery: &Delivery, result: SendResult, now: Now) {
         let (LocalState { cluster, unrecorded, outages }, name) = (&mut self.state, &delivery.channel.name);
         self.busy.remove(name);
         let progress = match delivery.source {

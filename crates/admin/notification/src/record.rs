@@ -25,6 +25,9 @@ pub struct Subscription {
     pub level: Level,
 }
 
+/// A success has a warning if some recipients were refused. It is not repeated, because the others have the message.
+pub type SendResult = Result<Option<String>, String>;
+
 /// How far a channel has received a journal.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Progress {
@@ -42,17 +45,20 @@ pub struct Progress {
 
 impl Progress {
     /// A successful test ends the backoff, but a failed one does not lengthen it.
-    pub fn on_tested(&mut self, result: Result<(), String>, time: u64) {
+    pub fn on_tested(&mut self, result: SendResult, time: u64) {
         match result {
-            Ok(()) => (self.failures, self.last_sent, self.last_error) = (0, Some(time), None),
+            Ok(warning) => {
+                (self.failures, self.last_sent) = (0, Some(time));
+                self.last_error = warning.map(|warning| bounded(&warning, ERROR_BYTES_MAX));
+            }
             Err(error) => self.last_error = Some(bounded(&error, ERROR_BYTES_MAX)),
         }
     }
 
-    pub(crate) fn on_delivered(&mut self, sequence: u64, result: Result<(), String>, time: u64) {
+    pub(crate) fn on_delivered(&mut self, sequence: u64, result: SendResult, time: u64) {
         self.attempts += 1;
         match result {
-            Ok(()) => self.delivered = self.delivered.max(sequence),
+            Ok(_) => self.delivered = self.delivered.max(sequence),
             Err(_) => self.failures = self.failures.saturating_add(1),
         }
         self.on_tested(result, time);

@@ -145,7 +145,7 @@ impl World {
                 // A sender that has just lost the cluster cannot record its success.
                 self.receive(&delivery, !has_leader && start < self.hosts[index].last_contact + 30)?;
             }
-            notifier.on_delivered(&delivery, require(is_received, || "refused".into()), now);
+            notifier.on_delivered(&delivery, require(is_received, || "refused".into()).map(|()| None), now);
         }
         notifier.observe(&status, now);
         if has_leader {

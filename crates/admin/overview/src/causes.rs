@@ -1,12 +1,13 @@
 //! Turns the warnings of `status` into the causes that notifications report.
 
+use crate::verdict::Availability;
 use crate::{Verdict, Warning};
 use notification::{Cause, Finding, Level, Status};
 use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
 
 /// As in the packaged alerting rules: data is lost, unavailable or without a current backup, or a disk has failed.
-const CRITICAL: [&str; 16] = [
+const CRITICAL: [&str; 17] = [
     "lost",
     "lost-chunks",
     "quarantined",
@@ -17,6 +18,7 @@ const CRITICAL: [&str; 16] = [
     "site-down",
     "cs-error",
     "full",
+    "metadata-full",
     "snapshots-full",
     "ha-down",
     "backup-overdue",
@@ -42,12 +44,6 @@ const REPLACES: [(&str, &str); 8] = [
 
 /// `host` is the one that observes the cluster.
 pub fn of_cluster(snapshot: &Snapshot, verdict: &Verdict, host: &str) -> Status {
-    // The leader refuses to store the state of the notifications then.
-    if let Some(full) = verdict.warnings.iter().find(|warning| warning.code == "metadata-full") {
-        let message = format!("{}. Other notifications wait until then", full.message());
-        let responding = snapshot.report.mds.iter().filter(|server| server.alive).map(|server| server.id).collect();
-        return Status::Outage { cause: Cause::new(&full.code, "", Level::Critical, &message, None), responding };
-    }
     let own = crate::hosts::hosts_of(snapshot).into_iter().find(|other| other.name == host);
     Status::Known {
         findings: findings(verdict),
@@ -67,7 +63,7 @@ pub fn of_outage(outage: &NoQuorum, host: &str) -> Status {
 }
 
 fn findings(verdict: &Verdict) -> Vec<Finding> {
-    let is_unavailable = verdict.level() == crate::Level::Critical;
+    let is_unavailable = verdict.available != Availability::Yes;
     let is_critical = |warning: &Warning| {
         CRITICAL.contains(&&*warning.code) || is_unavailable && CRITICAL_IF_UNAVAILABLE.contains(&&*warning.code)
     };
@@ -83,14 +79,13 @@ fn findings(verdict: &Verdict) -> Vec<Finding> {
             all.extend(replaced.map(|(_, code)| Finding { cause: cause(code), is_consequence: true }));
         }
     }
-    // No warning states this, and the warnings that lead to it may all have been announced before.
-    if is_unavailable {
-        let message =
-            format!("data is unavailable or at risk. Available: {}. Safe: {}", verdict.available, verdict.safe);
-        all.push(Finding {
-            cause: Cause::new("unavailable", "", Level::Critical, &message, None),
-            is_consequence: false,
-        });
+    // No warning states these, and the warnings that lead to them may all have been announced before.
+    let effects = [
+        (!verdict.safe.is_yes(), "unsafe", format!("data is lost or at risk. Safe: {}", verdict.safe)),
+        (is_unavailable, "unavailable", format!("data is unavailable. Available: {}", verdict.available)),
+    ];
+    for (_, code, message) in effects.into_iter().filter(|(applies, ..)| *applies) {
+        all.push(Finding { cause: Cause::new(code, "", Level::Critical, &message, None), is_consequence: false });
     }
     all
 }
@@ -98,6 +93,7 @@ fn findings(verdict: &Verdict) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verdict::Answer;
     use types::CsId;
     use wire::status::{ClusterReport, CsReport};
 
@@ -105,6 +101,15 @@ mod tests {
         let causes =
             findings(verdict).into_iter().filter(|finding| !finding.is_consequence).map(|finding| finding.cause);
         causes.map(|Cause { id, level, .. }| format!("{} {} {}", level.name(), id.code, id.subject)).collect()
+    }
+
+    #[test]
+    fn an_earlier_loss_does_not_hide_blocked_writes() {
+        let mut verdict = Verdict::healthy();
+        (verdict.safe.answer, verdict.healthy) = (Answer::No, false);
+        assert_eq!(announced(&verdict), ["critical unsafe "]);
+        verdict.limit("writes to 7 chunks are blocked");
+        assert_eq!(announced(&verdict), ["critical unsafe ", "critical unavailable "]);
     }
 
     #[test]

@@ -10,7 +10,8 @@ use terminal::escape::markup;
 use terminal::table::Table;
 use terminal::units;
 
-pub fn html(name: &str, snapshot: &Snapshot) -> String {
+/// `is_shown` selects the events by their kind.
+pub fn html(name: &str, snapshot: &Snapshot, is_shown: impl Fn(&str) -> bool) -> String {
     let r = &*snapshot.report;
     let mut out = format!("<h1>{}</h1>", markup(name));
     for line in view::summary(name, snapshot, LowSpaceThreshold::default()).iter().chain(&view::verbose_summary(r)) {
@@ -67,7 +68,7 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
         table(&mut out, &resources::table(&ha));
     }
     out.push_str("<h2>Events</h2><table>");
-    for e in r.events.iter().rev() {
+    for e in r.events.iter().rev().filter(|e| is_shown(&e.kind)) {
         let _ = write!(
             out,
             "<tr class={}><td>{}<td>{}<td>{}",

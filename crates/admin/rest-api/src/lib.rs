@@ -68,6 +68,13 @@ pub fn find(request: &Request) -> Result<Found, Error> {
     }
 }
 
+impl Found {
+    /// The path below `/api/v2`, with placeholders such as `{volume}`.
+    pub fn route(&self) -> &'static str {
+        self.route.path
+    }
+}
+
 /// What a handler works with.
 pub(crate) struct Call {
     /// It reports to `monitor`.

@@ -38,10 +38,8 @@ pub(crate) fn check(cx: &Context, op: &MetaOp) -> Option<MetaError> {
     match op {
         // A gateway sets it before its first write to a volume.
         MetaOp::Setxattr { name, value, .. } if name == OPENER_XATTR.as_bytes() && value.len() <= 64 => None,
-        // The changes that free memory are logged too. The value replaces one of a similar size.
-        MetaOp::Setxattr { .. } if crate::web_tokens::events_in(&cx.state, op).is_some() => None,
-        // A revocation must not fail.
-        MetaOp::Setxattr { .. } if crate::web_tokens::written_by(&cx.state, op).is_some() => None,
+        // Revocations, events and notifications must not fail.
+        MetaOp::Setxattr { ino, name, .. } if crate::web_tokens::is_record(&cx.state, *ino, name) => None,
         MetaOp::Create { .. }
         | MetaOp::Mkdir { .. }
         | MetaOp::Mknod { .. }

@@ -4,11 +4,12 @@ use crate::context::Context;
 use crate::log::RaftLog;
 use meta_state::{ROOT, State};
 use serde_json::Value;
+use types::InodeId;
 use wire::events::{Kind, format_line, parse_line};
 use wire::names::{Attr, MetaOp, MetaOutcome};
 use wire::volume::{
-    HOSTS_DIRECTORY, WEB_EVENTS_FILE, WEB_EVENTS_MAX, WEB_EVENTS_XATTR, WEB_TOKENS_FILE, WEB_TOKENS_XATTR,
-    WEB_XATTR_PREFIX,
+    HOSTS_DIRECTORY, WEB_EVENTS_FILE, WEB_EVENTS_MAX, WEB_EVENTS_XATTR, WEB_FILE_PREFIX, WEB_TOKENS_FILE,
+    WEB_TOKENS_XATTR, WEB_XATTR_PREFIX,
 };
 
 /// Limits on the events of one change.
@@ -30,6 +31,16 @@ pub(crate) fn is_read(op: &MetaOp) -> bool {
     matches!(op, MetaOp::Getxattr { name, .. } if name.starts_with(WEB_XATTR_PREFIX.as_bytes()))
 }
 
+/// Whether the attribute is one of the dashboards' records. Their number is fixed, which bounds their memory.
+pub(crate) fn is_record(state: &State, ino: InodeId, name: &[u8]) -> bool {
+    let file = match str::from_utf8(name).ok().and_then(|name| name.strip_prefix(WEB_XATTR_PREFIX)) {
+        Some(record @ ("tokens" | "events" | "users" | "authority" | "notification-heartbeat")) => record,
+        Some("notification-channels" | "notification-record") => "notifications",
+        _ => return false,
+    };
+    host_file(state, &format!("{WEB_FILE_PREFIX}{file}")).is_some_and(|file| file.ino == ino)
+}
+
 /// Returns the new list, if the operation stores one.
 pub(crate) fn written_by<'a>(state: &State, op: &'a MetaOp) -> Option<&'a [u8]> {
     let MetaOp::Setxattr { ino, name, value, .. } = op else { return None };
@@ -48,7 +59,7 @@ pub(crate) fn log_changes(cx: &Context, log: &mut RaftLog, op: &MetaOp) {
 }
 
 /// Returns the lines of the events, if the operation stores any.
-pub(crate) fn events_in<'a>(state: &State, op: &'a MetaOp) -> Option<&'a [u8]> {
+fn events_in<'a>(state: &State, op: &'a MetaOp) -> Option<&'a [u8]> {
     let MetaOp::Setxattr { ino, name, value, .. } = op else { return None };
     (name == WEB_EVENTS_XATTR.as_bytes() && host_file(state, WEB_EVENTS_FILE)?.ino == *ino).then_some(value)
 }

@@ -218,3 +218,29 @@ fn tests_reach_real_servers_and_errors_keep_the_secrets() -> Result<()> {
     ensure!(logs.contains("notification channel chat was added") && !logs.contains("SECRET"), "{logs}");
     Ok(())
 }
+
+#[test]
+fn neither_a_refused_recipient_nor_full_metadata_holds_messages_back() -> Result<()> {
+    let Some(mut c) = start("notify-partial", 1, "1:1")? else { return Ok(()) };
+    let options = format!("--from b@example.org --smtp {}:8025 --security none", c.address(1));
+    c.ok(&format!("notify add mail --email gone@example.org {options}"))?;
+    c.refused("notify test mail", "refused the message with SMTP status 550")?;
+    c.ok(&format!("notify add mail --email gone@example.org a@example.org {options}"))?;
+    c.sh("echo long-password | pstorage web user add ann --role viewer")?;
+    start_dashboard(&mut c, 1)?;
+    wait_until("a sender", TIMEOUT, || c.json("notify list").is_ok_and(|list| list["sender"].is_string()))?;
+    let mount = c.mount("m")?;
+    (0..700).try_for_each(|n| fs::write(mount.join(n.to_string()), [1; 2000]))?;
+    c.ok("set-config mds.memory.limit=1")?;
+    let count = |c: &ManualCluster, code: &str| json!(received(c)).to_string().matches(code).count();
+    wait_until("the first cause", TIMEOUT, || count(&c, "Critical: [metadata-full]") > 0)?;
+    c.kill("cs1")?;
+    wait_until("the second cause", TIMEOUT, || count(&c, "[cs-unreachable]") > 0)?;
+    assert_eq!(count(&c, "[metadata-full]"), 1);
+    let first = &received(&c)[0];
+    assert_eq!(json!([first["to"], first["greeting"]]), json!([["a@example.org"], "h1"]));
+    let refusal = "refused gone@example.org with SMTP status 550";
+    ensure!(c.ok("notify list")?.contains(refusal) && c.ok("event list")?.contains(refusal));
+    c.refused("notify test mail", refusal)?;
+    c.ok("web user remove ann").map(drop)
+}

@@ -91,6 +91,8 @@ fn the_load_tells_busy_limited_and_stalled_guests_apart() -> Result<()> {
     }
     ensure!(c.ok("volume info limited")?.contains("wait for the volume's limits"));
     ensure!(web.get("/metrics")?.body.contains(r#"pstorage_volume_limited{cluster="manual",volume="limited"} 1"#));
+    let monitor = web.with_token(c.ok("web token create prometheus --allow monitor")?.trim());
+    ensure!(monitor.get("/metrics")?.body.contains(r#"volume_stalled_seconds{cluster="manual",volume="limited"}"#));
     let scoped = web.with_token(c.ok("web token create team --volumes reader --allow read,monitor")?.trim());
     let metrics = scoped.get("/metrics")?.body;
     ensure!(metrics.contains(r#"volume="reader""#) && !metrics.contains(r#"volume="limited""#), "{metrics}");
@@ -200,4 +202,20 @@ fn an_origin_and_its_clones_depend_on_their_csnap_store() -> Result<()> {
     wait_for_health(&web, &[("gold", "healthy"), ("vm", "healthy")])?;
     NODES.iter().try_for_each(|node| c.stop(node))?;
     wait_for_health(&web, &[("gold", "read-only"), ("vm", "unavailable")]).map(drop)
+}
+
+#[test]
+fn a_volume_is_read_only_while_its_snapshots_are_at_their_limit() -> Result<()> {
+    let mut c = cluster("volume-health-limit", 1, 1, "1:1")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    c.ok("volume create vm --size 8M")?;
+    io(&c, "vm", "-c 'write 0 8M'")?;
+    c.ok("volume snapshot vm@a")?;
+    c.sh("pstorage volume snapshot-limit vm --size 2M
+         qemu-io -f raw 'nbd+unix:///vm?socket=nbd.sock' -c 'write 0 6M' || true")?;
+    let web = start_web(&mut c)?;
+    wait_for_health(&web, &[("vm", "read-only")])?;
+    ensure!(c.ok("volume info vm")?.contains("snapshots are at their limit"));
+    c.ok("volume snapshot-limit vm --size 1G")?;
+    wait_for_health(&web, &[("vm", "healthy")]).map(drop)
 }

@@ -1,5 +1,6 @@
 //! The events that the cluster has not acknowledged yet, and the limit on refused requests. Does no I/O.
 
+use super::summaries::{Change, Summaries};
 use manage::events::{Kind, WebEvent};
 use std::collections::{BTreeMap, VecDeque};
 use types::Nanos;
@@ -17,10 +18,24 @@ pub struct Backlog {
     dropped: u64,
     /// The start of each caller's period, and the refusals in it. Only existing users and tokens get an entry.
     refusals: BTreeMap<String, (Nanos, u64)>,
+    summaries: Summaries,
 }
 
 impl Backlog {
-    pub fn push(&mut self, subject: &str, text: String) {
+    pub fn push_change(&mut self, now: Nanos, change: Change) {
+        if let Some(Change { subject, text, .. }) = self.summaries.admit(now, change) {
+            self.push(&subject, text);
+        }
+    }
+
+    /// Queues the summaries that are due, or all of them without a time.
+    pub fn release_summaries(&mut self, now: Option<Nanos>) {
+        for (subject, text) in self.summaries.take_due(now) {
+            self.push(&subject, text);
+        }
+    }
+
+    fn push(&mut self, subject: &str, text: String) {
         match self.queue.len() < QUEUED_MAX {
             true => self.queue.push_back(WebEvent { kind: Kind::WebRequest, subject: subject.into(), text }),
             false => self.dropped += 1,

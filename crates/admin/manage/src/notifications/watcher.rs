@@ -63,9 +63,13 @@ impl NotificationWatcher {
     fn log_changes(&self, old: &Record, new: &Record) {
         let notifications = self.cluster.notifications();
         for (name, progress) in &new.progress {
+            let had_error = old.progress.get(name).is_some_and(|old| old.last_error.is_some());
             match (old.progress.get(name).map_or(0, |old| old.failures), progress.failures, &progress.last_error) {
                 (0, 1.., Some(error)) => {
                     notifications.log(Kind::NotificationFailed, name, &format!("is failing {error}"))
+                }
+                (before, 0, Some(warning)) if before > 0 || !had_error => {
+                    notifications.log(Kind::NotificationFailed, name, &format!("is failing in part {warning}"))
                 }
                 (1.., 0, _) => notifications.log_recovery(name),
                 _ => {}

@@ -141,13 +141,33 @@ fn every_change_is_an_event_that_names_its_user() -> Result<()> {
         (1, "user olga", "...: refused: the request is invalid"),
         (2, "token admin", "POST /api/v2/users"),
         (20, "user vera", ""),
-        (200, "user olga", "/cancel: failed: there is no operation"),
+        // Three of her 32 single failures came before.
+        (29, "user olga", "/cancel: failed: there is no operation"),
+        (1, "user olga", "}/cancel: failed, 171 times, for /operations/0"),
     ] {
         let found = events.lines().filter(|line| line.contains(&format!("{user} from 127.")) && line.contains(text));
         assert_eq!(found.count(), count, "{user}, {text}: {events}");
     }
     assert!(!events.contains("-secret") && !events.contains("GET "), "{events}");
     assert_eq!(c.ok("event list --kind web-user")?.matches("was added with the role").count(), 3);
+    Ok(())
+}
+
+#[test]
+fn only_logins_without_a_scope_see_who_has_done_what() -> Result<()> {
+    let (c, anonymous, token) = start("rest-private-events", "")?;
+    let admin = anonymous.with_token(&token);
+    let monitor = anonymous.with_token(c.ok("web token create prometheus --allow monitor")?.trim());
+    call(&admin, r#"POST users {"name": "private-name", "role": "viewer", "password": "long-password"}"#, 201);
+    events_until(&c, "private-name")?;
+    for path in ["/", "/status.json", "/api/v1/status", "/api/v1/events", "/api/v1/events?lines=1"] {
+        wait_until(path, TIMEOUT, || admin.get(path).is_ok_and(|page| page.body.contains("private-name")))?;
+        for reader in [&anonymous, &monitor] {
+            let body = reader.get(path)?.body;
+            assert!(!body.contains("private-name") && (path.contains('?') || body.contains("prometheus")), "{body}");
+        }
+    }
+    assert!(call(&anonymous, "GET /api/v1/events?lines=1", 200)["events"][0].is_object());
     Ok(())
 }
 

@@ -36,9 +36,15 @@ class Hook(BaseHTTPRequestHandler):
 
 
 class Mailbox:
+    async def handle_RCPT(self, server, session, envelope, recipient, options):
+        if recipient.startswith("gone@"):
+            return "550 No such user"
+        envelope.rcpt_tos.append(recipient)
+        return "250 OK"
+
     async def handle_DATA(self, server, session, envelope):
         mail = email.message_from_bytes(envelope.content, policy=email.policy.default)
-        record(to=envelope.rcpt_tos, subject=mail["Subject"], text=mail.get_content())
+        record(to=envelope.rcpt_tos, greeting=session.host_name, subject=mail["Subject"], text=mail.get_content())
         return "250 OK"
 
 
