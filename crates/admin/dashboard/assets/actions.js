@@ -13,7 +13,6 @@ import { hasRole, isLoggedIn, session } from "./api.js";
 import { startBatch } from "./batches.js";
 import { ask, notify } from "./dialogs.js";
 import { h } from "./dom.js";
-import { some } from "./format.js";
 import { logIn, send } from "./login.js";
 import { follow, isOperation } from "./operations.js";
 import { button, copyable } from "./ui.js";
@@ -53,7 +52,7 @@ export async function perform({
     if (each.length > 1)
       return startBatch(
         dialog.title,
-        each.map(item => ({ subject: some([item].flat(), 2), request: request(values, item) })),
+        each.map(item => ({ names: [item].flat(), request: request(values, item) })),
       );
     const result = await send(request(values, each[0]));
     outcome = [result, values];

@@ -3,7 +3,7 @@
 import { call, get, isLoggedIn } from "./api.js";
 import { notify } from "./dialogs.js";
 import { h, redraw, reload } from "./dom.js";
-import { number } from "./format.js";
+import { number, sum } from "./format.js";
 import { logIn } from "./login.js";
 import { activity, isOperation } from "./operations.js";
 import { button, message, progress } from "./ui.js";
@@ -34,12 +34,15 @@ async function run() {
   isRunning = true;
   while (isRunning && batch === own && own.left.length > 0) {
     // A request is never sent twice, so one that a reload interrupts stays in the list of failures.
-    const { subject, request } = own.left.shift();
+    const { names, request } = own.left.shift();
+    const subject = names.join(", ");
+    own.failed += names.length;
     own.failures.push(`${subject}: the outcome is unknown, because the page was reloaded`);
     store(own);
     const { error, warnings = [] } = await sendAndWait(request).catch(error => ({ error }));
     own.warnings = [...new Set([...own.warnings, ...warnings])].slice(0, FAILURES_SHOWN);
     own.failures.splice(-1, 1, ...(error ? [`${subject}: ${error.message}`] : []));
+    if (!error) [own.failed, own.succeeded] = [own.failed - names.length, own.succeeded + names.length];
     isRunning = !PAUSING.includes(error?.status);
   }
   isRunning = false;
@@ -49,20 +52,20 @@ async function run() {
   reload();
 }
 
-/** Each step has a `subject` and a `request`. */
+/** Each step has the `names` of its volumes, and a `request`. */
 export function startBatch(title, steps) {
   if (isRunning || batch?.left.length) throw new Error("Another action on several volumes has not ended. Wait for it, or stop it.");
-  store({ title, total: steps.length, left: steps, failures: [], warnings: [] });
+  store({ title, total: sum(steps, step => step.names.length), succeeded: 0, failed: 0, left: steps, failures: [], warnings: [] });
   run();
 }
 
 export function batchCard() {
   if (!batch) return null;
-  const { title, total, left } = batch;
+  const { title, total, left, succeeded, failed } = batch;
   const failures = isRunning ? batch.failures.slice(0, -1) : batch.failures;
-  const [succeeded, isPaused] = [total - left.length - batch.failures.length, !isRunning && left.length > 0];
+  const isPaused = !isRunning && left.length > 0;
   const detail = [
-    `${number(succeeded)} of ${number(total)} done${failures.length ? `, ${number(failures.length)} failed` : ""}${isPaused ? ", paused" : ""}`,
+    `${number(succeeded)} of ${number(total)} done${failed && !isRunning ? `, ${number(failed)} failed` : ""}${isPaused ? ", paused" : ""}`,
     failures.slice(-FAILURES_SHOWN).map(failure => h("p.problem", message(failure))),
     batch.warnings.map(warning => h("p", message(warning))),
   ];

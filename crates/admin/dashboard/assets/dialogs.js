@@ -8,6 +8,9 @@ const NOTICES_MAX = 4;
 
 let lastId = 0;
 
+// On a phone, Back is the usual way out of a form. A dialog that only informs may show a secret, and stays.
+addEventListener("hashchange", () => document.querySelectorAll("dialog:has([type=submit])").forEach(dialog => dialog.close()));
+
 export function notify(tone, text) {
   const [notice, all] = [alert(tone, text), document.getElementById("notices")];
   notice.append(button("Close", null, () => notice.remove(), ".quiet"));

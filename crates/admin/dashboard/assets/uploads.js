@@ -14,7 +14,10 @@ const sending = new Map();
 const keyOf = id => `pstorage-upload-${id}`;
 const identify = ({ name, size, lastModified }) => JSON.stringify({ name, size, lastModified });
 
-export const forgetUpload = id => sessionStorage.removeItem(keyOf(id));
+export function forgetUpload(id) {
+  sessionStorage.removeItem(keyOf(id));
+  sending.delete(id);
+}
 
 async function sendParts(id, file) {
   sending.set(id, null);
@@ -35,20 +38,19 @@ async function sendParts(id, file) {
           () => true,
           () => false,
         );
-      if (!isReadable) notify("bad", `${file.name} has changed or cannot be read. Stop the upload, and start it again.`);
-      if (!isReadable || [401, 403, 404].includes(error.status)) break;
+      if (!isReadable) notify("bad", `The file ${file.name} has changed or cannot be read. Stop the upload, and start it again.`);
+      if (!isReadable || [401, 403, 404].includes(error.status)) return sending.delete(id);
       // The server knows how much has arrived, and whether the import has failed.
       operation = null;
       sending.set(id, error.message);
       await new Promise(resolve => setTimeout(resolve, RETRY_MS));
     }
   }
-  sending.delete(id);
 }
 
 /** Returns the operation once the server has accepted it. */
 export async function startUpload(name, file, isRaw) {
-  if (file.size === 0) throw new Error(`${file.name} is empty.`);
+  if (file.size === 0) throw new Error(`The file ${file.name} is empty.`);
   const operation = await send(["POST", path`volumes/${name}/imports`, { length: file.size, raw: isRaw }]);
   sessionStorage.setItem(keyOf(operation.id), identify(file));
   sendParts(operation.id, file);

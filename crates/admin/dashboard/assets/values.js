@@ -16,7 +16,9 @@ export function parseSize(text) {
   const [, digits, unit] = text.match(/^(\d+(?:\.\d+)?)\s*(?:([KMGTP])(?:i?B?)|B)?$/i) ?? [];
   if (!digits) throw new Error(`\`${text}\` is not a size. Write it like 512M, 10G or 1.5T.`);
   if (!unit && digits > 0 && digits < 2 ** 16) throw new Error(`\`${text}\` needs a unit, such as \`${digits}M\` or \`${digits}G\`.`);
-  return Math.round(digits * 1024 ** (unit ? "KMGTP".indexOf(unit.toUpperCase()) + 1 : 0));
+  const size = Math.round(digits * 1024 ** (unit ? "KMGTP".indexOf(unit.toUpperCase()) + 1 : 0));
+  if (size > 2 ** 50) throw new Error(`\`${text}\` is more than the largest size, 1P.`);
+  return size;
 }
 
 /** The shortest text from which `parseSize` gets exactly this size. */

@@ -50,9 +50,14 @@ impl<H: Fn(Result<&Request, Failure>) -> Option<Response>> Server<H> {
         let open = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
             loop {
-                let Ok((stream, from)) = self.socket.accept() else {
-                    std::thread::sleep(ACCEPT_PAUSE);
-                    continue;
+                let (stream, from) = match self.socket.accept() {
+                    Ok(connection) => connection,
+                    // The socket has been shut down.
+                    Err(e) if e.kind() == io::ErrorKind::InvalidInput => return,
+                    Err(_) => {
+                        std::thread::sleep(ACCEPT_PAUSE);
+                        continue;
+                    }
                 };
                 let Some(place) = Place::take(&open, from.ip().to_canonical(), total, per_address) else { continue };
                 // Failures affect only this connection, whose client sees it close.

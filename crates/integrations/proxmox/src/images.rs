@@ -204,7 +204,7 @@ impl Images<'_> {
             );
             if disk.name.is_template() { self.snapshot(disk, TEMPLATE_SNAPSHOT) } else { Ok(()) }
         };
-        let for_good = manage::volumes::DeleteOptions { with_snapshots: true, purge: true, require_kept: false };
+        let for_good = manage::volumes::DeleteOptions { with_snapshots: true, purge: true, ..Default::default() };
         fill().inspect_err(|_| drop(self.cluster.volumes().delete_with(&name, for_good)))
     }
 }

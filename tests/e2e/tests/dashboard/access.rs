@@ -129,8 +129,7 @@ fn users_tokens_and_keys_are_managed() -> Result<()> {
     assert!(!c.ok("key list")?.contains("team"));
     let id = c.sh("pstorage token create --json | jq -j .id")?;
     b.destroy(&format!("Revoke: join token {id}"), "No further host", &id, "Revoked")?;
-    assert!(!c.ok("token list")?.contains(&id));
-    Ok(())
+    c.sh(&format!("pstorage token list | grep {id} | grep revoked")).map(drop)
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn every_page_is_accessible_and_fits_its_screen() -> Result<()> {
     b.shows(&["safe? Yes All", "available? Yes", "next? Nothing"])?;
     b.wait("[...document.querySelectorAll('.three figcaption b')].every(figure => parseFloat(figure.innerText) > 0)")?;
     b.go("iscsi").and_then(|()| b.shows(&["pstorage:initiator1 from 127."]))?;
-capture_pages(&mut b, "healthy")?;
+    capture_pages(&mut b, "healthy")?;
     b.go("volumes")?;
     ["Select: web1", "Select: web2", "Delete: selected volumes"].into_iter().try_for_each(|name| b.click(name))?;
     b.confirm("web1, web2", "2 volumes")?;

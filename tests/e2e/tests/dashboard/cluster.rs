@@ -82,8 +82,12 @@ pub fn full(test: &str) -> Result<(ManualCluster, ManualCluster)> {
     let mut initiator = Paths::new(&mut c)?.connect("initiator1", 0)?;
     initiator.change(0, Action::Register(0xa1))?;
     initiator.change(0xa1, Action::Reserve)?;
-// The target would end an idle session.
-std::thread::spawn(move || { while initiator.write(0, &[1; 512]).is_ok() { std::thread::sleep(Duration::from_secs(1)); } });
+    // The target would end an idle session.
+    std::thread::spawn(move || {
+        while initiator.write(0, &[1; 512]).is_ok() {
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    });
     c.spawn_command("scheduler", c.command("backup scheduler"))?;
     [&mut c, &mut peer].into_iter().try_for_each(start_mirror_service)?;
     c.ok(&format!("mirror peer add west {}", peer.ok("mirror peer token east --volumes *")?.trim()))?;

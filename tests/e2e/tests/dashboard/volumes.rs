@@ -122,10 +122,11 @@ fn actions_reach_the_selected_volumes_and_no_others() -> Result<()> {
     b.wait("/[1-9]\\d* of 70 done/.test(document.querySelector('#batch')?.innerText)")?;
     b.reload()?;
     b.set_network(Network::Fast)?;
-    b.click("Continue: Delete 70 volumes")?;
-    b.wait_for_text("#batch", &["vm-70: ", "attached", "the outcome is unknown", "Close"])?;
+    c.sh("pstorage volume rename vm-69 moved; pstorage volume create vm-69 --size 1M")?;
+b.click("Continue: Delete 70 volumes")?;
+    b.wait_for_text("#batch", &["vm-70: ", "attached", "now another volume", "the outcome is unknown", "Close"])?;
     // The request that the reload has interrupted may not have been sent.
-    check(&c, "volume list", r#"[.volumes[].name] | length <= 3 and contains(["db", "vm-70"])"#)
+    check(&c, "volume list", r#"[.volumes[].name] | length <= 5 and contains(["db", "moved", "vm-69", "vm-70"])"#)
 }
 
 #[test]

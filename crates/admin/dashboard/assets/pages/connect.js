@@ -11,7 +11,9 @@ function recipes(name) {
   const target = "  <target dev='vda' bus='virtio'/>";
   const gateway = copyable("Start the gateway on the guest's host", `systemctl enable --now pstorage-vhost-user@${name}`);
   const running = note(
-    message(`\`init\` and \`join\` start the NBD gateway. On other hosts, enable the unit \`pstorage-nbd@${session.cluster}\`.`),
+    message(
+      `\`init\` and \`join\` start the NBD gateway. On other hosts, enable the unit \`pstorage-nbd@${session.cluster}\`, or run \`pstorage nbd --socket PATH\` and use that path.`,
+    ),
   );
   const lines = (label, ...all) => copyable(label, all.join("\n"));
   return {

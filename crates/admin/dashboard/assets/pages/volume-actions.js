@@ -179,8 +179,23 @@ export function flattenButton({ name, clone_of: base }) {
   return base && operatorButton("Flatten", name, flatten);
 }
 
-async function deletion(volumes) {
-  const { keep_deleted: kept } = await get("v2/deletion-policy");
+/** With the default settings, deleted volumes are purged from 85 %. */
+const NEARLY_FULL = 0.8;
+const isShortOfSpace = ({ report, warnings }) =>
+  warnings.some(({ code }) => ["full", "cs-full", "space-low", "metadata-full"].includes(code)) ||
+  report?.cs.some(({ alive, allocated, free }) => alive && allocated > NEARLY_FULL * (allocated + free));
+
+async function deletion(chosen) {
+  const [{ keep_deleted: kept }, status] = await Promise.all([get("v2/deletion-policy"), get("v1/status")]);
+  // A leader of release 0.3 counts the snapshots only for the status.
+  const counts = new Map(Object.entries(status.native_snapshots?.volumes ?? {}));
+  const volumes = chosen.map(volume =>
+    volume.health === "unknown" ? { ...volume, snapshots: counts.get(volume.name) ?? volume.snapshots } : volume,
+  );
+  const ids = new Map(volumes.map(({ name, id }) => [name, id]));
+  const undo = isShortOfSpace(status)
+    ? "Do not count on an undelete: the cluster is short of space, and may purge it at once."
+    : `You can undelete for ${duration(kept)}, unless the cluster needs the space.`;
   const [snapshots, unsaved] = [sum(volumes, volume => volume.snapshots), volumes.filter(volume => volume.last_backup === null)];
   // Without the flag, the server refuses a volume that has got its first snapshot since this was read.
   const withSnapshots = new Set(namesOf(volumes.filter(volume => volume.snapshots > 0)));
@@ -190,7 +205,7 @@ async function deletion(volumes) {
       unsaved.length > 0
         ? `No backup of ${volumes.length > 1 ? `${unsaved.length} of them` : "it"} is on record.`
         : "If you rely on a backup, check that its target still has it.",
-      kept && !purge ? `You can undelete for ${duration(kept)}, unless the cluster needs the space.` : "This cannot be undone.",
+      kept && !purge ? undo : "This cannot be undone.",
       mirrorWarning(volumes),
     ]
       .filter(Boolean)
@@ -206,7 +221,7 @@ async function deletion(volumes) {
     each: namesOf(volumes),
     request: ({ purge = false }, name) => [
       "DELETE",
-      path`volumes/${name}?with_snapshots=${withSnapshots.has(name)}&purge=${purge}&require_kept=${kept > 0 && !purge}`,
+      path`volumes/${name}?id=${ids.get(name)}&with_snapshots=${withSnapshots.has(name)}&purge=${purge}&require_kept=${kept > 0 && !purge}`,
     ],
     command: ({ purge }, name) => ["volume delete", name, option("--purge", purge), option("--with-snapshots", withSnapshots.has(name))],
     next() {

@@ -35,7 +35,9 @@ const SUBSETS = {
 };
 
 const view = { volume: "", subset: "All volumes", order: "Health", isReversed: false };
+/** By id, because another volume may get the name of a selected one. */
 const selected = new Set();
+addEventListener("hashchange", () => selected.clear());
 
 export const volumeTabs = current =>
   tabs("Volumes", current, [
@@ -55,10 +57,10 @@ function relations({ clone_of: base, snapshots, mirror }) {
 
 function checkbox(label, volumes) {
   const oninput = ({ target }) => {
-    volumes.forEach(({ name }) => (target.checked ? selected.add(name) : selected.delete(name)));
+    volumes.forEach(({ id }) => (target.checked ? selected.add(id) : selected.delete(id)));
     redraw();
   };
-  return h("input", { type: "checkbox", "aria-label": label, checked: volumes.every(({ name }) => selected.has(name)), oninput });
+  return h("input", { type: "checkbox", "aria-label": label, checked: volumes.every(({ id }) => selected.has(id)), oninput });
 }
 
 function sortable([title, cell, style, header]) {
@@ -86,9 +88,6 @@ function selectionBar(chosen) {
 }
 
 function volumeList(volumes) {
-  // Another volume may get the name of a deleted one.
-  const names = new Set(volumes.map(volume => volume.name));
-  selected.forEach(name => names.has(name) || selected.delete(name));
   const words = parseList(view.volume);
   const isFound = volume => words.every(word => matches([volume.name, volume.owner, ...volume.open_by].join(" "), word));
   const [rank, shown] = [ORDERS[view.order], volumes.filter(SUBSETS[view.subset]).filter(isFound)];
@@ -108,7 +107,7 @@ function volumeList(volumes) {
     ["Last backup", lastBackup, ".number.backup"],
   ];
   // An action never reaches a volume that the search hides.
-  const chosen = shown.filter(volume => selected.has(volume.name));
+  const chosen = shown.filter(volume => selected.has(volume.id));
   return [
     h(
       "div.volumes",

@@ -15,6 +15,7 @@ struct Body<'a> {
 #[derive(Serialize)]
 struct Summary<'a> {
     name: &'a str,
+    id: String,
     size: u64,
     used: Option<u64>,
     used_is_exact: bool,
@@ -47,6 +48,7 @@ fn summarize<'a>(volume: &'a ListedVolume, measured: &'a Measured) -> Summary<'a
     };
     Summary {
         name: &volume.name,
+        id: volume.summary.ino.0.to_string(),
         size: volume.summary.size,
         used: measured.usage.map(|usage| usage.bytes.min(volume.summary.size)),
         used_is_exact: measured.usage.is_some_and(|usage| usage.is_exact),

@@ -23,6 +23,8 @@ pub struct DeleteOptions {
     pub purge: bool,
     /// Fails instead of deleting anything for good.
     pub require_kept: bool,
+    /// Fails unless the volume has this inode number, because another one may have got its name.
+    pub id: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -72,6 +74,11 @@ impl Volumes<'_> {
     pub fn delete_with(&self, name: &str, options: DeleteOptions) -> Result<Deleted> {
         self.0.with_link(|link| {
             let volume = volumes::get_for_change(link, name)?;
+            ensure_as!(
+                NotFound,
+                options.id.is_none_or(|id| InodeId(id) == volume.ino),
+                "`{name}` is now another volume than the one that was chosen, so it was not deleted"
+            );
             check_unused(link, name)?;
             let with_snapshots =
                 options.with_snapshots || volumes::backups::has_only_internal_snapshots(link, volume.ino)?;

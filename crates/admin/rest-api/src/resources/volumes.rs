@@ -7,7 +7,7 @@ use super::volume_status::{VolumeHealth, VolumeLoad};
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Created, Json};
 use crate::paging::{Page, Paging};
-use crate::values::{EncryptionKey, Int, Replicas, Size, Time, VolumeName};
+use crate::values::{Amount, EncryptionKey, Int, Replicas, Size, Time, VolumeName};
 use crate::{Call, Error};
 use manage::ErrorKind;
 use manage::volumes::{CloneBase, Content, DeleteOptions, KeyName, NewSize, Settings, VolumeInfo};
@@ -22,6 +22,8 @@ pub struct InVolume {
 #[derive(Serialize, JsonSchema)]
 pub struct Volume {
     name: String,
+    /// It stays the same when the volume is renamed. An import that replaces the content changes it.
+    id: String,
     size: u64,
     /// The data in one replica.
     used: u64,
@@ -86,6 +88,7 @@ impl From<VolumeInfo> for Volume {
         let (layout, users) = (summary.layout, summary.users.into_iter());
         Volume {
             name,
+            id: summary.ino.0.to_string(),
             size: summary.size,
             used: usage.bytes,
             used_is_exact: usage.is_exact,
@@ -271,6 +274,8 @@ pub struct Deletion {
     /// Refuses a deletion that could not be undone, as that of a csnap clone.
     #[serde(default)]
     require_kept: bool,
+    /// The `id` of the volume that is meant. Another volume that has got its name is not deleted.
+    id: Option<Amount>,
 }
 
 pub fn delete(call: Call, (Path(at), Query(how)): (Path<InVolume>, Query<Deletion>)) -> Result<(), Error> {
@@ -279,7 +284,12 @@ pub fn delete(call: Call, (Path(at), Query(how)): (Path<InVolume>, Query<Deletio
     }
     call.cluster.volumes().delete_with(
         &at.volume,
-        DeleteOptions { with_snapshots: how.with_snapshots, purge: how.purge, require_kept: how.require_kept },
+        DeleteOptions {
+            with_snapshots: how.with_snapshots,
+            purge: how.purge,
+            require_kept: how.require_kept,
+            id: how.id.map(Int::get),
+        },
     )?;
     Ok(())
 }

@@ -25,7 +25,8 @@ fn is_request_for(line: &str, volume: &str) -> bool {
     const ROUTE: &str = "/volumes/";
     let event = parse_line(line);
     let mut names = event.text.match_indices(ROUTE).map(|(at, _)| &event.text[at + ROUTE.len()..]);
-    event.kind == Kind::WebRequest && names.any(|rest| rest.split(['/', '?', ' ', '`']).next() == Some(volume))
+    event.kind == Kind::WebRequest
+        && names.any(|rest| rest.split(['/', '?', ' ', '`', ':', ',']).next() == Some(volume))
 }
 
 #[cfg(test)]
@@ -47,7 +48,9 @@ mod tests {
 
     #[test]
     fn a_web_request_must_have_the_whole_name() {
-        for (end, is_match) in [("", true), ("/x", true), ("?x", true), (" x", true), ("`", true), ("2", false)] {
+        for (end, is_match) in
+            [("", true), ("/x", true), ("?x", true), (" x", true), ("`", true), (": done", true), ("2", false)]
+        {
             let text = format!("`POST /api/v2/volumes/vm{end}");
             assert_eq!(is_request_for(&format_line(Kind::WebRequest, "user", &text), "vm"), is_match, "{text}");
             assert!(!is_request_for(&format_line(Kind::WebUser, "user", &text), "vm"));

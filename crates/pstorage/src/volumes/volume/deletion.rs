@@ -79,13 +79,15 @@ pub fn delete(cluster: &Cluster, a: &Delete) -> Result<Outcome> {
             json: json!({ "name": name, "size": size }),
         });
     }
-    let Deleted { volume, kept_for } =
-        match cluster.volumes().delete_with(name, DeleteOptions { with_snapshots, purge, require_kept: false }) {
-            Err(e) if e.is_due_to_snapshots() && !with_snapshots => {
-                return Err(e.kind().error(format!("{e:#}. To delete them with the volume, add --with-snapshots")));
-            }
-            result => result?,
-        };
+    let Deleted { volume, kept_for } = match cluster
+        .volumes()
+        .delete_with(name, DeleteOptions { with_snapshots, purge, ..DeleteOptions::default() })
+    {
+        Err(e) if e.is_due_to_snapshots() && !with_snapshots => {
+            return Err(e.kind().error(format!("{e:#}. To delete them with the volume, add --with-snapshots")));
+        }
+        result => result?,
+    };
     let mut text = format!("Deleted volume `{name}`{}.", if with_snapshots { " with its snapshots" } else { "" });
     if let Some(period) = kept_for.map(|period| interval_text(period.as_secs())) {
         text += &format!(
