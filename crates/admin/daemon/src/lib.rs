@@ -38,4 +38,4 @@ pub use cs::csd;
 pub use mds::mdsd;
 pub use options::{check_chunk_server_ports, chunk_server_ports, file_name as options_file};
 pub use process::Daemon;
-pub use user::switch_dashboard;
+pub use user::{DASHBOARD_FILES, switch_dashboard};

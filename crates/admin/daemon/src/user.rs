@@ -30,7 +30,8 @@ const HOST_FILES: [&str; 7] =
 const CLUSTER_FILES: [&str; 3] = [session::keys::FILE, session::known::FILE, session::known_paths::FILE];
 /// Holds the state directories of the dashboards that run as services.
 const DASHBOARD_STATE: &str = "/var/lib/pstorage-web";
-const DASHBOARD_FILES: [&str; 6] = [
+/// The files in a cluster's directory that the dashboard writes.
+pub const DASHBOARD_FILES: [&str; 6] = [
     "web-token-list.json",
     "web-tokens.json",
     "web-users.json",

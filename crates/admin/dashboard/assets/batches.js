@@ -16,6 +16,8 @@ const PAUSING = [0, 401, 503, 504];
 let batch = JSON.parse(sessionStorage.getItem(KEY));
 let isRunning = false;
 
+const volumesIn = steps => sum(steps, step => step.names.length);
+
 function store(value) {
   batch = value;
   sessionStorage.setItem(KEY, JSON.stringify(batch));
@@ -33,16 +35,14 @@ async function run() {
   const own = batch;
   isRunning = true;
   while (isRunning && batch === own && own.left.length > 0) {
-    // A request is never sent twice, so one that a reload interrupts stays in the list of failures.
-    const { names, request } = own.left.shift();
-    const subject = names.join(", ");
-    own.failed += names.length;
-    own.failures.push(`${subject}: the outcome is unknown, because the page was reloaded`);
+    // Only the user repeats a request, so one that a reload interrupts stays in the list of failures.
+    const step = { ...own.left.shift(), cause: "the outcome is unknown, because the page was reloaded" };
+    own.failures.push(step);
     store(own);
-    const { error, warnings = [] } = await sendAndWait(request).catch(error => ({ error }));
+    const { error, warnings = [] } = await sendAndWait(step.request).catch(error => ({ error }));
     own.warnings = [...new Set([...own.warnings, ...warnings])].slice(0, FAILURES_SHOWN);
-    own.failures.splice(-1, 1, ...(error ? [`${subject}: ${error.message}`] : []));
-    if (!error) [own.failed, own.succeeded] = [own.failed - names.length, own.succeeded + names.length];
+    if (error) step.cause = error.message;
+    else own.failures.pop();
     isRunning = !PAUSING.includes(error?.status);
   }
   isRunning = false;
@@ -55,20 +55,30 @@ async function run() {
 /** Each step has the `names` of its volumes, and a `request`. */
 export function startBatch(title, steps) {
   if (isRunning || batch?.left.length) throw new Error("Another action on several volumes has not ended. Wait for it, or stop it.");
-  store({ title, total: sum(steps, step => step.names.length), succeeded: 0, failed: 0, left: steps, failures: [], warnings: [] });
+  store({ title, total: volumesIn(steps), left: steps, failures: [], warnings: [] });
   run();
 }
 
 export function batchCard() {
   if (!batch) return null;
-  const { title, total, left, succeeded, failed } = batch;
+  const { title, total, left } = batch;
+  const succeeded = total - volumesIn([...left, ...batch.failures]);
   const failures = isRunning ? batch.failures.slice(0, -1) : batch.failures;
   const isPaused = !isRunning && left.length > 0;
   const detail = [
-    `${number(succeeded)} of ${number(total)} done${failed && !isRunning ? `, ${number(failed)} failed` : ""}${isPaused ? ", paused" : ""}`,
-    failures.slice(-FAILURES_SHOWN).map(failure => h("p.problem", message(failure))),
+    `${number(succeeded)} of ${number(total)} done${failures.length ? `, ${number(volumesIn(failures))} failed` : ""}${isPaused ? ", paused" : ""}`,
+    failures.slice(-FAILURES_SHOWN).map(({ names, cause }) => h("p.problem", `${names.join(", ")}: `, message(cause))),
     batch.warnings.map(warning => h("p", message(warning))),
   ];
+  const retry = !isRunning && !isPaused && failures.length > 0 && button("Try again", title, () => startBatch(title, failures));
   const end = button(isRunning || isPaused ? "Stop" : "Close", title, () => store(null));
-  return activity("batch", title, progress(title, succeeded, total), detail, isPaused && button("Continue", title, run, ".primary"), end);
+  return activity(
+    "batch",
+    title,
+    progress(title, succeeded, total),
+    detail,
+    isPaused && button("Continue", title, run, ".primary"),
+    retry,
+    end,
+  );
 }

@@ -85,7 +85,7 @@ texts! {
         "iqn.2026-01.org.example:host1", "an iSCSI name such as iqn.2026-01.org.example:host1";
     Portal: 6..=53, r"^(((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])\.){3}(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])|\[[0-9A-Fa-f:.]{2,45}\]):[1-9][0-9]{0,4}$",
         "127.0.0.1:3260", "an IP address with a port, such as 192.0.2.1:3260 or [2001:db8::1]:3260";
-    LoginName: 1..=64, "^[A-Za-z0-9._@-]+$", "alice", "1 to 64 letters, digits and `._-@`";
+    LoginName: 1..=64, "^[A-Za-z0-9._@-]+$", "admin", "1 to 64 letters, digits and `._-@`";
     KeyName: 1..=64, "^[A-Za-z0-9._-]+$", "team-a", "1 to 64 letters, digits and `._-`";
     JoinTokenId: 16..=16, "^[0-9a-f]+$", "b320ae0a3f296e1f", "16 hexadecimal digits";
     ChapUser: 1..=255, PRINTABLE, "host1", "1 to 255 characters, without control characters";

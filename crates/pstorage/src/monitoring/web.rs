@@ -27,7 +27,7 @@ const DEV_TOKEN: &str = "pstorage-dev";
 #[command(after_help = "Examples:
   pstorage -c mycl web                             serve on http://localhost:2520
   pstorage -c mycl web expose                      let other machines reach the running dashboard
-  pstorage -c mycl web user add alice --role operator
+  pstorage -c mycl web user add ops --role operator
   pstorage -c mycl web token create script         print a token for the API
   curl -s localhost:2520/metrics
   curl -s localhost:2520/api/v2/volumes -H \"Authorization: Bearer $TOKEN\" -d '{\"name\": \"vm1\", \"size\": 1073741824}'
@@ -84,9 +84,9 @@ administrators for every web site, so use a separate browser profile or your own
     },
     /// Manage the named users of the dashboard.
     #[command(after_help = "Examples:
-  pstorage -c mycl web user add alice --role operator
+  pstorage -c mycl web user add ops --role operator
   pstorage -c mycl web user list
-  pstorage -c mycl web user remove alice
+  pstorage -c mycl web user remove ops
 
 The roles are:
   viewer         Read everything except secrets and the content of volumes.
@@ -104,9 +104,9 @@ the events. A change of the cluster password locks all users until they are give
     },
     /// Manage the tokens for logging in to the dashboard and its API.
     #[command(after_help = "Examples:
-  pstorage -c mycl web token create alice
+  pstorage -c mycl web token create admin
   pstorage -c mycl web token list
-  pstorage -c mycl web token revoke alice
+  pstorage -c mycl web token revoke admin
 
 Tokens belong to the cluster, and work on the dashboard of every storage host. A token ends when it expires, when it is revoked,
 or when the cluster password changes. While the cluster has no quorum, tokens still show the status and the events.

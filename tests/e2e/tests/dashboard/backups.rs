@@ -89,7 +89,7 @@ fn two_clusters_are_paired_and_fail_over() -> Result<()> {
     e.act("Add mirror", &[("name", "m"), ("volumes", "db"), ("rate", "20M")], "Added")?;
     e.act("Change: mirror m", &[("interval", "1h"), ("rate", " ")], "Changed")?;
     e.act("Pause: mirror m", &[], "Paused")?;
-    check(&east, "mirror status", ".mirrors[0] | .paused and .every == "1h" and .rate == null")?;
+    check(&east, "mirror status", r#".mirrors[0] | .paused and .every == "1h" and .rate == null"#)?;
     e.act("Resume: mirror m", &[], "Resumed")?;
     e.act("Send now: mirror m", &[], "is complete")?;
     w.go("mirrors")?;

@@ -89,12 +89,12 @@ function upgradeCard(upgrade, hosts) {
   if (!older.length && upgrade.feature_level >= upgrade.newest_level) return null;
   const next = `Install the new release on ${some(namesOf(older))}, one host at a time. Wait until the cluster is healthy before each.`;
   return card(
-    `Upgrade to ${upgrade.newest_version}`,
+    "Rolling upgrade",
     upgrade.can_finalize && finalizeButton(upgrade),
     h(
       "p.figure",
       h("b", `${current.length} of ${hosts.length}`),
-      ` hosts run it. The feature level is ${upgrade.feature_level} of ${upgrade.newest_level}.`,
+      ` hosts run the newest release, ${upgrade.newest_version}. The feature level is ${upgrade.feature_level} of ${upgrade.newest_level}.`,
     ),
     progress("Upgraded hosts", current.length, hosts.length),
     older.length > 0 && h("p", next),

@@ -4,7 +4,7 @@ import { chart, loadCharts } from "../charts.js";
 import { use } from "../data.js";
 import { h } from "../dom.js";
 import { bytes, count, duration, number, sentence, sum } from "../format.js";
-import { bar, card, empty, icon, message, note, usageTone } from "../ui.js";
+import { alert, bar, card, empty, icon, message, note, usageTone } from "../ui.js";
 import { eventTable } from "./events.js";
 
 /** The tone, name and summary of each level of `status`. */
@@ -136,7 +136,7 @@ function capacity({ space: { free, total }, report }, history) {
 
 const stateRow = ([tone, name, chunks, meaning]) => h("li", h(`span.key.${tone}`, name), h("span.note", meaning), h("b", number(chunks)));
 
-function redundancy({ report: r }) {
+function redundancy({ report: r, failures }) {
   const states = [
     ["good", "Healthy", r.healthy, "have all their replicas"],
     ["info", "Standby", r.standby, "wait for a server to return"],
@@ -153,6 +153,7 @@ function redundancy({ report: r }) {
     ),
     bar(states.map(([tone, , chunks]) => [tone, chunks / r.chunks])),
     h("ul.states", states.map(stateRow)),
+    failures && (failures.single_points.length ? alert("warn", `${failures.summary}.`) : note(message(`${failures.summary}.`))),
   );
 }
 

@@ -20,19 +20,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// What commands and services write in a cluster's configuration directory. `bs.list` is the administrator's.
-const CLUSTER_FILES: [&str; 11] = [
-    known::FILE,
-    known_paths::FILE,
-    "node",
-    "fenced",
-    "join.key",
-    "web-token-list.json",
-    "web-tokens.json",
-    "web-users.json",
-    "web-exposure.json",
-    "web-exposure-report.json",
-    "web-certificate.pem",
-];
+const CLUSTER_FILES: [&str; 5] = [known::FILE, known_paths::FILE, "node", "fenced", "join.key"];
 /// How many digits of the cluster's id a confirmation has.
 const CONFIRMATION_DIGITS: usize = 8;
 
@@ -261,7 +249,9 @@ impl LocalHost {
         let node = session::node::stored_name(name).unwrap_or_else(|| config.name.clone());
         remove_entries(&agents, |file| file.strip_prefix(&node).is_some_and(|rest| rest.starts_with('.')))?;
         let cluster_dir = self.cluster_dir();
-        remove_entries(&cluster_dir, |file| CLUSTER_FILES.iter().any(|own| is_version_of(own, file)))?;
+        remove_entries(&cluster_dir, |file| {
+            CLUSTER_FILES.iter().chain(&daemon::DASHBOARD_FILES).any(|own| is_version_of(own, file))
+        })?;
         remove_entries(&cluster_dir, |file| is_version_of(keys::FILE, file))?;
         HostConfig::delete()?;
 

@@ -50,7 +50,9 @@ impl Statuses {
     pub fn of(&self, volume: &VolumeSummary) -> Status {
         let Some(status) = self.volumes.get(&volume.ino) else {
             let reason = match self.is_leader_old {
-                true => "The release of the metadata leader does not report it; upgrade the metadata servers.",
+                true => {
+                    "The release of the metadata leader does not report the health of volumes; upgrade the metadata servers."
+                }
                 false => "The volume or the metadata leader has just changed; try again.",
             };
             return Status { health: Health::Unknown, reason: Some(reason.into()), load: None };

@@ -16,7 +16,7 @@ use terminal::table::{Cell, Table};
 pub enum Command {
     /// Create a token and print it. It cannot be shown again.
     #[command(after_help = "Examples:
-  TOKEN=$(pstorage -c mycl web token create alice)
+  TOKEN=$(pstorage -c mycl web token create admin)
   pstorage -c mycl web token create team-a --volumes 'team-a-*' --allow manage,snapshot
   pstorage -c mycl web token create contractor --role viewer --expires 30d
   pstorage -c mycl web token create prometheus --allow monitor
@@ -58,7 +58,7 @@ A token is `valid`, `expired`, or `local` if only this host's dashboard accepts 
     List,
     /// Revoke a token on all hosts, and end the sessions that were opened with it.
     #[command(after_help = "Example:
-  pstorage -c mycl web token revoke alice
+  pstorage -c mycl web token revoke admin
 
 If several hosts had a token with this name before they were upgraded from release 0.3, it revokes them all.")]
     Revoke { name: String },

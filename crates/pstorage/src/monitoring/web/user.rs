@@ -13,8 +13,8 @@ use terminal::table::{Cell, Table};
 pub enum Command {
     /// Add a user. It asks for the password, or reads it from standard input.
     #[command(after_help = "Examples:
-  pstorage -c mycl web user add alice --role administrator
-  pstorage -c mycl web user add bob --role viewer < password.txt
+  pstorage -c mycl web user add admin --role administrator
+  pstorage -c mycl web user add ops --role viewer < password.txt
 
 A password has 8 to 256 characters.")]
     Add {
@@ -33,7 +33,7 @@ After a change of the cluster password, a user is `locked` until `pstorage web u
     )]
     List,
     /// Change a user's role, also for the sessions that are open.
-    #[command(after_help = "Example:\n  pstorage -c mycl web user set bob --role operator")]
+    #[command(after_help = "Example:\n  pstorage -c mycl web user set ops --role operator")]
     Set {
         name: String,
         /// viewer, operator or administrator.
@@ -41,11 +41,11 @@ After a change of the cluster password, a user is `locked` until `pstorage web u
         role: WebRole,
     },
     /// Set a user's password, and end the user's sessions. It asks for the password, or reads it from standard input.
-    #[command(after_help = "Example:\n  pstorage -c mycl web user password bob")]
+    #[command(after_help = "Example:\n  pstorage -c mycl web user password ops")]
     Password { name: String },
     /// Remove a user, and end the user's sessions on all hosts.
     #[command(after_help = "Example:
-  pstorage -c mycl web user remove bob
+  pstorage -c mycl web user remove ops
 
 The tokens and keys that an administrator has created stay valid.")]
     Remove { name: String },

@@ -17,6 +17,8 @@ use testkit::work_dir::WorkDir;
 const PORT: u16 = 2520;
 const PACKAGES: [&str; 2] = ["schemathesis==4.32.5", "openapi-python-client==0.29.1"];
 const PYTHON_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Generated requests would revoke the test's token, reconfigure its cluster, or fill all slots with imports that wait for data.
+const EXCLUDED: &str = "--exclude-tag disks --exclude-tag hosts --exclude-tag cluster --exclude-tag access --exclude-operation-id start_import";
 const VOLUMES: usize = 1000;
 const LIST_LIMIT: Duration = Duration::from_secs(1);
 const PARTS: [(&str, fn(&mut Fixture) -> Result<String>); 5] =
@@ -111,7 +113,7 @@ fn schemathesis(f: &mut Fixture) -> Result<String> {
         fs::write(f.c.path("schemathesis.toml"), [include_str!("schemathesis.toml"), configuration].concat())?;
         let (Fixture { url, token, .. }, log) = (&*f, f.c.path(&format!("{name}.log")));
         f.python(&format!(
-            "exec schemathesis run {url}/api/v2/openapi.json --exclude-tag disks -H 'Authorization: Bearer {token}' --checks all {options} \
+            "exec schemathesis run {url}/api/v2/openapi.json {EXCLUDED} -H 'Authorization: Bearer {token}' --checks all {options} \
              --max-examples 20 --request-timeout 130 --continue-on-failure --no-color > {log:?} 2>&1"
         ))
         .with_context(|| format!("see {}", log.display()))?;
