@@ -74,6 +74,8 @@ export async function perform({
     preview,
     submit,
   });
+  // The progress is at the top of the page.
+  if (hasSucceeded && (!outcome || isOperation(outcome[0]))) scrollTo(0, 0);
   if (hasSucceeded && outcome) await next?.(...outcome);
 }
 

@@ -4,7 +4,7 @@
 
 import { endSession, get, now, refreshSession, session, startSession } from "./api.js";
 import { batchCard } from "./batches.js";
-import { dropAll, dropUnused, refreshAll, show, use } from "./data.js";
+import { dropAll, dropUnused, othersAnswered, refreshAll, show, use } from "./data.js";
 import { notify } from "./dialogs.js";
 import { h, redraw, update } from "./dom.js";
 import { sentence, utc } from "./format.js";
@@ -41,6 +41,7 @@ const PAGES = { ...NAVIGATION, deleted: deletedPage };
 /** The pages of one volume or target, which its name is the title of. */
 const ITEM_PAGES = { volumes: volumePage, backups: backupTargetPage };
 const POLL_MS = 5000;
+const STATUS_DELAY_MAX_MS = 1500;
 /** A tab that was hidden for longer shows nothing until it has new figures. */
 const HIDDEN_MAX_MS = 30_000;
 
@@ -68,6 +69,9 @@ async function loadStatus() {
   await refreshSession();
   redraw();
   if (isLocked()) return null;
+  // The status reads all volumes too, and would halve the speed of a page that does not wait for it.
+  if (route().page.needsNoStatus)
+    await Promise.race([othersAnswered("status"), new Promise(resolve => setTimeout(resolve, STATUS_DELAY_MAX_MS))]);
   const status = await get("v1/status");
   updated = now();
   return status;

@@ -11,7 +11,11 @@ const RETRY_MS = 15_000;
 
 const entries = new Map();
 
-async function refresh(entry) {
+function refresh(entry) {
+  entry.answered = fetchInto(entry);
+}
+
+async function fetchInto(entry) {
   // A browser makes only six requests to a server at a time.
   entry.request?.controller.abort();
   const request = (entry.request = { started: entry.request?.started ?? performance.now(), controller: new AbortController() });
@@ -48,6 +52,9 @@ export function dropUnused() {
     entry.isUsed = false;
   }
 }
+
+/** Resolves when all routes but this one have their responses. */
+export const othersAnswered = route => Promise.all([...entries].filter(([own]) => own !== route).map(([, entry]) => entry.answered));
 
 export const dropAll = () => entries.clear();
 

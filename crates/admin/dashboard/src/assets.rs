@@ -58,3 +58,9 @@ pub fn find(name: &str) -> Option<(&'static str, &'static str)> {
     };
     Some((media_type, content))
 }
+
+/// Returns the links with which a browser fetches all scripts at once, instead of one level of imports after the other.
+pub fn preload_links() -> String {
+    let scripts = ALL.iter().filter(|(name, _)| name.ends_with(".js"));
+    Vec::from_iter(scripts.map(|(name, _)| format!("<link rel=\"modulepreload\" href=\"assets/{name}\">"))).join("\n")
+}

@@ -44,10 +44,10 @@ impl Cluster {
         Arc::new(Observation { name: self.name.clone(), is_encrypted: self.password_id().is_some(), result })
     }
 
-    /// Polls only what the charts need, so its cost does not grow with the volumes. Returns `None` without a leader.
-    pub(crate) fn measure(&self) -> Option<Measurement> {
+    /// Polls only the servers and their load, so its cost does not grow with the volumes.
+    pub(crate) fn observe_servers(&self) -> Observation {
         let result = self.monitor.lock().unwrap_or_else(PoisonError::into_inner).poll();
-        Observation { name: self.name.clone(), is_encrypted: false, result }.measurement()
+        Observation { name: self.name.clone(), is_encrypted: false, result }
     }
 
     pub(crate) fn management(&self) -> manage::Cluster {

@@ -17,6 +17,8 @@ pub struct Observer {
     cluster: Arc<Cluster>,
     /// Locked during a poll, whose result all waiting requests then share.
     latest: Mutex<Option<(Instant, Arc<Observation>)>>,
+    /// When the last poll has found a leader, or `None` if it has found none.
+    leader_seen: Mutex<Option<Instant>>,
     /// An action has run since the last poll began.
     is_outdated: AtomicBool,
     history: Mutex<History>,
@@ -39,6 +41,7 @@ impl Observer {
         Ok(Observer {
             cluster,
             latest: Mutex::default(),
+            leader_seen: Mutex::default(),
             is_outdated: AtomicBool::new(false),
             history: Mutex::new(stored.unwrap_or_default()),
             history_file,
@@ -51,6 +54,16 @@ impl Observer {
 
     /// Says why the cluster cannot serve requests. Actions do not change that, so many of them cause no more polls.
     pub fn outage(&self) -> Option<String> {
+        // Every request with a login asks this, and a full poll reads all volumes.
+        let mut seen = lock(&self.leader_seen);
+        if seen.is_some_and(|at| at.elapsed() >= MAX_AGE) {
+            let outage = self.cluster.observe_servers().outage();
+            *seen = outage.is_none().then(Instant::now);
+            return outage;
+        } else if seen.is_some() {
+            return None;
+        }
+        drop(seen);
         self.recent(false).outage()
     }
 
@@ -61,6 +74,7 @@ impl Observer {
         let poll = || {
             self.is_outdated.store(false, Ordering::SeqCst);
             let observation = self.cluster.observe();
+            *lock(&self.leader_seen) = observation.outage().is_none().then(Instant::now);
             (Instant::now(), observation)
         };
         latest.get_or_insert_with(poll).1.clone()
@@ -78,7 +92,7 @@ impl Observer {
     /// Runs for the life of the process.
     pub fn record_history(&self) {
         loop {
-            if let Some(measurement) = self.cluster.measure()
+            if let Some(measurement) = self.cluster.observe_servers().measurement()
                 && lock(&self.history).record(unix_seconds(), measurement)
             {
                 self.save_history();

@@ -26,6 +26,7 @@ const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const INDEX: &str = include_str!("../assets/index.html");
 /// The place in [`INDEX`] for the summary that needs no JavaScript.
 const SUMMARY: &str = "<!-- summary -->";
+const MODULES: &str = "<!-- modules -->";
 
 pub struct Site {
     pub cluster: Arc<Cluster>,
@@ -71,7 +72,11 @@ impl Site {
                     Ok(Err(why)) => (503, why),
                     Err(_) => (200, "Logging in needs JavaScript.".into()),
                 };
-                Response::new(status, HTML, INDEX.replace(SUMMARY, &summary))
+                Response::new(
+                    status,
+                    HTML,
+                    INDEX.replace(MODULES, &crate::assets::preload_links()).replace(SUMMARY, &summary),
+                )
             }
             "/metrics" => {
                 Response::new(200, METRICS, self.metrics(&*state()?, request) + &self.notifications.metrics())
@@ -191,6 +196,6 @@ impl Site {
 
     /// An operation would take many seconds to find this out.
     fn require_leader(&self) -> Result<(), Failure> {
-        self.observer.current().outage().map_or(Ok(()), |why| Err(Failure::new(503, why)))
+        self.observer.outage().map_or(Ok(()), |why| Err(Failure::new(503, why)))
     }
 }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 use testkit::tools::run_in;
 
 const OUTPUT: &str = env!("CARGO_TARGET_TMPDIR");
@@ -72,6 +73,7 @@ fn every_page_is_accessible_and_fits_its_screen() -> Result<()> {
     b.fill(&[("user", "admin")])?;
     capture(&mut b, "dialog-login")?;
     b.fill(&[("secret", &format!("{PASSWORD}\n"))])?;
+    b.wait_for_text("aside", &["Log out"])?;
     for (page, button) in DIALOGS {
         b.go(page).and_then(|()| b.click(button)).and_then(|()| b.fill(&[]))?;
         capture(&mut b, &format!("dialog-{button}"))?;
@@ -80,6 +82,8 @@ fn every_page_is_accessible_and_fits_its_screen() -> Result<()> {
     b.go("overview")?;
     b.shows(&["safe? Yes All", "available? Yes", "next? Nothing"])?;
     b.wait("[...document.querySelectorAll('.three figcaption b')].every(figure => parseFloat(figure.innerText) > 0)")?;
+    // The charts in the manual need some history.
+    std::thread::sleep(Duration::from_secs(120));
     b.go("iscsi").and_then(|()| b.shows(&["pstorage:initiator1 from 127."]))?;
     capture_pages(&mut b, "healthy")?;
     b.go("volumes")?;

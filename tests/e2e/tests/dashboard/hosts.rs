@@ -73,6 +73,11 @@ fn a_host_joins_gets_disks_and_is_removed() -> Result<()> {
     b.click("Resume: release")?;
     b.submit(&[])?;
     b.wait_for_text("#notices .good", &["Removal of host host4 is complete"])?;
+    for host in 1..=3 {
+        o.run_ok(host, &format!("pstorage site set room{host}"))?;
+    }
+    b.go("hosts")?;
+    b.wait_for_text("[aria-label=Sites] tr", &["room3", "host3"])?;
     o.run_ok(1, "pstorage host list --json | jq -e '.hosts | length == 3'; pstorage fs cat /file1 | cmp - data")
         .map(drop)
 }

@@ -27,7 +27,7 @@ function buttons({ id, name, size, snapshots }) {
     command: () => ["volume purge", name, "--id", id],
     done: `Purged volume ${name}.`,
   });
-  return [operatorButton("Undelete", name, undelete), operatorButton("Purge", name, purge)];
+  return [operatorButton("Undelete", name, undelete), operatorButton("Purge", name, purge, ".destroy")];
 }
 
 const COLUMNS = [

@@ -29,7 +29,7 @@ function metadataRole({ id, alive, leader, leaving, voter, usage }) {
 
 function nodeState({ name, state, waiting_for: cause }, host) {
   const shown = state === "online" ? "Online" : badge(state === "offline" ? "idle" : "bad", sentence(state));
-  return h("div", shown, name !== host && h("span.note", ` as ${name}`), cause && note(cause));
+  return h("div", shown, name !== host && h("span.note", ` as node ${name}`), cause && note(cause));
 }
 
 function clientList(host, report) {
@@ -134,7 +134,8 @@ function withoutLeader({ mds }) {
 function hostList(status, { hosts, upgrade }) {
   const isFailing = disk => disk.health === "failing";
   const hasProblem = host =>
-    !["online", "maintenance"].includes(host.state) || status.disks.some(disk => isFailing(disk) && host.disks.includes(disk.id));
+    (!["online", "maintenance"].includes(host.state) && host.roles.some(role => role !== "client")) ||
+    status.disks.some(disk => isFailing(disk) && host.disks.includes(disk.id));
   const found = hosts.filter(host => matches([host.name, host.site, ...host.addresses, ...host.disks].join(" "), view.host));
   found.sort((a, b) => hasProblem(b) - hasProblem(a) || !a.disks.length - !b.disks.length || compareNames(a.name, b.name));
   const [shown, pager] = paged("hosts", found, HOSTS_PER_PAGE);
