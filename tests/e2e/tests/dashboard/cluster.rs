@@ -55,8 +55,7 @@ pub fn empty(test: &str) -> Result<ManualCluster> {
     ManualCluster::new(&std::env::temp_dir().join(name), program())
 }
 
-fn with_metadata_server(test: &str, replicas: &str) -> Result<ManualCluster> {
-    let mut c = empty(test)?;
+fn with_metadata_server(mut c: ManualCluster, replicas: &str) -> Result<ManualCluster> {
     c.sh(&format!("echo {PASSWORD} | pstorage make-mds -I -P --replicas {replicas} -a {} -r mds1", c.address(1)))?;
     c.start("mds1")?;
     // A busy machine must not fail a node.
@@ -67,7 +66,11 @@ fn with_metadata_server(test: &str, replicas: &str) -> Result<ManualCluster> {
 
 /// One server of each kind.
 pub fn small(test: &str) -> Result<ManualCluster> {
-    let mut c = with_metadata_server(test, "1:1")?;
+    start_small(empty(test)?)
+}
+
+pub fn start_small(empty: ManualCluster) -> Result<ManualCluster> {
+    let mut c = with_metadata_server(empty, "1:1")?;
     c.add_cs(1)?;
     c.wait_healthy(1, 1)?;
     Ok(c)
@@ -75,7 +78,7 @@ pub fn small(test: &str) -> Result<ManualCluster> {
 
 /// Three hosts with two disks each, and something to show on every page. It comes with its mirror peer.
 pub fn full(test: &str) -> Result<(ManualCluster, ManualCluster)> {
-    let (mut c, mut peer) = (with_metadata_server(test, "3:2")?, small(&format!("{test}-peer"))?);
+    let (mut c, mut peer) = (with_metadata_server(empty(test)?, "3:2")?, small(&format!("{test}-peer"))?);
     (2..=3).try_for_each(|n| c.add_mds(n, ""))?;
     (1..=6).try_for_each(|n| add_disk(&mut c, n, &format!("host{}", n.div_ceil(2))))?;
     c.wait_healthy(3, 6)?;

@@ -51,8 +51,10 @@ fn a_host_joins_gets_disks_and_is_removed() -> Result<()> {
     b.notice("1029")?;
     o.retry(1, "pstorage disk list --json | jq -e '[.disks[].id] == [1025, 1026, 1027, 1029]'")?;
 
-    // The pause keeps the removals from finishing.
-    o.run_ok(1, "head -c 1M /dev/urandom >data; for n in $(seq 16); do pstorage fs put data /file$n; done")?;
+    // Every disk gets a replica of this file, so the pause keeps the removals from finishing.
+    o.run_ok(1, "pstorage fs mkdir /wide; pstorage attr set -p /wide replicas=4:2")?;
+    o.run_ok(1, "head -c 1M /dev/urandom >data; pstorage fs put data /wide/file")?;
+    o.retry(1, "pstorage stat --json | jq -e '.cs[] | select(.id == 1029) | .replicas > 0'")?;
     b.go("jobs")?;
     b.act("Pause: release", &[], "is paused")?;
     b.go("hosts")?;
@@ -72,13 +74,14 @@ fn a_host_joins_gets_disks_and_is_removed() -> Result<()> {
     b.go("jobs")?;
     b.click("Resume: release")?;
     b.submit(&[])?;
+    o.run_ok(1, "pstorage attr set -p -R /wide replicas=3:2")?;
     b.wait_for_text("#notices .good", &["Removal of host host4 is complete"])?;
     for host in 1..=3 {
         o.run_ok(host, &format!("pstorage site set room{host}"))?;
     }
     b.go("hosts")?;
     b.wait_for_text("[aria-label=Sites] tr", &["room3", "host3"])?;
-    o.run_ok(1, "pstorage host list --json | jq -e '.hosts | length == 3'; pstorage fs cat /file1 | cmp - data")
+    o.run_ok(1, "pstorage host list --json | jq -e '.hosts | length == 3'; pstorage fs cat /wide/file | cmp - data")
         .map(drop)
 }
 

@@ -1,7 +1,8 @@
-//! The speed of the list of volumes.
+//! The speed of the list of volumes, in a release build unless `PSTORAGE_BIN` names another.
 
 use crate::cluster;
 use anyhow::{Result, ensure};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use testkit::manual_cluster::ManualCluster;
 
@@ -30,7 +31,15 @@ fn create_volumes(c: &ManualCluster) -> Result<()> {
 #[test]
 #[ignore = "asserts a timing"]
 fn five_thousand_volumes_are_usable_within_a_second() -> Result<()> {
-    let mut c = cluster::small("many")?;
+    let mut c = cluster::empty("many")?;
+    if std::env::var_os("PSTORAGE_BIN").is_none() {
+        ensure!(
+            testkit::tools::cargo().args(["build", "--release", "-p", "pstorage"]).status()?.success(),
+            "the build has failed"
+        );
+        c.use_program(&Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("release/pstorage"));
+    }
+    let mut c = cluster::start_small(c)?;
     create_volumes(&c)?;
     // The first request finds no cache.
     c.stop("web").and_then(|()| cluster::start_web(&mut c))?;
