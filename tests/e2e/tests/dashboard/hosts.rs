@@ -77,7 +77,7 @@ fn a_host_joins_gets_disks_and_is_removed() -> Result<()> {
     o.run_ok(1, "pstorage attr set -p -R /wide replicas=3:2")?;
     b.wait_for_text("#notices .good", &["Removal of host host4 is complete"])?;
     for host in 1..=3 {
-        o.run_ok(host, &format!("pstorage site set room{host}"))?;
+        o.retry(host, &format!("pstorage site set room{host}"))?;
     }
     b.go("hosts")?;
     b.wait_for_text("[aria-label=Sites] tr", &["room3", "host3"])?;

@@ -137,7 +137,7 @@ fn the_list_shows_which_volume_is_busy_and_which_cannot_be_read() -> Result<()> 
     }
     let mut c = cluster::small("health")?;
     let mut b = cluster::browse(&c)?;
-    c.sh("pstorage volume create empty --size 8M; pstorage volume create noisy --size 8M --iops 200")?;
+    c.sh("pstorage volume create empty --size 8M; pstorage volume create noisy --size 8M --iops 20")?;
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;
     cluster::start_guest(&mut c, "noisy", 1000)?;
     b.go("volumes")?;
