@@ -11,12 +11,13 @@ let lastId = 0;
 // On a phone, Back is the usual way out of a form. A dialog that only informs may show a secret, and stays.
 addEventListener("hashchange", () => document.querySelectorAll("dialog:has([type=submit])").forEach(dialog => dialog.close()));
 
-export function notify(tone, text) {
+/** A notice of success goes by itself, unless it `stays` because the user may have looked away. */
+export function notify(tone, text, { stays } = {}) {
   const [notice, all] = [alert(tone, text), document.getElementById("notices")];
   notice.append(button("Close", null, () => notice.remove(), ".quiet"));
   all.append(notice);
   if (all.children.length > NOTICES_MAX) (all.querySelector(".good") ?? all.firstChild).remove();
-  if (tone === "good") setTimeout(() => notice.remove(), NOTICE_MS);
+  if (tone === "good" && !stays) setTimeout(() => notice.remove(), NOTICE_MS);
 }
 
 /** `choices` makes a menu, of values or of pairs of a value and its text. `suggestions` only offer values. */

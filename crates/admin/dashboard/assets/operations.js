@@ -47,7 +47,8 @@ function titleOf({ request }) {
 function report(title, { state, error, results = [], warnings = [], backup_report: backups }) {
   const freed = backups?.pruned?.freed != null && `It has freed ${bytes(backups.pruned.freed)}.`;
   const verified = backups?.verified && `${count(backups.verified.backups, "backup")} can be restored.`;
-  if (state === "succeeded") notify("good", [`${title} is complete.`, freed, verified, sentence(some(results))].filter(Boolean).join(" "));
+  const success = [`${title} is complete.`, freed, verified, sentence(some(results))].filter(Boolean).join(" ");
+  if (state === "succeeded") notify("good", success, { stays: true });
   else if (state === "cancelled") notify("warn", `${title} was cancelled. ${sentence(error.message)}`);
   else notify("bad", `${title} has failed: ${error.message}`);
   const lost = backups?.verified?.unrestorable.map(({ name, cause }) => `${name} (${cause})`) ?? [];

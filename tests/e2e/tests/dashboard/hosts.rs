@@ -68,6 +68,8 @@ fn a_host_joins_gets_disks_and_is_removed() -> Result<()> {
     b.close_notices()?;
     b.click("Remove host: host4")?;
     b.confirm("for good", "host4")?;
+    // The tab follows the operation only once it has the reply to its request.
+    b.wait("!document.querySelector('dialog')")?;
     b.wait_for_text(".activity", &["Removal of host host4"])?;
     b.reload()?;
     b.wait_for_text(".activity", &["Removal of host host4"])?;
