@@ -88,6 +88,10 @@ const TESTS: &[(&str, Run)] = &[
     ("ha-watchdog", EndToEnd("ha-watchdog")),
     // The file system.
     ("databases", EndToEnd("databases")),
+    (
+        "directory-snapshots",
+        Cargo("test --package e2e --test mounts -- --ignored --nocapture --test-threads 1 directory_snapshots::"),
+    ),
     ("memory-limits", EndToEnd("memory-limits")),
     ("mount-workloads", EndToEnd("mount-workloads")),
     ("mount-workloads-usr", EndToEnd("mount-workloads --only /usr")),

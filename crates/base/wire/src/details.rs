@@ -208,6 +208,8 @@ impl MetaError {
             | MetaError::Protected
             | MetaError::Exclusive
             | MetaError::CrossQuota
+            | MetaError::ReadOnly
+            | MetaError::CrossSnapshot
             | MetaError::LevelTooLow => MetaError::Unsupported,
             known => known,
         }

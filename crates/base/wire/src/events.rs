@@ -207,6 +207,8 @@ kinds! {
     VolumeFenced = "volume-fenced", Clnt, Warn;
     /// A snapshot was taken, cloned or deleted, or a volume was rolled back, flattened or converted.
     VolumeSnapshot = "volume-snapshot", Clnt, Info;
+    /// A snapshot of a directory was taken or deleted.
+    DirectorySnapshot = "directory-snapshot", Clnt, Info;
     /// A snapshot was dropped to free space, a csnap store is corrupt, a scheduled snapshot failed, or writes to a file with snapshots fail.
     SnapshotStore = "snapshot-store", Clnt, Warn;
     /// The erasure coding of a file or directory was changed, or all stripes are complete again.

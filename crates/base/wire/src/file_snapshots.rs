@@ -85,6 +85,13 @@ pub struct Snapshot {
     pub is_damaged: bool,
 }
 
+impl Snapshot {
+    /// Whether it keeps a file's content for the snapshots of a directory. It then has no name, and goes with the last of them.
+    pub fn is_for_directory(&self) -> bool {
+        self.name.is_empty() && !self.is_deleted
+    }
+}
+
 pub fn is_valid_name(name: &str) -> bool {
     name.len() <= NAME_MAX
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -12,6 +12,7 @@ pub mod data;
 pub mod description;
 pub mod details;
 pub mod directories;
+pub mod directory_snapshots;
 pub mod events;
 pub mod file_snapshots;
 pub mod frame;

@@ -298,6 +298,9 @@ impl Msg {
             Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::Protected), .. }) => {
                 crate::volume::deleted::UNDELETE
             }
+            Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::ReadOnly | MetaError::CrossSnapshot), .. }) => {
+                crate::directory_snapshots::DIRECTORY_SNAPSHOTS
+            }
             Msg::Admin(_) => Features::ADMIN,
             Msg::Access(_) | Msg::FromMds(FromMds::MetaOk { outcome: Err(MetaError::OutOfScope), .. }) => {
                 Features::ACCESS

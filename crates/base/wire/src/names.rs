@@ -777,4 +777,10 @@ pub enum MetaError {
          volume` and the other commands, or turn the protection off with `pstorage set-config volume.protect=0`"
     )]
     Protected,
+    /// The operation would change something below a `.snapshots` directory.
+    #[error("snapshots are read-only; use `pstorage fs clone`, `fs rollback` or `fs snapshot --delete`")]
+    ReadOnly,
+    /// A rename or a link would enter or leave a directory that has snapshots.
+    #[error("a file cannot be moved or linked into or out of a directory that has snapshots; copy it instead")]
+    CrossSnapshot,
 }

@@ -287,6 +287,18 @@ marks::switches! {
     settled_replicas_promise,
     /// The chunk servers flush before a snapshot is committed.
     snapshots_flushed,
+    /// A directory's snapshot is committed only while no file in its tree has a writer.
+    trees_wait_for_writers,
+    /// No write lease in that tree is granted from the last check of this until the commit.
+    trees_pause_writers,
+    /// That snapshot also waits until the sizes are known which revoked and fenced writers have left.
+    trees_wait_for_sizes,
+    /// A file in a directory's snapshot gets a native snapshot before its next write lease.
+    content_preserved_before_writes,
+    /// A trim keeps a file's old content readable under the id of every directory's snapshot that shows it.
+    trims_keep_directory_ids,
+    /// Data from a directory's snapshot is returned only if the leader has confirmed the snapshot after the read.
+    snapshot_reads_confirmed,
     /// A replica records which snapshots a trim has found deleted, and refuses to serve them.
     trims_recorded,
     /// A pruned replica or shard refuses to serve the current content of its file.

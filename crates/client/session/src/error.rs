@@ -100,9 +100,9 @@ impl From<&MetaError> for ErrorKind {
             NotEmpty | Exclusive => ErrorKind::InUse,
             Changing | Changed => ErrorKind::Busy,
             NoSpace | QuotaExceeded | AttrsFull | TooFewCs | CsFull => ErrorKind::NoSpace,
-            BadName | Invalid | NotDir | IsDir | TooLarge | TooLong | Range => ErrorKind::InvalidInput,
+            BadName | Invalid | NotDir | IsDir | TooLarge | TooLong | Range | CrossSnapshot => ErrorKind::InvalidInput,
             Unsupported | LevelTooLow => ErrorKind::Unsupported,
-            NotPermitted | ClientOnlyKey | OutOfScope | Protected => ErrorKind::PermissionDenied,
+            NotPermitted | ClientOnlyKey | OutOfScope | Protected | ReadOnly => ErrorKind::PermissionDenied,
             _ => ErrorKind::Other,
         }
     }

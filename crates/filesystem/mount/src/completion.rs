@@ -12,6 +12,7 @@ use fuse::notify::Notice;
 use fuse::reply::Reply;
 use types::InodeId;
 use wire::LeaseKind;
+use wire::directory_snapshots::is_in_snapshot;
 use wire::locks::LockResult;
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
@@ -138,6 +139,7 @@ impl FileSystem {
             (Continuation::Opened { ino, flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.complete_open(unique, ino, flags, &attr, sh)
             }
+            (Continuation::OpenedInSnapshot, MetaOutcome::Attr { .. }) => self.reply_opened_in_snapshot(unique, sh),
             (Continuation::Truncated { ino, flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.write_errors.discarded(ino);
                 self.complete_open(unique, ino, flags, &attr, sh);
@@ -239,6 +241,7 @@ impl FileSystem {
                 Continuation::Opened { .. }
                 | Continuation::Truncated { .. }
                 | Continuation::FoundTruncated { .. }
+                | Continuation::OpenedInSnapshot
                 | Continuation::Attr
                 | Continuation::AttrSet
                 | Continuation::Statx
@@ -263,6 +266,9 @@ impl FileSystem {
             (Continuation::Written { ino, .. }, ClientError::Meta(MetaError::NotPermitted)) => {
                 sh.reply(unique, Reply::error(Errno::PERM));
                 self.drop_pages(ino, After::Nothing, sh);
+            }
+            (Continuation::Data { ino, .. }, ClientError::SnapshotDeleted) if is_in_snapshot(ino) => {
+                sh.reply(unique, Reply::error(Errno::STALE))
             }
             (Continuation::CopyRead(c) | Continuation::CopyWritten(c, _), e) => self.copy_failed(unique, &c, e, sh),
             (_, e) => sh.reply(unique, Reply::error(errors::of(e))),

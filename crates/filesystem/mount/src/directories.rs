@@ -154,7 +154,7 @@ impl FileSystem {
         match d.find(offset, &mut self.cookies) {
             ResumeAt::After(after) => {
                 let limit = if d.page.is_none() && !after.is_empty() { SHORT_PAGE } else { PAGE };
-                let op = MetaOp::Readdir { ino, after: after.clone(), limit };
+                let op = MetaOp::Readdir { ino: self.listed_inode(ino), after: after.clone(), limit };
                 let requested_at = self.pending.logical_time();
                 self.submit_meta(sh, unique, op, Continuation::Names { handle, after, listing, requested_at });
             }

@@ -21,6 +21,7 @@ use fuse::request::{Op, Request, UNKNOWN_ID};
 use types::{InodeId, Nanos};
 use wire::LeaseKind;
 use wire::details::Space;
+use wire::directory_snapshots::is_in_snapshot;
 use wire::names::{Attr, FileKind, MetaOp, NewInode};
 
 const KEEP_SIZE: u32 = 1;
@@ -282,7 +283,7 @@ impl FileSystem {
     /// Returns the file's cached page ranges. The kernel also caches pages under leases acquired after the open, so the
     /// client is told again that the file is cached after each revocation.
     fn cached_pages(&mut self, ino: InodeId, sh: &mut impl Shell) -> Option<&mut Pages> {
-        if self.settings.cache == Cache::None {
+        if self.settings.cache == Cache::None || is_in_snapshot(ino) {
             return None;
         }
         if self.cached.insert(ino) {
@@ -361,7 +362,7 @@ impl FileSystem {
         self.background(sh, op);
     }
     pub(crate) fn start_idling(&mut self, ino: InodeId) {
-        if self.open.contains_key(&ino) {
+        if self.open.contains_key(&ino) || is_in_snapshot(ino) {
             return;
         }
         self.stop_idling(ino);

@@ -34,6 +34,7 @@ pub mod read_cache;
 mod recent_lookups;
 mod retries;
 pub mod serve;
+mod snapshots;
 mod space;
 mod sync;
 mod system;

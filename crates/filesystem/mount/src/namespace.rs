@@ -10,6 +10,7 @@ use fuse::request::{Op, Request, UNKNOWN_ID};
 use std::time::Duration;
 use types::InodeId;
 use wire::LeaseKind;
+use wire::directory_snapshots::SNAPSHOTS_NAME;
 use wire::names::{FileKind, MetaOp, NewInode, Remover, RenameMode};
 
 /// Maximum length of a name, in bytes.
@@ -178,7 +179,8 @@ impl FileSystem {
             let op = ClientOp::Meta { op: MetaOp::Lookup { parent, name: name.to_vec() }, want: LeaseKind::Read };
             return self.submit(sh, unique, op, Continuation::Pinned { parent, name: name.to_vec() });
         }
-        let timeout = self.cache_timeout(parent, sh);
+        // No listing has that name, so no cache knows whether it exists.
+        let timeout = if name == SNAPSHOTS_NAME { Duration::ZERO } else { self.cache_timeout(parent, sh) };
         if !timeout.is_zero() && sh.is_absent(parent, name) {
             return self.reply_absent(unique, parent, name, timeout, sh);
         }

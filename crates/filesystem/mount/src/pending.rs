@@ -42,6 +42,8 @@ pub(crate) enum Continuation {
     AttrAfter(InodeId, Box<wire::names::SetAttr>),
     /// Reply to OPEN.
     Opened { ino: InodeId, flags: u32 },
+    /// Reply to the OPEN of a file in a snapshot.
+    OpenedInSnapshot,
     /// Reply to an OPEN that truncated the file.
     Truncated { ino: InodeId, flags: u32 },
     /// Reply to CREATE.
@@ -142,6 +144,7 @@ impl Continuation {
             Continuation::Entry { .. } => matches!(op, ClientOp::Meta { op: MetaOp::Lookup { .. }, .. }),
             Continuation::Attr | Continuation::Statx => matches!(op, ClientOp::Meta { op: MetaOp::Getattr { .. }, .. }),
             Continuation::Opened { .. }
+            | Continuation::OpenedInSnapshot
             | Continuation::Pinned { .. }
             | Continuation::Found { .. }
             | Continuation::TmpFile { .. }

@@ -56,6 +56,8 @@ pub struct Settings {
     pub soft: Option<Nanos>,
     /// Namespace changes are acknowledged before they are committed (`metadata=writeback`).
     pub is_writeback: bool,
+    /// `.snapshots` lists each snapshot under its time, as Samba expects (`snapshot-names=gmt`).
+    pub lists_snapshots_by_time: bool,
 }
 
 impl Settings {
@@ -298,6 +300,9 @@ impl FileSystem {
         let r = &Request { nodeid: self.settings.swap_root(r.nodeid), ..*r };
         if let Some(kind) = acls::kind_of(&r.op).filter(|_| sh.enforces_acls()) {
             return self.acl_request(r, kind, sh);
+        }
+        if self.snapshot_request(r, sh) {
+            return;
         }
         if content_of(r).into_iter().flatten().any(|ino| self.locks.are_lost(ino)) {
             return sh.reply(r.unique, Reply::error(Errno::IO));

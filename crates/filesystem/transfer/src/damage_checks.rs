@@ -13,13 +13,13 @@ use wire::file_snapshots::{Change, Damage, Query, Reply};
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
 /// Leaves out the smallest files, which are normally stored in the metadata and have no chunk to lose.
-fn query(file: &Attr) -> Option<MetaOp> {
+pub(crate) fn query(file: &Attr) -> Option<MetaOp> {
     let has_chunks = file.kind == FileKind::File && file.size > INLINE_MAX as u64;
     has_chunks.then(|| MetaOp::Snapshots(Box::new(Query::Damage { ino: file.ino })))
 }
 
 /// A query fails if the file is gone, which its reads report, or if the leader is too old to know.
-fn reports_damage(outcome: &MetaOutcome) -> bool {
+pub(crate) fn reports_damage(outcome: &MetaOutcome) -> bool {
     let MetaOutcome::Snapshots(reply) = outcome else { return false };
     matches!(&**reply, Reply::Damage { own, has_damaged_base } if own.is_damaged || *has_damaged_base)
 }

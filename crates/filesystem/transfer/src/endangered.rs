@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use types::InodeId;
 use wire::LeaseKind;
-use wire::file_snapshots::{Query, Reply};
+use wire::file_snapshots::{Listed, Query, Reply};
 use wire::names::{Attr, FileKind, MetaOp, MetaOutcome};
 
 const QUERIES_IN_FLIGHT: usize = 256;
@@ -146,7 +146,11 @@ fn count_snapshots(link: &mut Link, entries: &[Entry]) -> Result<Vec<usize>> {
                 ticket.map(|t| link.wait(t)).transpose()?
                 && let Reply::List(listing) = *reply
             {
-                count = listing.snapshots.iter().filter(|listed| !listed.snapshot.is_deleted).count();
+                count = listing
+                    .snapshots
+                    .iter()
+                    .filter(|Listed { snapshot, .. }| !snapshot.is_deleted && !snapshot.is_for_directory())
+                    .count();
             }
             counts.push(count);
         }

@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail};
 use client::ClientOp;
 use session::link::Link;
 use wire::LeaseKind;
+use wire::directory_snapshots::{SNAPSHOTS_NAME, is_in_snapshot};
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, NewInode};
 
 /// Returns the entries of a directory, or the one entry of any other file.
@@ -58,6 +59,7 @@ pub fn remove(link: &mut Link, p: &str, recursive: bool) -> Result<()> {
     let (parent, name) = path::parent(link, p)?;
     let name = name.to_vec();
     if attr.kind == FileKind::Dir {
+        refuse_if_snapshotted(link, &attr, p)?;
         remove_contents(link, attr)?;
         link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("failed to remove `{p}`"))?;
     } else {
@@ -65,13 +67,25 @@ pub fn remove(link: &mut Link, p: &str, recursive: bool) -> Result<()> {
     }
     Ok(())
 }
+/// A directory that has snapshots cannot be removed, so it is not emptied either.
+fn refuse_if_snapshotted(link: &mut Link, directory: &Attr, shown: &str) -> Result<()> {
+    let listing = link.meta(MetaOp::Lookup { parent: directory.ino, name: SNAPSHOTS_NAME.to_vec() })?;
+    let has_snapshots = listing.is_ok_and(|found| found.inodes().any(|attr| is_in_snapshot(attr.ino) && attr.size > 0));
+    session::ensure_as!(
+        InUse,
+        !has_snapshots,
+        "`{shown}` has snapshots; list them with `pstorage fs snapshots`, and delete them with `pstorage fs snapshot --delete`"
+    );
+    Ok(())
+}
 /// Removes everything below a directory, with many requests in flight.
-fn remove_contents(link: &mut Link, dir: Attr) -> Result<()> {
+pub(crate) fn remove_contents(link: &mut Link, dir: Attr) -> Result<()> {
     let mut order = vec![];
     let mut todo = vec![dir];
     while let Some(d) = todo.pop() {
         for e in path::list(link, d.ino)? {
             if e.attr.kind == FileKind::Dir {
+                refuse_if_snapshotted(link, &e.attr, &String::from_utf8_lossy(&e.name))?;
                 todo.push(e.attr.clone());
                 order.push((d.ino, e.name));
             } else {

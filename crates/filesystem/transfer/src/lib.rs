@@ -22,6 +22,7 @@
 mod acl;
 mod copy;
 mod damage_checks;
+pub mod directory_snapshots;
 pub mod endangered;
 mod entries;
 mod get;
@@ -35,6 +36,7 @@ mod rename;
 pub mod snapshots;
 mod source;
 mod target;
+pub mod tree;
 mod uploader;
 pub mod usage;
 

@@ -1,4 +1,5 @@
-//! Native snapshots and clones of ordinary files. Those of volumes have further rules, so they are refused here.
+//! The snapshots of ordinary files and directories, and the clones of files. Those of volumes have further rules, so they are
+//! refused here.
 
 use crate::acl::GroupPermissions;
 use crate::path;
@@ -9,16 +10,20 @@ use session::error::{ErrorKind, OrError};
 use session::link::Link;
 use session::{bail_as, ensure_as};
 use types::InodeId;
+use types::retention::Retention;
 use volume_admin::snapshots::damage::DamageState;
 use volume_admin::snapshots::native;
 use volume_admin::volumes;
-use wire::file_snapshots::{Change, GROUP_MAX, NAME_MAX, NewSnapshot, SnapshotId, is_valid_name};
+use wire::directory_snapshots::{DIRECTORY_SNAPSHOTS_LEVEL, is_in_snapshot};
+use wire::file_snapshots::{
+    Change, GROUP_MAX, KEPT_BY_AGE_MAX, NAME_MAX, NewSnapshot, Query, SnapshotId, is_valid_name,
+};
 use wire::names::{Attr, FileKind, MetaError, MetaOp, NewInode, SetAttr};
 use wire::volume::{DIRECTORY, Marks, SERVICES_DIRECTORY, STORES_DIRECTORY, TARGETS_DIRECTORY};
 
 pub use wire::file_snapshots::Snapshot;
 
-/// Names a snapshot of a file.
+/// Names a snapshot of a file or a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotName<'a> {
     pub path: &'a str,
@@ -31,7 +36,7 @@ impl<'a> SnapshotName<'a> {
         let split = text.rsplit_once('@').filter(|(_, name)| is_valid_name(name));
         split.map(|(path, name)| SnapshotName { path, name }).or_error(ErrorKind::InvalidInput, || {
             format!(
-                "invalid snapshot `{text}`: expected FILE@NAME, with a name of up to {NAME_MAX} letters, digits, `.`, `_` and \
+                "invalid snapshot `{text}`: expected FILE@NAME or DIR@NAME, with a name of up to {NAME_MAX} letters, digits, `.`, `_` and \
                  `-` that starts with a letter or digit"
             )
         })
@@ -57,6 +62,10 @@ pub struct FileSnapshots {
     /// Oldest first, including deleted ones that clones need.
     pub snapshots: Vec<SnapshotInfo>,
     pub is_clone: bool,
+    /// The snapshots of a directory have no `used` and no `clones`.
+    pub is_directory: bool,
+    /// Each interval in seconds, with what its schedule keeps.
+    pub schedules: Vec<(u64, Retention)>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,7 +76,7 @@ pub struct Cloned {
     pub is_damaged: bool,
 }
 
-fn refuse_reserved(path: &str) -> Result<()> {
+pub(crate) fn refuse_reserved(path: &str) -> Result<()> {
     let reserved = [DIRECTORY, STORES_DIRECTORY, SERVICES_DIRECTORY, TARGETS_DIRECTORY].map(str::as_bytes);
     ensure_as!(
         InvalidInput,
@@ -78,10 +87,37 @@ fn refuse_reserved(path: &str) -> Result<()> {
 }
 
 fn ordinary_file(link: &mut Link, path: &str) -> Result<Attr> {
+    let attr = subject(link, path)?;
+    ensure_as!(InvalidInput, attr.kind == FileKind::File, "`{path}` is not a regular file");
+    Ok(attr)
+}
+
+/// Returns the file or directory whose snapshots a command is about.
+pub(crate) fn subject(link: &mut Link, path: &str) -> Result<Attr> {
     refuse_reserved(path)?;
     let found = path::find(link, path)?;
     let (attr, _) = found.or_error(ErrorKind::NotFound, || format!("`{path}`: no such file or directory"))?;
-    ensure_as!(InvalidInput, attr.kind == FileKind::File, "`{path}` is not a regular file; only those have snapshots");
+    ensure_as!(
+        InvalidInput,
+        !is_in_snapshot(attr.ino),
+        "`{path}` is part of a snapshot; copy it with `pstorage fs cp -a`, or name a whole snapshot as DIR@NAME"
+    );
+    if attr.kind == FileKind::Dir {
+        // A leader of an earlier release refuses the query, and so does one below the feature level.
+        let is_known = link.meta(MetaOp::Snapshots(Box::new(Query::Retention { ino: attr.ino })))?;
+        ensure_as!(
+            Unsupported,
+            !matches!(is_known, Err(MetaError::IsDir | MetaError::LevelTooLow)),
+            "snapshots of directories need feature level {DIRECTORY_SNAPSHOTS_LEVEL}; upgrade all servers and run `pstorage \
+             upgrade finalize`"
+        );
+        return Ok(attr);
+    }
+    ensure_as!(
+        InvalidInput,
+        attr.kind == FileKind::File,
+        "`{path}` is not a regular file or a directory; only those have snapshots"
+    );
     let attr = GroupPermissions::fetch(link, [&attr])?.restrict(attr);
     ensure_as!(
         InvalidInput,
@@ -91,7 +127,7 @@ fn ordinary_file(link: &mut Link, path: &str) -> Result<Attr> {
     Ok(attr)
 }
 
-fn existing(link: &mut Link, ino: InodeId, name: SnapshotName) -> Result<Snapshot> {
+pub(crate) fn existing(link: &mut Link, ino: InodeId, name: SnapshotName) -> Result<Snapshot> {
     native::find(link, ino, name.name)?.or_error(ErrorKind::NotFound, || {
         format!("snapshot `{name}` does not exist; `pstorage fs snapshots` shows the existing ones")
     })
@@ -101,12 +137,12 @@ fn new_snapshot(ino: InodeId, name: &str) -> Result<NewSnapshot> {
     Ok(NewSnapshot { ino, name: name.into(), uuid: host::random::nonzero_u128()?, created: None, schedule: None })
 }
 
-/// Takes snapshots of different files at one instant, also while they are being written.
+/// Takes snapshots of different files, or of different directories, at one instant, also while they are being written.
 pub fn take(link: &mut Link, names: &[SnapshotName]) -> Result<Vec<Snapshot>> {
     ensure_as!(InvalidInput, (1..=GROUP_MAX).contains(&names.len()), "specify between 1 and {GROUP_MAX} files");
     let mut all: Vec<NewSnapshot> = Vec::new();
     for name in names {
-        let ino = ordinary_file(link, name.path)?.ino;
+        let ino = subject(link, name.path)?.ino;
         ensure_as!(InvalidInput, all.iter().all(|new| new.ino != ino), "the file `{}` is named twice", name.path);
         let is_new = native::find(link, ino, name.name)?.is_none();
         ensure_as!(Exists, is_new, "snapshot `{name}` already exists; choose another name, or delete it first");
@@ -116,23 +152,48 @@ pub fn take(link: &mut Link, names: &[SnapshotName]) -> Result<Vec<Snapshot>> {
 }
 
 pub fn list(link: &mut Link, path: &str) -> Result<FileSnapshots> {
-    let ino = ordinary_file(link, path)?.ino;
-    let listing = native::list(link, ino)?;
-    let (usage, clones) = (native::usage(link, ino, &listing)?, native::clones(link, ino)?);
-    let snapshots = listing.snapshots.into_iter().zip(usage).map(|(listed, usage)| SnapshotInfo {
+    let Attr { ino, kind, .. } = subject(link, path)?;
+    let (listing, is_directory) = (native::list(link, ino)?, kind == FileKind::Dir);
+    let (usage, clones) = match is_directory {
+        true => (vec![Default::default(); listing.snapshots.len()], Vec::new()),
+        false => (native::usage(link, ino, &listing)?, native::clones(link, ino)?),
+    };
+    let by_age = native::retention(link, ino)?;
+    let schedules = listing.settings.schedules.iter().map(|schedule| {
+        (schedule.interval, by_age.get(&schedule.interval).copied().unwrap_or(Retention::newest(schedule.keep)))
+    });
+    let schedules = schedules.collect();
+    // Those without a name belong to the snapshots of the file's directory.
+    let own = listing.snapshots.into_iter().zip(usage).filter(|(listed, _)| !listed.snapshot.name.is_empty());
+    let snapshots = own.map(|(listed, usage)| SnapshotInfo {
         clones: clones.iter().filter(|(id, _)| *id == listed.snapshot.id).count(),
         used: usage.exclusive,
         snapshot: listed.snapshot,
     });
-    Ok(FileSnapshots { snapshots: snapshots.collect(), is_clone: listing.base.is_some() })
+    Ok(FileSnapshots { snapshots: snapshots.collect(), is_clone: listing.base.is_some(), is_directory, schedules })
 }
 
 /// Its clones keep their content, and its space returns after the last of them.
 pub fn delete(link: &mut Link, name: SnapshotName) -> Result<Snapshot> {
-    let ino = ordinary_file(link, name.path)?.ino;
+    let ino = subject(link, name.path)?.ino;
     let snapshot = existing(link, ino, name)?;
     let deleted = native::change(link, Change::Delete(SnapshotId { ino, id: snapshot.id }));
     deleted.map(|_| snapshot).with_context(|| format!("cannot delete snapshot `{name}`"))
+}
+
+/// Sets the schedule with this interval in seconds, or without `keep` ends it.
+pub fn set_schedule(link: &mut Link, path: &str, interval: u64, keep: Option<Retention>) -> Result<()> {
+    let ino = subject(link, path)?.ino;
+    ensure_as!(
+        InvalidInput,
+        keep.is_none_or(|keep| keep.kept_max() <= KEPT_BY_AGE_MAX),
+        "a schedule keeps at most {KEPT_BY_AGE_MAX} snapshots, so the counts of its policy must not add up to more"
+    );
+    let change = match keep.filter(|keep| keep.as_count().is_none()) {
+        Some(retention) => Change::SetScheduleByAge { ino, interval, retention },
+        None => Change::SetSchedule { ino, interval, keep: keep.and_then(|keep| keep.as_count()) },
+    };
+    native::change(link, change).map(drop).with_context(|| format!("cannot change the schedule of `{path}`"))
 }
 
 /// Declares a damaged file's current content intact. Returns false if it was not damaged.
@@ -151,8 +212,9 @@ pub fn resolve_source<'a>(link: &mut Link, source: &'a str) -> Result<(&'a str, 
     if path::find(link, source)?.is_none() {
         return Ok((split.path, Some(split.name)));
     }
-    if let Some((other, _)) = path::find(link, split.path)?.filter(|(other, _)| other.kind == FileKind::File)
-        && native::find(link, other.ino, split.name)?.is_some()
+    if let Some((other, _)) =
+        path::find(link, split.path)?.filter(|(other, _)| matches!(other.kind, FileKind::File | FileKind::Dir))
+        && native::find(link, other.ino, split.name).is_ok_and(|found| found.is_some())
     {
         bail_as!(
             InvalidInput,

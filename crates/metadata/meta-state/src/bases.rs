@@ -112,7 +112,7 @@ impl<K: Kv> State<K> {
         row(&self.kv, ino).removal.filter(|_| self.is_retained(ino))
     }
 
-    /// Whether a file has been deleted, and remains for the clones of its snapshots.
+    /// Whether a file has been deleted, and remains for the clones of its snapshots or for the snapshots of a directory.
     pub fn is_retained(&self, ino: InodeId) -> bool {
         self.snapshots.get(ino).is_some_and(|file| file.is_removed)
     }
@@ -122,7 +122,7 @@ impl<K: Kv> State<K> {
         let chunk_bytes = self.inode(ino).filter(|_| self.is_retained(ino))?.layout.chunk_bytes();
         let newest_snapshot = self.snapshots_of(ino).next_back()?.id;
         let indexes = self.snapshots_of(ino).map(|snapshot| snapshot.size.div_ceil(chunk_bytes)).max()?;
-        Some(RetainedContent { newest_snapshot, newest_chunk: self.newest_cloned_chunk(ino), indexes })
+        Some(RetainedContent { newest_snapshot, newest_chunk: self.newest_needed_chunk(ino), indexes })
     }
 
     /// Records the name of a base that `op` has just unlinked.

@@ -60,12 +60,13 @@ impl<K: Kv> State<K> {
         conflicts
     }
     /// Returns the number of entries of a directory that can be leased. A holder applies no flags, access control lists or
-    /// quotas.
+    /// quotas, and does not know about `.snapshots`.
     pub fn leasable_entries(&self, directory: InodeId) -> Option<u64> {
         let inode = namespace::live(&self.kv, directory).filter(|inode| inode.kind == FileKind::Dir)?;
         let is_plain = !self.namespace.flags.get(directory).is_set()
             && [AclKind::Access, AclKind::Default].into_iter().all(|kind| !self.has_acl(directory, kind))
             && self.quotas(directory).is_empty()
+            && !self.is_marked(directory)
             // A holder could remove a volume that has an owner.
             && (self.attachments.is_empty()
                 || namespace::subdirectory(&self.kv, namespace::ROOT, wire::volume::DIRECTORY.as_bytes()) != Some(directory));
@@ -138,7 +139,10 @@ impl<K: Kv> State<K> {
             }
             let context = OpContext { session, time: *time, chunks: ChunkInfo::default() };
             let done = self.namespace.apply(&mut self.kv, &op, &context)?;
-            done.unlinked.into_iter().for_each(|ino| self.record_removal(ino, &op, *time));
+            if let Some(ino) = done.unlinked {
+                self.preserve_content(ino);
+                self.record_removal(ino, &op, *time);
+            }
             match done.unlinked {
                 Some(ino) if keep => self.namespace.add_orphan(&mut self.kv, session, ino),
                 Some(ino) => self.discard(ino, index, gone),
@@ -146,6 +150,7 @@ impl<K: Kv> State<K> {
             }
             if let Some(directory) = done.removed {
                 self.locks.remove_file(&mut self.kv, directory);
+                self.on_directory_removed(directory);
                 self.directory_leases.release(&mut self.kv, directory, session);
                 gone.push(directory);
             }
@@ -182,6 +187,11 @@ impl<K: Kv> State<K> {
         }
         let mut room = GRANTED_ENTRIES_MAX;
         for directory in &batch.acquire {
+            // A holder renames between its directories without asking, so they must all lie on one side of every boundary.
+            let top = |directory| self.namespace.usage.marked_from(directory);
+            if self.directory_leases.held_by(session).next().is_some_and(|held| top(held) != top(*directory)) {
+                continue;
+            }
             if let Some(left) = self.leasable_entries(*directory).and_then(|entries| room.checked_sub(entries)) {
                 room = left;
                 self.directory_leases.grant(&mut self.kv, *directory, session);

@@ -30,6 +30,7 @@ impl<K: Kv> State<K> {
         self.locks.check(&self.kv)?;
         self.snapshots.check(&self.kv)?;
         self.check_bases()?;
+        self.check_directory_snapshots()?;
         self.coordination.check(&self.kv)?;
         if let Some((session, _)) =
             self.coordination.origins.iter().find(|(s, _)| sessions::get(&self.kv, *s).is_none())

@@ -534,6 +534,9 @@ impl Command {
             }
             Command::Op { op, .. } if op.needs_damage() => wire::file_snapshots::DAMAGE_LEVEL,
             Command::Op { op, .. } if op.needs_retention() => wire::volume::backups::BACKUP_LEVEL,
+            Command::ChangeSnapshots { change, .. } if change.is_only_for_directories() => {
+                wire::directory_snapshots::DIRECTORY_SNAPSHOTS_LEVEL
+            }
             Command::ChangeSnapshots { .. } | Command::Op { op: MetaOp::ChangeSnapshots(_), .. } => {
                 wire::file_snapshots::SNAPSHOT_LEVEL
             }

@@ -14,6 +14,9 @@ const PATH_BUDGET: usize = 4096;
 impl<K: Kv> State<K> {
     /// Returns the details of the inode that has these attributes.
     pub fn details(&self, attr: &Attr) -> Details {
+        if wire::directory_snapshots::is_in_snapshot(attr.ino) {
+            return self.details_in_snapshot(attr.ino);
+        }
         let has_acl = self.has_acl(attr.ino, AclKind::Access)
             || (attr.kind == FileKind::Dir && self.has_acl(attr.ino, AclKind::Default));
         Details { allocated: self.sparse_allocation(attr), flags: self.namespace.flags.get(attr.ino), has_acl }

@@ -5,9 +5,10 @@ pub(crate) mod damage;
 mod lineage;
 mod query;
 mod retention;
+mod unnamed;
 
 use crate::kv::Kv;
-use crate::table::{self, FILE_SNAPSHOT, KeyBuf, Row, RowError, SNAPSHOTTED_FILE};
+use crate::table::{self, FILE_SNAPSHOT, KEPT_FILE, KeyBuf, Row, RowError, SNAPSHOTTED_FILE};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -46,6 +47,8 @@ impl Row for SnapshotRow {}
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FileSnapshots {
     files: BTreeMap<InodeId, SnapshottedFile>,
+    /// The files that have only [`unnamed`] snapshots.
+    kept: BTreeMap<InodeId, SnapshottedFile>,
     /// Each base, with a snapshot or a current content that reads from it.
     users: BTreeSet<(SnapshotId, SnapshotId)>,
     trimming: BTreeSet<InodeId>,
@@ -53,6 +56,10 @@ pub struct FileSnapshots {
 
 fn file_key(ino: InodeId) -> KeyBuf {
     KeyBuf::table(SNAPSHOTTED_FILE).u64(ino.0)
+}
+
+fn kept_file_key(ino: InodeId) -> KeyBuf {
+    KeyBuf::table(KEPT_FILE).u64(ino.0)
 }
 
 fn snapshot_key(SnapshotId { ino, id }: SnapshotId) -> KeyBuf {
@@ -68,9 +75,10 @@ fn rows<K: Kv>(kv: &K, ino: InodeId) -> impl DoubleEndedIterator<Item = Snapshot
     table::scan(kv, &KeyBuf::table(FILE_SNAPSHOT).u64(ino.0)).map(|(_, row)| row)
 }
 
-/// Whether an inode without links remains for the clones of its snapshots.
+/// Whether an inode without links remains for the clones of its snapshots, or for the snapshots of a directory.
 pub(crate) fn is_retained<K: Kv>(kv: &K, ino: InodeId) -> bool {
-    table::get::<SnapshottedFile, K>(kv, &file_key(ino)).is_some_and(|file| file.is_removed)
+    let is_removed = |key: KeyBuf| table::get::<SnapshottedFile, K>(kv, &key).is_some_and(|file| file.is_removed);
+    is_removed(file_key(ino)) || is_removed(kept_file_key(ino))
 }
 
 impl FileSnapshots {
@@ -87,20 +95,42 @@ impl FileSnapshots {
             all.files.insert(ino, file);
             key.end(()).filter(|()| is_valid)
         })?;
+        table::read_all::<SnapshottedFile, K>(kv, KEPT_FILE, |mut key, file| {
+            let ino = InodeId(key.u64()?);
+            all.trimming.extend(file.needs_trim.then_some(ino));
+            let is_valid = file.terms.base.is_none() && !all.files.contains_key(&ino);
+            all.kept.insert(ino, file);
+            key.end(()).filter(|()| is_valid)
+        })?;
         table::read_all::<SnapshotRow, K>(kv, FILE_SNAPSHOT, |mut key, row| {
             let own = SnapshotId { ino: InodeId(key.u64()?), id: key.u32()? };
             all.users.extend(row.base.map(|base| (base.snapshot, own)));
-            key.end(()).filter(|()| own.id == row.snapshot.id && all.files.contains_key(&own.ino))
+            key.end(()).filter(|()| own.id == row.snapshot.id && all.get(own.ino).is_some())
         })?;
         Ok(all)
     }
 
     pub fn get(&self, ino: InodeId) -> Option<&SnapshottedFile> {
-        self.files.get(&ino)
+        self.files.get(&ino).or_else(|| self.kept.get(&ino))
     }
 
     pub fn terms(&self, ino: InodeId) -> SnapshotTerms {
         self.get(ino).map(|file| file.terms).unwrap_or_default()
+    }
+
+    /// Like [`Self::after`], but includes the files that have snapshots only for those of directories.
+    pub fn all_after(&self, ino: InodeId) -> impl Iterator<Item = (InodeId, &SnapshottedFile)> {
+        let mut kept = self.kept.range((Bound::Excluded(ino), Bound::Unbounded)).peekable();
+        let mut own = self.after(ino).peekable();
+        std::iter::from_fn(move || {
+            let first = kept.next_if(|(ino, _)| own.peek().is_none_or(|(other, _)| *ino < other));
+            first.map(|(ino, file)| (*ino, file)).or_else(|| own.next())
+        })
+    }
+
+    /// Returns the number of files that have a row.
+    pub fn file_count(&self) -> usize {
+        self.files.len() + self.kept.len()
     }
 
     pub fn after(&self, ino: InodeId) -> impl Iterator<Item = (InodeId, &SnapshottedFile)> {
@@ -136,9 +166,12 @@ impl FileSnapshots {
 
     /// Changes the row of a file, and creates it if necessary.
     fn update<K: Kv>(&mut self, kv: &mut K, ino: InodeId, change: impl FnOnce(&mut SnapshottedFile)) {
-        let file = self.files.entry(ino).or_default();
+        let (key, file) = match self.kept.get_mut(&ino) {
+            Some(file) => (kept_file_key(ino), file),
+            None => (file_key(ino), self.files.entry(ino).or_default()),
+        };
         change(file);
-        table::put(kv, &file_key(ino), file);
+        table::put(kv, &key, file);
         _ = if file.needs_trim { self.trimming.insert(ino) } else { self.trimming.remove(&ino) };
     }
 
@@ -172,7 +205,7 @@ impl FileSnapshots {
 
     fn free_if_unneeded<K: Kv>(&mut self, kv: &mut K, ino: InodeId, freed: &mut Vec<InodeId>) {
         if self.get(ino).is_some_and(|file| file.is_removed) && rows(kv, ino).next().is_none() {
-            kv.delete(&file_key(ino));
+            kv.delete(&if self.kept.remove(&ino).is_some() { kept_file_key(ino) } else { file_key(ino) });
             self.files.remove(&ino);
             self.trimming.remove(&ino);
             freed.push(ino);
@@ -180,7 +213,7 @@ impl FileSnapshots {
     }
 
     /// Deletes the snapshots of a file that has been removed. Returns the inodes that nothing needs any more: this one unless
-    /// it has clones, and removed files on which it alone depended.
+    /// it has clones or is in a directory's snapshot, and removed files on which it alone depended.
     pub(crate) fn remove_file<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Vec<InodeId> {
         if self.get(ino).is_none() {
             return vec![ino];
@@ -189,7 +222,8 @@ impl FileSnapshots {
         self.remove_base(kv, ino, &mut freed);
         self.update(kv, ino, |file| (file.is_removed, file.settings) = (true, Settings::default()));
         retention::forget(kv, ino);
-        for id in Vec::from_iter(rows(kv, ino).map(|row| row.snapshot.id)) {
+        let own = rows(kv, ino).filter(|row| !row.snapshot.is_for_directory());
+        for id in Vec::from_iter(own.map(|row| row.snapshot.id)) {
             self.delete(kv, SnapshotId { ino, id }, &mut freed);
         }
         self.free_if_unneeded(kv, ino, &mut freed);
@@ -224,8 +258,11 @@ impl FileSnapshots {
 
     /// Skips the ids that a history which was lost in a restore may have used.
     pub(crate) fn begin_restore<K: Kv>(&mut self, kv: &mut K) {
-        for ino in Vec::from_iter(self.files.keys().copied()) {
+        for ino in Vec::from_iter(self.all_after(InodeId::NONE).map(|(ino, _)| ino)) {
             self.update(kv, ino, |file| file.highest = file.highest.saturating_add(change::SKIPPED_IDS));
+        }
+        if let last @ 1.. = table::counter(kv, table::system::LAST_TREE_SNAPSHOT, 0) {
+            table::set_counter(kv, table::system::LAST_TREE_SNAPSHOT, last + u64::from(change::SKIPPED_IDS));
         }
     }
 
@@ -235,11 +272,11 @@ impl FileSnapshots {
         } else if let Some((base, user)) = self.users.iter().find(|(base, _)| row(kv, *base).is_none()) {
             return Err(format!("{user:?} reads from {base:?}, which does not exist"));
         }
-        for (&ino, file) in &self.files {
-            let is_wrong = |Snapshot { id, is_deleted, .. }| {
+        for (ino, file) in self.all_after(InodeId::NONE) {
+            let is_wrong = |Snapshot { id, is_deleted, name, .. }| {
                 id > file.terms.newest.min(file.highest)
                     || is_deleted && !self.has_clones(SnapshotId { ino, id })
-                    || file.is_removed && !is_deleted
+                    || file.is_removed && !is_deleted && !name.is_empty()
             };
             if crate::namespace::live(kv, ino).is_none() || file.is_removed && rows(kv, ino).next().is_none() {
                 return Err(format!("inode {ino} has a row for snapshots, but does not exist or is not needed"));

@@ -20,6 +20,7 @@ pub mod coordination;
 mod deleted_volumes;
 mod details;
 mod directory_leases;
+mod directory_snapshots;
 mod events;
 mod file_snapshots;
 pub mod kv;
@@ -50,6 +51,7 @@ pub use chunks::{
 pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView, SalvageStep, ViewChange};
 pub use deleted_volumes::PurgeReason;
 pub use directory_leases::{DirectoryLeases, Holder};
+pub use directory_snapshots::Content;
 pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event, EventRecord, STRUCTURED_EVENTS_LEVEL, messages};
 pub use file_snapshots::{FileSnapshots, SnapshottedFile};
 pub use kv::{Kv, MemoryKv};

@@ -19,6 +19,9 @@ use wire::names::{Attr, MetaError, MetaOp, MetaOutcome};
 /// Maximum number of chunks in an `Info` reply. [`State::file_chunks`] returns the rest.
 pub const INFO_CHUNKS_MAX: usize = 1 << 16;
 
+/// The memory of a file's entry among the native snapshots, with the unused part of its tree node.
+const SNAPSHOTTED_FILE_BYTES: u64 = 200;
+
 /// An inode as clients see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InodeView {
@@ -91,7 +94,7 @@ impl<K: Kv> State<K> {
     }
     /// Evaluates a read-only operation. Modifying operations fail with `Invalid`.
     pub fn query(&self, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
-        if let Some(answer) = self.locks.query(op) {
+        if let Some(answer) = self.query_in_snapshot(op).or_else(|| self.locks.query(op)) {
             return answer;
         }
         if let MetaOp::Snapshots(query) = op {
@@ -411,8 +414,10 @@ const DIRECTORY_USAGE_BYTES: u64 = 120;
 impl State {
     /// Estimates the memory of the state in bytes.
     pub fn memory_bytes(&self) -> u64 {
-        let indexes =
-            self.chunks.index_entries() * INDEX_ENTRY_BYTES + self.namespace.totals().dirs * DIRECTORY_USAGE_BYTES;
+        let entries = self.chunks.index_entries() + self.namespace.link_index_entries();
+        let indexes = entries * INDEX_ENTRY_BYTES
+            + self.namespace.totals().dirs * DIRECTORY_USAGE_BYTES
+            + self.snapshots.file_count() as u64 * SNAPSHOTTED_FILE_BYTES;
         self.kv.payload_bytes() + self.kv.rows() * ROW_OVERHEAD + indexes
     }
     /// Returns the total size of the file contents that are stored in inodes.

@@ -21,6 +21,7 @@ impl<K: Kv> State<K> {
         namespace::orphans(&self.kv, SessionId::NONE).next().is_some()
             || self.ended_session_with_orphans().is_some()
             || chunks::unfinished(&self.kv).next().is_some()
+            || self.namespace.history.has_garbage()
     }
 
     /// Whether a file still has chunks that a truncation has cut off. No client may learn its chunk map meanwhile.
@@ -73,6 +74,9 @@ impl<K: Kv> State<K> {
         self.attachments.remove_file(&mut self.kv, ino);
         restores::forget(&mut self.kv, ino);
         self.snapshots.remove_file(&mut self.kv, ino).into_iter().for_each(|ino| self.free_inode(ino, index));
+        if self.is_retained(ino) && self.snapshots_of(ino).any(|snapshot| snapshot.is_for_directory()) {
+            self.namespace.set_aside(&mut self.kv, ino);
+        }
     }
 
     /// Removes an inode that neither a session nor a clone needs.
@@ -106,6 +110,7 @@ impl<K: Kv> State<K> {
             };
             left = left.saturating_sub(used);
         }
+        self.collect_versions(left, index);
         gone
     }
 

@@ -449,6 +449,9 @@ impl<K: Kv> State<K> {
     }
 
     fn write_op(&mut self, r: &Request<'_>, gone: &mut Vec<InodeId>) -> Result<MetaOutcome, MetaError> {
+        if let Some(result) = self.intercept_change(r.op) {
+            return result;
+        }
         if let MetaOp::NewCs { nonce } = r.op {
             let cluster = settings::cluster(&self.kv).ok_or(MetaError::Invalid)?;
             let cs = chunks::new_server(&mut self.kv, *nonce).ok_or(MetaError::NoSpace)?;
@@ -540,6 +543,9 @@ impl<K: Kv> State<K> {
         let mut old_min = 0;
         if let Some((ino, _)) = chunk_target(r.op) {
             self.chunks.continue_truncation(&mut self.kv, ino, usize::MAX, r.index);
+            if !matches!(r.op, MetaOp::SetLayout { .. }) {
+                self.preserve_content(ino);
+            }
             old_min = namespace::view(&self.kv, ino).map_or(0, |(inode, _)| inode.layout.min);
         }
         let ctx = OpContext { session: r.id.session, time: r.time, chunks: self.chunk_info(r.op) };
@@ -572,6 +578,7 @@ impl<K: Kv> State<K> {
             }
         }
         if let Some(ino) = done.unlinked {
+            self.preserve_content(ino);
             self.record_removal(ino, r.op, r.time);
             self.add_orphan_refs(ino, r);
             if !self.namespace.is_orphan(ino) {
@@ -580,6 +587,7 @@ impl<K: Kv> State<K> {
         }
         if let Some(dir) = done.removed {
             self.locks.remove_file(&mut self.kv, dir);
+            self.on_directory_removed(dir);
             gone.push(dir);
         }
         Ok(done.outcome)

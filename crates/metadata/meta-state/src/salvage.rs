@@ -111,7 +111,7 @@ impl<K: Kv> State<K> {
 
     pub(crate) fn on_stripe_salvaged(&mut self, crate::Place { ino, index, .. }: crate::Place) {
         if let Some(chunk) = self.chunk_at(ino, index) {
-            self.snapshots.mark_damaged(&mut self.kv, ino, chunk);
+            self.mark_damaged(ino, chunk);
         }
         self.report_file(ino, FileProblem::Salvaged);
     }
@@ -151,7 +151,7 @@ impl<K: Kv> State<K> {
                 let is_done =
                     file.is_some_and(|file| self.chunks.rebuild_view(kv, chunk, view, file.layout.min, index));
                 if is_done && view.is_outdated(&record) {
-                    self.snapshots.mark_damaged(kv, record.ino, chunk);
+                    self.mark_damaged(record.ino, chunk);
                 }
                 is_done
             }
@@ -160,7 +160,8 @@ impl<K: Kv> State<K> {
                 let stripe = chunks::stripe(kv, chunk).map(|stripe| (stripe.ino, stripe.index, stripe.origin.chunk));
                 let record = chunks::get(kv, chunk).map(|record| (record.ino, record.index, chunk));
                 let Some((ino, position, origin)) = record.or(stripe) else { return false };
-                self.snapshots.mark_damaged(kv, ino, origin);
+                self.mark_damaged(ino, origin);
+                let kv = &mut self.kv;
                 self.chunks.free(kv, chunk, index);
                 self.chunks.free_stripe(kv, chunk, index);
                 if !self.chunks.is_stored(kv, ino, position) {
@@ -168,7 +169,13 @@ impl<K: Kv> State<K> {
                 }
                 true
             }
-            SalvageStep::Report { ino, problem } => self.report_file(ino, problem),
+            SalvageStep::Report { ino, problem } => {
+                // A rollback of the file's directory learns from this that the content has changed.
+                if problem == FileProblem::Modified {
+                    self.preserve_content(ino);
+                }
+                self.report_file(ino, problem)
+            }
             SalvageStep::Correct(ref correction) => self.apply_correction(correction, time),
             SalvageStep::RaiseTruncateGen { ino, truncate_gen } => {
                 self.namespace.raise_truncate_gen(kv, ino, truncate_gen)

@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 55] = [
+    const KNOWN: [u8; 60] = [
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -313,6 +313,11 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::SCHEDULE_RETENTION,
         table::LOCATION,
         table::DOWN_SITE,
+        table::DIRECTORY_SNAPSHOT,
+        table::SNAPSHOT_MEMBER,
+        table::ROW_VERSION,
+        table::ROW_VERSION_INDEX,
+        table::KEPT_FILE,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -121,6 +121,16 @@ pub const SCHEDULE_RETENTION: u8 = 52;
 pub const LOCATION: u8 = 53;
 /// A site that was declared down, and has not caught up: [name]. Feature level 16.
 pub const DOWN_SITE: u8 = 54;
+/// A snapshot of a directory: [id u32]. Feature level 16, like the tables up to [`KEPT_FILE`].
+pub const DIRECTORY_SNAPSHOT: u8 = 55;
+/// A marked directory, or a file that has links inside and outside it: [directory][the directory or the file].
+pub const SNAPSHOT_MEMBER: u8 = 56;
+/// The value that a row had in a directory's snapshot: [key of the row][0 u8][id u32].
+pub const ROW_VERSION: u8 = 57;
+/// The rows that have a version of a snapshot: [id u32][key of the row].
+pub const ROW_VERSION_INDEX: u8 = 58;
+/// Like [`SNAPSHOTTED_FILE`], for a file that has native snapshots only for those of directories: [ino].
+pub const KEPT_FILE: u8 = 59;
 
 /// Rows of [`SYSTEM`].
 pub mod system {
@@ -168,6 +178,8 @@ pub mod system {
     pub const FAILOVER_BUDGET: u8 = 25;
     /// The stamp of the state from which the latest restore began. Feature level 16.
     pub const BACKUP_STAMP: u8 = 26;
+    /// The highest snapshot id that has been used in a marked directory. Feature level 16.
+    pub const LAST_TREE_SNAPSHOT: u8 = 27;
 }
 
 /// Exclusive upper bound of id counters. A 64-bit id is a 12-bit shard above a 52-bit counter, and this Raft group is

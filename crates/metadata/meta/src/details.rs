@@ -10,10 +10,11 @@ use meta_state::{State, messages};
 use std::collections::BTreeMap;
 use types::{Incarnation, InodeId, Nanos, NodeId, OpId, SessionId};
 use wire::details::{AclKind, ByteQuota, DETAILS_LEVEL, DetailedReply, Details, LeaseTerms};
+use wire::directory_snapshots::{DIRECTORY_SNAPSHOTS, is_in_snapshot};
 use wire::file_snapshots::SnapshotTerms;
 use wire::hello::Features;
 use wire::meta::{AttrCacheGrant, FileEnd, Grant};
-use wire::names::{MetaError, MetaOp};
+use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::{FromMds, LeaseKind, Msg};
 
 /// The share of a quota at which an event is logged, in percent.
@@ -130,6 +131,7 @@ pub(crate) fn reply_message(
     grant: Option<Grant>,
     cacheable: Option<AttrCacheGrant>,
 ) -> FromMds {
+    let knows_snapshots = cx.client_supports(client, DIRECTORY_SNAPSHOTS);
     let outcome = match outcome {
         Err(MetaError::Exclusive) if !cx.client_supports(client, Features::ATTACHMENTS) => Err(MetaError::NotPermitted),
         Err(MetaError::Quarantined) if !cx.client_supports(client, wire::admin::ledger::LEDGER) => {
@@ -138,6 +140,10 @@ pub(crate) fn reply_message(
         Err(MetaError::Protected) if !cx.client_supports(client, wire::volume::deleted::UNDELETE) => {
             Err(MetaError::NotPermitted)
         }
+        Err(MetaError::ReadOnly) if !knows_snapshots => Err(MetaError::NotPermitted),
+        Err(MetaError::CrossSnapshot) if !knows_snapshots => Err(MetaError::CrossQuota),
+        // It would wait for leases on the files below `.snapshots`.
+        Ok(MetaOutcome::Attr { attr, .. }) if !knows_snapshots && is_in_snapshot(attr.ino) => Err(MetaError::NotFound),
         other => other,
     };
     if !is_aware(cx, client) {

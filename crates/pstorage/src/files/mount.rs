@@ -48,6 +48,8 @@ soft=TIME: fail an operation with an I/O error after this time, such as 30s, ins
 
 readahead=SIZE: how far the kernel reads ahead of a sequential reader (default 4M).
 
+snapshot-names=plain|gmt: with gmt, a directory's .snapshots lists each snapshot as @GMT-YYYY.MM.DD-HH.MM.SS, as Samba expects.
+
 metrics=ADDR:PORT[-PORT]: serve Prometheus metrics on the first free port.
 
 full=error|wait: when the cluster is full, fail writes with ENOSPC (error) or block them until space is free (wait).
@@ -175,7 +177,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
     let allow_other = rustix::process::geteuid().is_root();
     let mut options = Options { fsname, allow_other, is_sloppy: a.sloppy, ..Options::default() };
     let (mut soft, mut wait_for_space, mut over_io_uring) = (None, false, true);
-    let mut read_cache = a.read_cache.clone();
+    let (mut read_cache, mut lists_snapshots_by_time) = (a.read_cache.clone(), false);
     let (mut metrics, mut read_ahead, mut writeback) = (None, READ_AHEAD_DEFAULT, None);
     for o in a.options() {
         match o.split_once('=') {
@@ -194,6 +196,10 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
             Some(("full", _)) => bail!("invalid option -o {o}: expected full=error or full=wait"),
             Some(("metadata", mode @ ("sync" | "writeback"))) => writeback = Some(mode == "writeback"),
             Some(("metadata", _)) => bail!("invalid option -o {o}: expected metadata=sync or metadata=writeback"),
+            Some(("snapshot-names", form @ ("plain" | "gmt"))) => lists_snapshots_by_time = form == "gmt",
+            Some(("snapshot-names", _)) => {
+                bail!("invalid option -o {o}: expected snapshot-names=plain or snapshot-names=gmt")
+            }
             Some(("queue", kind @ ("auto" | "device"))) => over_io_uring = kind == "auto",
             Some(("queue", _)) => bail!("invalid option -o {o}: expected queue=auto or queue=device"),
             _ if read_cache.parse_option(o)? => {}
@@ -218,7 +224,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
         ..SetAttr::default()
     };
     let root = (root != SetAttr::default()).then_some(root);
-    let settings = Settings { cache, subdirectory: None, soft, is_writeback };
+    let settings = Settings { cache, subdirectory: None, soft, is_writeback, lists_snapshots_by_time };
     Ok(Config {
         at,
         subdirectory,

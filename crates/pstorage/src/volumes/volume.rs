@@ -6,7 +6,7 @@ mod owners;
 mod recover;
 pub(super) mod settings;
 mod show;
-mod snapshot;
+pub mod snapshot;
 mod transfer;
 
 use super::map;

@@ -5,6 +5,7 @@
 mod fixture;
 
 mod attributes;
+mod directory_snapshots;
 mod killed_mount;
 mod mount_faults;
 mod mounted;

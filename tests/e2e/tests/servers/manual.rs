@@ -41,6 +41,7 @@ fn getting_started_and_the_guides_to_volumes_work_as_printed() -> Result<()> {
         "deleted-volumes",
         "exclusive-volumes",
         "backups",
+        "directory-snapshots",
         "quotas",
         "kubernetes",
         "proxmox",

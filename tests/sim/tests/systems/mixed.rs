@@ -31,7 +31,14 @@ fn the_files_of_every_workload_are_encoded_and_get_snapshots_while_in_use() {
     let work = ["operations of mounts", "writes of guests", "writes of resources", "SCSI writes", "reads under a lock"];
     let mut missing = BTreeSet::from_iter(meetings.chain(work.map(String::from)));
     missing.extend(
-        ["exclusive volumes made as clones", "guests fenced", "group events", "direct reads"].map(String::from),
+        [
+            "exclusive volumes made as clones",
+            "guests fenced",
+            "group events",
+            "direct reads",
+            "snapshots of directories",
+        ]
+        .map(String::from),
     );
     for seed in 1..=20 {
         let outcome = run(seed, Mix::draw(seed, &Vec::from_iter(Feature::all()), Switches::ALL), None);

@@ -16,7 +16,8 @@ pub struct NewSnapshot {
     pub schedule: Option<u64>,
 }
 
-/// Each takes one commit.
+/// Each takes one commit. From feature level 16, a directory can take the place of the file in `Take`, `Delete` and the changes
+/// of schedules.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Change {
     /// Takes snapshots of different files at one instant, or none.
@@ -70,6 +71,18 @@ pub enum Change {
         interval: u64,
         retention: Retention,
     },
+    /// From the leader: a directory is about to get its first snapshot. Feature level 16, like the next two.
+    Mark {
+        ino: InodeId,
+    },
+    /// From the leader: a marked directory has no snapshots.
+    Unmark {
+        ino: InodeId,
+    },
+    /// From the leader: a file is about to be written, so the snapshots of its directory need its current content.
+    Preserve {
+        ino: InodeId,
+    },
 }
 
 impl Change {
@@ -86,12 +99,19 @@ impl Change {
             | Change::Configure { ino, .. }
             | Change::SetDamage { ino, .. }
             | Change::SetFull { ino, .. }
+            | Change::Mark { ino }
+            | Change::Unmark { ino }
+            | Change::Preserve { ino }
             | Change::FinishTrim { ino, .. } => vec![*ino],
         }
     }
 
     pub fn is_from_leader(&self) -> bool {
-        matches!(self, Change::SetFull { .. } | Change::FinishTrim { .. })
+        matches!(self, Change::SetFull { .. } | Change::FinishTrim { .. }) || self.is_only_for_directories()
+    }
+
+    pub fn is_only_for_directories(&self) -> bool {
+        matches!(self, Change::Mark { .. } | Change::Unmark { .. } | Change::Preserve { .. })
     }
 }
 
@@ -133,4 +153,17 @@ pub enum Refusal {
     /// What the leader was waiting for.
     #[error("{0}; see `pstorage status`, and try again")]
     Busy(String),
+    #[error(
+        "the root and the cluster's own directories cannot have snapshots; keep the files in a directory of their own"
+    )]
+    Reserved,
+    /// The path of the other directory.
+    #[error("directories with snapshots cannot be nested, and `{0}` has snapshots; use those, or delete them first")]
+    Nested(String),
+    #[error("the directory has an entry named `.snapshots`, which would hide the snapshots; rename it first")]
+    NameInUse,
+    #[error("snapshots of files and of directories cannot be taken together; use two commands")]
+    Mixed,
+    #[error("the cluster's directories have too many snapshots together; delete some")]
+    TooManyInCluster,
 }

@@ -53,6 +53,8 @@ pub(crate) enum CallPurpose {
     PollLock(u64),
     /// A query for the chunks of a snapshot, from this index on.
     SnapshotMap(SnapshotId, u32),
+    /// A check that the directory's snapshot still exists from which the operation with this ticket has read.
+    ConfirmRead(u64, InodeId),
 }
 
 pub(crate) type Outcome = Result<MetaOutcome, MetaError>;
@@ -239,7 +241,10 @@ impl Calls {
             match call.purpose {
                 _ if call.op.is_write() => failed.push(call),
                 CallPurpose::Application(_) => self.queue.push_front(call),
-                CallPurpose::Space | CallPurpose::Contact | CallPurpose::SnapshotMap(..) => failed.push(call),
+                CallPurpose::Space
+                | CallPurpose::Contact
+                | CallPurpose::SnapshotMap(..)
+                | CallPurpose::ConfirmRead(..) => failed.push(call),
                 _ => {}
             }
         }

@@ -1,6 +1,7 @@
 //! The [`Client`]. It owns the components, routes operations, messages and timers to them, and routes their results.
 
 mod api;
+mod directory_snapshots;
 mod messages;
 mod replies;
 mod session;

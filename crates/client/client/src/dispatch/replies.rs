@@ -130,6 +130,7 @@ impl Client {
                 self.data.writes.on_growth_reported(directory, quota, &mut self.env);
             }
             CallPurpose::SnapshotMap(snapshot, first) => self.snapshot_reader().on_map(snapshot, first, outcome),
+            CallPurpose::ConfirmRead(ticket, ino) => self.on_read_confirmed(ticket, ino, outcome),
             CallPurpose::Contact => self.data.contact.end_probe(),
             CallPurpose::CancelLockWait(ticket) => self.lock_handler().end_wait(ticket, outcome),
             CallPurpose::PollLock(ticket) => self.lock_handler().on_poll_reply(ticket, outcome),

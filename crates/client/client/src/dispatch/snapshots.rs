@@ -6,6 +6,7 @@ use crate::operations::{OpKind, fill_holes};
 use crate::snapshots::{Goal, JobResult, Order, Output, Owner, SnapshotReader};
 use host::node::Effects;
 use types::BLOCK;
+use wire::directory_snapshots::is_in_snapshot;
 use wire::file_snapshots::SnapshotId;
 use wire::load::Work;
 use wire::names::MetaError;
@@ -19,7 +20,8 @@ impl Client {
         SnapshotReader { reads, servers: &data.servers, calls, env }
     }
 
-    pub(super) fn start_snapshot_op(&mut self, ticket: u64, op: SnapshotOp) {
+    /// With `is_whole`, a list of extents covers the whole range.
+    pub(super) fn start_snapshot_op(&mut self, ticket: u64, op: SnapshotOp, is_whole: bool) {
         let work = if let SnapshotOp::Read { length, .. } = op { Some((Work::Read, length)) } else { None };
         let (goal, source, offset, length) = match op {
             SnapshotOp::Read { snapshot, offset, length } => (Goal::Data, snapshot, offset, length.into()),
@@ -39,7 +41,7 @@ impl Client {
         let (block, end) = (u64::from(BLOCK), offset.saturating_add(length).min(END_MAX));
         let blocks = offset / block * block..end.next_multiple_of(block);
         let runs = Vec::from_iter((!blocks.is_empty()).then_some(blocks));
-        let owner = Owner::Operation { ticket, offset, length };
+        let owner = Owner::Operation { ticket, ino: source.ino, offset, length, is_whole };
         self.snapshots.start(Order { owner, goal, source, runs, limit: END_MAX, stripe: None }, &mut self.env);
     }
 
@@ -61,10 +63,15 @@ impl Client {
 
     fn on_snapshot_read(&mut self, owner: Owner, result: JobResult, fx: &mut Effects) {
         match owner {
-            Owner::Operation { ticket, offset, length } => {
+            Owner::Operation { ticket, ino, offset, length, .. } => {
                 let answer =
                     result.map(|(output, size)| answer(output, offset, length.min(size.saturating_sub(offset))));
-                self.ops.complete(ticket, answer, self.env.now());
+                match answer {
+                    Ok(answer) if is_in_snapshot(ino) && self.env.rules().snapshot_reads_confirmed => {
+                        self.confirm_snapshot_read(ticket, ino, answer);
+                    }
+                    answer => _ = self.ops.complete(ticket, answer, self.env.now()),
+                }
             }
             Owner::Fetch { id, attempt } => self
                 .files_handler()

@@ -14,6 +14,7 @@ use wire::{LeaseKind, ToMds};
 
 impl Client {
     pub(super) fn start(&mut self, ticket: u64, op: ClientOp, fx: &mut Effects) {
+        let Some(op) = self.start_in_snapshot(ticket, op) else { return };
         let now = self.env.now();
         let queued = |change| QueuedChange::new(ticket, now, change);
         match op {
@@ -56,7 +57,7 @@ impl Client {
                 self.ops.begin(ticket, OpKind::Extents { offset, length, may_end_early, runs: vec![] }, 0, now);
                 self.files_handler().with_opened_file(ino, |file| file.submit_extent_query(ticket));
             }
-            ClientOp::Snapshot(op) => self.start_snapshot_op(ticket, op),
+            ClientOp::Snapshot(op) => self.start_snapshot_op(ticket, op, false),
             ClientOp::Flush { ino } => self.start_flush(ticket, FlushKind::Durable, ino),
             ClientOp::WriteOut { ino } => self.start_flush(ticket, FlushKind::WriteOut, Some(ino)),
             ClientOp::SyncAll => self.start_flush(ticket, FlushKind::PerFile, None),

@@ -16,8 +16,9 @@ const RANGES_STEP: u64 = 1 << 30;
 /// What waits for the result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Owner {
-    /// An application's operation, with the range of bytes that it has asked for.
-    Operation { ticket: u64, offset: u64, length: u64 },
+    /// An application's operation, with the range of bytes that it has asked for. Unless it `is_whole`, a list of ranges may
+    /// end early.
+    Operation { ticket: u64, ino: InodeId, offset: u64, length: u64, is_whole: bool },
     /// One attempt of a clone's fetch.
     Fetch { id: u64, attempt: u64 },
     /// The writes to a chunk under one lease.
@@ -97,7 +98,9 @@ impl Job {
     pub fn note_chunk(&mut self, offset: u64) {
         let step = match (self.owner, &self.goal) {
             (Owner::BaseHole { .. }, _) => 0,
-            (Owner::Operation { .. }, Goal::Allocated | Goal::Replicated | Goal::Changed { .. }) => RANGES_STEP,
+            (Owner::Operation { is_whole: false, .. }, Goal::Allocated | Goal::Replicated | Goal::Changed { .. }) => {
+                RANGES_STEP
+            }
             _ => return,
         };
         self.end = self.end.min(offset + step);

@@ -15,6 +15,9 @@ const LOST_TIME: Nanos = Nanos::from_secs(1);
 /// Beyond this many bytes, all bitmaps are forgotten.
 const BITMAP_BYTES_MAX: usize = 128 << 20;
 
+/// Beyond this many snapshots, the half that was read least recently is forgotten. Each file below `.snapshots` counts.
+const LAYERS_MAX: usize = 8192;
+
 /// What a part has to wait for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Missing {
@@ -122,6 +125,8 @@ pub(super) fn page_of(index: u32) -> u32 {
 #[derive(Debug, Default)]
 pub(super) struct Layers {
     layers: BTreeMap<SnapshotId, Layer>,
+    /// The number of layers at which some are evicted again.
+    evict_at: usize,
     /// At least the memory of all bitmaps.
     bitmap_bytes: usize,
     /// When each map with a lost chunk was received.
@@ -172,6 +177,7 @@ impl Layers {
         stripes: Vec<StripeLocation>,
         now: Nanos,
     ) {
+        self.evict_if_full();
         let SnapshotMap { size, chunk_log2, base, inline, chunks, end } = map;
         if chunks.iter().any(|chunk| chunk.members.is_empty()) || stripes.iter().any(|stripe| stripe.servers.is_empty())
         {
@@ -190,6 +196,17 @@ impl Layers {
         layer.stripes.extend(stripes);
         for MappedChunk { index, chunk: id, members } in chunks {
             layer.chunks.insert(index, Chunk { id, is_lost: members.is_empty(), members, geometry: None });
+        }
+    }
+
+    /// A read that still needs an evicted layer fetches its map again. That is not possible for the stripes of a lease.
+    fn evict_if_full(&mut self) {
+        if self.layers.len() >= self.evict_at.max(LAYERS_MAX) {
+            let evictable = self.layers.iter().filter(|(snapshot, _)| snapshot.id < SnapshotId::STRIPES);
+            let mut by_age = Vec::from_iter(evictable.map(|(snapshot, layer)| (layer.used_at, *snapshot)));
+            by_age.sort_unstable();
+            by_age.iter().rev().skip(LAYERS_MAX / 2).for_each(|(_, snapshot)| _ = self.layers.remove(snapshot));
+            self.evict_at = self.layers.len() + LAYERS_MAX / 2;
         }
     }
 

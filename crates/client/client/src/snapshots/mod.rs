@@ -4,6 +4,7 @@
 //! A *job* is split into *parts* that each concern one snapshot. A part waits for the snapshot's chunk map and bitmaps, and then
 //! becomes requests to chunk servers, and further parts for the snapshot's own base.
 
+mod confirmations;
 mod hidden;
 mod job;
 mod layers;
@@ -63,6 +64,7 @@ pub(crate) struct SnapshotReads {
     layers: Layers,
     requests: Requests,
     finished: Vec<(Owner, JobResult)>,
+    pub unconfirmed: confirmations::Unconfirmed,
 }
 
 impl SnapshotReads {

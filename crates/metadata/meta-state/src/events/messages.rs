@@ -258,6 +258,10 @@ messages! {
     volume_converted(volume, client): VolumeSnapshot, "volume {volume} was converted to native snapshots from {client}";
     snapshot_scheduled(volume, name): VolumeSnapshot, "snapshot {volume}@{name} was taken by its schedule";
     snapshot_expired(volume, name): VolumeSnapshot, "snapshot {volume}@{name} was deleted by its schedule";
+    directory_snapshot_taken(directory, name, client): DirectorySnapshot, "snapshot {directory}@{name} was taken from {client}";
+    directory_snapshot_deleted(directory, name, client): DirectorySnapshot, "snapshot {directory}@{name} was deleted from {client}";
+    directory_snapshot_scheduled(directory, name): DirectorySnapshot, "snapshot {directory}@{name} was taken by its schedule";
+    directory_snapshot_expired(directory, name): DirectorySnapshot, "snapshot {directory}@{name} was deleted by its schedule";
     snapshot_dropped_for_space(volume, name): SnapshotStore, "snapshot {volume}@{name} was dropped to free space";
     snapshot_schedule_failed(volume, error): SnapshotStore, "a scheduled snapshot of {volume} has failed: {error}";
     snapshots_full(volume): SnapshotStore, "the snapshots of {volume} have reached their size limit or quota, so writes that need a \

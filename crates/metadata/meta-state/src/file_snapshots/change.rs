@@ -1,6 +1,7 @@
 //! Applies the changes of snapshots and clones.
 
 use super::{SnapshotRow, damage, retention, row, rows, snapshot_key};
+use crate::directory_snapshots::Content;
 use crate::kv::Kv;
 use crate::router::State;
 use crate::salvage::IDS_PER_MS;
@@ -29,6 +30,13 @@ impl<K: Kv> State<K> {
         let is_each_once = BTreeSet::from_iter(&files).len() == files.len();
         ensure((1..=GROUP_MAX).contains(&files.len()) && is_each_once, Refusal::Invalid)?;
         for ino in files {
+            // The directory may have been removed.
+            if matches!(change, Change::Unmark { .. }) {
+                continue;
+            } else if self.is_snapshot_directory(ino) {
+                self.check_directory_change(change, ino)?;
+                continue;
+            }
             let is_file = namespace::view(&self.kv, ino).is_some_and(|(_, is_file)| is_file);
             let is_removed = self.snapshots.get(ino).is_some_and(|file| file.is_removed);
             ensure(is_file && (!is_removed || change.is_from_leader()), Refusal::NoFile)?;
@@ -47,7 +55,10 @@ impl<K: Kv> State<K> {
                 self.check_schedule(*ino, *interval, Some(retention.kept_max()))
             }
             Change::SetPriority(snapshot, _) => self.visible_row(*snapshot).map(drop),
-            Change::Settle { .. } | Change::Configure { .. } => Ok(()),
+            Change::Settle { .. } | Change::Configure { .. } | Change::Unmark { .. } | Change::Preserve { .. } => {
+                Ok(())
+            }
+            Change::Mark { ino } => ensure(self.is_snapshot_directory(*ino), Refusal::NoFile),
             Change::SetDamage { ino, damage } => damage::check_change(&self.kv, *ino, damage),
             Change::SetFull { ino, .. } | Change::FinishTrim { ino, .. } => {
                 ensure(self.snapshots.get(*ino).is_some(), Refusal::NoFile)
@@ -64,7 +75,23 @@ impl<K: Kv> State<K> {
     }
 
     fn visible_row(&self, snapshot: SnapshotId) -> Result<SnapshotRow, Refusal> {
-        row(&self.kv, snapshot).filter(|row| !row.snapshot.is_deleted).ok_or(Refusal::NoSnapshot)
+        let is_visible = |row: &SnapshotRow| !row.snapshot.is_deleted && !row.snapshot.is_for_directory();
+        row(&self.kv, snapshot).filter(is_visible).ok_or(Refusal::NoSnapshot)
+    }
+
+    /// Returns the size of a file in a snapshot of its own or of a directory, and the base that it had.
+    fn clone_source(&self, snapshot: SnapshotId) -> Result<(u64, Option<Base>), Refusal> {
+        ensure(!self.is_snapshot_directory(snapshot.ino), Refusal::NoSnapshot)?;
+        let Some(past) = self.visible_member(snapshot) else {
+            return self.visible_row(snapshot).map(|row| (row.snapshot.size, row.base));
+        };
+        match self.content_of(&past) {
+            Content::Inline => Err(Refusal::NoSnapshot),
+            Content::Current => Ok((past.inode.size, self.snapshots.terms(past.ino).base)),
+            Content::Snapshot(id) => {
+                Ok((past.inode.size, row(&self.kv, SnapshotId { id, ..snapshot }).and_then(|row| row.base)))
+            }
+        }
     }
 
     fn check_new(&self, new: &NewSnapshot) -> Result<(), Refusal> {
@@ -74,25 +101,32 @@ impl<K: Kv> State<K> {
             ensure(old.is_deleted || old.name != new.name && old.uuid != new.uuid, Refusal::Exists)?;
             count += 1;
         }
-        ensure(count < SNAPSHOTS_MAX && self.next_snapshot_id(new.ino) < SnapshotId::CURRENT, Refusal::TooMany)
+        // A directory's snapshot may skip ids whose prefixes are in use.
+        let skipped = if self.is_snapshot_directory(new.ino) { wire::directory_snapshots::PREFIXES } else { 0 };
+        let has_id = self.next_snapshot_id(new.ino).saturating_add(skipped) < SnapshotId::CURRENT;
+        ensure(count < SNAPSHOTS_MAX && has_id, Refusal::TooMany)
     }
 
     fn check_new_clone(&self, ino: InodeId, base: SnapshotId) -> Result<(), Refusal> {
-        let first = self.visible_row(base)?;
+        let (size, above) = self.clone_source(base)?;
         let inode = namespace::live(&self.kv, ino).ok_or(Refusal::NoFile)?;
         let is_empty = inode.inline_data.is_none()
             && self.chunks.last_stored(&self.kv, ino).is_none()
             && self.snapshots.get(ino).is_none_or(|file| file.highest == 0 && file.terms.base.is_none());
-        let fits = inode.size >= first.snapshot.size && inode.layout.chunk_log2 <= CLONE_CHUNK_LOG2_MAX;
+        let fits = inode.size >= size && inode.layout.chunk_log2 <= CLONE_CHUNK_LOG2_MAX;
         ensure(is_empty && fits, Refusal::NotEmpty)?;
-        let chain = std::iter::successors(Some(first), |clone| row(&self.kv, clone.base?.snapshot));
-        ensure(chain.take(DEPTH_MAX + 1).count() <= DEPTH_MAX, Refusal::TooDeep)
+        let first = above.and_then(|above| row(&self.kv, above.snapshot));
+        let chain = std::iter::successors(first, |clone| row(&self.kv, clone.base?.snapshot));
+        ensure(chain.take(DEPTH_MAX).count() < DEPTH_MAX, Refusal::TooDeep)
     }
 
     fn next_snapshot_id(&self, ino: InodeId) -> u32 {
         let clock = |chunk: u64| (chunk / IDS_PER_MS / MS_PER_ID).min(u64::from(u32::MAX / 4 * 3)) as u32;
         let floor = self.restore().map_or(0, |restore| clock(restore.first_new_chunk.0) + SKIPPED_IDS);
-        self.snapshots.get(ino).map_or(0, |file| file.highest).max(floor).saturating_add(1)
+        // A file without a row may have had snapshots for a directory.
+        let shares_ids = self.snapshots.get(ino).is_none() || !self.marked_directories_of(ino).is_empty();
+        let shared = if shares_ids { self.last_tree_snapshot_id() } else { 0 };
+        self.snapshots.get(ino).map_or(0, |file| file.highest).max(floor).max(shared).saturating_add(1)
     }
 
     /// Applies a change at log index `index`. `place` has the servers for the first chunk of a new clone.
@@ -108,7 +142,11 @@ impl<K: Kv> State<K> {
             .into_iter()
             .for_each(|ino| self.chunks.continue_truncation(&mut self.kv, ino, usize::MAX, index));
         self.check_snapshot_change(change, session)?;
+        self.check_trees_are_ready(change)?;
         let (mut changed, mut freed) = (Changed::default(), Vec::new());
+        if !change.is_from_leader() && !matches!(change, Change::Settle { .. } | Change::SetDamage { .. }) {
+            change.files().into_iter().for_each(|ino| self.prepare_own_change(ino, change, time));
+        }
         match *change {
             Change::Take(ref all) => {
                 let now = u64::try_from(time / 1_000_000_000).unwrap_or(0);
@@ -147,36 +185,62 @@ impl<K: Kv> State<K> {
                 self.snapshots.update(&mut self.kv, ino, |file| file.terms.is_full = is_full && file.terms.newest > 0);
             }
             Change::FinishTrim { ino, round } => self.finish_trim(ino, round),
+            Change::Mark { ino } => self.mark_directory(ino, time),
+            Change::Unmark { ino } => self.unmark_directory(ino),
+            Change::Preserve { ino } => self.preserve_content(ino),
         }
         freed.into_iter().for_each(|ino| self.free_inode(ino, index));
         Ok(changed)
     }
 
+    /// Does what the snapshots of directories need before a user changes the snapshots or the base of an inode.
+    fn prepare_own_change(&mut self, ino: InodeId, change: &Change, time: i64) {
+        if matches!(change, Change::Take(_) | Change::SetBase { .. } | Change::RemoveBase { .. }) {
+            self.preserve_content(ino);
+        }
+        self.snapshots.adopt(&mut self.kv, ino);
+        self.namespace.history.set_changed(&mut self.kv, ino, time);
+    }
+
     fn take_snapshot(&mut self, new: &NewSnapshot, now: u64) -> Option<Snapshot> {
-        let (inode, id) = (namespace::live(&self.kv, new.ino)?, self.next_snapshot_id(new.ino));
+        let (inode, mut id) = (namespace::live(&self.kv, new.ino)?, self.next_snapshot_id(new.ino));
+        let (mut size, mut last_id) = (inode.size, id);
+        if self.is_marked(new.ino) {
+            let history = self.stamp().history;
+            (id, last_id) = self.namespace.history.add(&mut self.kv, new.ino, id, history);
+            size = self.namespace.usage.below(new.ino).bytes;
+        }
+        if !self.marked_directories_of(new.ino).is_empty() {
+            self.raise_tree_snapshot_id(last_id);
+        }
         let snapshot = Snapshot {
             id,
             uuid: new.uuid,
             name: new.name.clone(),
-            size: inode.size,
+            size,
             created: new.created.unwrap_or(now),
             priority: 0,
             schedule: new.schedule,
             is_deleted: false,
             is_damaged: self.snapshots.passes_on_damage(&self.kv, new.ino),
         };
-        let (own, base) = (SnapshotId { ino: new.ino, id }, self.snapshots.terms(new.ino).base);
         let inline = inode.inline_data.map(|data| data.0).filter(|data| !data.is_empty());
-        let named_deleted = self.names_deleted_snapshot(new.ino);
+        Some(self.add_snapshot_row(new.ino, snapshot, inline))
+    }
+
+    pub(super) fn add_snapshot_row(&mut self, ino: InodeId, snapshot: Snapshot, inline: Option<Vec<u8>>) -> Snapshot {
+        let (id, base) = (snapshot.id, self.snapshots.terms(ino).base);
+        let (own, named_deleted) = (SnapshotId { ino, id }, self.names_deleted_snapshot(ino));
         let row = SnapshotRow { snapshot, base, newest_chunk: self.newest_chunk(), inline };
         table::put(&mut self.kv, &snapshot_key(own), &row);
         self.snapshots.users.extend(base.map(|base| (base.snapshot, own)));
-        self.snapshots.update(&mut self.kv, new.ino, |file| {
-            (file.highest, file.terms.newest) = (id, id);
+        self.snapshots.update(&mut self.kv, ino, |file| {
+            // A restore may have raised `highest` above the id of a directory's snapshot.
+            (file.highest, file.terms.newest) = (file.highest.max(id), id);
             // Writes may have added versions behind the trim that is running.
             file.trim_round += u64::from(named_deleted);
         });
-        Some(row.snapshot)
+        row.snapshot
     }
 
     /// A new schedule continues after the snapshots that the file has with its interval.
@@ -217,8 +281,15 @@ impl<K: Kv> State<K> {
         expired
     }
 
-    fn set_base(&mut self, ino: InodeId, snapshot: SnapshotId, place: Option<&[CsId]>) -> Result<(), Refusal> {
-        let size = self.visible_row(snapshot)?.snapshot.size;
+    fn set_base(&mut self, ino: InodeId, mut snapshot: SnapshotId, place: Option<&[CsId]>) -> Result<(), Refusal> {
+        let (size, _) = self.clone_source(snapshot)?;
+        if self.content_in(snapshot).is_some() {
+            self.preserve_content(snapshot.ino);
+            self.snapshots.adopt(&mut self.kv, snapshot.ino);
+        }
+        if let Some(Content::Snapshot(id)) = self.content_in(snapshot) {
+            snapshot.id = id;
+        }
         let layout = namespace::live(&self.kv, ino).ok_or(Refusal::NoFile)?.layout;
         if size == 0 {
             return Ok(());
@@ -235,6 +306,9 @@ impl<K: Kv> State<K> {
     /// If writes have named a deleted snapshot so far, they stop now, and another round removes the versions that they made.
     fn finish_trim(&mut self, ino: InodeId, round: u64) {
         let newest = self.snapshots_of(ino).next_back().map_or(0, |snapshot| snapshot.id);
+        if self.snapshots.get(ino).is_some_and(|file| file.trim_round == round) {
+            self.release_deleted_snapshots(ino);
+        }
         self.snapshots.update(&mut self.kv, ino, |file| match file.trim_round == round {
             true if file.terms.newest == newest => file.needs_trim = false,
             true => {
@@ -243,5 +317,6 @@ impl<K: Kv> State<K> {
             }
             false => {}
         });
+        self.snapshots.forget_if_trimmed(&mut self.kv, ino);
     }
 }

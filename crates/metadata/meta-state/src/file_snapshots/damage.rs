@@ -96,7 +96,7 @@ impl FileSnapshots {
     }
 
     /// Whether a snapshot that is taken now must be marked as damaged.
-    pub(super) fn passes_on_damage<K: Kv>(&self, kv: &K, ino: InodeId) -> bool {
+    pub(crate) fn passes_on_damage<K: Kv>(&self, kv: &K, ino: InodeId) -> bool {
         is_recorded(kv) && (get(kv, ino).is_damaged || self.has_damaged_base(kv, ino))
     }
 

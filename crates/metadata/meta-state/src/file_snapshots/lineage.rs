@@ -36,6 +36,11 @@ impl<K: Kv> State<K> {
         rows(&self.kv, ino).rfind(|row| is_cloned(row.snapshot.id)).map_or(ChunkId::NONE, |row| row.newest_chunk)
     }
 
+    /// Returns the highest chunk id that a snapshot of a retained file may contain.
+    pub(crate) fn newest_needed_chunk(&self, ino: InodeId) -> ChunkId {
+        rows(&self.kv, ino).next_back().map_or(ChunkId::NONE, |row| row.newest_chunk)
+    }
+
     /// Returns the snapshots from which a file reads, nearest first. Each comes with its file and the highest chunk id in it.
     pub fn base_snapshots(&self, ino: InodeId) -> impl Iterator<Item = (InodeId, Snapshot, ChunkId)> {
         let read = move |base: Option<Base>| Some((base?.snapshot.ino, row(&self.kv, base?.snapshot)?));

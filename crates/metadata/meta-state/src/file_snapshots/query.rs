@@ -1,6 +1,7 @@
 //! Answers the queries about snapshots and clones.
 
 use super::{FileSnapshots, damage, retention, row, rows};
+use crate::directory_snapshots::Content;
 use crate::kv::Kv;
 use crate::namespace;
 use crate::router::State;
@@ -50,21 +51,25 @@ impl<K: Kv> State<K> {
         held.iter().filter(move |lock| lock.start == snapshot.reader_byte()).map(|lock| lock.owner.session)
     }
 
-    /// Whether a snapshot is open or has clones.
+    /// Whether a snapshot is open, has clones or belongs to the snapshot of a directory.
     pub fn is_snapshot_in_use(&self, snapshot: SnapshotId) -> bool {
-        self.snapshots.has_clones(snapshot) || self.snapshot_readers(snapshot).next().is_some()
+        self.snapshots.has_clones(snapshot)
+            || self.snapshot_readers(snapshot).next().is_some()
+            || row(&self.kv, snapshot).is_some_and(|row| row.snapshot.is_for_directory())
     }
 
     pub(crate) fn query_snapshots(&self, query: &Query) -> Result<Reply, MetaError> {
         let ino = query.file();
         let inode = namespace::live(&self.kv, ino).ok_or(MetaError::NotFound)?;
-        if inode.kind != FileKind::File {
+        let is_for_directories = matches!(query, Query::List { .. } | Query::Find { .. } | Query::Retention { .. });
+        if inode.kind != FileKind::File && !(is_for_directories && self.is_snapshot_directory(ino)) {
             return Err(if inode.kind == FileKind::Dir { MetaError::IsDir } else { MetaError::Invalid });
         }
         match *query {
             Query::List { .. } => Ok(Reply::List(self.list_snapshots(ino))),
             Query::Find { ref name, .. } => {
                 let found = self.snapshots_of(ino).rfind(|snapshot| snapshot.name == *name && !snapshot.is_deleted);
+                let found = found.filter(|snapshot| !snapshot.is_for_directory());
                 found.map(Reply::Find).ok_or(MetaError::NotFound)
             }
             Query::Clones { .. } => {
@@ -88,7 +93,18 @@ impl<K: Kv> State<K> {
                         let inline = inode.inline_data.map(|data| data.0).filter(|data| !data.is_empty());
                         (inode.size, self.snapshots.terms(ino).base, inline, self.newest_chunk())
                     }
-                    None => return Err(MetaError::NotFound),
+                    None => {
+                        let past = self.visible_member(snapshot).ok_or(MetaError::NotFound)?;
+                        let (base, newest) = match self.content_of(&past) {
+                            Content::Inline => return Err(MetaError::NotFound),
+                            Content::Current => (self.snapshots.terms(ino).base, self.newest_chunk()),
+                            Content::Snapshot(id) => {
+                                let own = row(&self.kv, SnapshotId { ino, id }).ok_or(MetaError::NotFound)?;
+                                (own.base, own.newest_chunk)
+                            }
+                        };
+                        (past.inode.size, base, None, newest)
+                    }
                 };
                 let (mut chunks, end) = self.map_chunks(ino, first, newest);
                 let (stripes, end) = self.map_stripes(ino, first..end, newest);

@@ -125,7 +125,7 @@ impl Namespace {
             Some(acl) if kind == AclKind::Default || acl.is_extended() => {
                 self.set_xattr(kv, ino, kind.xattr(), value, XattrMode::Either, time)?
             }
-            _ => xattr::delete(kv, ino, kind.xattr()),
+            _ => _ = self.delete_xattr(kv, ino, kind.xattr()),
         }
         if let Some(acl) = acl.filter(|_| kind == AclKind::Access) {
             inode.mode = with_permissions(inode.mode, acl.mode(), clear_set_gid);

@@ -3,7 +3,7 @@
 use super::LINK_MAX;
 use super::ops::{Applied, OpContext, check_name, dir, find};
 use super::orphan::is_orphan_of;
-use super::record::{Dirent, Inode, Namespace, delete_entry, entry, live, set_entry};
+use super::record::{Dirent, Inode, Namespace, entry, live};
 use crate::kv::Kv;
 use types::InodeId;
 use wire::names::{FileKind, MetaError, MetaOutcome};
@@ -33,6 +33,7 @@ impl Namespace {
             return Err(MetaError::TooManyLinks);
         }
         let before = inode.footprint();
+        self.foreign_links.on_parent_changed(ino, inode.nlink, inode.parent, parent);
         inode.nlink += 1;
         if self.rules.link_changes {
             inode.ctime = time;
@@ -40,7 +41,7 @@ impl Namespace {
         inode.parent = parent;
         self.clear_orphan(kv, ino);
         self.rewrite(kv, ino, before, &inode);
-        set_entry(kv, parent, name, Dirent { ino, kind: inode.kind });
+        self.set_entry(kv, parent, name, Dirent { ino, kind: inode.kind });
         self.touch(kv, parent, 1, 0, time);
         Ok(Applied::of(inode.outcome(ino)))
     }
@@ -56,9 +57,9 @@ impl Namespace {
         if inode.kind == FileKind::Dir {
             return Err(MetaError::IsDir);
         }
-        delete_entry(kv, parent, name);
+        self.delete_entry(kv, parent, name);
         self.touch(kv, parent, -1, 0, time);
-        Ok(self.drop_link(kv, ino, inode, time))
+        Ok(self.drop_link(kv, parent, ino, inode, time))
     }
 
     pub(super) fn rmdir<K: Kv>(
@@ -75,15 +76,26 @@ impl Namespace {
         if inode.size > 0 {
             return Err(MetaError::NotEmpty);
         }
-        delete_entry(kv, parent, name);
+        self.delete_entry(kv, parent, name);
         self.touch(kv, parent, -1, -1, time);
         self.remove(kv, ino);
         Ok(Applied { removed: Some(ino), ..Applied::of(MetaOutcome::Done) })
     }
 
-    /// Decrements the link count of a non-directory. The inode remains even at zero links; the caller decides whether
+    /// Decrements the link count of a non-directory that had a link in `parent`. The inode remains even at zero links; the caller decides whether
     /// it becomes an orphan or is removed.
-    pub(super) fn drop_link<K: Kv>(&mut self, kv: &mut K, ino: InodeId, mut inode: Inode, time: i64) -> Applied {
+    pub(super) fn drop_link<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        parent: InodeId,
+        ino: InodeId,
+        mut inode: Inode,
+        time: i64,
+    ) -> Applied {
+        self.foreign_links.on_unlinked(ino, &inode, parent);
+        if inode.nlink == 1 {
+            self.preserve_all_xattrs(kv, ino);
+        }
         let before = inode.footprint();
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = time;

@@ -2,7 +2,7 @@
 
 use super::acl::Acl;
 use super::content::{ChunkInfo, Truncation};
-use super::record::{Dirent, Inode, Namespace, entry, has_details, live, set_entry};
+use super::record::{Dirent, Inode, Namespace, entry, has_details, live};
 use super::{LINK_MAX, NORM_MAX, ROOT, TARGET_MAX};
 use crate::kv::Kv;
 use crate::table::{self, Blob, COUNTER_END, system};
@@ -140,6 +140,7 @@ impl Namespace {
         if !self.flags.allow(kv, op) {
             return Err(MetaError::NotPermitted);
         }
+        self.check_boundaries(kv, op)?;
         self.check_quotas(kv, op)?;
         match op {
             MetaOp::Create { parent, name, new, body, layout, exclusive } => {
@@ -393,7 +394,7 @@ impl Namespace {
             }
             None => self.insert_new(kv, &mut inode, umask, exact)?,
         };
-        set_entry(kv, parent, name, Dirent { ino, kind });
+        self.set_entry(kv, parent, name, Dirent { ino, kind });
         parent_dir.size = parent_dir.size.saturating_add(1);
         parent_dir.nlink += u32::from(is_dir);
         parent_dir.mtime = time;

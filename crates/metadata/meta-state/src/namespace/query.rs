@@ -91,7 +91,7 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
 }
 
 /// Approximate size of a readdir entry, excluding its name.
-const ENTRY_BYTES: usize = 64;
+pub(super) const ENTRY_BYTES: usize = 64;
 
 fn readdir<K: Kv>(kv: &K, ino: InodeId, after: &[u8], limit: u32) -> Result<MetaOutcome, MetaError> {
     dir(kv, ino)?;

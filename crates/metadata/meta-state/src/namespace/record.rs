@@ -1,6 +1,8 @@
 //! The rows of the namespace, and in-memory totals over them.
 
 use super::flags::Flags;
+use super::foreign_links::ForeignLinks;
+use super::history::History;
 use super::orphan::Orphan;
 use super::quota::Limits;
 use super::rules::Rules;
@@ -178,6 +180,8 @@ pub struct Namespace {
     pub(crate) usage: UsageTree,
     pub(crate) limits: Limits,
     pub(crate) flags: Flags,
+    pub(crate) history: History,
+    pub(super) foreign_links: ForeignLinks,
 }
 
 pub(super) fn inode_key(ino: InodeId) -> KeyBuf {
@@ -207,29 +211,28 @@ pub(super) fn entry<K: Kv>(kv: &K, dir: InodeId, name: &[u8]) -> Option<Dirent> 
     table::get(kv, &dirent_prefix(dir).raw(name))
 }
 
-pub(super) fn set_entry<K: Kv>(kv: &mut K, dir: InodeId, name: &[u8], to: Dirent) {
-    table::put(kv, &dirent_prefix(dir).raw(name), &to);
-}
-
-pub(super) fn delete_entry<K: Kv>(kv: &mut K, dir: InodeId, name: &[u8]) {
-    kv.delete(&dirent_prefix(dir).raw(name));
-}
-
 impl Namespace {
     /// Reads and validates every row of this module, and builds the indexes.
     pub fn open<K: Kv>(kv: &K) -> Result<Namespace, RowError> {
         let mut x = Namespace { limits: Limits::open(kv)?, flags: Flags::open(kv)?, ..Namespace::default() };
-        let mut usage = UsageLoader::default();
+        let (mut usage, mut parents) = (UsageLoader::default(), Vec::new());
         table::read_all::<Inode, K>(kv, INODE, |mut k, row| {
-            usage.add(InodeId(k.u64()?), row.footprint());
+            let ino = InodeId(k.u64()?);
+            usage.add(ino, row.footprint());
+            parents.push((ino, row.parent));
             x.totals.add(&row);
             x.count_layout(None, row.redundancy());
             k.end(())
         })?;
         x.usage = usage.finish(kv)?;
         x.limits.directories().for_each(|directory| x.usage.set_limited(directory, true));
-        table::read_all::<Dirent, K>(kv, DIRENT, |mut k, _| {
-            k.u64()?;
+        x.history = History::open(kv)?;
+        x.history.marked().for_each(|directory| x.usage.set_marked(directory, true));
+        table::read_all::<Dirent, K>(kv, DIRENT, |mut k, Dirent { ino, kind }| {
+            let directory = InodeId(k.u64()?);
+            let parent = parents.binary_search_by_key(&ino, |(ino, _)| *ino).map(|at| parents[at].1);
+            let is_foreign = kind != FileKind::Dir && parent.is_ok_and(|parent| parent != directory);
+            x.foreign_links.add(ino, directory, is_foreign.into());
             let name = k.rest();
             (!name.is_empty() && name.len() <= NAME_MAX).then_some(())
         })?;
@@ -272,7 +275,25 @@ impl Namespace {
         }
     }
 
+    /// Returns the number of entries in the index of hard links.
+    pub fn link_index_entries(&self) -> u64 {
+        self.foreign_links.len() as u64
+    }
+
+    pub(super) fn set_entry<K: Kv>(&self, kv: &mut K, dir: InodeId, name: &[u8], to: Dirent) {
+        let key = dirent_prefix(dir).raw(name);
+        self.preserve_entry(kv, dir, &key, true);
+        table::put(kv, &key, &to);
+    }
+
+    pub(super) fn delete_entry<K: Kv>(&self, kv: &mut K, dir: InodeId, name: &[u8]) {
+        let key = dirent_prefix(dir).raw(name);
+        self.preserve_entry(kv, dir, &key, false);
+        kv.delete(&key);
+    }
+
     pub(super) fn insert<K: Kv>(&mut self, kv: &mut K, ino: InodeId, inode: &Inode) {
+        self.preserve_inode(kv, ino, inode.parent, Some(inode));
         self.totals.add(inode);
         self.count_layout(None, inode.redundancy());
         self.usage.insert(ino, inode.footprint());
@@ -281,6 +302,7 @@ impl Namespace {
 
     /// Updates an inode whose previous footprint was `before`.
     pub(super) fn rewrite<K: Kv>(&mut self, kv: &mut K, ino: InodeId, before: Footprint, inode: &Inode) {
+        self.preserve_inode(kv, ino, before.parent, Some(inode));
         self.totals.resize(before, inode.footprint());
         self.count_layout(before.redundancy, inode.redundancy());
         self.usage.change(kv, ino, before, inode.footprint());
@@ -290,6 +312,11 @@ impl Namespace {
     /// Removes an inode and its extended attributes. Returns the inode if it existed.
     pub fn remove<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Option<Inode> {
         let inode = get(kv, ino)?;
+        if inode.nlink > 0 {
+            self.preserve_all_xattrs(kv, ino);
+            self.preserve_inode(kv, ino, inode.parent, None);
+        }
+        self.forget_sharing(kv, ino);
         self.totals.sub(&inode);
         self.count_layout(inode.redundancy(), None);
         self.usage.remove(kv, ino, inode.footprint());

@@ -2,7 +2,7 @@
 
 use super::LINK_MAX;
 use super::ops::{Applied, InodeSpec, check_name, dir, find};
-use super::record::{Dirent, Inode, Namespace, delete_entry, entry, live, set_entry};
+use super::record::{Dirent, Inode, Namespace, entry, live};
 use crate::kv::Kv;
 use types::InodeId;
 use wire::names::{FileKind, MetaError, MetaOutcome, NewInode, RenameMode};
@@ -91,11 +91,11 @@ impl Namespace {
         if is_dir && from.0 != to.0 && old.is_none() && dir(kv, to.0)?.nlink >= LINK_MAX {
             return Err(MetaError::TooManyLinks);
         }
-        delete_entry(kv, from.0, from.1);
+        self.delete_entry(kv, from.0, from.1);
         self.touch(kv, from.0, -1, -i32::from(is_dir), time);
         let more = i32::from(old.is_none());
         self.touch(kv, to.0, more.into(), i32::from(is_dir) * more, time);
-        self.relink(kv, to, ino, inode, time);
+        self.relink(kv, from.0, to, ino, inode, time);
         Ok(match old {
             None => nothing_removed(),
             Some((old, mut record)) if record.kind == FileKind::Dir => {
@@ -104,7 +104,7 @@ impl Namespace {
                 let outcome = MetaOutcome::Removed { gone: Some(record.attr(old)) };
                 Applied { removed: Some(old), ..Applied::of(outcome) }
             }
-            Some((old, record)) => self.drop_link(kv, old, record, time),
+            Some((old, record)) => self.drop_link(kv, to.0, old, record, time),
         })
     }
 
@@ -123,9 +123,9 @@ impl Namespace {
         }
         self.touch(kv, from.0, 0, -link_delta, time);
         self.touch(kv, to.0, 0, link_delta, time);
-        self.relink(kv, to, ino, inode, time);
+        self.relink(kv, from.0, to, ino, inode, time);
         let above = record.parent;
-        self.relink(kv, from, other, record, time);
+        self.relink(kv, to.0, from, other, record, time);
         if !self.rules.exchange
             && let Some(left) = live(kv, other)
         {
@@ -134,9 +134,21 @@ impl Namespace {
         Ok(nothing_removed())
     }
 
-    /// Links an inode under its new name.
-    fn relink<K: Kv>(&mut self, kv: &mut K, to: EntryPath<'_>, ino: InodeId, mut inode: Inode, time: i64) {
-        set_entry(kv, to.0, to.1, Dirent { ino, kind: inode.kind });
+    /// Links an inode under its new name. Its old name was in the directory `from`.
+    fn relink<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        from: InodeId,
+        to: EntryPath<'_>,
+        ino: InodeId,
+        mut inode: Inode,
+        time: i64,
+    ) {
+        if inode.kind != FileKind::Dir {
+            self.foreign_links.on_unlinked(ino, &inode, from);
+            self.foreign_links.on_parent_changed(ino, inode.nlink.saturating_sub(1), inode.parent, to.0);
+        }
+        self.set_entry(kv, to.0, to.1, Dirent { ino, kind: inode.kind });
         let before = inode.footprint();
         inode.parent = to.0;
         inode.ctime = time;

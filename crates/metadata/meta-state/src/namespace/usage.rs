@@ -38,13 +38,16 @@ pub struct UsageTree {
     removed: BTreeMap<InodeId, InodeId>,
     /// The directories that have a quota. They are marked in the forest.
     limited: BTreeMap<Node, InodeId>,
+    /// The directories that are marked for snapshots. The forest has the same mark for them.
+    marked: BTreeMap<Node, InodeId>,
 }
 
 /// The shape of the forest's treaps depends on the history, so only the results are compared.
 impl PartialEq for UsageTree {
     fn eq(&self, other: &UsageTree) -> bool {
         let describe = |tree: &UsageTree, (&ino, &node): (&InodeId, &Node)| {
-            (ino, tree.forest.total(node), tree.forest.descendants(node), tree.limited_from(ino).next())
+            let above = (tree.limited_from(ino).next(), tree.marked_from(ino));
+            (ino, tree.forest.total(node), tree.forest.descendants(node), above)
         };
         let own = self.nodes.iter().map(|entry| describe(self, entry));
         self.removed == other.removed && own.eq(other.nodes.iter().map(|entry| describe(other, entry)))
@@ -112,10 +115,23 @@ impl UsageTree {
     }
     pub(super) fn set_limited(&mut self, directory: InodeId, is_limited: bool) {
         let Some(&node) = self.nodes.get(&directory) else { return };
-        self.forest.set_mark(node, is_limited);
+        self.forest.set_mark(node, is_limited || self.marked.contains_key(&node));
         match is_limited {
             true => self.limited.insert(node, directory),
             false => self.limited.remove(&node),
+        };
+    }
+    /// Returns the directory that is marked for snapshots among a directory and the ones above it.
+    pub(crate) fn marked_from(&self, directory: InodeId) -> Option<InodeId> {
+        let node = if self.marked.is_empty() { None } else { self.nodes.get(&directory) };
+        self.forest.marked_ancestors(*node?).find_map(|node| self.marked.get(&node).copied())
+    }
+    pub(super) fn set_marked(&mut self, directory: InodeId, is_marked: bool) {
+        let Some(&node) = self.nodes.get(&directory) else { return };
+        self.forest.set_mark(node, is_marked || self.limited.contains_key(&node));
+        match is_marked {
+            true => self.marked.insert(node, directory),
+            false => self.marked.remove(&node),
         };
     }
     fn set_parent(&mut self, directory: InodeId, parent: InodeId) {
@@ -136,6 +152,7 @@ impl UsageTree {
         }
     }
     fn forget(&mut self, directory: InodeId) {
+        self.set_marked(directory, false);
         self.nodes.remove(&directory).into_iter().for_each(|node| self.forest.remove(node));
     }
 

@@ -10,14 +10,14 @@ use wire::details::AclKind;
 use wire::names::{MetaError, XATTR_ALL_MAX, XATTR_LIST_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX, XattrMode};
 
 #[derive(Serialize, Deserialize)]
-struct Value(Blob);
+pub(super) struct Value(pub Blob);
 impl Row for Value {}
 
-fn xattr_prefix(ino: InodeId) -> KeyBuf {
+pub(super) fn xattr_prefix(ino: InodeId) -> KeyBuf {
     KeyBuf::table(XATTR).u64(ino.0)
 }
 
-fn is_valid_name(name: &[u8]) -> bool {
+pub(super) fn is_valid_name(name: &[u8]) -> bool {
     (1..=XATTR_NAME_MAX).contains(&name.len()) && !name.contains(&0)
 }
 
@@ -41,8 +41,19 @@ pub(super) fn attributes<K: Kv>(kv: &K, ino: InodeId) -> impl Iterator<Item = (V
 pub(super) fn value<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Result<Vec<u8>, MetaError> {
     checked_key(kv, ino, name)?;
     let stored = get(kv, ino, name).ok_or(MetaError::NoAttr)?;
-    let acl = if name == AclKind::Access.xattr() { Acl::decode(&stored).zip(live(kv, ino)) } else { None };
-    Ok(acl.map_or(stored, |(acl, inode)| acl.with_mode(inode.mode).encode()))
+    Ok(shown(name, stored, || live(kv, ino).map(|inode| inode.mode)))
+}
+
+/// Returns a stored value as clients see it. An access control list follows the inode's mode.
+pub(super) fn shown(name: &[u8], stored: Vec<u8>, mode: impl FnOnce() -> Option<u16>) -> Vec<u8> {
+    let acl = if name == AclKind::Access.xattr() { Acl::decode(&stored).zip(mode()) } else { None };
+    acl.map_or(stored, |(acl, mode)| acl.with_mode(mode).encode())
+}
+
+/// Returns the keys of an inode's attributes.
+pub(super) fn keys<K: Kv>(kv: &K, ino: InodeId) -> Vec<Vec<u8>> {
+    let prefix = xattr_prefix(ino);
+    kv.range(&prefix, table::prefix_end(&prefix).as_deref()).map(|(key, _)| key.into_owned()).collect()
 }
 
 /// Returns the stored value of an attribute with a valid name.
@@ -53,10 +64,6 @@ pub(super) fn get<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Option<Vec<u8>> {
 /// Stores an attribute that is known to be within the limits.
 pub(super) fn put<K: Kv>(kv: &mut K, ino: InodeId, name: &[u8], value: Vec<u8>) {
     table::put(kv, &xattr_prefix(ino).raw(name), &Value(Blob(value)));
-}
-
-pub(super) fn delete<K: Kv>(kv: &mut K, ino: InodeId, name: &[u8]) {
-    kv.delete(&xattr_prefix(ino).raw(name));
 }
 
 /// Returns all attribute names in byte order.
@@ -88,6 +95,13 @@ pub(super) fn sizes<K: Kv>(kv: &K, ino: InodeId) -> (usize, usize) {
 }
 
 impl Namespace {
+    /// Deletes an attribute with a valid name. Returns true if it existed.
+    pub(super) fn delete_xattr<K: Kv>(&self, kv: &mut K, ino: InodeId, name: &[u8]) -> bool {
+        let key = xattr_prefix(ino).raw(name);
+        self.preserve_xattr(kv, ino, &key, false);
+        kv.delete(&key)
+    }
+
     pub(super) fn set_xattr<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -115,6 +129,7 @@ impl Namespace {
         if all > XATTR_ALL_MAX || list > XATTR_LIST_MAX {
             return Err(MetaError::AttrsFull);
         }
+        self.preserve_xattr(kv, ino, &key, true);
         table::put(kv, &key, &Value(Blob(value.to_vec())));
         self.update_ctime(kv, ino, time);
         Ok(())
@@ -127,8 +142,8 @@ impl Namespace {
         name: &[u8],
         time: i64,
     ) -> Result<(), MetaError> {
-        let key = checked_key(kv, ino, name)?;
-        if !kv.delete(&key) {
+        checked_key(kv, ino, name)?;
+        if !self.delete_xattr(kv, ino, name) {
             return Err(MetaError::NoAttr);
         }
         self.update_ctime(kv, ino, time);

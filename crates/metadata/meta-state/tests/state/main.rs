@@ -4,6 +4,7 @@ mod bases;
 mod coordination;
 mod deleted_volumes;
 mod details;
+mod directory_snapshots;
 mod file_snapshots;
 mod garbage;
 mod golden;

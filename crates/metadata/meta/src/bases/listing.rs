@@ -37,7 +37,8 @@ fn summarize(
     path_budget: &mut usize,
 ) -> Option<BaseSummary> {
     let (is_retained, required) = (state.is_retained(ino), requirement_of(&clones));
-    let inode = (is_retained || !clones.is_empty()).then(|| state.inode(ino))??;
+    // Without clones, a file that was set aside remains only for the snapshots of a directory.
+    let inode = (is_retained && !state.is_set_aside(ino) || !clones.is_empty()).then(|| state.inode(ino))??;
     (is_retained || required.raise(inode.layout) != inode.layout || required.exceeds_encoding(&inode.layout))
         .then_some(())?;
     let removal = state.removal(ino);

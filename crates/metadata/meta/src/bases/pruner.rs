@@ -141,7 +141,7 @@ impl Pruner {
     }
 
     fn next_pass(&mut self, cx: &Context) -> Option<Pass> {
-        let mut files = cx.state.file_snapshots().after(self.cursor.position_or_start());
+        let mut files = cx.state.file_snapshots().all_after(self.cursor.position_or_start());
         let mut budget = Budget::new(SEARCH_MAX);
         while budget.take() {
             let Some((ino, _)) = files.next() else {
@@ -152,7 +152,8 @@ impl Pruner {
             };
             self.cursor.advance(ino);
             let is_due = |stamp: &Stamp| self.records.get(&ino).is_none_or(|record| record.is_due(cx.now, *stamp));
-            if let Some(stamp) = Stamp::of(&cx.state, ino).filter(is_due) {
+            let is_worthwhile = cx.state.is_retained(ino) && cx.state.may_have_unneeded_content(ino);
+            if let Some(stamp) = is_worthwhile.then(|| Stamp::of(&cx.state, ino)).flatten().filter(is_due) {
                 let content = cx.state.retained_content(ino)?;
                 let used = stamp.stripes.content_blocks * u64::from(BLOCK);
                 let tasks = BTreeMap::new();

@@ -57,6 +57,8 @@ pub(crate) struct Directories {
     recalls: BTreeMap<InodeId, Recall>,
     /// Until when a directory is not leased.
     contended: BTreeMap<InodeId, Nanos>,
+    /// The directories in whose trees nothing is leased, because their snapshot is being taken.
+    excluded: BTreeSet<InodeId>,
     /// When each holder's leases were last extended in this term.
     extended: BTreeMap<SessionId, Nanos>,
     /// Holders with a batch that has no reply yet.
@@ -133,6 +135,19 @@ impl Directories {
         true
     }
 
+    pub fn set_excluded(&mut self, top: InodeId, is_excluded: bool) {
+        _ = if is_excluded { self.excluded.insert(top) } else { self.excluded.remove(&top) };
+    }
+
+    /// Recalls leased directories for the leader's own work. Returns false if there are none.
+    pub fn recall(&mut self, cx: &Context, sessions: &Sessions, leased: Vec<InodeId>, fx: &mut Effects) -> bool {
+        for directory in &leased {
+            self.recalls.entry(*directory).or_insert(Recall { since: cx.now, sent: Nanos::ZERO });
+        }
+        self.send_recalls(cx, sessions, fx);
+        !leased.is_empty()
+    }
+
     fn send_recalls(&mut self, cx: &Context, sessions: &Sessions, fx: &mut Effects) {
         let mut due: BTreeMap<SessionId, Vec<InodeId>> = BTreeMap::new();
         for (directory, recall) in &mut self.recalls {
@@ -166,6 +181,7 @@ impl Directories {
             op => matches!(op, MetaOp::SetQuota { .. }),
         };
         self.contended.get(&directory).is_none_or(|until| cx.now >= *until)
+            && !self.excluded.iter().any(|top| cx.state.is_within(*top, directory))
             && !self.waiters.values().any(|(request, _)| is_for_tree(&request.op))
     }
 

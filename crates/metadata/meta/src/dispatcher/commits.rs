@@ -13,15 +13,20 @@ use crate::namespace;
 use crate::permissions;
 use crate::requests::{InFlightOp, OpRequest};
 use crate::servers;
+use crate::snapshots::TreeReads;
 use crate::volumes;
 use consensus::Apply;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{BaseChange, Command, Outcome};
 use types::Term;
-use wire::FromMds;
-use wire::file_snapshots::Refusal;
+use wire::file_snapshots::{Changed, Refusal};
 use wire::names::MetaOp;
+use wire::{FromMds, LeaseKind};
+
+fn snapshot_result(outcome: Outcome) -> Result<Changed, Refusal> {
+    if let Outcome::Snapshots(result) = outcome { result } else { Err(Refusal::Invalid) }
+}
 
 impl MetaServer {
     /// Drives Raft until it is idle: applies committed entries, serves ready reads, and emits messages and disk writes.
@@ -162,10 +167,19 @@ impl MetaServer {
             OnApply::Blocked { session } => fences.on_blocked(cx, log, sessions, leases, session, fx),
             OnApply::Settled { session } => fences.on_settled(session),
             OnApply::FencingEnded { ino, session } => self.leader.displaced.on_ended(ino, session),
-            OnApply::Snapshots(job) => {
-                let result = if let Outcome::Snapshots(result) = outcome { result } else { Err(Refusal::Invalid) };
-                self.snapshots().on_applied(job, result, fx);
+            OnApply::Snapshots(job) => self.snapshots().on_applied(job, snapshot_result(outcome), fx),
+            OnApply::Marked(job) => {
+                let result = snapshot_result(outcome);
+                if let Some(job) = self.trees().on_marked(job, result.as_ref().err()) {
+                    self.snapshots().conclude(&job, result, fx);
+                }
             }
+            OnApply::TreeSnapshots(job) => {
+                if let Some(job) = self.trees().finish(job) {
+                    self.snapshots().conclude(&job, snapshot_result(outcome), fx);
+                }
+            }
+            OnApply::Preserved(ino) => leases.end_update(ino),
             OnApply::Encoding(job) => self.encoding().on_applied(job, outcome, fx),
             OnApply::StripesRestored => self.leader.salvage.on_stripes_restored(),
             OnApply::Return(lease) => leases.complete_return(cx, sessions, lease, fx),
@@ -221,7 +235,10 @@ impl MetaServer {
         }
         match done.op {
             MetaOp::ChangeAttachment { ino, .. } => self.writer_fencing().on_changed(ino, fx),
-            MetaOp::ChangeSnapshots(ref change) => self.snapshots().on_op_applied(done.id, change, &outcome),
+            MetaOp::ChangeSnapshots(ref change) => {
+                self.trees().on_op_applied(done.id);
+                self.snapshots().on_op_applied(done.id, change, &outcome);
+            }
             MetaOp::SetEncoding { ino, encoding }
                 if matches!(outcome, Outcome::Op { result: Ok(_), replayed: false, .. }) =>
             {
@@ -255,6 +272,12 @@ impl MetaServer {
     }
 
     fn reply_to_query(&mut self, query: &OpRequest, fx: &mut Effects) {
+        if let Some(ino) = TreeReads::file_to_check(&self.cx, &self.leader.leases, query)
+            && self.chunk_checks().prepare_grant(ino, Some(LeaseKind::Read))
+        {
+            coverage_point!("trees.read-waits");
+            return self.leader.snapshots.tree_reads.defer(query);
+        }
         let mut result = namespace::evaluate(&self.cx, &self.servers, &self.leader.sessions, &self.sizes(), query);
         permissions::restrict_reply(&self.cx, &self.leader.sessions, query, &mut result);
         let Leader { sessions, leases, directories, namespace, .. } = &mut self.leader;

@@ -14,7 +14,7 @@ use crate::nodes::NodeHandler;
 use crate::recovery::RecoveryHandler;
 use crate::reporting::{MetadataReporter, Reporter};
 use crate::salvage::SalvageHandler;
-use crate::snapshots::SnapshotHandler;
+use crate::snapshots::{SnapshotHandler, TreeHandler};
 use crate::suspects::SuspectHandler;
 use crate::takeovers::TakeoverHandler;
 use crate::views::ViewHandler;
@@ -66,6 +66,24 @@ impl MetaServer {
         let MetaServer { cx, log, servers, ledger, volume_events: events, leader, .. } = self;
         let Leader { sessions, leases, snapshots, .. } = leader;
         SnapshotHandler { cx, log, servers, ledger, sessions, leases, events, snapshots }
+    }
+
+    pub(super) fn trees(&mut self) -> TreeHandler<'_> {
+        let MetaServer { cx, log, servers, leader, .. } = self;
+        let Leader { hold, sessions, leases, fences, takeovers, declarations, directories, snapshots, .. } = leader;
+        TreeHandler {
+            cx,
+            log,
+            hold,
+            servers,
+            sessions,
+            leases,
+            fences,
+            takeovers,
+            declarations,
+            directories,
+            snapshots,
+        }
     }
 
     pub(super) fn bases(&mut self) -> BaseHandler<'_> {

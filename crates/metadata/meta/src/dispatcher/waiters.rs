@@ -152,6 +152,9 @@ impl MetaServer {
             let obstacle = files.into_iter().fold(None, |first, ino| first.or(self.vacate(ino, fx)));
             self.snapshots().advance(job, obstacle, fx);
         }
+        for (job, refusal) in self.trees().poll(fx) {
+            self.snapshots().conclude(&job, Err(refusal), fx);
+        }
     }
 
     /// Continues the commits of erasure coding, which wait for their files in the same way.

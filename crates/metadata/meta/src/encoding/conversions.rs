@@ -112,7 +112,7 @@ impl EncodingHandler<'_> {
                 .filter(|_| is_written)
                 .map(|((chunk, _), (member, _))| (chunk, member)),
             stripe: stripe.filter(|_| cx.rules.overlays_are_merged || !is_written),
-            snapshots: cx.state.snapshots_of(ino).map(|snapshot| snapshot.id).collect(),
+            snapshots: cx.state.readable_snapshot_ids(ino),
             highest: snapshotted.map_or(0, |file| file.highest),
             is_clone: cx.state.is_clone(ino),
         };

@@ -124,7 +124,8 @@ fn has_garbage(cx: &Context, record: &StripeRecord) -> bool {
 
 /// Returns the blocks of a stripe that may belong only to deleted snapshots.
 pub(super) fn garbage_blocks(cx: &Context, record: &StripeRecord) -> u32 {
-    let deleted = record.built.old_blocks.iter().filter(|(snapshot, _)| !cx.state.has_snapshot(record.ino, *snapshot));
+    let deleted =
+        record.built.old_blocks.iter().filter(|(snapshot, _)| !cx.state.is_snapshot_readable(record.ino, *snapshot));
     deleted.map(|(_, blocks)| blocks).sum()
 }
 

@@ -50,15 +50,20 @@ impl<K> SettleRound<K> {
         request.keys.push(key);
     }
 
-    pub(super) fn give_up_on(&mut self, is_selected: impl Fn(CsId) -> bool) {
+    /// Has a server flush even if none of its replicas is added.
+    pub fn add_server(&mut self, cs: CsId) {
+        self.awaited.entry(cs).or_insert_with(|| Request { replicas: Vec::new(), keys: Vec::new() });
+    }
+
+    pub fn give_up_on(&mut self, is_selected: impl Fn(CsId) -> bool) {
         self.awaited.retain(|cs, _| !is_selected(*cs));
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.awaited.is_empty()
     }
 
-    pub(super) fn send_if_due(&mut self, now: Nanos, fx: &mut Effects) {
+    pub fn send_if_due(&mut self, now: Nanos, fx: &mut Effects) {
         if self.sent_at.is_none_or(|sent_at| now.since(sent_at) >= self.resend_interval) {
             self.sent_at = Some(now);
             for (cs, request) in &self.awaited {
@@ -69,7 +74,7 @@ impl<K> SettleRound<K> {
     }
 
     /// A replica that the reply omits counts as not settled.
-    pub(super) fn on_reply(&mut self, cs: CsId, epoch: LeaseEpoch, positions: &[Option<Position>]) {
+    pub fn on_reply(&mut self, cs: CsId, epoch: LeaseEpoch, positions: &[Option<Position>]) {
         if epoch == self.epoch
             && let Some(request) = self.awaited.remove(&cs)
         {
@@ -79,7 +84,7 @@ impl<K> SettleRound<K> {
         }
     }
 
-    pub(super) fn into_reports(self) -> Vec<Report<K>> {
+    pub fn into_reports(self) -> Vec<Report<K>> {
         self.reports
     }
 }

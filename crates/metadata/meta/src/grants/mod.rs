@@ -16,12 +16,14 @@ use crate::attr_caches::AttrCaches;
 use crate::context::Context;
 use crate::fences::Fences;
 use crate::leases::{Leases, ReclaimStep, Waiter};
-use crate::log::RaftLog;
+use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
 use crate::takeovers::Takeovers;
 use host::node::Effects;
+use meta_state::Command;
 use types::{InodeId, SessionId};
 use wire::LeaseKind;
+use wire::file_snapshots::Change;
 use wire::meta::Grant;
 
 /// Tracks whether the sessions of earlier terms have declared their leases to this leader (L6).
@@ -72,6 +74,9 @@ impl GrantHandler<'_> {
             ReclaimStep::RaiseMinEpoch(_) | ReclaimStep::Wait => return false,
             ReclaimStep::Proceed => {}
         }
+        if want == LeaseKind::Write && self.preserve_content(ino) {
+            return false;
+        }
         if want == LeaseKind::Write
             && !self.leases.invalidate_attr_caches(cx, sessions, self.attr_caches, ino, session, fx)
         {
@@ -80,6 +85,17 @@ impl GrantHandler<'_> {
         let epoch = self.leases.grant(cx, sessions, ino, waiter);
         grants.extend(self.leases.describe_grant(cx, sessions, ino, session, want, epoch));
         true
+    }
+
+    /// Proposes a native snapshot of the file if a directory's snapshot still shows its current content. Returns true then.
+    fn preserve_content(&mut self, ino: InodeId) -> bool {
+        let cx = self.cx;
+        let is_due = cx.rules.content_preserved_before_writes && !cx.state.unpreserved_ids(ino).is_empty();
+        let command = || Command::ChangeSnapshots { change: Change::Preserve { ino }, time: cx.wall_time() };
+        if is_due && self.log.propose(cx, &command(), OnApply::Preserved(ino)) {
+            self.leases.begin_update(ino);
+        }
+        is_due
     }
 
     /// Proposes the layout change at the head of the queue, if possible. Returns true if the next waiter may be served.

@@ -12,6 +12,7 @@ use types::{Incarnation, NodeId, OpId};
 use types::{InodeId, SessionId};
 use wire::LeaseKind;
 use wire::Msg;
+use wire::directory_snapshots::is_in_snapshot;
 use wire::meta::AttrCacheGrant;
 use wire::meta::Grant;
 use wire::names::{MetaError, MetaOp, cacheable_inodes};
@@ -47,8 +48,11 @@ impl ReplyHandler<'_> {
             return None;
         }
         let inos = cacheable_inodes(op, outcome);
-        if !inos.iter().all(|ino| self.sizes.has_no_other_writer(*ino, session)) || !self.sessions.is_attached(session)
-        {
+        // Nothing invalidates `.snapshots` and its entries. What lies below them does not change.
+        let is_stable = |ino: &InodeId| {
+            self.sizes.has_no_other_writer(*ino, session) && !self.cx.state.changes_with_snapshots(*ino)
+        };
+        if !inos.iter().all(is_stable) || !self.sessions.is_attached(session) {
             return None;
         }
         let invalidations = self.attr_caches.grant(session, &inos, self.cx.now)?;
@@ -73,6 +77,11 @@ pub(crate) fn check_lease(
     ino: InodeId,
     want: LeaseKind,
 ) -> Result<(), MetaError> {
+    if is_in_snapshot(ino) {
+        return if want == LeaseKind::Read { Ok(()) } else { Err(MetaError::ReadOnly) };
+    } else if cx.state.is_set_aside(ino) {
+        return Err(MetaError::NotFound);
+    }
     volumes::quarantine::check_current(&cx.state, ino)?;
     // A write proxy acts only for sessions that have passed this check.
     if sessions.sharing(session) == Sharing::WriteProxy {

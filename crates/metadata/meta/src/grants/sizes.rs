@@ -87,6 +87,9 @@ impl FileSizes<'_> {
             }
             _ => return None,
         };
+        if wire::directory_snapshots::is_in_snapshot(ino) {
+            return None;
+        }
         let known = self.is_known(ino);
         // Also wait while the size left by a former writer is still being recovered.
         let writer = self.leases.writer(ino);

@@ -11,6 +11,7 @@ use crate::takeovers::Takeovers;
 use host::node::Effects;
 use marks::coverage_point;
 use types::InodeId;
+use wire::LeaseKind;
 
 /// The result of checking the waiter at the head of a file's queue.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +39,9 @@ impl WaiterChecks<'_> {
     /// Checks a session's request for a lease. `has_new_grants` tells whether grants for the file have yet to be sent.
     pub fn check_lease(&mut self, ino: InodeId, waiter: Waiter, has_new_grants: bool, fx: &mut Effects) -> Readiness {
         let (cx, sessions) = (self.cx, self.sessions);
+        if waiter.want == LeaseKind::Write && self.leases.is_in_paused_tree(cx, ino) {
+            return Readiness::Blocked;
+        }
         let may_upgrade = !is_busy(self.leases, self.takeovers, ino) && self.fences.is_empty();
         match self.leases.resolve_conflicts(cx, sessions, ino, waiter, may_upgrade, has_new_grants, fx) {
             Conflicts::WaiterLeft => return Readiness::Skipped,

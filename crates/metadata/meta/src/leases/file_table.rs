@@ -5,6 +5,7 @@ use super::file::{FileLease, Held};
 use crate::budget::Discarded;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, LeaseEpoch, SessionId};
+use wire::LeaseKind;
 
 /// The holders of one file, in session order. Only [`FileTable`] adds and removes them.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +48,8 @@ pub(super) struct FileTable {
     /// All others, and those that were borrowed mutably since [`Self::set_quiet_aside`].
     active: BTreeMap<InodeId, Box<FileLease>>,
     by_session: BTreeMap<SessionId, BTreeSet<(LeaseEpoch, InodeId)>>,
+    /// The files that have had a writer since they last had no holder.
+    written: BTreeSet<InodeId>,
 }
 
 impl FileTable {
@@ -62,6 +65,7 @@ impl FileTable {
     }
     pub fn remove(&mut self, ino: &InodeId) -> Option<FileLease> {
         let file = self.active.remove(ino).or_else(|| self.quiet.remove(ino))?;
+        self.written.remove(ino);
         file.holders.iter().for_each(|(session, held)| self.unindex(*session, held.epoch, *ino));
         Some(*file)
     }
@@ -92,6 +96,7 @@ impl FileTable {
         file.fence_scan = None;
         let leases = self.by_session.entry(session).or_default();
         let epoch = held.epoch;
+        self.written.extend((held.kind == LeaseKind::Write).then_some(ino));
         match file.holders.position(&session) {
             Ok(at) => _ = leases.remove(&(std::mem::replace(&mut file.holders.0[at].1, held).epoch, ino)),
             Err(at) => {
@@ -104,6 +109,9 @@ impl FileTable {
     pub fn remove_holder(&mut self, ino: InodeId, session: SessionId) -> Option<Held> {
         let holders = &mut self.get_mut(&ino)?.holders;
         let (_, held) = holders.0.remove(holders.position(&session).ok()?);
+        if holders.is_empty() {
+            self.written.remove(&ino);
+        }
         self.unindex(session, held.epoch, ino);
         Some(held)
     }
@@ -111,6 +119,11 @@ impl FileTable {
         if self.by_session.get_mut(&session).is_some_and(|leases| leases.remove(&(epoch, ino)) && leases.is_empty()) {
             self.by_session.remove(&session);
         }
+    }
+
+    /// Returns all write leases.
+    pub fn writers(&self) -> impl Iterator<Item = (InodeId, SessionId, LeaseEpoch)> {
+        self.written.iter().filter_map(|ino| self.get(ino)?.writer().map(|(session, epoch)| (*ino, session, epoch)))
     }
 
     /// Returns the session's leases, oldest first.
@@ -132,6 +145,7 @@ impl FileTable {
     pub fn discard(self, discarded: &mut Discarded) {
         discarded.add(self.quiet.into_iter().chain(self.active));
         discarded.add(self.by_session.into_values().flatten());
+        discarded.add(self.written);
     }
 }
 
@@ -140,7 +154,6 @@ mod tests {
     use super::*;
     use crate::leases::file::Recalled;
     use types::Nanos;
-    use wire::LeaseKind;
 
     #[test]
     fn only_files_with_pending_work_stay_active() {

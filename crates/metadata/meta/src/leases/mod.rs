@@ -17,6 +17,7 @@ mod releases;
 mod share;
 mod sizes;
 mod suspects;
+mod trees;
 
 pub(crate) use file::{FenceScan, Waiter};
 pub(crate) use queue::Conflicts;
@@ -62,6 +63,8 @@ pub(crate) struct Leases {
     pending_updates: BTreeMap<InodeId, u32>,
     /// Each with its scan for fences, because it may have no waiter and thus no other state.
     frozen: BTreeMap<InodeId, Option<FenceScan>>,
+    /// The directories in whose trees no write lease is granted.
+    paused_trees: BTreeSet<InodeId>,
     /// The number of files with suspects, as counted by the last sweep, plus those marked in the background since.
     suspect_files: usize,
     /// Number of size queries sent to write proxies so far.

@@ -55,7 +55,9 @@ impl Leases {
 
     /// Returns true if any request waits for any file.
     pub fn has_any_waiters(&self) -> bool {
-        !self.frozen.is_empty() || self.files.active().any(|(_, file)| file.has_waiters())
+        !self.frozen.is_empty()
+            || !self.paused_trees.is_empty()
+            || self.files.active().any(|(_, file)| file.has_waiters())
     }
 
     /// Makes the older clients that were queued behind a change of flags repeat their requests, which are then checked again.

@@ -34,8 +34,13 @@ fn is_salvaged(state: &State, ino: InodeId) -> bool {
 /// Appends the facts that a command has established. `state` includes its result.
 pub(super) fn of_command(state: &State, command: &Command, outcome: &Outcome, found: &mut Vec<Fact>) {
     if let Outcome::Op { gone, .. } | Outcome::Ended { gone } | Outcome::Directories { gone, .. } = outcome {
-        let is_retained = |ino: &&InodeId| state.file_snapshots().get(**ino).is_some_and(|file| file.is_removed);
-        found.extend(gone.iter().filter(is_retained).map(|ino| Fact::Deleted { ino: *ino }));
+        // A directory's snapshot can retain more files than the ledger holds. The marks of pruned replicas protect those.
+        let is_base =
+            |ino: &&InodeId| state.is_retained(**ino) && !state.file_snapshots().is_only_for_directories(**ino);
+        found.extend(gone.iter().filter(is_base).map(|ino| Fact::Deleted { ino: *ino }));
+        // The directory may be removed before the leader has collected the deletion of its last snapshot.
+        let (highest, directories) = (state.last_tree_snapshot_id(), gone.iter().filter(|ino| state.is_marked(**ino)));
+        found.extend(directories.map(|ino| Fact::Snapshots { ino: *ino, highest, live: Vec::new() }));
     }
     match (command, outcome) {
         (_, Outcome::Refused(_)) => {}

@@ -67,6 +67,7 @@ impl Publisher {
     pub fn is_unconfirmed(&self, cx: &Context, ino: InodeId) -> bool {
         let is_new = |round| self.term.rounds.get(&ino) != Some(&round);
         cx.state.feature_level() >= LEDGER_LEVEL
+            && !cx.state.file_snapshots().is_only_for_directories(ino)
             && (self.term.unconfirmed.contains_key(&ino)
                 || cx.state.file_snapshots().get(ino).is_some_and(|file| file.needs_trim && is_new(file.trim_round)))
     }
@@ -121,7 +122,10 @@ impl Publisher {
         self.term.rounds.extract_if(range, |ino, _| batch.binary_search(ino).is_err()).for_each(drop);
         self.term.cursor.advance_or_finish(last);
         for (ino, file) in batch.into_iter().filter_map(|ino| Some((ino, files.get(ino)?))) {
-            if self.term.rounds.insert(ino, file.trim_round) != Some(file.trim_round) {
+            // The fact about the directory covers its files, whose own would push the others out of the ledger.
+            if !files.is_only_for_directories(ino)
+                && self.term.rounds.insert(ino, file.trim_round) != Some(file.trim_round)
+            {
                 self.add(cx, facts::of_snapshots(&cx.state, ino, file.highest));
             }
         }

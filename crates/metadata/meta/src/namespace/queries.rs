@@ -26,6 +26,7 @@ pub(crate) fn evaluate(
             Ok(MetaOutcome::Statfs { total, free, files: state.counts().inodes })
         }
         MetaOp::Space { ino } => {
+            let ino = &state.live_counterpart(*ino);
             let inode = state.inode(*ino).ok_or(MetaError::NotFound)?;
             let ((total, free), files) = (servers.space(cx, &inode.layout), state.counts().inodes);
             let (used, quotas) = (state.usage(&inode.attr), state.quotas(*ino));

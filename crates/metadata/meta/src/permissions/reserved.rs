@@ -26,6 +26,11 @@ const NAMES: [&str; 12] = [
     MIRRORS_DIRECTORY,
 ];
 
+/// Whether a directory is one of those, without a listing.
+pub(crate) fn is_reserved_directory(state: &State, ino: InodeId) -> bool {
+    NAMES.iter().any(|name| state.subdirectory(ROOT, name.as_bytes()) == Some(ino))
+}
+
 #[derive(Debug)]
 struct Listing {
     /// The directory's attributes when it was listed.

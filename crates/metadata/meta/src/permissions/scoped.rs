@@ -372,6 +372,7 @@ impl<'a> ScopedClient<'a> {
             Change::SetDamage { .. } if self.has(Rights::SNAPSHOT) && self.has(Rights::WRITE) => Rights::WRITE,
             Change::SetDamage { .. } => Rights::MANAGE,
             Change::SetFull { .. } | Change::FinishTrim { .. } => return false,
+            Change::Mark { .. } | Change::Unmark { .. } | Change::Preserve { .. } => return false,
         };
         change.files().into_iter().all(|ino| self.may(rights, ino))
     }

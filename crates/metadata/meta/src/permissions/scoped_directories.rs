@@ -12,6 +12,7 @@ use wire::volume::XATTR_PREFIX;
 impl ScopedClient<'_> {
     /// A hard link does not bring a volume or a record of the cluster into a directory.
     pub(super) fn is_in_directories(&self, ino: InodeId) -> bool {
+        let ino = self.cx.state.live_counterpart(ino);
         self.directories.contains(&self.cx.state, &self.reserved.subtrees, ino) && !self.reserved.contains(ino)
     }
 

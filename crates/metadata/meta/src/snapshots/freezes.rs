@@ -26,7 +26,7 @@ const THAW_TIME: Nanos = Nanos::from_secs(1);
 const YIELD_TIME: Nanos = Nanos::from_millis(100);
 
 #[derive(Clone, Debug)]
-pub(super) struct Job {
+pub(crate) struct Job {
     pub change: Change,
     /// `None` for the leader's own change.
     pub request: Option<OpRequest>,
@@ -81,6 +81,8 @@ pub(super) fn changes_terms(state: &State, change: &Change) -> bool {
         Change::FinishTrim { ino, .. } => state.names_deleted_snapshot(*ino),
         Change::Delete(_) | Change::SetPriority(..) | Change::SetDamage { .. } => false,
         Change::SetSchedule { .. } | Change::SetScheduleByAge { .. } => false,
+        // A file is preserved only while it has no writer, and readers are not told its snapshots.
+        Change::Mark { .. } | Change::Unmark { .. } | Change::Preserve { .. } => false,
     }
 }
 
@@ -94,8 +96,10 @@ impl Freezes {
         self.entries.is_empty()
     }
 
-    pub fn len(&self) -> usize {
-        self.entries.len()
+    /// Counts the jobs, apart from those for files that have snapshots only for directories.
+    pub fn count_for_schedules(&self, cx: &Context) -> usize {
+        let is_counted = |ino: &InodeId| !cx.state.file_snapshots().is_only_for_directories(*ino);
+        self.entries.values().filter(|entry| entry.job.change.files().iter().any(is_counted)).count()
     }
 
     pub fn of_operation(&self, op: OpId) -> Option<u64> {

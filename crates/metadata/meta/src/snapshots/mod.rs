@@ -1,14 +1,19 @@
 //! The leader's part in native snapshots. See `docs/internals/protocols/native-snapshots.md`.
 //!
 //! [`Freezes`] commits the changes that need files without lease holders. The [`Trimmer`], the [`Scheduler`] and the
-//! [`SpaceMeter`] work in the background, and hand their changes to it.
+//! [`SpaceMeter`] work in the background, and hand their changes to it. [`Trees`] takes the snapshots of directories.
 
 mod freezes;
 mod hidden;
 mod schedules;
 mod settling;
 mod space;
+mod tree_reads;
+mod trees;
 mod trims;
+
+pub(crate) use tree_reads::TreeReads;
+pub(crate) use trees::TreeHandler;
 
 use crate::background::JobStatus;
 use crate::context::Context;
@@ -26,6 +31,7 @@ use host::node::Effects;
 use meta_state::{Command, EventRecord, Outcome, State, messages};
 use schedules::Scheduler;
 use space::SpaceMeter;
+use trees::Trees;
 use trims::Trimmer;
 use types::{ChunkId, CsId, InodeId, OpId, SessionId};
 use wire::file_snapshots::{Change, Changed, FileSummary, Refusal};
@@ -44,11 +50,13 @@ pub(crate) struct Snapshots {
     trimmer: Trimmer,
     scheduler: Scheduler,
     meter: SpaceMeter,
+    trees: Trees,
+    pub tree_reads: TreeReads,
 }
 
 impl Snapshots {
     pub fn is_idle(&self) -> bool {
-        self.freezes.is_empty()
+        self.freezes.is_empty() && self.trees.len() == 0
     }
 
     pub fn job_statuses(&self, state: &State) -> Vec<JobStatus> {
@@ -63,7 +71,7 @@ impl Snapshots {
         let mut budget = PATH_BUDGET;
         let summaries = in_use.take(SUMMARIES_PER_PAGE).map(|(ino, file)| {
             let (mut snapshots, mut retained, mut damaged) = (0, 0, 0);
-            for snapshot in state.snapshots_of(ino) {
+            for snapshot in state.snapshots_of(ino).filter(|snapshot| !snapshot.is_for_directory()) {
                 *(if snapshot.is_deleted { &mut retained } else { &mut snapshots }) += 1;
                 damaged += u32::from(snapshot.is_damaged);
             }
@@ -99,26 +107,45 @@ impl SnapshotHandler<'_> {
     /// Takes an admitted operation if its files have to be frozen first. Otherwise returns it.
     pub fn intercept(&mut self, request: OpRequest, fx: &mut Effects) -> Option<OpRequest> {
         let MetaOp::ChangeSnapshots(change) = &request.op else { return Some(request) };
-        if self.cx.state.has_cached_reply(request.id()) || !freezes::changes_terms(&self.cx.state, change) {
+        let Snapshots { freezes, trees, .. } = &*self.snapshots;
+        let is_held = freezes::changes_terms(&self.cx.state, change) || self.is_for_reserved_directory(change);
+        if self.cx.state.has_cached_reply(request.id()) || !is_held {
             return Some(request);
-        } else if self.snapshots.freezes.of_operation(request.id()).is_none() {
+        } else if freezes.of_operation(request.id()).or(trees.of_operation(request.id())).is_none() {
             self.start(Job { change: (**change).clone(), request: Some(request) }, fx);
         }
         None
     }
 
     fn start(&mut self, job: Job, fx: &mut Effects) {
+        let is_for_trees = matches!(&job.change, Change::Take(all) if all.iter().any(|new| self.is_directory(new.ino)));
         match self.check(&job) {
+            Ok(()) if is_for_trees => self.snapshots.trees.add(self.cx, job),
             Ok(()) => self.snapshots.freezes.add(self.cx, job),
             Err(refusal) => self.conclude(&job, Err(refusal), fx),
         }
     }
 
+    fn is_directory(&self, ino: InodeId) -> bool {
+        self.cx.state.is_snapshot_directory(ino)
+    }
+
+    /// Whether the change would give a snapshot or a schedule to a directory with the cluster's own records.
+    fn is_for_reserved_directory(&self, change: &Change) -> bool {
+        let is_reserved =
+            |ino| self.is_directory(ino) && crate::permissions::is_reserved_directory(&self.cx.state, ino);
+        matches!(change, Change::Take(_) | Change::SetSchedule { keep: Some(_), .. } | Change::SetScheduleByAge { .. })
+            && change.files().into_iter().any(is_reserved)
+    }
+
     fn check(&self, Job { change, request }: &Job) -> Result<(), Refusal> {
         let cx = self.cx;
+        if self.is_for_reserved_directory(change) {
+            return Err(Refusal::Reserved);
+        }
         cx.state.check_snapshot_change(change, request.as_ref().map_or(SessionId::NONE, |request| request.session))?;
         let Change::Take(all) = change else { return Ok(()) };
-        for ino in all.iter().map(|new| new.ino) {
+        for ino in all.iter().map(|new| new.ino).filter(|ino| !self.is_directory(*ino)) {
             if crate::bases::has_lost_content(&cx.state, ino) {
                 return Err(Refusal::NoFile);
             } else if request.is_none()
@@ -185,11 +212,26 @@ impl SnapshotHandler<'_> {
         if let Some(id) = self.snapshots.freezes.of_operation(op) {
             self.snapshots.freezes.finish(self.leases, id);
         }
-        if let Change::SetDamage { ino, damage } = change
-            && let Outcome::Op { result: Ok(MetaOutcome::SnapshotsChanged(result)), replayed: false, .. } = outcome
-            && result.is_ok()
-        {
-            self.report(*ino, if damage.is_damaged { messages::damage_marked } else { messages::damage_cleared });
+        let Outcome::Op { result: Ok(MetaOutcome::SnapshotsChanged(result)), replayed: false, .. } = outcome else {
+            return;
+        };
+        let Ok(Changed { taken, deleted }) = &**result else { return };
+        let client = self.sessions.description(op.session);
+        match change {
+            Change::SetDamage { ino, damage } => {
+                self.report(*ino, if damage.is_damaged { messages::damage_marked } else { messages::damage_cleared });
+            }
+            Change::Take(all) if all.iter().all(|new| self.is_directory(new.ino)) => {
+                for (new, own) in all.iter().zip(taken) {
+                    self.report(new.ino, |path| messages::directory_snapshot_taken(path, &own.name, client));
+                }
+            }
+            Change::Delete(snapshot) if self.is_directory(snapshot.ino) => {
+                for old in deleted {
+                    self.report(snapshot.ino, |path| messages::directory_snapshot_deleted(path, &old.name, client));
+                }
+            }
+            _ => {}
         }
     }
 
@@ -200,13 +242,22 @@ impl SnapshotHandler<'_> {
         }
     }
 
-    fn conclude(&mut self, job: &Job, result: Result<Changed, Refusal>, fx: &mut Effects) {
+    pub fn conclude(&mut self, job: &Job, result: Result<Changed, Refusal>, fx: &mut Effects) {
         if let Some(request) = &job.request {
             let outcome = Ok(MetaOutcome::SnapshotsChanged(Box::new(result)));
             return details::send_reply(self.cx, request.client, request.id(), outcome, fx);
         }
         let Some(&ino) = job.change.files().first() else { return };
         match (&job.change, result) {
+            (Change::Take(_), Ok(Changed { taken, deleted })) if self.is_directory(ino) => {
+                self.snapshots.scheduler.on_succeeded(ino);
+                taken
+                    .iter()
+                    .for_each(|new| self.report(ino, |path| messages::directory_snapshot_scheduled(path, &new.name)));
+                deleted
+                    .iter()
+                    .for_each(|old| self.report(ino, |path| messages::directory_snapshot_expired(path, &old.name)));
+            }
             (Change::Take(_), Ok(Changed { taken, deleted })) => {
                 self.snapshots.scheduler.on_succeeded(ino);
                 taken.iter().for_each(|new| self.report(ino, |file| messages::snapshot_scheduled(file, &new.name)));
@@ -234,9 +285,12 @@ impl SnapshotHandler<'_> {
     }
 
     pub fn on_server_message(&mut self, cs: CsId, message: VersionMsg, fx: &mut Effects) {
-        let Snapshots { freezes, trimmer, meter, .. } = &mut *self.snapshots;
+        let Snapshots { freezes, trimmer, meter, trees, .. } = &mut *self.snapshots;
         let changes = match message {
-            VersionMsg::Settled { epoch, positions } => return freezes.on_settled(cs, epoch, &positions),
+            VersionMsg::Settled { epoch, positions } => {
+                trees.on_settled(cs, epoch, &positions);
+                return freezes.on_settled(cs, epoch, &positions);
+            }
             VersionMsg::Trimmed { chunk, replica, round } => {
                 trimmer.on_trimmed(self.cx, self.servers, chunk, (types::Member::new(cs, replica), round), fx)
             }
@@ -249,9 +303,13 @@ impl SnapshotHandler<'_> {
 
     /// Starts the background work that is due.
     pub fn sweep(&mut self, fx: &mut Effects) {
-        let Snapshots { freezes, trimmer, scheduler, meter } = &mut *self.snapshots;
+        let Snapshots { freezes, trimmer, scheduler, meter, trees, tree_reads } = &mut *self.snapshots;
+        trees.sweep(self.cx, self.log);
+        tree_reads.sweep(self.cx, self.log);
         let is_busy = |ino| freezes.has_own_job(ino);
-        let mut changes = scheduler.due(self.cx, freezes.len(), is_busy);
+        // A deleted snapshot of a directory can leave thousands of trims, which must not delay the schedules.
+        let jobs = freezes.count_for_schedules(self.cx) + trees.len();
+        let mut changes = scheduler.due(self.cx, jobs, |ino| is_busy(ino) || trees.has_job(ino));
         let must_wait = |ino| is_busy(ino) || self.ledger.is_unconfirmed(self.cx, ino);
         changes.extend(trimmer.sweep(self.cx, self.servers, must_wait, fx));
         changes.extend(meter.sweep(self.cx, self.servers, self.leases, is_busy, fx));

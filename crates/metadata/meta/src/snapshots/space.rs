@@ -113,7 +113,14 @@ impl SpaceMeter {
                 || is_any_full && leases.writer(*ino).is_some() && has_base();
             let may_have_changed =
                 || leases.writer(*ino).is_some() || self.stamps.get(ino) != Some(&Stamp::of(cx, *ino, file));
-            file.terms.is_full || file.terms.newest > 0 && may_have_changed() && (has_rule || quota(cx, *ino).is_some())
+            // What the snapshots of a directory keep does not count towards a quota.
+            let is_under_quota = || {
+                quota(cx, *ino).is_some()
+                    && !cx.state.is_snapshot_directory(*ino)
+                    && (cx.state.content_owners(*ino).is_empty()
+                        || cx.state.snapshots_of(*ino).any(|own| !own.name.is_empty()))
+            };
+            file.terms.is_full || file.terms.newest > 0 && may_have_changed() && (has_rule || is_under_quota())
         };
         let Some((ino, _)) =
             files.after(self.cursor.position_or_start()).filter(is_due).find(|(ino, _)| !is_busy(*ino))
@@ -219,8 +226,9 @@ impl Measurement {
         );
         let old = cx.state.file_stripes(ino, 0).flat_map(|(_, record)| record.built.old_blocks);
         // The content of deleted snapshots is freed when its stripe is encoded again.
-        let blocks =
-            old.filter(|(snapshot, _)| cx.state.has_snapshot(ino, *snapshot)).map(|(_, blocks)| u64::from(blocks));
+        let blocks = old
+            .filter(|(snapshot, _)| cx.state.is_snapshot_readable(ino, *snapshot))
+            .map(|(_, blocks)| u64::from(blocks));
         let bytes = blocks.sum::<u64>() * u64::from(types::BLOCK);
         Measurement { ino, id, started: cx.now, awaited, bytes, has_writer, fills_server: false, has_full_server }
     }

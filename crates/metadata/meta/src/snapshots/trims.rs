@@ -114,7 +114,8 @@ impl Trimmer {
 impl Pass {
     fn new(cx: &Context, ino: InodeId) -> Option<Pass> {
         let file = cx.state.file_snapshots().get(ino)?;
-        let live = cx.state.snapshots_of(ino).map(|snapshot| snapshot.id).collect();
+        let mut live = cx.state.readable_snapshot_ids(ino);
+        live.retain(|id| *id <= file.highest && (cx.rules.trims_keep_directory_ids || cx.state.has_snapshot(ino, *id)));
         let mut cursor = Cursor::default();
         if cx.rules.deletions_recorded_first || !cx.state.names_deleted_snapshot(ino) {
             cursor.begin();

@@ -1,6 +1,6 @@
 //! Keeps clients from the content that a restore has quarantined.
 
-use meta_state::State;
+use meta_state::{Content, State};
 use types::InodeId;
 use wire::file_snapshots::{Change, Query, SnapshotId};
 use wire::names::{MetaError, MetaOp};
@@ -13,6 +13,11 @@ pub(crate) fn check_current(state: &State, ino: InodeId) -> Result<(), MetaError
 /// `when_deleted` is the error for a snapshot that was deleted after the backup.
 fn check_snapshot(state: &State, SnapshotId { ino, id }: SnapshotId, when_deleted: MetaError) -> Option<MetaError> {
     let quarantine = state.quarantine(ino);
+    let id = match state.content_in(SnapshotId { ino, id }) {
+        Some(Content::Snapshot(own)) => own,
+        Some(Content::Current) => return quarantine.has_current.then_some(MetaError::Quarantined),
+        Some(Content::Inline) | None => id,
+    };
     let deleted = quarantine.deleted.contains(&id).then_some(when_deleted);
     deleted.or(quarantine.damaged.contains(&id).then_some(MetaError::Quarantined))
 }

@@ -106,7 +106,9 @@ enum FsCommand {
     Du(usage::Du),
     Snapshot(snapshot::Take),
     Snapshots(snapshot::List),
+    Schedule(snapshot::SetSchedule),
     Clone(snapshot::MakeClone),
+    Rollback(snapshot::Rollback),
     #[command(alias = "leftovers")]
     PartialUploads(list_partial::PartialUploads),
     /// List a directory.
@@ -184,6 +186,12 @@ fn run_in_session(at: &ClusterSpec, command: FsCommand) -> Result<()> {
         snapshot_guard::confirm()?;
         link = Link::open_for_files(at, CONNECT_TIMEOUT)?;
     }
+    if let FsCommand::Rollback(rollback) = &command {
+        let must_ask = rollback.check(&mut link);
+        link.close()?;
+        must_ask?.then(|| rollback.confirm()).transpose()?;
+        link = Link::open_for_files(at, CONNECT_TIMEOUT)?;
+    }
     if matches!(command, FsCommand::Put { .. } | FsCommand::Get { .. } | FsCommand::Cp(_)) {
         link.stop_on_signals()?;
     }
@@ -255,7 +263,9 @@ fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
         FsCommand::Du(a) => usage::du(link, &a),
         FsCommand::Snapshot(a) => snapshot::take(link, &a),
         FsCommand::Snapshots(a) => snapshot::list(link, &a),
+        FsCommand::Schedule(a) => snapshot::schedule(link, &a),
         FsCommand::Clone(a) => snapshot::clone(link, &a),
+        FsCommand::Rollback(a) => snapshot::rollback(link, &a),
         FsCommand::PartialUploads(a) => list_partial::partial_uploads(link, &a),
         FsCommand::Ls { long, json, path } => show::ls(link, &path, long, json),
         FsCommand::Cat { path } => transfer::read(link, &path, |data| {

@@ -204,7 +204,7 @@ pub fn schedule(cluster: &Cluster, a: &SetSchedule) -> Result<Outcome> {
     Ok(Outcome { text, json: json!({ "volume": volume, "every": every, "keep": keep, "retention": retention }) })
 }
 
-fn parse_keep(text: &str) -> Result<Retention, String> {
+pub fn parse_keep(text: &str) -> Result<Retention, String> {
     let policy = text.parse::<Retention>().map_err(|e| e.to_string())?;
     let is_valid = policy.as_count().is_none_or(|count| count < 255);
     if is_valid { Ok(policy) } else { Err("a schedule keeps 1 to 254 snapshots".into()) }

@@ -46,7 +46,7 @@ fn schedules_of(settings: &Settings) -> Vec<Schedule> {
 }
 
 /// Returns the policies of the schedules that keep by age, by their intervals.
-fn retention(link: &mut Link, ino: InodeId) -> Result<BTreeMap<u64, Retention>> {
+pub fn retention(link: &mut Link, ino: InodeId) -> Result<BTreeMap<u64, Retention>> {
     let reply = query(link, Query::Retention { ino })?;
     Ok(if let Some(Reply::Retention(all)) = reply { BTreeMap::from_iter(all) } else { BTreeMap::new() })
 }
@@ -119,6 +119,8 @@ pub fn error_of(refusal: Refusal) -> anyhow::Error {
         Refusal::InUse => ErrorKind::InUse,
         Refusal::TooMany | Refusal::TooDeep | Refusal::TooManySchedules => ErrorKind::InvalidInput,
         Refusal::NotClone | Refusal::NotEmpty | Refusal::Invalid => ErrorKind::InvalidInput,
+        Refusal::Reserved | Refusal::Nested(_) | Refusal::NameInUse => ErrorKind::InvalidInput,
+        Refusal::Mixed | Refusal::TooManyInCluster => ErrorKind::InvalidInput,
         Refusal::OldClient(_) => ErrorKind::Unsupported,
         Refusal::Busy(_) => ErrorKind::Busy,
     };

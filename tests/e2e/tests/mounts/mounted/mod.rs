@@ -9,10 +9,11 @@ use std::process::Command;
 use testkit::process::Process;
 
 const NAME: &str = "mounted";
-const SCRIPTS: [(&str, &str); 10] = [
+const SCRIPTS: [(&str, &str); 11] = [
     ("acls", include_str!("acls.sh")),
     ("allocation", include_str!("allocation.sh")),
     ("containers", include_str!("containers.sh")),
+    ("directory-snapshots", include_str!("directory_snapshots.sh")),
     ("export", include_str!("export.sh")),
     ("flags", include_str!("flags.sh")),
     ("options", include_str!("options.sh")),

@@ -16,7 +16,7 @@ pub enum Feature {
     Volumes,
     /// Guests compete for an exclusive volume.
     Attachments,
-    /// The operator takes and deletes snapshots, and makes and flattens clones.
+    /// The operator takes and deletes snapshots of files and of a directory, and makes and flattens clones.
     Snapshots,
     /// The operator has files encoded and decoded.
     Encoding,

@@ -50,6 +50,8 @@ impl Use {
 struct Simulation {
     run: Run<Workloads>,
     mix: Mix,
+    /// The files also lie in a directory that gets snapshots.
+    has_tree: bool,
     /// By file. The others belong to the operator's clients.
     uses: BTreeMap<u32, Use>,
     /// The snapshot from which volumes are cloned.
@@ -138,6 +140,7 @@ impl Simulation {
             |what: &str| ["clones", "bound reached", "direct reads"].iter().any(|start| what.starts_with(start));
         world.counts.iter().filter(|(what, _)| is_reported(what)).for_each(|(what, n)| count(what, *n));
         count("snapshots", model.snapshots.len() as u64);
+        count("snapshots of directories", model.tree_snapshots.len() as u64);
         let of_guests = world.contest.iter().flat_map(|contest| &contest.faults);
         for (kind, count) in faults.counts.iter().chain(&world.faults).chain(of_guests) {
             *stats.faults.entry(*kind).or_default() += count;

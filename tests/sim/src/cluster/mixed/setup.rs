@@ -38,7 +38,8 @@ impl Simulation {
         (run.faults, run.has_faults) = (Faults::of_kinds(rng.fork(3), &mix.faults), !mix.faults.is_empty());
         (run.schemes, run.takes_snapshots) = (mix.schemes.clone(), mix.has(Feature::Snapshots));
         let (uses, template, volumes, met) = Default::default();
-        Simulation { run, mix, uses, template, volumes, met }
+        let has_tree = run.takes_snapshots && rng.percent(50);
+        Simulation { run, mix, has_tree, uses, template, volumes, met }
     }
 
     pub(super) fn set_up(&mut self) -> Result<(), String> {
@@ -61,6 +62,9 @@ impl Simulation {
             for (file, name) in exclusive.iter_mut().zip(VOLUMES) {
                 *file = self.create_volume(Use::Guests, name)?;
             }
+        }
+        if self.has_tree {
+            self.run.create_tree()?;
         }
         if self.mix.has(Feature::Encoding) {
             self.run.request_conversion(&self.run.model.ready_files(), 0);

@@ -1,7 +1,7 @@
 //! Submits operations to the clients, enters their results into the model, and lets time pass.
 
 use super::caller::{Caller, Reply};
-use super::model::{Stage, Unchanged};
+use super::model::{InTree, Stage, Unchanged};
 use super::{Run, Setting, cells};
 use crate::actor::{AppOp, AppResult, SlotId};
 use crate::block::Seen;
@@ -63,6 +63,19 @@ impl<W: Setting> Run<W> {
 
     fn translate(&self, request: &Request) -> ClientOp {
         let (id, length) = (|snapshot: usize| self.model.snapshots[snapshot].id, cells::bytes(cells::END));
+        let in_tree = match *request {
+            Request::SnapshotData(snapshot, _) | Request::SnapshotExtents(snapshot) => {
+                self.model.snapshots[snapshot].tree
+            }
+            _ => None,
+        };
+        match (request, in_tree) {
+            (Request::SnapshotData(_, Range { start, end }), Some(InTree { ino, .. })) => {
+                return ClientOp::Read { ino, offset: cells::bytes(*start), length: (end - start) * cells::CELL };
+            }
+            (_, Some(InTree { ino, .. })) => return ClientOp::Extents { ino, offset: 0, length },
+            (_, None) => {}
+        }
         match *request {
             Request::File(ref op) => self.translate_file_op(op),
             Request::Extents(file) => ClientOp::Extents { ino: self.ino(file), offset: 0, length },

@@ -12,6 +12,7 @@ mod operator;
 mod replicas;
 pub mod scenarios;
 mod seeds;
+mod tree;
 mod workload;
 
 use super::{Cluster, ClusterConfig, MetaActor};
@@ -34,7 +35,7 @@ use std::rc::Rc;
 use types::{InodeId, Scheme};
 
 /// The rules of snapshots and clones.
-pub const RULES: [&str; 10] = [
+pub const RULES: [&str; 16] = [
     "snapshots_wait_for_holders",
     "snapshots_compare_positions",
     "settled_replicas_promise",
@@ -45,6 +46,12 @@ pub const RULES: [&str; 10] = [
     "clone_reads_await_bitmaps",
     "inherited_reads_validated",
     "truncations_discard_first",
+    "trees_wait_for_writers",
+    "trees_pause_writers",
+    "trees_wait_for_sizes",
+    "content_preserved_before_writes",
+    "trims_keep_directory_ids",
+    "snapshot_reads_confirmed",
 ];
 
 const CLIENTS: [Kind; 5] = [
@@ -98,6 +105,8 @@ pub(crate) struct Run<W = Box<World>> {
     /// The workload runs, and faults are injected.
     is_under_load: bool,
     pub takes_snapshots: bool,
+    /// The directory that gets snapshots, if there is one.
+    tree: Option<InodeId>,
     pub has_faults: bool,
     truncates: bool,
     /// The schemes with which files are erasure coded, if any.
@@ -163,6 +172,7 @@ impl<W: Setting> Run<W> {
             patience: STALL_LIMIT,
             is_under_load: false,
             takes_snapshots: true,
+            tree: None,
             has_faults: true,
             truncates: false,
             schemes: Vec::new(),

@@ -44,11 +44,22 @@ pub struct File {
     pub stage: Stage,
     /// It was made as a clone, and no flattening is known to have succeeded.
     pub is_clone: bool,
+    /// It has got a link in the directory that has snapshots.
+    pub is_in_tree: bool,
+}
+
+/// Where a file's snapshot is that is part of a directory's.
+#[derive(Clone, Copy)]
+pub struct InTree {
+    pub snapshot: SnapshotId,
+    /// The file's inode below `.snapshots`.
+    pub ino: InodeId,
 }
 
 pub struct Snapshot {
     pub file: u32,
     pub id: SnapshotId,
+    pub tree: Option<InTree>,
     pub size: u64,
     /// Its index in [`Model::takes`].
     pub take: usize,
@@ -71,6 +82,7 @@ pub struct Model {
     /// The index is the file's number.
     pub files: Vec<File>,
     pub snapshots: Vec<Snapshot>,
+    pub tree_snapshots: Vec<SnapshotId>,
     /// For each command that takes snapshots, the times between which it has taken effect, if it has.
     pub takes: Vec<Range<u64>>,
     pub unchanged: Vec<Unchanged>,
@@ -102,7 +114,7 @@ impl Model {
 
     pub fn may_be_deleted(&self, snapshot: usize) -> bool {
         let snapshot = &self.snapshots[snapshot];
-        snapshot.is_deleted || self.files[snapshot.file as usize].stage == Stage::Removed
+        snapshot.is_deleted || snapshot.tree.is_none() && self.files[snapshot.file as usize].stage == Stage::Removed
     }
 
     pub fn live_snapshots(&self) -> Vec<usize> {

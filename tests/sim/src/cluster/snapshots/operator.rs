@@ -74,7 +74,15 @@ impl<W: Setting> Run<W> {
         }
         let (writers, origin) = (Writers::Clients, base.map(|base| self.model.snapshots[base].file));
         let (ino, is_clone) = (InodeId::NONE, base.is_some());
-        self.model.files.push(File { writers, origin, ino, creator: slot, stage: Stage::New, is_clone });
+        self.model.files.push(File {
+            writers,
+            origin,
+            ino,
+            creator: slot,
+            stage: Stage::New,
+            is_clone,
+            is_in_tree: false,
+        });
         let (usual, chunk_log2) = (self.cluster.layout(), self.cluster.layout().chunk_log2 + u8::from(file % 4 == 3));
         let new = NewInode { mode: 0o600, uid: 0, gid: 0, mtime: None, exact: true };
         let layout =
@@ -104,6 +112,8 @@ impl<W: Setting> Run<W> {
             match self.change(slot, Change::SetBase { ino, base: self.model.snapshots[base].id })? {
                 Some(Ok(())) => {}
                 None | Some(Err(Refusal::Busy(_) | Refusal::NoFile)) => return Ok(None),
+                // A directory's snapshot shares no content that is in the inode.
+                Some(Err(Refusal::NoSnapshot)) if self.model.snapshots[base].tree.is_some() => return Ok(None),
                 Some(Err(refusal)) => return Err(format!("file {file} did not become a clone: {refusal}")),
             }
             if !matches!(self.call(slot, meta(MetaOp::Link { ino, parent, name }))?, Some(Ok(_))) {
@@ -127,16 +137,14 @@ impl<W: Setting> Run<W> {
 
     /// Returns the command that takes snapshots of these files. Their name is the command's number.
     pub(super) fn begin_take(&mut self, files: &[u32]) -> Change {
+        self.begin_take_of(files.iter().map(|file| self.ino(*file)).collect())
+    }
+
+    pub(super) fn begin_take_of(&mut self, inodes: Vec<InodeId>) -> Change {
         let take = self.model.takes.len();
         self.model.takes.push(self.start_time()..u64::MAX);
-        let new = |file: &u32| NewSnapshot {
-            ino: self.ino(*file),
-            name: take.to_string(),
-            uuid: take as u128,
-            created: None,
-            schedule: None,
-        };
-        Change::Take(files.iter().map(new).collect())
+        let new = |ino| NewSnapshot { ino, name: take.to_string(), uuid: take as u128, created: None, schedule: None };
+        Change::Take(inodes.into_iter().map(new).collect())
     }
 
     pub(crate) fn take(&mut self, slot: SlotId, files: &[u32]) -> Result<bool, String> {
@@ -154,23 +162,26 @@ impl<W: Setting> Run<W> {
 
     /// Adds the snapshots that have been committed to the model.
     pub(super) fn find_snapshots(&mut self) {
+        self.find_tree_snapshots();
         let (now, model) = (self.world.now(), &mut self.model);
         let Some(state) = super::newest_state(&mut self.world) else { return };
         for (file, &File { ino, .. }) in (0..).zip(&model.files) {
-            for found in state.snapshots_of(ino) {
+            for found in state.snapshots_of(ino).filter(|found| !found.is_for_directory()) {
                 let (id, take) = (SnapshotId { ino, id: found.id }, found.uuid as usize);
                 if model.snapshots.iter().all(|known| known.id != id) {
                     model.takes[take].end = model.takes[take].end.min(now);
                     let (size, content) = (found.size, Default::default());
-                    model.snapshots.push(Snapshot { file, id, size, take, is_deleted: false, content });
+                    model.snapshots.push(Snapshot { file, id, tree: None, size, take, is_deleted: false, content });
                 }
             }
         }
     }
 
     pub(super) fn delete(&mut self, slot: SlotId, snapshot: usize) -> Result<bool, String> {
-        self.model.snapshots[snapshot].is_deleted = true;
-        let result = self.change(slot, Change::Delete(self.model.snapshots[snapshot].id))?;
+        let whole = |snapshot: &Snapshot| snapshot.tree.map_or(snapshot.id, |tree| tree.snapshot);
+        let id = whole(&self.model.snapshots[snapshot]);
+        self.model.snapshots.iter_mut().filter(|other| whole(other) == id).for_each(|other| other.is_deleted = true);
+        let result = self.change(slot, Change::Delete(id))?;
         Ok(matches!(result, Some(Ok(()) | Err(Refusal::NoSnapshot | Refusal::NoFile))))
     }
 
@@ -182,6 +193,9 @@ impl<W: Setting> Run<W> {
             return Ok(false);
         }
         self.model.files[file as usize].stage = Stage::Removed;
+        if !self.remove_from_tree(slot, file)? {
+            return Ok(false);
+        }
         let reply = self.call(slot, meta(MetaOp::Unlink { parent: ROOT, name: file_name(file), keep: false }))?;
         Ok(matches!(reply, Some(Ok(_) | Err(ClientError::Meta(MetaError::NotFound)))))
     }

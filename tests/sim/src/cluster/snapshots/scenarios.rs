@@ -30,7 +30,7 @@ const CLONE: u32 = 1;
 
 /// Returns the name, description and script of every scenario.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
-    vec![
+    let own = vec![
         ("buffered-write", "a snapshot holds a write that was only in a mount's buffer", buffered_write as Script),
         ("revoked-buffer", "that mount loses its lease during the recall, and asks for another", revoked_buffer),
         ("power-loss", "all servers lose power just after a snapshot of unflushed writes", power_loss),
@@ -56,11 +56,12 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("discard-burst-without-window", "their client does not limit its requests", |_| {
             discard_burst(Some("requests_are_bounded"), false)
         }),
-    ]
+    ];
+    [own, super::tree::scenarios::all()].concat()
 }
 
 /// Pairs each rule with a scenario that fails without it.
-pub const MUTANT_SCENARIOS: [(&str, &str); 11] = [
+pub const MUTANT_SCENARIOS: [(&str, &str); 18] = [
     ("snapshots_wait_for_holders", "buffered-write"),
     ("snapshots_compare_positions", "partial-record"),
     ("settled_replicas_promise", "late-record"),
@@ -72,12 +73,19 @@ pub const MUTANT_SCENARIOS: [(&str, &str); 11] = [
     ("clone_reads_await_bitmaps", "read-before-bitmap"),
     ("inherited_reads_validated", "stale-inherited-read"),
     ("truncations_discard_first", "truncate-and-extend"),
+    ("trees_wait_for_writers", "tree-buffered-write"),
+    ("trees_pause_writers", "tree-write-during-flush"),
+    ("trees_wait_for_sizes", "tree-dead-writer"),
+    ("snapshots_flushed", "tree-power-loss"),
+    ("content_preserved_before_writes", "tree-buffered-write"),
+    ("trims_keep_directory_ids", "tree-shared-content"),
+    ("snapshot_reads_confirmed", "tree-read-after-deletion"),
 ];
 
 /// The steps of scenarios. Each fails unless it succeeds, and concerns one block.
 impl Run {
     /// Starts with a file whose first block has been written.
-    fn with_file(mutant: Option<&str>) -> Result<Run, String> {
+    pub(super) fn with_file(mutant: Option<&str>) -> Result<Run, String> {
         let switches = Switches::without(mutant).ok_or("unknown mutant")?;
         let mut run =
             Run::new(1, ClusterConfig { switches, ..ClusterConfig::default() }, crate::scenario::trace_printer());

@@ -93,6 +93,11 @@ impl<W: Setting> Run<W> {
                 let size_limit = Some(self.rng.percent(40).then_some(16 << 10));
                 self.change(slot, Change::Configure { ino: self.ino(file), size_limit, when_full: None })?;
             }
+            (8..16, _) if self.tree.is_some() => {
+                if self.take_tree_snapshot(slot)? && self.faults.includes(Fault::PowerAll) && self.rng.percent(8) {
+                    self.cut_power();
+                }
+            }
             _ => {
                 let share = if self.rng.percent(40) { (200 / files.len() as u32).min(70) } else { 0 };
                 let group = Vec::from_iter(files.into_iter().filter(|other| *other == file || self.rng.percent(share)));
@@ -193,6 +198,7 @@ impl<W: Setting> Run<W> {
         }
         self.read_files()?;
         self.insist("take a snapshot", |run| run.take(operator, &run.model.ready_files()))?;
+        self.insist("take a snapshot of the tree", |run| Ok(run.tree.is_none() || run.take_tree_snapshot(operator)?))?;
         for client in (0..CLIENTS.len()).filter(|_| !files.is_empty()) {
             let (file, block) = (files[client % files.len()], WINDOWS[client].start);
             let write = |run: &mut Self| AppOp::Write { file, block, values: run.model.new_values(3), buffered: false };
@@ -213,6 +219,8 @@ impl<W: Setting> Run<W> {
             }
         }
         self.read_files()?;
+        let is_ready = |snapshot: &usize| self.model.ready_files().contains(&self.model.snapshots[*snapshot].file);
+        let snapshots = Vec::from_iter(snapshots.into_iter().filter(is_ready));
         self.pick(&snapshots).map_or(Ok(()), |snapshot| self.check_changes_since(snapshot))?;
         // Rebalancing may have moved replicas since the last survey.
         self.settle()?;
@@ -257,6 +265,7 @@ impl<W: Setting> Run<W> {
         for snapshot in self.shuffled(self.model.snapshots.len()) {
             self.insist("delete a snapshot", |run| run.delete(operator, snapshot))?;
         }
+        self.delete_tree_snapshots()?;
         for file in self.model.ready_files() {
             if self.may_flatten(file) && self.rng.percent(30) {
                 self.insist("flatten a clone", |run| run.flatten(file))?;
@@ -269,11 +278,12 @@ impl<W: Setting> Run<W> {
         for file in self.shuffled(self.model.files.len()) {
             self.insist("remove a file", |run| run.remove(operator, file as u32))?;
         }
+        self.remove_tree()?;
         self.insist("free all chunks", |run| {
             let is_empty = |state: &meta_state::State| {
                 state.counts().chunks == 0
                     && state.stripes().is_empty()
-                    && state.file_snapshots().after(InodeId::NONE).next().is_none()
+                    && state.file_snapshots().all_after(InodeId::NONE).next().is_none()
             };
             Ok(super::newest_state(&mut run.world).is_some_and(is_empty))
         })?;

@@ -47,11 +47,19 @@ impl<K: Kv> State<K> {
 
     /// Returns the ids of a file's snapshots that were taken when `chunk` had been allocated.
     pub fn snapshots_after_chunk(&self, ino: InodeId, chunk: ChunkId) -> impl Iterator<Item = u32> {
-        rows(&self.kv, ino).filter(move |row| row.newest_chunk >= chunk).map(|row| row.snapshot.id)
+        let is_later = move |snapshot| row(&self.kv, snapshot).is_some_and(|row| row.newest_chunk >= chunk);
+        let is_directory_later = move |id: &u32| {
+            self.namespace.history.snapshot(*id).is_some_and(|top| is_later(SnapshotId { ino: top.directory, id: *id }))
+        };
+        let own = rows(&self.kv, ino).filter(move |row| row.newest_chunk >= chunk).map(|row| row.snapshot.id);
+        own.chain(self.unpreserved_ids(ino).into_iter().filter(is_directory_later))
     }
 
     /// Adds to a file's quarantine. Its snapshots in there, and those that read from them, are marked as damaged.
     pub(crate) fn add_quarantine(&mut self, ino: InodeId, more: &Quarantine) {
+        if !more.damaged.is_empty() {
+            self.preserve_content(ino);
+        }
         let all = self.quarantine(ino).with(more);
         table::put(&mut self.kv, &key(ino), &all);
         let mut pending = Vec::from_iter(all.damaged.iter().chain(&all.deleted).map(|id| SnapshotId { ino, id: *id }));
@@ -62,6 +70,7 @@ impl<K: Kv> State<K> {
             let users = self.snapshots.users_from(snapshot).take_while(|(base, _)| *base == snapshot);
             pending.extend(users.map(|(_, user)| user));
         }
+        self.mark_directories_damaged(ino);
     }
 
     pub(crate) fn release_quarantine(&mut self, ino: InodeId) {

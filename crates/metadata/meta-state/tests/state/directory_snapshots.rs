@@ -1,0 +1,120 @@
+//! Tests the snapshots of directories. Each must go on showing what the ordinary queries showed when it was taken.
+
+mod model;
+
+use crate::world::{World, new};
+use meta_state::{Command, ROOT};
+use types::InodeId;
+use wire::directory_snapshots::{DIRECTORY_SNAPSHOTS_LEVEL, SNAPSHOTS_NAME};
+use wire::file_snapshots::{Change, Changed, Refusal, SnapshotId};
+use wire::names::{Attr, MetaError, MetaOp, MetaOutcome, RenameMode, SetAttr};
+
+fn world() -> World {
+    let mut w = World::new();
+    w.apply(Command::FeatureLevel { level: DIRECTORY_SNAPSHOTS_LEVEL });
+    w
+}
+
+fn attr(outcome: Result<MetaOutcome, MetaError>) -> Result<Attr, MetaError> {
+    outcome.map(|outcome| if let MetaOutcome::Attr { attr, .. } = outcome { attr } else { panic!("{outcome:?}") })
+}
+
+fn mkdir(w: &mut World, parent: InodeId, name: &str) -> InodeId {
+    attr(w.op(MetaOp::Mkdir { parent, name: name.into(), new: new() })).unwrap().ino
+}
+
+fn create(parent: InodeId, name: &str) -> MetaOp {
+    MetaOp::Create { parent, name: name.into(), new: new(), body: None, layout: None, exclusive: true }
+}
+
+fn rename(parent: InodeId, name: &str, to_parent: InodeId, to_name: &str, mode: RenameMode) -> MetaOp {
+    MetaOp::Rename { parent, name: name.into(), to_parent, to_name: to_name.into(), mode, keep: false }
+}
+
+fn lookup(w: &World, parent: InodeId, name: &[u8]) -> Result<Attr, MetaError> {
+    attr(w.state.query(&MetaOp::Lookup { parent, name: name.into() }))
+}
+
+fn snapshot_root(w: &World, directory: InodeId, name: &str) -> Result<InodeId, MetaError> {
+    lookup(w, lookup(w, directory, SNAPSHOTS_NAME)?.ino, name.as_bytes()).map(|attr| attr.ino)
+}
+
+fn change(w: &mut World, change: Change) -> Result<Changed, Refusal> {
+    match w.op(MetaOp::ChangeSnapshots(Box::new(change))) {
+        Ok(MetaOutcome::SnapshotsChanged(result)) => *result,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn as_leader(w: &mut World, change: Change) {
+    w.apply(Command::ChangeSnapshots { change, time: 1 });
+}
+
+fn take(w: &mut World, ino: InodeId, name: &str) -> Result<SnapshotId, Refusal> {
+    as_leader(w, Change::Mark { ino });
+    let taken = change(w, Change::Take(vec![crate::file_snapshots::new(ino, name)]))?.taken;
+    Ok(SnapshotId { ino, id: taken[0].id })
+}
+
+#[test]
+fn nothing_crosses_the_boundary_and_snapshots_do_not_nest() {
+    let mut w = world();
+    let outer = mkdir(&mut w, ROOT, "outer");
+    let top = mkdir(&mut w, outer, "top");
+    let inner = mkdir(&mut w, top, "inner");
+    let (inside, outside) = (attr(w.op(create(inner, "f"))).unwrap().ino, w.file("g", None));
+    take(&mut w, top, "one").unwrap();
+    for op in [
+        rename(inner, "f", ROOT, "f", RenameMode::Replace),
+        rename(ROOT, "g", top, "g", RenameMode::Replace),
+        rename(ROOT, "g", inner, "f", RenameMode::Exchange),
+        MetaOp::Link { ino: inside, parent: outer, name: "f".into() },
+        MetaOp::Link { ino: outside, parent: inner, name: "g".into() },
+    ] {
+        assert_eq!(w.op(op.clone()), Err(MetaError::CrossSnapshot), "{op:?}");
+    }
+    for ino in [outer, inner] {
+        assert!(matches!(take(&mut w, ino, "two"), Err(Refusal::Nested(_))));
+    }
+    assert_eq!(take(&mut w, ROOT, "two"), Err(Refusal::Reserved));
+    w.op(rename(outer, "top", ROOT, "moved", RenameMode::Replace)).unwrap();
+    assert!(snapshot_root(&w, top, "one").is_ok());
+}
+
+#[test]
+fn a_snapshot_is_read_only_and_keeps_its_directory() {
+    let mut w = world();
+    let top = mkdir(&mut w, ROOT, "top");
+    w.op(create(top, ".snapshots")).unwrap();
+    assert_eq!(take(&mut w, top, "one"), Err(Refusal::NameInUse));
+    w.op(rename(top, ".snapshots", top, "f", RenameMode::Replace)).unwrap();
+    take(&mut w, top, "one").unwrap();
+    let root = snapshot_root(&w, top, "one").unwrap();
+    let ino = lookup(&w, root, b"f").unwrap().ino;
+    for op in [
+        create(root, "g"),
+        MetaOp::Setattr { ino, set: SetAttr { mode: Some(0), ..SetAttr::default() } },
+        MetaOp::Link { ino, parent: top, name: "g".into() },
+        rename(top, "f", top, ".snapshots", RenameMode::Replace),
+    ] {
+        assert_eq!(w.op(op.clone()), Err(MetaError::ReadOnly), "{op:?}");
+    }
+    assert_eq!(w.op(create(top, ".snapshots")), Err(MetaError::Exists));
+    w.op(MetaOp::Unlink { parent: top, name: "f".into(), keep: false }).unwrap();
+    assert_eq!(w.op(MetaOp::Rmdir { parent: ROOT, name: "top".into() }), Err(MetaError::NotEmpty));
+}
+
+#[test]
+fn temporary_files_cost_a_snapshot_nothing() {
+    let mut w = world();
+    let top = mkdir(&mut w, ROOT, "top");
+    take(&mut w, top, "one").unwrap();
+    let mut rows_after = |names: std::ops::Range<u32>| {
+        for name in names.map(|n| n.to_string()) {
+            w.op(create(top, &name)).unwrap();
+            w.op(MetaOp::Unlink { parent: top, name: name.into(), keep: false }).unwrap();
+        }
+        w.state.counts().rows
+    };
+    assert_eq!(rows_after(0..100), rows_after(100..200));
+}
