@@ -18,13 +18,13 @@ const COMPONENTS: &[(&str, &str)] = &[
     ),
     (
         "crates/client/client",
-        "bitmap window config op event env operations session calls queries attr_cache inspections locks quota servers detours \
+        "bitmap window config op event env operations session quota calls queries attr_cache inspections locks servers detours \
          direct lease page_cache durability chunks snapshots fetch size buffer proxy write read share files flush writeback dispatch",
     ),
     (
         "crates/metadata/meta",
         "limits budget background backlog config chunk_set context requests log divergence members web_tokens capacity observations hold \
-         servers ledger sessions volumes details attr_caches leases freeze fences displaced views joins takeovers bases suspects maps grants \
+         servers ledger sessions volumes owner_quotas details attr_caches leases freeze fences displaced views joins takeovers bases suspects maps grants \
          directories namespace snapshots clients recovery salvage encoding ha nodes relays permissions tokens census risks reporting \
          volume_status dispatcher",
     ),

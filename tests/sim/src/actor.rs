@@ -208,6 +208,8 @@ pub enum AdminOp {
     SetPowerLossWait(u64),
     /// Limits the bytes in the whole cluster.
     SetQuota(u64),
+    /// Limits the bytes of the user or the group that owns the files.
+    SetOwnerQuota(wire::owner_quotas::OwnerKind, u64),
     /// Sets the flags of this inode.
     SetFlags(u64, wire::details::InodeFlags),
 }

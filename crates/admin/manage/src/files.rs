@@ -1,6 +1,7 @@
 //! The storage attributes and quotas of files and directories, their leases and locks, and the snapshots of files.
 
 mod directories;
+mod owner_quotas;
 mod quota;
 mod revoke;
 mod snapshots;
@@ -19,6 +20,7 @@ use wire::names::{FileKind, MetaError, MetaOp};
 use wire::status::LockReport;
 
 pub use directories::Subdirectory;
+pub use owner_quotas::OwnerReport;
 pub use quota::{QuotaChange, QuotaReport};
 pub use revoke::RevokeOptions;
 pub use transfer::snapshots::{Cloned, FileSnapshots, Snapshot, SnapshotInfo, SnapshotName};

@@ -60,6 +60,7 @@ impl MetaOp {
             | MetaOp::SetTier { ino, .. }
             | MetaOp::SetEncoding { ino, .. }
             | MetaOp::SetQuota { ino, .. }
+            | MetaOp::SetOwnerQuota { ino, .. }
             | MetaOp::Info { ino }
             | MetaOp::Attachment { ino }
             | MetaOp::ChangeAttachment { ino, .. }
@@ -95,6 +96,7 @@ impl MetaOp {
             MetaOp::Tmpfile { .. } | MetaOp::Forget { .. } | MetaOp::SetLayout { .. } | MetaOp::NewCs { .. } => vec![],
             MetaOp::NewMds { .. } | MetaOp::RmMds { .. } | MetaOp::ReleaseCs { .. } | MetaOp::KeepCs { .. } => vec![],
             MetaOp::MakeTmpfile { .. } | MetaOp::SetQuota { .. } | MetaOp::ReportSizes { .. } => vec![],
+            MetaOp::SetOwnerQuota { .. } | MetaOp::OwnerQuotas { .. } => vec![],
             MetaOp::SetTier { .. } | MetaOp::SetEncoding { .. } | MetaOp::MaintainCs { .. } => vec![],
             MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
             MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],

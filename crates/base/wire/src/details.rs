@@ -4,6 +4,7 @@
 use crate::file_snapshots::SnapshotTerms;
 use crate::meta::{AttrCacheGrant, Grant};
 use crate::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
+use crate::owner_quotas::OwnerTerms;
 use serde::{Deserialize, Serialize};
 use types::{InodeId, SessionId};
 
@@ -129,6 +130,9 @@ pub struct LeaseTerms {
     /// These apply to readers too, and travel beside the others in [`FromMds`](crate::FromMds).
     #[serde(skip)]
     pub snapshots: SnapshotTerms,
+    /// These travel beside the others too.
+    #[serde(skip)]
+    pub owners: Option<OwnerTerms>,
 }
 
 /// The space that is available to an inode.

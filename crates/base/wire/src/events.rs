@@ -193,9 +193,9 @@ kinds! {
     SnapshotFailed = "snapshot-failed", Jrn, Warn;
     /// The metadata is close to its memory limit.
     MetadataFull = "metadata-full", Mds, Warn;
-    /// The quota of a directory was changed.
+    /// The quota of a directory, a user or a group was changed.
     Quota = "quota", Mds, Info;
-    /// A directory has used 90 % of its quota.
+    /// A directory, a user or a group has used 90 % of its quota.
     QuotaLow = "quota-low", Mds, Warn;
     /// The metadata was restored from a backup or recovered from one server.
     Restore = "restore", Mds, Warn;

@@ -29,6 +29,7 @@ pub mod modes;
 mod msg;
 pub mod names;
 pub mod node_relay;
+pub mod owner_quotas;
 pub mod paths;
 pub mod power_loss;
 mod privileges;

@@ -5,6 +5,7 @@ use crate::file_snapshots::SnapshotTerms;
 use crate::held_leases::HeldLeases;
 use crate::load::Load;
 use crate::names::{Attr, MetaError, MetaOp, MetaOutcome};
+use crate::owner_quotas::OwnerTerms;
 use crate::share::Sharing;
 use crate::stripes::StripeLocation;
 use serde::{Deserialize, Serialize};
@@ -495,6 +496,12 @@ pub enum FromMds {
     JoinBegun { ino: InodeId, epoch: LeaseEpoch, index: u32 },
     /// Follows an attach and each renewal, if servers have locations.
     Sites(Box<crate::sites::SiteMap>),
+    /// Replaces `GrantWithSnapshots` for a file under quotas per user or group.
+    GrantWithOwners(Box<(Grant, LeaseTerms, SnapshotTerms, OwnerTerms)>),
+    /// Replaces `ReplyWithSnapshots` if it grants such a file.
+    ReplyWithOwners(Box<(DetailedReply, SnapshotTerms, OwnerTerms)>),
+    /// Like `Quotas`, for the quotas of the files' owners.
+    OwnerQuotas(Vec<(InodeId, OwnerTerms)>),
 }
 
 impl FromMds {

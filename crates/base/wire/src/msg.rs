@@ -287,6 +287,10 @@ impl Msg {
             Msg::MdsToCs(MdsToCs::SessionsEnded(_) | MdsToCs::Registered { .. }) => Features::ENDED_SESSIONS,
             Msg::Health(m) => m.required_features(),
             Msg::FromMds(FromMds::Sites(_)) => crate::sites::SITE_MESSAGES,
+            Msg::FromMds(m) if m.needs_owner_quotas() => crate::owner_quotas::OWNER_QUOTAS,
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_owner_quotas() => {
+                crate::owner_quotas::OWNER_QUOTAS
+            }
             Msg::Snapshot(_) => Features::SNAPSHOT_PIECES,
             Msg::Admin(m) if matches!(**m, AdminMsg::Request(crate::admin::Request::DropShards { .. })) => {
                 Features::STRIPE_SALVAGE

@@ -8,6 +8,7 @@ use crate::file_snapshots;
 use crate::locks::{Lock, LockFamily, LockOwner, LockResult};
 use crate::meta::FileEnd;
 use crate::modes::STICKY;
+use crate::owner_quotas;
 use crate::trust::Secret;
 use crate::volume::attachment::{AttachmentReply, Change};
 use serde::{Deserialize, Serialize};
@@ -461,6 +462,10 @@ pub enum MetaOp {
     /// Changes how the quiet chunks of a file are erasure coded, or what new inodes in a directory inherit. Chunks are converted
     /// in the background. Fails with `TooFewCs` if the cluster has fewer failure domains than shards. Returns `Done`.
     SetEncoding { ino: InodeId, encoding: Option<types::Encoding> },
+    /// Like `SetQuota`, for the inodes of one owner or of each. Fails with `TooLarge` if too many owners have limits. Returns `Done`.
+    SetOwnerQuota { ino: InodeId, subject: owner_quotas::Subject, bytes: Option<u64>, files: Option<u64> },
+    /// Reads quotas per user and group. Returns `OwnerQuotas`.
+    OwnerQuotas { ino: InodeId, query: owner_quotas::Query },
 }
 
 impl MetaOp {
@@ -475,6 +480,7 @@ impl MetaOp {
                 | MetaOp::Listxattr { .. }
                 | MetaOp::Statfs
                 | MetaOp::Space { .. }
+                | MetaOp::OwnerQuotas { .. }
                 | MetaOp::Attachment { .. }
                 | MetaOp::Snapshots(_)
                 | MetaOp::Readdir { .. }
@@ -632,6 +638,8 @@ pub enum MetaOutcome {
     Snapshots(Box<file_snapshots::Reply>),
     /// The result of a change of native snapshots.
     SnapshotsChanged(Box<Result<file_snapshots::Changed, file_snapshots::Refusal>>),
+    /// The reply to a query about quotas per user and group.
+    OwnerQuotas(Box<owner_quotas::Reply>),
 }
 
 impl MetaOutcome {
@@ -739,11 +747,14 @@ pub enum MetaError {
     /// An inode flag forbids the change.
     #[error("operation not permitted: the file or its directory is immutable or append-only; see `lsattr`")]
     NotPermitted,
-    /// The change would exceed the quota of a directory.
+    /// The change would exceed the quota of a directory, or that of an owner below it.
     #[error("disk quota exceeded; see `pstorage get-attr`")]
     QuotaExceeded,
-    /// The links of one file would be under different quotas.
-    #[error("a file cannot have links under different quotas; copy it instead")]
+    /// The links of one file would be under different quotas, or the owners in a moved tree cannot be counted at once.
+    #[error(
+        "a file cannot have links under different quotas, and a large directory cannot move into or out of quotas per user or \
+         group; copy it instead"
+    )]
     CrossQuota,
     /// The operation needs [`crate::details::DETAILS_LEVEL`].
     #[error(

@@ -120,6 +120,7 @@ impl MetaOp {
             | Self::Configure { .. }
             | Self::MaintainCs { .. }
             | Self::EndSession { .. }
+            | Self::SetOwnerQuota { .. }
             | Self::SetQuota { .. } => true,
             Self::Lookup { .. }
             | Self::Attachment { .. }
@@ -166,6 +167,7 @@ impl MetaOp {
             | Self::SetAcl { .. }
             | Self::SetFlags { .. }
             | Self::ReportSizes { .. }
+            | Self::OwnerQuotas { .. }
             | Self::Space { .. } => false,
         }
     }

@@ -15,11 +15,11 @@
 //! - `env`: the configuration, the clock, ids, and what has to run next.
 //! - `operations`: the operations in flight and their results.
 //! - `session`: the connection to the metadata leader.
+//! - `quota`: the accounts of the byte quotas of directories, users and groups.
 //! - `calls` and `queries`: exactly-once calls to the leader, and queries about the cluster.
 //! - `attr_cache`: which attributes a front end may cache.
 //! - `inspections`: on-demand scrubs of single replicas.
 //! - `locks`: application file locks.
-//! - `quota`: the accounts of directories with a byte quota.
 //! - `servers`: what is known about each chunk server, including its read lease.
 //! - `detours`: the chunk servers that are reached through another one.
 //! - `direct`: reads from the files of the chunk servers on this host.

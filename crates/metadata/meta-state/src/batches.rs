@@ -47,9 +47,9 @@ impl<K: Kv> State<K> {
         let mut conflicts: Vec<InodeId> = inodes.iter().filter_map(conflict).collect();
         // Holders do not check quotas, so no leased directory may come to lie under one.
         let trees: Vec<InodeId> = match op {
-            MetaOp::SetQuota { ino, .. } => vec![*ino],
+            MetaOp::SetQuota { ino, .. } | MetaOp::SetOwnerQuota { ino, .. } => vec![*ino],
             MetaOp::Rename { parent, to_parent, .. }
-                if parent != to_parent && [parent, to_parent].iter().any(|d| !self.quotas(**d).is_empty()) =>
+                if parent != to_parent && [parent, to_parent].iter().any(|d| self.is_under_quota(**d)) =>
             {
                 op.changed_entries().into_iter().filter_map(resolve).collect()
             }
@@ -65,7 +65,7 @@ impl<K: Kv> State<K> {
         let inode = namespace::live(&self.kv, directory).filter(|inode| inode.kind == FileKind::Dir)?;
         let is_plain = !self.namespace.flags.get(directory).is_set()
             && [AclKind::Access, AclKind::Default].into_iter().all(|kind| !self.has_acl(directory, kind))
-            && self.quotas(directory).is_empty()
+            && !self.is_under_quota(directory)
             && !self.is_marked(directory)
             // A holder could remove a volume that has an owner.
             && (self.attachments.is_empty()
@@ -221,7 +221,7 @@ impl<K: Kv> State<K> {
         if DirectoryLeases::open(&self.kv).map_err(|e| e.to_string())? != *leases {
             return Err("directory lease index differs from the table".into());
         }
-        match leases.directories().find(|d| self.covering_directory(*d) != Some(*d) || !self.quotas(*d).is_empty()) {
+        match leases.directories().find(|d| self.covering_directory(*d) != Some(*d) || self.is_under_quota(*d)) {
             Some(ino) => Err(format!("inode {ino} is leased, but is no directory or lies under a quota")),
             None => Ok(()),
         }

@@ -545,6 +545,7 @@ impl Command {
             Command::ChangeBase { .. } => wire::bases::BASES_LEVEL,
             Command::PurgeVolume { .. } => wire::volume::deleted::UNDELETE_LEVEL,
             Command::ChangeSite { .. } => wire::sites::SITES_LEVEL,
+            Command::Op { op, .. } if op.needs_owner_quotas() => wire::owner_quotas::OWNER_QUOTAS_LEVEL,
             Command::Access { .. } => wire::access::ACCESS_LEVEL,
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,

@@ -60,7 +60,7 @@ impl<K: Kv> State<K> {
     /// Returns the restrictions that come with a write lease on a file.
     pub fn lease_terms(&self, ino: InodeId) -> LeaseTerms {
         let (flags, snapshots) = (self.namespace.flags.get(ino), self.snapshots.terms(ino));
-        LeaseTerms { flags, quota: ByteQuota::of(&self.quotas(ino)), snapshots }
+        LeaseTerms { flags, quota: ByteQuota::of(&self.quotas(ino)), snapshots, owners: self.owner_terms(ino) }
     }
     /// Returns the path of a directory for an event, or its inode number if the path would take too long to find.
     pub fn describe_directory(&self, ino: InodeId) -> String {

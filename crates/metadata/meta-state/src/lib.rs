@@ -28,6 +28,7 @@ mod locks;
 mod members;
 mod namespace;
 mod outcome;
+mod owner_quotas;
 mod query;
 mod reap;
 mod restores;

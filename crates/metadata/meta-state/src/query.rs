@@ -100,6 +100,9 @@ impl<K: Kv> State<K> {
         if let MetaOp::Snapshots(query) = op {
             return self.query_snapshots(query).map(|reply| MetaOutcome::Snapshots(Box::new(reply)));
         }
+        if let MetaOp::OwnerQuotas { ino, query } = *op {
+            return self.query_owner_quotas(ino, query);
+        }
         if let MetaOp::Settings = op {
             // Omit internal keys, which are not user-visible settings.
             let set = self.settings().filter(|(name, _)| wire::settings::Setting::from_name(name).is_some()).collect();

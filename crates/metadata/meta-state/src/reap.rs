@@ -1,5 +1,5 @@
 //! Incremental removal of unreachable inodes and their chunks, including the orphans of ended sessions. Also continues
-//! the changes that affect many chunks.
+//! the changes that affect many chunks, and the counts for quotas per user and group.
 
 use crate::chunks::{self, Change};
 use crate::kv::Kv;
@@ -14,9 +14,11 @@ use wire::names::MetaOp;
 pub const REMOVE_CHUNKS_MAX: usize = 64;
 /// This many unfinished changes share the steps of one command.
 const CHANGES_PER_REAP: usize = 8;
+/// Counting an inode for quotas only reads it, so this many make one step.
+const COUNTED_INODES_PER_STEP: usize = 16;
 
 impl<K: Kv> State<K> {
-    /// Returns true if [`crate::Command::Reap`] has work to do.
+    /// Returns true if [`crate::Command::Reap`] has work to do, apart from [`Self::pending_owner_counts`].
     pub fn is_reap_due(&self) -> bool {
         namespace::orphans(&self.kv, SessionId::NONE).next().is_some()
             || self.ended_session_with_orphans().is_some()
@@ -99,6 +101,7 @@ impl<K: Kv> State<K> {
         let mut gone = Vec::new();
         let mut left = steps as usize;
         self.continue_changes(left, index);
+        self.namespace.count_owners(&mut self.kv, left.saturating_mul(COUNTED_INODES_PER_STEP));
         while left > 0 {
             let dying = namespace::orphans(&self.kv, SessionId::NONE).next();
             let used = match dying {

@@ -501,6 +501,9 @@ impl<K: Kv> State<K> {
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::SetQuota { ino, bytes, files } => return self.set_quota(*ino, *bytes, *files, r.time),
+            MetaOp::SetOwnerQuota { ino, subject, bytes, files } => {
+                return self.set_owner_quota(*ino, *subject, (*bytes, *files), r.time);
+            }
             MetaOp::ChangeAttachment { ino, volume, change } => {
                 let (_, is_file) = namespace::view(&self.kv, *ino).ok_or(MetaError::NotFound)?;
                 if !is_file || !attachments::is_valid(volume, change) {

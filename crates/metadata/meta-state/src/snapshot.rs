@@ -257,7 +257,7 @@ fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 /// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
 /// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
-    const KNOWN: [u8; 60] = [
+    const KNOWN: &[u8] = &[
         SYSTEM,
         table::INODE,
         table::DIRENT,
@@ -294,6 +294,8 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::HA,
         table::INODE_FLAGS,
         table::QUOTA,
+        table::OWNER_COUNT,
+        table::OWNER_LIMIT,
         table::REMOVED_DIRECTORY,
         table::DIRECTORY_LEASE,
         table::DIRECTORY_HOLDER,

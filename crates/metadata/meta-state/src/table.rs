@@ -131,6 +131,10 @@ pub const ROW_VERSION: u8 = 57;
 pub const ROW_VERSION_INDEX: u8 = 58;
 /// Like [`SNAPSHOTTED_FILE`], for a file that has native snapshots only for those of directories: [ino].
 pub const KEPT_FILE: u8 = 59;
+/// How far the inodes below a directory with quotas per owner have been counted: [ino]. Feature level 16.
+pub const OWNER_COUNT: u8 = 60;
+/// A limit per user or group: [ino][kind u8], followed by [id u32] unless it is the default. Feature level 16.
+pub const OWNER_LIMIT: u8 = 61;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

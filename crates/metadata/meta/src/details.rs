@@ -3,62 +3,97 @@
 
 use crate::context::Context;
 use crate::log::RaftLog;
+use crate::owner_quotas;
 use crate::requests::OpResult;
 use crate::sessions::Sessions;
 use host::node::Effects;
-use meta_state::{State, messages};
+use meta_state::{Outcome, State, messages};
 use std::collections::BTreeMap;
 use types::{Incarnation, InodeId, Nanos, NodeId, OpId, SessionId};
-use wire::details::{AclKind, ByteQuota, DETAILS_LEVEL, DetailedReply, Details, LeaseTerms};
+use wire::details::{AclKind, ByteQuota, DETAILS_LEVEL, DetailedReply, Details, LeaseTerms, Quota};
 use wire::directory_snapshots::{DIRECTORY_SNAPSHOTS, is_in_snapshot};
 use wire::file_snapshots::SnapshotTerms;
 use wire::hello::Features;
 use wire::meta::{AttrCacheGrant, FileEnd, Grant};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::owner_quotas::{OWNER_QUOTAS, Owner};
 use wire::{FromMds, LeaseKind, Msg};
 
 /// The share of a quota at which an event is logged, in percent.
 const WARNING_PERCENT: u128 = 90;
 const WARNING_INTERVAL: Nanos = Nanos::from_secs(3600);
-/// The most directories that are warned about per interval, so that other events stay in the log.
+/// The most directories, and the most owners, that are warned about per interval, so that other events stay in the log.
 const WARNINGS_MAX: usize = 100;
 
-/// When each directory was last reported as close to its quota.
+/// Reports the quotas that are nearly used up.
 #[derive(Debug, Default)]
-pub(crate) struct QuotaWarnings(BTreeMap<InodeId, Nanos>);
+pub(crate) struct QuotaWarnings {
+    directories: Warned<InodeId>,
+    /// Many users must not use up the warnings about directories.
+    owners: Warned<(InodeId, Owner)>,
+}
+
+/// When each quota was last reported.
+#[derive(Debug, Default)]
+struct Warned<Q>(BTreeMap<Q, Nanos>);
+
+impl<Q: Ord> Warned<Q> {
+    fn take(&mut self, quota: Q, now: Nanos) -> bool {
+        self.0.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
+        let is_due = self.0.len() < WARNINGS_MAX && !self.0.contains_key(&quota);
+        self.0.extend(is_due.then_some((quota, now)));
+        is_due
+    }
+}
+
+/// Returns the use, the limit and their unit if a quota is close to a limit.
+fn shortage(quota: &Quota) -> Option<(u64, u64, &'static str)> {
+    let both = [(quota.used.bytes, quota.limit.bytes, "bytes"), (quota.used.files, quota.limit.files, "files")];
+    both.into_iter()
+        .find(|&(used, limit, _)| limit > 0 && u128::from(used) * 100 >= u128::from(limit) * WARNING_PERCENT)
+}
 
 impl QuotaWarnings {
-    /// Logs an event if an applied operation has brought a directory close to its quota.
-    pub fn on_applied(&mut self, cx: &Context, log: &mut RaftLog, op: &MetaOp) {
+    /// Logs an event if an applied operation has brought a directory or an owner close to its quota.
+    pub fn on_applied(&mut self, cx: &Context, log: &mut RaftLog, op: &MetaOp, outcome: &Outcome) {
         match (op, op.creation()) {
-            (_, Some((parent, _))) => self.warn(cx, log, parent),
-            (MetaOp::ReportSizes { ino, .. } | MetaOp::Truncate { ino, .. }, _) => self.warn(cx, log, *ino),
+            (_, Some((parent, _))) => {
+                self.warn(cx, log, parent);
+                if let Outcome::Op { result: Ok(MetaOutcome::Attr { attr, .. }), .. } = outcome {
+                    self.warn_about_owners(cx, log, attr.ino);
+                }
+            }
+            (MetaOp::ReportSizes { ino, .. } | MetaOp::Truncate { ino, .. }, _) => {
+                self.warn(cx, log, *ino);
+                self.warn_about_owners(cx, log, *ino);
+            }
+            (MetaOp::Setattr { ino, .. }, _) => self.warn_about_owners(cx, log, *ino),
             _ => {}
         }
     }
 
     fn warn(&mut self, cx: &Context, log: &mut RaftLog, ino: InodeId) {
         for quota in cx.state.quotas(ino) {
-            let both = [(quota.used.bytes, quota.limit.bytes, "bytes"), (quota.used.files, quota.limit.files, "files")];
-            let is_low = |&(used, limit, _): &(u64, u64, _)| {
-                limit > 0 && u128::from(used) * 100 >= u128::from(limit) * WARNING_PERCENT
-            };
-            if let Some((used, limit, unit)) = both.into_iter().find(is_low)
-                && self.take(quota.directory, cx.now)
+            if let Some((used, limit, unit)) = shortage(&quota)
+                && self.directories.take(quota.directory, cx.now)
             {
-                log.record_event(
-                    cx,
-                    messages::quota_low(cx.state.describe_directory(quota.directory), used, limit, unit),
-                );
+                let directory = cx.state.describe_directory(quota.directory);
+                log.record_event(cx, messages::quota_low(directory, used, limit, unit));
             }
         }
     }
 
-    fn take(&mut self, directory: InodeId, now: Nanos) -> bool {
-        self.0.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
-        let is_due = self.0.len() < WARNINGS_MAX && !self.0.contains_key(&directory);
-        self.0.extend(is_due.then_some((directory, now)));
-        is_due
+    fn warn_about_owners(&mut self, cx: &Context, log: &mut RaftLog, ino: InodeId) {
+        for (owner, quotas) in cx.state.quotas_of_owners(ino).into_iter().flatten() {
+            for quota in quotas {
+                if let Some((used, limit, unit)) = shortage(&quota)
+                    && self.owners.take((quota.directory, owner), cx.now)
+                {
+                    let directory = cx.state.describe_directory(quota.directory);
+                    log.record_event(cx, messages::owner_quota_low(owner, directory, used, limit, unit));
+                }
+            }
+        }
     }
 }
 
@@ -98,12 +133,13 @@ pub(crate) fn is_hidden_from_unaware(state: &State, ino: InodeId, want: LeaseKin
 /// Whether a file would exceed a quota if it had this size.
 pub(crate) fn exceeds_quota(state: &State, ino: InodeId, size: u64) -> bool {
     let growth = || state.inode(ino).map_or(0, |inode| size.saturating_sub(inode.attr.size));
-    state.lease_terms(ino).quota.is_some_and(|quota| growth() > quota.left)
+    ByteQuota::of(&state.quotas_for_older_client(ino)).is_some_and(|quota| growth() > quota.left)
 }
 
-fn terms(state: &State, grant: &Grant) -> LeaseTerms {
+fn terms(cx: &Context, grant: &Grant) -> LeaseTerms {
+    let state = &cx.state;
     match grant.kind {
-        LeaseKind::Write => state.lease_terms(grant.ino),
+        LeaseKind::Write => owner_quotas::lease_terms(cx, grant.incarnation, grant.ino),
         _ => {
             let snapshots = SnapshotTerms { base: state.file_snapshots().terms(grant.ino).base, ..Default::default() };
             LeaseTerms { snapshots, ..LeaseTerms::default() }
@@ -112,7 +148,10 @@ fn terms(state: &State, grant: &Grant) -> LeaseTerms {
 }
 
 pub(crate) fn grant_message(cx: &Context, grant: Grant) -> FromMds {
-    match terms(&cx.state, &grant) {
+    match terms(cx, &grant) {
+        terms @ LeaseTerms { owners: Some(owners), .. } => {
+            FromMds::GrantWithOwners(Box::new((grant, terms, terms.snapshots, owners)))
+        }
         terms if terms.snapshots != SnapshotTerms::default() => {
             FromMds::GrantWithSnapshots(Box::new((grant, terms, terms.snapshots)))
         }
@@ -152,21 +191,27 @@ pub(crate) fn reply_message(
     }
     let all = outcome.iter().flat_map(|outcome| outcome.inodes()).map(|attr| (attr.ino, cx.state.details(attr)));
     let details: Vec<_> = all.filter(|(_, details)| *details != Details::default()).collect();
-    let terms = grant.as_ref().map(|grant| terms(&cx.state, grant)).unwrap_or_default();
+    let terms = grant.as_ref().map(|grant| terms(cx, grant)).unwrap_or_default();
     if details.is_empty() && terms == LeaseTerms::default() {
         return FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable };
     }
     let reply = DetailedReply { session, slot, seq, outcome, grant, cacheable, details, terms };
-    match terms.snapshots == SnapshotTerms::default() {
-        true => FromMds::DetailedReply(Box::new(reply)),
-        false => FromMds::ReplyWithSnapshots(Box::new((reply, terms.snapshots))),
+    match terms.owners {
+        Some(owners) => FromMds::ReplyWithOwners(Box::new((reply, terms.snapshots, owners))),
+        None if terms.snapshots == SnapshotTerms::default() => FromMds::DetailedReply(Box::new(reply)),
+        None => FromMds::ReplyWithSnapshots(Box::new((reply, terms.snapshots))),
     }
 }
 
 /// Tells a session which of the files that it writes are under a quota.
 pub(crate) fn notify_quotas(cx: &Context, sessions: &Sessions, session: SessionId, ends: &[FileEnd], fx: &mut Effects) {
-    let quotas: Vec<_> =
-        ends.iter().filter_map(|end| Some((end.ino, ByteQuota::of(&cx.state.quotas(end.ino))?))).collect();
+    let knows_owners = sessions.supports(cx, session, OWNER_QUOTAS);
+    let quotas_of = |ino| if knows_owners { cx.state.quotas(ino) } else { cx.state.quotas_for_older_client(ino) };
+    let quotas: Vec<_> = ends.iter().filter_map(|end| Some((end.ino, ByteQuota::of(&quotas_of(end.ino))?))).collect();
+    let owners: Vec<_> = ends.iter().filter_map(|end| Some((end.ino, cx.state.owner_terms(end.ino)?))).collect();
+    if !owners.is_empty() && knows_owners {
+        sessions.send(session, FromMds::OwnerQuotas(owners), fx);
+    }
     if !quotas.is_empty() && is_session_aware(cx, sessions, session) {
         sessions.send(session, FromMds::Quotas(quotas), fx);
     }

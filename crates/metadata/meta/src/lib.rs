@@ -12,7 +12,7 @@
 //! - Chunk servers: [`observations`] collects facts for the monitor, [`hold`] stops the cluster while its metadata is
 //!   out of date, and [`servers`] is the registry, which also places replicas.
 //! - Disasters: [`ledger`] has the chunk servers keep what a restore must not undo.
-//! - Sessions: [`sessions`] tracks the attached clients, [`volumes`] and [`details`] hold the rules for special files,
+//! - Sessions: [`sessions`] tracks the attached clients, [`volumes`], [`owner_quotas`] and [`details`] hold the rules for special files,
 //!   [`attr_caches`] and [`leases`] record what the clients cache and hold, [`fences`] ends sessions against their
 //!   will, and [`displaced`] stops those that have lost an exclusive volume. [`volume_status`] reports the health and
 //!   the load of each volume.
@@ -63,6 +63,7 @@ mod members;
 mod namespace;
 mod nodes;
 mod observations;
+mod owner_quotas;
 mod permissions;
 mod recovery;
 mod relays;

@@ -1,6 +1,7 @@
 //! `attr get` and `attr set`: show and change the layout of files, the layout that new files in a directory inherit, and its
 //! quota.
 
+use super::owners::{self, OwnerArgs, SubjectArgs};
 use crate::observer::{Terminal, cluster};
 use anyhow::{Context, Result, bail};
 use manage::files::{Attributes, Location, QuotaChange, QuotaReport};
@@ -10,6 +11,7 @@ use session::cluster::ClusterSpec;
 use std::os::unix::fs::MetadataExt;
 use terminal::compat;
 use types::InodeId;
+use wire::owner_quotas::Owner;
 
 /// Get and set the storage attributes and quotas of files and directories.
 #[derive(clap::Args)]
@@ -35,8 +37,11 @@ enum Command {
 #[command(after_help = "Examples:
   pstorage attr get /mnt/vms              a path on a mount
   pstorage -c mycl attr get -p /vms       a path inside the cluster
+  pstorage attr get --user alice /mnt/home
 
-For a directory, it also shows the quota, the bytes and files below it, and what its quota and those above it leave available.")]
+For a directory, it also shows the quota, the bytes and files below it, and what its quota and those above it leave available.
+If the directory has quotas per user or group, a table lists the use of every owner. --user and --group show only the quota of
+that owner, in the nearest directory that has such quotas.")]
 pub struct GetAttr {
     /// Treat PATH as a path inside the cluster, not as a path on a local mount.
     #[arg(short = 'p', long)]
@@ -44,6 +49,8 @@ pub struct GetAttr {
     /// Print JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    owner: OwnerArgs,
     /// File or directory.
     #[arg(value_name = "PATH")]
     target: String,
@@ -57,6 +64,8 @@ pub struct GetAttr {
   pstorage -c mycl attr set -p /scratch replicas=1:1 failure-domain=disk
   pstorage attr set -R /mnt/archive encoding=4+2 encode-after=12h
   pstorage attr set /mnt/web quota-bytes=100G quota-files=1000000
+  pstorage attr set --default-user /mnt/home quota-bytes=20G
+  pstorage attr set --user alice /mnt/home quota-bytes=50G
 
 Attributes:
   replicas=NORM[:MIN]     target number of replicas, and the minimum needed to acknowledge a write (default NORM - 1)
@@ -71,7 +80,10 @@ Attributes:
 
 The command returns once the attributes are set. Replicas are created, moved and removed in the background; `pstorage jobs`
 shows the progress. I/O to a file that is in use pauses briefly. Without -R, changing a directory affects only the files
-created in it later. A quota always covers everything below the directory, and is set only on PATH.")]
+created in it later. A quota always covers everything below the directory, and is set only on PATH.
+
+With --user, --group, --default-user or --default-group, the quota limits what that owner has below the directory. `none` then
+returns an owner to the default, and `unlimited` exempts it. The first such quota waits until the existing files are counted.")]
 pub struct SetAttr {
     /// Also change everything below the directory.
     #[arg(short = 'R', long)]
@@ -85,6 +97,8 @@ pub struct SetAttr {
     /// Accept an encoding that survives fewer failures than the replicas. Without a terminal, it is refused otherwise.
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    subject: SubjectArgs,
     /// File or directory.
     #[arg(value_name = "PATH")]
     target: String,
@@ -137,7 +151,13 @@ pub fn attr(at: &ClusterSpec, a: &Attr) -> Result<()> {
 
 pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
     let (at, file) = locate(at, a.path, &a.target)?;
-    let Attributes { is_directory, layout: l, quota } = cluster(&at).files().attributes(file)?;
+    let cluster = cluster(&at);
+    if let Some(owner) = a.owner.resolve()? {
+        print_owner(a, owner, &cluster.files().quota_of_owner(file, owner)?);
+        return Ok(());
+    }
+    let Attributes { is_directory, layout: l, quota } = cluster.files().attributes(file)?;
+    let owners = if is_directory { cluster.files().owner_quotas(file)? } else { None };
     let (quota, domain) = (quota.iter().flat_map(quota_fields), FailureDomain::of(&l).map_or("?", FailureDomain::name));
     let (replicas, durability) = (format!("{}:{}", l.norm, l.min), format!("{:?}", l.durability).to_lowercase());
     let encoding = overview::stripes::attributes(&l);
@@ -148,6 +168,7 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
             "encoding": l.encoding().map(|e| e.scheme.to_string()), "encode-after": l.encoding().map(|e| e.after),
         });
         quota.for_each(|(name, value)| v[name] = value);
+        owners.iter().for_each(|report| v["owner-quotas"] = owners::to_json(report));
         println!("{}", compat::json("get-attr", v));
         return Ok(());
     }
@@ -158,17 +179,37 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
     println!("  chunk-size={}", l.chunk_bytes());
     println!("  durability={durability}");
     encoding.inspect(|(scheme, after)| println!("  encoding={scheme}\n  encode-after={after}"));
-    for (name, value) in quota {
+    print_quota(quota);
+    owners.iter().for_each(owners::print);
+    Ok(())
+}
+
+fn print_owner(a: &GetAttr, owner: Owner, report: &QuotaReport) {
+    if a.json {
+        let mut v = json!({ "path": a.target, owner.kind.name(): owner.id });
+        quota_fields(report).into_iter().for_each(|(name, value)| v[name] = value);
+        println!("{}", compat::json("get-attr", v));
+    } else {
+        println!("{}: {owner}", a.target);
+        print_quota(quota_fields(report));
+    }
+}
+
+fn print_quota(fields: impl IntoIterator<Item = (&'static str, Value)>) {
+    for (name, value) in fields {
         match value {
             Value::Null if name.starts_with("quota") => println!("  {name}=none"),
             Value::Null => {}
             value => println!("  {name}={value}"),
         }
     }
-    Ok(())
 }
 
 pub fn set_attr(at: &ClusterSpec, a: &SetAttr) -> Result<()> {
+    if let Some(subject) = a.subject.resolve()? {
+        let (quota, (at, file)) = (QuotaChange::parse_for_owner(&a.changes)?, locate(at, a.path, &a.target)?);
+        return Ok(Terminal::default().quiet(a.quiet).manage(&at).files().set_owner_quota(file, subject, quota)?);
+    }
     let (quota, others) = QuotaChange::extract(&a.changes)?;
     let (change, (at, file)) = (Change::parse(&others)?, locate(at, a.path, &a.target)?);
     let change = Change { allows_less_redundancy: a.yes, ..change };

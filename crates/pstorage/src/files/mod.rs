@@ -5,3 +5,4 @@ pub mod encode;
 pub mod fs;
 pub mod locks;
 pub mod mount;
+mod owners;

@@ -17,6 +17,7 @@ use types::{BLOCK, CsId, InodeId, LayoutChange, MdsId, Nanos, NodeId};
 use wire::LeaseKind;
 use wire::coordination::{BootId, Origin};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
+use wire::owner_quotas::{Owner, Subject};
 
 /// First ticket for this module's internal operations. Application tickets are lower.
 const FIRST_INTERNAL_TICKET: u64 = 1 << 48;
@@ -192,6 +193,10 @@ pub fn translate_admin_op(what: AdminOp) -> ClientOp {
             MetaOp::Configure { changes, version: None }
         }
         AdminOp::SetQuota(bytes) => MetaOp::SetQuota { ino: ROOT, bytes: Some(bytes), files: None },
+        AdminOp::SetOwnerQuota(kind, bytes) => {
+            let subject = Subject::Owner(Owner { kind, id: 0 });
+            MetaOp::SetOwnerQuota { ino: ROOT, subject, bytes: Some(bytes), files: None }
+        }
         AdminOp::SetFlags(ino, flags) => MetaOp::SetFlags { ino: InodeId(ino), flags },
         AdminOp::SetTier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
         AdminOp::SetReplicas(ino, replicas) => {

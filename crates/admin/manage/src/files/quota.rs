@@ -10,6 +10,7 @@ use terminal::units;
 use types::InodeId;
 use wire::details::{Quota, Space, Usage};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::owner_quotas::UNLIMITED;
 
 /// The limits to change. 0 removes one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -43,6 +44,22 @@ impl QuotaChange {
         }
         Ok((quota, others))
     }
+    /// Parses the limits of a user or group, for which `unlimited` overrides the default.
+    pub fn parse_for_owner(changes: &[String]) -> crate::Result<QuotaChange> {
+        let mut quota = QuotaChange::default();
+        for text in changes {
+            let unlimited = Assignment::parse(text).ok().filter(|a| a.value.eq_ignore_ascii_case("unlimited"));
+            let change = match unlimited.as_ref().map(|a| a.name.as_str()) {
+                Some("quota-bytes") => QuotaChange { bytes: Some(UNLIMITED), files: None },
+                Some("quota-files") => QuotaChange { bytes: None, files: Some(UNLIMITED) },
+                _ => QuotaChange::extract(std::slice::from_ref(text))?.0,
+            };
+            let error = || format!("`{text}` does not apply to a user or group: expected quota-bytes or quota-files");
+            let change = Some(change).filter(|change| !change.is_empty()).or_error(ErrorKind::InvalidInput, error)?;
+            quota = QuotaChange { bytes: change.bytes.or(quota.bytes), files: change.files.or(quota.files) };
+        }
+        Ok(quota)
+    }
     pub fn is_empty(self) -> bool {
         self == QuotaChange::default()
     }
@@ -56,10 +73,7 @@ impl QuotaChange {
                 result.map_err(|e| ErrorKind::from(&e).error(format!("cannot set the quota of `{path}`: {e}")))?
             }
         };
-        let is_exceeded = |used, limit| limit > 0 && used > limit;
-        if let Some(QuotaReport { limit, used, .. }) = QuotaReport::fetch(link, ino)?
-            && (is_exceeded(used.bytes, limit.bytes) || is_exceeded(used.files, limit.files))
-        {
+        if let Some(QuotaReport { used, .. }) = QuotaReport::fetch(link, ino)?.filter(QuotaReport::is_exceeded) {
             let (bytes, files) = (units::bytes(used.bytes), used.files);
             observer.note(&format!(
                 "`{path}` is over its quota, with {bytes} in {files} files; it cannot grow until some are deleted"
@@ -69,7 +83,7 @@ impl QuotaChange {
     }
 }
 
-/// The quota and the use of a directory.
+/// The quota and the use of a directory, or of one owner below it.
 #[derive(Clone, Copy, Debug)]
 pub struct QuotaReport {
     /// 0 stands for no limit.
@@ -86,8 +100,15 @@ impl QuotaReport {
             return Ok(None);
         };
         let limit = quotas.iter().find(|quota| quota.directory == ino).map(|quota| quota.limit).unwrap_or_default();
+        Ok(Some(QuotaReport::new(limit, used, &quotas)))
+    }
+    pub(super) fn new(limit: Usage, used: Usage, quotas: &[Quota]) -> QuotaReport {
         let left =
             (quotas.iter().filter_map(Quota::bytes_left).min(), quotas.iter().filter_map(Quota::files_left).min());
-        Ok(Some(QuotaReport { limit, used, left }))
+        QuotaReport { limit, used, left }
+    }
+    pub(super) fn is_exceeded(&self) -> bool {
+        let is_over = |used, limit| limit > 0 && used > limit;
+        is_over(self.used.bytes, self.limit.bytes) || is_over(self.used.files, self.limit.files)
     }
 }

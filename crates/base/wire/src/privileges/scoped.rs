@@ -53,7 +53,7 @@ impl Msg {
                 }),
                 _ => None,
             },
-            Msg::ToMds(ToMds::Meta { op: MetaOp::SetQuota { .. }, .. }) => {
+            Msg::ToMds(ToMds::Meta { op: MetaOp::SetQuota { .. } | MetaOp::SetOwnerQuota { .. }, .. }) => {
                 Some(Rights::MANAGE.with(Rights::DIRECTORIES))
             }
             _ if self.is_admin() => None,

@@ -2,6 +2,7 @@
 //! once however often it is sent.
 
 use crate::env::Env;
+use crate::quota::AccountId;
 use crate::session::{CALL_RETRY_INTERVAL, Session};
 use host::node::Effects;
 use marks::coverage_point;
@@ -43,8 +44,10 @@ pub(crate) enum CallPurpose {
     ReleaseOrphan,
     /// A query for the cluster's free space.
     Space,
-    /// A report of the sizes of files below a directory with a quota.
-    Quota(InodeId),
+    /// A report of the sizes of files under a quota.
+    Quota(AccountId),
+    /// A report of a file's size, for which the change of its owner with this ticket waits.
+    SizeForOwnerChange(u64),
     /// A probe that confirms contact with a leader.
     Contact,
     /// The cancellation of a lock wait.
@@ -266,6 +269,7 @@ impl Slot {
         let op = op.filter(|op| !op.needs_owner_exchange() || link.leader_supports(Features::OWNER_EXCHANGE));
         let op = op.filter(|op| !op.needs_damage() || link.leader_supports(Features::DAMAGE));
         let op = op.filter(|op| !op.needs_retention() || link.leader_supports(wire::volume::backups::BACKUPS));
+        let op = op.filter(|op| !op.needs_owner_quotas() || link.leader_supports(wire::owner_quotas::OWNER_QUOTAS));
         let Some(op) = op.filter(|op| !op.needs_file_snapshots() || link.leader_supports(Features::FILE_SNAPSHOTS))
         else {
             return Some(plain_reply(session, slot, seq, Err(MetaError::LevelTooLow), None, None));

@@ -163,6 +163,11 @@ impl Client {
                 reply.terms.snapshots = snapshots;
                 self.on_call_reply(reply, fx);
             }
+            FromMds::ReplyWithOwners(reply) => {
+                let (mut reply, snapshots, owners) = *reply;
+                reply.terms = LeaseTerms { snapshots, owners: Some(owners), ..reply.terms };
+                self.on_call_reply(reply, fx);
+            }
             FromMds::Status { id, report } => self.on_query_reply(id, report.current, ClientAnswer::Status(report)),
             FromMds::Events { id, current, events } => self.on_query_reply(id, current, ClientAnswer::Events(events)),
             FromMds::ScrubStarted { id, run } => {
@@ -187,6 +192,10 @@ impl Client {
                 let (grant, terms, snapshots) = *grant;
                 self.on_grant(grant, LeaseTerms { snapshots, ..terms }, fx);
             }
+            FromMds::GrantWithOwners(grant) => {
+                let (grant, terms, snapshots, owners) = *grant;
+                self.on_grant(grant, LeaseTerms { snapshots, owners: Some(owners), ..terms }, fx);
+            }
             FromMds::Recall { ino, .. } | FromMds::Revoke { ino, .. } if self.writeback.is_abandoned(ino) => {}
             FromMds::Recall { ino, epoch, .. } => {
                 self.files_handler().with_opened_file(ino, |file| file.on_recall(epoch, fx));
@@ -200,7 +209,12 @@ impl Client {
             }
             FromMds::Quotas(quotas) => {
                 for (ino, quota) in quotas {
-                    self.files.set_quota_directory(ino, Some(quota.directory));
+                    self.files.accounts_mut(ino).into_iter().for_each(|file| file.set_directory(quota.directory));
+                }
+            }
+            FromMds::OwnerQuotas(quotas) => {
+                for (ino, terms) in quotas {
+                    self.files.accounts_mut(ino).into_iter().for_each(|file| file.set_owner_terms(terms));
                 }
             }
             FromMds::Shared { ino, share: epoch, proxy, addr: address, attr, layout, newest_chunk } => {

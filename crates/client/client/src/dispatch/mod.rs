@@ -3,6 +3,7 @@
 mod api;
 mod directory_snapshots;
 mod messages;
+mod quotas;
 mod replies;
 mod session;
 mod snapshots;
@@ -24,6 +25,7 @@ use crate::inspections::Inspections;
 use crate::locks::{LockHandler, Locks};
 use crate::operations::Operations;
 use crate::queries::ClusterQueries;
+use crate::quota::OwnerChanges;
 use crate::session::{Admission, Session};
 use crate::snapshots::SnapshotReads;
 use crate::writeback::{Writeback, WritebackHandler};
@@ -48,6 +50,7 @@ pub struct Client {
     attr_cache: AttrCache,
     inspections: Inspections,
     locks: Locks,
+    owner_changes: OwnerChanges,
     data: DataPath,
     detours: Detours,
     direct: DirectReads,
@@ -72,6 +75,7 @@ impl Client {
             attr_cache: AttrCache::default(),
             inspections: Inspections::default(),
             locks: Locks::default(),
+            owner_changes: OwnerChanges::default(),
             data: DataPath::new(),
             detours: Detours::default(),
             direct: DirectReads::default(),
@@ -108,7 +112,7 @@ impl Client {
         self.files_handler().run_steps(fx);
         self.advance_snapshot_reads(fx);
         self.flush_handler().advance_all(fx);
-        self.data.writes.report_growth(|ino| self.files.growth(ino), &mut self.calls, self.env.now());
+        self.report_sizes();
         self.send_queued_calls(fx);
         self.detach_if_done(fx);
         self.writeback_handler().save_log();

@@ -8,7 +8,7 @@ use crate::write::Writer;
 use host::node::Effects;
 use marks::coverage_point;
 use types::{InodeId, LeaseEpoch};
-use wire::details::{ByteQuota, DetailedReply};
+use wire::details::DetailedReply;
 use wire::names::{MetaOp, MetaOutcome, SetTime, cacheable_inodes};
 
 impl Client {
@@ -59,6 +59,11 @@ impl Client {
             && set.mtime == Some(SetTime::Now)
         {
             self.files_handler().with_file(attr.ino, |file| file.writer().on_touched(attr.mtime));
+        }
+        if let Ok(MetaOutcome::Attr { attr, .. }) = &outcome
+            && call.op.owner_change().is_some()
+        {
+            self.on_owner_changed(attr);
         }
         if let (CallPurpose::Application(_), Ok(outcome)) = (call.purpose, &mut outcome) {
             self.writeback.correct(outcome);
@@ -122,13 +127,8 @@ impl Client {
                 let free = if let Ok(MetaOutcome::Statfs { free, .. }) = outcome { Some(free) } else { None };
                 self.data.writes.on_cluster_space(free, &mut self.env);
             }
-            CallPurpose::Quota(directory) => {
-                let quota = if let Ok(MetaOutcome::Quotas(all)) = &outcome { ByteQuota::of(all) } else { None };
-                if let MetaOp::ReportSizes { ino, .. } = op {
-                    self.files.set_quota_directory(*ino, quota.map(|quota| quota.directory));
-                }
-                self.data.writes.on_growth_reported(directory, quota, &mut self.env);
-            }
+            CallPurpose::Quota(account) => self.on_growth_reported(account, op, outcome),
+            CallPurpose::SizeForOwnerChange(ticket) => self.resume_owner_change(ticket, outcome),
             CallPurpose::SnapshotMap(snapshot, first) => self.snapshot_reader().on_map(snapshot, first, outcome),
             CallPurpose::ConfirmRead(ticket, ino) => self.on_read_confirmed(ticket, ino, outcome),
             CallPurpose::Contact => self.data.contact.end_probe(),

@@ -140,6 +140,9 @@ impl Client {
                 }
             });
         }
+        if want == LeaseKind::None && self.delay_owner_change(ticket, &op) {
+            return;
+        }
         let want = if self.env.config().shares && want == LeaseKind::Write { LeaseKind::Shared } else { want };
         self.calls.call_with_lease(CallPurpose::Application(ticket), op, want);
     }

@@ -55,9 +55,7 @@ impl FileHandler<'_> {
         if self.env.config().is_write_proxy() {
             self.reject_stale_requests();
         }
-        if let Some(quota) = terms.quota {
-            self.data.writes.observe_quota(quota, self.env.now());
-        }
+        self.data.writes.observe_quotas(terms.into(), self.env.now());
         let needs_ops = self.needs_applied_ops();
         self.with_unflushed(|chunks, unflushed| chunks.install(grant.chunks, needs_ops, unflushed));
         self.writer().resolve_in_doubt();

@@ -21,7 +21,7 @@ use crate::fetch::{Fetches, Stalled};
 use crate::lease::{FileLease, Lease};
 use crate::page_cache::{CachedPages, Contact};
 use crate::proxy::WriteProxy;
-use crate::quota::Growth;
+use crate::quota::{FileAccounts, Growth};
 use crate::read::ReadQueue;
 use crate::servers::ChunkServers;
 use crate::share::{FileShare, ShareSlots};
@@ -252,11 +252,9 @@ impl Files {
         let size = file.writes.size();
         Some(Growth { end: size.pending_report(&file.lease), unsent: size.planned() - size.issued() })
     }
-    /// Records the nearest directory above a file that limits its size.
-    pub fn set_quota_directory(&mut self, ino: InodeId, directory: Option<InodeId>) {
-        if let Some(file) = self.table.get_mut(&ino) {
-            file.lease.set_quota_directory(directory);
-        }
+    /// Returns the quotas that limit the size of a file, if it is held under a write lease.
+    pub fn accounts_mut(&mut self, ino: InodeId) -> Option<&mut FileAccounts> {
+        self.table.get_mut(&ino).filter(|file| file.lease.is_write()).map(|file| file.lease.accounts_mut())
     }
     /// Records that the current leader cannot continue revoked leases.
     pub fn forbid_reclaims(&mut self) {

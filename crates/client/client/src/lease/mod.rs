@@ -2,6 +2,7 @@
 
 use crate::calls::{CallPurpose, Calls};
 use crate::env::Env;
+use crate::quota::FileAccounts;
 use crate::session::Session;
 use host::node::Effects;
 use marks::coverage_point;
@@ -71,8 +72,8 @@ pub(crate) struct FileLease {
     /// The flags that came with the write lease.
     flags: InodeFlags,
     snapshots: SnapshotTerms,
-    /// The nearest directory above the file that limits its size.
-    quota: Option<InodeId>,
+    /// The quotas that limit the file's size.
+    accounts: FileAccounts,
     /// Highest epoch seen in any grant, recall or revocation. Grants up to this epoch are ignored (L8).
     ignore_grants_upto: LeaseEpoch,
     /// When the pending request was last sent. Requests are repeated because a grant can be lost in a leader change.
@@ -146,11 +147,11 @@ impl FileLease {
     pub fn on_truncated(&mut self, size: u64) {
         self.snapshots.base.iter_mut().for_each(|base| base.size = base.size.min(size));
     }
-    pub fn quota_directory(&self) -> Option<InodeId> {
-        self.quota
+    pub fn accounts(&self) -> &FileAccounts {
+        &self.accounts
     }
-    pub fn set_quota_directory(&mut self, directory: Option<InodeId>) {
-        self.quota = directory;
+    pub fn accounts_mut(&mut self) -> &mut FileAccounts {
+        &mut self.accounts
     }
     pub fn ignores_grants_upto(&self) -> LeaseEpoch {
         self.ignore_grants_upto
@@ -240,7 +241,7 @@ impl FileLease {
     pub fn accept(&mut self, grant: &Grant, terms: LeaseTerms, env: &Env) {
         let Grant { kind, epoch, share, exclusive_since, .. } = *grant;
         self.current = Some(Lease { kind, epoch, since: env.now(), share });
-        (self.flags, self.quota) = (terms.flags, terms.quota.map(|quota| quota.directory));
+        (self.flags, self.accounts) = (terms.flags, FileAccounts::of(terms.into()));
         self.snapshots = terms.snapshots;
         self.reclaimable = false;
         self.ignore_grants_upto = epoch;

@@ -1,12 +1,21 @@
-//! Keeps the growth of leased files within the byte quotas of their directories.
+//! Keeps the growth of leased files within the byte quotas of their directories and owners.
 //!
-//! The leader learns sizes late, so the client keeps an account for each directory with a quota. It commits its sizes with
-//! `ReportSizes`, learns what is left, and subtracts its own growth from that until the next report. One host therefore never
-//! exceeds a quota. Several do by what they have not reported, which [`STEP`] and the write-back buffer limit.
+//! The leader learns sizes late, so the client keeps an account for each quota. It commits its sizes with `ReportSizes`,
+//! learns what is left, and subtracts its own growth from that until the next report. One host therefore never exceeds a quota.
+//! Several do by what they have not reported, which [`STEP`] and the write-back buffer limit.
+//!
+//! A file is charged to up to three accounts: those of its directory, its user and its group. A file waits only for its own
+//! accounts, so an owner at the limit holds up no other.
+
+mod accounts;
+mod owner_changes;
+
+pub(crate) use accounts::{AccountId, Figures, FileAccounts};
+pub(crate) use owner_changes::OwnerChanges;
 
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, Nanos};
-use wire::details::{ByteQuota, REPORTED_SIZES_MAX};
+use wire::details::REPORTED_SIZES_MAX;
 use wire::meta::FileEnd;
 use wire::names::MetaOp;
 
@@ -17,8 +26,8 @@ const REPORT_INTERVAL: Nanos = Nanos::from_millis(200);
 /// How long a figure from the leader may be used.
 const VALIDITY: Nanos = Nanos::from_secs(2);
 
-/// Whether a file may grow.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Whether a file may grow. The highest verdict of its accounts applies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Verdict {
     Allow,
     /// The file is woken when a report has been answered.
@@ -84,21 +93,25 @@ impl Account {
     }
 }
 
-/// The accounts of the directories in which this client has recently written.
+/// The accounts of the quotas under which this client has recently written.
 #[derive(Debug, Default)]
-pub(crate) struct Quotas(BTreeMap<InodeId, Account>);
+pub(crate) struct Quotas(BTreeMap<AccountId, Account>);
 
 impl Quotas {
     /// Takes note of a figure that the leader sent unasked. It omits what this client has not reported, so it can only lower
     /// the limit of an existing account.
-    pub fn observe(&mut self, quota: ByteQuota, now: Nanos) {
-        let new = Account { limit: quota.left, valid_until: now + VALIDITY, ..Account::default() };
-        let account = self.0.entry(quota.directory).or_insert(new);
-        account.limit = account.limit.min(account.spent.saturating_add(quota.left));
+    pub fn observe(&mut self, id: AccountId, left: u64, now: Nanos) {
+        let new = Account { limit: left, valid_until: now + VALIDITY, ..Account::default() };
+        let account = self.0.entry(id).or_insert(new);
+        account.limit = account.limit.min(account.spent.saturating_add(left));
+    }
+    /// Makes the next growth wait for a new figure.
+    pub fn expire(&mut self, id: AccountId) {
+        self.0.entry(id).and_modify(|account| account.valid_until = Nanos::ZERO);
     }
     /// Decides whether a file may grow, for a change that was submitted at `since`.
-    pub fn check(&mut self, directory: InodeId, ino: InodeId, growth: u64, since: Nanos, now: Nanos) -> Verdict {
-        let account = self.0.entry(directory).or_default();
+    pub fn check(&mut self, id: AccountId, ino: InodeId, growth: u64, since: Nanos, now: Nanos) -> Verdict {
+        let account = self.0.entry(id).or_default();
         let (after, report) = (account.spent.saturating_add(growth), account.answered);
         if after > account.limit && report.ino == ino && report.sent >= since {
             return Verdict::Refuse;
@@ -110,27 +123,30 @@ impl Quotas {
         account.waiting.insert(ino);
         Verdict::Wait
     }
-    pub fn spend(&mut self, directory: InodeId, ino: InodeId, growth: u64) {
-        let account = self.0.entry(directory).or_default();
+    pub fn spend(&mut self, id: AccountId, ino: InodeId, growth: u64) {
+        let account = self.0.entry(id).or_default();
         account.spent = account.spent.saturating_add(growth);
         account.grown.insert(ino);
     }
-    /// Returns the reports to send now, each with its directory.
-    pub fn due_reports(&mut self, now: Nanos, growth_of: impl Fn(InodeId) -> Option<Growth>) -> Vec<(InodeId, MetaOp)> {
+    /// Returns the reports to send now, each with its account.
+    pub fn due_reports(
+        &mut self,
+        now: Nanos,
+        growth_of: impl Fn(InodeId) -> Option<Growth>,
+    ) -> Vec<(AccountId, MetaOp)> {
         let due = self.0.iter_mut().filter(|(_, account)| account.is_report_due(now));
-        let reports =
-            due.filter_map(|(directory, account)| Some((*directory, account.report(now, &growth_of)?))).collect();
+        let reports = due.filter_map(|(id, account)| Some((*id, account.report(now, &growth_of)?))).collect();
         self.0
             .retain(|_, account| account.in_flight.is_some() || !account.grown.is_empty() || now < account.valid_until);
         reports
     }
-    /// Handles the reply to a report, and returns the files to wake. `quota` is that of the report's file, which may have moved
-    /// to another directory.
-    pub fn on_reply(&mut self, directory: InodeId, quota: Option<ByteQuota>, now: Nanos) -> BTreeSet<InodeId> {
-        let Some(account) = self.0.get_mut(&directory) else { return BTreeSet::new() };
-        match (account.in_flight.take(), quota.filter(|quota| quota.directory == directory)) {
-            (Some(report), Some(quota)) => {
-                account.limit = report.spent.saturating_add(quota.left.saturating_sub(report.buffered));
+    /// Handles the reply to a report, and returns the files to wake. `figures` are those of the report's file, which may have
+    /// moved to another directory or owner.
+    pub fn on_reply(&mut self, id: AccountId, figures: Figures, now: Nanos) -> BTreeSet<InodeId> {
+        let Some(account) = self.0.get_mut(&id) else { return BTreeSet::new() };
+        match (account.in_flight.take(), figures.iter().find(|(other, _)| *other == id)) {
+            (Some(report), Some((_, left))) => {
+                account.limit = report.spent.saturating_add(left.saturating_sub(report.buffered));
                 (account.answered, account.valid_until) = (report, now + VALIDITY);
             }
             (Some(report), None) => _ = account.grown.remove(&report.ino),
@@ -143,25 +159,26 @@ impl Quotas {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wire::details::ByteQuota;
 
-    const DIRECTORY: InodeId = InodeId(2);
+    const DIRECTORY: AccountId = AccountId { directory: InodeId(2), owner: None };
     const FILE: InodeId = InodeId(3);
 
-    fn left(left: u64) -> ByteQuota {
-        ByteQuota { directory: DIRECTORY, left }
+    fn left(left: u64) -> Figures {
+        Figures { quota: Some(ByteQuota { directory: DIRECTORY.directory, left }), owners: None }
     }
     fn answer(quotas: &mut Quotas, bytes: u64, now: Nanos) {
         assert_eq!(quotas.due_reports(now, |_| None).len(), 1);
-        assert_eq!(quotas.on_reply(DIRECTORY, Some(left(bytes)), now), [FILE].into());
+        assert_eq!(quotas.on_reply(DIRECTORY, left(bytes), now), [FILE].into());
     }
 
     #[test]
     fn growth_is_refused_only_on_a_figure_that_is_newer_than_the_write() {
         let (mut quotas, [t1, t2]) = (Quotas::default(), [1, 2].map(Nanos::from_secs));
-        quotas.observe(left(100), t1);
+        quotas.observe(DIRECTORY, 100, t1);
         assert_eq!(quotas.check(DIRECTORY, FILE, 100, t1, t1), Verdict::Allow);
         quotas.spend(DIRECTORY, FILE, 100);
-        quotas.observe(left(100), t1);
+        quotas.observe(DIRECTORY, 100, t1);
         assert_eq!(quotas.check(DIRECTORY, FILE, 1, t1, t1), Verdict::Wait);
         answer(&mut quotas, 0, t1);
         assert_eq!(quotas.check(DIRECTORY, FILE, 1, t1, t1), Verdict::Refuse);
@@ -173,7 +190,7 @@ mod tests {
     #[test]
     fn unreported_growth_is_limited() {
         let (mut quotas, now) = (Quotas::default(), Nanos::from_secs(1));
-        quotas.observe(left(u64::MAX), now);
+        quotas.observe(DIRECTORY, u64::MAX, now);
         quotas.spend(DIRECTORY, FILE, STEP);
         assert_eq!(quotas.check(DIRECTORY, FILE, 1, now, now), Verdict::Wait);
         answer(&mut quotas, u64::MAX, now);

@@ -51,8 +51,11 @@ impl Writer<'_> {
             let charge = self.quota_charge(&next.change);
             match self.start_change(next.clone(), fx) {
                 Start::Started => {
-                    if let Some((directory, growth)) = charge {
-                        self.path.quotas.spend(directory, self.lease.ino(), growth);
+                    if let Some(growth) = charge {
+                        self.lease
+                            .accounts()
+                            .iter()
+                            .for_each(|id| self.path.quotas.spend(id, self.lease.ino(), growth));
                     }
                     self.file.pop_change();
                     if is_part {
@@ -121,15 +124,23 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns the directory whose quota the change counts against, and by how many bytes.
-    fn quota_charge(&self, change: &Change) -> Option<(InodeId, u64)> {
-        Some((self.lease.quota_directory()?, change.growth(self.file.size.planned()))).filter(|(_, growth)| *growth > 0)
+    /// Returns the bytes that the change adds to the file's quotas, if any.
+    fn quota_charge(&self, change: &Change) -> Option<u64> {
+        (!self.lease.accounts().is_empty())
+            .then(|| change.growth(self.file.size.planned()))
+            .filter(|growth| *growth > 0)
     }
     /// Applies the file's flags and quota to a change. Returns `None` if it may start.
     fn enforce_terms(&mut self, queued: &QueuedChange) -> Option<Start> {
         let error = if self.lease.flags().allows_change(queued.change.is_append()) {
-            let (directory, growth) = self.quota_charge(&queued.change)?;
-            match self.path.quotas.check(directory, self.lease.ino(), growth, queued.since, self.env.now()) {
+            let (growth, ino, now) = (self.quota_charge(&queued.change)?, self.lease.ino(), self.env.now());
+            match self
+                .lease
+                .accounts()
+                .iter()
+                .map(|id| self.path.quotas.check(id, ino, growth, queued.since, now))
+                .max()?
+            {
                 Verdict::Allow => return None,
                 Verdict::Wait => return Some(Start::Wait),
                 Verdict::Refuse => MetaError::QuotaExceeded,

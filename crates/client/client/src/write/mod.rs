@@ -28,7 +28,7 @@ use crate::lease::FileLease;
 use crate::op::ClientError;
 use crate::operations::{EndedTask, OpResult, Operations, Task};
 use crate::proxy::WriteProxy;
-use crate::quota::{Growth, Quotas};
+use crate::quota::{AccountId, Figures, FileAccounts, Growth, Quotas};
 use crate::servers::ChunkServers;
 use crate::session::Session;
 use crate::size::{FileSize, UnreportedSizes};
@@ -38,7 +38,6 @@ use records::InFlight;
 use stage::Stage;
 use std::collections::VecDeque;
 use types::{BLOCK, InodeId, LeaseEpoch, Nanos};
-use wire::details::ByteQuota;
 use wire::meta::FileEnd;
 
 /// What the write paths of all files share.
@@ -94,19 +93,23 @@ impl WritePath {
         self.unreported.remove(ino);
     }
 
-    /// Takes note of the quota that came with a lease.
-    pub fn observe_quota(&mut self, quota: ByteQuota, now: Nanos) {
-        self.quotas.observe(quota, now);
+    /// Takes note of the quotas that came with a lease.
+    pub fn observe_quotas(&mut self, figures: Figures, now: Nanos) {
+        figures.iter().for_each(|(id, left)| self.quotas.observe(id, left, now));
     }
-    /// Queues the reports that are due for directories with a quota.
+    /// Discards the figures of accounts to which a file has been transferred.
+    pub fn expire_quotas(&mut self, accounts: FileAccounts) {
+        accounts.iter().for_each(|id| self.quotas.expire(id));
+    }
+    /// Queues the reports that are due for quotas.
     pub fn report_growth(&mut self, growth_of: impl Fn(InodeId) -> Option<Growth>, calls: &mut Calls, now: Nanos) {
-        for (directory, report) in self.quotas.due_reports(now, growth_of) {
-            calls.call(CallPurpose::Quota(directory), report);
+        for (account, report) in self.quotas.due_reports(now, growth_of) {
+            calls.call(CallPurpose::Quota(account), report);
         }
     }
     /// Handles the reply to such a report, and resumes the files that were waiting for it.
-    pub fn on_growth_reported(&mut self, directory: InodeId, quota: Option<ByteQuota>, env: &mut Env) {
-        env.resume_all(self.quotas.on_reply(directory, quota, env.now()));
+    pub fn on_growth_reported(&mut self, account: AccountId, figures: Figures, env: &mut Env) {
+        env.resume_all(self.quotas.on_reply(account, figures, env.now()));
     }
 }
 

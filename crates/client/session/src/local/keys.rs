@@ -158,7 +158,7 @@ pub(crate) fn check_administrator(key: Option<&Key>) -> Result<()> {
 /// Fails if the key may not send the operation, on which a server would close the connection.
 pub(crate) fn check_operation(key: Option<&Key>, op: &MetaOp) -> Result<()> {
     match (key.map(|key| key.facts.role), op) {
-        (Some(Role::Scoped(rights)), MetaOp::SetQuota { .. })
+        (Some(Role::Scoped(rights)), MetaOp::SetQuota { .. } | MetaOp::SetOwnerQuota { .. })
             if rights.contains(Rights::MANAGE.with(Rights::DIRECTORIES)) =>
         {
             Ok(())

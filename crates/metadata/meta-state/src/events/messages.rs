@@ -216,6 +216,11 @@ messages! {
     quota_set(directory, bytes, files): Quota, "the quota of {directory} was set to {bytes} bytes and {files} files";
     quota_low(directory, used, limit, unit): QuotaLow,
         "{directory} holds {used} of the {limit} {unit} that its quota allows; delete files, or raise it with `pstorage set-attr`";
+    owner_quota_set(owner, directory, bytes, files): Quota,
+        "the quota of {owner} in {directory} was set to quota-bytes={bytes} quota-files={files}";
+    owner_quota_low(owner, directory, used, limit, unit): QuotaLow,
+        "{owner} has {used} of the {limit} {unit} that its quota in {directory} allows; delete files, or raise it with \
+         `pstorage attr set`";
     metadata_behind(cs): MdsDiffer,
         "chunk server {cs} has seen newer metadata than this cluster has, so files are unavailable; see `pstorage status`";
     chunks_lost(count): Lost, "{count} chunks have no usable replica, and reading them fails; see `pstorage metadata lost`";

@@ -66,7 +66,8 @@ impl Namespace {
                 return Err(format!("inode {ino} is missing or exceeds the extended attribute limits ({all} bytes)"));
             }
         }
-        if let Some(ino) = self.flags.inodes().chain(self.limits.directories()).find(|ino| !inodes.contains_key(ino)) {
+        let limited = self.limits.directories().chain(self.owners.directories());
+        if let Some(ino) = self.flags.inodes().chain(limited).find(|ino| !inodes.contains_key(ino)) {
             return Err(format!("inode {ino} is missing but has flags or a quota"));
         }
         if !inodes.is_empty() && inodes.get(&ROOT).is_none_or(|r| r.kind != FileKind::Dir) {

@@ -13,6 +13,7 @@ mod history_queries;
 mod links;
 mod ops;
 mod orphan;
+mod owners;
 mod path;
 mod query;
 mod quota;

@@ -142,6 +142,7 @@ impl Namespace {
         }
         self.check_boundaries(kv, op)?;
         self.check_quotas(kv, op)?;
+        self.check_owner_quotas(kv, op)?;
         match op {
             MetaOp::Create { parent, name, new, body, layout, exclusive } => {
                 self.create(kv, *parent, name, new, body.as_deref(), *layout, *exclusive, time)
@@ -203,6 +204,8 @@ impl Namespace {
             | MetaOp::Statfs
             | MetaOp::Space { .. }
             | MetaOp::SetQuota { .. }
+            | MetaOp::SetOwnerQuota { .. }
+            | MetaOp::OwnerQuotas { .. }
             | MetaOp::Attachment { .. }
             | MetaOp::ChangeAttachment { .. }
             | MetaOp::Snapshots(_)
@@ -435,16 +438,24 @@ impl Namespace {
     }
 }
 
+fn inherits_group(new: &NewInode, parent_dir: &Inode) -> bool {
+    parent_dir.mode & SET_GID != 0 && !new.exact
+}
+
+/// Returns the group of a new inode in the directory `parent_dir`.
+pub(super) fn new_group(new: &NewInode, parent_dir: &Inode) -> u32 {
+    if inherits_group(new, parent_dir) { parent_dir.gid } else { new.gid }
+}
+
 /// Builds a new inode in the directory `parent_dir`.
 fn build_inode(spec: InodeSpec<'_>, parent: InodeId, parent_dir: &Inode, time: i64) -> Inode {
     let is_dir = spec.kind == FileKind::Dir;
-    let inherits = parent_dir.mode & SET_GID != 0 && !spec.new.exact;
-    let bit = if inherits && is_dir { SET_GID } else { 0 };
+    let bit = if inherits_group(spec.new, parent_dir) && is_dir { SET_GID } else { 0 };
     Inode {
         kind: spec.kind,
         mode: if spec.kind == FileKind::Symlink { 0o777 } else { spec.new.mode & 0o7777 | bit },
         uid: spec.new.uid,
-        gid: if inherits { parent_dir.gid } else { spec.new.gid },
+        gid: new_group(spec.new, parent_dir),
         nlink: if is_dir { 2 } else { 1 },
         size: spec.body.as_ref().map_or(0, |b| b.len() as u64),
         rdev: spec.rdev,

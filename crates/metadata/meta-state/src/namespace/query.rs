@@ -53,6 +53,8 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         | MetaOp::SetAcl { .. }
         | MetaOp::SetFlags { .. }
         | MetaOp::SetQuota { .. }
+        | MetaOp::SetOwnerQuota { .. }
+        | MetaOp::OwnerQuotas { .. }
         | MetaOp::ReportSizes { .. }
         | MetaOp::Forget { .. }
         | MetaOp::Truncate { .. }

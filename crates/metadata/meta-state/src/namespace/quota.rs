@@ -70,8 +70,12 @@ impl Namespace {
         let before = self.limits.0.get(&directory).copied().unwrap_or_default();
         let limit = Usage { bytes: bytes.unwrap_or(before.bytes), files: files.unwrap_or(before.files) };
         self.limits.set(kv, directory, limit);
-        self.usage.set_limited(directory, limit != Usage::default());
+        self.update_quota_mark(directory);
         Ok(limit)
+    }
+    /// Marks a directory in the usage tree while it has a quota of any kind.
+    pub(super) fn update_quota_mark(&mut self, directory: InodeId) {
+        self.usage.set_limited(directory, self.limits.0.contains_key(&directory) || self.owners.contains(directory));
     }
     /// Returns the quotas of an inode and of the directories above it, nearest first.
     pub fn quotas<K: Kv>(&self, kv: &K, ino: InodeId) -> Vec<Quota> {

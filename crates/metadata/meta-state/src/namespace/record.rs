@@ -4,6 +4,7 @@ use super::flags::Flags;
 use super::foreign_links::ForeignLinks;
 use super::history::History;
 use super::orphan::Orphan;
+use super::owners::OwnerQuotas;
 use super::quota::Limits;
 use super::rules::Rules;
 use super::usage::{UsageLoader, UsageTree};
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, Layout, LeaseEpoch, NAME_MAX, SessionId};
 use wire::details::{DETAILS_LEVEL, InodeFlags, Usage};
 use wire::names::{Attr, FileKind, MetaOutcome};
+use wire::owner_quotas::Owner;
 
 /// The stored record of an inode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -105,7 +107,8 @@ impl Inode {
         let (size, inline) = if self.kind == FileKind::File { (self.size, inline) } else { (0, 0) };
         let parent = if self.flags & DYING == 0 { self.parent } else { InodeId::NONE };
         let (is_directory, is_encoded) = (self.kind == FileKind::Dir, self.layout.encoding().is_some());
-        Footprint { size, inline, parent, is_directory, is_encoded, redundancy: self.redundancy() }
+        let owners = Owner::both(self.uid, self.gid);
+        Footprint { size, inline, parent, owners, is_directory, is_encoded, redundancy: self.redundancy() }
     }
 }
 
@@ -119,6 +122,7 @@ pub(super) struct Footprint {
     /// The directory in which the inode counts, or `NONE` if it is being removed.
     pub parent: InodeId,
     pub is_directory: bool,
+    pub owners: [Owner; 2],
     is_encoded: bool,
     redundancy: Option<[u8; 4]>,
 }
@@ -179,6 +183,7 @@ pub struct Namespace {
     pub(super) rules: Rules,
     pub(crate) usage: UsageTree,
     pub(crate) limits: Limits,
+    pub(crate) owners: OwnerQuotas,
     pub(crate) flags: Flags,
     pub(crate) history: History,
     pub(super) foreign_links: ForeignLinks,
@@ -226,6 +231,7 @@ impl Namespace {
         })?;
         x.usage = usage.finish(kv)?;
         x.limits.directories().for_each(|directory| x.usage.set_limited(directory, true));
+        x.open_owner_quotas(kv)?;
         x.history = History::open(kv)?;
         x.history.marked().for_each(|directory| x.usage.set_marked(directory, true));
         table::read_all::<Dirent, K>(kv, DIRENT, |mut k, Dirent { ino, kind }| {
@@ -297,6 +303,7 @@ impl Namespace {
         self.totals.add(inode);
         self.count_layout(None, inode.redundancy());
         self.usage.insert(ino, inode.footprint());
+        self.charge_owners(ino, inode.footprint());
         table::put(kv, &inode_key(ino), inode);
     }
 
@@ -305,6 +312,7 @@ impl Namespace {
         self.preserve_inode(kv, ino, before.parent, Some(inode));
         self.totals.resize(before, inode.footprint());
         self.count_layout(before.redundancy, inode.redundancy());
+        self.recharge_owners(kv, ino, before, inode.footprint());
         self.usage.change(kv, ino, before, inode.footprint());
         table::put(kv, &inode_key(ino), inode);
     }
@@ -319,6 +327,7 @@ impl Namespace {
         self.forget_sharing(kv, ino);
         self.totals.sub(&inode);
         self.count_layout(inode.redundancy(), None);
+        self.release_owners(kv, ino, inode.footprint());
         self.usage.remove(kv, ino, inode.footprint());
         self.limits.set(kv, ino, Usage::default());
         self.flags.set(kv, ino, InodeFlags::default());

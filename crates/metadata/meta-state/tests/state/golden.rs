@@ -571,6 +571,19 @@ fn level_15_format_is_stable() {
     assert_eq!((w.state.stripe(chunk), w.state.lost_chunks().len(), w.state.reported_file_count()), (None, 0, 1));
 }
 
+/// A state with a default limit, a user's own and a group's own.
+#[test]
+fn the_format_of_owner_quotas_is_stable() {
+    use wire::owner_quotas::{Owner, OwnerKind, Subject, UNLIMITED};
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 16 });
+    let [user, group] = Owner::both(1000, 70_000).map(Subject::Owner);
+    for (subject, bytes) in [(Subject::Default(OwnerKind::User), 1 << 30), (user, UNLIMITED), (group, 5)] {
+        w.op(MetaOp::SetOwnerQuota { ino: meta_state::ROOT, subject, bytes: Some(bytes), files: Some(7) }).unwrap();
+    }
+    assert!(load_golden("snapshot-owner-quotas.bin", &w).is_under_quota(meta_state::ROOT));
+}
+
 /// A state with a snapshot schedule that keeps by age and has deleted a snapshot.
 #[test]
 fn the_format_of_retention_is_stable() {

@@ -11,6 +11,7 @@ mod golden;
 mod large_files;
 mod locks;
 mod modules;
+mod owner_quotas;
 mod posix;
 mod random;
 mod router;

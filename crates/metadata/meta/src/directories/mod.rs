@@ -177,8 +177,8 @@ impl Directories {
     fn is_uncontended(&self, cx: &Context, directory: InodeId) -> bool {
         // These wait for all leases in a tree.
         let is_for_tree = |op: &MetaOp| match op {
-            MetaOp::Rename { to_parent, .. } => !cx.state.quotas(*to_parent).is_empty(),
-            op => matches!(op, MetaOp::SetQuota { .. }),
+            MetaOp::Rename { to_parent, .. } => cx.state.is_under_quota(*to_parent),
+            op => matches!(op, MetaOp::SetQuota { .. } | MetaOp::SetOwnerQuota { .. }),
         };
         self.contended.get(&directory).is_none_or(|until| cx.now >= *until)
             && !self.excluded.iter().any(|top| cx.state.is_within(*top, directory))

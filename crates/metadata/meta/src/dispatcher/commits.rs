@@ -228,7 +228,7 @@ impl MetaServer {
         if let (MetaOp::ReleaseCs { cs, force }, Outcome::Op { result: Ok(_), .. }) = (&done.op, &outcome) {
             self.salvage().on_removal(*cs, *force);
         }
-        self.quota_warnings.on_applied(&self.cx, &mut self.log, &done.op);
+        self.quota_warnings.on_applied(&self.cx, &mut self.log, &done.op, &outcome);
         if let Outcome::Op { result: Ok(_), .. } = &outcome {
             crate::reporting::log_failing_disk(&self.cx, &mut self.log, &done.op);
             crate::web_tokens::log_changes(&self.cx, &mut self.log, &done.op);
@@ -252,6 +252,7 @@ impl MetaServer {
         if let Some(result) = self.namespace().on_applied(done, outcome, fx) {
             let MetaServer { cx, log, leader, volume_events, .. } = self;
             volumes::attachments::log_writer(cx, log, &leader.sessions, volume_events, done, &result);
+            let result = result.map(|outcome| crate::owner_quotas::extend_reply(cx, done.client, &done.op, outcome));
             self.reply_to_op(done.client, done.id, &done.op, done.want, result, fx);
         }
         deferred.into_iter().for_each(|request| self.route_op(request, fx));

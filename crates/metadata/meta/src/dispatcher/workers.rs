@@ -192,7 +192,11 @@ impl Worker for Reaper {
         server.leader.namespace.reap(&server.cx, &mut server.log);
     }
     fn jobs(&self, server: &MetaServer) -> Vec<JobStatus> {
-        vec![JobStatus::new("remove-files").with_work(server.cx.state.is_reap_due())]
+        let state = &server.cx.state;
+        vec![
+            JobStatus::new("remove-files").with_work(state.is_reap_due()),
+            JobStatus::new("count-quotas").with_pending(state.pending_owner_counts() as u64),
+        ]
     }
 }
 

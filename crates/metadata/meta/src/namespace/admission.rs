@@ -9,6 +9,7 @@ use crate::hold::Hold;
 use crate::leases::Leases;
 use crate::log::RaftLog;
 use crate::members::Members;
+use crate::owner_quotas;
 use crate::requests::OpRequest;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
@@ -93,6 +94,7 @@ impl Admission<'_> {
             .check_removal(cx, self.log, op)
             .or_else(|| self.servers.check_release(cx, op))
             .or_else(|| check_encoding(cx, self.servers, op))
+            .or_else(|| owner_quotas::check_level(&cx.state, op))
             .or_else(|| check_new_member(cx, NodeId::Client(request.client), op))
             .or_else(|| capacity::check(cx, op))
             .or_else(|| volumes::check_removal(&cx.state, op))

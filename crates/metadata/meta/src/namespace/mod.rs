@@ -102,9 +102,10 @@ impl Namespace {
         std::mem::take(&mut self.deferred)
     }
 
-    /// Proposes the next step of removing unreachable inodes and chunks.
+    /// Proposes the next step of removing unreachable inodes and chunks, and of counting inodes for quotas.
     pub fn reap(&mut self, cx: &Context, log: &mut RaftLog) {
-        if !self.reaping && cx.state.is_reap_due() && cx.rules.dead_leave {
+        let is_due = || cx.state.is_reap_due() || cx.state.pending_owner_counts() > 0;
+        if !self.reaping && is_due() && cx.rules.dead_leave {
             self.reaping = log.propose(cx, &Command::Reap { steps: REAP_STEPS }, OnApply::Reaped);
         }
     }

@@ -211,6 +211,7 @@ impl<'a> Permissions<'a> {
             | MetaOp::Settings
             | MetaOp::Lockers { .. }
             | MetaOp::ReportSizes { .. }
+            | MetaOp::OwnerQuotas { .. }
             | MetaOp::Space { .. } => true,
             MetaOp::NewCs { .. }
             | MetaOp::NewMds { .. }
@@ -222,6 +223,7 @@ impl<'a> Permissions<'a> {
             | MetaOp::Revoke { .. }
             | MetaOp::Configure { .. }
             | MetaOp::EndSession { .. }
+            | MetaOp::SetOwnerQuota { .. }
             | MetaOp::SetQuota { .. } => false,
         }
     }

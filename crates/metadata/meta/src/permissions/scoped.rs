@@ -342,6 +342,8 @@ impl<'a> ScopedClient<'a> {
             | MetaOp::SetAcl { .. }
             | MetaOp::SetFlags { .. }
             | MetaOp::SetQuota { .. }
+            | MetaOp::SetOwnerQuota { .. }
+            | MetaOp::OwnerQuotas { .. }
             | MetaOp::NewCs { .. }
             | MetaOp::NewMds { .. }
             | MetaOp::RmMds { .. }

@@ -49,7 +49,7 @@ impl ScopedClient<'_> {
                 let may_hold = |directory: &InodeId| {
                     self.has(Rights::WRITE)
                         && self.is_in_directories(*directory)
-                        && state.quotas(*directory).is_empty()
+                        && !state.is_under_quota(*directory)
                         && !leads_to_quota(*directory)
                 };
                 batch.acquire = wanted.filter(may_hold).collect();
@@ -118,7 +118,8 @@ impl ScopedClient<'_> {
             MetaOp::ReportSizes { ino, ends } => {
                 (may_write(ino) || self.is_removed(*ino)) && ends.iter().all(|end| self.may_report(end))
             }
-            MetaOp::SetQuota { ino, .. } => manages && self.is_in_directories(*ino),
+            MetaOp::SetQuota { ino, .. } | MetaOp::SetOwnerQuota { ino, .. } => manages && self.is_in_directories(*ino),
+            MetaOp::OwnerQuotas { ino, .. } => self.is_in_directories(*ino),
             _ => false,
         }
     }

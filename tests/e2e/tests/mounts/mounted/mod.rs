@@ -17,6 +17,7 @@ const SCRIPTS: [(&str, &str); 11] = [
     ("export", include_str!("export.sh")),
     ("flags", include_str!("flags.sh")),
     ("options", include_str!("options.sh")),
+    ("owner_quotas", include_str!("owner_quotas.sh")),
     ("quotas", include_str!("quotas.sh")),
     ("snapshots", include_str!("snapshots.sh")),
     ("times", include_str!("times.sh")),

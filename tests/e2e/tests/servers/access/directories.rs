@@ -142,6 +142,14 @@ fn each_operation_needs_its_right_and_a_matching_directory() {
     }
     let quota = |ino| MetaOp::SetQuota { ino, bytes: Some(1 << 20), files: None };
     assert_eq!([nested, other, claims].map(|ino| manager.call(quota(ino))), [Ok(MetaOutcome::Done), REFUSED, REFUSED]);
+    let subject = wire::owner_quotas::Subject::Default(wire::owner_quotas::OwnerKind::User);
+    let per_user = |ino| MetaOp::SetOwnerQuota { ino, subject, bytes: Some(1 << 20), files: None };
+    assert_eq!(
+        [nested, other, claims].map(|ino| manager.call(per_user(ino))),
+        [Ok(MetaOutcome::Done), REFUSED, REFUSED]
+    );
+    let owners = |ino| MetaOp::OwnerQuotas { ino, query: wire::owner_quotas::Query::List { after: None } };
+    assert_eq!([nested, other].map(|ino| writer.call(owners(ino)).map(drop)), [Ok(()), REFUSED.map(drop)]);
     assert_eq!(writer.call(rename(own, "nested", own, "moved")), REFUSED, "it has a quota");
 
     cluster.run("volume create own-volume --size 1M");

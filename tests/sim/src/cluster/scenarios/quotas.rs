@@ -7,6 +7,7 @@ use crate::cluster::{ClusterConfig, MetaActor};
 use crate::world::S;
 use wire::details::InodeFlags;
 use wire::names::{MetaError, MetaOp};
+use wire::owner_quotas::OwnerKind;
 
 /// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
@@ -14,13 +15,21 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         (
             "quota-one-writer",
             "a client fills a quota with buffered writes to several files, across a leader change",
-            quota_one_writer as Script,
+            (|mutant| quota_one_writer(mutant, &[AdminOp::SetQuota(20 * PIECE)])) as Script,
         ),
         (
             "quota-set-under-a-lease",
             "a quota is set while a client holds a write lease, and a second client writes too",
-            quota_set_under_a_lease as Script,
+            |mutant| quota_set_under_a_lease(mutant, AdminOp::SetQuota(11 * PIECE)),
         ),
+        ("quota-of-owners", "a client fills a group's quota within those of the user and the directory", |mutant| {
+            let [user, group] = [(OwnerKind::User, 21), (OwnerKind::Group, 20)]
+                .map(|(kind, pieces)| AdminOp::SetOwnerQuota(kind, pieces * PIECE));
+            quota_one_writer(mutant, &[AdminOp::SetQuota(22 * PIECE), user, group])
+        }),
+        ("quota-of-a-user-set-under-a-lease", "a user's quota is set while a client holds a write lease", |mutant| {
+            quota_set_under_a_lease(mutant, AdminOp::SetOwnerQuota(OwnerKind::User, 11 * PIECE))
+        }),
         (
             "flags-under-a-lease",
             "flags are set on a file that another client is writing",
@@ -67,11 +76,12 @@ fn with_state<T>(c: &mut Fixture, read: impl FnOnce(&meta_state::State) -> T) ->
     Ok(read(c.driver.world.node::<MetaActor>(leader).ok_or("the leader is not running")?.0.state()))
 }
 
-fn quota_one_writer(mutant: Option<&str>) -> Result<(), String> {
+/// The lowest of the limits must be 20 pieces.
+fn quota_one_writer(mutant: Option<&str>, limits: &[AdminOp]) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let writer = c.clients[0];
     let turns = |count| (0..count).map(move |n| (writer, FILE + n % 3));
-    administer(&mut c, AdminOp::SetQuota(20 * PIECE))?;
+    limits.iter().try_for_each(|limit| administer(&mut c, *limit))?;
     let before = appends(&mut c, turns(10))?;
     let leader = c.leader()?;
     c.kill(&[leader]);
@@ -90,11 +100,12 @@ fn quota_one_writer(mutant: Option<&str>) -> Result<(), String> {
     c.driver.finish()
 }
 
-fn quota_set_under_a_lease(mutant: Option<&str>) -> Result<(), String> {
+/// The limit must be 11 pieces.
+fn quota_set_under_a_lease(mutant: Option<&str>, limit: AdminOp) -> Result<(), String> {
     let mut c = setup(mutant)?;
     let [early, late] = [(c.clients[0], FILE), (c.clients[1], FILE + 1)];
     appends(&mut c, [early].into_iter())?;
-    administer(&mut c, AdminOp::SetQuota(11 * PIECE))?;
+    administer(&mut c, limit)?;
     c.driver.run_for(5 * S);
     let written = appends(&mut c, [early, late].into_iter().cycle().take(60))?;
     ensure((10..=20).contains(&written), format!("two clients wrote {written} pieces where 10 were left"))?;
