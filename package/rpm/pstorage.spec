@@ -10,6 +10,7 @@ Requires(postun): findutils
 Recommends: e2fsprogs fuse3 smartmontools
 Suggests: cryptsetup
 Suggests: bash-completion qemu-img
+Suggests: nfs-ganesha nfs-ganesha-vfs samba samba-common-tools
 
 # The staged files are final.
 %global debug_package %{nil}

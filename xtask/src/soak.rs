@@ -99,6 +99,7 @@ const TESTS: &[(&str, Run)] = &[
     ("posix", EndToEnd("posix")),
     ("posix-classic-queue", EndToEnd("posix --only pjdfstest,fsx,fio --options queue=device")),
     ("posix-writeback", EndToEnd("posix --options metadata=writeback")),
+    ("share-failover", EndToEnd("share-failover")),
     ("shared-access", EndToEnd("shared-access")),
     ("shared-access-writeback", EndToEnd("shared-access --options metadata=writeback")),
     ("shared-access-uncached", EndToEnd("shared-access --options cache=none --only cells,records")),

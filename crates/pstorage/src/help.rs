@@ -17,6 +17,7 @@ const COMMON: [(&str, &[(&str, &str)]); 2] = [
             ("volume", "Create, import, snapshot, clone and map volumes"),
             ("backup", "Back up volumes to S3 or a directory, and restore them"),
             ("mount", "Mount the cluster as a file system"),
+            ("share", "Serve directories over NFS and SMB"),
             ("fs", "Work with files without a mount"),
             ("attr", "Get and set replicas, erasure coding and quotas"),
             ("ha", "Keep services and guests running when hosts fail"),
@@ -53,7 +54,7 @@ const COMMON_NOTES: &str = "Examples:
 
 /// Each heading of the full page with its commands. The older names follow them.
 const GROUPS: [(&str, &str); 9] = [
-    ("Everyday commands", "status volume backup mirror mount fs attr ha event top help"),
+    ("Everyday commands", "status volume backup mirror mount share fs attr ha event top help"),
     ("Setting up", "dev init join token host site disk service discover dissolve"),
     ("Operating", "maintenance config jobs scrub encode upgrade shutdown startup metadata trash"),
     ("Monitoring and testing", "web notify stat report bench hwflush-check"),

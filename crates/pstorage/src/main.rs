@@ -21,7 +21,7 @@ mod volumes;
 
 use admin::{config, jobs, maintenance, metadata, power, release, revoke, scrub, trash, upgrade};
 use clap::{CommandFactory, Parser, Subcommand};
-use files::{attributes, encode, fs, locks, mount};
+use files::{attributes, encode, fs, locks, mount, share};
 use invocation::Invocation;
 use lifecycle::logging;
 use monitoring::{bench, events, notify, report, stat, status, web};
@@ -139,6 +139,7 @@ enum Command {
     Scrub(scrub::Scrub),
     /// Mount the cluster as a file system.
     Mount(mount::MountArgs),
+    Share(share::ShareArgs),
     Volume(volume::Volume),
     Backup(backup::BackupArgs),
     Mirror(mirror::MirrorArgs),
@@ -264,6 +265,7 @@ fn main() -> ExitCode {
         Command::Locks(Older(a)) => locks::locks(&at, &a),
         Command::Scrub(a) => return invocation.finish(scrub::scrub(&at, &a)),
         Command::Mount(a) => mount::mount(at, a, invocation.is_mount_helper()),
+        Command::Share(a) => share::share(&at, &a),
         Command::Volume(a) => volume::volume(&at, &a),
         Command::Backup(a) => backup::backup(&at, &a),
         Command::Mirror(a) => mirror::mirror(&at, &a),

@@ -58,6 +58,7 @@ const SEE_ALSO: &[(&str, &str)] = &[
     ("pstorage-group", "pstorage-agent(1), pstorage-node(1)"),
     ("pstorage-lock", "pstorage-agent(1), pstorage-fs-locks(1), flock(1)"),
     ("pstorage-ha", "pstorage-ha-manager(1), pstorage-agent(1), pstorage-node(1)"),
+    ("pstorage-share", "pstorage-ha(1), pstorage-mount(1), nfs(5), smbclient(1)"),
     ("crm_verify", "pstorage-ha-verify(1), pstorage-ha-simulate(1)"),
     ("mdsd", "pstorage-mds(1), pstorage-service(1), pstorage-config-files(7)"),
     ("csd", "pstorage-cs(1), pstorage-service(1), pstorage-config-files(7)"),

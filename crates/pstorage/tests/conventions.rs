@@ -224,6 +224,7 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             ["iscsi", "create"] => &["-n", "a"],
             ["iscsi", "serve"] => &["-t", "a", "--portal", &host.address],
             ["iscsi", "account-add"] => &["-t", "a", "-u", "a"],
+            ["share", "add"] => &["smb", "/a", "--address", "192.0.2.1"],
             ["mount"] => &["."],
             ["web", "token", "create" | "revoke"] => &["a"],
             ["lock", "run"] => &["a", "--", "true"],

@@ -81,6 +81,9 @@ enum Command {
     /// A service with an address and a volume moves between three hosts, fenced by the storage alone.
     #[command(name = "ha-failover")]
     HaFailover(Flags),
+    /// A guest's NFS client and smbclient write to shares whose host fails. The guest holds a lock that other hosts ask for.
+    #[command(name = "share-failover")]
+    ShareFailover(Flags),
     /// Four groups with PostgreSQL on five hosts survive the loss of any two, with and without a switched power strip.
     #[command(name = "ha-pvfs2")]
     HaPvfs2(Flags),
@@ -299,6 +302,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::NodeFencing(flags) => run_test(name, flags, nodes::fencing::run),
         Command::NodeOutages(flags) => run_test(name, flags, nodes::outages::run),
         Command::HaFailover(flags) => run_test(name, flags, nodes::ha::failover::run),
+        Command::ShareFailover(flags) => run_test(name, flags, nodes::ha::shares::run),
         Command::HaPvfs2(flags) => run_test(name, flags, nodes::ha::pvfs2::run),
         Command::HaVm(flags) => run_test(name, flags, nodes::ha::vm::run),
         Command::HaComparison(flags) => run_test(name, flags, nodes::ha::comparison::run),

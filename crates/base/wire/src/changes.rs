@@ -100,7 +100,7 @@ impl MetaOp {
             MetaOp::SetTier { .. } | MetaOp::SetEncoding { .. } | MetaOp::MaintainCs { .. } => vec![],
             MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
             MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
-            MetaOp::TestLock { .. } | MetaOp::Waiting { .. } => vec![],
+            MetaOp::TestLock { .. } | MetaOp::Waiting { .. } | MetaOp::Share(_) => vec![],
             MetaOp::Attachment { .. } | MetaOp::ChangeAttachment { .. } => vec![],
             MetaOp::Snapshots(_) | MetaOp::ChangeSnapshots(_) => vec![],
             MetaOp::Lockers { .. } | MetaOp::EndSession { .. } => vec![],

@@ -245,6 +245,10 @@ kinds! {
     Mirror = "mirror", Clnt, Info;
     /// A mirror is failing, and its copy is overdue or needs an operator's decision.
     MirrorFailed = "mirror-failed", Clnt, Warn;
+    /// A share was changed, or the grace period of an NFS share has started or ended.
+    Share = "share", Clnt, Info;
+    /// An NFS share has not returned in time, so its clients may lose their locks.
+    ShareFailed = "share-failed", Clnt, Warn;
     /// A user or a token has changed something through the dashboard or its APIs, or has tried to.
     WebRequest = "web-request", Auth, Info;
     /// A user of the dashboard was added, changed or removed.

@@ -319,6 +319,8 @@ impl Msg {
             Msg::FromMds(FromMds::MetaOk { outcome: Ok(outcome), .. }) if outcome.has_stripes() => {
                 Features::ERASURE_CODING
             }
+            Msg::ToMds(ToMds::Meta { op: MetaOp::Share(_), .. } | ToMds::Remove { op: MetaOp::Share(_), .. })
+            | Msg::FromMds(FromMds::MetaOk { outcome: Ok(MetaOutcome::Share(_)), .. }) => Features::SHARES,
             Msg::Ha(m) => m.required_features(),
             Msg::Directory(m) => m.required_features(),
             Msg::Volume(m) => m.required_features(),

@@ -466,11 +466,16 @@ pub enum MetaOp {
     SetOwnerQuota { ino: InodeId, subject: owner_quotas::Subject, bytes: Option<u64>, files: Option<u64> },
     /// Reads quotas per user and group. Returns `OwnerQuotas`.
     OwnerQuotas { ino: InodeId, query: owner_quotas::Query },
+    /// Reads or changes the state of a share.
+    Share(Box<crate::file_shares::ShareOp>),
 }
 
 impl MetaOp {
     /// Whether the operation modifies the state and therefore goes through the Raft log.
     pub fn is_write(&self) -> bool {
+        if let MetaOp::Share(op) = self {
+            return op.is_write();
+        }
         !matches!(
             self,
             MetaOp::Lookup { .. }
@@ -640,6 +645,8 @@ pub enum MetaOutcome {
     SnapshotsChanged(Box<Result<file_snapshots::Changed, file_snapshots::Refusal>>),
     /// The reply to a query about quotas per user and group.
     OwnerQuotas(Box<owner_quotas::Reply>),
+    /// The state of an NFS share.
+    Share(crate::file_shares::ShareStatus),
 }
 
 impl MetaOutcome {

@@ -119,6 +119,7 @@ impl MetaOp {
             | Self::Revoke { .. }
             | Self::Configure { .. }
             | Self::MaintainCs { .. }
+            | Self::Share(_)
             | Self::EndSession { .. }
             | Self::SetOwnerQuota { .. }
             | Self::SetQuota { .. } => true,

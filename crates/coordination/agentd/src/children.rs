@@ -66,6 +66,10 @@ impl Descendants {
         self.status
     }
 
+    pub fn child(&self) -> Pid {
+        self.child
+    }
+
     pub fn is_empty(&self) -> bool {
         running_descendants(&self.unrelated).is_empty()
     }

@@ -122,6 +122,9 @@ impl FileSystem {
                 self.reply_attr(unique, &attr, false, sh)
             }
             (Continuation::Statx, MetaOutcome::Attr { attr, .. }) => self.reply_attr(unique, &attr, true, sh),
+            (Continuation::InShare(ino), MetaOutcome::Done) => {
+                self.submit_meta(sh, unique, MetaOp::Getattr { ino }, Continuation::Dot { is_parent: false });
+            }
             (Continuation::Dot { is_parent }, MetaOutcome::Attr { attr, .. }) => {
                 // A directory that has been moved out of the mounted one does not lead to the mount's root.
                 let is_outside = is_parent && attr.ino == ROOT && self.settings.root() != ROOT;

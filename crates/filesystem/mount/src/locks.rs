@@ -11,12 +11,15 @@ use client::{ClientOp, LockAction, LockCall};
 use fuse::Errno;
 use fuse::reply::Reply;
 use fuse::request::{Lock, LockKind};
-use std::collections::{BTreeMap, BTreeSet};
-use types::InodeId;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use types::{InodeId, Nanos};
 use wire::locks::{LockFamily, LockResult, TO_END};
 
 /// The offset the kernel uses for a lock that extends to the end of the file.
 const LAST: u64 = i64::MAX as u64;
+/// An NFS server unlocks a file before it closes it, unless it has crashed. The locks then stay this long, so that the share's
+/// grace period starts first.
+const LINGER_TIME: Nanos = Nanos::from_secs(10);
 
 /// A file, a lock family, and the kernel's id of a process or an open file description.
 type Owner = (InodeId, LockFamily, u64);
@@ -56,6 +59,8 @@ pub(crate) struct Locks {
     by_handle: BTreeMap<u64, BTreeSet<Owner>>,
     /// Files whose locks were lost with the session. Their applications still assume that they hold the locks.
     lost: BTreeSet<InodeId>,
+    /// The owners whose locks have outlasted their files, each with the time of its release, oldest first.
+    lingering: VecDeque<(Nanos, Owner)>,
 }
 
 impl Locks {
@@ -75,14 +80,14 @@ impl Locks {
         }
         true
     }
-    /// Removes a released handle and returns the owners whose locks end with it. The kernel reuses the id of an open
-    /// file without waiting for RELEASE, so the same id may already hold locks through a newer handle.
-    fn released(&mut self, fh: u64) -> Vec<Owner> {
+    /// Removes a released handle and returns the owners whose locks end with it, each with whether it has any. The kernel
+    /// reuses the id of an open file without waiting for RELEASE, so the same id may already hold locks through a
+    /// newer handle.
+    fn released(&mut self, fh: u64) -> Vec<(Owner, bool)> {
         let mut ended = Vec::new();
         for owner in self.by_handle.remove(&fh).unwrap_or_default() {
             if self.owners.get_mut(&owner).is_some_and(|o| o.handles.remove(&fh) && o.handles.is_empty()) {
-                self.owners.remove(&owner);
-                ended.push(owner);
+                ended.extend(self.owners.remove(&owner).map(|state| (owner, !state.ranges.is_empty())));
             }
         }
         ended
@@ -95,6 +100,10 @@ impl Locks {
     /// Clears the lost state once no application has the file open.
     pub fn closed(&mut self, ino: InodeId) {
         self.lost.remove(&ino);
+    }
+    /// Returns when the next lingering lock is released.
+    pub fn deadline(&self) -> Nanos {
+        self.lingering.front().map_or(Nanos::NEVER, |(at, _)| *at)
     }
     /// Marks all locks as lost.
     pub fn session_lost(&mut self) {
@@ -206,8 +215,22 @@ impl FileSystem {
     }
     /// Releases all locks that were set through a released handle.
     pub(crate) fn unlock_all(&mut self, fh: u64, sh: &mut impl Shell) {
-        for (ino, family, key) in self.locks.released(fh) {
-            self.background(sh, ClientOp::Lock(clear(ino, family, key)));
+        for (owner @ (ino, family, key), has_locks) in self.locks.released(fh) {
+            if has_locks && self.settings.is_nfs_share {
+                self.locks.lingering.push_back((self.now + LINGER_TIME, owner));
+            } else {
+                self.background(sh, ClientOp::Lock(clear(ino, family, key)));
+            }
+        }
+    }
+    pub(crate) fn release_lingering_locks(&mut self, sh: &mut impl Shell) {
+        while self.locks.deadline() <= self.now
+            && let Some((_, owner @ (ino, family, key))) = self.locks.lingering.pop_front()
+        {
+            // A new open file with the same id has inherited the locks, and releases them with its own.
+            if !self.locks.owners.contains_key(&owner) {
+                self.background(sh, ClientOp::Lock(clear(ino, family, key)));
+            }
         }
     }
 }

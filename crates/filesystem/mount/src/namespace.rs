@@ -11,6 +11,7 @@ use std::time::Duration;
 use types::InodeId;
 use wire::LeaseKind;
 use wire::directory_snapshots::SNAPSHOTS_NAME;
+use wire::file_shares::ShareOp;
 use wire::names::{FileKind, MetaOp, NewInode, Remover, RenameMode};
 
 /// Maximum length of a name, in bytes.
@@ -168,6 +169,11 @@ impl FileSystem {
     }
 
     fn look_up(&mut self, unique: u64, parent: InodeId, name: &[u8], sh: &mut impl Shell) {
+        // Inode numbers are easy to guess, and an NFS server opens any handle that a client sends.
+        if name == b"." && self.settings.is_nfs_share {
+            let op = ShareOp::Contains { directory: self.settings.root(), ino: parent };
+            return self.submit_meta(sh, unique, op.into(), Continuation::InShare(parent));
+        }
         // The kernel looks these up to open a file handle of the NFS server.
         if name == b"." || name == b".." {
             let is_parent = name == b".." && parent != self.settings.root();

@@ -96,6 +96,8 @@ pub(crate) enum Continuation {
     StatFs(InodeId),
     /// Reply to a lookup of "." or "..".
     Dot { is_parent: bool },
+    /// Look up "." once the inode is known to be in the share.
+    InShare(InodeId),
     /// Store the parent of an open directory, and continue the listing if it is waiting.
     Parent { handle: u64, listing: Option<Listing> },
     /// Cache a prefetched page of directory entries.
@@ -157,6 +159,7 @@ impl Continuation {
             | Continuation::Flags(_)
             | Continuation::StatFs(_)
             | Continuation::Dot { .. }
+            | Continuation::InShare(_)
             | Continuation::Parent { .. }
             | Continuation::Names { .. }
             | Continuation::Seek { .. }

@@ -58,6 +58,8 @@ pub struct Settings {
     pub is_writeback: bool,
     /// `.snapshots` lists each snapshot under its time, as Samba expects (`snapshot-names=gmt`).
     pub lists_snapshots_by_time: bool,
+    /// An NFS server exports the mount as a share. File handles cannot leave it, and locks outlast a crash of that server.
+    pub is_nfs_share: bool,
 }
 
 impl Settings {
@@ -363,6 +365,7 @@ impl FileSystem {
         self.abandon_stuck(sh);
         self.resume_deferred(sh);
         self.advance_invalidations(sh);
+        self.release_lingering_locks(sh);
         while let Some(&(at, ino)) = self.idle.first()
             && at <= self.now
         {
@@ -377,7 +380,7 @@ impl FileSystem {
     /// Returns when [`Self::tick`] must next be called.
     pub fn deadline(&self) -> Nanos {
         let idle = self.idle.first().map_or(Nanos::NEVER, |i| i.0);
-        idle.min(self.pending.deadline(self.settings.soft)).min(self.dentries.deadline())
+        idle.min(self.pending.deadline(self.settings.soft)).min(self.dentries.deadline()).min(self.locks.deadline())
     }
 }
 

@@ -18,6 +18,7 @@ use session::metrics::ClientRole;
 use std::path::PathBuf;
 use std::time::Duration;
 use types::Incarnation;
+use wire::file_shares::ShareOp;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
 use wire::settings::MOUNT_METADATA;
 
@@ -29,6 +30,8 @@ pub struct Config {
     pub at: ClusterSpec,
     /// The directory to mount, if it is not the root.
     pub subdirectory: Option<String>,
+    /// The NFS share whose server uses this mount.
+    pub nfs_share: Option<String>,
     pub point: PathBuf,
     pub options: Options,
     pub read_ahead_kib: u32,
@@ -120,6 +123,11 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
             config.options.fsname
         );
     }
+    if let Some(name) = config.nfs_share.clone() {
+        link.learn_failed_servers();
+        let serve = ShareOp::Serve { name, directory: config.settings.root() };
+        link.meta(serve.into())?.context("failed to register the mount of the share")?;
+    }
     if let Some(set) = config.root {
         let set = MetaOp::Setattr { ino: config.settings.root(), set };
         link.meta(set)?
@@ -164,7 +172,8 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
         on_turn: &mut on_iteration,
     };
     let result = serve(event_loop, plan, || ready(me));
-    if let Err(ServeError::Loop(net::LoopError::Node(failure))) = &result {
+    // After a fence, the share has moved to another node.
+    if let (Err(ServeError::Loop(net::LoopError::Node(failure))), None) = (&result, &config.nfs_share) {
         remount.follow(failure, &stop)?;
     }
     Ok(result?)

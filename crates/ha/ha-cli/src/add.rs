@@ -12,9 +12,6 @@ use ha_policy::model::{
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-/// The meta attributes with which a service moves after three failures within a minute.
-pub const FAILURE_POLICY: [(&str, &str); 2] = [("migration-threshold", "3"), ("failure-timeout", "60s")];
-
 /// Keep a command, a virtual address or a file system running on one node.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
@@ -103,7 +100,7 @@ pub fn parse_name(text: &str) -> Result<String, &'static str> {
     is_valid.then(|| text.into()).ok_or("expected up to 63 letters, digits, `-`, `_` and `.`, starting with a letter")
 }
 
-fn parse_address(text: &str) -> Result<(IpAddr, u8), &'static str> {
+pub fn parse_address(text: &str) -> Result<(IpAddr, u8), &'static str> {
     let parsed = text.split_once('/').and_then(|(ip, len)| Some((ip.parse::<IpAddr>().ok()?, len.parse().ok()?)));
     let is_valid = |(ip, len): &(IpAddr, u8)| {
         let is_reserved = |ip: &Ipv4Addr| *len < 31 && [0, u32::MAX << len].contains(&(ip.to_bits() << len));
@@ -185,7 +182,7 @@ impl Add {
             values.all(|attribute| !attribute.value.contains(char::is_control)),
             "an argument contains a line break or another control character; put the command into a script"
         );
-        let meta = vec![AttributeSet::of(FAILURE_POLICY)];
+        let meta = vec![AttributeSet::of(edits::FAILURE_POLICY)];
         Ok(Group { id: self.name.clone(), meta, members, ..Group::default() })
     }
 }

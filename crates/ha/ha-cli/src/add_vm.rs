@@ -1,6 +1,6 @@
 //! `pstorage ha add-vm`: makes a resource from the definition of a libvirt guest.
 
-use crate::add::{FAILURE_POLICY, parse_name};
+use crate::add::parse_name;
 use crate::domain::{BYTES_MAX, Domain};
 use crate::manage::Waiting;
 use crate::{Console, edits, files};
@@ -114,7 +114,7 @@ impl AddVm {
         primitive.parameters.push(AttributeSet::of(parameters.map(|(name, value)| (name, value.as_str()))));
         let migrates = ("allow-migrate", if self.no_live_migration { "false" } else { "true" });
         let fence = self.fence_with.as_deref().map(|method| ("fence-with", method));
-        primitive.meta.push(AttributeSet::of(FAILURE_POLICY.into_iter().chain([migrates]).chain(fence)));
+        primitive.meta.push(AttributeSet::of(edits::FAILURE_POLICY.into_iter().chain([migrates]).chain(fence)));
         let shutdown = self.shutdown_timeout;
         let operations = [
             (Task::Start, 0, 120),

@@ -18,6 +18,7 @@ mod validation;
 mod verify;
 mod what_if;
 
+pub use add::parse_address;
 pub use crm::CrmTool;
 pub use explain::placement_json;
 pub use ha_control::present;

@@ -13,6 +13,9 @@ use ha_policy::scenario::Simulation;
 use session::error::{ErrorKind, OrError};
 use session::{bail_as, ensure_as};
 
+/// The meta attributes with which a service moves after three failures within a minute.
+pub const FAILURE_POLICY: [(&str, &str); 2] = [("migration-threshold", "3"), ("failure-timeout", "60s")];
+
 /// The top-level resource that has or contains this ID.
 pub fn find<'a>(configuration: &'a Configuration, id: &str) -> Result<&'a Resource> {
     let resource = configuration.resources.iter().find(|resource| resource.ids().any(|other| other == id));

@@ -15,6 +15,7 @@ mod owners;
 mod process;
 mod rtnetlink;
 mod script;
+mod share;
 mod stalls;
 mod systemd;
 pub mod validation;
@@ -154,6 +155,9 @@ impl Agents {
             }
             (Task::Start | Task::Stop | Task::Monitor, Builtin::Process | Builtin::IscsiPortal) => {
                 health::verify(&self.site, call, |call| self.processes.call(&self.site, builtin, call))
+            }
+            (Task::Start | Task::Stop | Task::Monitor, Builtin::Share) => {
+                share::call(&self.site, &self.processes, call)
             }
             _ => Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
         };

@@ -79,7 +79,9 @@ impl Parent {
 /// command's exit code.
 ///
 /// Standard output gets one line, which is empty if the command has been started and otherwise says why not.
-pub fn run(worker: i32, grace: Duration, directory: &Path, command: &[OsString]) -> Result<u8> {
+///
+/// With `only_command`, no other process gets SIGTERM, so that the command can stop them in order.
+pub fn run(worker: i32, grace: Duration, only_command: bool, directory: &Path, command: &[OsString]) -> Result<u8> {
     let signals = Caught::install(signals::TERMINATING).context("failed to install signal handlers")?;
     let worker = Pid::from_raw(worker.max(0)).context("invalid process id")?;
     let worker_exit = pidfd_open(worker, PidfdFlags::empty())?;
@@ -104,7 +106,7 @@ pub fn run(worker: i32, grace: Duration, directory: &Path, command: &[OsString])
         }
     }
     if processes.status().is_none() {
-        for pid in running_descendants(&[]) {
+        for pid in if only_command { vec![processes.child()] } else { running_descendants(&[]) } {
             // A stopped process would not act on it.
             let _ = kill_process(pid, Signal::TERM).and_then(|()| kill_process(pid, Signal::CONT));
         }

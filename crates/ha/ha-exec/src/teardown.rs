@@ -118,7 +118,7 @@ pub fn run(site: &Site, expires: Nanos, mut tick: impl FnMut()) -> Result<Stoppe
 /// Whether killing the descendants of this process ends all activity of the resource.
 fn ends_with_descendants(resource: &Resource) -> bool {
     match Builtin::of(&resource.agent) {
-        Some(Builtin::Address | Builtin::Process | Builtin::IscsiPortal) => true,
+        Some(Builtin::Address | Builtin::Process | Builtin::IscsiPortal | Builtin::Share) => true,
         Some(Builtin::Filesystem) => resource.parameter("volume").is_some(),
         Some(Builtin::VirtualMachine) | None => false,
     }

@@ -20,11 +20,18 @@ pub enum Builtin {
     Process,
     IscsiPortal,
     VirtualMachine,
+    Share,
 }
 
 impl Builtin {
-    pub const ALL: [Builtin; 5] =
-        [Builtin::Address, Builtin::Filesystem, Builtin::Process, Builtin::IscsiPortal, Builtin::VirtualMachine];
+    pub const ALL: [Builtin; 6] = [
+        Builtin::Address,
+        Builtin::Filesystem,
+        Builtin::Process,
+        Builtin::IscsiPortal,
+        Builtin::VirtualMachine,
+        Builtin::Share,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -33,6 +40,7 @@ impl Builtin {
             Builtin::Process => "Process",
             Builtin::IscsiPortal => "IscsiPortal",
             Builtin::VirtualMachine => "VirtualMachine",
+            Builtin::Share => "Share",
         }
     }
 
@@ -45,6 +53,7 @@ impl Builtin {
             }
             Builtin::IscsiPortal => &["target", "portal"],
             Builtin::VirtualMachine => &["domain", "uuid", "xml", "volumes", "migration_uri"],
+            Builtin::Share => &["share", "protocol"],
         }
     }
 

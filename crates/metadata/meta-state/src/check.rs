@@ -27,7 +27,8 @@ impl<K: Kv> State<K> {
         self.chunks.check(&self.kv)?;
         self.sessions.check(&self.kv)?;
         self.check_directory_leases()?;
-        self.locks.check(&self.kv)?;
+        self.locks.check(&self.kv, self.shares.has_grace_period())?;
+        self.check_shares()?;
         self.snapshots.check(&self.kv)?;
         self.check_bases()?;
         self.check_directory_snapshots()?;

@@ -477,6 +477,15 @@ pub enum Command {
         /// Nanoseconds since 1970.
         time: i64,
     },
+    /// Ends the grace period of an NFS share that has not returned. Feature level 16.
+    ExpireGrace {
+        /// The share's name.
+        share: String,
+        /// The number of the period that the leader has timed.
+        period: u64,
+        /// Nanoseconds since 1970.
+        time: i64,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -546,6 +555,7 @@ impl Command {
             Command::PurgeVolume { .. } => wire::volume::deleted::UNDELETE_LEVEL,
             Command::ChangeSite { .. } => wire::sites::SITES_LEVEL,
             Command::Op { op, .. } if op.needs_owner_quotas() => wire::owner_quotas::OWNER_QUOTAS_LEVEL,
+            Command::ExpireGrace { .. } | Command::Op { op: MetaOp::Share(_), .. } => wire::file_shares::SHARES_LEVEL,
             Command::Access { .. } => wire::access::ACCESS_LEVEL,
             Command::Op { op, .. } if op.needs_details() => wire::details::DETAILS_LEVEL,
             _ => 0,
@@ -577,6 +587,7 @@ impl Command {
             | Command::ChangeBase { time, .. }
             | Command::PurgeVolume { time, .. }
             | Command::ChangeSite { time, .. }
+            | Command::ExpireGrace { time, .. }
             | Command::Event { time, .. } => Some(*time),
             Command::Batch(list) => {
                 list.iter().filter_map(|c| if matches!(c, Command::Batch(_)) { None } else { c.time() }).max()

@@ -36,6 +36,7 @@ mod router;
 mod salvage;
 mod sessions;
 mod settings;
+mod shares;
 mod sites;
 mod snapshot;
 mod table;

@@ -103,6 +103,9 @@ impl<K: Kv> State<K> {
         if let MetaOp::OwnerQuotas { ino, query } = *op {
             return self.query_owner_quotas(ino, query);
         }
+        if let MetaOp::Share(op) = op {
+            return self.query_share(op);
+        }
         if let MetaOp::Settings = op {
             // Omit internal keys, which are not user-visible settings.
             let set = self.settings().filter(|(name, _)| wire::settings::Setting::from_name(name).is_some()).collect();

@@ -15,6 +15,7 @@ use crate::outcome::{AllocError, Outcome, Refused, RegisterResult, SessionRefusa
 use crate::restores;
 use crate::sessions::{self, Admission, Sessions};
 use crate::settings::{self, Cluster, TEXT_MAX};
+use crate::shares::Shares;
 use crate::sites::Sites;
 use crate::table::{self, Row, RowError, system, system_key};
 use crate::trust;
@@ -43,6 +44,7 @@ pub struct State<K: Kv = MemoryKv> {
     pub(crate) chunks: Chunks,
     pub(crate) sessions: Sessions,
     pub(crate) locks: Locks,
+    pub(crate) shares: Shares,
     pub(crate) coordination: Coordination,
     pub(crate) directory_leases: DirectoryLeases,
     pub(crate) attachments: Attachments,
@@ -59,6 +61,7 @@ impl State<MemoryKv> {
             chunks: Chunks::default(),
             sessions: Sessions::default(),
             locks: Locks::default(),
+            shares: Shares::default(),
             coordination: Coordination::default(),
             directory_leases: DirectoryLeases::default(),
             attachments: Attachments::default(),
@@ -90,6 +93,7 @@ impl<K: Kv> State<K> {
         let chunks = Chunks::open(&kv)?;
         let sessions = Sessions::open(&kv)?;
         let locks = Locks::open(&kv)?;
+        let shares = Shares::open(&kv)?;
         let coordination = Coordination::open(&kv)?;
         let directory_leases = DirectoryLeases::open(&kv)?;
         let attachments = Attachments::open(&kv)?;
@@ -101,6 +105,7 @@ impl<K: Kv> State<K> {
             chunks,
             sessions,
             locks,
+            shares,
             coordination,
             directory_leases,
             attachments,
@@ -206,17 +211,17 @@ impl<K: Kv> State<K> {
             }
             Command::BlockSession { session, epoch, time } => {
                 let blocked = self.sessions.block(kv, *session, *epoch, *time);
-                self.release_session_locks(*session, blocked)
+                self.release_session_locks(*session, blocked, *time)
             }
             Command::SettleSession { session } => done(self.sessions.settle(kv, *session)),
-            Command::CloseSession { session, time: _ } => {
+            Command::CloseSession { session, time } => {
                 let (has_intents, kv) = (self.feature_level() >= wire::power_loss::WRITE_INTENTS_LEVEL, &mut self.kv);
                 let closed = self.sessions.close(kv, *session);
                 let origin = closed.iter().find_map(|()| self.coordination.origins.close(kv, *session));
                 if let Some(origin) = origin.filter(|_| has_intents) {
                     self.coordination.closed_sessions.insert(kv, *session, origin);
                 }
-                self.release_session_locks(*session, closed)
+                self.release_session_locks(*session, closed, *time)
             }
             Command::Reap { steps } => Outcome::Ended { gone: self.reap(*steps, index) },
             Command::RegisterCs { cs, incarnation, boot, lost_memory, addr, host, capacity, time } => {
@@ -397,15 +402,19 @@ impl<K: Kv> State<K> {
             Command::ChangeSite { change, time } => {
                 done(self.sites.apply(kv, change, *time).ok_or(Refused::Argument("site")))
             }
+            Command::ExpireGrace { share, period, time } => {
+                self.expire_grace(share, *period, *time);
+                Outcome::Done
+            }
             Command::Batch(_) => Outcome::Refused(Refused::Nested),
         }
     }
 
     /// Releases a session's locks as soon as it ends. This need not wait for takeovers, because leases protect the data
     /// that the session wrote.
-    fn release_session_locks(&mut self, session: SessionId, ended: Result<(), Refused>) -> Outcome {
+    fn release_session_locks(&mut self, session: SessionId, ended: Result<(), Refused>, time: i64) -> Outcome {
         if ended.is_ok() {
-            self.locks.end_session(&mut self.kv, session);
+            self.end_session_locks(session, time);
         }
         done(ended)
     }
@@ -500,6 +509,7 @@ impl<K: Kv> State<K> {
                 events::record(&mut self.kv, r.time, messages::host_revoked(host));
                 return Ok(MetaOutcome::Done);
             }
+            MetaOp::Share(op) => return self.change_share(op, r.id.session, r.time).map(|()| MetaOutcome::Done),
             MetaOp::SetQuota { ino, bytes, files } => return self.set_quota(*ino, *bytes, *files, r.time),
             MetaOp::SetOwnerQuota { ino, subject, bytes, files } => {
                 return self.set_owner_quota(*ino, *subject, (*bytes, *files), r.time);
@@ -541,7 +551,11 @@ impl<K: Kv> State<K> {
         }
         if let MetaOp::Lock { ino, .. } | MetaOp::Unlock { ino, .. } | MetaOp::Unwait { ino, .. } = r.op {
             namespace::live(&self.kv, *ino).ok_or(MetaError::NotFound)?;
-            return self.locks.apply(&mut self.kv, r.op, r.id.session);
+            if matches!(r.op, MetaOp::Lock { .. }) {
+                self.note_lock_request(*ino, r.id.session, r.time);
+            }
+            let barriers = self.barriers([*ino].into_iter());
+            return self.locks.behind(barriers, |locks| locks.apply(&mut self.kv, r.op, r.id.session));
         }
         let mut old_min = 0;
         if let Some((ino, _)) = chunk_target(r.op) {

@@ -89,6 +89,7 @@ impl<K: Kv> State<K> {
         let (next_session, next_inode) = (skip(kv, system::NEXT_SESSION, 1), skip(kv, system::NEXT_INODE, 2));
         self.sessions.end_all(kv, SessionId(next_session));
         self.attachments.begin_restore(kv);
+        self.shares.begin_restore(kv);
         self.snapshots.begin_restore(kv);
         if table::feature_level(kv) >= COORDINATION_LEVEL {
             let next_host = (table::counter(kv, system::NEXT_HOST, 1) + SKIPPED_SERVER_IDS_MIN).max(minutes);

@@ -135,6 +135,8 @@ pub const KEPT_FILE: u8 = 59;
 pub const OWNER_COUNT: u8 = 60;
 /// A limit per user or group: [ino][kind u8], followed by [id u32] unless it is the default. Feature level 16.
 pub const OWNER_LIMIT: u8 = 61;
+/// The mount and the grace period of an NFS share: [name]. Feature level 16.
+pub const SHARE: u8 = 62;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -50,6 +50,7 @@ mod divergence;
 mod encoding;
 mod fences;
 mod freeze;
+mod grace_periods;
 mod grants;
 mod ha;
 mod hold;

@@ -6,3 +6,4 @@ pub mod fs;
 pub mod locks;
 pub mod mount;
 mod owners;
+pub mod share;

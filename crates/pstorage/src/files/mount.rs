@@ -83,6 +83,9 @@ pub struct MountArgs {
     /// Unmount when the parent process exits.
     #[arg(long, alias = "with-parent")]
     pub exit_with_parent: bool,
+    /// The NFS share whose server will use the mount.
+    #[arg(long, hide = true)]
+    nfs_share: Option<String>,
     /// Check the arguments but do not mount. This is the -f option of mount(8).
     #[arg(long, hide = true)]
     pretend: bool,
@@ -224,10 +227,11 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
         ..SetAttr::default()
     };
     let root = (root != SetAttr::default()).then_some(root);
-    let settings = Settings { cache, subdirectory: None, soft, is_writeback, lists_snapshots_by_time };
+    let settings = Settings { cache, subdirectory: None, soft, is_writeback, lists_snapshots_by_time, is_nfs_share: a.nfs_share.is_some() };
     Ok(Config {
         at,
         subdirectory,
+        nfs_share: a.nfs_share.clone(),
         point: point.clone(),
         options,
         read_ahead_kib: read_ahead.div_ceil(1024),

@@ -10,6 +10,7 @@ mod libvirt;
 pub mod load;
 mod pacemaker;
 pub mod pvfs2;
+pub mod shares;
 pub mod vm;
 pub mod watchdog;
 

@@ -12,6 +12,7 @@ mod ha_agents;
 mod ha_volumes;
 mod locks;
 mod networks;
+mod shares;
 
 use anyhow::{Context, Result};
 use serde_json::Value;

@@ -7,15 +7,15 @@ use testkit::prerequisite::has_root;
 use testkit::process::wait_until;
 use testkit::product::Product;
 
-struct Nodes {
-    hosts: Hosts,
-    cluster: Cluster,
+pub struct Nodes {
+    pub hosts: Hosts,
+    pub cluster: Cluster,
     _files: Fixture,
 }
 
 impl Nodes {
     /// Starts three hosts with a metadata server and an agent each.
-    fn start(test: &str) -> Result<Nodes> {
+    pub fn start(test: &str) -> Result<Nodes> {
         let files = Fixture::new(test);
         let product = Product::install_from(fixture::program(), &files.path(""))?;
         let mut hosts = Hosts::new(&files.path("hosts"), 3, &HostOptions::default())?;
@@ -31,15 +31,15 @@ impl Nodes {
         Ok(nodes)
     }
 
-    fn run(&mut self, host: usize, args: &str) -> Result<String> {
+    pub fn run(&mut self, host: usize, args: &str) -> Result<String> {
         Ok(self.cluster.run_ok(&mut self.hosts, host, &args.split(' ').collect::<Vec<_>>(), TIMEOUT)?.stdout)
     }
 
-    fn sh(&mut self, host: usize, script: &str) -> Result<String> {
+    pub fn sh(&mut self, host: usize, script: &str) -> Result<String> {
         Ok(self.hosts.host(host).run_ok(&["sh", "-ec", script], TIMEOUT)?.stdout)
     }
 
-    fn wait_for(&mut self, host: usize, args: &str, text: &str) -> Result<()> {
+    pub fn wait_for(&mut self, host: usize, args: &str, text: &str) -> Result<()> {
         let mut output = String::new();
         let waited = wait_until(text, TIMEOUT, || {
             output = self.run(host, args).unwrap_or_default();

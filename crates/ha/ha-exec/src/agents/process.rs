@@ -1,4 +1,4 @@
-//! The built-in agents for a command that stays in the foreground, for an iSCSI portal, and for a guest's gateway.
+//! The built-in agents for a command that stays in the foreground, for an iSCSI portal, a share, and a guest's gateway.
 
 use super::{OnChange, Outcome, duration, lock, misconfigured, owners, required};
 use crate::command::{self, time_until, wait_readable};
@@ -81,6 +81,7 @@ impl Processes {
         let words = words(site, builtin, call, until)?;
         let mut command = site.manager(&format!("--keeper={}", std::process::id()));
         command.arg(format!("--grace={}", resource.stop_timeout.0 / 4 * 3));
+        command.args((builtin == Builtin::Share).then_some("--only-command"));
         command.arg(format!("--directory={}", resource.parameter("directory").unwrap_or("/"))).arg("--").args(words);
         let deadline = self.deadline.as_ref().map_or_else(Stdio::null, keeper::Deadline::share);
         command.env(MARKER, marker(site, call)).stdin(deadline).stdout(Stdio::piped()).process_group(0);
@@ -143,6 +144,9 @@ fn words(site: &Site, builtin: Builtin, call: &Call, until: Instant) -> Result<V
             "--portal",
             required(call, "portal")?,
         ]);
+    } else if builtin == Builtin::Share {
+        let status = format!("--status-file={}", super::share::status_file(site, call).display());
+        return pstorage(vec!["share", "serve", &status, "--", required(call, "share")?]);
     } else if builtin == Builtin::VirtualMachine {
         let socket = gateway_socket(required(call, "uuid")?);
         let owner = owners::name(&call.resource, &site.node);

@@ -336,6 +336,16 @@ messages! {
         "{count} erasure-coded chunks have too few shards left, and reading them waits or fails; see `pstorage metadata lost`";
     stripes_complete(): Encoding, "all erasure-coded chunks have all their shards again";
 
+    // Shares.
+    share_changed(share, change): Share, "share {share} was changed: {change}";
+    share_grace_started(share): Share,
+        "the server of share {share} has stopped; only its NFS clients can lock its files until they have reclaimed their locks";
+    share_grace_ended(share): Share, "the grace period of share {share} has ended";
+    share_grace_expired(share): ShareFailed,
+        "share {share} has not returned in time, so other hosts can lock its files again; see `pstorage ha status`";
+    share_locks_forfeited(share): ShareFailed,
+        "the NFS clients of share {share} have lost their locks, because another host has locked a file while the share was down";
+
     // The HA manager.
     ha_configured(summary): Ha, "the HA configuration was changed: {summary}";
     ha_manager_started(node): Ha, "the HA manager of node {node} has started";

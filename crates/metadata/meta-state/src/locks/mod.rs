@@ -6,7 +6,7 @@ mod rules;
 mod table;
 
 pub use rules::LockRules;
-pub use table::{LOCKS_MAX, Table, Ticket, Wait};
+pub use table::{Barriers, LOCKS_MAX, Table, Ticket, Wait};
 
 use crate::kv::Kv;
 use crate::table::{self as rows, KeyBuf, LOCK, Row, RowError};
@@ -68,6 +68,20 @@ impl Locks {
     /// Returns the active rule switches.
     pub fn rules(&self) -> LockRules {
         self.table.rules
+    }
+
+    /// Runs `change`, during which the barriers keep other sessions from getting locks.
+    pub fn behind<T>(&mut self, barriers: Barriers, change: impl FnOnce(&mut Locks) -> T) -> T {
+        self.table.barriers = barriers;
+        let result = change(self);
+        self.table.barriers.clear();
+        result
+    }
+    /// Grants the locks that only a barrier has held back.
+    pub fn grant_all_waiters<K: Kv>(&mut self, kv: &mut K) {
+        for (ino, family) in self.table.grant_all_waiters(&mut self.granted) {
+            self.write(kv, ino, family);
+        }
     }
 
     /// Applies a lock operation from `session`.
@@ -137,12 +151,12 @@ impl Locks {
     }
 
     /// Checks that the in-memory table matches the rows and satisfies its invariants.
-    pub fn check<K: Kv>(&self, kv: &K) -> Result<(), String> {
+    pub fn check<K: Kv>(&self, kv: &K, has_barriers: bool) -> Result<(), String> {
         let read = Locks::open(kv).map_err(|e| e.to_string())?;
         if read.table != self.table {
             return Err("in-memory locks differ from the lock rows".into());
         }
-        self.table.check()
+        if has_barriers { self.table.check_held() } else { self.table.check() }
     }
 }
 

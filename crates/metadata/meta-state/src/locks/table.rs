@@ -6,10 +6,17 @@ use marks::coverage_point;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, SessionId};
-use wire::locks::{Lock, LockFamily, LockOwner, LockResult, TO_END};
+use wire::locks::{Lock, LockFamily, LockKind, LockOwner, LockResult, TO_END};
 
 /// Maximum number of locks and waiters of one family on one file, since they are all stored in one row.
 pub const LOCKS_MAX: usize = 4096;
+
+/// The files in a grace period, each with the only sessions that may get a lock on it.
+pub type Barriers = BTreeMap<InodeId, Vec<SessionId>>;
+
+fn is_barred(barriers: &Barriers, ino: InodeId, lock: &Lock) -> bool {
+    barriers.get(&ino).is_some_and(|admitted| !admitted.contains(&lock.owner.session))
+}
 
 /// Identifies a waiting lock request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -52,6 +59,8 @@ pub struct Table {
     contended: BTreeSet<(InodeId, LockFamily)>,
     held_count: usize,
     pub(super) rules: LockRules,
+    /// Empty between commands.
+    pub(super) barriers: Barriers,
 }
 
 /// Compares locks and waiters, ignoring the rule switches.
@@ -85,6 +94,9 @@ impl Table {
         let rules = self.rules;
         let f = self.files.entry((ino, family)).or_default();
         let busy = blockers(&f.ranges, lock, rules).next().copied();
+        // A barrier stands for the locks that may be reclaimed, which have no owner yet.
+        let reserved = Lock { owner: LockOwner::default(), kind: LockKind::Write, start: 0, end: TO_END, pid: 0 };
+        let busy = busy.or(is_barred(&self.barriers, ino, lock).then_some(reserved));
         let Some(busy) = busy else {
             f.ranges.set(lock);
             self.grant_waiters(ino, family, granted);
@@ -189,6 +201,15 @@ impl Table {
     }
     /// Checks that no held locks conflict and that every waiter is blocked by a held lock.
     pub fn check(&self) -> Result<(), String> {
+        for ((ino, family), f) in self.contended_files() {
+            if let Some(w) = f.waits.iter().find(|w| f.ranges.conflicts(&w.lock).next().is_none()) {
+                return Err(format!("inode {ino} {family:?}: {w:?} is waiting although no lock blocks it"));
+            }
+        }
+        self.check_held()
+    }
+    /// Like [`Self::check`], without the waiters, which a barrier may be holding back.
+    pub(super) fn check_held(&self) -> Result<(), String> {
         let contended = self.files.iter().filter(|(_, f)| !f.waits.is_empty()).map(|(at, _)| at);
         if self.held_count != self.held().count() || !contended.eq(&self.contended) {
             return Err("the totals of the lock table differ from its rows".into());
@@ -199,9 +220,6 @@ impl Table {
             }
             if let Some(h) = f.ranges.held().iter().find(|h| f.ranges.conflicts(h).next().is_some()) {
                 return Err(format!("inode {ino} {family:?}: {h:?} conflicts with another held lock"));
-            }
-            if let Some(w) = f.waits.iter().find(|w| f.ranges.conflicts(&w.lock).next().is_none()) {
-                return Err(format!("inode {ino} {family:?}: {w:?} is waiting although no lock blocks it"));
             }
         }
         Ok(())
@@ -232,13 +250,22 @@ impl Table {
         self.contended_files().flat_map(of).collect()
     }
 
+    /// Calls [`Self::grant_waiters`] for all files that have waiters, and returns those files.
+    pub(super) fn grant_all_waiters(&mut self, granted: &mut Vec<Ticket>) -> BTreeSet<(InodeId, LockFamily)> {
+        let contended = self.contended.clone();
+        for (ino, family) in contended.iter().copied() {
+            self.grant_waiters(ino, family, granted);
+            self.reindex(ino, family);
+        }
+        contended
+    }
     /// Grants the lock to every waiter that is no longer blocked, oldest first.
     fn grant_waiters(&mut self, ino: InodeId, family: LockFamily, granted: &mut Vec<Ticket>) {
         let rules = self.rules;
         let Some(f) = self.files.get_mut(&(ino, family)).filter(|_| rules.waiters_served) else { return };
         let mut i = 0;
         while let Some(w) = f.waits.get(i).copied() {
-            if blockers(&f.ranges, &w.lock, rules).next().is_some() {
+            if blockers(&f.ranges, &w.lock, rules).next().is_some() || is_barred(&self.barriers, ino, &w.lock) {
                 i += 1;
                 continue;
             }

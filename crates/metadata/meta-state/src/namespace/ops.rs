@@ -216,6 +216,7 @@ impl Namespace {
             | MetaOp::Lock { .. }
             | MetaOp::Unlock { .. }
             | MetaOp::Unwait { .. }
+            | MetaOp::Share(_)
             | MetaOp::TestLock { .. }
             | MetaOp::Waiting { .. }
             | MetaOp::Lockers { .. }

@@ -73,6 +73,7 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         | MetaOp::Lock { .. }
         | MetaOp::Unlock { .. }
         | MetaOp::Unwait { .. }
+        | MetaOp::Share(_)
         | MetaOp::TestLock { .. }
         | MetaOp::Waiting { .. }
         | MetaOp::Lockers { .. }

@@ -584,6 +584,15 @@ fn the_format_of_owner_quotas_is_stable() {
     assert!(load_golden("snapshot-owner-quotas.bin", &w).is_under_quota(meta_state::ROOT));
 }
 
+/// A state with an NFS share in its grace period.
+#[test]
+fn the_format_of_shares_is_stable() {
+    let mut shared = crate::shares::Shared::new();
+    shared.fence(shared.server);
+    let s = load_golden("snapshot-shares.bin", &shared.w);
+    assert_eq!(crate::shares::status_in(&s).grace, wire::file_shares::Grace::Active);
+}
+
 /// A state with a snapshot schedule that keeps by age and has deleted a snapshot.
 #[test]
 fn the_format_of_retention_is_stable() {

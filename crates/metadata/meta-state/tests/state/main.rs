@@ -15,6 +15,7 @@ mod owner_quotas;
 mod posix;
 mod random;
 mod router;
+mod shares;
 mod speed;
 mod stripes;
 mod world;

@@ -116,6 +116,7 @@ struct Leader {
     snapshots: Snapshots,
     bases: Bases,
     purger: Purger,
+    grace_timers: crate::grace_periods::GraceTimers,
     encoding: Encoding,
     salvage: Salvage,
     watchers: Watchers,
@@ -383,6 +384,7 @@ impl MetaServer {
         self.batch_replies().serve_held_replies(fx);
         self.leader.directories.sweep(&self.cx, &mut self.log, &self.leader.sessions, &self.leader.hold, fx);
         self.digests.sweep(&self.cx, &mut self.log);
+        self.leader.grace_timers.sweep(&self.cx, &mut self.log);
         self.run_workers(Stage::Metadata, fx);
         self.members.sweep(&self.cx, &mut self.log);
     }

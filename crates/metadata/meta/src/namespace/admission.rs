@@ -95,6 +95,7 @@ impl Admission<'_> {
             .or_else(|| self.servers.check_release(cx, op))
             .or_else(|| check_encoding(cx, self.servers, op))
             .or_else(|| owner_quotas::check_level(&cx.state, op))
+            .or_else(|| check_share(cx, op))
             .or_else(|| check_new_member(cx, NodeId::Client(request.client), op))
             .or_else(|| capacity::check(cx, op))
             .or_else(|| volumes::check_removal(&cx.state, op))
@@ -131,6 +132,11 @@ fn check_snapshots(cx: &Context, request: &OpRequest) -> Option<MetaError> {
         }
         _ => None,
     }
+}
+
+fn check_share(cx: &Context, op: &MetaOp) -> Option<MetaError> {
+    let is_too_early = cx.state.feature_level() < wire::file_shares::SHARES_LEVEL;
+    (matches!(op, MetaOp::Share(_)) && is_too_early).then_some(MetaError::LevelTooLow)
 }
 
 fn check_encoding(cx: &Context, servers: &ChunkServers, op: &MetaOp) -> Option<MetaError> {

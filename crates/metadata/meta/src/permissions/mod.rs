@@ -47,6 +47,9 @@ pub(crate) fn restrict_reply(cx: &Context, sessions: &Sessions, query: &OpReques
         (Restriction::Secrets, op) if crate::web_tokens::is_read(op) => *result = Err(MetaError::NoAttr),
         (Restriction::Secrets, op) if volumes::backups::reads_secrets(op) => *result = Err(MetaError::ClientOnlyKey),
         (Restriction::Secrets, op) if volumes::mirrors::reads_key(op) => *result = Err(MetaError::ClientOnlyKey),
+        (Restriction::Secrets, MetaOp::Getxattr { name, .. }) if name == wire::file_shares::SHARE_XATTR.as_bytes() => {
+            *result = Err(MetaError::ClientOnlyKey);
+        }
         (Restriction::Secrets, _) => targets::hide_secrets(cx, sessions, query, result),
         (Restriction::Scope(_), MetaOp::Readdir { ino, .. }) if is_disks_directory(&cx.state, *ino) => {}
         (Restriction::Scope(scope), MetaOp::Readdir { ino, after, limit }) => {
@@ -219,6 +222,7 @@ impl<'a> Permissions<'a> {
             | MetaOp::ReleaseCs { .. }
             | MetaOp::KeepCs { .. }
             | MetaOp::MaintainCs { .. }
+            | MetaOp::Share(_)
             | MetaOp::ChangePassword { .. }
             | MetaOp::Revoke { .. }
             | MetaOp::Configure { .. }

@@ -11,7 +11,7 @@ use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::mirrors::{MIRRORS_DIRECTORY, PEERS_DIRECTORY};
 use wire::volume::{DIRECTORY, HOSTS_DIRECTORY, SERVICES_DIRECTORY, STORES_DIRECTORY, TARGETS_DIRECTORY};
 
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     DIRECTORY,
     DELETED_DIRECTORY,
     HOSTS_DIRECTORY,
@@ -24,6 +24,7 @@ const NAMES: [&str; 12] = [
     SCHEDULES_DIRECTORY,
     PEERS_DIRECTORY,
     MIRRORS_DIRECTORY,
+    wire::file_shares::SHARES_DIRECTORY,
 ];
 
 /// Whether a directory is one of those, without a listing.

@@ -350,6 +350,7 @@ impl<'a> ScopedClient<'a> {
             | MetaOp::ReleaseCs { .. }
             | MetaOp::KeepCs { .. }
             | MetaOp::MaintainCs { .. }
+            | MetaOp::Share(_)
             | MetaOp::ChangePassword { .. }
             | MetaOp::Revoke { .. }
             | MetaOp::Configure { .. }

@@ -41,6 +41,8 @@ pub struct HaManager {
     keeper: Option<i32>,
     #[arg(long, hide = true, default_value = "0")]
     grace: u64,
+    #[arg(long, hide = true)]
+    only_command: bool,
     #[arg(long, hide = true, default_value = "/")]
     directory: PathBuf,
     #[arg(last = true, hide = true)]
@@ -49,7 +51,8 @@ pub struct HaManager {
 
 pub fn run(at: &ClusterSpec, a: &HaManager) -> Result<ExitCode> {
     if let Some(worker) = a.keeper {
-        return keeper::run(worker, Duration::from_millis(a.grace), &a.directory, &a.command).map(ExitCode::from);
+        return keeper::run(worker, Duration::from_millis(a.grace), a.only_command, &a.directory, &a.command)
+            .map(ExitCode::from);
     }
     let site = Site::new(at, lifecycle::notify::mappings_dir(), a.simulated, ha_cli::parse)?;
     lifecycle::stop_with_parent(a.exit_with_parent)?;

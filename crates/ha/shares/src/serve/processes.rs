@@ -1,0 +1,73 @@
+//! The child processes of a share: its mounts and its server.
+
+use agentd::children::kill_with_parent;
+use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use session::cluster::ClusterSpec;
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// How long a process gets to exit. One that waits for the cluster cannot, even if it is killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Dropping it kills the process and its process group.
+pub struct Process {
+    what: &'static str,
+    child: Child,
+}
+
+impl Process {
+    pub fn start(what: &'static str, command: &mut Command) -> Result<Process> {
+        let child = kill_with_parent(command.stdin(Stdio::null()).process_group(0)).spawn();
+        Ok(Process { what, child: child.with_context(|| format!("cannot start {what}"))? })
+    }
+
+    /// Starts to mount a directory of the cluster. [`Self::wait_until_mounted`] must follow.
+    pub fn mount(at: &ClusterSpec, path: &str, point: &str, arguments: &[&str]) -> Result<Process> {
+        super::sandbox::create_directory(point, 0o700)?;
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("pstorage").arg(format!("--cluster={}", at.name()?));
+        command.args(at.node.iter().map(|node| format!("--node={node}")));
+        command.args(at.current_bootstrap().into_iter().map(|servers| format!("--bootstrap={servers}")));
+        command.args(["mount", "--foreground", "-o", "metadata=sync"]).args(arguments);
+        command.arg(format!("pstorage://{}{path}", at.name()?)).arg(point);
+        Process::start("the mount", command.stdout(Stdio::piped()))
+    }
+
+    pub fn wait_until_mounted(&mut self) -> Result<()> {
+        let mut line = String::new();
+        BufReader::new(self.child.stdout.as_mut().context("not a mount")?).read_line(&mut line)?;
+        ensure!(!line.is_empty(), "cannot mount the shared directory");
+        Ok(())
+    }
+
+    pub fn ensure_running(&mut self) -> Result<()> {
+        match self.child.try_wait()? {
+            Some(status) => bail!("{} has exited ({status})", self.what),
+            None => Ok(()),
+        }
+    }
+
+    pub fn signal(&mut self, signal: Signal) {
+        if self.ensure_running().is_ok() {
+            let _ = kill_process(Pid::from_child(&self.child), signal);
+        }
+    }
+
+    /// Sends a signal, and waits for the exit.
+    pub fn end(&mut self, signal: Signal) {
+        self.signal(signal);
+        let started = Instant::now();
+        while self.ensure_running().is_ok() && started.elapsed() < EXIT_TIMEOUT {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+    }
+}

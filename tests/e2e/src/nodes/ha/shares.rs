@@ -1,0 +1,234 @@
+//! A guest's NFS 4.1 client and `smbclient` write to two shares while their host fails. No acknowledged write may be lost, the
+//! NFS client may see no error, and no other host may get the lock that it holds.
+
+use crate::nodes::{Fixture, TIMEOUT};
+use anyhow::{Context, Result, ensure};
+use guest::{Image, Machine, Options, QEMU};
+use serde_json::Value;
+use std::io::{ErrorKind, Read};
+use std::net::TcpStream;
+use std::time::Duration;
+use testkit::arguments::Arguments;
+use testkit::process::{Process, wait_until};
+use testkit::work_dir::WorkDir;
+
+const NFS_ADDRESS: &str = "192.168.0.50";
+const SMB_ADDRESS: &str = "192.168.0.51";
+const OUTAGE_MAX: f64 = 20.0;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Fault {
+    PowerCut,
+    Move,
+    ServerCrash,
+    MountCrash,
+    Partition,
+}
+
+const FAULTS: [Fault; 7] = [
+    Fault::PowerCut,
+    Fault::Move,
+    Fault::ServerCrash,
+    Fault::PowerCut,
+    Fault::MountCrash,
+    Fault::Partition,
+    Fault::PowerCut,
+];
+
+/// One writer appends to a file that it keeps open and locked, and the other creates files. Each logs the time of every write
+/// that it has synced, and ends at the first error.
+const NFS_WRITERS: &str = r#"
+    modprobe -a virtio_net nfsv4; ip address add 192.168.0.200/24 dev eth0; ip link set eth0 up
+    mkdir /nfs; mount -t nfs4 -o vers=4.1,addr=192.168.0.50,clientaddr=192.168.0.200 192.168.0.50:/data /nfs
+    repeat() {
+        n=1; while [ ! -e /tmp/stop ]; do
+            $1 || { echo "$1 has failed" >&2; exit; }
+            cut -d' ' -f1 /proc/uptime >>/tmp/$1; n=$((n + 1)); sleep 0.1
+        done; touch /tmp/$1.done
+    }
+    append() { seq $((n * 1000 - 999)) $((n * 1000)) | dd conv=fsync status=none >&9; }
+    create() { echo $n | dd of=/nfs/nfs-$n conv=fsync status=none; }
+    touch /tmp/errors /tmp/append /tmp/create
+    (exec 9>/nfs/journal; flock -x 9; repeat append) >>/tmp/errors 2>&1 &
+    repeat create >>/tmp/errors 2>&1 &
+    until [ -s /tmp/append ] || [ -s /tmp/errors ]; do sleep 0.1; done"#;
+/// The argument is the log of the acknowledged writes. A failed attempt is repeated, as an application has to.
+const SMB_WRITER: &str = r#"n=1; while seq $n $((n + 20000)) >/mnt/next; do
+    if smbclient -s /dev/null //192.168.0.51/docs -U writer%secret-1 -c "put /mnt/next smb-$n"; then
+        cut -d' ' -f1 /proc/uptime >>"$0"; n=$((n + 1))
+    fi; sleep 0.1
+done"#;
+/// Asks for the lock both by waiting and by polling, and reports if it gets it.
+const CONTENDER: &str = r#"import fcntl, os, sys, time
+file, flag = open(sys.argv[1], 'a'), 0 if os.fork() else fcntl.LOCK_NB
+print('asking', flush=True)
+while True:
+    try:
+        fcntl.lockf(file, fcntl.LOCK_EX | flag)
+        sys.exit('got the lock')
+    except BlockingIOError:
+        time.sleep(0.02)"#;
+
+struct Test {
+    guest: Machine,
+    _smb_writer: Process,
+    fx: Fixture,
+}
+
+/// Runs the test and returns its result line.
+pub fn run(a: &Arguments) -> Result<String> {
+    let work_dir = WorkDir::create(a)?;
+    let rounds = a.rounds.map_or(FAULTS.len(), |rounds| rounds as usize);
+    let result = Test::start(work_dir.dir()).and_then(|mut test| test.run(rounds));
+    work_dir.finish(&[("failover", result)])
+}
+
+impl Test {
+    fn start(dir: &std::path::Path) -> Result<Test> {
+        let image = Image::with_nfs(&dir.join("guest"), &[])?;
+        let mut fx = Fixture::with_three_nodes(dir)?;
+        (1..=3).try_for_each(|host| fx.cluster.mount(&mut fx.hosts, host, "").map(drop))?;
+        let (root, program) = (fx.cluster.point().display().to_string(), fx.cluster.exe().display().to_string());
+        fx.sh(1, &format!("mkdir -m 777 {root}/data"))?;
+        fx.run(1, &format!("share add nfs /data --address {NFS_ADDRESS} --allow 192.168.0.200"))?;
+        fx.run(1, &format!("share add smb /data --address {SMB_ADDRESS} --name docs"))?;
+        fx.sh(1, &format!("echo secret-1 | {program} share user add docs writer --uid 1200 -P"))?;
+
+        let tap = "ip tuntap add guest0 mode tap && ip link set guest0 master bridge0 up";
+        ensure!(
+            fx.hosts.bridge().network_command("sh").args(["-c", tap]).status()?.success(),
+            "cannot add a tap device"
+        );
+        let network =
+            "-netdev tap,id=net,ifname=guest0,script=no,downscript=no -device virtio-net-pci,netdev=net,romfile=";
+        let options = Options { qemu_arguments: network.split(' ').map(String::from).collect(), ..Options::default() };
+        let mut guest = Machine::start_with(fx.hosts.bridge().network_command(QEMU), &image, &options)?;
+        guest.run_ok(NFS_WRITERS, guest::TIMEOUT)?;
+        let mut command = fx.hosts.bridge().command("sh");
+        command.args(["-c", SMB_WRITER]).arg(fx.file("smb.acked"));
+        let _smb_writer = Process::start("smbclient", command, &fx.file("smbclient.log"))?;
+        let mut test = Test { guest, _smb_writer, fx };
+        (1..=3).try_for_each(|host| test.contend(host))?;
+        test.wait_for_writes().map(|_| test)
+    }
+
+    fn data(&self) -> String {
+        format!("{}/data", self.fx.cluster.point().display())
+    }
+
+    fn contend(&mut self, host: usize) -> Result<()> {
+        let (path, before) =
+            (format!("{}/journal", self.data()), self.fx.log(host, "contender").matches("asking").count());
+        let mut command = self.fx.hosts.host(host).command("python3")?;
+        command.args(["-c", CONTENDER, &path]);
+        Ok(self.fx.hosts.host(host).spawn("contender", command)?.wait_for("asking", before + 1, TIMEOUT)?)
+    }
+
+    /// Returns the times of the acknowledged writes: the appends and the new files over NFS, and the files over SMB.
+    fn writes(&mut self) -> Result<[Vec<f64>; 3]> {
+        let errors = self.guest.run_ok("cat /tmp/errors; dmesg | grep -i 'lost\\|reclaim' || true", guest::TIMEOUT)?;
+        ensure!(errors.is_empty(), "the NFS client has seen an error: {errors}");
+        let mut read = |name| self.guest.run_ok(&format!("cat /tmp/{name}"), guest::TIMEOUT);
+        let logs = [read("append")?, read("create")?, self.fx.acknowledged("smb")];
+        Ok(logs.map(|log| log.lines().flat_map(str::parse).collect()))
+    }
+
+    /// Waits until each writer has made progress.
+    fn wait_for_writes(&mut self) -> Result<[Vec<f64>; 3]> {
+        let mut last = self.writes();
+        let before = last.as_ref().map_or([0; 3], |writes| writes.each_ref().map(Vec::len));
+        wait_until("new writes", TIMEOUT, || {
+            std::thread::sleep(Duration::from_secs(1));
+            last = self.writes();
+            last.as_ref().ok().is_none_or(|writes| writes.iter().zip(before).all(|(times, old)| times.len() > old + 3))
+        })?;
+        last
+    }
+
+    fn host_of(&mut self, asked: usize, share: &str) -> Result<usize> {
+        let list: Value = self.fx.run(asked, "share list --json")?.parse()?;
+        let share = list["shares"].as_array().into_iter().flatten().find(|listed| listed["name"] == share);
+        share
+            .and_then(|share| share["node"].as_str()?.strip_prefix("host")?.parse().ok())
+            .with_context(|| list.to_string())
+    }
+
+    /// Returns the longest pause of each writer, in seconds.
+    fn survive(&mut self, fault: Fault) -> Result<[f64; 3]> {
+        let host = self.host_of(1, "data")?;
+        let other = host % 3 + 1;
+        if self.host_of(1, "docs")? != host {
+            self.fx.run(1, &format!("ha move docs host{host}"))?;
+        }
+        // A client that waits for a reply sends nothing, so only the next server can tell it about the failure.
+        let mut silent = self.fx.hosts.bridge().run_in_network(|| Ok(TcpStream::connect((SMB_ADDRESS, 445))?))?;
+        silent.set_read_timeout(Some(Duration::from_secs(20)))?;
+        std::thread::sleep(Duration::from_secs(4));
+        let before = self.wait_for_writes()?.map(|times| times.len());
+        let mounts = "$(grep -l 'pstorage-share/file[s]' /proc/[0-9]*/cmdline | cut -d/ -f3)";
+        match fault {
+            Fault::PowerCut => self.fx.hosts.power_cut(host)?,
+            Fault::Partition => self.fx.hosts.isolate(host)?,
+            Fault::Move => _ = self.fx.run(other, &format!("ha node standby host{host}"))?,
+            Fault::ServerCrash => _ = self.fx.sh(host, "kill -9 $(pidof ganesha.nfsd smbd)")?,
+            Fault::MountCrash => _ = self.fx.sh(host, &format!("kill -9 {mounts}"))?,
+        }
+        let end = silent.read(&mut [0]).map_err(|e| e.kind());
+        ensure!(matches!(end, Ok(0) | Err(ErrorKind::ConnectionReset)), "a silent connection was not reset: {end:?}");
+        self.wait_for_writes()?;
+        wait_until("the end of the grace period", TIMEOUT, || {
+            self.fx.run(other, "share list").is_ok_and(|list| !list.contains("grace"))
+        })?;
+        let writes = self.wait_for_writes()?;
+        for asking in 1..=3 {
+            ensure!(!self.fx.log(asking, "contender").contains("got the lock"), "host{asking} has taken the lock");
+        }
+        for survivor in (1..=3).filter(|number| *number != host) {
+            let contender = self.fx.hosts.host(survivor).process("contender").context("no contender")?;
+            ensure!(contender.try_wait()?.is_none(), "host{survivor} has stopped asking: {}", contender.output()?);
+        }
+        self.recover(fault, host, other)?;
+        let pauses = |writer: usize| writes[writer][before[writer] - 1..].windows(2).map(|pair| pair[1] - pair[0]);
+        Ok([0, 1, 2].map(|writer| pauses(writer).fold(0.0, f64::max)))
+    }
+
+    fn recover(&mut self, fault: Fault, host: usize, other: usize) -> Result<()> {
+        if fault == Fault::Partition {
+            self.fx.hosts.power_cut(host)?;
+        }
+        if matches!(fault, Fault::PowerCut | Fault::Partition) {
+            self.fx.restart_ha_host(host)?;
+            self.fx.cluster.mount(&mut self.fx.hosts, host, "")?;
+            self.contend(host)?;
+        }
+        self.fx.run(other, &format!("ha node online host{host}"))?;
+        self.fx.run(other, "ha cleanup")?;
+        self.fx.wait_all_running(other, 3)?;
+        self.fx.cluster.wait_healthy(&mut self.fx.hosts, other).map(drop)
+    }
+
+    fn run(&mut self, rounds: usize) -> Result<String> {
+        let (mut report, mut longest) = (Vec::new(), 0.0);
+        for fault in FAULTS.into_iter().cycle().take(rounds) {
+            let pauses @ [open, new, smb] =
+                self.survive(fault).with_context(|| format!("after {fault:?}, and {report:?}"))?;
+            report.push(format!("{fault:?} {open:.1}/{new:.1}/{smb:.1} s"));
+            longest = pauses.into_iter().fold(longest, f64::max);
+        }
+        let stop = "touch /tmp/stop; until [ -e /tmp/append.done -a -e /tmp/create.done -o -s /tmp/errors ]; do sleep 0.1; done";
+        self.guest.run_ok(stop, guest::TIMEOUT)?;
+        let [appends, files, puts] = self.writes()?.map(|times| times.len());
+        let compare = format!(
+            "set -e; cd {}; seq {appends}000 | cmp - journal; seq {files} >/mnt/all; sed s/^/nfs-/ /mnt/all | xargs cat | \
+             cmp - /mnt/all; for n in $(seq {puts}); do seq $n $((n + 20000)) | cmp - smb-$n; done",
+            self.data()
+        );
+        self.fx.sh(1, &compare).context("an acknowledged write was lost")?;
+        wait_until("another host to get the released lock", TIMEOUT, || {
+            (1..=3).any(|host| self.fx.log(host, "contender").contains("got the lock"))
+        })?;
+        let report = format!("pauses of an open NFS file, new NFS files and SMB: {}", report.join(", "));
+        ensure!(longest <= OUTAGE_MAX, "a pause exceeds {OUTAGE_MAX} s; {report}");
+        Ok(format!("{appends} appends and {files} files over NFS, and {puts} files over SMB are intact; {report}"))
+    }
+}

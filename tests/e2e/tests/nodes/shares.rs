@@ -1,0 +1,171 @@
+//! NFS and SMB shares on hosts in namespaces, with clients in user space on the bridge.
+
+use crate::fixture::TIMEOUT;
+use crate::networks::Nodes;
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use testkit::prerequisite::{can_mount, has, has_root};
+use testkit::process::wait_until;
+
+/// `nfs PATH` is a URL of the NFS share, and `smb USER%PASSWORD COMMANDS` uses the SMB share.
+const CLIENTS: &str = r#"
+    nfs() { echo "nfs://192.168.0.50/data/$1?version=4"; }
+    smb() { smbclient -s /dev/null //192.168.0.51/docs -U "$1" -c "$2"; }
+    cd /mnt; seq 100000 >numbers"#;
+const LOCK: &str = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'a'), fcntl.LOCK_EX | fcntl.LOCK_NB)";
+/// Opens an inode as the NFS server does for a handle that a client has sent.
+const OPEN_HANDLE: &str = "import ctypes, os, struct, sys
+handle = struct.pack('IiIII', 12, 0x81, 0, int(sys.argv[1]), 0)
+sys.exit(ctypes.CDLL(None).open_by_handle_at(os.open('/run/pstorage-share/files', 0), handle, os.O_PATH) < 0)";
+
+struct Shares {
+    nodes: Nodes,
+    /// Where the first host has mounted the cluster.
+    root: String,
+}
+
+impl Shares {
+    /// Runs a script on the bridge, and returns whether it has succeeded, and its output.
+    fn try_client(&mut self, script: &str) -> Result<(bool, String)> {
+        let mut command = self.nodes.hosts.bridge().command("sh");
+        command.args(["-ec", &format!("exec 2>&1{CLIENTS}\n{script}")]);
+        let output = self.nodes.hosts.host(1).run(command, TIMEOUT)?;
+        Ok((output.status.success(), output.stdout))
+    }
+
+    /// Repeats a script until it succeeds or fails as wanted, with `text` in its output.
+    fn expect(&mut self, script: &str, succeeds: bool, text: &str) -> Result<()> {
+        let mut last = (false, String::new());
+        let waited = wait_until(script, TIMEOUT, || {
+            last = self.try_client(script).unwrap_or_else(|e| (!succeeds, e.to_string()));
+            last.0 == succeeds && last.1.contains(text)
+        });
+        waited.map(drop).with_context(|| format!("{last:?}"))
+    }
+
+    /// Runs a script in the mount of the first host, where `p` is the program.
+    fn admin(&mut self, script: &str) -> Result<String> {
+        let program = self.nodes.cluster.exe().display().to_string();
+        self.nodes.sh(1, &format!("p() {{ {program} \"$@\"; }}; cd {}; {script}", self.root))
+    }
+
+    fn refused(&mut self, args: &str, text: &str) -> Result<()> {
+        let output = self.admin(&format!("! echo secret-1 | p share {args} 2>&1"))?;
+        ensure!(output.contains(text), "{args}: {output}");
+        Ok(())
+    }
+
+    fn share(&mut self, name: &str) -> Result<Value> {
+        let list: Value = self.nodes.run(1, "share list --json")?.parse()?;
+        list["shares"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|share| share["name"] == name)
+            .cloned()
+            .context("not listed")
+    }
+
+    fn can_lock(&mut self) -> bool {
+        self.admin(&format!("python3 -c \"{LOCK}\" data/lock")).is_ok()
+    }
+
+    fn mistakes_are_refused(&mut self) -> Result<()> {
+        for (args, text) in [
+            ("add nfs /data --address 192.168.0.60", "--allow"),
+            ("add nfs /data --address 192.168.0.60 --allow 192.168.0.7/24", "192.168.0.0/24"),
+            ("add smb /data --address 192.168.0.60", "exists"),
+            ("add smb /data --address 192.168.0.50 --name other", "already uses"),
+            ("add smb / --address 192.168.0.60", "cannot be shared"),
+            ("add smb /.shares/docs --address 192.168.0.60 --name other", "cannot be shared"),
+            ("add smb /none --address 192.168.0.60", "does not exist"),
+            ("set docs --root-squash no", "only --allow"),
+            ("user add data writer --uid 5 -P", "has no users"),
+            ("user add docs second --uid 1200 -P", "uid 1200"),
+            ("user add docs second --uid 0 -P", "must be from 1"),
+            ("remove other", "there is no share"),
+        ] {
+            self.refused(args, text)?;
+        }
+        Ok(())
+    }
+
+    fn nfs_admits_only_its_networks(&mut self) -> Result<()> {
+        self.expect("nfs-ls $(nfs '')", false, "NFS4ERR")?;
+        self.admin("p share set data --allow-read 192.168.0.254")?;
+        self.expect("nfs-cat $(nfs first)", true, "from a mount")?;
+        self.expect("nfs-cp numbers $(nfs refused)", false, "NFS4ERR_ROFS")?;
+        self.admin("p share set data --allow-read --allow 192.168.0.0/24")?;
+        self.expect("nfs-cp numbers $(nfs by-nfs)", true, "copied")?;
+        ensure!(self.admin("seq 100000 | cmp - data/by-nfs; stat -c %u data/by-nfs")? == "65534\n");
+        Ok(())
+    }
+
+    fn smb_admits_only_its_users(&mut self) -> Result<()> {
+        self.expect("smb writer%secret-1 'put numbers by-smb'", true, "putting")?;
+        ensure!(self.admin("seq 100000 | cmp - data/by-smb; stat -c %u:%g data/by-smb")? == "1200:1300\n");
+        self.expect("smb writer%wrong ls", false, "LOGON_FAILURE")?;
+        self.expect("smb % ls", false, "ACCESS_DENIED")?;
+        self.admin("echo secret-2 | p share user add docs reader --uid 1201 --read-only -P")?;
+        self.expect("smb reader%secret-2 'get first -'", true, "from a mount")?;
+        self.expect("smb reader%secret-2 'put numbers refused'", false, "ACCESS_DENIED")?;
+        self.admin("p share user remove docs reader; echo secret-3 | p share user password docs writer -P")?;
+        self.expect("smb writer%secret-3 ls", true, "by-nfs")?;
+        self.expect("smb reader%secret-2 ls", false, "LOGON_FAILURE")?;
+        ensure!(
+            !self.admin("p share list --json; p ha export; getfattr -dm - .shares/docs 2>&1 || true")?.contains("hash")
+        );
+        Ok(())
+    }
+
+    fn handles_cannot_leave_the_share(&mut self) -> Result<()> {
+        let host = self.share("data")?["node"].as_str().and_then(|node| node.strip_prefix("host")?.parse().ok());
+        for (path, is_inside) in [("data/unseen", true), ("outside", false), (".shares/data", false)] {
+            let ino = self.admin(&format!("test -e {path} || touch {path}; stat -c %i {path}"))?;
+            let script = format!("nsenter -m -t $(pidof ganesha.nfsd) python3 -c \"{OPEN_HANDLE}\" {ino}");
+            let result = self.nodes.sh(host.context("the share has no node")?, &script);
+            ensure!(result.is_ok() == is_inside, "{path}: {result:?}");
+        }
+        Ok(())
+    }
+
+    fn other_hosts_get_no_lock_until_the_share_has_returned(&mut self) -> Result<()> {
+        ensure!(self.can_lock());
+        self.admin("p ha stop data")?;
+        ensure!(!self.can_lock() && self.share("data")?["grace_period"] == true);
+        self.admin("p ha start data")?;
+        wait_until("the end of the grace period", TIMEOUT, || self.can_lock())?;
+        self.expect("nfs-cat $(nfs by-smb) | cmp - numbers", true, "")
+    }
+}
+
+#[test]
+fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
+    let has_programs = ["/usr/bin/ganesha.nfsd", "/usr/bin/nfs-cp", "/usr/sbin/smbd", "/usr/bin/smbclient"];
+    if !(has_root() && can_mount() && has_programs.iter().all(|path| has(path, std::path::Path::new(path).exists()))) {
+        return Ok(());
+    }
+    let mut nodes = Nodes::start("shares")?;
+    let root = nodes.cluster.mount(&mut nodes.hosts, 1, "")?.display().to_string();
+    // The third host lacks a package.
+    nodes.sh(3, "mount -t tmpfs tmpfs /usr/lib/*/ganesha")?;
+    let mut s = Shares { nodes, root };
+    s.admin(
+        "mkdir -m 777 data; echo from a mount >data/first
+         p share add nfs /data --address 192.168.0.50 --allow 192.168.1.0/24,fd00::/64 --lease 5s
+         p share add smb /data --address 192.168.0.51/24 --name docs
+         echo secret-1 | p share user add docs writer --uid 1200 --gid 1300 -P",
+    )?;
+    s.nodes.wait_for(1, "ha status", "on host3 failed: NFS-Ganesha is not installed")?;
+    s.mistakes_are_refused()?;
+    s.nfs_admits_only_its_networks()?;
+    s.smb_admits_only_its_users()?;
+    s.handles_cannot_leave_the_share()?;
+    s.admin("p ha move docs")?;
+    s.expect("smb writer%secret-3 'get by-nfs copy'; cmp copy numbers", true, "")?;
+    s.other_hosts_get_no_lock_until_the_share_has_returned()?;
+
+    s.admin("p share remove data; p share remove docs; test -z \"$(ls .shares)\"; test -e data/by-nfs")?;
+    ensure!(s.can_lock());
+    (1..=3).try_for_each(|host| s.nodes.sh(host, "! pidof ganesha.nfsd smbd").map(drop))
+}
