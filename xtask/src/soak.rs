@@ -173,6 +173,10 @@ const TESTS: &[(&str, Run)] = &[
             "test --release --package backup-repository --test backups -- --ignored --nocapture --test-threads 1 scale::",
         ),
     ),
+    (
+        "directory-backups",
+        Cargo("test --release --package e2e --test volumes -- --ignored --nocapture directory_backups::"),
+    ),
     ("site-seeds", Cargo("test --release --package sim --test systems -- --ignored sites::")),
     ("ha-seeds", Cargo("test --package ha --test managers -- --ignored --nocapture")),
     ("ha-differential", HaCheck("differential")),

@@ -15,7 +15,7 @@ const COMMON: [(&str, &[(&str, &str)]); 2] = [
         &[
             ("status", "Show whether data is safe and available, and what to do next"),
             ("volume", "Create, import, snapshot, clone and map volumes"),
-            ("backup", "Back up volumes to S3 or a directory, and restore them"),
+            ("backup", "Back up volumes and directories, and restore them"),
             ("mount", "Mount the cluster as a file system"),
             ("share", "Serve directories over NFS and SMB"),
             ("fs", "Work with files without a mount"),

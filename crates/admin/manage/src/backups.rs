@@ -1,4 +1,5 @@
-//! Backups of volumes in a directory or an S3 bucket. What needs no cluster is a method of [`Target`] or [`VolumeBackup`].
+//! Backups of volumes and directories in a local directory or an S3 bucket. What needs no cluster is a method of [`Target`] or
+//! [`VolumeBackup`].
 
 mod provisioning;
 pub(crate) mod schedules;
@@ -13,10 +14,11 @@ use session::link::Link;
 
 pub use backup_schedule::{Attempt, Cause, Definition, Failure, Health, Progress, Runs, Schedule, Totals};
 pub use backup_scheduler::store::Listing as ScheduleListing;
+pub use backup_volumes::paths::is_path;
 pub use backup_volumes::{
-    Added, Backup, Created, Depth, Id, LockInfo, METADATA, NewTarget, Placement, PruneReport, SaveMetadata, Secret,
-    Target, TargetSummary, Targets, UnlockReport, VerifyReport, VolumeBackup, VolumeSettings, cluster_of, schedule_of,
-    short_id,
+    Added, Backup, Created, Depth, DirectorySummary, Id, LockInfo, METADATA, NewTarget, PathBackup, Placement,
+    PruneReport, Restored, SaveMetadata, Secret, Target, TargetSummary, Targets, UnlockReport, VerifyReport,
+    VolumeBackup, VolumeSettings, cluster_of, contains, schedule_of, short_id,
 };
 pub use provisioning::Defaults;
 pub use schedules::{ScheduleName, ScheduleOptions};
@@ -28,7 +30,7 @@ pub const NO_SCHEDULER_ADVICE: &str = "check that a host with a server key runs 
 /// Returns what to do about a target in which verification has found damage.
 pub fn advice_on_damage(report: &VerifyReport) -> &'static str {
     match report.is_damage_recorded {
-        true => "back up its volumes again, which replaces the damaged data that they still have",
+        true => "back up its volumes and directories again, which replaces the damaged data that they still have",
         false => "it cannot be written, so new backups may share the damaged data; back up to a new target now",
     }
 }
@@ -90,6 +92,8 @@ impl Backups<'_> {
     }
 
     /// Backs up the volumes as they are at one instant. Each keeps a snapshot, so that its next backup reads only the changes.
+    ///
+    /// The names can instead be the paths of directories, which keep no snapshot.
     pub fn create(&self, target: &Target, volumes: &[&str]) -> Result<Created> {
         Ok(backup_volumes::create(&self.source(), target, volumes, &Origin::Command)?)
     }
@@ -101,6 +105,11 @@ impl Backups<'_> {
 
     fn source(&self) -> VolumeSource {
         VolumeSource { engines: ENGINES, at: self.0.at.clone(), attributes }
+    }
+
+    /// Creates the directory or file `destination` from a backup. It gets the storage attributes of its parent.
+    pub fn restore_path(&self, backup: &PathBackup, destination: &str) -> Result<Restored> {
+        Ok(backup.restore(&self.0.at, destination, self.0.observer())?)
     }
 
     /// Creates the volume `name` from a backup. It gets the backup's settings, except for those in `settings` and those that this

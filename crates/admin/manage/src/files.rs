@@ -2,6 +2,7 @@
 
 mod directories;
 mod owner_quotas;
+mod provisioning;
 mod quota;
 mod revoke;
 mod snapshots;

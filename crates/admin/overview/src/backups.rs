@@ -41,7 +41,9 @@ fn explain(schedule: &Schedule, cause: Cause) -> String {
         Cause::Failed(first, count) => {
             let host = schedule.runs.last.as_ref().filter(|last| last.ended.is_some());
             let host = host.map(|last| format!(" on {}", last.host)).unwrap_or_default();
-            let more = if count > 1 { format!(" for {count} volumes, starting with") } else { ":".into() };
+            let noun =
+                if schedule.definition.directories().next().is_some() { "volumes or directories" } else { "volumes" };
+            let more = if count > 1 { format!(" for {count} {noun}, starting with") } else { ":".into() };
             let failure = first.first().map(ToString::to_string).unwrap_or_default();
             format!("its last run has failed{host}{more} {failure}. It tries again by itself")
         }
@@ -91,8 +93,9 @@ pub fn problems(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
     let patterns = runs.unmatched.iter().filter(|pattern| definition.volumes.contains(pattern));
     let patterns = Vec::from_iter(patterns.map(|pattern| format!("`{pattern}`"))).join(", ");
     all.extend((!patterns.is_empty()).then(|| {
-        let advice = "if a volume was renamed or deleted, repeat `pstorage backup schedule set` with the current names";
-        (UNMATCHED_CODE, format!("backup schedule `{name}` has found no volume for {patterns}; {advice}"))
+        let noun = if definition.directories().next().is_some() { "volume or directory" } else { "volume" };
+        let advice = "was renamed or deleted, repeat `pstorage backup schedule set` with the current names";
+        (UNMATCHED_CODE, format!("backup schedule `{name}` has found no {noun} for {patterns}; if a {noun} {advice}"))
     }));
     all.extend(maintenance.damage.as_ref().map(|damage| {
         (DAMAGED_CODE, format!("in backup target `{target}`, {damage}; run `pstorage backup verify --target {target}`"))
@@ -251,7 +254,7 @@ pub fn add_metrics(m: &mut Metrics, listing: &ScheduleListing) {
     m.gauge("backup_interval_seconds", "The schedule's interval.", each(&|s| Some(s.definition.interval as f64)));
     m.gauge(
         "backup_last_run_volumes",
-        "Volumes that the last run has selected.",
+        "Volumes and directories that the last run has selected.",
         ended(|last, _| last.totals.volumes.into()),
     );
     m.gauge(

@@ -144,14 +144,16 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         "GET /backup-targets/{target}/backups", list_backups, UNSCOPED, backups::list,
             "List the backups in a target, oldest first.";
         "POST /backup-targets/{target}/backups", create_backup, UNSCOPED, backups::create,
-            "Back up volumes at one instant. They may be in use. Warning: repeating it after a restart of the server can \
-            make a second backup.";
+            "Back up volumes or directories at one instant. They may be in use. Warning: repeating it after a restart of the \
+            server can make a second backup.";
         "GET /backup-targets/{target}/backups/{backup}", get_backup, UNSCOPED, backups::get,
             "Show a backup.";
         "DELETE /backup-targets/{target}/backups/{backup}", delete_backup, UNSCOPED, backups::delete,
             "Delete a backup. The other backups stay complete. Pruning then frees its space.";
         "POST /backup-targets/{target}/backups/{backup}/restore", restore_backup, UNSCOPED, backups::restore,
             "Restore a volume of a backup as a new volume. That volume appears only once it is complete.";
+        "POST /backup-targets/{target}/backups/{backup}/restore-path", restore_backup_path, UNSCOPED, backups::restore_path,
+            "Restore a directory of a backup, or anything below one, to a new path. That path appears only once it is complete.";
         "POST /backup-targets/{target}/verify", verify_backups, UNSCOPED, backup_maintenance::verify,
             "Check that all backups in a target can be restored. If it finds damage, the operation fails, and its \
             `backup_report` names the damage.";

@@ -102,6 +102,9 @@ texts! {
     MirrorName: 1..=128, NAME, "db", "1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
     PeerName: 1..=128, NAME, "west", "1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
     PeerAddress: 1..=260, "^[!-~]+$", "192.0.2.1:2513", "a host name or an IP address, with an optional port";
+    ClusterPath: 2..=1024, r"^/[^\x00]+$", "/home", "a path in the cluster that starts with `/`";
+    BackupPattern: 1..=200, r"^([A-Za-z0-9._*-]{1,128}|/[^\x00-\x1f\x7f-\x9f]+)$", "vm*",
+        "1 to 128 letters, digits, `.`, `_` and `-`, or the path of a directory, with `*` for any text";
     VolumePattern: 1..=128, "^[A-Za-z0-9._*-]+$", "vm*", "1 to 128 letters, digits, `.`, `_` and `-`, with `*` for any text";
     RetentionPolicy: 1..=71, "^[1-9][0-9]{0,8}(h|d|w|mo|y)?(,[1-9][0-9]{0,8}(h|d|w|mo|y)?){0,5}$", "24h,14d,12mo",
         "counts with the units h, d, w, mo, y or none, such as 24h,14d,12mo";

@@ -42,6 +42,12 @@ pub enum Error {
     NoSuchBackup(Id),
     #[error("the backup contains no image named `{0}`")]
     NoSuchImage(String),
+    #[error("the backup contains no `{0}`")]
+    NoSuchPath(String),
+    #[error("cannot back up `{path}`: {error}")]
+    File { path: String, error: io::Error },
+    #[error("{0}")]
+    TreeSink(io::Error),
     #[error("{0}")]
     InvalidArgument(&'static str),
     #[error("cannot read image `{image}`: {error}")]
@@ -65,7 +71,9 @@ fn advise_on_damage(backups: &[Id], cause: &Error) -> String {
             "`restic repair index` rebuilds the index. Otherwise, delete"
         }
         Error::MissingBlob(_) => "Otherwise, delete",
-        _ => "A new backup of the same volumes may replace the lost data. If pruning then still fails, delete",
+        _ => {
+            "A new backup of the same volumes or directories may replace the lost data. If pruning then still fails, delete"
+        }
     };
     let ids = Vec::from_iter(backups.iter().map(|id| format!("{id:.8}"))).join(" ");
     format!("{repair} the affected backups with `pstorage backup delete {ids}`, and prune again")

@@ -1,4 +1,4 @@
-//! Backs up and restores disk images in restic's repository format, version 2.
+//! Backs up and restores disk images and directories in restic's repository format, version 2.
 //!
 //! [`Repository`] is the entry point. `docs/internals/backup-repository.md` describes the layout and the ordering rules.
 //!
@@ -7,8 +7,10 @@
 //! | `format` | Encodes and decodes restic's files, without I/O. |
 //! | `storage` | Moves objects and blobs to and from a target, and keeps the index and the locks. |
 //! | `images` | Backs up, lists, reads and restores images. |
+//! | `directories` | Backs up and restores directories. |
 //! | `maintenance` | Verifies, forgets and prunes. It also handles the snapshots of other programs. |
 
+mod directories;
 mod error;
 mod format;
 mod images;
@@ -19,8 +21,13 @@ mod parallel;
 mod repository;
 mod storage;
 
+pub use directories::backup::{DirectoryRequest, SourceDirectory};
+pub use directories::restore::{PathReader, Restored, TreeSink};
+pub use directories::source::{Handle, PendingRead, TreeSource};
+pub use directories::summary::DirectorySummary;
 pub use error::{Corruption, Error, Result};
 pub use format::id::{Id, InvalidId};
+pub use format::node::{Entry, EntryKind};
 pub use images::backup::{BackupReport, BackupRequest, Image};
 pub use images::catalog::{Backup, ImageSummary, Listing};
 pub use images::reader::ImageReader;

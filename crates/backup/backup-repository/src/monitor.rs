@@ -14,7 +14,11 @@ pub enum Phase {
     ScanSnapshots,
     /// Counts the bytes that are read from one source. The phase starts again for each image.
     BackUp,
-    /// Counts the bytes of the image, without the blobs of zeros.
+    /// Counts the bytes of the files that have been dealt with, including unchanged ones and holes.
+    BackUpFiles,
+    /// Counts the bytes that a backup of directories is about to read. It alternates with [`Self::BackUpFiles`].
+    ReadFiles,
+    /// Counts the bytes of the image or the files, without the blobs of zeros. For files, the total grows as they are found.
     Restore,
     /// Counts packs.
     VerifyPacks,

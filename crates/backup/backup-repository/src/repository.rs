@@ -8,8 +8,8 @@ use crate::storage::lock::{self, Lock, Mode, UnlockReport};
 use crate::storage::objects::{Kind, Objects};
 use crate::storage::store::Store;
 use crate::{
-    BackupReport, BackupRequest, Depth, Id, ImageReader, Listing, Monitor, Options, PruneReport, Result, Unmonitored,
-    VerifyReport,
+    BackupReport, BackupRequest, Depth, DirectoryRequest, Id, ImageReader, Listing, Monitor, Options, PathReader,
+    PruneReport, Result, Unmonitored, VerifyReport, directories,
 };
 use backup_target::{Secret, Target};
 use std::sync::Arc;
@@ -55,6 +55,16 @@ impl Repository {
     /// Stores all images in one snapshot. This needs no right to delete or overwrite anything outside `locks/`.
     pub fn back_up(&self, request: &BackupRequest, monitor: &dyn Monitor) -> Result<BackupReport> {
         backup::run(&self.store, &self.index, request, monitor)
+    }
+
+    /// Like [`Self::back_up`], for directories.
+    pub fn back_up_directories(&self, request: &DirectoryRequest, monitor: &dyn Monitor) -> Result<BackupReport> {
+        directories::backup::run(&self.store, &self.index, request, monitor)
+    }
+
+    /// Opens a directory of a backup, or anything below one, for restoring. This never waits for a lock.
+    pub fn open_path(&self, backup: Id, path: &str, monitor: &dyn Monitor) -> Result<PathReader> {
+        PathReader::open(&self.store, &self.index, backup, path, monitor)
     }
 
     /// Takes no lock, so it also works during pruning.

@@ -6,6 +6,8 @@ use wire::access::{is_valid_pattern, matches};
 
 const INTERVAL_MAX: u64 = 366 * 86_400;
 const PATTERNS_MAX: usize = 64;
+/// It keeps a definition below the limit for its record.
+const PATH_MAX: usize = 200;
 const UNMATCHED_MAX: usize = 5;
 /// A lower rate would let a single blob hold up a request to stop for too long.
 const RATE_MIN: u64 = 64 << 10;
@@ -22,7 +24,7 @@ pub struct Definition {
     /// `None` never deletes a backup, and so needs no right to delete.
     #[serde(with = "as_text")]
     pub retention: Option<Retention>,
-    /// Volume names in which `*` stands for any text.
+    /// Volume names in which `*` stands for any text, and paths of directories, whose last component may have a `*`.
     pub volumes: Vec<String>,
     /// Patterns of volumes that `volumes` does not select after all.
     pub exclude: Vec<String>,
@@ -51,19 +53,58 @@ pub enum InvalidSchedule {
     Interval,
     #[error("invalid pattern `{0}`: use letters, digits, `.`, `-` and `_`, with `*` for any text")]
     Pattern(String),
+    #[error(
+        "invalid directory {0:?}: give a path below `/` of at most {PATH_MAX} bytes, without `.` and `..`, and with `*` only in its last name"
+    )]
+    Path(String),
+    #[error(
+        "`{0}` excludes nothing: a directory is always backed up with all its content, so only the matches of a pattern such as `/home/*` can be left out"
+    )]
+    Exclusion(String),
+    #[error("volumes and directories cannot be backed up at one instant; use two schedules")]
+    Mixed,
     #[error("a schedule can have at most {PATTERNS_MAX} patterns; use `*`, or `pstorage volume set --backup-schedule`")]
     TooManyPatterns,
     #[error("the rate must be at least 64 KiB per second")]
     Rate,
 }
 
+fn is_path(name: &str) -> bool {
+    name.starts_with('/')
+}
+
+/// Returns the parent and the last name of a path. A volume has no parent.
+fn split(name: &str) -> (Option<&str>, &str) {
+    name.rsplit_once('/').map_or((None, name), |(parent, last)| (Some(parent), last))
+}
+
+fn is_valid_path(pattern: &str) -> bool {
+    pattern.len() <= PATH_MAX
+        && !pattern.contains(char::is_control)
+        && pattern.split('/').skip(1).all(|name| !matches!(name, "" | "." | ".."))
+        && split(pattern).0.is_some_and(|parent| !parent.contains('*'))
+}
+
+/// As in a shell, a `*` does not match a leading dot. That leaves out the cluster's own directories and unfinished restores.
+fn is_match(pattern: &str, name: &str) -> bool {
+    let ((parent, pattern), (own_parent, name)) = (split(pattern), split(name));
+    parent == own_parent && matches(pattern, name) && (pattern.starts_with('.') || !name.starts_with('.'))
+}
+
 impl Definition {
     pub fn check(&self) -> Result<(), InvalidSchedule> {
         let patterns = || self.volumes.iter().chain(&self.exclude);
+        let has_sibling = |path: &str| self.directories().any(|other| split(other).0 == split(path).0);
         if !(1..=INTERVAL_MAX).contains(&self.interval) || self.offset >= self.interval {
             Err(InvalidSchedule::Interval)
-        } else if let Some(pattern) = patterns().find(|pattern| !is_valid_pattern(pattern)) {
+        } else if let Some(pattern) = patterns().find(|pattern| !is_path(pattern) && !is_valid_pattern(pattern)) {
             Err(InvalidSchedule::Pattern(pattern.clone()))
+        } else if let Some(path) = patterns().find(|pattern| is_path(pattern) && !is_valid_path(pattern)) {
+            Err(InvalidSchedule::Path(path.clone()))
+        } else if let Some(path) = self.exclude.iter().find(|path| is_path(path) && !has_sibling(path)) {
+            Err(InvalidSchedule::Exclusion(path.clone()))
+        } else if self.is_together && (1..self.volumes.len()).contains(&self.directories().count()) {
+            Err(InvalidSchedule::Mixed)
         } else if patterns().count() > PATTERNS_MAX {
             Err(InvalidSchedule::TooManyPatterns)
         } else if self.rate.is_some_and(|rate| rate < RATE_MIN) {
@@ -73,11 +114,16 @@ impl Definition {
         }
     }
 
-    /// Whether the patterns select a volume. A volume can also name the schedule itself.
-    pub fn selects(&self, volume: &str) -> bool {
-        let is_in = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, volume));
+    /// Returns the patterns for directories.
+    pub fn directories(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().map(String::as_str).filter(|pattern| is_path(pattern))
+    }
+
+    /// Whether the patterns select a volume, or the directory with this path. Either can also name the schedule itself.
+    pub fn selects(&self, name: &str) -> bool {
+        let is_in = |patterns: &[String]| patterns.iter().any(|pattern| is_match(pattern, name));
         // The temporary files among the volumes start with a dot.
-        !volume.starts_with('.') && is_in(&self.volumes) && !is_in(&self.exclude)
+        !name.starts_with('.') && is_in(&self.volumes) && !is_in(&self.exclude)
     }
 
     /// Whether a run that has started under `self` may go on under `other`.

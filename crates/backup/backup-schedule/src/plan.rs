@@ -1,6 +1,6 @@
 //! Chooses what a run backs up. The target's own list of backups shows what an interrupted run has finished.
 
-/// A volume, or the metadata, that a schedule selects.
+/// A volume, a directory or the metadata, that a schedule selects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {
     pub name: String,

@@ -6,6 +6,7 @@ use std::fmt;
 /// These limits keep the record below `SCHEDULE_RECORD_MAX`, even if every character has to be escaped.
 const FAILURES_MAX: usize = 4;
 const CAUSE_BYTES_MAX: usize = 512;
+const NAME_BYTES_MAX: usize = 200;
 const FAILED_HOSTS_MAX: usize = 32;
 const DAY: u64 = 86_400;
 const VERIFY_INTERVAL: u64 = 7 * DAY;
@@ -62,7 +63,7 @@ pub struct Progress {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Totals {
-    /// The volumes that the schedule selects.
+    /// The volumes and directories that the schedule selects.
     pub volumes: u32,
     /// The backups that the run has created.
     pub created: u32,
@@ -77,7 +78,7 @@ pub struct Totals {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failure {
-    /// `None` if it concerns the whole run.
+    /// A volume, or the path of a directory. `None` if it concerns the whole run.
     pub volume: Option<String>,
     pub cause: String,
 }
@@ -85,6 +86,7 @@ pub struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.volume {
+            Some(path) if path.starts_with('/') => write!(f, "directory `{path}`: {}", self.cause),
             Some(volume) => write!(f, "volume `{volume}`: {}", self.cause),
             None => f.write_str(&self.cause),
         }
@@ -188,7 +190,11 @@ impl Runs {
     fn set_failed(&mut self, all: Vec<Failure>) {
         self.failed_count = all.len().try_into().unwrap_or(u32::MAX);
         let first = all.into_iter().take(FAILURES_MAX);
-        self.failed = first.map(|failure| Failure { cause: shorten(failure.cause), ..failure }).collect();
+        let shorten_name =
+            |name: String| name[..name.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "?");
+        self.failed = first
+            .map(|Failure { volume, cause }| Failure { volume: volume.map(shorten_name), cause: shorten(cause) })
+            .collect();
     }
 }
 

@@ -286,3 +286,24 @@ fn pruning_follows_deletions_at_most_once_a_day() {
     maintenance.on_pruned(Err("locked".into()), START);
     assert!(maintenance.is_prune_due(false, START + HOUR));
 }
+
+#[test]
+fn patterns_select_directories_by_their_last_name() {
+    let definition = |volumes: &[&str], exclude: &[&str]| Definition {
+        interval: 60,
+        volumes: volumes.iter().map(|pattern| pattern.to_string()).collect(),
+        exclude: exclude.iter().map(|pattern| pattern.to_string()).collect(),
+        ..Definition::default()
+    };
+    let home = definition(&["/home/*", "/srv/a b", "/.config", "vm*"], &["/home/tmp*"]);
+    assert_eq!(home.check(), Ok(()));
+    assert!(["/home/ann", "/srv/a b", "/.config", "vm1"].iter().all(|name| home.selects(name)));
+    assert!(!["/home", "/home/ann/x", "/home/.x", "/home/tmp1", "ann", "/vm1"].iter().any(|name| home.selects(name)));
+    assert!(!definition(&["*"], &[]).selects("/home") && !definition(&["/*"], &[]).selects("vm1"));
+    assert_eq!(home.unmatched(&["/home/ann", "/.config"]), ["/srv/a b"]);
+    for path in ["/", "/a/", "/a/../b", "/*/a", "/a\n"] {
+        assert_eq!(definition(&[path], &[]).check(), Err(backup_schedule::InvalidSchedule::Path(path.into())));
+    }
+    assert!(definition(&["/home"], &["/home/tmp"]).check().is_err());
+    assert!(Definition { is_together: true, ..home }.check().is_err());
+}

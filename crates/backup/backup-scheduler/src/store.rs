@@ -2,9 +2,11 @@
 
 use anyhow::{Context, Result};
 use backup_schedule::{Definition, Runs, Schedule};
+use backup_volumes::paths;
 use session::leader::Leader;
 use session::link::Link;
 use session::{bail_as, ensure_as, error_as, files, records};
+use std::collections::BTreeMap;
 use types::InodeId;
 use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, backups};
 use wire::volume::VolumeEvent;
@@ -12,6 +14,8 @@ use wire::volume::backups::{
     BACKUP_SCHEDULES_MAX, BackupEvent, ListedSchedule, RUNS_XATTR, SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing,
 };
 
+/// The CSI driver keeps its directories here.
+const CLAIMS_DIRECTORY: &str = "/kubernetes";
 pub const NAME_MAX: usize = 64;
 /// In the settings of a volume, this name stands for no schedule.
 pub const NO_SCHEDULE: &str = "none";
@@ -136,6 +140,24 @@ pub fn selected_volumes(link: &mut Link, name: &str, definition: &Definition) ->
     Ok(selected)
 }
 
+/// Like [`selected_volumes`], for directories. Of those that name a schedule, only the claims of Kubernetes are found.
+pub fn selected_directories(link: &mut Link, name: &str, definition: &Definition) -> Result<Vec<(String, InodeId)>> {
+    let mut selected = BTreeMap::new();
+    for pattern in definition.directories() {
+        let found = match pattern.rsplit_once('/').filter(|_| pattern.contains('*')) {
+            Some((parent, _)) => paths::subdirectories(link, parent)?,
+            None => Vec::from_iter(paths::find(link, pattern)?.map(|ino| (pattern.into(), ino))),
+        };
+        selected.extend(found.into_iter().filter(|(path, _)| definition.selects(path)));
+    }
+    for (path, ino) in paths::subdirectories(link, CLAIMS_DIRECTORY)? {
+        if backups::schedule(link, ino)?.is_some_and(|named| named == name) {
+            selected.insert(path, ino);
+        }
+    }
+    Ok(selected.into_iter().collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,7 +193,7 @@ mod tests {
     fn the_largest_results_are_still_listed() {
         let (text, mut runs) = (|| "\u{1}".repeat(9000), Runs::default());
         runs.start(&"h".repeat(64), 0);
-        runs.finish(Outcome::Failed(vec![Failure { volume: Some("v".repeat(128)), cause: text() }; 99]), 0);
+        runs.finish(Outcome::Failed(vec![Failure { volume: Some("\"".repeat(999)), cause: text() }; 99]), 0);
         runs.set_progress(
             Some(Progress { activity: text(), note: Some(text()), ..Progress::default() }),
             Totals::default(),

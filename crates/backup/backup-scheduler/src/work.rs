@@ -5,7 +5,7 @@ use crate::service::Host;
 use crate::store;
 use anyhow::Result;
 use backup_schedule::{Candidate, Failure, Outcome, Schedule, groups};
-use backup_volumes::{Backup, Created, METADATA, Origin, Series, Target, TargetUnavailable, Targets, expired};
+use backup_volumes::{Backup, Created, METADATA, Origin, Series, Target, TargetUnavailable, Targets, expired, paths};
 use jiff::Timestamp;
 use session::error::ErrorKind;
 use session::link::with_link;
@@ -82,14 +82,19 @@ impl Work<'_> {
     fn try_run(&self, open: &mut Option<OpenTarget>) -> Result<Done> {
         let (Schedule { name, definition, .. }, started) = (self.schedule, self.clock.now());
         self.control.begin(format!("opening target {}", definition.target));
-        let (cluster, volumes) = with_link(&self.host.source.at, |link| {
-            Ok((link.cluster, store::selected_volumes(link, name, definition)?))
+        let (cluster, volumes, directories) = with_link(&self.host.source.at, |link| {
+            Ok((
+                link.cluster,
+                store::selected_volumes(link, name, definition)?,
+                store::selected_directories(link, name, definition)?,
+            ))
         })?;
-        self.control.count(|totals| totals.volumes = volumes.len() as u32);
+        self.control.count(|totals| totals.volumes = (volumes.len() + directories.len()) as u32);
         let (mut target, mut all, earlier_requests) = self.open_and_list(open.take())?;
         target.set_rate(definition.rate);
 
-        let unmatched = Some(definition.unmatched(&Vec::from_iter(volumes.iter().map(|(name, _)| name.as_str()))));
+        let names = Vec::from_iter(volumes.iter().chain(&directories).map(|(name, _)| name.as_str()));
+        let unmatched = Some(definition.unmatched(&names));
         let series = Series::of(&all, cluster, name);
         let has_failed =
             |name: &str| self.schedule.runs.failed.iter().any(|failure| failure.volume.as_deref() == Some(name));
@@ -99,14 +104,20 @@ impl Work<'_> {
             has_failed: has_failed(name),
         };
         let metadata = Vec::from_iter(definition.has_metadata.then(|| candidate(METADATA, None)));
-        let volumes = Vec::from_iter(volumes.iter().map(|(name, ino)| candidate(name, Some(*ino))));
+        let [volumes, directories] =
+            [volumes, directories].map(|all| Vec::from_iter(all.iter().map(|(name, ino)| candidate(name, Some(*ino)))));
         let cutoff = definition.cutoff(started);
-        let done_earlier =
-            metadata.iter().chain(&volumes).filter_map(|done| done.newest).filter(|time| *time >= cutoff);
+        let done_earlier = metadata
+            .iter()
+            .chain(&volumes)
+            .chain(&directories)
+            .filter_map(|done| done.newest)
+            .filter(|time| *time >= cutoff);
         let oldest = done_earlier.min().unwrap_or(started);
 
         let mut results = Results::default();
-        for group in [groups(metadata, cutoff, false), groups(volumes, cutoff, definition.is_together)].concat() {
+        let [volumes, directories] = [volumes, directories].map(|all| groups(all, cutoff, definition.is_together));
+        for group in [groups(metadata, cutoff, false), volumes, directories].concat() {
             if self.control.is_cancelled() {
                 results.is_incomplete = true;
                 break;
@@ -114,6 +125,7 @@ impl Work<'_> {
             self.control.begin(match &group[..] {
                 [only] if only == METADATA => "backing up the metadata".into(),
                 [only] => format!("backing up {only}"),
+                all if paths::is_path(&all[0]) => format!("backing up {} directories", all.len()),
                 all => format!("backing up {} volumes", all.len()),
             });
             let result = self.back_up(&target, &group, &all);
@@ -194,6 +206,10 @@ impl Work<'_> {
 
     fn is_any_missing(&self, group: &[String]) -> Result<bool> {
         with_link(&self.host.source.at, |link| {
+            if paths::is_path(&group[0]) {
+                let selected = store::selected_directories(link, &self.schedule.name, &self.schedule.definition)?;
+                return Ok(group.iter().any(|path| selected.iter().all(|(other, _)| other != path)));
+            }
             let mut names = group.iter().filter(|name| *name != METADATA);
             names.try_fold(false, |is_missing, name| Ok(is_missing || volumes::peek(link, name)?.is_none()))
         })

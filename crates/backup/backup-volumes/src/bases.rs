@@ -26,11 +26,20 @@ use volume_admin::snapshots::names::BACKUP_PREFIX;
 use volume_admin::volumes::{self, VolumeFile, backups};
 use volume_admin::{Engines, snapshots};
 
-const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts the names of the snapshots for a repository.
-fn prefix_of(repository: Id) -> String {
+pub(crate) fn prefix_of(repository: Id) -> String {
     format!("{BACKUP_PREFIX}{}.", short_id(repository))
+}
+
+pub(crate) fn new_name(repository: Id) -> Result<String> {
+    Ok(format!("{}{:08x}", prefix_of(repository), host::random::nonzero_u64()? as u32))
+}
+
+/// See [`backups::claim`].
+pub(crate) fn claim_number(Id(id): Id) -> u32 {
+    u32::from_be_bytes([id[0], id[1], id[2], id[3]])
 }
 
 /// Deletes the snapshots for a repository that is no longer used, because no later backup would. A failure causes a warning.
@@ -70,13 +79,12 @@ impl<'a> Bases<'a> {
         observer: &'a dyn Observer,
     ) -> Result<Bases<'a>> {
         let prefix = prefix_of(target.repository.id());
-        let name = format!("{prefix}{:08x}", host::random::nonzero_u64()? as u32);
+        let name = new_name(target.repository.id())?;
         Ok(Bases { engines, at, target, names, prefix, name, observer })
     }
 
     fn repository(&self) -> u32 {
-        let id = self.target.repository.id().0;
-        u32::from_be_bytes([id[0], id[1], id[2], id[3]])
+        claim_number(self.target.repository.id())
     }
 
     /// Waits for other backups of the volumes to this repository, and takes the snapshots. `earlier` is brought up to date if it

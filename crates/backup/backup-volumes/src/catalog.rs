@@ -1,5 +1,6 @@
 //! Lists, selects, verifies and deletes the backups in a target.
 
+use crate::directories::paths::{self, is_path};
 use crate::error::classify;
 use crate::metadata::METADATA;
 use crate::progress::Observed;
@@ -46,20 +47,37 @@ pub fn schedule_of(backup: &Backup) -> Option<&str> {
     Some(tag(backup, SCHEDULE_TAG)).filter(|name| !name.is_empty())
 }
 
+/// Whether a backup has a volume of this name. For a path, whether it has a directory above, at or below that path.
+pub fn contains(backup: &Backup, name: &str) -> bool {
+    if !is_path(name) {
+        return backup.image(name).is_some();
+    }
+    let path = paths::normalize(name).unwrap_or_else(|_| name.trim_end_matches('/').into());
+    let prefix = format!("{path}/");
+    backup.directory(&path).is_some() || backup.directories.iter().any(|directory| directory.path.starts_with(&prefix))
+}
+
+pub(crate) fn is_from(backup: &Backup, cluster: ClusterId) -> bool {
+    tag(backup, CLUSTER_ID_TAG) == format!("{:032x}", cluster.0)
+}
+
 /// The backups that one schedule of one cluster has made, oldest first.
 pub struct Series(pub Vec<Backup>);
 
 impl Series {
     pub fn of(all: &[Backup], cluster: ClusterId, schedule: &str) -> Series {
-        let cluster = format!("{:032x}", cluster.0);
-        let is_own = |backup: &&Backup| tag(backup, CLUSTER_ID_TAG) == cluster && schedule_of(backup) == Some(schedule);
+        let is_own = |backup: &&Backup| is_from(backup, cluster) && schedule_of(backup) == Some(schedule);
         Series(all.iter().filter(is_own).cloned().collect())
     }
 
-    /// Returns the time of the newest backup of a volume, or without an inode of the metadata, that is not later than `now`.
+    /// Returns the time of the newest backup of a volume or directory, or without an inode of the metadata, that is not later than
+    /// `now`.
     pub fn newest(&self, name: &str, ino: Option<InodeId>, now: u64) -> Option<u64> {
-        let (prefix, ino) = (volume_tag(name), ino.map(|ino| ino.0.to_string()).unwrap_or_default());
-        let own = self.0.iter().filter(|backup| backup.image(name).is_some() && tag(backup, &prefix) == ino);
+        let (prefix, number) = (volume_tag(name), ino.map(|ino| ino.0.to_string()).unwrap_or_default());
+        let own = self.0.iter().filter(|backup| {
+            backup.image(name).is_some() && tag(backup, &prefix) == number
+                || backup.directories.iter().any(|own| own.path == name && Some(InodeId(own.inode)) == ino)
+        });
         own.map(|backup| seconds(backup.time)).filter(|time| *time <= now).max()
     }
 }
@@ -102,15 +120,19 @@ impl Target {
         Ok((found.into_iter().collect(), backups))
     }
 
-    /// Returns the backup with this id, or else the volume's newest.
+    /// Returns the backup with this id, or else the newest of the volume or path.
     pub(crate) fn select(&self, volume: &str, id: Option<&str>) -> Result<Backup> {
         let mut all = self.list()?;
         if let Some(id) = id {
             let id = find_id(all.iter().map(|backup| backup.id), id)?;
             all.retain(|backup| backup.id == id);
         }
-        all.retain(|backup| backup.image(volume).is_some());
-        let what = if volume == METADATA { "metadata".into() } else { format!("volume `{volume}`") };
+        all.retain(|backup| backup.image(volume).is_some() || backup.directory(volume).is_some());
+        let what = match volume {
+            METADATA => "metadata".into(),
+            path if is_path(path) => format!("path `{path}`"),
+            _ => format!("volume `{volume}`"),
+        };
         ensure_as!(
             InvalidInput,
             BTreeSet::from_iter(all.iter().map(cluster_of)).len() <= 1,
@@ -202,15 +224,17 @@ fn seconds(time: Timestamp) -> u64 {
     time.as_second().try_into().unwrap_or(0)
 }
 
-/// Returns the backups that the policy keeps for none of their volumes. `all` is oldest first, and `now` in seconds since 1970.
+/// Returns the backups that the policy keeps for none of their volumes and directories. `all` is oldest first, and `now` in seconds
+/// since 1970.
 pub fn expired<'a>(policy: &Retention, all: &'a [Backup], now: u64) -> Vec<&'a Backup> {
     let entries = all.iter().enumerate().flat_map(|(position, backup)| {
-        backup.images.iter().map(move |image| {
+        let volumes = backup.images.iter().map(move |image| {
             let identity = Some(tag(backup, &identity_tag(&image.name))).filter(|identity| !identity.is_empty());
             let volume = identity.unwrap_or_else(|| tag(backup, &volume_tag(&image.name)));
-            let series = (tag(backup, CLUSTER_ID_TAG), &image.name, volume);
-            (series, position, seconds(backup.time))
-        })
+            (&image.name, volume.to_owned())
+        });
+        let directories = backup.directories.iter().map(|directory| (&directory.path, directory.inode.to_string()));
+        volumes.chain(directories).map(move |own| ((tag(backup, CLUSTER_ID_TAG), own), position, seconds(backup.time)))
     });
     let kept = kept(policy, entries, now);
     all.iter().enumerate().filter(|(position, _)| !kept.contains(position)).map(|(_, backup)| backup).collect()

@@ -3,6 +3,7 @@
 use crate::bases::Bases;
 use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, identity_tag, short_id, volume_tag};
 use crate::claims::{Claims, Yielding};
+use crate::directories;
 use crate::error::{classify, to_io};
 use crate::settings::VolumeSettings;
 use crate::source::{Difference, SnapshotSource, version};
@@ -28,7 +29,7 @@ use wire::volume::VolumeEvent;
 use wire::volume::backups::BackupEvent;
 
 /// A schedule waits so long for one read, and then goes on to its other volumes.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Far more than comparing the largest volume takes, unless one of its chunks is unavailable.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -86,8 +87,12 @@ impl Origin<'_> {
     }
 }
 
+/// The names are those of volumes, or else all paths of directories.
 pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &Origin) -> Result<Created> {
     let (at, observer) = (&source.at, &*target.observer);
+    if names.iter().any(|name| directories::paths::is_path(name)) {
+        return directories::create::create(at, target, names, origin);
+    }
     ensure_as!(
         InvalidInput,
         BTreeSet::from_iter(names).len() == names.len(),
@@ -140,7 +145,7 @@ fn record_success(at: &ClusterSpec, names: &[&str], time: Timestamp) {
 }
 
 /// The work is done, so a failure is ignored.
-fn report(at: &ClusterSpec, volumes: &[&str], event: impl Fn(String) -> BackupEvent) {
+pub(crate) fn report(at: &ClusterSpec, volumes: &[&str], event: impl Fn(String) -> BackupEvent) {
     _ = with_link(at, |link| {
         volumes.iter().for_each(|volume| link.report(VolumeEvent::Backup(event(volume.to_string()))));
         Ok(())

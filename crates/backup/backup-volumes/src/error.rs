@@ -20,6 +20,7 @@ pub struct TargetUnavailable(String);
 fn advice(error: &Error) -> &'static str {
     match (error, error.target_kind()) {
         (Error::NotInitialised, _) => ". `pstorage backup target add` does that, also for an existing target",
+        (Error::NoSuchPath(_), _) => "; choose an earlier backup from `pstorage backup list` with --backup",
         (Error::Damaged { .. }, _) => "; run `pstorage backup verify --read-data`",
         (_, Some(TargetKind::WrongCredential | TargetKind::ExpiredCredential)) => {
             ", and give the new ones to `pstorage backup target add`"
@@ -40,13 +41,15 @@ pub(crate) fn classify(error: impl Into<Error>) -> anyhow::Error {
             TargetKind::InvalidSetting(_) => ErrorKind::InvalidInput,
             _ => ErrorKind::Other,
         },
-        Error::Source { error, .. } | Error::Sink(error) => match error.kind() {
-            io::ErrorKind::StorageFull => ErrorKind::NoSpace,
-            io::ErrorKind::AlreadyExists => ErrorKind::Exists,
-            io::ErrorKind::Interrupted => ErrorKind::Cancelled,
-            _ => ErrorKind::Other,
-        },
-        Error::NoSuchBackup(_) | Error::NoSuchImage(_) => ErrorKind::NotFound,
+        Error::Source { error, .. } | Error::Sink(error) | Error::File { error, .. } | Error::TreeSink(error) => {
+            match error.kind() {
+                io::ErrorKind::StorageFull => ErrorKind::NoSpace,
+                io::ErrorKind::AlreadyExists => ErrorKind::Exists,
+                io::ErrorKind::Interrupted => ErrorKind::Cancelled,
+                _ => ErrorKind::Other,
+            }
+        }
+        Error::NoSuchBackup(_) | Error::NoSuchImage(_) | Error::NoSuchPath(_) => ErrorKind::NotFound,
         Error::Locked { .. } | Error::LockContention | Error::LockLost => ErrorKind::Busy,
         Error::UnsupportedVersion(_) | Error::UnsupportedLayout(_) => ErrorKind::Unsupported,
         Error::WrongPassword | Error::InvalidArgument(_) => ErrorKind::InvalidInput,

@@ -1,12 +1,14 @@
-//! Connects volumes with backup repositories. The `manage` crate presents these operations, and nothing here prints.
+//! Connects volumes and directories with backup repositories. The `manage` crate presents these operations, and nothing here prints.
 //!
-//! Only [`create`], [`create_metadata`] and [`VolumeBackup::restore`] need a cluster. Everything else needs just a [`Target`].
+//! Only [`create`], [`create_metadata`] and the restores of [`VolumeBackup`] and [`PathBackup`] need a cluster. Everything else needs just
+//! a [`Target`].
 #![forbid(unsafe_code)]
 
 mod bases;
 mod catalog;
 mod claims;
 mod create;
+mod directories;
 mod error;
 mod location;
 mod metadata;
@@ -17,10 +19,14 @@ mod settings;
 mod source;
 mod targets;
 
-pub use backup_repository::{Backup, Depth, Id, LockInfo, PruneReport, UnlockReport, VerifyReport};
+pub use backup_repository::{
+    Backup, Depth, DirectorySummary, Id, LockInfo, PruneReport, Restored, UnlockReport, VerifyReport,
+};
 pub use backup_target::Secret;
-pub use catalog::{Series, cluster_of, expired, schedule_of, short_id};
+pub use catalog::{Series, cluster_of, contains, expired, schedule_of, short_id};
 pub use create::{Created, Origin, VolumeSource, create};
+pub use directories::paths;
+pub use directories::restore::PathBackup;
 pub use error::{DirectoryDenied, TargetUnavailable};
 pub use metadata::{METADATA, SaveMetadata, create_metadata};
 pub use restore::VolumeBackup;

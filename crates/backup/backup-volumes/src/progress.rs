@@ -56,14 +56,14 @@ impl Monitor for Observed<'_> {
         // An observer's progress counts bytes, so the phases that count packs report each tenth as text.
         let is_step = total >= 100 && done > 0 && done * 10 / total != (done - 1) * 10 / total;
         match phase {
-            Phase::BackUp => self.observer.progress("backing up", done, total),
+            Phase::BackUp | Phase::BackUpFiles => self.observer.progress("backing up", done, total),
             Phase::Restore => self.observer.progress("restoring", done, total),
             Phase::VerifyPacks if is_step => self.observer.status(&format!("Verified {done} of {total} packs.")),
             Phase::Repack if is_step => self.observer.status(&format!("Repacked {done} of {total} packs.")),
             _ => {}
         }
         match phase {
-            Phase::BackUp | Phase::Restore => self.pace(done),
+            Phase::BackUp | Phase::ReadFiles | Phase::Restore => self.pace(done),
             Phase::WaitForLock if (self.is_out_of_patience)() => {
                 return ControlFlow::Break(());
             }

@@ -1,6 +1,7 @@
 //! Restores one volume of a backup, as a new volume or as an image file.
 
 use crate::catalog::short_id;
+use crate::directories::paths::is_path;
 use crate::error::{classify, to_io};
 use crate::metadata::METADATA;
 use crate::progress::Observed;
@@ -41,6 +42,11 @@ impl Target {
     /// Opens a volume in the backup whose id starts with `id`, or else in its newest backup.
     pub fn open_volume(&self, name: &str, id: Option<&str>) -> Result<VolumeBackup> {
         ensure_as!(InvalidInput, name != METADATA, "the metadata is not a volume; restore it with --metadata");
+        ensure_as!(
+            InvalidInput,
+            !is_path(name),
+            "`{name}` is a path, and not a volume; restore it into a cluster, or use restic to read it without one"
+        );
         let (backup, observer) = (self.select(name, id)?, &*self.observer);
         // A signal must not leave the lock behind.
         observer.enable_cancellation()?;

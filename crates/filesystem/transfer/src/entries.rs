@@ -79,7 +79,7 @@ fn refuse_if_snapshotted(link: &mut Link, directory: &Attr, shown: &str) -> Resu
     Ok(())
 }
 /// Removes everything below a directory, with many requests in flight.
-pub(crate) fn remove_contents(link: &mut Link, dir: Attr) -> Result<()> {
+pub fn remove_contents(link: &mut Link, dir: Attr) -> Result<()> {
     let mut order = vec![];
     let mut todo = vec![dir];
     while let Some(d) = todo.pop() {

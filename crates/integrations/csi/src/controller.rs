@@ -3,6 +3,7 @@
 mod backups;
 mod claims;
 mod creation;
+mod directories;
 mod restores;
 mod snapshots;
 mod space;

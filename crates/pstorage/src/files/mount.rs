@@ -227,7 +227,14 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
         ..SetAttr::default()
     };
     let root = (root != SetAttr::default()).then_some(root);
-    let settings = Settings { cache, subdirectory: None, soft, is_writeback, lists_snapshots_by_time, is_nfs_share: a.nfs_share.is_some() };
+    let settings = Settings {
+        cache,
+        subdirectory: None,
+        soft,
+        is_writeback,
+        lists_snapshots_by_time,
+        is_nfs_share: a.nfs_share.is_some(),
+    };
     Ok(Config {
         at,
         subdirectory,

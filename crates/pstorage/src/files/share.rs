@@ -256,7 +256,9 @@ fn print_list(all: &[Listed]) {
         let (share, grace) = (&listed.share, if listed.is_in_grace { " (grace period)" } else { "" });
         let (state, node) = (format!("{}{grace}", state_name(listed)), listed.node.as_deref().unwrap_or("-"));
         let (location, access) = (share.location(), describe_access(share));
-        [share.name.as_str(), share.protocol().name(), &share.path, &location, &state, node, &access].map(Cell::text).into()
+        [share.name.as_str(), share.protocol().name(), &share.path, &location, &state, node, &access]
+            .map(Cell::text)
+            .into()
     };
     let columns = &["NAME", "PROTOCOL", "PATH", "LOCATION", "STATE", "NODE", "ACCESS"];
     Table { columns, rows: all.iter().map(row).collect() }.print();

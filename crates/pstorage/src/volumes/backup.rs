@@ -1,4 +1,4 @@
-//! `backup`: backs up volumes to S3 or a directory, and restores them.
+//! `backup`: backs up volumes and directories to S3 or a local directory, and restores them.
 
 mod maintenance;
 mod restore;
@@ -7,27 +7,28 @@ mod target;
 
 use crate::observer::Terminal;
 use anyhow::Result;
-use manage::backups::{Backup, Created, METADATA, Target, Targets, cluster_of, schedule_of, short_id};
+use manage::backups::{Backup, Created, METADATA, Target, Targets, cluster_of, contains, schedule_of, short_id};
 use manage::volumes::parse_bandwidth;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use std::sync::Arc;
 use terminal::table::{Cell, Table};
-use terminal::units;
+use terminal::{escape, units};
 
 pub(super) use schedule::start_in_background;
 
-/// Back up volumes to S3 or a directory, and restore them.
+/// Back up volumes and directories, and restore them.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage backup target add offsite s3:https://s3.example.org/backups
   pstorage -c mycl backup create vm1
+  pstorage -c mycl backup create /home
   pstorage -c mycl backup schedule set hourly 'vm*' --every 1h --keep 24h,14d,12mo
   pstorage backup list
   pstorage -c mycl backup restore vm1 --as vm1-restored
 
 Backups are incremental, compressed and encrypted. They have restic's format, so restic can also check and restore them. Only `create`,
-schedules and a restore into a volume need a cluster.")]
+schedules and a restore of a volume or directory need a cluster.")]
 pub struct BackupArgs {
     #[command(subcommand)]
     command: Command,
@@ -62,7 +63,7 @@ enum Command {
   pstorage backup list vm1 --json | jq -r '.backups[-1].time'"
     )]
     List {
-        /// List only the backups that contain this volume.
+        /// List only the backups that contain this volume, or this path in the cluster.
         volume: Option<String>,
         #[command(flatten)]
         target: TargetChoice,
@@ -77,16 +78,20 @@ enum Command {
     Scheduler(schedule::Scheduler),
 }
 
-/// Back up one or several volumes at one instant, also while they are in use.
+/// Back up volumes or directories at one instant, also while they are in use.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl backup create vm1
   pstorage -c mycl backup create db-data db-log --target offsite --rate 50M
+  pstorage -c mycl backup create /home /projects/web
   pstorage -c mycl backup create --metadata
 
 The backup has what the disks would hold after a power cut. Each volume keeps one snapshot named pstorage-backup.*, so that its next
-backup reads only the changes. You may delete that snapshot.")]
+backup reads only the changes. You may delete that snapshot.
+
+A directory is read from a snapshot that exists only during the backup. Its next backup reads only the new and changed files.")]
 struct Create {
+    /// Volumes, or else directories in the cluster, which start with `/`.
     #[arg(required_unless_present = "metadata", value_name = "VOLUME")]
     volumes: Vec<String>,
     /// Back up the cluster's metadata instead of volumes.
@@ -111,7 +116,7 @@ pub fn backup(at: &ClusterSpec, a: &BackupArgs) -> Result<()> {
         Command::Scheduler(a) => schedule::scheduler(at, a),
         Command::List { volume, target } => {
             let mut all = target.open(at, Arc::default())?.list()?;
-            all.retain(|backup| volume.as_ref().is_none_or(|name| backup.image(name).is_some()));
+            all.retain(|backup| volume.as_ref().is_none_or(|name| contains(backup, name)));
             output.table(json!({ "backups": list_json(&all) }), &table(&all), "There are no backups.");
             Ok(())
         }
@@ -170,14 +175,16 @@ fn time_of(backup: &Backup) -> String {
 
 fn table(all: &[Backup]) -> Table {
     let row = |backup: &Backup| {
-        let size = backup.images.iter().map(|image| image.size).fold(0, u64::saturating_add);
+        let sizes = backup.images.iter().map(|image| image.size).chain(backup.directories.iter().map(|own| own.size));
+        let size = sizes.fold(0, u64::saturating_add);
+        let paths = backup.directories.iter().map(|directory| escape::text(&directory.path).to_string());
         vec![
             Cell::text(short_id(backup.id)),
             Cell::text(time_of(backup)),
             Cell::text(cluster_of(backup)),
             Cell::text(schedule_of(backup).unwrap_or("-")),
             Cell::number(units::bytes(size), size as f64),
-            Cell::text(Vec::from_iter(backup.images.iter().map(|image| image.name.as_str())).join(" ")),
+            Cell::text(Vec::from_iter(backup.images.iter().map(|image| image.name.clone()).chain(paths)).join(" ")),
         ]
     };
     Table {
@@ -189,10 +196,12 @@ fn table(all: &[Backup]) -> Table {
 fn backup_json(backup: &Backup) -> Value {
     let volumes = backup.images.iter().filter(|image| image.name != METADATA);
     let volumes = Value::from_iter(volumes.map(|image| json!({ "name": image.name, "size": image.size })));
+    let directories =
+        backup.directories.iter().map(|own| json!({ "path": own.path, "size": own.size, "files": own.files }));
     let time = format!("{:.0}", backup.time);
     json!({
         "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "schedule": schedule_of(backup),
-        "volumes": volumes, "metadata": backup.image(METADATA).is_some(),
+        "volumes": volumes, "directories": Value::from_iter(directories), "metadata": backup.image(METADATA).is_some(),
     })
 }
 

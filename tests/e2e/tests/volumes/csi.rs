@@ -2,6 +2,7 @@
 
 mod backups;
 mod claim;
+mod directory_snapshots;
 mod driver;
 mod file_systems;
 mod kernel_drivers;
@@ -144,9 +145,6 @@ fn directory_life_cycle(d: &Driver) -> Result<()> {
     ensure!(fill().is_err_and(|e| e.kind() == ErrorKind::QuotaExceeded), "the quota does not hold");
     shared.expand("a", 8)?;
     wait_until("the larger quota", TIMEOUT, || fill().is_ok())?;
-    let snapshot =
-        CreateSnapshotRequest { source_volume_id: shared.id.clone(), name: "s".into(), ..Default::default() };
-    d.refused(CONTROLLER, snapshot, Code::InvalidArgument, "cannot have snapshots");
     // A new pod does not get a dead mount.
     d.kill_volumes("b")?;
     shared.replace_pod("b")?;
@@ -280,6 +278,7 @@ fn everything_survives_kills_during_the_steps() -> Result<()> {
     with_driver("csi-kills", Keys::ForDirectories, Crashes::DuringSteps, |d| {
         for _ in 0..3 {
             file_system_life_cycle(d).and_then(|()| block_life_cycle(d)).and_then(|()| directory_life_cycle(d))?;
+            directory_snapshots::life_cycle(d)?;
             let claim = new_claim(d, "ext4", 256, "ext4", SingleNodeWriter)?;
             claim.start_pod("a").and_then(|_| claim.stop_pod("a")).and_then(|()| claim.delete())?;
             d.check_nothing_left()?;

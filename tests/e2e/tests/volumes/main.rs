@@ -7,6 +7,7 @@ mod backups;
 mod commands;
 mod csi;
 mod direct_reads;
+mod directory_backups;
 mod dirty_bitmaps;
 mod encoded_damage;
 mod encoded_space;

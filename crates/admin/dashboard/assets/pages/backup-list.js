@@ -25,6 +25,9 @@ export const backUpButton = (volumes, subject) =>
     command: ({ target }, group) => ["backup create", group, "--target", target],
   }));
 
+const pathsOf = backup => backup.directories.map(directory => directory.path);
+const contentOf = backup => [...namesOf(backup.volumes), ...pathsOf(backup)];
+
 function backupButtons(target, backup, only) {
   const [id, time, names] = [backup.id.slice(0, 8), utc(seconds(backup.time)), namesOf(backup.volumes)];
   const [route, choices] = [path`backup-targets/${target}/backups/${backup.id}`, only ? [only] : names];
@@ -39,10 +42,22 @@ function backupButtons(target, backup, only) {
     request: values => ["POST", `${route}/restore`, values],
     command: ({ volume, name }) => ["backup restore", volume, "--target", target, "--backup", id, "--as", name],
   });
+  const [first] = pathsOf(backup);
+  const restorePath = () => ({
+    title: `Restore the backup of ${time} UTC`,
+    text: "It becomes a new directory or file, so no existing data changes.",
+    fields: [
+      { name: "path", label: "Path in the backup", value: first, hint: "A directory of the backup, or anything below it." },
+      { name: "destination", label: "New path", value: `${first}-restored` },
+    ],
+    verb: "Restore",
+    request: values => ["POST", `${route}/restore-path`, values],
+    command: values => ["backup restore", values.path, "--target", target, "--backup", id, "--as", values.destination],
+  });
   const remove = () => ({
     title: `Delete backup ${id}`,
     text: "The other backups stay complete. Pruning the target then frees the space.",
-    loses: `The backup of ${backup.metadata ? "the metadata" : some(names)} from ${time} UTC is lost for good.`,
+    loses: `The backup of ${backup.metadata ? "the metadata" : some(contentOf(backup))} from ${time} UTC is lost for good.`,
     confirm: id,
     verb: "Delete",
     request: () => ["DELETE", route],
@@ -51,15 +66,16 @@ function backupButtons(target, backup, only) {
   });
   return [
     names.length > 0 && operatorButton("Restore", `backup ${id}`, restore),
+    first !== undefined && operatorButton("Restore", `backup ${id}`, restorePath),
     operatorButton("Delete", `backup ${id}`, remove, ".destroy"),
   ];
 }
 
 /** `only` is the volume whose page shows the table. */
 function backupTable(target, only) {
-  const content = ({ metadata, volumes, cluster }) => [
-    metadata ? "Metadata" : some(namesOf(volumes), 3),
-    cluster !== session.cluster && note(`from cluster ${cluster}`),
+  const content = backup => [
+    backup.metadata ? "Metadata" : some(contentOf(backup), 3),
+    backup.cluster !== session.cluster && note(`from cluster ${backup.cluster}`),
   ];
   const columns = [
     ["Taken", backup => [h("b", relative(backup.time)), note(`${utc(seconds(backup.time))} UTC`)]],
@@ -68,7 +84,7 @@ function backupTable(target, only) {
     ["Schedule", backup => backup.schedule ?? UNKNOWN, ".half"],
     ["", backup => backupButtons(target, backup, only), ".actions"],
   ];
-  const isFound = backup => only || matches([backup.id, ...namesOf(backup.volumes)].join(" "), view.backup);
+  const isFound = backup => only || matches([backup.id, ...contentOf(backup)].join(" "), view.backup);
   const draw = all =>
     table(
       `Backups in ${target}`,

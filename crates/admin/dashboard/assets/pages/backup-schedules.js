@@ -29,13 +29,15 @@ export async function targetField(value) {
 /** Changes `old`, or adds a schedule if that has no name. */
 export async function scheduleAction(old, existing) {
   const policy = keep => keep && parseList(keep).join();
+  // The path of a directory may contain a space or a comma.
+  const listOf = (text, before) => (before && text === before.join(" ") ? before : parseList(text));
   const body = ({ target, interval, at, keep, patterns, exclude, together, metadata }) => ({
     target,
     interval: parseInterval(interval),
     time_of_day: at && seconds(`1970-01-01 ${at}`),
     retention: policy(keep),
-    patterns: parseList(patterns),
-    exclude: parseList(exclude),
+    patterns: listOf(patterns, old.patterns),
+    exclude: listOf(exclude, old.exclude),
     together,
     metadata,
     rate: old.rate,
@@ -56,7 +58,7 @@ export async function scheduleAction(old, existing) {
         label: "Volumes",
         optional: true,
         value: old.patterns?.join(" "),
-        hint: "Names in which * stands for any text, such as `vm-* db`.",
+        hint: "Names in which * stands for any text, such as `vm-* db`, or directories such as `/home/*`.",
       },
       { name: "exclude", label: "Except", optional: true, value: old.exclude?.join(" ") },
       await targetField(old.target),
@@ -77,13 +79,15 @@ export async function scheduleAction(old, existing) {
     command: values => [
       "backup schedule set",
       old.name ?? values.name,
-      parseList(values.patterns),
-      option("--exclude", parseList(values.exclude)),
+      listOf(values.patterns, old.patterns),
+      option("--exclude", listOf(values.exclude, old.exclude)),
       ["--target", values.target, "--every", values.interval],
       [option("--at", values.at), option("--keep", policy(values.keep)), option("--rate", old.rate)],
       [option("--together", values.together), option("--metadata", values.metadata)],
     ],
-    done: ({ name, volumes }) => `Saved schedule ${name}, which selects ${count(volumes.length, "volume")}.`,
+    done: ({ name, volumes, directories: { length } }) =>
+      `Saved schedule ${name}, which selects ${count(volumes.length, "volume")}` +
+      (length ? ` and ${length} ${length === 1 ? "directory" : "directories"}.` : "."),
   };
 }
 

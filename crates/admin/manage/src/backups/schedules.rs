@@ -31,7 +31,8 @@ pub struct ScheduleOptions {
     pub time_of_day: Duration,
     /// `None` never deletes a backup, and so needs no right to delete.
     pub retention: Option<Retention>,
-    /// Volume names in which `*` stands for any text. A volume can also name the schedule in its settings.
+    /// Volume names in which `*` stands for any text. A volume can also name the schedule in its settings. A pattern that starts
+    /// with `/` selects directories, and may have a `*` in its last name.
     pub volumes: Vec<String>,
     pub exclude: Vec<String>,
     /// All volumes go into one backup, at one instant.
@@ -93,8 +94,8 @@ impl Backups<'_> {
             interval,
             offset: (first_day + time_of_day).checked_rem(interval).unwrap_or(0),
             retention,
-            volumes: options.volumes.clone(),
-            exclude: options.exclude.clone(),
+            volumes: options.volumes.iter().map(|pattern| tidy(pattern)).collect(),
+            exclude: options.exclude.iter().map(|pattern| tidy(pattern)).collect(),
             is_together,
             has_metadata,
             rate: rate.filter(|rate| *rate > 0),
@@ -104,12 +105,13 @@ impl Backups<'_> {
         definition.target = self.targets().share(options.target.as_deref())?;
         self.0.with_link(|link| {
             let selected = store::selected_volumes(link, name, &definition)?;
-            ensure_as!(
-                InvalidInput,
-                !is_together || selected.len() <= GROUP_MAX,
-                "the schedule selects {} volumes, but at most {GROUP_MAX} can be backed up at one instant; use several schedules",
-                selected.len()
-            );
+            for (count, noun) in [(selected.len(), "volumes"), (store::selected_directories(link, name, &definition)?.len(), "directories")] {
+                ensure_as!(
+                    InvalidInput,
+                    !is_together || count <= GROUP_MAX,
+                    "the schedule selects {count} {noun}, but at most {GROUP_MAX} can be backed up at one instant; use several schedules"
+                );
+            }
             store::update(link, name, |listing| {
                 let old = listing.find(name).map(|old| &old.definition);
                 let kept = old.filter(|old| old.target == definition.target);
@@ -143,6 +145,13 @@ impl Backups<'_> {
     pub fn scheduled_volumes(&self, schedule: &Schedule) -> Result<Vec<String>> {
         let selected = self.0.with_link(|link| store::selected_volumes(link, &schedule.name, &schedule.definition))?;
         Ok(selected.into_iter().map(|(name, _)| name).collect())
+    }
+
+    /// Returns the paths of the directories that a schedule selects now.
+    pub fn scheduled_directories(&self, schedule: &Schedule) -> Result<Vec<String>> {
+        let selected =
+            self.0.with_link(|link| store::selected_directories(link, &schedule.name, &schedule.definition))?;
+        Ok(selected.into_iter().map(|(path, _)| path).collect())
     }
 
     /// A run in progress stops. The schedule's backups stay, and no longer expire.
@@ -245,6 +254,11 @@ impl Backups<'_> {
         serve(Host { name, source: self.source(), save_metadata: Box::new(save_metadata) }, should_stop);
         Ok(())
     }
+}
+
+/// Removes the trailing slash that a shell's completion adds. The check of the definition reports an invalid path.
+fn tidy(pattern: &str) -> String {
+    backup_volumes::paths::normalize(pattern).unwrap_or_else(|_| pattern.into())
 }
 
 /// Makes a volume name a schedule, or none. A key that may not see the schedules can name any.

@@ -71,7 +71,7 @@ impl Files<'_> {
     }
 }
 
-fn find(link: &mut Link, parent: &str, name: &str) -> anyhow::Result<Option<InodeId>> {
+pub(super) fn find(link: &mut Link, parent: &str, name: &str) -> anyhow::Result<Option<InodeId>> {
     let Some(parent) = volumes::directory(link, parent)? else { return Ok(None) };
     Ok(volumes::lookup(link, parent, name)?.filter(|(kind, _)| *kind == FileKind::Dir).map(|(_, found)| found.ino))
 }

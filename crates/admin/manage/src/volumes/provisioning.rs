@@ -17,7 +17,7 @@ use wire::volume::attachment::Attachment;
 
 pub use wire::file_snapshots::Snapshot as NativeSnapshot;
 
-const LABEL_XATTR: &str = "trusted.pstorage.label";
+pub(crate) const LABEL_XATTR: &str = "trusted.pstorage.label";
 /// Why no data can be stored with a layout.
 pub const TOO_FEW_SERVERS: &str =
     "too few chunk servers are running for its replicas and tier; choose others, or see `pstorage status`";

@@ -5,7 +5,7 @@ use crate::caller::Needs;
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Accepted, Created, Json};
 use crate::paging::{Page, Paging};
-use crate::values::{BackupScheduleName, BackupTargetName, Int, Interval, Rate, RetentionPolicy, Time, VolumePattern};
+use crate::values::{BackupPattern, BackupScheduleName, BackupTargetName, Int, Interval, Rate, RetentionPolicy, Time};
 use crate::{Call, Error};
 use manage::Observer;
 use manage::backups::{Attempt, Schedule, ScheduleOptions};
@@ -60,7 +60,7 @@ struct BackupRun {
     /// The bytes that the activity has processed.
     done: Option<u64>,
     total: Option<u64>,
-    /// The number of volumes that it has selected.
+    /// The number of volumes and directories that it has selected.
     volumes: u32,
     /// The number of backups that it has created.
     created: u32,
@@ -74,7 +74,7 @@ struct BackupRun {
 
 #[derive(Serialize, JsonSchema)]
 struct BackupFailure {
-    /// Null if it concerns the whole run.
+    /// A volume, or the path of a directory. Null if it concerns the whole run.
     volume: Option<String>,
     cause: String,
 }
@@ -92,6 +92,8 @@ pub struct BackupScheduleDetails {
     schedule: BackupSchedule,
     /// The volumes that match its patterns or name it.
     volumes: Vec<String>,
+    /// The paths of the directories that it selects.
+    directories: Vec<String>,
 }
 
 impl BackupRun {
@@ -148,7 +150,8 @@ fn details(call: &Call, name: &str) -> Result<BackupScheduleDetails, Error> {
     let listing = call.cluster.backups().schedules()?;
     let found = listing.get(name)?;
     let volumes = call.cluster.backups().scheduled_volumes(found)?;
-    Ok(BackupScheduleDetails { schedule: BackupSchedule::new(found, listing.now), volumes })
+    let directories = call.cluster.backups().scheduled_directories(found)?;
+    Ok(BackupScheduleDetails { schedule: BackupSchedule::new(found, listing.now), volumes, directories })
 }
 
 pub fn list(call: Call, Query(paging): Query<Paging>) -> Result<Json<Page<BackupSchedule>>, Error> {
@@ -171,10 +174,11 @@ pub struct NewBackupSchedule {
     time_of_day: Option<Int<0, 86_399>>,
     /// Keeps a volume's last backup of each of so many hours, days, weeks, months and years. By default, all backups stay.
     retention: Option<RetentionPolicy>,
-    /// Volume names in which `*` stands for any text. A volume can also name the schedule in its `backup_schedule`.
-    patterns: Option<Vec<VolumePattern>>,
+    /// Volume names in which `*` stands for any text. A volume can also name the schedule in its `backup_schedule`. A pattern that
+    /// starts with `/` selects directories, and may have a `*` in its last name.
+    patterns: Option<Vec<BackupPattern>>,
     /// The patterns of volumes that `patterns` does not select after all.
-    exclude: Option<Vec<VolumePattern>>,
+    exclude: Option<Vec<BackupPattern>>,
     /// Backs up all volumes at one instant, in one backup.
     #[serde(default)]
     together: bool,
@@ -189,7 +193,7 @@ pub fn set(
     call: Call,
     (Path(at), Body(new)): (Path<InBackupSchedule>, Body<NewBackupSchedule>),
 ) -> Result<Created<BackupScheduleDetails>, Error> {
-    let texts = |all: Option<Vec<VolumePattern>>| all.into_iter().flatten().map(|pattern| pattern.0).collect();
+    let texts = |all: Option<Vec<BackupPattern>>| all.into_iter().flatten().map(|pattern| pattern.0).collect();
     let options = ScheduleOptions {
         interval: Duration::from_secs(new.interval.get()),
         time_of_day: Duration::from_secs(new.time_of_day.map_or(0, Int::get)),

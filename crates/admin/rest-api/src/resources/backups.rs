@@ -7,7 +7,7 @@ use super::volumes::with_key;
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Accepted, Remote};
 use crate::paging::{Limit, Page, Paging};
-use crate::values::{BackupId, BackupTargetName, Cursor, EncryptionKey, Int, Rate, Time, VolumeName};
+use crate::values::{BackupId, BackupTargetName, ClusterPath, Cursor, EncryptionKey, Int, Rate, Time, VolumeName};
 use crate::{Call, Error};
 use manage::ErrorKind;
 use manage::backups::{self, Defaults, METADATA, cluster_of, schedule_of};
@@ -35,6 +35,7 @@ pub struct Backup {
     /// The schedule that has made it.
     schedule: Option<String>,
     volumes: Vec<BackedUpVolume>,
+    directories: Vec<BackedUpDirectory>,
     /// It holds the cluster's metadata.
     metadata: bool,
     /// Sorts the backups by time.
@@ -48,6 +49,15 @@ struct BackedUpVolume {
     size: u64,
 }
 
+#[derive(Clone, Serialize, JsonSchema)]
+struct BackedUpDirectory {
+    path: String,
+    /// The sum of the sizes of its files.
+    size: u64,
+    /// The number of files, directories and other entries below it.
+    files: u64,
+}
+
 impl From<&backups::Backup> for Backup {
     fn from(backup: &backups::Backup) -> Backup {
         let volumes = backup.images.iter().filter(|image| image.name != METADATA);
@@ -58,6 +68,11 @@ impl From<&backups::Backup> for Backup {
             host: backup.hostname.clone(),
             schedule: schedule_of(backup).map(String::from),
             volumes: volumes.map(|image| BackedUpVolume { name: image.name.clone(), size: image.size }).collect(),
+            directories: Vec::from_iter(backup.directories.iter().map(|directory| BackedUpDirectory {
+                path: directory.path.clone(),
+                size: directory.size,
+                files: directory.files,
+            })),
             metadata: backup.image(METADATA).is_some(),
             cursor: format!("{:021}-{}", backup.time.as_nanosecond().max(0), backup.id),
         }
@@ -75,7 +90,7 @@ pub struct BackupReport {
 #[derive(Clone, Serialize, JsonSchema)]
 pub struct CreatedBackup {
     backup: Backup,
-    /// The bytes that were read from the volumes.
+    /// The bytes that were read from the volumes or directories.
     read: u64,
     uploaded: u64,
     /// The number of requests to the target.
@@ -116,23 +131,30 @@ pub fn delete(call: Call, Path(InBackup { target, backup }): Path<InBackup>) -> 
 #[serde(deny_unknown_fields)]
 pub struct NewBackup {
     #[schemars(length(min = 1, max = VOLUMES_MAX), extend("uniqueItems" = true))]
-    volumes: Vec<VolumeName>,
+    volumes: Option<Vec<VolumeName>>,
+    /// Instead of `volumes`.
+    #[schemars(length(min = 1, max = VOLUMES_MAX), extend("uniqueItems" = true))]
+    directories: Option<Vec<ClusterPath>>,
     /// The most bytes per second to read.
     rate: Option<Rate>,
 }
 
 pub fn create(
     call: Call,
-    (Path(at), Body(NewBackup { volumes, rate }), retry): (Path<InBackupTarget>, Body<NewBackup>, Retry),
+    (Path(at), Body(NewBackup { volumes, directories, rate }), retry): (Path<InBackupTarget>, Body<NewBackup>, Retry),
 ) -> Result<Accepted, Error> {
-    if !(1..=VOLUMES_MAX).contains(&volumes.len()) {
-        return Err(Error::malformed(format!("`volumes` must have 1 to {VOLUMES_MAX} names")));
+    let (volumes, directories) = (volumes.unwrap_or_default(), directories.unwrap_or_default());
+    if !(1..=VOLUMES_MAX).contains(&(volumes.len() + directories.len())) {
+        return Err(Error::malformed(format!("`volumes` or `directories` must have 1 to {VOLUMES_MAX} names")));
     }
     let (monitor, only) = (call.monitor.clone(), volumes.first().filter(|_| volumes.len() == 1).cloned());
     start(call, (at.target, only), retry, move |cluster, mut target| {
         target.set_rate(rate.map(Int::get));
         let backups::Created { backup, bytes_read: read, bytes_uploaded: uploaded, requests } =
-            cluster.backups().create(&target, &Vec::from_iter(volumes.iter().map(|name| &**name)))?;
+            cluster.backups().create(
+                &target,
+                &Vec::from_iter(volumes.iter().map(|name| &**name).chain(directories.iter().map(|path| &**path))),
+            )?;
         let created = Some(CreatedBackup { backup: Backup::from(&backup), read, uploaded, requests });
         monitor.report(BackupReport { created, ..BackupReport::default() });
         Ok(())
@@ -176,5 +198,27 @@ pub fn restore(
             Err(e) if e.kind() == ErrorKind::Exists && is_restored()? => Ok(()),
             result => Ok(result.map(drop)?),
         }
+    })
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PathRestoration {
+    /// A directory of the backup, or anything below one.
+    path: ClusterPath,
+    /// It must not exist, but its parent must. By default, it is `path`.
+    destination: Option<ClusterPath>,
+    /// The most bytes per second to write.
+    rate: Option<Rate>,
+}
+
+pub fn restore_path(
+    call: Call,
+    (Path(at), Body(how), retry): (Path<InBackup>, Body<PathRestoration>, Retry),
+) -> Result<Accepted, Error> {
+    start(call, (at.target, None), retry, move |cluster, mut target| {
+        target.set_rate(how.rate.map(Int::get));
+        let backup = target.open_path(&how.path, Some(&at.backup))?;
+        Ok(cluster.backups().restore_path(&backup, how.destination.as_ref().unwrap_or(&how.path)).map(drop)?)
     })
 }

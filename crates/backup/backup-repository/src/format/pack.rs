@@ -32,6 +32,10 @@ pub struct PackedBlob {
 }
 
 impl PackedBlob {
+    pub fn plain_length(&self) -> usize {
+        self.uncompressed_length.map_or((self.length as usize).saturating_sub(OVERHEAD), |length| length.get() as usize)
+    }
+
     pub fn range(&self) -> Range<usize> {
         self.offset as usize..self.offset as usize + self.length as usize
     }

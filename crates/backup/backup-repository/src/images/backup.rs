@@ -1,6 +1,6 @@
 //! Creates a backup: packs first, then index files, and the snapshot last.
 
-use super::catalog::{Backup, TAG_PREFIX};
+use super::catalog::{Backup, is_summary};
 use super::layout::escape;
 use super::upload::Upload;
 use crate::format::pack::BlobKind;
@@ -128,16 +128,17 @@ fn check(request: &BackupRequest) -> Result<()> {
         require(names.insert(image.name), "the images of a backup must have different names")?;
         require(image.settings.len() <= 1 << 20, "the settings of an image must not exceed 1 MiB")?;
     }
-    require(request.tags.len() <= 512, "a backup must have at most 512 tags")?;
-    for tag in request.tags {
+    check_labels(request.tags, request.time)
+}
+
+pub fn check_labels(tags: &[&str], time: Option<Timestamp>) -> Result<()> {
+    require(tags.len() <= 512, "a backup must have at most 512 tags")?;
+    for tag in tags {
         require(
             (1..=1024).contains(&tag.len()) && !tag.contains(','),
             "a tag must have 1 to 1024 bytes, and no comma",
         )?;
-        require(!tag.starts_with(TAG_PREFIX), "tags that start with `pstorage-image/` are reserved")?;
+        require(!is_summary(tag), "tags that start with `pstorage-image/` or `pstorage-directory/` are reserved")?;
     }
-    require(
-        request.time.is_none_or(|time| time >= Timestamp::UNIX_EPOCH),
-        "the time of a backup must not be before 1970",
-    )
+    require(time.is_none_or(|time| time >= Timestamp::UNIX_EPOCH), "the time of a backup must not be before 1970")
 }

@@ -1,6 +1,7 @@
-//! Lists backups from their snapshot files alone. A tag summarises each image, so neither the index nor a tree is needed.
+//! Lists backups from their snapshot files alone. A tag summarises each image and directory, so neither the index nor a tree is needed.
 
 use super::layout::escape;
+use crate::directories::summary::{self, DirectorySummary};
 use crate::format::snapshot::Snapshot;
 use crate::monitor::Meter;
 use crate::parallel::{self, Shared};
@@ -10,7 +11,11 @@ use crate::{Error, Id, Monitor, Phase, Result};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 
-pub const TAG_PREFIX: &str = "pstorage-image/";
+const TAG_PREFIX: &str = "pstorage-image/";
+
+pub fn is_summary(tag: &str) -> bool {
+    tag.starts_with(TAG_PREFIX) || tag.starts_with(summary::TAG_PREFIX)
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageSummary {
@@ -47,16 +52,23 @@ pub struct Backup {
     pub hostname: String,
     pub tags: Vec<String>,
     pub images: Vec<ImageSummary>,
+    pub directories: Vec<DirectorySummary>,
     pub(super) tree: Id,
     pub(super) avoided: BTreeSet<Id>,
 }
 
 impl Backup {
-    pub(super) fn new(id: Id, snapshot: Snapshot) -> Self {
+    pub(crate) fn new(id: Id, snapshot: Snapshot) -> Self {
         let Snapshot { time, hostname, mut tags, tree, avoided, .. } = snapshot;
         let images = tags.iter().filter_map(|tag| ImageSummary::from_tag(tag)).collect();
-        tags.retain(|tag| !tag.starts_with(TAG_PREFIX));
-        Self { id, time, hostname, tags, images, tree, avoided }
+        let directories = tags.iter().filter_map(|tag| DirectorySummary::from_tag(tag)).collect();
+        tags.retain(|tag| !is_summary(tag));
+        Self { id, time, hostname, tags, images, directories, tree, avoided }
+    }
+
+    /// Returns the directory that is `path` or lies above it.
+    pub fn directory(&self, path: &str) -> Option<&DirectorySummary> {
+        self.directories.iter().find(|directory| directory.contains(path))
     }
 
     pub fn image(&self, name: &str) -> Option<&ImageSummary> {
@@ -79,7 +91,7 @@ pub fn list(store: &Store, monitor: &dyn Monitor) -> Result<Listing> {
     let listing = Shared::new(Listing::default());
     parallel::for_each(store.options.threads, listed.into_keys(), |id| {
         match store.load_cached(Kind::Snapshot, id, &cache).map(|snapshot| Backup::new(id, snapshot)) {
-            Ok(backup) if backup.images.is_empty() => {}
+            Ok(backup) if backup.images.is_empty() && backup.directories.is_empty() => {}
             Ok(backup) => listing.lock().backups.push(backup),
             // The backup has been forgotten since the listing.
             Err(error) if error.is_missing_object() => {}

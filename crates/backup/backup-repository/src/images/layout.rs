@@ -15,7 +15,7 @@ const DATA_FILE: &str = "disk.img";
 const DESCRIPTION_FILE: &str = "image.json";
 /// `restic restore --sparse` creates holes only in a file that has a blob of exactly this many zeros. The first slot of zeros
 /// is therefore stored as several such blobs.
-const SPARSE_MARKER_SIZE: usize = 512 << 10;
+pub const SPARSE_MARKER_SIZE: usize = 512 << 10;
 
 /// Makes text safe for a file name and for a tag.
 pub fn escape(text: &str) -> String {

@@ -2,10 +2,10 @@
 
 pub mod backup;
 pub mod catalog;
-mod geometry;
-mod layout;
+pub mod geometry;
+pub mod layout;
 pub mod reader;
 pub mod restore;
-mod session;
+pub mod session;
 pub mod source;
 mod upload;

@@ -5,7 +5,7 @@ use crate::format::pack::BlobKind;
 use crate::monitor::Meter;
 use crate::storage::blobs::Blobs;
 use crate::storage::index::Entry;
-use crate::{Error, Monitor, Phase, Result, parallel};
+use crate::{Error, Id, Monitor, Phase, Result, parallel};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -31,9 +31,9 @@ impl Sink for NewFile<'_> {
     }
 }
 
-struct Piece<'a> {
+pub struct Piece<'a> {
     entry: &'a Entry,
-    slot: usize,
+    pub slot: usize,
 }
 
 /// Creates a sparse file, which appears only once `fill` has succeeded and it is durable. An existing file is never replaced.
@@ -70,25 +70,36 @@ impl<'a> Restore<'a> {
     /// Writes the slots that earlier calls have not written.
     pub fn resume(&self, blobs: Blobs) -> Result<()> {
         let geometry = self.image.geometry;
-        let mut pieces = Vec::new();
-        for (slot, &id) in self.image.slots.iter().enumerate().filter(|(slot, _)| !self.is_done[*slot].load(Relaxed)) {
-            let copies = &blobs.index.entries[blobs.index.find(BlobKind::Data, id)?];
-            pieces.extend(copies.iter().min_by_key(|entry| entry.pack).map(|entry| Piece { entry, slot }));
-        }
-        pieces.sort_unstable_by_key(|piece| (piece.entry.pack, piece.entry.blob.offset, piece.slot));
-
-        let is_near = |a: &Entry, b: &Entry| a.pack == b.pack && b.blob.range().start <= a.blob.range().end + MAX_GAP;
-        parallel::for_each(blobs.store.options.threads, pieces.chunk_by(|a, b| is_near(a.entry, b.entry)), |batch| {
-            fetch(blobs, batch, |piece, data| {
-                if data.len() != geometry.length(piece.slot) {
-                    return Err(blobs.report_malformed(BlobKind::Data, piece.entry.blob.id));
-                }
-                write_sparse(self.sink, geometry.offset(piece.slot), data).map_err(Error::Sink)?;
-                self.is_done[piece.slot].store(true, Relaxed);
-                self.meter.advance(data.len())
-            })
+        let pending =
+            self.image.slots.iter().copied().enumerate().filter(|(slot, _)| !self.is_done[*slot].load(Relaxed));
+        fetch_all(blobs, pending, |piece, data| {
+            if data.len() != geometry.length(piece.slot) {
+                return Err(blobs.report_malformed(BlobKind::Data, piece.entry.blob.id));
+            }
+            write_sparse(|offset, data| self.sink.write_at(offset, data), geometry.offset(piece.slot), data)
+                .map_err(Error::Sink)?;
+            self.is_done[piece.slot].store(true, Relaxed);
+            self.meter.advance(data.len())
         })
     }
+}
+
+/// Delivers the data blob of each slot, from several threads.
+pub fn fetch_all(
+    blobs: Blobs,
+    slots: impl Iterator<Item = (usize, Id)>,
+    deliver: impl Fn(&Piece, &[u8]) -> Result<()> + Sync,
+) -> Result<()> {
+    let mut pieces = Vec::new();
+    for (slot, id) in slots {
+        let copies = &blobs.index.entries[blobs.index.find(BlobKind::Data, id)?];
+        pieces.extend(copies.iter().min_by_key(|entry| entry.pack).map(|entry| Piece { entry, slot }));
+    }
+    pieces.sort_unstable_by_key(|piece| (piece.entry.pack, piece.entry.blob.offset, piece.slot));
+
+    let is_near = |a: &Entry, b: &Entry| a.pack == b.pack && b.blob.range().start <= a.blob.range().end + MAX_GAP;
+    let batches = pieces.chunk_by(|a, b| is_near(a.entry, b.entry));
+    parallel::for_each(blobs.store.options.threads, batches, |batch| fetch(blobs, batch, &deliver))
 }
 
 /// Reads neighbouring blobs with one request. A damaged blob is read again on its own, which also tries its other copies.
@@ -107,13 +118,13 @@ fn fetch(blobs: Blobs, batch: &[Piece], deliver: impl Fn(&Piece, &[u8]) -> Resul
     Ok(())
 }
 
-fn write_sparse(sink: &dyn Sink, offset: u64, data: &[u8]) -> io::Result<()> {
+pub fn write_sparse(write: impl Fn(u64, &[u8]) -> io::Result<()>, offset: u64, data: &[u8]) -> io::Result<()> {
     let is_hole = Vec::from_iter(data.chunks(HOLE_SIZE).map(|block| *block == [0; HOLE_SIZE][..block.len()]));
     let mut start = 0;
     for run in is_hole.chunk_by(|a, b| a == b) {
         let end = data.len().min(start + run.len() * HOLE_SIZE);
         if !run[0] {
-            sink.write_at(offset + start as u64, &data[start..end])?;
+            write(offset + start as u64, &data[start..end])?;
         }
         start = end;
     }

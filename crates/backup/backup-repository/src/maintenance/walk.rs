@@ -1,16 +1,19 @@
 //! Finds the blobs that snapshots need.
 
+use crate::format::json;
 use crate::format::pack::BlobKind;
 use crate::format::snapshot::Snapshot;
 use crate::format::tree::Tree;
 use crate::storage::blobs::Blobs;
 use crate::storage::objects::{Kind, Sizes};
+use crate::storage::trees::TreeReader;
 use crate::{Id, Result};
 use std::collections::HashSet;
 use std::ops::Range;
 
 pub struct Walker<'a> {
     blobs: Blobs<'a>,
+    trees: TreeReader,
     /// The trees of the snapshots that were walked without an error. They are not visited again.
     finished: HashSet<Id>,
     /// The latest listing of the snapshots, once one of them was missing.
@@ -19,7 +22,7 @@ pub struct Walker<'a> {
 
 impl<'a> Walker<'a> {
     pub fn new(blobs: Blobs<'a>) -> Self {
-        Self { blobs, finished: HashSet::new(), listed: None }
+        Self { blobs, trees: TreeReader::new(blobs.index), finished: HashSet::new(), listed: None }
     }
 
     /// Passes the index positions of each blob's copies to `visit`. A snapshot that has been forgotten needs no blobs.
@@ -31,7 +34,8 @@ impl<'a> Walker<'a> {
                 continue;
             }
             visit(self.blobs.index.find(BlobKind::Tree, tree)?)?;
-            for mut node in self.blobs.read_json::<Tree>(BlobKind::Tree, tree)?.nodes {
+            let decoded = json::decode::<Tree>(&self.trees.read(self.blobs, tree)?);
+            for mut node in decoded.map_err(|_| self.blobs.report_malformed(BlobKind::Tree, tree))?.nodes {
                 pending.extend(node.subtree);
                 node.content.dedup();
                 node.content.iter().try_for_each(|&id| visit(self.blobs.index.find(BlobKind::Data, id)?))?;

@@ -10,3 +10,4 @@ pub mod lock;
 pub mod objects;
 pub mod packer;
 pub mod store;
+pub mod trees;

@@ -42,6 +42,11 @@ impl<'a> Packer<'a> {
         copies.iter().any(|entry| self.is_reusable[entry.pack as usize].load(Relaxed))
     }
 
+    /// Whether [`Self::add`] would find the blob stored already.
+    pub fn contains(&self, kind: BlobKind, id: Id) -> bool {
+        self.can_reuse(kind, id) || self.added.lock().contains(&(kind, id))
+    }
+
     /// From now on, the blobs of these packs are stored again when they are needed.
     pub fn avoid(&self, packs: &BTreeSet<Id>) {
         for number in packs.iter().filter_map(|&pack| self.index.pack_number(pack)) {

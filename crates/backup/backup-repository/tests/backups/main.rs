@@ -10,6 +10,7 @@ mod mock;
 mod prerequisite;
 
 mod damage;
+mod directories;
 mod disk;
 mod errors;
 mod fixture;

@@ -7,10 +7,10 @@ use super::creation::Wanted;
 use super::{Controller, bytes};
 use crate::error::{Error, Result};
 use crate::operations::step;
-use crate::plan::names::BackupHandle;
+use crate::plan::names::{BackupHandle, Storage};
 use crate::plan::parameters::Label;
 use bpfman_csi::v1::Snapshot;
-use manage::backups::{Defaults, Target};
+use manage::backups::{Backup, Defaults, Target};
 use manage::{Cluster, ErrorKind};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,7 +29,7 @@ impl BackupTargets {
     }
 
     /// Reads the target's file each time, because the kubelet replaces that file when its Secret changes.
-    fn open(&self, cluster: &Cluster, name: &str) -> Result<Target> {
+    pub(super) fn open(&self, cluster: &Cluster, name: &str) -> Result<Target> {
         let turn = self.turn(name);
         let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
         cluster.backups().targets().open(Some(name)).map_err(manage::Error::from).map_err(|e| match e.kind() {
@@ -43,29 +43,46 @@ impl BackupTargets {
     }
 }
 
-fn classify(error: anyhow::Error) -> Error {
+pub(super) fn classify(error: anyhow::Error) -> Error {
     manage::Error::from(error).into()
 }
 
+fn size_of_directory(backup: &Backup, handle: &BackupHandle) -> Option<u64> {
+    backup.directories.iter().find(|directory| directory.path == handle.directory()).map(|directory| directory.size)
+}
+
 impl Controller {
+    fn find_backup(&self, handle: &BackupHandle) -> Result<Option<Backup>> {
+        let target = self.backup_targets.open(&self.cluster, &handle.target)?;
+        match target.find(std::slice::from_ref(&handle.backup)).map_err(classify) {
+            Err(e) if e.code == Code::NotFound => Ok(None),
+            found => Ok(found?.1.pop()),
+        }
+    }
+
     /// Returns `None` if the target has no such backup.
     pub(super) fn describe_backup(&self, id: &str, handle: &BackupHandle) -> Result<Option<Snapshot>> {
         let _guard = self.in_progress.begin(id)?;
-        let target = self.backup_targets.open(&self.cluster, &handle.target)?;
-        let backups = match target.find(std::slice::from_ref(&handle.backup)).map_err(classify) {
-            Err(e) if e.code == Code::NotFound => Vec::new(),
-            found => found?.1,
-        };
-        Ok(backups.first().and_then(|backup| {
+        Ok(self.find_backup(handle)?.and_then(|backup| {
+            let (source, size) = match backup.image(&handle.volume) {
+                Some(image) => (Storage::Volume(&handle.volume), image.size),
+                None => (Storage::Directory(&handle.volume), size_of_directory(&backup, handle)?),
+            };
             Some(Snapshot {
-                size_bytes: bytes(backup.image(&handle.volume)?.size),
+                size_bytes: bytes(size),
                 snapshot_id: id.into(),
-                source_volume_id: handle.volume.clone(),
+                source_volume_id: source.id(),
                 creation_time: Some(prost_types::Timestamp { seconds: backup.time.as_second(), nanos: 0 }),
                 ready_to_use: true,
                 group_snapshot_id: String::new(),
             })
         }))
+    }
+
+    pub(super) fn size_of_directory_backup(&self, handle: &BackupHandle) -> Result<u64> {
+        let (BackupHandle { target, backup: id, .. }, path) = (handle, handle.directory());
+        let size = self.find_backup(handle)?.and_then(|backup| size_of_directory(&backup, handle));
+        size.ok_or_else(|| error!(NotFound, "target `{target}` has no backup {id} of directory `{path}`"))
     }
 
     /// Succeeds once the volume exists. It then has the backup's size, and its label has the size that it should get.

@@ -1,4 +1,4 @@
-//! Creates and deletes volumes and directories.
+//! Creates and deletes volumes, and passes directories on.
 
 use super::{Controller, bytes};
 use crate::error::{Result, required};
@@ -10,9 +10,7 @@ use crate::plan::parameters::{Label, Parameters, Source};
 use crate::plan::{attachment, claims};
 use bpfman_csi::v1::volume_content_source::Type;
 use bpfman_csi::v1::*;
-use manage::files::{Location, QuotaChange};
-use manage::layout::Change;
-use manage::volumes::{AccessMode, Content, NewSize, Settings, TOO_FEW_SERVERS};
+use manage::volumes::{AccessMode, Content, NewSize, Settings};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -23,7 +21,7 @@ const FLATTEN_WAIT: Duration = Duration::from_secs(20);
 
 /// A checked `CreateVolumeRequest`.
 pub(super) struct Wanted {
-    capabilities: Vec<Capability>,
+    pub capabilities: Vec<Capability>,
     pub range: Range,
     pub parameters: Parameters,
     pub settings: Settings,
@@ -129,6 +127,11 @@ impl Controller {
     fn prepare_base(&self, clone: &str, source: &Source, range: Range) -> Result<(String, u64)> {
         let id = match source {
             Source::Snapshot(id) => {
+                require!(
+                    !names::is_directory(id),
+                    InvalidArgument,
+                    "a volume cannot be made from a ReadWriteMany directory"
+                );
                 let found = self.prefix.snapshot(id).map(|id| self.find_snapshot(id)).transpose()?.flatten();
                 let found = found.ok_or_else(|| error!(NotFound, "snapshot `{id}` does not exist"))?;
                 return Ok((found.full_name(), range.at_least(found.snapshot.size)?));
@@ -136,7 +139,7 @@ impl Controller {
             Source::Volume(id) => id,
         };
         let Storage::Volume(volume) = self.prefix.existing_storage(id)? else {
-            return Err(error!(InvalidArgument, "a ReadWriteMany directory cannot be cloned"));
+            return Err(error!(InvalidArgument, "a volume cannot be made from a ReadWriteMany directory"));
         };
         let (origin, name) = (self.volume(volume)?, names::clone_base(clone));
         let (snapshot, size) = (format!("{volume}@{name}"), range.at_least(origin.size)?);
@@ -147,51 +150,9 @@ impl Controller {
     }
 
     /// Deletes the snapshot from which a volume's clone was made. The cluster retains its content for the clone.
-    fn remove_clone_base(&self, clone: &str, source: Option<&Source>) -> Result<()> {
+    pub(super) fn remove_clone_base(&self, clone: &str, source: Option<&Source>) -> Result<()> {
         let Some(Source::Volume(volume)) = source else { return Ok(()) };
         self.remove_snapshot(SnapshotId { volume, name: &names::clone_base(clone) })
-    }
-
-    /// The quota is set last, so a directory without one is unfinished.
-    fn ensure_directory(&self, name: &str, wanted: &Wanted) -> Result<u64> {
-        self.check_has_directories()?;
-        require!(
-            wanted.source.is_none(),
-            InvalidArgument,
-            "a ReadWriteMany directory cannot be made from a snapshot or a volume"
-        );
-        require!(self.cluster.volumes().state(name)?.is_none(), AlreadyExists, "`{name}` exists as a volume");
-        let size = wanted.range.for_empty(&wanted.capabilities)?;
-        match self.cluster.files().subdirectory(DIRECTORIES, name)?.map(|existing| existing.quota) {
-            None => {
-                self.cluster.files().create_subdirectory(DIRECTORIES, name)?;
-                step(format_args!("created directory {name}"));
-            }
-            Some(0) => {}
-            Some(quota) if wanted.range.contains(quota) => return Ok(quota),
-            Some(quota) => return Err(error!(AlreadyExists, "directory `{name}` exists with {quota} bytes")),
-        }
-        self.set_directory_layout(name, wanted.settings.layout)?;
-        if self.cluster.files().subdirectory_space(DIRECTORIES, name)?.is_some_and(|space| space.total == 0) {
-            self.cluster.files().remove_subdirectory(DIRECTORIES, name)?;
-            return Err(error!(ResourceExhausted, "cannot create directory `{name}`: {TOO_FEW_SERVERS}"));
-        }
-        self.set_quota(name, size).map(|()| size)
-    }
-
-    pub(super) fn set_directory_layout(&self, name: &str, layout: Change) -> Result<()> {
-        self.change_directory(name, layout, QuotaChange::default())
-    }
-
-    pub(super) fn set_quota(&self, name: &str, size: u64) -> Result<()> {
-        self.change_directory(name, Change::default(), QuotaChange { bytes: Some(size), files: None })?;
-        step(format_args!("set the quota of directory {name} to {size} bytes"));
-        Ok(())
-    }
-
-    fn change_directory(&self, name: &str, layout: Change, quota: QuotaChange) -> Result<()> {
-        let location = Location { path: &format!("/{DIRECTORIES}/{name}"), inode: None };
-        Ok(self.cluster.files().set_attributes(location, layout, quota, true).map(drop)?)
     }
 
     pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse> {
@@ -201,12 +162,7 @@ impl Controller {
         let _guard = self.in_progress.begin(storage.name())?;
         match storage {
             Storage::Volume(name) => self.remove_volume(name)?,
-            Storage::Directory(name) => {
-                self.check_has_directories()?;
-                if self.cluster.files().remove_subdirectory(DIRECTORIES, name)? {
-                    step(format_args!("deleted directory {name}"));
-                }
-            }
+            Storage::Directory(name) => self.remove_directory(name)?,
         }
         Ok(DeleteVolumeResponse {})
     }
@@ -232,8 +188,11 @@ impl Controller {
         self.purge(name)
     }
 
-    /// Removes what is left of a deleted volume, unless it has snapshots. Every call that deletes either ends with this.
+    /// Removes what is left of a deleted volume or directory, unless it has snapshots. Every call that deletes either ends with this.
     pub(super) fn purge(&self, volume: &str) -> Result<()> {
+        if let Some(directory) = volume.strip_prefix('/') {
+            return self.purge_directory(directory);
+        }
         let (volumes, name) = (self.cluster.volumes(), names::deleted(volume));
         let remains = volumes.state(&name)?;
         if remains.is_some_and(|remains| remains.snapshots.iter().all(|snapshot| names::is_clone_base(&snapshot.name)))

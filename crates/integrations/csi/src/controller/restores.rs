@@ -1,7 +1,7 @@
 //! Runs restores in the background, a few at a time, while Kubernetes repeats their calls.
 //!
 //! Nothing here is stored. A volume has no name until it is complete, and disappears with the session that writes it. After a
-//! restart, the next call therefore starts the restore again.
+//! restart, the next call therefore starts the restore again. An unfinished [directory](super::directories) stays, and is filled again.
 
 use crate::error::Result;
 use crate::plan::parameters::Label;
@@ -60,7 +60,7 @@ impl Restore {
         let activity = match &status.phase {
             Phase::Ended(result) => return Ok(result.clone()),
             Phase::Queued => format!("waiting, because {RUNNING_MAX} other restores are running"),
-            Phase::Opening => "opening the backup".into(),
+            Phase::Opening => "opening its source".into(),
             Phase::Copying { done, total } => format!("{} of {} done", units::bytes(*done), units::bytes(*total)),
         };
         Err(activity + &std::mem::take(&mut status.note))

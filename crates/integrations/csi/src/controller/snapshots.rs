@@ -3,7 +3,7 @@
 use super::{Controller, bytes};
 use crate::error::{Result, required};
 use crate::operations::step;
-use crate::plan::names::{self, BackupHandle, SnapshotId, Storage};
+use crate::plan::names::{self, BackupHandle, DIRECTORIES, SnapshotId, Storage};
 use crate::plan::page;
 use crate::plan::parameters::Parameters;
 use bpfman_csi::v1::*;
@@ -13,14 +13,18 @@ use manage::volumes::{NativeSnapshot, VolumeState};
 use std::collections::BTreeSet;
 
 pub(super) struct Found {
-    /// The present name of its volume, which may have been deleted.
-    holder: String,
+    /// The present name of its volume, which may have been deleted. That of a directory starts with `/`.
+    pub holder: String,
     pub snapshot: NativeSnapshot,
 }
 
 impl Found {
     fn all_of(volume: VolumeState) -> impl Iterator<Item = Found> {
         volume.snapshots.into_iter().map(move |snapshot| Found { holder: volume.name.clone(), snapshot })
+    }
+
+    fn all_of_directory((name, snapshots): (String, Vec<NativeSnapshot>)) -> impl Iterator<Item = Found> {
+        snapshots.into_iter().map(move |snapshot| Found { holder: Storage::Directory(&name).id(), snapshot })
     }
 
     pub fn full_name(&self) -> String {
@@ -52,13 +56,28 @@ fn describe_group(id: &str, snapshots: Vec<Snapshot>) -> Option<VolumeGroupSnaps
 impl Controller {
     /// Looks in the order in which a deletion renames the volume, so that it cannot miss a snapshot.
     fn snapshots_of(&self, volume: &str) -> Result<Vec<Found>> {
+        if let Some(name) = volume.strip_prefix('/') {
+            self.check_has_directories()?;
+            let list =
+                |name: String| self.cluster.files().subdirectory_snapshots(DIRECTORIES, &name).map(|all| (name, all));
+            return Ok([list(name.into())?, list(names::deleted(name))?]
+                .into_iter()
+                .flat_map(Found::all_of_directory)
+                .collect());
+        }
         let volumes = self.cluster.volumes();
         let holders = [volumes.state(volume)?, volumes.state(&names::deleted(volume))?];
         Ok(holders.into_iter().flatten().flat_map(Found::all_of).collect())
     }
 
     fn all_snapshots(&self) -> Result<Vec<Found>> {
-        Ok(self.cluster.volumes().states(&self.prefix.start())?.into_iter().flat_map(Found::all_of).collect())
+        let start = self.prefix.start();
+        let mut all = Vec::from_iter(self.cluster.volumes().states(&start)?.into_iter().flat_map(Found::all_of));
+        if self.has_directories {
+            let directories = self.cluster.files().snapshots_of_subdirectories(DIRECTORIES, &start)?;
+            all.extend(directories.into_iter().flat_map(Found::all_of_directory));
+        }
+        Ok(all)
     }
 
     fn snapshots_named(&self, name: &str) -> Result<Vec<Snapshot>> {
@@ -69,9 +88,17 @@ impl Controller {
         Ok(self.snapshots_of(id.volume)?.into_iter().rfind(|found| found.snapshot.name == id.name))
     }
 
-    /// Takes the snapshots at one instant, while the nodes have frozen the volumes' file systems.
+    /// Takes the snapshots at one instant, while the nodes have frozen the volumes' file systems. The ids may instead all be
+    /// those of directories.
     pub(super) fn take_snapshots(&self, volumes: &[&str], name: &str) -> Result<()> {
         let wanted = Vec::from_iter(volumes.iter().map(|volume| format!("{volume}@{name}")));
+        let directories = Vec::from_iter(volumes.iter().filter_map(|id| id.strip_prefix('/')));
+        if !directories.is_empty() {
+            self.check_has_directories()?;
+            self.cluster.files().snapshot_subdirectories(DIRECTORIES, &directories, name)?;
+            step(format_args!("took snapshot {}", wanted.join(", ")));
+            return Ok(());
+        }
         let freeze = self.cluster.volumes().freeze(volumes)?;
         for volume in &freeze.unconfirmed {
             tracing::warn!(
@@ -88,8 +115,12 @@ impl Controller {
     /// Takes a snapshot called `name` of each volume at one instant, unless exactly these exist.
     fn ensure_snapshots(&self, name: &str, ids: &[String]) -> Result<Vec<Snapshot>> {
         for id in ids {
-            let is_volume = matches!(self.prefix.existing_storage(id)?, Storage::Volume(_));
-            require!(is_volume, InvalidArgument, "a ReadWriteMany directory cannot have snapshots");
+            self.prefix.existing_storage(id)?;
+            require!(
+                names::is_directory(id) == names::is_directory(&ids[0]),
+                InvalidArgument,
+                "a group snapshot cannot have both volumes and ReadWriteMany directories; select them separately"
+            );
         }
         let _guard = self.in_progress.begin(&format!("@{name}"))?;
         let existing = self.snapshots_named(name)?;
@@ -109,9 +140,14 @@ impl Controller {
     }
 
     pub(super) fn remove_snapshot(&self, id: SnapshotId) -> Result<()> {
-        if let Some(name) = self.find_snapshot(id)?.as_ref().map(Found::full_name) {
-            match self.cluster.snapshots().delete(&name) {
-                Ok(_) => step(format_args!("deleted snapshot {name}")),
+        if let Some(found) = self.find_snapshot(id)? {
+            let name = found.full_name();
+            let deleted = match found.holder.strip_prefix('/') {
+                Some(directory) => self.cluster.files().delete_subdirectory_snapshot(DIRECTORIES, directory, id.name),
+                None => self.cluster.snapshots().delete(&name).map(drop),
+            };
+            match deleted {
+                Ok(()) => step(format_args!("deleted snapshot {name}")),
                 // Its volume may have been renamed.
                 Err(e) if e.kind() == ErrorKind::NotFound => return Err(error!(Aborted, "{e:#}")),
                 Err(e) => return Err(e.into()),
@@ -141,14 +177,16 @@ impl Controller {
     pub fn list_snapshots(&self, request: ListSnapshotsRequest) -> Result<ListSnapshotsResponse> {
         let ListSnapshotsRequest { source_volume_id: source, snapshot_id: id, .. } = &request;
         if let Some(handle) = BackupHandle::parse(id)? {
-            let found = self.describe_backup(id, &handle)?.filter(|_| source.is_empty() || *source == handle.volume);
+            let found = self
+                .describe_backup(id, &handle)?
+                .filter(|found| source.is_empty() || *source == found.source_volume_id);
             let entries =
                 Vec::from_iter(found.map(|snapshot| list_snapshots_response::Entry { snapshot: Some(snapshot) }));
             return Ok(ListSnapshotsResponse { entries, next_token: String::new() });
         }
         let volume = id.split_once('@').map_or(source.as_str(), |(volume, _)| volume);
         let all = match self.prefix.storage(volume) {
-            Some(Storage::Volume(name)) => self.snapshots_of(name)?,
+            Some(_) if self.has_directories || !names::is_directory(volume) => self.snapshots_of(volume)?,
             _ if source.is_empty() && id.is_empty() => self.all_snapshots()?,
             _ => Vec::new(),
         };

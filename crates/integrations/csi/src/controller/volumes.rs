@@ -200,7 +200,7 @@ impl Controller {
         match (storage, Parameters::new(&request.mutable_parameters).settings_for(storage)?) {
             (_, settings) if settings == Settings::default() => {}
             (Storage::Volume(name), settings) => drop(self.cluster.volumes().set(name, &settings)?),
-            (Storage::Directory(name), settings) => self.set_directory_layout(name, settings.layout)?,
+            (Storage::Directory(name), settings) => self.set_directory(name, &settings)?,
         }
         Ok(ControllerModifyVolumeResponse {})
     }

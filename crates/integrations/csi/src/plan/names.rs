@@ -3,8 +3,8 @@
 //! | Object | Id | In the cluster |
 //! |---|---|---|
 //! | Volume | `PREFIX-NAME` | the same, or with `.deleted` appended while only its snapshots are needed |
-//! | Directory | `/PREFIX-NAME` | `/kubernetes/PREFIX-NAME` |
-//! | Snapshot | `VOLUME@NAME` | the same |
+//! | Directory | `/PREFIX-NAME` | `/kubernetes/PREFIX-NAME`, likewise |
+//! | Snapshot | `VOLUME@NAME`, with the id of a volume or directory | the same |
 //! | Group snapshot | `group.NAME` | a snapshot of this name on each member |
 //! | Backup, as a snapshot | `backup:TARGET/VOLUME/ID` | nothing; an administrator writes this id |
 //! | Node | `PREFIX/NODE` | the owner of the volumes that are published to it |
@@ -76,6 +76,11 @@ pub struct BackupHandle {
 }
 
 impl BackupHandle {
+    /// The path that the volume had if it was a directory.
+    pub fn directory(&self) -> String {
+        format!("/{DIRECTORIES}/{}", self.volume)
+    }
+
     /// Returns `None` for the id of an ordinary snapshot. A handle must name its backup, because a snapshot never changes.
     pub fn parse(id: &str) -> Result<Option<BackupHandle>> {
         let is_backup_id = |text: &str| (8..=64).contains(&text.len()) && text.chars().all(|c| c.is_ascii_hexdigit());
@@ -118,7 +123,7 @@ impl Prefix {
 
     pub fn snapshot<'a>(&self, id: &'a str) -> Option<SnapshotId<'a>> {
         let (volume, name) = id.split_once('@')?;
-        let is_own = self.storage(volume) == Some(Storage::Volume(volume));
+        let is_own = self.storage(volume).is_some();
         (is_own && is_safe(name) && !is_clone_base(name)).then_some(SnapshotId { volume, name })
     }
 
@@ -201,9 +206,10 @@ mod tests {
         for id in ["", "vm1", "k8s", "k8sb-a", "k8s-a.deleted", "k8s-a@s", "/k8s-a/../b", "//k8s-a", "/"] {
             assert_eq!(prefix.storage(id), None, "{id}");
         }
-        for id in ["k8s-a", "vm1@s", "/k8s-a@s", "k8s-a@", "k8s-a@clone.k8s-b"] {
+        for id in ["k8s-a", "vm1@s", "/vm1@s", "k8s-a@", "k8s-a@clone.k8s-b"] {
             assert_eq!(prefix.snapshot(id), None, "{id}");
         }
+        assert_eq!(prefix.snapshot("/k8s-a@s"), Some(SnapshotId { volume: "/k8s-a", name: "s" }));
         assert_eq!(prefix.storage("/k8s-a"), Some(Storage::Directory("k8s-a")));
         assert_eq!(["k8s/n", "k8sb/n", "k8s/", "n"].map(|id| prefix.node_name(id)), [Some("n"), None, None, None]);
         assert!("k8s-b".parse::<Prefix>().is_err());

@@ -68,11 +68,6 @@ impl Parameters {
             InvalidArgument,
             "a ReadWriteMany directory cannot be encrypted; use a class without the parameter encryptionKey"
         );
-        require!(
-            settings.backup_schedule.flatten().is_none() || matches!(storage, Storage::Volume(_)),
-            InvalidArgument,
-            "a ReadWriteMany directory cannot be backed up; use a class without the parameter backupSchedule"
-        );
         Ok(settings)
     }
 
@@ -133,7 +128,7 @@ mod tests {
         let encrypted = parameters("encryptionKey=tenant-1");
         assert_eq!(encrypted.settings().unwrap().encryption_key.unwrap().as_str(), "tenant-1");
         assert!(encrypted.settings_for(Storage::Directory("a")).is_err());
-        assert!(parameters("backupSchedule=hourly").settings_for(Storage::Directory("a")).is_err());
+        assert!(parameters("backupSchedule=hourly").settings_for(Storage::Directory("a")).is_ok());
         assert!(parameters("backupSchedule=none").settings_for(Storage::Directory("a")).is_ok());
         for wrong in [
             "backupSchedule=",

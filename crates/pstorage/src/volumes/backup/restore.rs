@@ -1,19 +1,20 @@
-//! `backup restore` and `backup serve`: the commands that read one volume of a backup.
+//! `backup restore` and `backup serve`: the commands that read one volume or path of a backup.
 
 use super::{Output, TargetChoice, backup_json, time_of};
 use crate::observer::Terminal;
 use crate::volumes::volume::settings::Settings;
 use anyhow::{Result, ensure};
-use manage::backups::{Target, VolumeBackup, short_id};
+use manage::backups::{Target, VolumeBackup, is_path, short_id};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
+use terminal::{escape, units};
 
 #[derive(clap::Args)]
 struct Selection {
-    /// The backup's id from `backup list`. Defaults to the volume's newest backup.
+    /// The backup's id from `backup list`. Defaults to the newest backup of the volume or directory.
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     #[command(flatten)]
@@ -32,18 +33,22 @@ fn describe(found: &VolumeBackup) -> String {
     format!("`{}` from backup {} of {}", found.name, short_id(found.backup.id), time_of(&found.backup))
 }
 
-/// Restore a volume into any cluster, or to an image file.
+/// Restore a volume or directory into any cluster, or a volume to an image file.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl backup restore vm1
   pstorage -c mycl backup restore vm1 --backup 4f1c09ab --as vm1-monday --replicas 2:1
+  pstorage -c mycl backup restore /home --as /home-restored
+  pstorage -c mycl backup restore /home/ann/report.txt --backup 4f1c09ab
   pstorage backup restore vm1 --to-file vm1.img
   pstorage backup restore --metadata --to-file mycl.metadata
 
 Nothing is overwritten, and the volume or file appears only once it is complete. The volume gets the settings that it had, unless you
-give others. An encrypted volume stays encrypted. Its image file is plain text, so --to-file needs the encryption key.")]
+give others. An encrypted volume stays encrypted. Its image file is plain text, so --to-file needs the encryption key.
+
+A path can name a directory that was backed up, or anything below one. The parent of its destination must exist.")]
 pub struct Restore {
-    /// The name that the volume had when it was backed up.
+    /// The name that the volume had when it was backed up, or a path that starts with `/`.
     #[arg(required_unless_present = "metadata")]
     volume: Option<String>,
     /// Fetch the cluster's metadata instead of a volume, for `pstorage metadata restore`.
@@ -51,7 +56,7 @@ pub struct Restore {
     metadata: bool,
     #[command(flatten)]
     selection: Selection,
-    /// Give the new volume another name.
+    /// Give the new volume another name, or the directory or file another path.
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
     /// Create a raw, sparse image instead of a volume. This needs no cluster.
@@ -88,6 +93,18 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
         return Ok(());
     }
     at.name()?;
+    if is_path(volume) {
+        ensure!(settings.is_empty(), "a directory or file gets the storage settings of its parent; leave them out");
+        let (found, path) = (open()?.open_path(volume, id)?, a.new_name.as_deref().unwrap_or(volume));
+        let restored = Cluster::new(at.clone()).with_observer(observer).backups().restore_path(&found, path)?;
+        let (id, time, files, size) =
+            (short_id(found.backup.id), time_of(&found.backup), restored.files, restored.size);
+        let amount = format!("{files} {}, {}", if files == 1 { "entry" } else { "entries" }, units::bytes(size));
+        let text = format!("Restored `{}` from backup {id} of {time} as `{path}`: {amount}.", found.path);
+        let json = json!({ "backup": backup_json(&found.backup), "path": path, "size": size, "files": files });
+        output.line(json, &escape::text(&text).to_string());
+        return Ok(());
+    }
     let (found, name) = (open()?.open_volume(volume, id)?, a.new_name.as_deref().unwrap_or(volume));
     Cluster::new(at.clone()).with_observer(observer).backups().restore(&found, name, &settings)?;
     let json = json!({ "backup": backup_json(&found.backup), "volume": name, "size": found.size() });

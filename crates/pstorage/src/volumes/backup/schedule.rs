@@ -3,7 +3,7 @@
 use super::{Output, TargetChoice};
 use crate::observer::Terminal;
 use anyhow::{Context, Result};
-use manage::backups::{Retention, ScheduleOptions};
+use manage::backups::{Retention, ScheduleOptions, is_path};
 use manage::snapshots::{interval_text, parse_interval};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
@@ -12,13 +12,13 @@ use overview::backups::{details, problems, schedule_json, table, to_json};
 use serde_json::json;
 use session::observer::Unattended;
 use std::time::Duration;
-use terminal::units;
+use terminal::{escape, units};
 
 /// The scheduler must not take the CPU from guests and servers.
 const SCHEDULER_PRIORITY: i32 = 10;
 const VOLUMES_SHOWN: usize = 20;
 
-/// Back up volumes regularly, and delete the old backups.
+/// Back up volumes and directories regularly, and delete the old backups.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl backup schedule set hourly 'vm-*' --every 1h --keep 24h,14d,12mo
@@ -67,6 +67,7 @@ enum Command {
   pstorage -c mycl backup schedule set hourly 'vm-*' --every 1h --keep 24h,14d,12mo
   pstorage -c mycl backup schedule set nightly '*' --exclude 'tmp-*' --every 1d --at 02:30 --metadata --rate 50M
   pstorage -c mycl backup schedule set db db-data db-log --together --every 15m --keep 8,7d
+  pstorage -c mycl backup schedule set files /projects '/home/*' --every 1d --keep 30d
 
 The first run starts at once, and the others at multiples of the interval in UTC, or for weeks on Sundays.
 Volumes that match a pattern later are included then.
@@ -76,7 +77,7 @@ The policy 24h,14d,12mo keeps a volume's last backup of each of 24 hours, 14 day
 the newest. A schedule deletes only its own backups, and without --keep it needs no right to delete.")]
 struct Set {
     name: String,
-    /// Volume names, in which * stands for any text.
+    /// Volume names, in which * stands for any text, or directories, with * only in the last name.
     #[arg(value_name = "PATTERN")]
     volumes: Vec<String>,
     /// The interval, such as 15m, 1h, 1d or 1w.
@@ -88,10 +89,10 @@ struct Set {
     /// The backups to keep, in the units h, d, w, mo and y. The default is all.
     #[arg(long, value_name = "POLICY")]
     keep: Option<Retention>,
-    /// Leave out the volumes that match this pattern.
+    /// Leave out the volumes or directories that match this pattern.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
-    /// Back up all volumes at one instant, in one backup.
+    /// Back up all volumes or all directories at one instant, in one backup.
     #[arg(long)]
     together: bool,
     /// Also back up the cluster's metadata.
@@ -170,18 +171,27 @@ fn set(cluster: &Cluster, a: &Set, output: Output) -> Result<()> {
         rate: a.rate,
     };
     let (name, volumes) = (&a.name, cluster.backups().set_schedule(&a.name, &options)?);
-    if volumes.is_empty() && !(a.metadata && a.volumes.is_empty()) {
+    let directories = cluster.backups().scheduled_directories(cluster.backups().schedules()?.get(name)?)?;
+    let has_paths = a.volumes.iter().any(|pattern| is_path(pattern));
+    if has_paths && directories.is_empty() {
+        eprintln!(
+            "pstorage: warning: the schedule selects no directory yet; give its path in the cluster, as `pstorage fs ls` shows it"
+        );
+    } else if volumes.is_empty() && directories.is_empty() && !(a.metadata && a.volumes.is_empty()) {
         eprintln!(
             "pstorage: warning: the schedule selects no volume yet; quote a pattern such as 'vm-*', so that the shell keeps it"
         );
     }
     let keeps = a.keep.map_or("all backups".into(), |policy| policy.to_string());
-    let text = format!(
+    let mut text = format!(
         "Schedule `{name}` runs every {}, and keeps {keeps}. Volumes: {}.",
         interval_text(a.every),
         name_volumes(&volumes)
     );
-    output.line(json!({ "name": name, "volumes": volumes }), &text);
+    if !directories.is_empty() {
+        text += &format!(" Directories: {}.", escape::text(&name_volumes(&directories)));
+    }
+    output.line(json!({ "name": name, "volumes": volumes, "directories": directories }), &text);
     Ok(())
 }
 
@@ -191,7 +201,11 @@ fn show(cluster: &Cluster, name: &str, output: Output) -> Result<()> {
     let volumes = cluster.backups().scheduled_volumes(schedule)?;
     let mut json = schedule_json(schedule, listing.now);
     json["volumes"] = json!(volumes);
-    let fields = details(schedule, listing.now).into_iter().chain([("volumes", name_volumes(&volumes))]);
+    let directories = cluster.backups().scheduled_directories(schedule)?;
+    json["directories"] = json!(directories);
+    let paths =
+        (!directories.is_empty()).then(|| ("directories", escape::text(&name_volumes(&directories)).to_string()));
+    let fields = details(schedule, listing.now).into_iter().chain([("volumes", name_volumes(&volumes))]).chain(paths);
     let lines = fields.map(|(label, value)| format!("{:<15}{value}", format!("{label}:")));
     let warnings = problems(schedule, listing.now).into_iter().map(|(code, text)| format!("[{code}] {text}"));
     output.lines(json, lines.chain(warnings));

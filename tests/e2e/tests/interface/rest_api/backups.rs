@@ -84,6 +84,23 @@ fn backups_are_created_restored_pruned_and_verified() -> Result<()> {
 }
 
 #[test]
+fn a_directory_is_backed_up_and_restored() -> Result<()> {
+    let (c, anonymous, token) = start("rest-directory-backups", "")?;
+    let admin = anonymous.with_token(&token);
+    c.sh("mkdir nas tree; echo text >tree/file; pstorage fs put -r tree /tree")?;
+    call(&admin, &target_request(&c, "nas", "hunter2"), 201);
+    let backup = report(&admin, &format!(r#"POST {BACKUPS} {{"directories": ["/tree"]}}"#))["created"]["backup"].take();
+    assert_eq!(backup["directories"], json!([{ "path": "/tree", "size": 5, "files": 1 }]));
+    let restore = |body: &str| format!("POST {BACKUPS}/{}/restore-path {body}", backup["id"].as_str().unwrap());
+    refused(&admin, &restore(r#"{"path": "/tree"}"#), 409, "exists");
+    complete(&admin, &restore(r#"{"path": "/tree/file", "destination": "/copy"}"#));
+    c.verify("/copy", b"text\n")?;
+    let schedule = r#"PUT backup-schedules/s {"target": "nas", "interval": 86400, "patterns": ["/t*"]}"#;
+    assert_eq!(call(&admin, schedule, 201)["directories"], json!(["/tree"]));
+    Ok(())
+}
+
+#[test]
 fn a_schedule_backs_up_the_volumes_that_name_it() -> Result<()> {
     let (mut c, anonymous, token) = start("rest-backup-schedules", "")?;
     let admin = anonymous.with_token(&token);

@@ -2,9 +2,9 @@
 
 use super::*;
 
-const ADD_TARGET: &str = "mkdir nas; echo password | pstorage backup target add nas nas -P";
+pub const ADD_TARGET: &str = "mkdir nas; echo password | pstorage backup target add nas nas -P";
 /// Gives the controller a copy of the target's file, as the chart does.
-const MOUNT_SECRET: &str = "cp -r etc/backup-targets controller";
+pub const MOUNT_SECRET: &str = "cp -r etc/backup-targets controller";
 
 /// Returns the handle of the volume's newest backup.
 fn handle(d: &Driver, volume: &str) -> Result<String> {
@@ -13,11 +13,11 @@ fn handle(d: &Driver, volume: &str) -> Result<String> {
     Ok(format!("backup:nas/{volume}/{}", &newest[..8]))
 }
 
-fn with_parameter(request: CreateVolumeRequest, name: &str, value: &str) -> CreateVolumeRequest {
+pub fn with_parameter(request: CreateVolumeRequest, name: &str, value: &str) -> CreateVolumeRequest {
     CreateVolumeRequest { parameters: [(name.into(), value.into())].into(), ..request }
 }
 
-fn listing(id: &str) -> ListSnapshotsRequest {
+pub fn listing(id: &str) -> ListSnapshotsRequest {
     ListSnapshotsRequest { snapshot_id: id.into(), ..Default::default() }
 }
 

@@ -1,0 +1,9 @@
+//! Directories as ordinary trees, under their own paths in a snapshot.
+
+pub mod backup;
+mod content;
+mod lookup;
+pub mod restore;
+mod scan;
+pub mod source;
+pub mod summary;

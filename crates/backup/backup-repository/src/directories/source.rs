@@ -1,0 +1,26 @@
+//! What a backup of directories reads from.
+
+use crate::Entry;
+use std::io;
+use std::ops::Range;
+
+/// Identifies a file or directory to its [`TreeSource`] or [`crate::TreeSink`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Handle(pub u64);
+
+/// Waits for the data of a read that has been started.
+pub type PendingRead<'a> = Box<dyn FnOnce() -> io::Result<Vec<u8>> + Send + 'a>;
+
+/// Directories that do not change during the backup, such as snapshots.
+pub trait TreeSource {
+    fn list(&self, directory: Handle) -> io::Result<Vec<(Handle, Entry)>>;
+
+    /// Visits the ranges outside which a file contains only zeros.
+    fn allocated(&self, file: Handle, size: u64, visit: &mut dyn FnMut(Range<u64>)) -> io::Result<()>;
+
+    /// Starts to read a range within a file. Many reads are in flight at once.
+    fn read(&self, file: Handle, range: Range<u64>) -> PendingRead<'_>;
+
+    /// The reads of one link of the file have ended.
+    fn close(&self, file: Handle);
+}

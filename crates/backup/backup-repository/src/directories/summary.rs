@@ -1,0 +1,41 @@
+//! The tag that describes a directory of a backup, so that a listing needs no tree.
+
+use crate::images::layout::escape;
+
+pub const TAG_PREFIX: &str = "pstorage-directory/";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DirectorySummary {
+    pub path: String,
+    /// The sum of the sizes of its files, with their holes, and once for each link.
+    pub size: u64,
+    /// The number of entries of all kinds below it.
+    pub files: u64,
+    /// Distinguishes it from other directories that have had its path.
+    pub inode: u64,
+}
+
+impl DirectorySummary {
+    /// Whether `path` is this directory, or lies below it.
+    pub fn contains(&self, path: &str) -> bool {
+        contains(&self.path, path)
+    }
+
+    pub(crate) fn to_tag(&self) -> String {
+        format!("{TAG_PREFIX}{}/{}/{}/{}", escape(&self.path), self.size, self.files, self.inode)
+    }
+
+    pub(crate) fn from_tag(tag: &str) -> Option<Self> {
+        let mut fields = tag.strip_prefix(TAG_PREFIX)?.split('/');
+        Some(Self {
+            path: percent_encoding::percent_decode_str(fields.next()?).decode_utf8().ok()?.into(),
+            size: fields.next()?.parse().ok()?,
+            files: fields.next()?.parse().ok()?,
+            inode: fields.next()?.parse().ok()?,
+        })
+    }
+}
+
+pub fn contains(directory: &str, path: &str) -> bool {
+    path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}

@@ -1,0 +1,151 @@
+//! Backs up directories from snapshots that are taken at one instant.
+
+use super::paths;
+use super::remote::Remote;
+use super::snapshots::{self, Member};
+use super::source::{SnapshotTrees, entry_of};
+use crate::bases::{CLAIM_RETRY_DELAY, claim_number, new_name, prefix_of};
+use crate::catalog::{is_from, short_id};
+use crate::create::{Created, Origin, READ_TIMEOUT, report};
+use crate::error::classify;
+use crate::targets::Target;
+use anyhow::{Context, Result};
+use backup_repository::{Backup, BackupReport, DirectoryRequest, SourceDirectory};
+use jiff::Timestamp;
+use session::cluster::ClusterSpec;
+use session::ensure_as;
+use std::borrow::Cow;
+use std::sync::Arc;
+use wire::file_snapshots::GROUP_MAX;
+use wire::names::DirEntry;
+use wire::volume::backups::BackupEvent;
+
+pub(crate) fn create(at: &ClusterSpec, target: &Target, names: &[&str], origin: &Origin) -> Result<Created> {
+    let paths = check_paths(names)?;
+    let earlier = match origin {
+        Origin::Command => Cow::Owned(target.list()?),
+        Origin::Schedule { earlier, .. } => Cow::Borrowed(*earlier),
+    };
+    let (remote, members) = claim(at, target, &paths, origin)?;
+    target.observer.enable_cancellation()?;
+    let (tops, repository) = (snapshots::tops(&members), target.repository.id());
+    let job = Job { at, target, origin, remote: &remote, members, snapshot: new_name(repository)?, time: origin.now() };
+    let (own_tops, name) = (tops.clone(), job.snapshot.clone());
+    let result = remote
+        .call(move |link| snapshots::take(link, &own_tops, &prefix_of(repository), &name))
+        .with_context(|| format!("cannot take a snapshot of `{}` for the backup", paths.join("`, `")))
+        .and_then(|()| job.upload(&earlier).with_context(|| format!("cannot back up to target `{}`", target.name)));
+    let name = job.snapshot.clone();
+    if let Err(error) = remote.call(move |link| snapshots::delete(link, &tops, &name)) {
+        target.observer.warn(&format!("the backup's snapshot remains for now: {error:#}"));
+    }
+    let created = Created::new(result?, target);
+    if matches!(origin, Origin::Command) {
+        report(at, &Vec::from_iter(paths.iter().map(String::as_str)), |volume| BackupEvent::Created {
+            volume,
+            target: target.name.clone(),
+            backup: short_id(created.backup.id),
+        });
+    }
+    Ok(created)
+}
+
+fn check_paths(names: &[&str]) -> Result<Vec<String>> {
+    ensure_as!(
+        InvalidInput,
+        names.iter().all(|name| paths::is_path(name)),
+        "one backup has either volumes or directories; back them up with two commands"
+    );
+    ensure_as!(
+        InvalidInput,
+        names.len() <= GROUP_MAX,
+        "one backup can have 1 to {GROUP_MAX} directories; divide them among several commands or schedules"
+    );
+    let paths = names.iter().map(|name| paths::normalize(name)).collect::<Result<Vec<_>>>()?;
+    for path in &paths {
+        ensure_as!(
+            InvalidInput,
+            paths.iter().filter(|other| format!("{path}/").starts_with(&format!("{other}/"))).count() == 1,
+            "`{path}` is named twice, or lies in another of the directories; leave it out"
+        );
+    }
+    Ok(paths)
+}
+
+/// Waits for other backups of the directories to this repository. The session of the result has the claims.
+fn claim<'a>(
+    at: &ClusterSpec,
+    target: &'a Target,
+    paths: &[String],
+    origin: &Origin,
+) -> Result<(Remote<'a>, Arc<Vec<Member>>)> {
+    let (observer, mut has_waited) = (&*target.observer, false);
+    loop {
+        let remote = Remote::open(at, observer, matches!(origin, Origin::Schedule { .. }).then_some(READ_TIMEOUT))?;
+        let (wanted, repository) = (paths.to_vec(), claim_number(target.repository.id()));
+        let claimed = remote.call(move |link| {
+            let members = wanted.into_iter().map(|path| Member::find(link, path)).collect::<Result<Vec<_>>>()?;
+            Ok(snapshots::claim(link, &snapshots::tops(&members), repository)?.then_some(members))
+        })?;
+        if let Some(members) = claimed {
+            return Ok((remote, Arc::new(members)));
+        } else if !std::mem::replace(&mut has_waited, true) {
+            observer.status(&format!("Waiting for another backup of `{}` to end.", paths.join("`, `")));
+        }
+        drop(remote);
+        observer.check_cancelled()?;
+        std::thread::sleep(CLAIM_RETRY_DELAY);
+    }
+}
+
+struct Job<'a> {
+    at: &'a ClusterSpec,
+    target: &'a Target,
+    origin: &'a Origin<'a>,
+    remote: &'a Remote<'a>,
+    members: Arc<Vec<Member>>,
+    /// The name of the snapshots.
+    snapshot: String,
+    /// From before the snapshots, so that a file that changes after them gets a later time.
+    time: Timestamp,
+}
+
+impl Job<'_> {
+    fn upload(&self, earlier: &[Backup]) -> Result<BackupReport> {
+        let (members, snapshot) = (self.members.clone(), self.snapshot.clone());
+        let (cluster, tops) = self.remote.call(move |link| {
+            let describe = |member: &Member| {
+                let name = member.path.rsplit('/').next().unwrap_or_default().into();
+                Ok(DirEntry { name, attr: member.in_snapshot(link, &snapshot)?, certain: true, bare: false })
+            };
+            let tops = members.iter().map(describe).collect::<Result<Vec<_>>>()?;
+            Ok((link.cluster, tops))
+        })?;
+        let source = &SnapshotTrees(self.remote);
+        let directories = self.members.iter().zip(source.describe(tops)?).map(|(member, (handle, top))| {
+            let above = member.ancestors[..member.ancestors.len() - 1].iter();
+            let is_base = |backup: &&Backup| is_from(backup, cluster) && backup.directory(&member.path).is_some();
+            SourceDirectory {
+                handle,
+                path: above.map(|(name, attr)| entry_of(name.clone().into(), attr)).chain([top]).collect(),
+                inode: member.ino().0,
+                parent: earlier
+                    .iter()
+                    .rev()
+                    .filter(|backup| backup.time <= self.time)
+                    .find(is_base)
+                    .map(|base| base.id),
+            }
+        });
+        let tags = self.origin.tags(self.at, cluster)?;
+        let request = DirectoryRequest {
+            source,
+            directories: &Vec::from_iter(directories),
+            tags: &Vec::from_iter(tags.iter().map(String::as_str)),
+            time: self.time,
+            expected_bytes: self.members.iter().map(|member| member.bytes).fold(0, u64::saturating_add),
+        };
+        let monitor = self.target.monitor(&*self.target.observer);
+        self.target.repository.back_up_directories(&request, &monitor).map_err(classify)
+    }
+}

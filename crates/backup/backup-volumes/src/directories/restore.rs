@@ -1,0 +1,183 @@
+//! Restores a directory of a backup, or anything below one.
+//!
+//! The restore works in a staging directory next to its destination, and ends with a rename. That directory's name depends only on
+//! the destination, so the next attempt finds and empties what a killed one has left.
+
+use super::paths::{self, attr_of};
+use super::remote::Remote;
+use super::sink::ClusterSink;
+use crate::catalog::short_id;
+use crate::error::classify;
+use crate::progress::Observed;
+use crate::targets::Target;
+use anyhow::{Context, Result};
+use backup_repository::{Backup, Handle, Id, PathReader, Restored};
+use session::cluster::ClusterSpec;
+use session::ensure_as;
+use session::files::{ROOT, new_inode};
+use session::link::Link;
+use session::observer::{Observer, Unattended};
+use std::time::Duration;
+use types::InodeId;
+use volume_admin::volumes::{self, CHANGE_LOCK, RELEASE_TIMEOUT};
+use wire::names::{MetaError, MetaOp, RenameMode};
+use wire::volume::VolumeEvent;
+use wire::volume::backups::BackupEvent;
+
+const STAGING_PREFIX: &str = ".pstorage-restore-";
+const CLEANUP_PATIENCE: Duration = Duration::from_secs(30);
+
+/// A directory or another entry of a backup. While it is open, the target cannot be pruned.
+pub struct PathBackup {
+    pub backup: Backup,
+    pub path: String,
+    reader: PathReader,
+    target: String,
+    rate: Option<u64>,
+}
+
+impl Target {
+    /// Opens a path in the backup whose id starts with `id`, or else in the newest backup of a directory that leads to it.
+    pub fn open_path(&self, path: &str, id: Option<&str>) -> Result<PathBackup> {
+        let path = paths::normalize(path)?;
+        let (backup, observer) = (self.select(&path, id)?, &*self.observer);
+        // A signal must not leave the lock behind.
+        observer.enable_cancellation()?;
+        let reader = self.repository.open_path(backup.id, &path, &self.monitor(observer)).map_err(classify);
+        let reader = reader.with_context(|| format!("cannot restore from backup {}", short_id(backup.id)))?;
+        Ok(PathBackup { backup, path, reader, target: self.name.clone(), rate: self.rate })
+    }
+}
+
+/// The names of a restore in its parent directory.
+#[derive(Clone)]
+struct Destination {
+    path: String,
+    parent: InodeId,
+    name: String,
+    staging_name: String,
+}
+
+impl Destination {
+    fn find(link: &mut Link, path: String) -> Result<Destination> {
+        let (above, name) = path.rsplit_once('/').expect("the path is normalised");
+        let parent = paths::resolve(link, above)?.last().map_or(ROOT, |(_, attr)| attr.ino);
+        let staging_name = format!("{STAGING_PREFIX}{:.16}", Id::of(name.as_bytes()));
+        let destination = Destination { parent, name: name.into(), staging_name, path };
+        destination.check_free(paths::lookup(link, parent, destination.name.as_bytes())?.is_none())?;
+        Ok(destination)
+    }
+
+    fn check_free(&self, is_free: bool) -> Result<()> {
+        let path = &self.path;
+        ensure_as!(Exists, is_free, "`{path}` already exists; restore to another path with --as, or rename it first");
+        Ok(())
+    }
+
+    /// Creates the staging directory unless it exists, and locks it until the session ends.
+    fn lock_staging(&self, link: &mut Link) -> Result<InodeId> {
+        let (parent, name, path) = (self.parent, self.staging_name.as_bytes(), &self.path);
+        let attr = match link.meta(MetaOp::Mkdir { parent, name: name.into(), new: new_inode(0o700) })? {
+            Err(MetaError::Exists) => attr_of(link.meta(MetaOp::Lookup { parent, name: name.into() })??)?,
+            result => attr_of(result?)?,
+        };
+        // Another user of the parent could otherwise read or replace what is restored.
+        ensure_as!(
+            Exists,
+            attr.uid == 0 && attr.mode & 0o077 == 0,
+            "`{}` next to `{path}` does not belong to a restore; remove it",
+            self.staging_name
+        );
+        let locked = volumes::lock(link, attr.ino, CHANGE_LOCK, RELEASE_TIMEOUT)?;
+        ensure_as!(
+            Busy,
+            locked.is_ok(),
+            "another restore to `{path}` is running; if it was killed, try again in a minute"
+        );
+        Ok(attr.ino)
+    }
+
+    fn publish(&self, link: &mut Link, staging: InodeId) -> Result<()> {
+        let (name, to_parent) = (self.name.as_bytes(), self.parent);
+        let (name, to_name, mode) = (name.into(), name.into(), RenameMode::NoReplace);
+        let renamed = link.meta(MetaOp::Rename { parent: staging, name, to_parent, to_name, mode, keep: false })?;
+        self.check_free(renamed != Err(MetaError::Exists))?;
+        Ok(renamed.map(drop)?)
+    }
+
+    fn removal(&self) -> MetaOp {
+        MetaOp::Rmdir { parent: self.parent, name: self.staging_name.clone().into() }
+    }
+
+    /// It has a session of its own, because that of the restore may have been cancelled or lost.
+    fn discard(&self, at: &ClusterSpec) -> Result<()> {
+        let (remote, own) = (Remote::open(at, &Unattended, Some(CLEANUP_PATIENCE))?, self.clone());
+        ClusterSink::new(&remote).clear(remote.call(move |link| own.lock_staging(link))?)?;
+        remote.meta(self.removal()).map(drop)
+    }
+}
+
+impl PathBackup {
+    /// Creates `destination`, which appears only once it is complete.
+    pub fn restore(&self, at: &ClusterSpec, destination: &str, observer: &dyn Observer) -> Result<Restored> {
+        let (path, remote) = (paths::normalize(destination)?, Remote::open(at, observer, None)?);
+        let (destination, staging) = remote.call(move |link| {
+            let destination = Destination::find(link, path)?;
+            let staging = destination.lock_staging(link);
+            Ok((destination.clone(), staging.with_context(|| format!("cannot create `{}`", destination.path))?))
+        })?;
+        let result = self.fill_and_publish(&remote, &destination, staging, observer);
+        drop(remote);
+        if result.is_err()
+            && let Err(error) = destination.discard(at)
+        {
+            let Destination { staging_name, path, .. } = &destination;
+            observer.warn(&format!("`{staging_name}` remains until the next restore to `{path}`: {error:#}"));
+        }
+        result.with_context(|| format!("`{}` was not created", destination.path))
+    }
+
+    fn fill_and_publish(
+        &self,
+        remote: &Remote,
+        destination: &Destination,
+        staging: InodeId,
+        observer: &dyn Observer,
+    ) -> Result<Restored> {
+        let (sink, name) = (ClusterSink::new(remote), destination.name.as_bytes());
+        sink.clear(staging)?;
+        let restored = self.reader.restore(&sink, Handle(staging.0), name, &Observed::new(observer, self.rate));
+        let (restored, destination, event) =
+            (restored.map_err(classify)?, destination.clone(), self.event(&destination.path));
+        remote.call(move |link| {
+            destination.publish(link, staging)?;
+            link.report(event);
+            // The restore is complete, so a failure is ignored.
+            _ = link.meta(destination.removal());
+            Ok(restored)
+        })
+    }
+
+    /// Replaces the content and the attributes of the directory `path`, which is not in use yet. `open` returns its inode, or `None`
+    /// if there is nothing to do. `commit` runs in the same session once the content is complete.
+    pub fn restore_into(
+        &self,
+        at: &ClusterSpec,
+        path: &str,
+        open: impl FnOnce(&mut Link) -> Result<Option<InodeId>> + Send + 'static,
+        commit: impl FnOnce(&mut Link, InodeId) -> Result<()> + Send + 'static,
+        observer: &dyn Observer,
+    ) -> Result<()> {
+        let remote = Remote::open(at, observer, None)?;
+        let Some(ino) = remote.call(open)? else { return Ok(()) };
+        let (sink, event) = (ClusterSink::new(&remote), self.event(path));
+        sink.clear(ino)?;
+        self.reader.restore_into(&sink, Handle(ino.0), &Observed::new(observer, self.rate)).map_err(classify)?;
+        remote.call(move |link| commit(link, ino).map(|()| link.report(event)))
+    }
+
+    fn event(&self, path: &str) -> VolumeEvent {
+        let (volume, target, backup) = (path.into(), self.target.clone(), short_id(self.backup.id));
+        VolumeEvent::Backup(BackupEvent::Restored { volume, target, backup })
+    }
+}

@@ -1,0 +1,156 @@
+//! Creates the files of a restore in the cluster.
+
+use super::paths::{self, attr_of};
+use super::remote::{Pending, Remote, outcome_of};
+use super::{file_kind, is_users_xattr};
+use crate::error::to_io;
+use anyhow::Result;
+use backup_repository::{Entry, EntryKind, Handle, TreeSink};
+use bytes::Bytes;
+use client::{ClientError, ClientOp};
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use types::{INLINE_MAX, InodeId};
+use wire::LeaseKind;
+use wire::details::AclKind;
+use wire::names::{FileKind, MetaError, MetaOp, NewInode, SetAttr, SetTime, XattrMode};
+
+const MAX_WRITES: usize = 128;
+const MAX_WRITE_BYTES: usize = 32 << 20;
+
+pub(super) struct ClusterSink<'a> {
+    remote: &'a Remote<'a>,
+    writes: Mutex<Writes>,
+}
+
+#[derive(Default)]
+struct Writes {
+    /// Each with its length.
+    pending: VecDeque<(Pending, usize)>,
+    bytes: usize,
+    /// How far each unfinished file has been written.
+    ends: HashMap<Handle, u64>,
+}
+
+impl Writes {
+    fn wait_until(&mut self, remote: &Remote, count: usize, bytes: usize) -> Result<()> {
+        while (self.pending.len() > count || self.bytes > bytes)
+            && let Some((oldest, length)) = self.pending.pop_front()
+        {
+            self.bytes -= length;
+            remote.wait(oldest)??;
+        }
+        Ok(())
+    }
+}
+
+fn creation(parent: Handle, entry: &Entry) -> ClientOp {
+    let (parent, name) = (InodeId(parent.0), entry.name.clone());
+    let new = NewInode { mode: entry.mode, uid: entry.uid, gid: entry.gid, mtime: None, exact: true };
+    let op = match entry.kind {
+        EntryKind::File => MetaOp::Create { parent, name, new, body: None, layout: None, exclusive: true },
+        EntryKind::Directory => MetaOp::Mkdir { parent, name, new },
+        EntryKind::Symlink => MetaOp::Symlink { parent, name, new, target: entry.link_target.clone() },
+        kind => MetaOp::Mknod { parent, name, new, kind: file_kind(kind), rdev: entry.device },
+    };
+    ClientOp::Meta { op, want: if entry.size > 0 { LeaseKind::Write } else { LeaseKind::None } }
+}
+
+impl<'a> ClusterSink<'a> {
+    pub fn new(remote: &'a Remote<'a>) -> ClusterSink<'a> {
+        ClusterSink { remote, writes: Mutex::default() }
+    }
+
+    fn writes(&self) -> MutexGuard<'_, Writes> {
+        self.writes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Empties a directory, and removes the access control lists that it has inherited.
+    pub fn clear(&self, top: InodeId) -> Result<()> {
+        let (mut unlisted, mut directories) = (vec![top], Vec::new());
+        while let Some(parent) = unlisted.pop() {
+            paths::each_page(&mut |op| self.remote.meta(op), parent, |page| {
+                let (below, others): (Vec<_>, Vec<_>) = page.into_iter().partition(|e| e.attr.kind == FileKind::Dir);
+                unlisted.extend(below.iter().map(|entry| entry.attr.ino));
+                directories.extend(below.into_iter().map(|entry| MetaOp::Rmdir { parent, name: entry.name }));
+                let unlinks = others.into_iter().map(|entry| MetaOp::Unlink { parent, name: entry.name, keep: false });
+                self.remote.meta_all(unlinks).map(drop)
+            })?;
+        }
+        directories.into_iter().rev().try_for_each(|rmdir| self.remote.meta(rmdir).map(drop))?;
+        for kind in [AclKind::Access, AclKind::Default] {
+            let op = MetaOp::Removexattr { ino: top, name: kind.xattr().into() };
+            match self.remote.wait(self.remote.submit(super::remote::meta(op)))? {
+                Ok(_) | Err(ClientError::Meta(MetaError::NoAttr)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    fn try_finish(&self, complete: &[(Handle, &Entry)]) -> Result<()> {
+        let (remote, mut writes) = (self.remote, self.writes());
+        writes.wait_until(remote, 0, 0)?;
+        let files = || complete.iter().filter(|(_, entry)| entry.size > 0);
+        let with_final_hole = files().filter(|(file, entry)| writes.ends.remove(file) != Some(entry.size));
+        remote.run_all(
+            with_final_hole.map(|(file, entry)| ClientOp::Truncate { ino: InodeId(file.0), size: entry.size }),
+        )?;
+        remote.run_all(files().map(|(file, _)| ClientOp::Flush { ino: Some(InodeId(file.0)) }))?;
+        remote.meta_all(complete.iter().flat_map(|(handle, entry)| {
+            entry
+                .xattrs
+                .iter()
+                .filter(|(name, _)| is_users_xattr(name))
+                .cloned()
+                .map(|(name, value)| MetaOp::Setxattr { ino: InodeId(handle.0), name, value, mode: XattrMode::Either })
+        }))?;
+        remote.meta_all(complete.iter().map(|(handle, entry)| {
+            let set = SetAttr {
+                mode: Some(entry.mode).filter(|_| entry.kind != EntryKind::Symlink),
+                uid: Some(entry.uid),
+                gid: Some(entry.gid),
+                atime: Some(SetTime::At(entry.atime)),
+                mtime: Some(SetTime::At(entry.mtime)),
+                ..SetAttr::default()
+            };
+            MetaOp::Setattr { ino: InodeId(handle.0), set }
+        }))?;
+        remote.run_all(files().map(|(file, _)| ClientOp::Close { ino: InodeId(file.0) })).map(drop)
+    }
+}
+
+impl TreeSink for ClusterSink<'_> {
+    fn create(&self, new: &[(Handle, &Entry)]) -> io::Result<Vec<Handle>> {
+        let answers = self.remote.run_all(new.iter().map(|(parent, entry)| creation(*parent, entry))).map_err(to_io)?;
+        let handle = |answer| Ok(Handle(attr_of(outcome_of(answer)?)?.ino.0));
+        answers.into_iter().map(handle).collect::<Result<_>>().map_err(to_io)
+    }
+
+    fn link(&self, links: &[(Handle, &[u8], Handle)]) -> io::Result<()> {
+        let link = |&(parent, name, file): &(Handle, &[u8], Handle)| MetaOp::Link {
+            ino: InodeId(file.0),
+            parent: InodeId(parent.0),
+            name: name.into(),
+        };
+        self.remote.meta_all(links.iter().map(link)).map(drop).map_err(to_io)
+    }
+
+    fn write_at(&self, file: Handle, offset: u64, data: &[u8]) -> io::Result<()> {
+        let (end, copy) = (offset + data.len() as u64, Bytes::copy_from_slice(data));
+        let mut writes = self.writes();
+        writes.wait_until(self.remote, MAX_WRITES, MAX_WRITE_BYTES).map_err(to_io)?;
+        // Only a buffered write can be stored in the inode.
+        let write = ClientOp::Write { ino: InodeId(file.0), offset, data: copy, buffered: end <= INLINE_MAX as u64 };
+        writes.pending.push_back((self.remote.submit(write), data.len()));
+        writes.bytes += data.len();
+        let furthest = writes.ends.entry(file).or_default();
+        *furthest = end.max(*furthest);
+        Ok(())
+    }
+
+    fn finish(&self, complete: &[(Handle, &Entry)]) -> io::Result<()> {
+        self.try_finish(complete).map_err(to_io)
+    }
+}

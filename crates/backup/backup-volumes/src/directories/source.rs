@@ -1,0 +1,119 @@
+//! Snapshots of directories as the source of a backup.
+
+use super::remote::{self, Pending, Remote};
+use super::{entry_kind, is_users_xattr, paths};
+use crate::error::to_io;
+use anyhow::{Result, bail};
+use backup_repository::{Entry, EntryKind, Handle, PendingRead, TreeSource};
+use client::{ClientAnswer, ClientOp};
+use std::io;
+use std::ops::Range;
+use types::{INLINE_MAX, InodeId};
+fn stable_number(ino: InodeId) -> u64 {
+    ino.0
+} //TEMP
+use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
+
+pub(super) struct SnapshotTrees<'a>(pub &'a Remote<'a>);
+
+/// The entry lacks its link target and its extended attributes.
+pub(super) fn entry_of(name: Vec<u8>, attr: &Attr) -> Entry {
+    let Attr { ino, kind, mode, uid, gid, nlink, size, rdev, atime, mtime, ctime, .. } = *attr;
+    Entry {
+        name,
+        kind: entry_kind(kind),
+        mode,
+        uid,
+        gid,
+        atime,
+        mtime,
+        ctime,
+        inode: stable_number(ino),
+        links: if kind == FileKind::Dir { 0 } else { nlink.into() },
+        size: if kind == FileKind::File { size } else { 0 },
+        device: rdev,
+        ..Entry::default()
+    }
+}
+
+fn body_of(outcome: MetaOutcome) -> Result<Vec<u8>> {
+    let MetaOutcome::Body(body) = outcome else { bail!("unexpected reply from the cluster: {outcome:?}") };
+    Ok(body)
+}
+
+impl SnapshotTrees<'_> {
+    /// Fetches the link targets and the extended attributes of all entries together.
+    pub fn describe(&self, listed: Vec<DirEntry>) -> Result<Vec<(Handle, Entry)>> {
+        let with_xattrs = Vec::from_iter((0..listed.len()).filter(|position| !listed[*position].bare));
+        let inodes = Vec::from_iter(listed.iter().map(|entry| entry.attr.ino));
+        let mut entries = Vec::from_iter(listed.into_iter().map(|entry| entry_of(entry.name, &entry.attr)));
+
+        let symlinks = Vec::from_iter((0..entries.len()).filter(|n| entries[*n].kind == EntryKind::Symlink));
+        let targets = self.0.meta_all(symlinks.iter().map(|n| MetaOp::ReadBody { ino: inodes[*n] }))?;
+        for (n, target) in symlinks.into_iter().zip(targets) {
+            entries[n].link_target = body_of(target)?;
+        }
+
+        let lists = self.0.meta_all(with_xattrs.iter().map(|n| MetaOp::Listxattr { ino: inodes[*n] }))?;
+        let mut xattrs = Vec::new();
+        for (n, list) in with_xattrs.into_iter().zip(lists) {
+            let MetaOutcome::List(names) = list else { bail!("unexpected reply from the cluster: {list:?}") };
+            xattrs.extend(names.into_iter().filter(|name| is_users_xattr(name)).map(|name| (n, name)));
+        }
+        let queries = xattrs.iter().map(|(n, name)| MetaOp::Getxattr { ino: inodes[*n], name: name.clone() });
+        let values = self.0.meta_all(queries)?;
+        for ((n, name), value) in xattrs.into_iter().zip(values) {
+            entries[n].xattrs.push((name, body_of(value)?));
+        }
+        Ok(inodes.into_iter().map(|ino| Handle(ino.0)).zip(entries).collect())
+    }
+
+    fn data(&self, pending: Pending) -> Result<Vec<u8>> {
+        let ClientAnswer::Data(data) = self.0.wait(pending)?? else {
+            bail!("unexpected reply from the cluster: expected data");
+        };
+        Ok(data.into())
+    }
+}
+
+impl TreeSource for SnapshotTrees<'_> {
+    fn list(&self, directory: Handle) -> io::Result<Vec<(Handle, Entry)>> {
+        let mut all = Vec::new();
+        let add = |page| self.describe(page).map(|entries| all.extend(entries));
+        paths::each_page(&mut |op| self.0.meta(op), InodeId(directory.0), add).map_err(to_io)?;
+        Ok(all)
+    }
+
+    fn allocated(&self, file: Handle, size: u64, visit: &mut dyn FnMut(Range<u64>)) -> io::Result<()> {
+        let mut offset = 0;
+        while offset < size {
+            let query = ClientOp::FirstExtents { ino: InodeId(file.0), offset, length: size - offset };
+            let ClientAnswer::Extents(extents) = self.0.run(query).map_err(to_io)? else {
+                return Err(io::Error::other("unexpected reply from the cluster: expected extents"));
+            };
+            extents.iter().filter(|extent| extent.data).for_each(|data| visit(data.offset..data.offset + data.length));
+            let end = extents.last().map(|last| last.offset + last.length).filter(|end| *end > offset);
+            offset = end.ok_or_else(|| io::Error::other("it is shorter than its directory entry says"))?;
+        }
+        Ok(())
+    }
+
+    fn read(&self, file: Handle, range: Range<u64>) -> PendingRead<'_> {
+        let (ino, length) = (InodeId(file.0), range.end - range.start);
+        let read = ClientOp::Read { ino, offset: range.start, length: length as u32 };
+        if range.end > INLINE_MAX as u64 {
+            let pending = self.0.submit(read);
+            return Box::new(move || self.data(pending).map_err(to_io));
+        }
+        // Most such files are stored in their inodes, and need not be opened.
+        let pending = self.0.submit(remote::meta(MetaOp::ReadBody { ino }));
+        Box::new(move || match self.0.wait(pending).map_err(to_io)? {
+            Ok(ClientAnswer::Meta(MetaOutcome::Body(body))) if body.len() as u64 == length => Ok(body),
+            _ => self.data(self.0.submit(read)).map_err(to_io),
+        })
+    }
+
+    fn close(&self, file: Handle) {
+        self.0.submit(ClientOp::Close { ino: InodeId(file.0) });
+    }
+}
