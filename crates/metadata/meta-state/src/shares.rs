@@ -98,7 +98,9 @@ impl<K: Kv> State<K> {
                 let server = share.is_running.then_some(share.server);
                 Ok(MetaOutcome::Share(ShareStatus { server, grace: share.grace }))
             }
-            ShareOp::Contains { directory, ino } if self.is_below(*directory, *ino) => Ok(MetaOutcome::Done),
+            ShareOp::Contains { directory, ino } if self.is_below(*directory, self.live_counterpart(*ino)) => {
+                Ok(MetaOutcome::Done)
+            }
             ShareOp::Contains { .. } => Err(MetaError::NotFound),
             _ => Err(MetaError::Invalid),
         }
