@@ -7,12 +7,13 @@ use ha::status::{State, Status};
 use ha_control::store::Store;
 use ha_control::{edits, operations};
 use ha_policy::model::{AttributeSet, Group, Millis, Operation, Primitive, Resource, Task};
+use session::bail_as;
 use session::cluster::ClusterSpec;
 use session::error::ErrorKind;
 use session::leader::require_server_key;
 use session::link::{Link, with_link};
-use session::{bail_as, ensure_as};
 use std::time::Duration;
+use wire::directory_snapshots::is_in_snapshot;
 use wire::file_shares::{Grace, SHARES_LEVEL, ShareOp};
 use wire::names::{FileKind, MetaError, MetaOutcome};
 
@@ -71,18 +72,25 @@ fn exclusively<T>(at: &ClusterSpec, work: impl FnOnce(&mut Link) -> Result<T>) -
     })
 }
 
+fn check_directory(link: &mut Link, path: &str) -> Result<()> {
+    match transfer::path::find(link, path)?.map(|(attr, _)| attr) {
+        None => bail_as!(NotFound, "`{path}` does not exist; create it with `pstorage fs mkdir`"),
+        Some(attr) if attr.kind != FileKind::Dir => {
+            bail_as!(InvalidInput, "`{path}` is not a directory; share the one that holds it")
+        }
+        Some(attr) if is_in_snapshot(attr.ino) => {
+            bail_as!(InvalidInput, "`{path}` is in a snapshot; share a clone, or the directory that has the snapshot")
+        }
+        Some(_) => Ok(()),
+    }
+}
+
 /// `prefix` is the length of the address's network. With `wait`, this fails unless the share runs within that time.
 pub fn add(at: &ClusterSpec, share: &Share, prefix: Option<u8>, wait: Option<Duration>) -> Result<Listed> {
     share.check()?;
     let (name, path, mut ha) = (&share.name, &share.path, Store::open(at)?);
     exclusively(at, |link| {
-        let kind = transfer::path::find(link, path)?.map(|(attr, _)| attr.kind);
-        ensure_as!(NotFound, kind.is_some(), "`{path}` does not exist; create it with `pstorage fs mkdir`");
-        ensure_as!(
-            InvalidInput,
-            kind == Some(FileKind::Dir),
-            "`{path}` is not a directory; share the one that holds it"
-        );
+        check_directory(link, path)?;
         store::create(link, share)?;
         let (group, claims) = (group(share, prefix), [share.address.ip().to_string()]);
         let summary = format!("share {name} was added");

@@ -13,10 +13,15 @@ const CLIENTS: &str = r#"
     smb() { smbclient -s /dev/null //192.168.0.51/docs -U "$1" -c "$2"; }
     cd /mnt; seq 100000 >numbers"#;
 const LOCK: &str = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'a'), fcntl.LOCK_EX | fcntl.LOCK_NB)";
-/// Opens an inode as the NFS server does for a handle that a client has sent.
-const OPEN_HANDLE: &str = "import ctypes, os, struct, sys
-handle = struct.pack('IiIII', 12, 0x81, 0, int(sys.argv[1]), 0)
-sys.exit(ctypes.CDLL(None).open_by_handle_at(os.open('/run/pstorage-share/files', 0), handle, os.O_PATH) < 0)";
+/// Prints a file's handle, which is the same in every mount.
+const PRINT_HANDLE: &str = "import ctypes, sys
+handle = ctypes.create_string_buffer((12).to_bytes(4, sys.byteorder), 20)
+assert ctypes.CDLL(None).name_to_handle_at(-100, sys.argv[1].encode(), handle, ctypes.create_string_buffer(4), 0) == 0
+print(handle.raw.hex())";
+/// Opens a handle as the NFS server does when a client has sent it.
+const OPEN_HANDLE: &str = "import ctypes, os, sys
+share = os.open('/run/pstorage-share/files', 0)
+sys.exit(ctypes.CDLL(None).open_by_handle_at(share, bytes.fromhex(sys.argv[1]), os.O_PATH) < 0)";
 
 struct Shares {
     nodes: Nodes,
@@ -118,11 +123,24 @@ impl Shares {
         Ok(())
     }
 
+    fn snapshots_are_previous_versions(&mut self) -> Result<()> {
+        self.admin("mkdir data/sub; echo old >data/sub/file; p fs snapshot /data@monday; echo new >data/sub/file")?;
+        self.expect("nfs-cat $(nfs .snapshots/monday/sub/file)", true, "old")?;
+        self.expect("nfs-ls $(nfs .snapshots)", true, "monday")?;
+        let version = "$(smb writer%secret-3 'allinfo sub/file' | grep -m1 '^@GMT-')";
+        self.expect(&format!("v={version}; smb writer%secret-3 \"get $v/sub/file -\""), true, "old")?;
+        self.expect("smb writer%secret-3 'get sub/file -'", true, "new")?;
+        self.refused("add nfs /data/.snapshots/monday --address 192.168.0.60 --allow ::1", "is in a snapshot")
+    }
+
     fn handles_cannot_leave_the_share(&mut self) -> Result<()> {
         let host = self.share("data")?["node"].as_str().and_then(|node| node.strip_prefix("host")?.parse().ok());
-        for (path, is_inside) in [("data/unseen", true), ("outside", false), (".shares/data", false)] {
-            let ino = self.admin(&format!("test -e {path} || touch {path}; stat -c %i {path}"))?;
-            let script = format!("nsenter -m -t $(pidof ganesha.nfsd) python3 -c \"{OPEN_HANDLE}\" {ino}");
+        for (path, is_inside) in
+            [("data/unseen", true), ("data/.snapshots/monday/first", true), ("outside", false), (".shares/data", false)]
+        {
+            let handle =
+                self.admin(&format!("test -e {path} || touch {path}; python3 -c \"{PRINT_HANDLE}\" {path}"))?;
+            let script = format!("nsenter -m -t $(pidof ganesha.nfsd) python3 -c \"{OPEN_HANDLE}\" {handle}");
             let result = self.nodes.sh(host.context("the share has no node")?, &script);
             ensure!(result.is_ok() == is_inside, "{path}: {result:?}");
         }
@@ -160,6 +178,7 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     s.mistakes_are_refused()?;
     s.nfs_admits_only_its_networks()?;
     s.smb_admits_only_its_users()?;
+    s.snapshots_are_previous_versions()?;
     s.handles_cannot_leave_the_share()?;
     s.admin("p ha move docs")?;
     s.expect("smb writer%secret-3 'get by-nfs copy'; cmp copy numbers", true, "")?;

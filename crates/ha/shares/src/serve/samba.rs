@@ -130,7 +130,7 @@ fn start_server() -> Result<Process> {
 
 impl Samba {
     pub fn start(at: &ClusterSpec, share: &Share) -> Result<Samba> {
-        let mut files = Process::mount(at, &share.path, FILES, &[])?;
+        let mut files = Process::mount(at, &share.path, FILES, &["-o", "snapshot-names=gmt"])?;
         for (name, mode) in [("private", 0o700), ("lock", 0o755), ("state", 0o755), ("cache", 0o755)] {
             sandbox::create_directory(&format!("{ROOT}/{name}"), mode)?;
         }
