@@ -36,6 +36,10 @@ impl<K: Kv> State<K> {
         self.namespace.history.is_marked(directory)
     }
 
+    pub fn marked_directories(&self) -> impl Iterator<Item = InodeId> {
+        self.namespace.history.marked()
+    }
+
     /// Returns the marked directories whose last snapshot is gone, or whose first was never taken.
     pub fn needless_marks(&self) -> impl Iterator<Item = InodeId> {
         let history = &self.namespace.history;

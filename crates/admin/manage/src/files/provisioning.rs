@@ -1,7 +1,7 @@
 //! Snapshots and copies of the [directories](super::directories) that a program hands out. Every call can be repeated after a crash.
 
 use super::directories::find;
-use super::{Files, QuotaReport, Snapshot};
+use super::{Files, QuotaReport, Snapshot, SnapshotName};
 use crate::Result;
 use crate::backups::{PathBackup, ScheduleName, schedules};
 use crate::volumes::provisioning::{LABEL_XATTR, set_label};
@@ -13,8 +13,7 @@ use types::InodeId;
 use volume_admin::snapshots::names;
 use volume_admin::snapshots::native::{self, operations};
 use volume_admin::volumes::{self, CHANGE_LOCK, RELEASE_TIMEOUT};
-use wire::file_snapshots::{Change, SnapshotId};
-use wire::locks::LockKind;
+use wire::file_snapshots::Change;
 use wire::names::{FileKind, MetaOp, RenameMode};
 
 /// In all of these, `parent` is the name of a directory below the root.
@@ -47,8 +46,10 @@ impl Files<'_> {
 
     pub fn delete_subdirectory_snapshot(&self, parent: &str, name: &str, snapshot: &str) -> Result<()> {
         self.0.with_link(|link| {
-            let (ino, snapshot) = get_snapshot(link, parent, name, snapshot)?;
-            operations::delete(link, ino, &operations::describe(snapshot))
+            let ino = get(link, parent, name)?;
+            let missing = || format!("snapshot `/{parent}/{name}@{snapshot}` does not exist");
+            let found = native::find(link, ino, snapshot)?.or_error(ErrorKind::NotFound, missing)?;
+            operations::delete(link, ino, &operations::describe(found))
         })
     }
 
@@ -99,13 +100,9 @@ impl Files<'_> {
     ) -> Result<()> {
         self.0.with_link(|link| {
             let Some(target) = lock_unfinished(link, parent, name)? else { return Ok(()) };
-            let (ino, found) = get_snapshot(link, parent, origin, snapshot)?;
-            let byte = SnapshotId { ino, id: found.id }.reader_byte();
-            let locked = volumes::lock_as(LockKind::Read, link, ino, byte..byte + 1, RELEASE_TIMEOUT)?;
-            ensure_as!(Busy, locked.is_ok(), "snapshot `{snapshot}` is being deleted");
-            let all = path::attr(link.meta(MetaOp::Lookup { parent: ino, name: ".snapshots".into() })??)?.0.ino;
-            let source = path::attr(link.meta(MetaOp::Lookup { parent: all, name: snapshot.into() })??)?.0.ino;
-            _ = (source, target); //TEMPCLONE
+            let (ino, path) = (get(link, parent, origin)?, &format!("/{parent}/{origin}"));
+            let source = transfer::directory_snapshots::root_of(link, ino, SnapshotName { path, name: snapshot })?;
+            transfer::tree::clone(link, source.ino, target, self.0.observer())?;
             set_quota(link, target, quota)
         })
     }
@@ -121,12 +118,6 @@ impl Files<'_> {
 
 fn get(link: &mut Link, parent: &str, name: &str) -> anyhow::Result<InodeId> {
     find(link, parent, name)?.or_error(ErrorKind::NotFound, || format!("directory `/{parent}/{name}` does not exist"))
-}
-
-fn get_snapshot(link: &mut Link, parent: &str, name: &str, snapshot: &str) -> anyhow::Result<(InodeId, Snapshot)> {
-    let ino = get(link, parent, name)?;
-    let missing = || format!("snapshot `/{parent}/{name}@{snapshot}` does not exist");
-    Ok((ino, native::find(link, ino, snapshot)?.or_error(ErrorKind::NotFound, missing)?))
 }
 
 fn snapshots(link: &mut Link, ino: InodeId) -> anyhow::Result<Vec<Snapshot>> {

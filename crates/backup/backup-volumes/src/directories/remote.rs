@@ -166,7 +166,9 @@ fn serve(link: &mut Link, tasks: &Receiver<Task>, replies: &mut HashMap<u64, Sen
         link.poll(limit)?;
         link.check_session()?;
         for (ticket, result) in link.take_completed() {
-            replies.remove(&ticket).map(|reply| reply.send(result));
+            if let Some(reply) = replies.remove(&ticket) {
+                _ = reply.send(result);
+            }
         }
     }
 }

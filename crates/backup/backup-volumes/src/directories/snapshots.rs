@@ -12,11 +12,10 @@ use std::collections::BTreeSet;
 use types::InodeId;
 use volume_admin::snapshots::native::{self, operations};
 use volume_admin::volumes::{self, RELEASE_TIMEOUT, backups};
+use wire::directory_snapshots::SNAPSHOTS_NAME;
 use wire::file_snapshots::{Change, Refusal, SnapshotId};
 use wire::locks::LockKind;
 use wire::names::{Attr, MetaOp, MetaOutcome};
-
-const SNAPSHOTS: &str = ".snapshots";
 
 /// A directory that is being backed up.
 pub(super) struct Member {
@@ -61,13 +60,10 @@ impl Member {
 
     /// Returns the directory as it is in a snapshot.
     pub fn in_snapshot(&self, link: &mut Link, snapshot: &str) -> Result<Attr> {
-        if std::env::var_os("LIVE").is_some() {
-            return Ok(self.ancestors.last().unwrap().1.clone());
-        } //TEMP
         let mut found = self.ancestors[self.top].1.clone();
-        let below = self.ancestors[self.top + 1..].iter().map(|(name, _)| name.as_str());
-        for name in [SNAPSHOTS, snapshot].into_iter().chain(below) {
-            found = paths::lookup(link, found.ino, name.as_bytes())?.or_error(ErrorKind::NotFound, || {
+        let below = self.ancestors[self.top + 1..].iter().map(|(name, _)| name.as_bytes());
+        for name in [SNAPSHOTS_NAME, snapshot.as_bytes()].into_iter().chain(below) {
+            found = paths::lookup(link, found.ino, name)?.or_error(ErrorKind::NotFound, || {
                 format!("directory `{}` has just been moved or removed", self.path)
             })?;
         }
@@ -81,24 +77,23 @@ pub(super) fn tops(members: &[Member]) -> BTreeSet<InodeId> {
 
 /// Returns false if another backup of one of the directories to this repository is running. The caller then ends its session.
 pub(super) fn claim(link: &mut Link, tops: &BTreeSet<InodeId>, repository: u32) -> Result<bool> {
-    if std::env::var_os("LIVE").is_some() {
-        return Ok(true);
-    } //TEMP
     tops.iter().try_fold(true, |has_all, ino| Ok(has_all && backups::claim(link, *ino, repository, RELEASE_TIMEOUT)?))
 }
 
 /// Takes the snapshots at one instant, and protects them from deletion until the session ends.
 pub(super) fn take(link: &mut Link, tops: &BTreeSet<InodeId>, prefix: &str, name: &str) -> Result<()> {
-    if std::env::var_os("LIVE").is_some() {
-        return Ok(());
-    } //TEMP
     // The leader leaves the snapshots of a claimed directory alone, so a series of crashes could pile them up.
     tops.iter().for_each(|ino| _ = backups::delete_bases_with_prefix(link, *ino, prefix));
     let new = tops.iter().map(|ino| operations::new_snapshot(*ino, name)).collect::<Result<_>>()?;
     let taken = match operations::change_patiently(link, &Change::Take(new))? {
         Err(Refusal::NoFile) => bail_as!(
             Unsupported,
-            "backups of directories need feature level 16; upgrade all servers and run `pstorage upgrade finalize`"
+            "it has just been removed, or the cluster is below feature level 16; in that case, upgrade all servers and run \
+             `pstorage upgrade finalize`"
+        ),
+        Err(Refusal::Nested(other)) => bail_as!(
+            InUse,
+            "`{other}` has snapshots or is being backed up, and snapshots cannot be nested; back up the subdirectories separately"
         ),
         result => result.map_err(native::error_of)?,
     };

@@ -9,9 +9,7 @@ use client::{ClientAnswer, ClientOp};
 use std::io;
 use std::ops::Range;
 use types::{INLINE_MAX, InodeId};
-fn stable_number(ino: InodeId) -> u64 {
-    ino.0
-} //TEMP
+use wire::directory_snapshots::stable_number;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
 pub(super) struct SnapshotTrees<'a>(pub &'a Remote<'a>);

@@ -287,6 +287,9 @@ messages! {
     // Backups of volumes.
     backup_created(volume, target, backup, client): Backup, "volume {volume} was backed up to target {target} as {backup} from {client}";
     backup_restored(volume, target, backup, client): Backup, "volume {volume} was restored from backup {backup} in target {target} from {client}";
+    directory_backup_created(directory, target, backup, client): Backup, "directory {directory} was backed up to target {target} as {backup} from {client}";
+    path_restored(path, target, backup, client): Backup, "{path} was restored from backup {backup} in target {target} from {client}";
+    backup_snapshot_abandoned(directory, name): Backup, "snapshot {directory}@{name} was deleted, because its backup was interrupted";
     backup_target_set(target, client): Backup, "backup target {target} was added or changed from {client}";
     backup_target_removed(target, client): Backup, "backup target {target} was removed from {client}";
     backup_schedule_set(schedule, client): Backup, "backup schedule {schedule} was added or changed from {client}";

@@ -3,6 +3,7 @@
 //! [`Freezes`] commits the changes that need files without lease holders. The [`Trimmer`], the [`Scheduler`] and the
 //! [`SpaceMeter`] work in the background, and hand their changes to it. [`Trees`] takes the snapshots of directories.
 
+mod abandoned;
 mod freezes;
 mod hidden;
 mod schedules;
@@ -26,6 +27,7 @@ use crate::requests::OpRequest;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::volumes::{self, EventBudget};
+use abandoned::Abandoned;
 use freezes::{Freezes, Job, Progress};
 use host::node::Effects;
 use meta_state::{Command, EventRecord, Outcome, State, messages};
@@ -39,6 +41,7 @@ use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::versions::VersionMsg;
 use wire::volume::DIRECTORY;
+use wire::volume::backups::is_backup_base;
 
 /// The number of directory entries that are examined to name a file.
 const PATH_BUDGET: usize = 50_000;
@@ -51,6 +54,7 @@ pub(crate) struct Snapshots {
     scheduler: Scheduler,
     meter: SpaceMeter,
     trees: Trees,
+    abandoned: Abandoned,
     pub tree_reads: TreeReads,
 }
 
@@ -222,12 +226,13 @@ impl SnapshotHandler<'_> {
                 self.report(*ino, if damage.is_damaged { messages::damage_marked } else { messages::damage_cleared });
             }
             Change::Take(all) if all.iter().all(|new| self.is_directory(new.ino)) => {
-                for (new, own) in all.iter().zip(taken) {
+                // Scheduled backups would push all other events out of the log.
+                for (new, own) in all.iter().zip(taken).filter(|(_, own)| !is_backup_base(&own.name)) {
                     self.report(new.ino, |path| messages::directory_snapshot_taken(path, &own.name, client));
                 }
             }
             Change::Delete(snapshot) if self.is_directory(snapshot.ino) => {
-                for old in deleted {
+                for old in deleted.iter().filter(|old| !is_backup_base(&old.name)) {
                     self.report(snapshot.ino, |path| messages::directory_snapshot_deleted(path, &old.name, client));
                 }
             }
@@ -266,6 +271,11 @@ impl SnapshotHandler<'_> {
             (Change::Take(_), Err(refusal)) if self.snapshots.scheduler.on_failed(self.cx.now, ino, &refusal) => {
                 self.report(ino, |file| messages::snapshot_schedule_failed(file, refusal));
             }
+            (Change::Delete(_), Ok(Changed { deleted, .. })) if self.is_directory(ino) => {
+                for old in deleted {
+                    self.report(ino, |path| messages::backup_snapshot_abandoned(path, &old.name));
+                }
+            }
             (Change::Delete(_), Ok(Changed { deleted, .. })) => {
                 // The operator has not asked for this, so it is always logged.
                 for old in deleted {
@@ -303,13 +313,14 @@ impl SnapshotHandler<'_> {
 
     /// Starts the background work that is due.
     pub fn sweep(&mut self, fx: &mut Effects) {
-        let Snapshots { freezes, trimmer, scheduler, meter, trees, tree_reads } = &mut *self.snapshots;
+        let Snapshots { freezes, trimmer, scheduler, meter, trees, abandoned, tree_reads } = &mut *self.snapshots;
         trees.sweep(self.cx, self.log);
         tree_reads.sweep(self.cx, self.log);
         let is_busy = |ino| freezes.has_own_job(ino);
         // A deleted snapshot of a directory can leave thousands of trims, which must not delay the schedules.
         let jobs = freezes.count_for_schedules(self.cx) + trees.len();
         let mut changes = scheduler.due(self.cx, jobs, |ino| is_busy(ino) || trees.has_job(ino));
+        changes.extend(abandoned.sweep(self.cx, is_busy));
         let must_wait = |ino| is_busy(ino) || self.ledger.is_unconfirmed(self.cx, ino);
         changes.extend(trimmer.sweep(self.cx, self.servers, must_wait, fx));
         changes.extend(meter.sweep(self.cx, self.servers, self.leases, is_busy, fx));

@@ -64,6 +64,12 @@ pub(crate) fn reads_secrets(op: &MetaOp) -> bool {
 /// `text` cuts what a client has sent to a safe length.
 pub(super) fn record_of(event: &BackupEvent, client: String, text: fn(&str) -> String) -> EventRecord {
     match event {
+        BackupEvent::Created { volume: path, target, backup } if path.starts_with('/') => {
+            messages::directory_backup_created(text(path), text(target), text(backup), client)
+        }
+        BackupEvent::Restored { volume: path, target, backup } if path.starts_with('/') => {
+            messages::path_restored(text(path), text(target), text(backup), client)
+        }
         BackupEvent::Created { volume, target, backup } => {
             messages::backup_created(text(volume), text(target), text(backup), client)
         }
