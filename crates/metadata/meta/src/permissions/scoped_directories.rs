@@ -6,7 +6,7 @@ use crate::volumes;
 use types::InodeId;
 use wire::access::Rights;
 use wire::directories::{DirectoryMsg, REQUESTS_MAX};
-use wire::names::{FileKind, MetaOp};
+use wire::names::{FileKind, MetaOp, RenameMode};
 use wire::volume::XATTR_PREFIX;
 
 impl ScopedClient<'_> {
@@ -79,6 +79,16 @@ impl ScopedClient<'_> {
             | MetaOp::MakeNode { parent, name, kind: FileKind::Dir, .. }
             | MetaOp::Rmdir { parent, name }
                 if manages && self.directories.is_matching_entry(*parent, name) =>
+            {
+                true
+            }
+            // The CSI driver keeps the directory of a deleted claim for its snapshots.
+            MetaOp::Rename { parent, name, to_parent, to_name, mode: RenameMode::NoReplace, .. }
+                if manages
+                    && parent == to_parent
+                    && to_name.strip_suffix(b".deleted") == Some(name)
+                    && state.subdirectory(*parent, name).is_some()
+                    && [name, to_name].iter().all(|name| self.directories.is_matching_entry(*parent, name)) =>
             {
                 true
             }

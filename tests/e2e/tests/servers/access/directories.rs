@@ -133,6 +133,16 @@ fn each_operation_needs_its_right_and_a_matching_directory() {
         for op in [mkdir(claims, "own-2"), MetaOp::Rmdir { parent: claims, name: "own-2".into() }] {
             assert_eq!(session.call(op).err(), (right != "manage").then_some(MetaError::OutOfScope));
         }
+        let retire = |name: &str, to_name: &str| {
+            let (name, to_name, mode) = (name.into(), to_name.into(), RenameMode::NoReplace);
+            MetaOp::Rename { parent: claims, name, to_parent: claims, to_name, mode, keep: false }
+        };
+        for op in [retire("own-1", "own-2"), retire("other", "other.deleted"), retire("own-file", "own-file.deleted")] {
+            assert_eq!(session.call(op.clone()), REFUSED, "{right}: {op:?}");
+        }
+        if right != "manage" {
+            assert_eq!(session.call(retire("own-1", "own-1.deleted")), REFUSED);
+        }
         assert_eq!([ROOT, claims].map(|ino| session.list(ino)), [[claims], [own]]);
     }
 
