@@ -47,9 +47,9 @@ for mode in sync writeback; do
 	# A change of the owner includes what the file's writer has not reported, and moves the later writes.
 	exceeds chgrp 2000 root
 	exceeds perl -e 'open F, ">open"; syswrite F, "x" x 1100000; chown 1005, -1, \*F or die $!'
-	exceeds perl -e 'open F, ">given"; syswrite F, "x" x 1000000; chown 1005, -1, \*F or exit; syswrite F, "x" x 65536 or die $!'
+	exceeds perl -e 'open F, ">given"; syswrite F, "x" x 1048576; chown 1005, -1, \*F or exit; syswrite F, "x" or die $!'
 	test "$(stat -c %u given)" = 1005
-	test "$(stat -c %s given)" -le 1048576
+	test "$(stat -c %s given)" = 1048576
 	chown 0 below/new
 	fill 1001 below/again 12
 
