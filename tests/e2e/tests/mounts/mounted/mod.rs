@@ -9,7 +9,7 @@ use std::process::Command;
 use testkit::process::Process;
 
 const NAME: &str = "mounted";
-const SCRIPTS: [(&str, &str); 11] = [
+const SCRIPTS: [(&str, &str); 12] = [
     ("acls", include_str!("acls.sh")),
     ("allocation", include_str!("allocation.sh")),
     ("containers", include_str!("containers.sh")),
