@@ -40,7 +40,7 @@ pub fn rollback(link: &mut Link, name: SnapshotName, observer: &dyn Observer) ->
     let directory = check_rollback(link, name)?;
     let source = root_of(link, directory, name)?;
     tree::clone(link, source.ino, directory, observer).with_context(|| {
-        format!("`{}` is only partly rolled back; remove the cause, and run the command again", name.path)
+        format!("the rollback of `{}` is incomplete; remove the cause, and run the command again", name.path)
     })
 }
 

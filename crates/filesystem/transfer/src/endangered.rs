@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use types::InodeId;
 use wire::LeaseKind;
 use wire::file_snapshots::{Listed, Query, Reply};
-use wire::names::{Attr, FileKind, MetaOp, MetaOutcome};
+use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
 const QUERIES_IN_FLIGHT: usize = 256;
 
@@ -30,6 +30,12 @@ pub struct Endangered {
 struct Entry {
     relative: PathBuf,
     attr: Attr,
+}
+
+impl Entry {
+    fn below(directory: &Path, entry: &DirEntry) -> Entry {
+        Entry { relative: directory.join(OsStr::from_bytes(&entry.name)), attr: entry.attr.clone() }
+    }
 }
 
 /// For [`crate::put`].
@@ -78,6 +84,13 @@ pub fn by_remove(link: &mut Link, paths: &[String], is_recursive: bool) -> Resul
     Ok(all)
 }
 
+/// For the removal of some entries of a directory, with everything below them.
+pub(crate) fn by_remove_in(link: &mut Link, directory: &str, entries: &[DirEntry]) -> Result<Vec<Endangered>> {
+    search_from(link, directory, entries.iter().map(|entry| Entry::below(Path::new(""), entry)).collect(), |_, _| {
+        Ok(true)
+    })
+}
+
 /// Unlike [`Path::join`], this appends no slash for an empty path.
 fn below(top: &Path, relative: &Path) -> PathBuf {
     top.components().chain(relative.components()).collect()
@@ -99,10 +112,19 @@ fn search(
     link: &mut Link,
     target: &str,
     top: Attr,
+    is_affected: impl FnMut(&mut Link, &Entry) -> Result<bool>,
+) -> Result<Vec<Endangered>> {
+    search_from(link, target, vec![Entry { relative: PathBuf::new(), attr: top }], is_affected)
+}
+
+fn search_from(
+    link: &mut Link,
+    target: &str,
+    mut page: Vec<Entry>,
     mut is_affected: impl FnMut(&mut Link, &Entry) -> Result<bool>,
 ) -> Result<Vec<Endangered>> {
     let (mut found, mut lost_links) = (Vec::new(), BTreeMap::<InodeId, u64>::new());
-    let (mut page, mut directories) = (vec![Entry { relative: PathBuf::new(), attr: top }], Vec::new());
+    let mut directories = Vec::new();
     loop {
         for (entry, snapshots) in page.iter().zip(count_snapshots(link, &page)?) {
             let is_directory = entry.attr.kind == FileKind::Dir;
@@ -122,11 +144,7 @@ fn search(
         let Some((directory, reader)) = directories.last_mut() else { return Ok(found) };
         page.clear();
         match reader.next(link)? {
-            Some(entries) => page.extend(
-                entries
-                    .into_iter()
-                    .map(|e| Entry { relative: directory.join(OsStr::from_bytes(&e.name)), attr: e.attr }),
-            ),
+            Some(entries) => page.extend(entries.iter().map(|entry| Entry::below(directory, entry))),
             None => drop(directories.pop()),
         }
     }

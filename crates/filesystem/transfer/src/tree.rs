@@ -9,13 +9,14 @@ mod prune;
 use crate::path;
 use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientOp, LockAction, LockCall};
+use session::ensure_as;
 use session::link::Link;
 use session::observer::Observer;
 use types::InodeId;
 use wire::LeaseKind;
 use wire::directory_snapshots::SnapshotInode;
-use wire::file_snapshots::SnapshotId;
-use wire::locks::{LockFamily, LockKind};
+use wire::file_snapshots::{Change, SnapshotId};
+use wire::locks::{LockFamily, LockKind, LockResult};
 use wire::names::{MetaOp, MetaOutcome};
 
 /// A file of at least this size shares its data with the snapshot. A smaller one is copied, which is as quick and leaves the
@@ -57,7 +58,12 @@ pub fn clone(link: &mut Link, source: InodeId, target: InodeId, observer: &dyn O
         end: start + 1,
         wish,
     };
-    link.run(ClientOp::Lock(lock(LockAction::Set { kind: LockKind::Read, wait: false })))??;
+    // No directory can have a base, so this changes nothing. A key that may only write would remove files that it cannot restore.
+    let probe = Change::SetBase { ino: target, base: SnapshotId { ino: directory, id: top.generation } };
+    link.meta(MetaOp::ChangeSnapshots(Box::new(probe)))?.context("cannot create clones of files")?;
+    let locked = link.run(ClientOp::Lock(lock(LockAction::Set { kind: LockKind::Read, wait: false })))??;
+    let is_held = matches!(locked, ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held)));
+    ensure_as!(Busy, is_held, "another program has locked the snapshot; try again");
     let mut summary = TreeSummary::default();
     let done = prune::run(link, source, target, &mut summary, observer)
         .and_then(|()| fill::run(link, top, target, &mut summary, observer));

@@ -92,7 +92,11 @@ impl<K: Kv> State<K> {
         let nested =
             usage.marked_from(directory).or_else(|| history.marked().find(|top| usage.contains(directory, *top)));
         if let Some(other) = nested {
-            return Err(Refusal::Nested(self.describe_directory(other)));
+            let path = self.describe_directory(other);
+            return Err(match self.snapshots_of(other).next() {
+                Some(_) => Refusal::Nested(path),
+                None => Refusal::Busy(format!("the deleted snapshots of {path} are still being removed")),
+            });
         }
         match namespace::query(&self.kv, &MetaOp::Lookup { parent: directory, name: SNAPSHOTS_NAME.to_vec() }) {
             Ok(_) => Err(Refusal::NameInUse),

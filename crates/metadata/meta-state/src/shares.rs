@@ -87,8 +87,10 @@ impl<K: Kv> State<K> {
         ino == directory || namespace::live(&self.kv, ino).is_some_and(|inode| self.is_within(directory, inode.parent))
     }
 
+    /// NFS clients cannot lock directories, but backups and clones do.
     fn is_shared_by(&self, share: &Share, ino: InodeId) -> bool {
-        share.outside.contains(&ino) || self.is_below(share.directory, ino)
+        namespace::live(&self.kv, ino).is_some_and(|inode| inode.kind != FileKind::Dir)
+            && (share.outside.contains(&ino) || self.is_below(share.directory, ino))
     }
 
     pub(crate) fn query_share(&self, op: &ShareOp) -> Result<MetaOutcome, MetaError> {

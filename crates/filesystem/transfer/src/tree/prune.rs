@@ -1,8 +1,10 @@
 //! Removes from the target every entry that is not what the snapshot has under its name.
 
 use super::{BATCH, TreeSummary, child, list, outcome, submit};
+use crate::endangered::{self, Endangered};
 use crate::entries::remove_contents;
 use anyhow::{Context, Result};
+use session::bail_as;
 use session::link::Link;
 use session::observer::Observer;
 use types::InodeId;
@@ -25,7 +27,29 @@ pub(super) fn run(
     summary: &mut TreeSummary,
     observer: &dyn Observer,
 ) -> Result<()> {
-    let mut directories = vec![(source, target, ".".to_owned())];
+    let all = find_outdated(link, source, target, observer)?;
+    for Outdated { shown, entries, .. } in &all {
+        if let Some(Endangered { path, .. }) = endangered::by_remove_in(link, shown, entries)?.first() {
+            bail_as!(InUse, "`{}` has snapshots of its own, which would be lost; delete them first", path.display());
+        }
+    }
+    for Outdated { parent, shown, entries } in &all {
+        observer.check_cancelled()?;
+        summary.removed += entries.len() as u64;
+        remove(link, *parent, shown, entries)?;
+    }
+    Ok(())
+}
+
+/// Some entries of one directory.
+struct Outdated {
+    parent: InodeId,
+    shown: String,
+    entries: Vec<DirEntry>,
+}
+
+fn find_outdated(link: &mut Link, source: InodeId, target: InodeId, observer: &dyn Observer) -> Result<Vec<Outdated>> {
+    let (mut all, mut directories) = (Vec::new(), vec![(source, target, ".".to_owned())]);
     while let Some((source, target, shown)) = directories.pop() {
         let live = list(link, target, &shown)?;
         let wanted = if live.is_empty() { Vec::new() } else { list(link, source, &shown)? };
@@ -52,14 +76,14 @@ pub(super) fn run(
                     matches!(outcome(link, ticket), Ok(MetaOutcome::Snapshots(reply)) if has_none_since(&reply));
                 outdated.extend((!is_unwritten).then_some(entry));
             }
-            summary.removed += outdated.len() as u64;
-            remove(link, target, &shown, outdated)?;
+            let entries = Vec::from_iter(outdated.into_iter().cloned());
+            all.extend((!entries.is_empty()).then(|| Outdated { parent: target, shown: shown.clone(), entries }));
         }
     }
-    Ok(())
+    Ok(all)
 }
 
-fn remove(link: &mut Link, parent: InodeId, shown: &str, entries: Vec<&DirEntry>) -> Result<()> {
+fn remove(link: &mut Link, parent: InodeId, shown: &str, entries: &[DirEntry]) -> Result<()> {
     let failure = |entry: &DirEntry| format!("cannot remove `{}`", child(shown, &entry.name));
     for directory in entries.iter().filter(|entry| entry.attr.kind == FileKind::Dir) {
         remove_contents(link, directory.attr.clone()).with_context(|| failure(directory))?;

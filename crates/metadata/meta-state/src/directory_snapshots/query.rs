@@ -67,6 +67,11 @@ impl<K: Kv> State<K> {
         }
     }
 
+    /// Returns the number under which an inode in a snapshot is stored, or else the inode itself.
+    pub fn stored_inode(&self, ino: InodeId) -> InodeId {
+        self.past_of(ino).map_or(ino, |past| past.ino)
+    }
+
     fn past_of(&self, ino: InodeId) -> Option<Past> {
         let SnapshotInode::Member { prefix, number } = SnapshotInode::of(ino)? else { return None };
         let (id, ino) = self.namespace.history.decode_number(prefix, number)?;

@@ -233,7 +233,6 @@ impl History {
             // Otherwise every temporary name would cost memory for as long as the snapshot exists.
             Some((id, true)) => _ = take_version(kv, key, id),
             Some(_) => {}
-            None if key.first() != Some(&INODE) && self.inode_at(kv, ino, newest).is_none() => {}
             None => {
                 let value = kv.get(key).map(|value| Blob(value.into_owned()));
                 (value.is_some() || will_exist).then(|| put_version(kv, key, newest, &Version(value)));

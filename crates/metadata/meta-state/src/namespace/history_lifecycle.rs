@@ -8,7 +8,7 @@ use super::record::{Inode, Namespace, get, inode_key, live};
 use super::{ROOT, ops::find};
 use crate::kv::Kv;
 use crate::table::{self, Blob, FILE_SNAPSHOT, INODE, KeyBuf, KeyReader, SNAPSHOT_MEMBER, prefix_end, system};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use types::InodeId;
 use wire::directory_snapshots::{NUMBER_BITS, SNAPSHOTS_NAME};
 use wire::names::{FileKind, MetaError, MetaOp};
@@ -159,7 +159,9 @@ impl History {
 impl Namespace {
     /// Makes a directory's tree a unit that renames and links cannot leave or enter.
     pub fn mark<K: Kv>(&mut self, kv: &mut K, directory: InodeId, time: i64) {
-        let is_inside = |other: InodeId| self.usage.contains(directory, other);
+        let mut known = BTreeMap::new();
+        let mut is_inside =
+            |other: InodeId| *known.entry(other).or_insert_with(|| self.usage.contains(directory, other));
         let is_shared = |(ino, other): &(InodeId, InodeId)| {
             get(kv, *ino).is_some_and(|inode| is_inside(inode.parent) != is_inside(*other))
         };

@@ -104,6 +104,24 @@ fn a_snapshot_is_read_only_and_keeps_its_directory() {
     assert_eq!(w.op(MetaOp::Rmdir { parent: ROOT, name: "top".into() }), Err(MetaError::NotEmpty));
 }
 
+/// The file's replicas refuse to serve the ids of those snapshots.
+#[test]
+fn a_file_does_not_reuse_the_ids_of_its_directorys_deleted_snapshots() {
+    let mut w = world();
+    let top = mkdir(&mut w, ROOT, "top");
+    let ino = attr(w.op(create(top, "f"))).unwrap().ino;
+    let deleted = take(&mut w, top, "one").unwrap();
+    change(&mut w, Change::Delete(deleted)).unwrap();
+    let round = w.state.file_snapshots().get(top).unwrap().trim_round;
+    as_leader(&mut w, Change::FinishTrim { ino: top, round });
+    w.apply(Command::Reap { steps: 100 });
+    as_leader(&mut w, Change::Unmark { ino: top });
+    assert!(!w.state.is_marked(top));
+    change(&mut w, Change::SetSchedule { ino, interval: 60, keep: Some(2) }).unwrap();
+    let own = change(&mut w, Change::Take(vec![crate::file_snapshots::new(ino, "own")])).unwrap();
+    assert!(own.taken[0].id > deleted.id);
+}
+
 #[test]
 fn temporary_files_cost_a_snapshot_nothing() {
     let mut w = world();

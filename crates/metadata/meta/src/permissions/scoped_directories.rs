@@ -12,8 +12,9 @@ use wire::volume::XATTR_PREFIX;
 impl ScopedClient<'_> {
     /// A hard link does not bring a volume or a record of the cluster into a directory.
     pub(super) fn is_in_directories(&self, ino: InodeId) -> bool {
-        let ino = self.cx.state.live_counterpart(ino);
-        self.directories.contains(&self.cx.state, &self.reserved.subtrees, ino) && !self.reserved.contains(ino)
+        let state = &self.cx.state;
+        self.directories.contains(state, &self.reserved.subtrees, state.live_counterpart(ino))
+            && !self.reserved.contains(state.stored_inode(ino))
     }
 
     /// Whether the entry is in the key's directories, and so is its inode if it has one.

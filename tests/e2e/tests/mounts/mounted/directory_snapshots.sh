@@ -45,6 +45,10 @@ fails_with "has snapshots" pstorage fs rm -r "/$0/top"
 fails_with "/$0/top" pstorage fs snapshot "/$0/top/private@nested"
 
 pstorage fs clone "/$0/top@one" "/$0/copy"
+echo own >"$A/top/own"
+pstorage fs snapshot "/$0/top/own@kept"
+fails_with "snapshots of its own" pstorage fs rollback "/$0/top@one"
+pstorage fs snapshot --delete "/$0/top/own@kept"
 pstorage fs rollback "/$0/top@one"
 for tree in copy top; do eventually 'test "$(archive "$B/$tree")" = "$before"'; done
 
