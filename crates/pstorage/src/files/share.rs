@@ -41,7 +41,7 @@ enum Command {
   pstorage share set data --allow 10.0.0.0/24,10.0.1.7
   pstorage share set data --allow-read
 
-A list replaces the previous one, and an option without a list empties it. SMB clients are disconnected, and reconnect.")]
+A list replaces the previous one, and for NFS an option without a list empties it. SMB clients are disconnected, and reconnect.")]
     Set {
         /// The share.
         name: String,
@@ -139,6 +139,10 @@ impl Access {
             ensure!(
                 is_plain,
                 "of the access options, an SMB share takes only --allow; see `pstorage share user --help`"
+            );
+            ensure!(
+                self.allow.as_ref().is_none_or(|networks| !networks.is_empty()),
+                "--allow needs a list of networks; write 0.0.0.0/0,::/0 to admit all"
             );
             return Ok(());
         };

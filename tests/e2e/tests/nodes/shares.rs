@@ -7,11 +7,12 @@ use serde_json::Value;
 use testkit::prerequisite::{can_mount, has, has_root};
 use testkit::process::wait_until;
 
-/// `nfs PATH` is a URL of the NFS share, and `smb USER%PASSWORD COMMANDS` uses the SMB share.
+/// `nfs PATH` is a URL of the NFS share, and `smb USER%PASSWORD COMMANDS` uses the SMB share. libnfs 4.0 cannot write
+/// more than 4 KiB over NFS 4.
 const CLIENTS: &str = r#"
     nfs() { echo "nfs://192.168.0.50/data/$1?version=4"; }
     smb() { smbclient -s /dev/null //192.168.0.51/docs -U "$1" -c "$2"; }
-    cd /mnt; seq 100000 >numbers"#;
+    cd /mnt; seq 100000 >numbers; seq 500 >small"#;
 const LOCK: &str = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'a'), fcntl.LOCK_EX | fcntl.LOCK_NB)";
 /// Prints a file's handle, which is the same in every mount.
 const PRINT_HANDLE: &str = "import ctypes, sys
@@ -85,6 +86,7 @@ impl Shares {
             ("add smb /.shares/docs --address 192.168.0.60 --name other", "cannot be shared"),
             ("add smb /none --address 192.168.0.60", "does not exist"),
             ("set docs --root-squash no", "only --allow"),
+            ("set docs --allow", "needs a list"),
             ("user add data writer --uid 5 -P", "has no users"),
             ("user add docs second --uid 1200 -P", "uid 1200"),
             ("user add docs second --uid 0 -P", "must be from 1"),
@@ -99,10 +101,10 @@ impl Shares {
         self.expect("nfs-ls $(nfs '')", false, "NFS4ERR")?;
         self.admin("p share set data --allow-read 192.168.0.254")?;
         self.expect("nfs-cat $(nfs first)", true, "from a mount")?;
-        self.expect("nfs-cp numbers $(nfs refused)", false, "NFS4ERR_ROFS")?;
+        self.expect("nfs-cp small $(nfs refused)", false, "NFS4ERR_ROFS")?;
         self.admin("p share set data --allow-read --allow 192.168.0.0/24")?;
-        self.expect("nfs-cp numbers $(nfs by-nfs)", true, "copied")?;
-        ensure!(self.admin("seq 100000 | cmp - data/by-nfs; stat -c %u data/by-nfs")? == "65534\n");
+        self.expect("nfs-cp small $(nfs by-nfs)", true, "copied")?;
+        ensure!(self.admin("seq 500 | cmp - data/by-nfs; stat -c %u data/by-nfs")? == "65534\n");
         Ok(())
     }
 
@@ -111,6 +113,9 @@ impl Shares {
         ensure!(self.admin("seq 100000 | cmp - data/by-smb; stat -c %u:%g data/by-smb")? == "1200:1300\n");
         self.expect("smb writer%wrong ls", false, "LOGON_FAILURE")?;
         self.expect("smb % ls", false, "ACCESS_DENIED")?;
+        self.admin("p share set docs --allow 192.168.1.0/24")?;
+        self.expect("smb writer%secret-1 ls", false, "negotiation failed")?;
+        self.admin("p share set docs --allow 0.0.0.0/0,::/0")?;
         self.admin("echo secret-2 | p share user add docs reader --uid 1201 --read-only -P")?;
         self.expect("smb reader%secret-2 'get first -'", true, "from a mount")?;
         self.expect("smb reader%secret-2 'put numbers refused'", false, "ACCESS_DENIED")?;
@@ -181,7 +186,7 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     s.snapshots_are_previous_versions()?;
     s.handles_cannot_leave_the_share()?;
     s.admin("p ha move docs")?;
-    s.expect("smb writer%secret-3 'get by-nfs copy'; cmp copy numbers", true, "")?;
+    s.expect("smb writer%secret-3 'get by-smb copy'; cmp copy numbers", true, "")?;
     s.other_hosts_get_no_lock_until_the_share_has_returned()?;
 
     s.admin("p share remove data; p share remove docs; test -z \"$(ls .shares)\"; test -e data/by-nfs")?;

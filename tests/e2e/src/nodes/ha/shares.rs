@@ -85,7 +85,7 @@ pub fn run(a: &Arguments) -> Result<String> {
 
 impl Test {
     fn start(dir: &std::path::Path) -> Result<Test> {
-        let image = Image::with_nfs(&dir.join("guest"), &[])?;
+        let image = Image::with_nfs(&dir.join("guest"), &["/usr/bin/flock".as_ref()])?;
         let mut fx = Fixture::with_three_nodes(dir)?;
         (1..=3).try_for_each(|host| fx.cluster.mount(&mut fx.hosts, host, "").map(drop))?;
         let (root, program) = (fx.cluster.point().display().to_string(), fx.cluster.exe().display().to_string());
