@@ -3,6 +3,7 @@
 use crate::backups::RESTIC;
 use crate::cluster;
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::time::Instant;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
@@ -77,7 +78,7 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
     c.sh(&format!("rm -r mnt/srv/data; pstorage backup restore /srv/data; {RESTIC} -r nas check --read-data"))?;
     assert_eq!(describe(&c, "mnt/srv/data")?, new);
     ensure!(c.ok("backup list /srv")?.contains("/srv/data") && !c.ok("backup list /srv")?.contains("/to/copy"));
-    ensure!(c.ok("events")?.contains("directory /srv/data was backed up"));
+    ensure!(c.ok("event list")?.contains("directory /srv/data was backed up"));
 
     for (command, text) in [
         ("create /", "root directory"),
@@ -87,14 +88,17 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
         ("create /srv vm1", "either volumes or directories"),
         ("restore /srv/data", "already exists"),
         ("restore /srv/data --as /no/parent", "does not exist"),
-        ("restore /srv/data --as /.backup-targets/x", "protected"),
+        ("restore /srv/data --as /.backup-targets/x", "its own records"),
+        ("restore /srv/data --as /.volumes", "its own records"),
         ("restore /srv/data --as relative", "must start with"),
         ("restore /srv/data --to-file x", "use restic"),
         ("restore /srv --as /x", "has no path"),
     ] {
         c.refused(&format!("backup {command}"), text)?;
     }
-    c.sh("find nas/data -type f -size +1024k -delete")?;
+    c.sh("s=mnt/.pstorage-restore-$(printf x | sha256sum | head -c 16); mkdir -m 700 $s; echo keep >$s/x")?;
+    c.refused("backup restore /srv/data --as /x", "does not belong to a restore")?;
+    c.sh("grep keep mnt/.pstorage-restore-*/x; find nas/data -type f -size +1024k -delete")?;
     c.refused("backup restore /srv/data --as /to/damaged", "is damaged")?;
     c.refused("backup verify", "is damaged")?;
     c.sh(
@@ -113,11 +117,18 @@ fn a_backup_sees_one_instant_and_killed_commands_leave_nothing_behind() -> Resul
     let await_snapshot = |c: &ManualCluster, is_wanted| {
         wait_until("the backup's snapshot", TIMEOUT, || has_backup_snapshot(c, "/b").is_ok_and(|is| is == is_wanted))
     };
-    c.spawn_command("slow", c.command("backup create /a /b --rate 1K"))?;
+    c.spawn_command("slow", c.command("backup create /a /b --rate 4K"))?;
+    await_snapshot(&c, true)?;
+    c.process("slow")?.signal(Signal::SIGINT)?;
+    ensure!(!c.process("slow")?.wait(TIMEOUT)?.success() && !has_backup_snapshot(&c, "/b")?);
+    c.spawn_command("slow", c.command("backup create /a /b --rate 4K"))?;
     await_snapshot(&c, true)?;
     c.kill("slow")?;
     await_snapshot(&c, false)?;
 
+    // restic 0.14 cannot restore these.
+    drop(std::os::unix::net::UnixListener::bind(c.path("mnt/a/socket"))?);
+    let old = c.sh(r#"ln -s "$(printf '\377')" mnt/a/link"#).and_then(|_| describe(&c, "mnt/a"))?;
     c.spawn_command("backup", c.command("backup create /a /b --rate 2M"))?;
     wait_until("the snapshot", TIMEOUT, || {
         has_backup_snapshot(&c, "/b").unwrap_or(false) || c.ok("backup list").is_ok_and(|all| all.contains("/a /b"))
@@ -126,13 +137,14 @@ fn a_backup_sees_one_instant_and_killed_commands_leave_nothing_behind() -> Resul
     ensure!(c.process("backup")?.wait(TIMEOUT)?.success());
     assert_eq!(c.sh(&format!("{RESTIC} -r nas dump latest /b/2"))?, "old\n");
 
-    c.sh("rmdir mnt/a")?;
-    c.spawn_command("restore", c.command("backup restore /a --rate 1K"))?;
+    c.sh("rm -r mnt/a")?;
+    c.spawn_command("restore", c.command("backup restore /a --rate 4K"))?;
     wait_until("the restore", TIMEOUT, || c.sh("ls mnt/.pstorage-restore-*/a/1").is_ok())?;
     c.refused("backup restore /a", "another restore")?;
     c.kill("restore")?;
     wait_until("the next restore", TIMEOUT, || c.ok("backup restore /a").is_ok())?;
-    c.sh("cmp data mnt/a/1; ! ls -A mnt | grep restore").map(drop)
+    assert_eq!(describe(&c, "mnt/a")?, old);
+    c.sh("! ls -A mnt | grep restore").map(drop)
 }
 
 #[test]

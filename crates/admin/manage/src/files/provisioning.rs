@@ -13,7 +13,7 @@ use types::InodeId;
 use volume_admin::snapshots::names;
 use volume_admin::snapshots::native::{self, operations};
 use volume_admin::volumes::{self, CHANGE_LOCK, RELEASE_TIMEOUT};
-use wire::file_snapshots::Change;
+use wire::file_snapshots::{Change, Refusal};
 use wire::names::{FileKind, MetaOp, RenameMode};
 
 /// In all of these, `parent` is the name of a directory below the root.
@@ -40,7 +40,11 @@ impl Files<'_> {
         self.0.with_link(|link| {
             let new = names.iter().map(|name| operations::new_snapshot(get(link, parent, name)?, snapshot));
             let take = Change::Take(new.collect::<anyhow::Result<_>>()?);
-            operations::change(link, &take).map(drop)
+            operations::change_patiently(link, &take)?.map(drop).map_err(|refusal| match refusal {
+                // The parent has a snapshot for as long as its backup runs.
+                Refusal::Nested(_) => ErrorKind::Busy.error(refusal.to_string()),
+                _ => native::error_of(refusal),
+            })
         })
     }
 

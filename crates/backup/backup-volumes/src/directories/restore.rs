@@ -14,17 +14,19 @@ use anyhow::{Context, Result};
 use backup_repository::{Backup, Handle, Id, PathReader, Restored};
 use session::cluster::ClusterSpec;
 use session::ensure_as;
-use session::files::{ROOT, new_inode};
+use session::files::{self, ROOT, new_inode};
 use session::link::Link;
 use session::observer::{Observer, Unattended};
 use std::time::Duration;
 use types::InodeId;
 use volume_admin::volumes::{self, CHANGE_LOCK, RELEASE_TIMEOUT};
-use wire::names::{MetaError, MetaOp, RenameMode};
+use wire::names::{MetaError, MetaOp, MetaOutcome, RenameMode};
 use wire::volume::VolumeEvent;
 use wire::volume::backups::BackupEvent;
 
 const STAGING_PREFIX: &str = ".pstorage-restore-";
+/// Marks a staging directory. Only root can set it through a mount.
+const STAGING_XATTR: &str = "trusted.pstorage.restore";
 const CLEANUP_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A directory or another entry of a backup. While it is open, the target cannot be pruned.
@@ -60,6 +62,11 @@ struct Destination {
 
 impl Destination {
     fn find(link: &mut Link, path: String) -> Result<Destination> {
+        ensure_as!(
+            InvalidInput,
+            !path.starts_with("/."),
+            "cannot restore to `{path}`: the cluster keeps its own records in names that start with `/.`; choose another path with --as"
+        );
         let (above, name) = path.rsplit_once('/').expect("the path is normalised");
         let parent = paths::resolve(link, above)?.last().map_or(ROOT, |(_, attr)| attr.ino);
         let staging_name = format!("{STAGING_PREFIX}{:.16}", Id::of(name.as_bytes()));
@@ -81,10 +88,13 @@ impl Destination {
             Err(MetaError::Exists) => attr_of(link.meta(MetaOp::Lookup { parent, name: name.into() })??)?,
             result => attr_of(result?)?,
         };
-        // Another user of the parent could otherwise read or replace what is restored.
+        // The parent's owner can give this name to a directory of their own, or to one that only root may empty.
+        let listing = link.meta(MetaOp::Readdir { ino: attr.ino, after: Vec::new(), limit: 1 })?;
+        let is_empty = matches!(listing, Ok(MetaOutcome::Names { entries, .. }) if entries.is_empty());
+        let is_staging = is_empty || files::xattr(link, attr.ino, STAGING_XATTR)?.is_some();
         ensure_as!(
             Exists,
-            attr.uid == 0 && attr.mode & 0o077 == 0,
+            is_staging && attr.uid == 0 && attr.mode & 0o077 == 0,
             "`{}` next to `{path}` does not belong to a restore; remove it",
             self.staging_name
         );
@@ -94,7 +104,7 @@ impl Destination {
             locked.is_ok(),
             "another restore to `{path}` is running; if it was killed, try again in a minute"
         );
-        Ok(attr.ino)
+        files::set_xattr(link, attr.ino, STAGING_XATTR, Some(Vec::new())).map(|()| attr.ino)
     }
 
     fn publish(&self, link: &mut Link, staging: InodeId) -> Result<()> {

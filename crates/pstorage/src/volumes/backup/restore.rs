@@ -102,7 +102,7 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
         let amount = format!("{files} {}, {}", if files == 1 { "entry" } else { "entries" }, units::bytes(size));
         let text = format!("Restored `{}` from backup {id} of {time} as `{path}`: {amount}.", found.path);
         let json = json!({ "backup": backup_json(&found.backup), "path": path, "size": size, "files": files });
-        output.line(json, &escape::text(&text).to_string());
+        output.line(json, &escape::text(&text));
         return Ok(());
     }
     let (found, name) = (open()?.open_volume(volume, id)?, a.new_name.as_deref().unwrap_or(volume));

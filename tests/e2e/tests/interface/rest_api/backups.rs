@@ -92,7 +92,8 @@ fn a_directory_is_backed_up_and_restored() -> Result<()> {
     let backup = report(&admin, &format!(r#"POST {BACKUPS} {{"directories": ["/tree"]}}"#))["created"]["backup"].take();
     assert_eq!(backup["directories"], json!([{ "path": "/tree", "size": 5, "files": 1 }]));
     let restore = |body: &str| format!("POST {BACKUPS}/{}/restore-path {body}", backup["id"].as_str().unwrap());
-    refused(&admin, &restore(r#"{"path": "/tree"}"#), 409, "exists");
+    let failed = ended(&admin, &call(&admin, &restore(r#"{"path": "/tree"}"#), 202)["id"]);
+    assert_eq!(failed["error"]["kind"], "exists");
     complete(&admin, &restore(r#"{"path": "/tree/file", "destination": "/copy"}"#));
     c.verify("/copy", b"text\n")?;
     let schedule = r#"PUT backup-schedules/s {"target": "nas", "interval": 86400, "patterns": ["/t*"]}"#;
