@@ -346,6 +346,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
                 system::NEXT_INODE..=system::NEXT_MDS
                 | system::SETTINGS
                 | system::REPORTED_FILES
+                | system::LAST_TREE_SNAPSHOT
                 | system::NEXT_HOST..=system::FAILOVER_BUDGET,
             ) => {
                 let c = table::decode::<Counter>(&k, &v)?;

@@ -3,11 +3,11 @@
 mod model;
 
 use crate::world::{World, new};
-use meta_state::{Command, ROOT};
+use meta_state::{Command, ROOT, State};
 use types::InodeId;
 use wire::directory_snapshots::{DIRECTORY_SNAPSHOTS_LEVEL, SNAPSHOTS_NAME};
 use wire::file_snapshots::{Change, Changed, Refusal, SnapshotId};
-use wire::names::{Attr, MetaError, MetaOp, MetaOutcome, RenameMode, SetAttr};
+use wire::names::{Attr, MetaError, MetaOp, MetaOutcome, RenameMode, SetAttr, XattrMode};
 
 fn world() -> World {
     let mut w = World::new();
@@ -54,6 +54,26 @@ fn take(w: &mut World, ino: InodeId, name: &str) -> Result<SnapshotId, Refusal> 
     as_leader(w, Change::Mark { ino });
     let taken = change(w, Change::Take(vec![crate::file_snapshots::new(ino, name)]))?.taken;
     Ok(SnapshotId { ino, id: taken[0].id })
+}
+
+/// Returns the directory too.
+pub fn snapshot_with_deleted_file() -> (World, InodeId) {
+    let mut w = world();
+    let top = mkdir(&mut w, ROOT, "top");
+    let ino = attr(w.op(create(top, "f"))).unwrap().ino;
+    w.op(MetaOp::Setattr { ino, set: SetAttr { size: Some(5000), ..SetAttr::default() } }).unwrap();
+    w.op(MetaOp::Setxattr { ino, name: "user.a".into(), value: "b".into(), mode: XattrMode::Either }).unwrap();
+    take(&mut w, top, "one").unwrap();
+    w.op(rename(top, "f", top, "g", RenameMode::Replace)).unwrap();
+    w.op(create(top, "h")).unwrap();
+    w.op(rename(top, "h", top, "g", RenameMode::Replace)).unwrap();
+    (w, top)
+}
+
+/// Returns the size of that file.
+pub fn size_in_snapshot(state: &State, top: InodeId) -> Result<u64, MetaError> {
+    let step = |parent: InodeId, name: &[u8]| attr(state.query(&MetaOp::Lookup { parent, name: name.into() }));
+    Ok(step(step(step(top, SNAPSHOTS_NAME)?.ino, b"one")?.ino, b"f")?.size)
 }
 
 #[test]

@@ -584,6 +584,14 @@ fn the_format_of_owner_quotas_is_stable() {
     assert!(load_golden("snapshot-owner-quotas.bin", &w).is_under_quota(meta_state::ROOT));
 }
 
+/// A state with a directory's snapshot that keeps a deleted file.
+#[test]
+fn the_format_of_directory_snapshots_is_stable() {
+    use crate::directory_snapshots::{size_in_snapshot, snapshot_with_deleted_file};
+    let (w, top) = snapshot_with_deleted_file();
+    assert_eq!(size_in_snapshot(&load_golden("snapshot-directories.bin", &w), top), Ok(5000));
+}
+
 /// A state with an NFS share in its grace period.
 #[test]
 fn the_format_of_shares_is_stable() {

@@ -13,7 +13,7 @@ fn sources(at: &Path, name: &str) -> Vec<(String, String)> {
     let mut list: Vec<_> = std::fs::read_dir(at.join(name))
         .unwrap()
         .map(|f| f.unwrap().path())
-        .map(|p| (format!("{name}/{}", p.file_name().unwrap().display()), std::fs::read_to_string(p).unwrap()))
+        .flat_map(|p| sources(at, &format!("{name}/{}", p.file_stem().unwrap().display())))
         .collect();
     list.sort();
     list

@@ -124,7 +124,7 @@ fn a_fence_starts_the_grace_period_and_only_the_next_server_gets_locks() {
     assert_eq!(s.lock(s.other, s.locked, Some(7)), LockResult::Waits);
     s.fence(s.server);
     assert_eq!((s.status(), s.w.state.take_granted()), (ShareStatus { server: None, grace: Grace::Active }, vec![]));
-    assert!(s.is_barred(s.locked) && s.is_barred(s.free) && s.is_barred(s.directory) && !s.is_barred(s.outside));
+    assert!(s.is_barred(s.locked) && s.is_barred(s.free) && !s.is_barred(s.directory) && !s.is_barred(s.outside));
     assert!(matches!(s.request(s.other, s.free, LockFamily::Whole, None), LockResult::Busy(_)));
     assert_eq!(s.lock(s.other, s.free, Some(8)), LockResult::Waits);
 

@@ -117,6 +117,12 @@ impl Model {
         snapshot.is_deleted || snapshot.tree.is_none() && self.files[snapshot.file as usize].stage == Stage::Removed
     }
 
+    /// Whether the changes between two snapshots can be listed. Those of directories have no such query.
+    pub fn are_comparable(&self, a: usize, b: usize) -> bool {
+        let [a, b] = [a, b].map(|snapshot| &self.snapshots[snapshot]);
+        a.file == b.file && a.tree.is_none() && b.tree.is_none()
+    }
+
     pub fn live_snapshots(&self) -> Vec<usize> {
         (0..self.snapshots.len()).filter(|snapshot| !self.may_be_deleted(*snapshot)).collect()
     }

@@ -212,15 +212,16 @@ impl<W: Setting> Run<W> {
             self.insist("read a snapshot", |run| run.read_snapshot(slot, newer))?;
             self.succeed(slot, |_| Request::SnapshotExtents(newer))?;
             let id = |snapshot: usize| self.model.snapshots[snapshot].id;
-            let earlier =
-                snapshots.iter().copied().filter(|older| id(*older).ino == id(newer).ino && id(*older) < id(newer));
+            let earlier = snapshots
+                .iter()
+                .copied()
+                .filter(|older| self.model.are_comparable(*older, newer) && id(*older) < id(newer));
             if let Some(older) = self.pick(&Vec::from_iter(earlier)) {
                 self.succeed(slot, |_| Request::Changes([older, newer]))?;
             }
         }
         self.read_files()?;
-        let is_ready = |snapshot: &usize| self.model.ready_files().contains(&self.model.snapshots[*snapshot].file);
-        let snapshots = Vec::from_iter(snapshots.into_iter().filter(is_ready));
+        let snapshots = Vec::from_iter(snapshots.into_iter().filter(|own| self.model.snapshots[*own].tree.is_none()));
         self.pick(&snapshots).map_or(Ok(()), |snapshot| self.check_changes_since(snapshot))?;
         // Rebalancing may have moved replicas since the last survey.
         self.settle()?;

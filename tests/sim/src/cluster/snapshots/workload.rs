@@ -60,7 +60,7 @@ impl<W: Setting> Run<W> {
         let all =
             if self.rng.percent(25) { (0..self.model.snapshots.len()).collect() } else { self.model.live_snapshots() };
         let snapshot = self.pick(&all).filter(|_| self.rng.percent(20))?;
-        let is_sibling = |other: &usize| self.model.snapshots[*other].file == self.model.snapshots[snapshot].file;
+        let is_sibling = |other: &usize| self.model.are_comparable(*other, snapshot);
         let siblings = Vec::from_iter(all.iter().copied().filter(is_sibling));
         Some(match self.rng.below(6) {
             0 => Request::SnapshotExtents(snapshot),

@@ -216,6 +216,7 @@ impl Model {
         if let (Ok(MetaOutcome::Removed { gone: Some(gone) }), true) = (self.w.op(op), is_kept) {
             self.open.push(gone.ino);
         }
+        self.open.retain(|ino| self.w.state.inode(*ino).is_some_and(|inode| inode.attr.nlink == 0));
     }
 
     fn delete_snapshot(&mut self) {
@@ -293,7 +294,7 @@ fn run(seed: u64) {
 /// `PSTORAGE_SEEDS=FIRST..END` selects other seeds.
 #[test]
 fn snapshots_never_change_and_return_all_their_memory() {
-    let seeds = std::env::var("PSTORAGE_SEEDS").unwrap_or_else(|_| "0..30".into());
+    let seeds = std::env::var("PSTORAGE_SEEDS").unwrap_or_else(|_| "0..12".into());
     let (first, end) = seeds.split_once("..").unwrap();
     for seed in first.parse().unwrap()..end.parse().unwrap() {
         println!("seed {seed}");
