@@ -58,7 +58,7 @@ pub enum InvalidSchedule {
     )]
     Path(String),
     #[error(
-        "`{0}` excludes nothing: a directory is always backed up with all its content, so only the matches of a pattern such as `/home/*` can be left out"
+        "`{0}` excludes nothing: a directory is always backed up with all its content, so only the matches of a pattern such as `/staff/*` can be left out"
     )]
     Exclusion(String),
     #[error("volumes and directories cannot be backed up at one instant; use two schedules")]

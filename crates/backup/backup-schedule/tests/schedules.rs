@@ -295,15 +295,17 @@ fn patterns_select_directories_by_their_last_name() {
         exclude: exclude.iter().map(|pattern| pattern.to_string()).collect(),
         ..Definition::default()
     };
-    let home = definition(&["/home/*", "/srv/a b", "/.config", "vm*"], &["/home/tmp*"]);
-    assert_eq!(home.check(), Ok(()));
-    assert!(["/home/ann", "/srv/a b", "/.config", "vm1"].iter().all(|name| home.selects(name)));
-    assert!(!["/home", "/home/ann/x", "/home/.x", "/home/tmp1", "ann", "/vm1"].iter().any(|name| home.selects(name)));
-    assert!(!definition(&["*"], &[]).selects("/home") && !definition(&["/*"], &[]).selects("vm1"));
-    assert_eq!(home.unmatched(&["/home/ann", "/.config"]), ["/srv/a b"]);
+    let staff = definition(&["/staff/*", "/srv/a b", "/.config", "vm*"], &["/staff/tmp*"]);
+    assert_eq!(staff.check(), Ok(()));
+    assert!(["/staff/ann", "/srv/a b", "/.config", "vm1"].iter().all(|name| staff.selects(name)));
+    assert!(
+        !["/staff", "/staff/ann/x", "/staff/.x", "/staff/tmp1", "ann", "/vm1"].iter().any(|name| staff.selects(name))
+    );
+    assert!(!definition(&["*"], &[]).selects("/staff") && !definition(&["/*"], &[]).selects("vm1"));
+    assert_eq!(staff.unmatched(&["/staff/ann", "/.config"]), ["/srv/a b"]);
     for path in ["/", "/a/", "/a/../b", "/*/a", "/a\n"] {
         assert_eq!(definition(&[path], &[]).check(), Err(backup_schedule::InvalidSchedule::Path(path.into())));
     }
-    assert!(definition(&["/home"], &["/home/tmp"]).check().is_err());
-    assert!(Definition { is_together: true, ..home }.check().is_err());
+    assert!(definition(&["/staff"], &["/staff/tmp"]).check().is_err());
+    assert!(Definition { is_together: true, ..staff }.check().is_err());
 }

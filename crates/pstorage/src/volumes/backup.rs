@@ -22,7 +22,7 @@ pub(super) use schedule::start_in_background;
 #[command(after_help = "Examples:
   pstorage backup target add offsite s3:https://s3.example.org/backups
   pstorage -c mycl backup create vm1
-  pstorage -c mycl backup create /home
+  pstorage -c mycl backup create /staff
   pstorage -c mycl backup schedule set hourly 'vm*' --every 1h --keep 24h,14d,12mo
   pstorage backup list
   pstorage -c mycl backup restore vm1 --as vm1-restored
@@ -83,7 +83,7 @@ enum Command {
 #[command(after_help = "Examples:
   pstorage -c mycl backup create vm1
   pstorage -c mycl backup create db-data db-log --target offsite --rate 50M
-  pstorage -c mycl backup create /home /projects/web
+  pstorage -c mycl backup create /staff /projects/web
   pstorage -c mycl backup create --metadata
 
 The backup has what the disks would hold after a power cut. Each volume keeps one snapshot named pstorage-backup.*, so that its next

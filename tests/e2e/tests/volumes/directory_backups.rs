@@ -62,7 +62,8 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
     c.ok("backup restore /srv/data --as /to/copy")?;
     assert_eq!(describe(&c, "mnt/to/copy")?, old);
     c.sh("test $(ls -A mnt/to) = copy; test mnt/to/copy/sub/large -ef mnt/to/copy/sub/deep/second")?;
-    assert_eq!(c.json("backup create /to/copy")?["read"], first["read"], "the holes have been filled");
+    let copy = c.json("backup create /to/copy")?;
+    assert_eq!(copy["read"], first["read"], "the holes have been filled");
 
     // A file with a time in the future keeps that time when it is written.
     c.sh("cd mnt/srv/data; echo 1 >future; touch -d 2100-01-01 future; echo TEXT 1<>small; rm sub/deep/7")?;
@@ -101,6 +102,8 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
     c.sh("grep keep mnt/.pstorage-restore-*/x; find nas/data -type f -size +1024k -delete")?;
     c.refused("backup restore /srv/data --as /to/damaged", "is damaged")?;
     c.refused("backup verify", "is damaged")?;
+    // It alone has files that no longer exist.
+    c.ok(&format!("backup delete --yes {}", copy["backup"]["id"].as_str().context("no id")?))?;
     c.sh(
         "test $(ls -A mnt/to) = copy; pstorage backup create /srv/data; pstorage backup prune; pstorage backup verify",
     )?;
@@ -153,19 +156,21 @@ fn a_schedule_backs_up_directories_below_one_with_snapshots() -> Result<()> {
         return Ok(());
     }
     let mut c = start("directory-schedule")?;
-    c.sh("cd mnt; mkdir -p home/ann home/tmp home/.hidden; echo 1 >home/ann/file; touch -d yesterday home/ann/file")?;
-    c.sh("pstorage fs snapshot /home@mine; pstorage volume create vm --size 1M")?;
-    c.refused("backup schedule set s /home --exclude /home/tmp --every 1d", "excludes nothing")?;
-    let set = c.json("backup schedule set s /home/* /gone/ vm --exclude /home/tmp --every 365d --keep 2")?;
-    assert_eq!((&set["volumes"], &set["directories"]), (&json!(["vm"]), &json!(["/home/ann"])));
+    c.sh(
+        "cd mnt; mkdir -p staff/ann staff/tmp staff/.hidden; echo 1 >staff/ann/file; touch -d yesterday staff/ann/file",
+    )?;
+    c.sh("pstorage fs snapshot /staff@mine; pstorage volume create vm --size 1M")?;
+    c.refused("backup schedule set s /staff --exclude /staff/tmp --every 1d", "excludes nothing")?;
+    let set = c.json("backup schedule set s /staff/* /gone/ vm --exclude /staff/tmp --every 365d --keep 2")?;
+    assert_eq!((&set["volumes"], &set["directories"]), (&json!(["vm"]), &json!(["/staff/ann"])));
     c.spawn_command("scheduler", c.command("backup scheduler"))?;
-    c.sh("pstorage backup schedule run s; mkdir mnt/home/bob; pstorage backup schedule run s")?;
+    c.sh("pstorage backup schedule run s; mkdir mnt/staff/bob; pstorage backup schedule run s")?;
     let totals: Value = c.json("backup schedule run s")?["last_run"]["totals"].take();
     ensure!(totals["read"] == 0 && totals["created"] == 3, "{totals}");
     let listed = c.sh("pstorage backup list --json | jq -r '.backups[].directories[].path' | sort | xargs")?;
-    assert_eq!(listed, "/home/ann /home/ann /home/bob /home/bob\n");
-    assert_eq!(c.sh("ls mnt/home/.snapshots")?, "mine\n");
-    assert_eq!(c.sh(&format!("{RESTIC} -r nas dump --path /home/ann latest /home/ann/file"))?, "1\n");
+    assert_eq!(listed, "/staff/ann /staff/ann /staff/bob /staff/bob\n");
+    assert_eq!(c.sh("ls mnt/staff/.snapshots")?, "mine\n");
+    assert_eq!(c.sh(&format!("{RESTIC} -r nas dump --path /staff/ann latest /staff/ann/file"))?, "1\n");
     ensure!(c.ok("backup schedule list")?.contains("no volume or directory for `/gone`"));
     Ok(())
 }

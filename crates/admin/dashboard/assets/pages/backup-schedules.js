@@ -58,7 +58,7 @@ export async function scheduleAction(old, existing) {
         label: "Volumes",
         optional: true,
         value: old.patterns?.join(" "),
-        hint: "Names in which * stands for any text, such as `vm-* db`, or directories such as `/home/*`.",
+        hint: "Names in which * stands for any text, such as `vm-* db`, or directories such as `/staff/*`.",
       },
       { name: "exclude", label: "Except", optional: true, value: old.exclude?.join(" ") },
       await targetField(old.target),

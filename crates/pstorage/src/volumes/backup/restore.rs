@@ -38,8 +38,8 @@ fn describe(found: &VolumeBackup) -> String {
 #[command(after_help = "Examples:
   pstorage -c mycl backup restore vm1
   pstorage -c mycl backup restore vm1 --backup 4f1c09ab --as vm1-monday --replicas 2:1
-  pstorage -c mycl backup restore /home --as /home-restored
-  pstorage -c mycl backup restore /home/ann/report.txt --backup 4f1c09ab
+  pstorage -c mycl backup restore /staff --as /staff-restored
+  pstorage -c mycl backup restore /staff/ann/report.txt --backup 4f1c09ab
   pstorage backup restore vm1 --to-file vm1.img
   pstorage backup restore --metadata --to-file mycl.metadata
 

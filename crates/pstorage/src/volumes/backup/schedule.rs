@@ -67,7 +67,7 @@ enum Command {
   pstorage -c mycl backup schedule set hourly 'vm-*' --every 1h --keep 24h,14d,12mo
   pstorage -c mycl backup schedule set nightly '*' --exclude 'tmp-*' --every 1d --at 02:30 --metadata --rate 50M
   pstorage -c mycl backup schedule set db db-data db-log --together --every 15m --keep 8,7d
-  pstorage -c mycl backup schedule set files /projects '/home/*' --every 1d --keep 30d
+  pstorage -c mycl backup schedule set files /projects '/staff/*' --every 1d --keep 30d
 
 The first run starts at once, and the others at multiples of the interval in UTC, or for weeks on Sundays.
 Volumes that match a pattern later are included then.
