@@ -17,7 +17,6 @@ const COMMON: [(&str, &[(&str, &str)]); 2] = [
             ("volume", "Create, import, snapshot, clone and map volumes"),
             ("backup", "Back up volumes and directories, and restore them"),
             ("mount", "Mount the cluster as a file system"),
-            ("share", "Serve directories over NFS and SMB"),
             ("fs", "Work with files without a mount"),
             ("attr", "Get and set replicas, erasure coding and quotas"),
             ("ha", "Keep services and guests running when hosts fail"),

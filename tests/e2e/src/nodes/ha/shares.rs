@@ -126,7 +126,8 @@ impl Test {
 
     /// Returns the times of the acknowledged writes: the appends and the new files over NFS, and the files over SMB.
     fn writes(&mut self) -> Result<[Vec<f64>; 3]> {
-        let errors = self.guest.run_ok("cat /tmp/errors; dmesg | grep -i 'lost\\|reclaim' || true", guest::TIMEOUT)?;
+        let errors =
+            self.guest.run_ok("cat /tmp/errors; dmesg | grep -iE 'nfs.*(lost|reclaim)' || true", guest::TIMEOUT)?;
         ensure!(errors.is_empty(), "the NFS client has seen an error: {errors}");
         let mut read = |name| self.guest.run_ok(&format!("cat /tmp/{name}"), guest::TIMEOUT);
         let logs = [read("append")?, read("create")?, self.fx.acknowledged("smb")];
