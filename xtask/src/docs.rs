@@ -26,6 +26,7 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/dashboard.md", "crates/admin/dashboard/src/history.rs", "VERSION"),
     ("docs/internals/formats/backup-schedules.md", "crates/backup/backup-volumes/src/targets/record.rs", "VERSION"),
     ("docs/internals/formats/notifications.md", "crates/admin/manage/src/notifications/store.rs", "VERSION"),
+    ("docs/internals/formats/shares.md", "crates/ha/shares/src/store.rs", "VERSION"),
     ("docs/internals/formats/key-file.md", "crates/base/trust/src/authority.rs", "VERSION"),
     ("docs/internals/formats/enrolment.md", "crates/base/trust/src/password.rs", "VERSION"),
     ("docs/internals/formats/sealed-frames.md", "crates/base/trust/src/sealed.rs", "SEALED_VERSION"),

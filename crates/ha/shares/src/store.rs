@@ -2,6 +2,7 @@
 
 use crate::Share;
 use anyhow::{Context, Result, anyhow, bail};
+use serde::{Deserialize, Serialize};
 use session::link::Link;
 use session::{bail_as, ensure_as, error_as};
 use transfer::path;
@@ -9,6 +10,14 @@ use types::InodeId;
 use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT};
 use wire::file_shares::{SHARE_XATTR, SHARES_DIRECTORY, SHARES_MAX};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, XATTR_VALUE_MAX, XattrMode};
+
+const VERSION: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    version: u32,
+    share: Share,
+}
 
 pub fn not_found(name: &str) -> anyhow::Error {
     error_as!(NotFound, "there is no share `{name}`; `pstorage share list` shows the existing ones")
@@ -36,7 +45,8 @@ pub fn decode(name: &str, result: Result<MetaOutcome, MetaError>) -> Result<Opti
         Ok(_) => bail!("unexpected reply from the cluster: expected an extended attribute"),
     };
     // The parser's message could quote a secret.
-    let share = serde_json::from_slice(&json).ok().filter(|share: &Share| share.name == name && share.check().is_ok());
+    let record = serde_json::from_slice(&json).ok().filter(|record: &Record| record.version == VERSION);
+    let share = record.map(|record| record.share).filter(|share| share.name == name && share.check().is_ok());
     let remedy = "use the release that wrote it, or remove the share";
     share
         .map(Some)
@@ -72,7 +82,7 @@ pub fn lock(link: &mut Link) -> Result<()> {
 
 pub fn write(link: &mut Link, ino: InodeId, share: &Share) -> Result<()> {
     share.check()?;
-    let value = serde_json::to_vec(share)?;
+    let value = serde_json::to_vec(&Record { version: VERSION, share: share.clone() })?;
     let fits = value.len() <= XATTR_VALUE_MAX;
     ensure_as!(NoSpace, fits, "the share would have too many users or networks; remove some, or add another share");
     let written = link.meta(MetaOp::Setxattr { ino, name: SHARE_XATTR.into(), value, mode: XattrMode::Either })?;

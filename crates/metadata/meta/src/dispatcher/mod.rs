@@ -23,6 +23,7 @@ use crate::displaced::Displaced;
 use crate::divergence::Digests;
 use crate::encoding::Encoding;
 use crate::fences::Fences;
+use crate::grace_periods::GraceTimers;
 use crate::grants::Declarations;
 use crate::ha::Watchers;
 use crate::hold::Hold;
@@ -116,7 +117,7 @@ struct Leader {
     snapshots: Snapshots,
     bases: Bases,
     purger: Purger,
-    grace_timers: crate::grace_periods::GraceTimers,
+    grace_timers: GraceTimers,
     encoding: Encoding,
     salvage: Salvage,
     watchers: Watchers,
