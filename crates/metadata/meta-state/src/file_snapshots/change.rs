@@ -123,10 +123,8 @@ impl<K: Kv> State<K> {
     fn next_snapshot_id(&self, ino: InodeId) -> u32 {
         let clock = |chunk: u64| (chunk / IDS_PER_MS / MS_PER_ID).min(u64::from(u32::MAX / 4 * 3)) as u32;
         let floor = self.restore().map_or(0, |restore| clock(restore.first_new_chunk.0) + SKIPPED_IDS);
-        // A file that has used no id may have had snapshots for a directory, and its replicas remember those.
-        let shares_ids =
-            self.snapshots.get(ino).is_none_or(|file| file.highest == 0) || !self.marked_directories_of(ino).is_empty();
-        let shared = if shares_ids { self.last_tree_snapshot_id() } else { 0 };
+        // Any file may have been in the snapshots of a directory, whose ids its replicas and its readers remember.
+        let shared = self.last_tree_snapshot_id();
         self.snapshots.get(ino).map_or(0, |file| file.highest).max(floor).max(shared).saturating_add(1)
     }
 

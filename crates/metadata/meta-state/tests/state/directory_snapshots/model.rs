@@ -139,7 +139,7 @@ impl Model {
         as_leader(&mut self.w, Change::FinishTrim { ino, round });
     }
 
-    /// Takes one step of the leader's background work, or returns false if there is none.
+    /// Takes one step of the leader's background work. Returns whether some remains.
     fn work(&mut self) -> bool {
         let trimming = Vec::from_iter(self.w.state.file_snapshots().trimming_after(InodeId::NONE));
         let unmarked = self.w.state.needless_marks().next();
@@ -151,7 +151,9 @@ impl Model {
             }
             _ => _ = self.w.apply(Command::Reap { steps: 1 + self.rng.below(12) as u32 }),
         }
-        !trimming.is_empty() || unmarked.is_some() || self.w.state.is_reap_due()
+        let state = &self.w.state;
+        state.file_snapshots().trimming_after(InodeId::NONE).chain(state.needless_marks()).next().is_some()
+            || state.is_reap_due()
     }
 
     fn pick_place(&mut self, top: InodeId) -> (InodeId, String) {

@@ -155,7 +155,8 @@ fn restore(mutant: Option<&str>) -> Result<(), String> {
     run.look_at(earlier)?;
     run.delete(run.operator(), earlier)?;
     run.delete_tree_snapshots()?;
-    run.settle()?;
+    run.run_for(5 * S)?;
+    run.cluster.observe(&mut run.world);
     replicas::check_trimmed(&mut run.world, &run.cluster.survey)?;
     run.check()
 }
