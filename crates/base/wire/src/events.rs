@@ -237,7 +237,7 @@ kinds! {
     Ha = "ha", Clnt, Info;
     /// An operation on an HA resource failed, or the HA manager fenced a node or failed to.
     HaFailed = "ha-failed", Clnt, Warn;
-    /// A command backed up or restored a volume, a backup target or schedule was changed, or a failing backup schedule has recovered.
+    /// A command backed up or restored a volume or directory, a backup target or schedule was changed, or a failing backup schedule has recovered.
     Backup = "backup", Clnt, Info;
     /// A backup schedule has begun to fail.
     BackupFailed = "backup-failed", Clnt, Warn;

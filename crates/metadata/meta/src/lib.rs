@@ -70,6 +70,7 @@ mod recovery;
 mod relays;
 mod reporting;
 mod requests;
+mod reserved_names;
 mod risks;
 mod salvage;
 mod servers;

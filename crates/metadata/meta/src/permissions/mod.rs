@@ -11,7 +11,7 @@ mod scoped_directories;
 mod subtrees;
 mod targets;
 
-pub(crate) use reserved::{Reserved, is_reserved_directory};
+pub(crate) use reserved::Reserved;
 pub(crate) use scoped::ScopedClient;
 
 use crate::context::Context;

@@ -137,7 +137,7 @@ impl SnapshotHandler<'_> {
     /// Whether the change would give a snapshot or a schedule to a directory with the cluster's own records.
     fn is_for_reserved_directory(&self, change: &Change) -> bool {
         let is_reserved =
-            |ino| self.is_directory(ino) && crate::permissions::is_reserved_directory(&self.cx.state, ino);
+            |ino| self.is_directory(ino) && crate::reserved_names::is_reserved_directory(&self.cx.state, ino);
         matches!(change, Change::Take(_) | Change::SetSchedule { keep: Some(_), .. } | Change::SetScheduleByAge { .. })
             && change.files().into_iter().any(is_reserved)
     }
