@@ -83,8 +83,8 @@ pub struct SetSchedule {
   pstorage -c mycl fs rollback /projects@monday
 
 All snapshots stay, including newer ones, but what has changed since the newest one is lost. Stop the programs that use the
-directory first: changed files are replaced one by one, and an open file keeps its newer content. If the command is interrupted,
-run it again.")]
+directory first: changed files are removed and then restored, and an open file keeps its newer content. If the command fails or
+is interrupted, run it again.")]
 pub struct Rollback {
     /// Do not ask. Without a terminal, the command never does.
     #[arg(short, long)]
@@ -217,7 +217,13 @@ impl Rollback {
 pub fn rollback(link: &mut Link, a: &Rollback) -> Result<()> {
     let (name, terminal) = (SnapshotName::parse(&a.snapshot)?, Terminal::default().quiet(a.json));
     terminal.enable_cancellation()?;
-    let summary = directory_snapshots::rollback(link, name, &terminal)?;
+    directory_snapshots::check_rollback(link, name)?;
+    let summary = directory_snapshots::rollback(link, name, &terminal).inspect_err(|_| {
+        let SnapshotName { path, name } = name;
+        terminal.warn(&format!(
+            "until the rollback is complete, `{path}` may lack files; they are in `{path}/.snapshots/{name}`"
+        ));
+    })?;
     let mut json = summary_json(&summary);
     (json["path"], json["snapshot"], json["removed"]) = (json!(name.path), json!(name.name), json!(summary.removed));
     match a.json {

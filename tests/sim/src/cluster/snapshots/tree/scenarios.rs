@@ -4,6 +4,7 @@ use crate::actor::{AppOp, Role};
 use crate::catalog::Script;
 use crate::cluster::snapshots::scenarios::{FILE, GATEWAY, MOUNT, READER};
 use crate::cluster::snapshots::{Run, meta, newest_state, replicas};
+use crate::system::System;
 use crate::world::{MS, S};
 use wire::Msg;
 use wire::names::MetaOp;
