@@ -387,13 +387,8 @@ fn check_detects_corruption() {
     assert!(broken(&|t, d, _| t.ns.add_orphan(&mut t.kv, SessionId(1), d)).contains("orphan"));
     assert!(
         broken(&|t, d, e| {
-            super::record::delete_entry(&mut t.kv, ROOT, b"d");
-            super::record::set_entry(
-                &mut t.kv,
-                e,
-                b"d",
-                super::record::Dirent { ino: d, kind: wire::names::FileKind::Dir },
-            );
+            t.ns.delete_entry(&mut t.kv, ROOT, b"d");
+            t.ns.set_entry(&mut t.kv, e, b"d", super::record::Dirent { ino: d, kind: wire::names::FileKind::Dir });
             edit(t, d, &|x| x.parent = e);
             edit(t, ROOT, &|x| (x.nlink, x.size) = (2, 0));
             edit(t, e, &|x| (x.nlink, x.size) = (3, 2));
