@@ -9,7 +9,7 @@ use testkit::procfs;
 use testkit::rng::Rng;
 
 const FILES: u32 = 1_000_000;
-const ARCHIVED_FILES: u64 = 3000;
+const ARCHIVED_FILES: u64 = 1000;
 
 fn timed(c: &ManualCluster, script: &str) -> Result<Duration> {
     let started = Instant::now();
