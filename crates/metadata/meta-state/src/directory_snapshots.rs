@@ -186,7 +186,10 @@ impl<K: Kv> State<K> {
         let inodes = op.named_inodes();
         if inodes.iter().copied().any(is_in_snapshot) {
             return Some(Err(MetaError::ReadOnly));
-        } else if !matches!(op, MetaOp::Forget { .. }) && inodes.into_iter().any(|ino| self.is_set_aside(ino)) {
+        }
+        // A change of snapshots has a refusal of its own for a deleted file.
+        let may_name_deleted = matches!(op, MetaOp::Forget { .. } | MetaOp::ChangeSnapshots(_));
+        if !may_name_deleted && inodes.into_iter().any(|ino| self.is_set_aside(ino)) {
             return Some(Err(MetaError::NotFound));
         }
         let (parent, name) = match op {
