@@ -10,7 +10,7 @@ use testkit::prerequisite::{can_mount, has, has_device, has_root};
 pub fn run(name: &str, script: &str) {
     let fx = Fixture::new(name);
     let mut shell = Command::new("timeout");
-    shell.args(["-s", "KILL", "120", "unshare", "-nmpf", "--kill-child", "--mount-proc", "sh", "-exc"]);
+    shell.args(["-s", "KILL", "480", "unshare", "-nmpf", "--kill-child", "--mount-proc", "sh", "-exc"]);
     shell.arg(format!("ip link set lo up; mount -t tmpfs shm /dev/shm; PATH=$PATH:/sbin:/usr/sbin\n{script}"));
     shell.current_dir(fx.path("")).env("P", program()).env("SOURCE", testkit::tools::workspace());
     let output = shell.env("PSTORAGE_FIND_BY", "list").env("PSTORAGE_NAME", "host").output().unwrap();
