@@ -20,7 +20,7 @@ fn files_have_snapshots_and_clones_whatever_their_paths_contain() -> Result<()> 
         ("snapshot /small", "expected FILE@NAME"),
         ("snapshot /a@b/c@d@two /small@one", "`/small@one` already exists"),
         ("snapshot /small@two /small@three", "named twice"),
-        ("snapshot /a@b@one", "not a regular file"),
+        ("snapshot /@one", "cannot have snapshots"),
         ("snapshot /none@one", "no such file"),
         ("snapshot /.volumes/disk@one", "pstorage volume snapshot"),
         ("snapshot --delete /a@b/c@d@two", "does not exist"),
