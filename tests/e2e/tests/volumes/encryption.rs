@@ -256,7 +256,9 @@ fn an_encrypted_lun_passes_the_tests_of_reads_and_writes() -> Result<()> {
     let tests = "SCSI.CompareAndWrite.Simple,SCSI.CompareAndWrite.Miscompare,SCSI.CompareAndWrite.Unwritten,SCSI.Unmap.Simple,\
                  SCSI.WriteVerify16.Simple,SCSI.WriteSame16.Check";
     let url = format!("iscsi://{}/iqn.2014-06.com.pstorage:t/0", c.address(1));
-    let output = c.sh(&format!("iscsi-test-cu --dataloss --test={tests} {url}"))?;
+    // On a busy machine, all of them together take longer than one command may.
+    let run = |test| c.sh(&format!("iscsi-test-cu --dataloss --test={test} {url}"));
+    let output = tests.split(',').map(run).collect::<Result<String>>()?;
     ensure!(output.matches("passed").count() >= 6 && !output.contains("FAILED"), "{output}");
     Ok(())
 }
