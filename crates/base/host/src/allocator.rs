@@ -130,7 +130,7 @@ pub fn spawn_trim_thread() -> io::Result<()> {
 fn resident_bytes() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: usize = text.split(' ').nth(1).and_then(|n| n.parse().ok()).unwrap_or(0);
-    pages * crate::pages::PAGE
+    pages * crate::pages::system_page()
 }
 /// Free bytes held by the allocator.
 #[cfg(target_env = "gnu")]

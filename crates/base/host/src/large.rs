@@ -213,7 +213,7 @@ fn release_from(pool: &Mutex<Slabs>) {
 mod tests {
     use super::*;
     use crate::buffer::AlignedBuf;
-    use crate::pages::PAGE;
+    use crate::pages::system_page;
 
     fn bytes<'a>(address: usize, len: usize) -> &'a mut [u8] {
         // SAFETY: the tests pass only buffers that they have allocated, one at a time.
@@ -226,10 +226,10 @@ mod tests {
     }
     /// The number of resident bytes of a slab, according to mincore(2).
     fn resident(base: usize) -> usize {
-        let mut pages = [0u8; SLAB / PAGE];
+        let mut pages = vec![0u8; SLAB / system_page()];
         // SAFETY: there is a byte for each page of the range.
         assert_eq!(unsafe { libc::mincore(pointer(base), SLAB, pages.as_mut_ptr()) }, 0);
-        pages.iter().filter(|p| *p & 1 == 1).count() * PAGE
+        pages.iter().filter(|p| *p & 1 == 1).count() * system_page()
     }
 
     #[test]

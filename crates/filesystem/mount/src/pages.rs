@@ -78,27 +78,25 @@ impl Pages {
 mod tests {
     use super::*;
 
-    const PAGE: u64 = 4096;
-
     fn runs(p: &Pages) -> Vec<(u64, u64)> {
-        p.ranges().map(|(o, n)| (o / PAGE, n / PAGE)).collect()
+        p.ranges().map(|(o, n)| (o / page(), n / page())).collect()
     }
 
     #[test]
     fn reads_fill_what_they_touch_and_writes_what_they_cover() {
         let mut p = Pages::default();
         p.written(100, 50);
-        p.written(4000, 4000);
+        p.written(page() - 96, page() - 96);
         assert_eq!(runs(&p), []);
-        p.written(4000, 8192);
+        p.written(page() - 96, 2 * page());
         assert_eq!(runs(&p), [(1, 1)]);
-        p.read(20_000, 1);
+        p.read(5 * page() - 480, 1);
         assert_eq!(runs(&p), [(1, 1), (4, 1)]);
-        assert!(p.overlaps(8191, 1) && p.overlaps(0, 4097) && p.overlaps(8192, 9000));
-        assert!(!p.overlaps(0, 4096) && !p.overlaps(8192, 8192) && !p.overlaps(20_480, 1));
-        p.read(8192, 8192);
+        assert!(p.overlaps(2 * page() - 1, 1) && p.overlaps(0, page() + 1) && p.overlaps(2 * page(), 2 * page() + 808));
+        assert!(!p.overlaps(0, page()) && !p.overlaps(2 * page(), 2 * page()) && !p.overlaps(5 * page(), 1));
+        p.read(2 * page(), 2 * page());
         assert_eq!(runs(&p), [(1, 4)], "adjacent ranges are merged");
-        p.read(0, 100_000);
+        p.read(0, 25 * page() - 2400);
         p.read(u64::MAX - 5, 100);
         assert_eq!(runs(&p)[0], (0, 25));
     }
@@ -106,9 +104,9 @@ mod tests {
     #[test]
     fn too_many_ranges_are_merged() {
         let mut p = Pages::default();
-        (0..=RUNS_MAX as u64).for_each(|n| p.read(n * 3 * PAGE, 1));
+        (0..=RUNS_MAX as u64).for_each(|n| p.read(n * 3 * page(), 1));
         assert_eq!(runs(&p), [(0, RUNS_MAX as u64 * 3 + 1)]);
-        p.read(2 * PAGE, 1);
+        p.read(2 * page(), 1);
         assert_eq!(runs(&p).len(), 1);
     }
 }

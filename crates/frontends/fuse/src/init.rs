@@ -289,7 +289,10 @@ mod tests {
     #[test]
     fn old_kernels_get_fewer_features() {
         let f = agreed(&offer(23, bit::ASYNC_READ | bit::BIG_WRITES), &InitOptions::default());
-        assert_eq!((f.minor, f.flags, f.max_write), (23, bit::ASYNC_READ | bit::BIG_WRITES, 128 << 10));
+        assert_eq!(
+            (f.minor, f.flags, f.max_write),
+            (23, bit::ASYNC_READ | bit::BIG_WRITES, (32 * page_size()).min(1 << 20))
+        );
         assert!(!f.has_epochs() && !f.parse_options().setxattr_ext);
         assert_eq!(agreed(&offer(99, 0), &InitOptions::default()).minor, abi::MINOR);
         assert_eq!(negotiate(&offer(22, 0), &InitOptions::default()), Negotiation::TooOld);
@@ -299,9 +302,10 @@ mod tests {
 
     #[test]
     fn the_reply_splits_the_flags_into_two_fields() {
-        let f = agreed(&offer(45, u64::MAX), &InitOptions { max_write: 10_000, ..InitOptions::default() });
+        let f =
+            agreed(&offer(45, u64::MAX), &InitOptions { max_write: 2 * page_size() + 1808, ..InitOptions::default() });
         let a = init_reply(&f, &InitOptions::default());
         assert_eq!(u64::from(a.flags) | u64::from(a.flags2) << 32, f.flags);
-        assert_eq!((a.max_write, a.max_pages, a.congestion_threshold), (8192, 2, 96));
+        assert_eq!((a.max_write, a.max_pages, a.congestion_threshold), (2 * page_size(), 2, 96));
     }
 }
