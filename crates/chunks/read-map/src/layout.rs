@@ -1,9 +1,8 @@
 //! The words of the map: a header, a table of replicas and a table of units. Each entry is a sequence lock.
 
-use host::direct::SharedWords;
+use crate::memory::{AtomicU64, SharedWords, fence};
 use host::disk::FileId;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicU64, fence};
 use types::{BLOCKS_PER_UNIT, ChunkId, LeaseEpoch, ReplicaId, Seq, ViewVer};
 
 /// The low half of the first word has this value while the map may be used. Another layout needs another value.

@@ -12,6 +12,12 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
+/// `tests/model.rs` compiles the other modules with the atomics of a model checker in place of these.
+mod memory {
+    pub use host::direct::SharedWords;
+    pub use std::sync::atomic::{AtomicU64, fence};
+}
+
 pub use layout::{Block, ReplicaInfo, UnitInfo};
 pub use publisher::{Priority, Publisher};
 pub use reader::{Extent, Plan, Reader, Wanted};

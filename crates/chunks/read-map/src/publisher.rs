@@ -1,7 +1,7 @@
 //! The server's side of the map. The map itself is its only record of what is published.
 
 use crate::layout::{Entry, ReplicaInfo, ReplicaRecord, Tables, UnitInfo, UnitKey};
-use host::direct::SharedWords;
+use crate::memory::SharedWords;
 use types::{BLOCKS_PER_UNIT, ChunkId};
 
 /// Why a unit is published.

@@ -1,7 +1,7 @@
 //! A client's side of the map: it plans a read, and checks afterwards that the plan was valid throughout.
 
 use crate::layout::{Block, ReplicaInfo, ReplicaRecord, Tables, UnitKey};
-use host::direct::SharedWords;
+use crate::memory::SharedWords;
 use host::disk::FileId;
 use std::ops::Range;
 use std::sync::Arc;
