@@ -113,17 +113,14 @@ impl Detours {
         }
         let (now, client) = (env.now(), env.config().incarnation);
         for (to, message) in fx.send.split_off(first) {
-            let (server, detour) = match to {
-                NodeId::Cs(cs)
-                    if Forwarded::can_carry(&message)
-                        && let Some(detour) = self.0.get_mut(&cs) =>
-                {
-                    (cs, detour)
-                }
-                _ => {
-                    fx.send.push((to, message));
-                    continue;
-                }
+            let (server, detour) = if let NodeId::Cs(cs) = to
+                && Forwarded::can_carry(&message)
+                && let Some(detour) = self.0.get_mut(&cs)
+            {
+                (cs, detour)
+            } else {
+                fx.send.push((to, message));
+                continue;
             };
             detour.ping(now, session, server, fx);
             if detour.waiting_since.is_some_and(|since| now.since(since) >= RELAY_TIMEOUT) {

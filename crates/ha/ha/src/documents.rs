@@ -96,19 +96,16 @@ impl From<StoredRequest> for Request {
     fn from(stored: StoredRequest) -> Request {
         match stored {
             StoredRequest::Move { resource, node } => Request::Move { resource, node },
-            StoredRequest::Cleanup { primitives, node } => match &primitives[..] {
-                [kind, manager, name, value @ ..]
-                    if kind == SET_ATTRIBUTE
-                        && let Ok(manager) = manager.parse().map(Incarnation) =>
+            StoredRequest::Cleanup { primitives, node } => {
+                if let [kind, manager, name, value @ ..] = &primitives[..]
+                    && kind == SET_ATTRIBUTE
+                    && let Ok(manager) = manager.parse().map(Incarnation)
                 {
-                    Request::SetAttribute(AttributeChange {
-                        manager,
-                        name: name.clone(),
-                        value: value.first().cloned(),
-                    })
+                    let (name, value) = (name.clone(), value.first().cloned());
+                    return Request::SetAttribute(AttributeChange { manager, name, value });
                 }
-                _ => Request::Cleanup { primitives, node },
-            },
+                Request::Cleanup { primitives, node }
+            }
         }
     }
 }

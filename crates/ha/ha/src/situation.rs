@@ -200,7 +200,10 @@ pub(crate) fn fence_method<'a>(
     primitive: &'a Primitive,
 ) -> Option<&'a str> {
     let group: &[AttributeSet] = match resource {
-        Resource::Clone(clone) if let Cloned::Group(group) = &clone.child => &group.meta,
+        Resource::Clone(clone) => match &clone.child {
+            Cloned::Group(group) => &group.meta,
+            Cloned::Primitive(_) => &[],
+        },
         _ => &[],
     };
     let levels = [&primitive.meta, group, resource.meta(), &configuration.resource_defaults];

@@ -184,7 +184,8 @@ impl NodeHandler<'_> {
             Some((_, node)) if node.is_fenced_by_operator => Err(JoinRefusal::Fenced),
             Some((_, node)) if node.state == NodeState::Fencing => Err(JoinRefusal::Fencing),
             // The agent's proof counts for more than a last heartbeat that was handled late.
-            Some((_, node)) if let Some(predecessor) = exited.clone().filter(|_| exited == expected) => {
+            Some((_, node)) if exited.is_some() && exited == expected => {
+                let predecessor = expected.expect("it equals the one that has exited");
                 let command = CoordinationCommand::Succeed { identity, agent, version: node.version, predecessor };
                 self.propose(command, OnApply::Nothing);
                 return;
