@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The pages at the top of the repository, and their places in the book.
-const PROJECT_PAGES: [(&str, &str); 4] = [
+const PROJECT_PAGES: [(&str, &str); 5] = [
     ("README.md", "project/overview.md"),
     ("ARCHITECTURE.md", "project/architecture.md"),
     ("CONTRIBUTING.md", "project/contributing.md"),
+    ("SECURITY.md", "project/security.md"),
     ("CHANGELOG.md", "project/changelog.md"),
 ];
 

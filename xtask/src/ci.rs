@@ -1,7 +1,7 @@
 //! `cargo xtask ci`: static checks and the test suite.
 
+use crate::dev_build::{Lints, built_binary};
 use crate::step::{Report, Step};
-use crate::suite::Lints;
 use crate::{book, docs, suite, tidy};
 use std::path::Path;
 
@@ -10,7 +10,7 @@ pub fn run(root: &Path, report: &mut Report) {
     run_tidy(root, report);
     report.run(root, &Step::cargo("format", "fmt --all --check"));
     suite::run(root, report, Lints::Checked);
-    let (program, dir) = (suite::built_binary("pstorage"), root.join("target/book"));
+    let (program, dir) = (built_binary("pstorage"), root.join("target/book"));
     report.check("book", || Vec::from_iter(book::build(root, Path::new(&program), &dir).err()));
 }
 

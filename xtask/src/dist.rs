@@ -2,27 +2,36 @@
 
 mod charts;
 mod contents;
+mod crates;
 mod deb;
 pub mod files;
 mod image;
 mod licenses;
 mod rpm;
+mod sbom;
 mod tarball;
 
+use crate::arch::Arch;
 use crate::setup;
-use crate::step::{self, cargo};
+use crate::step;
 use contents::Contents;
 use files::{recreate_dir, run_tool, write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const BUILD_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Package this pstorage binary instead of building one
+    /// The architectures, separated by commas. The default is those of --program, or else both for `dist`, and this host's for
+    /// `deb` and `image`
+    #[arg(long, value_delimiter = ',')]
+    arch: Vec<Arch>,
+    /// Package this pstorage binary instead of building one. Can be given once for each architecture
     #[arg(long, value_name = "FILE")]
-    program: Option<PathBuf>,
+    program: Vec<PathBuf>,
     /// Compress as fast as possible, for tests
     #[arg(long)]
     quick: bool,
@@ -31,30 +40,42 @@ pub struct Options {
     no_book: bool,
 }
 
-/// Builds the Debian packages and returns their paths, the main package last.
-pub fn build_deb(root: &Path, options: &Options) -> Result<[PathBuf; 3], String> {
+impl Options {
+    pub fn for_tests(programs: &[PathBuf]) -> Options {
+        Options { arch: Vec::new(), program: programs.into(), quick: true, no_book: true }
+    }
+}
+
+/// An architecture, and its binary unless that is to be built.
+type Target = (Arch, Option<PathBuf>);
+
+/// Builds the Debian packages and returns their paths, the main packages last.
+pub fn build_deb(root: &Path, options: &Options) -> Result<Vec<PathBuf>, String> {
     let out = root.join("target/deb");
-    deb::build(&with_book(prepare(root, options, &out, false)?, options)?, &out)
+    deb::build(&with_book(prepare(root, options, &[Arch::host()?], &out, false)?, options)?, &out)
 }
 
 /// Builds the container image and returns its path.
 pub fn build_image(root: &Path, options: &Options) -> Result<PathBuf, String> {
     let out = root.join("target/image");
-    require(setup::for_image())?;
-    image::build(&prepare(root, options, &out, false)?, &out)
+    Ok(image::build(&prepare(root, options, &[Arch::host()?], &out, false)?, &out)?.archive)
 }
 
-/// Builds all packages, the image, the charts and their checksum file, and returns their paths.
+/// Builds all files of a release, and returns their paths.
 pub fn build_all(root: &Path, options: &Options) -> Result<Vec<PathBuf>, String> {
     let out = root.join("target/dist");
-    require(setup::for_image())?;
     if run_tool(Command::new("helm").arg("version")).is_err() {
         require(setup::for_kubernetes()).map_err(|_| "packaging the charts needs helm; install it, or micromamba")?;
     }
-    let contents = with_book(prepare(root, options, &out, true)?, options)?;
-    let mut files = Vec::from(deb::build(&contents, &out)?);
-    files.extend([rpm::build(&contents, &out)?, tarball::build(&contents, &out)?, image::build(&contents, &out)?]);
+    let all = with_book(prepare(root, options, &Arch::ALL, &out, true)?, options)?;
+    let (mut files, image) = (deb::build(&all, &out)?, image::build(&all, &out)?);
+    for (contents, packages) in all.iter().zip(&image.packages) {
+        files.extend([rpm::build(contents, &out)?, tarball::build(contents, &out)?]);
+        files.push(sbom::build(contents, packages, &out)?);
+    }
+    files.push(image.archive);
     files.extend(charts::build(root, &out)?);
+    files.extend(tarball::build_book(&all[0], &out)?);
     let names = files.iter().filter_map(|file| file.file_name());
     let sums = out.join("SHA256SUMS");
     write(&sums, run_tool(Command::new("sha256sum").args(names).current_dir(&out))?, 0o644)?;
@@ -66,28 +87,83 @@ fn require(missing: Vec<String>) -> Result<(), String> {
     if missing.is_empty() { Ok(()) } else { Err(missing.join("\n")) }
 }
 
-/// Builds the book, with the commands of the binary that is packaged.
-fn with_book(contents: Contents, options: &Options) -> Result<Contents, String> {
+/// Builds the book, with the commands of the first binary.
+fn with_book(all: Vec<Contents>, options: &Options) -> Result<Vec<Contents>, String> {
     if options.no_book {
-        return Ok(contents);
+        return Ok(all);
     }
-    let book = crate::book::build(&contents.root, &contents.program(), &contents.work.join("book"));
-    Ok(Contents {
-        book: Some(book.map_err(|e| format!("{e}\n--no-book builds the packages without the book"))?),
-        ..contents
-    })
+    let book = crate::book::build(&all[0].root, &all[0].runnable(), &all[0].work.join("book"));
+    let book = book.map_err(|e| format!("{e}\n--no-book builds the packages without the book"))?;
+    Ok(all.into_iter().map(|contents| Contents { book: Some(book.clone()), ..contents }).collect())
 }
 
-/// Installs missing tools, builds the binary unless one is given, and empties `out`.
-fn prepare(root: &Path, options: &Options, out: &Path, has_rpm: bool) -> Result<Contents, String> {
-    require(setup::for_packages(has_rpm))?;
-    let program = match &options.program {
-        Some(path) => path.clone(),
-        None => {
-            run_tool(step::command(&cargo()).args(["build", "--release", "-p", "pstorage"]).current_dir(root))?;
-            root.join("target/release/pstorage")
+/// Returns at least one target. This host's comes first, because its binary needs no emulator.
+fn select(wanted: &[Arch], programs: &[(Arch, &PathBuf)], default: &[Arch]) -> Result<Vec<Target>, String> {
+    let given = Vec::from_iter(programs.iter().map(|(arch, _)| *arch));
+    let wanted = [wanted, &given].into_iter().find(|list| !list.is_empty()).unwrap_or(default);
+    for (n, (arch, path)) in programs.iter().enumerate() {
+        let (path, name) = (path.display(), arch.debian());
+        if !wanted.contains(arch) {
+            return Err(format!("{path} is a program for {name}, which --arch does not name"));
+        } else if given[..n].contains(arch) {
+            return Err(format!("{path} is a second program for {name}; give --program once for each architecture"));
         }
-    };
-    let contents = Contents::prepare(root, &program, &out.with_extension("work"), options.quick)?;
-    recreate_dir(out).map(|()| contents)
+    }
+    let mut arches = Vec::from_iter(Arch::ALL.into_iter().filter(|arch| wanted.contains(arch)));
+    arches.sort_by_key(|arch| !arch.is_host());
+    let program_of = |arch| programs.iter().find(|(other, _)| *other == arch).map(|(_, path)| path.into());
+    Ok(arches.into_iter().map(|arch| (arch, program_of(arch))).collect())
+}
+
+/// Installs missing tools, builds the binaries that are not given, and empties `out`.
+fn prepare(
+    root: &Path,
+    options: &Options,
+    default: &[Arch],
+    out: &Path,
+    has_rpm: bool,
+) -> Result<Vec<Contents>, String> {
+    let programs = options.program.iter().map(|path| Ok((Arch::of_program(path)?, path)));
+    let targets = select(&options.arch, &programs.collect::<Result<Vec<_>, String>>()?, default)?;
+    require(setup::for_packages(has_rpm))?;
+    // A missing tool is reported before the first of the long builds.
+    let mut builds = Vec::new();
+    for (arch, program) in &targets {
+        require(setup::for_foreign_programs(*arch))?;
+        builds.extend(program.is_none().then(|| arch.cargo(root, "build --release -p pstorage")).transpose()?);
+    }
+    for build in builds {
+        let build = step::Step { timeout: BUILD_TIMEOUT, ..build };
+        step::execute(root, &build, &mut Vec::new()).map_err(|e| format!("the build failed: {e}"))?;
+    }
+    let work = out.with_extension("work");
+    recreate_dir(&work)?;
+    let all = targets.into_iter().map(|(arch, program)| {
+        let program = program.unwrap_or_else(|| arch.output_dir(root, "release").join("pstorage"));
+        Contents::prepare(root, arch, &program, &work.join(arch.debian()), options.quick)
+    });
+    let all = all.collect::<Result<_, _>>()?;
+    recreate_dir(out).map(|()| all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Arch::{Amd64, Arm64};
+
+    #[test]
+    fn given_programs_select_their_architectures() {
+        let path = PathBuf::from("p");
+        let sorted = |wanted: &[Arch], programs: &[(Arch, &PathBuf)]| {
+            let mut targets = select(wanted, programs, &Arch::ALL)?;
+            targets.sort();
+            Ok::<_, String>(targets)
+        };
+        assert_eq!(sorted(&[], &[]), Ok(vec![(Amd64, None), (Arm64, None)]));
+        assert_eq!(sorted(&[Arm64, Arm64], &[]), Ok(vec![(Arm64, None)]));
+        assert_eq!(sorted(&[], &[(Arm64, &path)]), Ok(vec![(Arm64, Some(path.clone()))]));
+        assert_eq!(sorted(&Arch::ALL, &[(Arm64, &path)]), Ok(vec![(Amd64, None), (Arm64, Some(path.clone()))]));
+        assert!(sorted(&[Arm64], &[(Amd64, &path)]).unwrap_err().contains("for amd64, which --arch does not name"));
+        assert!(sorted(&[], &[(Amd64, &path); 2]).unwrap_err().contains("a second program for amd64"));
+    }
 }

@@ -1,15 +1,25 @@
 //! `cargo xtask`: the workspace's test, check, benchmark and packaging tasks.
 #![forbid(unsafe_code)]
 
+mod apt;
+mod arch;
+mod arm64;
 mod book;
 mod ci;
 mod components;
 mod counts;
+mod deny;
+mod dev_build;
 mod dist;
 mod docs;
 mod fuzz;
 mod launch;
 mod layers;
+#[cfg(test)]
+#[allow(dead_code)]
+#[path = "../../tests/testkit/src/prerequisite.rs"]
+mod prerequisite;
+mod release_check;
 mod setup;
 mod skipped_tests;
 mod soak;
@@ -33,6 +43,8 @@ enum Task {
     Ci,
     /// Run long tests: thousands of seeds, mutants, end-to-end tests and fuzzing
     Soak(soak::Options),
+    /// Run every soak test in its short form on the current commit. An interrupted check resumes
+    ReleaseCheck(release_check::Options),
     /// Check crate layering, source rules and documentation links
     Tidy,
     /// Install the system packages that all tests and benchmarks need
@@ -60,11 +72,15 @@ enum Task {
     },
     /// Fuzz the decoders with libFuzzer; failing inputs are saved in fuzz/corpus
     Fuzz(fuzz::Options),
+    /// Cross-build for arm64, and run tests and a mixed cluster under QEMU
+    Arm64(arm64::Options),
+    /// Check the dependencies' security advisories, licences and sources with cargo-deny
+    Deny(deny::Options),
     /// Build the manual as a book in target/book, with a reference of all commands
     Book(book::Options),
     /// Build the Debian packages in target/deb
     Deb(dist::Options),
-    /// Build the Debian packages, an RPM, a tarball, the OCI image, the Helm charts and their checksums in target/dist
+    /// Build a whole release in target/dist: packages, tarballs, the image, charts, the book, bills of materials and checksums
     Dist(dist::Options),
     /// Build the OCI image for Kubernetes in target/image, without a container engine
     Image(dist::Options),
@@ -91,9 +107,10 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
     const SIM: &[&str] = &["--package", "sim", "--all-features"];
     let mut report = Report::default();
     match task {
-        Task::Test => suite::run(root, &mut report, suite::Lints::Ignored),
+        Task::Test => suite::run(root, &mut report, dev_build::Lints::Ignored),
         Task::Ci => ci::run(root, &mut report),
         Task::Soak(options) => return soak::run(root, &options),
+        Task::ReleaseCheck(options) => return release_check::run(root, &options),
         Task::Tidy => ci::run_tidy(root, &mut report),
         Task::Setup => report.check("setup", setup::for_end_to_end),
         Task::Sim(Forwarded { args }) => return Err(launch::exec(root, SIM, None, &args)),
@@ -106,6 +123,8 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
         Task::HaCheck(Forwarded { args }) => return Err(launch::exec(root, &["--package", "ha-check"], None, &args)),
         Task::Counts { record } => report.check("counts", || counts::run(root, record)),
         Task::Fuzz(options) => return fuzz::run(root, &options),
+        Task::Arm64(options) => return arm64::run(root, &options),
+        Task::Deny(options) => return deny::run(root, &options),
         Task::Book(options) => {
             println!("{}", book::run(root, &options)?.join("index.html").display());
             return Ok(Report::default());

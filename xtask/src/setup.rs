@@ -3,12 +3,13 @@
 //! Each public function installs only what is missing, never prompts, and returns one message for each program that is
 //! still missing afterwards.
 
+use crate::arch::Arch;
 use crate::step;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// A program or absolute file path to look for, the Debian package that provides it, and what it is needed for.
-type Requirement = (&'static str, &'static str, &'static str);
+type Requirement<'a> = (&'a str, &'a str, &'a str);
 
 const TESTS: &[Requirement] = &[
     ("cc", "build-essential", "linking"),
@@ -141,14 +142,55 @@ pub fn for_packages(has_rpm: bool) -> Vec<String> {
     install_packages(&Vec::from_iter(all.into_iter().chain(rpm)))
 }
 
-/// Installs the programs that go into the container image.
-pub fn for_image() -> Vec<String> {
-    let purpose = "the container image";
+/// Installs the tools that strip and run the programs of another architecture.
+pub fn for_foreign_programs(arch: Arch) -> Vec<String> {
+    if arch.is_host() {
+        return Vec::new();
+    }
+    let (triplet, purpose) = (arch.triplet(), &format!("programs for {}", arch.debian()));
     install_packages(&[
+        (&format!("{triplet}-gcc"), &format!("gcc-{}", triplet.replace('_', "-")), purpose),
+        (&format!("/usr/{triplet}/include/stdio.h"), &format!("libc6-dev-{}-cross", arch.debian()), purpose),
+        (&format!("qemu-{}", arch.machine()), "qemu-user", purpose),
+    ])
+}
+
+/// Returns a Rust compiler that has the standard library for another architecture. Unless the default one has it, the oldest
+/// supported release comes from conda-forge into the directory of the cross build.
+pub fn for_cross_build(arch: Arch) -> Result<PathBuf, String> {
+    let (target, dir) = (arch.rust_target(), arch.dir(&crate::root()).join("rust"));
+    let has_target = |rustc: &PathBuf| {
+        let output = Command::new(rustc).args(["--print", "target-libdir", "--target", &target]).output();
+        output.is_ok_and(|output| Path::new(String::from_utf8_lossy(&output.stdout).trim()).is_dir())
+    };
+    let find = || ["rustc".into(), dir.join("bin/rustc")].into_iter().find(has_target);
+    if let Some(problem) = for_foreign_programs(arch).pop() {
+        return Err(problem);
+    } else if find().is_none() {
+        let libraries = Arch::ALL.map(|arch| format!("rust-std-{}", arch.rust_target()));
+        let [rust, a, b] =
+            ["rust", &libraries[0], &libraries[1]].map(|name| format!("{name}={}", env!("CARGO_PKG_RUST_VERSION")));
+        // The dependencies are conda's own C compiler and library.
+        install_from_conda_forge(&dir, &["--no-deps", &rust, &a, &b]);
+    }
+    find().ok_or(format!(
+        "Rust has no standard library for {target}; run `rustup target add {target}`, or install micromamba"
+    ))
+}
+
+/// Prepares the machine for `cargo xtask arm64`.
+pub fn for_arm64_tests() -> Vec<String> {
+    let purpose = "the arm64 tests";
+    install_packages(&[
+        ("qemu-system-aarch64", "qemu-system-arm", purpose),
+        ("unshare", "util-linux", purpose),
+        ("ip", "iproute2", purpose),
         ("mkfs.ext4", "e2fsprogs", purpose),
-        ("mkfs.xfs", "xfsprogs", purpose),
-        ("modprobe", "kmod", purpose),
-        ("/usr/share/ca-certificates/mozilla", "ca-certificates", purpose),
+        ("modinfo", "kmod", purpose),
+        ("cpio", "cpio", purpose),
+        ("xz", "xz-utils", purpose),
+        ("jq", "jq", purpose),
+        ("rpm", "rpm", purpose),
     ])
 }
 
@@ -218,9 +260,22 @@ fn install_from_conda_forge(dir: &Path, packages: &[&str]) {
     _ = Command::new("micromamba").args(["create", "-yq", "-c", "conda-forge", "-p"]).arg(dir).args(packages).status();
 }
 
-/// Installs cargo-deny, which Debian does not package.
+/// Returns cargo-deny, which Debian does not package. It comes from conda-forge into `target/cargo-deny`, or else is compiled.
+pub fn for_deny() -> Result<PathBuf, String> {
+    let dir = crate::root().join("target/cargo-deny");
+    let private = dir.join("bin/cargo-deny");
+    if !is_installed("cargo-deny") && !private.exists() {
+        install_from_conda_forge(&dir, &["cargo-deny"]);
+    }
+    if private.exists() {
+        return Ok(private);
+    }
+    install_crate("cargo-deny", "cargo-deny", "checking the dependencies").map_or(Ok("cargo-deny".into()), Err)
+}
+
+/// Prepares the machine for `cargo xtask deny`.
 pub fn for_advisories() -> Vec<String> {
-    install_crate("cargo-deny", "cargo-deny", "checking security advisories").into_iter().collect()
+    Vec::from_iter(for_deny().err())
 }
 
 /// Installs Pacemaker's command-line tools, without its daemons.

@@ -1,5 +1,6 @@
 //! Runs commands and checks as named steps, and reports their results and durations.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -21,8 +22,8 @@ pub struct Step {
     pub name: String,
     pub program: String,
     pub args: Vec<String>,
-    /// Variables added to the environment.
-    pub env: Vec<(String, String)>,
+    /// Variables added to the environment, or removed from it.
+    pub env: Vec<(String, Option<String>)>,
     /// The command and its children are killed after this time.
     pub timeout: Duration,
     /// If set, the step fails unless a line of standard output contains this text.
@@ -31,8 +32,48 @@ pub struct Step {
     pub dir: PathBuf,
     /// Whether standard output is printed as it arrives.
     pub is_echoed: bool,
-    /// Whether it runs in a mount namespace of its own.
-    pub has_own_mounts: bool,
+    /// If set, the lines of standard output are also appended to this file as they arrive.
+    pub log: Option<PathBuf>,
+    pub isolation: Isolation,
+}
+
+/// The namespaces that a step has to itself.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Isolation {
+    None,
+    Mounts,
+    /// Also a process namespace, so that all its processes end with it, and with xtask. Standard error joins standard output.
+    Processes,
+}
+
+impl Isolation {
+    /// Returns `self` if this process may create the namespaces.
+    pub fn if_permitted(self) -> Isolation {
+        let is_permitted = self.command("true").output().is_ok_and(|run| run.status.success());
+        if is_permitted { self } else { Isolation::None }
+    }
+
+    fn command(self, program: &str) -> Command {
+        let prefix: &[&str] = match self {
+            Isolation::None => return command(program),
+            Isolation::Mounts => &["unshare", "--mount"],
+            // The shell stays as process 1, which reaps orphans and would ignore signals.
+            Isolation::Processes => &[
+                "setpriv",
+                "--pdeathsig=KILL",
+                "unshare",
+                "--pid",
+                "--kill-child",
+                "--mount-proc",
+                "sh",
+                "-c",
+                r#""$0" "$@" 2>&1; exit $?"#,
+            ],
+        };
+        let mut command = command(prefix[0]);
+        command.args(&prefix[1..]).arg(program);
+        command
+    }
 }
 
 impl Step {
@@ -47,7 +88,8 @@ impl Step {
             required_output: None,
             dir: PathBuf::new(),
             is_echoed: true,
-            has_own_mounts: false,
+            log: None,
+            isolation: Isolation::None,
         }
     }
     pub fn cargo(name: &str, args: &str) -> Step {
@@ -64,7 +106,11 @@ impl Step {
         Step { program: "nice".into(), args, ..self }
     }
     pub fn env(mut self, name: &str, value: &str) -> Step {
-        self.env.push((name.into(), value.into()));
+        self.env.push((name.into(), Some(value.into())));
+        self
+    }
+    pub fn without_env(mut self, name: &str) -> Step {
+        self.env.push((name.into(), None));
         self
     }
 }
@@ -87,12 +133,22 @@ pub fn cargo() -> String {
 /// Runs a step without standard input. Its standard output is appended to `lines`.
 pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), String> {
     let deadline = Instant::now() + step.timeout;
-    let mut command = command(if step.has_own_mounts { "unshare" } else { &step.program });
-    if step.has_own_mounts {
-        command.args(["--mount", &step.program]);
-    }
+    let open = |path: &PathBuf| {
+        File::options()
+            .create(true)
+            .append(true)
+            .open(path)
+            .map_err(|e| format!("failed to open {}: {e}", path.display()))
+    };
+    let mut log = step.log.as_ref().map(open).transpose()?;
+    let mut command = step.isolation.command(&step.program);
     command.args(&step.args).current_dir(root.join(&step.dir)).stdin(Stdio::null()).stdout(Stdio::piped());
-    command.envs(step.env.iter().map(|(name, value)| (name, value)));
+    for (name, value) in &step.env {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
     // A separate process group lets a timeout kill everything that the step started.
     let mut child = command.process_group(0).spawn().map_err(|e| format!("failed to start {}: {e}", step.program))?;
     let stdout = child.stdout.take().expect("standard output is piped");
@@ -114,6 +170,8 @@ pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), 
                 if step.is_echoed {
                     println!("{line}");
                 }
+                // A full disk may be what the test is about, and does not change its result.
+                log.take_if(|file| writeln!(file, "{line}").is_err());
                 lines.push(line);
             }
             Err(RecvTimeoutError::Disconnected) => break,
@@ -208,6 +266,9 @@ impl Report {
     pub fn run(&mut self, root: &Path, step: &Step) {
         println!("== {}: {} {}", step.name, step.program, step.args.join(" "));
         self.push(StepResult::of(root, step, &mut Vec::new()));
+    }
+    pub fn has_failed(&self) -> bool {
+        self.results.iter().any(|result| result.failed > 0)
     }
     /// Runs up to `jobs` commands at a time, in order, and prints the output of each when it ends. Steps with the same
     /// name share one result, whose duration is their sum.
@@ -331,6 +392,21 @@ mod tests {
         let (step, mut lines) = (sh("nice").at_lowest_priority(), Vec::new());
         assert_eq!(execute(&std::env::temp_dir(), &step, &mut lines), Ok(()));
         assert!(lines[0].parse::<i32>().unwrap() > 0, "{lines:?}");
+    }
+
+    #[test]
+    fn an_isolated_step_ends_its_processes_and_logs_both_outputs() {
+        let (isolation, mut lines) = (Isolation::Processes.if_permitted(), Vec::new());
+        if !crate::prerequisite::has("permission to create namespaces", isolation == Isolation::Processes) {
+            return;
+        }
+        let log = std::env::temp_dir().join(format!("xtask-step-{}.log", std::process::id()));
+        // The step would wait for the background process, which keeps standard output open.
+        let step =
+            Step { isolation, log: Some(log.clone()), ..sh("echo out; echo err >&2; setsid sleep 10000 & exit 3") };
+        assert_eq!(execute(&std::env::temp_dir(), &step, &mut lines), Err("exit status: 3".into()));
+        assert_eq!(std::fs::read_to_string(&log).unwrap(), "out\nerr\n");
+        std::fs::remove_file(log).unwrap();
     }
 
     #[test]

@@ -36,6 +36,7 @@ pub mod range_locks;
 pub mod released;
 pub mod rng;
 pub mod s3_server;
+pub mod seeds;
 pub mod snapshots;
 pub mod stress;
 pub mod timestamps;

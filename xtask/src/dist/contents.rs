@@ -1,8 +1,10 @@
 //! The files that all packages hold. Static ones come from `package/`, and the binary generates the commands' man pages and the
 //! shell completions.
 
+use super::crates::{self, Crate};
 use super::files::{compress, create_dir, find, link, list, read, read_text, recreate_dir, run_tool, write};
-use super::licenses;
+use super::{VERSION, licenses};
+use crate::arch::Arch;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -59,29 +61,48 @@ pub struct Layout {
 pub struct Contents {
     /// The workspace.
     pub root: PathBuf,
+    pub arch: Arch,
     /// Holds generated and staged files.
     pub work: PathBuf,
     /// Whether the time of compression matters more than the size.
     pub is_quick: bool,
+    pub crates: Vec<Crate>,
     pub licenses: String,
+    /// The version of the compiler, unless the given binary was already stripped of it.
+    pub rust_version: Option<String>,
     /// The directory of the book's HTML files.
     pub book: Option<PathBuf>,
 }
 
 impl Contents {
-    pub fn prepare(root: &Path, program: &Path, work: &Path, is_quick: bool) -> Result<Contents, String> {
-        recreate_dir(work)?;
-        let contents =
-            Contents { root: root.into(), work: work.into(), is_quick, licenses: licenses::notices(root)?, book: None };
+    pub fn prepare(root: &Path, arch: Arch, program: &Path, work: &Path, is_quick: bool) -> Result<Contents, String> {
+        let crates = crates::linked(root, arch)?;
+        let (licenses, rust_version) = (licenses::notices(&crates)?, rust_version(program)?);
+        let (root, work) = (root.into(), work.into());
+        let contents = Contents { root, arch, work, is_quick, crates, licenses, rust_version, book: None };
         write(&contents.program(), read(program)?, 0o755)?;
         let sections = ["--strip-unneeded", "--remove-section=.comment", "--remove-section=.note"];
-        run_tool(Command::new("strip").args(sections).arg(contents.program()))?;
-        run_tool(Command::new(contents.program()).arg("pages").arg(contents.pages()))?;
+        run_tool(Command::new(format!("{}-strip", arch.triplet())).args(sections).arg(contents.program()))?;
+        if !arch.is_host() {
+            let script = format!("#!/bin/sh\nexec {} \"${{0%/*}}/pstorage\" \"$@\"\n", arch.emulator());
+            write(&contents.runnable(), script, 0o755)?;
+        }
+        run_tool(Command::new(contents.runnable()).arg("pages").arg(contents.pages()))?;
         Ok(contents)
     }
 
     pub fn program(&self) -> PathBuf {
         self.work.join("pstorage")
+    }
+
+    /// The binary, or a script that runs it in an emulator.
+    pub fn runnable(&self) -> PathBuf {
+        if self.arch.is_host() { self.program() } else { self.work.join("emulated") }
+    }
+
+    /// The name of the tarball and of the bill of materials, without an extension.
+    pub fn release_name(&self) -> String {
+        format!("pstorage-{VERSION}-linux-{}", self.arch.machine())
     }
 
     /// The output of `pstorage pages`.
@@ -150,7 +171,13 @@ impl Contents {
                 write(&share.join("doc/pstorage/html").join(&file), read(&book.join(&file))?, 0o644)?;
             }
         }
+        add("doc/pstorage/SECURITY.md".into(), read(&self.root.join("SECURITY.md"))?)?;
         add("doc/pstorage/CHANGELOG.md".into(), read(&self.root.join("CHANGELOG.md"))?)?;
         add("doc/pstorage/libraries".into(), self.licenses.clone().into_bytes())
     }
+}
+
+fn rust_version(program: &Path) -> Result<Option<String>, String> {
+    let comments = run_tool(Command::new("readelf").arg("--string-dump=.comment").arg(program))?;
+    Ok(comments.split_once("rustc version ").and_then(|(_, rest)| rest.split_whitespace().next()).map(String::from))
 }

@@ -3,6 +3,7 @@
 use super::VERSION;
 use super::contents::{Contents, Layout};
 use super::files::{compress, find, link, list, read, read_text, recreate_dir, run_tool, write};
+use crate::apt::Apt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -30,10 +31,22 @@ const CRM_TOOLS: &[&str] = &[
     "crm_verify",
     "crmadmin",
 ];
+/// The packages of the shared libraries that the binary uses.
+const LIBRARIES: [&str; 2] = ["libc6", "libgcc-s1"];
 
-/// Builds the packages in `out` and returns their paths, the main package last.
-pub fn build(contents: &Contents, out: &Path) -> Result<[PathBuf; 3], String> {
-    let (root, stage) = (&contents.root, contents.work.join("deb"));
+/// Builds the packages in `out` and returns their paths, the main packages last.
+pub fn build(all: &[Contents], out: &Path) -> Result<Vec<PathBuf>, String> {
+    let main = all.iter().map(|contents| build_main_package(contents, out)).collect::<Result<Vec<_>, _>>()?;
+    let (first, stage) = (&all[0], main_stage(&all[0]));
+    Ok([vec![build_crm_package(first, out, &stage)?, build_proxmox_package(first, out, &stage)?], main].concat())
+}
+
+fn main_stage(contents: &Contents) -> PathBuf {
+    contents.work.join("deb")
+}
+
+fn build_main_package(contents: &Contents, out: &Path) -> Result<PathBuf, String> {
+    let (root, stage) = (&contents.root, main_stage(contents));
     contents.stage(&LAYOUT, &stage)?;
     for name in list(&root.join("package/init.d"))? {
         write(&stage.join("etc/init.d").join(&name), read(&root.join("package/init.d").join(&name))?, 0o755)?;
@@ -41,8 +54,7 @@ pub fn build(contents: &Contents, out: &Path) -> Result<[PathBuf; 3], String> {
     for name in ["postinst", "prerm", "postrm"] {
         write(&stage.join("DEBIAN").join(name), contents.script(&format!("debian/{name}"))?, 0o755)?;
     }
-    let main = assemble(contents, out, &stage)?;
-    Ok([build_crm_package(contents, out, &stage)?, build_proxmox_package(contents, out, &stage)?, main])
+    assemble(contents, out, &stage)
 }
 
 /// Uses the pages and the documentation that were staged for the main package.
@@ -93,7 +105,6 @@ fn maintainer() -> String {
 /// Writes the documentation and control files, then builds the package.
 fn assemble(contents: &Contents, out: &Path, stage: &Path) -> Result<PathBuf, String> {
     let root = &contents.root;
-    let architecture = run_tool(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
     let date = run_tool(Command::new("git").args(["log", "-1", "--format=%aD"]).current_dir(root))?;
     let doc = stage.join("usr/share/doc/pstorage");
     let log = format!(
@@ -103,15 +114,26 @@ fn assemble(contents: &Contents, out: &Path, stage: &Path) -> Result<PathBuf, St
     );
     write(&doc.join("changelog"), log, 0o644)?;
     compress(&doc.join("changelog"))?;
+    let depends = library_dependencies(contents, &stage.join("usr/bin/pstorage"))?;
+    let control = read_text(&root.join("package/debian/control"))?.replace("@DEPENDS@", &depends);
+    pack(contents, "pstorage", &control, contents.arch.debian(), out, stage)
+}
+
+fn library_dependencies(contents: &Contents, program: &Path) -> Result<String, String> {
     // dpkg-shlibdeps requires a source package, but reads only the names in its control file.
     let source = contents.work.join("deb-source");
     write(&source.join("debian/control"), "Source: pstorage\n\nPackage: pstorage\nArchitecture: any\n", 0o644)?;
-    let exe = stage.join("usr/bin/pstorage");
-    let depends = run_tool(Command::new("dpkg-shlibdeps").args(["-O", "-e"]).arg(exe).current_dir(&source))?;
-    let depends =
-        depends.trim().strip_prefix("shlibs:Depends=").ok_or("dpkg-shlibdeps reported no dependencies")?.to_owned();
-    let control = read_text(&root.join("package/debian/control"))?.replace("@DEPENDS@", &depends);
-    pack(contents, "pstorage", &control, &architecture, out, stage)
+    if !contents.arch.is_host() {
+        // It finds the lists of symbols there. The cross compiler's libraries have none, and other package names.
+        for package in Apt::open(&contents.root, contents.arch)?.download(&LIBRARIES)? {
+            let dir = source.join("debian").join(&package.name);
+            run_tool(Command::new("dpkg-deb").arg("--raw-extract").arg(&package.file).arg(dir))?;
+        }
+    }
+    let mut shlibdeps = Command::new("dpkg-shlibdeps");
+    shlibdeps.args(["-O", "-e"]).arg(program).env("DEB_HOST_ARCH", contents.arch.debian()).current_dir(&source);
+    let depends = run_tool(&mut shlibdeps)?;
+    Ok(depends.trim().strip_prefix("shlibs:Depends=").ok_or("dpkg-shlibdeps reported no dependencies")?.into())
 }
 
 /// Completes the control files, and packs the staged files.

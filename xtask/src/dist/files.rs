@@ -55,3 +55,8 @@ pub fn find(dir: &Path, expression: &[&str]) -> Result<Vec<String>, String> {
     paths.sort();
     Ok(paths)
 }
+/// Returns the SHA-256 of a file in hexadecimal digits.
+pub fn sha256(file: &Path) -> Result<String, String> {
+    let line = run_tool(Command::new("sha256sum").arg(file))?;
+    Ok(line.split(' ').next().unwrap_or_default().into())
+}

@@ -1,14 +1,29 @@
-//! The container image as an OCI archive. Its one layer has the `pstorage` binary, and this Debian
-//! host's programs that the CSI node plug-in and the storage pods run, with their libraries and licences.
+//! The container image as an OCI archive. For each architecture, its one layer has the `pstorage` binary, and Debian's programs
+//! that the CSI node plug-in and the storage pods run, with their libraries and licences.
 
 use super::VERSION;
 use super::contents::Contents;
-use super::files::{create_dir, read, run_tool, write};
+use super::files::{create_dir, list, read, run_tool, sha256, write};
+use crate::apt::{Apt, Package, Tree};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// These and their dependencies have all files below.
+const PACKAGES: [&str; 11] = [
+    "ca-certificates",
+    "coreutils",
+    "dash",
+    "e2fsprogs",
+    "gzip",
+    "kmod",
+    "libgcc-s1",
+    "mount",
+    "tar",
+    "util-linux",
+    "xfsprogs",
+];
 const PROGRAMS: [&str; 20] = [
     "/bin/cat",
     "/bin/df",
@@ -31,80 +46,109 @@ const PROGRAMS: [&str; 20] = [
     "/sbin/xfs_repair",
     "/usr/bin/head",
 ];
-const FILES: [&str; 2] = ["/etc/mke2fs.conf", "/usr/share/doc/ca-certificates/copyright"];
-/// The public CAs, which a restore from S3 needs. This host's own bundle may also have private ones.
-const PUBLIC_CAS: &str = "/usr/share/ca-certificates/mozilla";
+const MKFS_CONFIGURATION: &str = "/etc/mke2fs.conf";
+/// The public CAs, which a restore from S3 needs.
+const PUBLIC_CAS: &str = "/usr/share/ca-certificates/mozilla/";
 const EMPTY_DIRS: [&str; 4] = ["etc/pstorage", "run", "tmp", "var/log"];
 
-/// Returns the path of the archive.
-pub fn build(contents: &Contents, out: &Path) -> Result<PathBuf, String> {
-    let [stage, layout, layer] = ["stage-image", "layout", "layer.tar"].map(|name| contents.work.join(name));
-    stage_files(contents, &stage)?;
-    archive(&stage, &layer)?;
+pub struct Image {
+    pub archive: PathBuf,
+    /// For each architecture, the packages that have files in the image.
+    pub packages: Vec<Vec<Package>>,
+}
+
+/// With several architectures, the image is an index from which a node selects its own.
+pub fn build(all: &[Contents], out: &Path) -> Result<Image, String> {
+    let (layout, mut manifests, mut packages) = (all[0].work.join("layout"), Vec::new(), Vec::new());
+    for contents in all {
+        let stage = contents.work.join("stage-image");
+        packages.push(stage_files(contents, &stage)?);
+        manifests.push(add_manifest(contents, &stage, &layout)?);
+    }
+    let index =
+        |list: &[Value]| json!({ "schemaVersion": 2, "mediaType": media_type("index.v1+json"), "manifests": list });
+    let mut image = match &manifests[..] {
+        [only] => only.clone(),
+        several => add_blob(&layout, "index.v1+json", index(several).to_string().as_bytes())?,
+    };
+    image["annotations"] = json!({
+        "org.opencontainers.image.ref.name": VERSION,
+        "io.containerd.image.name": format!("localhost/pstorage:{VERSION}"),
+    });
+    write(&layout.join("index.json"), index(&[image]).to_string(), 0o644)?;
+    write(&layout.join("oci-layout"), json!({ "imageLayoutVersion": "1.0.0" }).to_string(), 0o644)?;
+    let path = out.join(format!("pstorage-{VERSION}.tar"));
+    archive(&layout, &path).map(|()| Image { archive: path, packages })
+}
+
+/// Adds the image of one architecture, and returns the descriptor of its manifest.
+fn add_manifest(contents: &Contents, stage: &Path, layout: &Path) -> Result<Value, String> {
+    let layer = contents.work.join("layer.tar");
+    archive(stage, &layer)?;
     let diff_id = digest(&layer)?;
     run_tool(Command::new("gzip").arg(if contents.is_quick { "-n1" } else { "-n9" }).arg(&layer))?;
-    let layer = add_blob(&layout, "layer.v1.tar+gzip", &read(&layer.with_extension("tar.gz"))?)?;
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let layer = add_blob(layout, "layer.v1.tar+gzip", &read(&layer.with_extension("tar.gz"))?)?;
     let config = json!({
-        "architecture": architecture,
+        "architecture": contents.arch.debian(),
         "os": "linux",
         "config": { "Entrypoint": ["/usr/bin/pstorage"], "Env": ["PATH=/usr/bin:/sbin:/bin"] },
         "rootfs": { "type": "layers", "diff_ids": [diff_id] },
     });
-    let config = add_blob(&layout, "config.v1+json", config.to_string().as_bytes())?;
+    let config = add_blob(layout, "config.v1+json", config.to_string().as_bytes())?;
     let manifest =
         json!({ "schemaVersion": 2, "mediaType": media_type("manifest.v1+json"), "config": config, "layers": [layer] });
-    let mut manifest = add_blob(&layout, "manifest.v1+json", manifest.to_string().as_bytes())?;
-    manifest["annotations"] = json!({
-        "org.opencontainers.image.ref.name": VERSION,
-        "io.containerd.image.name": format!("localhost/pstorage:{VERSION}"),
-    });
-    write(&layout.join("index.json"), json!({ "schemaVersion": 2, "manifests": [manifest] }).to_string(), 0o644)?;
-    write(&layout.join("oci-layout"), json!({ "imageLayoutVersion": "1.0.0" }).to_string(), 0o644)?;
-    let image = out.join(format!("pstorage-{VERSION}.tar"));
-    archive(&layout, &image).map(|()| image)
+    let mut manifest = add_blob(layout, "manifest.v1+json", manifest.to_string().as_bytes())?;
+    manifest["platform"] = json!({ "architecture": contents.arch.debian(), "os": "linux" });
+    Ok(manifest)
 }
 
-fn stage_files(contents: &Contents, stage: &Path) -> Result<(), String> {
+/// Returns the packages that it has taken files from.
+fn stage_files(contents: &Contents, stage: &Path) -> Result<Vec<Package>, String> {
+    let tree = Apt::open(&contents.root, contents.arch)?.unpack("image", &PACKAGES)?;
     let (binary, docs) = (stage.join("usr/bin/pstorage"), stage.join("usr/share/doc/pstorage"));
     write(&binary, read(&contents.program())?, 0o755)?;
     write(&docs.join("copyright"), read(&contents.root.join("package/debian/copyright"))?, 0o644)?;
     write(&docs.join("third-party-licenses"), &contents.licenses, 0o644)?;
-    let libraries = run_tool(Command::new("ldd").arg(&binary).args(PROGRAMS))?;
-    let mut executables = BTreeSet::from(PROGRAMS);
-    executables.extend(libraries.lines().filter_map(library_path));
-    let mut files = BTreeSet::from(FILES.map(String::from));
-    for path in &executables {
-        write(&stage.join(&path[1..]), read(Path::new(path))?, 0o755)?;
-        files.insert(format!("/usr/share/doc/{}/copyright", package_of(path)?));
+    let mut packages = BTreeSet::new();
+    let mut source_of = |path: &str| {
+        let (file, package) = tree.find(path).ok_or(format!("no package of the image has {path}"))?;
+        packages.insert(package.clone());
+        Ok::<_, String>(file)
+    };
+    let mut pending = [PROGRAMS.map(String::from).into(), shared_objects(contents, &binary)?].concat();
+    while let Some(path) = pending.pop() {
+        let staged = stage.join(&path[1..]);
+        if !staged.exists() {
+            write(&staged, read(&source_of(&path)?)?, 0o755)?;
+            pending.extend(shared_objects(contents, &staged)?);
+        }
     }
-    files.iter().try_for_each(|path| write(&stage.join(&path[1..]), read(Path::new(path))?, 0o644))?;
-    write(&stage.join("etc/ssl/certs/ca-certificates.crt"), public_cas()?, 0o644)?;
-    EMPTY_DIRS.iter().try_for_each(|dir| create_dir(&stage.join(dir)))
+    write(&stage.join(&MKFS_CONFIGURATION[1..]), read(&source_of(MKFS_CONFIGURATION)?)?, 0o644)?;
+    write(&stage.join("etc/ssl/certs/ca-certificates.crt"), concatenate(&source_of(PUBLIC_CAS)?)?, 0o644)?;
+    packages.iter().try_for_each(|package| stage_copyright(&tree, package, stage))?;
+    EMPTY_DIRS.iter().try_for_each(|dir| create_dir(&stage.join(dir)))?;
+    Ok(packages.into_iter().collect())
 }
 
-fn public_cas() -> Result<Vec<u8>, String> {
-    let list =
-        || std::fs::read_dir(PUBLIC_CAS)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<BTreeSet<_>>>();
-    let files = list().map_err(|e| format!("{PUBLIC_CAS}: {e}"))?;
-    Ok(files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?.join(&b'\n'))
+fn stage_copyright(tree: &Tree, package: &Package, stage: &Path) -> Result<(), String> {
+    let path = format!("usr/share/doc/{}/copyright", package.name);
+    write(&stage.join(&path), read(&tree.root.join(&path))?, 0o644)
 }
 
-/// Parses a line of ldd's output. The lines that name the programs are not indented.
-fn library_path(line: &str) -> Option<&str> {
-    line.strip_prefix('\t')?.split(' ').find(|word| word.starts_with('/'))
+fn concatenate(dir: &Path) -> Result<Vec<u8>, String> {
+    let names = BTreeSet::from_iter(list(dir)?);
+    Ok(names.iter().map(|name| read(&dir.join(name))).collect::<Result<Vec<_>, _>>()?.join(&b'\n'))
 }
 
-/// dpkg knows a file either below `/usr` or under its old path.
-fn package_of(path: &str) -> Result<String, String> {
-    let real = std::fs::canonicalize(path).map_err(|e| format!("{path}: {e}"))?.display().to_string();
-    let search = |path: &str| run_tool(Command::new("dpkg").args(["--search", path]));
-    let found = search(&real).or_else(|_| search(real.trim_start_matches("/usr")))?;
-    Ok(found.lines().next_back().unwrap_or_default().split(':').next().unwrap_or_default().into())
+/// Returns the paths of the loader and the libraries that a file names. Unlike ldd, readelf works for any architecture.
+fn shared_objects(contents: &Contents, file: &Path) -> Result<Vec<String>, String> {
+    let headers = run_tool(Command::new("readelf").args(["--segments", "--dynamic"]).arg(file).env("LC_ALL", "C"))?;
+    let path = |line: &str| {
+        let after = |label| line.split_once(label)?.1.strip_suffix(']');
+        let library = after("Shared library: [").map(|name| format!("/lib/{}/{name}", contents.arch.triplet()));
+        library.or(after("program interpreter: ").map(String::from))
+    };
+    Ok(headers.lines().filter_map(path).collect())
 }
 
 /// The same files give the same archive.
@@ -114,8 +158,7 @@ fn archive(dir: &Path, to: &Path) -> Result<(), String> {
 }
 
 fn digest(file: &Path) -> Result<String, String> {
-    let line = run_tool(Command::new("sha256sum").arg(file))?;
-    Ok(format!("sha256:{}", line.split(' ').next().unwrap_or_default()))
+    Ok(format!("sha256:{}", sha256(file)?))
 }
 
 fn media_type(kind: &str) -> String {

@@ -29,7 +29,7 @@ pub fn build(contents: &Contents, out: &Path) -> Result<PathBuf, String> {
         .replace("@LICENSE@", env!("CARGO_PKG_LICENSE"))
         .replace("@FILES@", &files);
     write(&top.join("pstorage.spec"), spec, 0o644)?;
-    let name = format!("pstorage-{VERSION}-1.{}.rpm", std::env::consts::ARCH);
+    let name = format!("pstorage-{VERSION}-1.{}.rpm", contents.arch.machine());
     let mut rpmbuild = Command::new("rpmbuild");
     for definition in [
         format!("_topdir {}", top.display()),
@@ -41,6 +41,7 @@ pub fn build(contents: &Contents, out: &Path) -> Result<PathBuf, String> {
     ] {
         rpmbuild.arg("--define").arg(definition);
     }
+    rpmbuild.arg("--target").arg(format!("{}-linux", contents.arch.machine()));
     run_tool(rpmbuild.args(["--quiet", "-bb"]).arg(top.join("pstorage.spec")))?;
     Ok(out.join(name))
 }

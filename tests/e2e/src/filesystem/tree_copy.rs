@@ -28,16 +28,21 @@ const SEGMENT: u64 = 32 << 20;
 /// Size of the journal, including its file header.
 const JOURNAL: u64 = (72 << 20) + (1 << 20);
 
-/// Runs the test and returns its result line.
+/// Runs the test and returns its result line. `--only` takes another tree to copy.
 pub fn run(a: &Arguments) -> Result<String> {
+    let tree = match a.only.as_slice() {
+        [] => TREE,
+        [tree] => tree,
+        _ => bail!("--only takes one directory"),
+    };
     let work_dir = WorkDir::create(a)?;
     let product = Product::install(work_dir.dir())?;
     let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
     let download = work_dir.dir().join("back");
-    let put = dev.run_ok(&["fs", "put", "-q", "-r", TREE, "/share"], COPY_TIMEOUT)?.elapsed;
+    let put = dev.run_ok(&["fs", "put", "-q", "-r", tree, "/share"], COPY_TIMEOUT)?.elapsed;
     let get = dev.run_ok(&["fs", "get", "-q", "-r", "/share", &download.to_string_lossy()], COPY_TIMEOUT)?.elapsed;
-    let one = compare(Path::new(TREE), &download)?;
+    let one = compare(Path::new(tree), &download)?;
     let (odd, odd_back) = (work_dir.dir().join("odd"), work_dir.dir().join("odd-back"));
     create_edge_case_tree(&odd)?;
     dev.run_ok(&["fs", "put", "-q", "-r", &odd.to_string_lossy(), "/odd"], COPY_TIMEOUT)?;

@@ -7,14 +7,22 @@ use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
+use testkit::product::Product;
+use testkit::work_dir::WorkDir;
 
 const MIB: u64 = 1 << 20;
 const SIZE_MIB: u64 = 33 << 10;
 const DEPTH: u64 = 16;
 
-/// Runs the test and returns its result line. It needs 34 GiB of disk space.
+/// Runs the test and returns its result line. It needs 34 GiB of disk space, unless `--size` is smaller.
 pub fn run(a: &Arguments) -> Result<String> {
-    super::run_parts(a, &[("fill", fill)])
+    a.validate_parts(&[])?;
+    let work_dir = WorkDir::create(a)?;
+    let mut cluster = ManualCluster::new(&work_dir.dir().join("fill"), Product::install(work_dir.dir())?.exe())?;
+    cluster.keep_files();
+    let result = fill(&mut cluster, a.size.unwrap_or(SIZE_MIB));
+    drop(cluster);
+    work_dir.finish(&[("fill", result)])
 }
 
 /// Returns the space that the store takes, in MiB.
@@ -23,18 +31,18 @@ fn used(cluster: &ManualCluster) -> Result<u64> {
     Ok(sizes.sum::<Result<u64>>()? / MIB)
 }
 
-fn fill(cluster: &mut ManualCluster) -> Result<String> {
+fn fill(cluster: &mut ManualCluster, size_mib: u64) -> Result<String> {
     cluster.add_mds(1, "-I --replicas 1:1")?;
     cluster.ok(&format!("make-cs -a {} -r cs1 --segment 8 --map-cache 8", cluster.address(1)))?;
     cluster.start("cs1")?;
     cluster.wait_healthy(1, 1)?;
     cluster.ok("set-config cs.trash.hours=0")?;
-    cluster.ok(&format!("volume create large --size {SIZE_MIB}M"))?;
+    cluster.ok(&format!("volume create large --size {size_mib}M"))?;
     cluster.start_gateway("gateway", "nbd --socket nbd.sock")?;
     let (mut client, mut data) = (NbdClient::connect(&cluster.path("nbd.sock"), "large")?, vec![1; MIB as usize]);
-    for n in 0..SIZE_MIB + DEPTH {
+    for n in 0..size_mib + DEPTH {
         let tag = if n < DEPTH { n as u16 } else { client.receive()?.0 };
-        if n < SIZE_MIB {
+        if n < size_mib {
             data[..8].copy_from_slice(&n.to_le_bytes());
             client.submit(tag, Request::Write { offset: n * MIB, data: &data, fua: false });
         }
@@ -45,7 +53,7 @@ fn fill(cluster: &mut ManualCluster) -> Result<String> {
     let started = Instant::now();
     cluster.start("cs1")?;
     let (restart, full) = (started.elapsed().as_secs_f64(), used(cluster)?);
-    for n in 0..SIZE_MIB {
+    for n in 0..size_mib {
         let read = client.run(Request::Read { offset: n * MIB, length: 4096 })?;
         ensure!(read[..8] == n.to_le_bytes() && read[8..] == data[8..4096], "MiB {n} has the wrong content");
     }

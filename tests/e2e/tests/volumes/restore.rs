@@ -324,11 +324,8 @@ fn no_volume_reads_what_it_did_not_hold() -> Result<()> {
     model::run(4, 1)
 }
 
-/// `PSTORAGE_SEEDS=FIRST..END` selects other seeds.
 #[test]
 #[ignore = "takes long; run by `cargo xtask soak restore-seeds`"]
 fn no_volume_reads_what_it_did_not_hold_with_many_seeds() -> Result<()> {
-    let seeds = std::env::var("PSTORAGE_SEEDS").unwrap_or_else(|_| "2..40".into());
-    let (first, end) = seeds.split_once("..").unwrap_or_default();
-    (first.parse()?..end.parse()?).try_for_each(|seed| model::run(seed, 3))
+    testkit::seeds::selected_or(2..40).try_for_each(|seed| model::run(seed, 3))
 }

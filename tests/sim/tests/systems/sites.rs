@@ -1,6 +1,9 @@
 //! Runs the seeds that lose sites, the witness and the link between the sites.
 #![cfg(feature = "cluster")]
 
+#[path = "../../../testkit/src/seeds.rs"]
+mod selected_seeds;
+
 use sim::cluster::scenarios::sites::seeds::run;
 use std::ops::Range;
 
@@ -28,6 +31,6 @@ fn many_seeds() {
             sim::scenario::print_traces();
             check(seed..seed + 1)
         }
-        Err(_) => check(12..300),
+        Err(_) => check(selected_seeds::selected_or(12..300)),
     }
 }

@@ -8,6 +8,8 @@ mod mock;
 #[allow(dead_code, reason = "other tests use the rest")]
 #[path = "../../../../../tests/testkit/src/prerequisite.rs"]
 mod prerequisite;
+#[path = "../../../../../tests/testkit/src/seeds.rs"]
+mod selected_seeds;
 
 mod damage;
 mod directories;

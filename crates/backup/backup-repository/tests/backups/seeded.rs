@@ -20,7 +20,7 @@ fn listed_backups_stay_restorable() {
 #[test]
 #[ignore = "soak test"]
 fn many_seeds() {
-    run_seeds(4..200);
+    run_seeds(crate::selected_seeds::selected_or(4..200));
 }
 
 /// Random kills rarely hit the last requests of pruning, so this test tries every request.

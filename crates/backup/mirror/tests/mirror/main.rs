@@ -3,5 +3,7 @@
 mod decisions;
 mod scenarios;
 mod seeded;
+#[path = "../../../../../tests/testkit/src/seeds.rs"]
+mod selected_seeds;
 mod site;
 mod world;

@@ -83,7 +83,7 @@ fn a_promoted_group_is_an_instant_of_its_source_and_no_write_is_discarded() {
 #[test]
 #[ignore = "takes minutes; run `cargo xtask soak mirror-seeds`"]
 fn many_more_seeds_pass() {
-    check(SEEDS..30_000);
+    check(crate::selected_seeds::selected_or(SEEDS..30_000));
 }
 
 #[test]

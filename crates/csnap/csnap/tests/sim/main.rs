@@ -8,6 +8,8 @@ mod relay;
 mod requirements;
 mod restore;
 mod seeds;
+#[path = "../../../../../tests/testkit/src/seeds.rs"]
+mod selected_seeds;
 mod space;
 mod world;
 

@@ -203,7 +203,7 @@ fn seeds_match_the_model() {
 #[test]
 #[ignore = "a soak test"]
 fn many_seeds_match_the_model() {
-    run_seeds(24..1024);
+    run_seeds(crate::selected_seeds::selected_or(24..1024));
 }
 
 #[test]

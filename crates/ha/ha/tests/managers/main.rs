@@ -5,6 +5,8 @@ mod format;
 mod notifications;
 mod policies;
 mod proofs;
+#[path = "../../../../../tests/testkit/src/seeds.rs"]
+mod selected_seeds;
 mod simulation;
 
 use ha::HaRules;
@@ -30,7 +32,7 @@ fn resources_run_once_and_end_up_as_configured() {
 #[test]
 #[ignore = "takes minutes"]
 fn a_thousand_seeds() {
-    run(0..1000);
+    run(selected_seeds::selected_or(0..1000));
 }
 
 #[test]

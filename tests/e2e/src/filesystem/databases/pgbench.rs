@@ -12,9 +12,8 @@ use testkit::arguments::Arguments;
 use testkit::dev_cluster::DevCluster;
 use testkit::product::Product;
 
-/// Duration in seconds of the run with kills, and of each comparison run.
+/// The default duration of the run with kills. Each comparison run takes a quarter of it.
 const SECONDS: u64 = 120;
-const COMPARISON_SECONDS: u64 = 30;
 /// The pgbench scale factor. One unit is 100,000 accounts.
 const SCALE: &str = "10";
 const CLIENTS: &str = "8";
@@ -24,7 +23,9 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(300);
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs this part and returns its result line.
-pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
+pub fn run(dir: &Path, product: &Product, a: &Arguments) -> Result<String> {
+    let seconds = a.seconds.unwrap_or(SECONDS);
+    let comparison_seconds = seconds.div_ceil(4);
     let mount_point = dir.join("mount");
     std::fs::create_dir(&mount_point)?;
     let mut dev = DevCluster::new(product, &dir.join("dev"), "flush").mounted_on(&mount_point);
@@ -32,8 +33,8 @@ pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
     let mut server = start_initialized(&mount_point.join("postgres"), &dir.join("server"))?;
 
     let mut deaths = Vec::new();
-    let load = Load::spawn(&server, SECONDS)?;
-    for (at, victim) in [(SECONDS / 3, "cs2".to_owned()), (SECONDS * 2 / 3, String::new())] {
+    let load = Load::spawn(&server, seconds)?;
+    for (at, victim) in [(seconds / 3, "cs2".to_owned()), (seconds * 2 / 3, String::new())] {
         load.sleep_until(at);
         let name = if victim.is_empty() { format!("mds{}", dev.leader()?) } else { victim };
         dev.kill9(&name)?;
@@ -41,10 +42,10 @@ pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
     }
     let killed = load.finish()?;
     dev.wait_healthy(HEALTHY_TIMEOUT)?;
-    let baseline = Load::spawn(&server, COMPARISON_SECONDS)?.finish()?;
+    let baseline = Load::spawn(&server, comparison_seconds)?.finish()?;
     server.stop()?;
     server.start(&["wal_sync_method=open_datasync"])?;
-    let open = Load::spawn(&server, COMPARISON_SECONDS)?.finish()?;
+    let open = Load::spawn(&server, comparison_seconds)?.finish()?;
     server.amcheck()?;
     server.stop()?;
     server.verify_checksums()?;
@@ -57,12 +58,12 @@ pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
     dev.stop()?;
 
     let mut local = start_initialized(&dir.join("local"), &dir.join("local-server"))?;
-    let local_disk = Load::spawn(&local, COMPARISON_SECONDS)?.finish()?;
+    let local_disk = Load::spawn(&local, comparison_seconds)?.finish()?;
     local.stop()?;
     let waits: Vec<String> =
         deaths.iter().map(|(name, at)| format!("{} ms after killing {name}", killed.longest_after(*at))).collect();
     Ok(format!(
-        "pgbench: {SECONDS} s, {CLIENTS} clients, scale {SCALE}, no errors: {:.0} tps, longest transaction \
+        "pgbench: {seconds} s, {CLIENTS} clients, scale {SCALE}, no errors: {:.0} tps, longest transaction \
          {} ms ({}, {} ms otherwise); without kills {}; open_datasync {}; local disk {}",
         killed.tps,
         killed.longest(),

@@ -256,11 +256,8 @@ fn snapshots_stay_as_they_were_taken() -> Result<()> {
     run(0, 6)
 }
 
-/// `PSTORAGE_SEEDS=FIRST..END` selects other seeds.
 #[test]
 #[ignore = "takes long; run by `cargo xtask soak directory-snapshots`"]
 fn snapshots_stay_as_they_were_taken_with_many_seeds() -> Result<()> {
-    let seeds = std::env::var("PSTORAGE_SEEDS").unwrap_or_else(|_| "1..13".into());
-    let (first, end) = seeds.split_once("..").unwrap_or_default();
-    (first.parse()?..end.parse()?).try_for_each(|seed| run(seed, 12))
+    testkit::seeds::selected_or(1..13).try_for_each(|seed| run(seed, 12))
 }

@@ -1,0 +1,177 @@
+//! The list of soak tests. `cargo xtask release-check` runs their short forms in this order.
+
+use super::definition::{Program, Soak, TestTarget, Tools};
+
+const fn sim(name: &'static str, args: &'static str) -> Soak {
+    Soak::new(name, Program::Binary("sim"), args)
+}
+
+/// The first word of `args` is the subcommand.
+const fn e2e(name: &'static str, args: &'static str) -> Soak {
+    Soak::new(name, Program::Binary("e2e"), args)
+}
+
+const fn ignored(name: &'static str, package: &'static str, test: &'static str, filter: &'static str) -> Soak {
+    Soak::new(name, Program::Ignored(TestTarget { package, name: Some(test) }), filter)
+}
+
+const fn optimised(name: &'static str, package: &'static str, test: &'static str, filter: &'static str) -> Soak {
+    Soak::new(name, Program::Optimised(TestTarget { package, name: Some(test) }), filter)
+}
+
+const fn library(package: &'static str) -> TestTarget {
+    TestTarget { package, name: None }
+}
+
+pub const SOAKS: &[Soak] = &[
+    // Upgrades and releases.
+    e2e("upgrade", "upgrade"),
+    e2e("snapshot-upgrade", "snapshot-upgrade"),
+    e2e("debian-package", "debian-package"),
+    e2e("release-files", "release-files"),
+    e2e("installed-cluster", "installed-cluster").short("installed-cluster --only namespaces"),
+    e2e("first-year", "first-year").short("first-year --only upgrade,dead-host"),
+    e2e("everything", "everything").short("everything --seconds 120 --only kill-process,power-cut,corrupt,blackout"),
+    // Faults.
+    e2e("bit-rot", "bit-rot").short("bit-rot --size 64"),
+    e2e("client-partition", "client-partition"),
+    e2e("disk-full", "disk-full --size 3072").short("disk-full"),
+    e2e("failing-disk", "failing-disk").short("failing-disk --size 64 --rounds 1"),
+    e2e("host-loss", "host-loss").short("host-loss --size 64"),
+    e2e("linearizability", "linearizability").short("linearizability --seconds 45"),
+    e2e("network-paths", "network-paths"),
+    e2e("power-loss", "power-loss --rounds 30").short("power-loss --rounds 1"),
+    e2e("power-loss-writeback", "power-loss --only mount --rounds 10 --options metadata=writeback")
+        .short("power-loss --only mount --rounds 1 --options metadata=writeback"),
+    e2e("rebuild", "rebuild").short("rebuild --size 512"),
+    e2e("restart-storm", "restart-storm --rounds 50").short("restart-storm --rounds 2"),
+    e2e("server-kill", "server-kill").short("server-kill --rounds 3 --size 256"),
+    e2e("server-rejoin", "server-rejoin").short("server-rejoin --size 256"),
+    // Nodes and services.
+    e2e("node-failures", "node-failures"),
+    e2e("node-fencing", "node-fencing").short("node-fencing --rounds 2"),
+    e2e("node-outages", "node-outages").short("node-outages --rounds 1"),
+    e2e("node-witness", "node-witness"),
+    e2e("ha-failover", "ha-failover --rounds 24").short("ha-failover"),
+    e2e("ha-pvfs2", "ha-pvfs2 --rounds 20").short("ha-pvfs2 --rounds 1"),
+    e2e("ha-vm", "ha-vm"),
+    e2e("ha-comparison", "ha-comparison").short("ha-comparison --rounds 1"),
+    e2e("ha-databases", "ha-databases"),
+    e2e("ha-disturbances", "ha-disturbances").short("ha-disturbances --rounds 2"),
+    e2e("ha-load", "ha-load").short("ha-load --seconds 20"),
+    e2e("ha-watchdog", "ha-watchdog"),
+    ignored("ha-stop", "e2e", "nodes", "stops_at_once"),
+    ignored("two-sites", "e2e", "servers", "sites::database"),
+    // The file system.
+    e2e("databases", "databases").short("databases --rounds 2 --seconds 24"),
+    ignored("directory-snapshots", "e2e", "mounts", "directory_snapshots::")
+        .short("PSTORAGE_SEEDS=1..2 directory_snapshots::model"),
+    ignored("killed-mount", "e2e", "mounts", "killed_mount::"),
+    e2e("memory-limits", "memory-limits").short("memory-limits --rounds 1"),
+    e2e("mount-workloads", "mount-workloads").short("mount-workloads --only /usr/share/man"),
+    e2e("nfs-export", "nfs-export").short("nfs-export --size 200"),
+    // A mount silently falls back to the classic FUSE queue if the kernel lacks io_uring support.
+    e2e("posix", "posix").short("posix --rounds 5").prints("by io_uring"),
+    e2e("posix-classic-queue", "posix --only pjdfstest,fsx,fio --options queue=device")
+        .short("posix --only fsx --rounds 5 --options queue=device")
+        .prints("by the classic queue"),
+    e2e("posix-writeback", "posix --options metadata=writeback")
+        .short("posix --only pjdfstest,fsx --rounds 5 --options metadata=writeback"),
+    e2e("share-failover", "share-failover").short("share-failover --rounds 1"),
+    e2e("shared-access", "shared-access").short("shared-access --rounds 50"),
+    e2e("shared-access-writeback", "shared-access --options metadata=writeback")
+        .short("shared-access --rounds 50 --options metadata=writeback"),
+    e2e("shared-access-uncached", "shared-access --options cache=none --only cells,records")
+        .short("shared-access --rounds 50 --options cache=none --only cells,records"),
+    e2e("transfer-resume", "transfer-resume").short("transfer-resume --size 128 --rounds 3"),
+    e2e("tree-copy", "tree-copy").short("tree-copy --only /usr/share/man"),
+    e2e("virtualization", "virtualization"),
+    // Volumes.
+    e2e("erasure-coding", "erasure-coding"),
+    ignored("guest", "guest", "guest", ""),
+    ignored("iscsi-files", "iscsi", "iscsi", "").installs(Tools::EndToEnd),
+    e2e("large-disk", "large-disk").short("large-disk --size 2048"),
+    e2e("multipath", "multipath").short("multipath --rounds 2 --seconds 1"),
+    e2e("native-snapshots", "native-snapshots --seconds 600").short("native-snapshots --seconds 20"),
+    ignored("restore-seeds", "e2e", "volumes", "restore::").short("PSTORAGE_SEEDS=2..4 restore::"),
+    e2e("snapshot-hosts", "snapshot-hosts").short("snapshot-hosts --seconds 30"),
+    e2e("volume-examples", "volume-examples"),
+    e2e("volume-exclusive", "volume-exclusive"),
+    e2e("volume-faults", "volume-faults --seconds 600").short("volume-faults --seconds 20"),
+    e2e("volume-guest", "volume-guest"),
+    e2e("volume-power-loss", "volume-power-loss --rounds 3").short("volume-power-loss --rounds 1"),
+    e2e("volume-snapshots", "volume-snapshots").short("volume-snapshots --seconds 10 --size 128 --rounds 5"),
+    e2e("volume-stress", "volume-stress --seconds 1200").short("volume-stress --seconds 45"),
+    // Backups and mirrors.
+    ignored("backup-restore", "e2e", "volumes", "backup_servers::").installs(Tools::S3Servers),
+    optimised("backup-scale", "backup-repository", "backups", "--ignored scale::").installs(Tools::EndToEnd),
+    ignored("backup-servers", "backup-repository", "backups", "servers::").installs(Tools::S3Servers),
+    ignored("directory-backups", "e2e", "volumes", "directory_backups::"),
+    ignored("mirror-link", "e2e", "volumes", "mirror_link::"),
+    // Platforms.
+    ignored("csi", "e2e", "volumes", "--skip iscsi csi::").installs(Tools::Kubernetes),
+    Soak::new("kubernetes", Program::Script("tests/kubernetes/soak.sh"), "")
+        .installs(Tools::KubernetesNodes)
+        .requires("PSTORAGE_SIDECAR_IMAGES"),
+    ignored("proxmox", "e2e", "volumes", "proxmox::"),
+    // Operations.
+    e2e("admin-commands", "admin-commands"),
+    e2e("alerts", "alerts"),
+    ignored("dashboard", "e2e", "dashboard", "").installs(Tools::Dashboard),
+    e2e("discovery", "discovery"),
+    e2e("drain", "drain").short("drain --size 128"),
+    e2e("encrypted-disks", "encrypted-disks").short("encrypted-disks --only init"),
+    e2e("event-durability", "event-durability"),
+    e2e("event-log", "event-log"),
+    e2e("first-use", "first-use"),
+    ignored("guides", "e2e", "servers", "manual::"),
+    ignored("hanging-disk", "e2e", "servers", "a_hanging_disk"),
+    e2e("host-changes", "host-changes"),
+    e2e("hwflush-check", "hwflush-check").short("hwflush-check --rounds 2"),
+    e2e("manual-examples", "manual-examples"),
+    e2e("mds-membership", "mds-membership --rounds 10").short("mds-membership --rounds 1"),
+    e2e("rest-api", "rest-api"),
+    e2e("security", "security").short("security --rounds 1 --seconds 2"),
+    e2e("small-hosts", "small-hosts").short("small-hosts --seconds 30"),
+    e2e("ssd", "ssd").short("ssd --seconds 5 --size 256"),
+    ignored("warnings", "e2e", "servers", "warnings::"),
+    // Scale.
+    optimised("large-cluster", "meta", "large_cluster", "--ignored"),
+    optimised("large-store", "chunk-store", "paged", "--ignored"),
+    e2e("metadata-scale", "metadata-scale").short("metadata-scale --size 500"),
+    // A release build checks 1,500 random topologies instead of 60.
+    Soak::new("placement", Program::Optimised(library("placement")), ""),
+    // The simulator. Its short forms continue after the seeds that CI runs.
+    sim("seeds", "seeds --count 2000").short("seeds --first 61 --count 100"),
+    sim("large-seeds", "seeds --large --count 2000").short("seeds --large --first 7 --count 10"),
+    sim("damage", "seeds --damage --count 1000").short("seeds --damage --first 13 --count 30"),
+    sim("clocks", "seeds --clocks 10 --count 1000").short("seeds --clocks 10 --count 30"),
+    sim("mixed-seeds", "seeds --system mixed --count 2000").short("seeds --system mixed --first 69 --count 100"),
+    sim("writeback-seeds", "seeds --system writeback --count 2000")
+        .short("seeds --system writeback --first 41 --count 100"),
+    sim("quorum", "seeds --system quorum --count 2000").short("seeds --system quorum --count 200"),
+    sim("images", "images --count 50000").short("images --count 6000"),
+    sim("mutants", "mutants --limit 2000 --images 50000"),
+    sim("mixed-mutants", "mutants --system mixed --limit 2000"),
+    sim("writeback-mutants", "mutants --system writeback --limit 2000"),
+    // Other models.
+    ignored("backup-seeds", "backup-repository", "backups", "seeded::").short("PSTORAGE_SEEDS=4..14 seeded::"),
+    ignored("csnap-seeds", "csnap", "sim", "").short("PSTORAGE_SEEDS=24..100"),
+    ignored("ha-seeds", "ha", "managers", "").short("PSTORAGE_SEEDS=100..200"),
+    ignored("mirror-seeds", "mirror", "mirror", "").short("PSTORAGE_SEEDS=600..2000"),
+    ignored("site-seeds", "sim", "systems", "sites::").short("PSTORAGE_SEEDS=12..24 sites::"),
+    Soak::new("snapshot-images", Program::Ignored(library("csnap-store")), ""),
+    Soak::new("ha-differential", Program::Binary("ha-check"), "differential")
+        .short("differential --seeds 200")
+        .installs(Tools::HaCheck),
+    Soak::new("ha-bench", Program::Binary("ha-check"), "bench").installs(Tools::HaCheck),
+    // The code.
+    Soak::new("api-docs", Program::ApiDocs, ""),
+    Soak::new("advisories", Program::Cargo, "deny check advisories").installs(Tools::Advisories),
+    Soak::new("counts", Program::Cargo, "xtask counts"),
+    Soak::new("fuzz", Program::Cargo, "xtask fuzz --minutes 10 --jobs 2")
+        .short("xtask fuzz --minutes 0.05 --jobs 2 --dev"),
+];
+
+/// Tests that are `#[ignore]`d because another test starts them, or because they write golden files.
+pub const NOT_SOAKS: [&str; 4] = ["mount_and_wait", "prints_how", "regenerate", "writes_and_dies"];

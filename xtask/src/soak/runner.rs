@@ -1,0 +1,98 @@
+//! Installs and builds what soak tests need, and turns each test into a step.
+
+use super::definition::{Form, Program, Soak, TestTarget};
+use crate::dev_build::{DevBuild, Lints, TestProgram, built_binary};
+use crate::step::{Isolation, Report, Step};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// These guard against hangs. A test may first have to build earlier releases.
+const LONG_TIMEOUT: Duration = Duration::from_secs(8 * 3600);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The product is built by itself, so that no feature of a test's dependency reaches it.
+const BUILD_PRODUCT: &str = "build --release --package pstorage";
+const BUILD_DRIVERS: &str =
+    "build --release --all-features --bins --examples --package e2e --package sim --package ha-check --package fuse";
+/// Private items are documented too, so that links to them resolve.
+const API_DOCS: &str = "doc --workspace --all-features --no-deps --document-private-items";
+/// These change how the product behaves or which tests run, and may be left over from other work.
+const CLEARED_VARIABLES: [&str; 4] =
+    ["GLIBC_TUNABLES", "MALLOC_TRIM_THRESHOLD_", "PSTORAGE_SEEDS", "PSTORAGE_WARNINGS"];
+
+/// The build of the product, the simulator and the end-to-end tests.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Profile {
+    Release,
+    Dev,
+}
+
+pub struct Runner {
+    form: Form,
+    /// The directory of the binaries.
+    binaries: PathBuf,
+    /// `None` if no selected test needs it.
+    dev_build: Option<DevBuild>,
+    isolation: Isolation,
+}
+
+impl Runner {
+    /// Installs and builds what these tests need, as steps of `report`. Returns `None` if a build fails.
+    pub fn prepare(root: &Path, report: &mut Report, soaks: &[Soak], form: Form, profile: Profile) -> Option<Runner> {
+        let tools = BTreeSet::from_iter(soaks.iter().flat_map(Soak::tools));
+        report.check("setup", || tools.into_iter().flat_map(|tools| tools.install()).collect());
+
+        let needs_drivers = soaks.iter().any(|soak| matches!(soak.program, Program::Binary(_)));
+        let needs_tests = soaks.iter().any(|soak| matches!(soak.program, Program::Ignored(_)));
+        let (mut builds, mut binaries) = (Report::default(), PathBuf::from(built_binary("")));
+        let needs_dev_build = needs_tests || (needs_drivers && profile == Profile::Dev);
+        let dev_build = needs_dev_build.then(|| DevBuild::run(root, &mut builds, Lints::Ignored)).flatten();
+        if profile == Profile::Release {
+            binaries.set_file_name("release");
+            if soaks.iter().any(Soak::runs_product) {
+                builds.run(root, &Step::cargo("build-product", BUILD_PRODUCT));
+            }
+            if needs_drivers {
+                builds.run(root, &Step::cargo("build-drivers", BUILD_DRIVERS));
+            }
+        }
+        let is_built = !builds.has_failed();
+        report.extend(builds);
+        is_built.then(|| Runner { form, binaries, dev_build, isolation: Isolation::Processes.if_permitted() })
+    }
+
+    pub fn step(&self, soak: &Soak) -> Result<Step, String> {
+        let (name, binary) = (soak.name, |name| self.binaries.join(name).display().to_string());
+        let mut step = match soak.program {
+            // Without `CARGO`, a test uses the binaries beside it, and does not build them again.
+            Program::Binary(program) => Step::new(name, &binary(program), "").without_env("CARGO"),
+            Program::Ignored(target) => {
+                let test = self.dev_build.iter().find_map(|build| find_test(build, target));
+                let step = test.ok_or(format!("the test program of `{name}` does not exist"))?.step(name);
+                step.args(["--ignored"]).env("PSTORAGE_BIN", &binary("pstorage")).without_env("CARGO")
+            }
+            Program::Optimised(TestTarget { package, name: test }) => {
+                let target = test.map_or("--lib".into(), |test| format!("--test {test}"));
+                Step::cargo(name, &format!("test --release --package {package} {target} --"))
+            }
+            Program::Cargo => Step::cargo(name, ""),
+            Program::ApiDocs => {
+                Step::cargo(name, API_DOCS).env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links")
+            }
+            Program::Script(path) => Step::new(name, "bash", path),
+        };
+        if matches!(soak.program, Program::Ignored(_) | Program::Optimised(_)) {
+            step = step.args(["--nocapture", "--test-threads", "1"]);
+        }
+        // With `CI`, a test fails instead of skipping itself.
+        step = CLEARED_VARIABLES.into_iter().fold(step, Step::without_env).env("CI", "true");
+        let (variables, args) = soak.invocation(self.form);
+        step = variables.into_iter().fold(step, |step, (name, value)| step.env(name, value)).args(args);
+        let timeout = if self.form == Form::Long { LONG_TIMEOUT } else { SHORT_TIMEOUT };
+        Ok(Step { timeout, required_output: soak.required_output, isolation: self.isolation, ..step })
+    }
+}
+
+pub fn find_test(build: &DevBuild, target: TestTarget) -> Option<&TestProgram> {
+    build.tests.iter().find(|test| test.dir.ends_with(target.package) && test.name.as_deref() == target.name)
+}
