@@ -30,6 +30,7 @@ storage:
   tolerations: []
   podAnnotations: {}
   podLabels: {}
+  # The servers size their caches to fit a memory limit. Allow at least 768Mi for one disk, and 300Mi for each further one.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   # Further volumes for the storage pods and the dashboard, such as a backup target's directory.

@@ -3,6 +3,7 @@
 use crate::file_limit::FileLimit;
 use crate::file_watch::FileWatch;
 use crate::ledger_file::LedgerFile;
+use crate::memory::{self, Limits};
 use crate::metrics::ChunkServerRole;
 use crate::options::HostOptions;
 use crate::paths::{self, StoredPaths};
@@ -16,7 +17,6 @@ use crate::write_proxy::{ProxyUpdate, start_write_proxy};
 use crate::{hardware, ports};
 use anyhow::{Context, Result, anyhow, bail};
 use chunk::{ChunkConfig, ChunkServer, Pace};
-use chunk_store::MAP_CACHE_BYTES;
 use host::boot::BootId;
 use host::disk::Ring;
 use host::node::Effects;
@@ -117,14 +117,16 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
     update_proxy(ProxyUpdate::Addresses(address_book.clone()));
     let mut own_pace = configured_scrub_pace(&path, desc.scrub_days)?;
     let mut file_limit = FileLimit::of_process();
+    let (memory_watch, limits) = memory::Watch::start(!a.exit_with_parent)?;
+    let caches = |limits: Limits| limits.caches_of_server(desc.cache_bytes, desc.map_cache_bytes);
     let cfg = ChunkConfig {
         addr: listen.to_string(),
         host,
         site,
         wall_base: link::wall_base(),
         mds: mds.iter().map(|m| m.0).collect(),
-        cache_bytes: desc.cache_bytes as usize,
-        map_cache_bytes: desc.map_cache_bytes.map_or(MAP_CACHE_BYTES, |bytes| bytes.clamp(1 << 20, 1 << 40) as usize),
+        caches: caches(limits),
+        bounds: limits.bounds,
         pace: own_pace,
         disk_free: space.free(),
         disk_queue_depth: hardware::queue_depth(&repo::store_dir(dir)),
@@ -132,7 +134,7 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
         write_proxy: proxy,
         ..ChunkConfig::new(cs, cluster, incarnation_id, boot_verifier(&boot), host::clock::now())
     };
-    let read_map_bytes = cfg.map_cache_bytes / 4;
+    let read_map_bytes = Limits::read_map_bytes(&cfg.caches);
     let mut node = ChunkServer::open(&mut disk.directory(), Some(ring), cfg)
         .map_err(|e| crate::journal::explain(dir, &desc, &e))?;
     let mut ledger_file = LedgerFile::open(dir, &mut node);
@@ -190,6 +192,9 @@ pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
             }
             if stored_paths.update(event_loop) {
                 update_proxy(ProxyUpdate::Addresses(event_loop.address_book().clone()));
+            }
+            if let Some(limits) = memory_watch.take_change() {
+                event_loop.node_mut().set_memory_limits(caches(limits), limits.bounds);
             }
             let load = event_loop.disk_load();
             event_loop.node_mut().set_load(load);

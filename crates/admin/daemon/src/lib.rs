@@ -19,6 +19,7 @@ mod hardware;
 pub mod journal;
 mod ledger_file;
 mod mds;
+pub mod memory;
 mod metrics;
 mod options;
 mod paths;

@@ -3,6 +3,7 @@
 use crate::file_limit::FileLimit;
 use crate::file_watch::FileWatch;
 use crate::former_members::FormerMembers;
+use crate::memory;
 use crate::metrics::MetaServerRole;
 use crate::options::HostOptions;
 use crate::paths::{self, StoredPaths};
@@ -27,20 +28,15 @@ use replica::rules::Rules;
 use session::cluster::client_address;
 use session::link;
 use std::net::SocketAddr;
-use std::path::Path;
 use types::{MdsId, NodeId};
 use wire::hello::Hello;
 use wire::risks::Hardware;
 
-/// Returns the memory that this process may use, in bytes: that of the host, or its control group's limit.
-fn available_memory() -> u64 {
-    let host = rustix::system::sysinfo();
-    let group = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let group = Path::new(group.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default());
-    let limit = |dir: &Path| {
-        std::fs::read_to_string(Path::new("/sys/fs/cgroup").join(dir).join("memory.max")).ok()?.trim().parse().ok()
-    };
-    group.ancestors().filter_map(limit).fold(host.totalram.saturating_mul(host.mem_unit.into()), u64::min)
+/// Returns the memory of which the metadata may use half by default.
+fn host_memory(a: &Daemon) -> u64 {
+    // Servers started by `dev` are not host services.
+    let limit = if a.exit_with_parent { None } else { memory::limits().metadata };
+    memory::available_to_metadata_server().min(limit.map_or(u64::MAX, |bytes| 2 * bytes))
 }
 
 pub fn mdsd(a: &Daemon) -> Result<()> {
@@ -95,7 +91,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     };
     let host_options = meta::HostOptions {
         addresses: peers.iter().map(|(m, a)| (*m, a.to_string())).collect(),
-        host_memory: available_memory(),
+        host_memory: host_memory(a),
         directory: std::path::absolute(dir)?.display().to_string(),
         backup_token: if secured { None } else { backups::token(dir) },
         hardware: Some(Hardware {

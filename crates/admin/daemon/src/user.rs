@@ -24,8 +24,8 @@ use std::process::Command;
 const SWITCHED_ENV: &str = "PSTORAGE_SERVER_USER";
 const CONFIG_DIR: &str = "/etc/pstorage";
 /// The files in [`CONFIG_DIR`] that servers read.
-const HOST_FILES: [&str; 7] =
-    ["pstorage.conf", "mds.config", "cs.config", "location", "host_id", "services.json", "transfer.key"];
+const HOST_FILES: [&str; 8] =
+    ["pstorage.conf", "mds.config", "cs.config", "location", "host_id", "memory", "services.json", "transfer.key"];
 /// The files in a cluster's directory that servers rewrite.
 const CLUSTER_FILES: [&str; 3] = [session::keys::FILE, session::known::FILE, session::known_paths::FILE];
 /// Holds the state directories of the dashboards that run as services.

@@ -3,6 +3,7 @@
 use crate::{Context, show_progress};
 use anyhow::Result;
 use host_setup::disk::{self, AddOptions, Added, Replacement};
+use host_setup::memory;
 use manage::volumes::KeyName;
 use overview::changes::{describe_added, describe_disk_removed};
 use overview::disks;
@@ -89,7 +90,8 @@ A device is usable if it is empty, has at least 1 GiB and is not in use. Partiti
   pstorage disk add --tier 1 /srv/ssd/pstorage
 
 A directory must be empty or new. A device is formatted with ext4, and mounted by its UUID below /var/lib/pstorage/disks through
-/etc/fstab. A disk that has been added already is only mounted and started.")]
+/etc/fstab. A disk that has been added already is only mounted and started. On a host with little memory, the
+other chunk servers reduce their caches; see `pstorage host memory --help`.")]
     Add {
         #[arg(value_name = "PATH", required = true)]
         paths: Vec<PathBuf>,
@@ -202,11 +204,16 @@ impl Disk {
                 let mut disks = disk::check(name, paths, formatting.wipe)?;
                 formatting.encryption.key().map(|key| disk::encrypt(&mut disks, key)).transpose()?;
                 disk::warn_of_plain_disks(name, &disks, &*observer);
+                memory::confirm_disks(&disks, formatting.yes, &*observer)?;
                 disk::confirm(&disks, formatting.yes, &*observer)?;
                 let options = AddOptions { address: *address, tier: *tier, no_password: *no_password };
                 let add =
                     |disk| Ok(self.report_added(disk, disk::add(at, disk, &options, &context.program()?, &*observer)?));
-                json!({ "added": disks.iter().map(add).collect::<Result<Value>>()? })
+                let added = disks.iter().map(add).collect::<Result<Value>>()?;
+                // An invalid budget has been reported above.
+                let plan = memory::plan().ok();
+                plan.iter().filter(|_| !self.json).for_each(crate::memory::print_after_new_disks);
+                json!({ "added": added, "memory": plan.as_ref().map(crate::memory::to_json) })
             }
             Command::Replace { old, new, formatting } => {
                 let old = resolve(name, old)?;

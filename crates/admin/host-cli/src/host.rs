@@ -3,6 +3,7 @@
 use crate::{Context, show_progress};
 use anyhow::{Context as _, Result, ensure};
 use host_setup::host_config::HostConfig;
+use host_setup::memory::Budget;
 use manage::servers::{Obstacle, STOP_REMEDY};
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -14,6 +15,7 @@ use terminal::exit::UNHEALTHY;
   pstorage host list
   pstorage host ok-to-stop host2
   pstorage host remove host3
+  pstorage host memory
 
 `pstorage join` adds a host.")]
 pub struct Host {
@@ -49,6 +51,21 @@ Exit codes: 0 they may stop; 3 they may not; 1 the check has failed.")]
         #[arg(value_name = "HOST|ID", required = true)]
         which: Vec<String>,
     },
+    /// Show or set the memory that pstorage may use on this host.
+    #[command(after_help = "Examples:
+  pstorage host memory
+  pstorage host memory 3G
+  pstorage host memory auto
+
+If the default caches and queues do not fit into the budget, they are reduced. They never exceed their defaults. With `auto`, the
+budget is the host's memory, or the limit of its control group, less a quarter and at least 512 MiB for everything else. It follows
+when memory is added. Give a size if guests or other programs need more than that quarter. With `off`, the defaults always apply.
+
+`init` and `join` set `auto` on a new host. The budget is stored in /etc/pstorage/memory.")]
+    Memory {
+        /// A size, `auto` or `off`.
+        budget: Option<Budget>,
+    },
     /// Remove a host, running or dead, with its servers, its node and its key.
     #[command(
         visible_alias = "rm",
@@ -78,6 +95,7 @@ impl Host {
     pub fn run(&self, context: &Context<'_>) -> Result<ExitCode> {
         match &self.command {
             Command::OkToStop { which } => return self.ok_to_stop(context, which),
+            Command::Memory { budget } => crate::memory::run(context, *budget, self.json)?,
             Command::List => {
                 let hosts = context.cluster().hosts().list()?;
                 match self.json {

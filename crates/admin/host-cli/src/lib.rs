@@ -11,6 +11,7 @@ mod disk;
 mod dissolve;
 mod host;
 mod key;
+mod memory;
 mod progress;
 mod setup;
 mod site;

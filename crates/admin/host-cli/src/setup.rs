@@ -4,6 +4,7 @@ use crate::Context;
 use anyhow::{Result, anyhow, ensure};
 use host_setup::bootstrap::{self, HostOptions, Password, Ready};
 use host_setup::host_config::DASHBOARD_ADDRESS;
+use host_setup::memory::Budget;
 use host_setup::site::{self, Location};
 use manage::access::{Token, TokenOptions};
 use manage::{Cluster, ClusterSpec};
@@ -22,6 +23,9 @@ struct HostArgs {
     /// The site or server room that this host is in. Data is then kept in two or more sites.
     #[arg(long, value_name = "NAME", value_parser = site::parse)]
     site: Option<Location>,
+    /// The memory that pstorage may use here: a size, `auto` or `off`. A new host gets `auto`. See `host memory --help`.
+    #[arg(long, value_name = "BUDGET")]
+    memory: Option<Budget>,
     /// Format a device although it has a file system, partitions or another signature.
     #[arg(long)]
     wipe: bool,
@@ -45,6 +49,7 @@ impl HostArgs {
             encryption_key: self.encryption.key(),
             container: None,
             location: self.site.clone(),
+            memory: self.memory,
         }
     }
 }
@@ -191,7 +196,7 @@ fn to_json(ready: &Ready) -> Value {
         "site": location.as_ref().and_then(Location::site), "witness": location == Some(Location::Witness),
         "metadata_servers": metadata_servers(ready), "chunk_servers": disks.collect::<Value>(),
         "nbd_socket": config.nbd_socket(), "starts_at_boot": ready.starts_at_boot,
-        "replicas": format!("{}:{}", report.norm, report.min),
+        "replicas": format!("{}:{}", report.norm, report.min), "memory": crate::memory::to_json(&ready.memory),
     })
 }
 
@@ -215,6 +220,7 @@ fn print_services(ready: &Ready) {
     if config.is_storage_host() && !is_witness {
         println!("  dashboard:   http://{DASHBOARD_ADDRESS}");
     }
+    crate::memory::print(&ready.memory);
     println!(
         "  at boot:     {}",
         if ready.starts_at_boot { "all of this starts" } else { "run `pstorage service host start`" }

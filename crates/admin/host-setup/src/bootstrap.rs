@@ -12,6 +12,7 @@ pub(crate) use renumber::renumber;
 use crate::disk::{self, AddOptions, Added};
 use crate::host_config::{Container, DASHBOARD_ADDRESS, HostConfig};
 use crate::manager::{self, MetadataKeeper};
+use crate::memory::{self, Budget, Plan};
 use crate::service::host::{self, HostService};
 use crate::site::{self, Location};
 use anyhow::{Result, bail};
@@ -46,6 +47,8 @@ pub struct HostOptions {
     pub container: Option<Container>,
     /// `None` keeps the location in the host's configuration.
     pub location: Option<Location>,
+    /// `None` gives a new host [`Budget::Auto`], and keeps the budget of any other.
+    pub memory: Option<Budget>,
 }
 
 /// A host that is set up and running.
@@ -53,6 +56,7 @@ pub struct Ready {
     pub config: HostConfig,
     pub disks: Vec<Added>,
     pub starts_at_boot: bool,
+    pub memory: Plan,
     /// The cluster as it was at the end.
     pub topology: Topology,
 }
@@ -106,7 +110,9 @@ fn finish(
     } else if setup.config.is_storage_host() {
         observer.note("`init` has not created this cluster, so its metadata servers and replicas stay as they are");
     }
-    Ok(Ready { config: setup.config, disks, starts_at_boot, topology })
+    let memory = memory::plan()?;
+    memory::warn_of_metadata(at, &memory, observer);
+    Ok(Ready { config: setup.config, disks, starts_at_boot, memory, topology })
 }
 
 impl Setup<'_> {

@@ -67,6 +67,7 @@ impl HostConfig {
     }
 
     pub(crate) fn delete() -> Result<()> {
+        remove_file(&config_dir().join(daemon::memory::Budget::FILE))?;
         remove_file(&config_dir().join(FILE))
     }
 

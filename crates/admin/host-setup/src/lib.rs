@@ -30,6 +30,7 @@ pub mod dissolve;
 pub mod host_config;
 pub mod manager;
 pub mod mds;
+pub mod memory;
 mod reachability;
 pub mod service;
 pub mod site;

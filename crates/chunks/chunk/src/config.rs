@@ -1,7 +1,9 @@
 //! The startup configuration of a chunk server.
 
 use crate::bounds::Bounds;
+use crate::caches::Caches;
 use crate::pace::Pace;
+use chunk_store::OpenOptions;
 use replica::rules::Rules;
 use types::{BootVerifier, ClusterId, CsId, Incarnation, MdsId, Nanos};
 use wire::server::Site;
@@ -31,12 +33,7 @@ pub struct ChunkConfig {
     pub now: Nanos,
     /// The enabled protocol rules. Always [`Rules::ALL`] except in tests of the rules themselves.
     pub rules: Rules,
-    /// Bytes of journal-resident blocks to hold in memory.
-    pub overlay_bytes: usize,
-    /// Size of the read cache in bytes; 0 disables it.
-    pub cache_bytes: usize,
-    /// Bytes of the block map to hold in memory.
-    pub map_cache_bytes: usize,
+    pub caches: Caches,
     /// Bytes by which the store may still grow, unless its format sets a lower limit. `None` if not measured.
     pub disk_free: Option<u64>,
     /// How many requests the kernel queues for the disk.
@@ -68,10 +65,7 @@ impl ChunkConfig {
             mds: Vec::new(),
             now,
             rules: Rules::ALL,
-            // Half of the default journal, so that a checkpoint reads nothing back.
-            overlay_bytes: 128 << 20,
-            cache_bytes: 32 << 20,
-            map_cache_bytes: chunk_store::MAP_CACHE_BYTES,
+            caches: Caches::default(),
             disk_free: None,
             disk_queue_depth: 256,
             max_files: u32::MAX,
@@ -79,6 +73,20 @@ impl ChunkConfig {
             bounds: Bounds::default(),
             pace: Pace::default(),
             write_proxy: (Incarnation::NONE, String::new()),
+        }
+    }
+
+    pub(crate) fn store_options(&self) -> OpenOptions {
+        OpenOptions {
+            cluster: Some(self.cluster),
+            cs: Some(self.cs),
+            incarnation: self.incarnation,
+            max_files: self.max_files,
+            overlay_bytes: self.caches.overlay,
+            cache_bytes: self.caches.read,
+            map_cache_bytes: self.caches.map,
+            version_cache_bytes: self.caches.versions,
+            ..OpenOptions::new(self.boot)
         }
     }
 }

@@ -20,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 mod bounds;
+mod caches;
 mod config;
 mod direct_readers;
 mod fences;
@@ -41,6 +42,7 @@ mod versions;
 mod work;
 
 pub use bounds::{Bounds, PendingWork};
+pub use caches::Caches;
 pub use config::ChunkConfig;
 pub use pace::Pace;
 pub use server::ChunkServer;

@@ -20,11 +20,13 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Further clients are disconnected at once.
     pub max_connections: usize,
+    /// The bytes of requests that all connections share. Each connection may hold 1 MiB beyond that.
+    pub shared_bytes: usize,
 }
 
 impl Default for Config {
     fn default() -> Config {
-        Config { exports: BTreeSet::new(), read_only: false, tls: None, max_connections: 512 }
+        Config { exports: BTreeSet::new(), read_only: false, tls: None, max_connections: 512, shared_bytes: 256 << 20 }
     }
 }
 

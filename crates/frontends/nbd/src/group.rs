@@ -9,8 +9,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A connection that holds this many bytes starts no further request.
 const CONNECTION_BYTES: usize = 32 << 20;
-/// Once all connections together hold this many bytes, each is limited to [`RESERVED_BYTES`].
-const SHARED_BYTES: usize = 256 << 20;
 /// A connection that holds less may always start a request, so clients that never read cannot starve it.
 const RESERVED_BYTES: usize = 1 << 20;
 
@@ -22,6 +20,8 @@ struct Inbox<T> {
 struct Shared<T> {
     inboxes: Vec<Inbox<T>>,
     placement: Mutex<Placement>,
+    /// Once all connections together hold this many bytes, each is limited to [`RESERVED_BYTES`].
+    held_max: usize,
     /// The bytes that all connections hold.
     held: AtomicUsize,
     /// The number of connections that hold at least [`RESERVED_BYTES`].
@@ -46,11 +46,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<T> Member<T> {
-    pub fn group(count: usize) -> io::Result<Vec<Member<T>>> {
+    pub fn group(count: usize, held_max: usize) -> io::Result<Vec<Member<T>>> {
         let inbox = |_| Ok(Inbox { arrived: Mutex::default(), waker: Waker::new()? });
         let (inboxes, placement) = ((0..count).map(inbox).collect::<io::Result<_>>()?, Placement::new(count).into());
-        let shared =
-            Arc::new(Shared { inboxes, placement, held: 0.into(), busy: 0.into(), connections: Arc::default() });
+        let shared = Arc::new(Shared {
+            inboxes,
+            placement,
+            held_max,
+            held: 0.into(),
+            busy: 0.into(),
+            connections: Arc::default(),
+        });
         Ok((0..count).map(|index| Member { index, shared: shared.clone() }).collect())
     }
 
@@ -84,8 +90,8 @@ impl<T> Member<T> {
     pub fn allowance(&self, own: usize) -> usize {
         let (held, busy) = (self.shared.held.load(Ordering::Relaxed), self.shared.busy.load(Ordering::Relaxed));
         // Without an equal share as a limit, the first connections would take again whatever they free.
-        let share = SHARED_BYTES / busy.max(1);
-        SHARED_BYTES.saturating_sub(held - own).min(share).clamp(RESERVED_BYTES, CONNECTION_BYTES)
+        let share = self.shared.held_max / busy.max(1);
+        self.shared.held_max.saturating_sub(held - own).min(share).clamp(RESERVED_BYTES, CONNECTION_BYTES)
     }
 
     /// Records that a connection holds `new` bytes instead of `old`.
@@ -113,13 +119,13 @@ mod tests {
 
     #[test]
     fn connections_that_start_later_get_an_equal_share() {
-        let (member, mut held) = (Member::<()>::group(1).unwrap().remove(0), [0; 16]);
+        let (member, mut held) = (Member::<()>::group(1, 64 << 20).unwrap().remove(0), [0; 16]);
         for _ in 0..3 {
             for own in &mut held {
                 let allowed = member.allowance(*own);
                 member.update_held(std::mem::replace(own, allowed), allowed);
             }
         }
-        assert_eq!(held, [SHARED_BYTES / 16; 16]);
+        assert_eq!(held, [4 << 20; 16]);
     }
 }

@@ -68,7 +68,8 @@ impl NbdServer {
     pub fn group(config: Config, listeners: Vec<Listener>, others: usize) -> io::Result<(NbdServer, Vec<NbdServer>)> {
         let (config, mut listeners) = (Arc::new(config), Some(listeners));
         let create = |member| NbdServer::member(config.clone(), listeners.take().unwrap_or_default(), member);
-        let mut servers = Member::group(others + 1)?.into_iter().map(create).collect::<io::Result<Vec<_>>>()?;
+        let mut servers =
+            Member::group(others + 1, config.shared_bytes)?.into_iter().map(create).collect::<io::Result<Vec<_>>>()?;
         Ok((servers.remove(0), servers))
     }
 

@@ -51,7 +51,8 @@ pub struct Nbd {
     /// Refuse all writes.
     #[arg(long)]
     read_only: bool,
-    /// Divide the volumes between this many threads, each with its own session. The default is one per CPU, at most 8.
+    /// Divide the volumes between this many threads, each with its own session. The default is one per CPU, at most 8, and
+    /// fewer on a host with little memory.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: Option<u8>,
     #[command(flatten)]
@@ -74,10 +75,12 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
         "the directory of --tls has no ca-cert.pem, so clients cannot be verified; add it, or accept every client with \
          --no-client-certificates"
     );
+    let limits = daemon::memory::limits();
     let config = Config {
         exports: a.export.iter().cloned().collect(),
         read_only: a.read_only || is_read_only,
         tls,
+        shared_bytes: limits.nbd_buffers as usize,
         ..Config::default()
     };
     let parse = |text: &String| input::address::listen(text, nbd::DEFAULT_PORT).map_err(anyhow::Error::msg);
@@ -87,7 +90,7 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
     let describe = |addresses: &[SocketAddr]| {
         addresses.iter().map(SocketAddr::to_string).chain(socket.clone()).collect::<Vec<_>>().join(", ")
     };
-    let threads = a.threads.map_or_else(gatewayd::default_thread_count, usize::from);
+    let threads = a.threads.map_or(gatewayd::default_thread_count().min(limits.nbd_threads as usize), usize::from);
     let threads = if config.exports.is_empty() { threads } else { threads.min(config.exports.len()) };
     let serve = |own: &mut Return| {
         let mut listeners = addresses.iter().map(|address| own.listen_tcp(*address)).collect::<Result<Vec<_>>>()?;

@@ -14,6 +14,7 @@ mod host_stop;
 mod hosts;
 mod hosts_api;
 mod manual;
+mod memory_budget;
 mod notifications;
 mod operator;
 mod security;

@@ -3,7 +3,7 @@
 use super::bounds::{self, BoundsChecker};
 use super::{ClusterConfig, EndedSessions, METADATA_SERVERS, SUCCESSORS, Sizes};
 use crate::actor::{Actor, StartContext};
-use chunk::{Bounds, ChunkConfig, ChunkServer, Pace};
+use chunk::{Bounds, Caches, ChunkConfig, ChunkServer, Pace};
 use client::{Client, ClientConfig};
 use host::disk::Directory;
 use host::disk_load::DiskLoad;
@@ -198,9 +198,12 @@ pub fn start_chunk_server(
         wall_base: ctx.wall.saturating_sub_unsigned(ctx.now.0),
         mds: mds.to_vec(),
         rules,
-        overlay_bytes: 1 << 20,
-        cache_bytes: if cluster_config.caches { 256 << 10 } else { 0 },
-        map_cache_bytes: if cluster_config.caches { 16 << 10 } else { 0 },
+        caches: Caches {
+            overlay: 1 << 20,
+            read: if cluster_config.caches { 256 << 10 } else { 0 },
+            map: if cluster_config.caches { 16 << 10 } else { 0 },
+            ..Caches::default()
+        },
         pace: if cluster_config.corruption { FAST_SCRUB } else { Pace::default() },
         write_proxy: (proxy, String::new()),
         ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(ctx.incarnation), ctx.boot, ctx.now)

@@ -4,7 +4,7 @@ use super::checks::{self, Problems};
 use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, remove_dir, remove_file, set_default_umask};
 use crate::mds::{self, MdsOptions};
-use crate::{disk, manager, service, site};
+use crate::{disk, manager, memory, service, site};
 use anyhow::{Context, Result, bail, ensure};
 use daemon::registry::{self, Kind};
 use manage::Cluster;
@@ -43,10 +43,12 @@ pub fn init(
     problems.finish(observer)?;
     let checked = checked.context("the checks have failed")?;
     disk::warn_of_plain_disks(name, &checked.disks, observer);
+    let budget = memory::confirm_host(&checked.config, &checked.disks, options, observer)?;
     disk::confirm(&checked.disks, options.assumes_yes, observer)?;
     let config = &checked.config;
     prepare_metadata_directory(config, options, observer)?;
     options.location.iter().try_for_each(|new| site::apply(name, new, program, observer))?;
+    budget.into_iter().try_for_each(memory::set)?;
     let has_repository = || config.mds_repository().join(Kind::Mds.config_file()).try_exists();
     // The metadata server may have moved to another host since an earlier call.
     if !has_repository()? && keys::find(name)?.is_none() {

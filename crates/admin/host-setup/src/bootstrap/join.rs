@@ -5,7 +5,7 @@ use super::renumber::renumber;
 use super::{HostOptions, Ready, finish, prepare_metadata_directory};
 use crate::host_config::{HostConfig, HostRole, set_default_umask};
 use crate::service::host;
-use crate::{auth, disk, manager, reachability, site, token};
+use crate::{auth, disk, manager, memory, reachability, site, token};
 use anyhow::{Context, Result, bail};
 use manage::hosts::{Host, Topology};
 use manage::{Cluster, ErrorKind};
@@ -41,6 +41,7 @@ pub fn join(
     };
     let mut checked = check()?;
     disk::warn_of_plain_disks(name, &checked.disks, observer);
+    let budget = memory::confirm_host(&checked.config, &checked.disks, options, observer)?;
     disk::confirm(&checked.disks, options.assumes_yes, observer)?;
     let config = checked.config.clone();
     observer.status(&format!("joining cluster `{name}` as `{}` at {}", config.name, config.address));
@@ -66,6 +67,7 @@ pub fn join(
     check_network(at, &config, options, observer)?;
     prepare_metadata_directory(&config, options, observer)?;
     options.location.iter().try_for_each(|new| site::apply(name, new, program, observer))?;
+    budget.into_iter().try_for_each(memory::set)?;
     config.write()?;
     finish(at, checked, options.location.as_ref(), program, observer)
 }

@@ -34,6 +34,12 @@ impl Cache {
         let seen = vec![(0, 0); 2 * limit];
         Cache { limit: limit as u64, cached: 0, offered: 0, runs: BTreeMap::new(), clock: VecDeque::new(), seen }
     }
+    /// A cache whose size changes starts empty.
+    pub fn resize(&mut self, bytes: usize) {
+        if (bytes / BLOCK as usize) as u64 != self.limit {
+            *self = Cache::new(bytes);
+        }
+    }
     /// Returns `count` blocks starting at `loc` if a single cached run contains them all.
     pub fn get(&mut self, loc: u64, count: u32) -> Option<Bytes> {
         let (first, run) = self.runs.range_mut(..=loc).next_back()?;

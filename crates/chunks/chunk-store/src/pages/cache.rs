@@ -21,6 +21,10 @@ impl PageCache {
         PageCache { limit: bytes / PAGE_MEMORY, resident: BTreeMap::new(), hand: (ChunkId::NONE, 0) }
     }
 
+    pub fn resize(&mut self, bytes: usize) {
+        self.limit = bytes / PAGE_MEMORY;
+    }
+
     pub fn len(&self) -> usize {
         self.resident.len()
     }

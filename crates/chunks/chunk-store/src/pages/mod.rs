@@ -51,6 +51,10 @@ impl Pages {
         Pages { cache, loads, requests, pinned, writing, next_checkpoint: 1, committed: 0, new_parts, spare }
     }
 
+    pub fn resize_cache(&mut self, bytes: usize) {
+        self.cache.resize(bytes);
+    }
+
     /// Notes a read of these units.
     pub fn touch(&mut self, chunk: ChunkId, units: Range<u32>) {
         self.cache.touch(chunk, units);

@@ -169,6 +169,10 @@ impl ReplicaTable {
         bad.map(|(chunk, (block, _))| (chunk, *block)).collect()
     }
 
+    pub fn resize_overlay(&mut self, bytes: usize) {
+        self.overlay.resident_max = bytes / BLOCK as usize;
+    }
+
     /// Evicts the oldest journal-resident blocks from memory until they are within the limit. Only the blocks of records up to
     /// `journaled` are evicted, because they can be read back.
     pub fn trim_overlay(&mut self, journaled: u64) {

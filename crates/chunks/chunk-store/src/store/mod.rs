@@ -14,6 +14,7 @@ pub use open::open;
 
 use crate::cache::Cache;
 use crate::checkpoint::{Checkpoints, Phase};
+use crate::config::OpenOptions;
 use crate::copies::Copies;
 use crate::disk::{Disk, Pending, Slot, WRONG_RESULT};
 use crate::durability::Durability;
@@ -151,6 +152,15 @@ impl ChunkStore {
     pub fn idle(&mut self, fx: &mut Effects) {
         self.versions.evict();
         self.pump(fx);
+    }
+
+    /// Applies the memory limits of `options`. The map and the versions shrink with the following background work.
+    pub fn resize_caches(&mut self, options: &OpenOptions) {
+        self.cache.resize(options.cache_bytes);
+        self.pages.resize_cache(options.map_cache_bytes);
+        self.versions.resize_cache(options.version_cache_bytes);
+        self.replicas.resize_overlay(options.overlay_bytes);
+        self.replicas.trim_overlay(self.journal.journaled());
     }
 
     /// Advances all pending work as far as possible.

@@ -81,6 +81,10 @@ impl Versions {
         Versions { memory_max, old: OldBlocks::new(READ_AHEAD_MAX as usize), ..Versions::default() }
     }
 
+    pub fn resize_cache(&mut self, bytes: usize) {
+        self.memory_max = bytes;
+    }
+
     pub fn read_ahead_bytes(&self) -> u64 {
         self.old.bytes()
     }

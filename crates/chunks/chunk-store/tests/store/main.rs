@@ -10,5 +10,6 @@ mod journal_file;
 mod merging;
 mod operations;
 mod reservation;
+mod resizing;
 mod scrub;
 mod versions;

@@ -3,7 +3,8 @@
 mod completions;
 mod messages;
 
-use crate::bounds::PendingWork;
+use crate::bounds::{Bounds, PendingWork};
+use crate::caches::Caches;
 use crate::config::ChunkConfig;
 use crate::direct_readers::DirectReaders;
 use crate::fences::Fences;
@@ -21,7 +22,7 @@ use crate::storage::Storage;
 use crate::stripes::{Coded, Coding, Stripes};
 use crate::versions::Versions;
 use crate::work::Work;
-use chunk_store::{ChunkStore, OpenOptions, StoreError};
+use chunk_store::{ChunkStore, StoreError};
 use host::direct::DirectEvent;
 use host::disk::{Directory, Ring};
 use host::node::{Effects, Input, Node};
@@ -79,17 +80,7 @@ impl ChunkServer {
         ring: Option<Box<dyn Ring>>,
         cfg: ChunkConfig,
     ) -> Result<ChunkServer, StoreError> {
-        let options = OpenOptions {
-            cluster: Some(cfg.cluster),
-            cs: Some(cfg.cs),
-            incarnation: cfg.incarnation,
-            max_files: cfg.max_files,
-            overlay_bytes: cfg.overlay_bytes,
-            cache_bytes: cfg.cache_bytes,
-            map_cache_bytes: cfg.map_cache_bytes,
-            ..OpenOptions::new(cfg.boot)
-        };
-        let (store, report) = chunk_store::open(dir, ring, options)?;
+        let (store, report) = chunk_store::open(dir, ring, cfg.store_options())?;
         let mut scrubber = Scrubber::new(cfg.pace, cfg.now, store.scrub_progress());
         scrubber.report_startup_corruption(cfg.cs, &report);
         report.suspect_units.iter().for_each(|(chunk, unit)| scrubber.suspect_unit(*chunk, *unit, true));
@@ -138,6 +129,11 @@ impl ChunkServer {
     /// Changes the scrub speed.
     pub fn set_pace(&mut self, pace: Pace, now: Nanos) {
         self.router.scrubber.set_pace(pace, now);
+    }
+    /// Changes the limits on memory. Work that has been accepted continues.
+    pub fn set_memory_limits(&mut self, caches: Caches, bounds: Bounds) {
+        (self.cfg.caches, self.cfg.bounds) = (caches, bounds);
+        self.storage.store_mut().resize_caches(&self.cfg.store_options());
     }
     /// Sets the recent disk load, which the process that runs this node measures.
     pub fn set_load(&mut self, load: Load) {

@@ -9,7 +9,6 @@ use types::{BLOCK, ChunkId, MdsId, Nanos, NodeId, ReplicaId};
 use wire::Refusal;
 use wire::stripes::{Inspection, LIST_MAX, LastWrite, StripeMsg, shard_number};
 
-const CACHE_BYTES: usize = 64 << 20;
 const REPORT_INTERVAL: Nanos = Nanos::from_secs(1);
 /// A manifest that could not be used is read again after this long.
 const RETRY_INTERVAL: Nanos = Nanos::from_secs(1);
@@ -106,7 +105,7 @@ impl Shards {
             Ok(manifest)
                 if allocated(cx, stripe).within(MANIFEST_BLOCKS_MAX..u32::MAX) == manifest.positions(number) =>
             {
-                self.insert(stripe, manifest)
+                self.insert(stripe, manifest, cx.cfg.caches.manifests)
             }
             Ok(_) => self.reject(cx, stripe, "blocks are missing"),
             Err(error) => self.reject(cx, stripe, &error.to_string()),
@@ -120,8 +119,8 @@ impl Shards {
         }
     }
 
-    fn insert(&mut self, stripe: ChunkId, manifest: Manifest) {
-        while self.bytes + manifest.memory() > CACHE_BYTES
+    fn insert(&mut self, stripe: ChunkId, manifest: Manifest, bytes_max: usize) {
+        while self.bytes + manifest.memory() > bytes_max
             && let Some(oldest) = self.order.pop_front()
         {
             self.bytes -= self.manifests.remove(&oldest).map_or(0, |manifest| manifest.memory());

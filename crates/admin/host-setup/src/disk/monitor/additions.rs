@@ -42,11 +42,12 @@ fn run(at: &ClusterSpec, program: &Path, request: &Content) -> Result<Reply> {
         Action::ListDevices => Reply::Devices(truncate(unused_devices(at.name()?)?)),
         Action::Check { path } => {
             let disk = check_new(at, path.as_ref())?;
+            let plan = crate::memory::plan_with(std::slice::from_ref(&disk), None, None);
             Reply::Checked(CheckedDisk {
                 disk: disk.to_string(),
                 needs_formatting: disk.needs_formatting(),
                 encryption_key: disk.key.map(|key| key.to_string()),
-                warnings: disk.warning().into_iter().collect(),
+                warnings: disk.warning().into_iter().chain(plan.ok().and_then(|plan| plan.shortage())).collect(),
             })
         }
         Action::Add { path, disk: confirmed, tier } => {

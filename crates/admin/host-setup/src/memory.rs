@@ -1,0 +1,82 @@
+//! Gives a host its memory budget, and warns of a host that is too small.
+
+use crate::bootstrap::HostOptions;
+use crate::disk::Disk;
+use crate::host_config::{HostConfig, config_dir, set_default_umask};
+use crate::site::Location;
+use anyhow::Result;
+pub use daemon::memory::{Budget, Plan, Role, Sizing, plan};
+use daemon::memory::{Machine, machine};
+use daemon::registry;
+use manage::Cluster;
+use session::cluster::ClusterSpec;
+use session::observer::Observer;
+use terminal::units;
+
+/// Warns if the host is too small, and returns the budget that `init` or `join` has to [`set`].
+pub(crate) fn confirm_host(
+    config: &HostConfig,
+    disks: &[Disk],
+    options: &HostOptions,
+    observer: &dyn Observer,
+) -> Result<Option<Budget>> {
+    let is_witness = options.location.clone().or_else(session::location::of_this_host) == Some(Location::Witness);
+    let role = Role::new(config.is_storage_host(), config.container.is_some(), is_witness);
+    let budget = budget_to_store(options.memory)?;
+    confirm(&plan_with(disks, budget, Some(role))?, options.assumes_yes, observer).map(|()| budget)
+}
+
+/// A host that ran servers before keeps its limits.
+fn budget_to_store(given: Option<Budget>) -> Result<Option<Budget>> {
+    let is_new =
+        || anyhow::Ok(Budget::read()?.is_none() && HostConfig::read()?.is_none() && registry::read()?.is_empty());
+    Ok(if given.is_none() && is_new()? { Some(Budget::Auto) } else { given })
+}
+
+/// Returns the plan for this host once it has these disks. `budget` and `role` replace the present ones.
+pub(crate) fn plan_with(disks: &[Disk], budget: Option<Budget>, role: Option<Role>) -> Result<Plan> {
+    let budget = if budget.is_some() { budget } else { Budget::read()? };
+    let (now, new) = (machine()?, disks.iter().filter(|disk| disk.is_new()).count() as u64);
+    Ok(Plan::new(
+        budget.unwrap_or(Budget::Off),
+        Machine { disks: now.disks + new, role: role.unwrap_or(now.role), ..now },
+    ))
+}
+
+fn confirm(plan: &Plan, assumes_yes: bool, observer: &dyn Observer) -> Result<()> {
+    let Some(shortage) = plan.shortage() else { return Ok(()) };
+    observer.warn(&shortage);
+    if assumes_yes { Ok(()) } else { observer.confirm("Continue anyway?") }
+}
+
+/// Asks before these disks are added to a host that has too little memory for them.
+pub fn confirm_disks(disks: &[Disk], assumes_yes: bool, observer: &dyn Observer) -> Result<()> {
+    match plan_with(disks, None, None) {
+        Ok(plan) if disks.iter().any(Disk::is_new) => confirm(&plan, assumes_yes, observer),
+        Ok(_) => Ok(()),
+        Err(e) => {
+            observer.warn(&format!("ignoring this host's memory budget: {e:#}"));
+            Ok(())
+        }
+    }
+}
+
+/// Stores the budget. Running chunk servers follow it by themselves.
+pub fn set(budget: Budget) -> Result<()> {
+    set_default_umask();
+    budget.write(&config_dir())
+}
+
+/// Warns if the cluster has more metadata than the plan allows for. A cluster that does not respond is skipped.
+pub fn warn_of_metadata(at: &ClusterSpec, plan: &Plan, observer: &dyn Observer) {
+    let Some(limit) = plan.limits.metadata else { return };
+    let used = Cluster::new(at.clone()).upgrade().status().map_or(0, |status| status.usage.memory);
+    if used >= limit {
+        observer.warn(&format!(
+            "the cluster has {} of metadata, but this host's budget allows for {}. While this host has the leader, creating \
+             files fails unless `mds.memory.limit` is set. Add memory to this host",
+            units::bytes(used),
+            units::bytes(limit)
+        ));
+    }
+}
