@@ -25,7 +25,10 @@ pub fn remove_leftovers() {
 
 /// Returns the host supervisors that are no longer children of the test that started them.
 fn orphans() -> Vec<Pid> {
-    let all = procfs::all().into_iter();
+    // A test in another process namespace is known there by another id.
+    let namespace = |process: &dyn std::fmt::Display| std::fs::read_link(format!("/proc/{process}/ns/pid")).ok();
+    let own = namespace(&"self");
+    let all = procfs::all().into_iter().filter(|pid| namespace(pid) == own);
     all.filter(|pid| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let words: Vec<&[u8]> = line.split(|b| *b == 0).collect();
