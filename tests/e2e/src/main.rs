@@ -201,7 +201,7 @@ enum Command {
     /// The event log is the same on all metadata servers and survives restarts.
     #[command(name = "event-durability")]
     EventDurability(Flags),
-    /// A cluster of the first release is upgraded under load, partly rolled back, and finalized.
+    /// Clusters of earlier releases are upgraded under load, partly rolled back, and finalized, and their stored data opens.
     #[command(name = "upgrade")]
     Upgrade(Flags),
     /// Memory, restart time and create rate stay in proportion up to five million files.
@@ -231,6 +231,9 @@ enum Command {
     /// Authentication, encryption and password changes protect the cluster.
     #[command(name = "security")]
     Security(Flags),
+    /// Three hosts with 2 GiB each survive bursts, backups and a repair without running out of memory.
+    #[command(name = "small-hosts")]
+    SmallHosts(Flags),
     /// Journals and read caches on fast devices improve performance, and losing them loses no data.
     #[command(name = "ssd")]
     Ssd(Flags),
@@ -353,6 +356,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::ManualExamples(flags) => run_test(name, flags, operations::manual_examples::run),
         Command::MdsMembership(flags) => run_test(name, flags, operations::mds_membership::run),
         Command::Security(flags) => run_test(name, flags, operations::security::run),
+        Command::SmallHosts(flags) => run_test(name, flags, operations::small_hosts::run),
         Command::Ssd(flags) => run_test(name, flags, operations::ssd::run),
         Command::DirectIo { dir, ops, seed } => {
             println!("{name}: {}", filesystem::direct_io::run(&dir, ops, seed).context("direct-io")?);

@@ -19,5 +19,6 @@ pub mod metadata_scale;
 pub mod release_files;
 pub mod rest_api;
 pub mod security;
+pub mod small_hosts;
 pub mod ssd;
 pub mod upgrade;

@@ -7,6 +7,7 @@ use super::{HostOptions, Hosts, address};
 use crate::product::{CommandOutput, Product};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -24,6 +25,7 @@ pub struct Operator {
     pub hosts: Hosts,
     path: String,
     has_system_directories: bool,
+    prologues: BTreeMap<usize, String>,
 }
 
 impl Operator {
@@ -35,7 +37,8 @@ impl Operator {
             std::os::unix::fs::symlink(product.exe(), dir.join(link))?;
         }
         let path = format!("{}:{}", dir.display(), std::env::var("PATH").context("PATH is not set")?);
-        Ok(Operator { hosts: Hosts::new(&dir.join("hosts"), count, options)?, path, has_system_directories: false })
+        let hosts = Hosts::new(&dir.join("hosts"), count, options)?;
+        Ok(Operator { hosts, path, has_system_directories: false, prologues: BTreeMap::new() })
     }
     /// Like [`Self::new`], for `init` and `join`: the commands run without `PSTORAGE_CONFIG`, and each host has its own
     /// `/var/lib`, `/srv` and init scripts on its disk.
@@ -44,7 +47,7 @@ impl Operator {
         Product::install_from(program, dir)?;
         let path = format!("{}:{}", dir.display(), std::env::var("PATH").context("PATH is not set")?);
         let hosts = Hosts::new(&dir.join("hosts"), count, &HostOptions::default())?;
-        let mut operator = Operator { hosts, path, has_system_directories: true };
+        let mut operator = Operator { hosts, path, has_system_directories: true, prologues: BTreeMap::new() };
         (1..=count).try_for_each(|host| operator.mount_system_directories(host))?;
         Ok(operator)
     }
@@ -59,13 +62,18 @@ impl Operator {
         self.mount_system_directories(host)?;
         self.run_ok(host, "for script in /etc/rc2.d/S*; do env -i PATH=$PATH $script start || :; done").map(drop)
     }
+    /// Runs this line before each further script on a host, including its boot scripts.
+    pub fn set_prologue(&mut self, host: usize, line: String) {
+        self.prologues.insert(host, line);
+    }
     /// Builds a command that runs `script` on a host, in its disk directory, and stops at the first error.
     pub fn command(&mut self, host: usize, script: &str) -> Result<Command> {
+        let script = self.prologues.get(&host).map_or(script.into(), |line| format!("{line}\n{script}"));
         let host = self.hosts.host(host);
         let mut command = host.command("sh")?;
         // With `PSTORAGE_CONFIG` set, services log there instead of in the machine's /var/log.
         command
-            .args(["-ec", script])
+            .args(["-ec", &script])
             .env("PATH", &self.path)
             .env("PSTORAGE_CONFIG", CONFIG_DIR)
             .current_dir(host.disk());

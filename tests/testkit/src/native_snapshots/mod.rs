@@ -4,7 +4,7 @@ mod image;
 mod volumes;
 
 pub use image::{dirty_ranges, uri};
-pub use volumes::command;
+pub use volumes::{command, is_transient};
 
 use crate::manual_cluster::ManualCluster;
 use crate::snapshots::{Expected, Writer};

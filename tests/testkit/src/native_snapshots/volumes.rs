@@ -86,11 +86,15 @@ pub fn command(c: &ManualCluster, arguments: &str) -> Result<()> {
         if output.status.success() {
             return Ok(());
         }
-        let is_transient = ["try again", "is open", "is attached"].iter().any(|text| output.stderr.contains(text));
-        ensure!(is_transient && started.elapsed() < TIMEOUT, "`{arguments}` failed: {}", output.stderr);
+        ensure!(is_transient(&output.stderr) && started.elapsed() < TIMEOUT, "`{arguments}` failed: {}", output.stderr);
         println!("        repeating `{arguments}`: {}", output.stderr.trim());
         std::thread::sleep(Duration::from_millis(100));
     }
+}
+
+/// Whether a command that has failed with this message may be repeated.
+pub fn is_transient(error: &str) -> bool {
+    ["try again", "is open", "is attached"].iter().any(|text| error.contains(text))
 }
 
 impl Volumes {

@@ -11,11 +11,11 @@ mod volume;
 use crate::manual_cluster::ManualCluster;
 use crate::rng::Rng;
 use anyhow::{Context, Result, ensure};
-use connection::Totals;
+pub use connection::Totals;
 use memory::MemoryLimits;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use volume::{Burst, Volume};
+pub use volume::{Access, Burst, Volume};
 
 const MIB: u64 = 1 << 20;
 /// The distance between the regions of the thin volume.

@@ -4,10 +4,10 @@ use super::MIB;
 use super::connection::{self, DEPTH, Io, Kind, Totals};
 use super::region::{Region, SECTOR};
 use crate::manual_cluster::ManualCluster;
-use crate::native_snapshots::command;
 use crate::rng::Rng;
 use anyhow::{Context, Result};
 use std::ops::Range;
+use std::path::PathBuf;
 
 const CONNECTIONS: u64 = 3;
 /// The size of the requests that fill or read a whole region.
@@ -26,6 +26,23 @@ pub enum Burst {
 
 impl Burst {
     pub const ALL: [Burst; 2] = [Burst::Discards, Burst::Mixed];
+}
+
+/// A host on which commands run, and that has an NBD gateway.
+pub trait Access {
+    /// Runs `pstorage`, and repeats it after a transient failure.
+    fn command(&self, arguments: &str) -> Result<()>;
+    fn nbd_socket(&self) -> Result<PathBuf>;
+}
+
+impl Access for ManualCluster {
+    fn command(&self, arguments: &str) -> Result<()> {
+        crate::native_snapshots::command(self, arguments)
+    }
+
+    fn nbd_socket(&self) -> Result<PathBuf> {
+        Ok(self.path("nbd.sock"))
+    }
 }
 
 pub struct Volume {
@@ -78,49 +95,54 @@ fn random_io(rng: &Rng, region: &Region) -> Io {
 
 impl Volume {
     /// Creates a volume whose regions have `bytes` together. Without a `stride`, neighbouring regions share a block.
-    pub fn create(c: &ManualCluster, name: &str, options: &str, bytes: u64, stride: Option<u64>) -> Result<Volume> {
+    pub fn create(c: &impl Access, name: &str, options: &str, bytes: u64, stride: Option<u64>) -> Result<Volume> {
         let sectors = (bytes / SECTOR / CONNECTIONS - 1) | 1;
         let distance = stride.map_or(sectors, |stride| stride / SECTOR - sectors / 2);
         let size = stride.map_or(bytes, |stride| stride * CONNECTIONS);
-        c.ok(format!("volume create {name} --size {size} {options}").trim())?;
+        c.command(format!("volume create {name} --size {size} {options}").trim())?;
         let regions = (0..CONNECTIONS).map(|n| Region::new(n * distance..n * distance + sectors)).collect();
         Ok(Volume { name: name.into(), regions })
     }
 
-    pub fn snapshot(&self, c: &ManualCluster) -> Result<Volume> {
+    /// Returns the volume `name`, which must have the present content of this one.
+    pub fn expect_same_in(&self, name: &str) -> Volume {
+        Volume { name: name.into(), regions: self.regions.clone() }
+    }
+
+    pub fn snapshot(&self, c: &impl Access) -> Result<Volume> {
         let name = format!("{}@before", self.name);
-        command(c, &format!("volume snapshot {name}"))?;
-        Ok(Volume { name, regions: self.regions.clone() })
+        c.command(&format!("volume snapshot {name}"))?;
+        Ok(self.expect_same_in(&name))
     }
 
     /// Clones this snapshot.
-    pub fn create_clone(&self, c: &ManualCluster, name: &str) -> Result<Volume> {
-        command(c, &format!("volume clone {} {name}", self.name))?;
-        Ok(Volume { name: name.into(), regions: self.regions.clone() })
+    pub fn create_clone(&self, c: &impl Access, name: &str) -> Result<Volume> {
+        c.command(&format!("volume clone {} {name}", self.name))?;
+        Ok(self.expect_same_in(name))
     }
 
-    pub fn delete(self, c: &ManualCluster) -> Result<()> {
-        command(c, &format!("volume delete {}", self.name))
+    pub fn delete(self, c: &impl Access) -> Result<()> {
+        c.command(&format!("volume delete {}", self.name))
     }
 
-    pub fn fill(&mut self, c: &ManualCluster) -> Result<Totals> {
+    pub fn fill(&mut self, c: &impl Access) -> Result<Totals> {
         self.run(c, |region| sequential(Kind::Write, region))
     }
 
-    pub fn verify(&mut self, c: &ManualCluster) -> Result<Totals> {
+    pub fn verify(&mut self, c: &impl Access) -> Result<Totals> {
         self.run(c, |region| sequential(Kind::Read, region))
     }
 
     /// `requests` is the length of a mixed burst on each connection.
-    pub fn load(&mut self, c: &ManualCluster, rng: &Rng, burst: Burst, requests: usize) -> Result<Totals> {
+    pub fn load(&mut self, c: &impl Access, rng: &Rng, burst: Burst, requests: usize) -> Result<Totals> {
         self.run(c, |region| match burst {
             Burst::Discards => discards(rng, region),
             Burst::Mixed => (0..requests).map(|_| random_io(rng, region)).collect(),
         })
     }
 
-    fn run(&mut self, c: &ManualCluster, plan: impl Fn(&Region) -> Vec<Io>) -> Result<Totals> {
-        let (socket, name, mut totals) = (&c.path("nbd.sock"), &self.name, Totals::default());
+    fn run(&mut self, c: &impl Access, plan: impl Fn(&Region) -> Vec<Io>) -> Result<Totals> {
+        let (socket, name, mut totals) = (&c.nbd_socket()?, &self.name, Totals::default());
         let plans = Vec::from_iter(self.regions.iter().map(plan));
         std::thread::scope(|scope| {
             let start = |(region, requests)| scope.spawn(move || connection::run(socket, name, region, requests));

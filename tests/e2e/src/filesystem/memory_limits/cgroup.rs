@@ -20,10 +20,17 @@ struct Files {
     peak: &'static str,
     /// The file that counts OOM kills in a line `oom_kill N`.
     events: &'static str,
+    /// The lines of `memory.stat` for anonymous and for shared memory.
+    unreclaimable: [&'static str; 2],
 }
 const FILES: [Files; 2] = [
-    Files { limit: "memory.limit_in_bytes", peak: "memory.max_usage_in_bytes", events: "memory.oom_control" },
-    Files { limit: "memory.max", peak: "memory.peak", events: "memory.events" },
+    Files {
+        limit: "memory.limit_in_bytes",
+        peak: "memory.max_usage_in_bytes",
+        events: "memory.oom_control",
+        unreclaimable: ["total_rss", "total_shmem"],
+    },
+    Files { limit: "memory.max", peak: "memory.peak", events: "memory.events", unreclaimable: ["anon", "shmem"] },
 ];
 
 impl Cgroup {
@@ -57,6 +64,17 @@ impl Cgroup {
         c.args(["-c", "echo $$ >\"$0\" && exec \"$@\""]).arg(self.dir.join("cgroup.procs"));
         c.arg(command.get_program()).args(command.get_args());
         c
+    }
+    /// Returns a line with which a shell joins the cgroup.
+    pub fn script_to_enter(&self) -> String {
+        format!("echo $$ >'{}'", self.dir.join("cgroup.procs").display())
+    }
+    /// Returns the bytes in use that the kernel cannot reclaim without swap.
+    pub fn unreclaimable(&self) -> Result<u64> {
+        let stat = self.read("memory.stat")?;
+        let value =
+            |name: &&str| stat.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(' ')?.parse::<u64>().ok());
+        self.files().unreclaimable.iter().map(value).sum::<Option<u64>>().context("memory.stat is incomplete")
     }
     /// Returns the number of OOM kills so far.
     pub fn oom_kills(&self) -> Result<u64> {

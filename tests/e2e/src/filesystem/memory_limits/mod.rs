@@ -4,7 +4,7 @@
 //! writeback deadlocks. `--rounds` sets its duration in minutes. `large-directory` handles a directory with 100,000
 //! entries. `many-files` writes 45,000 files, and checks that the mount gives its memory back.
 
-mod cgroup;
+pub mod cgroup;
 mod large_directory;
 mod many_files;
 mod pressure;
