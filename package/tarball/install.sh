@@ -15,6 +15,10 @@ if [ -z "$root" ] && [ "$(id -u)" != 0 ]; then
 	echo "$0: run this as root" >&2
 	exit 1
 fi
+if [ -z "$root" ] && [ "$(uname -m)" != @MACHINE@ ]; then
+	echo "$0: this tarball is for @MACHINE@, but the host is $(uname -m); use the tarball for the host's architecture" >&2
+	exit 1
+fi
 cd "$(dirname "$0")"
 umask 022
 

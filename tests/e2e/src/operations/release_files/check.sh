@@ -1,10 +1,14 @@
 # Runs in namespaces of its own. rpm/root and tarball/root are throw-away Debian systems.
 ip link set lo up
 (cd "$DIST" && sha256sum -c SHA256SUMS && test "$(wc -l <SHA256SUMS)" = "$(ls | grep -cv SHA256SUMS)")
+sh "$SOURCE/tests/e2e/src/operations/release_files/architecture.sh" "$DIST" "$(uname -m)"
+tar -xf "$DIST"/pstorage-book-*.tar.gz
+grep -q 'Security policy' pstorage-book-*/project/security.html
+test -s pstorage-book-*/reference/commands/volume.html
 rpm=$(echo "$DIST"/*.rpm)
 mkdir deb empty unpacked
 dpkg-deb -x "$DIST"/pstorage_*.deb deb
-tar -xf "$DIST"/*.tar.gz -C unpacked --strip-components=1
+tar -xf "$DIST"/*-linux-*.tar.gz -C unpacked --strip-components=1
 DESTDIR=destination unpacked/install.sh
 rpm --root "$PWD/empty" -K --nosignature "$rpm"
 rpm --root "$PWD/empty" -qp --requires "$rpm" | grep 'libc.so.6(GLIBC_'
@@ -45,6 +49,8 @@ test ! -e rpm/root/usr/bin/pstorage
 flock -n rpm/root/var/lib/pstorage/mds/lock true
 
 mv unpacked tarball/root/opt/
+if setarch linux32 chroot tarball/root /opt/unpacked/install.sh 2>refusal; then exit 1; fi
+grep "use the tarball for the host's architecture" refusal
 chroot tarball/root /opt/unpacked/install.sh
 runs_unprivileged tarball/root
 echo "# changed" >>tarball/root/etc/pstorage/pstorage.conf

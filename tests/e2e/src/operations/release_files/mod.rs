@@ -1,5 +1,5 @@
-//! Checks the output of `cargo xtask dist`: the checksums, the contents of all packages, and the installation of the RPM and
-//! the tarball.
+//! Checks the output of `cargo xtask dist`: the checksums, the contents of all packages, the image, the bill of materials, the
+//! book, and the installation of the RPM and the tarball.
 
 use super::debian_package::{Rootfs, package_with};
 use anyhow::{Context, Result, ensure};
