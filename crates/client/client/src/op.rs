@@ -94,7 +94,7 @@ pub enum ClientOp {
         length: u64,
         /// Also free the range's space.
         discard: bool,
-        /// Leave the file size unchanged. Otherwise the file grows to cover the range.
+        /// Leave the file size unchanged. Otherwise the file grows to the end of the range, even if that is empty.
         keep_size: bool,
     },
     /// Set the file size. Truncated data never reappears. Returns [`ClientAnswer::Meta`] with the new attributes.

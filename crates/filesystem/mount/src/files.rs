@@ -451,7 +451,11 @@ impl FileSystem {
         match space::check_allocation(space, length, growth) {
             Err(e) => sh.reply(unique, Reply::error(e)),
             Ok(()) if keep_size || growth == 0 => sh.reply(unique, Reply::empty()),
-            Ok(()) => self.submit(sh, unique, ClientOp::Truncate { ino, size: offset + length }, Continuation::Done),
+            // Another host may have extended the file in the meantime, and a truncation would cut its data off.
+            Ok(()) => {
+                let op = ClientOp::Zero { ino, offset: offset + length, length: 0, discard: false, keep_size: false };
+                self.submit(sh, unique, op, Continuation::Done);
+            }
         }
     }
 

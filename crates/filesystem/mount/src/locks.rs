@@ -22,7 +22,7 @@ const LAST: u64 = i64::MAX as u64;
 const LINGER_TIME: Nanos = Nanos::from_secs(10);
 
 /// A file, a lock family, and the kernel's id of a process or an open file description.
-type Owner = (InodeId, LockFamily, u64);
+pub(crate) type Owner = (InodeId, LockFamily, u64);
 
 /// A request to set or clear a lock.
 #[derive(Clone, Copy, Debug)]
@@ -157,6 +157,12 @@ impl FileSystem {
         }
         self.submit(sh, unique, ClientOp::Lock(call), Continuation::LockTested(Box::new(call)));
     }
+    /// Returns true if the conflicting lock belongs to a file that has been closed here. The kernel does not wait for RELEASE, and
+    /// the leader reports a conflict before it has committed the release. The application must not see that lock any more.
+    fn is_conflict_obsolete(&self, call: &LockCall, answer: LockResult, sh: &impl Shell) -> bool {
+        matches!(answer, LockResult::Busy(lock) if lock.owner.session == sh.session()
+            && self.pending.is_releasing_locks((call.ino, call.family, lock.owner.key)))
+    }
     pub(crate) fn complete_lock(
         &mut self,
         unique: u64,
@@ -164,6 +170,9 @@ impl FileSystem {
         answer: LockResult,
         sh: &mut impl Shell,
     ) {
+        if self.is_conflict_obsolete(&request.call, answer, sh) {
+            return self.submit(sh, unique, ClientOp::Lock(request.call), Continuation::Locked(Box::new(*request)));
+        }
         if let Some(state) = self.locks.owners.get_mut(&request.owner()) {
             state.ranges.end_request(unique);
         }
@@ -179,6 +188,9 @@ impl FileSystem {
         }
     }
     pub(crate) fn complete_lock_test(&mut self, unique: u64, call: &LockCall, answer: LockResult, sh: &mut impl Shell) {
+        if self.is_conflict_obsolete(call, answer, sh) {
+            return self.submit(sh, unique, ClientOp::Lock(*call), Continuation::LockTested(Box::new(*call)));
+        }
         let conflict = match answer {
             LockResult::Busy(l) => {
                 let kind = match l.kind {
@@ -219,7 +231,7 @@ impl FileSystem {
             if has_locks && self.settings.is_nfs_share {
                 self.locks.lingering.push_back((self.now + LINGER_TIME, owner));
             } else {
-                self.background(sh, ClientOp::Lock(clear(ino, family, key)));
+                self.submit(sh, 0, ClientOp::Lock(clear(ino, family, key)), Continuation::LocksReleased(owner));
             }
         }
     }

@@ -4,7 +4,7 @@ use crate::changes::{ChangeSet, Changes, Name};
 use crate::directories::Listing;
 use crate::errors;
 use crate::files::Allocation;
-use crate::locks::LockRequest;
+use crate::locks::{LockRequest, Owner};
 use crate::metadata_cache::ParentSnapshot;
 use crate::offline::{OFFLINE_AFTER, RootQuery};
 use crate::privileges::{Deferred, Step};
@@ -118,6 +118,8 @@ pub(crate) enum Continuation {
     LockTested(Box<LockCall>),
     /// The lock request was abandoned; release the lock if it is granted.
     LockAbandoned(Box<LockRequest>),
+    /// The locks of a closed file are being released, for which no request waits.
+    LocksReleased(Owner),
     /// The open was abandoned; return its lease after the idle timeout.
     OpenAbandoned,
     /// The TMPFILE request was abandoned; release the new file.
@@ -265,6 +267,10 @@ impl PendingOps {
             }
             _ => false,
         })
+    }
+    /// Returns true if the release of this owner's locks is pending.
+    pub fn is_releasing_locks(&self, owner: Owner) -> bool {
+        self.ops.values().any(|w| matches!(w.then, Continuation::LocksReleased(released) if released == owner))
     }
     /// Source and target of the renames in progress.
     pub fn renames(&self) -> impl Iterator<Item = (&Name, &Name)> {

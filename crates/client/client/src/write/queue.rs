@@ -27,7 +27,7 @@ impl QueuedChange {
     pub fn is_empty(&self) -> bool {
         match &self.change {
             Change::Write { at, data, .. } => data.is_empty() && at.is_some() && !self.page,
-            Change::Zero { length, .. } => *length == 0,
+            Change::Zero { length, keep_size, .. } => *length == 0 && *keep_size,
             Change::CompareWrite { .. } | Change::Truncate { .. } => false,
         }
     }

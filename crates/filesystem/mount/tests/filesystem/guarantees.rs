@@ -61,6 +61,18 @@ fn a_loss_outlives_the_interrupted_fsync_that_found_it() {
 }
 
 #[test]
+fn fallocate_cannot_shorten_a_file_that_another_host_has_extended() {
+    let mut b = bench();
+    b.open(9);
+    let unique = b.request(9, Op::FAllocate { fh: 1, offset: 4, len: 5, mode: 0 });
+    b.complete_with_attr(file(9));
+    b.complete(Ok(ClientAnswer::Meta(MetaOutcome::Statfs { total: 100, free: 100, files: 1 })));
+    assert!(matches!(b.op(), ClientOp::Zero { offset: 9, length: 0, keep_size: false, .. }), "{:?}", b.op());
+    b.done();
+    assert_eq!(b.reply(unique), Ok(vec![]));
+}
+
+#[test]
 fn no_change_is_interrupted() {
     let lock = |kind| Lock { fh: 1, owner: 7, start: 0, end: 9, kind, pid: 1, flock: false };
     let changes = [
@@ -101,6 +113,41 @@ fn a_lock_granted_after_another_thread_closed_the_file_ends_at_the_next_close() 
     b.complete(Ok(ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held))));
     b.request(9, Op::Flush { fh: 1, lock_owner: 7 });
     assert!(matches!(b.op(), ClientOp::Lock(_)));
+}
+
+#[test]
+fn the_lock_of_a_closed_file_is_no_conflict_while_its_release_is_pending() {
+    let answer = |result| Ok(ClientAnswer::Meta(MetaOutcome::Lock(result)));
+    let lock = |fh, owner| Lock { fh, owner, start: 0, end: 9, kind: LockKind::Write, pid: 1, flock: false };
+    let busy = |session| {
+        let owner = wire::locks::LockOwner { session: types::SessionId(session), key: 7 };
+        answer(LockResult::Busy(wire::locks::Lock {
+            owner,
+            kind: wire::locks::LockKind::Write,
+            start: 0,
+            end: 10,
+            pid: 1,
+        }))
+    };
+    for op in [Op::GetLk(lock(2, 8)), Op::SetLk { lock: lock(2, 8), wait: false }] {
+        let mut b = bench();
+        b.open(9);
+        b.open(9);
+        b.request(9, Op::SetLk { lock: lock(1, 7), wait: false });
+        b.complete(answer(LockResult::Held));
+        b.request(9, Op::Release { fh: 1, flags: 0, flush: false, flock_owner: None });
+        let release = b.record.submitted.remove(0);
+        let unique = b.request(9, op);
+        b.complete(busy(3));
+        assert!(!b.replied(unique) && matches!(b.op(), ClientOp::Lock(_)), "{op:?} is repeated");
+        b.complete(busy(4));
+        assert!(b.replied(unique), "another host's lock is a conflict");
+        b.record.submitted.push(release);
+        b.done();
+        let unique = b.request(9, op);
+        b.complete(busy(3));
+        assert!(b.replied(unique), "the kernel has reused the owner's id");
+    }
 }
 
 #[test]

@@ -14,3 +14,11 @@ fails_with "No space left" fallocate -l 1P "$A/dense"
 fails_with "No space left" fallocate -n -l 1P "$A/dense"
 fallocate -l 2M "$A/dense"
 test "$(stat -c %s "$B/dense")" = 2097152
+
+# fallocate never cuts off what another host writes meanwhile.
+: >"$A/shared"
+perl -e 'open my $f, "+<", $ARGV[0] or die $!; for (1 .. 60) {
+	sysseek $f, $_ * 4096, 0; syswrite $f, "x" or die $!; select undef, undef, undef, 0.01 }' "$B/shared" &
+for _ in $(seq 20); do fallocate -l "$(($(stat -c %s "$A/shared") + 1))" "$A/shared"; done
+wait $!
+test "$(tr -cd x <"$A/shared" | wc -c)" = 60
