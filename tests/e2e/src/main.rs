@@ -6,6 +6,7 @@ mod faults;
 mod filesystem;
 mod nodes;
 mod operations;
+mod suites;
 mod volumes;
 
 use anyhow::{Context, Result};
@@ -120,6 +121,12 @@ enum Command {
     /// POSIX conformance according to pjdfstest, fsx, fio and an O_DIRECT model check.
     #[command(name = "posix")]
     Posix(Flags),
+    /// The quick generic tests of xfstests pass on mounts, and on XFS and ext4 over volumes. Needs PSTORAGE_XFSTESTS.
+    #[command(name = "xfstests")]
+    Xfstests(Flags),
+    /// The device tests of blktests pass on volumes that are mapped with NBD and ublk. Needs PSTORAGE_BLKTESTS.
+    #[command(name = "blktests")]
+    Blktests(Flags),
     /// Mounts on several hosts see one coherent file system.
     #[command(name = "shared-access")]
     SharedAccess(Flags),
@@ -319,6 +326,8 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::MountWorkloads(flags) => run_test(name, flags, filesystem::mount_workloads::run),
         Command::NfsExport(flags) => run_test(name, flags, filesystem::nfs_export::run),
         Command::Posix(flags) => run_test(name, flags, filesystem::posix::run),
+        Command::Xfstests(flags) => run_test(name, flags, suites::xfstests::run),
+        Command::Blktests(flags) => run_test(name, flags, suites::blktests::run),
         Command::SharedAccess(flags) => run_test(name, flags, shared_access::run),
         Command::TransferResume(flags) => run_test(name, flags, filesystem::transfer_resume::run),
         Command::TreeCopy(flags) => run_test(name, flags, filesystem::tree_copy::run),

@@ -14,6 +14,7 @@ const ADD_PROGRAM: &str = include_str!("scripts/add_program.sh");
 const PREPARE: &str = include_str!("scripts/prepare.sh");
 const MULTIPATH: &str = include_str!("scripts/multipath.sh");
 const NFS: &str = include_str!("scripts/nfs.sh");
+const GNU_TOOLS: &str = include_str!("scripts/gnu_tools.sh");
 const MAKE_DISK: &str = include_str!("scripts/make_disk.sh");
 const MAKE_SYSTEMD_DISK: &str = include_str!("scripts/make_systemd_disk.sh");
 const ADD_DM_CRYPT: &str = include_str!("scripts/add_dm_crypt.sh");
@@ -60,6 +61,18 @@ impl Image {
     pub fn with_xfs(dir: &Path, programs: &[&Path]) -> Result<Image> {
         let more = "for program in blkid mount umount mkfs.xfs xfs_growfs; do add_program $program; done";
         Image::assemble(dir, &format!("flavor=cloud-amd64 more_modules=xfs\n{PREPARE}{more}"), INIT, programs)
+    }
+
+    /// Like [`Self::build`], with what the kernel's test suites expect: bash, Perl, the GNU programs, XFS, the I/O schedulers, and
+    /// the device mapper's targets that inject faults.
+    pub fn with_gnu_tools(dir: &Path, programs: &[&Path]) -> Result<Image> {
+        let modules = "xfs dm_flakey dm_log_writes dm_snapshot dm_thin_pool bfq kyber_iosched";
+        Image::assemble(
+            dir,
+            &format!("flavor=cloud-amd64 more_modules='{modules}'\n{PREPARE}{GNU_TOOLS}"),
+            INIT,
+            programs,
+        )
     }
 
     /// Builds an image of 4 GiB that boots systemd from the Debian system in `tree`, to which it adds a unit. The guest can
