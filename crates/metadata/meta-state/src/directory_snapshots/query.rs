@@ -6,7 +6,7 @@ use crate::namespace::{self, Past, READDIR_ENTRIES_MAX};
 use crate::router::State;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
-use types::InodeId;
+use types::{InodeId, NAME_MAX};
 use wire::details::{AclKind, Details};
 use wire::directory_snapshots::{SNAPSHOTS_NAME, SnapshotInode, TIME_NAME_FORMAT};
 use wire::file_snapshots::{Base, Damage, Listing, Query, Reply, Snapshot, SnapshotId, SnapshotMap};
@@ -76,6 +76,15 @@ impl<K: Kv> State<K> {
         let SnapshotInode::Member { prefix, number } = SnapshotInode::of(ino)? else { return None };
         let (id, ino) = self.namespace.history.decode_number(prefix, number)?;
         self.visible_member(SnapshotId { ino, id })
+    }
+
+    /// Returns a query with the same result and less work, if `op` lists a snapshot's directory and would first have to pass
+    /// over many later entries. Each call does a bounded part of that work.
+    pub fn advance_listing(&self, op: &MetaOp) -> Option<MetaOp> {
+        let MetaOp::Readdir { ino, after, limit } = op else { return None };
+        let directory = self.past_of(*ino).filter(|_| after.len() <= NAME_MAX)?;
+        let after = self.namespace.history.skip_absent(&self.kv, &directory, after)?;
+        Some(MetaOp::Readdir { ino: *ino, after, limit: *limit })
     }
 
     pub(crate) fn details_in_snapshot(&self, ino: InodeId) -> Details {

@@ -1,5 +1,5 @@
 //! The hard links that lie outside the directory which their inode records as its parent. With them, the first snapshot of a
-//! directory finds the files that it shares with other directories, and need not walk its tree.
+//! directory finds the files that it shares with other directories, and need not walk a large tree.
 
 use super::record::Inode;
 use std::collections::BTreeMap;
@@ -14,9 +14,15 @@ impl ForeignLinks {
         self.0.len()
     }
 
-    /// Returns each inode with each directory that has such a link to it.
-    pub fn iter(&self) -> impl Iterator<Item = (InodeId, InodeId)> {
-        self.0.keys().copied().filter(|(_, directory)| directory.is_some())
+    /// Returns the inodes that have such links.
+    pub fn inodes(&self) -> impl Iterator<Item = InodeId> {
+        self.0.keys().filter(|(_, directory)| !directory.is_some()).map(|(ino, _)| *ino)
+    }
+
+    /// Returns the directories that have such a link to an inode.
+    pub fn directories(&self, ino: InodeId) -> impl Iterator<Item = InodeId> {
+        let own = self.0.range((ino, InodeId::NONE)..=(ino, InodeId(u64::MAX)));
+        own.map(|((_, directory), _)| *directory).filter(|directory| directory.is_some())
     }
 
     pub fn add(&mut self, ino: InodeId, directory: InodeId, count: u32) {

@@ -11,6 +11,18 @@ use types::{InodeId, NAME_MAX};
 use wire::directory_snapshots::{NUMBER_BITS, PREFIXES, SnapshotInode, stable_number};
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome};
 
+/// The rows after which a listing ends its page, however few of them the snapshot shows.
+const LISTED_ROWS_MAX: usize = 16_384;
+
+/// A name that has a live row or versions.
+struct NamedRow {
+    name: Vec<u8>,
+    /// `None` if the snapshot does not have the name.
+    value: Option<Vec<u8>>,
+    /// The number of stored rows that were read for it.
+    cost: usize,
+}
+
 /// An inode in a snapshot.
 #[derive(Clone, Debug)]
 pub struct Past {
@@ -51,53 +63,75 @@ impl History {
         self.row_at::<xattr::Value, K>(kv, &xattr::xattr_prefix(past.ino).raw(name), past.id).is_some()
     }
 
-    /// Returns the names and values of the rows that a snapshot shows under `prefix`, after the name `after`.
+    /// Returns every name under `prefix` after the name `after`, with the value that a snapshot shows. It reads no further ahead
+    /// than one row, so the caller can limit the work.
     fn rows_at<'a, K: Kv>(
         &'a self,
         kv: &'a K,
         id: u32,
         prefix: &[u8],
         after: &[u8],
-    ) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + use<'a, K> {
+    ) -> impl Iterator<Item = NamedRow> + use<'a, K> {
         // No name contains a zero byte, so this also skips the versions of `after`.
         let first = [prefix, after, if after.is_empty() { &[] } else { &[1] }].concat();
         let (length, end) = (prefix.len(), prefix_end(&[&[ROW_VERSION], prefix].concat()));
         let directory = move |id| self.snapshots.get(&id).map(|snapshot| snapshot.directory);
         let own = directory(id);
         let mut live = kv.range(&first, prefix_end(prefix).as_deref()).peekable();
-        let mut old = (kv.range(&[&[ROW_VERSION], &first[..]].concat(), end.as_deref()))
-            .filter(move |(key, _)| split_version_key(key).is_some_and(|(_, of)| of >= id && directory(of) == own))
-            .peekable();
+        let mut old = kv.range(&[&[ROW_VERSION], &first[..]].concat(), end.as_deref()).peekable();
         std::iter::from_fn(move || {
-            loop {
-                let changed = old.peek().and_then(|(key, _)| split_version_key(key)).map(|(key, _)| key);
-                if let Some((key, value)) = live.next_if(|(key, _)| changed.is_none_or(|changed| **key < *changed)) {
-                    return Some((key[length..].to_vec(), value.into_owned()));
-                }
-                let (whole, version) = old.next()?;
-                let (key, _) = split_version_key(&whole)?;
-                live.next_if(|(other, _)| **other == *key);
-                while old.next_if(|(later, _)| split_version_key(later).is_some_and(|(of, _)| of == key)).is_some() {}
-                if let Version(Some(value)) = decode(key, &version) {
-                    return Some((key[length..].to_vec(), value.0));
+            let changed = old.peek().and_then(|(key, _)| split_version_key(key)).map(|(key, _)| key);
+            let key = live.peek().map(|(key, _)| &**key).into_iter().chain(changed).min()?.to_vec();
+            let current = live.next_if(|(other, _)| **other == *key);
+            let (mut shown, mut cost) = (None, usize::from(current.is_some()));
+            while let Some((whole, version)) =
+                old.next_if(|(whole, _)| split_version_key(whole).is_some_and(|(of, _)| of == key))
+            {
+                cost += 1;
+                let is_own = || split_version_key(&whole).is_some_and(|(_, of)| of >= id && directory(of) == own);
+                if shown.is_none() && is_own() {
+                    shown = Some(decode::<Version>(&key, &version));
                 }
             }
+            let value = match shown {
+                Some(Version(value)) => value.map(|value| value.0),
+                None => current.map(|(_, value)| value.into_owned()),
+            };
+            Some(NamedRow { name: key[length..].to_vec(), value, cost })
         })
     }
 
+    fn xattr_names<'a, K: Kv>(&'a self, kv: &'a K, ino: InodeId, id: u32) -> impl Iterator<Item = Vec<u8>> {
+        self.rows_at(kv, id, &xattr::xattr_prefix(ino), &[]).filter_map(|row| row.value.map(|_| row.name))
+    }
+
+    /// Clients take an empty page for the end, so only [`Self::skip_absent`] can limit the search for a page's first entry.
     fn list<K: Kv>(&self, kv: &K, directory: &Past, after: &[u8], limit: u32) -> MetaOutcome {
         let (id, limit) = (directory.id, limit.min(READDIR_ENTRIES_MAX) as usize);
         let mut rows = self.rows_at(kv, id, &dirent_prefix(directory.ino), after).peekable();
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        while let Some((name, value)) = rows.next_if(|_| entries.len() < limit && bytes < READDIR_BYTES_MAX) {
-            let Dirent { ino, .. } = decode(&name, &value);
+        let (mut entries, mut bytes, mut read) = (Vec::new(), 0, 0);
+        while let Some(NamedRow { name, value, cost }) = rows.next_if(|row| {
+            let has_room = entries.len() < limit && bytes < READDIR_BYTES_MAX;
+            (has_room || row.value.is_none()) && (entries.is_empty() || read < LISTED_ROWS_MAX)
+        }) {
+            read += cost;
+            let Some(Dirent { ino, .. }) = value.map(|value| decode(&name, &value)) else { continue };
             if let Some(attr) = self.past(kv, ino, id).ok().and_then(|past| self.attr(&past)) {
                 bytes += name.len() + ENTRY_BYTES;
-                let bare = self.rows_at(kv, id, &xattr::xattr_prefix(ino), &[]).next().is_none();
+                let bare = self.xattr_names(kv, ino, id).next().is_none();
                 entries.push(DirEntry { name, attr, certain: true, bare });
             }
         }
         MetaOutcome::Names { entries, end: rows.peek().is_none() }
+    }
+
+    /// Returns a later name to list from, if too many names that the snapshot lacks follow `after`.
+    pub fn skip_absent<K: Kv>(&self, kv: &K, directory: &Past, after: &[u8]) -> Option<Vec<u8>> {
+        let (rows, mut read) = (self.rows_at(kv, directory.id, &dirent_prefix(directory.ino), after), 0);
+        rows.take_while(|row| row.value.is_none()).find_map(|row| {
+            read += row.cost;
+            (read >= LISTED_ROWS_MAX).then_some(row.name)
+        })
     }
 
     /// Evaluates a query that names the inode `past`. The caller handles the parent of the snapshot's own directory.
@@ -132,10 +166,7 @@ impl History {
                 let stored = self.row_at::<xattr::Value, K>(kv, &xattr::xattr_prefix(ino).raw(name), id);
                 Ok(MetaOutcome::Body(xattr::shown(name, stored.ok_or(MetaError::NoAttr)?.0.0, || Some(inode.mode))))
             }
-            MetaOp::Listxattr { .. } => {
-                let all = self.rows_at(kv, id, &xattr::xattr_prefix(ino), &[]);
-                Ok(MetaOutcome::List(all.map(|(name, _)| name).collect()))
-            }
+            MetaOp::Listxattr { .. } => Ok(MetaOutcome::List(self.xattr_names(kv, ino, id).collect())),
             _ => Err(MetaError::Invalid),
         }
     }

@@ -156,3 +156,64 @@ fn temporary_files_cost_a_snapshot_nothing() {
     };
     assert_eq!(rows_after(0..100), rows_after(100..200));
 }
+
+#[test]
+fn a_listing_passes_over_later_entries_in_steps() {
+    let mut w = world();
+    let top = mkdir(&mut w, ROOT, "top");
+    ["a", "z"].into_iter().for_each(|name| _ = w.op(create(top, name)).unwrap());
+    take(&mut w, top, "one").unwrap();
+    // `World::op` would check the whole state each time.
+    for n in 0..20_000 {
+        let command = w.command(create(top, &format!("m{n}")));
+        w.index += 1;
+        w.state.apply(w.index, &command);
+    }
+    take(&mut w, top, "two").unwrap();
+    let list = |name| {
+        let (ino, mut names, mut steps) = (snapshot_root(&w, top, name).unwrap(), Vec::new(), 0);
+        loop {
+            let mut op = MetaOp::Readdir { ino, after: names.last().cloned().unwrap_or_default(), limit: 1024 };
+            while let Some(advanced) = w.state.advance_listing(&op) {
+                (op, steps) = (advanced, steps + 1);
+            }
+            let Ok(MetaOutcome::Names { entries, end }) = w.state.query(&op) else { panic!("{op:?}") };
+            assert!(end || !entries.is_empty());
+            names.extend(entries.into_iter().map(|entry| entry.name));
+            if end {
+                return (names, steps);
+            }
+        }
+    };
+    assert_eq!(list("one"), (vec![b"a".to_vec(), b"z".to_vec()], 2));
+    let (names, steps) = list("two");
+    assert_eq!((names.len(), steps), (20_002, 0));
+}
+
+#[test]
+fn a_small_tree_among_many_links_keeps_the_files_that_it_shares() {
+    for has_removed_link in [false, true] {
+        let mut w = world();
+        let [top, left, right] = ["top", "left", "right"].map(|name| mkdir(&mut w, ROOT, name));
+        let mut linked = |name: &str, first, parent| {
+            let ino = attr(w.op(create(first, name))).unwrap().ino;
+            w.op(MetaOp::Link { ino, parent, name: name.into() }).unwrap();
+            ino
+        };
+        let unrelated = Vec::from_iter((0..50).map(|n| linked(&n.to_string(), left, right)));
+        let [leaving, entering, third] =
+            [("a", top, left), ("b", left, top), ("c", left, top)].map(|(name, from, to)| linked(name, from, to));
+        if has_removed_link {
+            w.op(MetaOp::Unlink { parent: top, name: "c".into(), keep: false }).unwrap();
+        }
+        take(&mut w, top, "one").unwrap();
+        // This makes a directory outside the tree the parent of each file.
+        for name in ["a", "b", "c"] {
+            w.op(rename(left, name, right, name, RenameMode::Replace)).unwrap();
+        }
+        for ino in [leaving, entering, third] {
+            assert_eq!(w.state.marked_directories_of(ino), [top]);
+        }
+        assert!(unrelated.into_iter().all(|ino| w.state.marked_directories_of(ino).is_empty()));
+    }
+}

@@ -279,6 +279,9 @@ impl MetaServer {
             coverage_point!("trees.read-waits");
             return self.leader.snapshots.tree_reads.defer(query);
         }
+        if let Some(op) = self.cx.state.advance_listing(&query.op) {
+            return self.leader.snapshots.tree_reads.defer(&OpRequest { op, ..query.clone() });
+        }
         let mut result = namespace::evaluate(&self.cx, &self.servers, &self.leader.sessions, &self.sizes(), query);
         permissions::restrict_reply(&self.cx, &self.leader.sessions, query, &mut result);
         let Leader { sessions, leases, directories, namespace, .. } = &mut self.leader;

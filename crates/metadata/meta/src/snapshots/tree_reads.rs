@@ -2,6 +2,8 @@
 //!
 //! Taking the snapshot does not visit the files. A server that was down may have the last record of a client that has been
 //! fenced, and a reader of the live file would have the chunk taken over first. So does a reader of the snapshot.
+//!
+//! A listing that has to pass over many later entries waits here too, between its steps.
 
 use crate::context::Context;
 use crate::leases::Leases;
@@ -27,7 +29,15 @@ impl TreeReads {
     }
 
     pub fn defer(&mut self, query: &OpRequest) {
-        self.0.insert((query.session, query.slot), query.clone());
+        let key = (query.session, query.slot);
+        // A retransmission must not take a listing back to its start.
+        let is_ahead = |waiting: &OpRequest| match (&waiting.op, &query.op) {
+            (MetaOp::Readdir { after: reached, .. }, MetaOp::Readdir { after, .. }) => reached > after,
+            _ => false,
+        };
+        if !self.0.get(&key).is_some_and(|waiting| waiting.id() == query.id() && is_ahead(waiting)) {
+            self.0.insert(key, query.clone());
+        }
     }
 
     pub fn sweep(&mut self, cx: &Context, log: &mut RaftLog) {
