@@ -1,10 +1,10 @@
 //! The native snapshots and clones of a cluster in `status`, the dashboard and the metrics.
 
-use crate::advice::quote;
+use crate::advice::{Advice, quote};
 use crate::volumes::name_of;
 use crate::{Verdict, Warning};
 use session::monitor::Snapshot;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use terminal::escape;
 use terminal::prometheus::Metrics;
 use types::InodeId;
@@ -12,6 +12,8 @@ use wire::file_snapshots::FileSummary;
 
 /// The most files that get a warning of each kind.
 const WARNINGS_MAX: usize = 5;
+/// The most directories that a warning about space names.
+const PATHS_SHOWN: usize = 5;
 const SCHEDULE_FAILED_CODE: &str = "snapshot-schedule";
 const FULL_CODE: &str = "snapshots-full";
 const DAMAGED_CODE: &str = "snapshot-damaged";
@@ -84,6 +86,23 @@ fn problems_of(file: &FileSummary, volume: Option<&String>) -> impl Iterator<Ite
             Some(Problem { code, volume: volume.cloned(), path: file.path.clone(), message: message? })
         },
     )
+}
+
+/// Deleting a file frees nothing while a snapshot of its directory has it, and no other command lists those directories.
+pub(crate) fn explain_low_space(advice: Advice, verdict: &mut Verdict) {
+    let volumes = BTreeSet::from_iter(advice.snapshot.volumes.iter().flatten().map(|volume| volume.ino));
+    let holders = advice.snapshot.snapshotted.iter().flatten();
+    let holders = holders.filter(|file| file.snapshots > 0 && !volumes.contains(&file.ino));
+    let paths = Vec::from_iter(holders.filter_map(|file| file.path.as_deref()));
+    let Some(first) = paths.first() else { return };
+    let named = Vec::from_iter(paths.iter().take(PATHS_SHOWN).map(|path| quote(path))).join(", ");
+    let effect = format!(
+        "The snapshots of {named}{} keep deleted and overwritten data; list them with {}, and delete old ones",
+        if paths.len() > PATHS_SHOWN { " and other directories" } else { "" },
+        advice.command(&format!("fs snapshots {}", quote(first)))
+    );
+    let is_about_space = |warning: &&mut Warning| ["full", "space-low", "cs-full"].contains(&warning.code.as_str());
+    verdict.warnings.iter_mut().find(is_about_space).into_iter().for_each(|warning| warning.add_effect(&effect));
 }
 
 impl NativeSnapshots {

@@ -111,6 +111,8 @@ pub fn footer(files: &[RetainedFile]) -> Option<String> {
 }
 
 pub fn table(files: &[RetainedFile]) -> Table {
+    // The snapshots that a file gets for those of its directory have no name.
+    let name_or_origin = |name: &String| if name.is_empty() { "(of a directory)".to_owned() } else { name.clone() };
     let row = |RetainedFile { summary: base, clones }: &RetainedFile| {
         let layout = base.effective_layout();
         let scheme = layout.encoding().map(|encoding| format!(",{}", encoding.scheme)).unwrap_or_default();
@@ -127,7 +129,7 @@ pub fn table(files: &[RetainedFile]) -> Table {
             Cell::number(base.used.map_or("unknown".into(), used), base.used.unwrap_or(0) as f64),
             Cell::text(format!("{}{scheme}", layout.norm)),
             Cell::number(layout.tier, layout.tier),
-            Cell::text(base.snapshots.join(", ")),
+            Cell::text(Vec::from_iter(base.snapshots.iter().map(name_or_origin)).join(", ")),
             Cell::text(shown.join(", ") + &more),
         ]
     };

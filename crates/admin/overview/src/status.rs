@@ -37,6 +37,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     crate::hosts::evaluate(advice, &mut verdict);
     Sites::of(snapshot).evaluate(advice, &mut verdict);
     crate::deleted_volumes::explain_low_space(advice, &mut verdict);
+    crate::native_snapshots::explain_low_space(advice, &mut verdict);
     crate::warning::fold(&mut verdict.warnings);
     crate::affected::add_volumes(snapshot, &mut verdict.warnings);
     verdict

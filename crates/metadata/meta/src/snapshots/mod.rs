@@ -45,6 +45,8 @@ use wire::volume::backups::is_backup_base;
 
 /// The number of directory entries that are examined to name a file.
 const PATH_BUDGET: usize = 50_000;
+/// The same for all directories of a page of summaries that have no problem.
+const DIRECTORY_PATH_BUDGET: usize = 5_000;
 const SUMMARIES_PER_PAGE: usize = 256;
 
 #[derive(Default)]
@@ -72,7 +74,7 @@ impl Snapshots {
         let all =
             state.file_snapshots().after(after).filter(|(ino, _)| is_shown(*ino) && !state.is_deleted_volume(*ino));
         let in_use = all.filter(|(_, file)| file.terms != Default::default() || !file.settings.schedules.is_empty());
-        let mut budget = PATH_BUDGET;
+        let (mut budget, mut directory_budget) = (PATH_BUDGET, DIRECTORY_PATH_BUDGET);
         let summaries = in_use.take(SUMMARIES_PER_PAGE).map(|(ino, file)| {
             let (mut snapshots, mut retained, mut damaged) = (0, 0, 0);
             for snapshot in state.snapshots_of(ino).filter(|snapshot| !snapshot.is_for_directory()) {
@@ -81,6 +83,9 @@ impl Snapshots {
             }
             let (failure, is_full) = (self.scheduler.failure(ino).map(String::from), file.terms.is_full);
             let path = (is_full || damaged > 0 || failure.is_some()).then(|| state.path_of(ino, &mut budget)).flatten();
+            // `status` names these directories when space is short.
+            let is_named = snapshots > 0 && state.is_marked(ino);
+            let path = path.or_else(|| is_named.then(|| state.path_of(ino, &mut directory_budget))?);
             let path = path.map(|path| String::from_utf8_lossy(&path).into_owned());
             let (is_clone, is_trimming) = (file.terms.base.is_some(), file.needs_trim);
             FileSummary { ino, snapshots, retained, damaged, is_clone, is_full, is_trimming, failure, path }
