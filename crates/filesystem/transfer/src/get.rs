@@ -20,7 +20,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use types::InodeId;
-use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
+use wire::names::{Attr, FileKind, MetaOp, MetaOutcome};
 
 const MAX_FILES_IN_FLIGHT: usize = 48;
 const READ_SIZE: u32 = 1 << 20;
@@ -148,7 +148,7 @@ impl Get<'_> {
                     if e.attr.kind == FileKind::Dir {
                         todo.push_back((groups.restrict(e.attr), to));
                     } else if !e.name.starts_with(PREFIX) {
-                        let attr = groups.restrict(self.current_attr(e)?);
+                        let attr = groups.restrict(path::current_attr(self.link, &e)?);
                         self.meter.add_total(attr.size);
                         self.drain(MAX_FILES_IN_FLIGHT)?;
                         self.get_entry(attr, to)?;
@@ -168,10 +168,6 @@ impl Get<'_> {
             self.apply_attr(attr, target)?;
         }
         Ok(())
-    }
-    /// Returns up-to-date attributes for an entry, but pays for the extra query only where resuming depends on them.
-    fn current_attr(&mut self, e: DirEntry) -> Result<Attr> {
-        if self.resume || e.attr.size >= MIN_RESUMABLE_SIZE { path::current_attr(self.link, &e) } else { Ok(e.attr) }
     }
 
     fn get_entry(&mut self, attr: Attr, to: PathBuf) -> Result<()> {
