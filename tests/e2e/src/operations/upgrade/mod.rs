@@ -1,9 +1,16 @@
-//! Upgrades a cluster of the first release process by process, under `fio` with verification.
+//! Upgrades clusters of the earlier releases. The parts for `--only` are:
 //!
-//! Parts for `--only`: `rolling`; `oversized`, which starts from metadata that the first release cannot compact; and
-//! `archives`, which runs only when named and rewrites the stored directories that the `metadata` tests open.
+//! * `rolling` and `rolling-0.3` restart release 0.1 or 0.3 process by process, under `fio` with verification.
+//! * `stored-0.2` and `stored-0.3` open the directories of a cluster that was killed.
+//! * `oversized` starts from metadata that release 0.1 cannot compact.
+//! * `archives` runs only when it is named. It rewrites the directories of release 0.1 that the `metadata` tests open.
+
+mod content;
+mod stored;
+mod third_release;
 
 use anyhow::{Context, Result, ensure};
+use content::Release;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
@@ -11,26 +18,39 @@ use std::process::Command;
 use testkit::arguments::Arguments;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::product::Product;
-use testkit::released::{self, FIRST_RELEASE};
+use testkit::released::{self, FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE};
 use testkit::tools::{self, run_in};
 use testkit::work_dir::WorkDir;
 
+/// A name, the commit that the cluster starts with, and a function that also gets the binary under test.
+type Part = (&'static str, &'static str, fn(ManualCluster, &Path) -> Result<String>);
+const PARTS: [Part; 5] = [
+    ("rolling", FIRST_RELEASE, rolling),
+    ("oversized", FIRST_RELEASE, oversized),
+    ("stored-0.2", SECOND_RELEASE, |c, new| stored::run(c, Release::Second, new)),
+    ("stored-0.3", THIRD_RELEASE, |c, new| stored::run(c, Release::Third, new)),
+    ("rolling-0.3", THIRD_RELEASE, third_release::run),
+];
+
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.validate_parts(&["rolling", "oversized", "archives"])?;
+    a.validate_parts(&PARTS.map(|(name, ..)| name).into_iter().chain(["archives"]).collect::<Vec<_>>())?;
     tools::require_program("fio", "fio")?;
     let work_dir = WorkDir::create(a)?;
-    let (product, old) = (Product::install(work_dir.dir())?, released::binary(FIRST_RELEASE)?);
-    let cluster = |part: &str| ManualCluster::new(&work_dir.dir().join(part), &old);
+    let product = Product::install(work_dir.dir())?;
+    let cluster = |part: &str, commit| {
+        let mut cluster = ManualCluster::new(&work_dir.dir().join(part), &released::binary(commit)?)?;
+        cluster.keep_files();
+        anyhow::Ok(cluster)
+    };
     let mut parts = Vec::new();
-    if a.is_selected("rolling") {
-        parts.push(("rolling", rolling(cluster("rolling")?, &old, product.exe())));
-    }
-    if a.is_selected("oversized") {
-        parts.push(("oversized", oversized(cluster("oversized")?, product.exe())));
+    for (name, commit, part) in PARTS.into_iter().filter(|(name, ..)| a.is_selected(name)) {
+        parts.push((name, cluster(name, commit).and_then(|c| part(c, product.exe()))));
     }
     if a.only.iter().any(|part| part == "archives") {
-        parts.extend(["stopped", "killed"].map(|name| (name, cluster(name).and_then(|c| archive(c, name)))));
+        parts.extend(
+            ["stopped", "killed"].map(|name| (name, cluster(name, FIRST_RELEASE).and_then(|c| archive(c, name)))),
+        );
     }
     work_dir.finish(&parts)
 }
@@ -43,30 +63,40 @@ fn restart(c: &mut ManualCluster, server: &str, program: &Path, (voters, chunk_s
     c.wait_healthy(voters, chunk_servers).map(drop).with_context(|| format!("after restarting {server}"))
 }
 
-/// Writes and verifies random blocks in rounds, until the file `stop` exists.
-fn start_load(c: &mut ManualCluster, mount: &str) -> Result<()> {
-    let point = c.mount(mount)?;
+/// Writes and verifies random blocks in `dir` until [`finish_load`], and leaves an empty file for each round.
+fn start_load(c: &mut ManualCluster, name: &str, dir: &str) -> Result<()> {
     let script = format!(
-        "n=0; until [ -e stop ]; do n=$((n + 1)); fio --name={mount} --directory={} --size=16m --rw=randwrite \
+        "n=0; until [ -e stop ]; do n=$((n + 1)); fio --name={name} --directory={dir} --size=16m --rw=randwrite \
          --bsrange=4k-256k --direct=1 --fsync=16 --rate=8m --verify=crc32c --verify_fatal=1 --verify_state_save=0 \
-         --randseed=$n >/dev/null; touch {0}/{mount}-$n; done",
-        point.display()
+         --randseed=$n >/dev/null; touch {dir}/{name}-$n; done"
     );
     let mut shell = Command::new("sh");
     shell.args(["-ec", &script]).current_dir(c.path(""));
-    c.spawn_command(&format!("{mount}-load"), shell).map(drop)
+    c.spawn_command(name, shell).map(drop)
 }
 
-fn rolling(mut c: ManualCluster, old: &Path, new: &Path) -> Result<String> {
+fn finish_load(c: &mut ManualCluster, names: [&str; 2]) -> Result<()> {
+    fs::write(c.path("stop"), "")?;
+    for name in names {
+        let process = c.process(name)?;
+        ensure!(process.wait(TIMEOUT)?.success(), "{name} failed: {}", process.output()?);
+    }
+    Ok(())
+}
+
+fn rolling(mut c: ManualCluster, new: &Path) -> Result<String> {
+    let old = &c.program().to_owned();
     c.create(3, 3, "3:2")?;
     let files: Vec<(String, Vec<u8>)> = (0..24).map(|n| (format!("/file{n}"), pattern(n, 1 << n))).collect();
     files.iter().try_for_each(|(path, data)| c.put(path, data))?;
-    start_load(&mut c, "old-mount")?;
+    c.mount("old-mount")?;
+    start_load(&mut c, "old-load", "old-mount")?;
 
     for server in ["cs2", "mds1", "mds3", "cs1", "mds2"] {
         restart(&mut c, server, new, (3, 3))?;
     }
-    start_load(&mut c, "new-mount")?;
+    c.mount("new-mount")?;
+    start_load(&mut c, "new-load", "new-mount")?;
     let is_mixed = |status: &Value| status["warnings"].to_string().contains("mixed-versions");
     ensure!(is_mixed(&c.json("status")?));
     let advice = c.run("upgrade status")?.stdout;
@@ -85,11 +115,7 @@ fn rolling(mut c: ManualCluster, old: &Path, new: &Path) -> Result<String> {
         restart(&mut c, server, new, (3, 3))?;
     }
 
-    fs::write(c.path("stop"), "")?;
-    for load in ["old-mount-load", "new-mount-load"] {
-        let process = c.process(load)?;
-        ensure!(process.wait(TIMEOUT)?.success(), "{load} failed: {}", process.output()?);
-    }
+    finish_load(&mut c, ["old-load", "new-load"])?;
     for (path, data) in &files {
         c.verify(path, data)?;
         ensure!(fs::read(c.path(&format!("old-mount{path}")))? == *data, "the old mount reads `{path}` wrongly");
