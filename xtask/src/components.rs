@@ -7,8 +7,8 @@ use std::path::Path;
 const COMPONENTS: &[(&str, &str)] = &[
     (
         "crates/chunks/chunk",
-        "bounds pace config validation work storage replicas read_load direct_readers versions requests resync stripes fences \
-         paths permits ledger link scrub server",
+        "bounds caches pace config validation work storage replicas read_load direct_readers versions requests resync stripes \
+         fences paths permits ledger link scrub server",
     ),
     (
         "crates/chunks/chunk-store",

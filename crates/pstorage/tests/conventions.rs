@@ -195,7 +195,7 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
         let needed: &[&str] = match args[..] {
             [first, ..] if LOCAL.contains(&first) => continue,
             ["metadata", "verify" | "rebuild" | "recover" | "restore"] | ["web", "openapi"] => continue,
-            ["volume", "mapped"] | ["kubernetes", "guard"] => continue,
+            ["volume", "mapped"] | ["kubernetes", "guard"] | ["host", "memory"] => continue,
             ["kubernetes", "storage"] => &["--release", "a", "--pod", "a", "--address", "127.0.0.1"],
             ["backup", "create" | "restore"] => &["a"],
             // They must work when the cluster is gone.

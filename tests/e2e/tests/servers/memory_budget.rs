@@ -26,9 +26,9 @@ fn running_servers_follow_the_budget_and_the_number_of_disks() -> Result<()> {
     assert!(status.contains(&format!("\"memory_limit\":{}", first["metadata_limit"])), "{status}");
 
     let second = o.json(1, "pstorage disk add /srv/b --json")?["memory"].take();
-    let caches = [&first, &second].map(|plan| plan["chunk_server"]["caches"].as_u64().unwrap() >> 20);
+    let caches = [&first, &second].map(|plan| plan["chunk_server"]["caches"].as_f64().unwrap() / 1024.0 / 1024.0);
     assert!(caches[1] < caches[0] && second["metadata_limit"] == first["metadata_limit"], "{second}");
-    wait_for_log(&mut o, 2, &format!("{}.0 MiB for caches", caches[1]))?;
+    wait_for_log(&mut o, 2, &format!("{:.1} MiB for caches", caches[1]))?;
 
     o.expect_output(1, "pstorage host memory 512M", 0, "too little memory for 2 disks")?;
     o.expect_output(1, "echo lots >/etc/pstorage/memory; pstorage host memory", 1, "invalid value `lots`")?;
