@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail};
 use client::ClientOp;
 use session::link::Link;
 use types::InodeId;
+pub use volume_admin::entries::{DirReader, attr};
 use wire::LeaseKind;
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, SetAttr, XattrMode};
 
@@ -23,14 +24,6 @@ pub fn components(path: &str) -> Result<Vec<&[u8]>> {
         out.push(name.as_bytes());
     }
     Ok(out)
-}
-
-/// Extracts the attributes and the inline data flag from a reply.
-pub fn attr(o: MetaOutcome) -> Result<(Attr, bool)> {
-    match o {
-        MetaOutcome::Attr { attr, inline, .. } => Ok((attr, inline)),
-        other => bail!("unexpected reply from the cluster: expected attributes, got {other:?}"),
-    }
 }
 
 /// Returns an entry's up-to-date attributes, querying them if a writer may have changed them.
@@ -79,34 +72,6 @@ pub fn parent<'a>(link: &mut Link, path: &'a str) -> Result<(InodeId, &'a [u8])>
         at = a.ino;
     }
     Ok((at, last))
-}
-/// Reads a directory one page of entries at a time.
-pub struct DirReader {
-    dir: InodeId,
-    /// The name after which the next page starts, or `None` after the last page.
-    after: Option<Vec<u8>>,
-}
-impl DirReader {
-    /// Starts at the first entry.
-    pub fn of(dir: InodeId) -> DirReader {
-        DirReader::starting_after(dir, b"")
-    }
-    /// Starts after the name `after`.
-    pub fn starting_after(dir: InodeId, after: &[u8]) -> DirReader {
-        DirReader { dir, after: Some(after.to_vec()) }
-    }
-    /// Returns the next page, or `None` after the last one.
-    pub fn next(&mut self, link: &mut Link) -> Result<Option<Vec<DirEntry>>> {
-        let Some(after) = self.after.take() else { return Ok(None) };
-        match link.meta(MetaOp::Readdir { ino: self.dir, after, limit: 1024 })? {
-            Ok(MetaOutcome::Names { entries, end }) => {
-                self.after = entries.last().filter(|_| !end).map(|e| e.name.clone());
-                Ok(Some(entries))
-            }
-            Ok(other) => bail!("unexpected reply from the cluster: expected directory entries, got {other:?}"),
-            Err(e) => bail!("failed to read directory inode {}: {e}", self.dir),
-        }
-    }
 }
 /// Returns all entries of a directory.
 pub fn list(link: &mut Link, dir: InodeId) -> Result<Vec<DirEntry>> {

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod copy;
+pub mod entries;
 pub mod recover;
 pub mod snapshots;
 pub mod volumes;
