@@ -194,7 +194,7 @@ impl Site for ClusterSite<'_> {
         }
         let link = match uuid {
             Some(uuid) => mirrored::revert(engines, link, file.clone(), uuid, observer),
-            None => mirrored::clear(engines, link, &file, observer),
+            None => mirrored::abandon_content(engines, link, &file),
         };
         mirrored::unlock(
             self.link.insert(link.with_context(|| format!("cannot roll back volume `{volume}`"))?),

@@ -86,7 +86,7 @@ pub trait Site {
     fn preserve(&mut self, volumes: &[String]) -> Result<(), Self::Error>;
     /// A snapshot that is in use may stay.
     fn delete_snapshot(&mut self, volume: &str, uuid: u128) -> Result<(), Self::Error>;
-    /// Gives a volume the content of a snapshot, or else zeros. It forgets its partial stream first.
+    /// Gives a volume the content of a snapshot, or else lets a full stream replace its content. It forgets its partial stream first.
     fn revert(&mut self, volume: &str, uuid: Option<u128>) -> Result<(), Self::Error>;
     /// Applies the stream that follows a request, and takes its snapshot. A missing volume is created read-only.
     fn receive(&mut self, transfer: &Transfer) -> Result<(), Self::Error>;

@@ -11,6 +11,7 @@ pub mod listing;
 pub mod mirrored;
 pub mod names;
 pub mod native;
+mod overwrite;
 pub mod receive;
 pub mod rollback;
 pub mod schedules;

@@ -163,6 +163,26 @@ fn a_transfer_resumes_after_its_sender_and_its_receiver_are_killed() -> Result<(
 }
 
 #[test]
+fn a_full_transfer_changes_only_the_blocks_that_differ() -> Result<()> {
+    let (east, west, _) = pair("mirror-again")?;
+    east.sh("head -c 4M /dev/urandom | pstorage volume import v -; pstorage volume resize v --size 6M")?;
+    io(&east, "v", &["write -P 1 5M 64k"])?;
+    east.sh("pstorage mirror add v --name m --every 365d; pstorage mirror sync m; pstorage mirror pause m")?;
+    west.ok("volume snapshot v@before")?;
+    east.ok(&format!("volume delete {}", snapshots(&east, "v")?[0]))?;
+    io(
+        &east,
+        "v",
+        &["discard 0 64k", "write -P 2 1M 64k", "write -P 0 2M 64k", "write -P 3 4608k 64k", "discard 5M 64k"],
+    )?;
+    ensure!(sync(&east)? > 3 * MIB, "the transfer had a base");
+    assert_eq!(content(&west, "v")?, content(&east, "v")?);
+    // The copy's snapshot needs space for each changed block, and so does a promotion that interrupts the transfer.
+    assert_eq!(west.json(&format!("volume diff v@before {}", snapshots(&west, "v")?[1]))?["changed"], 5 * (64 << 10));
+    Ok(())
+}
+
+#[test]
 fn a_promotion_fences_a_hung_receiver_and_a_failback_keeps_the_unsent_writes() -> Result<()> {
     let (mut east, mut west, _) = pair("mirror-promote")?;
     east.sh("for name in v1 v2; do head -c 4M /dev/urandom | pstorage volume import $name -; done

@@ -6,11 +6,11 @@
 
 use crate::Engines;
 use crate::copy::Configure;
-use crate::copy::pipeline::Pipeline;
 use crate::snapshots::engine::Engine;
 use crate::snapshots::history::History;
 use crate::snapshots::native::operations::new_snapshot;
-use crate::snapshots::{self, diff, receive, rollback};
+use crate::snapshots::overwrite::OldContent;
+use crate::snapshots::{self, receive, rollback};
 use crate::volumes::rewrite::{self, Progress, Rewrite};
 use crate::volumes::{self, VolumeFile, attachment, encryption};
 use anyhow::{Context, Result};
@@ -85,16 +85,10 @@ pub fn revert(
     rewrite::finish(&mut link, file.ino).map(|()| link)
 }
 
-/// Discards the content of a copy, so that a full stream applies to it. Its snapshots stay.
-pub fn clear(engines: Engines, mut link: Link, file: &VolumeFile, observer: &dyn Observer) -> Result<Link> {
+/// Gives up the content of a copy, which only a full stream or a rollback can then complete. Its snapshots stay.
+pub fn abandon_content(engines: Engines, mut link: Link, file: &VolumeFile) -> Result<Link> {
     Rewrite::Import.record(&mut link, file.ino)?;
-    History::of(engines, &mut link, file)?.mark_rewrite(&mut link, false)?;
-    attachment::allow_maintenance(&mut link, file.ino)?;
-    let volume = open(engines.raw_storage(link), file)?;
-    let mut writes = Pipeline::new(&volume, observer);
-    diff::each_allocated(&volume, 0..file.size, |bytes| rollback::discard(&mut writes, bytes))?;
-    while writes.pop()?.is_some() {}
-    volume.close()
+    History::of(engines, &mut link, file)?.mark_rewrite(&mut link, false).map(|()| link)
 }
 
 /// Opens a copy for this session only, which must have a lock on it.
@@ -154,6 +148,7 @@ pub fn create(
 }
 
 /// Applies a stream, and takes its snapshot. The copy must have the stream's base, and everything before the stream's start.
+/// A full stream replaces whatever else the copy has.
 pub fn apply(
     engines: Engines,
     mut link: Link,
@@ -174,9 +169,10 @@ pub fn apply(
     // The mark keeps other changes away from now on, and the snapshots can be cloned meanwhile.
     link.run(volumes::range_operation(file.ino, volumes::CHANGE_LOCK, LockAction::Clear))??;
     loop {
+        let old = header.base.is_none().then(|| OldContent::new(offset..header.size));
+        let volume = open(engines.raw_storage(link), &file)?;
         let applied;
-        (link, applied) =
-            receive::apply(open(engines.raw_storage(link), &file)?, &mut decoder, offset, CHECKPOINT_BYTES, observer)?;
+        (link, applied) = receive::apply(volume, &mut decoder, offset, CHECKPOINT_BYTES, old, observer)?;
         offset = applied.offset;
         mark_of(&header, offset).record(&mut link, file.ino)?;
         if applied.end? {

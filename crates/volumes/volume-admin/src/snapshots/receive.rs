@@ -6,6 +6,7 @@ use crate::copy::pipeline::{PIECE, Pipeline};
 use crate::snapshots::damage::{self, DamageState};
 use crate::snapshots::engine::Engine;
 use crate::snapshots::history::{Changed, History};
+use crate::snapshots::overwrite::OldContent;
 use crate::snapshots::rollback::open_for_rewrite;
 use crate::snapshots::undo_receive::undo_if_full;
 use crate::snapshots::{self, names};
@@ -81,7 +82,7 @@ fn receive_one(
     loop {
         let (recorded, result);
         (link, result) = open_for_rewrite(engines.raw_storage(link), &file.name)
-            .and_then(|volume| apply(volume, &mut decoder, progress.offset, CHECKPOINT_BYTES, observer))
+            .and_then(|volume| apply(volume, &mut decoder, progress.offset, CHECKPOINT_BYTES, None, observer))
             .map_err(|error| undo_if_full(engines, at, &file, &start, error.context(resumable(progress.offset))))?;
         (recorded, progress.offset) =
             (progress.offset, if matches!(result.end, Ok(true)) { header.size } else { result.offset });
@@ -285,12 +286,13 @@ pub(super) struct Applied {
     pub end: Result<bool>,
 }
 
-/// Writes records up to the next checkpoint.
+/// Writes records up to the next checkpoint. With `old`, the stream is a full one that replaces the volume's content.
 pub(super) fn apply(
     volume: Volume,
     decoder: &mut Decoder<impl Read>,
     mut offset: u64,
     checkpoint_bytes: u64,
+    mut old: Option<OldContent>,
     observer: &dyn Observer,
 ) -> Result<(Link, Applied)> {
     let mut writes = Pipeline::new(&volume, observer);
@@ -302,21 +304,28 @@ pub(super) fn apply(
             other => break other.map(|_| true).map_err(anyhow::Error::from),
         };
         offset = record.range().end;
-        writes.push(match record {
-            Record::Data { offset, data } => {
-                written += data.len() as u64;
-                Request::Write { offset, data: data.into(), fua: false }
+        if let Record::Data { data, .. } = &record {
+            written += data.len() as u64;
+        }
+        match (&mut old, record) {
+            (Some(old), Record::Data { offset, data }) => old.write(&mut writes, offset, &data.into())?,
+            (Some(old), Record::Zeros(bytes)) => old.discard_until(&mut writes, bytes.end)?,
+            (None, Record::Data { offset, data }) => {
+                writes.push(Request::Write { offset, data: data.into(), fua: false })?;
             }
-            Record::Zeros(bytes) => {
-                Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false }
+            (None, Record::Zeros(bytes)) => {
+                writes.push(Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false })?;
             }
-        })?;
+        }
         // With a slow stream, a failure would otherwise go unnoticed until the pipeline is full.
         writes.drop_completed()?;
         if written >= checkpoint_bytes {
             break Ok(false);
         }
     };
+    if let Some(old) = old.as_mut().filter(|_| matches!(end, Ok(true))) {
+        old.discard_rest(&mut writes)?;
+    }
     while writes.pop()?.is_some() {}
     Ok((volume.close()?, Applied { offset, end }))
 }
