@@ -18,7 +18,7 @@ pub use backup_volumes::paths::is_path;
 pub use backup_volumes::{
     Added, Backup, Created, Depth, DirectorySummary, Id, LockInfo, METADATA, NewTarget, PathBackup, Placement,
     PruneReport, Restored, SaveMetadata, Secret, Target, TargetSummary, Targets, UnlockReport, VerifyReport,
-    VolumeBackup, VolumeSettings, cluster_of, contains, schedule_of, short_id,
+    VolumeBackup, VolumeSettings, cluster_of, contains, is_damaged, schedule_of, short_id,
 };
 pub use provisioning::Defaults;
 pub use schedules::{ScheduleName, ScheduleOptions};

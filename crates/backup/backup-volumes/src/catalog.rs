@@ -33,6 +33,16 @@ pub(crate) fn identity_tag(name: &str) -> String {
     format!("pstorage-identity/{name}/")
 }
 
+/// The tag of a backup whose volume had lost data.
+pub(crate) fn damage_tag(name: &str) -> String {
+    format!("pstorage-damaged/{name}")
+}
+
+/// Whether the volume, or the directory with exactly this path, had lost data before the backup was made.
+pub fn is_damaged(backup: &Backup, name: &str) -> bool {
+    backup.tags.contains(&damage_tag(name)) || backup.directories.iter().any(|own| own.path == name && own.damaged > 0)
+}
+
 fn tag<'a>(backup: &'a Backup, prefix: &str) -> &'a str {
     backup.tags.iter().find_map(|tag| tag.strip_prefix(prefix)).unwrap_or_default()
 }
@@ -236,7 +246,9 @@ pub fn expired<'a>(policy: &Retention, all: &'a [Backup], now: u64) -> Vec<&'a B
         let directories = backup.directories.iter().map(|directory| (&directory.path, directory.inode.to_string()));
         volumes.chain(directories).map(move |own| ((tag(backup, CLUSTER_ID_TAG), own), position, seconds(backup.time)))
     });
-    let kept = kept(policy, entries, now);
+    // The backups of damaged data must not displace the intact ones, which may be all that is left of what was lost.
+    let intact = entries.clone().filter(|((_, (name, _)), position, _)| !is_damaged(&all[*position], name));
+    let kept = &kept(policy, intact, now) | &kept(policy, entries, now);
     all.iter().enumerate().filter(|(position, _)| !kept.contains(position)).map(|(_, backup)| backup).collect()
 }
 

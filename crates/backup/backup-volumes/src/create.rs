@@ -1,7 +1,7 @@
 //! Backs up volumes from snapshots that are taken at one instant.
 
 use crate::bases::Bases;
-use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, identity_tag, short_id, volume_tag};
+use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, damage_tag, identity_tag, short_id, volume_tag};
 use crate::claims::{Claims, Yielding};
 use crate::directories;
 use crate::error::{classify, to_io};
@@ -263,6 +263,8 @@ impl Job<'_> {
         tags.extend(members.iter().map(|member| {
             format!("{}{:032x}", identity_tag(&member.history.file.name), u128::from_be_bytes(member.identity))
         }));
+        let damaged = members.iter().filter(|member| member.history.is_damaged(&member.snapshot));
+        tags.extend(damaged.map(|member| damage_tag(&member.history.file.name)));
         let check = || {
             with_link(&self.source.at, |link| members.iter().try_for_each(|member| self.check_intact(link, member)))
                 .map_err(to_io)

@@ -23,7 +23,7 @@ pub use backup_repository::{
     Backup, Depth, DirectorySummary, Id, LockInfo, PruneReport, Restored, UnlockReport, VerifyReport,
 };
 pub use backup_target::Secret;
-pub use catalog::{Series, cluster_of, contains, expired, schedule_of, short_id};
+pub use catalog::{Series, cluster_of, contains, expired, is_damaged, schedule_of, short_id};
 pub use create::{Created, Origin, VolumeSource, create};
 pub use directories::paths;
 pub use directories::restore::PathBackup;

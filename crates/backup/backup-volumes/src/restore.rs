@@ -54,7 +54,7 @@ impl Target {
         let settings = VolumeSettings::decode(image.settings())?;
         if settings.is_damaged {
             observer.warn(&format!(
-                "volume `{name}` had lost data before backup {}; `pstorage backup list {name}` shows earlier backups",
+                "volume `{name}` had lost data before backup {}; `pstorage backup list {name}` shows which backups are intact",
                 short_id(backup.id)
             ));
         }

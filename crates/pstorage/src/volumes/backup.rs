@@ -7,7 +7,9 @@ mod target;
 
 use crate::observer::Terminal;
 use anyhow::Result;
-use manage::backups::{Backup, Created, METADATA, Target, Targets, cluster_of, contains, schedule_of, short_id};
+use manage::backups::{
+    Backup, Created, METADATA, Target, Targets, cluster_of, contains, is_damaged, schedule_of, short_id,
+};
 use manage::volumes::parse_bandwidth;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
@@ -177,14 +179,15 @@ fn table(all: &[Backup]) -> Table {
     let row = |backup: &Backup| {
         let sizes = backup.images.iter().map(|image| image.size).chain(backup.directories.iter().map(|own| own.size));
         let size = sizes.fold(0, u64::saturating_add);
-        let paths = backup.directories.iter().map(|directory| escape::text(&directory.path).to_string());
+        let names = backup.images.iter().map(|image| &image.name).chain(backup.directories.iter().map(|own| &own.path));
+        let mark = |name| if is_damaged(backup, name) { " (damaged)" } else { "" };
         vec![
             Cell::text(short_id(backup.id)),
             Cell::text(time_of(backup)),
             Cell::text(cluster_of(backup)),
             Cell::text(schedule_of(backup).unwrap_or("-")),
             Cell::number(units::bytes(size), size as f64),
-            Cell::text(Vec::from_iter(backup.images.iter().map(|image| image.name.clone()).chain(paths)).join(" ")),
+            Cell::text(Vec::from_iter(names.map(|name| format!("{}{}", escape::text(name), mark(name)))).join(" ")),
         ]
     };
     Table {
@@ -195,9 +198,14 @@ fn table(all: &[Backup]) -> Table {
 
 fn backup_json(backup: &Backup) -> Value {
     let volumes = backup.images.iter().filter(|image| image.name != METADATA);
-    let volumes = Value::from_iter(volumes.map(|image| json!({ "name": image.name, "size": image.size })));
-    let directories =
-        backup.directories.iter().map(|own| json!({ "path": own.path, "size": own.size, "files": own.files }));
+    let volumes = Value::from_iter(
+        volumes
+            .map(|image| json!({ "name": image.name, "size": image.size, "damaged": is_damaged(backup, &image.name) })),
+    );
+    let directories = backup
+        .directories
+        .iter()
+        .map(|own| json!({ "path": own.path, "size": own.size, "files": own.files, "damaged": own.damaged > 0 }));
     let time = format!("{:.0}", backup.time);
     json!({
         "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "schedule": schedule_of(backup),

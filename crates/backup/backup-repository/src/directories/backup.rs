@@ -77,8 +77,8 @@ pub fn run(
     records.add(store, &blobs.damage([]))?;
     let bytes_uploaded = packer.finish()?;
 
-    let summaries = all().map(|(directory, &Scanned { size, files, .. })| {
-        DirectorySummary { path: directory.path(), size, files, inode: directory.inode }.to_tag()
+    let summaries = all().map(|(directory, &Scanned { size, files, damaged, .. })| {
+        DirectorySummary { path: directory.path(), size, files, inode: directory.inode, damaged }.to_tag()
     });
     let snapshot = Snapshot {
         time: request.time,

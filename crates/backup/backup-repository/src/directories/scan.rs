@@ -39,6 +39,7 @@ pub struct Scanned {
     pub tree: Id,
     pub size: u64,
     pub files: u64,
+    pub damaged: u64,
 }
 
 /// Where the id of a blob belongs.
@@ -55,6 +56,8 @@ struct Directory {
     path: String,
     nodes: Vec<Node>,
     reads: usize,
+    /// The files whose content may be damaged, with their nodes. Content that was intact in the base still is.
+    unchecked: Vec<(Handle, usize)>,
 }
 
 /// A directory between the top and the walk's position.
@@ -91,6 +94,7 @@ struct Scan<'a, 'p, 's> {
 struct Totals {
     size: u64,
     files: u64,
+    damaged: u64,
     read: u64,
     /// The bytes that have been stored or skipped.
     done: u64,
@@ -165,7 +169,8 @@ impl Scan<'_, '_, '_> {
         }
         self.store_trees(0)?;
         let tree = self.stored.pop().expect("the top directory was queued last");
-        Ok(Scanned { tree, size: self.totals.size - before.size, files: self.totals.files - before.files })
+        let Totals { size, files, damaged, .. } = self.totals;
+        Ok(Scanned { tree, size: size - before.size, files: files - before.files, damaged: damaged - before.damaged })
     }
 
     /// Without its base, a directory is read completely.
@@ -190,6 +195,7 @@ impl Scan<'_, '_, '_> {
         let old = old.map_or(Ok(Vec::new()), |tree| lookup::list(&mut self.trees, self.blobs, tree));
         let mut old = self.ignore_damage(old)?;
         let (mut nodes, mut subdirectories, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut unchecked = Vec::new();
         for (position, (handle, entry)) in entries.into_iter().enumerate() {
             let old = old.binary_search_by(|old| old.entry.name.cmp(&entry.name)).ok().map(|found| &mut old[found]);
             let mut node = Node::from(entry);
@@ -202,6 +208,7 @@ impl Scan<'_, '_, '_> {
                 (EntryKind::File, Some(old)) if is_reusable(old) => {
                     node.content = std::mem::take(&mut old.content);
                     self.totals.done += node.entry.size;
+                    unchecked.extend(old.entry.is_damaged.then_some((handle, position)));
                 }
                 (EntryKind::File, _) if node.entry.size > 0 => changed.push((handle, position)),
                 _ => {}
@@ -213,7 +220,8 @@ impl Scan<'_, '_, '_> {
         drop(old);
         self.entered += 1;
         let directory = self.entered;
-        self.directories.insert(directory, Directory { path, nodes, reads: 0 });
+        unchecked.extend(&changed);
+        self.directories.insert(directory, Directory { path, nodes, reads: 0, unchecked });
         changed.into_iter().try_for_each(|(handle, node)| self.read_file(handle, directory, node))?;
         self.report_progress()?;
         subdirectories.reverse();
@@ -316,8 +324,15 @@ impl Scan<'_, '_, '_> {
         Ok(())
     }
 
-    fn store_tree(&mut self, Directory { path, mut nodes, .. }: Directory) -> Result<()> {
+    fn store_tree(&mut self, Directory { path, mut nodes, unchecked, .. }: Directory) -> Result<()> {
         self.queued_nodes -= 1 + nodes.len();
+        // The check follows the reads, because a read that waits for a lost chunk gets zeros once that loss is accepted.
+        let files = Vec::from_iter(unchecked.iter().map(|&(file, node)| (file, nodes[node].entry.size)));
+        let marks = self.source.are_damaged(&files).map_err(|error| Error::File { path: path.clone(), error })?;
+        for ((_, node), is_damaged) in unchecked.into_iter().zip(marks) {
+            nodes[node].entry.is_damaged = is_damaged;
+            self.totals.damaged += u64::from(is_damaged);
+        }
         for node in nodes.iter_mut().rev().filter(|node| node.entry.kind == EntryKind::Directory) {
             node.subtree = Some(self.stored.pop().expect("the subdirectories were queued first"));
         }

@@ -23,4 +23,7 @@ pub trait TreeSource {
 
     /// The reads of one link of the file have ended.
     fn close(&self, file: Handle);
+
+    /// Returns for each file, which comes with its size, whether it has lost data. The reads of these files have ended.
+    fn are_damaged(&self, files: &[(Handle, u64)]) -> io::Result<Vec<bool>>;
 }

@@ -13,6 +13,8 @@ pub struct DirectorySummary {
     pub files: u64,
     /// Distinguishes it from other directories that have had its path.
     pub inode: u64,
+    /// The number of its files that had lost data before they were read.
+    pub damaged: u64,
 }
 
 impl DirectorySummary {
@@ -22,7 +24,8 @@ impl DirectorySummary {
     }
 
     pub(crate) fn to_tag(&self) -> String {
-        format!("{TAG_PREFIX}{}/{}/{}/{}", escape(&self.path), self.size, self.files, self.inode)
+        let damaged = if self.damaged > 0 { format!("/{}", self.damaged) } else { String::new() };
+        format!("{TAG_PREFIX}{}/{}/{}/{}{damaged}", escape(&self.path), self.size, self.files, self.inode)
     }
 
     pub(crate) fn from_tag(tag: &str) -> Option<Self> {
@@ -32,6 +35,7 @@ impl DirectorySummary {
             size: fields.next()?.parse().ok()?,
             files: fields.next()?.parse().ok()?,
             inode: fields.next()?.parse().ok()?,
+            damaged: fields.next().map_or(Ok(0), str::parse).ok()?,
         })
     }
 }

@@ -61,6 +61,8 @@ pub struct Entry {
     pub link_target: Vec<u8>,
     /// The names and values, including those of access control lists.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The file had lost data before it was read. A backup sets it from [`crate::TreeSource::are_damaged`].
+    pub is_damaged: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,6 +112,8 @@ struct StoredNode {
     extended_attributes: Vec<StoredXattr>,
     #[serde(skip_serializing_if = "is_default")]
     device: u64,
+    #[serde(rename = "pstorage_damaged", skip_serializing_if = "is_default")]
+    is_damaged: bool,
     /// `restic check` requires a list for a file, even if it is empty.
     content: Option<Vec<Id>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -147,8 +151,8 @@ fn join_raw(text: String, raw: Vec<u8>) -> Vec<u8> {
 
 impl StoredNode {
     fn new(Node { entry, content, subtree }: Node) -> Self {
-        let Entry { name, kind, mode, uid, gid, atime, mtime, ctime, inode, links, size, device, link_target, xattrs } =
-            entry;
+        let Entry { kind, mode, uid, gid, atime, mtime, ctime, inode, links, size, device, is_damaged, .. } = entry;
+        let Entry { name, link_target, xattrs, .. } = entry;
         let special = SPECIAL_BITS.iter().filter(|(posix, _)| mode & posix != 0).map(|(_, go)| go).sum::<u32>();
         let [atime, mtime, ctime] = [atime, mtime, ctime]
             .map(|time| Timestamp::from_nanosecond(time.into()).expect("64 bits span less than 600 years"));
@@ -173,6 +177,7 @@ impl StoredNode {
             linktarget_raw,
             extended_attributes: xattrs.into_iter().map(xattr).collect(),
             device,
+            is_damaged,
             content: (kind == EntryKind::File).then_some(content),
             subtree,
         }
@@ -201,6 +206,7 @@ impl StoredNode {
             device,
             link_target: join_raw(self.linktarget, self.linktarget_raw),
             xattrs: self.extended_attributes.into_iter().map(xattr).collect(),
+            is_damaged: self.is_damaged,
         };
         let content = self.content.unwrap_or_default();
         (subtree.is_some() == (kind == EntryKind::Directory)).then_some(Node { entry, content, subtree })

@@ -98,7 +98,10 @@ impl Tree {
         let (copy, reader) = (Tree::new(), repository.open_path(backup.id, "/srv/a,b", &Unmonitored).unwrap());
         let Restored { size, files } = reader.restore_into(&copy, TOP, &Unmonitored).unwrap();
         assert!(copy.flatten() == self.flatten(), "the restored tree differs");
-        assert_eq!(backup.directories, [DirectorySummary { path: "/srv/a,b".into(), size, files, inode: 7 }]);
+        assert_eq!(
+            backup.directories,
+            [DirectorySummary { path: "/srv/a,b".into(), size, files, inode: 7, damaged: 0 }]
+        );
     }
 }
 
@@ -123,6 +126,10 @@ impl TreeSource for Tree {
     }
 
     fn close(&self, _: Handle) {}
+
+    fn are_damaged(&self, files: &[(Handle, u64)]) -> io::Result<Vec<bool>> {
+        Ok(files.iter().map(|(file, _)| self.with(*file, |inode| inode.entry.is_damaged)).collect())
+    }
 }
 
 impl TreeSink for Tree {

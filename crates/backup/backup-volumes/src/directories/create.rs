@@ -40,6 +40,12 @@ pub(crate) fn create(at: &ClusterSpec, target: &Target, names: &[&str], origin: 
         target.observer.warn(&format!("the backup's snapshot remains for now: {error:#}"));
     }
     let created = Created::new(result?, target);
+    for directory in created.backup.directories.iter().filter(|directory| directory.damaged > 0) {
+        target.observer.warn(&format!(
+            "`{}` has damaged files, so parts of its backup may be zeros or outdated; `pstorage metadata report` lists them",
+            directory.path
+        ));
+    }
     if matches!(origin, Origin::Command) {
         report(at, &Vec::from_iter(paths.iter().map(String::as_str)), |volume| BackupEvent::Created {
             volume,

@@ -11,7 +11,7 @@ use crate::error::classify;
 use crate::progress::Observed;
 use crate::targets::Target;
 use anyhow::{Context, Result};
-use backup_repository::{Backup, Handle, Id, PathReader, Restored};
+use backup_repository::{Backup, EntryKind, Handle, Id, PathReader, Restored};
 use session::cluster::ClusterSpec;
 use session::ensure_as;
 use session::files::{self, ROOT, new_inode};
@@ -47,6 +47,17 @@ impl Target {
         observer.enable_cancellation()?;
         let reader = self.repository.open_path(backup.id, &path, &self.monitor(observer)).map_err(classify);
         let reader = reader.with_context(|| format!("cannot restore from backup {}", short_id(backup.id)))?;
+        let has_damage = backup.directory(&path).filter(|directory| directory.damaged > 0);
+        if let Some(directory) =
+            has_damage.filter(|_| reader.entry().is_damaged || reader.entry().kind == EntryKind::Directory)
+        {
+            observer.warn(&format!(
+                "files in `{}` had lost data before backup {}, and are restored with the mark that `pstorage metadata report` \
+                 lists; `pstorage backup list {path}` shows which backups are intact",
+                directory.path,
+                short_id(backup.id)
+            ));
+        }
         Ok(PathBackup { backup, path, reader, target: self.name.clone(), rate: self.rate })
     }
 }

@@ -12,6 +12,7 @@ use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::{INLINE_MAX, InodeId};
+use volume_admin::snapshots::damage::DamageState;
 use wire::LeaseKind;
 use wire::details::AclKind;
 use wire::names::{FileKind, MetaError, MetaOp, NewInode, SetAttr, SetTime, XattrMode};
@@ -117,7 +118,11 @@ impl<'a> ClusterSink<'a> {
             };
             MetaOp::Setattr { ino: InodeId(handle.0), set }
         }))?;
-        remote.run_all(files().map(|(file, _)| ClientOp::Close { ino: InodeId(file.0) })).map(drop)
+        remote.run_all(files().map(|(file, _)| ClientOp::Close { ino: InodeId(file.0) }))?;
+        // A cluster that cannot store the mark still gets the file.
+        files().filter(|(_, entry)| entry.is_damaged).try_for_each(|&(Handle(ino), _)| {
+            remote.call(move |link| DamageState::default().set(link, InodeId(ino), true, &[]).map(drop))
+        })
     }
 }
 

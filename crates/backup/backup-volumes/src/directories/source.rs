@@ -10,6 +10,7 @@ use std::io;
 use std::ops::Range;
 use types::{INLINE_MAX, InodeId};
 use wire::directory_snapshots::stable_number;
+use wire::file_snapshots::{Query, Reply};
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
 pub(super) struct SnapshotTrees<'a>(pub &'a Remote<'a>);
@@ -37,6 +38,12 @@ pub(super) fn entry_of(name: Vec<u8>, attr: &Attr) -> Entry {
 fn body_of(outcome: MetaOutcome) -> Result<Vec<u8>> {
     let MetaOutcome::Body(body) = outcome else { bail!("unexpected reply from the cluster: {outcome:?}") };
     Ok(body)
+}
+
+fn is_damaged(outcome: MetaOutcome) -> Result<bool> {
+    let MetaOutcome::Snapshots(reply) = outcome else { bail!("unexpected reply from the cluster: {outcome:?}") };
+    let Reply::Damage { own, has_damaged_base } = *reply else { bail!("unexpected reply from the cluster: {reply:?}") };
+    Ok(own.is_damaged || has_damaged_base)
 }
 
 impl SnapshotTrees<'_> {
@@ -113,5 +120,16 @@ impl TreeSource for SnapshotTrees<'_> {
 
     fn close(&self, file: Handle) {
         self.0.submit(ClientOp::Close { ino: InodeId(file.0) });
+    }
+
+    fn are_damaged(&self, files: &[(Handle, u64)]) -> io::Result<Vec<bool>> {
+        // The smallest files are normally stored in their inodes, and have no chunk to lose.
+        let large = Vec::from_iter((0..files.len()).filter(|n| files[*n].1 > INLINE_MAX as u64));
+        let queries = large.iter().map(|n| MetaOp::Snapshots(Box::new(Query::Damage { ino: InodeId(files[*n].0.0) })));
+        let mut marks = vec![false; files.len()];
+        for (n, outcome) in large.iter().zip(self.0.meta_all(queries).map_err(to_io)?) {
+            marks[*n] = is_damaged(outcome).map_err(to_io)?;
+        }
+        Ok(marks)
     }
 }

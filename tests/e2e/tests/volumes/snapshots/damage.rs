@@ -192,3 +192,30 @@ fn an_ordinary_file_passes_its_mark_on_until_it_is_cleared() -> Result<()> {
     ensure!(!warns(&c, "fs snapshot /d/f@t")? && warns(&c, "fs clone /d/f@s /second")?);
     Ok(())
 }
+
+#[test]
+fn backups_of_damaged_data_are_marked_and_never_displace_the_intact_ones() -> Result<()> {
+    let mut c = with_doomed_server("damaged-backups", "native")?;
+    c.sh("mkdir nas; echo hunter2 | pstorage backup target add nas nas -P; head -c 64K /dev/urandom >data
+         pstorage volume import v data --tier 1; pstorage fs mkdir /d; pstorage fs put -q data /d/intact
+         pstorage attr set -p /d tier=1; pstorage fs put -q data /d/f
+         pstorage backup schedule set s v /d --every 365d --keep 1")?;
+    c.spawn_command("scheduler", c.command("backup scheduler"))?;
+    c.ok("backup schedule run s")?;
+    lose_server(&mut c, &["/.volumes/v", "/d/f"])?;
+    // Under its old name, the file would count as unchanged, and keep the content of its last backup.
+    c.sh("pstorage fs mv /d/f /d/g; pstorage backup schedule run s; pstorage backup schedule run s")?;
+    let listed = || c.sh("pstorage backup list --json | jq '.backups[] | (.volumes + .directories)[].damaged' | xargs");
+    assert_eq!(listed()?, "false false true true\n");
+    ensure!(c.ok("backup list /d")?.contains("/d (damaged)"));
+    c.sh("oldest() { pstorage backup list $1 --json | jq -r '.backups[0].id'; }
+         pstorage backup restore v --backup $(oldest v) --to-file v.img; cmp data v.img
+         pstorage backup restore /d/f --backup $(oldest /d) --as /f; pstorage fs get -q /f f; cmp data f")?;
+
+    ensure!(c.sh("pstorage backup restore /d --as /copy 2>&1")?.contains("had lost data"));
+    let report = c.ok("metadata report")?;
+    ensure!(report.contains("/copy/g") && !report.contains("/copy/intact"), "{report}");
+    c.sh("pstorage volume clear-damage v; pstorage metadata clear-damage /d/g; pstorage backup schedule run s")?;
+    assert_eq!(listed()?, "false false\n");
+    Ok(())
+}
