@@ -1,4 +1,4 @@
-//! Backs up a busy volume to real S3 servers, destroys its cluster, and restores every backup elsewhere.
+//! Backs up a busy volume and a directory to real S3 servers, destroys its cluster, and restores every backup elsewhere.
 
 use crate::backups::snapshots;
 use crate::{cluster, empty_cluster};
@@ -47,6 +47,13 @@ fn outlive_cluster(name: &str, start: fn(&Path) -> Result<S3Server>) -> Result<(
     }
     ensure!(old.process("fio")?.try_wait()?.is_none(), "the load has ended: {}", old.process("fio")?.output()?);
     ensure!(BTreeSet::from_iter(expected.iter().map(|(_, hash)| hash)).len() == BACKUPS, "the volume was idle");
+    old.sh(
+        "mkdir -p tree/sub; head -c 40M /dev/urandom >tree/large; for n in $(seq 200); do seq $n >tree/sub/$n; done
+         pstorage fs put -q -r tree /tree; pstorage backup create /tree
+         echo new >tree/new; pstorage fs put -q tree/new /tree/new; pstorage backup create /tree",
+    )?;
+    let hash_tree = |directory: &str| format!("cd {directory}; find . -type f -exec sha256sum {{}} + | sort");
+    let tree = old.sh(&hash_tree("tree"))?;
     drop(old);
 
     new.create(1, 3, "3:2")?;
@@ -57,9 +64,13 @@ fn outlive_cluster(name: &str, start: fn(&Path) -> Result<S3Server>) -> Result<(
         ))?;
         assert_eq!(&restored, hash);
     }
+    new.sh("pstorage backup restore /tree; pstorage fs get -q -r /tree tree")?;
+    assert_eq!(new.sh(&hash_tree("tree"))?, tree);
     let restic =
         format!("{}; RESTIC_PASSWORD=hunter2 {} --no-cache -q", server.environment(), program("restic")?.display());
     new.sh(&format!("{restic} check --read-data"))?;
+    new.sh(&format!("{restic} restore latest --path /tree --target out"))?;
+    assert_eq!(new.sh(&hash_tree("out/tree"))?, tree);
     let (id, hash) = &expected[BACKUPS / 2];
     assert_eq!(&new.sh(&format!("{restic} dump {id} /v/disk.img | sha256sum"))?, hash);
     Ok(())
