@@ -28,6 +28,8 @@ pub struct WebUsers<'a>(pub(crate) &'a Cluster);
 impl WebUsers<'_> {
     pub fn add(&self, name: &str, role: WebRole, password: &str) -> Result<WebUser> {
         check_name("user", name)?;
+        // Browsers remove these from the path of a request, so the dashboard could not change or remove such a user.
+        ensure_as!(InvalidInput, !matches!(name, "." | ".."), "invalid user name `{name}`: add a letter or a digit");
         let (created, hash) = (session::keys::unix_time(), Some(PasswordHash::new(password)?));
         let user = WebUser { name: name.into(), role, created, hash };
         self.change(|list| list.add(user.clone()))?;

@@ -184,6 +184,7 @@ fn an_administrator_manages_users_tokens_and_keys() -> Result<()> {
 
     call(&admin, r#"POST users {"name": "ann", "role": "viewer", "password": " pässword "}"#, 201);
     refused(&admin, r#"POST users {"name": "ANN", "role": "viewer", "password": "password"}"#, 409, "exists");
+    refused(&admin, r#"POST users {"name": "..", "role": "viewer", "password": "password"}"#, 422, "invalid-input");
     refused(&admin, r#"PATCH users/ann {"password": "short"}"#, 400, "invalid-input");
     assert_eq!(names(&call(&admin, "GET users", 200)), ["ann", "root"]);
     let ann = log_in(&anonymous, "Ann", " pässword ");
