@@ -1,10 +1,11 @@
-//! Creates the entries of a snapshot that the target lacks, and gives its directories their attributes.
+//! Creates the entries of a snapshot that the target lacks or has changed, and gives its directories their attributes.
 
-use super::{BATCH, SHARED_SIZE_MIN, TreeSummary, child, list, outcome, submit};
+use super::prune::{Difference, Fate};
+use super::{BATCH, SHARED_SIZE_MIN, TreeSummary, child, find, list, outcome, submit};
 use crate::progress::Meter;
 use crate::source::Source;
 use crate::uploader::{Content, NewFile, Uploader};
-use crate::{damage_checks, path};
+use crate::{damage_checks, partial_upload, path};
 use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientOp};
 use session::link::Link;
@@ -14,7 +15,9 @@ use types::{INLINE_MAX, InodeId, Layout, LayoutChange};
 use volume_admin::snapshots::{damage, native};
 use wire::details::AclKind;
 use wire::file_snapshots::{Change, Query, Refusal, Reply, SnapshotId};
-use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, SetAttr, SetTime, XattrMode};
+use wire::names::{
+    Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime, XattrMode,
+};
 use wire::volume::XATTR_PREFIX;
 
 type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -41,6 +44,8 @@ struct Queries {
 struct Fill<'a> {
     to: Uploader<'a>,
     summary: &'a mut TreeSummary,
+    /// The entries to replace or remove, by their directory.
+    outdated: BTreeMap<InodeId, &'a [(DirEntry, Fate)]>,
     /// The first name of each inode that has several. The others wait in `links` until it exists.
     first: BTreeMap<InodeId, (InodeId, Vec<u8>)>,
     links: Vec<(InodeId, (InodeId, Vec<u8>), String)>,
@@ -49,16 +54,21 @@ struct Fill<'a> {
     unfinished: Vec<Directory>,
 }
 
+/// The directories that have yet to get their attributes, which any later change of their entries would alter again.
+pub(super) struct Unfinished(Vec<Directory>);
+
 pub(super) fn run(
     link: &mut Link,
     source: Attr,
     target: InodeId,
+    differences: &[Difference],
     summary: &mut TreeSummary,
     observer: &dyn Observer,
-) -> Result<()> {
+) -> Result<Unfinished> {
+    let outdated = differences.iter().map(|difference| (difference.parent, &difference.outdated[..])).collect();
     let unvisited = vec![Directory { source, target, shown: ".".into(), is_bare: false, is_final: false }];
     let (to, (first, links, unfinished)) = (Uploader::new(link, Meter::new(observer, "copying")), Default::default());
-    let mut fill = Fill { to, summary, first, links, unvisited, unfinished };
+    let mut fill = Fill { to, summary, outdated, first, links, unvisited, unfinished };
     while let Some(directory) = fill.unvisited.pop() {
         fill.visit(directory)?;
     }
@@ -68,7 +78,7 @@ pub(super) fn run(
         fill.summary.files += u64::from(path::hard_link(fill.to.link, first, name, &shown)?);
     }
     fill.summary.copied_bytes = fill.to.bytes;
-    fill.finish_directories()
+    Ok(Unfinished(fill.unfinished))
 }
 
 fn settable(attr: &Attr) -> SetAttr {
@@ -100,13 +110,16 @@ impl Fill<'_> {
     fn visit(&mut self, mut directory: Directory) -> Result<()> {
         let link = &mut *self.to.link;
         let wanted = list(link, directory.source.ino, &directory.shown)?;
-        let present = list(link, directory.target, &directory.shown)?;
+        let mut present = list(link, directory.target, &directory.shown)?;
+        if let Some(outdated) = self.outdated.get(&directory.target) {
+            present.retain(|entry| outdated.binary_search_by(|(other, _)| other.name.cmp(&entry.name)).is_err());
+            directory.is_final = false;
+        }
         let mut missing = Vec::new();
         for entry in wanted {
             let (name, shown) = ((directory.target, entry.name.clone()), child(&directory.shown, &entry.name));
-            let found = present.binary_search_by(|other| other.name.cmp(&entry.name)).ok().map(|at| &present[at]);
             let is_linked = entry.attr.kind != FileKind::Dir && entry.attr.nlink > 1;
-            match found {
+            match find(&present, &entry.name) {
                 _ if is_linked && *self.first.entry(entry.attr.ino).or_insert(name.clone()) != name => {
                     self.links.push((entry.attr.ino, name, shown));
                     directory.is_final = false;
@@ -196,14 +209,15 @@ impl Fill<'_> {
         });
         Ok(())
     }
+}
 
-    fn finish_directories(&mut self) -> Result<()> {
-        let link = &mut *self.to.link;
-        for Directory { source, target, shown, .. } in self.unfinished.iter().filter(|directory| !directory.is_bare) {
+impl Unfinished {
+    pub(super) fn finish(self, link: &mut Link) -> Result<()> {
+        for Directory { source, target, shown, .. } in self.0.iter().filter(|directory| !directory.is_bare) {
             copy_xattrs(link, source.ino, *target)
                 .with_context(|| format!("cannot set the attributes of `{shown}`"))?;
         }
-        let changed = self.unfinished.iter().rev().filter(|directory| !directory.is_final);
+        let changed = self.0.iter().rev().filter(|directory| !directory.is_final);
         path::set_all(link, changed.map(|directory| Ok((directory.target, settable(&directory.source)))))
     }
 }
@@ -266,7 +280,8 @@ fn copy_xattrs(link: &mut Link, source: InodeId, target: InodeId) -> Result<()> 
     Ok(())
 }
 
-/// Creates a file as a clone of `source`. Returns false if it has to be copied instead. It gets its name last.
+/// Creates a file as a clone of `source`. Returns false if it has to be copied instead. It gets its name last, and
+/// replaces the file that has it.
 fn share(link: &mut Link, source: &Attr, file: &NewFile) -> Result<bool> {
     let map = Query::Map { snapshot: SnapshotId::current(source.ino), first: 0 };
     let base = match link.meta(MetaOp::Snapshots(Box::new(map)))?? {
@@ -293,6 +308,14 @@ fn share(link: &mut Link, source: &Attr, file: &NewFile) -> Result<bool> {
         link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })??;
     }
     link.meta(MetaOp::Setattr { ino, set: settable(source) })??;
-    link.meta(MetaOp::Link { ino, parent: *parent, name: name.clone() })??;
+    match link.meta(MetaOp::Link { ino, parent: *parent, name: name.clone() })? {
+        Err(MetaError::Exists) => {
+            let (parent, to_name, mode) = (*parent, name.clone(), RenameMode::Replace);
+            let name = partial_upload::temporary(name, host::random::nonzero_u64()?);
+            link.meta(MetaOp::Link { ino, parent, name: name.clone() })??;
+            link.meta(MetaOp::Rename { parent, name, to_parent: parent, to_name, mode, keep: false })??;
+        }
+        linked => _ = linked?,
+    }
     Ok(true)
 }
