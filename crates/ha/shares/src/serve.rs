@@ -1,5 +1,5 @@
 //! The process that serves one share on one node. It mounts the directory, runs the protocol's server, and applies changes of
-//! the definition. It exits when any part fails, and leaves the recovery to the HA manager.
+//! the definition. It exits when any part fails or the server hangs, and leaves the recovery to the HA manager.
 //!
 //! It has a private mount namespace, so the host never sees its mounts and files, and none of them outlasts it.
 
@@ -8,6 +8,7 @@ mod ganesha;
 mod processes;
 mod samba;
 mod sandbox;
+mod watchdog;
 
 use crate::{Server, Share, missing_package, store};
 use agentd::signals::{self, Caught};
@@ -20,6 +21,7 @@ use session::link::{CONNECT_TIMEOUT, Link};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::InodeId;
+use watchdog::Watchdog;
 use wire::LeaseKind;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
@@ -105,18 +107,20 @@ fn supervise(
     signals: &Caught,
     on_ready: &dyn Fn() -> Result<()>,
 ) -> Result<()> {
-    let (mut definition, mut is_listening) = (Repeated::new(), false);
+    // It starts once the server listens.
+    let (mut definition, mut watchdog) = (Repeated::new(), None::<Watchdog>);
     while !signals.take() {
         link.poll(TURN)?;
-        service.poll(link, is_listening)?;
-        if !is_listening {
-            is_listening = connections.has_listener();
-            if is_listening {
+        service.poll(link, watchdog.is_some())?;
+        let Some(running) = &watchdog else {
+            if connections.has_listener() {
+                watchdog = Some(Watchdog::start(share.protocol(), share.address));
                 tracing::info!("serving {} as {}", share.path, share.location());
                 on_ready()?;
             }
             continue;
-        }
+        };
+        running.check()?;
         connections.poll(link);
         if let Some(result) = definition.poll(link, || Some(store::read_operation(record))) {
             let new = store::decode(&share.name, result)?.context("the share has been removed")?;

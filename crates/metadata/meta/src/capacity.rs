@@ -2,9 +2,11 @@
 
 use crate::context::Context;
 use crate::log::RaftLog;
-use meta_state::messages;
+use meta_state::{ROOT, messages};
+use types::InodeId;
 use wire::admin::MetadataUsage;
-use wire::names::{MetaError, MetaOp};
+use wire::file_shares::SHARES_DIRECTORY;
+use wire::names::{FileKind, MetaError, MetaOp};
 use wire::settings::{INLINE_BUDGET, MEMORY_LIMIT};
 use wire::volume::OPENER_XATTR;
 
@@ -33,6 +35,11 @@ pub(crate) fn is_memory_full(cx: &Context) -> bool {
     cx.state.memory_bytes() >= memory_limit(cx)
 }
 
+fn is_share_record(cx: &Context, directory: InodeId) -> bool {
+    let shares = cx.state.subdirectory(ROOT, SHARES_DIRECTORY.as_bytes());
+    shares.is_some_and(|shares| shares != directory && cx.state.is_within(shares, directory))
+}
+
 /// Returns the error for an operation that would exceed a limit.
 pub(crate) fn check(cx: &Context, op: &MetaOp) -> Option<MetaError> {
     match op {
@@ -40,6 +47,14 @@ pub(crate) fn check(cx: &Context, op: &MetaOp) -> Option<MetaError> {
         MetaOp::Setxattr { name, value, .. } if name == OPENER_XATTR.as_bytes() && value.len() <= 64 => None,
         // Revocations, events and notifications must not fail.
         MetaOp::Setxattr { ino, name, .. } if crate::web_tokens::is_record(&cx.state, *ino, name) => None,
+        // An NFS server that cannot record its clients makes them lose their locks in the next failover.
+        MetaOp::Mkdir { parent: ino, .. }
+        | MetaOp::MakeNode { parent: ino, kind: FileKind::Dir, .. }
+        | MetaOp::Setxattr { ino, .. }
+            if is_memory_full(cx) && is_share_record(cx, *ino) =>
+        {
+            None
+        }
         MetaOp::Create { .. }
         | MetaOp::Mkdir { .. }
         | MetaOp::Mknod { .. }

@@ -135,7 +135,20 @@ impl Shares {
         let version = "$(smb writer%secret-3 'allinfo sub/file' | grep -m1 '^@GMT-')";
         self.expect(&format!("v={version}; smb writer%secret-3 \"get $v/sub/file -\""), true, "old")?;
         self.expect("smb writer%secret-3 'get sub/file -'", true, "new")?;
+        self.admin("mv data/sub data/renamed")?;
+        self.expect("smb writer%secret-3 'get .snapshots/monday/sub/file -'", true, "old")?;
         self.refused("add nfs /data/.snapshots/monday --address 192.168.0.60 --allow ::1", "is in a snapshot")
+    }
+
+    /// NFS-Ganesha records each client as a directory.
+    fn clients_are_recorded_while_the_metadata_is_full(&mut self) -> Result<()> {
+        self.admin(
+            "p config set mds.memory.limit=1; value=$(printf %032000d 0); n=0
+             while touch filler$n && setfattr -n user.a -v $value filler$n; do n=$((n + 1)); test $n -lt 100; done
+             mkdir refused 2>&1 | grep 'No space'; mkdir .shares/data/v4recov/client; rmdir .shares/data/v4recov/client
+             p config set mds.memory.limit=0; rm filler*",
+        )
+        .map(drop)
     }
 
     fn handles_cannot_leave_the_share(&mut self) -> Result<()> {
@@ -162,10 +175,53 @@ impl Shares {
     }
 }
 
+fn can_share() -> bool {
+    let programs = ["/usr/bin/ganesha.nfsd", "/usr/bin/nfs-cp", "/usr/sbin/smbd", "/usr/bin/smbclient"];
+    has_root() && can_mount() && programs.iter().all(|path| has(path, std::path::Path::new(path).exists()))
+}
+
+#[test]
+#[ignore = "waits for the watchdog; run by `cargo xtask soak share-hangs`"]
+fn a_server_that_hangs_is_restarted_unless_it_waits_for_its_mount() -> Result<()> {
+    if !can_share() {
+        return Ok(());
+    }
+    let mut nodes = Nodes::start("share-hangs")?;
+    let root = nodes.cluster.mount(&mut nodes.hosts, 1, "")?.display().to_string();
+    let mut s = Shares { nodes, root };
+    s.admin(
+        "mkdir -m 777 data; echo from a mount >data/first
+         p share add nfs /data --address 192.168.0.50 --allow 192.168.0.254 --lease 5s
+         p share add smb /data --address 192.168.0.51 --name docs --allow 192.168.0.254
+         echo secret-1 | p share user add docs writer --uid 1200 -P
+         for host in host2 host3; do until p ha node standby $host; do sleep 1; done; done
+         until pgrep ganesha.nfsd && pgrep -x smbd; do sleep 1; done",
+    )?;
+    let servers = "echo $(pgrep -o ganesha.nfsd) $(pgrep -ox smbd)";
+    let (first, patience) = (s.admin(servers)?, std::time::Duration::from_secs(45));
+    std::thread::sleep(patience);
+    ensure!(s.admin(servers)? == first, "a healthy server was restarted");
+
+    let (ganesha, samba) = first.trim().split_once(' ').context("two servers")?;
+    let mount = s.admin("pgrep -f 'snapshot-name[s]=gmt'")?.trim().to_owned();
+    s.admin(&format!(
+        "kill -STOP {ganesha} {samba} {mount}; stat /proc/{samba}/root/run/pstorage-share/files/none >/dev/null 2>&1 &"
+    ))?;
+    std::thread::sleep(patience);
+    s.nodes.wait_for(1, "ha status", "has not answered")?;
+    s.expect("nfs-cat $(nfs first)", true, "from a mount")?;
+    let second = s.admin(servers)?;
+    ensure!(second != first && second.trim().ends_with(&format!(" {samba}")), "{first} became {second}");
+
+    // The count of unanswered probes begins only now.
+    s.admin(&format!("kill -CONT {mount}"))?;
+    std::thread::sleep(patience);
+    s.expect("smb writer%secret-1 'get first -'", true, "from a mount")
+}
+
 #[test]
 fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
-    let has_programs = ["/usr/bin/ganesha.nfsd", "/usr/bin/nfs-cp", "/usr/sbin/smbd", "/usr/bin/smbclient"];
-    if !(has_root() && can_mount() && has_programs.iter().all(|path| has(path, std::path::Path::new(path).exists()))) {
+    if !can_share() {
         return Ok(());
     }
     let mut nodes = Nodes::start("shares")?;
@@ -185,6 +241,7 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     s.smb_admits_only_its_users()?;
     s.snapshots_are_previous_versions()?;
     s.handles_cannot_leave_the_share()?;
+    s.clients_are_recorded_while_the_metadata_is_full()?;
     s.admin("p ha move docs")?;
     s.expect("smb writer%secret-3 'get by-smb copy'; cmp copy numbers", true, "")?;
     s.other_hosts_get_no_lock_until_the_share_has_returned()?;

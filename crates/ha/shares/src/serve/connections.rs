@@ -40,7 +40,7 @@ pub struct Connections {
     next_tickle: Instant,
 }
 
-fn socket(ip: IpAddr, kind: SocketType) -> io::Result<OwnedFd> {
+pub fn socket(ip: IpAddr, kind: SocketType) -> io::Result<OwnedFd> {
     let family = if ip.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     Ok(net::socket_with(family, kind, SocketFlags::CLOEXEC, Some(ipproto::TCP))?)
 }
@@ -128,6 +128,8 @@ impl Connections {
         }
         let store = || {
             self.sent = peers(self.server, ESTABLISHED);
+            // The watchdog's connections come and go.
+            self.sent.retain(|peer| !peer.ip().is_loopback());
             let value = self.sent.iter().map(|peer| format!("{peer}\n")).collect::<String>().into();
             let op = MetaOp::Setxattr { ino: self.record, name: XATTR.into(), value, mode: XattrMode::Either };
             (self.sent != self.stored).then_some(op)
