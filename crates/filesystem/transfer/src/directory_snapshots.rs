@@ -35,17 +35,29 @@ pub fn root_of(link: &mut Link, directory: InodeId, name: SnapshotName) -> Resul
     Ok(path::attr(found)?.0)
 }
 
-/// Makes a directory equal to one of its snapshots. All its snapshots stay.
-pub fn rollback(link: &mut Link, name: SnapshotName, observer: &dyn Observer) -> Result<TreeSummary> {
-    let directory = check_rollback(link, name)?;
-    let source = root_of(link, directory, name)?;
-    tree::clone(link, source.ino, directory, observer).with_context(|| {
-        format!("the rollback of `{}` is incomplete; remove the cause, and run the command again", name.path)
-    })
+/// A rollback that has passed its checks.
+pub struct Rollback<'a> {
+    path: &'a str,
+    directory: InodeId,
+    /// The root of the snapshot.
+    source: InodeId,
 }
 
-/// Fails if [`rollback`] could not begin. Returns the directory.
-pub fn check_rollback(link: &mut Link, name: SnapshotName) -> Result<InodeId> {
+impl Rollback<'_> {
+    /// Makes the directory equal to the snapshot. All its snapshots stay.
+    pub fn run(self, link: &mut Link, observer: &dyn Observer) -> Result<TreeSummary> {
+        let mut has_begun = false;
+        tree::restore(link, self.source, self.directory, observer, &mut has_begun).with_context(|| match has_begun {
+            true => {
+                format!("the rollback of `{}` is incomplete; remove the cause, and run the command again", self.path)
+            }
+            false => format!("`{}` was not rolled back, and is unchanged", self.path),
+        })
+    }
+}
+
+/// Fails if a rollback to this snapshot could not begin.
+pub fn check_rollback<'a>(link: &mut Link, name: SnapshotName<'a>) -> Result<Rollback<'a>> {
     let directory = snapshots::subject(link, name.path)?;
     ensure_as!(
         InvalidInput,
@@ -53,7 +65,7 @@ pub fn check_rollback(link: &mut Link, name: SnapshotName) -> Result<InodeId> {
         "`{}` is not a directory; to get a file back, use `pstorage fs clone {name} NEW`",
         name.path
     );
-    root_of(link, directory.ino, name).map(|_| directory.ino)
+    Ok(Rollback { path: name.path, directory: directory.ino, source: root_of(link, directory.ino, name)?.ino })
 }
 
 /// Creates a directory from a `snapshot` of `path`, or else from its current content. If `target` is a directory, the clone is

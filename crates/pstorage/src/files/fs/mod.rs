@@ -186,10 +186,12 @@ fn run_in_session(at: &ClusterSpec, command: FsCommand) -> Result<()> {
         snapshot_guard::confirm()?;
         link = Link::open_for_files(at, CONNECT_TIMEOUT)?;
     }
-    if let FsCommand::Rollback(rollback) = &command {
-        let must_ask = rollback.check(&mut link);
+    if let FsCommand::Rollback(rollback) = &command
+        && rollback.must_ask()
+    {
+        let checked = rollback.check(&mut link);
         link.close()?;
-        must_ask?.then(|| rollback.confirm()).transpose()?;
+        checked.and_then(|()| rollback.confirm())?;
         link = Link::open_for_files(at, CONNECT_TIMEOUT)?;
     }
     if matches!(command, FsCommand::Put { .. } | FsCommand::Get { .. } | FsCommand::Cp(_)) {

@@ -202,10 +202,13 @@ pub fn schedule(link: &mut Link, a: &SetSchedule) -> Result<()> {
 }
 
 impl Rollback {
-    /// Fails if the rollback could not begin. Returns whether [`Self::confirm`] must follow.
-    pub fn check(&self, link: &mut Link) -> Result<bool> {
-        directory_snapshots::check_rollback(link, SnapshotName::parse(&self.snapshot)?)?;
-        Ok(Terminal::default().assuming_yes(self.yes).can_ask())
+    pub fn must_ask(&self) -> bool {
+        Terminal::default().assuming_yes(self.yes).can_ask()
+    }
+
+    /// Fails if the rollback could not begin, so that the user is not asked in vain.
+    pub fn check(&self, link: &mut Link) -> Result<()> {
+        directory_snapshots::check_rollback(link, SnapshotName::parse(&self.snapshot)?).map(drop)
     }
 
     pub fn confirm(&self) -> Result<()> {
@@ -217,8 +220,7 @@ impl Rollback {
 pub fn rollback(link: &mut Link, a: &Rollback) -> Result<()> {
     let (name, terminal) = (SnapshotName::parse(&a.snapshot)?, Terminal::default().quiet(a.json));
     terminal.enable_cancellation()?;
-    directory_snapshots::check_rollback(link, name)?;
-    let summary = directory_snapshots::rollback(link, name, &terminal).inspect_err(|_| {
+    let summary = directory_snapshots::check_rollback(link, name)?.run(link, &terminal).inspect_err(|_| {
         let SnapshotName { path, name } = name;
         terminal.warn(&format!(
             "until the rollback is complete, `{path}` may lack files; they are in `{path}/.snapshots/{name}`"
