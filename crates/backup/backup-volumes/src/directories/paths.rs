@@ -1,10 +1,11 @@
 //! The paths of directories in the cluster.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use session::files::ROOT;
 use session::link::Link;
 use session::{bail_as, ensure_as};
 use types::InodeId;
+use volume_admin::entries::{DirReader, attr};
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, is_valid_name};
 
 /// Whether an argument names a directory rather than a volume.
@@ -30,10 +31,7 @@ pub fn normalize(path: &str) -> Result<String> {
 }
 
 pub(super) fn attr_of(outcome: MetaOutcome) -> Result<Attr> {
-    match outcome {
-        MetaOutcome::Attr { attr, .. } => Ok(attr),
-        other => bail!("unexpected reply from the cluster: {other:?}"),
-    }
+    Ok(attr(outcome)?.0)
 }
 
 pub(super) fn lookup(link: &mut Link, parent: InodeId, name: &[u8]) -> Result<Option<Attr>> {
@@ -51,6 +49,10 @@ pub(super) fn resolve<'a>(link: &mut Link, path: &'a str) -> Result<Vec<(&'a str
         match lookup(link, parent, name.as_bytes()).with_context(|| format!("cannot look up `{path}`"))? {
             Some(attr) if attr.kind == FileKind::Dir => found.push((name, attr)),
             Some(_) => bail_as!(InvalidInput, "`{path}`: `{name}` is not a directory"),
+            // A schedule's pattern has matched such a name, and `subdirectories` has replaced its invalid bytes.
+            None if name.contains(char::REPLACEMENT_CHARACTER) => {
+                bail_as!(InvalidInput, "the name of `{path}` is not UTF-8; rename it, or back up its parent instead")
+            }
             None => bail_as!(
                 NotFound,
                 "directory `{path}` does not exist; give its path in the cluster, as `pstorage fs ls` shows it"
@@ -91,12 +93,8 @@ pub(super) fn each_page(
     ino: InodeId,
     mut visit: impl FnMut(Vec<DirEntry>) -> Result<()>,
 ) -> Result<()> {
-    let mut next = Some(Vec::new());
-    while let Some(after) = next {
-        let MetaOutcome::Names { entries, end } = run(MetaOp::Readdir { ino, after, limit: 1024 })? else {
-            bail!("unexpected reply from the cluster: expected a listing");
-        };
-        next = entries.last().filter(|_| !end).map(|last| last.name.clone());
+    let mut pages = DirReader::of(ino);
+    while let Some(entries) = pages.next_with(&mut *run)? {
         visit(entries)?;
     }
     Ok(())
