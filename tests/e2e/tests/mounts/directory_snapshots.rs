@@ -1,5 +1,6 @@
 //! Snapshots of directories on real mounts.
 
+mod limits;
 mod model;
 mod scale;
 

@@ -83,7 +83,7 @@ pub struct SetSchedule {
   pstorage -c mycl fs rollback /projects@monday
 
 All snapshots stay, including newer ones, but what has changed since the newest one is lost. Stop the programs that use the
-directory first: changed files are removed and then restored, and an open file keeps its newer content. If the command fails or
+directory first: changed files are replaced, and an open file keeps its newer content. If the command fails or
 is interrupted, run it again.")]
 pub struct Rollback {
     /// Do not ask. Without a terminal, the command never does.
@@ -223,7 +223,7 @@ pub fn rollback(link: &mut Link, a: &Rollback) -> Result<()> {
     let summary = directory_snapshots::check_rollback(link, name)?.run(link, &terminal).inspect_err(|_| {
         let SnapshotName { path, name } = name;
         terminal.warn(&format!(
-            "until the rollback is complete, `{path}` may lack files; they are in `{path}/.snapshots/{name}`"
+            "until a rollback succeeds, you can read the snapshot's files in `{path}/.snapshots/{name}`"
         ));
     })?;
     let mut json = summary_json(&summary);

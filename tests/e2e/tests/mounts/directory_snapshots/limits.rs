@@ -1,0 +1,66 @@
+//! Rollbacks under quotas and on a full cluster.
+
+use anyhow::{Result, ensure};
+use testkit::manual_cluster::ManualCluster;
+
+/// Prints the names, link counts and content of the files below a directory.
+const DESCRIBE: &str = r#"describe() { (cd "$1"; find . -type f -printf '%p %n ' -exec cksum {} \; | sort); }"#;
+
+fn describe(c: &ManualCluster, path: &str) -> Result<String> {
+    c.sh(&format!("{DESCRIBE}; rm -rf copy; pstorage fs get -qr {path} copy >/dev/null; describe copy"))
+}
+
+fn a_quota_refuses_a_rollback_before_it_begins(c: &ManualCluster, name: &str, option: &str) -> Result<()> {
+    c.sh(&format!(
+        "mkdir -p mount/{name}/sub; cd mount/{name}/sub; for n in 1 2 3; do seq $n 200000 >$n; done; chown 7 *; ln 1 link"
+    ))?;
+    c.ok(&format!("fs snapshot /{name}@one"))?;
+    c.sh(&format!("cd mount/{name}/sub; rm 2; echo more >>1; mv 3 renamed"))?;
+    let changed = describe(c, &format!("/{name}"))?;
+    c.ok(&format!("attr set -p {option}/{name}/sub quota-bytes=3M"))?;
+    c.refused(&format!("fs rollback /{name}@one"), "is unchanged: the snapshot exceeds")?;
+    ensure!(describe(c, &format!("/{name}"))? == changed);
+    // This has room for the snapshot, but not for both versions.
+    c.ok(&format!("attr set -p {option}/{name}/sub quota-bytes=4M"))?;
+    c.ok(&format!("fs rollback /{name}@one"))?;
+    ensure!(describe(c, &format!("/{name}"))? == describe(c, &format!("/{name}/.snapshots/one"))?);
+    Ok(())
+}
+
+/// The mount keeps its write lease after the close, so a listing has an outdated size.
+fn a_download_has_what_a_mount_has_just_written(c: &ManualCluster) -> Result<()> {
+    c.sh("mkdir mount/fresh; seq 100000 >mount/fresh/file; pstorage fs get -qr /fresh fresh; seq 100000 | cmp - fresh/file")
+        .map(drop)
+}
+
+#[test]
+fn a_rollback_that_lacks_space_leaves_no_file_missing() -> Result<()> {
+    if !(testkit::prerequisite::has_root() && testkit::prerequisite::can_mount()) {
+        return Ok(());
+    }
+    let dir = std::env::temp_dir().join(format!("pstorage-test-rollback-space-{}", std::process::id()));
+    let mut c = ManualCluster::new(&dir, crate::fixture::program())?;
+    c.limit_disk("cs1", 160)?;
+    c.create(1, 1, "1:1")?;
+    c.mount("mount")?;
+    a_download_has_what_a_mount_has_just_written(&c)?;
+    a_quota_refuses_a_rollback_before_it_begins(&c, "total", "")?;
+    a_quota_refuses_a_rollback_before_it_begins(&c, "user", "--user 7 ")?;
+
+    c.ok("config set cs.trash.hours=0")?;
+    c.sh("mkdir mount/top; cd mount/top; seq 50000 >changed; seq 60000 >moved")?;
+    c.ok("fs snapshot /top@one")?;
+    c.sh("cd mount/top; echo more >>changed; mv moved renamed")?;
+    let changed = describe(&c, "/top")?;
+    c.sh("! dd if=/dev/urandom of=mount/filler bs=1M count=200 conv=fsync")?;
+    c.wait_status("the advice", |status| status["warnings"].to_string().contains("snapshots of /total, /user, /top"))?;
+    c.refused("fs rollback /top@one", "is incomplete")?;
+    ensure!(describe(&c, "/top")? == changed);
+
+    c.ok("fs rm /filler")?;
+    testkit::process::wait_until("the rollback", testkit::manual_cluster::TIMEOUT, || {
+        c.ok("fs rollback /top@one").is_ok()
+    })?;
+    ensure!(describe(&c, "/top")? == describe(&c, "/top/.snapshots/one")?);
+    Ok(())
+}
