@@ -172,7 +172,8 @@ fn a_schedule_backs_up_directories_below_one_with_snapshots() -> Result<()> {
     assert_eq!(c.sh("ls mnt/staff/.snapshots")?, "mine\n");
     assert_eq!(c.sh(&format!("{RESTIC} -r nas dump --path /staff/ann latest /staff/ann/file"))?, "1\n");
     ensure!(c.ok("backup schedule list")?.contains("no volume or directory for `/gone`"));
-    Ok(())
+    c.sh(r#"mkdir "mnt/staff/$(printf '\377')""#)?;
+    c.refused("backup schedule run s", "is not UTF-8")
 }
 
 #[test]
