@@ -18,12 +18,16 @@ const PACKAGE_CHECK: &str = "tests/e2e/src/operations/release_files/architecture
 
 /// The crates whose code depends on the CPU's instructions or on the page size.
 const MACHINE_CRATES: &str = "-p checksum -p encryption -p stripe -p shm-ring -p read-map -p vhost-user --tests";
-/// The other crates whose results could differ between architectures.
-const FORMAT_CRATES: [&str; 2] = [
-    "-p block -p journal -p snapshot-stream --tests",
-    "-p wire -p chunk-store -p meta-state -p raft-log --test golden",
+/// The tests of formats, and the filter that selects them within their programs.
+const FORMAT_TESTS: [(&str, &str); 2] = [
+    ("-p wire -p block -p journal -p snapshot-stream --tests", ""),
+    ("-p chunk-store -p meta-state -p raft-log --test store --test state --test log", "golden::"),
 ];
-const KERNEL_CRATES: [&str; 4] = ["host", "net", "fuse", "blockdev"];
+const KERNEL_CRATES: [&str; 5] = ["host", "net", "shm-ring", "fuse", "blockdev"];
+/// The emulator ignores `MADV_REMOVE`, so this test runs only in the guest.
+const NEEDS_KERNEL: &str = "idle_memory_is_released";
+/// The tests with loom. Its model of memory is the same on every CPU.
+const MODEL: &str = "model";
 
 /// A common server CPU.
 const SERVER: &str = "-cpu neoverse-n1 -p 4096";
@@ -106,7 +110,8 @@ fn build(root: &Path, selection: &str) -> Result<Vec<TestProgram>, String> {
         step.env("CARGO_INCREMENTAL", "0").args(["--config", "profile.dev.package.backup-repository.opt-level=0"]);
     let (step, mut lines) = (Step { is_echoed: false, timeout: BUILD_TIMEOUT, ..step }, Vec::new());
     step::execute(root, &step, &mut lines).map_err(|e| format!("the build for arm64 failed: {e}"))?;
-    Ok(lines.iter().filter_map(|line| TestProgram::of(&serde_json::from_str(line).ok()?)).collect())
+    let tests = lines.iter().filter_map(|line| TestProgram::of(&serde_json::from_str(line).ok()?));
+    Ok(tests.filter(|test| test.name.as_deref() != Some(MODEL)).collect())
 }
 
 fn script(root: &Path, name: &str) -> String {
@@ -124,10 +129,12 @@ fn emulated(root: &Path, machine: &str, step: Step) -> Step {
 fn test_crates(root: &Path, report: &mut Report) -> Result<(), String> {
     let (machine_tests, mut steps) = (build(root, MACHINE_CRATES)?, Vec::new());
     for (name, machine) in [("crates-4k", SERVER), ("crates-64k", NEWEST_WITH_LARGE_PAGES)] {
-        steps.extend(machine_tests.iter().map(|test| emulated(root, machine, test.step(name))));
+        let skipped = ["--skip", NEEDS_KERNEL, "--skip", &format!("{MODEL}::")];
+        steps.extend(machine_tests.iter().map(|test| emulated(root, machine, test.step(name).args(skipped))));
     }
-    for selection in FORMAT_CRATES {
-        steps.extend(build(root, selection)?.iter().map(|test| emulated(root, SERVER, test.step("formats"))));
+    for (selection, filter) in FORMAT_TESTS {
+        let tests = build(root, selection)?;
+        steps.extend(tests.iter().map(|test| emulated(root, SERVER, test.step("formats").args([filter]))));
     }
     report.run_concurrently(root, steps, 2);
     Ok(())

@@ -15,9 +15,11 @@ exec /busybox switch_root /new /bin/sh -c '
 	uname -mr
 	failed=
 	grep -m1 "^KernelPageSize: *16 kB" /proc/self/smaps || failed=page-size
+	# The first two only compute. The third gives 100,000 system calls ten seconds, which is too short in an emulator.
+	omitted="--skip model:: --skip the_positions_wrap_around --skip a_notification_may_block_on_a_request"
 	for test in /tests/deps/*; do
 		echo "$test"
-		"$test" --color never || failed="$failed $test"
+		"$test" --color never $omitted || failed="$failed $test"
 	done
 	# The test program has run this script with a loop device.
 	for driver in ublk nbd; do

@@ -15,7 +15,7 @@ test "$(dpkg-deb -f "$deb" Architecture)" = $arch
 dpkg-deb -f "$deb" Depends | grep -E '^libc6 \(>= [0-9.]+\), libgcc-s1 \(>= [0-9.]+\), '
 rpm=$(echo "$dist"/*."$machine".rpm)
 test "$(rpm --root "$PWD/rpm" -qp --queryformat '%{ARCH}' "$rpm")" = "$machine"
-rpm --root "$PWD/rpm" -qp --requires "$rpm" | grep "^ld-linux-$(echo "$machine" | tr _ -)\.so"
+rpm --root "$PWD/rpm" -qp --requires "$rpm" | grep '^libc.so.6(GLIBC_.*(64bit)$'
 
 tar -xf "$dist"/pstorage-*.tar -C layout
 (cd layout/blobs/sha256 && for blob in *; do echo "$blob  $blob"; done | sha256sum -c --quiet)
