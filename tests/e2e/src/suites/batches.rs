@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Guards against hangs. Some tests take minutes on an emulated CPU.
+/// Guards against hangs, in the suite's start and in each test. Both take minutes on an emulated CPU.
 const TEST_LIMIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -26,13 +26,16 @@ pub(super) fn run(
     while outcomes.len() < tests.len() && !is_over() {
         let batch = &tests[outcomes.len()..];
         let place = start(batch)?;
-        let (mut finished, mut since) = (0, Instant::now());
+        let (mut begun, mut finished, mut since) = (0, 0, Instant::now());
         loop {
             std::thread::sleep(POLL_INTERVAL);
             let output = place.output()?;
             let (output, has_ended) = output.split_once(END_LINE).map_or((&*output, false), |(text, _)| (text, true));
             let sections = split_sections(output, batch);
             let complete = if has_ended { sections.len() } else { sections.len().saturating_sub(1) };
+            if std::mem::replace(&mut begun, sections.len()) < sections.len() {
+                since = Instant::now();
+            }
             let is_hung = complete == finished && since.elapsed() > TEST_LIMIT;
             ensure!(!(has_ended || is_hung) || !sections.is_empty(), "the suite did not start: {}", output.trim());
             let before = finished;
@@ -40,7 +43,7 @@ pub(super) fn run(
                 let outcome = if is_hung { Outcome::TimedOut } else { outcome_of(section) };
                 eprintln!("{configuration}: {outcome:?}: {}", section.trim_end());
                 outcomes.push(outcome);
-                (finished, since) = (finished + 1, Instant::now());
+                finished += 1;
             }
             if has_ended || is_hung || (finished > before && is_over()) {
                 break;

@@ -39,7 +39,7 @@ const KERNEL_WIDE: [&str; 15] = [
 /// The groups whose tests make a file system flush, discard, zero, recover and bypass its cache.
 const DEVICE_GROUPS: [&str; 5] = ["trim", "shutdown", "aio", "log", "zero"];
 
-const SHORT_ON_HOST: &str = "002 035 080 099 126 131 193 213 285 306 375 424 430 478 633 683 684 758";
+const SHORT_ON_HOST: &str = "002 035 080 099 126 131 193 213 306 375 424 430 448 478 633 683 684 758";
 const SHORT_ON_VOLUME: &str = "537";
 
 #[derive(Clone, Copy)]
