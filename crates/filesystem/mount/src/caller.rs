@@ -46,14 +46,6 @@ pub(crate) fn has_fsetid(pid: u32) -> Option<bool> {
     Some(fs_uid(&status)? == 0 && hex_field(&status, "CapEff:")? & CAP_FSETID != 0)
 }
 
-/// Returns true if the thread `pid` has the group `gid`. `None` if it cannot be inspected.
-pub(crate) fn is_in_group(pid: u32, gid: u32) -> Option<bool> {
-    let status = read_status(pid)?;
-    let mut groups =
-        field(&status, "Groups:")?.split_whitespace().chain(field(&status, "Gid:")?.split_whitespace().nth(3));
-    Some(groups.any(|group| group.parse() == Ok(gid)))
-}
-
 fn fs_uid(status: &str) -> Option<u32> {
     field(status, "Uid:")?.split_whitespace().nth(3)?.parse().ok()
 }

@@ -4,7 +4,7 @@ use crate::offline::ROOT;
 use crate::pending::Continuation;
 use crate::sync::SyncCall;
 use crate::system::{After, FileSystem, Shell};
-use crate::{errors, flags, privileges, space};
+use crate::{errors, flags, space};
 use client::{ClientAnswer, ClientError, ClientOp};
 use fuse::Errno;
 use fuse::flags::file::EXCL;
@@ -139,12 +139,7 @@ impl FileSystem {
                 flags::reply_flags(unique, attr.ino, format, sh)
             }
             (Continuation::FlagsSet, _) => sh.reply(unique, Reply::ioctl(0, &[])),
-            (Continuation::AttrAfter(ino, mut set), MetaOutcome::Attr { attr, .. }) => {
-                if set.clear_privileges && set.mode.is_none() {
-                    set.mode = privileges::mode_for_outsider(&attr, unique, sh);
-                }
-                self.set_attributes(unique, ino, *set, sh)
-            }
+            (Continuation::AttrAfter(ino, set), MetaOutcome::Attr { .. }) => self.set_attributes(unique, ino, *set, sh),
             (Continuation::Opened { ino, flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.complete_open(unique, ino, flags, &attr, sh)
             }

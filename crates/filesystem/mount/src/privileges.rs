@@ -3,7 +3,6 @@
 //! The kernel leaves the mode bits to us (HANDLE_KILLPRIV_V2), and does not remove capabilities on writes that bypass its page
 //! cache. Another host can add either to a file that is open here, so the knowledge that a file has none expires.
 
-use crate::caller;
 use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
 use client::{ClientAnswer, ClientError, ClientOp};
@@ -16,13 +15,6 @@ pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 /// Returns true for a regular file with the set-user-ID or set-group-ID bit.
 pub(crate) fn has_set_id(attr: &Attr) -> bool {
     attr.kind == FileKind::File && attr.mode & (SET_UID | SET_GID) != 0
-}
-
-/// Returns the mode without set-group-ID, if the caller is not in the file's group. Local file systems then clear that bit even
-/// without group execute permission, whereas the metadata cluster knows no caller.
-pub(crate) fn mode_for_outsider(attr: &Attr, unique: u64, sh: &impl Shell) -> Option<u16> {
-    let is_outsider = attr.mode & SET_GID != 0 && caller::is_in_group(sh.thread(unique), attr.gid) == Some(false);
-    is_outsider.then_some(attr.mode & !(SET_UID | SET_GID))
 }
 
 /// When an open file was last known to have no privileges of each kind. `None` means it may have them.
@@ -39,8 +31,6 @@ pub(crate) enum Step {
     RemoveCapabilities,
     GetMode,
     ClearMode,
-    /// See [`mode_for_outsider`].
-    SetMode(u16),
 }
 
 /// A data change that is deferred until the file's privileges are cleared.
@@ -91,7 +81,6 @@ impl FileSystem {
             Step::RemoveCapabilities => MetaOp::Removexattr { ino, name: CAPABILITY.to_vec() },
             Step::GetMode => MetaOp::Getattr { ino },
             Step::ClearMode => MetaOp::Setattr { ino, set: SetAttr { clear_privileges: true, ..SetAttr::default() } },
-            Step::SetMode(mode) => MetaOp::Setattr { ino, set: SetAttr { mode: Some(mode), ..SetAttr::default() } },
         };
         self.submit_meta(sh, unique, op, Continuation::Clearing(step, Box::new(change)));
     }
@@ -114,15 +103,7 @@ impl FileSystem {
             (Step::GetMode, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) if has_set_id(&attr) => {
                 self.step(unique, Step::ClearMode, change, sh);
             }
-            (Step::ClearMode, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) if attr.mode & SET_GID != 0 => {
-                match mode_for_outsider(&attr, unique, sh) {
-                    Some(mode) => self.step(unique, Step::SetMode(mode), change, sh),
-                    None => self.complete_step(unique, step, change, Ok(ClientAnswer::Done), sh),
-                }
-            }
-            // The mode of an append-only file cannot be set.
-            (Step::GetMode | Step::ClearMode | Step::SetMode(_), Ok(_))
-            | (Step::SetMode(_), Err(ClientError::Meta(MetaError::NotPermitted))) => {
+            (Step::GetMode | Step::ClearMode, Ok(_)) => {
                 known.into_iter().for_each(|k| k.mode = now);
                 self.submit(sh, unique, change.op, change.then);
             }

@@ -9,7 +9,7 @@ use std::process::Command;
 use testkit::process::Process;
 
 const NAME: &str = "mounted";
-const SCRIPTS: [(&str, &str); 13] = [
+const SCRIPTS: [(&str, &str); 12] = [
     ("acls", include_str!("acls.sh")),
     ("allocation", include_str!("allocation.sh")),
     ("containers", include_str!("containers.sh")),
@@ -19,7 +19,6 @@ const SCRIPTS: [(&str, &str); 13] = [
     ("options", include_str!("options.sh")),
     ("owner_quotas", include_str!("owner_quotas.sh")),
     ("quotas", include_str!("quotas.sh")),
-    ("set_id", include_str!("set_id.sh")),
     ("snapshots", include_str!("snapshots.sh")),
     ("times", include_str!("times.sh")),
     ("writeback", include_str!("writeback.sh")),
