@@ -1,5 +1,6 @@
 //! Serves the gRPC services on a Unix socket. One thread handles the connections, and each call gets a thread of its own.
 
+mod conversion;
 mod services;
 
 use crate::controller::Controller;
@@ -10,8 +11,8 @@ use bpfman_csi::v1::controller_server::ControllerServer;
 use bpfman_csi::v1::group_controller_server::GroupControllerServer;
 use bpfman_csi::v1::identity_server::IdentityServer;
 use bpfman_csi::v1::node_server::NodeServer;
-use hyper::service::Service as _;
-use hyper::{Body, Request, Response};
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use net::SignalFlag;
 use services::Service;
 use std::convert::Infallible;
@@ -23,6 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 use tonic::body::BoxBody;
+use tonic::codegen::Service as _;
+use tonic::codegen::http::Response;
 
 pub use services::Identity;
 
@@ -66,9 +69,17 @@ pub fn serve(
             let Ok(accepted) = tokio::time::timeout(SIGNAL_INTERVAL, listener.accept()).await else { continue };
             let (identity, plugin, calls) = (identity.clone(), plugin.clone(), calls.clone());
             let service = hyper::service::service_fn(move |request| {
-                route(identity.clone(), plugin.clone(), calls.clone(), request)
+                let (identity, plugin, calls) = (identity.clone(), plugin.clone(), calls.clone());
+                async move {
+                    let Ok(response) = match conversion::read_request(request).await {
+                        Ok(request) => route(identity, plugin, calls, request).await,
+                        Err(status) => Ok(status.to_http()),
+                    };
+                    conversion::collect_response(response).await
+                }
             });
-            tokio::spawn(hyper::server::conn::Http::new().http2_only(true).serve_connection(accepted?.0, service));
+            let connection = TokioIo::new(accepted?.0);
+            tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(connection, service));
         }
         anyhow::Ok(())
     });
@@ -80,7 +91,7 @@ async fn route(
     identity: Identity,
     plugin: Plugin,
     calls: Arc<Calls>,
-    request: Request<Body>,
+    request: conversion::TonicRequest,
 ) -> Result<Response<BoxBody>, Infallible> {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();
     match (service.as_str(), plugin) {

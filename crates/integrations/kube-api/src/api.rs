@@ -1,10 +1,12 @@
 //! A blocking client of the Kubernetes API, with the credentials of the pod's service account.
 
 use anyhow::{Context, Result, ensure};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
-use hyper::client::conn::SendRequest;
+use hyper::client::conn::http2::{self, SendRequest};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Body, Method, Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use serde::de::DeserializeOwned;
@@ -18,6 +20,8 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Only requests in quick succession share a connection, so that none waits on an API server that has failed with a node.
 const REUSE_TIME: Duration = Duration::from_millis(200);
+
+type Body = Full<Bytes>;
 
 pub struct Api {
     host: String,
@@ -63,14 +67,14 @@ impl Api {
     }
 
     pub fn get(&self, path: &str) -> Result<Value> {
-        let (status, body) = self.request(Method::GET, path, Body::empty())?;
+        let (status, body) = self.request(Method::GET, path, Body::default())?;
         ensure!(status.is_success(), "GET {path}: {status}: {}", message_of(&body));
         parse(path, &body)
     }
 
     /// Returns `None` if the object does not exist.
     pub fn find<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
-        let (status, body) = self.request(Method::GET, path, Body::empty())?;
+        let (status, body) = self.request(Method::GET, path, Body::default())?;
         if status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
@@ -90,7 +94,7 @@ impl Api {
         let stream = tokio::net::TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
         let stream = self.tls.connect(ServerName::try_from(self.host.clone())?, stream).await?;
-        let (sender, connection) = hyper::client::conn::Builder::new().http2_only(true).handshake(stream).await?;
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         Ok(sender)
     }
@@ -114,9 +118,9 @@ impl Api {
         let recent = self.last_connection().take().filter(|(_, used)| used.elapsed() < REUSE_TIME);
         let exchange = async {
             let mut sender = if let Some((sender, _)) = recent { sender } else { self.connect().await? };
-            std::future::poll_fn(|context| sender.poll_ready(context)).await?;
+            sender.ready().await?;
             let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = hyper::body::to_bytes(body).await?;
+            let body = body.collect().await?.to_bytes();
             *self.last_connection() = Some((sender, Instant::now()));
             anyhow::Ok((head.status, body))
         };

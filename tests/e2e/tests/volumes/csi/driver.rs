@@ -1,6 +1,10 @@
 //! A cluster with a password, the driver's plug-ins, and a gRPC client that repeats calls as Kubernetes does.
 
 use anyhow::{Result, ensure};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Bytes;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -277,14 +281,20 @@ where
     };
     let call = async {
         let stream = tokio::net::UnixStream::connect(socket).await.ok()?;
-        let (sender, connection) = hyper::client::conn::Builder::new().http2_only(true).handshake(stream).await.ok()?;
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection);
-        let mut client = tonic::client::Grpc::with_origin(sender, hyper::Uri::from_static("http://localhost"));
-        client.ready().await.ok()?;
-        let path = format!("/csi.v1.{service}/{method}").parse().ok()?;
-        match client.unary(tonic::Request::new(request), path, tonic::codec::ProstCodec::default()).await {
-            Err(status) if std::error::Error::source(&status).is_some() => None,
-            result => Some(result.map(tonic::Response::into_inner).map_err(Box::new)),
+        // A message starts with a flag for compression, and its length.
+        let message = request.encode_to_vec();
+        let body = Full::new(Bytes::from([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()));
+        let post = hyper::Request::post(format!("http://localhost/csi.v1.{service}/{method}"));
+        let request = post.header("content-type", "application/grpc").header("te", "trailers").body(body).ok()?;
+        let (head, body) = sender.send_request(request).await.ok()?.into_parts();
+        let body = body.collect().await.ok()?;
+        let fields = body.trailers().unwrap_or(&head.headers).iter();
+        let fields = fields.map(|(name, value)| Some((name.as_str().parse().ok()?, value.as_bytes().try_into().ok()?)));
+        match Status::from_header_map(&fields.collect::<Option<_>>()?)? {
+            status if status.code() == Code::Ok => Some(Ok(R::decode(body.to_bytes().slice(5..)).unwrap())),
+            status => Some(Err(Box::new(status))),
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
