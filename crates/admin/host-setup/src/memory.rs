@@ -13,17 +13,51 @@ use session::cluster::ClusterSpec;
 use session::observer::Observer;
 use terminal::units;
 
-/// Warns if the host is too small, and returns the budget that `init` or `join` has to [`set`].
+/// The budget that `init` or `join` has chosen for a host.
+pub(crate) struct Choice {
+    /// `None` if the host keeps what it has.
+    budget: Option<Budget>,
+    /// The limit for the metadata that results from a budget which the user has not asked for.
+    default_metadata_limit: Option<u64>,
+}
+
+impl Choice {
+    /// Drops a default budget that would soon stop this cluster from creating files. Its other hosts may have no budget, and so a
+    /// higher limit for the metadata.
+    pub fn fit_to_cluster(self, at: &ClusterSpec, observer: &dyn Observer) -> Choice {
+        let Some(limit) = self.default_metadata_limit else { return self };
+        let used = metadata_bytes(at);
+        if used < limit / 2 {
+            return self;
+        }
+        observer.warn(&format!(
+            "this host keeps the default caches, because a memory budget would allow for only {} of metadata, and the cluster \
+             has {}. Add memory, or set `mds.memory.limit` and run `pstorage host memory auto`",
+            units::bytes(limit),
+            units::bytes(used)
+        ));
+        Choice { budget: None, default_metadata_limit: None }
+    }
+
+    pub fn store(self) -> Result<()> {
+        self.budget.into_iter().try_for_each(set)
+    }
+}
+
+/// Warns if the host is too small, and chooses its budget.
 pub(crate) fn confirm_host(
     config: &HostConfig,
     disks: &[Disk],
     options: &HostOptions,
     observer: &dyn Observer,
-) -> Result<Option<Budget>> {
+) -> Result<Choice> {
     let is_witness = options.location.clone().or_else(session::location::of_this_host) == Some(Location::Witness);
     let role = Role::new(config.is_storage_host(), config.container.is_some(), is_witness);
     let budget = budget_to_store(options.memory)?;
-    confirm(&plan_with(disks, budget, Some(role))?, options.assumes_yes, observer).map(|()| budget)
+    let plan = plan_with(disks, budget, Some(role))?;
+    confirm(&plan, options.assumes_yes, observer)?;
+    let is_default = budget.is_some() && options.memory.is_none();
+    Ok(Choice { budget, default_metadata_limit: plan.limits.metadata.filter(|_| is_default) })
 }
 
 /// A host that ran servers before keeps its limits.
@@ -67,10 +101,15 @@ pub fn set(budget: Budget) -> Result<()> {
     budget.write(&config_dir())
 }
 
-/// Warns if the cluster has more metadata than the plan allows for. A cluster that does not respond is skipped.
+/// Returns 0 if the cluster does not respond.
+fn metadata_bytes(at: &ClusterSpec) -> u64 {
+    Cluster::new(at.clone()).upgrade().status().map_or(0, |status| status.usage.memory)
+}
+
+/// Warns if the cluster has more metadata than the plan allows for.
 pub fn warn_of_metadata(at: &ClusterSpec, plan: &Plan, observer: &dyn Observer) {
     let Some(limit) = plan.limits.metadata else { return };
-    let used = Cluster::new(at.clone()).upgrade().status().map_or(0, |status| status.usage.memory);
+    let used = metadata_bytes(at);
     if used >= limit {
         observer.warn(&format!(
             "the cluster has {} of metadata, but this host's budget allows for {}. While this host has the leader, creating \

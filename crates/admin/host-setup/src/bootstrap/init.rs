@@ -48,7 +48,7 @@ pub fn init(
     let config = &checked.config;
     prepare_metadata_directory(config, options, observer)?;
     options.location.iter().try_for_each(|new| site::apply(name, new, program, observer))?;
-    budget.into_iter().try_for_each(memory::set)?;
+    budget.store()?;
     let has_repository = || config.mds_repository().join(Kind::Mds.config_file()).try_exists();
     // The metadata server may have moved to another host since an earlier call.
     if !has_repository()? && keys::find(name)?.is_none() {

@@ -67,7 +67,7 @@ pub fn join(
     check_network(at, &config, options, observer)?;
     prepare_metadata_directory(&config, options, observer)?;
     options.location.iter().try_for_each(|new| site::apply(name, new, program, observer))?;
-    budget.into_iter().try_for_each(memory::set)?;
+    budget.fit_to_cluster(at, observer).store()?;
     config.write()?;
     finish(at, checked, options.location.as_ref(), program, observer)
 }
