@@ -6,16 +6,16 @@ use session::link::{Link, OpResult};
 use session::observer::Observer;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use types::{INLINE_MAX, InodeId};
+use types::InodeId;
 use volume_admin::snapshots::{damage, native};
 use wire::LeaseKind;
 use wire::file_snapshots::{Change, Damage, Query, Reply};
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
-/// Leaves out the smallest files, which are normally stored in the metadata and have no chunk to lose.
+/// Even the smallest files have a chunk to lose once the metadata's budget for them is used up.
 pub(crate) fn query(file: &Attr) -> Option<MetaOp> {
-    let has_chunks = file.kind == FileKind::File && file.size > INLINE_MAX as u64;
-    has_chunks.then(|| MetaOp::Snapshots(Box::new(Query::Damage { ino: file.ino })))
+    let has_content = file.kind == FileKind::File && file.size > 0;
+    has_content.then(|| MetaOp::Snapshots(Box::new(Query::Damage { ino: file.ino })))
 }
 
 /// A query fails if the file is gone, which its reads report, or if the leader is too old to know.

@@ -49,7 +49,8 @@ impl Rollback<'_> {
         let mut has_begun = false;
         tree::restore(link, self.source, self.directory, observer, &mut has_begun).with_context(|| match has_begun {
             true => {
-                format!("the rollback of `{}` is incomplete; remove the cause, and run the command again", self.path)
+                format!("the rollback of `{}` is incomplete; remove the cause, and run the command again. If space is short, you can \
+                     first delete the files that the snapshot lacks", self.path)
             }
             false => format!("`{}` was not rolled back, and is unchanged", self.path),
         })

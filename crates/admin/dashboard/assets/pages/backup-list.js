@@ -27,6 +27,7 @@ export const backUpButton = (volumes, subject) =>
 
 const pathsOf = backup => backup.directories.map(directory => directory.path);
 const contentOf = backup => [...namesOf(backup.volumes), ...pathsOf(backup)];
+const isDamaged = backup => [...backup.volumes, ...backup.directories].some(content => content.damaged);
 
 function backupButtons(target, backup, only) {
   const [id, time, names] = [backup.id.slice(0, 8), utc(seconds(backup.time)), namesOf(backup.volumes)];
@@ -74,7 +75,7 @@ function backupButtons(target, backup, only) {
 /** `only` is the volume whose page shows the table. */
 function backupTable(target, only) {
   const content = backup => [
-    backup.metadata ? "Metadata" : some(contentOf(backup), 3),
+    backup.metadata ? "Metadata" : `${some(contentOf(backup), 3)}${isDamaged(backup) ? " (damaged)" : ""}`,
     backup.cluster !== session.cluster && note(`from cluster ${backup.cluster}`),
   ];
   const columns = [

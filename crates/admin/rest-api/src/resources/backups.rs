@@ -10,7 +10,7 @@ use crate::paging::{Limit, Page, Paging};
 use crate::values::{BackupId, BackupTargetName, ClusterPath, Cursor, EncryptionKey, Int, Rate, Time, VolumeName};
 use crate::{Call, Error};
 use manage::ErrorKind;
-use manage::backups::{self, Defaults, METADATA, cluster_of, schedule_of};
+use manage::backups::{self, Defaults, METADATA, cluster_of, is_damaged, schedule_of};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +47,8 @@ pub struct Backup {
 struct BackedUpVolume {
     name: String,
     size: u64,
+    /// The volume had lost data when it was backed up.
+    damaged: bool,
 }
 
 #[derive(Clone, Serialize, JsonSchema)]
@@ -56,6 +58,8 @@ struct BackedUpDirectory {
     size: u64,
     /// The number of files, directories and other entries below it.
     files: u64,
+    /// Some of its files had lost data when they were backed up.
+    damaged: bool,
 }
 
 impl From<&backups::Backup> for Backup {
@@ -67,11 +71,18 @@ impl From<&backups::Backup> for Backup {
             cluster: cluster_of(backup).into(),
             host: backup.hostname.clone(),
             schedule: schedule_of(backup).map(String::from),
-            volumes: volumes.map(|image| BackedUpVolume { name: image.name.clone(), size: image.size }).collect(),
+            volumes: volumes
+                .map(|image| BackedUpVolume {
+                    name: image.name.clone(),
+                    size: image.size,
+                    damaged: is_damaged(backup, &image.name),
+                })
+                .collect(),
             directories: Vec::from_iter(backup.directories.iter().map(|directory| BackedUpDirectory {
                 path: directory.path.clone(),
                 size: directory.size,
                 files: directory.files,
+                damaged: is_damaged(backup, &directory.path),
             })),
             metadata: backup.image(METADATA).is_some(),
             cursor: format!("{:021}-{}", backup.time.as_nanosecond().max(0), backup.id),

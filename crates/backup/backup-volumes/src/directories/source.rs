@@ -123,11 +123,11 @@ impl TreeSource for SnapshotTrees<'_> {
     }
 
     fn are_damaged(&self, files: &[(Handle, u64)]) -> io::Result<Vec<bool>> {
-        // The smallest files are normally stored in their inodes, and have no chunk to lose.
-        let large = Vec::from_iter((0..files.len()).filter(|n| files[*n].1 > INLINE_MAX as u64));
-        let queries = large.iter().map(|n| MetaOp::Snapshots(Box::new(Query::Damage { ino: InodeId(files[*n].0.0) })));
+        // Even the smallest files have a chunk once the metadata's budget for them is used up.
+        let filled = Vec::from_iter((0..files.len()).filter(|n| files[*n].1 > 0));
+        let queries = filled.iter().map(|n| MetaOp::Snapshots(Box::new(Query::Damage { ino: InodeId(files[*n].0.0) })));
         let mut marks = vec![false; files.len()];
-        for (n, outcome) in large.iter().zip(self.0.meta_all(queries).map_err(to_io)?) {
+        for (n, outcome) in filled.iter().zip(self.0.meta_all(queries).map_err(to_io)?) {
             marks[*n] = is_damaged(outcome).map_err(to_io)?;
         }
         Ok(marks)
