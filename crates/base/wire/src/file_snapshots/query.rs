@@ -119,7 +119,7 @@ pub struct FileSummary {
     pub is_trimming: bool,
     /// Why the last scheduled snapshot has failed.
     pub failure: Option<String>,
-    /// The path, if the file is full, damaged or has a failure.
+    /// The path, if the file is full, damaged or has a failure, or is a directory.
     pub path: Option<String>,
 }
 

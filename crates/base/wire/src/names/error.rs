@@ -96,7 +96,7 @@ pub enum MetaError {
     #[error("operation not permitted: the file or its directory is immutable or append-only; see `lsattr`")]
     NotPermitted,
     /// The change would exceed the quota of a directory, or that of an owner below it.
-    #[error("disk quota exceeded; see `pstorage get-attr`")]
+    #[error("disk quota exceeded; see `pstorage attr get`")]
     QuotaExceeded,
     /// The links of one file would be under different quotas, or the owners in a moved tree cannot be counted at once.
     #[error(
