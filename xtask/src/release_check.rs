@@ -67,7 +67,8 @@ impl Check<'_> {
         };
         for (number, soak) in (1..).zip(soaks) {
             println!("== {number} of {}: {}", soaks.len(), soak.name);
-            let attempt = self.attempt(runner.step(soak)?);
+            // An image from elsewhere would not have this commit's binary.
+            let attempt = self.attempt(runner.step(soak)?.without_env("PSTORAGE_IMAGE"));
             self.require_unchanged()?;
             self.history.record(attempt)?;
         }

@@ -86,6 +86,11 @@ const END_TO_END: &[Requirement] = &[
     ("corosync", "corosync", "comparing HA outages"),
     ("pacemakerd", "pacemaker", "comparing HA outages"),
     ("crm_mon", "pacemaker-cli-utils", "comparing HA outages"),
+    ("dmsetup", "dmsetup", "xfstests and blktests"),
+    ("gawk", "gawk", "xfstests and blktests"),
+    ("bc", "bc", "xfstests and blktests"),
+    ("fuser", "psmisc", "xfstests and blktests"),
+    ("hexdump", "bsdextrautils", "xfstests and blktests"),
     ("tmux", "tmux", "terminal tests"),
     ("/usr/share/doc/python3-venv", "python3-venv", "REST API tests"),
     ("promtool", "prometheus", "alert tests"),
@@ -271,11 +276,6 @@ pub fn for_deny() -> Result<PathBuf, String> {
         return Ok(private);
     }
     install_crate("cargo-deny", "cargo-deny", "checking the dependencies").map_or(Ok("cargo-deny".into()), Err)
-}
-
-/// Prepares the machine for `cargo xtask deny`.
-pub fn for_advisories() -> Vec<String> {
-    Vec::from_iter(for_deny().err())
 }
 
 /// Installs Pacemaker's command-line tools, without its daemons.

@@ -37,6 +37,13 @@ pub struct Step {
     pub isolation: Isolation,
 }
 
+/// A shell script that runs the script `$0` in new namespaces, and passes it its own process id before the other arguments.
+const ENTER_NAMESPACES: &str =
+    r#"exec setpriv --pdeathsig=KILL unshare --pid --kill-child --mount-proc sh -c "$0" $$ "$@""#;
+/// A shell script that stays as process 1, and so reaps orphans. Tests name their directories and control groups after their
+/// process id, so the command gets the id `$0`, which no other test can have.
+const NAMESPACE_INIT: &str = r#"echo $(($0 - 1)) >/proc/sys/kernel/ns_last_pid && "$@" 2>&1; exit $?"#;
+
 /// The namespaces that a step has to itself.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Isolation {
@@ -57,18 +64,7 @@ impl Isolation {
         let prefix: &[&str] = match self {
             Isolation::None => return command(program),
             Isolation::Mounts => &["unshare", "--mount"],
-            // The shell stays as process 1, which reaps orphans and would ignore signals.
-            Isolation::Processes => &[
-                "setpriv",
-                "--pdeathsig=KILL",
-                "unshare",
-                "--pid",
-                "--kill-child",
-                "--mount-proc",
-                "sh",
-                "-c",
-                r#""$0" "$@" 2>&1; exit $?"#,
-            ],
+            Isolation::Processes => &["sh", "-c", ENTER_NAMESPACES, NAMESPACE_INIT],
         };
         let mut command = command(prefix[0]);
         command.args(&prefix[1..]).arg(program);
@@ -407,6 +403,12 @@ mod tests {
         assert_eq!(execute(&std::env::temp_dir(), &step, &mut lines), Err("exit status: 3".into()));
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "out\nerr\n");
         std::fs::remove_file(log).unwrap();
+
+        let pids = [(); 2].map(|()| {
+            execute(&std::env::temp_dir(), &Step { isolation, ..sh("echo $$") }, &mut lines).unwrap();
+            lines.pop().unwrap()
+        });
+        assert_ne!(pids[0], pids[1]);
     }
 
     #[test]

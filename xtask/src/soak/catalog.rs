@@ -25,6 +25,7 @@ const fn library(package: &'static str) -> TestTarget {
 
 pub const SOAKS: &[Soak] = &[
     // Upgrades and releases.
+    Soak::new("dependencies", Program::Cargo, "xtask deny"),
     e2e("upgrade", "upgrade"),
     e2e("snapshot-upgrade", "snapshot-upgrade"),
     e2e("debian-package", "debian-package"),
@@ -32,6 +33,7 @@ pub const SOAKS: &[Soak] = &[
     e2e("installed-cluster", "installed-cluster").short("installed-cluster --only namespaces"),
     e2e("first-year", "first-year").short("first-year --only upgrade,dead-host"),
     e2e("everything", "everything").short("everything --seconds 120 --only kill-process,power-cut,corrupt,blackout"),
+    Soak::new("arm64", Program::Cargo, "xtask arm64").short("xtask arm64 --only crates,cluster"),
     // Faults.
     e2e("bit-rot", "bit-rot").short("bit-rot --size 64"),
     e2e("client-partition", "client-partition"),
@@ -43,21 +45,21 @@ pub const SOAKS: &[Soak] = &[
     e2e("power-loss", "power-loss --rounds 30").short("power-loss --rounds 1"),
     e2e("power-loss-writeback", "power-loss --only mount --rounds 10 --options metadata=writeback")
         .short("power-loss --only mount --rounds 1 --options metadata=writeback"),
-    e2e("rebuild", "rebuild").short("rebuild --size 512"),
+    e2e("rebuild", "rebuild").short("rebuild --only offline --size 1024"),
     e2e("restart-storm", "restart-storm --rounds 50").short("restart-storm --rounds 2"),
     e2e("server-kill", "server-kill").short("server-kill --rounds 3 --size 256"),
     e2e("server-rejoin", "server-rejoin").short("server-rejoin --size 256"),
     // Nodes and services.
     e2e("node-failures", "node-failures"),
-    e2e("node-fencing", "node-fencing").short("node-fencing --rounds 2"),
+    e2e("node-fencing", "node-fencing").short("node-fencing --rounds 3"),
     e2e("node-outages", "node-outages").short("node-outages --rounds 1"),
     e2e("node-witness", "node-witness"),
     e2e("ha-failover", "ha-failover --rounds 24").short("ha-failover"),
     e2e("ha-pvfs2", "ha-pvfs2 --rounds 20").short("ha-pvfs2 --rounds 1"),
     e2e("ha-vm", "ha-vm"),
-    e2e("ha-comparison", "ha-comparison").short("ha-comparison --rounds 1"),
+    e2e("ha-comparison", "ha-comparison").short("ha-comparison --rounds 3"),
     e2e("ha-databases", "ha-databases"),
-    e2e("ha-disturbances", "ha-disturbances").short("ha-disturbances --rounds 2"),
+    e2e("ha-disturbances", "ha-disturbances").short("ha-disturbances --rounds 5"),
     e2e("ha-load", "ha-load").short("ha-load --seconds 20"),
     e2e("ha-watchdog", "ha-watchdog"),
     ignored("ha-stop", "e2e", "nodes", "stops_at_once"),
@@ -66,9 +68,9 @@ pub const SOAKS: &[Soak] = &[
     e2e("databases", "databases").short("databases --rounds 2 --seconds 24"),
     ignored("directory-snapshots", "e2e", "mounts", "directory_snapshots::")
         .short("PSTORAGE_SEEDS=1..2 directory_snapshots::model"),
-    ignored("killed-mount", "e2e", "mounts", "killed_mount::"),
-    e2e("memory-limits", "memory-limits").short("memory-limits --rounds 1"),
-    e2e("mount-workloads", "mount-workloads").short("mount-workloads --only /usr/share/man"),
+    ignored("killed-mount", "e2e", "mounts", "killed_mount::").short("killed_mount::the_guard_waits"),
+    e2e("memory-limits", "memory-limits").short("memory-limits --only pressure,many-files --rounds 1"),
+    e2e("mount-workloads", "mount-workloads").short("mount-workloads --only /usr/share/perl"),
     e2e("nfs-export", "nfs-export").short("nfs-export --size 200"),
     // A mount silently falls back to the classic FUSE queue if the kernel lacks io_uring support.
     e2e("posix", "posix").short("posix --rounds 5").prints("by io_uring"),
@@ -78,15 +80,18 @@ pub const SOAKS: &[Soak] = &[
     e2e("posix-writeback", "posix --options metadata=writeback")
         .short("posix --only pjdfstest,fsx --rounds 5 --options metadata=writeback"),
     e2e("share-failover", "share-failover").short("share-failover --rounds 1"),
+    ignored("share-hangs", "e2e", "nodes", "shares::"),
     e2e("shared-access", "shared-access").short("shared-access --rounds 50"),
     e2e("shared-access-writeback", "shared-access --options metadata=writeback")
         .short("shared-access --rounds 50 --options metadata=writeback"),
     e2e("shared-access-uncached", "shared-access --options cache=none --only cells,records")
         .short("shared-access --rounds 50 --options cache=none --only cells,records"),
-    e2e("transfer-resume", "transfer-resume").short("transfer-resume --size 128 --rounds 3"),
-    e2e("tree-copy", "tree-copy").short("tree-copy --only /usr/share/man"),
+    e2e("transfer-resume", "transfer-resume").short("transfer-resume --rounds 3"),
+    e2e("tree-copy", "tree-copy").short("tree-copy --only /usr/share/perl"),
     e2e("virtualization", "virtualization"),
+    e2e("xfstests", "xfstests").short("xfstests --only short").requires("PSTORAGE_XFSTESTS"),
     // Volumes.
+    e2e("blktests", "blktests").short("blktests --only short").requires("PSTORAGE_BLKTESTS"),
     e2e("erasure-coding", "erasure-coding"),
     ignored("guest", "guest", "guest", ""),
     ignored("iscsi-files", "iscsi", "iscsi", "").installs(Tools::EndToEnd),
@@ -100,16 +105,20 @@ pub const SOAKS: &[Soak] = &[
     e2e("volume-faults", "volume-faults --seconds 600").short("volume-faults --seconds 20"),
     e2e("volume-guest", "volume-guest"),
     e2e("volume-power-loss", "volume-power-loss --rounds 3").short("volume-power-loss --rounds 1"),
-    e2e("volume-snapshots", "volume-snapshots").short("volume-snapshots --seconds 10 --size 128 --rounds 5"),
+    e2e("volume-snapshots", "volume-snapshots").short("volume-snapshots --seconds 30 --size 128 --rounds 5"),
     e2e("volume-stress", "volume-stress --seconds 1200").short("volume-stress --seconds 45"),
     // Backups and mirrors.
     ignored("backup-restore", "e2e", "volumes", "backup_servers::").installs(Tools::S3Servers),
     optimised("backup-scale", "backup-repository", "backups", "--ignored scale::").installs(Tools::EndToEnd),
-    ignored("backup-servers", "backup-repository", "backups", "servers::").installs(Tools::S3Servers),
+    ignored("backup-servers", "backup-repository", "backups", "servers::")
+        .short("--skip expired_credential servers::")
+        .installs(Tools::S3Servers),
     ignored("directory-backups", "e2e", "volumes", "directory_backups::"),
-    ignored("mirror-link", "e2e", "volumes", "mirror_link::"),
+    ignored("mirror-link", "e2e", "volumes", "mirror_link::").short("PSTORAGE_CUTS=2 mirror_link::"),
     // Platforms.
-    ignored("csi", "e2e", "volumes", "--skip iscsi csi::").installs(Tools::Kubernetes),
+    ignored("csi", "e2e", "volumes", "--skip iscsi csi::")
+        .short("--skip iscsi --skip nbd_devices --skip two_hundred --skip grow_under_load csi::")
+        .installs(Tools::Kubernetes),
     Soak::new("kubernetes", Program::Script("tests/kubernetes/soak.sh"), "")
         .installs(Tools::KubernetesNodes)
         .requires("PSTORAGE_SIDECAR_IMAGES"),
@@ -131,8 +140,9 @@ pub const SOAKS: &[Soak] = &[
     e2e("manual-examples", "manual-examples"),
     e2e("mds-membership", "mds-membership --rounds 10").short("mds-membership --rounds 1"),
     e2e("rest-api", "rest-api"),
-    e2e("security", "security").short("security --rounds 1 --seconds 2"),
-    e2e("small-hosts", "small-hosts").short("small-hosts --seconds 30"),
+    e2e("security", "security")
+        .short("security --only rejections,leader-failure,overhead,eavesdropping,password-guessing"),
+    e2e("small-hosts", "small-hosts").short("small-hosts --seconds 1 --size 48"),
     e2e("ssd", "ssd").short("ssd --seconds 5 --size 256"),
     ignored("warnings", "e2e", "servers", "warnings::"),
     // Scale.
@@ -167,7 +177,6 @@ pub const SOAKS: &[Soak] = &[
     Soak::new("ha-bench", Program::Binary("ha-check"), "bench").installs(Tools::HaCheck),
     // The code.
     Soak::new("api-docs", Program::ApiDocs, ""),
-    Soak::new("advisories", Program::Cargo, "deny check advisories").installs(Tools::Advisories),
     Soak::new("counts", Program::Cargo, "xtask counts"),
     Soak::new("fuzz", Program::Cargo, "xtask fuzz --minutes 10 --jobs 2")
         .short("xtask fuzz --minutes 0.05 --jobs 2 --dev"),

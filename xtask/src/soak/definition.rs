@@ -6,7 +6,7 @@ use crate::setup;
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Form {
     Long,
-    /// Has the same limits, but fewer rounds and seeds, and less data.
+    /// Has the same limits, but fewer rounds, seeds or parts, and less data.
     Short,
 }
 
@@ -36,7 +36,6 @@ pub struct TestTarget {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tools {
     EndToEnd,
-    Advisories,
     Dashboard,
     HaCheck,
     Kubernetes,
@@ -49,7 +48,6 @@ impl Tools {
     pub fn install(self) -> Vec<String> {
         match self {
             Tools::EndToEnd => setup::for_end_to_end(),
-            Tools::Advisories => setup::for_advisories(),
             Tools::Dashboard => setup::for_dashboard(),
             Tools::HaCheck => setup::for_ha_check(),
             Tools::Kubernetes => setup::for_kubernetes(),

@@ -17,8 +17,8 @@ const BUILD_DRIVERS: &str =
 /// Private items are documented too, so that links to them resolve.
 const API_DOCS: &str = "doc --workspace --all-features --no-deps --document-private-items";
 /// These change how the product behaves or which tests run, and may be left over from other work.
-const CLEARED_VARIABLES: [&str; 4] =
-    ["GLIBC_TUNABLES", "MALLOC_TRIM_THRESHOLD_", "PSTORAGE_SEEDS", "PSTORAGE_WARNINGS"];
+const CLEARED_VARIABLES: [&str; 6] =
+    ["GLIBC_TUNABLES", "MALLOC_TRIM_THRESHOLD_", "PSTORAGE_CUTS", "PSTORAGE_SEEDS", "PSTORAGE_WARNINGS", "SITES_SEED"];
 
 /// The build of the product, the simulator and the end-to-end tests.
 #[derive(Clone, Copy, PartialEq)]
@@ -75,7 +75,7 @@ impl Runner {
                 let target = test.map_or("--lib".into(), |test| format!("--test {test}"));
                 Step::cargo(name, &format!("test --release --package {package} {target} --"))
             }
-            Program::Cargo => Step::cargo(name, ""),
+            Program::Cargo => Step::cargo(name, "").without_env("PSTORAGE_BIN"),
             Program::ApiDocs => {
                 Step::cargo(name, API_DOCS).env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links")
             }

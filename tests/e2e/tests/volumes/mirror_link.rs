@@ -12,6 +12,7 @@ use testkit::rng::Rng;
 const LINK: SlowLink = SlowLink { delay: Duration::from_millis(50), bytes_per_s: 12_500_000 };
 const BLOCKS: u64 = 4096;
 /// The seconds for which the link is up, and then cut. The long cuts end the connections. They move through the interval.
+/// `PSTORAGE_CUTS=N` selects the first N.
 const PHASES: [(u64, u64); 6] = [(50, 25), (45, 5), (35, 25), (40, 10), (40, 25), (60, 0)];
 
 /// Returns `None` while a mirror has no complete copy.
@@ -38,7 +39,8 @@ fn a_hundred_volumes_keep_up_over_a_link_that_is_cut_repeatedly() -> Result<()> 
     wait_until("the first copies", TIMEOUT, || largest_lag(&west).is_some())?;
 
     let (rng, before, mut rounds, mut lag) = (Rng::seeded(1), link.carried(), 0, 0);
-    for (is_cut, seconds) in PHASES.into_iter().flat_map(|(up, cut)| [(false, up), (true, cut)]) {
+    let cuts = std::env::var("PSTORAGE_CUTS").map_or(Ok(PHASES.len()), |count| count.parse())?;
+    for (is_cut, seconds) in PHASES.into_iter().take(cuts).flat_map(|(up, cut)| [(false, up), (true, cut)]) {
         link.set_cut(is_cut);
         let end = Instant::now() + Duration::from_secs(seconds);
         while Instant::now() < end {
