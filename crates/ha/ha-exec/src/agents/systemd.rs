@@ -34,14 +34,14 @@ pub fn is_running() -> bool {
 
 pub fn call(site: &Site, call: &Call) -> Outcome {
     let unit = Unit::new(site, call)?;
+    if matches!(call.task, Task::Start | Task::Stop)
+        && let State::Settled(absent) = unit.state()?
+        && absent.code == ReturnCode::NOT_INSTALLED
+    {
+        return Ok(if call.task == Task::Stop { CallResult::OK } else { absent });
+    }
     match call.task {
         Task::Monitor => unit.settled_state(),
-        Task::Start | Task::Stop
-            if let State::Settled(absent) = unit.state()?
-                && absent.code == ReturnCode::NOT_INSTALLED =>
-        {
-            Ok(if call.task == Task::Stop { CallResult::OK } else { absent })
-        }
         Task::Start => unit.take_over().and_then(|()| unit.systemctl("start")).and_then(|_| unit.settled_state()),
         Task::Stop => unit.hand_back().and_then(|()| unit.stop()).map(|_| CallResult::OK),
         _ => Ok(CallResult::of(ReturnCode::UNIMPLEMENTED)),
