@@ -1,4 +1,4 @@
-//! Changes files through one mount, and reads them through another.
+//! Changes files through one mount, and reads them through another. After the upgrade, their directory has snapshots and quotas.
 
 use super::layout::MOUNT_HOSTS;
 use super::site::Site;
@@ -27,7 +27,9 @@ pub struct Files {
     attempts: u64,
     /// The lines whose appends have completed.
     lines: Vec<String>,
-    is_encoded: bool,
+    is_upgraded: bool,
+    /// The name of its snapshot of the directory, and the small files that it had then.
+    snapshot: Option<(String, Vec<(String, u64)>)>,
 }
 
 impl Files {
@@ -40,7 +42,7 @@ impl Files {
         site.sh(MOUNT_HOSTS[0], &create)?;
         site.monitor.add_probe(name, true);
         let (site, shared, files, lines) = (site.clone(), shared.clone(), VecDeque::new(), Vec::new());
-        Ok(Files { site, shared, name, rng, steps: 0, files, attempts: 0, lines, is_encoded: false })
+        Ok(Files { site, shared, name, rng, steps: 0, files, attempts: 0, lines, is_upgraded: false, snapshot: None })
     }
 
     /// Repeats a script in the directory on any mount until it succeeds. It gets a unique `$ATTEMPT`, and no two
@@ -58,7 +60,9 @@ impl Files {
     /// Only a file that can be read, or that is missing, counts as different.
     fn verify(&mut self, file: &str, expected: &str) -> Result<()> {
         let copy = format!("$SHARED/{}.read", self.name);
-        let read = format!("list=$(ls); if grep -qxF {file} <<<$list; then cat {file}; else echo missing; fi >{copy}");
+        let read = format!(
+            "list=$(ls $(dirname {file})); if grep -qxF $(basename {file}) <<<$list; then cat {file}; else echo missing; fi >{copy}"
+        );
         let difference = self.run(&format!("{read}; cmp {copy} {expected} 2>&1 || true"))?;
         ensure!(difference.is_empty(), "the file `{file}` has changed: {difference}");
         Ok(())
@@ -71,6 +75,25 @@ impl Files {
 
     fn verify_large(&mut self) -> Result<()> {
         self.verify(&format!("{}.large", self.name), &format!("$SHARED/{}.large", self.name))
+    }
+
+    /// Verifies the snapshot, if there is one, and deletes it.
+    fn remove_snapshot(&mut self) -> Result<()> {
+        let (name, Some((snapshot, files))) = (self.name, self.snapshot.take()) else { return Ok(()) };
+        for (file, size) in files {
+            self.verify(&format!(".snapshots/{snapshot}/{file}"), &format!("<(content {file} {size})"))?;
+        }
+        self.verify(&format!(".snapshots/{snapshot}/{name}.large"), &format!("$SHARED/{name}.snapshot"))?;
+        let delete = format!("pstorage fs snapshot --delete /files@{snapshot}");
+        self.run(&format!("list=$(ls .snapshots); if grep -qxF {snapshot} <<<$list; then {delete}; fi")).map(drop)
+    }
+
+    fn take_snapshot(&mut self) -> Result<()> {
+        let (name, snapshot) = (self.name, format!("{}-{}", self.name, self.steps));
+        let take = format!("[ -d .snapshots/{snapshot} ] || pstorage fs snapshot /files@{snapshot}");
+        self.run(&format!("{take}; cp $SHARED/{name}.large $SHARED/{name}.snapshot"))?;
+        self.snapshot = Some((snapshot, self.files.iter().cloned().collect()));
+        Ok(())
     }
 
     fn overwrite_large(&mut self) -> Result<()> {
@@ -98,13 +121,16 @@ impl Workload for Files {
         self.lines.push(line.trim().into());
         self.files.push_back((file, size));
         self.verify_small(self.rng.below(self.files.len() as u64) as usize)?;
-        if !self.is_encoded && self.shared.is_upgraded.load(SeqCst) {
-            self.is_encoded = true;
+        if !self.is_upgraded && self.shared.is_upgraded.load(SeqCst) {
+            self.is_upgraded = true;
             self.run(&format!("pstorage set-attr {name}.large encoding=4+2 encode-after=20s"))?;
+            self.run("pstorage attr set --user 0 . quota-bytes=1G quota-files=1000")?;
         }
         match self.steps % STEPS_PER_OVERWRITE {
             0 => self.overwrite_large(),
             phase if phase == STEPS_PER_OVERWRITE / 2 => self.verify_large(),
+            // Each snapshot lives through one overwrite.
+            3 if self.is_upgraded => self.remove_snapshot().and_then(|()| self.take_snapshot()),
             _ => Ok(()),
         }
     }
@@ -112,6 +138,7 @@ impl Workload for Files {
     fn finish(mut self) -> Result<()> {
         (0..self.files.len()).try_for_each(|index| self.verify_small(index))?;
         self.verify_large()?;
+        self.remove_snapshot()?;
         // The appends of failed attempts may be there too.
         let journal = self.run("cat journal")?;
         let found = Vec::from_iter(journal.lines().filter(|line| self.lines.iter().any(|own| own == line)));

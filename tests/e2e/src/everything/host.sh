@@ -2,7 +2,7 @@
 # part of it. $SERVICES lists the services that the host runs.
 set -Eeuo pipefail
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
-export PATH=/usr/sbin:/usr/bin:/sbin:/bin PSTORAGE_FIND_BY=list PSTORAGE_NO_WATCHDOG=1 MALLOC_TRIM_THRESHOLD_=0
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin PSTORAGE_FIND_BY=list PSTORAGE_NO_WATCHDOG=1
 unset PSTORAGE_CONFIG PSTORAGE_NAME
 MOUNT=/mnt/soak
 
@@ -38,6 +38,16 @@ set_up() {
 		start mdsd
 	fi
 	pstorage -c soak make-cs -r "$HOST/disk/cs" --journal 72 --segment 32 --ring 8 --cache 16
+}
+
+# Creates a second cluster on this host alone, which receives the mirrors.
+set_up_peer() {
+	mkdir -p /etc/pstorage/clusters/peer
+	echo "$ADDRESS:2510" >/etc/pstorage/clusters/peer/bs.list
+	echo "$PASSWORD" | pstorage -c peer make-mds -a "$ADDRESS" -r "$HOST/disk/mds" -I -P --replicas 1:1
+	start mdsd
+	pstorage -c peer make-cs -r "$HOST/disk/cs" --journal 72 --segment 32 --ring 8 --cache 16
+	start csd agent
 }
 
 # Sets the offset of the wall clock, which the services notice within a second.

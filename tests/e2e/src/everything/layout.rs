@@ -10,7 +10,10 @@ pub const MOUNT_HOSTS: [usize; 3] = [1, 3, 6];
 /// No fault kills its processes in the second half of the run, so that leaks can accumulate.
 pub const SPARED_HOST: usize = 1;
 pub const REPLACED_HOST: usize = 3;
+/// It runs a cluster of its own, and no fault affects it.
+pub const PEER_HOST: usize = 8;
 pub const DATABASE_ADDRESS: &str = "192.168.0.100";
+pub const SHARE_ADDRESS: &str = "192.168.0.101";
 
 /// Returns the services of a host in the order of their start. The agent starts all other processes.
 pub fn services(host: usize) -> Vec<&'static str> {

@@ -13,13 +13,15 @@ use testkit::procfs;
 const MIN_SAMPLES: usize = 9;
 /// Memory may grow by a tenth and this much, because buffers fill and empty.
 const MEMORY_SLACK_KIB: u64 = 4096;
+/// The freed memory that the allocator of a daemon retains at most.
+const RETAINED_KIB: u64 = 64 << 10;
 /// Connections come and go with the placement of replicas.
 const DESCRIPTOR_SLACK: u64 = 8;
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     round: usize,
-    /// Anonymous memory in KiB. The hosts' allocators retain no freed memory.
+    /// Anonymous memory in KiB.
     memory: u64,
     descriptors: u64,
 }
@@ -51,6 +53,8 @@ impl Usage {
     /// also not grow from each third to the next. Returns the number of processes.
     pub fn check(&self, site: &Site) -> usize {
         let (third, mut checked) = (self.rounds / 3, 0);
+        // The hosts inherit this setting. It finds smaller leaks, but is not the one that users have.
+        let retained = if host::allocator::is_retention_off() { 0 } else { RETAINED_KIB };
         for (kind, processes) in &self.kinds {
             let early = Vec::from_iter(processes.values().map(|samples| within(samples, 0..third)));
             let memory = early.iter().filter_map(|samples| median(samples, |sample| sample.memory)).max();
@@ -64,7 +68,10 @@ impl Usage {
                     last.0, last.1
                 );
                 let history = Vec::from_iter(samples.iter().map(|sample| (sample.memory, sample.descriptors)));
-                if has_grown(memory, last.0) || last.1 > descriptors + DESCRIPTOR_SLACK || self.keeps_growing(samples) {
+                if has_grown(memory, last.0.saturating_sub(retained))
+                    || last.1 > descriptors + DESCRIPTOR_SLACK
+                    || self.keeps_growing(samples)
+                {
                     site.monitor.report(format!("{text}: {history:?}"));
                 } else if *host == SPARED_HOST {
                     site.monitor.log(&format!("{text}: {history:?}"));
@@ -99,7 +106,7 @@ fn median(samples: &[Sample], value: impl Fn(&Sample) -> u64) -> Option<u64> {
 
 /// Deletes all data, and waits until the servers have freed its space.
 pub fn check_space(site: &Site) -> Result<()> {
-    site.sh(1, "pstorage ha remove db; pstorage iscsi stop -t soak; rm -r $MOUNT/files")?;
+    site.sh(1, "pstorage ha remove db; pstorage iscsi stop -t soak; rm -r $MOUNT/files $MOUNT/share")?;
     site.retry("the deletion of the target", || site.sh(1, "pstorage iscsi delete -t soak"))?;
     let list = site.json(1, "volume list")?;
     for volume in items(list.get("volumes").unwrap_or(&list)) {
@@ -107,6 +114,7 @@ pub fn check_space(site: &Site) -> Result<()> {
         let delete = format!("pstorage volume delete {name} --with-snapshots --purge");
         site.retry("the deletion of the volumes", || site.sh(1, &delete))?;
     }
+    site.sh(1, "pstorage volume purge --all")?;
     site.retry("the space to return", || {
         let status = status::ensure_redundant(site)?;
         let stripes = status["erasure_coding"]["stripes"]["total"].as_u64().unwrap_or(0);

@@ -1,10 +1,11 @@
-//! Seven hosts run the packaged services with PostgreSQL under HA, volumes over NBD and iSCSI, snapshots, erasure coding and
-//! mounts, while one fault follows another. The cluster must tolerate each, so a lost write, a wrong byte, a long outage or
-//! an error on an unaffected host is a failure.
+//! Seven hosts run the packaged services with PostgreSQL under HA, volumes over NBD and iSCSI, snapshots, erasure coding,
+//! mounts, a share, backups and a mirror, while one fault follows another. The cluster must tolerate each, so a lost write, a
+//! wrong byte, a long outage or an error on an unaffected host is a failure.
 //!
 //! The parts for `--only` are the [kinds of faults](schedule::KINDS), and the steps that happen once: `upgrade`,
 //! `replace` and `blackout`.
 
+mod copies;
 mod database;
 mod faults;
 mod files;
@@ -14,6 +15,7 @@ mod leaks;
 mod monitor;
 mod operator;
 mod schedule;
+mod share;
 mod site;
 mod status;
 mod volumes;
@@ -30,7 +32,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::product::Product;
-use testkit::released::{self, SECOND_RELEASE};
+use testkit::released::{self, THIRD_RELEASE};
 use testkit::rng::Rng;
 use testkit::work_dir::WorkDir;
 use workload::Workloads;
@@ -46,7 +48,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     // Another test may build its package in the same place.
     let new = work_dir.dir().join("pstorage.deb");
     std::fs::copy(package, &new)?;
-    let first = if a.is_selected("upgrade") { released::package(SECOND_RELEASE)? } else { new.clone() };
+    let first = if a.is_selected("upgrade") { released::package(THIRD_RELEASE)? } else { new.clone() };
 
     let site = Arc::new(Site::new(work_dir.dir(), a.seed)?);
     let watched = site.clone();
@@ -98,7 +100,6 @@ impl Soak {
         site.monitor.log("the cluster runs");
         let mut workloads = Workloads::new(site);
         let shared = workloads.shared.clone();
-        shared.is_upgraded.store(!a.is_selected("upgrade"), SeqCst);
         workloads.spawn(database::Database::start(site)?);
         workloads.spawn(volumes::Volumes::start(site, &shared, a.seed)?);
         for (index, name) in (1..).zip(["files-a", "files-b"]) {
@@ -116,7 +117,10 @@ impl Soak {
             self.upgrade(package)?;
         }
         operator::finalize(&site)?;
+        copies::set_up(&site, package)?;
+        self.workloads.spawn(share::Share::start(&site)?);
         self.workloads.shared.is_upgraded.store(true, SeqCst);
+        self.wait_for_recovery()?;
 
         let mut schedule = Schedule::new(a.seed, KINDS.into_iter().filter(|kind| a.is_selected(kind)).collect());
         let (mut replaces, mut has_blackout) = (a.is_selected("replace"), a.is_selected("blackout"));
@@ -145,6 +149,7 @@ impl Soak {
         let figures = site.monitor.remove_probes();
         site.monitor.log(&figures);
         self.workloads.finish()?;
+        copies::check_and_remove(&site)?;
         operator::scrub(&site)?;
         leaks::check_space(&site)?;
         leaks::check_processes(&site)?;
@@ -183,7 +188,9 @@ impl Soak {
     fn database_host(&self) -> Result<usize> {
         self.site.retry("PostgreSQL to run", || {
             let ha = self.site.json(1, "ha status")?;
-            HOSTS.into_iter().find(|host| ha["resources"][0]["node"] == format!("host{host}")).context("it has no host")
+            let database =
+                status::items(&ha["resources"]).find(|resource| resource["name"] == "db").context("it is gone")?;
+            HOSTS.into_iter().find(|host| database["node"] == format!("host{host}")).context("it has no host")
         })
     }
 

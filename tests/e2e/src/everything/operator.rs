@@ -9,11 +9,11 @@ use std::path::Path;
 /// The timeouts let the longer faults cause re-replication, and without a trash all space must return.
 const SETTINGS: &str = "mds.wd.offline_tout=30000 mds.wd.restart_tout=15000 cs.trash.hours=0";
 
-fn install(site: &Site, host: usize, package: &Path) -> Result<()> {
+pub fn install(site: &Site, host: usize, package: &Path) -> Result<()> {
     site.sh(host, &format!("install_package '{}'", package.display())).map(drop)
 }
 
-/// The release that is upgraded has no `init` and `join`.
+/// Creates the servers one by one, because `init` and `join` would size them for real disks.
 pub fn create_cluster(site: &Site, package: &Path) -> Result<()> {
     for host in HOSTS {
         site.sh(host, "mount_system")?;
@@ -53,7 +53,7 @@ pub fn upgrade(site: &Site, host: usize, package: &Path) -> Result<()> {
 /// Raises the feature level, and adopts defaults of new clusters.
 pub fn finalize(site: &Site) -> Result<()> {
     site.retry("the end of the upgrade", || site.sh(1, "pstorage upgrade finalize"))?;
-    site.sh(1, "pstorage set-config client.mount.metadata=writeback; pstorage ha stop db")?;
+    site.sh(1, "pstorage config set client.mount.metadata=writeback volume.keep_deleted=1d; pstorage ha stop db")?;
     site.retry("an exclusive volume", || site.sh(1, "pstorage volume set db --access exclusive"))?;
     site.sh(1, "pstorage ha start db").map(drop)
 }

@@ -1,6 +1,6 @@
 //! The hosts, as the threads of the test share them.
 
-use super::layout::{HOSTS, METADATA_HOSTS, services};
+use super::layout::{METADATA_HOSTS, PEER_HOST, services};
 use super::monitor::Monitor;
 use anyhow::{Context, Result, ensure};
 use nix::unistd::Pid;
@@ -39,7 +39,7 @@ impl Site {
         std::fs::write(dir.join("host.sh"), include_str!("host.sh"))?;
         let disk = forgetfs::Options { seed, ..forgetfs::Options::default() };
         let options = HostOptions { power_loss: Some(disk), disk_mib: Some(DISK_MIB) };
-        let hosts = Mutex::new(Some(Hosts::new(&dir.join("hosts"), *HOSTS.end(), &options)?));
+        let hosts = Mutex::new(Some(Hosts::new(&dir.join("hosts"), PEER_HOST, &options)?));
         Ok(Site { hosts, dir: dir.into(), monitor: Monitor::new(), rng: Rng::seeded(seed) })
     }
 

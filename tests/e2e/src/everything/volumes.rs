@@ -1,5 +1,7 @@
-//! Verifying writers on volumes, whose snapshots are sent to copies, cloned, encoded and deleted.
+//! Verifying writers on volumes, whose snapshots are sent to copies, cloned, encoded and deleted. After the upgrade, the
+//! volumes are also backed up and mirrored.
 
+use super::copies;
 use super::initiator::{INITIATOR, Initiator, Route, TARGET};
 use super::layout::{HOSTS, ISCSI_HOSTS, NBD_HOSTS};
 use super::site::Site;
@@ -19,7 +21,7 @@ const PROBE: &str = "snapshots";
 /// The options of an encoded volume.
 const ENCODING: &str = "--encoding 4+2 --encode-after 30s";
 
-/// Only the first volume has snapshots before the upgrade, and therefore uses csnap.
+/// The snapshots of the first volume use csnap.
 const VOLUMES: [(&str, Route); 3] =
     [("csnap", Route::Nbd(NBD_HOSTS[0])), ("native", Route::Nbd(NBD_HOSTS[1])), ("lun", Route::Iscsi(ISCSI_HOSTS))];
 
@@ -67,7 +69,7 @@ impl Volumes {
 }
 
 /// Repeats a script on any host until it succeeds.
-fn run(site: &Site, script: &str) -> Result<()> {
+pub fn run(site: &Site, script: &str) -> Result<()> {
     site.retry(PROBE, || {
         let host = site.pick(HOSTS);
         site.monitor.attempt(PROBE, Some(host), || site.sh(host, script).map(drop))
@@ -81,9 +83,9 @@ fn verify(site: &Site, export: &str, expected: &mut Expected) -> Result<()> {
 
 impl Volume {
     /// Takes a snapshot, sends it to the copy, and deletes the oldest. A script that has failed may have had its effect.
-    fn back_up(&mut self, site: &Site, snapshot: String, is_upgraded: bool) -> Result<()> {
+    fn send_snapshot(&mut self, site: &Site, snapshot: String) -> Result<()> {
         let (name, Some(writer)) = (self.name, &self.writer) else { bail!("the writer has stopped") };
-        let engine = if is_upgraded && name == VOLUMES[0].0 { "--engine csnap" } else { "" };
+        let engine = if name == VOLUMES[0].0 { "--engine csnap" } else { "" };
         let take = format!("has_snapshot {name}@{snapshot} || pstorage volume snapshot {engine} {name}@{snapshot}");
         let mut expected = writer.around(|| run(site, &take))?;
         let from = self.snapshots.back().map(|(base, _)| format!("--from {name}@{base}")).unwrap_or_default();
@@ -103,13 +105,19 @@ impl Volume {
     }
 
     /// Encodes the volume under its writer, and reads a clone of the oldest snapshot.
-    fn encode_and_clone(&mut self, site: &Site) -> Result<()> {
+    fn encode_and_clone(&mut self, site: &Site, is_upgraded: bool) -> Result<()> {
         let (name, Some((snapshot, expected))) = (self.name, self.snapshots.front_mut()) else { return Ok(()) };
         run(site, &format!("for own in {name} {name}-copy; do pstorage volume set $own {ENCODING}; done"))?;
         run(site, &format!("pstorage encode -q --volume {name} --now"))?;
         run(site, &format!("pstorage volume info clone || pstorage volume clone {name}@{snapshot} clone"))?;
+        if !is_upgraded {
+            verify(site, "clone", expected)?;
+            return run(site, "pstorage volume delete clone || is_gone clone");
+        }
+        run(site, "pstorage volume delete clone || is_gone clone")?;
+        run(site, "pstorage volume info clone || pstorage volume undelete clone")?;
         verify(site, "clone", expected)?;
-        run(site, "pstorage volume delete clone || is_gone clone")
+        run(site, "pstorage volume delete clone --purge || is_gone clone")
     }
 }
 
@@ -124,18 +132,25 @@ impl Workload for Volumes {
         }
         self.rounds += 1;
         let is_upgraded = self.shared.is_upgraded.load(SeqCst);
-        let volume = &mut self.volumes[if is_upgraded { self.rounds % VOLUMES.len() } else { 0 }];
-        volume.back_up(&self.site, format!("s{}", self.rounds), is_upgraded)?;
-        if volume.name != VOLUMES[0].0 && self.rounds.is_multiple_of(2) {
-            volume.encode_and_clone(&self.site)?;
+        let volume = &mut self.volumes[self.rounds % VOLUMES.len()];
+        volume.send_snapshot(&self.site, format!("s{}", self.rounds))?;
+        if volume.name == VOLUMES[0].0 {
+            return Ok(());
         }
-        Ok(())
+        match &volume.writer {
+            _ if self.rounds.is_multiple_of(2) => volume.encode_and_clone(&self.site, is_upgraded),
+            Some(writer) if is_upgraded => copies::verify(&self.site, volume.name, writer),
+            _ => Ok(()),
+        }
     }
 
     fn finish(mut self) -> Result<()> {
         let site = &self.site;
         for Volume { name, writer, snapshots } in &mut self.volumes {
             let Some(writer) = writer.take() else { bail!("the writer has stopped") };
+            if *name != VOLUMES[0].0 {
+                copies::verify(site, name, &writer)?;
+            }
             verify(site, name, &mut writer.finish()?.1)?;
             for (snapshot, expected) in snapshots {
                 verify(site, &format!("{name}@{snapshot}"), expected)?;

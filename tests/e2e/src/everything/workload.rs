@@ -10,7 +10,7 @@ use std::time::Duration;
 /// What the workloads learn from the main thread.
 #[derive(Clone, Default)]
 pub struct Shared {
-    /// The upgrade is finalized.
+    /// The upgrade is finalized, and the backups and the mirror are set up.
     pub is_upgraded: Arc<AtomicBool>,
     /// All hosts are about to lose their power, so only durable writes may count as completed.
     pub is_synchronous: Arc<AtomicBool>,
