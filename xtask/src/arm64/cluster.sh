@@ -61,7 +61,7 @@ scrub() {
 		expect '.complete and (.all | .checked > 1000 and .compared > 0 and .corrupt + .differing + .found + .repaired == 0)'
 }
 
-is_healthy() { on amd64 status; }
+is_healthy() { on amd64 status --json | expect '.healthy and ([.report.cs[] | select(.alive)] | length) == 3'; }
 
 echo "creating the cluster"
 (umask 077 && mkdir -p config/encryption-keys && od -An -N32 -tx1 /dev/urandom | tr -d ' \n' >config/encryption-keys/default)
