@@ -11,7 +11,7 @@ const TESTED_ELSEWHERE: [(&str, &str); 7] = [
     ("site-down", "tests/servers/sites.rs"),
     ("power-loss", "tests/volumes/power_cut.rs"),
     ("ha-unreadable", "tests/servers/status_faults/warnings/unreadable.rs"),
-    ("mixed-versions", "src/operations/upgrade.rs"),
+    ("mixed-versions", "src/operations/upgrade/mod.rs"),
     ("encryption-mixed", "src/operations/encrypted_disks/steps.sh"),
 ];
 
