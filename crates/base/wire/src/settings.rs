@@ -194,7 +194,7 @@ pub const MEMORY_LIMIT: Setting = Setting {
     default: 0,
     range: (0, 1 << 30),
     description: "MiB of memory that the metadata may use on each metadata server. At the limit, creating files fails \
-         with ENOSPC. 0 means half of the memory of the leader's host.",
+         with ENOSPC. 0 means half of the memory of the leader's host, or less if that host has a small memory budget.",
 };
 /// The total size of the file contents that are stored in inodes.
 pub const INLINE_BUDGET: Setting = Setting {
