@@ -119,8 +119,10 @@ fn a_failing_schedule_is_reported_with_its_cause() -> Result<()> {
     wait_for(&c, "s", "the first run", |shown| shown["last_complete"].is_string())?;
     c.sh("mv nas away")?;
     c.refused("backup schedule run s", "nas")?;
-    let status = c.wait_status("an overdue backup", |status| warnings(status).contains("[backup-overdue]"))?;
-    ensure!(status["healthy"] == false && warnings(&status).contains("has failed on h1"), "{}", warnings(&status));
+    // While a retry is running, the warning has the cause but no host.
+    let is_reported = |text: String| text.contains("[backup-overdue]") && text.contains("has failed on h1");
+    let status = c.wait_status("an overdue backup that names the host", |status| is_reported(warnings(status)))?;
+    ensure!(status["healthy"] == false, "{}", warnings(&status));
 
     let address = format!("{}:8421", c.address(1));
     c.spawn_command("web", c.command(&format!("web --listen {address}")))?;
