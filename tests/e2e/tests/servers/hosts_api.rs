@@ -176,7 +176,8 @@ fn remove_dead_disk_and_host(s: &mut Site) -> Result<()> {
     s.o.retry(5, "! pstorage service list | grep /srv/b")?;
 
     s.o.hosts.power_cut(3)?;
-    s.o.retry(1, r#"curl -sf --noproxy '*' localhost:2520/api/v1/hosts | jq -e '.hosts[1].state == "offline"'"#)?;
+    let is_offline = r#"any(.hosts[]; .name == "host3" and .state == "offline")"#;
+    s.o.retry(1, &format!("curl -sf --noproxy '*' localhost:2520/api/v1/hosts | jq -e '{is_offline}'"))?;
     s.expect("GET hosts/host3/devices", 409, "does not respond")?;
     s.complete("DELETE hosts/host3")?;
     let hosts = s.o.json(1, "pstorage host list --json | jq '[.hosts[] | [.name, (.chunk_servers | length)]]'")?;
