@@ -9,6 +9,7 @@ use crate::table::{self, KeyBuf, QUOTA, Row, RowError};
 use std::collections::BTreeMap;
 use types::InodeId;
 use wire::details::{Quota, Usage};
+use wire::file_shares::{SHARES_DIRECTORY, SHARES_LEVEL};
 use wire::names::{FileKind, MetaError, MetaOp, RenameMode, SetAttr};
 use wire::volume::deleted::{DELETED_DIRECTORY, UNDELETE_LEVEL};
 
@@ -49,6 +50,11 @@ pub fn deleted_volumes_directory<K: Kv>(kv: &K) -> Option<InodeId> {
     subdirectory(kv, ROOT, DELETED_DIRECTORY.as_bytes()).filter(|_| table::feature_level(kv) >= UNDELETE_LEVEL)
 }
 
+/// Returns the directory in which the shares keep their definitions and the records of their NFS clients.
+pub(super) fn shares_directory<K: Kv>(kv: &K) -> Option<InodeId> {
+    subdirectory(kv, ROOT, SHARES_DIRECTORY.as_bytes()).filter(|_| table::feature_level(kv) >= SHARES_LEVEL)
+}
+
 /// Fails unless all of `quotas` have room for `added`.
 fn fit(mut quotas: impl Iterator<Item = Quota>, added: Usage) -> Result<(), MetaError> {
     let has_room = |q: Quota| {
@@ -83,15 +89,17 @@ impl Namespace {
         let directory = inode.map(|inode| if inode.kind == FileKind::Dir { ino } else { inode.parent });
         directory.into_iter().flat_map(|directory| self.quotas_from(kv, directory)).collect()
     }
-    /// Deleted volumes do not count towards the quota of the root.
+    /// Deleted volumes do not count towards the quota of the root. Nor do the records of shares, without which NFS clients would
+    /// lose their locks in a failover.
     fn quotas_from<K: Kv>(&self, kv: &K, directory: InodeId) -> impl Iterator<Item = Quota> {
         let quota = move |limited| {
             let mut used = self.usage.below(limited);
-            if let Some(deleted) = (limited == ROOT).then(|| deleted_volumes_directory(kv)).flatten() {
-                if directory == deleted {
-                    return None;
-                }
-                let exempt = self.usage.below(deleted);
+            let tops = (limited == ROOT).then(|| [deleted_volumes_directory(kv), shares_directory(kv)]);
+            let [deleted, shares] = tops.unwrap_or_default();
+            if deleted == Some(directory) || shares.is_some_and(|shares| self.usage.contains(shares, directory)) {
+                return None;
+            }
+            for exempt in [deleted, shares].into_iter().flatten().map(|top| self.usage.below(top)) {
                 used.bytes = used.bytes.saturating_sub(exempt.bytes);
                 used.files = used.files.saturating_sub(exempt.files + 1);
             }

@@ -280,3 +280,24 @@ fn no_other_host_gets_a_lock_that_can_still_be_reclaimed() {
         }
     }
 }
+
+#[test]
+fn no_quota_on_the_root_stops_the_records_of_nfs_clients() {
+    use wire::owner_quotas::{Owner, Subject};
+    let subject = Subject::Owner(Owner::both(0, 0)[0]);
+    for quota in [
+        MetaOp::SetQuota { ino: ROOT, bytes: None, files: Some(1) },
+        MetaOp::SetOwnerQuota { ino: ROOT, subject, bytes: None, files: Some(1) },
+    ] {
+        let mut w = Shared::new().w;
+        let mkdir = |parent, name: &str| MetaOp::Mkdir { parent, name: name.into(), new: new() };
+        let used = |w: &World| w.state.quotas(ROOT).first().map(|quota| quota.used);
+        let shares = ino_of(w.op(mkdir(ROOT, wire::file_shares::SHARES_DIRECTORY)));
+        w.op(quota).unwrap();
+        let before = used(&w);
+        let client = [NAME, "v4recov", "client"].iter().fold(shares, |at, name| ino_of(w.op(mkdir(at, name))));
+        file_in(&mut w, client, "revoked");
+        assert_eq!(used(&w), before);
+        assert_eq!(w.op(mkdir(ROOT, "other")), Err(MetaError::QuotaExceeded));
+    }
+}

@@ -2,6 +2,7 @@
 
 use crate::kv::Kv;
 use crate::namespace::ops::{find, new_group};
+use crate::namespace::quota::shares_directory;
 use crate::namespace::record::{Footprint, Inode, Namespace, live};
 use std::collections::BTreeMap;
 use types::InodeId;
@@ -103,7 +104,9 @@ impl Namespace {
     }
 
     fn add_creation<K: Kv>(&self, kv: &K, effect: &mut Effect, parent: InodeId, new: &NewInode, size: u64) {
-        if let Some(directory) = live(kv, parent) {
+        // An NFS server must be able to record its clients, even if root has a limit of its own.
+        let is_share_record = shares_directory(kv).is_some_and(|shares| self.usage.contains(shares, parent));
+        if let Some(directory) = live(kv, parent).filter(|_| !is_share_record) {
             effect.count(self.owner_directories(parent), Owner::both(new.uid, new_group(new, &directory)), size, 1);
         }
     }
