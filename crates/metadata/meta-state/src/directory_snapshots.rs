@@ -31,9 +31,14 @@ impl<K: Kv> State<K> {
             && self.feature_level() >= DIRECTORY_SNAPSHOTS_LEVEL
     }
 
-    /// Whether renames and links cannot cross the directory's boundary. A snapshot needs that first.
+    /// Whether renames and links cannot cross the directory's boundary.
     pub fn is_marked(&self, directory: InodeId) -> bool {
         self.namespace.history.is_marked(directory)
+    }
+
+    /// Whether a directory is marked, and the files that it shares with others have been found. A snapshot needs that first.
+    pub fn is_fully_marked(&self, directory: InodeId) -> bool {
+        self.namespace.history.is_fully_marked(directory)
     }
 
     pub fn marked_directories(&self) -> impl Iterator<Item = InodeId> {
@@ -114,7 +119,7 @@ impl<K: Kv> State<K> {
         let is_ready = |ino: InodeId| {
             !self.is_snapshot_directory(ino)
                 || self.leased_directories_in(ino).next().is_none()
-                    && (self.is_marked(ino) || matches!(change, Change::Mark { .. }))
+                    && (self.is_fully_marked(ino) || matches!(change, Change::Mark { .. }))
         };
         match change {
             Change::Take(_) | Change::Mark { .. } if !change.files().into_iter().all(is_ready) => {
@@ -124,11 +129,14 @@ impl<K: Kv> State<K> {
         }
     }
 
-    pub(crate) fn mark_directory(&mut self, directory: InodeId, time: i64) {
-        if self.is_marked(directory) {
+    pub(crate) fn mark_directory(&mut self, directory: InodeId, steps: u32, time: i64) {
+        if self.is_fully_marked(directory) {
             return;
         }
-        self.namespace.mark(&mut self.kv, directory, time);
+        self.namespace.mark(&mut self.kv, directory, steps as usize, time);
+        if !self.is_fully_marked(directory) {
+            return;
+        }
         // The ids of a file's snapshots must rise, whether they are its own or its directory's.
         let last = self.last_tree_snapshot_id();
         let later = self.snapshots.all_after(InodeId::NONE).filter(|(_, file)| file.highest > last);
@@ -136,9 +144,9 @@ impl<K: Kv> State<K> {
         self.raise_tree_snapshot_id(inside.map(|(_, file)| file.highest).max().unwrap_or(0));
     }
 
-    pub(crate) fn unmark_directory(&mut self, directory: InodeId) {
+    pub(crate) fn unmark_directory(&mut self, directory: InodeId, steps: u32) {
         if !self.namespace.history.has_snapshots(directory) {
-            self.namespace.unmark(&mut self.kv, directory);
+            self.namespace.unmark(&mut self.kv, directory, steps as usize);
         }
     }
 
@@ -212,6 +220,9 @@ impl<K: Kv> State<K> {
             if let Some(id) = self.snapshots_of(ino).map(|snapshot| snapshot.id).find(is_missing) {
                 return Err(format!("snapshot {id} of directory {ino} does not keep its tree"));
             }
+        }
+        if let Some(top) = history.marked().find(|top| history.has_snapshots(*top) && !history.is_fully_marked(*top)) {
+            return Err(format!("directory {top} has snapshots, but its shared files are not all known"));
         }
         for session in self.directory_leases.sessions() {
             let mut tops =

@@ -321,6 +321,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::ROW_VERSION_INDEX,
         table::KEPT_FILE,
         table::SHARE,
+        table::UNFINISHED_MARK,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -137,6 +137,8 @@ pub const OWNER_COUNT: u8 = 60;
 pub const OWNER_LIMIT: u8 = 61;
 /// The mount and the grace period of an NFS share: [name]. Feature level 16.
 pub const SHARE: u8 = 62;
+/// How far the search for the files that a marked directory shares has come: [directory]. Feature level 16.
+pub const UNFINISHED_MARK: u8 = 63;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

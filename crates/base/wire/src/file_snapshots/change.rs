@@ -74,10 +74,14 @@ pub enum Change {
     /// From the leader: a directory is about to get its first snapshot. Feature level 16, like the next two.
     Mark {
         ino: InodeId,
+        /// About how many hard links to examine. The leader repeats the change until none is left.
+        steps: u32,
     },
     /// From the leader: a marked directory has no snapshots.
     Unmark {
         ino: InodeId,
+        /// The most rows of shared files to remove. The mark stays until none is left.
+        steps: u32,
     },
     /// From the leader: a file is about to be written, so the snapshots of its directory need its current content.
     Preserve {
@@ -99,8 +103,8 @@ impl Change {
             | Change::Configure { ino, .. }
             | Change::SetDamage { ino, .. }
             | Change::SetFull { ino, .. }
-            | Change::Mark { ino }
-            | Change::Unmark { ino }
+            | Change::Mark { ino, .. }
+            | Change::Unmark { ino, .. }
             | Change::Preserve { ino }
             | Change::FinishTrim { ino, .. } => vec![*ino],
         }

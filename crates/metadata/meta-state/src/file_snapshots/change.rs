@@ -58,7 +58,7 @@ impl<K: Kv> State<K> {
             Change::Settle { .. } | Change::Configure { .. } | Change::Unmark { .. } | Change::Preserve { .. } => {
                 Ok(())
             }
-            Change::Mark { ino } => ensure(self.is_snapshot_directory(*ino), Refusal::NoFile),
+            Change::Mark { ino, .. } => ensure(self.is_snapshot_directory(*ino), Refusal::NoFile),
             Change::SetDamage { ino, damage } => damage::check_change(&self.kv, *ino, damage),
             Change::SetFull { ino, .. } | Change::FinishTrim { ino, .. } => {
                 ensure(self.snapshots.get(*ino).is_some(), Refusal::NoFile)
@@ -184,8 +184,8 @@ impl<K: Kv> State<K> {
                 self.snapshots.update(&mut self.kv, ino, |file| file.terms.is_full = is_full && file.terms.newest > 0);
             }
             Change::FinishTrim { ino, round } => self.finish_trim(ino, round),
-            Change::Mark { ino } => self.mark_directory(ino, time),
-            Change::Unmark { ino } => self.unmark_directory(ino),
+            Change::Mark { ino, steps } => self.mark_directory(ino, steps, time),
+            Change::Unmark { ino, steps } => self.unmark_directory(ino, steps),
             Change::Preserve { ino } => self.preserve_content(ino),
         }
         freed.into_iter().for_each(|ino| self.free_inode(ino, index));

@@ -14,9 +14,15 @@ impl ForeignLinks {
         self.0.len()
     }
 
-    /// Returns the inodes that have such links.
-    pub fn inodes(&self) -> impl Iterator<Item = InodeId> {
-        self.0.keys().filter(|(_, directory)| !directory.is_some()).map(|(ino, _)| *ino)
+    /// Returns the inodes that have such links, from `first` on.
+    pub fn inodes_from(&self, first: InodeId) -> impl Iterator<Item = InodeId> {
+        let keys = self.0.range((first, InodeId::NONE)..).map(|(key, _)| *key);
+        keys.filter(|(_, directory)| !directory.is_some()).map(|(ino, _)| ino)
+    }
+
+    /// Returns the number of such links to an inode.
+    pub fn total(&self, ino: InodeId) -> usize {
+        self.count(ino, InodeId::NONE) as usize
     }
 
     /// Returns the directories that have such a link to an inode.

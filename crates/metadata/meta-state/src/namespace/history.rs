@@ -9,7 +9,7 @@ use super::xattr;
 use crate::kv::Kv;
 use crate::table::{
     self, Blob, DIRECTORY_SNAPSHOT, DIRENT, FILE_SNAPSHOT, INODE, KeyBuf, KeyReader, ROW_VERSION, ROW_VERSION_INDEX,
-    Row, RowError, SNAPSHOT_MEMBER, XATTR,
+    Row, RowError, SNAPSHOT_MEMBER, UNFINISHED_MARK, XATTR,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +53,14 @@ pub(super) struct Member {
 }
 impl Row for Member {}
 
+/// A marked directory that cannot get a snapshot yet, because some of the files that it shares may lack their rows.
+#[derive(Serialize, Deserialize)]
+pub(super) struct UnfinishedMark {
+    /// The first inode that has not been examined.
+    pub next: InodeId,
+}
+impl Row for UnfinishedMark {}
+
 /// The rows of the snapshots and of the marked directories. The versions are read when they are needed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
@@ -64,6 +72,8 @@ pub struct History {
     pub(super) prefixes: BTreeMap<u32, u32>,
     /// Each file with a marked directory that it belongs to, whatever its parent is.
     pub(super) shared: BTreeSet<(InodeId, InodeId)>,
+    /// The rows of [`UnfinishedMark`].
+    pub(super) unfinished: BTreeMap<InodeId, InodeId>,
 }
 
 pub(super) fn snapshot_key(id: u32) -> KeyBuf {
@@ -72,6 +82,10 @@ pub(super) fn snapshot_key(id: u32) -> KeyBuf {
 
 pub(super) fn member_key(directory: InodeId, ino: InodeId) -> KeyBuf {
     KeyBuf::table(SNAPSHOT_MEMBER).u64(directory.0).u64(ino.0)
+}
+
+pub(super) fn unfinished_mark_key(directory: InodeId) -> KeyBuf {
+    KeyBuf::table(UNFINISHED_MARK).u64(directory.0)
 }
 
 pub(super) fn content_key(ino: InodeId) -> KeyBuf {
@@ -138,6 +152,11 @@ impl History {
             }
             key.end(())
         })?;
+        table::read_all::<UnfinishedMark, K>(kv, UNFINISHED_MARK, |mut key, mark| {
+            let directory = InodeId(key.u64()?);
+            history.unfinished.insert(directory, mark.next);
+            key.end(()).filter(|()| history.directories.contains_key(&directory))
+        })?;
         table::read_all::<TreeSnapshot, K>(kv, DIRECTORY_SNAPSHOT, |mut key, snapshot| {
             let id = key.u32()?;
             key.end(()).filter(|()| history.directories.contains_key(&snapshot.directory))?;
@@ -172,6 +191,11 @@ impl History {
 
     pub fn is_marked(&self, directory: InodeId) -> bool {
         self.directories.contains_key(&directory)
+    }
+
+    /// Whether a directory is marked, and all the files that it shares are known.
+    pub fn is_fully_marked(&self, directory: InodeId) -> bool {
+        self.is_marked(directory) && !self.unfinished.contains_key(&directory)
     }
 
     pub fn marked(&self) -> impl Iterator<Item = InodeId> {

@@ -1,20 +1,17 @@
-//! Marks directories, adds their snapshots, and removes the versions of deleted ones.
+//! Adds the snapshots of directories, guards their boundaries, and removes the versions of deleted snapshots.
 
 use super::history::{
     ContentId, History, Member, TreeSnapshot, Version, content_key, decode, index_key, member_key, prefixes_of,
     put_version, snapshot_key, take_version,
 };
-use super::record::{Dirent, Inode, Namespace, dirent_prefix, get, inode_key, live};
+use super::record::{Inode, Namespace, inode_key, live};
 use super::{ROOT, ops::find};
 use crate::kv::Kv;
-use crate::table::{self, Blob, FILE_SNAPSHOT, INODE, KeyBuf, KeyReader, SNAPSHOT_MEMBER, prefix_end, system};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::table::{self, Blob, FILE_SNAPSHOT, INODE, KeyReader, prefix_end, system};
+use std::collections::BTreeSet;
 use types::InodeId;
 use wire::directory_snapshots::{NUMBER_BITS, SNAPSHOTS_NAME};
 use wire::names::{FileKind, MetaError, MetaOp};
-
-/// About so many rows of the index of links can be examined in the time that one entry of a tree takes.
-const LINKS_PER_ENTRY: usize = 4;
 
 impl Inode {
     /// Whether the inode's row is not enough to tell its content.
@@ -160,61 +157,6 @@ impl History {
 }
 
 impl Namespace {
-    /// Returns the inodes that have a link in a tree or count in it. Returns `None` if walking the tree takes longer than reading
-    /// the index of links, or if the walk misses an inode.
-    fn files_of_small_tree<K: Kv>(&self, kv: &K, top: InodeId) -> Option<BTreeSet<InodeId>> {
-        let (mut budget, mut counted) = (self.foreign_links.len() / LINKS_PER_ENTRY, 0);
-        let expected = Some(self.usage.below(top).files).filter(|files| *files <= budget as u64)?;
-        let (mut files, mut directories) = (BTreeSet::new(), vec![top]);
-        while let Some(directory) = directories.pop() {
-            for (_, Dirent { ino, kind }) in table::scan::<Dirent, K>(kv, &dirent_prefix(directory)) {
-                budget = budget.checked_sub(1)?;
-                if kind == FileKind::Dir {
-                    directories.push(ino);
-                    counted += 1;
-                } else if files.insert(ino) {
-                    let parent = get(kv, ino)?.parent;
-                    counted += u64::from(parent == directory || self.usage.contains(top, parent));
-                }
-            }
-        }
-        // A file goes on counting in the directory of its newest link after that link has been removed.
-        (counted == expected).then_some(files)
-    }
-
-    /// Returns the files that have their parent on one side of a tree's boundary, and a link on the other.
-    fn files_across<K: Kv>(&self, kv: &K, top: InodeId) -> Vec<InodeId> {
-        let mut known = BTreeMap::new();
-        let mut is_inside = |other: InodeId| *known.entry(other).or_insert_with(|| self.usage.contains(top, other));
-        let is_across = |ino: &InodeId| {
-            let side = get(kv, *ino).map(|inode| is_inside(inode.parent));
-            side.is_some_and(|side| self.foreign_links.directories(*ino).any(|other| is_inside(other) != side))
-        };
-        match self.files_of_small_tree(kv, top) {
-            Some(files) => files.into_iter().filter(is_across).collect(),
-            None => self.foreign_links.inodes().filter(is_across).collect(),
-        }
-    }
-
-    /// Makes a directory's tree a unit that renames and links cannot leave or enter.
-    pub fn mark<K: Kv>(&mut self, kv: &mut K, directory: InodeId, time: i64) {
-        for ino in self.files_across(kv, directory) {
-            self.history.shared.insert((ino, directory));
-            table::put(kv, &member_key(directory, ino), &Member { changed: 0 });
-        }
-        self.history.directories.entry(directory).or_default();
-        self.history.set_changed(kv, directory, time);
-        self.usage.set_marked(directory, true);
-    }
-
-    /// The directory must have no snapshots.
-    pub fn unmark<K: Kv>(&mut self, kv: &mut K, directory: InodeId) {
-        table::delete_prefix(kv, &KeyBuf::table(SNAPSHOT_MEMBER).u64(directory.0));
-        self.history.shared.retain(|(_, other)| *other != directory);
-        self.history.directories.remove(&directory);
-        self.usage.set_marked(directory, false);
-    }
-
     pub(super) fn forget_sharing<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         let own = (ino, InodeId::NONE)..=(ino, InodeId(u64::MAX));
         self.history.shared.extract_if(own, |_| true).for_each(|(_, top)| _ = kv.delete(&member_key(top, ino)));

@@ -34,6 +34,7 @@ impl Namespace {
         }
         let before = inode.footprint();
         self.foreign_links.on_parent_changed(ino, inode.nlink, inode.parent, parent);
+        self.keep_membership(kv, ino, inode.parent, parent);
         inode.nlink += 1;
         if self.rules.link_changes {
             inode.ctime = time;

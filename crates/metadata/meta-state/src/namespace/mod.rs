@@ -11,6 +11,7 @@ mod history;
 mod history_lifecycle;
 mod history_queries;
 mod links;
+mod marking;
 mod ops;
 mod orphan;
 mod owners;

@@ -1,5 +1,6 @@
 //! Tests the snapshots of directories. Each must go on showing what the ordinary queries showed when it was taken.
 
+mod marking;
 mod model;
 
 use crate::world::{World, new};
@@ -51,7 +52,7 @@ fn as_leader(w: &mut World, change: Change) {
 }
 
 fn take(w: &mut World, ino: InodeId, name: &str) -> Result<SnapshotId, Refusal> {
-    as_leader(w, Change::Mark { ino });
+    as_leader(w, Change::Mark { ino, steps: u32::MAX });
     let taken = change(w, Change::Take(vec![crate::file_snapshots::new(ino, name)]))?.taken;
     Ok(SnapshotId { ino, id: taken[0].id })
 }
@@ -135,7 +136,7 @@ fn a_file_does_not_reuse_the_ids_of_its_directorys_deleted_snapshots() {
     let round = w.state.file_snapshots().get(top).unwrap().trim_round;
     as_leader(&mut w, Change::FinishTrim { ino: top, round });
     w.apply(Command::Reap { steps: 100 });
-    as_leader(&mut w, Change::Unmark { ino: top });
+    as_leader(&mut w, Change::Unmark { ino: top, steps: 1 });
     assert!(!w.state.is_marked(top));
     change(&mut w, Change::SetSchedule { ino, interval: 60, keep: Some(2) }).unwrap();
     let own = change(&mut w, Change::Take(vec![crate::file_snapshots::new(ino, "own")])).unwrap();

@@ -15,6 +15,8 @@ mod owner_quotas;
 mod posix;
 mod random;
 mod router;
+#[path = "../../../../../tests/testkit/src/seeds.rs"]
+mod seeds;
 mod shares;
 mod speed;
 mod stripes;

@@ -37,7 +37,11 @@ const DRAIN_TIME: Nanos = Nanos::from_secs(10);
 const RECALLS_MAX: usize = 512;
 const RESEND_INTERVAL: Nanos = Nanos::from_millis(300);
 const UNMARK_INTERVAL: Nanos = Nanos::from_secs(1);
+/// The interval while a directory that shares many files is losing its mark.
+const UNMARK_STEP_INTERVAL: Nanos = Nanos::from_millis(100);
 const UNMARKS_MAX: usize = 64;
+/// The hard links that one `Mark` examines, and the rows that one round of `Unmark` removes.
+const MARK_STEPS: u32 = 16_384;
 
 /// The write leases that are to be returned.
 #[derive(Default)]
@@ -115,9 +119,13 @@ impl Trees {
     /// Lifts the boundaries of the directories that have no snapshots, and are not about to get one.
     pub fn sweep(&mut self, cx: &Context, log: &mut RaftLog) {
         if cx.now >= self.next_unmark {
-            self.next_unmark = cx.now + UNMARK_INTERVAL;
-            for ino in cx.state.needless_marks().filter(|ino| !self.has_job(*ino)).take(UNMARKS_MAX) {
-                let command = Command::ChangeSnapshots { change: Change::Unmark { ino }, time: cx.wall_time() };
+            let needless = cx.state.needless_marks().filter(|ino| !self.has_job(*ino));
+            let needless = Vec::from_iter(needless.take(UNMARKS_MAX));
+            let is_under_way = needless.iter().any(|ino| !cx.state.is_fully_marked(*ino));
+            self.next_unmark = cx.now + if is_under_way { UNMARK_STEP_INTERVAL } else { UNMARK_INTERVAL };
+            let steps = MARK_STEPS / needless.len().max(1) as u32;
+            for ino in needless {
+                let command = Command::ChangeSnapshots { change: Change::Unmark { ino, steps }, time: cx.wall_time() };
                 log.propose(cx, &command, OnApply::Nothing);
             }
         }
@@ -168,7 +176,7 @@ impl TreeHandler<'_> {
     /// Takes the result of a job's `Mark`. Returns the job if it has failed.
     pub fn on_marked(&mut self, id: u64, refusal: Option<&Refusal>) -> Option<Job> {
         let entry = self.snapshots.trees.entries.get_mut(&id)?;
-        // A batch that was in the log has acquired a directory.
+        // The next step follows if one is needed. `Busy` means that a batch in the log has acquired a directory.
         if matches!(refusal, None | Some(Refusal::Busy(_))) {
             (entry.phase, entry.until) = (Phase::RecallingDirectories, self.cx.now + RECALL_TOTAL_TIMEOUT);
             return None;
@@ -195,7 +203,7 @@ impl TreeHandler<'_> {
     /// Returns true if the job has entered a phase in which it can continue at once.
     fn step(&mut self, id: u64, entry: &mut Entry, fx: &mut Effects) -> Result<bool, Refusal> {
         let (cx, is_late) = (self.cx, self.cx.now >= entry.until);
-        let unmarked = entry.directories.iter().copied().find(|directory| !cx.state.is_marked(*directory));
+        let unmarked = entry.directories.iter().copied().find(|directory| !cx.state.is_fully_marked(*directory));
         let is_leased = matches!(entry.phase, Phase::RecallingDirectories) && self.recall_directories(entry, fx);
         match &mut entry.phase {
             Phase::Marking | Phase::Committing => return Ok(false),
@@ -207,7 +215,7 @@ impl TreeHandler<'_> {
             Phase::RecallingDirectories => match unmarked {
                 Some(ino) => {
                     entry.phase = Phase::Marking;
-                    self.propose(Change::Mark { ino }, OnApply::Marked(id));
+                    self.propose(Change::Mark { ino, steps: MARK_STEPS }, OnApply::Marked(id));
                 }
                 None => {
                     let recalls = self.writers(entry)?;

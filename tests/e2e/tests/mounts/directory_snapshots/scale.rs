@@ -74,3 +74,25 @@ fn ten_snapshots_hardly_slow_tar_down() -> Result<()> {
     ensure!(ratios.iter().all(|ratio| *ratio >= 0.8), "{ratios:.2?}");
     Ok(())
 }
+
+/// The leader needs several commands to find these files, and several to forget them.
+#[test]
+#[ignore = "creates many links; run by `cargo xtask soak directory-snapshots`"]
+fn a_snapshot_keeps_many_files_that_have_links_outside_it() -> Result<()> {
+    const LINKED_FILES: u32 = 35_000;
+    let Some(mut c) = super::cluster("many-links", 1, "1:1")? else { return Ok(()) };
+    let mount = c.mount_with("mount", "-o metadata=writeback")?;
+    c.sh("mkdir mount/top mount/outside")?;
+    for name in (0..LINKED_FILES).map(|n| n.to_string()) {
+        fs::File::create(mount.join("top").join(&name))?;
+        fs::hard_link(mount.join("top").join(&name), mount.join("outside").join(&name))?;
+    }
+    println!("the snapshot took {:.0?}", timed(&c, "pstorage fs snapshot /top@one")?);
+    for name in [0, LINKED_FILES / 2, LINKED_FILES - 1] {
+        c.sh(&format!("echo new >mount/outside/{name}; cmp /dev/null mount/top/.snapshots/one/{name}"))?;
+    }
+    c.ok("fs snapshot --delete /top@one")?;
+    let is_unmarked = || c.sh("ln mount/top/1 mount/link").is_ok();
+    testkit::process::wait_until("the end of the boundary", testkit::manual_cluster::TIMEOUT, is_unmarked)?;
+    Ok(())
+}

@@ -144,7 +144,10 @@ impl Model {
         let trimming = Vec::from_iter(self.w.state.file_snapshots().trimming_after(InodeId::NONE));
         let unmarked = self.w.state.needless_marks().next();
         match unmarked {
-            Some(ino) if self.rng.one_in(2) => as_leader(&mut self.w, Change::Unmark { ino }),
+            Some(ino) if self.rng.one_in(2) => {
+                let steps = 1 + self.rng.below(3) as u32;
+                as_leader(&mut self.w, Change::Unmark { ino, steps });
+            }
             _ if !trimming.is_empty() && self.rng.one_in(2) => {
                 let ino = *self.rng.pick(&trimming);
                 self.trim(ino);
@@ -221,6 +224,14 @@ impl Model {
         self.open.retain(|ino| self.w.state.inode(*ino).is_some_and(|inode| inode.attr.nlink == 0));
     }
 
+    /// Examines one file at a time, while the trees change.
+    fn mark_in_steps(&mut self, ino: InodeId) {
+        while !self.w.state.is_fully_marked(ino) {
+            as_leader(&mut self.w, Change::Mark { ino, steps: 1 });
+            (0..self.rng.below(4)).for_each(|_| self.change_tree());
+        }
+    }
+
     fn delete_snapshot(&mut self) {
         let (snapshot, name, _) = self.snapshots.remove(self.rng.index(self.snapshots.len()));
         let ino = snapshot_root(&self.w, snapshot.ino, &name).unwrap();
@@ -258,6 +269,7 @@ fn run(seed: u64) {
             _ if step < 80 => m.change_tree(),
             0..6 => {
                 let (top, name) = (tops[m.rng.index(2)], step.to_string());
+                m.mark_in_steps(top);
                 let (tree, snapshot) = (m.tree(top, true), take(&mut m.w, top, &name).unwrap());
                 m.snapshots.push((snapshot, name, tree));
             }
@@ -296,9 +308,7 @@ fn run(seed: u64) {
 /// `PSTORAGE_SEEDS=FIRST..END` selects other seeds.
 #[test]
 fn snapshots_never_change_and_return_all_their_memory() {
-    let seeds = std::env::var("PSTORAGE_SEEDS").unwrap_or_else(|_| "0..12".into());
-    let (first, end) = seeds.split_once("..").unwrap();
-    for seed in first.parse().unwrap()..end.parse().unwrap() {
+    for seed in crate::seeds::selected_or(0..12) {
         println!("seed {seed}");
         run(seed);
     }
