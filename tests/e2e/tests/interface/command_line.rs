@@ -28,10 +28,8 @@ fn commands_and_flags_are_accepted() {
         let (command, flags) = entry.split_once(':').unwrap();
         missing.extend(flags.split(',').filter_map(|flag| rejection(&fixture, &format!("{command}{flag}"))));
     }
-    for entry in entries(include_str!("released/event-kinds.txt")) {
-        let kind = entry.split(' ').next().unwrap();
-        missing.extend(rejection(&fixture, &format!("pstorage get-event --kind {kind}")));
-    }
+    let kinds = entries(include_str!("released/event-kinds.txt")).map(|entry| entry.split(' ').next().unwrap());
+    missing.extend(rejection(&fixture, &format!("pstorage get-event --kind {}", Vec::from_iter(kinds).join(","))));
     assert_none_missing("commands and flags", &missing);
     for unknown in ["unknown", "status --unknown", "get-event --kind unknown", "jobs pause unknown", "service unknown"]
     {

@@ -1,15 +1,16 @@
 //! Checks that every released command, flag, exit code, JSON key, event kind, setting, mount option, metric and HTTP
 //! route still works, as `docs/reference/compatibility.md` guarantees.
 //!
-//! The files in `released/` were recorded from feature level 1 (commit a4571e1). Add to them at each release, and never
-//! change or remove a line. Names that are hard to provoke, such as most warning codes, have unit tests in the
-//! `overview` package.
+//! The files in `released/` were recorded from releases 0.1 (commit a4571e1) and 0.3 (commit f275ac54). Add to them at each
+//! release, and never change or remove a line. Names that are hard to provoke, such as most warning codes, have unit
+//! tests in the `overview` package.
 //!
 //! [`typed_input`] checks the forms that options and files accept, [`web`] the dashboard's API, [`rest_api`] the
 //! REST API, and [`nouns_and_verbs`] that the current names of commands do what the released ones do.
 
 mod cluster;
 mod command_line;
+mod definitions;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;
@@ -17,6 +18,7 @@ mod nouns_and_verbs;
 mod observed;
 mod rest_api;
 mod typed_input;
+mod volumes_and_nodes;
 mod web;
 mod wire_names;
 

@@ -1,4 +1,4 @@
-//! Reduces the program's output to lines that name its keys, so that they can be compared with `released/output.txt`.
+//! Reduces the program's output to lines that name its keys, so that they can be compared with a file in `released/`.
 
 use crate::{assert_none_missing, entries};
 use serde_json::Value;
@@ -39,8 +39,8 @@ impl Observed {
                 metric_type = line.rsplit(' ').next().unwrap();
             } else if let Some((name, rest)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
                 let labels = rest.split('}').next().unwrap().split(',').map(|label| match label.split_once('=') {
-                    Some((key @ ("cluster" | "id" | "mds" | "cs"), _)) => key,
-                    _ => label,
+                    Some(("role" | "op" | "state", _)) | None => label,
+                    Some((key, _)) => key,
                 });
                 self.add(source, &format!("{name}{{{}}} {metric_type}", labels.collect::<Vec<_>>().join(",")));
             }
@@ -58,8 +58,9 @@ impl Observed {
         }
     }
 
-    /// Fails if a released line was not observed. To record a release, set `PSTORAGE_RECORD` to a file name; the
-    /// observed lines are written to that file, except those that a longer line implies.
+    /// Fails if a released line was not observed. To record a release, run one test with `PSTORAGE_BIN` set to its program
+    /// and `PSTORAGE_RECORD` to a file name. The observed lines are written to that file, except those that a longer line
+    /// implies. Keep only the lines that do not depend on timing or on the machine.
     pub fn assert_covers(&self, released: &str) {
         if let Some(path) = std::env::var_os("PSTORAGE_RECORD") {
             let extends = |long: &str, short: &str| {
@@ -68,7 +69,10 @@ impl Observed {
             let lines = self.0.iter().filter(|line| !self.0.iter().any(|other| extends(other, line)));
             std::fs::write(path, lines.map(|line| format!("{line}\n")).collect::<String>()).unwrap();
         }
-        let missing: Vec<String> = entries(released).filter(|line| !self.0.contains(*line)).map(String::from).collect();
-        assert_none_missing("output keys", &missing);
+        assert_none_missing("output keys", &self.missing(released));
+    }
+
+    pub fn missing(&self, released: &str) -> Vec<String> {
+        entries(released).filter(|line| !self.0.contains(*line)).map(String::from).collect()
     }
 }

@@ -1,9 +1,10 @@
-//! The names in the `wire` crate that appear in JSON output, including those that a short test cannot provoke.
+//! The names and settings in the `wire` crate that users see, including those that a short test cannot provoke.
 
 use crate::entries;
 use serde_json::{Value, from_value, json, to_value};
 use wire::jobs::Job;
 use wire::locks::{Family, LockKind};
+use wire::settings::Setting;
 use wire::status::{ClusterReport, CsState, EventReport};
 
 /// Renaming a field does not change the wire bytes, so the golden tests would not notice it.
@@ -32,5 +33,15 @@ fn stored_events_keep_their_kind_source_and_severity() {
         let kind = entry.split(' ').next().unwrap();
         let event = EventReport::new(1, 0, &format!("{kind} 1025\ttext"));
         assert_eq!(format!("{} {} {}", event.kind, event.source, event.severity), entry);
+    }
+}
+
+#[test]
+fn settings_keep_their_defaults_and_accept_their_ranges() {
+    for entry in entries(include_str!("released/settings.txt")) {
+        let (name, numbers) = entry.split_once(' ').unwrap();
+        let numbers: Vec<u64> = numbers.split(' ').map(|number| number.parse().unwrap()).collect();
+        let Setting { default, range: (min, max), .. } = *Setting::from_name(name).expect(name);
+        assert!(default == numbers[0] && min <= numbers[1] && max >= numbers[2], "`{entry}` is {default} {min} {max}");
     }
 }
