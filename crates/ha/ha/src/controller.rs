@@ -39,6 +39,15 @@ pub fn fits_into_plan(primitives: &[String], nodes: usize) -> bool {
     encode(&primitives).len().saturating_mul(nodes) <= ORDER_BYTES_MAX
 }
 
+/// Returns the time until which lost nodes may return before a device is used on them, for a manager that has just got a lease.
+///
+/// The cluster may have regained its quorum only because a host has restarted. That host is declared failed within two leases,
+/// and only then can it enrol again. Switching it off would end the quorum.
+pub(crate) fn returns_end(now: Nanos, lease_stop: Nanos) -> Nanos {
+    let lease = lease_stop.since(now);
+    now + lease + lease + GATHERING_TIME
+}
+
 pub struct Controller {
     rules: HaRules,
     gathers_until: Nanos,
@@ -98,7 +107,8 @@ impl Controller {
     }
 
     /// Returns the change of the plan that is to be sent.
-    pub fn run(&mut self, time: Time, view: &View) -> Option<&mut Unconfirmed> {
+    pub fn run(&mut self, time: Time, returns_end: Nanos, view: &View) -> Option<&mut Unconfirmed> {
+        self.fencing.spare_lost_nodes_until(returns_end);
         let is_decided = |sent: &mut Unconfirmed| !matches!(sent.change, Change::Plan { parent, basis, .. } if (parent, basis) == (view.generation, view.basis));
         if self.unconfirmed.take_if(is_decided).is_some() {
             self.transitions.iter_mut().for_each(|transition| transition.withdraw_after(view.orders.last));
@@ -141,7 +151,7 @@ impl Controller {
         if self.fencing.order(time.now, &situation, &plan, &mut draft) {
             self.abort(|_| true);
         }
-        if self.fencing.is_waiting(time.now) {
+        if self.fencing.is_waiting(time.now, &situation) {
             self.next_plan = time.now + RETRY_INTERVAL;
         }
         self.begin_transitions(time.now, &situation, &plan, &mut draft);

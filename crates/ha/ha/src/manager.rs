@@ -1,7 +1,7 @@
 //! One node's manager: it enrols the node, connects the executor and the controller to the store, and calls the alerts.
 
 use crate::HaRules;
-use crate::controller::Controller;
+use crate::controller::{Controller, returns_end};
 use crate::documents::encode;
 use crate::executor::Executor;
 use crate::link::{Link, Unconfirmed};
@@ -56,6 +56,8 @@ pub struct Manager {
     now: Nanos,
     /// No work begins from this time on.
     lease_stop: Nanos,
+    /// See [`returns_end`]. `None` while this manager may not act.
+    returns_end: Option<Nanos>,
     link: Link,
     view: View,
     /// The enrolment or the report in flight.
@@ -81,6 +83,7 @@ impl Manager {
             wall_base,
             now: Nanos::ZERO,
             lease_stop: Nanos::ZERO,
+            returns_end: None,
             view: View::default(),
             unconfirmed: None,
             is_stored_as_idle: false,
@@ -303,6 +306,7 @@ impl Node for Manager {
         }
         self.link.watch(time.now, self.view.revision, fx);
         if let Some(since) = self.enrolled_at.filter(|_| time.now < self.lease_stop) {
+            let returns_end = *self.returns_end.get_or_insert_with(|| returns_end(time.now, self.lease_stop));
             self.confirm_report();
             self.executor.run(time, &self.view, self.may_begin_orders());
             self.report(fx);
@@ -311,9 +315,12 @@ impl Node for Manager {
                 fx.log.push(format!("node {} is the HA controller", self.config.node));
                 self.controller = Some(Controller::new(since, self.config.rules));
             }
-            if let Some(plan) = self.controller.as_mut().and_then(|controller| controller.run(time, &self.view)) {
+            let controller = self.controller.as_mut();
+            if let Some(plan) = controller.and_then(|controller| controller.run(time, returns_end, &self.view)) {
                 self.link.send(time.now, plan, fx);
             }
+        } else {
+            self.returns_end = None;
         }
         self.unconfirmed.iter_mut().for_each(|change| self.link.send(time.now, change, fx));
     }

@@ -19,6 +19,8 @@ pub struct Fencing {
     failures: BTreeMap<Incarnation, Failures>,
     /// The configuration under which each manager's node was last unfenced.
     unfenced: BTreeMap<Incarnation, Revision>,
+    /// No device is used on a lost node before this time.
+    returns_end: Nanos,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,8 +53,13 @@ impl Fencing {
         false
     }
 
-    pub fn is_waiting(&self, now: Nanos) -> bool {
-        self.failures.values().any(|failures| now < failures.retry_at)
+    pub fn spare_lost_nodes_until(&mut self, returns_end: Nanos) {
+        self.returns_end = returns_end;
+    }
+
+    pub fn is_waiting(&self, now: Nanos, situation: &Situation) -> bool {
+        let has_lost_node = || situation.standings.values().any(|standing| matches!(standing, Standing::Lost(_)));
+        now < self.returns_end && has_lost_node() || self.failures.values().any(|failures| now < failures.retry_at)
     }
 
     pub fn is_unfenced(&self, view: &View, node: &str) -> bool {
@@ -83,6 +90,7 @@ impl Fencing {
                 Task::Unfence { devices, .. } if !self.is_unfenced(view, node) => {
                     draft.add(node, Job::Unfence { devices: devices.clone() });
                 }
+                Task::Fence { .. } if standing != Standing::Online && now < self.returns_end => {}
                 Task::Fence { action, levels, .. } if needs_order(situation, standing, levels) => {
                     // Each attempt comes from another node, which may have a path to the device.
                     let is_usable =

@@ -43,8 +43,7 @@ fn report(operations: &[(Task, ReturnCode)]) -> Report {
 impl Store {
     fn new(words: &'static str, state: NodeState, doubtful: Report) -> Store {
         let (incarnation, host, node, mds) = (Incarnation(10), HostId(0), "n0".into(), vec![MdsId(1)]);
-        let mut manager = Manager::new(ManagerConfig { incarnation, host, node, mds, parse, rules: HaRules::ALL }, 0);
-        manager.set_lease(Nanos::NEVER);
+        let manager = Manager::new(ManagerConfig { incarnation, host, node, mds, parse, rules: HaRules::ALL }, 0);
         let nodes = [(state, doubtful), (NodeState::Active, report(&[]))];
         let mut store = Store { manager, revision: 0, words, orders: Orders::default(), nodes };
         // A first controller waits for the other nodes.
@@ -55,8 +54,13 @@ impl Store {
 
     /// Shows the store to the controller ten seconds later, and stores its plan.
     fn step(&mut self) {
+        self.step_with_lease(Nanos::from_secs(2));
+    }
+
+    fn step_with_lease(&mut self, lease: Nanos) {
         self.revision += 1;
         let (revision, now) = (Revision(self.revision), Nanos::from_secs(10 * self.revision));
+        self.manager.set_lease(now + lease);
         let own = (NodeState::Active, report(&[]));
         let row = |(index, (state, report)): (u32, &(NodeState, Report))| Node {
             host: HostId(index),
@@ -138,6 +142,18 @@ fn a_fence_device_does_not_replace_the_fence_in_the_storage() {
     store.nodes[0].0 = FENCED;
     store.finish(Outcome::AsExpected);
     assert!(store.starts());
+}
+
+#[test]
+fn a_host_whose_restart_has_restored_the_quorum_gets_time_to_return() {
+    let mut store = Store::new("power", NodeState::Active, report(&[(Task::Start, ReturnCode::OK)]));
+    store.step_with_lease(Nanos::ZERO);
+    store.orders.open.clear();
+    store.nodes[0].0 = NodeState::Lost;
+    store.step();
+    assert_eq!((store.fence(), store.starts()), (None, false));
+    store.step();
+    assert_eq!((store.fence(), store.starts()), (Some(1), false));
 }
 
 #[test]
