@@ -3,13 +3,16 @@
 //! The results and logs are kept in `target/release-check/COMMIT`. Another run on that commit skips the tests that have passed.
 
 mod history;
+mod schedule;
 
 use crate::dist::files::{create_dir, run_tool};
-use crate::soak::{self, Form, Profile, Runner, Soak};
+use crate::soak::{self, Demand, Form, Profile, Runner, Soak};
 use crate::step::{self, Report, Step};
 use history::{Attempt, History};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 /// The number of lines of a failed test's output that are printed.
@@ -35,16 +38,16 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
     if options.restart && dir.exists() {
         std::fs::remove_dir_all(&dir).map_err(|e| format!("failed to remove {}: {e}", dir.display()))?;
     }
-    let mut check = Check { root, history: History::open(&dir.join("results.jsonl"))?, commit, dir };
+    let check = Check { root, history: History::open(&dir.join("results.jsonl"))?.into(), commit, dir };
     let (soaks, mut report) = (soak::all(), Report::default());
     if !options.status {
-        let is_pending = |soak: &&Soak| !check.history.has_passed(soak.name) && !skipped.contains(&soak.name);
+        let is_pending = |soak: &&Soak| !check.history().has_passed(soak.name) && !skipped.contains(&soak.name);
         let mut pending = Vec::from_iter(soaks.iter().filter(is_pending).copied());
         // A test that has failed must not hold up those that have never run.
-        pending.sort_by_key(|soak| check.history.failures(soak.name));
+        pending.sort_by_key(|soak| check.history().failures(soak.name));
         check.run_all(&pending, &mut report)?;
     }
-    let (lines, unfinished) = summarise(&soaks, &skipped, &check.history);
+    let (lines, unfinished) = summarise(&soaks, &skipped, &check.history());
     println!("\n{}\nThe commit is {}, and the logs are in {}.", lines.join("\n"), check.commit, check.dir.display());
     report.check("release-check", || unfinished);
     Ok(report)
@@ -54,25 +57,30 @@ struct Check<'a> {
     root: &'a Path,
     commit: String,
     dir: PathBuf,
-    history: History,
+    history: Mutex<History>,
 }
 
 impl Check<'_> {
-    fn run_all(&mut self, soaks: &[Soak], report: &mut Report) -> Result<(), String> {
+    fn run_all(&self, soaks: &[Soak], report: &mut Report) -> Result<(), String> {
         self.require_unchanged()?;
         require_inputs(soaks)?;
         create_dir(&self.dir)?;
         let Some(runner) = Runner::prepare(self.root, report, soaks, Form::Short, Profile::Release) else {
             return Ok(());
         };
-        for (number, soak) in (1..).zip(soaks) {
-            println!("== {number} of {}: {}", soaks.len(), soak.name);
+        let started = AtomicUsize::new(0);
+        schedule::run(soaks, |soak| {
+            println!("== {} of {}: {}", started.fetch_add(1, Ordering::Relaxed) + 1, soaks.len(), soak.name);
             // An image from elsewhere would not have this commit's binary.
-            let attempt = self.attempt(runner.step(soak)?.without_env("PSTORAGE_IMAGE"));
+            let step = runner.step(soak)?.without_env("PSTORAGE_IMAGE");
+            let attempt = self.attempt(if soak.demand == Demand::SpareTime { step.at_lowest_priority() } else { step });
             self.require_unchanged()?;
-            self.history.record(attempt)?;
-        }
-        Ok(())
+            self.history().record(attempt)
+        })
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tests read the manual and the packaging from the working tree, and some of them build code.
@@ -95,7 +103,11 @@ impl Check<'_> {
             (Step { is_echoed: false, log: Some(log), ..step }, Vec::new(), Instant::now());
         let error = step::execute(self.root, &step, &mut lines).err();
         if let Some(error) = &error {
-            println!("{}\n== FAILED: {error}", lines[lines.len().saturating_sub(FAILURE_LINES)..].join("\n"));
+            println!(
+                "{}\n== {} FAILED: {error}",
+                lines[lines.len().saturating_sub(FAILURE_LINES)..].join("\n"),
+                step.name
+            );
         }
         Attempt { name: step.name, seconds: started.elapsed().as_secs(), error }
     }
@@ -144,7 +156,7 @@ fn summarise(soaks: &[Soak], skipped: &[&str], history: &History) -> (Vec<String
     }
     let passed = soaks.iter().filter(|soak| history.has_passed(soak.name)).count();
     lines.push(format!(
-        "{passed} of {} soak tests have passed. They took {} minutes.",
+        "{passed} of {} soak tests have passed. Their times add up to {} minutes.",
         soaks.len(),
         total_seconds / 60
     ));
@@ -166,7 +178,7 @@ mod tests {
         let (lines, unfinished) = summarise(soaks, &[soaks[2].name, soaks[3].name], &history);
         let verdicts = Vec::from_iter(lines.iter().filter_map(|line| Some(line.split_once(" s  ")?.1)));
         assert_eq!(verdicts, ["ok", "ok in attempt 2", "FAILED: exit status: 1", "skipped", "not run"]);
-        assert_eq!(lines[5], "2 of 5 soak tests have passed. They took 3 minutes.");
+        assert_eq!(lines[5], "2 of 5 soak tests have passed. Their times add up to 3 minutes.");
         let names = Vec::from_iter(unfinished.iter().filter_map(|line| line.split(':').next()));
         assert_eq!(names, [soaks[2].name, soaks[4].name]);
         std::fs::remove_file(path).unwrap();

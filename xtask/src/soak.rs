@@ -5,7 +5,7 @@ mod definition;
 mod list_check;
 mod runner;
 
-pub use definition::{Form, Soak};
+pub use definition::{Demand, Form, Soak};
 pub use list_check::check_list;
 pub use runner::{Profile, Runner};
 

@@ -3,7 +3,7 @@
 use super::definition::{Program, Soak, TestTarget, Tools};
 
 const fn sim(name: &'static str, args: &'static str) -> Soak {
-    Soak::new(name, Program::Binary("sim"), args)
+    Soak::new(name, Program::Binary("sim"), args).in_spare_time()
 }
 
 /// The first word of `args` is the subcommand.
@@ -25,7 +25,7 @@ const fn library(package: &'static str) -> TestTarget {
 
 pub const SOAKS: &[Soak] = &[
     // Upgrades and releases.
-    Soak::new("dependencies", Program::Cargo, "xtask deny"),
+    Soak::new("dependencies", Program::Cargo, "xtask deny").in_spare_time(),
     e2e("upgrade", "upgrade"),
     e2e("snapshot-upgrade", "snapshot-upgrade"),
     e2e("debian-package", "debian-package"),
@@ -50,25 +50,25 @@ pub const SOAKS: &[Soak] = &[
     e2e("server-kill", "server-kill").short("server-kill --rounds 3 --size 256"),
     e2e("server-rejoin", "server-rejoin").short("server-rejoin --size 256"),
     // Nodes and services.
-    e2e("node-failures", "node-failures"),
-    e2e("node-fencing", "node-fencing").short("node-fencing --rounds 3"),
-    e2e("node-outages", "node-outages").short("node-outages --rounds 1"),
-    e2e("node-witness", "node-witness"),
-    e2e("ha-failover", "ha-failover --rounds 24").short("ha-failover"),
+    e2e("node-failures", "node-failures").light(),
+    e2e("node-fencing", "node-fencing").short("node-fencing --rounds 3").light(),
+    e2e("node-outages", "node-outages").short("node-outages --rounds 1").light(),
+    e2e("node-witness", "node-witness").light(),
+    e2e("ha-failover", "ha-failover --rounds 24").short("ha-failover").light(),
     e2e("ha-pvfs2", "ha-pvfs2 --rounds 20").short("ha-pvfs2 --rounds 1"),
     e2e("ha-vm", "ha-vm"),
     e2e("ha-comparison", "ha-comparison").short("ha-comparison --rounds 3"),
     e2e("ha-databases", "ha-databases"),
-    e2e("ha-disturbances", "ha-disturbances").short("ha-disturbances --rounds 5"),
+    e2e("ha-disturbances", "ha-disturbances").short("ha-disturbances --rounds 5").light(),
     e2e("ha-load", "ha-load").short("ha-load --seconds 20"),
     e2e("ha-watchdog", "ha-watchdog"),
-    ignored("ha-stop", "e2e", "nodes", "stops_at_once"),
+    ignored("ha-stop", "e2e", "nodes", "stops_at_once").light(),
     ignored("two-sites", "e2e", "servers", "sites::database"),
     // The file system.
     e2e("databases", "databases").short("databases --rounds 2 --seconds 24"),
     ignored("directory-snapshots", "e2e", "mounts", "directory_snapshots::")
         .short("PSTORAGE_SEEDS=1..2 directory_snapshots::model"),
-    ignored("killed-mount", "e2e", "mounts", "killed_mount::").short("killed_mount::the_guard_waits"),
+    ignored("killed-mount", "e2e", "mounts", "killed_mount::").short("killed_mount::the_guard_waits").light(),
     e2e("memory-limits", "memory-limits").short("memory-limits --only pressure,many-files --rounds 1"),
     e2e("mount-workloads", "mount-workloads").short("mount-workloads --only /usr/share/perl"),
     e2e("nfs-export", "nfs-export").short("nfs-export --size 200"),
@@ -80,7 +80,7 @@ pub const SOAKS: &[Soak] = &[
     e2e("posix-writeback", "posix --options metadata=writeback")
         .short("posix --only pjdfstest,fsx --rounds 5 --options metadata=writeback"),
     e2e("share-failover", "share-failover").short("share-failover --rounds 1"),
-    ignored("share-hangs", "e2e", "nodes", "shares::"),
+    ignored("share-hangs", "e2e", "nodes", "shares::").light(),
     e2e("shared-access", "shared-access").short("shared-access --rounds 50"),
     e2e("shared-access-writeback", "shared-access --options metadata=writeback")
         .short("shared-access --rounds 50 --options metadata=writeback"),
@@ -100,7 +100,7 @@ pub const SOAKS: &[Soak] = &[
     e2e("native-snapshots", "native-snapshots --seconds 600").short("native-snapshots --seconds 20"),
     ignored("restore-seeds", "e2e", "volumes", "restore::").short("PSTORAGE_SEEDS=2..4 restore::"),
     e2e("snapshot-hosts", "snapshot-hosts").short("snapshot-hosts --seconds 30"),
-    e2e("volume-examples", "volume-examples"),
+    e2e("volume-examples", "volume-examples").light(),
     e2e("volume-exclusive", "volume-exclusive"),
     e2e("volume-faults", "volume-faults --seconds 600").short("volume-faults --seconds 20"),
     e2e("volume-guest", "volume-guest"),
@@ -124,21 +124,21 @@ pub const SOAKS: &[Soak] = &[
         .requires("PSTORAGE_SIDECAR_IMAGES"),
     ignored("proxmox", "e2e", "volumes", "proxmox::"),
     // Operations.
-    e2e("admin-commands", "admin-commands"),
-    e2e("alerts", "alerts"),
+    e2e("admin-commands", "admin-commands").light(),
+    e2e("alerts", "alerts").light(),
     ignored("dashboard", "e2e", "dashboard", "").installs(Tools::Dashboard),
-    e2e("discovery", "discovery"),
+    e2e("discovery", "discovery").light(),
     e2e("drain", "drain").short("drain --size 128"),
     e2e("encrypted-disks", "encrypted-disks").short("encrypted-disks --only init"),
-    e2e("event-durability", "event-durability"),
-    e2e("event-log", "event-log"),
-    e2e("first-use", "first-use"),
-    ignored("guides", "e2e", "servers", "manual::"),
-    ignored("hanging-disk", "e2e", "servers", "a_hanging_disk"),
-    e2e("host-changes", "host-changes"),
-    e2e("hwflush-check", "hwflush-check").short("hwflush-check --rounds 2"),
+    e2e("event-durability", "event-durability").light(),
+    e2e("event-log", "event-log").light(),
+    e2e("first-use", "first-use").light(),
+    ignored("guides", "e2e", "servers", "manual::").light(),
+    ignored("hanging-disk", "e2e", "servers", "a_hanging_disk").light(),
+    e2e("host-changes", "host-changes").light(),
+    e2e("hwflush-check", "hwflush-check").short("hwflush-check --rounds 2").light(),
     e2e("manual-examples", "manual-examples"),
-    e2e("mds-membership", "mds-membership --rounds 10").short("mds-membership --rounds 1"),
+    e2e("mds-membership", "mds-membership --rounds 10").short("mds-membership --rounds 1").light(),
     e2e("rest-api", "rest-api"),
     e2e("security", "security")
         .short("security --only rejections,leader-failure,overhead,eavesdropping,password-guessing"),
@@ -150,7 +150,7 @@ pub const SOAKS: &[Soak] = &[
     optimised("large-store", "chunk-store", "paged", "--ignored"),
     e2e("metadata-scale", "metadata-scale").short("metadata-scale --size 500"),
     // A release build checks 1,500 random topologies instead of 60.
-    Soak::new("placement", Program::Optimised(library("placement")), ""),
+    Soak::new("placement", Program::Optimised(library("placement")), "").in_spare_time(),
     // The simulator. Its short forms continue after the seeds that CI runs.
     sim("seeds", "seeds --count 2000").short("seeds --first 61 --count 100"),
     sim("large-seeds", "seeds --large --count 2000").short("seeds --large --first 7 --count 10"),
@@ -165,21 +165,25 @@ pub const SOAKS: &[Soak] = &[
     sim("mixed-mutants", "mutants --system mixed --limit 2000"),
     sim("writeback-mutants", "mutants --system writeback --limit 2000"),
     // Other models.
-    ignored("backup-seeds", "backup-repository", "backups", "seeded::").short("PSTORAGE_SEEDS=4..14 seeded::"),
-    ignored("csnap-seeds", "csnap", "sim", "").short("PSTORAGE_SEEDS=24..100"),
-    ignored("ha-seeds", "ha", "managers", "").short("PSTORAGE_SEEDS=100..200"),
-    ignored("mirror-seeds", "mirror", "mirror", "").short("PSTORAGE_SEEDS=600..2000"),
-    ignored("site-seeds", "sim", "systems", "sites::").short("PSTORAGE_SEEDS=12..24 sites::"),
-    Soak::new("snapshot-images", Program::Ignored(library("csnap-store")), ""),
+    ignored("backup-seeds", "backup-repository", "backups", "seeded::")
+        .short("PSTORAGE_SEEDS=4..14 seeded::")
+        .in_spare_time(),
+    ignored("csnap-seeds", "csnap", "sim", "").short("PSTORAGE_SEEDS=24..100").in_spare_time(),
+    ignored("ha-seeds", "ha", "managers", "").short("PSTORAGE_SEEDS=100..200").in_spare_time(),
+    ignored("mirror-seeds", "mirror", "mirror", "").short("PSTORAGE_SEEDS=600..2000").in_spare_time(),
+    ignored("site-seeds", "sim", "systems", "sites::").short("PSTORAGE_SEEDS=12..24 sites::").in_spare_time(),
+    Soak::new("snapshot-images", Program::Ignored(library("csnap-store")), "").in_spare_time(),
     Soak::new("ha-differential", Program::Binary("ha-check"), "differential")
         .short("differential --seeds 200")
-        .installs(Tools::HaCheck),
+        .installs(Tools::HaCheck)
+        .in_spare_time(),
     Soak::new("ha-bench", Program::Binary("ha-check"), "bench").installs(Tools::HaCheck),
     // The code.
-    Soak::new("api-docs", Program::ApiDocs, ""),
-    Soak::new("counts", Program::Cargo, "xtask counts"),
+    Soak::new("api-docs", Program::ApiDocs, "").in_spare_time(),
+    Soak::new("counts", Program::Cargo, "xtask counts").in_spare_time(),
     Soak::new("fuzz", Program::Cargo, "xtask fuzz --minutes 10 --jobs 2")
-        .short("xtask fuzz --minutes 0.05 --jobs 2 --dev"),
+        .short("xtask fuzz --minutes 0.05 --jobs 2 --dev")
+        .in_spare_time(),
 ];
 
 /// Tests that are `#[ignore]`d because another test starts them, or because they write golden files.

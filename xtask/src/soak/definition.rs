@@ -57,11 +57,23 @@ impl Tools {
     }
 }
 
+/// What a test needs of the machine, which decides what the release check runs beside it.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Demand {
+    /// It measures a speed, or keeps the CPUs or the disk busy while time limits apply.
+    WholeMachine,
+    /// It mostly waits for timers, so several such tests can run at once.
+    Light,
+    /// It only computes and has no time limits, so it can use the CPU time that others leave.
+    SpareTime,
+}
+
 /// Every soak test enforces its own limits, and exits with a non-zero status if it misses one.
 #[derive(Clone, Copy, Debug)]
 pub struct Soak {
     pub name: &'static str,
     pub program: Program,
+    pub demand: Demand,
     /// As in a shell, leading words of the form `NAME=VALUE` set environment variables.
     long: &'static str,
     short: &'static str,
@@ -75,7 +87,14 @@ pub struct Soak {
 impl Soak {
     pub const fn new(name: &'static str, program: Program, args: &'static str) -> Soak {
         let (extra_tools, required_output, required_variable) = (None, None, None);
-        Soak { name, program, long: args, short: args, extra_tools, required_output, required_variable }
+        let demand = Demand::WholeMachine;
+        Soak { name, program, demand, long: args, short: args, extra_tools, required_output, required_variable }
+    }
+    pub const fn light(self) -> Soak {
+        Soak { demand: Demand::Light, ..self }
+    }
+    pub const fn in_spare_time(self) -> Soak {
+        Soak { demand: Demand::SpareTime, ..self }
     }
     /// Sets the arguments that replace those of the long form.
     pub const fn short(self, args: &'static str) -> Soak {
