@@ -19,6 +19,8 @@ fn readme(cluster: &mut ManualCluster) -> Result<String> {
 
 fn guide(cluster: &mut ManualCluster) -> Result<String> {
     cluster.create(1, 1, "1:1")?;
+    // The guide assumes a cluster from `init`.
+    cluster.ok("config set volume.keep_deleted=86400")?;
     boot_sector::write_image(&cluster.path("boot.raw"))?;
     cluster.sh("qemu-img convert -O qcow2 boot.raw debian-12-genericcloud-amd64.qcow2")?;
     cluster.sh(&manual::example(manual::VOLUMES, "volume create")?)?;
