@@ -55,10 +55,15 @@ pub fn run(a: &Arguments) -> Result<String> {
     let content = Arc::new(std::fs::read(&file)?);
     let file_crcs: BTreeSet<u32> = content.chunks(BLOCK as usize).map(checksum::crc32c).collect();
     let stores = drain_journals(&mut dev, &file_crcs)?;
-    let load = Load::start(&dev.address()?, lookup_test_file(&dev)?, content.clone(), "concurrent writes", a.seed)?;
+    let start_load = |own| Load::start(&dev.address()?, lookup_test_file(&dev)?, content.clone(), own, a.seed);
+    // Some blocks are to be cached when they are corrupted. But a read during the corruption would start a repair, which can
+    // move other blocks away from where the survey has found them.
+    let load = start_load("earlier writes")?;
     std::thread::sleep(Duration::from_secs(1));
+    load.stop()?;
     let plan = Plan { flips: FLIPS, swaps: SWAPS, stale: &older, leaves: LEAVES };
     let injected = corrupt(&stores, &file_crcs, &plan, &rng)?;
+    let load = start_load("concurrent writes")?;
     let mut logs = 0;
     for n in 1..=SERVERS {
         logs += corrupt_log(&dev.dir().join(format!("mds{n}")).join("store"))?.len();
