@@ -3,9 +3,10 @@
 use crate::counts::Counter;
 use crate::{Error, ErrorKind, MAX_LISTED_OBJECTS, Object, RequestCounts, Target, name};
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// Objects are written here and then renamed, so that no listing shows an incomplete one.
@@ -13,17 +14,22 @@ const STAGING: &str = "tmp";
 const STAGING_PREFIX: &str = "pstorage-upload-";
 /// A staged file that has not changed for this long has no writer any more.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// This object differs between repositories, and never changes.
+const IDENTITY: &str = "config";
+const IDENTITY_BYTES: u64 = 4096;
 
 #[derive(Debug)]
 pub struct Directory {
     root: PathBuf,
+    /// The start of [`IDENTITY`], once it has been seen.
+    identity: OnceLock<Vec<u8>>,
     counter: Counter,
 }
 
 impl Directory {
     /// The directory is never created, because its absence may mean that a file system is not mounted.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into(), counter: Counter::default() }
+        Self { root: root.into(), identity: OnceLock::new(), counter: Counter::default() }
     }
 
     fn access<T>(&self, name: &str, action: impl FnOnce(&Path) -> Result<T, ErrorKind>) -> Result<T, Error> {
@@ -31,7 +37,25 @@ impl Directory {
             return Err(ErrorKind::MissingDirectory.at(self.root.display()));
         }
         let path = self.root.join(name);
-        name::check(name).and_then(|()| action(&path)).map_err(|kind| kind.at(path.display()))
+        self.check_identity()?;
+        let result = name::check(name).and_then(|()| action(&path)).map_err(|kind| kind.at(path.display()));
+        self.check_identity().and(result)
+    }
+
+    /// An unmounted file system leaves an empty mount point. It would accept the packs of a backup that then lacks them, and
+    /// would show a prune no backups.
+    fn check_identity(&self) -> Result<(), Error> {
+        let mut start = Vec::new();
+        let read =
+            File::open(self.root.join(IDENTITY)).and_then(|file| file.take(IDENTITY_BYTES).read_to_end(&mut start));
+        match (self.identity.get(), if_present(read)) {
+            (None, Ok(Some(_))) => _ = self.identity.set(start),
+            (None, _) => {}
+            (Some(known), Ok(Some(_))) if *known == start => {}
+            (Some(_), Ok(_)) => return Err(ErrorKind::Replaced.at(self.root.display())),
+            (Some(_), Err(error)) => return Err(ErrorKind::from(error).at(self.root.join(IDENTITY).display())),
+        }
+        Ok(())
     }
 
     fn read_at(&self, file: &File, offset: u64, length: usize) -> Result<Vec<u8>, ErrorKind> {

@@ -26,6 +26,8 @@ pub enum ErrorKind {
     InvalidSetting(&'static str),
     #[error("the target directory does not exist; create it, or mount its file system")]
     MissingDirectory,
+    #[error("the directory no longer holds the repository that was opened; mount its file system, and try again")]
+    Replaced,
     #[error("the bucket does not exist; create it, or correct its name")]
     MissingBucket,
     #[error("the bucket is in another region or at another endpoint; check AWS_REGION and AWS_ENDPOINT_URL")]
