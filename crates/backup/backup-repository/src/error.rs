@@ -36,6 +36,10 @@ pub enum Error {
     LockContention,
     #[error("the lock on the repository expired or was removed during the operation; try again")]
     LockLost,
+    #[error(
+        "the target has listed backup {0} only at the second attempt, so nothing was pruned; check its server, and try again"
+    )]
+    IncompleteListing(Id),
     #[error("the repository's index exceeds the limit of {0} blobs; raise the limit, or use another repository")]
     IndexTooLarge(usize),
     #[error("backup {0} does not exist")]

@@ -82,7 +82,10 @@ fn prune(
     let has_damaged_index = index.damage().next().is_some();
     let unindexed = Vec::from_iter(listed.keys().copied().filter(|&id| !index.has_pack(id)));
     let (early, late) = unindexed.split_at(if has_damaged_index { 0 } else { unindexed.len() });
+    // A file server that has just restarted may list too little, and the data of the omitted backups would look unused.
+    let omitted = store.objects.list(Kind::Snapshot)?.into_keys().find(|id| !snapshots.contains_key(id));
     lock.confirm()?;
+    omitted.map_or(Ok(()), |id| Err(Error::IncompleteListing(id)))?;
     delete::objects(store, Some(lock), Kind::Pack, early, monitor)?;
     store.objects.target.remove_partial_uploads()?;
 

@@ -2,6 +2,7 @@
 
 use crate::disk::Disk;
 use crate::fixture::*;
+use crate::mock::Fault;
 use backup_repository::*;
 
 #[test]
@@ -54,6 +55,18 @@ fn a_lost_index_file_stops_pruning() {
         panic!("not blocked")
     };
     assert!(backups == [id] && matches!(*cause, Error::MissingBlob(_)));
+    assert_eq!(f.names(""), before);
+}
+
+#[test]
+fn a_listing_that_omits_backups_stops_pruning() {
+    let f = Fixture::new();
+    let id = back_up(&f.repository, &Disk::random(BLOB, 1), None);
+    let before = f.names("");
+    let mut empty = Some(Fault::Body("<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>"));
+    f.server.inject(move |request| empty.take_if(|_| request.query.get("prefix").is_some_and(|is| is == "snapshots/")));
+    let result = f.repository.prune(0, &Unmonitored);
+    assert!(matches!(result, Err(Error::IncompleteListing(omitted)) if omitted == id), "{result:?}");
     assert_eq!(f.names(""), before);
 }
 
