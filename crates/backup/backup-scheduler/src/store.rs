@@ -8,7 +8,7 @@ use session::link::Link;
 use session::{bail_as, ensure_as, error_as, files, records};
 use std::collections::BTreeMap;
 use types::InodeId;
-use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, backups};
+use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, DELETED_CLAIM_SUFFIX, LABEL_XATTR, backups};
 use wire::volume::VolumeEvent;
 use wire::volume::backups::{
     BACKUP_SCHEDULES_MAX, BackupEvent, ListedSchedule, RUNS_XATTR, SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing,
@@ -133,7 +133,9 @@ pub fn selected_volumes(link: &mut Link, name: &str, definition: &Definition) ->
         let Some(own) = String::from_utf8(volume.name).ok().filter(|own| volume::check_name(own).is_ok()) else {
             continue;
         };
-        if definition.selects(&own) || backups::schedule(link, volume.ino)?.is_some_and(|named| named == name) {
+        if (definition.selects(&own) || backups::schedule(link, volume.ino)?.is_some_and(|named| named == name))
+            && !is_left_out(link, definition, &own, volume.ino)?
+        {
             selected.push((own, volume.ino));
         }
     }
@@ -155,7 +157,20 @@ pub fn selected_directories(link: &mut Link, name: &str, definition: &Definition
             selected.insert(path, ino);
         }
     }
-    Ok(selected.into_iter().collect())
+    let mut wanted = Vec::new();
+    for (path, ino) in selected {
+        if !is_left_out(link, definition, &path, ino)? {
+            wanted.push((path, ino));
+        }
+    }
+    Ok(wanted)
+}
+
+/// What remains of a deleted claim is backed up only if the schedule gives its exact name. Its backups would never expire.
+fn is_left_out(link: &mut Link, definition: &Definition, name: &str, ino: InodeId) -> Result<bool> {
+    Ok(name.ends_with(DELETED_CLAIM_SUFFIX)
+        && !definition.volumes.iter().any(|pattern| pattern == name)
+        && files::xattr(link, ino, LABEL_XATTR)?.is_some())
 }
 
 #[cfg(test)]

@@ -94,6 +94,11 @@ fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
         .with_locked(&volumes, |link, files| files.iter().try_for_each(|file| members::assign(link, file, None)))?;
     records::delete(side.site.link()?, MIRRORS_DIRECTORY, &name)?;
     side.site.report(|mirror| MirrorEvent::Removed { mirror });
+    if volumes.len() < side.mirror.volumes.len()
+        && let Err(e) = members::release_renamed(side.site.link()?, side.mirror.id)
+    {
+        side.site.local.observer.warn(&format!("a renamed volume may still have the mirror's snapshot: {e:#}"));
+    }
     Ok(())
 }
 

@@ -26,5 +26,6 @@ pub mod store;
 mod token;
 
 pub use commands::{Change, Local, Outcome};
+pub use members::release_if_orphaned;
 pub use service::serve;
 pub use token::Token;

@@ -210,6 +210,8 @@ pub fn check_plain(engines: Engines, link: &mut Link, file: &VolumeFile, action:
         marks.clone.is_none() && listing.base.is_none(),
         "cannot {action} volume `{name}`: it is a clone; run `pstorage volume flatten {name}` first"
     );
+    mirrored::check_not_copy(link, file, action)?;
+    mirrored::check_no_base(link, file, action)?;
     if !volumes::backups::has_only_bases(link, file.ino)? {
         check_no_snapshots(engines, link, file, action)?;
     }

@@ -47,6 +47,10 @@ pub const WHOLE_FILE: Range<u64> = 0..TO_END;
 pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How long a command waits for [`CHANGE_LOCK`].
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The attribute in which a provisioner, such as the CSI driver, describes its volume or directory.
+pub const LABEL_XATTR: &str = "trusted.pstorage.label";
+/// The CSI driver appends this to the name of a deleted claim's volume or directory, while its snapshots are still needed.
+pub const DELETED_CLAIM_SUFFIX: &str = ".deleted";
 /// The owner key of the locks that commands take. Gateways count theirs up from 1.
 pub(crate) const LOCK_KEY: u64 = 0;
 

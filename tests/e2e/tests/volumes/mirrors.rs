@@ -80,6 +80,7 @@ fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()>
     east.ok("mirror add v1 v2 --name m --every 365d")?;
     east.refused("mirror add v2", "belongs to mirror `m`")?;
     wait_for(&east, "the first copy", |shown| shown["state"] == "ok")?;
+    east.refused("volume import v2 etc/encryption-keys/default --yes", "it is mirrored")?;
     let copies = summaries(&start_web(&mut west)?)?;
     assert_eq!(["v1", "vx"].map(|name| copies[name]["mirror"].as_str()), [Some("m"), None]);
 
@@ -125,10 +126,12 @@ fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()>
     ensure!(sync(&west)? < 16 << 10);
     let last = content(&west, "v1 v2")?;
 
-    west.ok("volume delete v2")?;
+    west.sh("pstorage config set volume.keep_deleted=1d; pstorage volume delete v2; pstorage volume rename v1 moved")?;
     west.refused("mirror sync m", "has been deleted or renamed")?;
     east.ok("mirror peer remove west")?;
     west.refused("mirror sync m", "peer `east`")?;
+    west.sh("pstorage mirror remove m; pstorage volume undelete v2")?;
+    ensure!(snapshots(&west, "v2")?.is_empty() && snapshots(&west, "moved")?.is_empty());
     east.ok("mirror remove m")?;
     assert_eq!((content(&east, "v1 v2")?, snapshots(&east, "v1")?), (last, Vec::new()));
     let events = east.ok("event list")?;

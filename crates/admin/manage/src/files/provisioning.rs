@@ -4,7 +4,7 @@ use super::directories::find;
 use super::{Files, QuotaReport, Snapshot, SnapshotName};
 use crate::Result;
 use crate::backups::{PathBackup, ScheduleName, schedules};
-use crate::volumes::provisioning::{LABEL_XATTR, set_label};
+use crate::volumes::provisioning::set_label;
 use session::error::{ErrorKind, OrError};
 use session::link::Link;
 use session::{ensure_as, files};
@@ -12,7 +12,7 @@ use transfer::path;
 use types::InodeId;
 use volume_admin::snapshots::names;
 use volume_admin::snapshots::native::{self, operations};
-use volume_admin::volumes::{self, CHANGE_LOCK, RELEASE_TIMEOUT};
+use volume_admin::volumes::{self, CHANGE_LOCK, LABEL_XATTR, RELEASE_TIMEOUT};
 use wire::file_snapshots::{Change, Refusal};
 use wire::names::{FileKind, MetaOp, RenameMode};
 

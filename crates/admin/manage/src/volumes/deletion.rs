@@ -148,7 +148,14 @@ impl Volumes<'_> {
     pub fn undelete(&self, selection: Selection, new_name: Option<&str>) -> Result<DeletedSummary> {
         let mut all = self.find_deleted(selection)?;
         let newest = all.pop().expect("a selection has at least one volume");
-        self.0.with_link(|link| deleted::restore(link, &newest.name, new_name.unwrap_or(selection.name)))?;
+        let new_name = new_name.unwrap_or(selection.name);
+        self.0.with_link(|link| {
+            deleted::restore(link, &newest.name, new_name)?;
+            if let Err(e) = mirror_service::release_if_orphaned(link, new_name) {
+                self.0.observer().warn(&format!("the volume may still have the snapshot of a removed mirror: {e:#}"));
+            }
+            Ok(())
+        })?;
         if !all.is_empty() {
             let name = selection.name;
             self.0

@@ -9,7 +9,7 @@ use csnap_engine::ENGINES;
 use session::link::Link;
 use types::InodeId;
 use volume_admin::snapshots::{names, native};
-use volume_admin::volumes::{self, attachment, rewrite};
+use volume_admin::volumes::{self, LABEL_XATTR, attachment, rewrite};
 use wire::details::Space;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XattrMode};
 use wire::volume::DIRECTORY;
@@ -17,7 +17,6 @@ use wire::volume::attachment::Attachment;
 
 pub use wire::file_snapshots::Snapshot as NativeSnapshot;
 
-pub(crate) const LABEL_XATTR: &str = "trusted.pstorage.label";
 /// Why no data can be stored with a layout.
 pub const TOO_FEW_SERVERS: &str =
     "too few chunk servers are running for its replicas and tier; choose others, or see `pstorage status`";

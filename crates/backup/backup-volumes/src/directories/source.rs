@@ -9,8 +9,9 @@ use client::{ClientAnswer, ClientOp};
 use std::io;
 use std::ops::Range;
 use types::{INLINE_MAX, InodeId};
+use volume_admin::snapshots::damage::reports_damage;
 use wire::directory_snapshots::stable_number;
-use wire::file_snapshots::{Query, Reply};
+use wire::file_snapshots::Query;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
 pub(super) struct SnapshotTrees<'a>(pub &'a Remote<'a>);
@@ -38,12 +39,6 @@ pub(super) fn entry_of(name: Vec<u8>, attr: &Attr) -> Entry {
 fn body_of(outcome: MetaOutcome) -> Result<Vec<u8>> {
     let MetaOutcome::Body(body) = outcome else { bail!("unexpected reply from the cluster: {outcome:?}") };
     Ok(body)
-}
-
-fn is_damaged(outcome: MetaOutcome) -> Result<bool> {
-    let MetaOutcome::Snapshots(reply) = outcome else { bail!("unexpected reply from the cluster: {outcome:?}") };
-    let Reply::Damage { own, has_damaged_base } = *reply else { bail!("unexpected reply from the cluster: {reply:?}") };
-    Ok(own.is_damaged || has_damaged_base)
 }
 
 impl SnapshotTrees<'_> {
@@ -128,7 +123,7 @@ impl TreeSource for SnapshotTrees<'_> {
         let queries = filled.iter().map(|n| MetaOp::Snapshots(Box::new(Query::Damage { ino: InodeId(files[*n].0.0) })));
         let mut marks = vec![false; files.len()];
         for (n, outcome) in filled.iter().zip(self.0.meta_all(queries).map_err(to_io)?) {
-            marks[*n] = is_damaged(outcome).map_err(to_io)?;
+            marks[*n] = reports_damage(&outcome);
         }
         Ok(marks)
     }

@@ -262,7 +262,7 @@ impl Queries {
             new: NewInode { mode: attr.mode, uid: attr.uid, gid: attr.gid, mtime: Some(attr.mtime), exact: true },
             atime: Some(attr.atime),
             xattrs: if entry.bare || attr.kind == FileKind::Dir { Vec::new() } else { xattrs(link, attr.ino, true)? },
-            is_damaged: damage.is_some_and(|outcome| damage_checks::reports_damage(&outcome)),
+            is_damaged: damage.is_some_and(|outcome| volume_admin::snapshots::damage::reports_damage(&outcome)),
             layout,
             content,
         })

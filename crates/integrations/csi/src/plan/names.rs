@@ -13,13 +13,13 @@ use crate::error::Result;
 use manage::volumes::parse_owner;
 use sha2::{Digest, Sha256};
 use std::str::FromStr;
+use volume_admin::volumes::DELETED_CLAIM_SUFFIX as DELETED;
 
 /// The directory below the root that holds the directories of all prefixes.
 pub const DIRECTORIES: &str = "kubernetes";
 /// With these limits, the longest id has the 128 bytes that the specification allows.
 const PREFIX_MAX: usize = 16;
 const NAME_MAX: usize = 52;
-const DELETED: &str = ".deleted";
 const GROUP: &str = "group.";
 const CLONE: &str = "clone.";
 const BACKUP: &str = "backup:";

@@ -44,6 +44,12 @@ fn query(link: &mut Link, ino: InodeId) -> Result<(Damage, bool)> {
     }
 }
 
+/// Whether the reply to a [`Query::Damage`] says that the file's content is damaged.
+pub fn reports_damage(outcome: &MetaOutcome) -> bool {
+    let MetaOutcome::Snapshots(reply) = outcome else { return false };
+    matches!(&**reply, Reply::Damage { own, has_damaged_base } if own.is_damaged || *has_damaged_base)
+}
+
 /// Returns the base of a native snapshot, or of a file's current content.
 pub fn native_base(link: &mut Link, snapshot: SnapshotId) -> Result<Option<Base>> {
     match link.meta(MetaOp::Snapshots(Box::new(Query::Map { snapshot, first: u32::MAX })))?? {

@@ -8,21 +8,24 @@ use crate::Engines;
 use crate::copy::Configure;
 use crate::snapshots::engine::Engine;
 use crate::snapshots::history::History;
-use crate::snapshots::native::operations::new_snapshot;
+use crate::snapshots::native::operations::{describe, new_snapshot};
 use crate::snapshots::overwrite::OldContent;
-use crate::snapshots::{self, receive, rollback};
+use crate::snapshots::{self, native, receive, rollback};
 use crate::volumes::rewrite::{self, Progress, Rewrite};
 use crate::volumes::{self, VolumeFile, attachment, encryption};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use client::LockAction;
-use session::ensure_as;
+use session::error::HasSnapshots;
 use session::link::Link;
 use session::observer::Observer;
+use session::{ensure_as, files};
 use snapshot_stream::{Decoder, Header};
 use std::io::Read;
 use types::InodeId;
+use types::snapshots::Snapshot;
 use volume_stack::{Volume, VolumeStack};
 use wire::volume::ATTACHED_BYTE;
+use wire::volume::mirrors::{MEMBER_XATTR, is_mirror_snapshot};
 
 /// After a crash of the receiver, at most this much data crosses the link again.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
@@ -37,6 +40,28 @@ pub fn check_not_copy(link: &mut Link, file: &VolumeFile, action: &str) -> Resul
         file.name
     );
     Ok(())
+}
+
+/// Fails if a mirror's source has the snapshot from which its next transfer starts. `action` completes "cannot …".
+pub(super) fn check_no_base(link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
+    let name = &file.name;
+    if files::xattr(link, file.ino, MEMBER_XATTR)?.is_some()
+        && let Some(base) = recovery_points(link, file.ino)?.first()
+    {
+        bail!(HasSnapshots(format!(
+            "cannot {action} volume `{name}`: it is mirrored, and keeps a snapshot for the next transfer; run `pstorage mirror \
+             pause` and `pstorage volume delete {name}@{}`, repeat this command, and resume the mirror, which then sends the whole \
+             volume",
+            base.name
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the snapshots that mirrors have taken of a volume, oldest first.
+pub fn recovery_points(link: &mut Link, ino: InodeId) -> Result<Vec<Snapshot>> {
+    let all = native::list(link, ino)?.snapshots.into_iter().map(|listed| describe(listed.snapshot));
+    Ok(all.filter(|snapshot| !snapshot.is_deleted && is_mirror_snapshot(&snapshot.name)).collect())
 }
 
 /// Releases the locks that this session's commands have taken on a volume.

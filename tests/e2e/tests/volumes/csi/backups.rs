@@ -33,7 +33,19 @@ fn a_scheduled_backup_outlives_its_claim_and_becomes_a_new_one() -> Result<()> {
         d.cluster.ok("backup schedule run nightly")?;
         d.cluster.stop("scheduler")?;
         ensure!(d.ok::<_, ListSnapshotsResponse>(CONTROLLER, listing(""))?.entries.is_empty());
+        d.cluster.ok("volume snapshot k8s-origin@kept")?;
         Claim::existing(d, "k8s-origin", capability("xfs", SingleNodeWriter)).delete()?;
+        d.cluster.sh("pstorage volume info k8s-origin.deleted; pstorage volume create own.deleted --size 1M")?;
+        assert_eq!(
+            d.cluster.json("backup schedule set nightly * --every 365d")?["volumes"].to_string(),
+            r#"["own.deleted"]"#
+        );
+        d.cluster
+            .sh("pstorage volume delete own.deleted --purge; pstorage backup schedule set nightly --every 365d")?;
+        d.ok::<_, ()>(
+            CONTROLLER,
+            DeleteSnapshotRequest { snapshot_id: "k8s-origin@kept".into(), ..Default::default() },
+        )?;
 
         let id = handle(d, "k8s-origin")?;
         d.refused(CONTROLLER, listing(&id), Code::FailedPrecondition, "backupTargetsSecret");

@@ -75,6 +75,7 @@ fn a_scheduled_backup_of_a_directory_becomes_a_new_claim() -> Result<()> {
         d.cluster.spawn_command("scheduler", d.cluster.command("backup scheduler"))?;
         d.cluster.ok("backup schedule run nightly")?;
         d.cluster.stop("scheduler")?;
+        d.cluster.ok("fs snapshot /kubernetes/k8s-origin@kept")?;
         Claim::existing(d, &id, capability("", MultiNodeMultiWriter)).delete()?;
 
         let backup = d.cluster.json("backup list /kubernetes/k8s-origin")?["backups"][0]["id"].take();
@@ -84,6 +85,7 @@ fn a_scheduled_backup_of_a_directory_becomes_a_new_claim() -> Result<()> {
         ensure!(found.size_bytes == 15_000 && found.source_volume_id == id, "{found:?}");
         let restored = Claim::create(d, shared("restored", 2, from_snapshot(&handle)))?;
         ensure!(d.cluster.json("backup schedule show nightly")?["directories"] == serde_json::json!([]));
+        d.ok::<_, ()>(CONTROLLER, DeleteSnapshotRequest { snapshot_id: format!("{id}@kept"), ..Default::default() })?;
         use_up(&restored, "old", 2)?;
 
         let missing = handle.replace("origin", "other");
