@@ -12,7 +12,7 @@ use session::link::Link;
 use session::observer::Observer;
 use types::InodeId;
 use volume_admin::snapshots::native;
-use wire::directory_snapshots::{SNAPSHOTS_NAME, is_in_snapshot};
+use wire::directory_snapshots::{SnapshotInode, is_in_snapshot};
 use wire::file_snapshots::{Change, SnapshotId};
 use wire::names::{Attr, FileKind, MetaError, MetaOp, NewInode, RenameMode};
 
@@ -27,9 +27,9 @@ pub fn is_directory(link: &mut Link, path: &str) -> Result<bool> {
 /// Returns the root of a directory's snapshot.
 pub fn root_of(link: &mut Link, directory: InodeId, name: SnapshotName) -> Result<Attr> {
     let snapshot = snapshots::existing(link, directory, name)?;
-    let mut look_up = |parent, name: &[u8]| link.meta(MetaOp::Lookup { parent, name: name.to_vec() });
-    let listing = path::attr(look_up(directory, SNAPSHOTS_NAME)??)?.0;
-    let found = look_up(listing.ino, snapshot.name.as_bytes())?.ok().or_error(ErrorKind::NotFound, || {
+    let parent = SnapshotInode::Listing { directory, is_by_time: false }.ino();
+    let found = link.meta(MetaOp::Lookup { parent, name: snapshot.name.as_bytes().to_vec() })?;
+    let found = found.ok().or_error(ErrorKind::NotFound, || {
         format!("snapshot `{name}` was deleted after the backup from which the metadata was restored; delete it again")
     })?;
     Ok(path::attr(found)?.0)

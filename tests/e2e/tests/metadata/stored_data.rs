@@ -73,6 +73,8 @@ fn the_cluster_stores_a_backup_target_only_after_the_upgrade() -> Result<()> {
     let added = c.sh("mkdir nas; echo secret | pstorage backup target add nas nas -P 2>&1")?;
     ensure!(added.contains("is added only to this host") && added.contains("upgrade finalize"), "{added}");
     c.refused("backup schedule set s v --every 365d", "upgrade finalize")?;
+    let refusal = c.sh("pstorage fs mkdir -p /a/b; ! pstorage backup create /a/b 2>&1")?;
+    ensure!(refusal.contains("upgrade finalize") && !refusal.contains("snapshot"), "{refusal}");
     c.refused("mirror peer token other --volumes v", "upgrade finalize")?;
 
     c.ok("upgrade finalize")?;

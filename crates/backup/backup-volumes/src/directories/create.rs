@@ -16,6 +16,8 @@ use session::cluster::ClusterSpec;
 use session::ensure_as;
 use std::borrow::Cow;
 use std::sync::Arc;
+use volume_admin::volumes;
+use wire::directory_snapshots::DIRECTORY_SNAPSHOTS_LEVEL;
 use wire::file_snapshots::GROUP_MAX;
 use wire::names::DirEntry;
 use wire::volume::backups::BackupEvent;
@@ -90,6 +92,7 @@ fn claim<'a>(
         let remote = Remote::open(at, observer, matches!(origin, Origin::Schedule { .. }).then_some(READ_TIMEOUT))?;
         let (wanted, repository) = (paths.to_vec(), claim_number(target.repository.id()));
         let claimed = remote.call(move |link| {
+            volumes::require_level(link, DIRECTORY_SNAPSHOTS_LEVEL, "a backup of a directory")?;
             let members = wanted.into_iter().map(|path| Member::find(link, path)).collect::<Result<Vec<_>>>()?;
             Ok(snapshots::claim(link, &snapshots::tops(&members), repository)?.then_some(members))
         })?;

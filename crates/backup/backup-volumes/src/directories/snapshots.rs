@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use types::InodeId;
 use volume_admin::snapshots::native::{self, operations};
 use volume_admin::volumes::{self, RELEASE_TIMEOUT, backups};
-use wire::directory_snapshots::SNAPSHOTS_NAME;
+use wire::directory_snapshots::SnapshotInode;
 use wire::file_snapshots::{Change, Refusal, SnapshotId};
 use wire::locks::LockKind;
 use wire::names::{Attr, MetaOp, MetaOutcome};
@@ -60,14 +60,13 @@ impl Member {
 
     /// Returns the directory as it is in a snapshot.
     pub fn in_snapshot(&self, link: &mut Link, snapshot: &str) -> Result<Attr> {
-        let mut found = self.ancestors[self.top].1.clone();
-        let below = self.ancestors[self.top + 1..].iter().map(|(name, _)| name.as_bytes());
-        for name in [SNAPSHOTS_NAME, snapshot.as_bytes()].into_iter().chain(below) {
-            found = paths::lookup(link, found.ino, name)?.or_error(ErrorKind::NotFound, || {
-                format!("directory `{}` has just been moved or removed", self.path)
-            })?;
-        }
-        Ok(found)
+        let mut look_up = |parent, name: &str| -> Result<Attr> {
+            paths::lookup(link, parent, name.as_bytes())?
+                .or_error(ErrorKind::NotFound, || format!("directory `{}` has just been moved or removed", self.path))
+        };
+        // The name `.snapshots` may belong to an entry of the directory.
+        let root = look_up(SnapshotInode::Listing { directory: self.top(), is_by_time: false }.ino(), snapshot)?;
+        self.ancestors[self.top + 1..].iter().try_fold(root, |parent, (name, _)| look_up(parent.ino, name))
     }
 }
 
@@ -86,11 +85,7 @@ pub(super) fn take(link: &mut Link, tops: &BTreeSet<InodeId>, prefix: &str, name
     tops.iter().for_each(|ino| _ = backups::delete_bases_with_prefix(link, *ino, prefix));
     let new = tops.iter().map(|ino| operations::new_snapshot(*ino, name)).collect::<Result<_>>()?;
     let taken = match operations::change_patiently(link, &Change::Take(new))? {
-        Err(Refusal::NoFile) => bail_as!(
-            Unsupported,
-            "it has just been removed, or the cluster is below feature level 16; in that case, upgrade all servers and run \
-             `pstorage upgrade finalize`"
-        ),
+        Err(Refusal::NoFile) => bail_as!(NotFound, "it has just been removed"),
         Err(Refusal::Nested(other)) => bail_as!(
             InUse,
             "`{other}` has snapshots or is being backed up, and snapshots cannot be nested; back up the subdirectories separately"
