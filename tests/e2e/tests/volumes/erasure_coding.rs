@@ -57,6 +57,9 @@ fn files_and_volumes_are_encoded_shown_and_decoded() -> Result<()> {
     assert_eq!(chunks(c.json("encode --volume v --now --wait")?), [2, 0]);
     assert_eq!((used(&c, "v")?, &c.json("volume info v")?["encoding"]), (Some(data.len() as u64), &json!("3+1")));
     c.sh("pstorage volume send v@one | pstorage volume receive w; pstorage volume export w copy; cmp image copy")?;
+    c.ok("volume clone v@one clone")?;
+    ensure!(c.run("encode --volume clone --now --wait")?.stderr.contains("follows the encoding of its base"));
+    c.ok("volume delete clone --purge")?;
     let ids = [1, 2].map(|n| c.id(&format!("cs{n}")).unwrap());
     c.refused(&format!("rm-cs {}", ids[0]), "stripes need up to 4 failure domains")?;
     c.refused(&format!("maintenance {} {}", ids[0], ids[1]), "chunks of `/.volumes/v` unreadable")?;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 use types::InodeId;
+use volume_admin::snapshots::native;
 use wire::names::FileKind;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -95,6 +96,13 @@ impl Files<'_> {
         };
         self.0.with_link(|link| {
             let (root, observer) = (file.entry(link)?, self.0.observer());
+            if root.kind == FileKind::File && native::list(link, root.ino)?.base.is_some() {
+                observer.note(&format!(
+                    "`{}` is a clone, so its encoding applies only to the data that it has written. The rest follows the encoding \
+                     of its base; convert the base too, or flatten the clone",
+                    root.path
+                ));
+            }
             let mut run = Run { leader: Leader::of(link)?, observer, request, state: State::default() };
             let result = run.convert(link, root, conversion);
             observer.end_progress();
