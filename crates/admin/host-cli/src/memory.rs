@@ -12,7 +12,7 @@ pub fn run(context: &Context<'_>, budget: Option<Budget>, prints_json: bool) -> 
     let plan = memory::plan()?;
     plan.shortage().iter().for_each(|shortage| context.observer().warn(shortage));
     if budget.is_some() {
-        memory::warn_of_metadata(context.at, &plan, &*context.observer());
+        memory::warn_of_metadata(|| memory::metadata_bytes(context.at), &plan, &*context.observer());
     }
     if prints_json {
         println!("{}", to_json(&plan));

@@ -82,6 +82,7 @@ fn finish(
     at: &ClusterSpec,
     Checked { config, disks }: Checked,
     location: Option<&Location>,
+    metadata_bytes: impl FnOnce() -> u64,
     program: &Path,
     observer: &dyn Observer,
 ) -> Result<Ready> {
@@ -111,7 +112,7 @@ fn finish(
         observer.note("`init` has not created this cluster, so its metadata servers and replicas stay as they are");
     }
     let memory = memory::plan()?;
-    memory::warn_of_metadata(at, &memory, observer);
+    memory::warn_of_metadata(metadata_bytes, &memory, observer);
     Ok(Ready { config: setup.config, disks, starts_at_boot, memory, topology })
 }
 

@@ -23,10 +23,10 @@ pub(crate) struct Choice {
 
 impl Choice {
     /// Drops a default budget that would soon stop this cluster from creating files. Its other hosts may have no budget, and so a
-    /// higher limit for the metadata.
-    pub fn fit_to_cluster(self, at: &ClusterSpec, observer: &dyn Observer) -> Choice {
+    /// higher limit for the metadata. `used` returns the size of the metadata.
+    pub fn fit_to_cluster(self, used: impl FnOnce() -> u64, observer: &dyn Observer) -> Choice {
         let Some(limit) = self.default_metadata_limit else { return self };
-        let used = metadata_bytes(at);
+        let used = used();
         if used < limit / 2 {
             return self;
         }
@@ -102,14 +102,14 @@ pub fn set(budget: Budget) -> Result<()> {
 }
 
 /// Returns 0 if the cluster does not respond.
-fn metadata_bytes(at: &ClusterSpec) -> u64 {
+pub fn metadata_bytes(at: &ClusterSpec) -> u64 {
     Cluster::new(at.clone()).upgrade().status().map_or(0, |status| status.usage.memory)
 }
 
-/// Warns if the cluster has more metadata than the plan allows for.
-pub fn warn_of_metadata(at: &ClusterSpec, plan: &Plan, observer: &dyn Observer) {
+/// Warns if the cluster has more metadata than the plan allows for. `used` returns the size of the metadata.
+pub fn warn_of_metadata(used: impl FnOnce() -> u64, plan: &Plan, observer: &dyn Observer) {
     let Some(limit) = plan.limits.metadata else { return };
-    let used = metadata_bytes(at);
+    let used = used();
     if used >= limit {
         observer.warn(&format!(
             "the cluster has {} of metadata, but this host's budget allows for {}. While this host has the leader, creating \
@@ -117,5 +117,21 @@ pub fn warn_of_metadata(at: &ClusterSpec, plan: &Plan, observer: &dyn Observer) 
             units::bytes(used),
             units::bytes(limit)
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use session::observer::Unattended;
+
+    #[test]
+    fn only_a_default_budget_gives_way_to_the_clusters_metadata() {
+        let is_kept = |default_metadata_limit, used: &dyn Fn() -> u64| {
+            let choice = Choice { budget: Some(Budget::Auto), default_metadata_limit };
+            choice.fit_to_cluster(used, &Unattended).budget.is_some()
+        };
+        assert!(is_kept(Some(100), &|| 49) && !is_kept(Some(100), &|| 50));
+        assert!(is_kept(None, &|| panic!("the cluster was asked although the user has chosen the budget")));
     }
 }

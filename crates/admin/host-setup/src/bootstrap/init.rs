@@ -62,7 +62,7 @@ pub fn init(
         manager::start_server(config, MdsId(id), program, observer)?;
     }
     Cluster::new(at.clone()).hosts().create_policy()?;
-    finish(at, checked, options.location.as_ref(), program, observer)
+    finish(at, checked, options.location.as_ref(), || memory::metadata_bytes(at), program, observer)
 }
 
 /// Keeps `init` from adopting or shadowing a cluster that it has not created.

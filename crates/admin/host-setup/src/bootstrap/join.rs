@@ -13,6 +13,7 @@ use session::cluster::ClusterSpec;
 use session::observer::Observer;
 use session::probe::ProbeIdentity;
 use session::{find, keys};
+use std::cell::LazyCell;
 use std::path::Path;
 use std::time::Duration;
 use trust::{Key, Role, Token};
@@ -67,9 +68,10 @@ pub fn join(
     check_network(at, &config, options, observer)?;
     prepare_metadata_directory(&config, options, observer)?;
     options.location.iter().try_for_each(|new| site::apply(name, new, program, observer))?;
-    budget.fit_to_cluster(at, observer).store()?;
+    let metadata_bytes = LazyCell::new(|| memory::metadata_bytes(at));
+    budget.fit_to_cluster(|| *metadata_bytes, observer).store()?;
     config.write()?;
-    finish(at, checked, options.location.as_ref(), program, observer)
+    finish(at, checked, options.location.as_ref(), || *metadata_bytes, program, observer)
 }
 
 fn check_network(at: &ClusterSpec, config: &HostConfig, options: &HostOptions, observer: &dyn Observer) -> Result<()> {
