@@ -15,8 +15,9 @@ use session::cluster::ClusterSpec;
 use session::known;
 use session::link::{Link, MountOptions};
 use session::metrics::ClientRole;
+use std::io::Write;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use types::Incarnation;
 use wire::file_shares::ShareOp;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
@@ -24,6 +25,7 @@ use wire::settings::MOUNT_METADATA;
 
 /// Time limit for finding the cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What to mount, where and how.
 pub struct Config {
@@ -32,6 +34,8 @@ pub struct Config {
     pub subdirectory: Option<String>,
     /// The NFS share whose server uses this mount.
     pub nfs_share: Option<String>,
+    /// The event loop prints an empty line every second, also while it waits for the cluster.
+    pub prints_heartbeats: bool,
     pub point: PathBuf,
     pub options: Options,
     pub read_ahead_kib: u32,
@@ -154,9 +158,14 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
         logging::DEFAULT_LEVEL,
         config.metrics.as_ref(),
     );
+    let mut last_heartbeat = config.prints_heartbeats.then(Instant::now);
     let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
         observer.tick(event_loop);
         watch_guard.iter_mut().for_each(|watch| watch());
+        if last_heartbeat.is_some_and(|last| last.elapsed() >= HEARTBEAT_INTERVAL) {
+            last_heartbeat = Some(Instant::now());
+            let _ = writeln!(std::io::stdout());
+        }
         // Cache the new addresses, so that the next mount can find the metadata servers.
         let Some(mds) = known::changed_addresses(event_loop.node_mut()) else { return };
         known::remember(&name, cluster, &mds);

@@ -1,10 +1,11 @@
 //! The process that serves one share on one node. It mounts the directory, runs the protocol's server, and applies changes of
-//! the definition. It exits when any part fails or the server hangs, and leaves the recovery to the HA manager.
+//! the definition. It exits when any part fails or hangs, and leaves the recovery to the HA manager.
 //!
 //! It has a private mount namespace, so the host never sees its mounts and files, and none of them outlasts it.
 
 mod connections;
 mod ganesha;
+mod heartbeats;
 mod processes;
 mod samba;
 mod sandbox;

@@ -86,6 +86,9 @@ pub struct MountArgs {
     /// The NFS share whose server will use the mount.
     #[arg(long, hide = true)]
     nfs_share: Option<String>,
+    /// Print an empty line every second, so that the parent process can notice a hang.
+    #[arg(long, hide = true, requires = "foreground")]
+    heartbeat: bool,
     /// Check the arguments but do not mount. This is the -f option of mount(8).
     #[arg(long, hide = true)]
     pretend: bool,
@@ -239,6 +242,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
         at,
         subdirectory,
         nfs_share: a.nfs_share.clone(),
+        prints_heartbeats: a.heartbeat,
         point: point.clone(),
         options,
         read_ahead_kib: read_ahead.div_ceil(1024),

@@ -151,6 +151,15 @@ impl Shares {
         .map(drop)
     }
 
+    fn clients_are_recorded_while_the_root_is_at_its_quota(&mut self) -> Result<()> {
+        self.admin(
+            "p attr set -p / quota-files=1
+             mkdir refused 2>&1 | grep 'quota exceeded'; mkdir .shares/data/v4recov/client; rmdir .shares/data/v4recov/client
+             p attr set -p / quota-files=none",
+        )
+        .map(drop)
+    }
+
     fn handles_cannot_leave_the_share(&mut self) -> Result<()> {
         let host = self.share("data")?["node"].as_str().and_then(|node| node.strip_prefix("host")?.parse().ok());
         for (path, is_inside) in
@@ -182,7 +191,7 @@ fn can_share() -> bool {
 
 #[test]
 #[ignore = "waits for the watchdog; run by `cargo xtask soak share-hangs`"]
-fn a_server_that_hangs_is_restarted_unless_it_waits_for_its_mount() -> Result<()> {
+fn a_server_or_mount_that_hangs_is_restarted_unless_it_waits_for_the_cluster() -> Result<()> {
     if !can_share() {
         return Ok(());
     }
@@ -203,9 +212,11 @@ fn a_server_that_hangs_is_restarted_unless_it_waits_for_its_mount() -> Result<()
     ensure!(s.admin(servers)? == first, "a healthy server was restarted");
 
     let (ganesha, samba) = first.trim().split_once(' ').context("two servers")?;
-    let mount = s.admin("pgrep -f 'snapshot-name[s]=gmt'")?.trim().to_owned();
+    // A lock that another mount holds keeps a request pending on the mount of the SMB share.
+    let holder = s.admin("(flock 9; touch data/held; exec sleep 1000) 9>data/lock >/dev/null 2>&1 & echo $!")?;
     s.admin(&format!(
-        "kill -STOP {ganesha} {samba} {mount}; stat /proc/{samba}/root/run/pstorage-share/files/none >/dev/null 2>&1 &"
+        "until test -e data/held; do sleep 1; done; kill -STOP {ganesha} {samba}
+         flock /proc/{samba}/root/run/pstorage-share/files/lock true >/dev/null 2>&1 &"
     ))?;
     std::thread::sleep(patience);
     s.nodes.wait_for(1, "ha status", "has not answered")?;
@@ -214,8 +225,14 @@ fn a_server_that_hangs_is_restarted_unless_it_waits_for_its_mount() -> Result<()
     ensure!(second != first && second.trim().ends_with(&format!(" {samba}")), "{first} became {second}");
 
     // The count of unanswered probes begins only now.
-    s.admin(&format!("kill -CONT {mount}"))?;
+    s.admin(&format!("kill {holder}"))?;
     std::thread::sleep(patience);
+    s.expect("smb writer%secret-1 'get first -'", true, "from a mount")?;
+
+    // Samba goes on answering the probes, which need no file.
+    s.admin("kill -STOP $(pgrep -f 'snapshot-name[s]=gmt')")?;
+    std::thread::sleep(patience);
+    s.nodes.wait_for(1, "ha status", "the mount has been hanging")?;
     s.expect("smb writer%secret-1 'get first -'", true, "from a mount")
 }
 
@@ -242,6 +259,7 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     s.snapshots_are_previous_versions()?;
     s.handles_cannot_leave_the_share()?;
     s.clients_are_recorded_while_the_metadata_is_full()?;
+    s.clients_are_recorded_while_the_root_is_at_its_quota()?;
     s.admin("p ha move docs")?;
     s.expect("smb writer%secret-3 'get by-smb copy'; cmp copy numbers", true, "")?;
     s.other_hosts_get_no_lock_until_the_share_has_returned()?;

@@ -146,7 +146,7 @@ impl Ganesha {
 
 impl Service for Ganesha {
     fn poll(&mut self, link: &mut Link, is_listening: bool) -> Result<()> {
-        [&mut self.files, &mut self.state, &mut self.server].into_iter().try_for_each(Process::ensure_running)?;
+        [&mut self.files, &mut self.state, &mut self.server].into_iter().try_for_each(Process::check)?;
         // Ganesha has moved the records before it listens.
         if is_listening && self.has_left_grace.is_none() {
             self.has_left_grace = Some(watch_grace_period()?);

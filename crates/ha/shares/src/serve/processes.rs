@@ -1,12 +1,13 @@
 //! The child processes of a share: its mounts and its server.
 
+use super::heartbeats::{Heartbeats, MISSES_MAX};
 use agentd::children::kill_with_parent;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use session::cluster::ClusterSpec;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// How long a process gets to exit. One that waits for the cluster cannot, even if it is killed.
@@ -16,12 +17,14 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Process {
     what: &'static str,
     child: Child,
+    /// Those of a mount that is ready.
+    heartbeats: Option<Heartbeats<ChildStdout>>,
 }
 
 impl Process {
     pub fn start(what: &'static str, command: &mut Command) -> Result<Process> {
         let child = kill_with_parent(command.stdin(Stdio::null()).process_group(0)).spawn();
-        Ok(Process { what, child: child.with_context(|| format!("cannot start {what}"))? })
+        Ok(Process { what, child: child.with_context(|| format!("cannot start {what}"))?, heartbeats: None })
     }
 
     /// Starts to mount a directory of the cluster. [`Self::wait_until_mounted`] must follow.
@@ -31,19 +34,31 @@ impl Process {
         command.arg0("pstorage").arg(format!("--cluster={}", at.name()?));
         command.args(at.node.iter().map(|node| format!("--node={node}")));
         command.args(at.current_bootstrap().into_iter().map(|servers| format!("--bootstrap={servers}")));
-        command.args(["mount", "--foreground", "-o", "metadata=sync"]).args(arguments);
+        command.args(["mount", "--foreground", "--heartbeat", "-o", "metadata=sync"]).args(arguments);
         command.arg(format!("pstorage://{}{path}", at.name()?)).arg(point);
         Process::start("the mount", command.stdout(Stdio::piped()))
     }
 
     pub fn wait_until_mounted(&mut self) -> Result<()> {
-        let mut line = String::new();
-        BufReader::new(self.child.stdout.as_mut().context("not a mount")?).read_line(&mut line)?;
+        let (mut line, mut output) = (String::new(), self.child.stdout.take().context("not a mount")?);
+        BufReader::new(&mut output).read_line(&mut line)?;
         ensure!(!line.is_empty(), "cannot mount the shared directory");
+        self.heartbeats = Some(Heartbeats::new(output, Instant::now())?);
         Ok(())
     }
 
-    pub fn ensure_running(&mut self) -> Result<()> {
+    /// Fails if the process has exited, or is a mount that hangs.
+    pub fn check(&mut self) -> Result<()> {
+        self.ensure_running()?;
+        if self.heartbeats.as_mut().is_some_and(|heartbeats| heartbeats.has_stopped(Instant::now())) {
+            // This fails the requests in which the server is stuck, so that it can exit.
+            self.signal(Signal::KILL);
+            bail!("{} has been hanging for {MISSES_MAX} s", self.what);
+        }
+        Ok(())
+    }
+
+    fn ensure_running(&mut self) -> Result<()> {
         match self.child.try_wait()? {
             Some(status) => bail!("{} has exited ({status})", self.what),
             None => Ok(()),

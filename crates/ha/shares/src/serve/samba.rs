@@ -151,7 +151,7 @@ impl Service for Samba {
             self.next_check = Instant::now() + REFRESH_INTERVAL;
             ACCOUNTS.into_iter().try_for_each(|(own, hosts)| sandbox::substitute(own, hosts))?;
         }
-        self.files.ensure_running().and_then(|()| self.server.ensure_running())
+        self.files.check().and_then(|()| self.server.check())
     }
 
     fn reconfigure(&mut self, share: &Share) -> Result<()> {
