@@ -17,6 +17,7 @@ use std::time::Duration;
 use transfer::path;
 use tree::Entry;
 use types::InodeId;
+use wire::directory_snapshots::is_in_snapshot;
 use wire::names::{FileKind, MetaError, MetaOp};
 use wire::status::LockReport;
 
@@ -56,7 +57,7 @@ impl Location<'_> {
 pub struct Attributes {
     pub is_directory: bool,
     pub layout: Layout,
-    /// `None` for a file, and if the leader's release has no quotas.
+    /// `None` for a file, in a snapshot, and if the leader's release has no quotas.
     pub quota: Option<QuotaReport>,
 }
 
@@ -81,7 +82,7 @@ impl Files<'_> {
             Ok(Attributes {
                 is_directory,
                 layout,
-                quota: if is_directory { QuotaReport::fetch(link, ino)? } else { None },
+                quota: if is_directory && !is_in_snapshot(ino) { QuotaReport::fetch(link, ino)? } else { None },
             })
         })
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use terminal::units;
 use types::InodeId;
 use wire::details::Usage;
+use wire::directory_snapshots::is_in_snapshot;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::owner_quotas::{OWNER_LIMITS_MAX, OWNER_QUOTAS_LEVEL, Owner, OwnerUse, Page, Query, Reply, Subject};
 
@@ -31,6 +32,9 @@ impl Files<'_> {
     pub fn owner_quotas(&self, file: Location) -> crate::Result<Option<OwnerReport>> {
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
             let ino = file.resolve(link)?;
+            if is_in_snapshot(ino) {
+                return Ok(None);
+            }
             let Some(Page { defaults, uncounted, mut owners, mut is_last }) = page(link, ino, None)? else {
                 return Ok(None);
             };
@@ -47,6 +51,9 @@ impl Files<'_> {
     pub fn quota_of_owner(&self, file: Location, owner: Owner) -> crate::Result<QuotaReport> {
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
             let ino = file.resolve(link)?;
+            if is_in_snapshot(ino) {
+                bail_as!(InvalidInput, "`{}` is in a snapshot, which has no quotas; name the current directory", file.path);
+            }
             match report_of(link, ino, owner)? {
                 Some(report) => Ok(report),
                 None => bail_as!(

@@ -39,6 +39,13 @@ for command in 'echo x >>"$S/link"' 'touch "$S/new"' 'chmod 0 "$S/link"' 'rm "$S
 	'mkdir "$S/../two"' 'rmdir "$S"' 'setfattr -n user.a -v b "$S/link"'; do
 	fails_with "Read-only file system" env S="$S" sh -c "$command"
 done
+for path in "$S/.." "$S" "$S/sub" "$S/link"; do
+	pstorage attr get "$path" >"$L/attributes"
+	grep replicas= "$L/attributes"
+	test -z "$(grep -e quota- -e used- "$L/attributes")"
+done
+fails_with "is in a snapshot" pstorage attr get --user 7 "$S"
+fails_with "read-only" pstorage attr set "$S/sub" tier=1
 fails_with "cross-device" ln "$A/top/shared" "$A/second"
 mv "$A/top/shared" "$A/moved"
 fails_with "has snapshots" pstorage fs rm -r "/$0/top"
