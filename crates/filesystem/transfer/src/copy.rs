@@ -20,6 +20,12 @@ use wire::LeaseKind;
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, SetAttr, SetTime};
 use wire::volume::ENCRYPTION_XATTR;
 
+/// What has been read of a file that is small enough to be stored inline.
+struct SmallFile {
+    body: Vec<u8>,
+    is_damaged: bool,
+}
+
 /// Options of [`copy`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CopyOptions {
@@ -94,8 +100,8 @@ impl Copy<'_> {
             _ => {}
         }
         if !dir {
-            let body = self.read_small_files([&from.attr].into_iter())?.remove(&from.attr.ino);
-            return self.copy_file(from.attr.clone(), body, to.parent, to.name.clone(), from.display_path.clone());
+            let small = self.read_small_files([&from.attr].into_iter())?.remove(&from.attr.ino);
+            return self.copy_file(from.attr.clone(), small, to.parent, to.name.clone(), from.display_path.clone());
         }
         if is_within(self.to.link, to.parent, from.attr.ino)? {
             bail!("cannot copy `{}` into itself, `{}`", from.display_path, to.display_path);
@@ -121,26 +127,28 @@ impl Copy<'_> {
                 let mut small = self.read_small_files(files.iter().map(|e| &e.attr))?;
                 for e in files {
                     let show = String::from_utf8_lossy(&e.name).into_owned();
-                    let body = small.remove(&e.attr.ino);
-                    self.copy_file(e.attr, body, to, e.name, show)?;
+                    let read = small.remove(&e.attr.ino);
+                    self.copy_file(e.attr, read, to, e.name, show)?;
                 }
             }
         }
         Ok(())
     }
-    /// Reads, concurrently, those of `files` that are small enough to be stored inline.
-    fn read_small_files<'a>(&mut self, files: impl Iterator<Item = &'a Attr>) -> Result<BTreeMap<InodeId, Vec<u8>>> {
+    /// Reads, concurrently, those of `files` that are small enough to be stored inline, and their damage marks.
+    fn read_small_files<'a>(&mut self, files: impl Iterator<Item = &'a Attr>) -> Result<BTreeMap<InodeId, SmallFile>> {
         let small = |a: &&Attr| a.kind == FileKind::File && a.size > 0 && a.size <= types::INLINE_MAX as u64;
         let mut requests = BTreeMap::new();
         for a in files.filter(small).filter(|a| !self.first.contains_key(&a.ino)) {
             requests.entry(a.ino).or_insert_with(|| {
-                self.to.link.submit(ClientOp::Read { ino: a.ino, offset: 0, length: a.size as u32 })
+                let read = self.to.link.submit(ClientOp::Read { ino: a.ino, offset: 0, length: a.size as u32 });
+                (read, damage_checks::submit(self.to.link, a))
             });
         }
         let mut out = BTreeMap::new();
-        for (ino, t) in requests {
+        for (ino, (t, damage)) in requests {
+            let is_damaged = damage_checks::wait(self.to.link, damage)?;
             match self.to.link.wait(t)? {
-                Ok(ClientAnswer::Data(d)) => drop(out.insert(ino, d.to_vec())),
+                Ok(ClientAnswer::Data(d)) => drop(out.insert(ino, SmallFile { body: d.to_vec(), is_damaged })),
                 Ok(o) => bail!("unexpected reply from the cluster: expected file data, got {o:?}"),
                 Err(e) => return Err(e).with_context(|| format!("failed to read inode {ino}")),
             }
@@ -216,7 +224,7 @@ impl Copy<'_> {
     fn copy_file(
         &mut self,
         attr: Attr,
-        body: Option<Vec<u8>>,
+        small: Option<SmallFile>,
         parent: InodeId,
         name: Vec<u8>,
         show: String,
@@ -228,6 +236,11 @@ impl Copy<'_> {
             }
             self.first.insert(attr.ino, (parent, name.clone()));
         }
+        let is_damaged = match &small {
+            Some(small) => small.is_damaged,
+            None => damage_checks::is_damaged(self.to.link, &attr)?,
+        };
+        let body = small.map(|small| small.body);
         let header = self.read_encryption_header(&attr).with_context(|| format!("`{show}`"))?;
         // An inline file would get its name before its header.
         let what = self.content_of(&attr, body.filter(|_| header.is_none())).with_context(|| format!("`{show}`"))?;
@@ -235,7 +248,6 @@ impl Copy<'_> {
         xattrs.extend(header.filter(|_| !self.archive).map(|header| (ENCRYPTION_XATTR.into(), header)));
         self.to.meter.add_total(attr.size);
         let (new, atime) = (new_inode(&attr), self.archive.then_some(attr.atime));
-        let is_damaged = damage_checks::is_damaged(self.to.link, &attr)?;
         if is_damaged {
             self.to.meter.observer.warn(&damage::describe(&show));
         }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use types::InodeId;
 use volume_admin::snapshots::{damage, native};
 use wire::LeaseKind;
-use wire::file_snapshots::{Change, Damage, Query, Reply};
+use wire::file_snapshots::{Change, Damage, Query};
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
 /// Even the smallest files have a chunk to lose once the metadata's budget for them is used up.
@@ -18,15 +18,25 @@ pub(crate) fn query(file: &Attr) -> Option<MetaOp> {
     has_content.then(|| MetaOp::Snapshots(Box::new(Query::Damage { ino: file.ino })))
 }
 
+/// Starts the query if the file needs one, and returns its ticket for [`wait`].
+pub(crate) fn submit(link: &mut Link, file: &Attr) -> Option<u64> {
+    query(file).map(|op| link.submit(ClientOp::Meta { op, want: LeaseKind::None }))
+}
+
+/// Returns true if the file is damaged.
+///
 /// A query fails if the file is gone, which its reads report, or if the leader is too old to know.
-pub(crate) fn reports_damage(outcome: &MetaOutcome) -> bool {
-    let MetaOutcome::Snapshots(reply) = outcome else { return false };
-    matches!(&**reply, Reply::Damage { own, has_damaged_base } if own.is_damaged || *has_damaged_base)
+pub(crate) fn wait(link: &mut Link, ticket: Option<u64>) -> Result<bool> {
+    match ticket.map(|ticket| link.wait(ticket)).transpose()? {
+        Some(Ok(ClientAnswer::Meta(outcome))) => Ok(damage::reports_damage(&outcome)),
+        None | Some(Ok(_) | Err(ClientError::Meta(_))) => Ok(false),
+        Some(Err(error)) => Err(error.into()),
+    }
 }
 
 pub(crate) fn is_damaged(link: &mut Link, file: &Attr) -> Result<bool> {
-    let Some(op) = query(file) else { return Ok(false) };
-    Ok(link.meta(op)?.is_ok_and(|outcome| reports_damage(&outcome)))
+    let ticket = submit(link, file);
+    wait(link, ticket)
 }
 
 /// Returns the operation that marks a new file as damaged.
@@ -54,9 +64,7 @@ pub(crate) struct DamageChecks(BTreeMap<u64, PathBuf>);
 
 impl DamageChecks {
     pub fn start(&mut self, link: &mut Link, file: &Attr, target: &Path) {
-        if let Some(op) = query(file) {
-            self.0.insert(link.submit(ClientOp::Meta { op, want: LeaseKind::None }), target.into());
-        }
+        self.0.extend(submit(link, file).map(|ticket| (ticket, target.into())));
     }
 
     pub fn in_flight(&self) -> usize {
@@ -65,7 +73,7 @@ impl DamageChecks {
 
     pub fn on_completed(&mut self, ticket: u64, answer: OpResult, observer: &dyn Observer) {
         if let Some(target) = self.0.remove(&ticket)
-            && matches!(answer, Ok(ClientAnswer::Meta(outcome)) if reports_damage(&outcome))
+            && matches!(answer, Ok(ClientAnswer::Meta(outcome)) if damage::reports_damage(&outcome))
         {
             observer.warn(&damage::describe(&target.to_string_lossy()));
         }

@@ -193,6 +193,26 @@ fn an_ordinary_file_passes_its_mark_on_until_it_is_cleared() -> Result<()> {
     Ok(())
 }
 
+/// Such a file has a chunk to lose because the budget for inline data was used up.
+#[test]
+fn a_small_file_passes_its_mark_on() -> Result<()> {
+    let mut c = with_doomed_server("damage-small-file", "native")?;
+    c.sh("seq 100 >data; pstorage fs mkdir /d; pstorage fs put -q data /d/intact; pstorage attr set -p /d tier=1")?;
+    c.sh("pstorage config set mds.memory.inline_budget=0; pstorage fs put -q data /d/small")?;
+    lose_server(&mut c, &["/d/small"])?;
+    c.ok("fs snapshot /d@s")?;
+    for budget in [0, 64] {
+        c.sh(&format!("pstorage config set mds.memory.inline_budget={budget}; pstorage fs mkdir /{budget}"))?;
+        for (command, copy) in [("cp /d/small", "file"), ("cp -r /d", "tree/small"), ("clone /d@s", "clone/small")] {
+            let top = copy.trim_end_matches("/small");
+            ensure!(warns(&c, &format!("fs {command} /{budget}/{top}"))?, "`{command}` does not warn");
+            ensure!(warns(&c, &format!("fs get /{budget}/{copy} copy"))?, "`{command}` has lost the mark");
+        }
+        ensure!(!warns(&c, &format!("fs get /{budget}/tree/intact copy"))?);
+    }
+    Ok(())
+}
+
 #[test]
 fn backups_of_damaged_data_are_marked_and_never_displace_the_intact_ones() -> Result<()> {
     let mut c = with_doomed_server("damaged-backups", "native")?;
