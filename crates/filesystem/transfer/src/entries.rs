@@ -2,11 +2,17 @@
 
 use crate::path;
 use anyhow::{Context, Result, bail};
-use client::ClientOp;
+use client::{ClientAnswer, ClientError, ClientOp};
 use session::link::Link;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 use wire::LeaseKind;
 use wire::directory_snapshots::{SNAPSHOTS_NAME, is_in_snapshot};
-use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, NewInode};
+use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode};
+
+const MAX_QUERIES_IN_FLIGHT: usize = 32;
+/// How long [`refresh`] waits for a further reply. The size of a failed writer's file is unknown until its takeover.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the entries of a directory, or the one entry of any other file.
 pub fn list(link: &mut Link, at: &str) -> Result<Vec<DirEntry>> {
@@ -18,6 +24,32 @@ pub fn list(link: &mut Link, at: &str) -> Result<Vec<DirEntry>> {
         vec![DirEntry { name, attr, certain: true, bare: false }]
     };
     Ok(entries)
+}
+
+/// Updates the sizes and times of the entries that other clients may have written. An entry stays uncertain if that fails.
+pub fn refresh(link: &mut Link, entries: &mut [DirEntry]) -> Result<()> {
+    let mut due = entries.iter_mut().filter(|entry| !entry.certain);
+    let (mut sent, mut last_reply) = (BTreeMap::new(), Instant::now());
+    loop {
+        for entry in due.by_ref().take(MAX_QUERIES_IN_FLIGHT - sent.len()) {
+            let op = MetaOp::Getattr { ino: entry.attr.ino };
+            sent.insert(link.submit(ClientOp::Meta { op, want: LeaseKind::None }), entry);
+        }
+        if sent.is_empty() || last_reply.elapsed() > REFRESH_TIMEOUT {
+            return Ok(());
+        }
+        link.poll(Duration::from_millis(100))?;
+        for (ticket, answer) in link.take_completed() {
+            let Some(entry) = sent.remove(&ticket) else { continue };
+            last_reply = Instant::now();
+            match answer {
+                Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) => (entry.attr, entry.certain) = (attr, true),
+                // The file has been removed since it was listed.
+                Err(ClientError::Meta(MetaError::NotFound)) => entry.certain = true,
+                _ => {}
+            }
+        }
+    }
 }
 
 /// Creates a directory with mode 755 that belongs to this user. With `parents`, it also creates missing parents and

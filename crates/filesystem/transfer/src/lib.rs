@@ -41,7 +41,7 @@ mod uploader;
 pub mod usage;
 
 pub use copy::{CopyOptions, copy};
-pub use entries::{list, mkdir, remove, remove_contents};
+pub use entries::{list, mkdir, refresh, remove, remove_contents};
 pub use get::{GetOptions, get, read};
 pub use list_partial::{PartialUpload, partial_uploads};
 pub use partial_upload::{Identity, Record};

@@ -41,7 +41,15 @@ fn attr_json(name: &[u8], a: &Attr) -> serde_json::Value {
 }
 
 pub fn ls(link: &mut Link, at: &str, long: bool, as_json: bool) -> Result<()> {
-    let entries = transfer::list(link, at)?;
+    let mut entries = transfer::list(link, at)?;
+    if long || as_json {
+        transfer::refresh(link, &mut entries)?;
+        for name in entries.iter().filter(|e| !e.certain).map(|e| escape::bytes(&e.name)) {
+            eprintln!(
+                "pstorage: warning: the size of `{name}` may be outdated, because its writer has not reported it"
+            );
+        }
+    }
     if as_json {
         println!("{}", entries.iter().map(|e| attr_json(&e.name, &e.attr)).collect::<serde_json::Value>());
         return Ok(());

@@ -33,6 +33,15 @@ fn a_download_has_what_a_mount_has_just_written(c: &ManualCluster) -> Result<()>
         .map(drop)
 }
 
+fn a_long_listing_has_the_sizes_that_a_mount_has_just_written(c: &ManualCluster) -> Result<()> {
+    for (name, command) in [("long", "-l /long | awk '{print $5}'"), ("json", "--json /json | jq '.[].size'")] {
+        let write = format!("mkdir mount/{name}; exec 3>mount/{name}/file; head -c 100000 /dev/zero >&3");
+        let size = c.sh(&format!("{write}; pstorage fs ls {command}"))?;
+        ensure!(size == "100000\n", "{command}: {size}");
+    }
+    Ok(())
+}
+
 #[test]
 fn a_rollback_that_lacks_space_leaves_no_file_missing() -> Result<()> {
     if !(testkit::prerequisite::has_root() && testkit::prerequisite::can_mount()) {
@@ -44,6 +53,7 @@ fn a_rollback_that_lacks_space_leaves_no_file_missing() -> Result<()> {
     c.create(1, 1, "1:1")?;
     c.mount("mount")?;
     a_download_has_what_a_mount_has_just_written(&c)?;
+    a_long_listing_has_the_sizes_that_a_mount_has_just_written(&c)?;
     a_quota_refuses_a_rollback_before_it_begins(&c, "total", "")?;
     a_quota_refuses_a_rollback_before_it_begins(&c, "user", "--user 7 ")?;
 
