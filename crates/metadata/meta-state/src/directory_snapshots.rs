@@ -17,6 +17,7 @@ use wire::directory_snapshots::{DIRECTORY_SNAPSHOTS_LEVEL, PREFIXES, SNAPSHOTS_N
 use wire::file_snapshots::{Change, Refusal};
 use wire::locks::LockResult;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::volume::backups::is_backup_base;
 
 /// The most snapshots of all directories together, times the number of restores that the cluster's files date from. Most
 /// prefixes stay free, so one is not used again soon.
@@ -78,10 +79,13 @@ impl<K: Kv> State<K> {
         match change {
             Change::Take(all) if !all.iter().all(|new| self.is_snapshot_directory(new.ino)) => Err(Refusal::Mixed),
             Change::Take(_) if self.namespace.history.prefix_count() >= PREFIXES_MAX => Err(Refusal::TooManyInCluster),
-            Change::Take(_)
-            | Change::Mark { .. }
-            | Change::SetSchedule { keep: Some(_), .. }
-            | Change::SetScheduleByAge { .. } => self.check_markable(ino),
+            // A backup reads its snapshot by the inode of the listing, so an entry of that name does not disturb it.
+            Change::Take(all) if all.iter().all(|new| is_backup_base(&new.name)) => self.check_markable(ino),
+            Change::Mark { .. } => self.check_markable(ino),
+            Change::Take(_) | Change::SetSchedule { keep: Some(_), .. } | Change::SetScheduleByAge { .. } => {
+                self.check_markable(ino)?;
+                if self.has_snapshots_entry(ino) { Err(Refusal::NameInUse) } else { Ok(()) }
+            }
             Change::Delete(_) | Change::SetSchedule { .. } | Change::FinishTrim { .. } => Ok(()),
             _ => Err(Refusal::NoFile),
         }
@@ -96,17 +100,17 @@ impl<K: Kv> State<K> {
         }
         let nested =
             usage.marked_from(directory).or_else(|| history.marked().find(|top| usage.contains(directory, *top)));
-        if let Some(other) = nested {
-            let path = self.describe_directory(other);
-            return Err(match self.snapshots_of(other).next() {
-                Some(_) => Refusal::Nested(path),
-                None => Refusal::Busy(format!("the deleted snapshots of {path} are still being removed")),
-            });
-        }
-        match namespace::query(&self.kv, &MetaOp::Lookup { parent: directory, name: SNAPSHOTS_NAME.to_vec() }) {
-            Ok(_) => Err(Refusal::NameInUse),
-            Err(_) => Ok(()),
-        }
+        let Some(other) = nested else { return Ok(()) };
+        let path = self.describe_directory(other);
+        Err(match self.snapshots_of(other).next() {
+            Some(_) => Refusal::Nested(path),
+            None => Refusal::Busy(format!("the deleted snapshots of {path} are still being removed")),
+        })
+    }
+
+    /// Whether the directory has an ordinary entry named `.snapshots`, which hides the listing of its snapshots.
+    fn has_snapshots_entry(&self, directory: InodeId) -> bool {
+        namespace::query(&self.kv, &MetaOp::Lookup { parent: directory, name: SNAPSHOTS_NAME.to_vec() }).is_ok()
     }
 
     /// Returns the leased directories in a tree.

@@ -12,7 +12,7 @@ use testkit::process::wait_until;
 
 /// Has every kind of entry and attribute, except sockets, which restic does not restore.
 const POPULATE: &str = r#"mkdir -p mnt/srv/data; cd mnt/srv/data
-    mkdir -p sub/deep empty inherits; echo text >small; : >nothing; head -c 2500K /dev/urandom >sub/large
+    mkdir -p sub/deep empty inherits .snapshots; echo own >.snapshots/1; echo text >small; : >nothing; head -c 2500K /dev/urandom >sub/large
     head -c 5000 /dev/urandom >"$(printf 'odd \377\n"\\')"; head -c 100 /dev/zero >zeros
     truncate -s 40M sparse; echo middle | dd of=sparse bs=1M seek=20 conv=notrunc status=none
     ln sub/large sub/deep/second; ln -s ../small sub/link; mkfifo fifo; mknod char c 1 3; mknod block b 259 70000
@@ -52,8 +52,8 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
     c.sh(POPULATE)?;
     let old = describe(&c, "mnt/srv/data")?;
     let first = c.json("backup create /srv/data/")?;
-    ensure!(first["read"].as_u64() < Some(7 << 20) && !has_backup_snapshot(&c, "/srv/data")?, "{first}");
-    assert_eq!(first["backup"]["directories"][0]["files"], 166);
+    ensure!(first["read"].as_u64() < Some(7 << 20) && !c.ok("fs snapshots /srv/data")?.contains("backup"), "{first}");
+    assert_eq!(first["backup"]["directories"][0]["files"], 168);
     c.sh(&format!("{RESTIC} -r nas restore latest --target out"))?;
     assert_eq!(describe(&c, "out/srv/data")?, old);
 

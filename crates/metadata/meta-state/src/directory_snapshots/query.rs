@@ -102,7 +102,11 @@ impl<K: Kv> State<K> {
                 self.query_listing(directory, is_by_time, op)
             }
             (Some(_), _) => self.past_of(ino).ok_or(MetaError::NotFound).and_then(|past| self.query_past(&past, op)),
-            (None, MetaOp::Lookup { name, .. }) if name == SNAPSHOTS_NAME && self.is_marked(ino) => self.listing(ino),
+            (None, MetaOp::Lookup { name, .. })
+                if name == SNAPSHOTS_NAME && self.is_marked(ino) && !self.has_snapshots_entry(ino) =>
+            {
+                self.listing(ino)
+            }
             (None, MetaOp::Snapshots(_)) => return None,
             (None, _) if self.is_set_aside(ino) => Err(MetaError::NotFound),
             (None, _) => return None,

@@ -175,8 +175,9 @@ impl Namespace {
         if self.history.is_empty() {
             return Ok(());
         }
-        let is_listing =
-            |(parent, name): &(InodeId, Vec<u8>)| name == SNAPSHOTS_NAME && self.history.is_marked(*parent);
+        let is_listing = |(parent, name): &(InodeId, Vec<u8>)| {
+            name == SNAPSHOTS_NAME && self.history.is_marked(*parent) && find(kv, *parent, name).is_err()
+        };
         if op.changed_entries().iter().any(is_listing) {
             let is_new = op.creation().is_some() || matches!(op, MetaOp::Link { .. });
             return Err(if is_new { MetaError::Exists } else { MetaError::ReadOnly });

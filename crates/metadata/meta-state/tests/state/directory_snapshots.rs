@@ -125,6 +125,18 @@ fn a_snapshot_is_read_only_and_keeps_its_directory() {
     assert_eq!(w.op(MetaOp::Rmdir { parent: ROOT, name: "top".into() }), Err(MetaError::NotEmpty));
 }
 
+#[test]
+fn an_entry_named_snapshots_stays_usable_during_a_backup() {
+    let (mut w, backup) = (world(), "pstorage-backup.00000000.00000000");
+    let top = mkdir(&mut w, ROOT, "top");
+    let own = attr(w.op(create(top, ".snapshots"))).unwrap().ino;
+    take(&mut w, top, backup).unwrap();
+    assert_eq!(take(&mut w, top, "one"), Err(Refusal::NameInUse));
+    assert_eq!(lookup(&w, top, SNAPSHOTS_NAME).unwrap().ino, own);
+    w.op(MetaOp::Unlink { parent: top, name: SNAPSHOTS_NAME.into(), keep: false }).unwrap();
+    assert!(lookup(&w, snapshot_root(&w, top, backup).unwrap(), SNAPSHOTS_NAME).is_ok());
+}
+
 /// The file's replicas refuse to serve the ids of those snapshots.
 #[test]
 fn a_file_does_not_reuse_the_ids_of_its_directorys_deleted_snapshots() {
