@@ -78,10 +78,10 @@ pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
     let started = Instant::now();
     let mut unclean = 0;
     let recovered = write(&mut link, REJOIN_DEADLINE, &mut || {
-        let s = m.dev().status()?;
-        let now = count_unclean(&s);
+        // Unlike `stat`, each `status` opens a session, and so adds to the log.
+        let now = count_unclean(&m.dev().run_ok(&["stat", "--json"], TIMEOUT)?.stdout.parse()?);
         unclean = unclean.max(now.unwrap_or(0));
-        Ok(unclean > 0 && now == Some(0) && s["healthy"] == true)
+        Ok(unclean > 0 && now == Some(0) && m.dev().status()?["healthy"] == true)
     })?;
     if !recovered {
         bail!(
@@ -113,7 +113,7 @@ fn applied(status: &Value) -> Result<u64> {
     status["report"]["applied"].as_u64().context("`status` has no applied index")
 }
 /// Returns the total number of unclean replicas, or `None` unless all chunk servers are reachable.
-fn count_unclean(status: &Value) -> Option<u64> {
-    let servers = status["report"]["cs"].as_array()?;
+fn count_unclean(report: &Value) -> Option<u64> {
+    let servers = report["cs"].as_array()?;
     servers.iter().map(|c| c["unclean"].as_u64().filter(|_| c["alive"] == true)).sum()
 }
