@@ -17,6 +17,8 @@ use wire::ha::{Change, Event, HaMsg, NodeState, Update};
 
 /// How long a manager that is asked to stop waits for an enrolment that it has sent.
 const ENROL_TIMEOUT: Nanos = Nanos::from_secs(3);
+/// A longer time between two renewals of the lease is more than a change of the leader takes.
+const RENEWAL_GAP_MAX: Nanos = Nanos::from_secs(15);
 const ALERT_TIMEOUT: Millis = Millis::from_secs(30);
 
 #[derive(Clone, Debug)]
@@ -98,6 +100,8 @@ impl Manager {
 
     /// The caller must call [`Node::settle`] after this and the following methods.
     pub fn set_lease(&mut self, stop_at: Nanos) {
+        // A long lease can outlast a loss of the quorum.
+        self.returns_end.take_if(|_| stop_at.since(self.lease_stop) > RENEWAL_GAP_MAX);
         self.lease_stop = stop_at;
     }
 

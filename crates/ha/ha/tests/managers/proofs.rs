@@ -157,6 +157,20 @@ fn a_host_whose_restart_has_restored_the_quorum_gets_time_to_return() {
 }
 
 #[test]
+fn a_loss_of_the_quorum_within_a_long_lease_counts_too() {
+    let is_fenced_after = |missed_steps: u64| {
+        let mut store = Store::new("power", NodeState::Active, report(&[(Task::Start, ReturnCode::OK)]));
+        (0..15).for_each(|_| store.step_with_lease(Nanos::from_secs(60)));
+        store.orders.open.clear();
+        store.revision += missed_steps;
+        store.nodes[0].0 = NodeState::Lost;
+        store.step_with_lease(Nanos::from_secs(60));
+        store.fence().is_some()
+    };
+    assert!(is_fenced_after(0) && !is_fenced_after(3));
+}
+
+#[test]
 fn the_storage_fences_an_online_node_whose_device_has_failed() {
     let mut store = Store::new("power", NodeState::Active, failed_stop());
     assert_eq!(store.fence(), Some(1));
