@@ -7,7 +7,7 @@ use session::link::Link;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use wire::LeaseKind;
-use wire::directory_snapshots::{SNAPSHOTS_NAME, is_in_snapshot};
+use wire::directory_snapshots::{SnapshotInode, is_in_snapshot};
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode};
 
 const MAX_QUERIES_IN_FLIGHT: usize = 32;
@@ -101,8 +101,11 @@ pub fn remove(link: &mut Link, p: &str, recursive: bool) -> Result<()> {
 }
 /// A directory that has snapshots cannot be removed, so it is not emptied either.
 fn refuse_if_snapshotted(link: &mut Link, directory: &Attr, shown: &str) -> Result<()> {
-    let listing = link.meta(MetaOp::Lookup { parent: directory.ino, name: SNAPSHOTS_NAME.to_vec() })?;
-    let has_snapshots = listing.is_ok_and(|found| found.inodes().any(|attr| is_in_snapshot(attr.ino) && attr.size > 0));
+    if is_in_snapshot(directory.ino) {
+        return Ok(());
+    }
+    let ino = SnapshotInode::Listing { directory: directory.ino, is_by_time: false }.ino();
+    let has_snapshots = link.meta(MetaOp::Getattr { ino })?.is_ok_and(|found| found.inodes().any(|attr| attr.size > 0));
     session::ensure_as!(
         InUse,
         !has_snapshots,
