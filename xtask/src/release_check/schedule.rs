@@ -4,7 +4,7 @@ use crate::soak::{Demand, Soak};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The number of light tests that run at once. Together, they keep about one CPU busy.
+/// The number of light tests that run at once.
 const LIGHT_TESTS: usize = 3;
 
 /// Calls `run_one` for each test, in the given order within each kind of demand. Starts no further test after an error.
