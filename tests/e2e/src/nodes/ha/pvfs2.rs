@@ -177,6 +177,8 @@ impl Test {
         ensure!(is_stopped(), "a group has started without a majority");
         self.restart_host(3)?;
         self.check().context("after the return of one host")?;
-        self.restart_hosts()
+        self.restart_hosts()?;
+        // The groups that stayed up without a majority have failed their monitors, which bans them from their hosts.
+        self.fx.run(1, "ha cleanup").map(drop)
     }
 }
