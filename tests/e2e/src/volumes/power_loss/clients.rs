@@ -87,8 +87,10 @@ impl Endpoint {
                 let mut unmap = fx.cluster.dev().command();
                 unmap.args(["unmap", "--force", &fx.volume]);
                 let (unmap, output) = (Unmap(unmap), gateway.output()?);
-                let device =
-                    output.lines().find(|line| line.starts_with("/dev/")).context("`map` printed no device")?;
+                let device = output
+                    .split_whitespace()
+                    .find(|word| word.starts_with("/dev/loop"))
+                    .context("`map` printed no device")?;
                 let open = |flags| File::options().write(true).custom_flags(O_DIRECT | flags).open(device);
                 Box::new(Device { plain: open(0)?, synchronous: open(O_DSYNC)?, source, _unmap: unmap })
             }
