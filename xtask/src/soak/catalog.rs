@@ -137,7 +137,7 @@ pub const SOAKS: &[Soak] = &[
     ignored("hanging-disk", "e2e", "servers", "a_hanging_disk").light(),
     e2e("host-changes", "host-changes").light(),
     e2e("hwflush-check", "hwflush-check").short("hwflush-check --rounds 2").light(),
-    e2e("manual-examples", "manual-examples"),
+    e2e("manual-examples", "manual-examples").light(),
     e2e("mds-membership", "mds-membership --rounds 10").short("mds-membership --rounds 1").light(),
     e2e("rest-api", "rest-api"),
     e2e("security", "security")
