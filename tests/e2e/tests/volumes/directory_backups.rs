@@ -40,7 +40,7 @@ fn start(test: &str) -> Result<ManualCluster> {
 }
 
 fn has_backup_snapshot(c: &ManualCluster, path: &str) -> Result<bool> {
-    Ok(c.sh(&format!("ls mnt{path}/.snapshots || true"))?.contains("pstorage-backup."))
+    Ok(c.ok(&format!("fs snapshots {path}"))?.contains("pstorage-backup."))
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
     c.sh(POPULATE)?;
     let old = describe(&c, "mnt/srv/data")?;
     let first = c.json("backup create /srv/data/")?;
-    ensure!(first["read"].as_u64() < Some(7 << 20) && !c.ok("fs snapshots /srv/data")?.contains("backup"), "{first}");
+    ensure!(first["read"].as_u64() < Some(7 << 20) && !has_backup_snapshot(&c, "/srv/data")?, "{first}");
     assert_eq!(first["backup"]["directories"][0]["files"], 168);
     c.sh(&format!("{RESTIC} -r nas restore latest --target out"))?;
     assert_eq!(describe(&c, "out/srv/data")?, old);
