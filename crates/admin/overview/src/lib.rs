@@ -20,6 +20,7 @@ pub mod mirrors;
 pub mod native_snapshots;
 pub mod nodes;
 pub mod page;
+mod plural;
 pub mod power_loss;
 mod racks;
 pub mod resources;

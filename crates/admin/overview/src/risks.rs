@@ -1,6 +1,7 @@
 //! Describes what the failure of one more disk or host would do, and which networks have failed.
 
 use crate::advice::Advice;
+use crate::plural::count;
 use crate::warning::Part;
 use crate::{Answer, Safety, Verdict, Warning};
 use serde_json::{Value, json};
@@ -126,7 +127,7 @@ fn remedy_for_new_chunks(advice: Advice, NewChunks { layout, cause, .. }: NewChu
 }
 
 fn chunks(n: u64) -> String {
-    format!("{n} chunk{}", if n == 1 { "" } else { "s" })
+    count(n, "chunk")
 }
 
 fn describe_chunks(point: &FailurePoint) -> String {

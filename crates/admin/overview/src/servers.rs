@@ -1,6 +1,7 @@
 //! Evaluates a leader's report on the servers, the chunks and the free space.
 
 use crate::advice::{Advice, on_host};
+use crate::plural::{count, select};
 use crate::warning::{Part, Warning};
 use crate::{Answer, Availability, Safety, Verdict};
 use std::collections::BTreeSet;
@@ -85,7 +86,10 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
     check_metadata_servers(advice, &mut v);
     for c in &r.cleanups {
         let waits = match (c.servers.is_empty(), c.chunks) {
-            (false, _) => format!("chunk servers {} have yet to fence it", format_ids(&c.servers)),
+            (false, _) => {
+                let (subject, verb) = (chunk_servers(c.servers.len()), select(c.servers.len(), "has", "have"));
+                format!("{subject} {} {verb} yet to fence it", format_ids(&c.servers))
+            }
             (true, n) => format!("{n} chunks that it wrote last are being recovered"),
         };
         let finding = format!("a client has gone away (session {}) and its locks were released; {waits}", c.session.0);
@@ -137,11 +141,10 @@ fn check_space(advice: Advice, v: &mut Verdict) {
     if !full.is_empty() {
         v.healthy = false;
         let names = Vec::from_iter(full.iter().copied().map(describe)).join(", ");
-        let warning = Warning::new("cs-full", format!("chunk servers {names} are full and refuse writes"))
-            .with_subjects(
-                full.iter()
-                    .map(|c| (c.id.to_string(), format!("chunk server {} is full and refuses writes", describe(c)))),
-            );
+        let state = select(full.len(), "is full and refuses writes", "are full and refuse writes");
+        let warning = Warning::new("cs-full", format!("{} {names} {state}", chunk_servers(full.len()))).with_subjects(
+            full.iter().map(|c| (c.id.to_string(), format!("chunk server {} is full and refuses writes", describe(c)))),
+        );
         let remedy = format!("Delete files, free space on their disks, or add a disk with {add_disk}");
         v.warn(warning.advise(remedy).about_servers(full.iter().map(|c| c.id)));
     }
@@ -252,6 +255,10 @@ fn safety(r: &ClusterReport, health: &Health) -> Safety {
     Safety::new(Answer::Yes, details)
 }
 
+fn chunk_servers(number: usize) -> &'static str {
+    select(number, "chunk server", "chunk servers")
+}
+
 /// Returns the clause that completes the sentence "N chunks lack replicas".
 fn repair_state(r: &ClusterReport, health: &Health) -> String {
     match r.jobs.iter().find(|j| j.job == Job::Replicate) {
@@ -280,7 +287,8 @@ fn is_a_room_full(r: &ClusterReport) -> bool {
 /// Explains why writes fail with ENOSPC, if they do.
 fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
     let nothing_new = |found: usize, needed| {
-        format!("no new data can be written: {found} chunk servers have free space, and {needed} are needed")
+        let (subject, verb) = (chunk_servers(found), select(found, "has", "have"));
+        format!("no new data can be written: {found} {subject} {verb} free space, and {needed} are needed")
     };
     match (health.shortage, fill(r)) {
         // The servers with space share a site or another failure domain.
@@ -317,7 +325,8 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
     if !kept.is_empty() {
         let ids = Vec::from_iter(kept.iter().map(|c| c.id.to_string())).join(" ");
         let names = Vec::from_iter(kept.iter().copied().map(describe)).join(", ");
-        let finding = format!("chunk servers {names} are in maintenance, and their data is not re-replicated");
+        let state = select(kept.len(), "is in maintenance, and its", "are in maintenance, and their");
+        let finding = format!("{} {names} {state} data is not re-replicated", chunk_servers(kept.len()));
         let remedy = format!("When the work is done, run {}", advice.command(&format!("maintenance end {ids}")));
         let stopped = kept.iter().filter(|c| !c.alive).map(|c| c.id);
         v.warn(Warning::new("maintenance", finding).advise(remedy).about_servers(stopped));
@@ -332,7 +341,7 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
             "Add a disk with {}, on another host if there are fewer hosts than replicas",
             advice.command("disk add PATH")
         );
-        let warning = Warning::new("no-placement", format!("no chunk server can take {stuck} replicas"));
+        let warning = Warning::new("no-placement", format!("no chunk server can take {}", count(stuck, "replica")));
         v.warn(warning.advise(remedy).about([Part::Space]).about_servers(advice.staying(advice.unavailable_servers())));
     }
 }
@@ -486,7 +495,7 @@ mod tests {
         fill(&mut r, 2, 95);
         let v = evaluate("x", &r);
         assert!(
-            !v.healthy && v.available.to_string().contains("1 chunk servers have free space, and 2 are needed"),
+            !v.healthy && v.available.to_string().contains("1 chunk server has free space, and 2 are needed"),
             "{}",
             v.available
         );

@@ -1,6 +1,7 @@
 //! Presents the sites, and whether the cluster would survive the loss of each.
 
 use crate::advice::Advice;
+use crate::plural::count;
 use crate::warning::Part;
 use crate::{Verdict, Warning};
 use serde_json::{Value, json};
@@ -44,10 +45,6 @@ enum Dependency {
     /// Writes do not wait for any other site.
     NewWrites,
     Quorum,
-}
-
-fn count(n: u64, noun: &str) -> String {
-    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
 impl Dependency {

@@ -71,7 +71,7 @@ case_cleanup() {
 	io vm 'write 0 4k'
 	stop_cs 3
 	kill -KILL $gateway
-	appears 'have yet to fence it'
+	appears 'yet to fence it'
 	follow 'csd start'
 	clears
 	is_healthy
