@@ -63,6 +63,10 @@ pub fn problem(status: &Status) -> Option<(&'static str, String)> {
              cluster the copy, or `pstorage mirror promote {name} --force` to make it the primary (with --as-is, if guests have \
              written here since the backup)"
         ),
+        _ if status.has_interrupted_promotion() => format!(
+            "its promotion was interrupted, so its volumes are read-only and may be incomplete; run `pstorage mirror promote {name} \
+             --force` again, or let a transfer from peer `{peer}` complete the copy"
+        ),
         Some(failure) => failure.cause.clone(),
         None if !status.mirror.is_primary() => format!("run `pstorage mirror status` in the cluster of peer `{peer}`"),
         None if status.is_running => {
@@ -75,6 +79,7 @@ pub fn problem(status: &Status) -> Option<(&'static str, String)> {
     let (code, text) = match status.health() {
         Health::Ok | Health::Initial | Health::Waiting | Health::Switching => return None,
         Health::Paused => (PAUSED_CODE, format!("is paused, and {age}; run `pstorage mirror resume {name}`")),
+        Health::Failing if status.has_interrupted_promotion() => (FAILING_CODE, format!("is failing: {cause}")),
         Health::Failing => (FAILING_CODE, format!("is failing: {cause}. It tries again by itself")),
         Health::Overdue => (OVERDUE_CODE, format!("is overdue, and {age}: {cause}")),
         Health::Conflict => (CONFLICT_CODE, format!("has stopped: {cause}")),
@@ -162,7 +167,7 @@ pub fn add_metrics(m: &mut Metrics, listing: &Listing) {
     m.gauge("mirror_primary", "1 if this cluster is the primary.", flag(|s| s.mirror.is_primary()));
     m.gauge("mirror_overdue", "1 if the mirror has missed a whole interval.", flag(|s| s.health() == Health::Overdue));
     m.gauge("mirror_conflict", "1 if an operator has to choose the primary.", flag(|s| s.health() == Health::Conflict));
-    m.gauge("mirror_failing", "1 if the mirror's last transfer has failed.", flag(|s| s.failure().is_some()));
+    m.gauge("mirror_failing", "1 if the mirror's last transfer has failed.", flag(Status::is_failing));
     m.gauge("mirror_paused", "1 if the mirror is paused.", flag(|s| s.health() == Health::Paused));
     let sent = each(&|s| s.mirror.is_primary().then_some(s.attempt.sent));
     m.gauge("mirror_last_transfer_bytes", "Bytes that the current or last transfer has sent.", sent);

@@ -76,6 +76,15 @@ fn make_due(site: &mut ClusterSite) -> Result<()> {
     save_attempt(site.link()?, ino, &attempt)
 }
 
+/// Lets the status show an interrupted promotion. The mark ends when the copy becomes the primary.
+fn mark_promotion(site: &mut ClusterSite, is_promoting: bool) -> Result<()> {
+    if std::mem::replace(&mut site.attempt.is_promoting, is_promoting) == is_promoting {
+        return Ok(());
+    }
+    let (ino, attempt) = (site.ino, site.attempt.clone());
+    save_attempt(site.link()?, ino, &attempt)
+}
+
 fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
     if !side.release()? {
         side.site.local.observer.warn(
@@ -224,14 +233,24 @@ impl<'a> Local<'a> {
         let (mut reverted_to, mut undo) = (None, None);
         let outcome = self.run(name, "promote", Scope::Local, |side| {
             undo = side.mirror.undo;
-            reverted_to = if as_is { side.promote_as_is()? } else { side.promote()? };
+            let was_promoting = side.site.attempt.is_promoting;
+            mark_promotion(&mut side.site, side.mirror.role == Role::Copy)?;
+            let result = if as_is { side.promote_as_is() } else { side.promote() };
+            // A promotion is refused before it changes a volume.
+            if result.as_ref().is_err_and(|error| error.is::<Refusal>()) {
+                _ = mark_promotion(&mut side.site, was_promoting);
+            }
+            reverted_to = result?;
             make_due(&mut side.site)
         })?;
         Ok(Outcome { reverted_to, has_undone_failback: undo.is_some() && reverted_to == undo, ..outcome })
     }
 
     pub fn fail_back(self, name: &str) -> Result<Outcome> {
-        self.run(name, "fail back", Scope::Local, Side::fail_back)
+        self.run(name, "fail back", Scope::Local, |side| {
+            side.fail_back()?;
+            mark_promotion(&mut side.site, false)
+        })
     }
 
     pub fn remove(self, name: &str) -> Result<Outcome> {

@@ -122,7 +122,9 @@ fn handle_all(side: &mut Side<ClusterSite>, peer: &Peer, mut request: Request) -
     let observer = side.site.local.observer;
     loop {
         let reply = side.handle(&peer.name, &request)?;
-        if matches!(request, Request::Commit(_)) && side.site.attempt.no_space.take().is_some() {
+        let last = &mut side.site.attempt;
+        if matches!(request, Request::Commit(_)) && (last.no_space.is_some() || last.is_promoting) {
+            (last.no_space, last.is_promoting) = (None, false);
             let (ino, attempt) = (side.site.ino, side.site.attempt.clone());
             save_attempt(side.site.link()?, ino, &attempt)?;
         }

@@ -45,6 +45,9 @@ pub struct Attempt {
     /// In a copy: a transfer has lacked space here, and none has been completed since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_space: Option<Failure>,
+    /// In a copy: a promotion has begun, and neither it nor a later transfer or failback has been completed.
+    #[serde(rename = "promoting", skip_serializing_if = "std::ops::Not::not")]
+    pub is_promoting: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,6 +87,19 @@ impl Status {
         if self.mirror.role == Role::Copy { self.attempt.no_space.as_ref() } else { self.attempt.failure.as_ref() }
     }
 
+    fn is_promoting(&self) -> bool {
+        self.mirror.role == Role::Copy && self.attempt.is_promoting
+    }
+
+    /// Whether a promotion has stopped, perhaps in the middle of its rollback. Nothing repeats it.
+    pub fn has_interrupted_promotion(&self) -> bool {
+        self.is_promoting() && !self.is_running
+    }
+
+    pub fn is_failing(&self) -> bool {
+        self.failure().is_some() || self.has_interrupted_promotion()
+    }
+
     /// Whether a whole interval has been missed. A first transfer may take any time while it is running.
     pub fn is_overdue(&self) -> bool {
         let interval = self.mirror.settings.interval;
@@ -97,7 +113,8 @@ impl Status {
             _ if self.is_held || self.failure().is_some_and(|failure| failure.is_conflict) => Health::Conflict,
             Role::Primary if self.mirror.is_paused => Health::Paused,
             _ if self.is_overdue() => Health::Overdue,
-            _ if self.failure().is_some() => Health::Failing,
+            _ if self.is_failing() => Health::Failing,
+            _ if self.is_promoting() => Health::Switching,
             Role::Changing | Role::HandingOver(_) => Health::Switching,
             _ if self.mirror.generation.is_none() || self.mirror.undo.is_some() => Health::Waiting,
             _ if self.mirror.complete.is_none() => Health::Initial,

@@ -255,6 +255,34 @@ fn a_copy_is_incomplete_only_while_no_transfer_works_on_it() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_copy_reports_an_interrupted_promotion_until_it_is_complete_again() -> Result<()> {
+    let (mut east, mut west, _) = pair("mirror-interrupted")?;
+    east.sh("head -c 4M /dev/urandom | pstorage volume import v -
+         pstorage mirror add v --name m --every 365d; pstorage mirror sync m
+         pstorage mirror set m --rate 512K; pstorage mirror pause m; head -c 1M /dev/urandom >noise
+         pstorage volume resize v --size 64M")?;
+    io(&east, "v", &["write -s noise 4M 60M"])?;
+    east.spawn_command("sync", east.command("mirror sync m"))?;
+    wait_until_used(&west, "v", 5 * MIB)?;
+    east.kill("sync")?;
+    wait_for(&west, "the end of the transfer", |shown| shown["running"] == false)?;
+
+    // The rollback waits for the chunk server.
+    west.kill("cs1")?;
+    west.spawn_command("promote", west.command("mirror promote m --force"))?;
+    wait_for(&west, "the promotion", |shown| shown["state"] == "switching" || shown["state"] == "failing")?;
+    west.kill("promote")?;
+    west.start("cs1")?;
+    let shown = wait_for(&west, "the failure", |shown| shown["state"] == "failing")?;
+    ensure!(shown["problem"].to_string().contains("`pstorage mirror promote m --force` again"), "{shown}");
+
+    io(&east, "v", &["discard 4M 60M"])?;
+    east.ok("mirror set m --rate 0")?;
+    wait_until("a transfer", TIMEOUT, || sync(&east).is_ok())?;
+    wait_for(&west, "the recovery", |shown| shown["state"] == "ok").map(drop)
+}
+
 fn wait_until_full(c: &ManualCluster) -> Result<()> {
     wait_until("the snapshot limit", TIMEOUT, || {
         c.run("status").is_ok_and(|shown| shown.stdout.contains("[snapshots-full]"))
