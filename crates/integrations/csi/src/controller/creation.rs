@@ -32,15 +32,17 @@ impl Controller {
     pub fn create_volume(&self, request: CreateVolumeRequest) -> Result<CreateVolumeResponse> {
         let name = self.prefix.volume_name(required(&request.name, "name")?);
         let capabilities = Capability::parse_all(&request.volume_capabilities)?;
-        let storage = capability::storage_for(&name, &capabilities)?;
-        let parameters = Parameters::new(request.parameters.iter().chain(&request.mutable_parameters));
-        let settings = Settings { access: Some(AccessMode::Exclusive), ..parameters.settings_for(storage)? };
         let source = match request.volume_content_source.clone().map(|source| source.r#type) {
             None => None,
             Some(None) => return Err(error!(InvalidArgument, "the content source is neither a snapshot nor a volume")),
             Some(Some(Type::Snapshot(source))) => Some(Source::Snapshot(source.snapshot_id)),
             Some(Some(Type::Volume(source))) => Some(Source::Volume(source.volume_id)),
         };
+        let is_from_directory =
+            matches!(&source, Some(Source::Snapshot(id) | Source::Volume(id)) if names::is_directory(id));
+        let storage = capability::storage_for(&name, &capabilities, is_from_directory)?;
+        let parameters = Parameters::new(request.parameters.iter().chain(&request.mutable_parameters));
+        let settings = Settings { access: Some(AccessMode::Exclusive), ..parameters.settings_for(storage)? };
         let claim = claims::from_request(&request.parameters, &capabilities);
         let wanted = Wanted {
             capabilities,

@@ -121,9 +121,11 @@ impl Capability {
     }
 }
 
-/// Returns the storage to create under `name`.
-pub fn storage_for<'a>(name: &'a str, all: &[Capability]) -> Result<Storage<'a>> {
-    let is_directory = all.iter().any(|capability| capability.form == Form::Directory);
+/// Returns the storage to create under `name`. The copy of a directory is a directory in any access mode, because backup programs
+/// read each snapshot through a claim for one node.
+pub fn storage_for<'a>(name: &'a str, all: &[Capability], is_from_directory: bool) -> Result<Storage<'a>> {
+    let is_directory = all.iter().any(|capability| capability.form == Form::Directory)
+        || is_from_directory && all.iter().all(|capability| capability.form == Form::Mounted);
     let storage = if is_directory { Storage::Directory(name) } else { Storage::Volume(name) };
     all.iter().try_for_each(|capability| capability.check_fits(storage)).map(|()| storage)
 }
@@ -150,8 +152,9 @@ mod tests {
         assert_eq!(form(Some("ntfs"), Mode::SingleNodeWriter), None);
         assert_eq!(form(Some(""), Mode::Unknown), None);
         let [any, shared] = [Mode::SingleNodeWriter, Mode::MultiNodeMultiWriter].map(|m| parse(Some(""), m).unwrap());
-        assert_eq!(storage_for("a", std::slice::from_ref(&any)), Ok(Storage::Volume("a")));
-        assert_eq!(storage_for("a", &[any, shared.clone()]), Ok(Storage::Directory("a")));
-        assert!(storage_for("a", &[shared, parse(None, Mode::SingleNodeWriter).unwrap()]).is_err());
+        assert_eq!(storage_for("a", std::slice::from_ref(&any), false), Ok(Storage::Volume("a")));
+        assert_eq!(storage_for("a", std::slice::from_ref(&any), true), Ok(Storage::Directory("a")));
+        assert_eq!(storage_for("a", &[any, shared.clone()], false), Ok(Storage::Directory("a")));
+        assert!(storage_for("a", &[shared, parse(None, Mode::SingleNodeWriter).unwrap()], false).is_err());
     }
 }

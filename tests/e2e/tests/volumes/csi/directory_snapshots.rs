@@ -54,6 +54,9 @@ pub fn life_cycle(d: &Driver) -> Result<()> {
     ensure!(listed.map(|s| (&s.snapshot_id, &s.source_volume_id)).eq([(&snapshot_id, &origin.id)]));
     ensure!(d.ok::<_, ListVolumesResponse>(CONTROLLER, ListVolumesRequest::default())?.entries.len() == 1);
     ensure!(!d.cluster.ok("fs ls /kubernetes/k8s-origin.deleted")?.contains("sub"), "the deleted claim has its files");
+    // Backup programs read a snapshot through such a claim.
+    let single = creation("single", 2, capability("", SingleNodeWriter), from_snapshot(&snapshot_id));
+    use_up(&Claim::create(d, single)?, "old", 2)?;
     let restored = Claim::create(d, shared("restored", 2, from_snapshot(&snapshot_id)))?;
     d.ok::<_, ()>(CONTROLLER, DeleteSnapshotRequest { snapshot_id, ..Default::default() })?;
     use_up(&restored, "old", 2).and_then(|()| use_up(&clone, "new", 3))
