@@ -12,8 +12,11 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The product is built by itself, so that no feature of a test's dependency reaches it.
 const BUILD_PRODUCT: &str = "build --release --package pstorage";
-const BUILD_DRIVERS: &str =
-    "build --release --all-features --bins --examples --package e2e --package sim --package ha-check --package fuse";
+/// Selecting the product gives its dependencies the same features as above, so they are not compiled again.
+const BUILD_DRIVERS: &str = "build --release --bin e2e --bin ha-check --examples \
+    --package pstorage --package e2e --package ha-check --package fuse";
+/// The simulator counts coverage points, so it needs its own build of the state machines.
+const BUILD_SIMULATOR: &str = "build --release --package sim";
 /// Private items are documented too, so that links to them resolve.
 const API_DOCS: &str = "doc --workspace --all-features --no-deps --document-private-items";
 /// These change how the product behaves or which tests run, and may be left over from other work.
@@ -52,8 +55,11 @@ impl Runner {
             if soaks.iter().any(Soak::runs_product) {
                 builds.run(root, &Step::cargo("build-product", BUILD_PRODUCT));
             }
-            if needs_drivers {
+            if soaks.iter().any(|soak| matches!(soak.program, Program::Binary("e2e" | "ha-check"))) {
                 builds.run(root, &Step::cargo("build-drivers", BUILD_DRIVERS));
+            }
+            if soaks.iter().any(|soak| soak.program == Program::Binary("sim")) {
+                builds.run(root, &Step::cargo("build-simulator", BUILD_SIMULATOR));
             }
         }
         let is_built = !builds.has_failed();
