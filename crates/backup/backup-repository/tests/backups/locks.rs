@@ -233,6 +233,37 @@ fn a_prune_that_was_killed_on_this_machine_does_not_delay_backups() {
 }
 
 #[test]
+fn a_lock_is_deleted_when_its_unmounted_directory_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, away) = (dir.path().join("nas"), dir.path().join("away"));
+    std::fs::create_dir(&root).unwrap();
+    let repository = Repository::init(Arc::new(Directory::new(&root)), &password(), quick_options()).unwrap();
+    let once = std::sync::Once::new();
+    let unmount = during(Phase::BackUp, || {
+        once.call_once(|| std::fs::rename(&root, &away).and_then(|()| std::fs::create_dir(&root)).unwrap())
+    });
+    try_back_up(&repository, &Disk::random(BLOB, 1), None, &unmount).unwrap_err();
+    assert_eq!(std::fs::read_dir(away.join("locks")).unwrap().count(), 1);
+    std::fs::remove_dir_all(&root).and_then(|()| std::fs::rename(&away, &root)).unwrap();
+    let patient = Options { lock_wait: Duration::from_secs(300), ..quick_options() };
+    Repository::open(Arc::new(Directory::new(&root)), &password(), patient).unwrap().prune(0, &Unmonitored).unwrap();
+}
+
+#[test]
+fn the_next_operation_of_a_host_deletes_the_lock_that_an_outage_has_left() {
+    let (mut f, cache) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let backup = back_up(&f.repository, &Disk::new(1), None);
+    f.options.cache_dir = Some(cache.path().into());
+    let reader = f.open(f.server.target()).unwrap().open_image(backup, "vm", &Unmonitored).unwrap();
+    f.server.inject(|request| request.key.starts_with("locks/").then_some(Fault::Reject(403, "")));
+    drop(reader);
+    f.server.inject(|_| None);
+    assert!(matches!(f.repository.prune(0, &Unmonitored), Err(Error::Locked { .. })), "it has no cache");
+    f.open(f.server.target()).unwrap().prune(0, &Unmonitored).unwrap();
+    assert!(f.names("locks/").is_empty());
+}
+
+#[test]
 fn a_damaged_lock_expires() {
     let (f, disk) = (Fixture::new(), Disk::new(1));
     f.server.state().objects.insert(format!("locks/{}", Id::of(b"lock")), b"torn".into());

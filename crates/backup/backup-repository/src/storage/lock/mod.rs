@@ -9,6 +9,7 @@
 mod file;
 mod others;
 mod process;
+mod release;
 
 pub use file::LockInfo;
 pub use others::{UnlockReport, unlock};
@@ -21,6 +22,7 @@ use backup_target::ErrorKind;
 use file::{LEASE_SECONDS, LockFile};
 use jiff::Timestamp;
 use others::{Access, Waiter, check_access};
+use release::{delete_noted, release};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -166,6 +168,7 @@ struct Holder {
 impl Holder {
     fn create(store: &Arc<Store>, mode: Mode) -> Result<Self> {
         let current = Written::create(store, mode)?;
+        delete_noted(store);
         Ok(Self { store: store.clone(), mode, current, previous: None, is_lost: false, is_abandoned: false })
     }
 
@@ -188,11 +191,11 @@ impl Holder {
         }
         // The new file is written first. A process that removes the old file after the confirmation then sees the new one.
         let next = Written::create(&self.store, self.mode)?;
-        self.confirm().inspect_err(|_| _ = self.store.objects.delete(Kind::Lock, next.id))?;
+        self.confirm().inspect_err(|_| release(&self.store, next.id))?;
         let obsolete = self.previous.replace(self.current.id);
         self.current = next;
         if let Some(id) = obsolete {
-            _ = self.store.objects.delete(Kind::Lock, id);
+            release(&self.store, id);
         }
         self.check_age().map(drop)
     }
@@ -202,8 +205,7 @@ impl Drop for Holder {
     fn drop(&mut self) {
         if !self.is_abandoned {
             for id in self.previous.into_iter().chain([self.current.id]) {
-                // A lock that cannot be deleted expires.
-                _ = self.store.objects.delete(Kind::Lock, id);
+                release(&self.store, id);
             }
         }
     }
