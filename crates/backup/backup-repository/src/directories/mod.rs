@@ -2,6 +2,7 @@
 
 pub mod backup;
 mod content;
+mod links;
 mod lookup;
 pub mod restore;
 mod scan;

@@ -2,6 +2,7 @@
 //! many small files.
 
 use super::content::Zeros;
+use super::links::{FileKey, key_of};
 use super::lookup;
 use crate::format::node::Node;
 use crate::format::pack::BlobKind;
@@ -12,7 +13,7 @@ use crate::storage::blobs::Blobs;
 use crate::storage::index::RetainedIndex;
 use crate::storage::store::Store;
 use crate::storage::trees::TreeReader;
-use crate::{Entry, EntryKind, Error, Handle, Id, Monitor, Phase, Progress, Result};
+use crate::{Entry, Error, Handle, Id, Monitor, Phase, Progress, Result};
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
@@ -93,8 +94,8 @@ struct Restore<'a> {
     zeros: Zeros,
     /// The directories that have been created, and are still empty.
     unfilled: Vec<(Handle, Entry, Id)>,
-    /// The inodes that have further links, by their numbers in the backup, with the number of those links.
-    linked: HashMap<u64, (Handle, u64)>,
+    /// The inodes that have further links, with the number of those links.
+    linked: HashMap<FileKey, (Handle, u64)>,
     /// The total is that of the blobs which have been found so far.
     progress: Shared<Progress>,
     restored: Restored,
@@ -135,10 +136,9 @@ impl<'a> Restore<'a> {
     }
 
     fn restore_batch(&mut self, batch: &[(Handle, Node)]) -> Result<()> {
-        let has_links = |entry: &Entry| entry.links > 1 && entry.kind != EntryKind::Directory;
         let mut seen = HashSet::new();
         let (links, new): (Vec<_>, Vec<_>) = batch.iter().partition(|(_, Node { entry, .. })| {
-            has_links(entry) && (self.linked.contains_key(&entry.inode) || !seen.insert(entry.inode))
+            key_of(entry).is_some_and(|key| self.linked.contains_key(&key) || !seen.insert(key))
         });
         let entries = Vec::from_iter(new.iter().map(|(parent, node)| (*parent, &node.entry)));
         let handles = self.sink.create(&entries).map_err(Error::TreeSink)?;
@@ -148,8 +148,8 @@ impl<'a> Restore<'a> {
                 Some(tree) => self.unfilled.push((handle, node.entry.clone(), tree)),
                 None => others.push((handle, node)),
             }
-            if has_links(&node.entry) {
-                self.linked.insert(node.entry.inode, (handle, node.entry.links - 1));
+            if let Some(key) = key_of(&node.entry) {
+                self.linked.insert(key, (handle, node.entry.links - 1));
             }
         }
         self.link(&links)?;
@@ -158,17 +158,18 @@ impl<'a> Restore<'a> {
         self.sink.finish(&complete).map_err(Error::TreeSink)?;
         self.restored.files += batch.len() as u64;
         self.restored.size =
-            batch.iter().map(|(_, node)| node.entry.size).fold(self.restored.size, u64::saturating_add);
+            others.iter().map(|(_, node)| node.entry.size).fold(self.restored.size, u64::saturating_add);
         Ok(())
     }
 
     fn link(&mut self, nodes: &[&(Handle, Node)]) -> Result<()> {
+        let keys = Vec::from_iter(nodes.iter().filter_map(|(_, node)| key_of(&node.entry)));
         let links =
-            nodes.iter().map(|(parent, node)| (*parent, &node.entry.name[..], self.linked[&node.entry.inode].0));
+            nodes.iter().zip(&keys).map(|((parent, node), key)| (*parent, &node.entry.name[..], self.linked[key].0));
         self.sink.link(&Vec::from_iter(links)).map_err(Error::TreeSink)?;
-        for (_, node) in nodes {
-            if let Some((handle, left @ 2..)) = self.linked.remove(&node.entry.inode) {
-                self.linked.insert(node.entry.inode, (handle, left - 1));
+        for key in keys {
+            if let Some((handle, left @ 2..)) = self.linked.remove(&key) {
+                self.linked.insert(key, (handle, left - 1));
             }
         }
         Ok(())

@@ -5,6 +5,7 @@
 //! of a directory's subdirectories are the last that have been stored before its own.
 
 use super::content::{self, Zeros};
+use super::links::SeenLinks;
 use super::lookup;
 use crate::format::envelope::MAX_BYTES;
 use crate::format::node::{Node, encode_tree};
@@ -74,6 +75,7 @@ struct Scan<'a, 'p, 's> {
     monitor: &'a dyn Monitor,
     trees: TreeReader,
     zeros: Zeros,
+    links: SeenLinks,
     started: Sender<(Slot, PendingRead<'s>)>,
     completed: Receiver<(Slot, io::Result<Result<Id>>)>,
     /// By the order in which they were entered.
@@ -96,6 +98,8 @@ struct Totals {
     files: u64,
     damaged: u64,
     read: u64,
+    /// Unlike `size`, it counts a file for each of its links.
+    listed: u64,
     /// The bytes that have been stored or skipped.
     done: u64,
     expected: u64,
@@ -131,6 +135,7 @@ pub fn run(
             monitor,
             trees: TreeReader::new(blobs.index),
             zeros: Zeros::default(),
+            links: SeenLinks::default(),
             started,
             completed,
             directories: HashMap::new(),
@@ -152,6 +157,7 @@ pub fn run(
 
 impl Scan<'_, '_, '_> {
     fn walk(&mut self, top: &SourceDirectory, base: Option<&Base>) -> Result<Scanned> {
+        self.links = SeenLinks::default();
         let (before, time) = (self.totals, base.map_or(0, |base| base.time.as_nanosecond()));
         let old = base.map_or(Ok(None), |base| lookup::find(&mut self.trees, self.blobs, base.root, &top.path()));
         let old = self.ignore_damage(old)?.and_then(|node| node.subtree);
@@ -213,7 +219,10 @@ impl Scan<'_, '_, '_> {
                 (EntryKind::File, _) if node.entry.size > 0 => changed.push((handle, position)),
                 _ => {}
             }
-            self.totals.size = self.totals.size.saturating_add(node.entry.size);
+            if self.links.insert(&node.entry) {
+                self.totals.size = self.totals.size.saturating_add(node.entry.size);
+            }
+            self.totals.listed = self.totals.listed.saturating_add(node.entry.size);
             self.totals.files += 1;
             nodes.push(node);
         }
@@ -347,7 +356,7 @@ impl Scan<'_, '_, '_> {
     }
 
     fn report_progress(&self) -> Result<()> {
-        self.report(Phase::BackUpFiles, self.totals.done, self.totals.expected.max(self.totals.size))
+        self.report(Phase::BackUpFiles, self.totals.done, self.totals.expected.max(self.totals.listed))
     }
 
     fn report(&self, phase: Phase, done: u64, total: u64) -> Result<()> {

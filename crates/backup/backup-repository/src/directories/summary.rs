@@ -7,7 +7,7 @@ pub const TAG_PREFIX: &str = "pstorage-directory/";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectorySummary {
     pub path: String,
-    /// The sum of the sizes of its files, with their holes, and once for each link.
+    /// The sum of the sizes of its files, with their holes. A file with several links counts once.
     pub size: u64,
     /// The number of entries of all kinds below it.
     pub files: u64,

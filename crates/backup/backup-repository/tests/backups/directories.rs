@@ -184,6 +184,20 @@ fn later_backups_read_only_changed_files_and_survive_pruning() {
 }
 
 #[test]
+fn a_file_with_links_counts_once_and_stays_apart_from_another_with_its_number() {
+    let (f, tree) = (Fixture::new(), Tree::new());
+    let below = tree.add(TOP, b"below", EntryKind::Directory, Vec::new());
+    for name in *b"ab" {
+        let file = tree.add(TOP, &[name], EntryKind::File, vec![name; 100]);
+        tree.with(file, |inode| (inode.entry.inode, inode.entry.links) = (77, 3));
+        tree.link(&[(TOP, &[name, b'2'][..], file), (below, &[name][..], file)]).unwrap();
+    }
+    let backup = tree.back_up(&f.repository, None).backup;
+    assert_eq!((backup.directories[0].size, backup.directories[0].files), (200, 7));
+    tree.assert_in(&f.repository, &backup);
+}
+
+#[test]
 fn a_backup_replaces_lost_data_and_trees() {
     let (f, (tree, _)) = (Fixture::new(), Tree::random(2, 150));
     let first = tree.back_up(&f.repository, None).backup;
