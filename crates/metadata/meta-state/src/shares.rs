@@ -16,6 +16,8 @@ use wire::names::{FileKind, MetaError, MetaOutcome};
 /// How often a new server extends one grace period. A server that fails at each start must not extend it for ever.
 const EXTENSIONS_MAX: u8 = 3;
 const OUTSIDE_FILES_MAX: usize = 4096;
+/// The most directories in which one query looks for a link to a file.
+const LINK_DIRECTORIES_MAX: usize = 16_384;
 /// The most characters in the description of a change.
 const CHANGE_MAX: usize = 200;
 
@@ -87,6 +89,12 @@ impl<K: Kv> State<K> {
         ino == directory || namespace::live(&self.kv, ino).is_some_and(|inode| self.is_within(directory, inode.parent))
     }
 
+    /// Unlike [`Self::is_below`], this also follows the links other than the newest.
+    fn has_link_below(&self, directory: InodeId, ino: InodeId) -> bool {
+        let mut others = self.namespace.other_link_directories(ino).take(LINK_DIRECTORIES_MAX);
+        self.is_below(directory, ino) || others.any(|other| self.is_within(directory, other))
+    }
+
     /// NFS clients cannot lock directories, but backups and clones do.
     fn is_shared_by(&self, share: &Share, ino: InodeId) -> bool {
         namespace::live(&self.kv, ino).is_some_and(|inode| inode.kind != FileKind::Dir)
@@ -100,7 +108,7 @@ impl<K: Kv> State<K> {
                 let server = share.is_running.then_some(share.server);
                 Ok(MetaOutcome::Share(ShareStatus { server, grace: share.grace }))
             }
-            ShareOp::Contains { directory, ino } if self.is_below(*directory, self.live_counterpart(*ino)) => {
+            ShareOp::Contains { directory, ino } if self.has_link_below(*directory, self.live_counterpart(*ino)) => {
                 Ok(MetaOutcome::Done)
             }
             ShareOp::Contains { .. } => Err(MetaError::NotFound),

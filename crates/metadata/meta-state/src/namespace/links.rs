@@ -9,6 +9,11 @@ use types::InodeId;
 use wire::names::{FileKind, MetaError, MetaOutcome};
 
 impl Namespace {
+    /// Returns the directories that have a link to an inode, except the one that the inode records as its parent.
+    pub(crate) fn other_link_directories(&self, ino: InodeId) -> impl Iterator<Item = InodeId> {
+        self.foreign_links.directories(ino)
+    }
+
     pub(super) fn link<K: Kv>(
         &mut self,
         kv: &mut K,

@@ -226,6 +226,22 @@ fn a_server_that_keeps_failing_does_not_block_a_waiter_for_ever() {
 }
 
 #[test]
+fn a_share_contains_a_file_while_any_link_is_below_it() {
+    let mut s = Shared::new();
+    let (directory, ino) = (s.directory, s.free);
+    let mut is_contained_after = |op| {
+        s.w.op(op).unwrap();
+        s.w.state.query(&ShareOp::Contains { directory, ino }.into()).is_ok()
+    };
+    let link = |name: &str| MetaOp::Link { ino, parent: ROOT, name: name.into() };
+    let unlink = |parent, name: &str| MetaOp::Unlink { parent, name: name.into(), keep: false };
+    assert!(is_contained_after(link("first")));
+    assert!(is_contained_after(unlink(ROOT, "first")));
+    assert!(is_contained_after(link("second")));
+    assert!(!is_contained_after(unlink(directory, "free")));
+}
+
+#[test]
 fn a_restore_forfeits_the_locks() {
     let mut s = Shared::new();
     s.w.state.begin_restore(&RestoreRequest { mds: MdsId(1), addr: "127.0.0.1:2510", term: Term(1), time: 9 });
