@@ -121,10 +121,11 @@ impl FileSystem {
     pub(crate) fn note_attributes(&mut self, attr: &names::Attr) {
         if attr.ino == self.settings.root() {
             self.last_known.root = Some(attr.clone());
-        } else if has_set_id(attr)
-            && let Some(f) = self.open.get_mut(&attr.ino)
-        {
-            f.unprivileged.mode = None;
+        } else if let Some(f) = self.open.get_mut(&attr.ino) {
+            f.mtime.known = attr.mtime;
+            if has_set_id(attr) {
+                f.unprivileged.mode = None;
+            }
         }
     }
 

@@ -117,6 +117,9 @@ impl FileSystem {
                 }
                 self.reply_entry(unique, parent, &name, &attr, sh);
             }
+            (Continuation::Vanished(_), MetaOutcome::Attr { attr, .. }) => {
+                self.reply_vanished(unique, &attr, false, sh)
+            }
             (Continuation::Attr, MetaOutcome::Attr { attr, .. }) => self.reply_attr(unique, &attr, false, sh),
             (Continuation::AttrSet, MetaOutcome::Attr { attr, .. }) => {
                 self.changed_at.insert(attr.ino, self.now);
@@ -234,6 +237,13 @@ impl FileSystem {
                 // The lease request tells the leader that the file is open here.
                 let op = ClientOp::Meta { op: MetaOp::Lookup { parent, name: name.clone() }, want: LeaseKind::Read };
                 self.submit(sh, unique, op, Continuation::Found { parent, name, flags, new, umask });
+            }
+            (
+                Continuation::Entry { parent, name } | Continuation::Pinned { parent, name },
+                ClientError::Meta(MetaError::NotFound),
+            ) => self.reply_not_found(unique, parent, &name, sh),
+            (Continuation::Vanished(attr), ClientError::Meta(MetaError::NotFound)) => {
+                self.reply_vanished(unique, &attr, true, sh)
             }
             // The host that won the race to create the file has removed it again.
             (Continuation::Found { parent, name, flags, new, umask }, ClientError::Meta(MetaError::NotFound)) => {

@@ -22,6 +22,8 @@ const SHORT_PAGE: u32 = 256;
 #[derive(Debug)]
 pub(crate) struct Directory {
     ino: InodeId,
+    /// The thread that has opened it.
+    thread: u32,
     /// The inode number to list for "..".
     parent: Option<InodeId>,
     /// The last attributes of the directory, if it has been removed.
@@ -69,8 +71,8 @@ enum ResumeAt {
 }
 
 impl Directory {
-    fn new(ino: InodeId) -> Directory {
-        Directory { ino, parent: None, last: None, page: None, search: None }
+    fn new(ino: InodeId, thread: u32) -> Directory {
+        Directory { ino, thread, parent: None, last: None, page: None, search: None }
     }
     pub fn ino(&self) -> InodeId {
         self.ino
@@ -112,7 +114,7 @@ impl FileSystem {
             Op::OpenDir { .. } => {
                 let fh = self.next_handle;
                 self.next_handle += 1;
-                self.directories.insert(fh, Directory::new(InodeId(r.nodeid)));
+                self.directories.insert(fh, Directory::new(InodeId(r.nodeid), sh.thread(r.unique)));
                 sh.reply(r.unique, Reply::opened(Opened { fh, flags: 0 }));
             }
             Op::ReleaseDir { fh, .. } => {
@@ -130,7 +132,7 @@ impl FileSystem {
                     && let Some(d) = self.directories.get_mut(&read.fh)
                 {
                     let (ino, is_root) = (d.ino, d.ino == self.settings.root());
-                    *d = Directory { last: d.last, parent: is_root.then_some(ino), ..Directory::new(ino) };
+                    *d = Directory { last: d.last, parent: is_root.then_some(ino), ..Directory::new(ino, d.thread) };
                     // Its reply normally arrives before the first page.
                     if !is_root {
                         self.submit_meta(
@@ -220,6 +222,14 @@ impl FileSystem {
         listing.into_iter().for_each(|listing| self.list(unique, handle, listing, sh));
     }
 
+    /// Returns the attributes with which a name is in the current page of a directory that `thread` has open.
+    pub(crate) fn listed_by(&self, thread: u32, directory: InodeId, name: &[u8]) -> Option<names::Attr> {
+        self.directories.values().filter(|d| d.ino == directory && d.thread == thread).find_map(|d| {
+            let entries = &d.page.as_ref()?.entries;
+            let index = entries.binary_search_by(|(_, e)| e.name[..].cmp(name)).ok()?;
+            Some(entries[index].1.attr.clone())
+        })
+    }
     /// Returns true if an application has this directory open.
     pub(crate) fn is_directory_open(&self, ino: InodeId) -> bool {
         self.directories.values().any(|d| d.ino == ino)

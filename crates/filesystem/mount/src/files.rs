@@ -3,6 +3,7 @@
 use crate::appends::DIRECT_APPEND;
 use crate::changes::Name;
 use crate::flags::may_open;
+use crate::future_times::Mtime;
 use crate::namespace::{make_node, new_inode, simplify};
 use crate::pages::Pages;
 use crate::pending::Continuation;
@@ -48,6 +49,7 @@ pub(crate) struct OpenFile {
     /// The file's last link has been removed.
     pub unlinked: bool,
     pub unprivileged: Unprivileged,
+    pub mtime: Mtime,
 }
 
 /// The range of a FALLOCATE that neither punches a hole nor zeroes.
@@ -190,6 +192,7 @@ impl FileSystem {
         self.reply_opened(unique, ino, flags, sh);
         if let Some(f) = self.open.get_mut(&ino) {
             f.unlinked |= attr.nlink == 0;
+            f.mtime.known = attr.mtime;
             f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
         }
     }
@@ -260,6 +263,7 @@ impl FileSystem {
         self.write_errors.opened(ino, fh, flags & ACCESS != READ_ONLY);
         let file = self.open.entry(ino).or_default();
         file.count += 1;
+        file.mtime.known = sh.view(ino).map_or(file.mtime.known, |view| view.mtime);
         if file.count == 1 && self.settings.cache != Cache::None && flags & APPEND == 0 {
             // The kernel checks for file capabilities itself before the first write through its page cache.
             file.unprivileged.capabilities = Some(self.now);

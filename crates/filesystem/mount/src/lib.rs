@@ -20,6 +20,7 @@ mod directories;
 mod errors;
 mod files;
 mod flags;
+mod future_times;
 mod generations;
 mod held_ranges;
 mod locks;
@@ -38,5 +39,6 @@ mod snapshots;
 mod space;
 mod sync;
 mod system;
+mod vanished;
 
 pub use system::{After, Cache, FileSystem, Settings, Shell};

@@ -197,7 +197,7 @@ impl FileSystem {
                 self.submit_meta(sh, 0, op, Continuation::Prefetched { directory: parent, after });
             }
             match self.metadata.find(parent, name) {
-                CachedLookup::Absent => return sh.reply(unique, Reply::error(Errno::NOENT)),
+                CachedLookup::Absent => return self.reply_not_found(unique, parent, name, sh),
                 CachedLookup::Found(ino) => {
                     if let Some(attr) = self.cached_attributes(ino, sh) {
                         return self.reply_entry(unique, parent, name, &attr, sh);

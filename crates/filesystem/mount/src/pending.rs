@@ -32,6 +32,8 @@ pub(crate) enum Continuation {
     Entry { parent: InodeId, name: Vec<u8> },
     /// Like `Entry`, for a repeated lookup that has requested a lease.
     Pinned { parent: InodeId, name: Vec<u8> },
+    /// Reply with the entry of a name that was listed with these attributes, and has since been removed.
+    Vanished(Box<wire::names::Attr>),
     /// Reply with attributes.
     Attr,
     /// Like `Attr`, after a change of attributes.
@@ -162,6 +164,7 @@ impl Continuation {
             | Continuation::StatFs(_)
             | Continuation::Dot { .. }
             | Continuation::InShare(_)
+            | Continuation::Vanished(_)
             | Continuation::Parent { .. }
             | Continuation::Names { .. }
             | Continuation::Seek { .. }

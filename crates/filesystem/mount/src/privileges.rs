@@ -8,7 +8,7 @@ use crate::system::{FileSystem, Shell};
 use client::{ClientAnswer, ClientError, ClientOp};
 use types::{InodeId, Nanos};
 use wire::modes::{SET_GID, SET_UID};
-use wire::names::{ATTR_CACHE_TTL, Attr, FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
+use wire::names::{ATTR_CACHE_TTL, Attr, FileKind, MetaError, MetaOp, MetaOutcome, SetAttr, SetTime};
 
 pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
@@ -27,6 +27,8 @@ pub(crate) struct Unprivileged {
 /// The steps of clearing privileges, in order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
+    /// See [`crate::future_times`].
+    ResetMtime,
     GetCapabilities,
     RemoveCapabilities,
     GetMode,
@@ -55,6 +57,13 @@ impl FileSystem {
         sh: &mut impl Shell,
     ) {
         let change = Deferred { ino, clears_mode, op, then };
+        if self.has_future_mtime(ino, sh) {
+            return self.step(unique, Step::ResetMtime, change, sh);
+        }
+        self.clear_capabilities(unique, change, sh);
+    }
+    fn clear_capabilities(&mut self, unique: u64, change: Deferred, sh: &mut impl Shell) {
+        let ino = change.ino;
         // A file that is not open yet is being truncated by open(2), for which the kernel removes capabilities.
         let unknown = self.open.get(&ino).is_some_and(|f| !self.is_current(f.unprivileged.capabilities, sh));
         if unknown && !self.has_no_xattrs(ino, sh) {
@@ -77,6 +86,9 @@ impl FileSystem {
     fn step(&mut self, unique: u64, step: Step, change: Deferred, sh: &mut impl Shell) {
         let ino = change.ino;
         let op = match step {
+            Step::ResetMtime => {
+                MetaOp::Setattr { ino, set: SetAttr { mtime: Some(SetTime::Now), ..SetAttr::default() } }
+            }
             Step::GetCapabilities => MetaOp::Getxattr { ino, name: CAPABILITY.to_vec() },
             Step::RemoveCapabilities => MetaOp::Removexattr { ino, name: CAPABILITY.to_vec() },
             Step::GetMode => MetaOp::Getattr { ino },
@@ -95,6 +107,11 @@ impl FileSystem {
         let now = Some(self.now);
         let known = self.open.get_mut(&change.ino).map(|f| &mut f.unprivileged);
         match (step, answer) {
+            // If the file cannot be changed, the change itself reports that.
+            (Step::ResetMtime, _) => {
+                self.note_mtime_reset(change.ino, sh);
+                self.clear_capabilities(unique, change, sh);
+            }
             (Step::GetCapabilities, Ok(_)) => self.step(unique, Step::RemoveCapabilities, change, sh),
             (Step::RemoveCapabilities, Ok(_)) | (_, Err(ClientError::Meta(MetaError::NoAttr))) => {
                 known.into_iter().for_each(|k| k.capabilities = now);

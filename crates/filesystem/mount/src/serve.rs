@@ -21,7 +21,7 @@ use rustix::process::configure_io_flusher_behavior;
 use std::collections::{BTreeMap, HashMap};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use types::{InodeId, Nanos, SessionId};
 use wire::details::Details;
 
@@ -256,6 +256,9 @@ impl Shell for Kernel {
     }
     fn is_connected(&self) -> bool {
         self.client.node().attached()
+    }
+    fn wall_time(&self) -> i64 {
+        UNIX_EPOCH.elapsed().map_or(0, |time| time.as_nanos() as i64)
     }
     fn thread(&self, unique: u64) -> u32 {
         self.tickets.get(&unique).map_or(0, |(_, caller)| caller.pid)

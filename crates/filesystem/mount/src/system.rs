@@ -155,6 +155,8 @@ pub trait Shell {
     fn is_connected(&self) -> bool {
         true
     }
+    /// Returns the time in nanoseconds since 1970.
+    fn wall_time(&self) -> i64;
     /// Returns the id of the thread behind a request that has no reply yet, or 0 if it is unknown.
     fn thread(&self, _unique: u64) -> u32 {
         0

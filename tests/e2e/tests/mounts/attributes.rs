@@ -113,6 +113,11 @@ fn touch_sets_the_current_time() {
     assert_eq!(modified(), future);
     touch();
     assert!(modified() < future && modified() > created, "{:?} is not the current time", modified());
+    for offset in [0, 5] {
+        file.set_modified(future).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, b"text", offset).unwrap();
+        assert!(modified() < future && modified() > created, "a write has left the time at {:?}", modified());
+    }
     drop(file);
     fx.stop("mount");
 }

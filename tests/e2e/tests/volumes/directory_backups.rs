@@ -65,10 +65,12 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
     let copy = c.json("backup create /to/copy")?;
     assert_eq!(copy["read"], first["read"], "the holes have been filled");
 
-    // A file with a time in the future keeps that time when it is written.
+    // A file with a time in the future keeps that time when it is written through a mapping.
     c.sh("cd mnt/srv/data; echo 1 >future; touch -d 2100-01-01 future; echo TEXT 1<>small; rm sub/deep/7")?;
     assert_eq!(c.json("backup create /srv/data")?["read"], 7);
-    c.sh("echo 2 1<>mnt/srv/data/future")?;
+    let store =
+        "import mmap; f = open('mnt/srv/data/future', 'r+b'); m = mmap.mmap(f.fileno(), 0); m[0] = 50; m.flush()";
+    c.sh(&format!("python3 -c \"{store}\""))?;
     assert_eq!(c.json("backup create /srv/data")?["read"], 2);
     let (new, id) = (describe(&c, "mnt/srv/data")?, first["backup"]["id"].as_str().context("no id")?);
     c.refused("backup restore /srv/data/sub/deep/7", "--backup")?;

@@ -8,7 +8,7 @@ use fuse::request::{CopyRange, Op, Read};
 use mount::Settings;
 use std::time::Duration;
 use types::InodeId;
-use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
+use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome};
 
 /// A model of a directory as the metadata cluster would list it.
 struct Names(Vec<Vec<u8>>);
@@ -53,6 +53,28 @@ fn read(b: &mut Harness, names: &Names, fh: u64, offset: u64) -> Vec<(Vec<u8>, u
         at += (24 + length).div_ceil(8) * 8;
     }
     out
+}
+
+#[test]
+fn a_name_that_vanishes_exists_for_an_nfs_server_until_its_listing_ends() {
+    for is_nfs_share in [false, true] {
+        let mut b = Harness::new(Settings { is_nfs_share, ..Settings::default() });
+        let fh = opened(&mut b);
+        read(&mut b, &Names(vec![b"listed".to_vec()]), fh, 0);
+        let look_up = |b: &mut Harness, name: &'static [u8]| {
+            let u = b.request(5, Op::Lookup { name });
+            while !b.replied(u) {
+                b.fail(MetaError::NotFound);
+            }
+            b.reply(u).map(|entry| entry[..8].to_vec())
+        };
+        let missing = Err(Errno::NOENT.raw_os_error());
+        let found = if is_nfs_share { Ok(77u64.to_le_bytes().to_vec()) } else { missing.clone() };
+        assert_eq!(look_up(&mut b, b"listed"), found);
+        assert_eq!(look_up(&mut b, b"other"), missing);
+        b.request(5, Op::ReleaseDir { fh, flags: 0 });
+        assert_eq!(look_up(&mut b, b"listed"), missing);
+    }
 }
 
 #[test]

@@ -43,6 +43,9 @@ impl Shell for Recorder {
     fn attr_ttl(&self, _: InodeId, _: Nanos) -> Duration {
         self.attr_ttl
     }
+    fn wall_time(&self) -> i64 {
+        1_000_000_000_000
+    }
     fn session(&self) -> SessionId {
         SessionId(3)
     }
