@@ -72,6 +72,11 @@ impl Shares {
             .context("not listed")
     }
 
+    fn nfs_host(&mut self) -> Result<usize> {
+        let host = self.share("data")?["node"].as_str().and_then(|node| node.strip_prefix("host")?.parse().ok());
+        host.context("the share has no node")
+    }
+
     fn can_lock(&mut self) -> bool {
         self.admin(&format!("python3 -c \"{LOCK}\" data/lock")).is_ok()
     }
@@ -140,11 +145,10 @@ impl Shares {
         self.refused("add nfs /data/.snapshots/monday --address 192.168.0.60 --allow ::1", "is in a snapshot")
     }
 
-    /// NFS-Ganesha records each client as a directory.
+    /// NFS-Ganesha records each client as a directory. It removes records meanwhile, so the metadata is well above its limit.
     fn clients_are_recorded_while_the_metadata_is_full(&mut self) -> Result<()> {
         self.admin(
-            "p config set mds.memory.limit=1; value=$(printf %032000d 0); n=0
-             while touch filler$n && setfattr -n user.a -v $value filler$n; do n=$((n + 1)); test $n -lt 100; done
+            "touch $(seq -f filler%g 36); setfattr -n user.a -v $(printf %032000d 0) filler*; p config set mds.memory.limit=1
              mkdir refused 2>&1 | grep 'No space'; mkdir .shares/data/v4recov/client; rmdir .shares/data/v4recov/client
              p config set mds.memory.limit=0; rm filler*",
         )
@@ -161,14 +165,18 @@ impl Shares {
     }
 
     fn handles_cannot_leave_the_share(&mut self) -> Result<()> {
-        let host = self.share("data")?["node"].as_str().and_then(|node| node.strip_prefix("host")?.parse().ok());
-        for (path, is_inside) in
-            [("data/unseen", true), ("data/.snapshots/monday/first", true), ("outside", false), (".shares/data", false)]
-        {
+        let host = self.nfs_host()?;
+        for (path, is_inside) in [
+            ("data/unseen", true),
+            ("data/linked", true),
+            ("data/.snapshots/monday/first", true),
+            ("outside", false),
+            (".shares/data", false),
+        ] {
             let handle =
                 self.admin(&format!("test -e {path} || touch {path}; python3 -c \"{PRINT_HANDLE}\" {path}"))?;
             let script = format!("nsenter -m -t $(pidof ganesha.nfsd) python3 -c \"{OPEN_HANDLE}\" {handle}");
-            let result = self.nodes.sh(host.context("the share has no node")?, &script);
+            let result = self.nodes.sh(host, &script);
             ensure!(result.is_ok() == is_inside, "{path}: {result:?}");
         }
         Ok(())
@@ -181,6 +189,18 @@ impl Shares {
         self.admin("p ha start data")?;
         wait_until("the end of the grace period", TIMEOUT, || self.can_lock())?;
         self.expect("nfs-cat $(nfs by-smb) | cmp - numbers", true, "")
+    }
+
+    /// The process that would kill the server is stopped meanwhile, so the server could pass any error on.
+    fn the_nfs_server_gets_no_error_from_a_dead_mount(&mut self) -> Result<()> {
+        let host = self.nfs_host()?;
+        self.nodes.sh(
+            host,
+            "mount=$(pgrep -f 'nfs-shar[e] data'); parent=$(ps -o ppid= $mount); kill -STOP $parent; kill -9 $mount
+             (nsenter -m -t $(pidof ganesha.nfsd) ls /run/pstorage-share/files || touch /run/failed) >/dev/null 2>&1 &
+             sleep 1; test ! -e /run/failed; kill -CONT $parent",
+        )?;
+        self.nodes.wait_for(1, "ha status", "the mount has exited")
     }
 }
 
@@ -247,7 +267,7 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     nodes.sh(3, "mount -t tmpfs tmpfs /usr/lib/*/ganesha")?;
     let mut s = Shares { nodes, root };
     s.admin(
-        "mkdir -m 777 data; echo from a mount >data/first
+        "mkdir -m 777 data; echo from a mount >data/first; touch data/linked; ln data/linked linked
          p share add nfs /data --address 192.168.0.50 --allow 192.168.1.0/24,fd00::/64 --lease 5s
          p share add smb /data --address 192.168.0.51/24 --name docs
          echo secret-1 | p share user add docs writer --uid 1200 --gid 1300 -P",
@@ -263,6 +283,7 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     s.admin("p ha move docs")?;
     s.expect("smb writer%secret-3 'get by-smb copy'; cmp copy numbers", true, "")?;
     s.other_hosts_get_no_lock_until_the_share_has_returned()?;
+    s.the_nfs_server_gets_no_error_from_a_dead_mount()?;
 
     s.admin("p share remove data; p share remove docs; test -z \"$(ls .shares)\"; test -e data/by-nfs")?;
     ensure!(s.can_lock());

@@ -9,6 +9,7 @@ use session::link::Link;
 use std::cmp::Reverse;
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -41,6 +42,9 @@ pub struct Ganesha {
     files: Process,
     state: Process,
     server: Process,
+    /// That of `files`. It is closed only after the server has been killed, which would pass the errors of a dead mount on to its
+    /// clients. That of `state` must not be kept, because a thread of this process may be waiting for that mount.
+    device: Option<OwnedFd>,
 }
 
 fn configuration(share: &Share) -> Result<String> {
@@ -120,10 +124,13 @@ fn watch_grace_period() -> io::Result<Arc<AtomicBool>> {
 impl Ganesha {
     pub fn start(link: &mut Link, share: &Share) -> Result<Ganesha> {
         let name = share.name.clone();
-        let mut files = Process::mount(&link.at, &share.path, FILES, &["--nfs-share", &name])?;
+        // Over io_uring, the kernel fails the requests that it was passing to a mount when that died.
+        let mut files = Process::mount(&link.at, &share.path, FILES, &["--nfs-share", &name, "-o", "queue=device"])?;
         let mut state = Process::mount(&link.at, &format!("/{SHARES_DIRECTORY}/{name}"), STATE, &[])?;
         files.wait_until_mounted()?;
         state.wait_until_mounted()?;
+        let warn = |e: &anyhow::Error| tracing::warn!("NFS clients can get errors if the mount crashes: {e}");
+        let device = files.duplicate_device().inspect_err(warn).ok();
         let status = link.meta(ShareOp::Status { name: name.clone() }.into())??;
         let MetaOutcome::Share(ShareStatus { server: Some(session), grace }) = status else {
             bail!("the mount has lost its session");
@@ -140,7 +147,7 @@ impl Ganesha {
         command.args(["-p", &format!("{ROOT}/ganesha.pid")]).env("DBUS_SYSTEM_BUS_ADDRESS", "unix:path=/dev/null");
         let server = Process::start("NFS-Ganesha", &mut command)?;
         let (status, has_left_grace) = (Repeated::new(), None);
-        Ok(Ganesha { name, session, refuses_reclaims, has_left_grace, grace, status, files, state, server })
+        Ok(Ganesha { name, session, refuses_reclaims, has_left_grace, grace, status, files, state, server, device })
     }
 }
 
@@ -180,6 +187,8 @@ impl Service for Ganesha {
         // Otherwise the mount is killed. It keeps its locks until its session ends, which also starts the grace period.
         if let Ok(Some(Ok(_))) = link.meta_with_timeout(BEGIN_GRACE_TIMEOUT, begin.into()) {
             // To its clients, this must be a crash. In an orderly shutdown, Ganesha would revoke their state.
+            self.server.signal(Signal::KILL);
+            self.device = None;
             self.server.end(Signal::KILL);
             self.state.signal(Signal::TERM);
             self.files.end(Signal::TERM);

@@ -3,9 +3,13 @@
 use super::heartbeats::{Heartbeats, MISSES_MAX};
 use agentd::children::kill_with_parent;
 use anyhow::{Context, Result, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{
+    Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, kill_process_group, pidfd_getfd, pidfd_open,
+};
 use session::cluster::ClusterSpec;
+use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -47,11 +51,20 @@ impl Process {
         Ok(())
     }
 
+    /// Duplicates the FUSE device of a mount. While that is open, the kernel does not fail the requests of a mount that has died.
+    pub fn duplicate_device(&self) -> Result<OwnedFd> {
+        let is_device = |fd: &fs::DirEntry| fs::read_link(fd.path()).is_ok_and(|file| file.as_os_str() == "/dev/fuse");
+        let device = fs::read_dir(format!("/proc/{}/fd", self.child.id()))?.flatten().find(is_device);
+        let number = device.and_then(|fd| fd.file_name().to_str()?.parse().ok()).context("it has no FUSE device")?;
+        let process = pidfd_open(Pid::from_child(&self.child), PidfdFlags::empty())?;
+        Ok(pidfd_getfd(process, number, PidfdGetfdFlags::empty())?)
+    }
+
     /// Fails if the process has exited, or is a mount that hangs.
     pub fn check(&mut self) -> Result<()> {
         self.ensure_running()?;
         if self.heartbeats.as_mut().is_some_and(|heartbeats| heartbeats.has_stopped(Instant::now())) {
-            // This fails the requests in which the server is stuck, so that it can exit.
+            // The server cannot exit before the requests in which it is stuck have failed.
             self.signal(Signal::KILL);
             bail!("{} has been hanging for {MISSES_MAX} s", self.what);
         }
