@@ -442,7 +442,7 @@ mod tests {
                 && v.available.to_string().starts_with("partly: chunk servers 1026")
                 && v.lines()[0].starts_with("[full]")
         );
-        assert!(v.lines()[1].starts_with("[cs-full] chunk servers 1026"), "{:?}", v.lines());
+        assert!(v.lines()[1].starts_with("[cs-full] chunk server 1026"), "{:?}", v.lines());
     }
 
     #[test]
