@@ -244,6 +244,7 @@ pub(super) fn scheduler(at: &ClusterSpec, a: &Scheduler) -> Result<()> {
         tracing::info!("this host is a witness, and runs no backups");
         return Ok(());
     }
+    host::allocator::spawn_trim_thread().context("failed to start a thread")?;
     let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
     let cluster = Cluster::new(at.clone());
     let save_metadata = move |file: &std::path::Path| meta_recovery::backup(&at, file, None, &Unattended).map(drop);
