@@ -71,7 +71,7 @@ case_cleanup() {
 	io vm 'write 0 4k'
 	stop_cs 3
 	kill -KILL $gateway
-	appears 'yet to fence it'
+	appears 'has yet to fence it'
 	follow 'csd start'
 	clears
 	is_healthy
