@@ -228,6 +228,10 @@ impl TreeHandler<'_> {
                 if !self.recall(recalls, fx) && !is_late {
                     return Ok(false);
                 }
+                // During a partition, a takeover may wait for a session to expire. The other files need not pause for that long.
+                if self.request_sizes(entry) {
+                    return if is_late { self.give_up(entry) } else { Ok(false) };
+                }
                 self.enter(entry, Phase::Paused(Recalls::default()), Nanos(FIRST_PAUSE.0 << entry.attempts));
             }
             _ if is_late => return self.give_up(entry),
@@ -251,7 +255,7 @@ impl TreeHandler<'_> {
         Ok(true)
     }
 
-    /// Ends the pause. The job is repeated later, unless this was its last attempt.
+    /// Ends the attempt and its pause. The job is repeated later, unless this was its last attempt.
     fn give_up(&mut self, entry: &mut Entry) -> Result<bool, Refusal> {
         coverage_point!("trees.resumed-early");
         entry.attempts += 1;
@@ -300,6 +304,21 @@ impl TreeHandler<'_> {
         }
     }
 
+    /// Returns true while a takeover has yet to determine the size of a file in the job's trees, and gives it priority.
+    fn request_sizes(&mut self, entry: &mut Entry) -> bool {
+        let is_recovering =
+            |ino: &InodeId| self.leases.is_recovering_end(*ino, || self.takeovers.all_in(*ino).next().is_some());
+        let fenced = self.fences.values().flat_map(|fence| fence.chunks.files());
+        let is_awaited = |ino: &InodeId| self.is_inside(entry, *ino) && self.cx.rules.trees_wait_for_sizes;
+        let unknown = self.leases.active_files().filter(is_recovering).chain(fenced).find(is_awaited);
+        if let Some(ino) = unknown {
+            coverage_point!("trees.wait-for-takeovers");
+            self.takeovers.prioritize(ino);
+            entry.obstacle = Obstacle::Takeover;
+        }
+        unknown.is_some()
+    }
+
     /// Starts the flush if no client can write in the trees, and the size of every file is known. Returns like [`Self::step`].
     fn examine_paused(&mut self, entry: &mut Entry) -> Result<bool, Refusal> {
         let cx = self.cx;
@@ -313,15 +332,7 @@ impl TreeHandler<'_> {
             entry.phase = Phase::Paused(recalls);
             return Ok(true);
         }
-        let is_recovering =
-            |ino: &InodeId| self.leases.is_recovering_end(*ino, || self.takeovers.all_in(*ino).next().is_some());
-        let fenced = self.fences.values().flat_map(|fence| fence.chunks.files());
-        let is_awaited = |ino: &InodeId| self.is_inside(entry, *ino) && cx.rules.trees_wait_for_sizes;
-        let unknown = self.leases.active_files().filter(is_recovering).chain(fenced).find(is_awaited);
-        if let Some(ino) = unknown {
-            coverage_point!("trees.wait-for-takeovers");
-            self.takeovers.prioritize(ino);
-            entry.obstacle = Obstacle::Takeover;
+        if self.request_sizes(entry) {
             return Ok(false);
         }
         // The snapshot would otherwise lack the writes that are still in that client's buffer.

@@ -26,6 +26,9 @@ use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::versions::SnapshotUsage;
 
 const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than a writer that has failed keeps its lease.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns `None` if the file or snapshot does not exist, or if the leader is too old to have any.
 fn query(link: &mut Link, query: Query) -> Result<Option<Reply>> {
@@ -86,8 +89,19 @@ pub fn try_change(link: &mut Link, change: Change) -> Result<Result<Changed, Ref
     }
 }
 
+fn retry_while_busy(link: &mut Link, change: &Change) -> Result<Result<Changed, Refusal>> {
+    let started = Instant::now();
+    loop {
+        match try_change(link, change.clone())? {
+            Err(Refusal::Busy(_)) if started.elapsed() < BUSY_TIMEOUT => link.sleep(RETRY_INTERVAL)?,
+            result => return Ok(result),
+        }
+    }
+}
+
+/// Waits for the recovery from a failed writer or server. Any other refusal is an error.
 pub fn change(link: &mut Link, change: Change) -> Result<Changed> {
-    try_change(link, change)?.map_err(error_of)
+    retry_while_busy(link, &change)?.map_err(error_of)
 }
 
 /// Writes the first block of a new clone onto itself, and replaces the link's deadline.

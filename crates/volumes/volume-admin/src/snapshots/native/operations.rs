@@ -1,6 +1,6 @@
 //! The operations on volumes whose snapshots are native. The caller holds the change lock of every volume that it changes.
 
-use crate::snapshots::native;
+use crate::snapshots::native::{self, RETRY_INTERVAL};
 use crate::volumes::rewrite::Rewrite;
 use crate::volumes::{self, RELEASE_TIMEOUT};
 use anyhow::Result;
@@ -13,9 +13,6 @@ use wire::file_snapshots::{self, Change, NewSnapshot, Refusal, SnapshotId};
 
 /// How long a deletion waits for the snapshot's readers to go.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(6);
-/// Longer than a writer that has failed keeps its lease.
-const TAKE_TIMEOUT: Duration = Duration::from_secs(60);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns a snapshot in the form that both engines share.
 pub fn describe(snapshot: file_snapshots::Snapshot) -> Snapshot {
@@ -29,13 +26,7 @@ pub fn new_snapshot(ino: InodeId, name: &str) -> Result<NewSnapshot> {
 
 /// Makes a change that has to pause the file's writers, and waits for one that has failed.
 pub fn change_patiently(link: &mut Link, change: &Change) -> Result<Result<Vec<Snapshot>, Refusal>> {
-    let started = Instant::now();
-    loop {
-        match native::try_change(link, change.clone())? {
-            Err(Refusal::Busy(_)) if started.elapsed() < TAKE_TIMEOUT => link.sleep(RETRY_INTERVAL)?,
-            result => return Ok(result.map(|changed| changed.taken.into_iter().map(describe).collect())),
-        }
-    }
+    Ok(native::retry_while_busy(link, change)?.map(|changed| changed.taken.into_iter().map(describe).collect()))
 }
 
 /// Like [`change_patiently`], but a refusal is an error.

@@ -3,12 +3,12 @@
 use crate::actor::{AppOp, Role};
 use crate::catalog::Script;
 use crate::cluster::snapshots::scenarios::{FILE, GATEWAY, MOUNT, READER};
-use crate::cluster::snapshots::{Run, meta, newest_state, replicas};
+use crate::cluster::snapshots::{Run, cells, meta, newest_state, replicas};
 use crate::system::System;
 use crate::world::{MS, S};
-use wire::Msg;
 use wire::names::MetaOp;
 use wire::versions::VersionMsg;
+use wire::{MdsToCs, Msg};
 
 /// Returns the name, description and script of every scenario.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
@@ -23,6 +23,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         }),
         ("tree-slow-flush", "that flush takes longer than the first pause", |m| slow_flush(m, 1500 * MS)),
         ("tree-dead-writer", "a writer has extended a file, and has died without reporting the size", dead_writer),
+        ("tree-slow-takeover", "the takeover of one file takes 25 s, while another is being written", slow_takeover),
         ("tree-power-loss", "all servers lose power just after a directory's snapshot", power_loss),
         (
             "tree-shared-content",
@@ -92,6 +93,34 @@ fn dead_writer(mutant: Option<&str>) -> Result<(), String> {
     run.world.slots_of(Role::Cs).into_iter().for_each(|slot| run.world.slow_disk(slot, 20, 20 * S));
     let snapshot = run.tree_snapshot()?;
     run.read_snapshot(run.operator(), snapshot)?;
+    run.check()
+}
+
+fn slow_takeover(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file(mutant)?;
+    let other = run.create(run.operator(), cells::END, None)?.ok_or("failed to create the file")?;
+    run.create_tree()?;
+    run.write(GATEWAY, other, 0)?;
+    run.write(MOUNT, FILE, 0)?;
+    let is_fence = |message: &Msg| matches!(message, Msg::MdsToCs(MdsToCs::FenceChunk { .. }));
+    let fences = run.hold(move |m| is_fence(m.msg));
+    run.world.kill(run.clients[MOUNT]);
+    let take = meta(MetaOp::ChangeSnapshots(Box::new(run.begin_tree_snapshot())));
+    let take = run.submit(run.operator(), take).ok_or("the operator is down")?;
+    for _ in 0..50 {
+        let started = run.world.now();
+        run.write(GATEWAY, other, 0)?;
+        (run.world.now() - started < 200 * MS).then_some(()).ok_or("a write has waited for another file's takeover")?;
+        run.run_for(500 * MS)?;
+    }
+    run.find_snapshots();
+    run.model.snapshots.is_empty().then_some(()).ok_or("the snapshot has not waited for the takeover")?;
+    run.world.remove_rule(fences);
+    run.world.release(true, |_, _, message| is_fence(message));
+    run.wait(take)?;
+    run.find_snapshots();
+    let snapshot = run.model.live_snapshots().pop().ok_or("no snapshot was taken")?;
+    run.look_at(snapshot)?;
     run.check()
 }
 
