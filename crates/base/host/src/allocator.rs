@@ -39,6 +39,18 @@ pub fn keep_freed_memory() {
     }
 }
 
+/// Makes all threads that start later allocate from the main heap. This suits a daemon that runs occasional jobs on many threads.
+///
+/// glibc otherwise creates up to eight heaps per CPU. Each retains up to 16 MiB at its top, which the
+/// [trim thread](spawn_trim_thread) can return only for the main heap.
+pub fn use_one_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: as in `keep_freed_memory`.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1)
+    };
+}
+
 /// Whether [`lock_memory`] has succeeded.
 static IS_LOCKED: AtomicBool = AtomicBool::new(false);
 

@@ -229,13 +229,16 @@ pub struct Scheduler {
 
 /// Prepares a process that copies data in the background, and returns its stop signal.
 pub fn start_in_background(role: &str, exits_with_parent: bool) -> Result<SignalFlag> {
+    host::allocator::use_one_heap();
     lifecycle::stop_with_parent(exits_with_parent)?;
     lifecycle::logging::log_as_server(role.into());
     host::open_files::raise_limit();
     // An agent's child inherits its protection from the OOM killer. The process works without either change.
     _ = std::fs::write("/proc/self/oom_score_adj", "0");
     _ = rustix::process::setpriority_process(None, SCHEDULER_PRIORITY);
-    SignalFlag::install().context("failed to install signal handlers")
+    let stop = SignalFlag::install().context("failed to install signal handlers")?;
+    host::allocator::spawn_trim_thread().context("failed to start a thread")?;
+    Ok(stop)
 }
 
 pub(super) fn scheduler(at: &ClusterSpec, a: &Scheduler) -> Result<()> {
@@ -244,7 +247,6 @@ pub(super) fn scheduler(at: &ClusterSpec, a: &Scheduler) -> Result<()> {
         tracing::info!("this host is a witness, and runs no backups");
         return Ok(());
     }
-    host::allocator::spawn_trim_thread().context("failed to start a thread")?;
     let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
     let cluster = Cluster::new(at.clone());
     let save_metadata = move |file: &std::path::Path| meta_recovery::backup(&at, file, None, &Unattended).map(drop);
