@@ -11,10 +11,16 @@ use backup_target::ErrorKind;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The most locks that wait for their directory. Further ones are only noted.
+const WAITING_MAX: usize = 32;
+
+/// The threads that wait for a directory, one for each lock.
+static WAITING: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());
 
 /// Returns the directory that has an empty file for each released lock.
 fn notes(store: &Store) -> Option<PathBuf> {
@@ -29,12 +35,19 @@ pub fn release(store: &Arc<Store>, id: Id) {
         _ = created.and_then(|()| fs::write(directory.join(id.to_string()), []));
     }
     if matches!(error.target_kind(), Some(ErrorKind::Replaced | ErrorKind::MissingDirectory)) {
-        let (store, started) = (store.clone(), Instant::now());
-        _ = std::thread::Builder::new().name("unlock".into()).spawn(move || {
+        delete_in_background(store.clone(), id);
+    }
+}
+
+fn delete_in_background(store: Arc<Store>, id: Id) {
+    let (mut waiting, started) = (WAITING.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+    waiting.retain(|thread| !thread.is_finished());
+    if waiting.len() < WAITING_MAX {
+        waiting.extend(std::thread::Builder::new().name("unlock".into()).spawn(move || {
             while started.elapsed() < LOST_AFTER && store.objects.delete(Kind::Lock, id).is_err() {
                 std::thread::sleep(RETRY_INTERVAL);
             }
-        });
+        }));
     }
 }
 

@@ -38,8 +38,12 @@ impl Proxy {
             Err(e) => {
                 // A late reply must not pass for that of the next request.
                 _ = stream.shutdown(Shutdown::Both);
+                let detail = match e.kind() {
+                    io::ErrorKind::WouldBlock => format!("within {} s", limit.as_secs()),
+                    _ => format!("({e})"),
+                };
                 Err(ErrorKind::Io(io::Error::other(format!(
-                    "this host's backup scheduler has not replied ({e}); check the directory's mount and the unit \
+                    "this host's backup scheduler has not replied {detail}; check the directory's mount and the unit \
                      pstorage-backups, and try again"
                 ))))
             }
