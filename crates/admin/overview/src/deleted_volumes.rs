@@ -1,7 +1,7 @@
 //! The deleted volumes that can be restored, in `status` and the metrics.
 
-use crate::Verdict;
 use crate::advice::Advice;
+use crate::{Verdict, plural};
 use manage::volumes::DeletedSummary;
 use serde_json::{Value, json};
 use terminal::prometheus::Metrics;
@@ -12,7 +12,7 @@ fn total_size(all: &[DeletedSummary]) -> u64 {
 
 /// Returns a summary line, unless no volume is kept.
 pub fn line(all: &[DeletedSummary]) -> Option<String> {
-    let subject = if all.len() == 1 { "deleted volume still takes" } else { "deleted volumes still take" };
+    let subject = plural::select(all.len(), "deleted volume still takes", "deleted volumes still take");
     (!all.is_empty())
         .then(|| format!("{} {subject} space, and can be restored; see `pstorage volume deleted`", all.len()))
 }

@@ -1,6 +1,6 @@
 //! Retained data in `volume retained`, `status` and the metrics, and the bases that are less redundant than their clones.
 
-use crate::{Verdict, Warning};
+use crate::{Verdict, Warning, plural};
 use manage::layout::FailureDomain;
 use manage::retained::{BaseSummary, RetainedFile, label, volume_name};
 use serde_json::{Value, json};
@@ -100,7 +100,7 @@ impl Retained {
 }
 
 fn summary_line(files: usize, used: Option<u64>) -> Option<String> {
-    let subject = if files == 1 { "deleted volume or file keeps" } else { "deleted volumes or files keep" };
+    let subject = plural::select(files, "deleted volume or file keeps", "deleted volumes or files keep");
     let used = used.map_or("data".into(), units::bytes);
     (files > 0).then(|| format!("{files} {subject} {used} for clones; see `pstorage volume retained`"))
 }

@@ -1,7 +1,7 @@
 //! Describes what the failure of one more disk or host would do, and which networks have failed.
 
 use crate::advice::Advice;
-use crate::plural::count;
+use crate::plural::{count, select};
 use crate::warning::Part;
 use crate::{Answer, Safety, Verdict, Warning};
 use serde_json::{Value, json};
@@ -126,14 +126,12 @@ fn remedy_for_new_chunks(advice: Advice, NewChunks { layout, cause, .. }: NewChu
     }
 }
 
-fn chunks(n: u64) -> String {
-    count(n, "chunk")
-}
-
 fn describe_chunks(point: &FailurePoint) -> String {
     let mut effects = Vec::new();
-    effects.extend((point.lost_chunks > 0).then(|| format!("lose {}", chunks(point.lost_chunks))));
-    effects.extend((point.blocked_chunks > 0).then(|| format!("block writes to {}", chunks(point.blocked_chunks))));
+    effects.extend((point.lost_chunks > 0).then(|| format!("lose {}", count(point.lost_chunks, "chunk"))));
+    effects.extend(
+        (point.blocked_chunks > 0).then(|| format!("block writes to {}", count(point.blocked_chunks, "chunk"))),
+    );
     match point.new_chunks.map(|new| new.effect) {
         Some(Effect::LosesData) if point.lost_chunks == 0 => {
             effects.push("lose data that is written from now on".into())
@@ -141,7 +139,7 @@ fn describe_chunks(point: &FailurePoint) -> String {
         Some(Effect::BlocksWrites) if effects.is_empty() => effects.push("block writes to new data".into()),
         _ => {}
     }
-    let servers = if point.cs.len() == 1 { "chunk server" } else { "chunk servers" };
+    let servers = select(point.cs.len(), "chunk server", "chunk servers");
     format!("the loss of {} ({servers} {}) would {}", name(point), list(&point.cs), effects.join(" and "))
 }
 
@@ -150,7 +148,7 @@ fn describe_metadata(point: &FailurePoint) -> String {
         Some(Effect::LosesData) => "lose the metadata of all files",
         _ => "leave no quorum, which blocks all writes",
     };
-    let servers = if point.mds.len() == 1 { "metadata server" } else { "metadata servers" };
+    let servers = select(point.mds.len(), "metadata server", "metadata servers");
     format!("the loss of {} ({servers} {}) would {effect}", name(point), list(&point.mds))
 }
 
@@ -177,7 +175,7 @@ fn qualify_safety(risks: &Risks, safe: &mut Safety) {
         safe.answer = if is_disk { Answer::YesWithoutRedundancy } else { Answer::YesWithoutHostRedundancy };
     }
     let existing = distinct(risks, |p| (!p.is_only_one && p.lost_chunks > 0).then_some(p.lost_chunks));
-    let existing = Vec::from_iter(existing.map(|p| format!("{} only on {}", chunks(p.lost_chunks), name(p))));
+    let existing = Vec::from_iter(existing.map(|p| format!("{} only on {}", count(p.lost_chunks, "chunk"), name(p))));
     if !existing.is_empty() {
         safe.add_detail(&format!("the cluster stores {}", join(existing, ", ")));
     }

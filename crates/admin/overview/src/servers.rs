@@ -307,7 +307,8 @@ fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
         (None, _) if health.out_of_space.is_empty() => None,
         (None, _) => {
             let servers: Vec<String> = health.out_of_space.iter().map(ToString::to_string).collect();
-            Some(format!("chunk servers {} refuse writes for lack of space", servers.join(", ")))
+            let (noun, verb) = if servers.len() == 1 { ("server", "refuses") } else { ("servers", "refuse") };
+            Some(format!("chunk {noun} {} {verb} writes for lack of space", servers.join(", ")))
         }
     }
 }
@@ -439,7 +440,7 @@ mod tests {
         let v = evaluate_with("x", &r, Health { out_of_space: vec![CsId(1026)], ..Health::default() });
         assert!(
             !v.healthy
-                && v.available.to_string().starts_with("partly: chunk servers 1026")
+                && v.available.to_string().starts_with("partly: chunk server 1026 refuses")
                 && v.lines()[0].starts_with("[full]")
         );
         assert!(v.lines()[1].starts_with("[cs-full] chunk server 1026"), "{:?}", v.lines());

@@ -54,7 +54,7 @@ impl Dependency {
             Dependency::UnreplicatedChunks(n) => {
                 format!("it holds {} of files with one replica, for which a failover can wait too", count(n, "chunk"))
             }
-            Dependency::BlockedChunks(n) => format!("writes to {} would wait for new replicas", count(n, "chunk")),
+            Dependency::BlockedChunks(n) => format!("I/O to {} would wait for new replicas", count(n, "chunk")),
             Dependency::Stripes(n) => format!("{} would be unreadable", count(n, "erasure-coded stripe")),
             Dependency::NewChunks(Layout { norm, min, .. }) => {
                 format!("files with replicas={norm}:{min} get too few replicas elsewhere")
