@@ -2,10 +2,15 @@
 # kernels, and $more_modules are added to the usual ones.
 
 # The newest kernel. Debian builds the ublk driver since 6.12.
-kernel=$(apt-cache pkgnames linux-image- | grep -E "^linux-image-[0-9]+\.[0-9]+\.[0-9][^a-z]*(deb[0-9]+)?-$flavor\$" | sort -V | tail -1)
-version=${kernel#linux-image-}
-if ! dpkg --compare-versions "${version:-0}" ge 6.12; then
-	echo "apt offers no linux-image-*-$flavor of version 6.12 or newer; run \`apt-get update\`" >&2
+find_kernel() {
+	kernel=$(apt-cache pkgnames linux-image- | grep -E "^linux-image-[0-9]+\.[0-9]+\.[0-9][^a-z]*(deb[0-9]+)?-$flavor\$" | sort -V | tail -1)
+	version=${kernel#linux-image-}
+	dpkg --compare-versions "${version:-0}" ge 6.12
+}
+# A new machine's package lists may be older than that kernel. One broken source need not concern it.
+find_kernel || apt-get update -qq || true
+if ! find_kernel; then
+	echo "apt offers no linux-image-*-$flavor of version 6.12 or newer; enable Debian's security updates, and run \`apt-get update\` as root" >&2
 	exit 1
 fi
 iscsi_libraries=$(apt-cache depends open-iscsi | sed -n 's/.*Depends: \(lib\(isns\|kmod\|openiscsi\).*\)/\1/p')
