@@ -60,6 +60,9 @@ pub enum ServeError {
     /// The last writes could not be made durable.
     #[error("unmounted, but failed to write out data that had not been fsynced: {0}")]
     Unwritten(client::ClientError),
+    /// Any other mount continues with a new session.
+    #[error("the mount has lost its session, and with it the locks and unsynced writes of the NFS clients")]
+    ShareSessionLost,
 }
 
 /// The mount point, options and callbacks of a mount.
@@ -108,6 +111,7 @@ pub fn serve(mut client: Loop<Client>, mut plan: ServeConfig<'_>, ready: impl Fn
     if let Some((_, workers)) = &cache {
         client.watch(workers.waker.as_fd())?;
     }
+    let share_session = plan.settings.is_nfs_share.then(|| client.node().session());
     let mut server = Server {
         files: FileSystem::new(plan.settings),
         logged: WritebackStats::default(),
@@ -121,11 +125,22 @@ pub fn serve(mut client: Loop<Client>, mut plan: ServeConfig<'_>, ready: impl Fn
             entry_notifier,
             after: BTreeMap::new(),
             next: 1,
+            share_session,
         },
     };
     server.files.start(server.kernel.client.now(), &mut server.kernel);
     ready();
-    let ended = server.run(plan.stop, plan.on_turn, mounted);
+    let mut mounted = Some(mounted);
+    let ended = server.run(plan.stop, plan.on_turn, &mut mounted);
+    match (&ended, mounted) {
+        // To NFS clients, this must be a crash, after which they repeat their writes. An abort would give them errors.
+        (Err(_), mounted) if share_session.is_some() => {
+            std::mem::forget(mounted);
+            return ended;
+        }
+        (Err(ServeError::Loop(_)), Some(mounted)) => mounted.abandon(),
+        _ => {}
+    }
     let finished = server.finish();
     ended.and(finished)
 }
@@ -193,9 +208,14 @@ struct Kernel {
     /// The action to take when a notification completes, by tag.
     after: BTreeMap<u64, After>,
     next: u64,
+    /// The session in which the mount of an NFS share was registered. No request gets a reply after its end.
+    share_session: Option<SessionId>,
 }
 
 impl Kernel {
+    fn has_lost_share(&self) -> bool {
+        self.share_session.is_some_and(|session| session != self.session())
+    }
     fn submit_to_client(&mut self, ticket: u64, op: ClientOp) {
         let now = self.client.now();
         let mut fx = Effects::default();
@@ -212,7 +232,7 @@ fn lease(client: &Loop<Client>) -> impl Fn(InodeId) -> Option<FileView> {
 
 impl Shell for Kernel {
     fn reply(&mut self, unique: u64, reply: Reply<'_>) {
-        let Some((ticket, _)) = self.tickets.remove(&unique) else { return };
+        let Some((ticket, _)) = self.tickets.remove(&unique).filter(|_| !self.has_lost_share()) else { return };
         // If the file system was unmounted, the next receive reports it.
         let _ = self.queue.reply(ticket, &reply);
     }
@@ -295,11 +315,13 @@ impl Server {
         &mut self,
         stop: &dyn Fn() -> bool,
         on_turn: &mut dyn FnMut(&mut Loop<Client>),
-        mounted: Mount,
+        mounted: &mut Option<Mount>,
     ) -> Result<(), ServeError> {
-        let mut mounted = Some(mounted);
         loop {
-            self.turn(MAX_SLEEP).inspect_err(|_| mounted.take().into_iter().for_each(Mount::abandon))?;
+            self.turn(MAX_SLEEP)?;
+            if self.kernel.has_lost_share() {
+                return Err(ServeError::ShareSessionLost);
+            }
             self.drain_read_cache();
             on_turn(&mut self.kernel.client);
             if stop()

@@ -23,6 +23,9 @@ print(handle.raw.hex())";
 const OPEN_HANDLE: &str = "import ctypes, os, sys
 share = os.open('/run/pstorage-share/files', 0)
 sys.exit(ctypes.CDLL(None).open_by_handle_at(share, bytes.fromhex(sys.argv[1]), os.O_PATH) < 0)";
+/// Ends the session of the mount at `$files`, by revoking a lock that it holds.
+const END_SESSION: &str = "flock $files/lock sh -c 'touch /run/held; exec sleep 600' >/dev/null 2>&1 &
+    until test -e /run/held; do sleep 0.1; done; $p fs revoke -p --force /data/lock";
 
 struct Shares {
     nodes: Nodes,
@@ -192,14 +195,18 @@ impl Shares {
     }
 
     /// The process that would kill the server is stopped meanwhile, so the server could pass any error on.
-    fn the_nfs_server_gets_no_error_from_a_dead_mount(&mut self) -> Result<()> {
-        let host = self.nfs_host()?;
-        self.nodes.sh(
-            host,
-            "mount=$(pgrep -f 'nfs-shar[e] data'); parent=$(ps -o ppid= $mount); kill -STOP $parent; kill -9 $mount
-             (nsenter -m -t $(pidof ganesha.nfsd) ls /run/pstorage-share/files || touch /run/failed) >/dev/null 2>&1 &
-             sleep 1; test ! -e /run/failed; kill -CONT $parent",
-        )?;
+    fn the_nfs_server_gets_no_error_after(&mut self, fault: &str) -> Result<()> {
+        self.expect("nfs-cat $(nfs first)", true, "from a mount")?;
+        let (host, program) = (self.nfs_host()?, self.nodes.cluster.exe().display().to_string());
+        let script = format!(
+            "p={program}; files=/proc/$(pidof ganesha.nfsd)/root/run/pstorage-share/files
+             mount=$(pgrep -f 'nfs-shar[e] data'); parent=$(ps -o ppid= $mount); kill -STOP $parent
+             {fault}
+             until ps -o stat= $mount | grep -q Z; do sleep 0.1; done
+             ls $files >/dev/null 2>&1 &
+             until grep -q 'fuse\\|request_wait' /proc/$!/wchan; do kill -0 $!; sleep 0.1; done; kill -CONT $parent"
+        );
+        self.nodes.sh(host, &script).with_context(|| fault.to_owned())?;
         self.nodes.wait_for(1, "ha status", "the mount has exited")
     }
 }
@@ -283,7 +290,8 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     s.admin("p ha move docs")?;
     s.expect("smb writer%secret-3 'get by-smb copy'; cmp copy numbers", true, "")?;
     s.other_hosts_get_no_lock_until_the_share_has_returned()?;
-    s.the_nfs_server_gets_no_error_from_a_dead_mount()?;
+    s.the_nfs_server_gets_no_error_after(END_SESSION)?;
+    s.the_nfs_server_gets_no_error_after("kill -9 $mount")?;
 
     s.admin("p share remove data; p share remove docs; test -z \"$(ls .shares)\"; test -e data/by-nfs")?;
     ensure!(s.can_lock());
