@@ -5,6 +5,7 @@
 pub mod attachment;
 pub mod backups;
 pub mod deleted;
+mod lock_bytes;
 mod marks;
 pub mod mirrors;
 mod name;
@@ -12,6 +13,7 @@ mod restore;
 pub mod status;
 mod store_refusal;
 
+pub use lock_bytes::LockByte;
 pub use marks::{BASE_READER_BYTE, MARKS_XATTR, Marks, READER_BYTE};
 pub use name::{InvalidName, check_name, split_name};
 pub use restore::{RestoreFault, StoreFindings};

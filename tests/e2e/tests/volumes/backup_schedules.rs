@@ -22,7 +22,7 @@ fn wait_for(c: &ManualCluster, schedule: &str, what: &str, is_reached: impl Fn(&
 }
 
 /// Returns the host that is backing up a volume.
-fn wait_for_backup_of(c: &ManualCluster, schedule: &str, volume: &str) -> Result<String> {
+pub fn wait_for_backup_of(c: &ManualCluster, schedule: &str, volume: &str) -> Result<String> {
     let is_reading = |shown: &Value| {
         let progress = &shown["last_run"]["progress"];
         progress["activity"] == format!("backing up {volume}") && progress["done"].as_u64() > Some(0)

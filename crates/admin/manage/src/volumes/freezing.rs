@@ -14,7 +14,7 @@ use types::InodeId;
 use volume_admin::volumes::{self, attachment};
 use wire::locks::{LockKind, LockResult};
 use wire::names::MetaOutcome;
-use wire::volume::attachment::MAINTENANCE_BYTE;
+use wire::volume::LockByte;
 
 /// How long a snapshot waits for a host that does not answer at all.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,16 +24,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy)]
 enum Signal {
-    Requested = 1,
+    Requested,
     Flushing,
     Frozen,
 }
 
 impl Signal {
-    /// Adjacent locks would merge.
     fn range(self) -> Range<u64> {
-        let byte = MAINTENANCE_BYTE + 2 * self as u64;
-        byte..byte + 1
+        let byte = match self {
+            Signal::Requested => LockByte::FreezeRequested,
+            Signal::Flushing => LockByte::Flushing,
+            Signal::Frozen => LockByte::Frozen,
+        };
+        byte.offset()..byte.offset() + 1
     }
 
     fn raise(self, link: &mut Link, ino: InodeId) -> anyhow::Result<()> {

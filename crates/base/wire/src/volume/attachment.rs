@@ -1,6 +1,6 @@
 //! Who may write a volume. See `docs/internals/protocols/attachments.md`.
 
-use super::BASE_READER_BYTE;
+use super::LockByte;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 use types::SessionId;
@@ -10,7 +10,7 @@ pub const ATTACHMENT_LEVEL: u16 = 9;
 /// The feature level from which [`Change::BecomeTarget`] exists.
 pub const EXCHANGE_LEVEL: u16 = 16;
 /// A command that resizes, flattens or rewrites an exclusive volume locks this byte, and may then write beside the owner.
-pub const MAINTENANCE_BYTE: u64 = BASE_READER_BYTE + 2;
+pub const MAINTENANCE_BYTE: u64 = LockByte::Maintenance.offset();
 /// The longest name of an owner, a host or an iSCSI target, in bytes.
 pub const OWNER_NAME_MAX: usize = 255;
 /// A volume remembers this many fenced writers.

@@ -1,6 +1,6 @@
 //! The cluster's backup targets and schedules. Clients maintain them; see `docs/internals/formats/backup-schedules.md`.
 
-use super::{BASE_READER_BYTE, VolumeUser};
+use super::{BASE_READER_BYTE, LockByte, VolumeUser};
 use crate::hello::Features;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -26,10 +26,10 @@ pub const VOLUME_SCHEDULE_XATTR: &str = "trusted.pstorage.backed-up-by";
 pub const LAST_BACKUP_XATTR: &str = "trusted.pstorage.last-backup";
 /// The session that runs a schedule holds an exclusive lock on this byte of its file.
 pub const RUNNER_BYTE: u64 = super::ATTACHED_BYTE;
-/// Scheduled backups hold a shared lock on this byte of their volumes. Adjacent locks would merge.
-pub const SCHEDULED_BYTE: u64 = BASE_READER_BYTE + 2;
+/// Scheduled backups hold a shared lock on this byte of their volumes.
+pub const SCHEDULED_BYTE: u64 = LockByte::ScheduledBackup.offset();
 /// A command locks this byte of a volume to make its scheduled backups stop.
-pub const STOP_BYTE: u64 = BASE_READER_BYTE + 4;
+pub const STOP_BYTE: u64 = LockByte::StopBackup.offset();
 /// Each backup holds an exclusive lock on one of these bytes of its volumes, which depends on its repository.
 pub const CLAIM_BYTES: Range<u64> = BASE_READER_BYTE + (1 << 34)..BASE_READER_BYTE + (1 << 35);
 /// Starts the name of a snapshot that is kept only to find the changes for the volume's next backup.

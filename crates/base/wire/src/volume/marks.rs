@@ -1,13 +1,13 @@
 //! The extended attribute that makes a file take part in snapshots, and the lock by which a client shows that it knows.
 
-use super::{ATTACHED_BYTE, RestoreFault};
+use super::{ATTACHED_BYTE, LockByte, RestoreFault};
 use types::InodeId;
 
 pub const MARKS_XATTR: &str = "trusted.pstorage.snapshots";
 /// Readers of a volume's snapshots lock this byte instead of [`ATTACHED_BYTE`].
-pub const READER_BYTE: u64 = ATTACHED_BYTE + (1 << 32);
+pub const READER_BYTE: u64 = LockByte::Reader.offset();
 /// The gateways of clones lock this byte of the base's volume. They do not depend on its name.
-pub const BASE_READER_BYTE: u64 = READER_BYTE + 2;
+pub const BASE_READER_BYTE: u64 = LockByte::BaseReader.offset();
 const FIRST_TRACKING_BYTE: u64 = ATTACHED_BYTE + (1 << 56);
 
 /// The value of [`MARKS_XATTR`]. Stores are named by their ids.

@@ -1,6 +1,8 @@
 //! Claims that name a backup schedule, and claims that are restored from backups.
 
 use super::*;
+use crate::backup_schedules::wait_for_backup_of;
+use crate::backups::snapshots;
 
 pub const ADD_TARGET: &str = "mkdir nas; echo password | pstorage backup target add nas nas -P";
 /// Gives the controller a copy of the target's file, as the chart does.
@@ -148,5 +150,26 @@ fn restores_outlast_their_calls_wait_for_their_turn_and_survive_a_restart() -> R
         let unknown = with_parameter(creation("x", 1, block(), None), "backupSchedule", "hourly");
         d.refused(CONTROLLER, unknown, Code::InvalidArgument, "schedule `hourly` does not exist");
         Ok(())
+    })
+}
+
+#[test]
+fn a_snapshot_of_a_claim_leaves_its_scheduled_backup_running() -> Result<()> {
+    with_driver("csi-backup-freeze", Keys::Scoped, Crashes::Never, |d| {
+        let device = new_claim(d, "busy", 32, BLOCK, SingleNodeWriter)?.start_pod("a")?;
+        // At this rate, the backup does not end by itself.
+        d.cluster.sh(&format!(
+            "{ADD_TARGET}; dd if=/dev/urandom of={device:?} bs=1M count=32 conv=fsync
+             pstorage backup schedule set slow '*' --every 365d --rate 128K"
+        ))?;
+        d.cluster.spawn_command("scheduler", d.cluster.command("backup scheduler"))?;
+        wait_for_backup_of(&d.cluster, "slow", "k8s-busy")?;
+        let (claim, own) = (new_claim(d, "busy", 32, BLOCK, SingleNodeWriter)?, snapshots(&d.cluster, "k8s-busy")?);
+        // Without an answer, the request for a freeze stands for seconds.
+        d.kill("a");
+        let snapshot_id = claim.snapshot("during")?;
+        d.ok::<_, ()>(CONTROLLER, DeleteSnapshotRequest { snapshot_id, ..Default::default() })?;
+        ensure!(own.len() == 1 && snapshots(&d.cluster, "k8s-busy")? == own, "the backup was stopped");
+        claim.stop_pod("a").and_then(|()| claim.delete())
     })
 }
