@@ -154,10 +154,15 @@ pub fn create(
     call: Call,
     (Path(at), Body(NewBackup { volumes, directories, rate }), retry): (Path<InBackupTarget>, Body<NewBackup>, Retry),
 ) -> Result<Accepted, Error> {
-    let (volumes, directories) = (volumes.unwrap_or_default(), directories.unwrap_or_default());
-    if !(1..=VOLUMES_MAX).contains(&(volumes.len() + directories.len())) {
-        return Err(Error::malformed(format!("`volumes` or `directories` must have 1 to {VOLUMES_MAX} names")));
+    let lengths = [volumes.as_ref().map(Vec::len), directories.as_ref().map(Vec::len)];
+    let (valid, rule) = (1..=VOLUMES_MAX, format!("`volumes` or `directories` must have 1 to {VOLUMES_MAX} names"));
+    // The schema limits each list, but not their sum.
+    if lengths.iter().flatten().any(|length| !valid.contains(length)) {
+        return Err(Error::malformed(rule));
+    } else if !valid.contains(&lengths.iter().flatten().sum()) {
+        return Err(Error::of(ErrorKind::InvalidInput, rule));
     }
+    let (volumes, directories) = (volumes.unwrap_or_default(), directories.unwrap_or_default());
     let (monitor, only) = (call.monitor.clone(), volumes.first().filter(|_| volumes.len() == 1).cloned());
     start(call, (at.target, only), retry, move |cluster, mut target| {
         target.set_rate(rate.map(Int::get));
