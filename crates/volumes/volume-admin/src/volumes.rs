@@ -117,10 +117,9 @@ pub fn lock_holders(link: &mut Link, ino: InodeId) -> Result<Vec<String>> {
     Ok(others.map(|(session, about, _)| if about.is_empty() { format!("session {session}") } else { about }).collect())
 }
 
-/// Whether one of the [`lock_holders`] is a gateway or a mount on this host.
+/// Whether one of the [`lock_holders`] is a process on this host.
 pub(crate) fn is_on_this_host(holder: &str) -> bool {
-    let holder = SessionDescription::parse(holder);
-    !holder.detail.is_empty() && holder.host == session::host_name()
+    SessionDescription::parse(holder).host == session::host_name()
 }
 
 pub fn find(link: &mut Link, name: &str) -> Result<Option<VolumeFile>> {

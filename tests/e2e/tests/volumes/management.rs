@@ -12,6 +12,7 @@ use manage::volumes::{NewSize, Settings};
 use manage::{Cluster, ClusterSpec, ErrorKind};
 use std::process::Command;
 use std::time::Duration;
+use testkit::manual_cluster::ManualCluster;
 
 /// The library reads its configuration directory from the environment, so each stage runs in a process of its own.
 const STAGE: &str = "PSTORAGE_TEST_STAGE";
@@ -91,16 +92,31 @@ fn errors_have_the_kind_of_their_cause() -> Result<()> {
     }
     let mut c = crate::cluster("management", 1, 1, "1:1")?;
     c.put("/template", b"data")?;
-    let configuration = c.path("etc");
-    let run = |stage: &str| {
-        let mut test = Command::new(std::env::current_exe()?);
-        test.args(["--exact", "management::errors_have_the_kind_of_their_cause"]);
-        let output = test.env(STAGE, stage).env("PSTORAGE_CONFIG", &configuration).output()?;
-        let text = String::from_utf8_lossy(&output.stdout);
-        ensure!(text.contains("ok. 1 passed"), "stage {stage}: {text}");
-        Ok(())
-    };
-    run("quorum")?;
+    run_stage(&c, "errors_have_the_kind_of_their_cause", "quorum")?;
     c.stop("mds1")?;
-    run("outage")
+    run_stage(&c, "errors_have_the_kind_of_their_cause", "outage")
+}
+
+/// Unlike that of a gateway, the reader's session names no purpose.
+#[test]
+fn a_volume_is_not_in_use_by_a_local_reader_that_has_died() -> Result<()> {
+    if std::env::var_os(STAGE).is_some() {
+        let storage = ClusterStorage::new(Link::open(&spec("manual"), CONNECT_TIMEOUT)?);
+        std::mem::forget(connect::Volume::open_in(storage, "a", block::Access::ReadOnly)?);
+        assert_fails(cluster("manual").volumes().delete("a"), InUse);
+        return Ok(());
+    }
+    let c = crate::cluster("dead-reader", 1, 1, "1:1")?;
+    c.ok("volume create a --size 1M")?;
+    run_stage(&c, "a_volume_is_not_in_use_by_a_local_reader_that_has_died", "reader")?;
+    c.ok("volume delete a").map(drop)
+}
+
+fn run_stage(c: &ManualCluster, test: &str, stage: &str) -> Result<()> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["--exact", &format!("management::{test}")]);
+    let output = command.env(STAGE, stage).env("PSTORAGE_CONFIG", c.path("etc")).output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    ensure!(text.contains("ok. 1 passed"), "stage {stage}: {text}");
+    Ok(())
 }
