@@ -29,7 +29,7 @@ use volume_admin::snapshots;
 use volume_admin::snapshots::damage::DamageState;
 use volume_admin::volumes::inventory::Inventory;
 use volume_admin::volumes::{self, encryption, rewrite};
-use wire::details::Space;
+pub use wire::details::Space;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 

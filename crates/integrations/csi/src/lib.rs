@@ -24,6 +24,7 @@ mod operations;
 mod plan;
 mod print_volumes;
 mod programs;
+mod space;
 mod write_test;
 
 pub use command::Csi;

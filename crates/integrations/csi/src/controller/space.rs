@@ -3,7 +3,6 @@
 use super::Controller;
 use crate::operations::repeat_every;
 use crate::plan::condition;
-use crate::plan::names::{DIRECTORIES, Storage};
 use crate::plan::release::{bound_volumes, items};
 use anyhow::Result;
 use kube_api::Api;
@@ -31,10 +30,7 @@ impl Controller {
             };
             let class = [&spec["storageClassName"], &spec["volumeAttributesClassName"]].map(|name| name.as_str());
             if !by_class.contains_key(&class) {
-                let space = match storage {
-                    Storage::Volume(name) => self.cluster.volumes().space(name)?,
-                    Storage::Directory(name) => self.cluster.files().subdirectory_space(DIRECTORIES, name)?,
-                };
+                let space = crate::space::of(&self.cluster, storage)?;
                 by_class.extend(space.map(|space| (class, condition::space_warning(space.total, space.free))));
             }
             if let Some(Some((reason, message))) = by_class.get(&class) {

@@ -143,11 +143,8 @@ impl Controller {
     pub fn controller_get_volume(&self, request: ControllerGetVolumeRequest) -> Result<ControllerGetVolumeResponse> {
         let storage = self.prefix.existing_storage(required(&request.volume_id, "volume id")?)?;
         let Description { volume, nodes, mut condition } = self.describe(storage)?;
-        if let Storage::Volume(name) = storage
-            && !condition.abnormal
-            && let Some(space) = self.cluster.volumes().space(name)?
-        {
-            condition = condition::describe(condition::space_problem(space.total, space.free).map(String::from));
+        if !condition.abnormal {
+            condition = condition::describe(crate::space::problem(&self.cluster, storage)?.map(String::from));
         }
         let status = controller_get_volume_response::VolumeStatus {
             published_node_ids: nodes,

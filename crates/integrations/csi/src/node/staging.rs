@@ -6,7 +6,6 @@ use super::{Node, devices, file_systems, resolve};
 use crate::error::{Error, Result, required};
 use crate::plan::attachment::{self, Access};
 use crate::plan::capability::{Capability, FileSystem, Form};
-use crate::plan::condition;
 use crate::plan::format::{self, Preparation};
 use crate::plan::names::Storage;
 use anyhow::Context;
@@ -160,7 +159,7 @@ impl Node {
 
     /// Without space, mkfs would wait until there is some, and keep all other calls for the volume out.
     fn check_space(&self, name: &str) -> Result<()> {
-        match self.cluster.volumes().space(name)?.and_then(|space| condition::space_problem(space.total, space.free)) {
+        match crate::space::problem(&self.cluster, Storage::Volume(name))? {
             Some(problem) => Err(error!(ResourceExhausted, "cannot format volume `{name}`: {problem}")),
             None => Ok(()),
         }

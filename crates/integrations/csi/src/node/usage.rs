@@ -7,6 +7,8 @@ use crate::error::{Result, required};
 use crate::plan::capability::FileSystem;
 use crate::plan::capacity::Range;
 use crate::plan::condition;
+use crate::plan::names::Storage;
+use crate::space;
 use blockdev::Mapping;
 use bpfman_csi::v1::volume_usage::Unit;
 use bpfman_csi::v1::*;
@@ -31,6 +33,10 @@ fn file_system_usage(point: &Path) -> rustix::io::Result<Vec<VolumeUsage>> {
     let bytes = [fs.f_blocks, fs.f_blocks.saturating_sub(fs.f_bfree), fs.f_bavail].map(|blocks| blocks * fs.f_frsize);
     let inodes = [fs.f_files, fs.f_files.saturating_sub(fs.f_ffree), fs.f_ffree];
     Ok(vec![usage(Unit::Bytes, bytes), usage(Unit::Inodes, inodes)])
+}
+
+fn describe(problem: manage::Result<Option<&str>>) -> Option<String> {
+    problem.map_or_else(|e| Some(format!("I/O may be paused: {e:#}")), |problem| problem.map(String::from))
 }
 
 impl Node {
@@ -64,13 +70,10 @@ impl Node {
                 Some(volume) if !volume.has_responding_writer => Some(
                     "I/O is paused, because the volume's process has lost contact with the cluster; see its log in /var/log/pstorage",
                 ),
-                Some(_) => {
-                    let space = cluster.volumes().space(&mapping.volume)?;
-                    space.and_then(|space| condition::space_problem(space.total, space.free))
-                }
+                Some(_) => space::problem(&cluster, Storage::Volume(&mapping.volume))?,
             })
         };
-        examine().map_or_else(|e| Some(format!("I/O may be paused: {e:#}")), |problem| problem.map(String::from))
+        describe(examine())
     }
 
     pub fn node_get_volume_stats(&self, request: NodeGetVolumeStatsRequest) -> Result<NodeGetVolumeStatsResponse> {
@@ -79,7 +82,10 @@ impl Node {
         let _guard = self.in_progress.begin(&format!("the statistics of {}", path.display()))?;
         let (origin, mount) = self.find(id, &path, &request.staging_target_path)?;
         let (usage, problem) = match &origin {
-            Origin::Directory { .. } => (file_system_usage(&path), None),
+            Origin::Directory { .. } => {
+                let problem = space::problem(&self.impatient_cluster(), self.prefix.existing_storage(id)?);
+                (file_system_usage(&path), describe(problem))
+            }
             Origin::Device { path: device, mapping } => {
                 let usage = match mount.as_ref().is_some_and(|mount| mounts::is_of_device(mount, device)) {
                     true => file_system_usage(&path),

@@ -68,6 +68,25 @@ fn snapshots_and_clones_survive_a_crash_after_each_step() -> Result<()> {
 }
 
 #[test]
+fn an_unfinished_clone_is_not_mounted() -> Result<()> {
+    with_driver("csi-directory-unfinished", Keys::ScopedWithDirectories, Crashes::Never, |d| {
+        let origin = Claim::create(d, shared("origin", 1, None))?;
+        let clone = Claim::create(d, shared("clone", 2, from_claim(&origin.id)))?;
+        // This is the state of a clone in a metadata backup that was taken during the copy.
+        d.cluster.ok("attr set -p /kubernetes/k8s-clone quota-bytes=none")?;
+        let error = format!("{:#}", clone.start_pod("a").err().context("the clone was mounted")?);
+        ensure!(error.contains("may be incomplete"), "{error}");
+        d.cluster.sh(error.rsplit('`').nth(1).context("no remedy")?)?;
+        clone.start_pod("a")?;
+        ensure!(clone.statistics("a")? == (2, None));
+
+        d.cluster.ok("attr set -p /kubernetes/k8s-clone replicas=3:2")?;
+        clone.await_problem("a", "too few chunk servers")?;
+        clone.stop_pod("a").and_then(|()| clone.delete()).and_then(|()| origin.delete())
+    })
+}
+
+#[test]
 fn a_scheduled_backup_of_a_directory_becomes_a_new_claim() -> Result<()> {
     with_driver("csi-directory-backups", Keys::ScopedWithDirectories, Crashes::Never, |d| {
         d.cluster.sh(&format!("{ADD_TARGET}; {MOUNT_SECRET}; pstorage backup schedule set nightly --every 365d"))?;
