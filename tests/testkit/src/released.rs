@@ -11,9 +11,15 @@ pub const SECOND_RELEASE: &str = "0c78f791";
 /// The commit of release 0.3.0, which is at feature level 15.
 pub const THIRD_RELEASE: &str = "f275ac54";
 
-/// Returns the `pstorage` binary of `commit`, building it on first use.
+/// Tests need a release's behaviour, but not its speed. This profile has the checks of a release build, and the light optimisation
+/// of a development build, which takes much less time.
+const TEST_PROFILE: &str = "behaviour";
+const TEST_PROFILE_SETTINGS: [&str; 6] =
+    ["inherits='dev'", "debug=false", "debug-assertions=false", "overflow-checks=false", "panic='abort'", "lto='off'"];
+
+/// Returns the `pstorage` binary of `commit` for tests, building it on first use.
 pub fn binary(commit: &str) -> Result<PathBuf> {
-    Ok(build(commit, &["pstorage"])?.join("pstorage"))
+    Ok(build_in(directory(commit)?.join(TEST_PROFILE), commit, TEST_PROFILE, &["pstorage"])?.join("pstorage"))
 }
 
 /// Returns the directory in which the programs of `commit` are kept once they are built.
@@ -21,20 +27,31 @@ pub fn directory(commit: &str) -> Result<PathBuf> {
     Ok(tools::target_dir()?.join("releases").join(commit))
 }
 
-/// Builds these programs of `commit` unless they exist, and returns their directory.
+/// Builds these programs of `commit` for benchmarks unless they exist, and returns their directory.
 pub fn build(commit: &str, programs: &[&str]) -> Result<PathBuf> {
-    let dir = directory(commit)?;
+    build_in(directory(commit)?, commit, "release", programs)
+}
+
+fn build_in(dir: PathBuf, commit: &str, profile: &str, programs: &[&str]) -> Result<PathBuf> {
+    // Tests that run side by side may need the same release.
+    std::fs::create_dir_all(&dir)?;
+    let lock = std::fs::File::open(&dir)?;
+    lock.lock()?;
     if programs.iter().all(|program| dir.join(program).is_file()) {
         return Ok(dir);
     }
     let source = unpack(commit, &dir)?;
     let mut build = tools::cargo();
-    build.args(["build", "--release", "--locked", "--workspace"]).current_dir(&source);
+    build
+        .args(["build", "--profile", profile, "--locked", "--workspace"])
+        .current_dir(&source)
+        .env("CARGO_INCREMENTAL", "0");
+    build.args(TEST_PROFILE_SETTINGS.map(|setting| format!("--config=profile.{TEST_PROFILE}.{setting}")));
     build.args(programs.iter().flat_map(|program| ["--bin", program]));
     let status = build.env("CARGO_TARGET_DIR", source.join("target")).status().context("failed to run cargo")?;
     ensure!(status.success(), "building commit {commit} failed with {status}");
     for program in programs {
-        std::fs::rename(source.join("target/release").join(program), dir.join(program))?;
+        std::fs::rename(source.join("target").join(profile).join(program), dir.join(program))?;
     }
     std::fs::remove_dir_all(&source)?;
     Ok(dir)
