@@ -14,6 +14,7 @@ use testkit::work_dir::WorkDir;
 const SOURCE: &str = "https://git.kernel.org/pub/scm/fs/xfs/xfstests-dev.git";
 const FAILURES: &str = include_str!("../../xfstests-failures.txt");
 const USERS: &str = include_str!("scripts/xfstests_users.sh");
+const MAPPER: &str = include_str!("scripts/xfstests_mapper.sh");
 const MOUNT: &str = include_str!("scripts/xfstests_mount.sh");
 
 /// A test that contains one of these runs only in a guest. It changes settings of the kernel, drops its caches, or needs modules,
@@ -40,7 +41,7 @@ const KERNEL_WIDE: [&str; 15] = [
 const DEVICE_GROUPS: [&str; 5] = ["trim", "shutdown", "aio", "log", "zero"];
 
 const SHORT_ON_HOST: &str = "002 035 080 099 126 131 193 213 306 375 424 430 448 478 633 683 684 758";
-const SHORT_ON_VOLUME: &str = "537";
+const SHORT_ON_VOLUME: &str = "034 537";
 
 #[derive(Clone, Copy)]
 enum Configuration {
@@ -182,7 +183,7 @@ const VOLUMES: [&str; 3] = ["test", "scratch", "log"];
 fn on_disks(file_system: &str, options: &str) -> String {
     let options = if options.is_empty() { String::new() } else { format!("-o {options}") };
     format!(
-        "modprobe -a xfs loop; mkdir -p /mnt/test /mnt/scratch; mkfs.{file_system} -q /dev/vdc
+        "{MAPPER}modprobe -a xfs loop; mkdir -p /mnt/test /mnt/scratch; mkfs.{file_system} -q /dev/vdc
          export FSTYP={file_system} TEST_DEV=/dev/vdc TEST_DIR=/mnt/test SCRATCH_DEV=/dev/vdd SCRATCH_MNT=/mnt/scratch
          export LOGWRITES_DEV=/dev/vde MOUNT_OPTIONS='{options}' TEST_FS_MOUNT_OPTS='{options}'\n"
     )
