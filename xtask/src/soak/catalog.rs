@@ -56,22 +56,23 @@ pub const SOAKS: &[Soak] = &[
     e2e("node-witness", "node-witness").light(),
     e2e("ha-failover", "ha-failover --rounds 24").short("ha-failover").light(),
     e2e("ha-pvfs2", "ha-pvfs2 --rounds 20").short("ha-pvfs2 --rounds 1").light(),
-    e2e("ha-vm", "ha-vm"),
+    e2e("ha-vm", "ha-vm").light(),
     e2e("ha-comparison", "ha-comparison").short("ha-comparison --rounds 3"),
-    e2e("ha-databases", "ha-databases"),
+    e2e("ha-databases", "ha-databases").light(),
     e2e("ha-disturbances", "ha-disturbances").short("ha-disturbances --rounds 5").light(),
     e2e("ha-load", "ha-load").short("ha-load --seconds 20"),
-    e2e("ha-watchdog", "ha-watchdog"),
+    e2e("ha-watchdog", "ha-watchdog").light(),
     ignored("ha-stop", "e2e", "nodes", "stops_at_once").light(),
     ignored("two-sites", "e2e", "servers", "sites::database"),
     // The file system.
     e2e("databases", "databases").short("databases --rounds 2 --seconds 24"),
     ignored("directory-snapshots", "e2e", "mounts", "directory_snapshots::")
-        .short("PSTORAGE_SEEDS=1..2 directory_snapshots::model"),
+        .short("PSTORAGE_SEEDS=1..2 directory_snapshots::model")
+        .light(),
     ignored("killed-mount", "e2e", "mounts", "killed_mount::").short("killed_mount::the_guard_waits").light(),
     e2e("memory-limits", "memory-limits").short("memory-limits --only pressure,many-files --rounds 1"),
     e2e("mount-workloads", "mount-workloads").short("mount-workloads --only /usr/share/perl"),
-    e2e("nfs-export", "nfs-export").short("nfs-export --size 200"),
+    e2e("nfs-export", "nfs-export").short("nfs-export --size 200").light(),
     // A mount silently falls back to the classic FUSE queue if the kernel lacks io_uring support.
     e2e("posix", "posix").short("posix --rounds 5").prints("by io_uring"),
     e2e("posix-classic-queue", "posix --only pjdfstest,fsx,fio --options queue=device")
@@ -91,29 +92,31 @@ pub const SOAKS: &[Soak] = &[
     e2e("virtualization", "virtualization"),
     e2e("xfstests", "xfstests").short("xfstests --only short").requires("PSTORAGE_XFSTESTS"),
     // Volumes.
-    e2e("blktests", "blktests").short("blktests --only short").requires("PSTORAGE_BLKTESTS"),
+    e2e("blktests", "blktests").short("blktests --only short").requires("PSTORAGE_BLKTESTS").light(),
     e2e("erasure-coding", "erasure-coding"),
     ignored("guest", "guest", "guest", ""),
     ignored("iscsi-files", "iscsi", "iscsi", "").installs(Tools::EndToEnd),
     e2e("large-disk", "large-disk").short("large-disk --size 2048"),
     e2e("multipath", "multipath").short("multipath --rounds 2 --seconds 1"),
     e2e("native-snapshots", "native-snapshots --seconds 600").short("native-snapshots --seconds 20").light(),
-    ignored("restore-seeds", "e2e", "volumes", "restore::").short("PSTORAGE_SEEDS=2..4 restore::"),
+    ignored("restore-seeds", "e2e", "volumes", "restore::").short("PSTORAGE_SEEDS=2..4 restore::").light(),
     e2e("snapshot-hosts", "snapshot-hosts").short("snapshot-hosts --seconds 30").light(),
     e2e("volume-examples", "volume-examples").light(),
-    e2e("volume-exclusive", "volume-exclusive"),
+    e2e("volume-exclusive", "volume-exclusive").light(),
     e2e("volume-faults", "volume-faults --seconds 600").short("volume-faults --seconds 20").light(),
-    e2e("volume-guest", "volume-guest"),
+    e2e("volume-guest", "volume-guest").light(),
     e2e("volume-power-loss", "volume-power-loss --rounds 3").short("volume-power-loss --rounds 1"),
     e2e("volume-snapshots", "volume-snapshots").short("volume-snapshots --seconds 30 --size 128 --rounds 5").light(),
     e2e("volume-stress", "volume-stress --seconds 1200").short("volume-stress --seconds 45"),
     // Backups and mirrors.
-    ignored("backup-restore", "e2e", "volumes", "backup_servers::").installs(Tools::S3Servers),
+    ignored("backup-restore", "e2e", "volumes", "backup_servers::")
+        .short("backup_servers::backups_in_minio")
+        .installs(Tools::S3Servers),
     optimised("backup-scale", "backup-repository", "backups", "--ignored scale::").installs(Tools::EndToEnd),
     ignored("backup-servers", "backup-repository", "backups", "servers::")
         .short("--skip expired_credential servers::")
         .installs(Tools::S3Servers),
-    ignored("directory-backups", "e2e", "volumes", "directory_backups::"),
+    ignored("directory-backups", "e2e", "volumes", "directory_backups::").light(),
     ignored("mirror-link", "e2e", "volumes", "mirror_link::").short("PSTORAGE_CUTS=2 mirror_link::"),
     // Platforms.
     ignored("csi", "e2e", "volumes", "--skip iscsi csi::")
@@ -122,7 +125,7 @@ pub const SOAKS: &[Soak] = &[
     Soak::new("kubernetes", Program::Script("tests/kubernetes/soak.sh"), "")
         .installs(Tools::KubernetesNodes)
         .requires("PSTORAGE_SIDECAR_IMAGES"),
-    ignored("proxmox", "e2e", "volumes", "proxmox::"),
+    ignored("proxmox", "e2e", "volumes", "proxmox::").light(),
     // Operations.
     e2e("admin-commands", "admin-commands").light(),
     e2e("alerts", "alerts").light(),
@@ -159,7 +162,7 @@ pub const SOAKS: &[Soak] = &[
     sim("mixed-seeds", "seeds --system mixed --count 2000").short("seeds --system mixed --first 69 --count 100"),
     sim("writeback-seeds", "seeds --system writeback --count 2000")
         .short("seeds --system writeback --first 41 --count 100"),
-    sim("quorum", "seeds --system quorum --count 2000").short("seeds --system quorum --count 200"),
+    sim("quorum", "seeds --system quorum --count 2000").short("seeds --system quorum --count 30"),
     sim("images", "images --count 50000").short("images --count 6000"),
     sim("mutants", "mutants --limit 2000 --images 50000"),
     sim("mixed-mutants", "mutants --system mixed --limit 2000"),

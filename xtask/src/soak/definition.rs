@@ -62,7 +62,7 @@ impl Tools {
 pub enum Demand {
     /// It measures a speed, or keeps the CPUs or the disk busy while time limits apply.
     WholeMachine,
-    /// It waits for much of its time and has no tight time limits, so several such tests can run at once.
+    /// It needs about one CPU at most and has no tight time limits, so several such tests can run at once.
     Light,
     /// It only computes and has no time limits, so it can use the CPU time that others leave.
     SpareTime,
