@@ -197,14 +197,16 @@ impl Shares {
     /// The process that would kill the server is stopped meanwhile, so the server could pass any error on.
     fn the_nfs_server_gets_no_error_after(&mut self, fault: &str) -> Result<()> {
         self.expect("nfs-cat $(nfs first)", true, "from a mount")?;
+        wait_until("the share's node", TIMEOUT, || self.nfs_host().is_ok())?;
         let (host, program) = (self.nfs_host()?, self.nodes.cluster.exe().display().to_string());
         let script = format!(
-            "p={program}; files=/proc/$(pidof ganesha.nfsd)/root/run/pstorage-share/files
+            "p={program}; server=$(pidof -s ganesha.nfsd); files=/proc/$server/root/run/pstorage-share/files
              mount=$(pgrep -f 'nfs-shar[e] data'); parent=$(ps -o ppid= $mount); kill -STOP $parent
              {fault}
              until ps -o stat= $mount | grep -q Z; do sleep 0.1; done
              ls $files >/dev/null 2>&1 &
-             until grep -q 'fuse\\|request_wait' /proc/$!/wchan; do kill -0 $!; sleep 0.1; done; kill -CONT $parent"
+             until grep -q 'fuse\\|request_wait' /proc/$!/wchan; do kill -0 $!; sleep 0.1; done
+             kill -CONT $parent; while ps -o stat= $parent | grep -qv Z; do sleep 0.1; done"
         );
         self.nodes.sh(host, &script).with_context(|| fault.to_owned())?;
         self.nodes.wait_for(1, "ha status", "the mount has exited")
