@@ -58,6 +58,11 @@ impl Controller {
         let found = self.cluster.files().subdirectory(DIRECTORIES, name)?;
         found.ok_or_else(|| error!(NotFound, "directory `/{DIRECTORIES}/{name}` does not exist"))
     }
+
+    fn complete_directory(&self, name: &str) -> Result<Subdirectory> {
+        let directory = self.directory(name)?;
+        crate::completeness::check(&self.cluster, name, directory.quota).map(|()| directory)
+    }
 }
 
 /// No size exceeds 1 PiB.

@@ -14,6 +14,7 @@ mod error;
 
 mod access;
 mod command;
+mod completeness;
 mod controller;
 mod failover;
 mod grpc;

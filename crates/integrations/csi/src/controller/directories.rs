@@ -94,7 +94,7 @@ impl Controller {
     fn begin_copy(&self, name: &str, is_new: bool, origin: &Origin, wanted: &Wanted) -> Result<Label> {
         let least = match origin {
             Origin::Backup(handle) => self.size_of_directory_backup(handle)?,
-            Origin::Snapshot { id, name } if names::is_clone_base(name) => self.directory(&id[1..])?.quota,
+            Origin::Snapshot { id, name } if names::is_clone_base(name) => self.complete_directory(&id[1..])?.quota,
             Origin::Snapshot { id, name } => {
                 let found = self.find_snapshot(SnapshotId { volume: id, name })?;
                 found.ok_or_else(|| error!(NotFound, "snapshot `{id}@{name}` does not exist"))?.snapshot.size

@@ -94,7 +94,7 @@ impl Controller {
         let wanted = Vec::from_iter(volumes.iter().map(|volume| format!("{volume}@{name}")));
         let directories = Vec::from_iter(volumes.iter().filter_map(|id| id.strip_prefix('/')));
         if !directories.is_empty() {
-            self.check_has_directories()?;
+            directories.iter().try_for_each(|directory| self.complete_directory(directory).map(drop))?;
             self.cluster.files().snapshot_subdirectories(DIRECTORIES, &directories, name)?;
             step(format_args!("took snapshot {}", wanted.join(", ")));
             return Ok(());

@@ -175,7 +175,10 @@ impl Controller {
         if size < range.required {
             size = range.at_least(size)?;
             match storage {
-                Storage::Directory(name) => self.set_quota(name, size)?,
+                Storage::Directory(name) => {
+                    self.complete_directory(name)?;
+                    self.set_quota(name, size)?;
+                }
                 Storage::Volume(name) => {
                     self.cluster.volumes().resize(name, NewSize::Absolute(size), false)?;
                     step(format_args!("grew volume {name} to {size} bytes"));

@@ -6,11 +6,11 @@
 use super::Node;
 use super::mounts::{self, CLUSTER_FILE_SYSTEM};
 use super::staging::{check_unpublished, create_directory};
+use crate::completeness;
 use crate::error::{Error, Result};
 use crate::operations::step;
 use crate::plan::capability::Capability;
 use crate::plan::names::{DIRECTORIES, Storage};
-use crate::plan::parameters::Label;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -72,28 +72,14 @@ impl Node {
         let earlier = self.load(name)?;
         let is_same = earlier.as_ref().is_none_or(|earlier| earlier.point == point && earlier.options == options);
         require!(is_same, AlreadyExists, "directory `{name}` is staged on another path, or with other options");
-        if earlier.is_none() {
-            self.check_is_complete(name)?;
+        if earlier.is_none()
+            && let Some(directory) = self.cluster.files().subdirectory(DIRECTORIES, name)?
+        {
+            completeness::check(&self.cluster, name, directory.quota)?;
         }
         let record = earlier.unwrap_or(Record { point: point.into(), options, targets: BTreeMap::new() });
         self.restore_directory(name, &record)?;
         Ok(self.save(name, &record)?)
-    }
-
-    /// A copy gets its quota last. A restore of the metadata can return a bound claim to the time when it was being filled.
-    fn check_is_complete(&self, name: &str) -> Result<()> {
-        let files = self.cluster.files();
-        if files.subdirectory(DIRECTORIES, name)?.is_some_and(|directory| directory.quota == 0) {
-            let Label { source, size, .. } = Label::decode(&files.subdirectory_label(DIRECTORIES, name)?);
-            require!(
-                source.is_none(),
-                FailedPrecondition,
-                "directory `/{DIRECTORIES}/{name}` has no quota, so the copy from its source may be incomplete, as after a restore \
-                 of the metadata. Create the claim again. To use it as it is, run `pstorage attr set -p /{DIRECTORIES}/{name} \
-                 quota-bytes={size}`"
-            );
-        }
-        Ok(())
     }
 
     fn restore_directory(&self, name: &str, record: &Record) -> Result<()> {

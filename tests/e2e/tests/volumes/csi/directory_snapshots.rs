@@ -68,12 +68,17 @@ fn snapshots_and_clones_survive_a_crash_after_each_step() -> Result<()> {
 }
 
 #[test]
-fn an_unfinished_clone_is_not_mounted() -> Result<()> {
+fn an_unfinished_clone_is_not_mounted_expanded_or_copied() -> Result<()> {
     with_driver("csi-directory-unfinished", Keys::ScopedWithDirectories, Crashes::Never, |d| {
         let origin = Claim::create(d, shared("origin", 1, None))?;
         let clone = Claim::create(d, shared("clone", 2, from_claim(&origin.id)))?;
         // This is the state of a clone in a metadata backup that was taken during the copy.
         d.cluster.ok("attr set -p /kubernetes/k8s-clone quota-bytes=none")?;
+        let second = Claim::create(d, shared("second", 3, from_claim(&clone.id))).map(drop);
+        for result in [second, clone.snapshot("early").map(drop), clone.expand("a", 3)] {
+            let error = format!("{:#}", result.err().context("the clone was expanded or copied")?);
+            ensure!(error.contains("may be incomplete"), "{error}");
+        }
         let error = format!("{:#}", clone.start_pod("a").err().context("the clone was mounted")?);
         ensure!(error.contains("may be incomplete"), "{error}");
         d.cluster.sh(error.rsplit('`').nth(1).context("no remedy")?)?;
