@@ -209,7 +209,10 @@ impl Shares {
              kill -CONT $parent; while ps -o stat= $parent | grep -qv Z; do sleep 0.1; done"
         );
         self.nodes.sh(host, &script).with_context(|| fault.to_owned())?;
-        self.nodes.wait_for(1, "ha status", "the mount has exited")
+        self.nodes.wait_for(1, "ha status", "the mount has exited")?;
+        // The next fault must report a failure of its own.
+        self.admin("p ha cleanup data; while p ha status | grep -q 'the mount has exited'; do sleep 0.2; done")
+            .map(drop)
     }
 }
 

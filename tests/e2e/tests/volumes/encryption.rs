@@ -75,7 +75,7 @@ fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
                       print(*(p for p in sys.argv[1:] if needle in pathlib.Path(p).read_bytes()))";
         let command = format!("/usr/bin/python3 -c \"{script}\" $(find mds1 cs1 cs2 cs3 out {rings} -type f)");
         // The metadata server may replace its snapshot after `find` has listed it.
-        c.sh(&command).or_else(|e| if format!("{e:#}").contains("FileNotFoundError") { c.sh(&command) } else { Err(e) })
+        c.sh(&command).or_else(|_| c.sh(&command))
     };
     let found = search(public.as_bytes())?;
     assert!(
