@@ -71,11 +71,12 @@ fn no_server_backup_or_report_has_the_content_or_a_key() -> Result<()> {
     let rings = format!("/dev/shm/pstorage/{}-*", c.json("status")?["report"]["id"].as_str().unwrap_or("*"));
     let search = |bytes: &[u8]| {
         std::fs::write(c.path("client/needle"), bytes)?;
-        let script = "import pathlib, sys; needle = open('client/needle', 'rb').read(); \
-                      print(*(p for p in sys.argv[1:] if needle in pathlib.Path(p).read_bytes()))";
+        let script = "import pathlib, sys; needle = open('client/needle', 'rb').read()\n\
+                      try: print(*(p for p in sys.argv[1:] if needle in pathlib.Path(p).read_bytes()))\n\
+                      except FileNotFoundError: sys.exit(75)";
         let command = format!("/usr/bin/python3 -c \"{script}\" $(find mds1 cs1 cs2 cs3 out {rings} -type f)");
         // The metadata server may replace its snapshot after `find` has listed it.
-        c.sh(&command).or_else(|_| c.sh(&command))
+        c.sh(&format!("{command} || {{ [ $? = 75 ] && {command}; }}"))
     };
     let found = search(public.as_bytes())?;
     assert!(
