@@ -16,6 +16,9 @@ impl Client {
             return;
         }
         self.queries.tick(&self.session, now, fx);
+        if self.locks.need_session() {
+            self.session.watch_leader();
+        }
         match self.session.tick(now) {
             Some(Due::Attach) => self.attach(fx),
             Some(Due::Renew) => {

@@ -81,7 +81,10 @@ impl Client {
                 self.attr_cache.on_invalidation_done(number, &mut self.session, now, fx);
                 self.report_done(ticket);
             }
-            ClientOp::Meta { op, want } => self.start_call(ticket, op, want),
+            ClientOp::Meta { op, want } => {
+                self.locks.note_call(&op);
+                self.start_call(ticket, op, want);
+            }
             ClientOp::Remove { op, remover } => {
                 self.ops.begin_call(ticket, now);
                 self.calls.call_remove(ticket, op, remover);

@@ -34,9 +34,18 @@ pub(crate) struct Locks {
     waiters: BTreeMap<u64, Waiter>,
     /// Owners that may hold locks, as (file, family, owner key).
     owners: BTreeSet<(InodeId, LockFamily, u64)>,
+    /// The client has registered a share, whose server must restart if the session ends.
+    serves_share: bool,
 }
 
 impl Locks {
+    pub fn note_call(&mut self, op: &MetaOp) {
+        self.serves_share |= matches!(op, MetaOp::Share(_));
+    }
+    /// Whether the end of the session could cost an application its locks.
+    pub fn need_session(&self) -> bool {
+        self.serves_share || !self.owners.is_empty()
+    }
     /// Drops all owners because the session has ended, and returns the files on which they may have held locks.
     pub fn take_locked_files(&mut self) -> BTreeSet<InodeId> {
         std::mem::take(&mut self.owners).into_iter().map(|(ino, ..)| ino).collect()

@@ -22,6 +22,9 @@ const SESSION_DURATION: Nanos = Nanos::from_secs(30);
 const RENEW_INTERVAL: Nanos = Nanos::from_secs(5);
 /// Renewal interval while applications are active. The leader throttles recovery by the latency in these reports.
 const BUSY_RENEW_INTERVAL: Nanos = Nanos::from_secs(1);
+/// Renewal interval while locks are held. With [`LEADER_TIMEOUT`], it must stay well below the time that a new leader waits for
+/// the sessions (L6).
+const LOCKED_RENEW_INTERVAL: Nanos = Nanos::from_secs(1);
 const URGENT_RENEW_INTERVAL: Nanos = Nanos::from_millis(50);
 const ATTACH_RETRY_INTERVAL: Nanos = Nanos::from_millis(150);
 /// Minimum delay between attempts to attach that no timer drives, which keeps them out of a tight loop.
@@ -189,6 +192,11 @@ impl Session {
     /// Schedules an early renewal, because of an unsettled fence or an expired session.
     pub fn hurry_renewal(&mut self, now: Nanos) {
         self.renew_due = self.renew_due.min(self.renew_sent + URGENT_RENEW_INTERVAL).max(now);
+    }
+    /// Schedules the next renewal early enough to find a new leader before that ends the session. A leader that hangs, loses
+    /// power or steps down does not close its connections, so only a request reveals the change.
+    pub fn watch_leader(&mut self) {
+        self.renew_due = self.renew_due.min(self.renew_sent.max(self.attach_sent) + LOCKED_RENEW_INTERVAL);
     }
 
     /// When [`Self::tick`] must be called next.

@@ -40,6 +40,9 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "one client requests a lock from a partitioned leader, and another client from the new leader",
             lock_on_partitioned_leader as Script,
         ),
+        ("idle-lock-holder", "the leader hangs while an idle client holds a lock for which another one waits", |m| {
+            (0..5).try_for_each(|seconds| idle_lock_holder(m, seconds * S))
+        }),
         (
             "lock-lost-unnoticed",
             "a client is partitioned until its session expires, and its application then writes as if it \
@@ -292,6 +295,24 @@ fn lock_on_partitioned_leader(mutant: Option<&str>) -> Result<(), String> {
     }
     c.heal_partition(b.0, &[leader]);
     c.heal_partition(leader, &others);
+    finish(c)
+}
+
+/// `delay` moves the fault relative to the holder's renewals.
+fn idle_lock_holder(mutant: Option<&str>, delay: u64) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
+    acquire(&mut c, "lock on a free byte", a, write(0, 1))?;
+    // The holder would poll the leader as long as it caches this file.
+    c.driver.write(b.0, 0, 0)?;
+    let index = begin(&mut c, b, wait(0, 1))?;
+    c.driver.run_for(10 * S + delay);
+    let leader = c.leader()?;
+    c.driver.world.freeze(leader, 8 * S);
+    c.driver.run_for(10 * S);
+    expect_waiting(&mut c, "the idle client's lock", index)?;
+    run(&mut c, a, clear(0, 1))?;
+    expect_granted_within(&mut c, "the released lock", index, 2 * S)?;
     finish(c)
 }
 
