@@ -200,6 +200,13 @@ pub fn add_member(
     Ok(id)
 }
 
+fn is_member(link: &mut Link, mds_id: MdsId) -> Result<bool> {
+    let is_listed = link.status()?.mds.iter().any(|m| m.id == mds_id);
+    // Unlike the status, a call moves the session to a new leader, which would otherwise make all clients wait for it.
+    _ = link.meta(MetaOp::Statfs)?;
+    Ok(is_listed)
+}
+
 /// Removes a metadata server, and waits until it has left if `wait` is set.
 pub fn remove_member(link: &mut Link, name: &str, mds_id: MdsId, wait: bool) -> Result<()> {
     match link.meta(MetaOp::RmMds { mds: mds_id })? {
@@ -232,7 +239,7 @@ pub fn remove_member(link: &mut Link, name: &str, mds_id: MdsId, wait: bool) -> 
         Err(e) => bail!("cannot remove metadata server {mds_id}: {e}"),
     }
     let started = std::time::Instant::now();
-    while wait && link.status()?.mds.iter().any(|m| m.id == mds_id) {
+    while wait && is_member(link, mds_id)? {
         if started.elapsed() > Duration::from_secs(30) {
             bail!(
                 "timed out waiting for metadata server {mds_id} to leave; the removal continues in the \
