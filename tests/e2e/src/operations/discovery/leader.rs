@@ -208,6 +208,11 @@ fn replace_all(fx: &mut Fixture) -> Result<()> {
         let any = "192.168.0.1:2510,192.168.0.2:2510,192.168.0.3:2510,192.168.0.1:2520,192.168.0.2:2520";
         fx.call_ok(host, "list", &["-c", NAME, "-b", any, "make-mds", "-a", &at, "-r", &repo])?;
         fx.start(host, "list", "mds-new", &[])?;
+        wait_until("the new server to catch up", TIMEOUT, || {
+            let output = fx.call(host, "list", &["-c", NAME, "-b", any, "status", "--json"]).ok();
+            let status: Value = output.and_then(|s| serde_json::from_str(&s.stdout).ok()).unwrap_or_default();
+            status["metadata"]["mds"][SERVERS.len()]["lag"].as_u64().is_some_and(|lag| lag < 10)
+        })?;
         fx.call_ok(host, "list", &["-c", NAME, "-b", any, "rm-mds", &(id + 1).to_string()])?;
     }
     wait_for_voters(fx, 3)?;
