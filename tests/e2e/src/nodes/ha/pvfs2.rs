@@ -13,6 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::process::wait_until;
+use testkit::tools::run_in;
 use testkit::work_dir::WorkDir;
 
 const PARTS: [&str; 2] = ["power", "storage"];
@@ -56,6 +57,12 @@ fn run_part(dir: &Path, has_strip: bool, rounds: usize) -> Result<String> {
     ))
 }
 
+/// Shows whether a commit waits for the storage, or has never reached its server.
+fn print_database_processes() {
+    let listing = run_in(Path::new("/"), "ps", ["-C", "postgres,psql", "-o", "etimes,stat,wchan:24,args"]);
+    eprintln!("{}", listing.unwrap_or_else(|error| format!("{error:#}")));
+}
+
 impl Test {
     /// Acts as the power strip until `is_done`.
     fn serve_until(&mut self, what: &str, mut is_done: impl FnMut(&mut Test) -> bool) -> Result<()> {
@@ -68,7 +75,8 @@ impl Test {
                 }
             }
             is_done(self)
-        })?;
+        })
+        .inspect_err(|_| print_database_processes())?;
         Ok(())
     }
 

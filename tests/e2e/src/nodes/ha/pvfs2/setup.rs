@@ -45,7 +45,7 @@ while :; do
 	printf '%s\n' "insert into journal default values returning instance || ' ' || n \\watch 0.2" |
 		"${0%/*}/sql" "$1" | grep --line-buffered ^host >>"$2"
 	sleep 0.2
-done 2>/dev/null
+done
 "#;
 const SQL: &str = r#"#!/bin/sh
 limits='connect_timeout=2 tcp_user_timeout=2000 keepalives_idle=1 keepalives_interval=1'
