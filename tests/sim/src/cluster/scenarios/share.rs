@@ -244,6 +244,9 @@ fn dies_with_a_lock(c: &mut Fixture, a: SlotId, b: SlotId) -> Result<SlotId, Str
     c.hold(move |from, _, m| from == a && is_proxy_request(m));
     c.driver.begin_write(a, 0, 0)?;
     c.driver.run_for(20 * MS);
+    // A kill may leave this connection open. The proxy's lease would then end long before the session.
+    let leader = c.leader()?;
+    c.driver.world.reset(a, leader);
     c.kill(&[a]);
     let index = lock(c, b)?;
     expect_held(c, "the dead client's lock", index)?;
