@@ -1,15 +1,18 @@
 //! The ideal balanced distribution of data, and the moves that approach it.
 
-use crate::{Domain, Table};
+use crate::{Domain, Server, Table};
 use std::ops::Range;
 use types::CsId;
 use types::rng::Rng;
 
-/// A server's deficit is ignored unless it exceeds 1/33 of its capacity.
-const DEFICIT_DIVISOR: u64 = 33;
-/// A server is a source for moves only if it exceeds its share by more than 1/500 of its capacity. The threshold is low
-/// so that many slightly overfull servers can fill one nearly empty server.
-const SURPLUS_DIVISOR: u64 = 500;
+/// A difference between a server's usage and its share is tolerated up to 1/33 of its capacity.
+const TOLERANCE_DIVISOR: u64 = 33;
+/// Above this usage, a surplus is moved even if all deficits are tolerable, as they are when many or large servers share them.
+const NEARLY_FULL_PERCENT: u64 = 80;
+/// A move must leave its destination less full than its source was by this margin, which is 0.2 % of a capacity.
+const MARGIN: i128 = WHOLE / 500;
+/// A server's whole capacity, in the unit of [`Balance::offset`].
+const WHOLE: i128 = 1 << 32;
 
 /// The balanced distribution of the data that is currently stored.
 pub struct Balance {
@@ -17,6 +20,10 @@ pub struct Balance {
     shares: Vec<u64>,
     /// Prefix sums of the servers' deficits in bytes. The last element is the total.
     deficit_sums: Vec<u64>,
+    /// The same, without the deficits that are tolerated.
+    large_deficit_sums: Vec<u64>,
+    /// The sum of [`urgent_surplus`] over all servers.
+    urgent_surplus: u64,
 }
 
 /// A failure domain, and the bytes that it should store.
@@ -71,24 +78,38 @@ impl Balance {
         for Part { slots, capacity, share } in parts {
             slots.for_each(|i| shares[i] = mul_div(share, table.server(i).capacity, capacity));
         }
-        let mut deficit_sums = vec![0];
+        let (mut deficit_sums, mut large_deficit_sums, mut urgent) = (vec![0], vec![0], 0);
         for (i, share) in shares.iter().enumerate() {
             let s = table.server(i);
             let deficit = share.saturating_sub(s.used);
-            let counts = if deficit > s.capacity / DEFICIT_DIVISOR { deficit } else { 0 };
-            deficit_sums.push(deficit_sums[i] + counts);
+            let large = if deficit > s.capacity / TOLERANCE_DIVISOR { deficit } else { 0 };
+            deficit_sums.push(deficit_sums[i] + deficit);
+            large_deficit_sums.push(large_deficit_sums[i] + large);
+            urgent += urgent_surplus(s, *share);
         }
-        Balance { shares, deficit_sums }
+        Balance { shares, deficit_sums, large_deficit_sums, urgent_surplus: urgent }
     }
     /// Returns the balanced share in bytes of the server in slot `i`.
     #[cfg(test)]
     pub(crate) fn share(&self, i: usize) -> u64 {
         self.shares[i]
     }
-    /// Returns the total deficit of all servers in bytes. 0 means that the data is sufficiently balanced.
-    pub fn total_deficit(&self) -> u64 {
-        self.deficit_sums.last().copied().unwrap_or(0)
+    /// Returns how far the server in slot `i` would be above its share with `added` more bytes, relative to its capacity.
+    fn offset(&self, table: &Table, i: usize, added: u64) -> i128 {
+        let s = table.server(i);
+        (i128::from(s.used) + i128::from(added) - i128::from(self.shares[i])) * WHOLE / i128::from(s.capacity.max(1))
     }
+    /// Returns how many bytes of the servers' deficits have to be filled. 0 means that the data is sufficiently balanced.
+    pub fn total_deficit(&self) -> u64 {
+        let end = self.shares.len();
+        self.urgent_surplus.clamp(self.large_deficit_sums[end], self.deficit_sums[end])
+    }
+}
+
+/// Returns the bytes that must leave a server before it is close to its share, or no longer nearly full.
+fn urgent_surplus(server: &Server, share: u64) -> u64 {
+    let tolerated = share + server.capacity / TOLERANCE_DIVISOR;
+    server.used.saturating_sub(tolerated.max(mul_div(server.capacity, NEARLY_FULL_PERCENT, 100)))
 }
 
 /// The replicas or shards of which one may be moved.
@@ -112,12 +133,8 @@ impl Table {
     }
     /// Returns the member that is furthest above its share, or least below it.
     pub fn fullest(&self, balance: &Balance, members: &[CsId]) -> Option<CsId> {
-        let beyond = |i: &usize| {
-            let s = self.server(*i);
-            (i128::from(s.used) - i128::from(balance.shares[*i])) * (1 << 32) / i128::from(s.capacity.max(1))
-        };
         let at = members.iter().filter_map(|cs| self.position(*cs));
-        at.max_by_key(beyond).map(|i| self.server(i).cs)
+        at.max_by_key(|i| balance.offset(self, *i, 0)).map(|i| self.server(i).cs)
     }
     /// Picks a move `(from, to)` that improves the balance: from the member furthest above its share to an `open`
     /// server below its share, in a domain that has no other replica. Returns `None` if no such move is found.
@@ -132,26 +149,22 @@ impl Table {
         seed: u64,
     ) -> Option<(CsId, CsId)> {
         let at: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
-        let over = |i: &usize| {
-            let s = self.server(*i);
-            Some(s.cs) != kept && s.used.saturating_sub(balance.shares[*i]) > s.capacity / SURPLUS_DIVISOR
-        };
-        let surplus = |i: &usize| mul_div(self.server(*i).used - balance.shares[*i], 1 << 32, self.server(*i).capacity);
-        let from = at.iter().copied().filter(over).max_by_key(surplus)?;
+        // Any surplus counts, because each server of a large cluster has only a tiny part of a new server's share.
+        let over = |i: &usize| Some(self.server(*i).cs) != kept && self.server(*i).used > balance.shares[*i];
+        let from = at.iter().copied().filter(over).max_by_key(|i| balance.offset(self, *i, 0))?;
         let others: Vec<usize> = at.iter().copied().filter(|i| *i != from).collect();
-        let (all, moved) = (balance.total_deficit(), bytes(self.server(from).cs));
+        let is_urgent = urgent_surplus(self.server(from), balance.shares[from]) > 0;
+        let deficit_sums = if is_urgent { &balance.deficit_sums } else { &balance.large_deficit_sums };
+        let (all, moved) = (deficit_sums[self.len()], bytes(self.server(from).cs));
         let mut rng = Rng::new(seed);
         for _ in 0..16 {
             if all == 0 {
                 return None;
             }
             let x = rng.scaled_below(all);
-            let i = balance.deficit_sums.partition_point(|b| *b <= x) - 1;
-            let to = self.server(i);
-            let improves = mul_div((to.used + moved).saturating_sub(balance.shares[i]), 1 << 32, to.capacity)
-                + (1 << 32) / SURPLUS_DIVISOR
-                <= surplus(&from);
-            if improves && !at.contains(&i) && !self.shares_domain(domain, &others, i) && open(to.cs) {
+            let i = deficit_sums.partition_point(|b| *b <= x) - 1;
+            let improves = balance.offset(self, i, moved) + MARGIN <= balance.offset(self, from, 0);
+            if improves && !at.contains(&i) && !self.shares_domain(domain, &others, i) && open(self.server(i).cs) {
                 return Some((self.server(from).cs, self.server(i).cs));
             }
         }

@@ -141,6 +141,19 @@ fn rebalance(all: &mut [Place], chunks: &mut [Vec<CsId>], replicas: usize, d: Do
     moved
 }
 
+/// Returns the bytes that the domains would lack even if each took all replicas of the server `gone` that it may have.
+fn unavoidable_moves(all: &[Place], chunks: &[Vec<CsId>], gone: Server, replicas: usize, d: Domain) -> u64 {
+    let (t, mut with_all_data) = (table(all), table(all));
+    with_all_data.reserve(all[0].server.cs, gone.used);
+    let level = Balance::new(&with_all_data, d, replicas);
+    let lack = |slots: &[usize]| {
+        let is_inside = |cs: &CsId| t.position(*cs).is_some_and(|i| slots.contains(&i));
+        let most = chunks.iter().filter(|members| members.contains(&gone.cs) || members.iter().any(is_inside)).count();
+        slots.iter().map(|i| level.share(*i)).sum::<u64>().saturating_sub(most as u64 * CHUNK)
+    };
+    Vec::from_iter(0..t.len()).chunk_by(|a, b| t.domain(d, *a) == t.domain(d, *b)).map(lack).sum()
+}
+
 #[test]
 fn little_data_moves_when_a_server_is_added_or_removed() {
     let (mut tried, mut worst, mut missed) = (0, [0f64; 2], vec![]);
@@ -169,7 +182,7 @@ fn little_data_moves_when_a_server_is_added_or_removed() {
         let came = [moved as f64 / least as f64, imbalance(&all, d, replicas)];
         // Remove a server. Its replicas must move, but hardly any others.
         let gone = all.remove(rng.scaled_below(all.len() as u64) as usize).server;
-        let mut made = 0;
+        let (mut made, least) = (0, gone.used + unavoidable_moves(&all, &chunks, gone, replicas, d));
         for members in chunks.iter_mut().filter(|m| m.contains(&gone.cs)) {
             members.retain(|cs| *cs != gone.cs);
             let to = table(&all).choose(1, d, members, |_| true, rng.scaled_below(u64::MAX));
@@ -179,7 +192,7 @@ fn little_data_moves_when_a_server_is_added_or_removed() {
         }
         assert_eq!(made, gone.used);
         let moved = rebalance(&mut all, &mut chunks, replicas, d, &mut rng);
-        let went = [(made + moved) as f64 / made as f64, imbalance(&all, d, replicas)];
+        let went = [(made + moved) as f64 / least as f64, imbalance(&all, d, replicas)];
         for (what, [times, off]) in [("added", came), ("removed", went)] {
             worst = [worst[0].max(times), worst[1].max(off)];
             if times > 1.1 || off > 0.05 {
@@ -287,14 +300,38 @@ fn spread_counts_distinct_domains() {
     assert_eq!(t.fullest(&l, &[stranger]), None);
 }
 
+/// Returns a server on a host of its own. The sizes are in chunks.
+fn host(number: u32, capacity: u64, used: u64) -> Place {
+    Place {
+        site: ["0", "0", "0", &number.to_string()].map(String::from),
+        server: Server { cs: CsId(number), capacity: capacity * CHUNK, used: used * CHUNK },
+    }
+}
+
+#[test]
+fn a_full_server_is_relieved_although_no_other_is_far_below_its_share() {
+    // Many half-empty servers, one much larger server, and servers that are about as full.
+    for (others, capacity, used, moves) in [(19, 1000, 500, 150), (1, 100_000, 0, 150), (19, 1000, 930, 0)] {
+        let mut all = vec![host(0, 1000, 950)];
+        all.extend((1..=others).map(|number| host(number, capacity, used)));
+        assert_eq!(Balance::new(&table(&all), Domain::Host, 1).total_deficit(), moves * CHUNK);
+        let mut chunks = vec![vec![CsId(0)]; 950];
+        assert_eq!(rebalance(&mut all, &mut chunks, 1, Domain::Host, &mut Rng::new(1)), moves * CHUNK, "{others}");
+    }
+}
+
+#[test]
+fn a_new_server_of_a_large_cluster_is_filled() {
+    let mut all = Vec::from_iter((0..300).map(|number| host(number, 100, 50)));
+    let mut chunks = Vec::from_iter(all.iter().map(|place| vec![place.server.cs]));
+    all.push(host(300, 100, 0));
+    assert_eq!(rebalance(&mut all, &mut chunks, 1, Domain::Host, &mut Rng::new(1)), 47 * CHUNK);
+}
+
 #[test]
 fn a_chunk_that_is_larger_than_the_imbalance_stays() {
-    let place = |n: u32, chunks: u64| Place {
-        site: ["0", "0", "0", &n.to_string()].map(String::from),
-        server: Server { cs: CsId(n), capacity: 8 * CHUNK, used: chunks * CHUNK },
-    };
     for (count, moves) in [(1, 0), (2, 1), (3, 1)] {
-        let (mut all, mut chunks) = ([place(1, count), place(2, 0)], vec![vec![CsId(1)]; count as usize]);
+        let (mut all, mut chunks) = ([host(1, 8, count), host(2, 8, 0)], vec![vec![CsId(1)]; count as usize]);
         assert_eq!(rebalance(&mut all, &mut chunks, 1, Domain::Host, &mut Rng::new(1)), moves * CHUNK, "{count}");
     }
 }
