@@ -214,10 +214,12 @@ impl Sequencer {
     }
     /// Whether an unacknowledged write overlaps this range (R1, R2).
     pub fn overlaps(&self, offset: u32, length: u32) -> bool {
-        self.records.range(self.done.next()..).any(|(_, r)| {
-            let h = &r.msg.header;
-            h.offset < offset + length && offset < h.offset + h.length
-        })
+        self.last_unacknowledged(offset, length).is_some()
+    }
+    /// The newest unacknowledged write that overlaps this range.
+    pub fn last_unacknowledged(&self, offset: u32, length: u32) -> Option<&WriteMsg> {
+        let mut writes = self.records.range(self.done.next()..).map(|(_, record)| &record.msg);
+        writes.rfind(|WriteMsg { header: h, .. }| h.offset < offset + length && offset < h.offset + h.length)
     }
     /// Number of read leases that a read needs (L5): n − min + 1, where n includes the joining replica once its commit
     /// has been requested.

@@ -136,7 +136,11 @@ impl Chunk {
     }
     /// Whether a read-modify-write has locked any part of the range.
     pub fn is_locked(&self, range: ChunkRange) -> bool {
-        self.locks.iter().any(|lock| range.overlaps(lock.offset, lock.length))
+        self.lock_holders(range).next().is_some()
+    }
+    /// The tokens of those read-modify-writes, oldest first.
+    pub fn lock_holders(&self, range: ChunkRange) -> impl Iterator<Item = u64> {
+        self.locks.iter().filter(move |lock| range.overlaps(lock.offset, lock.length)).map(|lock| lock.token)
     }
     /// Whether the chunk has a pending timer or is waiting for a reply.
     fn is_busy(&self) -> bool {

@@ -7,10 +7,11 @@ use crate::env::BUSY_TICK;
 use crate::op::ClientError;
 use crate::servers::Distance;
 use crate::servers::{READ_LEASE_DURATION, READ_LEASE_MARGIN};
+use bytes::Bytes;
 use host::node::Effects;
 use marks::coverage_point;
 use types::{CsId, Member, Nanos, NodeId};
-use wire::{DataCtl, Msg};
+use wire::{DataCtl, Msg, WriteKind};
 
 /// How long a server that caused such a hedged read is tried last.
 const SLOW_SERVER_PENALTY: Nanos = Nanos::from_secs(10);
@@ -27,10 +28,15 @@ impl Fetcher<'_> {
     pub fn try_send(&mut self, id: u64, fx: &mut Effects) -> Option<Fetched> {
         let Fetch { purpose, range, begun, .. } = self.fetches.window.get(&id)?;
         let (is_internal, is_extents, range, begun) = (purpose.is_internal(), purpose.is_extents(), *range, *begun);
-        if !is_internal && self.chunks.get(range.index).is_some_and(|chunk| chunk.is_locked(range)) {
+        let is_bitmap = matches!(purpose, Purpose::Bitmap { .. });
+        let is_own = |holder| matches!(purpose, Purpose::Rmw { token, .. } if *token == holder);
+        let first_holder = self.chunks.get(range.index).and_then(|chunk| chunk.lock_holders(range).next());
+        if !is_bitmap && !first_holder.is_none_or(is_own) {
             return None;
         }
-        let is_bitmap = matches!(purpose, Purpose::Bitmap { .. });
+        if let Some(block) = self.unacknowledged_block(purpose, range) {
+            return self.finish(id, Found::Data(block), false);
+        }
         let base = self.chunks.below(self.lease, range).filter(|_| !is_bitmap);
         let inherited = match base.map(|base| (base, self.find_sources(range, base, is_extents, fx))) {
             None | Some((_, Sources::Own)) => None,
@@ -68,6 +74,16 @@ impl Fetcher<'_> {
             self.send_to_next_member(id, fx);
         }
         None
+    }
+    /// Returns the block of a partial write, if a record in flight has its newest content. The write's own record follows that
+    /// one, so no replica applies it without the other.
+    fn unacknowledged_block(&self, purpose: &Purpose, block: ChunkRange) -> Option<Bytes> {
+        let Purpose::Rmw { kind: RmwKind::Pad | RmwKind::Edge, .. } = purpose else { return None };
+        let write = self.chunks.sequencer(block.index)?.last_unacknowledged(block.offset, block.length)?;
+        (write.header.kind == WriteKind::Data).then(|| {
+            let start = (block.offset - write.header.offset) as usize;
+            write.payload.slice(start..start + block.length as usize)
+        })
     }
     pub(super) fn send_to_next_member(&mut self, id: u64, fx: &mut Effects) {
         let now = self.env.now();

@@ -146,8 +146,9 @@ impl Writer<'_> {
             return false;
         }
         let token = self.env.allocate_id();
-        let Some(blocks) = self.file.pieces.front().map(Piece::blocks) else { return false };
-        if !self.has_capacity(blocks) || self.chunks.get(blocks.index).is_none_or(|chunk| chunk.is_locked(blocks)) {
+        let Some(piece) = self.file.pieces.front() else { return false };
+        let (blocks, reads) = (piece.blocks(), self.blocks_to_read(piece));
+        if !self.has_capacity(blocks) || self.waits_for_lock(piece, reads) {
             return false;
         }
         let Some(piece) = self.file.pieces.pop_front() else { return false };
@@ -155,7 +156,6 @@ impl Writer<'_> {
         self.ops.note_piece_issued(piece.ticket);
         let Piece { index, ticket, op, .. } = piece;
         let in_flight = InFlight { ino, index, ticket, record: None, rmw: None, op, marked: None };
-        let reads = self.blocks_to_read(&piece);
         if reads.iter().any(Option::is_some) {
             self.start_rmw(token, in_flight, piece, reads, fx);
             return true;

@@ -55,6 +55,17 @@ impl Writer<'_> {
         let block = |offset| ChunkRange { index: piece.index, offset, length: BLOCK };
         [needs_head.then(|| block(head)), needs_tail.then(|| block(tail))]
     }
+    /// Whether a piece has to stay queued until a read-modify-write has issued its record. A lock on a block in `reads` only
+    /// delays that fetch, so a stream of misaligned writes reads all its other blocks at once.
+    pub(super) fn waits_for_lock(&self, piece: &Piece, reads: [Option<ChunkRange>; 2]) -> bool {
+        let Some(chunk) = self.chunks.get(piece.index) else { return true };
+        let (blocks, [head, tail]) = (piece.blocks(), reads.map(|range| range.map_or(0, |range| range.length)));
+        let unread = ChunkRange { offset: blocks.offset + head, length: blocks.length - head - tail, ..blocks };
+        // A comparison may be requeued by itself, and would then be overtaken.
+        let compares = |token| self.path.in_flight.get(&token)?.rmw.as_ref().filter(|rmw| rmw.is_comparison());
+        (unread.length > 0 && chunk.is_locked(unread))
+            || chunk.lock_holders(blocks).any(|token| piece.expected.is_some() || compares(token).is_some())
+    }
     /// Locks the blocks of a piece and fetches the ranges in `reads`.
     pub(super) fn start_rmw(
         &mut self,

@@ -38,6 +38,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             many_partial_writes as Script,
         ),
         (
+            "misaligned-stream",
+            "writes that share blocks with their neighbours are in flight together, and take effect in order",
+            misaligned_stream as Script,
+        ),
+        (
             "deep-queues",
             "a client submits 48 MiB of writes, then of reads: it sends them in turn",
             deep_queues as Script,
@@ -159,6 +164,39 @@ fn many_partial_writes(mutant: Option<&str>) -> Result<(), String> {
         data.len() == BLOCKS as usize * 4096 && data.iter().enumerate().all(|(i, b)| *b == expected(i)),
         "wrong data",
     )?;
+    c.driver.finish()
+}
+
+fn misaligned_stream(mutant: Option<&str>) -> Result<(), String> {
+    const WRITES: usize = 40;
+    let mut c = large(mutant)?;
+    let (a, mut expected) = (c.clients[0], vec![0xff; 1 << 20]);
+    c.driver.bytes(a, BYTES, ByteOp::Write { at: Some(0), data: expected.clone(), buffered: false })?;
+    // Long writes, several to a block, and ones that overwrite the end of the previous one.
+    for (step, length) in [(8192, 8192), (512, 512), (3000, 3100)] {
+        let reads = c.hold(move |from, _, m| from == a && matches!(m, Msg::Data(DataCtl::Read { .. })));
+        let writes = c.hold(move |from, _, m| from == a && matches!(m, Msg::Write(_)));
+        let mut begun = Vec::new();
+        for number in 0..WRITES {
+            let (at, data) = (63 * 512 + number * step, vec![number as u8; length]);
+            expected[at..at + length].copy_from_slice(&data);
+            let op = ByteOp::Write { at: Some(at as u64), data, buffered: false };
+            begun.push(c.driver.begin(a, AppOp::Bytes { file: BYTES, op })?);
+        }
+        let [reads, writes] = [reads, writes].map(|rule| {
+            c.driver.run_for(40 * MS);
+            c.driver.world.remove_rule(rule);
+            c.driver.world.release(true, |_, _, _| true)
+        });
+        let blocks = WRITES * step.min(4096) / 4096;
+        ensure(reads >= blocks, format!("{reads} blocks were read at once for writes of {length} bytes"))?;
+        ensure(writes >= 3 * WRITES, format!("{writes} messages were in flight for writes of {length} bytes"))?;
+        for op in begun {
+            ensure(!matches!(c.driver.wait(op)?, AppResult::Failed(_)), "a write failed")?;
+        }
+        let found = c.driver.bytes(a, BYTES, ByteOp::Read { at: 0, length: expected.len() as u32 })?;
+        ensure(matches!(found, AppResult::Bytes(data) if data == expected), "wrong data")?;
+    }
     c.driver.finish()
 }
 
