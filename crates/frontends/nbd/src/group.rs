@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// A connection that holds this many bytes starts no further request.
 const CONNECTION_BYTES: usize = 32 << 20;
 /// A connection that holds less may always start a request, so clients that never read cannot starve it.
-const RESERVED_BYTES: usize = 1 << 20;
+pub const RESERVED_BYTES: usize = 1 << 20;
 
 struct Inbox<T> {
     arrived: Mutex<Vec<T>>,

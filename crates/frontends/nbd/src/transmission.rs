@@ -4,6 +4,7 @@ use crate::channel::{Channel, Ending};
 use crate::command::{Command, Failure};
 use crate::contexts::{self, Context};
 use crate::export::Export;
+use crate::group::RESERVED_BYTES;
 use crate::output::Output;
 use crate::protocol::{chunk, cmd, cmd_flag};
 use block::{Backend, Error, Extent, Reply, Request};
@@ -73,7 +74,8 @@ impl Transmission {
         self.held
     }
 
-    /// Starts the requests that have been received, while the connection holds fewer than `allowance` bytes.
+    /// Starts the requests that have been received, while they fit into the connection's `allowance` of bytes. The last
+    /// one may exceed it by [`RESERVED_BYTES`], or by any amount if the connection holds less than that.
     pub fn advance(
         &mut self,
         channel: &mut Channel,
@@ -92,8 +94,10 @@ impl Transmission {
             if command.kind == cmd::DISC {
                 return Err(Ending::Disconnected);
             }
-            self.throttled = self.in_flight() + channel.output.messages() >= REQUESTS_MAX
-                || self.held + channel.output.held() >= allowance;
+            let held = self.held + channel.output.held();
+            let excess = (held + self.cost(&command)).saturating_sub(allowance);
+            let fits = held < allowance && (held < RESERVED_BYTES || excess <= RESERVED_BYTES);
+            self.throttled = self.in_flight() + channel.output.messages() >= REQUESTS_MAX || !fits;
             if self.throttled {
                 return Ok(());
             }

@@ -47,6 +47,16 @@ fn a_client_that_does_not_read_only_stops_itself() {
 }
 
 #[test]
+fn a_large_request_waits_until_it_fits() {
+    let fixture = Fixture::new();
+    let mut client = Client::connect(&fixture).simple();
+    client.send(&reads(2, 24 << 20));
+    assert_submitted(&fixture, 1);
+    assert_eq!(client.reply(24 << 20).error, 0);
+    assert_submitted(&fixture, 2);
+}
+
+#[test]
 fn every_connection_keeps_a_share_when_the_memory_is_used_up() {
     let fixture = Fixture::new();
     let mut clients: Vec<_> = (0..10).map(|_| Client::connect(&fixture).simple()).collect();
