@@ -21,7 +21,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::body::BoxBody;
 use tonic::codegen::Service as _;
@@ -33,6 +33,8 @@ pub use services::Identity;
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the calls in progress may take after a signal. Kubernetes repeats those that are cut off.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a killed plug-in's socket may stay open. A child that it was starting holds the socket until `exec`.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub enum Plugin {
@@ -43,7 +45,11 @@ pub enum Plugin {
 /// Replaces the socket of a process that has exited.
 pub fn listen(path: &Path) -> Result<UnixListener> {
     if path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket()) {
-        ensure!(UnixStream::connect(path).is_err(), "another process listens on `{}`; stop it first", path.display());
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        while UnixStream::connect(path).is_ok() {
+            ensure!(Instant::now() < deadline, "another process listens on `{}`; stop it first", path.display());
+            std::thread::sleep(RELEASE_TIMEOUT / 20);
+        }
         fs::remove_file(path)?;
     }
     let listener = UnixListener::bind(path).with_context(|| {

@@ -88,7 +88,14 @@ fn io_survives_kills(d: &Driver, kind: &str, driver: &str) -> Result<()> {
     })
 }
 
-/// The unmount waits for the device, which must be resumed while the call is in progress.
+/// Returns whether any process is in `syncfs`.
+fn is_syncing() -> bool {
+    let processes = fs::read_dir("/proc").unwrap().flatten();
+    let mut calls = processes.filter_map(|process| fs::read_to_string(process.path().join("syscall")).ok());
+    calls.any(|call| call.starts_with(&format!("{} ", nix::libc::SYS_syncfs)))
+}
+
+/// The sync waits for the device, which must be resumed while the call is in progress.
 fn process_dies_during_a_call(d: &Driver) -> Result<()> {
     let claim = new_claim(d, "unstaged", 32, "ext4", SingleNodeWriter)?;
     fs::write(claim.start_pod("a")?.join("file"), "cached")?;
@@ -96,8 +103,7 @@ fn process_dies_during_a_call(d: &Driver) -> Result<()> {
     d.signal_volumes("a", Signal::SIGSTOP)?;
     std::thread::scope(|scope| {
         let call = scope.spawn(|| claim.stop_pod("a"));
-        let staging = claim.staging("a").staging_target_path;
-        wait_until("the unmount", TIMEOUT, || !fs::read_to_string("/proc/mounts").unwrap().contains(&staging))?;
+        wait_until("the sync before the unmount", TIMEOUT, is_syncing)?;
         d.kill_volumes("a")?;
         call.join().unwrap()
     })?;

@@ -106,9 +106,10 @@ test "$(kubectl get pvc shared -o 'jsonpath={.spec.volumeName} {.spec.accessMode
 
 # Node b gets the volume only once node a has no VolumeAttachment for it. The message is a ControllerPublishVolumeRequest.
 publish() {
+	# A successful call has its status in a trailer, which curl may not await once it has the announced content.
 	printf '\0\0\0\0\31\12\10k8s-data\22\5k8s/b\32\6\12\0\32\2\10\1' |
 		curl -si --http2-prior-knowledge --unix-socket controller2.sock -H content-type:application/grpc --data-binary @- \
-			http://localhost/csi.v1.Controller/ControllerPublishVolume | grep -a "grpc-status: $1"
+			--ignore-content-length http://localhost/csi.v1.Controller/ControllerPublishVolume | grep -a "grpc-status: $1"
 	test "$(pstorage volume info k8s-data --json | jq -r .owner)" = "$2"
 }
 attachment=csi-$(printf %s k8s-data csi.pstorage a | sha256sum | cut -d' ' -f1)
