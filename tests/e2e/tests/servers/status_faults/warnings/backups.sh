@@ -73,7 +73,7 @@ case_backup-damaged() {
 	appears
 	if follow 'backup verify' >verify.log 2>&1; then fail "verification has missed the damage"; fi
 	advice=$(cat verify.log)
-	advises 'back up its volumes again'
+	advises 'back up its volumes and directories again'
 	pstorage backup create v
 	if advice=$(pstorage backup prune 2>&1); then fail "pruning has ignored the damaged backups"; fi
 	follow 'backup delete'

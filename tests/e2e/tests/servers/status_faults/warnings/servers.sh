@@ -58,6 +58,8 @@ case_paused() {
 
 case_offline-chunks() {
 	stop_cs 1 2 3
+	# The effect on volumes comes from a scan, which may have run while the last server was up.
+	await status_is 'any(.warnings[]; .message | contains("Parts of volume vm cannot be read"))'
 	appears /.volumes/vm
 	advises 'Parts of volume vm cannot be read'
 	follow 'csd start'

@@ -29,6 +29,7 @@ case_space-low() {
 	advises 'Delete files or volumes'
 	delete_volume
 	clears
+	is_healthy
 }
 
 case_cs-full() {
@@ -48,5 +49,6 @@ case_full() {
 	appears 'Writes to volume vm may fail'
 	follow 'disk add' "PATH=$PWD/large"
 	clears
+	await status_is 'all(.report.cs[]; .free > 0)'
 	io vm 'write 500M 4M'
 }
