@@ -54,6 +54,10 @@ impl Work {
     }
 }
 
+fn is_replicated(report: &ClusterReport) -> bool {
+    report.degraded + report.joining + report.standby + report.overcommitted == 0
+}
+
 /// Runs the test and returns its result line. `--size` is the size of the image in MiB.
 pub fn run(a: &Arguments) -> Result<String> {
     let parts: [(&str, fn(&mut Fixture, u64) -> Result<()>, u64); 3] = [
@@ -166,7 +170,7 @@ impl Fixture {
                     j.copies, j.eta
                 );
             }
-            job.is_none() && !r.counting && r.degraded + r.joining + r.standby + r.overcommitted == 0
+            job.is_none() && !r.counting && is_replicated(r)
         })?;
         let (to, elapsed) = (Instant::now(), from.elapsed().as_secs_f64());
         // Server statistics lag by up to half a second.

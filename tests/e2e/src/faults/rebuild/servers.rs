@@ -1,7 +1,7 @@
 //! Resync after a chunk server is offline for a minute, and rebuild after one is lost permanently.
 
 use super::image::Image;
-use super::{CLIENT_HOST, Fixture, TIMEOUT, Work};
+use super::{CLIENT_HOST, Fixture, TIMEOUT, Work, is_replicated};
 use anyhow::{Context, Result};
 use std::time::{Duration, Instant};
 use wire::status::CsState;
@@ -16,17 +16,13 @@ impl Fixture {
         self.add_servers([2, 3], 0)?;
         self.run_command("set-attr -p / replicas=3:2")?;
         let mut image = Image::create(&self.mount_point.join("image"), mib)?;
-        let idle = self.restart_after(OFFLINE_TIME / 12)?;
-        self.check_limit(idle.moved == 0 && idle.seconds() <= 1.0, "resync without writes".into());
-        self.record_result(format!(
-            "offline without writes: fully replicated {:.2} s after the restart, {} bytes moved",
-            idle.seconds(),
-            idle.moved
-        ));
+        self.restart_without_writes()?;
 
         image.start_writers(5000);
         let (baseline, left) = (self.baseline_p99(&image)?, Instant::now());
-        let work = self.restart_after(OFFLINE_TIME)?;
+        self.kill(3)?;
+        self.poll_for(OFFLINE_TIME)?;
+        let work = self.measure("resync of the restarted server", |fx| fx.cluster.start(&mut fx.hosts, 3, "cs"))?;
         let outage = image.write_stats(left, work.from).context("no writes completed")?;
         let (part, impact) =
             (work.moved as f64 / outage.dirty as f64, self.latency_impact("resync", &image, baseline, &work)?);
@@ -42,10 +38,23 @@ impl Fixture {
         ));
         image.stop_and_verify()
     }
-    fn restart_after(&mut self, time: Duration) -> Result<Work> {
+    fn restart_without_writes(&mut self) -> Result<()> {
         self.kill(3)?;
-        self.poll_for(time)?;
-        self.measure("resync of the restarted server", |fx| fx.cluster.start(&mut fx.hosts, 3, "cs"))
+        self.poll_for(OFFLINE_TIME / 12)?;
+        // The work itself ends up to a second later, when the leader has counted its jobs twice.
+        let mut replicated = Instant::now();
+        let Work { from, moved, .. } = self.measure("the end of the jobs", |fx| {
+            fx.cluster.start(&mut fx.hosts, 3, "cs")?;
+            fx.poll_until("full replication", |r| r.cs.iter().all(|server| server.alive) && is_replicated(r))?;
+            replicated = Instant::now();
+            Ok(())
+        })?;
+        let seconds = (replicated - from).as_secs_f64();
+        self.check_limit(moved == 0 && seconds <= 1.0, "resync without writes".into());
+        self.record_result(format!(
+            "offline without writes: fully replicated {seconds:.2} s after the restart, {moved} bytes moved"
+        ));
+        Ok(())
     }
 
     pub(super) fn test_lost_server(&mut self, mib: u64) -> Result<()> {
