@@ -1,10 +1,13 @@
 //! Tunes the allocator of a daemon. Freed memory is retained, because each event loop iteration reuses the buffers of
 //! the previous one, but memory left over from a burst is returned to the system.
 
+#[cfg(target_env = "gnu")]
+mod schedule;
+
+#[cfg(target_env = "gnu")]
+use schedule::{Trim, TrimSchedule};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-#[cfg(target_env = "gnu")]
-use std::time::Duration;
 
 /// Up to this many bytes of freed memory are retained.
 const TRIM_THRESHOLD: i32 = 16 << 20;
@@ -90,16 +93,6 @@ fn heap_range(line: &str) -> Option<(usize, usize)> {
     usize::from_str_radix(start, 16).ok().zip(usize::from_str_radix(end, 16).ok())
 }
 
-/// The interval at which the resident size is polled. The allocator is queried only if that size has grown, or after
-/// [`POLLS_PER_TRIM`] polls, because the query walks all free lists and would be half of an idle server's CPU usage.
-#[cfg(target_env = "gnu")]
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-#[cfg(target_env = "gnu")]
-const POLLS_PER_TRIM: u32 = 30;
-/// A process that uses less CPU time than this between two polls is idle and retains no freed memory.
-#[cfg(target_env = "gnu")]
-const IDLE_CPU_TIME: types::Nanos = types::Nanos::from_millis(20);
-
 /// Returns the bytes that the process has allocated and not freed.
 #[cfg(target_env = "gnu")]
 pub fn allocated_bytes() -> usize {
@@ -115,23 +108,16 @@ pub fn allocated_bytes() -> usize {
 pub fn spawn_trim_thread() -> io::Result<()> {
     #[cfg(target_env = "gnu")]
     std::thread::Builder::new().name("memory".into()).spawn(|| {
-        let (mut baseline, mut polls, retains_nothing) = (0, 0, is_retention_off());
+        let (mut schedule, mut cpu) = (TrimSchedule::new(is_retention_off()), crate::clock::process_cpu());
         loop {
-            let used = crate::clock::process_cpu();
-            std::thread::sleep(POLL_INTERVAL);
-            let now = resident_bytes();
-            baseline = baseline.min(now);
-            polls += 1;
-            if retains_nothing {
-                unlocked(trim_all);
-            } else if now >= baseline + TRIM_THRESHOLD as usize || polls >= POLLS_PER_TRIM {
-                if polls >= POLLS_PER_TRIM && crate::clock::process_cpu().since(used) < IDLE_CPU_TIME {
-                    unlocked(trim_all)
-                } else {
-                    trim()
-                }
-                (baseline, polls) = (resident_bytes(), 0);
+            std::thread::sleep(schedule.interval());
+            let before = std::mem::replace(&mut cpu, crate::clock::process_cpu());
+            match schedule.poll(resident_bytes(), cpu.since(before)) {
+                Some(Trim::Excess) => trim(),
+                Some(Trim::All) => unlocked(trim_all),
+                None => continue,
             }
+            schedule.on_trimmed(resident_bytes());
         }
     })?;
     Ok(())
