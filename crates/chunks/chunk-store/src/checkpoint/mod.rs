@@ -34,6 +34,8 @@ use types::{BLOCK, ChunkId, UNIT};
 /// Replay reads back every unit that was written past the journal since the last checkpoint. Such units take hardly any
 /// journal space, so this many bytes of them start a checkpoint too.
 const REDIRECTED_BYTES_MAX: u64 = 1 << 30;
+/// A store without writes has time for a checkpoint, so it starts one after fewer bytes.
+const QUIET_REDIRECTED_BYTES_MAX: u64 = 64 << 20;
 /// Replay also repeats the copies since the last checkpoint.
 const COPIES_MAX: u64 = 1 << 16;
 /// The progress value of a checkpoint that has written everything.
@@ -69,6 +71,8 @@ struct ReplayWork {
     redirected_units: u64,
     deltas: u64,
     copies: u64,
+    /// A record has been added since the last [`Checkpoints::request_if_quiet`].
+    has_grown: bool,
 }
 
 /// What a checkpoint has captured and not yet committed.
@@ -210,11 +214,19 @@ impl Checkpoints {
         self.replay_work.redirected_units += ext.redirects.len() as u64;
         self.replay_work.deltas += ext.indirect.deltas.len() as u64;
         self.replay_work.copies += ext.indirect.copies.len() as u64;
+        self.replay_work.has_grown = true;
+    }
+
+    /// Requests a checkpoint if there has been no record since the last call, and a replay would read much.
+    pub fn request_if_quiet(&mut self) {
+        let is_quiet = !std::mem::take(&mut self.replay_work.has_grown) && self.is_idle();
+        let bytes = self.replay_work.redirected_units * u64::from(UNIT);
+        self.is_requested |= is_quiet && bytes >= QUIET_REDIRECTED_BYTES_MAX;
     }
 
     /// Requests a checkpoint if the journal, the time for a replay or the quarantined space calls for one.
     pub fn request_if_due(&mut self, journal: &JournalWriter, space: &FreeSpace, geo: &Geometry) {
-        let ReplayWork { redirected_units, deltas, copies } = self.replay_work;
+        let ReplayWork { redirected_units, deltas, copies, .. } = self.replay_work;
         let is_replay_too_long = redirected_units * u64::from(UNIT) >= REDIRECTED_BYTES_MAX
             || deltas >= journal.space().size / u64::from(BLOCK)
             || copies >= COPIES_MAX;

@@ -215,6 +215,14 @@ impl ChunkStore {
         Ok(())
     }
 
+    /// Has [`Self::idle`] start a checkpoint if large writes have ended, which shortens the start after a crash. Call it once
+    /// per second.
+    pub fn checkpoint_if_quiet(&mut self) {
+        if self.lifecycle.check_usable().is_ok() {
+            self.checkpoints.request_if_quiet();
+        }
+    }
+
     /// Shuts down cleanly: merges, commits a checkpoint and sets the clean flag. Later requests are rejected. Completes
     /// when all of this is durable.
     pub fn stop(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {

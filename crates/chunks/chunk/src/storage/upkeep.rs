@@ -6,20 +6,21 @@ use wire::settings::{RESERVE_LIMIT, RETURN_SPACE, STORE_UPGRADE, WRITE_INTENTS};
 
 /// Space is returned once it has not been needed for this long.
 const RETURN_INTERVAL: Nanos = Nanos::from_secs(20);
-const RETRY_INTERVAL: Nanos = Nanos::from_secs(1);
+const TICK_INTERVAL: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct UpkeepTimers {
     next_return: Nanos,
-    next_retry: Nanos,
+    next_tick: Nanos,
 }
 
 impl Storage {
     /// Call it at least once per second.
     pub fn tick(&mut self, now: Nanos) {
-        if now >= self.upkeep.next_retry {
-            self.upkeep.next_retry = now + RETRY_INTERVAL;
+        if now >= self.upkeep.next_tick {
+            self.upkeep.next_tick = now + TICK_INTERVAL;
             self.store.retry_failed_reads(&mut self.effects);
+            self.store.checkpoint_if_quiet();
         }
     }
 

@@ -167,3 +167,21 @@ fn a_client_that_takes_no_replies_stops_only_its_own_reads() {
     w.run(ms(20));
     assert_eq!(readers(&mut w), [client(0)]);
 }
+
+#[test]
+fn a_burst_of_large_writes_is_checkpointed_once_all_writes_have_ended() {
+    for (chunks, is_large) in [(4, false), (20, true)] {
+        let mut w = World::with(&[1], Rules::ALL, Some(128));
+        for (chunk, part) in (1..=chunks).flat_map(|chunk| (0..4).map(move |part| (chunk, part))) {
+            let record = write(request(chunk, part), part + 1, part as u32 * BLOCKS_PER_MIB, BLOCKS_PER_MIB, 1);
+            w.deliver(HOLDER, 1, Msg::Write(record));
+        }
+        for stable in 4..12 {
+            w.deliver(HOLDER, 1, Msg::Write(write(request(1, stable), stable + 1, 0, 1, 2)));
+            w.run(ms(500));
+            assert!(!w.node(1).store().is_checkpointed());
+        }
+        w.run(ms(3000));
+        assert_eq!(w.node(1).store().is_checkpointed(), is_large);
+    }
+}
