@@ -1,7 +1,7 @@
 //! Turns directories and block devices into chunk servers, replaces them, and watches their health.
 //!
-//! [`check`] changes nothing, [`confirm`] asks about doubtful disks and before devices are formatted,
-//! and [`add`] does the work. After an interruption,
+//! [`check()`] changes nothing, [`confirm`] asks about doubtful disks and before devices are formatted,
+//! and [`add()`] does the work. After an interruption,
 //! the same calls complete it.
 
 mod add;

@@ -2,9 +2,9 @@
 //!
 //! | What is left | Function |
 //! |---|---|
-//! | a quorum of the other metadata servers | [`rebuild`] |
+//! | a quorum of the other metadata servers | [`rebuild()`] |
 //! | one metadata server | [`recover`] |
-//! | a file from [`backup`] | [`restore`] |
+//! | a file from [`backup()`] | [`restore()`] |
 //!
 //! The caller then registers the server with [`host_setup::service::register`]. [`files`] lists what was affected.
 #![forbid(unsafe_code)]

@@ -1,6 +1,6 @@
 //! Connects volumes and directories with backup repositories. The `manage` crate presents these operations, and nothing here prints.
 //!
-//! Only [`create`], [`create_metadata`] and the restores of [`VolumeBackup`] and [`PathBackup`] need a cluster. Everything else needs just
+//! Only [`create()`], [`create_metadata`] and the restores of [`VolumeBackup`] and [`PathBackup`] need a cluster. Everything else needs just
 //! a [`Target`].
 #![forbid(unsafe_code)]
 

@@ -38,7 +38,7 @@ impl Entry {
     }
 }
 
-/// For [`crate::put`].
+/// For [`crate::put()`].
 pub fn by_put(link: &mut Link, source: &Path, target: &str, how: &PutOptions) -> Result<Vec<Endangered>> {
     let target = put::resolve_target(link, source, target, how)?;
     let Some((top, _)) = path::find(link, &target)? else { return Ok(Vec::new()) };
@@ -51,7 +51,7 @@ pub fn by_put(link: &mut Link, source: &Path, target: &str, how: &PutOptions) ->
     })
 }
 
-/// For [`crate::copy`], and for [`crate::rename`], which replaces no directory with content.
+/// For [`crate::copy()`], and for [`crate::rename()`], which replaces no directory with content.
 pub fn by_copy_or_move(
     link: &mut Link,
     sources: &[String],

@@ -1,4 +1,4 @@
-//! Works with the files of a cluster without mounting it: [`put`], [`get`], [`copy`], [`rename`], [`remove`], [`snapshots`] and
+//! Works with the files of a cluster without mounting it: [`put()`], [`get()`], [`copy()`], [`rename()`], [`remove`], [`snapshots`] and
 //! disk [`usage`]. Every function takes an open [`Link`](session::link::Link).
 //!
 //! ```no_run

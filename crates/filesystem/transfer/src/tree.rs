@@ -1,7 +1,7 @@
 //! Makes a directory equal to a snapshot, for a clone or a rollback.
 //!
 //! One pass [finds](prune) what differs from the snapshot, and another [creates](fill) or replaces it. What the snapshot lacks is
-//! removed last, so a run that fails leaves no file missing. Only if a quota has no [room](room) for both versions does the
+//! removed last, so a run that fails leaves no file missing. Only if a quota has no [room] for both versions does the
 //! removal come first. No pass keeps a record of its progress, so an interrupted run is simply repeated.
 
 mod fill;

@@ -1,4 +1,4 @@
-//! The steps of opening a store: [`RecoveredRing`] reads the shared ring, [`load`] reads the leaves, [`Replayer`] applies the
+//! The steps of opening a store: [`RecoveredRing`] reads the shared ring, [`load()`] reads the leaves, [`Replayer`] applies the
 //! journal and the ring on top of them, and [`make_space`] prepares the checkpoint that makes the result durable.
 
 mod indirect;
