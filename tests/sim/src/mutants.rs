@@ -93,7 +93,10 @@ fn search_one(
     limits: Limits,
 ) -> Result<(Option<String>, u64), String> {
     if mutant.contains('.') {
-        return Ok((image_failure(program, mutant, limits.images)?, 0));
+        // The workloads share the images and run in turn, so a short search reaches the last one much sooner.
+        let counts = [limits.images.div_ceil(100), limits.images.div_ceil(10), limits.images];
+        let found = counts.into_iter().find_map(|count| image_failure(program, mutant, count).transpose());
+        return Ok((found.transpose()?, 0));
     }
     let limit = limits.seeds;
     let first = sim::catalog::scenarios_for_mutant(system, mutant);

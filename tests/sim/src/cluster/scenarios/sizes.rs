@@ -43,6 +43,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             misaligned_stream as Script,
         ),
         (
+            "interrupted-misaligned-stream",
+            "such writes meet a lost lease, full disks or a dead replica: each that succeeds is stored, and nothing else changes",
+            interrupted_misaligned_stream as Script,
+        ),
+        (
             "deep-queues",
             "a client submits 48 MiB of writes, then of reads: it sends them in turn",
             deep_queues as Script,
@@ -196,6 +201,74 @@ fn misaligned_stream(mutant: Option<&str>) -> Result<(), String> {
         }
         let found = c.driver.bytes(a, BYTES, ByteOp::Read { at: 0, length: expected.len() as u32 })?;
         ensure(matches!(found, AppResult::Bytes(data) if data == expected), "wrong data")?;
+    }
+    c.driver.finish()
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Interruption {
+    LostLease,
+    FullDisks,
+    DeadReplica,
+}
+
+fn interrupted_misaligned_stream(mutant: Option<&str>) -> Result<(), String> {
+    [Interruption::LostLease, Interruption::FullDisks, Interruption::DeadReplica]
+        .into_iter()
+        .try_for_each(|fault| interrupt_stream(large(mutant)?, fault).map_err(|why| format!("{fault:?}: {why}")))
+}
+
+fn interrupt_stream(mut c: Fixture, fault: Interruption) -> Result<(), String> {
+    const FIRST: usize = 63 * 512;
+    const LENGTH: usize = 6144;
+    const WRITES: usize = 30;
+    const FILE_BYTES: u32 = 256 << 10;
+    const OLD: u8 = 0xff;
+    let (a, b, read_all) = (c.clients[0], c.clients[1], || ByteOp::Read { at: 0, length: FILE_BYTES });
+    c.driver.bytes(a, BYTES, ByteOp::Write { at: Some(0), data: vec![OLD; FILE_BYTES as usize], buffered: false })?;
+    c.driver.flush(a, BYTES)?;
+    let (behind, mut rules, mut begun) = (c.members_in(BYTES)?[0], Vec::new(), Vec::new());
+    // A third of the writes is acknowledged, a third lacks one replica, and a third is still reading.
+    for number in 0..WRITES {
+        if number == WRITES / 3 {
+            c.driver.run_for(40 * MS);
+            rules.push(c.lose_writes(a, &[behind]));
+        } else if number == 2 * WRITES / 3 {
+            c.driver.run_for(40 * MS);
+            rules.push(c.hold(move |from, _, m| from == a && matches!(m, Msg::Data(DataCtl::Read { .. }))));
+        }
+        let (at, data) = (Some((FIRST + number * LENGTH) as u64), vec![number as u8; LENGTH]);
+        begun.push(c.driver.begin(a, AppOp::Bytes { file: BYTES, op: ByteOp::Write { at, data, buffered: false } })?);
+    }
+    c.driver.run_for(40 * MS);
+    ensure(c.driver.world.held() > 0, "no write is reading")?;
+    match fault {
+        Interruption::LostLease => {
+            let others = [&c.mds[..], &c.cs[..], &[b]].concat();
+            c.partition(a, &others);
+            c.driver.bytes(b, BYTES, read_all())?;
+            c.heal_partition(a, &others);
+        }
+        Interruption::FullDisks => {
+            let until = c.driver.world.now() + 3 * S;
+            c.cs.iter().for_each(|slot| c.driver.world.slot_mut(*slot).disk.full_until = until);
+        }
+        Interruption::DeadReplica => c.kill(&[behind]),
+    }
+    rules.into_iter().for_each(|rule| c.driver.world.remove_rule(rule));
+    c.driver.world.release(true, |_, _, _| true);
+    let results = begun.into_iter().map(|op| c.driver.wait(op)).collect::<Result<Vec<_>, _>>()?;
+    let AppResult::Bytes(found) = c.driver.bytes(b, BYTES, read_all())? else { return Err("no data was read".into()) };
+    ensure(found.len() == FILE_BYTES as usize, "the size has changed")?;
+    for (at, byte) in found.into_iter().enumerate() {
+        let is_right = match at.checked_sub(FIRST).map(|at| at / LENGTH).filter(|number| *number < WRITES) {
+            None => byte == OLD,
+            // As on a disk, any part of a failed write may take effect.
+            Some(number) => byte == number as u8 || (byte == OLD && matches!(results[number], AppResult::Failed(_))),
+        };
+        if !is_right {
+            return Err(format!("byte {at} is {byte}"));
+        }
     }
     c.driver.finish()
 }
