@@ -2,8 +2,8 @@
 //!
 //! The product's connections are measured plain and sealed, and a blocking socket is measured plain and with TLS
 //! records as a control. The modes are interleaved in one run, and each encrypted mode is compared with its plain
-//! counterpart. Sealing must cost less than TLS records. Its tighter targets are only reported, because on an older CPU
-//! the cipher alone exceeds them.
+//! counterpart. Sealing must meet its targets. On a CPU whose cipher alone takes over half of a target, the limit is
+//! twice the cipher's time, but no more than TLS records take.
 
 use super::fixture::{Fixture, NAME, credentials, make_key, unix_time};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -13,6 +13,7 @@ use host::node::{Effects, Input, Node};
 use net::{Loop, LoopConfig};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
+use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 use std::io::{Read, Write};
@@ -56,7 +57,9 @@ pub(super) fn run(_: &mut Fixture, a: &Arguments) -> Result<String> {
     for (bytes, messages, window) in SIZES {
         // Samples, indexed by mode and then direction.
         let mut all: [[Vec<f64>; 2]; 4] = Default::default();
+        let mut cipher = Vec::new();
         for turn in 0..a.rounds.unwrap_or(ROUNDS) {
+            cipher.push(measure_cipher(bytes, messages)?);
             for i in 0..MODES.len() {
                 let mode = (i + turn as usize) % MODES.len();
                 let elapsed = match MODES[mode] {
@@ -75,22 +78,24 @@ pub(super) fn run(_: &mut Fixture, a: &Arguments) -> Result<String> {
             v[v.len() / 2]
         };
         let us = all.each_mut().map(|w| w.each_mut().map(median));
+        let cipher = median(&mut cipher);
         let (sealed, records) = ([0, 1].map(|d| us[1][d] - us[0][d]), [0, 1].map(|d| us[3][d] - us[2][d]));
         for (d, what) in ["write", "read"].into_iter().enumerate() {
             let kib = bytes >> 10;
             let target = if bytes == 4096 { SMALL_TARGET_US } else { records[d] * LARGE_TARGET_RATIO };
             let verdict = if sealed[d] <= target { "met" } else { "MISSED" };
             results.push(format!(
-                "{kib} KiB {what}: plain {:.1}, sealed {:.1} ({:+.1}, target of {target:.1} {verdict}), TLS records {:+.1} us",
+                "{kib} KiB {what}: plain {:.1}, sealed {:.1} ({:+.1}, target of {target:.1} {verdict}), \
+                 cipher {cipher:.1}, TLS records {:+.1} us",
                 us[0][d], us[1][d], sealed[d], records[d]
             ));
-            if sealed[d] > records[d] {
+            if sealed[d] > target.max(records[d].min(2.0 * cipher)) {
                 exceeded.push(format!("{kib} KiB {what}"));
             }
         }
     }
     let results = results.join("; ");
-    ensure!(exceeded.is_empty(), "{results}. Sealing costs more than TLS records: {}", exceeded.join(", "));
+    ensure!(exceeded.is_empty(), "{results}. Limits exceeded: {}", exceeded.join(", "));
     Ok(results)
 }
 
@@ -98,6 +103,22 @@ pub(super) fn run(_: &mut Fixture, a: &Arguments) -> Result<String> {
 fn cpu_time_us() -> Result<f64> {
     let used = getrusage(UsageWho::RUSAGE_SELF)?;
     Ok((used.user_time() + used.system_time()).num_microseconds() as f64)
+}
+/// Returns the CPU time to encrypt and decrypt a message in place, in microseconds. Two threads do so at once, like the
+/// ends of a connection.
+fn measure_cipher(bytes: usize, messages: usize) -> Result<f64> {
+    let run = || {
+        let (key, mut data) = (LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &[1; 16])?), vec![0; bytes]);
+        let nonce = || Nonce::assume_unique_for_key([0; 12]);
+        (0..messages / 2).try_for_each(|_| {
+            let tag = key.seal_in_place_separate_tag(nonce(), Aad::empty(), &mut data)?;
+            key.open_in_place_separate_tag(nonce(), Aad::empty(), tag, &mut data, 0..).map(drop)
+        })
+    };
+    let started = cpu_time_us()?;
+    let results = std::thread::scope(|scope| [scope.spawn(run), scope.spawn(run)].map(|thread| thread.join()));
+    ensure!(results.iter().all(|result| matches!(result, Ok(Ok(())))), "the cipher failed");
+    Ok((cpu_time_us()? - started) / messages as f64)
 }
 /// Wraps a payload in an append request for a shared file.
 fn message(payload: Bytes) -> Msg {
