@@ -208,7 +208,9 @@ fn add_hardware(qemu: &mut Command, image: &Image, options: &Options) {
     }
     if !options.host_ports.is_empty() {
         let (relay, address) = (escape(&image.cache.join("busybox")), options.host_address);
-        let forward = |port| format!(",guestfwd=tcp:{HOST_ADDRESS}:{port}-cmd:'{relay}' nc {address} {port}");
+        // QEMU would pass the relay's error messages on to the guest, as if the server had sent them.
+        let relay = format!(r#"sh -c 'exec "$0" "$@" 2>/dev/null' '{relay}' nc {address}"#);
+        let forward = |port| format!(",guestfwd=tcp:{HOST_ADDRESS}:{port}-cmd:{relay} {port}");
         let forwards: String = options.host_ports.iter().map(forward).collect();
         qemu.args(["-netdev", &format!("user,id=net,restrict=on,ipv6=off{forwards}")]);
         qemu.args(["-device", "virtio-net-pci,netdev=net,romfile="]);

@@ -44,6 +44,8 @@ pub struct Totals {
     transferred: u64,
     zeroed: u64,
     pub longest_wait: Duration,
+    /// The kind and the bytes of the request with that wait.
+    slowest: Option<(Kind, u64)>,
 }
 
 impl AddAssign for Totals {
@@ -51,7 +53,9 @@ impl AddAssign for Totals {
         self.requests += other.requests;
         self.transferred += other.transferred;
         self.zeroed += other.zeroed;
-        self.longest_wait = self.longest_wait.max(other.longest_wait);
+        if other.longest_wait > self.longest_wait {
+            (self.longest_wait, self.slowest) = (other.longest_wait, other.slowest);
+        }
     }
 }
 
@@ -64,7 +68,8 @@ impl std::fmt::Display for Totals {
             self.transferred / MIB,
             self.zeroed / MIB,
             self.longest_wait
-        )
+        )?;
+        self.slowest.map_or(Ok(()), |(kind, bytes)| write!(f, " ({kind:?}, {} KiB)", bytes.div_ceil(1024)))
     }
 }
 
@@ -151,7 +156,8 @@ impl Queue<'_> {
         let bytes = (io.sectors.end - io.sectors.start) * SECTOR;
         let is_zeroing = matches!(io.kind, Kind::Discard | Kind::WriteZeroes);
         let (transferred, zeroed) = if is_zeroing { (0, bytes) } else { (bytes, 0) };
-        self.totals += Totals { requests: 1, transferred, zeroed, longest_wait: issued.elapsed() };
+        let (longest_wait, slowest) = (issued.elapsed(), Some((io.kind, bytes)));
+        self.totals += Totals { requests: 1, transferred, zeroed, longest_wait, slowest };
         if io.kind == Kind::Read { self.region.verify(&io.sectors, data) } else { Ok(()) }
     }
 }
