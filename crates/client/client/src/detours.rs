@@ -24,7 +24,7 @@ struct Detour {
     /// When the oldest request was sent that no reply has followed.
     waiting_since: Option<Nanos>,
     next_ping: Nanos,
-    /// When the first ping was sent.
+    /// When the first ping was sent, or when a message last came over the direct path.
     since: Nanos,
     /// The leader that suggested the detour.
     leader: MdsId,
@@ -89,6 +89,12 @@ impl Detours {
     pub fn on_pong(&mut self, session: SessionId, target: CsId, fx: &mut Effects) {
         if let Some(detour) = self.0.remove(&target) {
             fx.send.push((NodeId::Mds(detour.leader), ReachMsg::Reachable { session, target }.into()));
+        }
+    }
+    /// Handles a message that `cs` has sent directly. The path works, and the ping may be queued behind earlier requests.
+    pub fn on_direct_message(&mut self, cs: CsId, now: Nanos) {
+        if let Some(detour) = self.0.get_mut(&cs) {
+            detour.since = now;
         }
     }
     /// Handles a relayed reply from `target`.

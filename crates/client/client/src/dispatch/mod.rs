@@ -187,6 +187,9 @@ impl Node for Client {
                 if self.env.wake_time() == Nanos::NEVER {
                     self.env.wake_within(Nanos::ZERO);
                 }
+                if let NodeId::Cs(cs) = from {
+                    self.detours.on_direct_message(cs, self.env.now());
+                }
                 self.on_message(from, message, fx);
             }
             Input::Reset(node) => self.on_reset(node, fx),

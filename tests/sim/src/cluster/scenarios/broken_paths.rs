@@ -31,6 +31,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("server-ignores-a-client", "a server answers all pings, but not a client's writes", |m| ignores_writes(m, 1)),
         ("server-ignores-all-clients", "the same with two clients, so no budget applies", |m| ignores_writes(m, 2)),
         ("path-breaks-between-replies", "a client is cut off when only one reply is missing", between_replies),
+        (
+            "path-congested",
+            "a ping waits behind requests that are being answered, so no event blames the network",
+            congested,
+        ),
         ("path-flaps", "a path fails again and again, for different times", flaps),
     ]
 }
@@ -96,6 +101,29 @@ fn one_client(mutant: Option<&str>, unreachable: usize, how: Cut) -> Result<(), 
     relayed.set(0);
     c.settled_write(client, 0)?;
     ensure(relayed.get() == 0, "the client did not return to the direct path")?;
+    expect_no_drop(&mut c)?;
+    c.driver.finish()
+}
+
+fn congested(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let client = c.clients[0];
+    c.settled_write(client, 0)?;
+    let slow = c.members()?[0];
+    let relayed = c.driver.rule_count(|m| matches!(m.msg, Msg::Forwarded(_)));
+    let queue = c
+        .driver
+        .rule(move |m| if (m.from, m.to) == (client, slow) { Verdict::Delay(2000 * MS) } else { Verdict::Pass });
+    for round in 0..50 {
+        if round == 30 {
+            c.driver.world.remove_rule(queue);
+        }
+        c.driver.begin_write(client, 0, round % CHUNK_BLOCKS)?;
+        c.driver.run_for(100 * MS);
+    }
+    ensure(relayed.get() > 0, "the client took no detour")?;
+    let events = c.events(Kind::ClientCutOff)?;
+    ensure(events.is_empty(), format!("{events:?}"))?;
     expect_no_drop(&mut c)?;
     c.driver.finish()
 }
