@@ -131,10 +131,15 @@ pub enum ClientOp {
         /// Length in bytes.
         length: u32,
     },
-    /// Make all writes acknowledged so far durable.
+    /// Make all writes acknowledged so far durable. It also waits for the writes that are still running.
     Flush {
         /// The file to flush, or `None` for all files.
         ino: Option<InodeId>,
+    },
+    /// Like a `Flush` of one file, but without waiting for writes that have not been acknowledged.
+    FlushAcknowledged {
+        /// The file to flush.
+        ino: InodeId,
     },
     /// Return the lease on a file.
     Close {

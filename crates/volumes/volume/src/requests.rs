@@ -321,7 +321,9 @@ impl Pending {
         match (self.stage, self.request.clone()) {
             // A read beyond the end needs a lease but no chunk.
             (Stage::TakingLease, _) => ClientOp::Read { ino, offset: ATTACHED_BYTE, length: 1 },
-            (Stage::Flushing, _) | (_, Request::Flush) => ClientOp::Flush { ino: Some(ino) },
+            // The request has waited in the queue of writes once, and need not wait for those that followed it.
+            (Stage::Flushing, _) => ClientOp::FlushAcknowledged { ino },
+            (_, Request::Flush) => ClientOp::Flush { ino: Some(ino) },
             (Stage::Checking(_), Request::CompareAndWrite { offset, data, .. }) => {
                 ClientOp::Read { ino, offset, length: data.len() as u32 }
             }

@@ -59,6 +59,7 @@ impl Client {
             }
             ClientOp::Snapshot(op) => self.start_snapshot_op(ticket, op, false),
             ClientOp::Flush { ino } => self.start_flush(ticket, FlushKind::Durable, ino),
+            ClientOp::FlushAcknowledged { ino } => self.start_flush(ticket, FlushKind::Acknowledged, Some(ino)),
             ClientOp::WriteOut { ino } => self.start_flush(ticket, FlushKind::WriteOut, Some(ino)),
             ClientOp::SyncAll => self.start_flush(ticket, FlushKind::PerFile, None),
             ClientOp::Close { ino } => match self.files_handler().with_file(ino, |file| file.close()) {

@@ -21,6 +21,8 @@ const SCAN_DELAY_PER_ITEM: Nanos = Nanos(5_000);
 pub(crate) enum FlushKind {
     /// Waits for the disks; fails with the first loss.
     Durable,
+    /// The same, but it does not wait for the application's unfinished writes.
+    Acknowledged,
     /// Waits for the disks; lists the losses per file.
     PerFile,
     /// Waits only until the servers have acknowledged; fails with the first loss.
@@ -134,7 +136,7 @@ impl<'a> FlushHandler<'a> {
 
     /// Starts an application's flush of one file, or of all files.
     pub fn start(&mut self, ticket: u64, kind: FlushKind, ino: Option<InodeId>) {
-        if let (FlushKind::Durable, Some(ino)) = (kind, ino) {
+        if let (FlushKind::Durable | FlushKind::Acknowledged, Some(ino)) = (kind, ino) {
             self.files.with_file(ino, |file| file.on_flush_requested());
         }
         let files: BTreeSet<InodeId> = match ino {
@@ -151,6 +153,9 @@ impl<'a> FlushHandler<'a> {
             // They have not been acknowledged, and can take minutes.
             let zeroings = files.iter().filter_map(|ino| self.file(*ino)).flat_map(File::long_zeroings);
             zeroings.for_each(|ticket| _ = before.remove(&ticket));
+        } else if kind == FlushKind::Acknowledged {
+            // Write-outs carry buffered writes, which have been acknowledged.
+            before.retain(|ticket| is_internal(*ticket));
         }
         self.flushes.push(Flush { before, unwritten, ..Flush::new(ticket, kind, files) });
     }

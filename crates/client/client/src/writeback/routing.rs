@@ -163,7 +163,7 @@ impl WritebackHandler<'_> {
             ClientOp::WriteOut { ino } if self.state.files.has_content(*ino) => self.ensure_stored(*ino),
             ClientOp::Lock(call) => self.ensure_stored(call.ino),
             ClientOp::Unwait { ticket } => self.state.waiters.iter().all(|waiter| waiter.ticket != *ticket),
-            ClientOp::Flush { ino: Some(ino) } => {
+            ClientOp::Flush { ino: Some(ino) } | ClientOp::FlushAcknowledged { ino } => {
                 !rules.flushes_commit_changes || self.ensure_stored(*ino) & self.ensure_all_committed(after)
             }
             ClientOp::Flush { ino: None } | ClientOp::SyncAll => {
@@ -185,6 +185,7 @@ impl WritebackHandler<'_> {
         }
         let flushed = match *op {
             ClientOp::Flush { ino } => ino,
+            ClientOp::FlushAcknowledged { ino } => Some(ino),
             ClientOp::SyncAll => None,
             ClientOp::Detach if !self.state.reports.ensure_confirmed() => return Err(Detour::Wait),
             _ => return Err(Detour::Ordinary),
@@ -213,7 +214,7 @@ impl WritebackHandler<'_> {
             ClientOp::Extents { ino, .. } | ClientOp::FirstExtents { ino, .. } | ClientOp::WriteOut { ino } => {
                 self.await_write_out(*ino)
             }
-            ClientOp::Flush { ino: Some(ino) } => {
+            ClientOp::Flush { ino: Some(ino) } | ClientOp::FlushAcknowledged { ino } => {
                 if retries {
                     self.retry_write_out(*ino);
                 }

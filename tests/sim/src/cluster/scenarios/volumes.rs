@@ -42,6 +42,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "writes with force unit access survive a power loss, and a lease holder needs no flush for them",
             force_unit_access as Script,
         ),
+        (
+            "volume-force-unit-access-overtakes",
+            "a request with force unit access that needs a flush does not wait for later writes",
+            force_unit_access_overtakes as Script,
+        ),
         ("volume-grows-online", "a gateway gets a write beyond the end just after a resize", grows as Script),
     ]
 }
@@ -197,6 +202,28 @@ fn force_unit_access(mutant: Option<&str>) -> Result<(), String> {
     c.power_cycle_all();
     expect_value("the first writer's block", c.driver.read(a, 0, 0)?, values[0])?;
     expect_value("the second writer's block", c.driver.read(b, 0, 1)?, values[1])?;
+    finish(c)
+}
+
+fn force_unit_access_overtakes(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let (gateway, other_chunk) = (c.clients[0], ClusterConfig::default().sizes.chunk_blocks());
+    c.driver.write(gateway, 0, other_chunk)?;
+    let (old, new) = (c.driver.write(gateway, 0, 0)?, c.driver.value());
+    let held = c.hold(|_, _, m| matches!(m, Msg::Write(write) if write.header.offset > 0));
+    // The gateway sets force unit access on every compare-and-write.
+    let forced =
+        c.driver.begin(gateway, AppOp::CompareWrite { file: 0, block: 0, expected: vec![old], values: vec![new] })?;
+    let (later, _) = c.driver.begin_write(gateway, 0, other_chunk + 1)?;
+    c.driver.run_for(200 * MS);
+    ensure(c.driver.result(later).is_none(), "the later write was not held")?;
+    ensure(c.driver.result(forced).is_some(), "the request has waited for the later write")?;
+    expect_done(&mut c, "the request", forced)?;
+    c.power_cycle_all();
+    c.driver.world.remove_rule(held);
+    c.driver.world.release(false, |_, _, _| true);
+    c.driver.wait(later)?;
+    expect_value("the forced write", c.driver.read(gateway, 0, 0)?, new)?;
     finish(c)
 }
 
