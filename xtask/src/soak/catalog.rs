@@ -33,7 +33,7 @@ pub const SOAKS: &[Soak] = &[
     e2e("installed-cluster", "installed-cluster").short("installed-cluster --only namespaces"),
     e2e("first-year", "first-year").short("first-year --only upgrade,dead-host"),
     e2e("everything", "everything").short("everything --seconds 120 --only kill-process,power-cut,corrupt,blackout"),
-    Soak::new("arm64", Program::Cargo, "xtask arm64").short("xtask arm64 --only crates,cluster"),
+    Soak::new("arm64", Program::CargoWithProduct, "xtask arm64").short("xtask arm64 --only crates,cluster"),
     // Faults.
     e2e("bit-rot", "bit-rot").short("bit-rot --size 64").light(),
     e2e("client-partition", "client-partition"),

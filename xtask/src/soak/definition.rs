@@ -19,6 +19,8 @@ pub enum Program {
     /// A test program that measures its own code, and therefore needs a release build.
     Optimised(TestTarget),
     Cargo,
+    /// A Cargo command that takes the product from `PSTORAGE_BIN`, and would otherwise build its own.
+    CargoWithProduct,
     /// Builds the API documentation, and fails on any warning.
     ApiDocs,
     /// The path of a bash script.
@@ -119,7 +121,12 @@ impl Soak {
 
     /// Returns whether the test starts the `pstorage` binary.
     pub fn runs_product(&self) -> bool {
-        matches!(self.program, Program::Binary("e2e") | Program::Ignored(TestTarget { package: "e2e" | "guest", .. }))
+        matches!(
+            self.program,
+            Program::Binary("e2e")
+                | Program::CargoWithProduct
+                | Program::Ignored(TestTarget { package: "e2e" | "guest", .. })
+        )
     }
 
     pub fn tools(&self) -> impl Iterator<Item = Tools> {

@@ -18,7 +18,7 @@ const BUILD_DRIVERS: &str = "build --release --bin e2e --bin ha-check --examples
 /// The simulator counts coverage points, so it needs its own build of the state machines.
 const BUILD_SIMULATOR: &str = "build --release --package sim";
 /// Private items are documented too, so that links to them resolve.
-const API_DOCS: &str = "doc --workspace --all-features --no-deps --document-private-items";
+const API_DOCS: &str = "doc --workspace --all-features --no-deps --document-private-items --keep-going";
 /// These change how the product behaves or which tests run, and may be left over from other work.
 const CLEARED_VARIABLES: [&str; 6] =
     ["GLIBC_TUNABLES", "MALLOC_TRIM_THRESHOLD_", "PSTORAGE_CUTS", "PSTORAGE_SEEDS", "PSTORAGE_WARNINGS", "SITES_SEED"];
@@ -45,7 +45,8 @@ impl Runner {
         let tools = BTreeSet::from_iter(soaks.iter().flat_map(Soak::tools));
         report.check("setup", || tools.into_iter().flat_map(|tools| tools.install()).collect());
 
-        let needs_drivers = soaks.iter().any(|soak| matches!(soak.program, Program::Binary(_)));
+        let needs_drivers =
+            soaks.iter().any(|soak| matches!(soak.program, Program::Binary(_) | Program::CargoWithProduct));
         let needs_tests = soaks.iter().any(|soak| matches!(soak.program, Program::Ignored(_)));
         let (mut builds, mut binaries) = (Report::default(), PathBuf::from(built_binary("")));
         let needs_dev_build = needs_tests || (needs_drivers && profile == Profile::Dev);
@@ -77,11 +78,14 @@ impl Runner {
                 let step = test.ok_or(format!("the test program of `{name}` does not exist"))?.step(name);
                 step.args(["--ignored"]).env("PSTORAGE_BIN", &binary("pstorage")).without_env("CARGO")
             }
-            Program::Optimised(TestTarget { package, name: test }) => {
-                let target = test.map_or("--lib".into(), |test| format!("--test {test}"));
-                Step::cargo(name, &format!("test --release --package {package} {target} --"))
+            Program::Optimised(TestTarget { package, name: None }) => {
+                Step::cargo(name, &format!("test --release --package {package} --lib --"))
+            }
+            Program::Optimised(TestTarget { name: Some(test), .. }) => {
+                Step::cargo(name, &format!("test --release {} --test {test} --", optimised_packages()))
             }
             Program::Cargo => Step::cargo(name, "").without_env("PSTORAGE_BIN"),
+            Program::CargoWithProduct => Step::cargo(name, "").env("PSTORAGE_BIN", &binary("pstorage")),
             Program::ApiDocs => {
                 Step::cargo(name, API_DOCS).env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links")
             }
@@ -97,6 +101,15 @@ impl Runner {
         let timeout = if self.form == Form::Long { LONG_TIMEOUT } else { SHORT_TIMEOUT };
         Ok(Step { timeout, required_output: soak.required_output, isolation: self.isolation, ..step })
     }
+}
+
+/// Selects the packages of all optimised test programs, so that their common dependencies are compiled once.
+fn optimised_packages() -> String {
+    let option = |soak: &Soak| match soak.program {
+        Program::Optimised(TestTarget { package, name: Some(_) }) => Some(format!("--package {package}")),
+        _ => None,
+    };
+    Vec::from_iter(super::catalog::SOAKS.iter().filter_map(option)).join(" ")
 }
 
 pub fn find_test(build: &DevBuild, target: TestTarget) -> Option<&TestProgram> {
