@@ -23,8 +23,10 @@ fn small_cluster(test: &str, servers: usize) -> Result<ManualCluster> {
 fn fill(c: &ManualCluster) -> Result<()> {
     let error = io(c, "filler", "-c 'write -P 9 0 100M'").err().map(|e| e.to_string()).unwrap_or_default();
     ensure!(error.contains("No space"), "the cluster does not fill up: {error}");
-    let has = |list: &Value, key: &str, value: Value| list.as_array().into_iter().flatten().any(|x| x[key] == value);
-    let is_full = |s: &Value| has(&s["warnings"], "code", "full".into()) && has(&s["report"]["cs"], "free", 0.into());
+    let has = |list: &Value, test: fn(&Value) -> bool| list.as_array().into_iter().flatten().any(test);
+    // The refused record has 1 MiB, so anything less may remain.
+    let lacks_space = |cs: &Value| cs["free"].as_u64().is_some_and(|free| free < MIB as u64);
+    let is_full = |s: &Value| has(&s["warnings"], |w| w["code"] == "full") && has(&s["report"]["cs"], lacks_space);
     c.wait_status("no free space", is_full).map(drop)
 }
 
