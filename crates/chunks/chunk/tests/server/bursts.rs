@@ -22,12 +22,18 @@ fn client(number: u64) -> NodeId {
 }
 
 /// Starts a server whose chunks from 1 on each have 4 MiB of their own number, in four records.
-fn filled(chunks: u64) -> World {
+fn written(chunks: u64) -> World {
     let mut w = World::with(&[1], Rules::ALL, Some(128));
     for (chunk, part) in (1..=chunks).flat_map(|chunk| (0..4).map(move |part| (chunk, part))) {
         let record = write(request(chunk, part), part + 1, part as u32 * BLOCKS_PER_MIB, BLOCKS_PER_MIB, chunk as u8);
         w.deliver(HOLDER, 1, Msg::Write(record));
     }
+    w
+}
+
+/// The same, with a store that is ready for snapshots.
+fn filled(chunks: u64) -> World {
+    let mut w = written(chunks);
     // The first write for a snapshot upgrades the store.
     let mut first = write(request(1000, 0), 1, 0, 1, 1);
     first.header.snapshot = SNAPSHOT;
@@ -171,11 +177,7 @@ fn a_client_that_takes_no_replies_stops_only_its_own_reads() {
 #[test]
 fn a_burst_of_large_writes_is_checkpointed_once_all_writes_have_ended() {
     for (chunks, is_large) in [(4, false), (20, true)] {
-        let mut w = World::with(&[1], Rules::ALL, Some(128));
-        for (chunk, part) in (1..=chunks).flat_map(|chunk| (0..4).map(move |part| (chunk, part))) {
-            let record = write(request(chunk, part), part + 1, part as u32 * BLOCKS_PER_MIB, BLOCKS_PER_MIB, 1);
-            w.deliver(HOLDER, 1, Msg::Write(record));
-        }
+        let mut w = written(chunks);
         for stable in 4..12 {
             w.deliver(HOLDER, 1, Msg::Write(write(request(1, stable), stable + 1, 0, 1, 2)));
             w.run(ms(500));
