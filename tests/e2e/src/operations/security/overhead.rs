@@ -3,7 +3,7 @@
 //! The product's connections are measured plain and sealed, and a blocking socket is measured plain and with TLS
 //! records as a control. The modes are interleaved in one run, and each encrypted mode is compared with its plain
 //! counterpart. Sealing must meet its targets. On a CPU whose cipher alone takes over half of a target, the limit is
-//! twice the cipher's time, but no more than TLS records take.
+//! twice the cipher's time. Sealing must never cost more than TLS records.
 
 use super::fixture::{Fixture, NAME, credentials, make_key, unix_time};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -89,7 +89,7 @@ pub(super) fn run(_: &mut Fixture, a: &Arguments) -> Result<String> {
                  cipher {cipher:.1}, TLS records {:+.1} us",
                 us[0][d], us[1][d], sealed[d], records[d]
             ));
-            if sealed[d] > target.max(records[d].min(2.0 * cipher)) {
+            if sealed[d] > target.max(2.0 * cipher).min(records[d]) {
                 exceeded.push(format!("{kib} KiB {what}"));
             }
         }
