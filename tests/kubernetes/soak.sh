@@ -12,9 +12,10 @@ readonly STEPS=(images install status helm-test capacity zones idle shared postg
 usage() {
     cat >&2 <<END
 Usage: soak.sh                 Create a cluster, run all steps, and remove the cluster
+       soak.sh --until STEP    The same, but stop after this step
        soak.sh DIR [STEP...]   Run all or some steps in a cluster from \`cluster.sh up DIR\`, and leave it running
 
-Steps; \`NAME..\` means that step and all later ones:
+Steps; \`NAME..\` means that step and all later ones, and \`..NAME\` that step and all earlier ones:
 $(fold -sw 110 <<<"${STEPS[*]}" | sed 's/^/  /')
 Each needs \`images\` and \`install\` to have run once.
 
@@ -42,6 +43,7 @@ select_steps() {
             case $name in
             "${STEPS[index]}") selected+=("$name") && continue 2 ;;
             "${STEPS[index]}..") selected+=("${STEPS[@]:index}") && continue 2 ;;
+            "..${STEPS[index]}") selected+=("${STEPS[@]:0:index+1}") && continue 2 ;;
             esac
         done
         die "unknown step \`$name\`; the steps are: ${STEPS[*]}"
@@ -64,9 +66,14 @@ finish() {
 
 main() {
     local start
-    [[ ${1:-} != -* ]] || usage
     selected=() owns_cluster=false step=setup
-    select_steps "${@:2}"
+    if [[ $# == 2 && $1 == --until ]]; then
+        select_steps "..$2"
+        shift 2
+    else
+        [[ ${1:-} != -* ]] || usage
+        select_steps "${@:2}"
+    fi
     if [[ " ${selected[*]} " == *" images "* ]]; then find_images; fi
     if (($#)); then
         dir=$(realpath -m "$1")

@@ -102,9 +102,9 @@ pub const SOAKS: &[Soak] = &[
     ignored("restore-seeds", "e2e", "volumes", "restore::").short("PSTORAGE_SEEDS=2..4 restore::").light(),
     e2e("snapshot-hosts", "snapshot-hosts").short("snapshot-hosts --seconds 30").light(),
     e2e("volume-examples", "volume-examples").light(),
-    e2e("volume-exclusive", "volume-exclusive").light(),
+    e2e("volume-exclusive", "volume-exclusive").short("volume-exclusive --only qemu").light(),
     e2e("volume-faults", "volume-faults --seconds 600").short("volume-faults --seconds 20").light(),
-    e2e("volume-guest", "volume-guest").light(),
+    e2e("volume-guest", "volume-guest").short("volume-guest --only vhost-user,multipath,full").light(),
     e2e("volume-power-loss", "volume-power-loss --rounds 3").short("volume-power-loss --rounds 1"),
     e2e("volume-snapshots", "volume-snapshots").short("volume-snapshots --seconds 30 --size 128 --rounds 5").light(),
     e2e("volume-stress", "volume-stress --seconds 1200").short("volume-stress --seconds 45"),
@@ -112,7 +112,10 @@ pub const SOAKS: &[Soak] = &[
     ignored("backup-restore", "e2e", "volumes", "backup_servers::")
         .short("backup_servers::backups_in_minio")
         .installs(Tools::S3Servers),
-    optimised("backup-scale", "backup-repository", "backups", "--ignored scale::").installs(Tools::EndToEnd),
+    optimised("backup-scale", "backup-repository", "backups", "--ignored scale::")
+        .short("--ignored scale::sparse")
+        .installs(Tools::EndToEnd)
+        .in_spare_time(),
     ignored("backup-servers", "backup-repository", "backups", "servers::")
         .short("--skip expired_credential servers::")
         .installs(Tools::S3Servers),
@@ -123,6 +126,7 @@ pub const SOAKS: &[Soak] = &[
         .short("--skip iscsi --skip nbd_devices --skip two_hundred --skip grow_under_load csi::")
         .installs(Tools::Kubernetes),
     Soak::new("kubernetes", Program::Script("tests/kubernetes/soak.sh"), "")
+        .short("--until node-loss")
         .installs(Tools::KubernetesNodes)
         .requires("PSTORAGE_SIDECAR_IMAGES"),
     ignored("proxmox", "e2e", "volumes", "proxmox::").light(),
@@ -149,7 +153,7 @@ pub const SOAKS: &[Soak] = &[
     e2e("ssd", "ssd").short("ssd --seconds 5 --size 256"),
     ignored("warnings", "e2e", "servers", "warnings::").light(),
     // Scale.
-    optimised("large-cluster", "meta", "large_cluster", "--ignored"),
+    optimised("large-cluster", "meta", "large_cluster", "--ignored").short("--ignored --skip ten_times_the_size"),
     optimised("large-store", "chunk-store", "paged", "--ignored"),
     e2e("metadata-scale", "metadata-scale").short("metadata-scale --size 500"),
     // A release build checks 1,500 random topologies instead of 60.
@@ -169,9 +173,9 @@ pub const SOAKS: &[Soak] = &[
     sim("writeback-mutants", "mutants --system writeback --limit 2000"),
     // Other models.
     ignored("backup-seeds", "backup-repository", "backups", "seeded::")
-        .short("PSTORAGE_SEEDS=4..14 seeded::")
+        .short("PSTORAGE_SEEDS=4..8 seeded::")
         .in_spare_time(),
-    ignored("csnap-seeds", "csnap", "sim", "").short("PSTORAGE_SEEDS=24..100").in_spare_time(),
+    ignored("csnap-seeds", "csnap", "sim", "").short("PSTORAGE_SEEDS=24..40").in_spare_time(),
     ignored("ha-seeds", "ha", "managers", "").short("PSTORAGE_SEEDS=100..200").in_spare_time(),
     ignored("mirror-seeds", "mirror", "mirror", "").short("PSTORAGE_SEEDS=600..2000").in_spare_time(),
     ignored("site-seeds", "sim", "systems", "sites::").short("PSTORAGE_SEEDS=12..24 sites::").in_spare_time(),
