@@ -52,7 +52,7 @@ impl FullMembers {
         self.chunks.contains_key(&chunk)
     }
 
-    /// Forgets the chunks whose join has ended, and returns their files.
+    /// Forgets the chunks whose join has ended or has no server to go to, and returns their files.
     pub fn sweep(&mut self, cx: &Context, servers: &ChunkServers) -> Vec<InodeId> {
         let is_over = |chunk: &ChunkId, replacement: &mut Replacement| {
             let Some(record) = cx.state.chunk(*chunk) else { return true };
@@ -62,7 +62,9 @@ impl FullMembers {
             let waited = cx.now.since(replacement.since);
             let has_failed = match record.view.joiner {
                 Some(joiner) => servers.is_out_of_space(joiner.cs) || waited >= WAIT_MAX,
-                None => replacement.has_begun || waited >= START_TIMEOUT,
+                None if replacement.has_begun || waited >= START_TIMEOUT => true,
+                // Servers tend to fill up together, and a refusal can arrive before the heartbeats that say so.
+                None => return servers.place_successor(cx, *chunk, replacement.full, chunk.0).is_none(),
             };
             replacement.has_begun |= record.view.joiner.is_some();
             if has_failed {

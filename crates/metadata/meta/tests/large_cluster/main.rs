@@ -2,6 +2,7 @@
 //! is spread over many turns. The benchmark measures the same scenario at full size.
 
 mod copies;
+mod full_servers;
 mod layout;
 mod long_turns;
 mod peers;

@@ -10,6 +10,7 @@ use wire::server::{Site, Space};
 use wire::share::Sharing;
 use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, ReplicaReport, ToMds};
 
+pub const CAPACITY: u64 = 20 << 40;
 const INVENTORY_PART: usize = 4096;
 /// The epoch under which the files were written.
 pub const WRITTEN: LeaseEpoch = LeaseEpoch(1);
@@ -19,6 +20,7 @@ pub struct Server {
     size: Size,
     /// It reports every chunk of a fenced client, as if it had them all.
     pub reports_all: bool,
+    pub allocated: u64,
     pub is_up: bool,
     pub is_registered: bool,
     pub is_inventoried: bool,
@@ -37,6 +39,7 @@ impl Server {
             n,
             size,
             reports_all: false,
+            allocated: CAPACITY / 10,
             is_up: true,
             is_registered: false,
             is_inventoried: false,
@@ -59,8 +62,12 @@ impl Server {
     /// Returns the message that is due every half second.
     pub fn periodic(&self, resyncing: Vec<(ChunkId, u64)>) -> CsToMds {
         let (cs, incarnation, (addr, host)) = (server_id(self.n), self.incarnation, self.size.server_address(self.n));
-        let space =
-            Space { capacity: 20 << 40, allocated: 2 << 40, unclean: self.unclean.len() as u64, ..Space::default() };
+        let space = Space {
+            capacity: CAPACITY,
+            allocated: self.allocated,
+            unclean: self.unclean.len() as u64,
+            ..Space::default()
+        };
         if self.is_registered {
             let (load, last_error, stalled) = (Default::default(), String::new(), Nanos::ZERO);
             return CsToMds::Heartbeat { cs, incarnation, space, load, last_error, tails: vec![], resyncing, stalled };
