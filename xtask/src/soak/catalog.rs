@@ -37,7 +37,7 @@ pub const SOAKS: &[Soak] = &[
     // Faults.
     e2e("bit-rot", "bit-rot").short("bit-rot --size 64").light(),
     e2e("client-partition", "client-partition"),
-    e2e("disk-full", "disk-full --size 3072").short("disk-full").light(),
+    e2e("disk-full", "disk-full --size 3072").short("disk-full"),
     e2e("failing-disk", "failing-disk").short("failing-disk --size 64 --rounds 1"),
     e2e("host-loss", "host-loss").short("host-loss --size 64"),
     e2e("linearizability", "linearizability").short("linearizability --seconds 45").light(),
