@@ -67,6 +67,16 @@ fn backups_give_way_to_a_guest_that_overwrites_its_blocks() -> Result<()> {
 }
 
 #[test]
+fn a_write_succeeds_if_its_server_is_full_but_another_has_space() -> Result<()> {
+    let mut c = small_cluster("full-server", 1)?;
+    c.ok("jobs pause balance")?;
+    io(&c, "filler", "-c 'write -P 9 0 1M'")?;
+    c.add_cs(2)?;
+    c.wait_status("the new server", |s| s["report"]["cs"][1]["free"].as_u64() > Some(0))?;
+    io(&c, "filler", "-c 'write -P 9 1M 127M' -c 'read -P 9 0 128M'").map(drop)
+}
+
+#[test]
 fn a_rollback_runs_if_it_fits_and_is_otherwise_refused() -> Result<()> {
     let c = small_cluster("full-rollback", 1)?;
     for name in ["discarded", "overwritten", "moved"] {

@@ -69,8 +69,8 @@ pub(crate) struct InDoubtWrite {
     pub seq: Seq,
     pub token: u64,
     pub msg: WriteMsg,
-    /// A member had no space for it and could not be replaced.
-    pub full: bool,
+    /// The view in which a member had no space for it, if any.
+    refused_in: Option<View>,
 }
 
 /// Blocks that a read-modify-write has locked.
@@ -227,9 +227,16 @@ impl FileChunks {
     pub fn unfinished_writes(&self, epoch: LeaseEpoch) -> impl Iterator<Item = InDoubtWrite> {
         self.busy_chunks().flat_map(move |(index, chunk)| {
             let records = chunk.sequencer.iter().flat_map(Sequencer::unfinished);
-            let (id, full) = (chunk.id, chunk.full);
-            records.map(move |(seq, token, msg)| InDoubtWrite { index, chunk: id, epoch, seq, token, msg, full })
+            records.map(move |(seq, token, msg)| {
+                let refused_in = chunk.full.then(|| chunk.view.clone());
+                InDoubtWrite { index, chunk: chunk.id, epoch, seq, token, msg, refused_in }
+            })
         })
+    }
+    /// Whether a member had no space for the write, and its chunk has not been copied to another server since.
+    pub fn lacks_space_for(&self, write: &InDoubtWrite) -> bool {
+        let Some(old) = &write.refused_in else { return false };
+        self.get(write.index).is_none_or(|chunk| chunk.view.members.iter().all(|member| old.on(member.cs).is_some()))
     }
 
     /// Locks blocks against reads and other writes, on behalf of the read-modify-write `token`.

@@ -169,13 +169,13 @@ impl Writer<'_> {
             self.fail_record(write.token, ClientError::LeaseLost);
         }
         for write in ready.into_iter().rev() {
-            let InDoubtWrite { index, chunk, epoch, seq: record, token, full, .. } = write;
+            let InDoubtWrite { index, chunk, epoch, seq: record, token, .. } = write;
             if record <= self.chunks.sequencer(index).map_or(Seq(0), |sequencer| sequencer.done()) {
                 coverage_point!("client.in-doubt-happened");
                 self.file.in_flight += 1; // `on_acknowledged` decrements it again.
                 self.unflushed.add(RecordLocation { chunk, index, epoch, record });
                 self.on_acknowledged(token);
-            } else if full && (self.file.was_recalled || !self.wait_for_space()) {
+            } else if self.chunks.lacks_space_for(&write) && (self.file.was_recalled || !self.wait_for_space()) {
                 coverage_point!("client.in-doubt-full");
                 self.fail_record(token, ClientError::Meta(MetaError::NoSpace));
             } else {
