@@ -21,6 +21,8 @@ use wire::names::ATTR_CACHE_TTL;
 
 /// Maximum number of cached inodes. Beyond it, the whole cache is dropped. The leader may track more than this.
 const INODES_MAX: usize = 1 << 17;
+/// How long after its expiry the cache is freed.
+const FREE_AFTER: Nanos = Nanos::from_secs(10);
 
 /// The set of inodes whose attributes may be cached.
 #[derive(Debug, Default)]
@@ -57,6 +59,13 @@ impl AttrCache {
     pub fn clear(&mut self) {
         let unknown_until = self.unknown_until.max(self.until);
         *self = AttrCache { generation: self.generation + 1, unknown_until, ..AttrCache::default() };
+    }
+    /// Frees a cache that has long expired. It is small, but each of its scattered allocations keeps a page resident.
+    pub fn tick(&mut self, now: Nanos) {
+        if !self.inos.is_empty() && now.since(self.until) >= FREE_AFTER {
+            self.inos.clear();
+            self.generation += 1;
+        }
     }
     /// Passes on every invalidation until this time, because the front end has cached attributes under a directory lease.
     pub fn assume_all_cached(&mut self, until: Nanos) {

@@ -147,6 +147,7 @@ impl Client {
         self.flush_handler().start_periodic();
         self.flush_handler().advance_all(fx);
         self.files_handler().tick_buffers();
+        self.attr_cache.tick(now);
         self.inspections.tick(&mut self.ops, now, fx);
         let session = self.session.id();
         self.lock_handler().tick(session);
