@@ -286,7 +286,7 @@ pub enum MdsToCs {
         replica: ReplicaId,
         /// The replica is the chunk's initial one. If it has never been written, the server creates it empty.
         initial: bool,
-        /// The session whose read leases must expire first; `NONE` means all sessions.
+        /// The session whose read leases must expire first. `NONE` means all sessions, and `GROUP` means none.
         against: SessionId,
     },
     /// Marks an unclean replica as clean if it ends at the same record as a clean one, and fences it like `FenceChunk`.
@@ -296,7 +296,7 @@ pub enum MdsToCs {
         /// The epoch of the fence.
         epoch: LeaseEpoch,
         replica: ReplicaId,
-        /// The session whose read leases must expire first; `NONE` means all sessions.
+        /// The session whose read leases must expire first. `NONE` means all sessions, and `GROUP` means none.
         against: SessionId,
         /// The epoch of the clean replica's newest record.
         written: LeaseEpoch,

@@ -158,6 +158,9 @@ marks::switches! {
     /// A view grows, or a member is replaced, only after `min` members have acknowledged the fence of every session
     /// that may still be reading.
     fences_seen_before_growth,
+    /// A takeover waits for chunk read leases while an absent or fenced session may be reading, even if the file has no
+    /// known holder.
+    takeovers_wait_for_unknown_readers,
     /// A file's required replica count changes only while the file has no lease holder and no fenced session can still
     /// read it.
     layouts_wait_for_readers,

@@ -224,6 +224,11 @@ impl Takeover {
     pub fn retrying(self, retry: Retry) -> Takeover {
         Takeover { retry, ..self }
     }
+    /// Records that no client can read the chunk, so that the members need not wait for any read lease to expire.
+    pub fn note_no_readers(&mut self) {
+        // The leader's own session never has a read lease.
+        self.against = SessionId::GROUP;
+    }
     /// What the next attempt needs to know after [`Action::Restart`].
     pub fn retry(&self) -> Retry {
         self.retry

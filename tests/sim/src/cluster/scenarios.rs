@@ -14,6 +14,7 @@ mod fences;
 mod fixture;
 mod flushes;
 mod joins;
+mod large_files;
 mod layouts;
 mod locks;
 mod maintenance;
@@ -76,6 +77,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(relay::all());
     all.extend(reclaim::all());
     all.extend(sizes::all());
+    all.extend(large_files::all());
     all.extend(volumes::all());
     all.extend(super::coordination::scenarios::all());
     all.extend(super::coordination::multipath::scenarios::all());
@@ -316,6 +318,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("resync_only_missing", "copied-data-after-newer-write"),
     ("resync_only_missing", "case-19-half-a-block-in-a-join"),
     ("restart_waits", "fence-after-a-restart"),
+    ("takeovers_wait_for_unknown_readers", "fence-against-an-ended-session"),
     ("fence_waits", "fence-before-read-leases-expire"),
     ("promises", "member-replaced-during-reads"),
     ("joiner_counts", "join-commit-unseen-by-holder"),

@@ -39,8 +39,21 @@ impl MetaServer {
 
     pub(super) fn takeovers(&mut self) -> TakeoverHandler<'_> {
         let MetaServer { cx, log, observations, servers, leader, .. } = self;
-        let Leader { hold, sessions, leases, fences, views, joins, takeovers, .. } = leader;
-        TakeoverHandler { cx, log, observations, hold, servers, sessions, leases, fences, views, joins, takeovers }
+        let Leader { hold, sessions, declarations, leases, fences, views, joins, takeovers, .. } = leader;
+        TakeoverHandler {
+            cx,
+            log,
+            observations,
+            hold,
+            servers,
+            sessions,
+            are_leases_declared: declarations.is_complete(),
+            leases,
+            fences,
+            views,
+            joins,
+            takeovers,
+        }
     }
 
     pub(super) fn suspects(&mut self) -> SuspectHandler<'_> {

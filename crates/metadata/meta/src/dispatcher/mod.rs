@@ -392,6 +392,9 @@ impl MetaServer {
 
     /// Runs the periodic tasks that rely on the views, and so pause during a hold.
     fn sweep_chunks(&mut self, fx: &mut Effects) {
+        if self.leader.takeovers.has_running() {
+            self.leader.declarations.check(&self.cx, &self.leader.sessions, &self.leader.fences);
+        }
         self.takeovers().sweep(fx);
         let MetaServer { cx, log, servers, leader, .. } = self;
         let Leader { sessions, leases, fences, views, joins, takeovers, .. } = leader;

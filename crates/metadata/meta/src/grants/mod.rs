@@ -40,6 +40,11 @@ impl Declarations {
         Declarations { is_complete: false, missing: cx.state.sessions().map(|(session, _)| session).collect() }
     }
 
+    /// Returns the result of the last [`Self::check`].
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
     /// Returns true if every session from an earlier term has declared its leases or is being fenced. The attach
     /// timeout alone is not enough: if no request was waiting, an absent session was not fenced and may still hold
     /// leases.

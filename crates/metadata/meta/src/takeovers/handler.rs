@@ -33,6 +33,8 @@ pub(crate) struct TakeoverHandler<'a> {
     pub hold: &'a Hold,
     pub servers: &'a mut ChunkServers,
     pub sessions: &'a Sessions,
+    /// Every session has declared its leases to this leader, or is being fenced.
+    pub are_leases_declared: bool,
     pub leases: &'a mut Leases,
     pub fences: &'a Fences,
     pub views: &'a mut Views,
@@ -183,7 +185,13 @@ impl TakeoverHandler<'_> {
         };
         let fences_acked =
             !cx.rules.fences_seen_before_growth || self.fences.allow_growth(&record.view, record.min, cx.now);
-        let holders_gone = self.leases.is_unheld(ino) && fences_acked;
+        let is_unheld = self.leases.is_unheld(ino);
+        let holders_gone = is_unheld && fences_acked;
+        // A read lease covers a whole server, so the clients of other files would otherwise delay every takeover.
+        let are_readers_known = fences_acked && self.are_leases_declared && !self.fences.has_uncommitted();
+        if is_unheld && (are_readers_known || !cx.rules.takeovers_wait_for_unknown_readers) {
+            running.takeover.note_no_readers();
+        }
         let (rule, seed) = (cx.rule_of(chunk), running.takeover.epoch().0);
         let is_leader_confirmed = self.log.was_leader_at(cx, running.replied_at);
         let (servers, fences, waiting) = (&*self.servers, self.fences, &self.takeovers.waiting);

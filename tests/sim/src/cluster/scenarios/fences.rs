@@ -39,6 +39,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             read_during_fence(m, Variant::ReadLeased)
         }),
         (
+            "fence-against-an-ended-session",
+            "a new leader knows no holder of a file, but a server has missed the end of its holder's session",
+            |m| read_during_fence(m, Variant::SessionEnded),
+        ),
+        (
             "fence-after-a-restart",
             "a fence reaches a server that granted a chunk read lease before it restarted",
             |m| read_during_fence(m, Variant::Restarted),
@@ -194,6 +199,8 @@ enum Variant {
     ReadLeased,
     /// Like `ReadLeased`, but a server that granted one has restarted since.
     Restarted,
+    /// Like `ReadLeased`, but a new leader has ended the old holder's session, which that server has not learned.
+    SessionEnded,
     /// The old holder obtains new chunk read leases after the fence, through another file.
     OtherFile,
 }
@@ -215,6 +222,15 @@ fn read_during_fence(mutant: Option<&str>, variant: Variant) -> Result<(), Strin
     c.partition(old, &mds);
     if variant != Variant::OtherFile {
         c.partition(old, &[d]);
+    }
+    if variant == Variant::SessionEnded {
+        c.driver.rule(move |m| match m.msg {
+            Msg::MdsToCs(MdsToCs::WitnessSession { .. }) if m.to == b => Verdict::Drop,
+            _ => Verdict::Pass,
+        });
+        let leader = c.leader()?;
+        c.kill(&[leader]);
+        c.start(&[leader]);
     }
     let held = c.hold(move |_, to, m| to == b && matches!(m, Msg::MdsToCs(MdsToCs::FenceChunk { .. })));
     let (write, _) = c.driver.begin_write(new, 0, 0)?;
