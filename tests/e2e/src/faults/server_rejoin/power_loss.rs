@@ -113,7 +113,7 @@ fn applied(status: &Value) -> Result<u64> {
     status["report"]["applied"].as_u64().context("`status` has no applied index")
 }
 /// Returns the total number of unclean replicas, or `None` unless all chunk servers are reachable.
-fn count_unclean(report: &Value) -> Option<u64> {
+pub fn count_unclean(report: &Value) -> Option<u64> {
     let servers = report["cs"].as_array()?;
     servers.iter().map(|c| c["unclean"].as_u64().filter(|_| c["alive"] == true)).sum()
 }

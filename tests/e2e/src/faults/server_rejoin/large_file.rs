@@ -1,0 +1,153 @@
+//! A host returns from a power loss while a large file is being written at random, and another client reads. The file waits
+//! until its replicas on that host have been checked, which must end before a guest's disk would time out.
+
+use super::power_loss::count_unclean;
+use anyhow::{Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use client::{ClientAnswer, ClientOp};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use testkit::arguments::Arguments;
+use testkit::dev_cluster::read_cluster_address;
+use testkit::library_client::{ClusterAddress, LibraryClient};
+use testkit::power_loss_cluster::PowerLossCluster;
+use testkit::process::wait_until;
+use testkit::product::Product;
+use testkit::rng::Rng;
+use types::InodeId;
+
+/// The default, with which the file has 1 TiB.
+const CHUNK_BYTES: u64 = 64 << 20;
+const CHUNKS: u64 = 16_384;
+const BLOCK: u32 = 4096;
+/// The number of writes in flight while the file is filled.
+const DEPTH: u64 = 64;
+/// Linux's default timeout for a SCSI command.
+const PAUSE_LIMIT: Duration = Duration::from_secs(30);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
+const OUTAGE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// The host that loses power.
+const HOST: usize = 2;
+
+/// A file with one block of data in each chunk, and the client that uses it.
+struct SparseFile {
+    client: LibraryClient,
+    ino: InodeId,
+    /// How often each block has been overwritten.
+    versions: Vec<u64>,
+}
+
+impl SparseFile {
+    fn create(address: &ClusterAddress, name: &str, chunks: u64) -> Result<SparseFile> {
+        let mut client = LibraryClient::open(address, TIMEOUT)?;
+        let mut file = SparseFile { ino: client.create(name, TIMEOUT)?, client, versions: vec![0; chunks as usize] };
+        let (mut submitted, mut completed, started) = (0, 0, Instant::now());
+        while completed < chunks {
+            ensure!(started.elapsed() < TIMEOUT, "only {completed} of {chunks} chunks were written in time");
+            while submitted < chunks.min(completed + DEPTH) {
+                file.client.submit(file.write_op(submitted));
+                submitted += 1;
+            }
+            file.client.poll(REQUEST_INTERVAL)?;
+            while let Some((_, result)) = file.client.next_completion() {
+                result.map_err(|e| anyhow!("a write failed: {e}"))?;
+                completed += 1;
+            }
+        }
+        Ok(file)
+    }
+
+    fn content(&self, chunk: u64) -> Bytes {
+        [chunk + 1, self.versions[chunk as usize]].map(u64::to_le_bytes).concat().repeat(BLOCK as usize / 16).into()
+    }
+
+    fn write_op(&self, chunk: u64) -> ClientOp {
+        ClientOp::Write { ino: self.ino, offset: chunk * CHUNK_BYTES, data: self.content(chunk), buffered: false }
+    }
+
+    fn overwrite(&mut self, chunk: u64) -> Result<()> {
+        self.versions[chunk as usize] += 1;
+        self.client.run(self.write_op(chunk), TIMEOUT)?.map(drop).map_err(|e| anyhow!("a write failed: {e}"))
+    }
+
+    fn verify(&mut self, chunk: u64) -> Result<()> {
+        let read = ClientOp::Read { ino: self.ino, offset: chunk * CHUNK_BYTES, length: BLOCK };
+        match self.client.run(read, TIMEOUT)?.map_err(|e| anyhow!("a read failed: {e}"))? {
+            ClientAnswer::Data(data) if data == self.content(chunk) => Ok(()),
+            _ => bail!("chunk {chunk} has wrong data"),
+        }
+    }
+
+    /// Repeats a request until `is_done`, and returns the longest time that it took.
+    fn repeat(&mut self, is_done: impl Fn() -> bool, request: impl Fn(&mut Self) -> Result<()>) -> Result<Duration> {
+        let mut longest = Duration::ZERO;
+        while !is_done() {
+            let started = Instant::now();
+            request(self)?;
+            longest = longest.max(started.elapsed());
+            while let Some(rest) = REQUEST_INTERVAL.checked_sub(started.elapsed()) {
+                self.client.poll(rest)?;
+            }
+        }
+        Ok(longest)
+    }
+}
+
+pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
+    let mut m = PowerLossCluster::new(product, dir, "flush", a.seed)?;
+    m.dev().wait_healthy(TIMEOUT)?;
+    let address = read_cluster_address(&m.repo())?;
+    let [is_filled, is_back, is_clean] = [false; 3].map(AtomicBool::new);
+    let is_done = || is_clean.load(Ordering::Relaxed);
+    let write = || {
+        let file = SparseFile::create(&address, "large", CHUNKS);
+        is_filled.store(true, Ordering::Relaxed);
+        let (mut file, rng) = (file?, Rng::from_parts(&[a.seed, 11]));
+        let overwrite = |file: &mut SparseFile| file.overwrite(rng.below(CHUNKS));
+        let at_loss = file.repeat(|| is_back.load(Ordering::Relaxed) || is_done(), overwrite)?;
+        let at_return = file.repeat(is_done, overwrite)?;
+        (0..CHUNKS).try_for_each(|chunk| file.verify(chunk))?;
+        file.client.close().map(|()| (at_loss, at_return))
+    };
+    let read = || SparseFile::create(&address, "small", 2)?.repeat(is_done, |file| file.verify(1));
+    let mut cut_and_restore_power = || {
+        wait_until("the file to be filled", 2 * TIMEOUT, || is_filled.load(Ordering::Relaxed))?;
+        std::thread::sleep(Duration::from_secs(15)); // Gives the new chunks time to be flushed.
+        m.dev().wait_healthy(TIMEOUT)?;
+        m.power_loss(&[HOST])?;
+        std::thread::sleep(OUTAGE);
+        is_back.store(true, Ordering::Relaxed);
+        m.start_all()?;
+        wait_until_clean(&m)
+    };
+    let (unclean, written, read) = std::thread::scope(|scope| {
+        let (writer, reader, unclean) = (scope.spawn(write), scope.spawn(read), cut_and_restore_power());
+        is_clean.store(true, Ordering::Relaxed);
+        (unclean, writer.join().expect("the writer does not panic"), reader.join().expect("the reader does not panic"))
+    });
+    let ((at_loss, at_return), of_reader, unclean) = (written?, read?, unclean?);
+    m.check()?;
+    let result = format!(
+        "a file of {} GiB paused for {at_loss:.1?} when a host lost power, and for {at_return:.1?} when it returned with \
+         {unclean} unclean replicas, and a small file for {of_reader:.1?}",
+        (CHUNKS * CHUNK_BYTES) >> 30
+    );
+    ensure!(at_loss.max(at_return).max(of_reader) <= PAUSE_LIMIT, "{result}; the limit is {PAUSE_LIMIT:?}");
+    Ok(result)
+}
+
+/// Returns the largest number of unclean replicas that was seen.
+fn wait_until_clean(m: &PowerLossCluster) -> Result<u64> {
+    let (mut most, started) = (0, Instant::now());
+    while started.elapsed() < TIMEOUT {
+        let now = count_unclean(&m.dev().run_ok(&["stat", "--json"], TIMEOUT)?.stdout.parse()?);
+        most = most.max(now.unwrap_or(0));
+        if most > 0 && now == Some(0) && m.dev().status()?["healthy"] == true {
+            return Ok(most);
+        }
+        std::thread::sleep(Duration::from_millis(300));
+    }
+    bail!("the cluster is not healthy {TIMEOUT:?} after the host restarted with {most} unclean replicas")
+}
