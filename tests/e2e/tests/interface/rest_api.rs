@@ -90,6 +90,9 @@ fn creations_can_be_repeated_and_errors_have_their_kinds() -> Result<()> {
     refused(&admin, r#"PATCH volumes/b {"encoding": "1+1"}"#, 400, "invalid-input");
     assert_eq!(call(&admin, "GET volumes/b/encoding", 200)["encoded_chunks"], 0);
     complete(&admin, "POST volumes/b/encode");
+    // A blank body counts as none, but other text must be JSON.
+    complete(&admin, "POST volumes/b/encode \r\n");
+    refused(&admin, "POST volumes/b/encode \0", 400, "invalid-input");
 
     let page = call(&admin, "GET volumes?limit=1", 200);
     assert_eq!((names(&page), &page["next"]), (vec!["b"], &json!("b")));

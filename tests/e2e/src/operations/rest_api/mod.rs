@@ -108,12 +108,14 @@ fn schemathesis(f: &mut Fixture) -> Result<String> {
         ),
         ("resizing", "", "--include-operation-id resize_volume".into()),
     ];
+    fs::write(f.c.path("hooks.py"), include_str!("hooks.py"))?;
     let mut summaries = Vec::new();
     for (name, configuration, options) in runs {
         fs::write(f.c.path("schemathesis.toml"), [include_str!("schemathesis.toml"), configuration].concat())?;
         let (Fixture { url, token, .. }, log) = (&*f, f.c.path(&format!("{name}.log")));
         f.python(&format!(
-            "exec schemathesis run {url}/api/v2/openapi.json {EXCLUDED} -H 'Authorization: Bearer {token}' --checks all {options} \
+            "export SCHEMATHESIS_HOOKS=hooks.py; \
+             exec schemathesis run {url}/api/v2/openapi.json {EXCLUDED} -H 'Authorization: Bearer {token}' --checks all {options} \
              --max-examples 20 --request-timeout 130 --continue-on-failure --no-color > {log:?} 2>&1"
         ))
         .with_context(|| format!("see {}", log.display()))?;
