@@ -2,6 +2,7 @@
 //! several `Ready` states in flight at once.
 
 mod backoff;
+mod probes;
 mod snapshots;
 
 pub use snapshots::Retain;
@@ -16,8 +17,9 @@ use crate::sender::Sender;
 use backoff::ElectionBackoff;
 use bytes::Bytes;
 use host::disk::{DiskDone, Tag};
+use probes::ProbeLimiter;
 use raft::eraftpb::{self as pb, MessageType};
-use raft::{RawNode, SnapshotStatus, StateRole};
+use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 use raft_log::{Append, Done, ENTRY_MAX, HardState, Log, LogStats, Ticket};
 use std::collections::VecDeque;
 use types::MdsId;
@@ -55,6 +57,7 @@ pub struct Consensus {
     /// This member always has the longest election timeout.
     campaigns_last: bool,
     backoff: ElectionBackoff,
+    probes: ProbeLimiter,
     keep_entries: u64,
     piece_bytes: u32,
     pub(crate) node: RawNode<RamLog>,
@@ -111,6 +114,7 @@ impl Consensus {
             election: o.election_ticks,
             campaigns_last: false,
             backoff: ElectionBackoff::new(role.term),
+            probes: ProbeLimiter::default(),
             keep_entries: o.keep_entries,
             piece_bytes: o.piece_bytes,
             node,
@@ -180,6 +184,7 @@ impl Consensus {
         if self.backoff.tick(self.node.raft.term, &self.node.raft.soft_state()) {
             self.node.tick();
         }
+        self.probes.tick();
         self.tick_transfers();
         self.pin_election_timeout();
     }
@@ -239,7 +244,14 @@ impl Consensus {
             MessageType::MsgTimeoutNow if self.installing > 0 => return Ok(()),
             _ => {}
         }
+        let repeats_probe = m.msg_type == MessageType::MsgHeartbeatResponse
+            && self.node.raft.prs().get(m.from).is_some_and(|p| p.state == ProgressState::Probe && p.paused);
+        let queued = self.node.raft.msgs.len();
         let result = self.node.step(m);
+        let messages = &mut self.node.raft.msgs;
+        if repeats_probe && messages.get(queued).is_some_and(|probe| !self.probes.admits(probe, self.election)) {
+            messages.remove(queued);
+        }
         self.pin_election_timeout();
         match result {
             // `StepPeerNotFound` is a late reply from a server that was removed, or whose addition this member has not

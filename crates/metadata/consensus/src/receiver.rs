@@ -10,10 +10,40 @@ use wire::snapshot::PieceRequest;
 /// The number of pieces that may be requested or waiting for the disk. Heartbeats share the connection, so this bounds
 /// their delay.
 const WINDOW: u64 = 4;
-/// Ticks without a piece after which the missing ones are requested again.
+/// The least and the most ticks without a piece after which the missing ones are requested again.
 const RETRY_TICKS: u32 = 10;
+const RETRY_TICKS_MAX: u32 = 160;
 /// Ticks without a piece or an offer after which the transfer is given up.
 const GIVE_UP_TICKS: u32 = 2400;
+
+/// Decides when requests are repeated. It adapts to the link, which would fill up with copies if pieces that are only slow were
+/// requested again and again.
+struct RetryTimer {
+    since_piece: u32,
+    ticks_left: u32,
+}
+
+impl RetryTimer {
+    const START: RetryTimer = RetryTimer { since_piece: 0, ticks_left: RETRY_TICKS };
+
+    fn restart(&mut self) {
+        self.ticks_left = self.since_piece.saturating_mul(2).clamp(RETRY_TICKS, RETRY_TICKS_MAX);
+    }
+    fn on_piece(&mut self) {
+        self.restart();
+        self.since_piece = 0;
+    }
+    /// Returns true if the requests are due again.
+    fn tick(&mut self) -> bool {
+        self.since_piece = self.since_piece.saturating_add(1);
+        self.ticks_left -= 1;
+        let is_due = self.ticks_left == 0;
+        if is_due {
+            self.restart();
+        }
+        is_due
+    }
+}
 
 /// A transfer in progress.
 pub(crate) struct Receiver {
@@ -33,16 +63,31 @@ pub(crate) struct Receiver {
     /// Pieces that have not been passed on yet, by offset.
     waiting: BTreeMap<u64, Bytes>,
     idle_ticks: u32,
+    retry: RetryTimer,
 }
 
 impl Receiver {
     pub fn new(from: MdsId, message: pb::Message, info: SnapshotInfo, ticket: Ticket, piece_bytes: u32) -> Receiver {
-        let waiting = BTreeMap::new();
-        Receiver { from, message, info, ticket, piece_bytes, received: 0, crc: 0, requested: 0, waiting, idle_ticks: 0 }
+        Receiver {
+            from,
+            message,
+            info,
+            ticket,
+            piece_bytes,
+            received: 0,
+            crc: 0,
+            requested: 0,
+            waiting: BTreeMap::new(),
+            idle_ticks: 0,
+            retry: RetryTimer::START,
+        }
     }
     /// Continues the transfer after the same snapshot was offered again, possibly by another server.
     pub fn resume(&mut self, from: MdsId, message: pb::Message) {
-        (self.from, self.message, self.idle_ticks) = (from, message, self.idle_ticks % RETRY_TICKS);
+        if message.term != self.message.term {
+            self.retry = RetryTimer::START;
+        }
+        (self.from, self.message, self.idle_ticks) = (from, message, 0);
     }
     /// Takes the whole data, which came with the offer.
     pub fn accept_all(&mut self, data: Bytes) {
@@ -51,6 +96,8 @@ impl Receiver {
     }
     /// Takes a piece if it was requested and is still missing.
     pub fn accept(&mut self, offset: u64, data: Bytes) {
+        // A copy also shows that the link is still busy with earlier requests.
+        self.retry.on_piece();
         let expected = self.info.len.saturating_sub(offset).min(self.piece_bytes.into());
         let is_wanted =
             (self.received..self.requested).contains(&offset) && offset.is_multiple_of(self.piece_bytes.into());
@@ -80,7 +127,7 @@ impl Receiver {
     /// Advances time by one tick. Returns false once the transfer should be given up.
     pub fn tick(&mut self) -> bool {
         self.idle_ticks += 1;
-        if self.idle_ticks.is_multiple_of(RETRY_TICKS) {
+        if self.retry.tick() {
             self.requested = self.received;
         }
         self.idle_ticks < GIVE_UP_TICKS || self.received == self.info.len

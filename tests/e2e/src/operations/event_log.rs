@@ -128,13 +128,15 @@ impl Fixture {
         self.provoke(3, "pstorage service csd start", &["cs-back", "failed-over"])
     }
 
-    /// Makes a metadata server miss 24 MB of log followed by 1100 small entries, and catch up over a slow link.
+    /// Makes a metadata server miss 24 MB of log followed by 1100 small entries, and catch up over a slow link. The
+    /// snapshot that replaces most of that log has 8 MB, so its transfer lasts long enough to be reported.
     fn provoke_lag_events(&mut self) -> Result<()> {
         let late = self.o.leader(CLIENT_HOST)? % 3 + 1;
         self.o.run_ok(late, "pstorage service mdsd stop")?;
-        let large = "setfattr -n user.large -v $(printf %060000d 1) $(yes . | head -400)";
-        self.o.run_ok(CLIENT_HOST, &format!("cd /mnt/mycl; {large}; mkdir $(seq 1100)"))?;
-        self.o.hosts.add_slow_link(late, SlowLink { delay: Duration::ZERO, bytes_per_s: 1_000_000 })?;
+        let large = "setfattr -n user.large -v $(printf %060000d 1) $(seq -f large%g 135) $(yes . | head -265)";
+        self.o
+            .run_ok(CLIENT_HOST, &format!("cd /mnt/mycl; mkdir $(seq -f large%g 135); {large}; mkdir $(seq 1100)"))?;
+        self.o.hosts.add_slow_link(late, SlowLink { delay: Duration::ZERO, bytes_per_s: 500_000 })?;
         self.provoke(late, "pstorage service mdsd start", &["mds-behind", "mds-caught-up"])
     }
 

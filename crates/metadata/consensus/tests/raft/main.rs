@@ -2,3 +2,4 @@
 
 mod cluster;
 mod hostile;
+mod slow_link;
