@@ -82,7 +82,10 @@ pub fn take_with_uuids(
     ensure_as!(InvalidInput, names.len() == wanted.len(), "a volume is named twice; take one snapshot of each");
     ensure_as!(InvalidInput, names.len() <= GROUP_MAX, "at most {GROUP_MAX} volumes can be named at once");
     let files = names.keys().map(|volume| volumes::get_for_change(link, volume)).collect::<Result<Vec<_>>>()?;
-    files.iter().try_for_each(|file| rewrite::check_complete(link, file))?;
+    for file in &files {
+        receive::finish_interrupted(engines, link, file)?;
+        rewrite::check_complete(link, file)?;
+    }
     let list = wanted.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
     let new = files.iter().zip(names.values()).map(|(file, name)| native::operations::new_snapshot(file.ino, name));
     let new = new.map(|new| new.map(|new| NewSnapshot { uuid: uuid(new.uuid), ..new }));
@@ -134,7 +137,9 @@ pub fn list(engines: Engines, link: &mut Link, name: &str) -> Result<VolumeSnaps
 /// Returns a snapshot, and the history of its volume with the change lock.
 pub fn get_for_change(engines: Engines, link: &mut Link, text: &str) -> Result<(History, Snapshot)> {
     let (volume, name) = names::parse_name(text)?;
-    let history = volumes::get_for_change(link, volume).and_then(|file| History::of(engines, link, &file))?;
+    let file = volumes::get_for_change(link, volume)?;
+    receive::finish_interrupted(engines, link, &file)?;
+    let history = History::of(engines, link, &file)?;
     history.get(name).map(|snapshot| (history, snapshot))
 }
 

@@ -1,6 +1,7 @@
 //! Snapshots, clones and streams, and their servers on volumes and on shared files.
 
 mod damage;
+mod interrupted;
 
 use crate::{MIB, cluster};
 use anyhow::Result;

@@ -138,6 +138,10 @@ fn prepare(
     let mut file = volumes::get_for_change(&mut link, to.name)?;
     let mut progress = start;
     let own_key = encryption::check_same_key(&mut link, file.ino, key.as_ref())?;
+    // A stream that is sent again must succeed, also if its first attempt got as far as the snapshot.
+    if !matches!(Rewrite::of(&mut link, file.ino)?, Some(Rewrite::Receive(old)) if old.uuid == header.uuid) {
+        finish_interrupted(engines, &mut link, &file)?;
+    }
     if let Some(rewrite) = Rewrite::of(&mut link, file.ino)? {
         progress = match &rewrite {
             Rewrite::Receive(old) if (old.uuid, old.base) == (progress.uuid, progress.base) => old.clone(),
@@ -345,4 +349,18 @@ pub(super) fn finish(
         snapshots::take_locked(engines, link, std::slice::from_ref(file), vec![new], engine)?;
     }
     rewrite::finish(link, file.ino)
+}
+
+/// Clears the mark of a stream whose command has died after it had taken the snapshot. A script that finds the snapshot goes on to
+/// its next command, which must not be refused. The caller holds the change lock, so no other command is receiving.
+pub(super) fn finish_interrupted(engines: Engines, link: &mut Link, file: &VolumeFile) -> Result<()> {
+    let marks = volumes::marks(link, file.ino)?;
+    // A mirror receives without the change lock, and completes its copies by itself.
+    let mark = marks.incomplete.filter(|_| marks.mirror.is_none());
+    let Some(Rewrite::Receive(progress)) = mark.as_deref().map(Rewrite::parse) else { return Ok(()) };
+    let is_received = |snapshot: &Snapshot| snapshot.uuid == progress.uuid;
+    if History::of(engines, link, file)?.snapshots.iter().any(is_received) {
+        rewrite::finish(link, file.ino)?;
+    }
+    Ok(())
 }
