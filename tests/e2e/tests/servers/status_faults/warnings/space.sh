@@ -8,13 +8,14 @@ pstorage set-config cs.trash.hours=0
 pstorage volume create vm --size 1G
 start_gateway
 
-# Writes until the warning appears.
+# Writes until the warning appears. The server reports its usage only with its heartbeats, so without the wait the disk could go
+# from healthy to full between two of them.
 fill() {
 	local offset=0
 	until status_is "any(.warnings[]; .code == \"$code\")"; do
 		((offset < 400)) || fail "the warning has not appeared: $(cat warnings.json)"
-		io vm "write ${offset}M 4M" || :
 		offset=$((offset + 4))
+		if io vm "write $((offset - 4))M 4M"; then await status_is ".report.cs[0].allocated >= $((offset << 20))"; fi
 	done
 }
 
