@@ -206,6 +206,8 @@ pub enum AdminOp {
     SetFailoverBudget(u64),
     /// Sets the wait for a chunk server after a power loss, in seconds.
     SetPowerLossWait(u64),
+    /// Pauses or resumes the re-replication of degraded chunks.
+    PauseReplication(bool),
     /// Limits the bytes in the whole cluster.
     SetQuota(u64),
     /// Limits the bytes of the user or the group that owns the files.

@@ -161,6 +161,12 @@ marks::switches! {
     /// A takeover waits for chunk read leases while an absent or fenced session may be reading, even if the file has no
     /// known holder.
     takeovers_wait_for_unknown_readers,
+    /// After a power loss, a large file's chunks are taken over in batches, between which its holders get it back.
+    large_files_checked_in_batches,
+    /// The unclean replicas of a file that an ended session may have written are all taken over before the next grant.
+    written_files_checked_at_once,
+    /// A server whose unclean replicas have left their views does not have all its chunks taken over again and again.
+    full_checks_are_rare,
     /// A file's required replica count changes only while the file has no lease holder and no fenced session can still
     /// read it.
     layouts_wait_for_readers,

@@ -120,6 +120,18 @@ pub fn full_scan_batch(chunks: u64) -> usize {
 pub fn suspect_files_max(turn_budget: usize) -> usize {
     turn_budget.div_ceil(4)
 }
+
+/// Returns the number of chunks up to which a file is checked at once after a power loss, and not in batches.
+pub fn unbatched_chunks_max(turn_budget: usize) -> usize {
+    turn_budget.div_ceil(256)
+}
+
+/// Returns the number of chunks that the batches of all files may have together. A file pauses for about as long as their
+/// takeovers need.
+pub fn batch_chunks(turn_budget: usize, servers: usize) -> usize {
+    (16 * takeovers_max(servers)).min(turn_budget)
+}
+
 /// A join is cancelled if its server makes no progress for this long.
 pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
 /// If a holder's join makes no progress for this long, the leader recalls the lease to drive the join itself.

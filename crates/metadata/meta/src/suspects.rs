@@ -28,16 +28,40 @@ enum Cause {
     Unusable,
 }
 
-/// How often a server's chunks are marked because it reports unclean replicas.
+/// The least time between two checks of a server that reports unclean replicas.
 const UNCLEAN_INTERVAL: Nanos = Nanos::from_secs(5);
+/// Unless their number rises, all chunks of the server are checked again only after this time for each of them.
+const INTERVAL_PER_CHUNK: Nanos = Nanos::from_millis(50);
+const FULL_CHECK_INTERVAL_MAX: Nanos = Nanos::from_secs(600);
+
+/// The checks of a server that reports unclean replicas.
+///
+/// A heartbeat has only their number. It includes the replicas that have left their views, which stay unclean until they have
+/// been resynced. A check of all chunks interrupts the clients of every file on the server, so it must not repeat all that time.
+#[derive(Clone, Copy, Debug)]
+struct Checks {
+    last: Nanos,
+    /// When all chunks were last marked, or the batches that followed have ended. Repairs get the time in between.
+    last_full: Nanos,
+    /// The number of unclean replicas that the server has last reported.
+    unclean: u64,
+    /// That number has risen since all chunks were marked, for example because a scrub has given up a replica.
+    has_risen: bool,
+}
+
+impl Checks {
+    fn is_full_check_due(&self, now: Nanos, chunks: u64) -> bool {
+        let interval = Nanos(INTERVAL_PER_CHUNK.0.saturating_mul(chunks)).min(FULL_CHECK_INTERVAL_MAX);
+        self.has_risen || now.since(self.last_full) >= interval
+    }
+}
 
 /// The progress of marking the chunks of whole servers.
 #[derive(Debug, Default)]
 pub(crate) struct Marking {
     /// The chunks that have yet to be marked as suspects. A server can have more than one turn can mark.
     unmarked: BTreeMap<(Cause, CsId), std::vec::IntoIter<ChunkId>>,
-    /// When each server's chunks were last marked because of unclean replicas.
-    swept: BTreeMap<CsId, Nanos>,
+    checks: BTreeMap<CsId, Checks>,
 }
 
 impl Marking {
@@ -92,8 +116,11 @@ impl SuspectHandler<'_> {
 
     /// Follows up on a heartbeat that reports `unclean` replicas, and chunks with stale `tails`.
     pub fn on_heartbeat(&mut self, cs: CsId, unclean: u64, tails: Vec<ChunkId>) {
+        if let Some(checks) = self.marking.checks.get_mut(&cs) {
+            (checks.has_risen, checks.unclean) = (checks.has_risen || unclean > checks.unclean, unclean);
+        }
         if unclean > 0 {
-            self.sweep_unclean(cs);
+            self.check_unclean(cs);
         }
         tails.into_iter().for_each(|chunk| self.handle_stale_tail(cs, chunk));
     }
@@ -103,24 +130,36 @@ impl SuspectHandler<'_> {
         self.servers.ids().for_each(|cs| self.check_unusable_replicas(cs));
     }
 
-    /// Schedules a takeover of every chunk on a server that reports unclean replicas.
-    fn sweep_unclean(&mut self, cs: CsId) {
+    /// Schedules takeovers on a server that reports unclean replicas.
+    fn check_unclean(&mut self, cs: CsId) {
+        let (cx, now) = (self.cx, self.cx.now);
         // The previous round of takeovers has to end first, which takes long for a large server.
-        let is_busy = !self.marking.unmarked.is_empty() || self.takeovers.has_backlog();
-        let is_too_soon =
-            self.marking.swept.get(&cs).is_some_and(|at| self.cx.now.since(*at) < UNCLEAN_INTERVAL || is_busy);
-        if !is_too_soon && self.servers.get(cs).is_some() {
-            self.marking.swept.insert(cs, self.cx.now);
-            self.mark_many(Cause::Unclean, cs, self.cx.state.chunks_on(cs, ChunkId::NONE).collect());
+        let is_busy = !self.marking.unmarked.is_empty() || self.takeovers.has_backlog() || self.leases.has_batches();
+        let Some(checks) = self.marking.checks.get_mut(&cs) else { return self.check_all_chunks(cs) };
+        if self.leases.has_batches() {
+            checks.last_full = now;
         }
+        if now.since(checks.last) < UNCLEAN_INTERVAL || is_busy {
+            return;
+        }
+        if checks.is_full_check_due(now, cx.state.replicas_on(cs)) || !cx.rules.full_checks_are_rare {
+            return self.check_all_chunks(cs);
+        }
+        checks.last = now;
+        self.mark_many(Cause::Unusable, cs, self.unusable_on(cs).collect());
     }
 
-    /// Schedules a takeover of every chunk on a server whose host has lost its memory.
-    pub fn on_memory_lost(&mut self, cs: CsId) {
-        // Check again even if an earlier incarnation was checked recently. Nothing else would detect a replica
-        // that vanished without a trace.
-        self.marking.swept.remove(&cs);
-        self.sweep_unclean(cs);
+    /// Schedules a takeover of every chunk on a server. After a loss of memory, nothing else would detect a replica that has
+    /// vanished without a trace.
+    pub fn check_all_chunks(&mut self, cs: CsId) {
+        let Some(server) = self.servers.get(cs) else { return };
+        let (now, unclean) = (self.cx.now, server.space.unclean);
+        self.marking.checks.insert(cs, Checks { last: now, last_full: now, unclean, has_risen: false });
+        self.mark_many(Cause::Unclean, cs, self.cx.state.chunks_on(cs, ChunkId::NONE).collect());
+    }
+
+    fn unusable_on(&self, cs: CsId) -> impl Iterator<Item = ChunkId> {
+        self.servers.unusable_from(cs, ChunkId::NONE).take_while(move |(of, _)| *of == cs).map(|(_, chunk)| chunk)
     }
 
     /// Handles a holder's report that it cannot use a chunk: revokes the file's leases and schedules a takeover.
@@ -135,6 +174,10 @@ impl SuspectHandler<'_> {
         let belongs = self.cx.state.chunk(chunk).is_some_and(|record| record.ino == ino);
         if self.leases.held(ino, session, epoch).is_none() || !belongs {
             coverage_point!("lease.unsettled-not-held");
+            // The first of several reports has revoked the lease. The others would each need another revocation.
+            if belongs && self.leases.take_deferred(chunk) {
+                self.leases.mark_suspect(self.cx, chunk);
+            }
             return self.sessions.send(session, FromMds::Revoke { ino, epoch }, fx);
         }
         coverage_point!("lease.unsettled");
@@ -171,10 +214,8 @@ impl SuspectHandler<'_> {
     /// Schedules takeovers for the members that `cs` reported as unusable, such as a replica that was resyncing when a
     /// takeover proceeded without its server. Otherwise such a member would go unnoticed while its chunk is idle.
     pub fn check_unusable_replicas(&mut self, cs: CsId) {
-        let of_cs =
-            self.servers.unusable_from(cs, ChunkId::NONE).take_while(|(of, _)| *of == cs).map(|(_, chunk)| chunk);
         // Chunks that were taken over without this server have had a different written epoch since.
-        let due = of_cs.chain(self.takeovers.sealed()).collect();
+        let due = self.unusable_on(cs).chain(self.takeovers.sealed()).collect();
         self.mark_many(Cause::Unusable, cs, due);
     }
 

@@ -192,6 +192,10 @@ pub fn translate_admin_op(what: AdminOp) -> ClientOp {
             let changes = vec![(wire::settings::POWER_LOSS_WAIT.name.into(), seconds.to_string())];
             MetaOp::Configure { changes, version: None }
         }
+        AdminOp::PauseReplication(is_paused) => {
+            let setting = wire::jobs::Job::Replicate.pause_setting();
+            MetaOp::Configure { changes: vec![(setting.name.into(), u8::from(is_paused).to_string())], version: None }
+        }
         AdminOp::SetQuota(bytes) => MetaOp::SetQuota { ino: ROOT, bytes: Some(bytes), files: None },
         AdminOp::SetOwnerQuota(kind, bytes) => {
             let subject = Subject::Owner(Owner { kind, id: 0 });

@@ -176,6 +176,7 @@ impl ChunkHandler<'_> {
                 reported_ops: vec![],
                 ops: None,
                 queried_at: Nanos::ZERO,
+                takeover_requested_at: Nanos::ZERO,
                 since: self.env.now(),
                 locks: vec![],
                 blocks: None,
@@ -222,6 +223,5 @@ impl ChunkHandler<'_> {
         self.chunks.stripes.clear();
         self.chunks.confirmed_until = Nanos::ZERO;
         self.chunks.busy.clear();
-        self.chunks.takeover_requested_at = Nanos::ZERO;
     }
 }

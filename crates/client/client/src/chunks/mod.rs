@@ -25,7 +25,7 @@ use replica::sequencer::Sequencer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use stripe_data::StripeData;
-use types::{ChunkId, CsId, Layout, LeaseEpoch, Nanos, Seq, View};
+use types::{ChunkId, CsId, Layout, LeaseEpoch, Member, Nanos, Seq, View};
 use wire::stripes::StripeLocation;
 use wire::{CompletedOp, WriteMsg};
 
@@ -100,6 +100,8 @@ pub(crate) struct Chunk {
     /// When the positions were last queried, or zero. `since` is the time of the first query.
     queried_at: Nanos,
     since: Nanos,
+    /// When the leader was last asked to take the chunk over, or zero.
+    takeover_requested_at: Nanos,
     locks: Vec<BlockLock>,
     blocks: Option<Box<Blocks>>,
     /// A member of this view refused a write because its disk is full.
@@ -112,6 +114,10 @@ impl Chunk {
     }
     pub fn view(&self) -> &View {
         &self.view
+    }
+    /// The members that have not reported their position.
+    fn silent_members(&self) -> impl Iterator<Item = Member> {
+        self.view.members.iter().copied().filter(|member| !self.positions.contains_key(&member.cs))
     }
     /// The shared-writer operations that have been applied, if the members were asked for them.
     pub fn applied_ops(&self) -> Option<&Ops> {
@@ -176,8 +182,6 @@ pub(crate) struct FileChunks {
     stripes: BTreeMap<u32, StripeLocation>,
     /// The leader grants no other client the right to write the file before this time.
     confirmed_until: Nanos,
-    /// When the leader was last asked to take over one of the chunks under the current lease.
-    takeover_requested_at: Nanos,
 }
 
 impl FileChunks {

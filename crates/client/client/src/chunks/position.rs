@@ -7,6 +7,7 @@ use marks::coverage_point;
 use replica::ops::Ops;
 use replica::sequencer::Sequencer;
 use types::{CsId, LeaseEpoch, Member, Nanos, NodeId, Seq};
+use wire::meta::{DropReason, ViewRequest};
 use wire::{DataCtl, Msg, Refusal, ReplicaReply, ReplicaReport, ReplicaRequest};
 
 /// Time allowed for all members to report their position before the leader is asked to take the chunk over.
@@ -26,7 +27,7 @@ impl ChunkHandler<'_> {
         }
         chunk.queried_at = now;
         self.chunks.busy.insert(index);
-        for member in chunk.view.members.iter().filter(|member| !chunk.positions.contains_key(&member.cs)) {
+        for member in chunk.silent_members() {
             let request = ReplicaRequest {
                 chunk: chunk.id,
                 replica: member.replica(),
@@ -43,10 +44,30 @@ impl ChunkHandler<'_> {
         }
         let is_lost = |member: &Member| self.servers.sites.is_lost(member.cs);
         let needs_lost_site = chunk.known_last.is_none() && chunk.view.members.iter().any(is_lost);
-        if needs_lost_site || now.since(chunk.since) >= POSITION_TIMEOUT {
+        let is_overdue = now.since(chunk.since) >= POSITION_TIMEOUT;
+        if is_overdue && !chunk.positions.is_empty() {
+            chunk.silent_members().for_each(|member| self.servers.note_down(member.cs));
+        }
+        if needs_lost_site || is_overdue {
             coverage_point!("client.members-silent");
             self.request_takeover(index, fx);
         }
+    }
+    /// Reports the members that have not answered, once all of them are known to be down.
+    ///
+    /// A writer asks to drop them, as its first write would. A takeover would revoke its lease, after which the positions of all
+    /// the file's chunks are unknown again. A reader leaves the view as it is, and the positions stay known.
+    fn report_down_members(&mut self, index: u32, fx: &mut Effects) {
+        let Some(chunk) = self.chunks.get(index) else { return };
+        let silent = Vec::from_iter(chunk.silent_members());
+        if !silent.iter().all(|member| self.servers.is_down(member.cs)) {
+            return;
+        }
+        if !self.lease.is_write() {
+            return self.request_takeover(index, fx);
+        }
+        let drop = |member| ViewRequest::Drop(member, DropReason::Silent);
+        self.request_view_changes(index, silent.into_iter().map(drop).collect(), fx);
     }
     /// Handles a member's position. Returns true if it has made the chunk ready for use.
     pub fn on_position(
@@ -110,7 +131,11 @@ impl ChunkHandler<'_> {
             self.request_takeover(index, fx);
             return None;
         }
-        chunk.view.members.iter().all(|member| chunk.positions.contains_key(&member.cs)).then_some(first_last)
+        if chunk.silent_members().next().is_some() {
+            self.report_down_members(index, fx);
+            return None;
+        }
+        Some(first_last)
     }
     /// Creates the sequencer of a chunk whose members all end at `last`.
     pub(super) fn start_sequencer(&mut self, index: u32, last: Seq, unflushed: &mut Unflushed) {

@@ -180,29 +180,30 @@ impl ChunkHandler<'_> {
         self.env.resume(self.lease.ino());
         out.completed
     }
-    fn request_view_changes(&mut self, index: u32, mut requests: Vec<ViewRequest>, fx: &mut Effects) {
+    pub(super) fn request_view_changes(&mut self, index: u32, mut requests: Vec<ViewRequest>, fx: &mut Effects) {
         let now = self.env.now();
         requests.retain(|request| match request {
             ViewRequest::Drop(member, DropReason::Silent) => !self.servers.is_backlogged(member.cs, now),
             _ => true,
         });
-        let (Some(epoch), Some(sequencer)) = (self.lease.epoch(), self.chunks.sequencer(index)) else { return };
+        let (Some(epoch), Some(chunk)) = (self.lease.epoch(), self.chunks.get(index)) else { return };
         if requests.is_empty() {
             return;
         }
-        let changes = requests.into_iter().map(|request| (sequencer.chunk(), sequencer.ver(), request)).collect();
+        let ver = chunk.sequencer.as_ref().map_or(chunk.view.ver, Sequencer::ver);
+        let changes = requests.into_iter().map(|request| (chunk.id, ver, request)).collect();
         let ((session, incarnation), ino) = (self.session.identity(), self.lease.ino());
         self.session.send(ToMds::ViewChange { session, incarnation, ino, epoch, changes }, now, fx);
     }
     /// Asks the leader to take over a chunk that the client cannot recover by itself.
     pub(super) fn request_takeover(&mut self, index: u32, fx: &mut Effects) {
-        let (now, requested_at) = (self.env.now(), self.chunks.takeover_requested_at);
-        let (Some(epoch), Some(chunk)) = (self.lease.epoch(), self.chunks.get(index).map(|c| c.id)) else { return };
+        let (Some(epoch), Some(chunk)) = (self.lease.epoch(), self.chunks.mapped.get_mut(&index)) else { return };
+        let (now, requested_at) = (self.env.now(), chunk.takeover_requested_at);
         if requested_at != Nanos::ZERO && now.since(requested_at) < TAKEOVER_RETRY_INTERVAL {
             return;
         }
-        self.chunks.takeover_requested_at = now;
-        let ((session, incarnation), ino) = (self.session.identity(), self.lease.ino());
+        chunk.takeover_requested_at = now;
+        let ((session, incarnation), ino, chunk) = (self.session.identity(), self.lease.ino(), chunk.id);
         self.session.send(ToMds::Unsettled { session, incarnation, ino, epoch, chunk }, now, fx);
     }
 }

@@ -114,7 +114,7 @@ impl Client {
     }
     /// Takes note of a chunk server that was declared dead before this client attached. The leader announces only later ones.
     pub fn note_server_down(&mut self, cs: CsId) {
-        self.data.servers.note_down(cs, self.env.now());
+        self.data.servers.note_down(cs);
     }
 
     /// Number of files on which a lease is held.

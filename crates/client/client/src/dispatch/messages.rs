@@ -97,6 +97,7 @@ impl Client {
                 });
             }
             DataCtl::State { ans: reply, report } => {
+                files.data.servers.note_up(cs);
                 files.with_file_of_chunk(reply.chunk, |file, index| file.on_position(index, cs, &reply, report, fx));
             }
             DataCtl::JoinState { ans: reply, copied, .. } => files.with_file_of_chunk(reply.chunk, |file, index| {
@@ -243,6 +244,7 @@ impl Client {
             FromMds::Sites(map) => self.data.servers.sites.update(&map),
             FromMds::Down { cs } => {
                 self.detours.on_down(cs);
+                self.data.servers.note_down(cs);
                 self.on_chunk_server_reset(cs, true, fx);
             }
         }

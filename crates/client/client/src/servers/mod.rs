@@ -28,9 +28,6 @@ const QUEUED_THRESHOLD: Nanos = Nanos::from_millis(50);
 /// A server that sends no reply for this long is stalled rather than busy.
 const STALLED_THRESHOLD: Nanos = Nanos::from_millis(500);
 
-/// How long a server counts as down after the front end has said so, unless it replies.
-const DOWN_TTL: Nanos = Nanos::from_secs(30);
-
 /// A chunk server's guarantee that it replies to no fence before `until`, by this client's clock.
 #[derive(Clone, Copy, Debug)]
 struct ReadLease {
@@ -54,8 +51,9 @@ pub(crate) struct ChunkServers {
     newest: BTreeMap<CsId, (Nanos, Nanos)>,
     /// When each server last reported a backlog.
     backlogged: BTreeMap<CsId, Nanos>,
-    /// When the front end reported each server as down.
-    down: BTreeMap<CsId, Nanos>,
+    /// The servers that were declared dead or have left a query unanswered, until they reply. This only saves the timeout before
+    /// a report, because the leader decides what becomes of their replicas.
+    down: BTreeSet<CsId>,
     /// The connected servers that run on this host.
     local: BTreeSet<CsId>,
     pub sites: Sites,
@@ -89,7 +87,7 @@ impl ChunkServers {
         if reply.credit == 0 {
             self.depleted_at = Some(now);
         }
-        self.down.remove(&cs);
+        self.note_up(cs);
         let (sent, newest) = (Nanos(reply.stamp), self.newest.entry(cs).or_default());
         if sent >= newest.0 {
             *newest = (sent, now);
@@ -144,13 +142,18 @@ impl ChunkServers {
             _ => Distance::OtherSite,
         }
     }
-    pub fn note_down(&mut self, cs: CsId, now: Nanos) {
-        self.down.insert(cs, now);
+    pub fn note_down(&mut self, cs: CsId) {
+        self.down.insert(cs);
+    }
+    pub fn note_up(&mut self, cs: CsId) {
+        self.down.remove(&cs);
+    }
+    pub fn is_down(&self, cs: CsId) -> bool {
+        self.down.contains(&cs)
     }
     /// Lets a new sequencer report the servers that are down with its first write, instead of after a timeout.
     pub fn prime(&self, sequencer: &mut Sequencer, now: Nanos) {
-        let down = self.down.iter().filter(|(_, since)| now.since(**since) < DOWN_TTL).map(|(cs, _)| cs);
-        for cs in down.chain(self.sites.lost()) {
+        for cs in self.down.iter().chain(self.sites.lost()) {
             // It has issued no record yet, so it has nothing to send.
             sequencer.on_server_down(*cs, now, &mut SeqOut::default());
         }

@@ -201,7 +201,7 @@ impl MetaServer {
                         "chunk server {cs} was last started after a crash or power loss; checking its replicas"
                     ));
                     self.leader.takeovers.waiting.on_server_returned(self.cx.now);
-                    self.suspects().on_memory_lost(cs);
+                    self.suspects().check_all_chunks(cs);
                 }
             }
             OnApply::Scrub { client, id } => servers::on_scrub_requested(cx, log, client, id, fx),

@@ -398,6 +398,7 @@ impl MetaServer {
         self.takeovers().sweep(fx);
         let MetaServer { cx, log, servers, leader, .. } = self;
         let Leader { sessions, leases, fences, views, joins, takeovers, .. } = leader;
+        leases.mark_batches(cx, |ino| takeovers.prioritize(ino));
         JoinHandler { cx, log, servers, sessions, leases, fences, views, joins }
             .sweep(|chunk| takeovers.contains(chunk), fx);
         self.leader.views.expire_complaints(&self.cx);

@@ -93,6 +93,19 @@ impl Fences {
                     coverage_point!("session.old-tail");
                     plain = !report.unclean && !report.joining;
                 }
+                // Another session is writing the chunk under its current lease, and will confirm the tail itself. A takeover would
+                // recall every busy file whenever a session ends.
+                if report.session != session && leases.is_writer(ino, report.session, report.written) {
+                    plain = !report.unclean && !report.joining;
+                }
+                // Every fence lists all unclean replicas, also those of files that have nothing to do with its session.
+                if member
+                    && report.unclean
+                    && fence.is_irrelevant_to(cx, leases, session, ino, report)
+                    && leases.defer_suspect(cx, ino, report.chunk)
+                {
+                    continue;
+                }
                 listed.extend((member && !plain).then_some(report.chunk));
                 // A running takeover may have replaced this replica and has not reported the file size yet.
                 if (member && !plain) || taking.contains(&report.chunk) {
@@ -148,6 +161,9 @@ impl Fences {
             let is_replying = |cs: &CsId| fence.is_recent() || fence.listed_to.contains_key(cs);
             let mut running = servers.iter().filter(|(_, s)| is_ready_for_fences(s, now));
             fence.is_under_way = running.any(|(cs, _)| !fence.acked_by.contains(cs) && is_replying(cs));
+            let paced = servers.iter().filter(|(_, s)| s.is_running(now) && !is_ready_for_fences(s, now));
+            fence.paced_replicas =
+                paced.filter(|(cs, _)| !fence.acked_by.contains(cs)).map(|(_, s)| s.space.unclean).sum();
             if leases.is_releasing(*session) {
                 continue;
             }

@@ -29,7 +29,7 @@ use unreached::{Scan, Unreached};
 use wire::hello::Features;
 use wire::server::WITNESS_LEVEL;
 use wire::share::Sharing;
-use wire::{FromMds, MdsToCs, Msg};
+use wire::{FromMds, MdsToCs, Msg, ReplicaReport};
 
 /// Up to this many servers may each reply with as many reports as one turn handles. More share that amount, because their replies
 /// may all be decoded in one turn.
@@ -46,6 +46,8 @@ pub(crate) struct SessionFence {
     listed_to: BTreeMap<CsId, ChunkId>,
     /// A running server is about to acknowledge the fence, as far as the last sweep knows.
     is_under_way: bool,
+    /// The unclean replicas of the running servers that have yet to get the fence, because it is paced for them.
+    pub paced_replicas: u64,
     /// See [`Self::scanned_with`] and [`Self::unreached`].
     scanned: Option<(usize, Arc<Unreached>)>,
     sent: Nanos,
@@ -63,8 +65,8 @@ pub(crate) struct SessionFence {
     /// Chunks reported with a tail or an unusable replica that have not been taken over yet. The sizes of their files
     /// are unknown.
     pub chunks: ChunkSet,
-    /// The files that the session may still write, itself or through a proxy. `None` if they were not declared to this
-    /// leader, or are too many.
+    /// The files that the session may still write, itself or through a proxy, in ascending order. `None` if they were
+    /// not declared to this leader, or are too many.
     pub writable: Option<Vec<InodeId>>,
 }
 
@@ -78,6 +80,7 @@ impl SessionFence {
             acked_at: BTreeMap::new(),
             listed_to: BTreeMap::new(),
             is_under_way: true,
+            paced_replicas: 0,
             scanned: None,
             sent: Nanos::ZERO,
             attempts: 0,
@@ -107,6 +110,23 @@ impl SessionFence {
             false => MdsToCs::FenceSession { session, epoch, dead },
         };
         (to, Msg::MdsToCs(request))
+    }
+
+    /// Whether a replica's file is known to have no unresolved write of the fence's session, so that its size does not depend on
+    /// the fence.
+    fn is_irrelevant_to(
+        &self,
+        cx: &Context,
+        leases: &Leases,
+        session: SessionId,
+        ino: InodeId,
+        report: &ReplicaReport,
+    ) -> bool {
+        let extends_file = || cx.state.inode(ino).is_some_and(|inode| report.file_end > inode.attr.size);
+        let has_unresolved_write = report.session == session && (!report.tail.is_empty() || extends_file());
+        let is_not_writable = self.writable.as_ref().is_some_and(|files| files.binary_search(&ino).is_err());
+        !has_unresolved_write && (is_not_writable || leases.was_held_since(ino, session, self.epoch))
+            || !cx.rules.written_files_checked_at_once
     }
 
     /// Returns the servers that have replicas but lack the fence.
@@ -166,6 +186,13 @@ impl Fences {
 
     pub fn is_empty(&self) -> bool {
         self.fences.is_empty()
+    }
+
+    /// Returns the fences whose sessions may still be using the file.
+    pub fn affecting(&self, leases: &Leases, ino: InodeId) -> impl Iterator<Item = &SessionFence> {
+        let may_use =
+            move |(session, fence): &(_, &SessionFence)| !leases.was_written_since(ino, *session, fence.epoch);
+        self.iter().filter(may_use).map(|(_, fence)| fence)
     }
 
     /// Returns the number of fences that were started in this term.

@@ -18,6 +18,8 @@ use wire::LeaseKind;
 
 /// While a file has more takeovers than this running, its chunks are not scanned again.
 const TAKEOVERS_WITHOUT_SCAN: usize = 8;
+/// Paced fences list about this many replicas in the time that one more takeover adds.
+const LISTED_PER_TAKEOVER: u64 = 8;
 
 /// Starts and awaits the takeovers and joins that affect a grant.
 pub(crate) struct ChunkChecks<'a> {
@@ -76,12 +78,19 @@ impl ChunkChecks<'_> {
 
     /// Returns true if waiting for the servers to acknowledge the fences is quicker than fencing the file's chunks one by one.
     fn awaits_fences(&mut self, ino: InodeId) -> bool {
-        if !self.fences.values().any(SessionFence::is_under_way) {
+        if !self.fences.affecting(self.leases, ino).any(SessionFence::is_under_way) && !self.awaits_paced_fences(ino) {
             return false;
         }
         let many = many_chunks(self.cx.options.turn_budget);
         let sample = self.cx.state.file_chunks(ino, 0, 4 * many).inspect(|_| self.budget.charge(1));
         sample.filter(|(_, chunk, _)| !self.leases.is_last_known(ino, *chunk)).nth(many).is_some()
+    }
+
+    /// Returns true if a returned server will have its paced fences before it could be fenced for each chunk of a file in use.
+    fn awaits_paced_fences(&self, ino: InodeId) -> bool {
+        let listed = || self.fences.affecting(self.leases, ino).map(|fence| fence.paced_replicas).sum();
+        let chunks = || u64::from(self.cx.state.count_chunks(ino).0);
+        self.leases.has_interrupted_holder(ino) && (1..chunks() * LISTED_PER_TAKEOVER).contains(&listed())
     }
 
     /// Frozen files are served last. Each still makes progress, because waking them may use up the budget.
@@ -95,7 +104,7 @@ impl ChunkChecks<'_> {
         if self.hold.is_active(self.cx) {
             return true; // No takeover would start.
         }
-        if !self.fences.values().any(|fence| fence.committed) {
+        if !self.fences.affecting(self.leases, ino).any(|fence| fence.committed) {
             return true;
         }
         let fences_started = self.fences.started();
@@ -104,7 +113,8 @@ impl ChunkChecks<'_> {
         let mut chunks = self.cx.state.file_chunks(ino, first, usize::MAX);
         for (_, chunk, record) in chunks.by_ref().take(self.chunk_limit(ino)) {
             self.budget.charge(1);
-            let lacks_fence = |cs: CsId| self.fences.values().any(|fence| !fence.acked_by.contains(&cs));
+            let lacks_fence =
+                |cs: CsId| self.fences.affecting(self.leases, ino).any(|fence| !fence.acked_by.contains(&cs));
             if !self.leases.is_last_known(ino, chunk) && record.view.members.iter().any(|member| lacks_fence(member.cs))
             {
                 due.push(chunk);

@@ -2,6 +2,7 @@
 //! each file's chunks. The table is rebuilt in every term from what sessions declare when they attach (L6). See
 //! `docs/internals/protocols/sessions-and-leases.md`.
 
+mod batches;
 mod by_session;
 mod confirmations;
 mod file;
@@ -58,6 +59,7 @@ pub(crate) struct Leases {
     openers: Openers,
     lasts: LastRecords,
     confirmations: confirmations::Confirmations,
+    batches: batches::Batches,
     /// For each file, the number of unapplied proposals that a grant must wait for: size updates, truncations and
     /// unlinks.
     pending_updates: BTreeMap<InodeId, u32>,
@@ -81,7 +83,7 @@ impl Leases {
     /// Ends the term. Freeing millions of entries at once would stall the event loop.
     pub fn discard(self, discarded: &mut Discarded) {
         self.files.discard(discarded);
-        discarded.add(self.lasts.into_entries());
+        discarded.add(self.lasts.into_entries().chain(self.batches.into_entries()));
     }
 
     /// Returns a new epoch that is higher than all earlier ones.

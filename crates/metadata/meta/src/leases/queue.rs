@@ -226,7 +226,7 @@ impl Leases {
         ino: InodeId,
         Waiter { session, want }: Waiter,
     ) -> LeaseEpoch {
-        let epoch = self.mint();
+        let (epoch, is_batched) = (self.mint(), self.is_checked_in_batches(ino));
         let file = self.file(ino);
         let share = file.share_of(sessions, session);
         file.queue.pop_front();
@@ -236,7 +236,9 @@ impl Leases {
         let continued = before.map(|held| held.exclusive_since);
         let revoked = file.last_writer.take().filter(|writer| writer.session == session);
         let exclusive_since = revoked.map(|writer| writer.exclusive_since).or(continued).unwrap_or(epoch);
-        let reclaims = revoked.filter(|_| !file.queue.is_empty()).map(|writer| writer.reclaims.incremented(cx.now));
+        // Each unchecked chunk may cost the writer a revocation, which does not show that it cannot reach the servers.
+        let counted = revoked.filter(|_| !file.queue.is_empty() && !is_batched);
+        let reclaims = counted.map(|writer| writer.reclaims.incremented(cx.now));
         let reclaims = reclaims.unwrap_or_default();
         if before.is_some() {
             coverage_point!("lease.upgraded");

@@ -131,6 +131,7 @@ impl Leases {
 
     /// Revokes all leases on a file. Each counts as held until its holder acknowledges or all chunks are fenced.
     pub fn revoke_all(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, fx: &mut Effects) {
+        self.note_holder(ino);
         let holders: Vec<SessionId> = self.file(ino).holders.keys().copied().collect();
         holders.into_iter().for_each(|session| self.revoke(cx, sessions, ino, session, fx));
     }

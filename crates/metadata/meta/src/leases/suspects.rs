@@ -62,11 +62,14 @@ impl Leases {
         self.recall_all(cx, ino);
     }
 
-    /// Like [`Self::mark_suspect`], but counts towards [`Self::suspect_files`] at once.
+    /// Like [`Self::mark_suspect`], but defers the chunk of a large file. A small one counts towards [`Self::suspect_files`] at
+    /// once.
     pub fn mark_suspect_in_background(&mut self, cx: &Context, chunk: ChunkId) {
-        let is_counted = cx.state.chunk(chunk).is_some_and(|record| self.has_suspects(record.ino));
-        self.suspect_files += usize::from(!is_counted);
-        self.mark_suspect(cx, chunk);
+        let Some(ChunkRecord { ino, .. }) = cx.state.chunk(chunk) else { return };
+        if !self.defer_suspect(cx, ino, chunk) {
+            self.suspect_files += usize::from(!self.has_suspects(ino));
+            self.mark_suspect(cx, chunk);
+        }
     }
 
     /// Returns about how many files have suspects. Every sweep visits them all, so marking keeps pace with their recalls.
@@ -101,6 +104,11 @@ impl Leases {
 
     pub fn has_suspects(&self, ino: InodeId) -> bool {
         self.is(ino, |file| !file.suspects.is_empty())
+    }
+
+    /// Returns true if takeovers are about to start in the file, which would interrupt other changes of its views.
+    pub fn awaits_takeovers(&self, ino: InodeId) -> bool {
+        self.has_suspects(ino) || self.has_revocations(ino)
     }
 
     pub fn is_suspect(&self, chunk: ChunkId, record: &ChunkRecord) -> bool {

@@ -36,7 +36,7 @@ impl Planner<'_> {
     /// Chooses a member to drop if all others are healthy. Returns `None` if none can be dropped now.
     pub fn plan_trim(&self, chunk: ChunkId) -> Option<Surplus> {
         let record = self.cx.state.chunk(chunk)?;
-        let busy = self.leases.has_suspects(record.ino) || self.leases.has_revocations(record.ino);
+        let busy = self.leases.awaits_takeovers(record.ino) || self.leases.is_deferred(chunk);
         if busy || self.views.is_changing(chunk) || self.takeovers.contains(chunk) || record.view.joiner.is_some() {
             return None;
         }

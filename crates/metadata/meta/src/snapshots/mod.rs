@@ -128,10 +128,21 @@ impl SnapshotHandler<'_> {
 
     fn start(&mut self, job: Job, fx: &mut Effects) {
         let is_for_trees = matches!(&job.change, Change::Take(all) if all.iter().any(|new| self.is_directory(new.ino)));
-        match self.check(&job) {
+        match self.check(&job).and_then(|()| self.check_pause(&job.change)) {
             Ok(()) if is_for_trees => self.snapshots.trees.add(self.cx, job),
             Ok(()) => self.snapshots.freezes.add(self.cx, job),
             Err(refusal) => self.conclude(&job, Err(refusal), fx),
+        }
+    }
+
+    /// Postpones a snapshot that would keep a file from its clients until all its deferred chunks have been taken over.
+    fn check_pause(&self, change: &Change) -> Result<(), Refusal> {
+        let is_long = |ino| self.leases.has_interrupted_holder(ino) && self.leases.needs_several_batches(self.cx, ino);
+        match change {
+            Change::Take(all) if all.iter().any(|new| is_long(new.ino)) => {
+                Err(Refusal::Busy("its replicas on a server that has returned are being checked".into()))
+            }
+            _ => Ok(()),
         }
     }
 

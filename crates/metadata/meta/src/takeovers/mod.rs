@@ -170,6 +170,7 @@ impl Takeovers {
         let is_pointless = hold.is_active(cx) || cx.state.lost_chunks().contains(&chunk);
         if !is_pointless && !self.contains(chunk) {
             leases.forget_last_record(ino, chunk);
+            leases.take_deferred(chunk);
             self.queue.chunks.insert(ino, chunk);
             self.start_queued(cx, leases, views, joins);
         }

@@ -1,10 +1,12 @@
-//! A host returns from a power loss while a large file is being written at random, and another client reads. The file waits
-//! until its replicas on that host have been checked, which must end before a guest's disk would time out.
+//! A host returns from a power loss while a large file gets bursts of random requests, and another client reads. A third client
+//! has died with the host. The file's replicas there are checked in batches, so that its requests wait only briefly,
+//! also if a snapshot is requested meanwhile.
 
 use super::power_loss::count_unclean;
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use client::{ClientAnswer, ClientOp};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,17 +18,23 @@ use testkit::process::wait_until;
 use testkit::product::Product;
 use testkit::rng::Rng;
 use types::InodeId;
+use wire::LeaseKind;
 
-/// The default, with which the file has 1 TiB.
-const CHUNK_BYTES: u64 = 64 << 20;
+const CHUNK_BYTES: u64 = 1 << types::CHUNK_LOG2_DEFAULT;
+/// The file has 1 TiB.
 const CHUNKS: u64 = 16_384;
 const BLOCK: u32 = 4096;
 /// The number of writes in flight while the file is filled.
 const DEPTH: u64 = 64;
+/// The number of reads that accompany each write.
+const READS: u64 = 31;
 /// Linux's default timeout for a SCSI command.
 const PAUSE_LIMIT: Duration = Duration::from_secs(30);
+/// To check all chunks at once takes several times as long.
+const PAUSE_AT_RETURN_LIMIT: Duration = Duration::from_secs(3);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
-const OUTAGE: Duration = Duration::from_secs(10);
+/// Long enough for the dead client's session to end, so that the host returns to its fence.
+const OUTAGE: Duration = Duration::from_secs(40);
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// The host that loses power.
 const HOST: usize = 2;
@@ -56,7 +64,13 @@ impl SparseFile {
                 completed += 1;
             }
         }
-        Ok(file)
+        let flushed = file.client.run(ClientOp::Flush { ino: Some(file.ino) }, TIMEOUT)?;
+        flushed.map(|_| file).map_err(|e| anyhow!("a flush failed: {e}"))
+    }
+
+    fn open(address: &ClusterAddress, name: &str, versions: Vec<u64>) -> Result<SparseFile> {
+        let mut client = LibraryClient::open(address, TIMEOUT)?;
+        Ok(SparseFile { ino: client.look_up(name, LeaseKind::Write, TIMEOUT)?, client, versions })
     }
 
     fn content(&self, chunk: u64) -> Bytes {
@@ -72,12 +86,21 @@ impl SparseFile {
         self.client.run(self.write_op(chunk), TIMEOUT)?.map(drop).map_err(|e| anyhow!("a write failed: {e}"))
     }
 
-    fn verify(&mut self, chunk: u64) -> Result<()> {
-        let read = ClientOp::Read { ino: self.ino, offset: chunk * CHUNK_BYTES, length: BLOCK };
-        match self.client.run(read, TIMEOUT)?.map_err(|e| anyhow!("a read failed: {e}"))? {
-            ClientAnswer::Data(data) if data == self.content(chunk) => Ok(()),
-            _ => bail!("chunk {chunk} has wrong data"),
+    /// Reads these chunks at the same time.
+    fn verify(&mut self, chunks: impl Iterator<Item = u64>) -> Result<()> {
+        let read = |chunk| ClientOp::Read { ino: self.ino, offset: chunk * CHUNK_BYTES, length: BLOCK };
+        let mut awaited = BTreeMap::from_iter(chunks.map(|chunk| (self.client.submit(read(chunk)), chunk)));
+        let started = Instant::now();
+        while !awaited.is_empty() {
+            ensure!(started.elapsed() < TIMEOUT, "{} reads have not completed in time", awaited.len());
+            self.client.poll(REQUEST_INTERVAL)?;
+            while let Some((ticket, result)) = self.client.next_completion() {
+                let chunk = awaited.remove(&ticket).context("an unknown request has completed")?;
+                let answer = result.map_err(|e| anyhow!("a read failed: {e}"))?;
+                ensure!(answer == ClientAnswer::Data(self.content(chunk)), "chunk {chunk} has wrong data");
+            }
         }
+        Ok(())
     }
 
     /// Repeats a request until `is_done`, and returns the longest time that it took.
@@ -99,28 +122,35 @@ pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
     let mut m = PowerLossCluster::new(product, dir, "flush", a.seed)?;
     m.dev().wait_healthy(TIMEOUT)?;
     let address = read_cluster_address(&m.repo())?;
-    let [is_filled, is_back, is_clean] = [false; 3].map(AtomicBool::new);
+    // After a restart of the metadata servers, neither they nor the next writer know where the file's chunks end.
+    let SparseFile { client, versions, .. } = SparseFile::create(&address, "large", CHUNKS)?;
+    client.close()?;
+    m.kill(&Vec::from_iter(PowerLossCluster::all().into_iter().map(|host| (host, "mds"))))?;
+    m.start_all()?;
+    m.dev().wait_healthy(TIMEOUT)?;
+    let [is_open, is_back, is_clean] = [false; 3].map(AtomicBool::new);
     let is_done = || is_clean.load(Ordering::Relaxed);
     let write = || {
-        let file = SparseFile::create(&address, "large", CHUNKS);
-        is_filled.store(true, Ordering::Relaxed);
+        let file = SparseFile::open(&address, "large", versions);
+        is_open.store(true, Ordering::Relaxed);
         let (mut file, rng) = (file?, Rng::from_parts(&[a.seed, 11]));
         let overwrite = |file: &mut SparseFile| file.overwrite(rng.below(CHUNKS));
         let at_loss = file.repeat(|| is_back.load(Ordering::Relaxed) || is_done(), overwrite)?;
-        let at_return = file.repeat(is_done, overwrite)?;
-        (0..CHUNKS).try_for_each(|chunk| file.verify(chunk))?;
+        let burst =
+            |file: &mut SparseFile| file.verify((0..READS).map(|_| rng.below(CHUNKS))).and_then(|()| overwrite(file));
+        let at_return = file.repeat(is_done, burst)?;
+        (0..CHUNKS).step_by(DEPTH as usize).try_for_each(|first| file.verify(first..first + DEPTH))?;
         file.client.close().map(|()| (at_loss, at_return))
     };
-    let read = || SparseFile::create(&address, "small", 2)?.repeat(is_done, |file| file.verify(1));
+    let read = || SparseFile::create(&address, "small", 2)?.repeat(is_done, |file| file.verify(1..2));
     let mut cut_and_restore_power = || {
-        wait_until("the file to be filled", 2 * TIMEOUT, || is_filled.load(Ordering::Relaxed))?;
-        std::thread::sleep(Duration::from_secs(15)); // Gives the new chunks time to be flushed.
-        m.dev().wait_healthy(TIMEOUT)?;
+        wait_until("the file to be opened", 2 * TIMEOUT, || is_open.load(Ordering::Relaxed))?;
+        drop(SparseFile::create(&address, "abandoned", 2)?);
         m.power_loss(&[HOST])?;
         std::thread::sleep(OUTAGE);
         is_back.store(true, Ordering::Relaxed);
         m.start_all()?;
-        wait_until_clean(&m)
+        wait_until_clean(&m, || m.dev().run_ok(&["fs", "snapshot", "/large@returned"], TIMEOUT).map(drop))
     };
     let (unclean, written, read) = std::thread::scope(|scope| {
         let (writer, reader, unclean) = (scope.spawn(write), scope.spawn(read), cut_and_restore_power());
@@ -134,16 +164,21 @@ pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
          {unclean} unclean replicas, and a small file for {of_reader:.1?}",
         (CHUNKS * CHUNK_BYTES) >> 30
     );
-    ensure!(at_loss.max(at_return).max(of_reader) <= PAUSE_LIMIT, "{result}; the limit is {PAUSE_LIMIT:?}");
+    ensure!(at_loss.max(of_reader) <= PAUSE_LIMIT, "{result}; the limit is {PAUSE_LIMIT:?}");
+    ensure!(at_return <= PAUSE_AT_RETURN_LIMIT, "{result}; the limit for the return is {PAUSE_AT_RETURN_LIMIT:?}");
     Ok(result)
 }
 
-/// Returns the largest number of unclean replicas that was seen.
-fn wait_until_clean(m: &PowerLossCluster) -> Result<u64> {
+/// Returns the largest number of unclean replicas that was seen. Calls `during_check` once their number has begun to fall.
+fn wait_until_clean(m: &PowerLossCluster, during_check: impl FnOnce() -> Result<()>) -> Result<u64> {
+    let mut during_check = Some(during_check);
     let (mut most, started) = (0, Instant::now());
     while started.elapsed() < TIMEOUT {
         let now = count_unclean(&m.dev().run_ok(&["stat", "--json"], TIMEOUT)?.stdout.parse()?);
         most = most.max(now.unwrap_or(0));
+        if let Some(action) = during_check.take_if(|_| now.is_some_and(|now| now < most)) {
+            action()?;
+        }
         if most > 0 && now == Some(0) && m.dev().status()?["healthy"] == true {
             return Ok(most);
         }

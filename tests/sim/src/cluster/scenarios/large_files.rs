@@ -2,14 +2,22 @@
 
 use super::super::ClusterConfig;
 use super::fixture::{Fixture, ensure, setup_with};
-use crate::actor::{AppOp, AppResult, ByteOp, SlotId};
+use crate::actor::{AdminOp, AppOp, AppResult, ByteOp, SlotId};
 use crate::catalog::Script;
-use crate::world::{MS, S};
+use crate::disks::Tear;
+use crate::world::{MS, S, Verdict};
+use std::cell::Cell;
+use std::rc::Rc;
+use wire::{MdsToCs, Msg};
 
 /// The large file. The checkers do not interpret its blocks.
 const FILE: u32 = 5;
 /// Sixteen times as many as are taken over at once. To wait for read leases each time would take at least 8 s.
 const CHUNKS: u64 = 1024;
+/// A leader's budget that limits a batch to this many chunks.
+const BATCH: usize = 64;
+/// The number of requests in a guest's burst.
+const DEPTH: u64 = 16;
 
 /// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
@@ -24,6 +32,26 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "the writer of a large file dies with a server and the leader: a busy neighbour does not delay the next writer",
             writer_dies as Script,
         ),
+        (
+            "large-file-in-batches",
+            "a host returns whose client was fenced: bursts on a large file wait for a few batches, not for all its chunks",
+            checked_in_batches as Script,
+        ),
+        (
+            "large-file-size-after-a-power-cut",
+            "the writer of a large file dies in a power cut: no query between two batches sees the size before its last append",
+            size_after_power_cut as Script,
+        ),
+        (
+            "large-file-beside-a-stale-replica",
+            "an unclean replica has left its view and waits for a resync: the server's other chunks are checked only once",
+            stale_replica_stays as Script,
+        ),
+        (
+            "large-file-with-a-dead-server",
+            "a writer comes to chunks that it has not used before, while a server is down: none waits for that server or a takeover",
+            unused_chunks_on_dead_server as Script,
+        ),
     ]
 }
 
@@ -31,9 +59,13 @@ fn write_to(chunk: u64) -> ByteOp {
     ByteOp::Write { at: Some(chunk << types::CHUNK_LOG2_MIN), data: vec![b'x'; 4096], buffered: false }
 }
 
+fn read_from(chunk: u64) -> ByteOp {
+    ByteOp::Read { at: chunk << types::CHUNK_LOG2_MIN, length: 4096 }
+}
+
 /// Returns a cluster in which the first client has written the large file.
-fn cluster(mutant: Option<&str>) -> Result<Fixture, String> {
-    let mut c = setup_with(ClusterConfig { servers: 3, ..ClusterConfig::default() }, mutant)?;
+fn cluster(turn_budget: Option<usize>, mutant: Option<&str>) -> Result<Fixture, String> {
+    let mut c = setup_with(ClusterConfig { servers: 3, turn_budget, ..ClusterConfig::default() }, mutant)?;
     for chunk in 0..CHUNKS {
         c.driver.bytes(c.clients[0], FILE, write_to(chunk))?;
     }
@@ -56,21 +88,130 @@ fn write_within(c: &mut Fixture, writer: SlotId, limit: u64) -> Result<(), Strin
     }
 }
 
-fn server_returns(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cluster(mutant)?;
-    let (writer, leader) = (c.clients[0], c.leader()?);
+/// Lets the second client write the large file under a new leader, and returns it. Neither of them knows where the chunks end.
+fn reopen(c: &mut Fixture) -> Result<SlotId, String> {
+    let (leader, writer) = (c.leader()?, c.clients[1]);
+    c.kill(&[leader]);
+    c.driver.run_for(3 * S);
+    c.start(&[leader]);
+    c.driver.run_for(10 * S);
+    c.driver.bytes(writer, FILE, write_to(0)).map(|_| writer)
+}
+
+/// Returns a chunk server on another host than the leader.
+fn server_beside_leader(c: &mut Fixture) -> Result<SlotId, String> {
+    let leader = c.leader()?;
     let host = |slot: SlotId| c.driver.world.slot(slot).host;
-    let server = c.cs.iter().copied().find(|cs| host(*cs) != host(leader)).ok_or("all servers are on one host")?;
+    c.cs.iter().copied().find(|cs| host(*cs) != host(leader)).ok_or_else(|| "all servers are on one host".into())
+}
+
+/// Counts the takeovers from now on, by their fences to another server. Those to a server that has just started are repeated.
+fn count_takeovers_beside(c: &mut Fixture, server: SlotId) -> Result<Rc<Cell<u32>>, String> {
+    let other = c.non_member(&[server])?;
+    Ok(c.driver.rule_count(move |m| m.to == other && matches!(m.msg, Msg::MdsToCs(MdsToCs::FenceChunk { .. }))))
+}
+
+fn server_returns(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cluster(None, mutant)?;
+    let (writer, server) = (c.clients[0], server_beside_leader(&mut c)?);
     c.power_cycle(&[server]);
     (0..200).try_for_each(|_| write_within(&mut c, writer, 4 * S))?;
     c.driver.finish()
 }
 
 fn writer_dies(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cluster(mutant)?;
+    let mut c = cluster(None, mutant)?;
     let (victims, next) = ([c.clients[0], c.cs[0], c.leader()?], c.clients[1]);
     c.kill(&victims);
     write_within(&mut c, next, 8 * S)?;
     c.start(&victims);
+    c.driver.finish()
+}
+
+fn checked_in_batches(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cluster(Some(BATCH), mutant)?;
+    let (former, writer, server) = (c.clients[0], reopen(&mut c)?, server_beside_leader(&mut c)?);
+    let host = c.driver.world.slot(server).host;
+    c.driver.power_off(&[host], Tear::None);
+    c.kill(&[former]);
+    c.driver.run_for(40 * S);
+    c.driver.bytes(writer, FILE, write_to(0))?;
+    let takeovers = count_takeovers_beside(&mut c, server)?;
+    c.driver.world.power_on(host);
+    for round in 0..200 {
+        let before = takeovers.get();
+        let request = |nth: u64| {
+            let chunk = (round * DEPTH + nth) * 389 % CHUNKS;
+            c.driver.begin(
+                writer,
+                AppOp::Bytes { file: FILE, op: if nth == 0 { write_to(chunk) } else { read_from(chunk) } },
+            )
+        };
+        for request in (0..DEPTH).map(request).collect::<Result<Vec<_>, _>>()? {
+            match c.driver.wait(request)? {
+                AppResult::Failed(why) => return Err(format!("a request has failed: {why}")),
+                AppResult::Bytes(data) => ensure(data == [b'x'; 4096], "a read has returned wrong data")?,
+                _ => {}
+            }
+        }
+        let awaited = takeovers.get() - before;
+        ensure(awaited as usize <= 3 * BATCH, format!("a burst has waited for {awaited} takeovers"))?;
+        c.driver.run_for(50 * MS);
+    }
+    ensure(u64::from(takeovers.get()) >= CHUNKS / 2, "the server's replicas were not checked")?;
+    c.start(&[former]);
+    c.driver.finish()
+}
+
+fn size_after_power_cut(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cluster(Some(BATCH), mutant)?;
+    let (writer, other) = (c.clients[0], c.clients[1]);
+    let end = ((CHUNKS - 1) << types::CHUNK_LOG2_MIN) + 4096;
+    c.driver.bytes(writer, FILE, ByteOp::Write { at: Some(end), data: vec![b'y'; 4096], buffered: false })?;
+    c.driver.flush(writer, FILE)?;
+    c.kill(&[writer]);
+    // The servers register only after the writer's session has ended, so that its fence arrives during their check.
+    let rule = c.driver.rule(|m| if matches!(m.msg, Msg::CsToMds(_)) { Verdict::Drop } else { Verdict::Pass });
+    c.power_cycle_all();
+    let query = c.driver.begin(other, AppOp::Bytes { file: FILE, op: ByteOp::Length })?;
+    c.driver.run_for(6 * S);
+    c.driver.world.remove_rule(rule);
+    let length = c.driver.wait(query)?;
+    ensure(length == AppResult::Length(end + 4096), format!("expected {} bytes, got {length:?}", end + 4096))?;
+    c.start(&[writer]);
+    c.driver.finish()
+}
+
+fn stale_replica_stays(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cluster(None, mutant)?;
+    let (writer, server) = (c.clients[0], server_beside_leader(&mut c)?);
+    let host = c.driver.world.slot(server).host;
+    c.admin(AdminOp::PauseReplication(true))?;
+    c.driver.power_off(&[host], Tear::None);
+    c.driver.bytes(writer, FILE, write_to(0))?;
+    let takeovers = count_takeovers_beside(&mut c, server)?;
+    c.driver.world.power_on(host);
+    c.driver.run_for(30 * S);
+    let count = u64::from(takeovers.get());
+    ensure((CHUNKS - 1..CHUNKS * 3 / 2).contains(&count), format!("{count} takeovers have checked {CHUNKS} chunks"))?;
+    c.admin(AdminOp::PauseReplication(false))?;
+    c.driver.finish()
+}
+
+fn unused_chunks_on_dead_server(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cluster(None, mutant)?;
+    let (writer, server) = (reopen(&mut c)?, server_beside_leader(&mut c)?);
+    let host = c.driver.world.slot(server).host;
+    c.driver.power_off(&[host], Tear::None);
+    c.driver.run_for(3 * S);
+    let begun = c.driver.world.now();
+    for nth in 0..100 {
+        let data = c.driver.bytes(writer, FILE, read_from(nth * 389 % CHUNKS))?;
+        ensure(data == AppResult::Bytes(vec![b'x'; 4096]), "a read has returned wrong data")?;
+        c.driver.bytes(writer, FILE, write_to((nth + 100) * 389 % CHUNKS))?;
+    }
+    let taken = c.driver.world.now() - begun;
+    ensure(taken < 3 * S, format!("200 requests have taken {} ms", taken / MS))?;
+    c.driver.world.power_on(host);
     c.driver.finish()
 }
