@@ -2,6 +2,7 @@
 
 use super::ChunkHandler;
 use crate::durability::Unflushed;
+use crate::servers::Down;
 use host::node::Effects;
 use marks::coverage_point;
 use replica::ops::Ops;
@@ -46,7 +47,7 @@ impl ChunkHandler<'_> {
         let needs_lost_site = chunk.known_last.is_none() && chunk.view.members.iter().any(is_lost);
         let is_overdue = now.since(chunk.since) >= POSITION_TIMEOUT;
         if is_overdue && !chunk.positions.is_empty() {
-            chunk.silent_members().for_each(|member| self.servers.note_down(member.cs));
+            chunk.silent_members().for_each(|member| self.servers.note_silent(member.cs));
         }
         if needs_lost_site || is_overdue {
             coverage_point!("client.members-silent");
@@ -60,14 +61,14 @@ impl ChunkHandler<'_> {
     fn report_down_members(&mut self, index: u32, fx: &mut Effects) {
         let Some(chunk) = self.chunks.get(index) else { return };
         let silent = Vec::from_iter(chunk.silent_members());
-        if !silent.iter().all(|member| self.servers.is_down(member.cs)) {
-            return;
+        let may_drop = self.lease.is_write() && chunk.positions.len() >= usize::from(self.chunks.layout.min);
+        if may_drop && silent.iter().all(|member| self.servers.down(member.cs).is_some()) {
+            let drop = |member| ViewRequest::Drop(member, DropReason::Silent);
+            self.request_view_changes(index, silent.into_iter().map(drop).collect(), fx);
+        } else if silent.iter().all(|member| self.servers.down(member.cs) == Some(Down::Silent)) {
+            // The leader verifies a request to drop a member, but not this one.
+            self.request_takeover(index, fx);
         }
-        if !self.lease.is_write() {
-            return self.request_takeover(index, fx);
-        }
-        let drop = |member| ViewRequest::Drop(member, DropReason::Silent);
-        self.request_view_changes(index, silent.into_iter().map(drop).collect(), fx);
     }
     /// Handles a member's position. Returns true if it has made the chunk ready for use.
     pub fn on_position(

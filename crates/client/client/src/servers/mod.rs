@@ -44,6 +44,16 @@ pub(crate) enum Distance {
     LostSite,
 }
 
+/// Why a server counts as down.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Down {
+    /// The leader has declared it dead. That happens at every restart, and a client that does not use the server does not learn
+    /// of its return.
+    Declared,
+    /// It has left a query of this client unanswered.
+    Silent,
+}
+
 /// The chunk servers that this client has used.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkServers {
@@ -53,7 +63,7 @@ pub(crate) struct ChunkServers {
     backlogged: BTreeMap<CsId, Nanos>,
     /// The servers that were declared dead or have left a query unanswered, until they reply. This only saves the timeout before
     /// a report, because the leader decides what becomes of their replicas.
-    down: BTreeSet<CsId>,
+    down: BTreeMap<CsId, Down>,
     /// The connected servers that run on this host.
     local: BTreeSet<CsId>,
     pub sites: Sites,
@@ -143,17 +153,20 @@ impl ChunkServers {
         }
     }
     pub fn note_down(&mut self, cs: CsId) {
-        self.down.insert(cs);
+        self.down.entry(cs).or_insert(Down::Declared);
+    }
+    pub fn note_silent(&mut self, cs: CsId) {
+        self.down.insert(cs, Down::Silent);
     }
     pub fn note_up(&mut self, cs: CsId) {
         self.down.remove(&cs);
     }
-    pub fn is_down(&self, cs: CsId) -> bool {
-        self.down.contains(&cs)
+    pub fn down(&self, cs: CsId) -> Option<Down> {
+        self.down.get(&cs).copied()
     }
     /// Lets a new sequencer report the servers that are down with its first write, instead of after a timeout.
     pub fn prime(&self, sequencer: &mut Sequencer, now: Nanos) {
-        for cs in self.down.iter().chain(self.sites.lost()) {
+        for cs in self.down.keys().chain(self.sites.lost()) {
             // It has issued no record yet, so it has nothing to send.
             sequencer.on_server_down(*cs, now, &mut SeqOut::default());
         }

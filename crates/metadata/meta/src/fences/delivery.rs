@@ -1,7 +1,7 @@
 //! Delivers the fences to the chunk servers, and recovers the file sizes from their replies.
 
 use super::pacing::is_ready_for_fences;
-use super::{Fences, SessionFence};
+use super::{Fences, SessionFence, has_tail_from};
 use crate::backlog::Backlog;
 use crate::budget::{Budget, MESSAGES_PER_UNIT};
 use crate::context::Context;
@@ -95,7 +95,7 @@ impl Fences {
                 }
                 // Another session is writing the chunk under its current lease, and will confirm the tail itself. A takeover would
                 // recall every busy file whenever a session ends.
-                if report.session != session && leases.is_writer(ino, report.session, report.written) {
+                if !has_tail_from(report, session) && leases.is_writer(ino, report.session, report.written) {
                     plain = !report.unclean && !report.joining;
                 }
                 // Every fence lists all unclean replicas, also those of files that have nothing to do with its session.

@@ -123,7 +123,7 @@ impl SessionFence {
         report: &ReplicaReport,
     ) -> bool {
         let extends_file = || cx.state.inode(ino).is_some_and(|inode| report.file_end > inode.attr.size);
-        let has_unresolved_write = report.session == session && (!report.tail.is_empty() || extends_file());
+        let has_unresolved_write = has_tail_from(report, session) || (report.session == session && extends_file());
         let is_not_writable = self.writable.as_ref().is_some_and(|files| files.binary_search(&ino).is_err());
         !has_unresolved_write && (is_not_writable || leases.was_held_since(ino, session, self.epoch))
             || !cx.rules.written_files_checked_at_once
@@ -148,6 +148,11 @@ impl SessionFence {
     pub fn may_still_read(&self, now: Nanos) -> bool {
         !self.dead && now < self.reads_until
     }
+}
+
+/// Whether a replica's tail has a record that the session has issued, itself or through a write proxy.
+fn has_tail_from(report: &ReplicaReport, session: SessionId) -> bool {
+    replica::tails::writers(report).any(|writer| writer == session)
 }
 
 /// The session fences that this leader is working on.

@@ -88,9 +88,11 @@ impl ChunkChecks<'_> {
 
     /// Returns true if a returned server will have its paced fences before it could be fenced for each chunk of a file in use.
     fn awaits_paced_fences(&self, ino: InodeId) -> bool {
-        let listed = || self.fences.affecting(self.leases, ino).map(|fence| fence.paced_replicas).sum();
-        let chunks = || u64::from(self.cx.state.count_chunks(ino).0);
-        self.leases.has_interrupted_holder(ino) && (1..chunks() * LISTED_PER_TAKEOVER).contains(&listed())
+        // The fences take turns, so those that do not affect the file delay the others too.
+        let listed = || self.fences.values().map(|fence| fence.paced_replicas).sum::<u64>();
+        self.leases.has_interrupted_holder(ino)
+            && self.fences.affecting(self.leases, ino).any(|fence| fence.paced_replicas > 0)
+            && listed() < u64::from(self.cx.state.count_chunks(ino).0) * LISTED_PER_TAKEOVER
     }
 
     /// Frozen files are served last. Each still makes progress, because waking them may use up the budget.

@@ -347,8 +347,8 @@ impl Planner<'_> {
         let written = self.leases.writer(record.ino).is_some();
         let waited_for =
             !written && self.leases.first_waiter(record.ino).is_some() && !self.views.full_members.contains(chunk);
-        // The batches of a check would cancel a join in a file that clients use. Only one that writes depend on starts anyway.
-        let is_urgent = record.view.members.len() < usize::from(record.min) || self.views.full_members.contains(chunk);
+        // The batches of a check would cancel a join in a file that clients use. Only an urgent one starts anyway.
+        let is_urgent = record.view.members.len() == 1 || self.views.full_members.contains(chunk);
         let awaits_check = self.leases.is_deferred(chunk) || self.leases.has_interrupted_holder(record.ino);
         if waited_for || self.leases.awaits_takeovers(record.ino) || (awaits_check && !is_urgent) {
             return Step::Skipped;

@@ -87,7 +87,7 @@ pub(super) fn changes_terms(state: &State, change: &Change) -> bool {
 }
 
 /// Whether a change relies on the files' content being final and durable.
-fn needs_settling(change: &Change) -> bool {
+pub(super) fn needs_settling(change: &Change) -> bool {
     matches!(change, Change::Take(_) | Change::Settle { .. } | Change::RemoveBase { .. })
 }
 

@@ -135,15 +135,13 @@ impl SnapshotHandler<'_> {
         }
     }
 
-    /// Postpones a snapshot that would keep a file from its clients until all its deferred chunks have been taken over.
+    /// Postpones a change that would keep a file from its clients until all its deferred chunks have been taken over.
     fn check_pause(&self, change: &Change) -> Result<(), Refusal> {
         let is_long = |ino| self.leases.has_interrupted_holder(ino) && self.leases.needs_several_batches(self.cx, ino);
-        match change {
-            Change::Take(all) if all.iter().any(|new| is_long(new.ino)) => {
-                Err(Refusal::Busy("its replicas on a server that has returned are being checked".into()))
-            }
-            _ => Ok(()),
+        if freezes::needs_settling(change) && change.files().into_iter().any(is_long) {
+            return Err(Refusal::Busy("its replicas on a server that has returned are being checked".into()));
         }
+        Ok(())
     }
 
     fn is_directory(&self, ino: InodeId) -> bool {
