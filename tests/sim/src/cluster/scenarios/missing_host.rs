@@ -150,13 +150,18 @@ fn includes_writer(mutant: Option<&str>) -> Result<(), String> {
 
 fn stalled_chunks(mutant: Option<&str>) -> Result<(), String> {
     // About half of them have both missing servers as members, which is more than the 64 takeovers that can run.
-    const CHUNKS: u64 = 180;
+    const CHUNKS: u32 = 300;
+    // A larger file would be checked in batches, after the small one.
+    const CHUNKS_PER_FILE: u32 = 15;
+    const FIRST_FILE: u32 = 5;
+    let place =
+        |nth: u32| (FIRST_FILE + nth / CHUNKS_PER_FILE, u64::from(nth % CHUNKS_PER_FILE) << types::CHUNK_LOG2_MIN);
     let sizes = Sizes { segments: 64, ..Sizes::SMALL };
     let mut c = setup_with(ClusterConfig { waits_for_restarts: true, sizes, ..ClusterConfig::default() }, mutant)?;
-    let (writer, reader, start) = (c.clients[0], c.clients[1], |chunk: u64| chunk << types::CHUNK_LOG2_MIN);
+    let (writer, reader) = (c.clients[0], c.clients[1]);
     let data = [false, true].map(|is_second| block::half(1, is_second)).concat();
-    for at in (1..=CHUNKS).map(start) {
-        c.driver.bytes(writer, 0, ByteOp::Write { at: Some(at), data: data.clone(), buffered: false })?;
+    for (file, at) in (0..CHUNKS).map(place) {
+        c.driver.bytes(writer, file, ByteOp::Write { at: Some(at), data: data.clone(), buffered: false })?;
     }
     // The takeovers begin in the order of the files.
     let value = c.driver.write(writer, 1, 0)?;
@@ -169,9 +174,9 @@ fn stalled_chunks(mutant: Option<&str>) -> Result<(), String> {
     c.driver.run_for(20 * S);
     expect_value("read of a chunk with two members", c.driver.read(reader, 1, 0)?, value)?;
     c.start(&missing);
-    for at in (1..=CHUNKS).map(start) {
-        let read = c.driver.bytes(reader, 0, ByteOp::Read { at, length: 1 })?;
-        ensure(read == AppResult::Bytes(vec![1]), format!("read of byte {at}: {read:?}"))?;
+    for (file, at) in (0..CHUNKS).map(place) {
+        let read = c.driver.bytes(reader, file, ByteOp::Read { at, length: 1 })?;
+        ensure(read == AppResult::Bytes(vec![1]), format!("read of byte {at} of file {file}: {read:?}"))?;
     }
     c.driver.finish()
 }
