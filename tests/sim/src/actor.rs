@@ -271,6 +271,8 @@ pub enum ByteOp {
     Cached,
     /// Queries the file size.
     Length,
+    /// Takes the file's first snapshot.
+    Snapshot,
 }
 
 /// An operation on one directory. Directories and names are identified by number.

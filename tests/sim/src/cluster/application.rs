@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use types::{BLOCK, CsId, InodeId, LayoutChange, MdsId, Nanos, NodeId};
 use wire::LeaseKind;
 use wire::coordination::{BootId, Origin};
+use wire::file_snapshots::{Change, NewSnapshot};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
 use wire::owner_quotas::{Owner, Subject};
 
@@ -256,6 +257,10 @@ fn translate_bytes(op: &ByteOp, ino: InodeId) -> ClientOp {
         }
         ByteOp::Cached => ClientOp::Cached { ino },
         ByteOp::Length => ClientOp::Meta { op: MetaOp::Getattr { ino }, want: LeaseKind::None },
+        ByteOp::Snapshot => {
+            let new = NewSnapshot { ino, name: "first".into(), uuid: ino.0.into(), created: None, schedule: None };
+            ClientOp::Meta { op: MetaOp::ChangeSnapshots(Box::new(Change::Take(vec![new]))), want: LeaseKind::None }
+        }
     }
 }
 
@@ -289,6 +294,9 @@ fn translate_result(op: &AppOp, result: Result<ClientAnswer, ClientError>, sessi
         (AppOp::Bytes { .. }, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) => AppResult::Length(attr.size),
         (AppOp::Bytes { .. }, Ok(ClientAnswer::Extents(e))) => {
             AppResult::Extents(e.iter().map(|e| (e.offset, e.length, e.data)).collect())
+        }
+        (_, Ok(ClientAnswer::Meta(MetaOutcome::SnapshotsChanged(result)))) => {
+            result.map_or_else(|refusal| AppResult::Failed(refusal.to_string()), |_| AppResult::Done)
         }
         (_, Ok(ClientAnswer::Differs(at))) => AppResult::Differs(at),
         (_, Ok(_)) => AppResult::Done,

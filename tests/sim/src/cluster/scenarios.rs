@@ -320,6 +320,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("restart_waits", "fence-after-a-restart"),
     ("takeovers_wait_for_unknown_readers", "fence-against-an-ended-session"),
     ("large_files_checked_in_batches", "large-file-in-batches"),
+    ("large_files_checked_in_batches", "large-file-snapshot-with-a-dead-server"),
     ("written_files_checked_at_once", "large-file-size-after-a-power-cut"),
     ("full_checks_are_rare", "large-file-beside-a-stale-replica"),
     ("fence_waits", "fence-before-read-leases-expire"),

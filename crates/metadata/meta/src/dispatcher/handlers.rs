@@ -128,9 +128,10 @@ impl MetaServer {
     }
 
     pub(super) fn chunk_checks(&mut self) -> ChunkChecks<'_> {
-        let MetaServer { cx, log, leader, budgets, .. } = self;
-        let Leader { hold, leases, fences, views, joins, takeovers, .. } = leader;
-        ChunkChecks { cx, log, hold, leases, fences, views, joins, takeovers, budget: &mut budgets.files }
+        let MetaServer { cx, log, servers, leader, budgets, .. } = self;
+        let Leader { hold, sessions, leases, fences, views, joins, takeovers, .. } = leader;
+        let budget = &mut budgets.files;
+        ChunkChecks { cx, log, hold, servers, sessions, leases, fences, views, joins, takeovers, budget }
     }
 
     pub(super) fn grants(&mut self) -> GrantHandler<'_> {

@@ -35,6 +35,8 @@ pub(crate) enum Obstacle {
     Restore,
     #[error("a chunk was being recovered")]
     Takeover,
+    #[error("its replicas are being checked after a chunk server has failed")]
+    Check,
     #[error("a chunk server did not flush its replicas in time")]
     Flush,
     #[error("too few servers of a chunk are running")]

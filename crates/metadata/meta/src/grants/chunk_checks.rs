@@ -6,26 +6,32 @@ use crate::context::Context;
 use crate::fences::{Fences, SessionFence};
 use crate::hold::Hold;
 use crate::joins::Joins;
-use crate::leases::FenceScan;
-use crate::leases::Leases;
+use crate::leases::{FenceScan, Leases, is_large};
 use crate::limits::many_chunks;
 use crate::log::RaftLog;
+use crate::servers::ChunkServers;
+use crate::sessions::Sessions;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
-use types::InodeId;
-use types::{ChunkId, CsId};
+use meta_state::ChunkRecord;
+use types::{ChunkId, CsId, InodeId, SessionId};
 use wire::LeaseKind;
+use wire::hello::Features;
 
 /// While a file has more takeovers than this running, its chunks are not scanned again.
 const TAKEOVERS_WITHOUT_SCAN: usize = 8;
 /// Paced fences list about this many replicas in the time that one more takeover adds.
 const LISTED_PER_TAKEOVER: u64 = 8;
+/// From this feature level on, a writer drops a dead member instead of asking for a takeover.
+const DROPS_MEMBERS: Features = Features(16 << 32);
 
 /// Starts and awaits the takeovers and joins that affect a grant.
 pub(crate) struct ChunkChecks<'a> {
     pub cx: &'a Context,
     pub log: &'a mut RaftLog,
     pub hold: &'a Hold,
+    pub servers: &'a ChunkServers,
+    pub sessions: &'a Sessions,
     pub leases: &'a mut Leases,
     pub fences: &'a Fences,
     pub views: &'a mut Views,
@@ -100,6 +106,16 @@ impl ChunkChecks<'_> {
         self.budget.left().max(self.leases.is_frozen(ino).into())
     }
 
+    /// Whether a chunk of the file needs no takeover if `min` members have the fences, and the others are dead. A fenced session can
+    /// then neither read it (L5) nor complete a write, and the next holder compares the members before it uses the chunk (L1).
+    ///
+    /// That comparison costs more than the takeover, which is quick for a small file. It costs an older writer its lease each time.
+    fn may_skip_dead_members(&self, ino: InodeId) -> bool {
+        let is_older =
+            |session| session != SessionId::GROUP && !self.sessions.supports(self.cx, session, DROPS_MEMBERS);
+        is_large(self.cx, ino) && !self.leases.first_waiter(ino).is_some_and(|waiter| is_older(waiter.session))
+    }
+
     /// Adds the chunks that a fenced session may still read on a server that has not received the fence. They have to be
     /// fenced individually. Returns false if the scan continues in the next turn.
     fn scan_for_fences(&mut self, ino: InodeId, due: &mut Vec<ChunkId>) -> bool {
@@ -109,23 +125,33 @@ impl ChunkChecks<'_> {
         if !self.fences.affecting(self.leases, ino).any(|fence| fence.committed) {
             return true;
         }
-        let fences_started = self.fences.started();
-        let resumed = self.leases.fence_scan(ino).filter(|scan| scan.fences_started == fences_started);
+        let (fences_started, skips_dead) = (self.fences.started(), self.may_skip_dead_members(ino));
+        let is_current = |scan: &FenceScan| (scan.fences_started, scan.skips_dead) == (fences_started, skips_dead);
+        let resumed = self.leases.fence_scan(ino).filter(is_current);
         let Some(first) = resumed.map_or(Some(0), |scan| scan.next) else { return true };
+        let fences = Vec::from_iter(self.fences.affecting(self.leases, ino));
+        let lacks_fence = |cs: CsId| fences.iter().any(|fence| !fence.acked_by.contains(&cs));
+        // A holder would ask for the takeover of each chunk with a member in a lost site, and lose its lease every time.
+        let is_skipped = |cs: CsId| {
+            skips_dead && self.servers.is_dead(self.cx, cs) && !self.servers.sites().is_in_lost_site(self.cx, cs)
+        };
+        let is_fenced = |record: &ChunkRecord| {
+            let members = &record.view.members;
+            let lacking = members.iter().filter(|member| lacks_fence(member.cs));
+            let surplus = members.len().saturating_sub(record.min.into());
+            lacking.enumerate().all(|(nth, member)| nth < surplus && is_skipped(member.cs))
+        };
         let mut chunks = self.cx.state.file_chunks(ino, first, usize::MAX);
         for (_, chunk, record) in chunks.by_ref().take(self.chunk_limit(ino)) {
             self.budget.charge(1);
-            let lacks_fence =
-                |cs: CsId| self.fences.affecting(self.leases, ino).any(|fence| !fence.acked_by.contains(&cs));
-            if !self.leases.is_last_known(ino, chunk) && record.view.members.iter().any(|member| lacks_fence(member.cs))
-            {
+            if !is_fenced(&record) && !self.leases.is_last_known(ino, chunk) {
                 due.push(chunk);
             }
         }
         let next = chunks.next().map(|(index, ..)| index);
         // A frozen file is checked in every turn, and must leave the budget to the others of its group.
         let is_kept = resumed.is_some() || next.is_some() || self.leases.is_frozen(ino);
-        self.leases.set_fence_scan(ino, is_kept.then_some(FenceScan { fences_started, next }));
+        self.leases.set_fence_scan(ino, is_kept.then_some(FenceScan { fences_started, skips_dead, next }));
         next.is_none()
     }
 }

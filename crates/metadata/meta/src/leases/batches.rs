@@ -1,11 +1,13 @@
-//! Checks the chunks of large files in batches after a server has returned with unclean replicas.
+//! Checks the chunks of large files in batches, after a server has returned with unclean replicas, or for a snapshot while a
+//! server is down.
 //!
 //! A file has no holders while any of its chunks is taken over. Marking all its chunks at once would therefore pause it for a time
 //! that grows with its size, and with the size of all other files in the takeover queue. Instead, the chunks are deferred here, and
 //! the holders get the file back between two batches.
 //!
-//! Deferring is safe, because an unclean replica rejects every request. A holder that needs such a chunk reports it, which marks
-//! it at once. See `docs/internals/protocols/power-loss.md`.
+//! Deferring is safe, because an unclean replica rejects every request, and a holder compares the members of a chunk whose last
+//! record is unknown. A holder that cannot use such a chunk reports it, which marks it at once.
+//! See `docs/internals/protocols/power-loss.md`.
 
 use super::Leases;
 use crate::chunk_set::ChunkSet;
@@ -85,16 +87,20 @@ impl Batches {
     }
 }
 
-fn batch_size(cx: &Context) -> usize {
+pub(crate) fn batch_size(cx: &Context) -> usize {
     batch_chunks(cx.options.turn_budget, cx.state.replicas().servers().len())
+}
+
+/// Whether the file has too many chunks to take them all over before a grant.
+pub(crate) fn is_large(cx: &Context, ino: InodeId) -> bool {
+    cx.state.count_chunks(ino).0 as usize > unbatched_chunks_max(cx.options.turn_budget)
 }
 
 impl Leases {
     /// Schedules a takeover of the chunk for one of the next batches. Returns false, and does nothing, if its file is small.
     pub fn defer_suspect(&mut self, cx: &Context, ino: InodeId, chunk: ChunkId) -> bool {
         if !self.is_checked_in_batches(ino) {
-            let is_small = cx.state.count_chunks(ino).0 as usize <= unbatched_chunks_max(cx.options.turn_budget);
-            if is_small || !cx.rules.large_files_checked_in_batches {
+            if !is_large(cx, ino) || !cx.rules.large_files_checked_in_batches {
                 return false;
             }
             self.batches.files.insert(ino, LastHolders::default());

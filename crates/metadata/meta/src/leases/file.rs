@@ -216,6 +216,8 @@ impl FileLease {
 pub(crate) struct FenceScan {
     /// The scan starts over after a further fence.
     pub fences_started: u64,
+    /// It passes over chunks whose only members without a fence are dead. It starts over if this changes too.
+    pub skips_dead: bool,
     /// The index of the next chunk, or `None` at the end.
     pub next: Option<u32>,
 }

@@ -20,6 +20,7 @@ mod sizes;
 mod suspects;
 mod trees;
 
+pub(crate) use batches::{batch_size, is_large};
 pub(crate) use file::{FenceScan, Waiter};
 pub(crate) use queue::Conflicts;
 pub(crate) use recalls::is_news;

@@ -190,6 +190,7 @@ impl Freezes {
             }
             Settled::Pending => Progress::Waiting,
             Settled::Unavailable => Progress::Failed(Obstacle::TooFewServers),
+            Settled::Deferred => Progress::Failed(Obstacle::Check),
         }
     }
 

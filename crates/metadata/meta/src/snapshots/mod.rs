@@ -139,7 +139,7 @@ impl SnapshotHandler<'_> {
     fn check_pause(&self, change: &Change) -> Result<(), Refusal> {
         let is_long = |ino| self.leases.has_interrupted_holder(ino) && self.leases.needs_several_batches(self.cx, ino);
         if freezes::needs_settling(change) && change.files().into_iter().any(is_long) {
-            return Err(Refusal::Busy("its replicas on a server that has returned are being checked".into()));
+            return Err(Refusal::Busy(Obstacle::Check.to_string()));
         }
         Ok(())
     }

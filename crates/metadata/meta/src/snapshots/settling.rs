@@ -6,7 +6,7 @@
 
 use crate::context::Context;
 use crate::freeze::{Freeze, Obstacle, Position, Report, SettleRound};
-use crate::leases::Leases;
+use crate::leases::{Leases, batch_size};
 use crate::servers::ChunkServers;
 use host::node::Effects;
 use marks::coverage_point;
@@ -21,6 +21,8 @@ pub(super) enum Settled {
     Pending,
     /// A takeover could not finish, and would keep the file from its users.
     Unavailable,
+    /// The takeovers are too many for one pause, and run in batches. The change can be repeated after them.
+    Deferred,
 }
 
 struct Chunk {
@@ -88,7 +90,7 @@ impl Settling {
                     freeze.wait_for(Obstacle::Flush);
                     return Settled::Pending;
                 }
-                Settled::Unavailable => return Settled::Unavailable,
+                failed @ (Settled::Unavailable | Settled::Deferred) => return failed,
             }
         }
         Settled::Yes
@@ -148,23 +150,28 @@ impl Page {
                     leases.set_last_record(chunk.ino, chunk.id, last);
                 }
                 (None, Some(_)) if !cx.rules.snapshots_compare_positions => {}
-                _ => doubtful.push(chunk.id),
+                _ => doubtful.push(chunk),
             }
         }
-        let can_be_taken_over = |chunk: &ChunkId| {
-            cx.state.chunk(*chunk).is_none_or(|record| {
+        let can_be_taken_over = |chunk: &&Chunk| {
+            cx.state.chunk(chunk.id).is_none_or(|record| {
                 let running = record.view.members.iter().filter(|member| !servers.is_dead(cx, member.cs)).count();
                 running >= record.view.members.len().min(record.min.into())
             })
         };
         if doubtful.is_empty() {
-            Settled::Yes
-        } else if doubtful.iter().all(can_be_taken_over) {
-            coverage_point!("snapshots.need-takeovers");
-            doubtful.into_iter().for_each(|chunk| leases.mark_suspect(cx, chunk));
-            Settled::Pending
-        } else {
-            Settled::Unavailable
+            return Settled::Yes;
+        } else if !doubtful.iter().all(can_be_taken_over) {
+            return Settled::Unavailable;
         }
+        coverage_point!("snapshots.need-takeovers");
+        let (are_many, mut result) = (doubtful.len() > batch_size(cx), Settled::Pending);
+        for chunk in doubtful {
+            match are_many && leases.defer_suspect(cx, chunk.ino, chunk.id) {
+                true => result = Settled::Deferred,
+                false => leases.mark_suspect(cx, chunk.id),
+            }
+        }
+        result
     }
 }

@@ -1,6 +1,5 @@
-//! A host returns from a power loss while a large file gets bursts of random requests, and another client reads. A third client
-//! has died with the host. The file's replicas there are checked in batches, so that its requests wait only briefly,
-//! also if a snapshot is requested meanwhile.
+//! The leader's host loses power and returns, while a large file gets random requests and another client reads. A third client
+//! dies with the host. The file's requests must wait only briefly, also for the snapshots during the outage and the check.
 
 use super::power_loss::count_unclean;
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -28,16 +27,14 @@ const BLOCK: u32 = 4096;
 const DEPTH: u64 = 64;
 /// The number of reads that accompany each write.
 const READS: u64 = 31;
-/// Linux's default timeout for a SCSI command.
-const PAUSE_LIMIT: Duration = Duration::from_secs(30);
+/// The next leader is elected, waits for the dead client and fences it.
+const PAUSE_LIMIT: Duration = Duration::from_secs(10);
 /// To check all chunks at once takes several times as long.
 const PAUSE_AT_RETURN_LIMIT: Duration = Duration::from_secs(3);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
-/// Long enough for the dead client's session to end, so that the host returns to its fence.
-const OUTAGE: Duration = Duration::from_secs(40);
+/// Long enough for the dead client's session to end, so that the snapshot and the host's return meet its fence.
+const OUTAGE: Duration = Duration::from_secs(15);
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The host that loses power.
-const HOST: usize = 2;
 
 /// A file with one block of data in each chunk, and the client that uses it.
 struct SparseFile {
@@ -146,8 +143,9 @@ pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
     let mut cut_and_restore_power = || {
         wait_until("the file to be opened", 2 * TIMEOUT, || is_open.load(Ordering::Relaxed))?;
         drop(SparseFile::create(&address, "abandoned", 2)?);
-        m.power_loss(&[HOST])?;
+        m.power_loss(&[m.dev().leader()? as usize - 1])?;
         std::thread::sleep(OUTAGE);
+        m.dev().run_ok(&["fs", "snapshot", "/large@off"], TIMEOUT)?;
         is_back.store(true, Ordering::Relaxed);
         m.start_all()?;
         wait_until_clean(&m, || m.dev().run_ok(&["fs", "snapshot", "/large@returned"], TIMEOUT).map(drop))

@@ -1,4 +1,4 @@
-//! Scenarios in which all chunks of a large file are taken over, while a client keeps using another file.
+//! Scenarios in which a chunk server fails, and a large file must not pause until all its chunks have been taken over.
 
 use super::super::ClusterConfig;
 use super::fixture::{Fixture, ensure, setup_with};
@@ -29,8 +29,18 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ),
         (
             "large-file-after-a-host-loss",
-            "the writer of a large file dies with a server and the leader: a busy neighbour does not delay the next writer",
+            "the writer of a large file dies with a server and the leader: the next writer waits only for its last writes",
             writer_dies as Script,
+        ),
+        (
+            "large-file-without-its-servers",
+            "the writer of a large file dies with all servers: the next append waits for them, and overwrites nothing",
+            writer_dies_with_all_servers as Script,
+        ),
+        (
+            "large-file-snapshot-with-a-dead-server",
+            "a snapshot needs takeovers of all chunks: the writer waits for a batch of them at a time",
+            snapshot_with_dead_server as Script,
         ),
         (
             "large-file-in-batches",
@@ -61,6 +71,11 @@ fn write_to(chunk: u64) -> ByteOp {
 
 fn read_from(chunk: u64) -> ByteOp {
     ByteOp::Read { at: chunk << types::CHUNK_LOG2_MIN, length: 4096 }
+}
+
+fn expect_content(c: &mut Fixture, reader: SlotId, chunk: u64) -> Result<(), String> {
+    let data = c.driver.bytes(reader, FILE, read_from(chunk))?;
+    ensure(data == AppResult::Bytes(vec![b'x'; 4096]), "a read has returned wrong data")
 }
 
 /// Returns a cluster in which the first client has written the large file.
@@ -122,9 +137,57 @@ fn server_returns(mutant: Option<&str>) -> Result<(), String> {
 fn writer_dies(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cluster(None, mutant)?;
     let (victims, next) = ([c.clients[0], c.cs[0], c.leader()?], c.clients[1]);
+    c.driver.run_for(S);
+    let takeovers = count_takeovers_beside(&mut c, victims[1])?;
     c.kill(&victims);
     write_within(&mut c, next, 8 * S)?;
+    for chunk in 0..CHUNKS {
+        expect_content(&mut c, next, chunk)?;
+    }
+    ensure(takeovers.get() as usize <= BATCH, format!("the next writer has needed {} takeovers", takeovers.get()))?;
     c.start(&victims);
+    c.driver.finish()
+}
+
+fn writer_dies_with_all_servers(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cluster(None, mutant)?;
+    let (writer, next, leader) = (c.clients[0], c.clients[1], c.leader()?);
+    let append = |byte| ByteOp::Write { at: None, data: vec![byte; 4096], buffered: false };
+    let AppResult::Placed(at) = c.driver.bytes(writer, FILE, append(b'y'))? else {
+        return Err("an append has returned no offset".into());
+    };
+    let victims = [&c.cs[..], &[writer, leader]].concat();
+    c.kill(&victims);
+    let appending = c.driver.begin(next, AppOp::Bytes { file: FILE, op: append(b'z') })?;
+    c.driver.run_for(10 * S);
+    c.start(&victims);
+    let placed = c.driver.wait(appending)?;
+    ensure(placed == AppResult::Placed(at + 4096), format!("expected an append at {}, got {placed:?}", at + 4096))?;
+    c.driver.finish()
+}
+
+fn snapshot_with_dead_server(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cluster(Some(BATCH), mutant)?;
+    let (operator, writer, server) = (c.clients[0], reopen(&mut c)?, server_beside_leader(&mut c)?);
+    let host = c.driver.world.slot(server).host;
+    c.driver.power_off(&[host], Tear::None);
+    c.driver.run_for(3 * S);
+    let takeovers = count_takeovers_beside(&mut c, server)?;
+    let take = |c: &mut Fixture| c.driver.begin(operator, AppOp::Bytes { file: FILE, op: ByteOp::Snapshot });
+    let (mut attempt, begun) = (take(&mut c)?, c.driver.world.now());
+    while c.driver.result(attempt) != Some(AppResult::Done) {
+        ensure(c.driver.world.now() - begun < 60 * S, "the snapshot was not taken within a minute")?;
+        if c.driver.result(attempt).is_some() {
+            attempt = take(&mut c)?;
+        }
+        let before = takeovers.get();
+        c.driver.bytes(writer, FILE, write_to(0))?;
+        let awaited = takeovers.get() - before;
+        ensure(awaited as usize <= 3 * BATCH, format!("a write has waited for {awaited} takeovers"))?;
+        c.driver.run_for(10 * MS);
+    }
+    ensure(u64::from(takeovers.get()) >= CHUNKS - 1, "the snapshot was taken without the takeovers")?;
+    c.driver.world.power_on(host);
     c.driver.finish()
 }
 
@@ -206,8 +269,7 @@ fn unused_chunks_on_dead_server(mutant: Option<&str>) -> Result<(), String> {
     c.driver.run_for(3 * S);
     let begun = c.driver.world.now();
     for nth in 0..100 {
-        let data = c.driver.bytes(writer, FILE, read_from(nth * 389 % CHUNKS))?;
-        ensure(data == AppResult::Bytes(vec![b'x'; 4096]), "a read has returned wrong data")?;
+        expect_content(&mut c, writer, nth * 389 % CHUNKS)?;
         c.driver.bytes(writer, FILE, write_to((nth + 100) * 389 % CHUNKS))?;
     }
     let taken = c.driver.world.now() - begun;
