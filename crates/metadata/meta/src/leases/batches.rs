@@ -18,6 +18,8 @@ use types::{ChunkId, InodeId, LeaseEpoch, Nanos, SessionId};
 
 /// How long the holders of a file may use it between two of its batches.
 const INTERVAL: Nanos = Nanos::from_millis(200);
+/// This many files that are in use share the chunks that may be marked at once. Each pauses for the takeovers of its own share.
+const SHARES: usize = 4;
 /// A batch whose file has not been returned after this time no longer holds up the batches of other files.
 const RECALL_WAIT: Nanos = Nanos::from_secs(1);
 
@@ -74,6 +76,7 @@ impl Batches {
     fn pop(&mut self, now: Nanos, size: usize, available: usize) -> Option<(InodeId, Vec<ChunkId>)> {
         let in_use = self.in_use.front().filter(|(_, not_before)| *not_before <= now).map(|(ino, _)| *ino);
         let ino = in_use.or(self.idle.front().copied())?;
+        let size = if in_use.is_some() { size.div_ceil(SHARES) } else { size };
         let chunks = Vec::from_iter(self.deferred.of_file(ino).take(size));
         if chunks.len() > available {
             return None;

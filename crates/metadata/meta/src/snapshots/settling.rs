@@ -10,10 +10,12 @@ use crate::leases::{Leases, batch_size};
 use crate::servers::ChunkServers;
 use host::node::Effects;
 use marks::coverage_point;
-use types::{ChunkId, InodeId, Nanos, Seq};
+use types::{ChunkId, InodeId, Member, Nanos, Seq};
 use wire::versions::Unsettled;
 
 const CHUNKS_PER_PAGE: usize = 16_384;
+/// Each member stores such a promise, which delays its other requests. An attempt that runs out of time keeps the finished pages.
+const PROMISES_PER_PAGE: usize = 2048;
 const RESEND_INTERVAL: Nanos = Nanos::from_millis(300);
 
 pub(super) enum Settled {
@@ -107,22 +109,27 @@ impl Page {
         start: Place,
         round: &mut SettleRound<usize>,
     ) -> Option<Page> {
-        let mut chunks = Vec::new();
+        let (mut chunks, mut promises) = (Vec::new(), 0);
         for (file, &ino) in files.iter().enumerate().skip(start.file) {
             let first = if file == start.file { start.index } else { 0 };
             for (index, id, record) in cx.state.file_chunks(ino, first, usize::MAX) {
-                if chunks.len() == CHUNKS_PER_PAGE {
+                if chunks.len() == CHUNKS_PER_PAGE || promises == PROMISES_PER_PAGE {
                     return Some(Page { chunks, end: Place { file, index } });
                 } else if cx.state.lost_chunks().contains(&id) {
                     continue;
                 }
                 let members = &record.view.members;
                 let known_last = leases.last_record(ino, id);
-                members.iter().find(|member| !servers.is_dead(cx, member.cs))?;
-                for member in members {
-                    let replica =
-                        Unsettled { chunk: id, replica: member.replica(), needs_promise: known_last.is_none() };
-                    round.add(member.cs, replica, chunks.len());
+                let is_dead = |member: &Member| servers.is_dead(cx, member.cs);
+                members.iter().find(|member| !is_dead(member))?;
+                // Without a dead member's promise, the chunk needs a takeover whatever the others reply.
+                let needs_promise = known_last.is_none();
+                if !needs_promise || !members.iter().any(is_dead) {
+                    promises += usize::from(needs_promise);
+                    for member in members {
+                        let replica = Unsettled { chunk: id, replica: member.replica(), needs_promise };
+                        round.add(member.cs, replica, chunks.len());
+                    }
                 }
                 chunks.push(Chunk { ino, id, known_last, missing: members.len(), position: None });
             }
