@@ -190,7 +190,7 @@ impl FileLease {
 
     /// Returns true if the file's entry can be removed.
     pub fn is_idle(&self) -> bool {
-        self.holders.is_empty() && self.has_only_holders()
+        self.holders.is_empty() && self.has_only_holders() && self.fence_scan.is_none_or(|scan| scan.next.is_none())
     }
 
     /// Returns true if no timer runs for the file, and no session waits for it.

@@ -136,6 +136,10 @@ impl Leases {
     /// Stores the progress of a scan, until the file gets a new holder.
     pub fn set_fence_scan(&mut self, ino: InodeId, scan: Option<FenceScan>) {
         self.frozen.entry(ino).and_modify(|frozen| *frozen = scan);
+        // The reader of a directory's snapshot is no waiter, so the file may have no entry.
+        if scan.is_some_and(|scan| scan.next.is_some()) && !self.is_frozen(ino) {
+            self.files.get_or_create(ino);
+        }
         if let Some(file) = self.files.get_mut(&ino) {
             file.fence_scan = scan;
         }

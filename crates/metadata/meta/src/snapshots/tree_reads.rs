@@ -1,7 +1,7 @@
 //! Holds back the first read of a file in a directory's snapshot until its replicas agree.
 //!
 //! Taking the snapshot does not visit the files. A server that was down may have the last record of a client that has been
-//! fenced, and a reader of the live file would have the chunk taken over first. So does a reader of the snapshot.
+//! fenced, so a reader of the snapshot waits for the same takeovers as a lease on the live file would.
 //!
 //! A listing that has to pass over many later entries waits here too, between its steps.
 

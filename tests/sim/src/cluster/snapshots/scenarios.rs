@@ -86,9 +86,12 @@ pub const MUTANT_SCENARIOS: [(&str, &str); 18] = [
 impl Run {
     /// Starts with a file whose first block has been written.
     pub(super) fn with_file(mutant: Option<&str>) -> Result<Run, String> {
+        Run::with_file_in(ClusterConfig::default(), mutant)
+    }
+
+    pub(super) fn with_file_in(config: ClusterConfig, mutant: Option<&str>) -> Result<Run, String> {
         let switches = Switches::without(mutant).ok_or("unknown mutant")?;
-        let mut run =
-            Run::new(1, ClusterConfig { switches, ..ClusterConfig::default() }, crate::scenario::trace_printer());
+        let mut run = Run::new(1, ClusterConfig { switches, ..config }, crate::scenario::trace_printer());
         run.create(run.clients[OPERATOR], cells::END, None)?.ok_or("failed to create the file")?;
         run.write(GATEWAY, FILE, 0)?;
         Ok(run)

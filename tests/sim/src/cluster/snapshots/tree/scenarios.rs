@@ -2,6 +2,7 @@
 
 use crate::actor::{AppOp, Role};
 use crate::catalog::Script;
+use crate::cluster::ClusterConfig;
 use crate::cluster::snapshots::scenarios::{FILE, GATEWAY, MOUNT, READER};
 use crate::cluster::snapshots::{Run, cells, meta, newest_state, replicas};
 use crate::system::System;
@@ -23,6 +24,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         }),
         ("tree-slow-flush", "that flush takes longer than the first pause", |m| slow_flush(m, 1500 * MS)),
         ("tree-dead-writer", "a writer has extended a file, and has died without reporting the size", dead_writer),
+        (
+            "tree-read-during-fence",
+            "a fence stays open, and the check of a file's chunks takes several turns",
+            open_fence,
+        ),
         ("tree-slow-takeover", "the takeover of one file takes 25 s, while another is being written", slow_takeover),
         ("tree-power-loss", "all servers lose power just after a directory's snapshot", power_loss),
         (
@@ -93,6 +99,17 @@ fn dead_writer(mutant: Option<&str>) -> Result<(), String> {
     run.world.slots_of(Role::Cs).into_iter().for_each(|slot| run.world.slow_disk(slot, 20, 20 * S));
     let snapshot = run.tree_snapshot()?;
     run.read_snapshot(run.operator(), snapshot)?;
+    run.check()
+}
+
+fn open_fence(mutant: Option<&str>) -> Result<(), String> {
+    let mut run = Run::with_file_in(ClusterConfig { turn_budget: Some(1), ..ClusterConfig::default() }, mutant)?;
+    run.create_tree()?;
+    run.write(GATEWAY, FILE, 1022)?;
+    let snapshot = run.tree_snapshot()?;
+    [run.clients[GATEWAY], run.world.slots_of(Role::Cs)[0]].into_iter().for_each(|slot| run.world.kill(slot));
+    run.run_for(45 * S)?;
+    run.read_snapshot(run.operator(), snapshot)?.then_some(()).ok_or("failed to read the snapshot")?;
     run.check()
 }
 
