@@ -292,6 +292,8 @@ marks::switches! {
     snapshots_wait_for_holders,
     /// Before a snapshot, the members of a chunk whose last record is unknown must report the same position.
     snapshots_compare_positions,
+    /// The map of a snapshot omits the members that may have a record which the snapshot lacks.
+    snapshot_maps_omit_unverified,
     /// Those members promise an epoch above all earlier leases.
     settled_replicas_promise,
     /// The chunk servers flush before a snapshot is committed.

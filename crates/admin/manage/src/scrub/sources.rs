@@ -66,9 +66,32 @@ fn add_page(all: &mut Vec<Located>, page: SnapshotMap, stripes: Vec<StripeLocati
 pub(super) fn locate(link: &mut Link, sources: &[SnapshotId]) -> Result<Vec<Option<Vec<Located>>>> {
     let tickets = Vec::from_iter(sources.iter().map(|source| submit(link, map(*source, 0))));
     let read = |(source, ticket): (&SnapshotId, u64)| {
-        read_pages(link, *source, ticket).with_context(|| format!("failed to query inode {}", source.ino))
+        let context = || format!("failed to query inode {}", source.ino);
+        let mut located = read_pages(link, *source, ticket).with_context(context)?;
+        if let Some(located) = located.as_mut().filter(|_| source.id != SnapshotId::CURRENT) {
+            add_omitted_members(link, source.ino, located).with_context(context)?;
+        }
+        Ok(located)
     };
     sources.iter().zip(tickets).map(read).collect()
+}
+
+/// The map of a snapshot omits the members from which it must not be read yet. That of the current content has them all.
+fn add_omitted_members(link: &mut Link, ino: InodeId, located: &mut [Located]) -> Result<()> {
+    let current = SnapshotId::current(ino);
+    let ticket = submit(link, map(current, 0));
+    let all = match read_pages(link, current, ticket) {
+        // The current content of a base may be quarantined, or outside the key's scope.
+        Err(e) if e.is::<MetaError>() => return Ok(()),
+        result => result?.into_iter().flatten(),
+    };
+    let mut members = BTreeMap::from_iter(all.map(|chunk| (chunk.id, chunk.members)));
+    for chunk in located {
+        if let Some(members) = members.remove(&chunk.id) {
+            chunk.members = members;
+        }
+    }
+    Ok(())
 }
 
 fn read_pages(link: &mut Link, source: SnapshotId, mut ticket: u64) -> Result<Option<Vec<Located>>> {

@@ -13,7 +13,7 @@ use crate::namespace;
 use crate::permissions;
 use crate::requests::{InFlightOp, OpRequest};
 use crate::servers;
-use crate::snapshots::TreeReads;
+use crate::snapshots::{Sources, TreeReads};
 use crate::volumes;
 use consensus::Apply;
 use host::node::Effects;
@@ -284,6 +284,11 @@ impl MetaServer {
         }
         let mut result = namespace::evaluate(&self.cx, &self.servers, &self.leader.sessions, &self.sizes(), query);
         permissions::restrict_reply(&self.cx, &self.leader.sessions, query, &mut result);
+        let Leader { fences, takeovers, .. } = &self.leader;
+        let sources = Sources { cx: &self.cx, servers: &self.servers, fences, takeovers };
+        if !sources.omit_unverified(&query.op, &mut result) {
+            return self.leader.snapshots.tree_reads.defer(query);
+        }
         let Leader { sessions, leases, directories, namespace, .. } = &mut self.leader;
         if !directories.hold_query(&self.cx, sessions, query, &result, fx)
             && !namespace.defer_if_unlinking(&self.log, leases, query, &result)

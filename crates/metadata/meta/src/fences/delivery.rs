@@ -110,6 +110,10 @@ impl Fences {
                 // A running takeover may have replaced this replica and has not reported the file size yet.
                 if (member && !plain) || taking.contains(&report.chunk) {
                     fence.chunks.insert(ino, report.chunk);
+                    if has_tail_from(report, session) {
+                        let servers = fence.tails.entry(report.chunk).or_default();
+                        servers.extend((!servers.contains(&cs)).then_some(cs));
+                    }
                 }
             }
             // For a replica with a tail, or one that is unclean or joining, the takeover decides whether the last
@@ -172,6 +176,7 @@ impl Fences {
                 let is_known = leases.is_last_known(ino, chunk) || state.lost_chunks().contains(&chunk);
                 if (is_known && !leases.has_pending_update(ino)) || state.chunk(chunk).is_none() {
                     fence.chunks.remove(&chunk);
+                    fence.tails.remove(&chunk);
                 } else if !is_known {
                     unknown.push(chunk);
                 }

@@ -65,6 +65,8 @@ pub(crate) struct SessionFence {
     /// Chunks reported with a tail or an unusable replica that have not been taken over yet. The sizes of their files
     /// are unknown.
     pub chunks: ChunkSet,
+    /// The members of those chunks whose tails have a record of the session.
+    tails: BTreeMap<ChunkId, Vec<CsId>>,
     /// The files that the session may still write, itself or through a proxy, in ascending order. `None` if they were
     /// not declared to this leader, or are too many.
     pub writable: Option<Vec<InodeId>>,
@@ -89,6 +91,7 @@ impl SessionFence {
             settling: false,
             dead: false,
             chunks: ChunkSet::default(),
+            tails: BTreeMap::new(),
             writable: None,
         }
     }
@@ -124,9 +127,18 @@ impl SessionFence {
     ) -> bool {
         let extends_file = || cx.state.inode(ino).is_some_and(|inode| report.file_end > inode.attr.size);
         let has_unresolved_write = has_tail_from(report, session) || (report.session == session && extends_file());
-        let is_not_writable = self.writable.as_ref().is_some_and(|files| files.binary_search(&ino).is_err());
-        !has_unresolved_write && (is_not_writable || leases.was_held_since(ino, session, self.epoch))
+        !has_unresolved_write && (!self.may_have_written(ino) || leases.was_held_since(ino, session, self.epoch))
             || !cx.rules.written_files_checked_at_once
+    }
+
+    /// Returns false if the session is known to have had no write lease on the file when it ended.
+    pub fn may_have_written(&self, ino: InodeId) -> bool {
+        self.writable.as_ref().is_none_or(|files| files.binary_search(&ino).is_ok())
+    }
+
+    /// Whether a server has the fence, and no record of the session in that chunk that a takeover may yet undo.
+    pub fn has_no_tail_on(&self, cs: CsId, chunk: ChunkId) -> bool {
+        self.acked_by.contains(&cs) && self.tails.get(&chunk).is_none_or(|servers| !servers.contains(&cs))
     }
 
     /// Returns the servers that have replicas but lack the fence.

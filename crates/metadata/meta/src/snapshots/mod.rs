@@ -8,11 +8,13 @@ mod freezes;
 mod hidden;
 mod schedules;
 mod settling;
+mod sources;
 mod space;
 mod tree_reads;
 mod trees;
 mod trims;
 
+pub(crate) use sources::Sources;
 pub(crate) use tree_reads::TreeReads;
 pub(crate) use trees::TreeHandler;
 

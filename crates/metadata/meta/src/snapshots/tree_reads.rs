@@ -3,7 +3,8 @@
 //! Taking the snapshot does not visit the files. A server that was down may have the last record of a client that has been
 //! fenced, so a reader of the snapshot waits for the same takeovers as a lease on the live file would.
 //!
-//! A listing that has to pass over many later entries waits here too, between its steps.
+//! A listing that has to pass over many later entries waits here too, between its steps. So does a map that needs the replies to a
+//! new leader's fences.
 
 use crate::context::Context;
 use crate::leases::Leases;

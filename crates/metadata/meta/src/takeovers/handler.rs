@@ -1,6 +1,6 @@
 //! Steps the running takeovers on replies, commits and timeouts.
 
-use super::{DelayedTakeover, Running, Takeovers, Waiting};
+use super::{DelayedTakeover, Running, Sealed, Takeovers, Waiting};
 use crate::context::Context;
 use crate::fences::Fences;
 use crate::hold::Hold;
@@ -309,9 +309,11 @@ impl TakeoverHandler<'_> {
             if seals.len() >= SEALS_MAX {
                 seals.retain(|chunk, _| cx.state.chunk(*chunk).is_some());
             }
-            // Omitting the seal is safe. It only causes a needless resync of an up-to-date replica.
+            // Without the seal, an up-to-date replica is resynced, and only a session fence keeps a snapshot's readers from it.
             if seals.len() < SEALS_MAX {
-                seals.insert(chunk, seal);
+                let members = cx.state.chunk(chunk).into_iter().flat_map(|record| record.view.members);
+                let left_out = members.filter(|member| !takeover.has_clean_reply(member.cs)).collect();
+                seals.insert(chunk, Sealed { seal, left_out });
             }
         }
         // Every participant is clean now, whatever its server reported about the previous replica.

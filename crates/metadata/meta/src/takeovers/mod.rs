@@ -20,7 +20,7 @@ use queue::TakeoverQueue;
 use replica::takeover::{Retry, Seal, Takeover};
 use stalled::Stalled;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, InodeId, Nanos, ReplicaId, SessionId};
+use types::{ChunkId, InodeId, Member, Nanos, ReplicaId, SessionId};
 
 /// A takeover in progress.
 struct Running {
@@ -41,6 +41,13 @@ struct DelayedTakeover {
     retry: Retry,
 }
 
+/// The result of a takeover that has left unresponsive members in the view.
+#[derive(Debug)]
+struct Sealed {
+    seal: Seal,
+    left_out: Vec<Member>,
+}
+
 /// The takeovers that are queued, running, waiting, stalled or scheduled to restart.
 #[derive(Default)]
 pub(crate) struct Takeovers {
@@ -53,7 +60,7 @@ pub(crate) struct Takeovers {
     stalled: Stalled,
     /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
     /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
-    seals: BTreeMap<ChunkId, Seal>,
+    seals: BTreeMap<ChunkId, Sealed>,
     /// The earliest time at which a majority is asked again to confirm the leadership.
     next_confirmation: Nanos,
     /// The files that were reported to keep late records of a session whose fence is still in progress.
@@ -139,6 +146,11 @@ impl Takeovers {
     /// Returns the chunks whose last takeover left an unresponsive member in the view.
     pub fn sealed(&self) -> impl Iterator<Item = ChunkId> {
         self.seals.keys().copied()
+    }
+
+    /// Whether the member has missed the chunk's last takeover, and may thus have a record that the others lack.
+    pub fn has_left_out(&self, chunk: ChunkId, member: Member) -> bool {
+        self.seals.get(&chunk).is_some_and(|sealed| sealed.left_out.contains(&member))
     }
 
     /// Gives priority to the file's queued takeovers. Returns true if it has any.
@@ -234,8 +246,10 @@ impl Takeovers {
         let takeover =
             Takeover::new(rules, chunk, epoch, usize::from(record.min), view, ReplicaId(record.initial), against, now);
 
-        let takeover =
-            takeover.with_suspects(accused).with_previous_seal(self.seals.get(&chunk).copied()).retrying(retry);
+        let takeover = takeover
+            .with_suspects(accused)
+            .with_previous_seal(self.seals.get(&chunk).map(|sealed| sealed.seal))
+            .retrying(retry);
         self.running.insert(chunk, Running { takeover, ino: record.ino, restarts, replied_at: now });
         self.new.push(chunk);
     }

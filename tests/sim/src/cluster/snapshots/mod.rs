@@ -10,6 +10,7 @@ pub mod encoding;
 pub(super) mod model;
 mod operator;
 mod replicas;
+mod returning;
 pub mod scenarios;
 mod seeds;
 mod tree;
@@ -35,9 +36,10 @@ use std::rc::Rc;
 use types::{InodeId, Scheme};
 
 /// The rules of snapshots and clones.
-pub const RULES: [&str; 16] = [
+pub const RULES: [&str; 17] = [
     "snapshots_wait_for_holders",
     "snapshots_compare_positions",
+    "snapshot_maps_omit_unverified",
     "settled_replicas_promise",
     "snapshots_flushed",
     "trims_recorded",

@@ -57,13 +57,16 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             discard_burst(Some("requests_are_bounded"), false)
         }),
     ];
-    [own, super::tree::scenarios::all()].concat()
+    [own, super::returning::all(), super::tree::scenarios::all()].concat()
 }
 
 /// Pairs each rule with a scenario that fails without it.
-pub const MUTANT_SCENARIOS: [(&str, &str); 18] = [
+pub const MUTANT_SCENARIOS: [(&str, &str); 21] = [
     ("snapshots_wait_for_holders", "buffered-write"),
     ("snapshots_compare_positions", "partial-record"),
+    ("snapshot_maps_omit_unverified", "returning-record"),
+    ("snapshot_maps_omit_unverified", "returning-record-new-leader"),
+    ("snapshot_maps_omit_unverified", "tree-returning-record"),
     ("settled_replicas_promise", "late-record"),
     ("snapshots_flushed", "power-loss"),
     ("trims_recorded", "read-after-trim"),

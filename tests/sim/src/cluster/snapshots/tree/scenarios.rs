@@ -48,7 +48,7 @@ impl Run {
         run.create_tree().map(|()| run)
     }
 
-    fn tree_snapshot(&mut self) -> Result<usize, String> {
+    pub(in crate::cluster::snapshots) fn tree_snapshot(&mut self) -> Result<usize, String> {
         let is_taken = self.take_tree_snapshot(self.operator())?;
         is_taken.then(|| self.model.snapshots.len() - 1).ok_or("failed to take a snapshot".into())
     }
