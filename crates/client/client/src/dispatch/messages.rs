@@ -37,6 +37,7 @@ impl Client {
             (NodeId::Cs(cs), Msg::Read(data)) => {
                 let mut files = self.files_handler();
                 files.on_replica_reply(cs, &data.ans, fx);
+                files.data.fetches.note_reply(cs);
                 files.with_file_of_fetch(data.id, |file| file.drive_fetch(fx, |f, fx| f.on_data(cs, data, fx)));
             }
             (NodeId::Cs(cs), Msg::Data(message)) => self.on_chunk_server_message(cs, message, fx),
@@ -92,6 +93,7 @@ impl Client {
             DataCtl::FlushAck { answers, .. } => answers.iter().for_each(|reply| files.on_replica_reply(cs, reply, fx)),
             DataCtl::Allocated { ans: reply, id, runs } => {
                 files.on_replica_reply(cs, &reply, fx);
+                files.data.fetches.note_reply(cs);
                 files.with_file_of_fetch(id, |file| {
                     file.drive_fetch(fx, |f, fx| f.on_extents(id, cs, &reply, runs, fx))
                 });

@@ -10,14 +10,14 @@ use crate::chunks::{ChunkHandler, ChunkRange, FileChunks};
 use crate::env::Env;
 use crate::lease::FileLease;
 use crate::op::ClientError;
-use crate::servers::ChunkServers;
+use crate::servers::{ChunkServers, SlowServers};
 use crate::session::Session;
 use crate::snapshots::Order;
 use crate::window::{Request, Window};
 use bytes::Bytes;
 use inherited::Inherited;
 use replica::rules::Rules;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use types::{ChunkId, CsId, InodeId, Member, Nanos};
 
 /// Base delay before a read is also sent to another member.
@@ -157,8 +157,7 @@ impl Stalled {
 #[derive(Debug)]
 pub(crate) struct Fetches {
     window: Window<Fetch>,
-    /// Servers that were slow to answer a read, and until when they are tried last.
-    slow_servers: BTreeMap<CsId, Nanos>,
+    slow_servers: SlowServers,
     /// The reads of snapshots that the files need, until they are started.
     orders: Vec<Order>,
     unvalidated: Vec<u64>,
@@ -178,6 +177,10 @@ impl Fetches {
     /// Number of replies whose checksums did not match.
     pub fn corrupt_replies(&self) -> u64 {
         self.corrupt_replies
+    }
+    /// Records that a server has answered a read, whether or not its fetch still exists.
+    pub fn note_reply(&mut self, cs: CsId) {
+        self.slow_servers.note_reply(cs);
     }
     pub fn file_of(&self, id: u64) -> Option<InodeId> {
         self.window.get(&id).map(|fetch| fetch.ino)

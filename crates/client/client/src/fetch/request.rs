@@ -5,21 +5,21 @@ use super::{Fetch, Fetched, Fetcher, Found, HEDGE_DELAY, Purpose, RmwKind};
 use crate::chunks::{ChunkRange, Ready};
 use crate::env::BUSY_TICK;
 use crate::op::ClientError;
-use crate::servers::Distance;
-use crate::servers::{READ_LEASE_DURATION, READ_LEASE_MARGIN};
+use crate::servers::{Distance, READ_LEASE_DURATION, READ_LEASE_MARGIN, Responsiveness};
 use bytes::Bytes;
 use host::node::Effects;
 use marks::coverage_point;
 use types::{CsId, Member, Nanos, NodeId};
 use wire::{DataCtl, Msg, WriteKind};
 
-/// How long a server that caused such a hedged read is tried last.
-const SLOW_SERVER_PENALTY: Nanos = Nanos::from_secs(10);
 /// Each time all members have been asked in vain, the part of the delay that depends on the outstanding bytes doubles, up
 /// to this many times. Otherwise an overloaded server would be sent the same reads faster than it can serve them.
 const HEDGE_DOUBLINGS_MAX: u32 = 3;
 /// A member that does not answer a read within this time is reported as unresponsive.
 const UNRESPONSIVE_TIMEOUT: Nanos = Nanos::from_millis(1000);
+/// After this time, a read reports even the members of a minimal view that count as down. They may have returned, and need
+/// a detour.
+const SURVIVOR_TIMEOUT: Nanos = Nanos::from_secs(10);
 const READ_LEASE_RETRY_INTERVAL: Nanos = Nanos::from_millis(30);
 
 impl Fetcher<'_> {
@@ -96,11 +96,10 @@ impl Fetcher<'_> {
         }
         // Choose the member by position, so that sequential reads of nearby blocks share one server's cache.
         let start = (offset >> 20) as usize + index as usize;
-        // A server's disk may be slow for hours. Prefer other members, and retry that server only occasionally.
-        let is_slow = |member: &Member| self.fetches.slow_servers.get(&member.cs).is_some_and(|until| now < *until);
+        let responsiveness = |member: &Member| self.fetches.slow_servers.responsiveness(member.cs, now);
         let untried = members.iter().cycle().skip(start % members.len()).take(members.len());
         let untried = untried.filter(|member| !fetch.tried.contains(&member.cs)).copied();
-        let member = match best_to_read(untried, is_slow, |member| self.servers.distance(member.cs)) {
+        let member = match best_to_read(untried, responsiveness, |member| self.servers.distance(member.cs)) {
             Some(member) => member,
             None => {
                 fetch.tried.clear();
@@ -200,7 +199,7 @@ impl Fetcher<'_> {
         let delay = HEDGE_DELAY + Nanos(hedge_delay.since(HEDGE_DELAY).0 << fetch.rounds);
         if fetch.reply.is_none() && now.since(fetch.sent_at) >= delay && !is_queued {
             if let Some(cs) = fetch.tried.last() {
-                self.fetches.slow_servers.insert(*cs, now + SLOW_SERVER_PENALTY);
+                self.fetches.slow_servers.note_overdue(*cs, now);
             }
             self.send_to_next_member(id, fx);
         }
@@ -214,16 +213,19 @@ impl Fetcher<'_> {
         let Some(sequencer) = self.chunks.sequencer(index) else { return };
         // A minimal view needs the read lease of only one member. A report would just get the file's lease revoked, and
         // with one member dead no client could read until it is replaced.
-        if has_reply && sequencer.read_leases_needed() <= 1 {
+        let is_minimal = sequencer.read_leases_needed() <= 1;
+        if has_reply && is_minimal {
             return;
         }
+        // For the same reason, the read waits for a slow survivor without reporting the dead members.
+        let awaits_survivor = is_minimal && now.since(fetch.since) < SURVIVOR_TIMEOUT;
         // A reply that spent long in a queue carries an expired read lease, but its server is not unresponsive.
         let is_responsive = |cs: CsId| {
             self.servers.has_read_lease(cs, now) || self.servers.is_catching_up(cs, now.since(READ_LEASE_DURATION), now)
         };
         let members = sequencer.view().members.iter().map(|member| member.cs);
-        let silent: Vec<CsId> =
-            members.filter(|cs| (has_reply || fetch.tried.contains(cs)) && !is_responsive(*cs)).collect();
+        let silent = members.filter(|cs| (has_reply || fetch.tried.contains(cs)) && !is_responsive(*cs));
+        let silent = Vec::from_iter(silent.filter(|cs| !(awaits_survivor && self.servers.down(*cs).is_some())));
         self.chunk_handler().report_unresponsive(index, &silent, fx);
     }
 }
@@ -231,21 +233,23 @@ impl Fetcher<'_> {
 /// Returns the first of the best candidates. A near one saves the network's latency and bandwidth, unless it is slow.
 fn best_to_read<M>(
     candidates: impl Iterator<Item = M>,
-    is_slow: impl Fn(&M) -> bool,
+    responsiveness: impl Fn(&M) -> Responsiveness,
     distance: impl Fn(&M) -> Distance,
 ) -> Option<M> {
-    candidates.min_by_key(|member| (is_slow(member), distance(member)))
+    candidates.min_by_key(|member| (responsiveness(member), distance(member)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Distance, best_to_read};
+    use super::{Distance, Responsiveness, best_to_read};
 
     #[test]
     fn a_local_replica_is_read_unless_its_disk_is_slow() {
         let distance = |is_local| if is_local { Distance::SameHost } else { Distance::SameSite };
-        let best =
-            |slow: &[u8], local: &[u8]| best_to_read(1..=3, |n| slow.contains(n), |n| distance(local.contains(n)));
+        let responsiveness = |is_slow| if is_slow { Responsiveness::Slow } else { Responsiveness::Normal };
+        let best = |slow: &[u8], local: &[u8]| {
+            best_to_read(1..=3, |n| responsiveness(slow.contains(n)), |n| distance(local.contains(n)))
+        };
         assert_eq!([best(&[], &[]), best(&[], &[3]), best(&[1, 3], &[3])], [Some(1), Some(3), Some(2)]);
         assert_eq!(best(&[1, 2, 3], &[3]), Some(3));
     }

@@ -2,6 +2,9 @@
 //! whether relaying works, and to which files the chunks in its replies belong.
 
 mod sites;
+mod slow;
+
+pub(crate) use slow::{Responsiveness, SlowServers};
 
 use crate::env::Env;
 use crate::session::Session;

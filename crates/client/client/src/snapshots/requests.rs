@@ -7,7 +7,7 @@ use super::layers::{BitmapId, Chunk, Layers, Place, page_of};
 use crate::bitmap::Runs;
 use crate::env::{BUSY_TICK, Env};
 use crate::op::ClientError;
-use crate::servers::ChunkServers;
+use crate::servers::{ChunkServers, SlowServers};
 use bytes::Bytes;
 use host::node::Effects;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +33,6 @@ const DOUBLINGS_MAX: u32 = 4;
 const STRIPE_DELAY_FACTOR: u64 = 4;
 /// While reads are decoded, the map is fetched this often, because their shard may have been rebuilt.
 const REFRESH_INTERVAL: Nanos = Nanos::from_secs(5);
-/// How long a server that has not answered is tried last.
-const SLOW_SERVER_PENALTY: Nanos = Nanos::from_secs(10);
 /// Data that is corrupt on all members counts as lost after this time, in which they can repair each other.
 const DATA_LOST_TIMEOUT: Nanos = Nanos::from_secs(10);
 
@@ -122,8 +120,7 @@ impl Request {
 pub(super) struct Requests {
     all: BTreeMap<u64, Request>,
     bytes: u64,
-    /// Until when each is tried last.
-    slow_servers: BTreeMap<CsId, Nanos>,
+    slow_servers: SlowServers,
     /// The pages of maps with a stripe whose reads were decoded, and when to fetch them.
     degraded: BTreeSet<(SnapshotId, u32)>,
     refresh_at: Nanos,
@@ -164,8 +161,7 @@ impl Requests {
         // Nearby blocks share one server's cache.
         let start = request.index as usize + first.map_or(0, |block| block as usize >> 8);
         let in_turn = chunk.members.iter().cycle().skip(start % chunk.members.len().max(1)).take(chunk.members.len());
-        let is_slow = |cs: CsId| self.slow_servers.get(&cs).is_some_and(|until| now < *until);
-        let rank = |cs: CsId| (is_slow(cs), owner != Some(cs), servers.distance(cs));
+        let rank = |cs: CsId| (self.slow_servers.responsiveness(cs, now), owner != Some(cs), servers.distance(cs));
         let untried = in_turn.filter(|member| member.cs.is_some() && !request.tried.contains(&member.cs));
         let Some(member) = untried.min_by_key(|member| rank(member.cs)) else { return false };
         request.tried.push(member.cs);
@@ -193,6 +189,7 @@ impl Requests {
         now: Nanos,
         fx: &mut Effects,
     ) -> Option<(Use, Result<Answer, ClientError>)> {
+        self.slow_servers.note_reply(cs);
         let (id, error) = match message {
             VersionMsg::Data(VersionData { chunk, id, crcs, payload }) => {
                 let blocks = self.all.get(&id)?.blocks().filter(|blocks| blocks.len() == crcs.len())?;
@@ -258,7 +255,7 @@ impl Requests {
         now: Nanos,
         fx: &mut Effects,
     ) {
-        self.slow_servers.insert(cs, now + SLOW_SERVER_PENALTY);
+        self.slow_servers.note_overdue(cs, now);
         let waiting = self.all.iter().filter(|(_, request)| request.is_awaited && request.tried.last() == Some(&cs));
         for id in Vec::from_iter(waiting.map(|(id, _)| *id)) {
             self.ask_next(id, layers, servers, now, fx);
@@ -287,7 +284,7 @@ impl Requests {
         }
         for id in Vec::from_iter(overdue.map(|(id, _)| *id)) {
             let silent = self.all.get(&id).and_then(|request| request.tried.last().filter(|_| request.is_awaited));
-            self.slow_servers.extend(silent.map(|cs| (*cs, now + SLOW_SERVER_PENALTY)));
+            silent.into_iter().for_each(|cs| self.slow_servers.note_overdue(*cs, now));
             if !self.ask_next(id, layers, servers, now, fx)
                 && let Some(request) = self.all.get_mut(&id)
             {

@@ -2,6 +2,7 @@
 
 use super::{CLIENT_HOST, Fixture, OTHER_HOST, TIMEOUT};
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 
 /// Deadline for reads and writes that are expected to succeed.
@@ -10,6 +11,9 @@ const IO_DEADLINE: Duration = Duration::from_secs(10);
 const BLOCKED_AFTER: Duration = Duration::from_secs(4);
 /// The hosts whose chunk servers are killed.
 const LOST: [usize; 2] = [2, 3];
+const SURVIVOR: usize = 1;
+/// A client reports the servers that leave a read unanswered for a second.
+const PAUSE: Duration = Duration::from_secs(2);
 
 impl Fixture {
     pub(super) fn test_two_servers_lost(&mut self) -> Result<String> {
@@ -32,6 +36,7 @@ impl Fixture {
                 .elapsed,
             user.run_ok(&read("quiet"), IO_DEADLINE).context("reading the idle file failed with one server")?.elapsed,
         ];
+        self.pause_survivor_during(&read("quiet"))?;
         let mut late = self.hosts.host(CLIENT_HOST).command("sh")?;
         late.args(["-c", &write(17)]);
         self.hosts.host(CLIENT_HOST).spawn("late", late)?;
@@ -70,6 +75,21 @@ impl Fixture {
         );
         println!("ok      {line}");
         Ok(line)
+    }
+    fn pause_survivor_during(&mut self, script: &str) -> Result<()> {
+        let signal = |fx: &mut Fixture, signal| -> Result<()> {
+            Ok(fx.hosts.host(SURVIVOR).process("cs").context("the chunk server is not running")?.signal(signal)?)
+        };
+        let mut command = self.hosts.host(CLIENT_HOST).command("sh")?;
+        command.args(["-c", script]);
+        signal(self, Signal::SIGSTOP)?;
+        self.hosts.host(CLIENT_HOST).spawn("reader", command)?;
+        std::thread::sleep(PAUSE);
+        signal(self, Signal::SIGCONT)?;
+        let reader = self.hosts.host(CLIENT_HOST).process("reader").context("the read was not started")?;
+        let status = reader.wait(IO_DEADLINE).context("a read did not resume after the last server had paused")?;
+        ensure!(status.success(), "a read exited with {status} after the last server had paused: {}", reader.output()?);
+        Ok(())
     }
     pub(super) fn kill_chunk_server(&mut self, host: usize) -> Result<()> {
         self.hosts.host(host).process("cs").context("the chunk server is not running")?.kill9()?;

@@ -1,7 +1,8 @@
 //! Scenarios about a member that does not reply to a lease holder because its process or its disk has stalled.
 
-use super::fixture::{ensure, setup};
+use super::fixture::{ensure, expect_value, setup, setup_with};
 use crate::catalog::Script;
+use crate::cluster::ClusterConfig;
 use crate::world::{MS, S};
 
 /// Returns the name, description and script of every scenario in this file.
@@ -21,6 +22,16 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "old-tail-and-a-dead-client",
             "a client dies while a server is paused, and other clients' idle chunks keep their replicas",
             old_tail_and_a_dead_client as Script,
+        ),
+        (
+            "reads-avoid-dead-member",
+            "one member is silent and the others have been slow once, so reads go to the others first",
+            reads_avoid_dead_member as Script,
+        ),
+        (
+            "slow-survivor",
+            "two of three servers are dead and the third pauses during a read, but the file stays readable",
+            slow_survivor as Script,
         ),
     ]
 }
@@ -74,5 +85,42 @@ fn old_tail_and_a_dead_client(mutant: Option<&str>) -> Result<(), String> {
     c.driver.world.freeze(silent, 4 * S);
     c.driver.run_for(6 * S);
     ensure(c.first_chunk()?.members == before, "the view has changed")?;
+    c.driver.finish()
+}
+
+fn reads_avoid_dead_member(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
+    let reader = c.clients[0];
+    let value = c.settled_write(reader, 0)?;
+    c.driver.flush(reader, 0)?;
+    let [dead, others @ ..] = c.three_members()?;
+    c.driver.world.freeze(dead, 5 * S);
+    others.into_iter().for_each(|slot| c.driver.world.freeze(slot, 300 * MS));
+    c.driver.read(reader, 0, 0)?;
+    c.driver.run_for(100 * MS);
+    let since = c.driver.world.now();
+    for _ in 0..10 {
+        expect_value("read from the other members", c.driver.read(reader, 0, 0)?, value)?;
+    }
+    let took = (c.driver.world.now() - since) / MS;
+    ensure(took < 250, format!("ten reads took {took} ms"))?;
+    c.driver.finish()
+}
+
+fn slow_survivor(mutant: Option<&str>) -> Result<(), String> {
+    // No spare server can replace a member.
+    let mut c = setup_with(ClusterConfig { servers: 3, ..ClusterConfig::default() }, mutant)?;
+    let (writer, other) = (c.clients[0], c.clients[1]);
+    let value = c.settled_write(writer, 0)?;
+    c.driver.flush(writer, 0)?;
+    let [first, second, survivor] = c.three_members()?;
+    c.kill(&[first, second]);
+    c.driver.run_for(15 * S);
+    expect_value("read from the survivor", c.driver.read(writer, 0, 0)?, value)?;
+    for reader in [writer, other] {
+        c.driver.world.freeze(survivor, 2 * S);
+        expect_value("read during a pause", c.driver.read(reader, 0, 0)?, value)?;
+    }
+    c.start(&[first, second]);
     c.driver.finish()
 }

@@ -13,6 +13,7 @@ mod replicas;
 mod returning;
 pub mod scenarios;
 mod seeds;
+mod slow_members;
 mod tree;
 mod workload;
 

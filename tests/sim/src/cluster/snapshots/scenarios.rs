@@ -57,7 +57,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             discard_burst(Some("requests_are_bounded"), false)
         }),
     ];
-    [own, super::returning::all(), super::tree::scenarios::all()].concat()
+    [own, super::returning::all(), super::slow_members::all(), super::tree::scenarios::all()].concat()
 }
 
 /// Pairs each rule with a scenario that fails without it.
