@@ -162,7 +162,14 @@ fn full(f: &mut Fixture) -> Result<String> {
     let (count, (status, reply)) = refusal.context("the cluster has not filled up")??;
     ensure!(status == "507" && reply.contains("no-space"), "the upload has failed with {status} {reply}");
     f.call("GET", &format!("volumes/fill{count}"), &Value::Null, 404)?;
-    let created = f.call("POST", "volumes", &json!({ "name": "thin", "size": 1 << 30 }), 201)?;
+    let create = |name: &str| f.call("POST", "volumes", &json!({ "name": name, "size": 1 << 30 }), 201);
+    // All uploads can fit between two of the server's reports of its free space.
+    let mut probes = 0;
+    wait_until("the leader to learn that the cluster is full", TIMEOUT, || {
+        probes += 1;
+        create(&format!("probe{probes}")).is_ok_and(|created| created["warnings"][0].is_string())
+    })?;
+    let created = create("thin")?;
     ensure!(created["warnings"][0].is_string(), "there is no warning: {created}");
     (0..count).try_for_each(|n| f.call("DELETE", &format!("volumes/fill{n}"), &Value::Null, 204).map(drop))?;
     wait_until("space for an upload", TIMEOUT, || upload("thin", 16).is_ok_and(|(status, _)| status == "200"))?;
