@@ -76,6 +76,19 @@ pub fn pss(pid: Pid) -> Option<u64> {
     parse_kib(&std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?, "Pss")
 }
 
+/// Returns the resident KiB of the read-only shared mappings of the memory files with this name, or `None` if the process has
+/// exited. As in the resident set size, a page counts once for each mapping.
+pub fn read_only_shared_memory(pid: Pid, name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/smaps")).ok()?;
+    let (path, mut lines, mut total) = (format!("/memfd:{name}"), text.lines(), 0);
+    while let Some(line) = lines.next() {
+        if matches!(Vec::from_iter(line.split_whitespace())[..], [_, "r--s", _, _, _, file, ..] if file == path) {
+            total += lines.find_map(|line| parse_kib(line, "Rss"))?;
+        }
+    }
+    Some(total)
+}
+
 /// Returns a byte counter from `/proc/PID/io`, such as `rchar` or `wchar`. Socket sends and receives are not counted.
 pub fn io_counter(pid: Pid, line: &str) -> Result<u64> {
     let io =

@@ -19,6 +19,8 @@ pub const CHUNK_SERVER: u64 = (4 + 4 + 128 + 2 * 150) * MIB;
 pub const GATEWAY: u64 = (20 + 256 + 2 * 96) * MIB;
 /// The resource limit also counts thread stacks and other memory that is mapped but never touched.
 const UNTOUCHED: u64 = 512 * MIB;
+/// The name of the memory file in which a chunk server keeps its map for direct reads.
+const READ_MAP: &str = "pstorage-read-map";
 
 struct Watched {
     /// `None` once the process has been stopped.
@@ -55,9 +57,13 @@ impl MemoryLimits {
     pub fn check(&self) -> Result<()> {
         for (name, process) in self.lock().iter_mut() {
             let Some(pid) = process.pid else { continue };
-            let read = |field| procfs::memory(pid, field).with_context(|| format!("{name} has exited"));
+            let has_exited = || format!("{name} has exited");
+            let read = |field| procfs::memory(pid, field).with_context(has_exited);
             // The pages of the program are shared, and their number depends on how it was built.
-            let peak = read("VmHWM")?.saturating_sub(read("RssFile")?) << 10;
+            let (resident, program) = (read("VmHWM")?, read("RssFile")?);
+            // A read map is the memory of its chunk server, which alone can write it. Each thread of a client maps it again.
+            let read_maps = procfs::read_only_shared_memory(pid, READ_MAP);
+            let peak = resident.saturating_sub(program + read_maps.with_context(has_exited)?) << 10;
             process.peak = process.peak.max(peak);
             ensure!(peak <= process.limit, "{name} has used {} MiB, but may use {}", peak / MIB, process.limit / MIB);
         }
