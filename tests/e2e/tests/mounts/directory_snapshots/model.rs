@@ -240,13 +240,15 @@ fn run(seed: u64, rounds: u64) -> Result<()> {
     while !m.snapshots.is_empty() {
         m.delete()?;
     }
+    // The last event may have opened a file, which would keep its space after its removal.
+    m.open.clear();
     m.c.ok("fs rm -r /top")?;
     let mut left = usage(&Value::Null);
     let waited = wait_until("all space and memory to return", TIMEOUT, || {
         left = usage(&m.c.json("status").unwrap_or_default());
         left.0 == counts
     });
-    waited.with_context(|| format!("{left:?} instead of {counts:?}"))?;
+    waited.with_context(|| format!("seed {seed}: {left:?} instead of {counts:?}"))?;
     ensure!(left.1 < memory + EVENT_BYTES, "the metadata has grown from {memory} to {} bytes", left.1);
     Ok(())
 }
