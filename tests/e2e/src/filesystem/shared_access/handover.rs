@@ -57,7 +57,7 @@ fn call(p: &mut WorkerProcess, order: &str) -> Result<u64> {
 /// Sorts the latencies and formats their median, 99th percentile and maximum.
 fn format_percentiles(all: &mut [u64]) -> String {
     all.sort_unstable();
-    let at = |per_cent: usize| all[(all.len() - 1) * per_cent / 100];
+    let at = |per_cent: usize| all[(all.len() * per_cent / 100).min(all.len() - 1)];
     format!("p50 {} µs, p99 {} µs, max {} µs", at(50), at(99), at(100))
 }
 
