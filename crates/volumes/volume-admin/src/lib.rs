@@ -7,6 +7,8 @@
 
 pub mod copy;
 pub mod entries;
+#[cfg(test)]
+mod fixtures;
 pub mod recover;
 pub mod snapshots;
 pub mod volumes;

@@ -1,5 +1,6 @@
 //! Takes, lists and deletes the snapshots of volumes, with either engine.
 
+mod admission;
 pub mod clones;
 pub mod damage;
 pub mod devices;
@@ -29,9 +30,8 @@ use listing::Listing;
 use session::ensure_as;
 use session::error::HasSnapshots;
 use session::link::Link;
-use std::collections::BTreeMap;
 use types::snapshots::Snapshot;
-use wire::file_snapshots::{GROUP_MAX, NewSnapshot};
+use wire::file_snapshots::NewSnapshot;
 use wire::volume::{SnapshotEvent, VolumeEvent};
 
 /// Fails if the volume or snapshot with this name has another use, such as being a LUN.
@@ -77,10 +77,7 @@ pub fn take_with_uuids(
     engine: Option<Engine>,
     uuid: &dyn Fn(u128) -> u128,
 ) -> Result<Vec<(String, Snapshot)>> {
-    // The order of the names is also that of the locks, so that two commands cannot wait for each other.
-    let names = wanted.iter().map(|text| names::parse_name(text)).collect::<Result<BTreeMap<_, _>>>()?;
-    ensure_as!(InvalidInput, names.len() == wanted.len(), "a volume is named twice; take one snapshot of each");
-    ensure_as!(InvalidInput, names.len() <= GROUP_MAX, "at most {GROUP_MAX} volumes can be named at once");
+    let names = names::parse_group(wanted)?;
     let files = names.keys().map(|volume| volumes::get_for_change(link, volume)).collect::<Result<Vec<_>>>()?;
     for file in &files {
         receive::finish_interrupted(engines, link, file)?;

@@ -365,3 +365,24 @@ pub fn delete(engines: Engines, link: &mut Link, file: &VolumeFile) -> Result<()
     engines.stores.forget_clone(link, &marks);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+
+    #[test]
+    fn a_volume_has_from_one_byte_to_one_pebibyte() {
+        check_size(1).unwrap();
+        check_size(1 << 50).unwrap();
+        for size in [0, (1 << 50) + 1] {
+            assert_refused(check_size(size), ErrorKind::InvalidInput, "between 1 byte and 1 PiB");
+        }
+    }
+
+    #[test]
+    fn a_snapshot_in_the_place_of_a_volume_is_not_reported_as_missing() {
+        assert_refused::<()>(Err(not_found("v")), ErrorKind::NotFound, "volume `v` does not exist");
+        assert_refused::<()>(Err(not_found("v@a")), ErrorKind::InvalidInput, "`pstorage volume snapshots v`");
+    }
+}

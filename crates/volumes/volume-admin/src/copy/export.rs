@@ -236,3 +236,77 @@ fn copy_raw(
     drop(bar);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::os::fd::OwnedFd;
+
+    fn open(path: &Path, is_secret: bool) -> Destination {
+        Destination::open(path, 0, is_secret, &ExportOptions::default()).unwrap()
+    }
+
+    #[test]
+    fn a_file_is_replaced_only_by_a_complete_image_and_nothing_else_remains() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("disk.vmdk");
+        fs::write(&path, "old").unwrap();
+        for (is_complete, expected) in [(false, &b"old"[..]), (true, b"\0\0new\0")] {
+            let mut destination = open(&path, false);
+            // A VMDK records the name under which it is written.
+            assert_eq!(destination.paths.as_ref().unwrap().0.file_name(), path.file_name());
+            destination.write(2, b"new").unwrap();
+            destination.extend_to(6).unwrap();
+            assert_eq!(fs::read(&path).unwrap(), b"old");
+            if is_complete {
+                destination.commit().unwrap()
+            } else {
+                drop(destination)
+            }
+            assert_eq!(fs::read(&path).unwrap(), expected);
+            assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+        }
+    }
+
+    #[test]
+    fn other_users_cannot_read_the_plain_text_of_an_encrypted_volume() {
+        for (old_mode, is_secret, expected) in
+            [(None, true, 0o600), (Some(0o664), true, 0o660), (Some(0o664), false, 0o664)]
+        {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("image");
+            if let Some(mode) = old_mode {
+                File::create(&path).unwrap().set_permissions(Permissions::from_mode(mode)).unwrap();
+            }
+            open(&path, is_secret).commit().unwrap();
+            assert_eq!(path.metadata().unwrap().mode() & 0o777, expected, "{old_mode:?} {is_secret}");
+        }
+    }
+
+    #[test]
+    fn a_symbolic_link_stays_and_its_target_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let [link, target] = ["link", "target"].map(|name| directory.path().join(name));
+        fs::write(&target, "old").unwrap();
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        let mut destination = open(&link, false);
+        destination.write(0, b"new").unwrap();
+        destination.commit().unwrap();
+        assert!(link.is_symlink());
+        assert_eq!(fs::read(&target).unwrap(), b"new");
+    }
+
+    #[test]
+    fn a_stream_gets_zeros_for_the_holes() {
+        let (mut reader, writer) = io::pipe().unwrap();
+        let mut destination = Destination { file: OwnedFd::from(writer).into(), paths: None, written: 0 };
+        destination.write(1, b"a").unwrap();
+        destination.write(4, b"b\0").unwrap();
+        destination.extend_to(7).unwrap();
+        destination.commit().unwrap();
+        let mut content = Vec::new();
+        reader.read_to_end(&mut content).unwrap();
+        assert_eq!(content, b"\0a\0\0b\0\0");
+    }
+}

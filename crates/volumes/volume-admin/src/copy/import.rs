@@ -259,3 +259,25 @@ fn convert(storage: VolumeStack, name: &str, image: &Image<'_>, observer: &dyn O
     // Closing reports a failed flush.
     Volume::open_in(storage, name, Access::ReadWrite)?.close()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_import_tells_a_bad_image_from_a_failure_and_says_what_remains() {
+        let unreadable = disk_image::Error::Read(std::io::ErrorKind::TimedOut.into());
+        for (error, kind, remains) in [
+            (anyhow!(disk_image::Error::Empty), ErrorKind::InvalidInput, "is unchanged"),
+            (anyhow!(disk_image::Error::Cancelled), ErrorKind::Cancelled, "is unchanged"),
+            (anyhow!(unreadable), ErrorKind::Other, "is unchanged"),
+            (anyhow!(block::Error::NoSpace), ErrorKind::NoSpace, "takes space until an import is complete"),
+            (check_size(SIZE_MAX + 1).unwrap_err(), ErrorKind::InvalidInput, "is unchanged"),
+        ] {
+            let error = error.context("outer");
+            assert_eq!(kind_of(&error), kind, "{error:#}");
+            assert!(aftermath(&error, true).ends_with(remains), "{error:#}");
+            assert_eq!(aftermath(&error, false), "no volume was created");
+        }
+    }
+}

@@ -125,3 +125,18 @@ pub fn nonzero_runs(data: &[u8]) -> Vec<Range<usize>> {
     }
     runs
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_of_zeros_stay_holes() {
+        let mut data = vec![0; 4 * 4096 + 700];
+        assert!(nonzero_runs(&data).is_empty());
+        for position in [4095, 4096, 4 * 4096 + 699] {
+            data[position] = 1;
+        }
+        assert_eq!(nonzero_runs(&data), [0..8192, 4 * 4096..data.len()]);
+    }
+}

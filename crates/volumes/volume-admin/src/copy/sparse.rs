@@ -67,3 +67,13 @@ fn with_option(options: &str, value: &OsStr) -> OsString {
     let escaped = Vec::from_iter(value.as_bytes().split(|byte| *byte == b',')).join(&b",,"[..]);
     OsString::from_vec([options.as_bytes(), b"=", &escaped].concat())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comma_in_a_path_does_not_start_another_option() {
+        assert_eq!(with_option("driver=raw,name", OsStr::new("a,size=1,")), "driver=raw,name=a,,size=1,,");
+    }
+}

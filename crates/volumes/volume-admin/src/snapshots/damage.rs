@@ -232,4 +232,27 @@ mod tests {
         state.has_damaged_store = true;
         assert_eq!((states(&state), state.is_damaged()), ([true; 3], false));
     }
+
+    #[test]
+    fn a_clone_of_damaged_data_is_damaged_and_must_be_flattened_before_it_is_cleared() {
+        let own = Damage { is_damaged: true, ..Damage::default() };
+        for (own, has_damaged_base, remedy) in [
+            (Damage::default(), false, None),
+            (Damage { losses: 1, ..Damage::default() }, false, None),
+            (own.clone(), false, Some("Roll it back to an intact snapshot")),
+            (own, true, Some("`pstorage volume flatten v`")),
+            (Damage::default(), true, Some("`pstorage volume flatten v`")),
+        ] {
+            let reply = Reply::Damage { own: own.clone(), has_damaged_base };
+            assert_eq!(reports_damage(&MetaOutcome::Snapshots(Box::new(reply))), remedy.is_some());
+            let state = DamageState { own, has_damaged_base, has_damaged_store: false };
+            assert_eq!(state.includes_csnap_snapshot(1), remedy.is_some(), "{state:?}");
+            match (state.explain("v"), remedy) {
+                (Some(text), Some(remedy)) => {
+                    assert!(text.contains(remedy) && text.contains("clear-damage v"), "{text}")
+                }
+                (text, remedy) => assert_eq!(text.as_deref(), remedy),
+            }
+        }
+    }
 }

@@ -43,11 +43,7 @@ pub fn diff(
     observer: &dyn Observer,
     visit: impl FnMut(Range<u64>) -> Result<()>,
 ) -> Result<u64> {
-    let (volume, first) = names::parse_name(first)?;
-    let (other, second) = second.split_once('@').map_or((second, None), |(other, name)| (other, Some(name)));
-    let is_same = other == volume || other.is_empty() && second.is_some();
-    ensure_as!(InvalidInput, is_same, "both names must belong to the same volume");
-    second.map(names::check_name).transpose()?;
+    let (volume, first, second) = parse_names(first, second)?;
     let file = if second.is_some() { volumes::get(link, volume)? } else { volumes::get_for_change(link, volume)? };
     let mut history = History::of(engines, link, &file)?;
     let (old, new) = match (history.get(first)?, second.map(|name| history.get(name)).transpose()?) {
@@ -77,6 +73,16 @@ pub fn diff(
     joiner.flush().map(|()| size)
 }
 
+/// Returns the volume and the names of the snapshots. The second is `None` for the current content.
+fn parse_names<'a>(first: &'a str, second: &'a str) -> Result<(&'a str, &'a str, Option<&'a str>)> {
+    let (volume, first) = names::parse_name(first)?;
+    let (other, second) = second.split_once('@').map_or((second, None), |(other, name)| (other, Some(name)));
+    let is_same = other == volume || other.is_empty() && second.is_some();
+    ensure_as!(InvalidInput, is_same, "both names must belong to the same volume");
+    second.map(names::check_name).transpose()?;
+    Ok((volume, first, second))
+}
+
 /// Visits the parts of a range that are not holes.
 pub fn each_allocated(
     device: &Volume,
@@ -90,4 +96,38 @@ pub fn each_allocated(
         extents.iter().filter(|e| e.allocated).try_for_each(|e| visit(e.offset..e.offset + e.length))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+    use session::error::ErrorKind;
+
+    #[test]
+    fn both_states_belong_to_one_volume() {
+        for (second, expected) in [("v@b", Some("b")), ("@b", Some("b")), ("v", None)] {
+            assert_eq!(parse_names("v@a", second).unwrap(), ("v", "a", expected));
+        }
+        for (second, text) in
+            [("w@b", "same volume"), ("w", "same volume"), ("", "same volume"), ("@", "invalid snapshot")]
+        {
+            assert_refused(parse_names("v@a", second), ErrorKind::InvalidInput, text);
+        }
+    }
+
+    #[test]
+    fn adjacent_changes_are_reported_as_one() {
+        let mut seen = Vec::new();
+        let visit = |range: Range<u64>| {
+            seen.push(range);
+            anyhow::Ok(())
+        };
+        let mut joiner = Joiner { pending: 0..0, visit };
+        for range in [2..4, 4..6, 7..8, 8..9] {
+            joiner.add(range).unwrap();
+        }
+        joiner.flush().unwrap();
+        assert_eq!(seen, [2..6, 7..9]);
+    }
 }

@@ -187,9 +187,17 @@ impl Engine {
 
     /// Returns the engine that all these volumes must use, or `None` if neither they nor the user have decided it.
     pub fn required(link: &mut Link, files: &[VolumeFile], wanted: Option<Engine>) -> Result<Option<Engine>> {
+        let mut bound = Vec::new();
+        for file in files {
+            bound.extend(Engine::of(link, file.ino)?.map(|engine| (engine, file.name.as_str())));
+        }
+        Engine::shared_by(&bound, wanted)
+    }
+
+    /// `bound` has the engine and the name of each volume that has an engine already.
+    fn shared_by(bound: &[(Engine, &str)], wanted: Option<Engine>) -> Result<Option<Engine>> {
         let mut first: Option<(Engine, &str)> = None;
-        for VolumeFile { name, ino, .. } in files {
-            let Some(engine) = Engine::of(link, *ino)? else { continue };
+        for &(engine, name) in bound {
             match (engine, wanted, *first.get_or_insert((engine, name))) {
                 (Engine::Csnap, Some(Engine::Native), _) => bail_as!(
                     InvalidInput,
@@ -199,8 +207,7 @@ impl Engine {
                     bail_as!(InvalidInput, "volume `{name}` uses native snapshots, so it cannot have a csnap store")
                 }
                 (_, _, (other, other_name)) if other != engine => {
-                    let (csnap, native) =
-                        if engine == Engine::Csnap { (name.as_str(), other_name) } else { (other_name, name.as_str()) };
+                    let (csnap, native) = if engine == Engine::Csnap { (name, other_name) } else { (other_name, name) };
                     bail_as!(
                         InvalidInput,
                         "volume `{native}` uses native snapshots and `{csnap}` uses csnap, so they cannot be taken at \
@@ -248,5 +255,32 @@ impl std::str::FromStr for Engine {
     fn from_str(text: &str) -> Result<Engine, String> {
         let found = [Engine::Native, Engine::Csnap].into_iter().find(|engine| text.eq_ignore_ascii_case(engine.name()));
         found.ok_or("expected `native` or `csnap`".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+    use Engine::{Csnap, Native};
+    use session::error::ErrorKind;
+
+    #[test]
+    fn the_volumes_of_one_command_and_its_option_must_agree_on_the_engine() {
+        assert_eq!(Engine::shared_by(&[], None).unwrap(), None);
+        for engine in [Native, Csnap] {
+            assert_eq!(Engine::shared_by(&[], Some(engine)).unwrap(), Some(engine));
+            for wanted in [None, Some(engine)] {
+                assert_eq!(Engine::shared_by(&[(engine, "a"), (engine, "b")], wanted).unwrap(), Some(engine));
+            }
+        }
+        for (bound, wanted, text) in [
+            (vec![(Csnap, "a")], Some(Native), "run `pstorage volume convert a` first"),
+            (vec![(Native, "a")], Some(Csnap), "`a` uses native snapshots, so it cannot have a csnap store"),
+            (vec![(Native, "a"), (Csnap, "b")], None, "one instant; run `pstorage volume convert b`"),
+            (vec![(Csnap, "a"), (Native, "b")], None, "one instant; run `pstorage volume convert a`"),
+        ] {
+            assert_refused(Engine::shared_by(&bound, wanted), ErrorKind::InvalidInput, text);
+        }
     }
 }

@@ -60,7 +60,7 @@ pub struct History {
     /// Oldest first.
     pub snapshots: Vec<Snapshot>,
     /// The ids of the damaged snapshots.
-    damaged: Vec<u32>,
+    pub(super) damaged: Vec<u32>,
     pub damage: DamageState,
     pub written: Written,
 }

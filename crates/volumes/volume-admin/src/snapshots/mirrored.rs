@@ -10,7 +10,7 @@ use crate::snapshots::engine::Engine;
 use crate::snapshots::history::History;
 use crate::snapshots::native::operations::{describe, new_snapshot};
 use crate::snapshots::overwrite::OldContent;
-use crate::snapshots::{self, native, receive, rollback};
+use crate::snapshots::{self, admission, native, receive, rollback};
 use crate::volumes::rewrite::{self, Progress, Rewrite};
 use crate::volumes::{self, VolumeFile, attachment, encryption};
 use anyhow::{Context, Result, bail};
@@ -151,8 +151,7 @@ fn follow_rekey(
 }
 
 fn mark_of(header: &Header, offset: u64) -> Rewrite {
-    let base = header.base.as_ref().map_or(0, |(uuid, _)| *uuid);
-    Rewrite::Receive(Progress { uuid: header.uuid, name: header.name.clone(), base, offset })
+    Rewrite::Receive(Progress { offset, ..admission::start_of(header) })
 }
 
 /// Creates the empty copy for a full stream. It is read-only before it has a name.

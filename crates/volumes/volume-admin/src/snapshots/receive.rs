@@ -3,6 +3,7 @@
 use crate::Engines;
 use crate::copy::Configure;
 use crate::copy::pipeline::{PIECE, Pipeline};
+use crate::snapshots::admission::{self, Receiver};
 use crate::snapshots::damage::{self, DamageState};
 use crate::snapshots::engine::Engine;
 use crate::snapshots::history::{Changed, History};
@@ -15,10 +16,9 @@ use crate::volumes::{self, VolumeFile, encryption};
 use anyhow::{Context, Result};
 use block::Request;
 use session::cluster::ClusterSpec;
-use session::error::{ErrorKind, OrError};
+use session::ensure_as;
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
-use session::{bail_as, ensure_as};
 use snapshot_stream::{Decoder, Header, Record};
 use std::io::{BufRead, Read};
 use types::snapshots::Snapshot;
@@ -108,9 +108,7 @@ fn prepare(
     header: &Header,
     observer: &dyn Observer,
 ) -> Result<(Link, VolumeFile, Progress)> {
-    let base = header.base.as_ref().map_or(0, |(uuid, _)| *uuid);
-    let start = Progress { uuid: header.uuid, name: header.name.clone(), base, offset: 0 };
-    let not_started = "the stream is a resumed one, but its start has not been received; send it without --resume";
+    let start = admission::start_of(header);
     let key = header.encryption.as_ref().map(|text| encryption::Header::decode(text.as_bytes())).transpose()?;
     let key = key.map(encryption::Header::into_received);
     if header.is_damaged {
@@ -120,13 +118,7 @@ fn prepare(
     let engine = Engine::required(&mut link, existing.as_slice(), to.engine)?;
     engine.map_or_else(|| Engine::preferred(&mut link), Ok)?.check_available(&mut link)?;
     if existing.is_none() {
-        if let Some((_, base)) = &header.base {
-            bail_as!(
-                NotFound,
-                "it does not exist, and the stream has only the changes since `{base}`; send that snapshot first"
-            );
-        }
-        ensure_as!(InvalidInput, header.start == 0, "{not_started}");
+        admission::check_new_volume(header)?;
         let file = volumes::prepare(&mut link, to.name, header.size)?;
         key.iter().try_for_each(|key| encryption::set_header(&mut link, file.ino, key))?;
         (to.configure)(&mut link, &file)?;
@@ -143,48 +135,18 @@ fn prepare(
         finish_interrupted(engines, &mut link, &file)?;
     }
     if let Some(rewrite) = Rewrite::of(&mut link, file.ino)? {
-        progress = match &rewrite {
-            Rewrite::Receive(old) if (old.uuid, old.base) == (progress.uuid, progress.base) => old.clone(),
-            _ => {
-                return rewrite::check_complete(&mut link, &file)
-                    .and(Err(anyhow::anyhow!("it has changed; try again")));
-            }
+        let Some(old) = admission::resume_point(&rewrite, header)? else {
+            return rewrite::check_complete(&mut link, &file).and(Err(anyhow::anyhow!("it has changed; try again")));
         };
-        ensure_as!(
-            InvalidInput,
-            header.start <= progress.offset,
-            "the stream starts too late; send it with --resume {}",
-            progress.offset
-        );
+        progress = old;
         let history = History::of(engines, &mut link, &file)?;
-        let base = history.snapshots.iter().find(|old| old.uuid == progress.base);
-        base.map(|base| check_base(&history, base, header)).transpose()?;
-        let start_again = base.map_or("delete it".into(), |base| format!("roll it back to `{}`", base.name));
-        ensure_as!(
-            InvalidInput,
-            header.is_damaged || !history.damage.is_damaged(),
-            "it has lost data, which may include the part of the stream that it has; {start_again}, and send the stream \
-             without --resume"
-        );
+        Receiver::of(&history).check_resumable(header)?;
         rewrite.begin(&mut link, &file, "change")?;
         history.mark_rewrite(&mut link, header.is_damaged)?;
     } else {
-        let Some((base, base_name)) = &header.base else {
-            bail_as!(Exists, "it already exists; send only the changes with --from, or choose another name")
-        };
-        ensure_as!(InvalidInput, header.start == 0, "{not_started}");
-        let no_base = || {
-            format!(
-                "it does not have the stream's base, the sender's snapshot `{base_name}`; send that first, or choose another with --from"
-            )
-        };
+        let wanted = admission::required_base(header)?;
         let mut history = History::of(engines, &mut link, &file)?;
-        if let Some(other) = history.snapshots.iter().find(|old| old.uuid == header.uuid || old.name == header.name) {
-            bail_as!(Exists, "it already has the snapshot `{}`", other.name);
-        }
-        let base =
-            history.snapshots.iter().find(|old| old.uuid == *base).or_error(ErrorKind::NotFound, no_base)?.clone();
-        check_base(&history, &base, header)?;
+        let base = Receiver::of(&history).find_base(wanted, header)?.clone();
         let is_unchanged;
         let untouched = Untouched::watch(&mut link, &file, "change")?;
         (link, is_unchanged) = equals_snapshot(link, &mut history, &base, observer)?;
@@ -216,10 +178,8 @@ fn follow_key(
     own_key: Option<encryption::Header>,
     observer: &dyn Observer,
 ) -> Result<()> {
-    // After a rekey, the sender may destroy the old wrapping key. A site that has its own must not lose access, though.
-    let is_followed = |(key, own): &(encryption::Header, encryption::Header)| {
-        key.generation > own.generation && (encryption::can_unlock(key) || !encryption::can_unlock(own))
-    };
+    let is_followed =
+        |(key, own): &(encryption::Header, encryption::Header)| admission::adopts_key(key, own, encryption::can_unlock);
     // Release 0.3 did not record that a key came with a stream.
     if let Some(key) = key.as_ref().filter(|key| own_key.as_ref().is_some_and(|own| own.is_unmarked_copy_of(key))) {
         encryption::set_header(link, file.ino, key)?;
@@ -230,24 +190,6 @@ fn follow_key(
             .note(&format!("volume `{}` now needs encryption key `{}` instead of `{}`", file.name, key.key, own.key));
     }
     Ok(())
-}
-
-/// Fails if the stream leaves out data for which the receiver's copy of the base cannot be trusted.
-fn check_base(history: &History, base: &Snapshot, header: &Header) -> Result<()> {
-    if !history.is_damaged(base) || header.has_damaged_base {
-        return Ok(());
-    }
-    let volume = &history.file.name;
-    let intact = history.snapshots.iter().rfind(|other| !history.is_damaged(other));
-    let shortcut = intact.map_or(String::new(), |Snapshot { name, .. }| {
-        format!("run `pstorage volume rollback {volume}@{name}` and send with --from @{name}, or ")
-    });
-    bail_as!(
-        InvalidInput,
-        "its copy of the stream's base `{}` is damaged, so the changes would not give the sender's snapshot; {shortcut}send a \
-         full stream, without --from, to a new volume",
-        base.name
-    )
 }
 
 /// Compares the chunks that were written since a snapshot, because a rollback writes them too.

@@ -24,12 +24,7 @@ pub fn set(
     keep: Option<u32>,
     engine: Option<Engine>,
 ) -> Result<()> {
-    let is_valid = (1..=INTERVAL_MAX).contains(&interval) && keep.is_none_or(|keep| (1..255).contains(&keep));
-    ensure_as!(
-        InvalidInput,
-        is_valid,
-        "a schedule needs an interval from a second to a year, and keeps 1 to 254 snapshots"
-    );
+    check_count(interval, keep)?;
     let file = volumes::get_for_change(link, volume)?;
     let engine = match Engine::required(link, std::slice::from_ref(&file), engine)? {
         None if keep.is_some() => start_schedule(link, &file, interval)?,
@@ -55,11 +50,7 @@ pub fn set_with_retention(
     if let Some(count) = retention.as_count() {
         return set(engines, link, volume, interval, Some(count), engine);
     }
-    ensure_as!(
-        InvalidInput,
-        (1..=INTERVAL_MAX).contains(&interval) && retention.kept_max() <= KEPT_BY_AGE_MAX,
-        "a schedule needs an interval from a second to a year, and the counts of its policy must add up to at most {KEPT_BY_AGE_MAX}"
-    );
+    check_policy(interval, retention)?;
     volumes::require_level(link, BACKUP_LEVEL, "keeping snapshots by age")?;
     let file = volumes::get_for_change(link, volume)?;
     let engine = match Engine::required(link, std::slice::from_ref(&file), engine)? {
@@ -73,6 +64,25 @@ pub fn set_with_retention(
          `pstorage volume convert {volume}`"
     );
     native::operations::change(link, &Change::SetScheduleByAge { ino: file.ino, interval, retention }).map(drop)
+}
+
+fn check_count(interval: u64, keep: Option<u32>) -> Result<()> {
+    let is_valid = (1..=INTERVAL_MAX).contains(&interval) && keep.is_none_or(|keep| (1..255).contains(&keep));
+    ensure_as!(
+        InvalidInput,
+        is_valid,
+        "a schedule needs an interval from a second to a year, and keeps 1 to 254 snapshots"
+    );
+    Ok(())
+}
+
+fn check_policy(interval: u64, retention: Retention) -> Result<()> {
+    ensure_as!(
+        InvalidInput,
+        (1..=INTERVAL_MAX).contains(&interval) && retention.kept_max() <= KEPT_BY_AGE_MAX,
+        "a schedule needs an interval from a second to a year, and the counts of its policy must add up to at most {KEPT_BY_AGE_MAX}"
+    );
+    Ok(())
 }
 
 /// Returns the engine for the first schedule of a volume. Only an attempt shows whether the volume's users allow native
@@ -91,4 +101,25 @@ fn start_schedule(link: &mut Link, file: &VolumeFile, interval: u64) -> Result<E
         Err(_) => {}
     }
     Ok(engine)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+    use session::error::ErrorKind;
+
+    #[test]
+    fn a_schedule_has_limits_for_its_interval_and_for_what_it_keeps() {
+        for (interval, keep) in [(1, Some(1)), (INTERVAL_MAX, Some(254)), (1, None)] {
+            check_count(interval, keep).unwrap();
+        }
+        for (interval, keep) in [(0, Some(1)), (INTERVAL_MAX + 1, None), (1, Some(0)), (1, Some(255))] {
+            assert_refused(check_count(interval, keep), ErrorKind::InvalidInput, "keeps 1 to 254");
+        }
+        check_policy(INTERVAL_MAX, "24h,1000d".parse().unwrap()).unwrap();
+        for (interval, policy) in [(0, "1d"), (INTERVAL_MAX + 1, "1d"), (1, "25h,1000d")] {
+            assert_refused(check_policy(interval, policy.parse().unwrap()), ErrorKind::InvalidInput, "at most 1024");
+        }
+    }
 }

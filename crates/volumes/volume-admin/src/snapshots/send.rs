@@ -12,6 +12,7 @@ use session::link::with_link;
 use session::observer::{Observer, Progress};
 use snapshot_stream::{Encoder, Header};
 use std::io::{BufWriter, Write};
+use types::snapshots::Snapshot;
 
 /// Adds some bytes of the snapshot. With `clears`, the receiver may have other data where they are zeros.
 fn encode(encoder: &mut Encoder<impl Write>, offset: u64, data: &Bytes, clears: bool) -> Result<()> {
@@ -55,6 +56,17 @@ impl<'a> Selection<'a> {
     }
 }
 
+fn check_sendable(new: &Snapshot, base: Option<&Snapshot>, resume: u64) -> Result<()> {
+    ensure_as!(InvalidInput, base.is_none_or(|base| base.id < new.id), "--from must name an older snapshot");
+    ensure_as!(InvalidInput, resume <= new.size, "--resume is beyond the end of the snapshot");
+    ensure_as!(
+        InvalidInput,
+        base.is_none_or(|base| base.size <= new.size),
+        "the volume was truncated between the two snapshots; send a full stream"
+    );
+    Ok(())
+}
+
 pub fn send(
     engines: Engines,
     at: &ClusterSpec,
@@ -67,17 +79,7 @@ pub fn send(
         let mut history = volumes::get(link, volume).and_then(|file| History::of(engines, link, &file))?;
         let new = history.get(name)?;
         let base = from.map(|old| history.get(old)).transpose()?;
-        ensure_as!(
-            InvalidInput,
-            base.as_ref().is_none_or(|base| base.id < new.id),
-            "--from must name an older snapshot"
-        );
-        ensure_as!(InvalidInput, resume <= new.size, "--resume is beyond the end of the snapshot");
-        ensure_as!(
-            InvalidInput,
-            base.as_ref().is_none_or(|base| base.size <= new.size),
-            "the volume was truncated between the two snapshots; send a full stream"
-        );
+        check_sendable(&new, base.as_ref(), resume)?;
         let intact_base = base.clone().filter(|base| !history.is_damaged(base));
         let changes = intact_base.map(|base| history.changes(link, (&base, Some(&new)), resume)).transpose();
         let changes = changes.with_context(|| format!("cannot send `{volume}@{name}`"))?;
@@ -145,4 +147,55 @@ pub fn send(
     transfer().with_context(|| format!("cannot send `{volume}@{name}`"))?;
     drop(bar);
     source.close()?.close()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{assert_refused, snapshot, stream};
+    use session::error::ErrorKind::InvalidInput;
+    use snapshot_stream::{Decoder, Record};
+
+    #[test]
+    fn a_base_is_a_snapshot_of_the_same_volume() {
+        for from in ["@old", "v@old"] {
+            let selection = Selection::parse("v@new", Some(from), 0).unwrap();
+            assert_eq!((selection.volume, selection.snapshot, selection.from), ("v", "new", Some("old")));
+        }
+        for (from, text) in [("w@old", "the same volume"), ("old", "VOLUME@NAME"), ("@", "invalid snapshot name")] {
+            assert_refused(Selection::parse("v@new", Some(from), 0), InvalidInput, text);
+        }
+    }
+
+    #[test]
+    fn a_base_is_older_and_no_larger_and_a_stream_resumes_within_its_snapshot() {
+        let old = snapshot(1, "old");
+        let new = snapshot(2, "new");
+        check_sendable(&new, Some(&old), new.size).unwrap();
+        check_sendable(&new, Some(&Snapshot { size: 1, ..old.clone() }), 0).unwrap();
+        assert_refused(check_sendable(&old, Some(&new), 0), InvalidInput, "an older snapshot");
+        assert_refused(check_sendable(&new, Some(&new), 0), InvalidInput, "an older snapshot");
+        assert_refused(check_sendable(&new, None, new.size + 1), InvalidInput, "beyond the end");
+        assert_refused(
+            check_sendable(&new, Some(&Snapshot { size: new.size + 1, ..old }), 0),
+            InvalidInput,
+            "truncated",
+        );
+    }
+
+    #[test]
+    fn zeros_are_sent_only_where_the_receiver_may_have_other_data() {
+        let data = Bytes::from([[0; 4096], [7; 4096], [0; 4096]].concat());
+        let records = |clears| {
+            let mut bytes = Vec::new();
+            let mut encoder = Encoder::new(&mut bytes, &stream(&snapshot(1, "s"), None)).unwrap();
+            encode(&mut encoder, 8192, &data, clears).unwrap();
+            encoder.finish().unwrap();
+            let (mut decoder, _) = Decoder::new(&bytes[..]).unwrap();
+            Vec::from_iter(std::iter::from_fn(|| decoder.next_record().unwrap()))
+        };
+        let content = Record::Data { offset: 12_288, data: vec![7; 4096] };
+        assert_eq!(records(true), [Record::Zeros(8192..12_288), content.clone(), Record::Zeros(16_384..20_480)]);
+        assert_eq!(records(false), [content]);
+    }
 }

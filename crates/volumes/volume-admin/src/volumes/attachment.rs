@@ -80,10 +80,13 @@ pub fn allow_maintenance(link: &mut Link, ino: InodeId) -> Result<()> {
 
 /// Fails if the volume has an owner. `action` completes "cannot …".
 pub fn check_unowned(link: &mut Link, ino: InodeId, volume: &str, action: &str) -> Result<()> {
-    let reply = query(link, ino)?;
+    refuse_if_owned(&query(link, ino)?, volume, action)
+}
+
+fn refuse_if_owned(reply: &AttachmentReply, volume: &str, action: &str) -> Result<()> {
     let Some(owner) = &reply.attachment.owner else { return Ok(()) };
     // A running gateway releases the volume when its writer stops, unless a command has set the owner.
-    let is_served = owner.writer.as_ref().is_some_and(|writer| volume::is_served(writer, &reply));
+    let is_served = owner.writer.as_ref().is_some_and(|writer| volume::is_served(writer, reply));
     let remedy = match is_served && !reply.attachment.is_explicit {
         true => "stop its writer first".into(),
         false => format!("stop its writer, and run `pstorage volume detach {volume}`"),
@@ -112,4 +115,39 @@ pub(super) fn default_mode(link: &mut Link) -> Result<AccessMode> {
         bail!("unexpected reply from the cluster: expected settings");
     };
     Ok(if VOLUME_ACCESS.value_in(&set) == 0 { AccessMode::Shared } else { AccessMode::Exclusive })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{assert_refused, owner};
+    use session::error::ErrorKind;
+    use types::SessionId;
+
+    #[test]
+    fn an_owner_prevents_changes_and_needs_a_detach_unless_its_gateway_will_release_it() {
+        refuse_if_owned(&AttachmentReply::default(), "v", "delete").unwrap();
+        let running = SessionId(1);
+        let dead = SessionId(2);
+        for (session, is_explicit, remedy) in [
+            (Some(running), false, "; stop its writer first"),
+            (Some(running), true, "`pstorage volume detach v`"),
+            (Some(dead), false, "`pstorage volume detach v`"),
+            (None, true, "`pstorage volume detach v`"),
+        ] {
+            let attachment = Attachment { owner: Some(owner(session)), is_explicit, ..Attachment::default() };
+            let reply = AttachmentReply { attachment, refusal: None, responding: vec![running] };
+            for text in ["cannot delete volume `v`: it is owned by one", remedy] {
+                assert_refused(refuse_if_owned(&reply, "v", "delete"), ErrorKind::InUse, text);
+            }
+        }
+    }
+
+    #[test]
+    fn an_invalid_owner_is_quoted_without_its_control_characters() {
+        assert_eq!(parse_owner("libvirt:h1/vm@2").unwrap(), "libvirt:h1/vm@2");
+        for (name, quoted) in [("", "``"), ("-a", "`-a`"), ("a b", "`a b`"), ("a\nb", r"`a\nb`")] {
+            assert_refused(parse_owner(name), ErrorKind::InvalidInput, quoted);
+        }
+    }
 }

@@ -124,12 +124,39 @@ pub fn rekey(link: &mut Link, file: &VolumeFile, key: KeyName) -> Result<KeyName
 /// file's header.
 pub fn check_same_key(link: &mut Link, ino: InodeId, source: Option<&Header>) -> Result<Option<Header>> {
     let own = header(link, ino)?;
-    let difference = match (&own, source) {
+    compare_keys(own.as_ref(), source).map(|()| own)
+}
+
+fn compare_keys(own: Option<&Header>, source: Option<&Header>) -> Result<()> {
+    let difference = match (own, source) {
         (Some(_), None) => "is encrypted, but the stream is not",
         (None, Some(_)) => "is not encrypted, but the stream is",
         _ => "is encrypted with another volume's key than the stream",
     };
-    let is_same = own.as_ref().map(|own| own.id) == source.map(|source| source.id);
+    let is_same = own.map(|own| own.id) == source.map(|source| source.id);
     ensure_as!(InvalidInput, is_same, "it {difference}; send a full stream to a new volume");
-    Ok(own)
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{assert_refused, wrapped_key};
+
+    #[test]
+    fn a_stream_needs_the_same_volume_key_however_that_is_wrapped() {
+        let own = wrapped_key("default", 1);
+        let other = wrapped_key("default", 1);
+        let mut rekeyed = wrapped_key("next", 2);
+        rekeyed.id = own.id;
+        compare_keys(None, None).unwrap();
+        compare_keys(Some(&own), Some(&rekeyed)).unwrap();
+        for (own, source, text) in [
+            (Some(&own), None, "it is encrypted, but the stream is not"),
+            (None, Some(&own), "it is not encrypted, but the stream is"),
+            (Some(&own), Some(&other), "another volume's key"),
+        ] {
+            assert_refused(compare_keys(own, source), ErrorKind::InvalidInput, text);
+        }
+    }
 }

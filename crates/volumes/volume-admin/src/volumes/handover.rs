@@ -120,11 +120,9 @@ impl<'a> Handover<'a> {
     /// Ends a migration if the guest on one side `has_ended`. That side gives up its own place, so the other is not fenced.
     pub fn leave_migration(&mut self, has_ended: impl Fn(&Self, &Owner) -> bool) -> Result<()> {
         let (Some(source), Some(target)) = (&self.attachment().owner, &self.attachment().target) else { return Ok(()) };
-        match (has_ended(self, source), has_ended(self, target)) {
-            (false, false) => Ok(()),
-            (true, false) if target.writer.is_some() => self.end_migration(Role::Target),
-            // Without its source, a guest that has not yet opened the volume never arrives.
-            _ => self.end_migration(Role::Owner),
+        match winner_of_migration(has_ended(self, source), has_ended(self, target), target) {
+            Some(winner) => self.end_migration(winner),
+            None => Ok(()),
         }
     }
 
@@ -135,5 +133,39 @@ impl<'a> Handover<'a> {
         };
         let exited = owner.writer.as_ref().map(|writer| writer.token);
         self.change(Change::Detach { force: false, exited }).map(drop)
+    }
+}
+
+/// Returns the side that keeps the volume, or `None` while both guests run.
+fn winner_of_migration(source_has_ended: bool, target_has_ended: bool, target: &Owner) -> Option<Role> {
+    match (source_has_ended, target_has_ended) {
+        (false, false) => None,
+        (true, false) if target.writer.is_some() => Some(Role::Target),
+        // Without its source, a guest that has not yet opened the volume never arrives.
+        _ => Some(Role::Owner),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::owner;
+    use types::SessionId;
+
+    #[test]
+    fn a_migration_is_finished_only_for_a_running_guest_that_has_opened_the_volume() {
+        let arrived = owner(Some(SessionId(1)));
+        let expected = owner(None);
+        for (source_has_ended, target_has_ended, target, winner) in [
+            (false, false, &arrived, None),
+            (false, false, &expected, None),
+            (true, false, &arrived, Some(Role::Target)),
+            (true, false, &expected, Some(Role::Owner)),
+            (false, true, &arrived, Some(Role::Owner)),
+            (true, true, &arrived, Some(Role::Owner)),
+        ] {
+            let found = winner_of_migration(source_has_ended, target_has_ended, target);
+            assert_eq!(found, winner, "{source_has_ended} {target_has_ended} {target:?}");
+        }
     }
 }

@@ -88,11 +88,7 @@ impl Rewrite {
     }
 
     pub fn record(&self, link: &mut Link, ino: InodeId) -> Result<()> {
-        // Rewriting a volume resolves only an earlier rewrite.
-        let fault = volumes::marks(link, ino)?.restore_fault();
-        if let Some(fault) = fault.filter(|fault| fault.clone_has_gaps || fault.has_reservations) {
-            bail_as!(InUse, "{}", fault.explain("--all"));
-        }
+        check_rewritable(&volumes::marks(link, ino)?)?;
         volumes::change_marks(link, ino, |marks| marks.incomplete = Some(self.text()))
     }
 
@@ -102,6 +98,14 @@ impl Rewrite {
             volumes::fence_gateways(link, file).and_then(|()| self.record(link, file.ino))
         })
     }
+}
+
+/// Rewriting a volume resolves an earlier rewrite and missing writes, but no other fault from a restore of the metadata.
+fn check_rewritable(marks: &Marks) -> Result<()> {
+    if let Some(fault) = marks.restore_fault().filter(|fault| fault.clone_has_gaps || fault.has_reservations) {
+        bail_as!(InUse, "{}", fault.explain("--all"));
+    }
+    Ok(())
 }
 
 pub fn finish(link: &mut Link, ino: InodeId) -> Result<()> {
@@ -160,5 +164,76 @@ impl Untouched {
         let opener = files::xattr(link, file.ino, OPENER_XATTR)?;
         ensure!(opener.as_ref() == Some(&self.0), "it was written in the meantime");
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{assert_refused, snapshot};
+    use session::error::ErrorKind;
+
+    fn receive(base: u128) -> Rewrite {
+        Rewrite::Receive(Progress { uuid: u128::MAX, name: "two".into(), base, offset: 4096 })
+    }
+
+    fn marked(mark: String) -> Marks {
+        Marks { incomplete: Some(mark), ..Marks::default() }
+    }
+
+    #[test]
+    fn a_mark_that_is_not_understood_still_keeps_the_volume_incomplete() {
+        for rewrite in [Rewrite::Rollback("a.b".into()), receive(0), receive(101), Rewrite::Import] {
+            let stored = Marks::decode(&marked(rewrite.text()).encode());
+            assert_eq!(stored.incomplete.as_deref().map(Rewrite::parse), Some(rewrite));
+        }
+        for mark in ["", "later:1", "rollback:", "rollback:a/b", "receive:1:0:0", "receive:x:0:0:s", "receive:1:0:-1:s"]
+        {
+            assert_eq!(Rewrite::parse(mark), Rewrite::Import, "{mark}");
+        }
+    }
+
+    #[test]
+    fn an_unfinished_rewrite_protects_the_snapshot_with_the_last_complete_content() {
+        let all = [snapshot(1, "one"), snapshot(2, "two")];
+        for (rewrite, expected) in [
+            (Rewrite::Rollback("two".into()), [false, true]),
+            (receive(all[0].uuid), [true, false]),
+            (receive(0), [false, false]),
+            (Rewrite::Import, [false, false]),
+        ] {
+            assert_eq!(all.each_ref().map(|snapshot| rewrite.depends_on(snapshot)), expected, "{rewrite:?}");
+        }
+    }
+
+    #[test]
+    fn each_mark_names_its_own_remedy() {
+        let restored = RestoreFault { lacks_writes: true, ..RestoreFault::default() }.text();
+        let copy = |mark| Marks { mirror: Some(InodeId(7)), ..marked(mark) };
+        assert_eq!(explain_marks("v", &Marks { mirror: Some(InodeId(7)), ..Marks::default() }), None);
+        for (marks, remedy) in [
+            (marked(Rewrite::Rollback("one".into()).text()), "the rollback to `one` is incomplete; run it again"),
+            (marked(receive(0).text()), "--resume 4096, or delete the volume"),
+            (marked(receive(101).text()), "--resume 4096, or roll the volume back"),
+            (marked(Rewrite::Import.text()), "an import is incomplete"),
+            (marked(restored.clone()), "`pstorage volume recover v`"),
+            (copy(receive(101).text()), "a transfer of its mirror is incomplete"),
+            (copy(restored), "`pstorage volume recover v`"),
+        ] {
+            let text = explain_marks("v", &marks).unwrap();
+            assert!(text.contains(remedy), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_rewrite_does_not_replace_a_fault_that_new_content_leaves_unresolved() {
+        let none = RestoreFault::default();
+        check_rewritable(&Marks::default()).unwrap();
+        check_rewritable(&marked(receive(0).text())).unwrap();
+        check_rewritable(&marked(RestoreFault { rewrite_is_outdated: true, lacks_writes: true, ..none }.text()))
+            .unwrap();
+        for fault in [RestoreFault { clone_has_gaps: true, ..none }, RestoreFault { has_reservations: true, ..none }] {
+            assert_refused(check_rewritable(&marked(fault.text())), ErrorKind::InUse, "pstorage volume recover");
+        }
     }
 }
