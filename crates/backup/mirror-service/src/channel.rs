@@ -321,3 +321,162 @@ impl Drop for Channel {
         self.close();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{NOW, assert_refused, invitation, invitation_at};
+    use mirror::Reply;
+    use session::error::ErrorKind::Other;
+    use std::net::TcpListener;
+    use trust::key::NewKey;
+    use trust::{Authority, Role};
+
+    /// Connects to a listener that knows only `peer`, and returns the dialling and the accepting end.
+    fn connect(key: &Key, peer: &Peer) -> (Result<Channel>, Result<Channel>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let pair = peer.key().unwrap().facts.cluster.0;
+        std::thread::scope(|scope| {
+            let dialled = scope.spawn(|| Channel::connect("west", address, key));
+            let accepted = Channel::accept(listener.accept().unwrap().0, |id| (id == pair).then(|| peer.clone()));
+            (dialled.join().unwrap(), accepted.map(|(channel, _)| channel))
+        })
+    }
+
+    fn paired_channels() -> (Channel, Channel) {
+        let mut peer = invitation().0;
+        let key = Key::parse(&peer.claim().unwrap()).unwrap();
+        let (dialled, accepted) = connect(&key, &peer);
+        (dialled.unwrap(), accepted.unwrap())
+    }
+
+    fn next(channel: &mut Channel) -> Result<Frame> {
+        channel.receive(|| Ok(()))
+    }
+
+    #[test]
+    fn the_receiver_learns_whether_the_sender_has_a_token_or_the_permanent_key() {
+        let (peer, token) = invitation();
+        let (_sender, receiver) = connect(&token.key().unwrap(), &peer);
+        assert_eq!(receiver.unwrap().identity.role, Role::Client);
+        assert_eq!(paired_channels().1.identity.role, Role::Server);
+    }
+
+    #[test]
+    fn the_issuer_itself_refuses_an_expired_token() {
+        let (peer, token) = invitation_at(NOW);
+        let (_sender, receiver) = connect(&token.key().unwrap(), &peer);
+        assert_refused(receiver, Other, "expired");
+    }
+
+    #[test]
+    fn only_the_other_cluster_of_the_pair_is_accepted() {
+        let peer = invitation().0;
+        let (sender, receiver) = connect(&invitation().1.key().unwrap(), &peer);
+        assert!(sender.is_err());
+        assert_refused(receiver, Other, "not a peer of this cluster");
+
+        // A wrong address can lead a cluster to one of its own hosts.
+        let (sender, receiver) = connect(&peer.key().unwrap(), &peer);
+        assert_refused(sender, Other, "it belongs to this cluster");
+        assert!(receiver.is_err());
+
+        // The id of the pair is not secret, so it must not be enough.
+        let facts = Identity { host: "joiner".into(), ..peer.key().unwrap().facts };
+        let authority = Authority::generate(facts.cluster).unwrap();
+        let key = NewKey::generate();
+        let certificate = authority.sign(&facts, key.public()).unwrap();
+        let (sender, receiver) =
+            connect(&key.with_certificate(certificate, authority.certificate().into()).unwrap(), &peer);
+        assert!(sender.is_err());
+        assert!(receiver.is_err());
+    }
+
+    #[test]
+    fn another_protocol_is_refused_before_any_peer_is_looked_up() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        for (greeting, text) in [
+            (&b"PSTMIRR\x020123456789abcdef"[..], "does not use this version"),
+            (&b"PSTMIRR\x01short"[..], "has closed the connection"),
+        ] {
+            TcpStream::connect(listener.local_addr().unwrap()).unwrap().write_all(greeting).unwrap();
+            let accepted = Channel::accept(listener.accept().unwrap().0, |_| panic!("a peer was looked up"));
+            assert_refused(accepted, Other, text);
+        }
+    }
+
+    #[test]
+    fn a_handshake_ends_at_its_deadline_even_if_bytes_keep_arriving() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        sender.write_all(MAGIC).unwrap();
+        let mut input = BufReader::new(listener.accept().unwrap().0);
+        assert_refused(fill(&mut input, Instant::now()), Other, "takes too long");
+    }
+
+    #[test]
+    fn data_frames_form_one_stream_that_skips_keep_alives_and_ends_at_another_frame() {
+        let (sender, mut receiver) = paired_channels();
+        let data = Vec::from_iter((0..PAYLOAD_MAX + 3).map(|n| (n % 251) as u8));
+        for part in data.chunks(PAYLOAD_MAX) {
+            sender.writer.send(&Frame::Data, part).unwrap();
+            sender.writer.send(&Frame::KeepAlive, &[]).unwrap();
+        }
+        sender.writer.send(&Frame::Reply(Reply::Done), &[]).unwrap();
+        let mut received = Vec::new();
+        assert_eq!(receiver.read_to_end(&mut received).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        assert!(received == data);
+        drop(sender);
+        assert_refused(next(&mut receiver), Other, "the connection to peer `east` has failed");
+    }
+
+    #[test]
+    fn a_refusal_keeps_its_type_and_the_text_of_a_failure_is_escaped() {
+        let pass_on = |error: anyhow::Error| {
+            let (mut sender, receiver) = paired_channels();
+            let failing = std::thread::spawn(move || receiver.fail(&error));
+            let received = next(&mut sender).unwrap_err();
+            drop(sender);
+            failing.join().unwrap();
+            received
+        };
+        let refusal = pass_on(anyhow!(Refusal::BothPrimary).context("outer"));
+        assert_eq!(refusal.downcast_ref::<Refusal>(), Some(&Refusal::BothPrimary));
+        let failure = pass_on(anyhow!("full\x1b[2J").context("outer")).to_string();
+        assert!(failure.starts_with("peer `west` reports: outer: full"), "{failure}");
+        assert!(!failure.contains('\x1b'), "{failure:?}");
+    }
+
+    #[test]
+    fn a_frame_that_is_changed_cut_repeated_or_too_large_is_rejected() {
+        let secret = [1; 32];
+        let seal = |payload: &[u8]| {
+            let mut sealed = vec![0; payload.len()];
+            let front = Sealer::new(secret).seal(&Frame::Data.encode(), payload, &mut sealed);
+            [front, sealed].concat()
+        };
+        let read = |mut bytes: &[u8]| read_frame(&mut bytes, &mut Opener::new(secret));
+        let bytes = seal(b"payload");
+        let mut opener = Opener::new(secret);
+        assert_eq!(read_frame(&mut &bytes[..], &mut opener).unwrap(), (Frame::Data, b"payload".to_vec()));
+        assert!(read_frame(&mut &bytes[..], &mut opener).is_err());
+        for position in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[position] ^= 1;
+            assert!(read(&changed).is_err(), "{position}");
+            assert_refused(read(&bytes[..position]), Other, "has closed the connection");
+        }
+        for prefix in [Prefix { head: HEAD_MAX + 1, payload: 0 }, Prefix { head: 1, payload: PAYLOAD_MAX as u32 + 1 }] {
+            assert_refused(read(&prefix.encode()), Other, "has sent an invalid frame");
+        }
+    }
+
+    #[test]
+    fn a_lost_session_aborts_the_work_and_becomes_its_result() {
+        let (abort, aborted) = channel();
+        let work = move || Ok(aborted.recv_timeout(Duration::from_secs(600))?);
+        assert_refused(supervise(work, || bail!("fenced"), || abort.send(()).unwrap()), Other, "fenced");
+        assert_eq!(supervise(|| Ok(7), || Ok(()), || panic!("aborted")).unwrap(), 7);
+    }
+}

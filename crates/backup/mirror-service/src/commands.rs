@@ -37,6 +37,15 @@ pub struct Change {
     pub is_paused: Option<bool>,
 }
 
+impl Change {
+    fn apply_to(self, old: Settings) -> Result<Settings> {
+        let interval = self.interval.unwrap_or(old.interval);
+        let settings = Settings { interval, rate: self.rate.or(old.rate).filter(|rate| *rate > 0) };
+        settings.check()?;
+        Ok(settings)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub status: Status,
@@ -196,11 +205,7 @@ impl<'a> Local<'a> {
         self.run(name, "change", Scope::Primary, |side| {
             anyhow::ensure!(side.mirror.is_primary(), Refusal::NotPrimary);
             let old = side.mirror.settings;
-            let settings = Settings {
-                interval: change.interval.unwrap_or(old.interval),
-                rate: change.rate.or(old.rate).filter(|rate| *rate > 0),
-            };
-            settings.check()?;
+            let settings = change.apply_to(old)?;
             side.update(|mirror| {
                 (mirror.settings, mirror.is_paused) = (settings, change.is_paused.unwrap_or(mirror.is_paused))
             })?;
@@ -282,5 +287,42 @@ impl<'a> Local<'a> {
             clones::clone(self.engines, &mut link, &base, clone, &|_, _| Ok(()), self.observer)?;
         }
         link.close().map(|()| (point, names))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+
+    #[test]
+    fn a_change_keeps_what_it_does_not_name_and_a_rate_of_zero_removes_the_limit() {
+        let old = Settings { interval: 60, rate: Some(1000) };
+        let apply = |interval, rate| Change { interval, rate, is_paused: None }.apply_to(old).map_err(classify);
+        assert_eq!(apply(None, None).unwrap(), old);
+        assert_eq!(apply(Some(5), None).unwrap(), Settings { interval: 5, ..old });
+        assert_eq!(apply(None, Some(9)).unwrap(), Settings { rate: Some(9), ..old });
+        assert_eq!(apply(None, Some(0)).unwrap(), Settings { rate: None, ..old });
+        for interval in [0, 367 * 86_400] {
+            assert_refused(apply(Some(interval), None), ErrorKind::InvalidInput, "between a second and a year");
+        }
+    }
+
+    #[test]
+    fn a_refusal_gets_its_kind_and_keeps_its_context() {
+        for (refusal, kind) in [
+            (Refusal::NameTaken, ErrorKind::Exists),
+            (Refusal::Unrelated("v".into()), ErrorKind::Exists),
+            (Refusal::Changed("v".into()), ErrorKind::Busy),
+            (Refusal::Unexpected, ErrorKind::Unsupported),
+            (Refusal::BothPrimary, ErrorKind::InUse),
+            (Refusal::Held, ErrorKind::InUse),
+            (Refusal::NotPrimary, ErrorKind::InvalidInput),
+            (Refusal::OutOfScope("v".into()), ErrorKind::InvalidInput),
+        ] {
+            let text = format!("peer refuses: {refusal}");
+            assert_refused::<()>(Err(classify(anyhow::Error::new(refusal).context("peer refuses"))), kind, &text);
+        }
+        assert_refused::<()>(Err(classify(ErrorKind::NoSpace.error("full"))), ErrorKind::NoSpace, "full");
     }
 }

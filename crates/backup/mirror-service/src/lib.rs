@@ -16,6 +16,8 @@
 
 mod channel;
 mod commands;
+#[cfg(test)]
+mod fixtures;
 mod incoming;
 mod members;
 mod outgoing;

@@ -74,6 +74,13 @@ pub(crate) fn save_attempt(link: &mut Link, ino: InodeId, attempt: &Attempt) -> 
     files::set_xattr(link, ino, ATTEMPT_XATTR, Some(serde_json::to_vec(attempt)?))
 }
 
+/// A conflict needs an operator, so it is reported at once. Any other failure is reported only if it `is_lasting`.
+fn failure_of(error: &anyhow::Error, is_lasting: bool) -> Failure {
+    let is_conflict = error.downcast_ref().is_some_and(Refusal::is_conflict);
+    let cause = format!("{error:#}").chars().take(CAUSE_MAX).collect();
+    Failure { cause, is_conflict, is_reported: is_lasting || is_conflict }
+}
+
 impl ClusterSite<'_> {
     pub fn call_peer(&mut self, request: Request) -> Result<Reply> {
         if self.channel.is_none() {
@@ -149,11 +156,8 @@ impl ClusterSite<'_> {
         if result.is_err() && site.local.observer.is_cancelled() {
             return result;
         }
-        site.attempt.failure = result.as_ref().err().map(|error| {
-            let is_conflict = error.downcast_ref().is_some_and(Refusal::is_conflict);
-            let is_reported = was_reported || is_conflict || site.status().is_overdue();
-            Failure { cause: format!("{error:#}").chars().take(CAUSE_MAX).collect(), is_conflict, is_reported }
-        });
+        let is_lasting = was_reported || site.status().is_overdue();
+        site.attempt.failure = result.as_ref().err().map(|error| failure_of(error, is_lasting));
         site.attempt.ended = Some(site.now());
         let attempt = site.attempt.clone();
         let saved = site.link().and_then(|link| save_attempt(link, ino, &attempt));
@@ -166,5 +170,25 @@ impl ClusterSite<'_> {
             _ => {}
         }
         result.and(saved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use anyhow::anyhow;
+
+    #[test]
+    fn the_event_log_gets_conflicts_at_once_and_other_failures_only_if_they_last() {
+        for (error, is_lasting, expected) in [
+            (anyhow!(Refusal::BothPrimary).context("peer refuses"), false, (true, true)),
+            (anyhow!(Refusal::Changed("v".into())), false, (false, false)),
+            (anyhow!("unreachable"), false, (false, false)),
+            (anyhow!("unreachable"), true, (false, true)),
+        ] {
+            let failure = failure_of(&error, is_lasting);
+            assert_eq!((failure.is_conflict, failure.is_reported), expected, "{error:#}");
+        }
+        assert_eq!(failure_of(&anyhow!("é".repeat(5000)), false).cause, "é".repeat(CAUSE_MAX));
     }
 }

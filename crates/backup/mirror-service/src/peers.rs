@@ -48,6 +48,29 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Issues the three keys of a new pair. `addresses` are those of this cluster.
+    pub(crate) fn invited(name: &str, scope: &[String], addresses: &[String], now: u64) -> Result<(Peer, Token)> {
+        let authority = Authority::generate(ClusterId(host::random::nonzero_u128()?))?;
+        let issue = |host: &str, role, lifetime: u64| {
+            let identity =
+                Identity { cluster: authority.cluster(), host: host.into(), role, number: 0, until: now + lifetime };
+            let key = NewKey::generate();
+            let certificate = authority.sign(&identity, key.public())?;
+            let authority = authority.certificate().into();
+            anyhow::Ok(Token { addresses: addresses.to_vec(), private: key.encode(), certificate, authority })
+        };
+        let permanent = |host| anyhow::Ok(issue(host, Role::Server, KEY_LIFETIME)?.key()?.to_text("mirror"));
+        let key = permanent("issuer")?;
+        let unclaimed = Some(permanent("joiner")?);
+        let peer = Peer { name: name.into(), addresses: Vec::new(), volumes: scope.into(), key, unclaimed };
+        Ok((peer, issue("token", Role::Client, TOKEN_LIFETIME)?))
+    }
+
+    /// Gives up the peer's permanent key, which is possible only once.
+    pub(crate) fn claim(&mut self) -> Result<String> {
+        self.unclaimed.take().context("the token has been used already; remove its peer, and create another token")
+    }
+
     /// False until its token has been used.
     pub fn is_paired(&self) -> bool {
         self.unclaimed.is_none()
@@ -129,7 +152,10 @@ fn not_found(name: &str) -> anyhow::Error {
 
 /// Returns the peer with this name, or else the only one.
 pub fn get(link: &mut Link, name: Option<&str>) -> Result<Peer> {
-    let mut all = list(link)?;
+    choose(list(link)?, name)
+}
+
+fn choose(mut all: Vec<Peer>, name: Option<&str>) -> Result<Peer> {
     match name {
         Some(name) => all.into_iter().find(|peer| peer.name == name).ok_or_else(|| not_found(name)),
         None if all.len() > 1 => bail_as!(InvalidInput, "the cluster has several mirror peers; choose one with --peer"),
@@ -175,19 +201,8 @@ fn check_new(link: &mut Link, name: &str, scope: &[String]) -> Result<()> {
 pub fn invite(link: &mut Link, name: &str, scope: &[String], addresses: &[String]) -> Result<Token> {
     check_new(link, name, scope)?;
     let (addresses, now) = (own_addresses(link, addresses)?, Leader::of(link)?.mirror_summary()?.now);
-    let authority = Authority::generate(ClusterId(host::random::nonzero_u128()?))?;
-    let issue = |host: &str, role, lifetime: u64| {
-        let identity =
-            Identity { cluster: authority.cluster(), host: host.into(), role, number: 0, until: now + lifetime };
-        let key = NewKey::generate();
-        let certificate = authority.sign(&identity, key.public())?;
-        let (addresses, authority) = (addresses.clone(), authority.certificate().into());
-        anyhow::Ok(Token { addresses, private: key.encode(), certificate, authority })
-    };
-    let permanent = |host| anyhow::Ok(issue(host, Role::Server, KEY_LIFETIME)?.key()?.to_text("mirror"));
-    let (key, unclaimed) = (permanent("issuer")?, Some(permanent("joiner")?));
-    save(link, &Peer { name: name.into(), addresses: Vec::new(), volumes: scope.into(), key, unclaimed })?;
-    issue("token", Role::Client, TOKEN_LIFETIME)
+    let (peer, token) = Peer::invited(name, scope, &addresses, now)?;
+    save(link, &peer).map(|()| token)
 }
 
 /// Adds the cluster that has issued a token. The other arguments are those of [`invite`].
@@ -195,11 +210,8 @@ pub fn join(link: &mut Link, name: &str, token: &Token, scope: &[String], addres
     check_new(link, name, scope)?;
     check_addresses(&token.addresses)?;
     let (addresses, key) = (own_addresses(link, addresses)?, token.key()?);
-    let is_own =
-        list(link)?.iter().any(|peer| !peer.is_paired() && peer.key().is_ok_and(|own| own.authority == key.authority));
-    ensure_as!(InvalidInput, !is_own, "this cluster has issued the token; use it in the other cluster");
-    let has_expired = key.facts.until <= Leader::of(link)?.mirror_summary()?.now;
-    ensure_as!(InvalidInput, !has_expired, "the token has expired; create another with `pstorage mirror peer token`");
+    let known = list(link)?;
+    check_token(&key, &known, Leader::of(link)?.mirror_summary()?.now)?;
     let mut channel = Channel::dial_patiently(link, name, &token.addresses, &key)?;
     let Frame::Joined { key } = channel.call(link, &Frame::Join { addresses })? else {
         return Err(Refusal::Unexpected.into());
@@ -208,6 +220,19 @@ pub fn join(link: &mut Link, name: &str, token: &Token, scope: &[String], addres
         Peer { name: name.into(), addresses: token.addresses.clone(), volumes: scope.into(), key, unclaimed: None };
     peer.key()?;
     save(link, &peer).map(|()| peer)
+}
+
+/// `key` is that of the token, and `known` has this cluster's peers.
+fn check_token(key: &Key, known: &[Peer], now: u64) -> Result<()> {
+    let is_own =
+        known.iter().any(|peer| !peer.is_paired() && peer.key().is_ok_and(|own| own.authority == key.authority));
+    ensure_as!(InvalidInput, !is_own, "this cluster has issued the token; use it in the other cluster");
+    ensure_as!(
+        InvalidInput,
+        now < key.facts.until,
+        "the token has expired; create another with `pstorage mirror peer token`"
+    );
+    Ok(())
 }
 
 /// Returns the current record of a peer that has authenticated itself. Fails if it has been removed since.
@@ -221,8 +246,7 @@ pub(crate) fn redeem(link: &mut Link, known: &Peer, addresses: Vec<String>) -> R
     check_addresses(&addresses)?;
     lock(link, &known.name)?;
     let mut peer = Peer { addresses, ..confirm(link, known)? };
-    let key =
-        peer.unclaimed.take().context("the token has been used already; remove its peer, and create another token")?;
+    let key = peer.claim()?;
     save(link, &peer).map(|()| key)
 }
 
@@ -250,4 +274,85 @@ pub fn remove(link: &mut Link, name: &str) -> Result<Vec<String>> {
         store::find(link, &status.name)?.map_or(Ok(()), |ino| store::stop_transfer(link, ino))?;
     }
     Ok(mirrors.into_iter().map(|status| status.name).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{NOW, assert_refused, invitation, invitation_at};
+    use ErrorKind::InvalidInput;
+
+    fn texts(text: &str, count: usize) -> Vec<String> {
+        vec![text.into(); count]
+    }
+
+    #[test]
+    fn a_token_is_exchanged_once_for_a_permanent_key_of_the_same_pair() {
+        let (mut peer, token) = invitation_at(NOW);
+        assert_refused(peer.clone().paired(), InvalidInput, "peer `east` has not used its token yet");
+        let own = peer.key().unwrap();
+        let temporary = token.key().unwrap();
+        let permanent = Key::parse(&peer.claim().unwrap()).unwrap();
+        assert_refused(peer.claim(), ErrorKind::Other, "used already");
+        assert!(peer.is_paired());
+
+        // The role keeps the holder of a token from sending requests about mirrors.
+        assert_eq!(
+            [&own, &permanent, &temporary].map(|key| key.facts.role),
+            [Role::Server, Role::Server, Role::Client]
+        );
+        assert_eq!(permanent.authority, own.authority);
+        assert_eq!(temporary.authority, own.authority);
+        assert!(!permanent.has_expired(NOW + 99 * 365 * 86_400));
+        assert_ne!(invitation().0.key().unwrap().facts.cluster, own.facts.cluster);
+    }
+
+    #[test]
+    fn a_token_works_for_a_day_and_only_in_another_cluster() {
+        let (issuer, token) = invitation_at(NOW);
+        let key = token.key().unwrap();
+        check_token(&key, &[invitation().0], NOW + 86_399).unwrap();
+        assert_refused(check_token(&key, &[], NOW + 86_400), InvalidInput, "has expired");
+        assert_refused(check_token(&key, &[issuer], NOW), InvalidInput, "this cluster has issued the token");
+    }
+
+    #[test]
+    fn a_peer_has_one_to_sixteen_addresses() {
+        for (text, expected) in
+            [("west-1", "west-1:2513"), ("192.0.2.1:99", "192.0.2.1:99"), ("fd00::1", "[fd00::1]:2513")]
+        {
+            assert_eq!(parse_address(text).unwrap().to_string(), expected);
+            check_addresses(&texts(text, 16)).unwrap();
+        }
+        for count in [0, 17] {
+            assert_refused(check_addresses(&texts("west", count)), InvalidInput, "1 to 16 addresses");
+        }
+        for text in ["", "192.0.2.777", "west:port", "west:65536", "http://west"] {
+            assert_refused(
+                check_addresses(&["west".into(), text.into()]),
+                InvalidInput,
+                &format!("invalid address `{text}`"),
+            );
+        }
+    }
+
+    #[test]
+    fn a_scope_has_at_most_64_patterns_of_volume_names() {
+        check_patterns(&[]).unwrap();
+        check_patterns(&texts("vm-*.*", 64)).unwrap();
+        for scope in [texts("v", 65), texts("", 1), texts("a/*", 1), texts("v?", 1), vec!["v".into(), "v@*".into()]] {
+            assert_refused(check_patterns(&scope), InvalidInput, "invalid scope");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_peer_may_be_left_out_only_if_there_is_exactly_one() {
+        let east = invitation().0;
+        let both = vec![east.clone(), Peer { name: "west".into(), ..east.clone() }];
+        assert_eq!(choose(vec![east], None).unwrap().name, "east");
+        assert_eq!(choose(both.clone(), Some("west")).unwrap().name, "west");
+        assert_refused(choose(both.clone(), Some("north")), ErrorKind::NotFound, "`north` does not exist");
+        assert_refused(choose(both, None), InvalidInput, "choose one with --peer");
+        assert_refused(choose(Vec::new(), None), InvalidInput, "has no mirror peer");
+    }
 }

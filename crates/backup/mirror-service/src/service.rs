@@ -34,6 +34,28 @@ const HANDSHAKES_MAX: usize = 128;
 const HANDSHAKES_PER_ADDRESS: usize = 32;
 const WARNINGS_MAX: usize = 2048;
 
+/// The source of each connection that has not shown a peer's permanent key.
+#[derive(Default)]
+struct Handshakes(Mutex<Vec<IpAddr>>);
+
+impl Handshakes {
+    /// Returns false if there are too many already.
+    fn begin(&self, from: IpAddr) -> bool {
+        let mut all = lock(&self.0);
+        let is_admitted =
+            all.len() < HANDSHAKES_MAX && all.iter().filter(|other| **other == from).count() < HANDSHAKES_PER_ADDRESS;
+        all.extend(is_admitted.then_some(from));
+        is_admitted
+    }
+
+    fn end(&self, from: IpAddr) {
+        let mut all = lock(&self.0);
+        if let Some(index) = all.iter().position(|other| *other == from) {
+            all.swap_remove(index);
+        }
+    }
+}
+
 struct Shared {
     engines: Engines,
     at: ClusterSpec,
@@ -41,8 +63,7 @@ struct Shared {
     is_stopping: AtomicBool,
     /// By the id of the pair. A connection thus causes no work in the cluster before it has authenticated itself.
     peers: Mutex<BTreeMap<u128, Peer>>,
-    /// The source of each connection that has not shown a peer's permanent key.
-    handshakes: Mutex<Vec<IpAddr>>,
+    handshakes: Handshakes,
     receivers: AtomicUsize,
     /// The last warning about each subject, which is not repeated.
     warnings: Mutex<BTreeMap<String, String>>,
@@ -102,12 +123,12 @@ impl Shared {
                 Ok((socket, from))
                     if !IS_CUT_OFF.load(Relaxed)
                         && self.receivers.load(Relaxed) < RECEIVERS_MAX
-                        && self.begin_handshake(from.ip()) =>
+                        && self.handshakes.begin(from.ip()) =>
                 {
                     let (shared, subject) = (self.clone(), format!("connection from {}", from.ip().to_canonical()));
                     if spawn("mirror-receive", move || shared.log(&subject, shared.receive(socket, from.ip()))).is_err()
                     {
-                        self.end_handshake(from.ip());
+                        self.handshakes.end(from.ip());
                     }
                 }
                 // The sender tries another host.
@@ -117,32 +138,16 @@ impl Shared {
         }
     }
 
-    /// Returns false if there are too many already.
-    fn begin_handshake(&self, from: IpAddr) -> bool {
-        let mut all = lock(&self.handshakes);
-        let is_admitted =
-            all.len() < HANDSHAKES_MAX && all.iter().filter(|other| **other == from).count() < HANDSHAKES_PER_ADDRESS;
-        all.extend(is_admitted.then_some(from));
-        is_admitted
-    }
-
-    fn end_handshake(&self, from: IpAddr) {
-        let mut all = lock(&self.handshakes);
-        if let Some(index) = all.iter().position(|other| *other == from) {
-            all.swap_remove(index);
-        }
-    }
-
     fn receive(&self, socket: TcpStream, from: IpAddr) -> Result<()> {
         let accepted = Channel::accept(socket, |id| lock(&self.peers).get(&id).cloned());
-        let (channel, peer) = accepted.inspect_err(|_| self.end_handshake(from))?;
+        let (channel, peer) = accepted.inspect_err(|_| self.handshakes.end(from))?;
         // A token authenticates even after its use, so it must not occupy a receiver.
         if channel.identity.role != trust::Role::Server {
             let result = incoming::serve(self.local(), channel, &peer);
-            self.end_handshake(from);
+            self.handshakes.end(from);
             return result;
         }
-        self.end_handshake(from);
+        self.handshakes.end(from);
         let is_admitted = self.receivers.fetch_add(1, Relaxed) < RECEIVERS_MAX;
         let result = if is_admitted { incoming::serve(self.local(), channel, &peer) } else { Ok(()) };
         self.receivers.fetch_sub(1, Relaxed);
@@ -262,12 +267,9 @@ impl Service {
     }
 
     fn start(&mut self, Status { name, mirror, .. }: Status) -> Result<()> {
-        let (is_first_copy, first_copies) =
-            (mirror.complete.is_none(), self.runs.values().filter(|run| run.is_first_copy).count());
-        if self.runs.contains_key(&name)
-            || self.runs.len() >= SENDERS_MAX
-            || is_first_copy && first_copies >= SENDERS_MAX / 2
-        {
+        let is_first_copy = mirror.complete.is_none();
+        let first_copies = self.runs.values().filter(|run| run.is_first_copy).count();
+        if self.runs.contains_key(&name) || !has_free_sender(self.runs.len(), first_copies, is_first_copy) {
             return Ok(());
         }
         let (shared, own, subject) = (self.shared.clone(), name.clone(), format!("mirror {name}"));
@@ -280,5 +282,37 @@ impl Service {
         })?;
         self.runs.insert(name, Run { thread, is_first_copy });
         Ok(())
+    }
+}
+
+/// `first_copies` counts those of the `running` transfers whose mirrors have no complete point yet.
+fn has_free_sender(running: usize, first_copies: usize, is_first_copy: bool) -> bool {
+    running < SENDERS_MAX && (!is_first_copy || first_copies < SENDERS_MAX / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_address_cannot_use_up_the_handshakes() {
+        let handshakes = Handshakes::default();
+        let address = |host: u8| IpAddr::from([192, 0, 2, host]);
+        let admitted = |host| (0..1000).filter(|_| handshakes.begin(address(host))).count();
+        assert_eq!([1, 2, 3, 4, 5].map(admitted), [32, 32, 32, 32, 0]);
+        handshakes.end(address(5));
+        assert_eq!(admitted(5), 0);
+        handshakes.end(address(1));
+        assert_eq!([2, 5].map(admitted), [0, 1]);
+    }
+
+    #[test]
+    fn first_copies_leave_half_of_the_senders_to_the_other_mirrors() {
+        for (running, first_copies, expected) in
+            [(3, 3, [true, true]), (4, 4, [false, true]), (7, 3, [true, true]), (8, 0, [false, false])]
+        {
+            let found = [true, false].map(|is_first_copy| has_free_sender(running, first_copies, is_first_copy));
+            assert_eq!(found, expected, "{running} {first_copies}");
+        }
     }
 }

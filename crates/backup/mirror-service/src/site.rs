@@ -10,7 +10,7 @@ use session::error::ErrorKind;
 use session::leader::Leader;
 use session::link::Link;
 use session::{files, records};
-use snapshot_stream::Decoder;
+use snapshot_stream::{Decoder, Header};
 use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::snapshots::engine::Engine;
@@ -208,10 +208,7 @@ impl Site for ClusterSite<'_> {
         // The sender may take long to find the changes.
         ensure!(channel.receive(|| keep_session(&mut link))? == Frame::Data, Refusal::Unexpected);
         let (decoder, header) = Decoder::new(channel)?;
-        let is_announced = (header.uuid, header.start) == (transfer.snapshot, transfer.offset)
-            && header.base.as_ref().map(|(uuid, _)| *uuid) == transfer.base
-            && header.name == members::name_of(header.uuid);
-        ensure!(is_announced && !header.is_damaged, Refusal::Changed(name.clone()));
+        ensure!(is_acceptable(&header, transfer), Refusal::Changed(name.clone()));
         if volumes::peek(&mut link, name)?.is_none() {
             ensure!(header.base.is_none() && header.start == 0, Refusal::Changed(name.clone()));
             let mode = if transfer.is_exclusive { AccessMode::Exclusive } else { AccessMode::Shared };
@@ -230,5 +227,48 @@ impl Site for ClusterSite<'_> {
 
     fn send(&mut self, transfer: Transfer) -> Result<()> {
         self.send_stream(transfer)
+    }
+}
+
+/// Whether a stream is intact, and is the one that its request has announced. The state machine has checked only the request.
+fn is_acceptable(header: &Header, transfer: &Transfer) -> bool {
+    (header.uuid, header.start) == (transfer.snapshot, transfer.offset)
+        && header.base.as_ref().map(|(uuid, _)| *uuid) == transfer.base
+        && header.name == members::name_of(header.uuid)
+        && !header.is_damaged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_takes_only_the_intact_stream_that_was_announced() {
+        let uuid = Snapshot::uuid_in(2, 9);
+        let base = Snapshot::uuid_in(1, 9);
+        let transfer =
+            Transfer { volume: "v".into(), snapshot: uuid, base: Some(base), offset: 4096, is_exclusive: false };
+        let header = Header {
+            uuid,
+            name: snapshot_name(2),
+            size: 1 << 20,
+            created: 0,
+            base: Some((base, snapshot_name(1))),
+            start: 4096,
+            encryption: None,
+            is_damaged: false,
+            has_damaged_base: false,
+        };
+        assert!(is_acceptable(&header, &transfer));
+        for other in [
+            Header { uuid: uuid + 1, ..header.clone() },
+            Header { name: snapshot_name(3), ..header.clone() },
+            Header { base: None, ..header.clone() },
+            Header { base: Some((base + 1, snapshot_name(1))), ..header.clone() },
+            Header { start: 0, ..header.clone() },
+            Header { is_damaged: true, ..header.clone() },
+        ] {
+            assert!(!is_acceptable(&other, &transfer), "{other:?}");
+        }
     }
 }

@@ -144,3 +144,55 @@ fn fence(link: &mut Link, ino: InodeId) -> Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{NOW, assert_refused, primary};
+    use mirror::Attempt;
+    use wire::volume::VolumeUser;
+    use wire::volume::backups::ListedSchedule;
+
+    fn listed(name: &str, definition: &[u8]) -> ListedSchedule {
+        ListedSchedule { name: name.into(), definition: definition.into(), runs: Vec::new(), runner: None }
+    }
+
+    fn decode(mirrors: Vec<ListedSchedule>, restore: u64) -> Listing {
+        Listing::decode(&MirrorListing { now: NOW, restore, mirrors, ..MirrorListing::default() })
+    }
+
+    #[test]
+    fn an_unreadable_mirror_never_runs_and_hides_no_other() {
+        let stored = serde_json::to_string(&primary()).unwrap();
+        let later = stored.replacen('{', r#"{"later":1,"#, 1);
+        let with_corrupt_attempt = ListedSchedule { runs: "corrupt".into(), ..listed("m", stored.as_bytes()) };
+        let listing = decode(vec![listed("later", later.as_bytes()), listed("empty", b""), with_corrupt_attempt], 0);
+        assert_eq!(listing.unreadable, ["later", "empty"]);
+        assert_eq!(listing.mirrors.len(), 1);
+        assert_eq!(listing.get("m").unwrap().attempt, Attempt::default());
+        assert_refused(listing.get("other"), ErrorKind::NotFound, "mirror `other` does not exist");
+    }
+
+    #[test]
+    fn a_mirror_runs_while_its_holder_responds_and_is_held_after_a_restore() {
+        let stored = serde_json::to_vec(&primary()).unwrap();
+        for (is_responding, restore, expected) in [
+            (None, 0, (false, false)),
+            (Some(false), 0, (false, false)),
+            (Some(true), 0, (true, false)),
+            (None, 1, (false, true)),
+        ] {
+            let runner = is_responding.map(|is_responding| VolumeUser { description: "h1".into(), is_responding });
+            let status = decode(vec![ListedSchedule { runner, ..listed("m", &stored) }], restore).mirrors.remove(0);
+            assert_eq!((status.is_running, status.is_held), expected, "{is_responding:?} {restore}");
+        }
+    }
+
+    #[test]
+    fn a_name_from_a_peer_cannot_leave_the_directory_of_the_records() {
+        check_name("mirror", "vm-1.a_b").unwrap();
+        for name in ["", ".", "..", "a/b", &"m".repeat(129)] {
+            assert_refused(check_name("mirror", name), ErrorKind::InvalidInput, "invalid mirror name");
+        }
+    }
+}

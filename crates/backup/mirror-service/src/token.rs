@@ -50,3 +50,31 @@ impl fmt::Display for Token {
         write!(f, "{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{assert_refused, invitation};
+
+    #[test]
+    fn a_token_survives_wrapped_lines_and_a_byte_order_mark() {
+        let token = invitation().1;
+        let text = token.to_string();
+        let wrapped = format!("\u{feff} {}\r\n  {}\n", &text[..80], &text[80..]);
+        assert!(Token::parse(&text).unwrap() == token);
+        assert!(Token::parse(&wrapped).unwrap() == token);
+    }
+
+    #[test]
+    fn each_truncation_and_each_wrong_character_is_noticed() {
+        let text = invitation().1.to_string();
+        for position in PREFIX.len()..text.len() {
+            let (start, rest) = text.split_at(position);
+            let other = if rest.starts_with('A') { 'B' } else { 'A' };
+            for wrong in [start.to_owned(), format!("{start}{other}{}", &rest[1..])] {
+                assert_refused(Token::parse(&wrong), ErrorKind::InvalidInput, "incomplete or has a wrong character");
+            }
+        }
+        assert_refused(Token::parse(&text[1..]), ErrorKind::InvalidInput, "not a mirror token");
+    }
+}
