@@ -97,3 +97,31 @@ impl Observer for Control {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_lasts_until_the_next_progress_and_a_new_run_starts_afresh() {
+        let control = Control::new("s");
+        control.begin("backing up v".into());
+        control.note("waiting");
+        assert_eq!(control.current().0.note.as_deref(), Some("waiting"));
+        control.progress("backing up", 1, 2);
+        let progress = control.current().0;
+        assert_eq!((&progress.activity[..], progress.done, progress.note), ("backing up v", 1, None));
+
+        control.count(|totals| totals.created += 1);
+        control.begin("backing up w".into());
+        let (progress, totals) = control.current();
+        assert_eq!((progress.done, totals.created), (0, 1));
+
+        control.cancel();
+        control.set_next_due(true);
+        assert!(control.is_cancelled() && control.is_next_due());
+        control.reset();
+        assert!(!control.is_cancelled() && !control.is_next_due());
+        assert_eq!(control.current().1, Totals::default());
+    }
+}

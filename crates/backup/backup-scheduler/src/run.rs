@@ -136,11 +136,11 @@ impl Run<'_> {
         self.control.begin(format!("pruning target {}", target.name()));
         let (control, deadline) = (self.control, Instant::now() + PRUNE_WAIT_MAX);
         let result = self.supervise(|| target.prune_unless(&|| control.is_next_due() || Instant::now() >= deadline))?;
-        let may_postpone = now.saturating_sub(before.max(definition.since)) < PRUNE_POSTPONEMENT_MAX;
-        match result.as_ref().map_err(ErrorKind::of) {
-            Err(ErrorKind::Cancelled) => self.runs.maintenance.pruned = before,
-            Err(ErrorKind::Busy) if may_postpone => self.runs.maintenance.pruned = before,
-            _ => self.runs.maintenance.on_pruned(result.map(drop).map_err(|e| format!("{e:#}")), now),
+        let waited = now.saturating_sub(before.max(definition.since));
+        if result.as_ref().is_err_and(|error| is_prune_postponed(ErrorKind::of(error), waited)) {
+            self.runs.maintenance.pruned = before;
+        } else {
+            self.runs.maintenance.on_pruned(result.map(drop).map_err(|e| format!("{e:#}")), now);
         }
         self.save_without_progress()
     }
@@ -196,5 +196,28 @@ impl Run<'_> {
 
     fn save(&mut self) -> Result<()> {
         store::save_runs(&mut self.link, self.ino, &self.runs)
+    }
+}
+
+/// Whether a failure to prune goes unreported, and counts as no attempt. `waited` is the time since the last attempt, in seconds.
+fn is_prune_postponed(failure: ErrorKind, waited: u64) -> bool {
+    failure == ErrorKind::Cancelled || failure == ErrorKind::Busy && waited < PRUNE_POSTPONEMENT_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_target_postpones_pruning_for_at_most_a_week() {
+        let week = 7 * 86_400;
+        for (failure, waited, expected) in [
+            (ErrorKind::Busy, week - 1, true),
+            (ErrorKind::Busy, week, false),
+            (ErrorKind::Cancelled, week, true),
+            (ErrorKind::NoSpace, 0, false),
+        ] {
+            assert_eq!(is_prune_postponed(failure, waited), expected, "{failure:?} {waited}");
+        }
     }
 }

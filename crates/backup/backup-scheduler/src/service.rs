@@ -80,26 +80,14 @@ impl Scheduler {
         self.leader = Some(leader);
 
         for (name, slot) in &self.slots {
-            let is_current =
-                |started: &Definition| listing.find(name).is_some_and(|now| started.is_same_work(&now.definition));
-            if slot.run.as_ref().is_some_and(|(_, started)| !is_current(started)) {
+            if slot.run.as_ref().is_some_and(|(_, started)| is_outdated(&listing, name, started)) {
                 slot.control.cancel();
             }
-            let idle = listing
-                .find(name)
-                .filter(|schedule| schedule.runs.last.as_ref().is_some_and(|last| last.ended.is_some()));
-            slot.control.set_next_due(
-                idle.and_then(|schedule| schedule.due_time(listing.now)).is_some_and(|time| time <= listing.now),
-            );
+            slot.control.set_next_due(is_next_run_due(&listing, name));
         }
         self.slots.retain(|name, slot| slot.run.is_some() || listing.find(name).is_some());
 
-        let mut due =
-            Vec::from_iter(listing.schedules.iter().filter(|schedule| !schedule.is_running).filter_map(|schedule| {
-                Some((schedule.start_time(&self.host.name, listing.now).filter(|time| *time <= listing.now)?, schedule))
-            }));
-        due.sort_by_key(|(time, _)| *time);
-        for (_, schedule) in due {
+        for schedule in due_on(&self.host.name, &listing) {
             if running < RUNS_MAX && self.start(schedule)? {
                 running += 1;
             }
@@ -139,5 +127,89 @@ impl Scheduler {
             }
         }
         self.slots.values().filter(|slot| slot.run.is_some()).count()
+    }
+}
+
+/// Whether a schedule has been removed, paused or changed since a run started under this definition.
+fn is_outdated(listing: &Listing, name: &str, started: &Definition) -> bool {
+    listing.find(name).is_none_or(|now| !started.is_same_work(&now.definition))
+}
+
+/// Whether the backups of a run have ended, and its maintenance delays the next run.
+fn is_next_run_due(listing: &Listing, name: &str) -> bool {
+    let idle =
+        listing.find(name).filter(|schedule| schedule.runs.last.as_ref().is_some_and(|last| last.ended.is_some()));
+    idle.and_then(|schedule| schedule.due_time(listing.now)).is_some_and(|time| time <= listing.now)
+}
+
+/// Returns the schedules that a host should start, beginning with the one that has waited longest.
+fn due_on<'a>(host: &str, listing: &'a Listing) -> Vec<&'a Schedule> {
+    let start_time = |schedule: &Schedule| schedule.start_time(host, listing.now).filter(|time| *time <= listing.now);
+    let idle = listing.schedules.iter().filter(|schedule| !schedule.is_running);
+    let mut due = Vec::from_iter(idle.filter(|schedule| start_time(schedule).is_some()));
+    due.sort_by_key(|schedule| start_time(schedule));
+    due
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::tests::DEFINITION;
+    use backup_schedule::{Outcome, Runs};
+
+    const HOUR: u64 = 3600;
+
+    /// Returns an hourly schedule that `h1` has completed at this time.
+    fn hourly(name: &str, complete: u64) -> Schedule {
+        let definition = serde_json::from_str(DEFINITION).unwrap();
+        let mut runs = Runs::default();
+        runs.start("h1", complete);
+        runs.finish(Outcome::Complete(complete), complete);
+        Schedule { name: name.into(), definition: Definition { offset: 0, ..definition }, runs, is_running: false }
+    }
+
+    fn listing(now: u64, schedules: &[Schedule]) -> Listing {
+        Listing { now, schedules: schedules.into(), unreadable: Vec::new() }
+    }
+
+    #[test]
+    fn idle_schedules_start_in_the_order_in_which_they_became_due() {
+        let mut paused = hourly("paused", HOUR);
+        paused.definition.is_paused = true;
+        let running = Schedule { is_running: true, ..hourly("running", HOUR) };
+        let all = listing(
+            9 * HOUR,
+            &[hourly("due", 8 * HOUR), hourly("done", 9 * HOUR), hourly("late", HOUR), paused, running],
+        );
+        let names = |host| Vec::from_iter(due_on(host, &all).into_iter().map(|schedule| schedule.name.clone()));
+        assert_eq!(names("h1"), ["late", "due"]);
+        // The host of the last run goes first, because it has the target open.
+        assert_eq!(names("h2"), ["late"]);
+    }
+
+    #[test]
+    fn a_run_stops_for_a_change_of_its_work_but_not_for_a_request() {
+        let schedule = hourly("s", HOUR);
+        let started = &schedule.definition;
+        assert!(is_outdated(&listing(HOUR, &[]), "s", started));
+        for (definition, expected) in [
+            (started.clone(), false),
+            (Definition { requested: HOUR, verify_requested: HOUR, ..started.clone() }, false),
+            (Definition { is_paused: true, ..started.clone() }, true),
+            (Definition { rate: None, ..started.clone() }, true),
+            (Definition { target: "other".into(), ..started.clone() }, true),
+        ] {
+            let now = listing(HOUR, &[Schedule { definition, ..schedule.clone() }]);
+            assert_eq!(is_outdated(&now, "s", started), expected, "{now:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_maintenance_after_a_run_gives_way_to_the_next_run() {
+        let mut all = [hourly("s", HOUR)];
+        assert!(!is_next_run_due(&listing(2 * HOUR - 1, &all), "s"));
+        assert!(is_next_run_due(&listing(2 * HOUR, &all), "s"));
+        all[0].runs.start("h1", 2 * HOUR);
+        assert!(!is_next_run_due(&listing(9 * HOUR, &all), "s"));
     }
 }

@@ -174,12 +174,13 @@ fn is_left_out(link: &mut Link, definition: &Definition, name: &str, ino: InodeI
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use backup_schedule::{Failure, Outcome, Progress, Totals};
+    use session::error::ErrorKind;
     use wire::volume::backups::SCHEDULE_RECORD_MAX;
 
-    const DEFINITION: &str = r#"{"target":"offsite","interval":3600,"offset":60,"retention":"24h,14d","volumes":["vm-*"],"exclude":["vm-tmp"],"together":false,"metadata":true,"rate":1048576,"paused":false,"since":7,"requested":8,"repository_since":0,"verify_requested":4}"#;
+    pub const DEFINITION: &str = r#"{"target":"offsite","interval":3600,"offset":60,"retention":"24h,14d","volumes":["vm-*"],"exclude":["vm-tmp"],"together":false,"metadata":true,"rate":1048576,"paused":false,"since":7,"requested":8,"repository_since":0,"verify_requested":4}"#;
     const RUNS: &str = r#"{"complete":9,"last":{"host":"h1","started":10,"ended":11,"progress":null,"totals":{"volumes":2,"created":1,"expired":0,"read":4096,"uploaded":512,"requests":7}},"failures":1,"failed":[{"volume":"vm-1","cause":"why"}],"failed_count":1,"failed_hosts":[],"unmatched":["db"],"maintenance":{"verified":5,"damage":null,"pruned":6,"needs_prune":true,"delete_error":null,"prune_error":null}}"#;
 
     fn decode(definition: &str, runs: &str) -> Listing {
@@ -217,5 +218,37 @@ mod tests {
         runs.maintenance.on_pruned(Err(text()), 0);
         runs.maintenance.on_verified(Some(text()), 0);
         assert!(serde_json::to_vec(&runs).unwrap().len() <= SCHEDULE_RECORD_MAX);
+    }
+
+    #[test]
+    fn an_unreadable_schedule_is_not_reported_as_missing() {
+        let listing = decode("", RUNS);
+        assert_eq!(ErrorKind::of(&listing.get("s").unwrap_err()), ErrorKind::Unsupported);
+        assert_eq!(ErrorKind::of(&listing.get("other").unwrap_err()), ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn the_backups_in_a_replaced_repository_no_longer_count() {
+        let complete = |since: u64, now| {
+            let definition = DEFINITION.replace(r#""repository_since":0"#, &format!(r#""repository_since":{since}"#));
+            let listed =
+                ListedSchedule { name: "s".into(), definition: definition.into(), runs: RUNS.into(), runner: None };
+            Listing::decode(&ScheduleListing { now, schedules: vec![listed] }).schedules[0].runs.complete
+        };
+        assert_eq!(complete(9, 100), Some(9));
+        assert_eq!(complete(10, 100), None);
+        assert_eq!(complete(101, 100), None);
+        // The clock has been set back since the replacement.
+        assert_eq!(complete(102, 100), Some(9));
+    }
+
+    #[test]
+    fn a_name_is_short_and_differs_from_the_word_for_no_schedule() {
+        for name in ["nightly", "1.a_b-c", &"s".repeat(NAME_MAX)] {
+            check_name(name).unwrap();
+        }
+        for name in ["", "none", "..", "a/b", "-a", &"s".repeat(NAME_MAX + 1)] {
+            assert_eq!(ErrorKind::of(&check_name(name).unwrap_err()), ErrorKind::InvalidInput, "{name}");
+        }
     }
 }

@@ -68,6 +68,25 @@ struct Results {
     is_full: bool,
 }
 
+impl Results {
+    fn add_failure(&mut self, group: &[String], error: &anyhow::Error) -> Failure {
+        self.is_full |= ErrorKind::of(error) == ErrorKind::NoSpace || error.is::<TargetUnavailable>();
+        let volume = group.first().filter(|first| group.len() == 1 && *first != METADATA).cloned();
+        let failure = Failure { volume, cause: format!("{error:#}") };
+        self.failures.push(failure.clone());
+        failure
+    }
+
+    /// `oldest` is the time of the oldest backup that counts for this run.
+    fn into_outcome(self, oldest: u64) -> Outcome {
+        match self.failures.is_empty() {
+            true if self.is_incomplete => Outcome::Stopped,
+            true => Outcome::Complete(oldest),
+            false => Outcome::Failed(self.failures),
+        }
+    }
+}
+
 impl Work<'_> {
     /// Leaves the target open unless it has failed.
     pub fn run(&self, open: &mut Option<OpenTarget>) -> Done {
@@ -133,16 +152,12 @@ impl Work<'_> {
         }
 
         let newest = results.created.last().or(series.0.last()).cloned();
-        all.extend(results.created);
+        all.append(&mut results.created);
         let deleted = self.delete_expired(&target, &all, cluster);
         self.control.count(|totals| totals.requests = target.requests() - earlier_requests);
         *open = Some(OpenTarget { target, newest });
-        let outcome = match results.failures.is_empty() {
-            true if results.is_incomplete => Outcome::Stopped,
-            true => Outcome::Complete(oldest),
-            false => Outcome::Failed(results.failures),
-        };
-        Ok(Done { outcome, deleted, unmatched, is_full: results.is_full })
+        let is_full = results.is_full;
+        Ok(Done { outcome: results.into_outcome(oldest), deleted, unmatched, is_full })
     }
 
     /// Also returns the target's backups, and the number of its requests that belong to earlier runs.
@@ -192,12 +207,8 @@ impl Work<'_> {
             ErrorKind::Cancelled => results.is_incomplete = true,
             ErrorKind::NotFound if self.is_any_missing(group)? => results.is_incomplete = true,
             _ if self.control.is_cancelled() => results.is_incomplete = true,
-            kind => {
-                results.is_full |= kind == ErrorKind::NoSpace || error.is::<TargetUnavailable>();
-                let volume = group.first().filter(|first| group.len() == 1 && *first != METADATA).cloned();
-                let failure = Failure { volume, cause: format!("{error:#}") };
-                self.control.warn(&failure.to_string());
-                results.failures.push(failure);
+            _ => {
+                self.control.warn(&results.add_failure(group, &error).to_string());
                 target.list()?;
             }
         }
@@ -232,5 +243,35 @@ impl Work<'_> {
             Err(e) if ErrorKind::of(&e) == ErrorKind::Cancelled => None,
             Err(e) => Some(Err(format!("{e:#}"))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_names_a_single_volume_and_only_a_lack_of_space_asks_for_pruning() {
+        for (group, kind, text, is_full) in [
+            (vec!["v"], ErrorKind::NoSpace, "volume `v`: why", true),
+            (vec!["/d"], ErrorKind::Busy, "directory `/d`: why", false),
+            (vec!["v", "w"], ErrorKind::Other, "why", false),
+            (vec![METADATA], ErrorKind::Other, "why", false),
+        ] {
+            let mut results = Results::default();
+            let group = Vec::from_iter(group.into_iter().map(String::from));
+            assert_eq!(results.add_failure(&group, &kind.error("why")).to_string(), text);
+            assert_eq!(results.is_full, is_full, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_run_that_has_skipped_a_volume_is_not_complete_and_does_not_hide_a_failure() {
+        assert_eq!(Results::default().into_outcome(7), Outcome::Complete(7));
+        let incomplete = || Results { is_incomplete: true, ..Results::default() };
+        assert_eq!(incomplete().into_outcome(7), Outcome::Stopped);
+        let mut results = incomplete();
+        let failure = results.add_failure(&["v".into()], &ErrorKind::Other.error("why"));
+        assert_eq!(results.into_outcome(7), Outcome::Failed(vec![failure]));
     }
 }

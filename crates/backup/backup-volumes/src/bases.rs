@@ -176,3 +176,19 @@ impl<'a> Bases<'a> {
         Vec::from_iter(all.iter().map(delete)).into_iter().try_for_each(|result| result.map(drop))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use volume_admin::snapshots::names;
+
+    /// Otherwise these snapshots would prevent commands as the user's do, or another repository's backups would delete them.
+    #[test]
+    fn a_snapshot_is_recognised_as_the_base_for_one_repository() {
+        let name = new_name(Id([0xab; 32])).unwrap();
+        names::check_name(&name).unwrap();
+        assert!(names::is_backup_base(&name), "{name}");
+        assert!(name.starts_with(&prefix_of(Id([0xab; 32]))), "{name}");
+        assert!(!name.starts_with(&prefix_of(Id([0xac; 32]))), "{name}");
+    }
+}

@@ -110,6 +110,38 @@ fn find_id(all: impl Iterator<Item = Id>, id: &str) -> Result<Id> {
     }
 }
 
+/// See [`Target::select`]. `all` is oldest first.
+fn select(target: &str, mut all: Vec<Backup>, volume: &str, id: Option<&str>, now: Timestamp) -> Result<Backup> {
+    if let Some(id) = id {
+        let id = find_id(all.iter().map(|backup| backup.id), id)?;
+        all.retain(|backup| backup.id == id);
+    }
+    all.retain(|backup| backup.image(volume).is_some() || backup.directory(volume).is_some());
+    let what = match volume {
+        METADATA => "metadata".into(),
+        path if is_path(path) => format!("path `{path}`"),
+        _ => format!("volume `{volume}`"),
+    };
+    ensure_as!(
+        InvalidInput,
+        BTreeSet::from_iter(all.iter().map(cluster_of)).len() <= 1,
+        "the target has {what} of several clusters; choose from `pstorage backup list {volume}` with --backup"
+    );
+    // Either that backup or this host has had a wrong clock, so the order of the backups is unknown.
+    if let [_, .., newest] = &all[..] {
+        ensure_as!(
+            InvalidInput,
+            seconds(newest.time) <= seconds(now) + CLOCK_TOLERANCE,
+            "backup {} of {what} is dated {:.0}, which is in the future, so it may not be the newest; check this host's clock, or \
+             choose from `pstorage backup list {volume}` with --backup",
+            short_id(newest.id),
+            newest.time
+        );
+    }
+    let place = id.map_or(format!("target `{target}`"), |id| format!("backup {id}"));
+    all.pop().or_error(ErrorKind::NotFound, || format!("{place} has no {what}; see `pstorage backup list`"))
+}
+
 impl Target {
     /// Oldest first. A backup that cannot be read causes a warning.
     pub fn list(&self) -> Result<Vec<Backup>> {
@@ -132,35 +164,7 @@ impl Target {
 
     /// Returns the backup with this id, or else the newest of the volume or path.
     pub(crate) fn select(&self, volume: &str, id: Option<&str>) -> Result<Backup> {
-        let mut all = self.list()?;
-        if let Some(id) = id {
-            let id = find_id(all.iter().map(|backup| backup.id), id)?;
-            all.retain(|backup| backup.id == id);
-        }
-        all.retain(|backup| backup.image(volume).is_some() || backup.directory(volume).is_some());
-        let what = match volume {
-            METADATA => "metadata".into(),
-            path if is_path(path) => format!("path `{path}`"),
-            _ => format!("volume `{volume}`"),
-        };
-        ensure_as!(
-            InvalidInput,
-            BTreeSet::from_iter(all.iter().map(cluster_of)).len() <= 1,
-            "the target has {what} of several clusters; choose from `pstorage backup list {volume}` with --backup"
-        );
-        // Either that backup or this host has had a wrong clock, so the order of the backups is unknown.
-        if let [_, .., newest] = &all[..] {
-            ensure_as!(
-                InvalidInput,
-                seconds(newest.time) <= seconds(Timestamp::now()) + CLOCK_TOLERANCE,
-                "backup {} of {what} is dated {:.0}, which is in the future, so it may not be the newest; check this host's clock, or \
-                 choose from `pstorage backup list {volume}` with --backup",
-                short_id(newest.id),
-                newest.time
-            );
-        }
-        let place = id.map_or(format!("target `{}`", self.name), |id| format!("backup {id}"));
-        all.pop().or_error(ErrorKind::NotFound, || format!("{place} has no {what}; see `pstorage backup list`"))
+        select(&self.name, self.list()?, volume, id, Timestamp::now())
     }
 
     /// Returns the backups that the policy keeps for none of their volumes.
@@ -266,6 +270,8 @@ fn kept<S: Ord>(policy: &Retention, entries: impl Iterator<Item = (S, usize, u64
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{assert_refused, backup};
+    use ErrorKind::{InvalidInput, NotFound};
 
     #[test]
     fn a_backup_stays_while_any_of_its_volumes_needs_it() {
@@ -273,5 +279,137 @@ mod tests {
         let entries =
             [("a", 0), ("a", 1), ("b", 1), ("a", 2), ("a", 3), ("a", 4)].map(|(volume, n)| (volume, n, day(n)));
         assert_eq!(kept(&"2d".parse().unwrap(), entries.into_iter(), day(99)), BTreeSet::from([1, 3, 4]));
+    }
+
+    fn tagged(mut backup: Backup, tag: String) -> Backup {
+        backup.tags.push(tag);
+        backup
+    }
+
+    /// Returns the numbers of the backups that expire if only the newest is kept.
+    fn expired_numbers(all: &[Backup]) -> Vec<u8> {
+        expired(&Retention::newest(1), all, 1000).iter().map(|backup| backup.id.0[0]).collect()
+    }
+
+    #[test]
+    fn a_backup_expires_only_for_a_newer_one_of_the_same_volume_or_directory() {
+        for name in ["v", "/d"] {
+            let first = backup(1, 1, name, 10);
+            assert_eq!(expired_numbers(&[first.clone(), backup(2, 1, name, 10)]), [1]);
+            for other in [backup(2, 1, name, 11), backup(2, 2, name, 10), backup(2, 1, &format!("{name}2"), 10)] {
+                assert_eq!(expired_numbers(&[first.clone(), other]), [0; 0], "{name}");
+            }
+        }
+        // An import gives the volume another inode, but keeps its identity.
+        let imported = |number, inode| tagged(backup(number, 1, "v", inode), format!("{}ab", identity_tag("v")));
+        assert_eq!(expired_numbers(&[imported(1, 10), imported(2, 11)]), [1]);
+    }
+
+    #[test]
+    fn backups_of_damaged_data_never_displace_the_last_intact_one() {
+        for name in ["v", "/d"] {
+            let intact = |number| backup(number, 1, name, 10);
+            let damaged = |number| {
+                let mut backup = intact(number);
+                match backup.directories.first_mut() {
+                    Some(directory) => directory.damaged = 1,
+                    None => backup.tags.push(damage_tag(name)),
+                }
+                backup
+            };
+            assert_eq!(expired_numbers(&[intact(1), intact(2), damaged(3), damaged(4)]), [1, 3], "{name}");
+            assert_eq!(expired_numbers(&[intact(1), damaged(2), intact(3)]), [1, 2], "{name}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_sees_only_its_own_backups_of_the_present_volume() {
+        let of = |schedule: &str, backup| tagged(backup, format!("{SCHEDULE_TAG}{schedule}"));
+        let all = [
+            of("s", backup(1, 1, "v", 10)),
+            of("s", backup(2, 1, "v", 10)),
+            of("s", backup(3, 1, "/d", 20)),
+            of("s", backup(4, 2, "v", 10)),
+            of("s2", backup(5, 1, "v", 10)),
+            backup(6, 1, "v", 10),
+        ];
+        let series = Series::of(&all, ClusterId(1), "s");
+        assert_eq!(series.0, all[..3]);
+        for (name, inode, now, expected) in [
+            ("v", 10, 9, Some(2)),
+            ("v", 10, 1, Some(1)),
+            ("v", 11, 9, None),
+            ("w", 10, 9, None),
+            ("/d", 20, 9, Some(3)),
+            ("/d", 21, 9, None),
+        ] {
+            assert_eq!(series.newest(name, Some(InodeId(inode)), now), expected, "{name} {inode} {now}");
+        }
+    }
+
+    #[test]
+    fn a_restore_takes_the_newest_backup_unless_that_is_ambiguous() {
+        let all = vec![
+            backup(1, 1, "v", 10),
+            backup(2, 1, "v", 10),
+            backup(3, 1, "both", 11),
+            backup(4, 2, "both", 11),
+            backup(5, 1, "/d", 20),
+        ];
+        let selected =
+            |name, id| select("nas", all.clone(), name, id, Timestamp::UNIX_EPOCH).map(|backup| backup.id.0[0]);
+        for (name, id, expected) in
+            [("v", None, 2), ("v", Some("01010101"), 1), ("both", Some("03030303"), 3), ("/d/f", None, 5)]
+        {
+            assert_eq!(selected(name, id).unwrap(), expected, "{name} {id:?}");
+        }
+        for (name, id, kind, text) in [
+            ("both", None, InvalidInput, "volume `both` of several clusters"),
+            ("w", None, NotFound, "target `nas` has no volume `w`"),
+            ("/e", None, NotFound, "has no path `/e`"),
+            (METADATA, None, NotFound, "has no metadata"),
+            ("v", Some("03030303"), NotFound, "backup 03030303 has no volume `v`"),
+        ] {
+            assert_refused(selected(name, id), kind, text);
+        }
+    }
+
+    #[test]
+    fn a_backup_from_the_future_is_restored_only_by_its_id() {
+        let select_with = |seconds, id| {
+            let mut all = vec![backup(1, 1, "v", 10), backup(2, 1, "v", 10)];
+            all[1].time = Timestamp::from_second(seconds).unwrap();
+            select("nas", all, "v", id, Timestamp::UNIX_EPOCH)
+        };
+        select_with(600, None).unwrap();
+        assert_refused(select_with(601, None), InvalidInput, "in the future");
+        select_with(601, Some("02020202")).unwrap();
+    }
+
+    #[test]
+    fn an_id_needs_eight_digits_and_must_be_unique() {
+        let mut similar = Id([0xab; 32]);
+        similar.0[4] = 0;
+        let find = |text| find_id([Id([0xab; 32]), similar].into_iter(), text);
+        assert_eq!(find("ABABABAB0").unwrap(), similar);
+        assert_refused(find("abababa"), InvalidInput, "at least 8 digits");
+        assert_refused(find("abababab"), InvalidInput, "several ids");
+        assert_refused(find("cdcdcdcd"), NotFound, "does not exist");
+    }
+
+    #[test]
+    fn a_listing_for_a_path_has_the_directories_above_and_below_it() {
+        let backup = backup(1, 1, "/srv/data", 20);
+        for (path, expected) in [
+            ("/", true),
+            ("/srv", true),
+            ("/srv//data/", true),
+            ("/srv/data/f", true),
+            ("/srv/dat", false),
+            ("/srv/data2", false),
+            ("data", false),
+        ] {
+            assert_eq!(contains(&backup, path), expected, "{path}");
+        }
     }
 }

@@ -118,10 +118,14 @@ fn endangers_writes(link: &mut Link, volumes: &[InodeId]) -> Result<bool> {
         return Ok(false);
     }
     let MetaOutcome::Statfs { total, free, .. } = link.meta(MetaOp::Statfs)?? else { return Ok(false) };
-    if total == 0 || free >= HEADROOM.min(total / 20) {
+    if !is_nearly_full(total, free) {
         return Ok(false);
     }
     volumes.iter().try_fold(false, |is_any, ino| Ok(is_any || backups::is_attached(link, *ino)?))
+}
+
+fn is_nearly_full(total: u64, free: u64) -> bool {
+    free < HEADROOM.min(total / 20)
 }
 
 /// The kind is not `NoSpace`, which would mean that the target is full.
@@ -181,5 +185,19 @@ impl Observer for Yielding<'_> {
 
     fn is_cancelled(&self) -> bool {
         self.observer.is_cancelled() || self.claims.flags.should_stop()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scheduled_backup_gives_way_below_a_gibibyte_and_a_twentieth_of_the_capacity() {
+        for (total, threshold) in [(2000, 100), (1 << 40, 1 << 30)] {
+            assert!(is_nearly_full(total, threshold - 1), "{total}");
+            assert!(!is_nearly_full(total, threshold), "{total}");
+        }
+        assert!(!is_nearly_full(0, 0));
     }
 }

@@ -93,16 +93,7 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
     if names.iter().any(|name| directories::paths::is_path(name)) {
         return directories::create::create(at, target, names, origin);
     }
-    ensure_as!(
-        InvalidInput,
-        BTreeSet::from_iter(names).len() == names.len(),
-        "a volume is named twice; name each once"
-    );
-    ensure_as!(
-        InvalidInput,
-        (1..=GROUP_MAX).contains(&names.len()),
-        "one backup can have 1 to {GROUP_MAX} volumes; divide them among several commands or schedules"
-    );
+    check_names(names)?;
     let (mut earlier, is_scheduled) = match origin {
         Origin::Command => (Cow::Owned(target.list()?), false),
         Origin::Schedule { earlier, .. } => (Cow::Borrowed(*earlier), true),
@@ -130,6 +121,20 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
         });
     }
     Ok(created)
+}
+
+fn check_names(names: &[&str]) -> Result<()> {
+    ensure_as!(
+        InvalidInput,
+        BTreeSet::from_iter(names).len() == names.len(),
+        "a volume is named twice; name each once"
+    );
+    ensure_as!(
+        InvalidInput,
+        (1..=GROUP_MAX).contains(&names.len()),
+        "one backup can have 1 to {GROUP_MAX} volumes; divide them among several commands or schedules"
+    );
+    Ok(())
 }
 
 /// The backup exists, so a failure is ignored. The volumes then show the time of an earlier backup.
@@ -178,10 +183,15 @@ impl Member {
     /// Returns the snapshot that an earlier backup was made from, if that is still there and intact.
     fn base_in(&self, cluster: ClusterId, backup: &Backup) -> Option<&Snapshot> {
         let image = backup.image(&self.history.file.name)?;
-        let base = self.history.snapshots.iter().find(|old| version(cluster, old) == image.version)?;
-        (base.id < self.snapshot.id && base.size <= self.snapshot.size && !self.history.is_damaged(base))
-            .then_some(base)
+        let base = find_base(cluster, &self.history.snapshots, &image.version, &self.snapshot)?;
+        (!self.history.is_damaged(base)).then_some(base)
     }
+}
+
+/// Returns the snapshot with this version, if the changes since then lead to `new`.
+fn find_base<'a>(cluster: ClusterId, all: &'a [Snapshot], wanted: &str, new: &Snapshot) -> Option<&'a Snapshot> {
+    let base = all.iter().find(|old| version(cluster, old) == wanted)?;
+    (base.id < new.id && base.size <= new.size).then_some(base)
 }
 
 impl Job<'_> {
@@ -285,5 +295,33 @@ impl Job<'_> {
             file.name
         );
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{assert_refused, snapshot};
+    use session::error::ErrorKind;
+
+    #[test]
+    fn a_backup_has_1_to_64_different_volumes() {
+        let many = Vec::from_iter((0..=GROUP_MAX).map(|n| format!("v{n}")));
+        let many = Vec::from_iter(many.iter().map(String::as_str));
+        check_names(&many[1..]).unwrap();
+        assert_refused(check_names(&many), ErrorKind::InvalidInput, "1 to 64 volumes");
+        assert_refused(check_names(&[]), ErrorKind::InvalidInput, "1 to 64 volumes");
+        assert_refused(check_names(&["v", "w", "v"]), ErrorKind::InvalidInput, "named twice");
+    }
+
+    #[test]
+    fn only_changes_are_read_if_the_volume_still_has_the_very_snapshot_of_an_earlier_backup() {
+        let cluster = ClusterId(1);
+        let all = [snapshot(1, 4), snapshot(2, 8), snapshot(3, 9), snapshot(4, 8), snapshot(5, 8)];
+        let base = |version: String| find_base(cluster, &all, &version, &all[3]).map(|base| base.id);
+        assert_eq!(all.each_ref().map(|old| base(version(cluster, old))), [Some(1), Some(2), None, None, None]);
+        assert_eq!(base(version(ClusterId(2), &all[0])), None);
+        // After a restore of the metadata, another snapshot can have the same id and name.
+        assert_eq!(base(version(cluster, &Snapshot { uuid: 7, ..all[0].clone() })), None);
     }
 }

@@ -33,3 +33,18 @@ fn file_kind(kind: EntryKind) -> FileKind {
 fn is_users_xattr(name: &[u8]) -> bool {
     !name.starts_with(wire::volume::XATTR_PREFIX.as_bytes()) && !name.starts_with(b"system.pstorage.")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_attributes_of_the_cluster_are_neither_saved_nor_restored() {
+        for name in ["user.pstorage.note", "trusted.other", "security.selinux", "system.posix_acl_access"] {
+            assert!(is_users_xattr(name.as_bytes()), "{name}");
+        }
+        for name in [wire::volume::MARKS_XATTR, volume_admin::volumes::LABEL_XATTR, "system.pstorage.layout"] {
+            assert!(!is_users_xattr(name.as_bytes()), "{name}");
+        }
+    }
+}

@@ -68,3 +68,40 @@ pub(crate) fn to_io(error: anyhow::Error) -> io::Error {
     };
     io::Error::new(kind, format!("{error:#}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+
+    #[test]
+    fn a_failure_of_the_repository_gets_its_kind_and_its_remedy() {
+        let target = |kind: TargetKind| Error::Target(kind.at("bucket/object"));
+        for (error, kind, text) in [
+            (target(TargetKind::Full), ErrorKind::NoSpace, "the target is full"),
+            (target(TargetKind::ExpiredCredential), ErrorKind::Other, "`pstorage backup target add`"),
+            (Error::NotInitialised, ErrorKind::Other, "`pstorage backup target add`"),
+            (Error::WrongPassword, ErrorKind::InvalidInput, "wrong password"),
+            (Error::NoSuchPath("/d/f".into()), ErrorKind::NotFound, "with --backup"),
+            (Error::LockLost, ErrorKind::Busy, "try again"),
+            (Error::UnsupportedLayout(9), ErrorKind::Unsupported, "newer release"),
+        ] {
+            assert_refused::<()>(Err(classify(error)), kind, text);
+        }
+        assert!(classify(TargetKind::AccessDenied.at("/mnt/nas")).is::<DirectoryDenied>());
+        assert!(!classify(target(TargetKind::AccessDenied)).is::<DirectoryDenied>());
+        assert!(classify(target(TargetKind::Unavailable("500".into()))).is::<TargetUnavailable>());
+    }
+
+    #[test]
+    fn a_cancellation_and_a_lack_of_space_keep_their_kinds_through_the_repository() {
+        for kind in [ErrorKind::NoSpace, ErrorKind::Cancelled, ErrorKind::Other] {
+            let error = || to_io(kind.error("why").context("outer"));
+            for passed in
+                [Error::Sink(error()), Error::TreeSink(error()), Error::Source { image: "v".into(), error: error() }]
+            {
+                assert_refused::<()>(Err(classify(passed)), kind, "outer: why");
+            }
+        }
+    }
+}

@@ -10,6 +10,8 @@ mod claims;
 mod create;
 mod directories;
 mod error;
+#[cfg(test)]
+mod fixtures;
 mod location;
 mod metadata;
 mod progress;

@@ -45,14 +45,14 @@ impl Target {
     }
 }
 
-struct WholeFile {
+pub(crate) struct WholeFile {
     file: File,
     size: u64,
 }
 
 impl WholeFile {
     /// The file has the cluster's secrets, so it loses its name at once.
-    fn of(save: SaveMetadata) -> Result<WholeFile> {
+    pub fn of(save: SaveMetadata) -> Result<WholeFile> {
         // The metadata can be too large for a `/tmp` in memory.
         let parent = std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).map_or("/var/tmp".into(), PathBuf::from);
         let directory = tempfile::TempDir::with_prefix_in("pstorage-metadata-", &parent).with_context(|| {

@@ -274,7 +274,8 @@ impl Targets {
 
     /// Returns the record that applies for each name, and the names that the cluster has.
     fn all(&self) -> Result<(BTreeMap<String, Record>, Vec<String>)> {
-        let (mut all, mut shared) = (host_files::all()?, BTreeMap::new());
+        let all = host_files::all()?;
+        let mut shared = BTreeMap::new();
         if self.at.is_some() {
             match self.read_cluster(if all.is_empty() { CONNECT_TIMEOUT } else { FALLBACK_TIMEOUT }, |_| Ok(())) {
                 Ok(records) => shared = records,
@@ -289,9 +290,7 @@ impl Targets {
             }
         }
         let names = Vec::from_iter(shared.keys().cloned());
-        shared.retain(|name, _| all.get(name).is_none_or(|own| !own.is_local));
-        all.extend(shared);
-        Ok((all, names))
+        Ok((merge(all, shared), names))
     }
 
     fn read_cluster(&self, limit: Duration, check: fn(&mut Link) -> Result<()>) -> Result<BTreeMap<String, Record>> {
@@ -306,6 +305,13 @@ impl Targets {
         let result = work(&mut link)?;
         link.close().map(|()| result)
     }
+}
+
+/// The cluster's record replaces this host's copy, which may have old credentials, but not a target that is only for this host.
+fn merge(mut own: BTreeMap<String, Record>, mut shared: BTreeMap<String, Record>) -> BTreeMap<String, Record> {
+    shared.retain(|name, _| own.get(name).is_none_or(|own| !own.is_local));
+    own.extend(shared);
+    own
 }
 
 fn choose(mut all: BTreeMap<String, Record>, name: Option<&str>) -> Result<(String, Record)> {
@@ -343,4 +349,56 @@ fn options() -> Options {
     let base = input::config::config_dir_override()
         .unwrap_or_else(|| of_user().unwrap_or("/var/cache".into()).join("pstorage"));
     Options { cache_dir: Some(base.join("backup-cache")), lock_wait: LOCK_WAIT, ..Options::new(&session::host_name()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+    use Placement::{Both, Host};
+
+    pub(super) fn new_target(location: &str, placement: Placement) -> NewTarget<'_> {
+        NewTarget {
+            name: "t",
+            location,
+            is_host_style: false,
+            password: &|_| unreachable!(),
+            variables: &|_| None,
+            ca_certificates: None,
+            placement,
+        }
+    }
+
+    fn records(location: &str, all: &[(&str, Placement)]) -> BTreeMap<String, Record> {
+        all.iter()
+            .map(|(name, placement)| (name.to_string(), Record::new(&new_target(location, *placement)).unwrap()))
+            .collect()
+    }
+
+    #[test]
+    fn the_record_of_the_cluster_applies_unless_the_host_has_a_local_target() {
+        let own = records("/own", &[("copy", Both), ("local", Host), ("unshared", Both)]);
+        let shared = records("/shared", &[("copy", Both), ("local", Both), ("new", Both)]);
+        let merged = merge(own, shared);
+        let locations = Vec::from_iter(merged.iter().map(|(name, record)| (name.as_str(), record.location.as_str())));
+        assert_eq!(locations, [("copy", "/shared"), ("local", "/own"), ("new", "/shared"), ("unshared", "/own")]);
+    }
+
+    #[test]
+    fn the_name_of_a_target_may_be_left_out_only_if_there_is_exactly_one() {
+        let both = || records("/nas", &[("a", Both), ("b", Both)]);
+        assert_eq!(choose(records("/nas", &[("a", Both)]), None).unwrap().0, "a");
+        assert_eq!(choose(both(), Some("b")).unwrap().0, "b");
+        assert_refused(choose(both(), Some("c")), ErrorKind::NotFound, "`c` does not exist");
+        assert_refused(choose(both(), None), ErrorKind::InvalidInput, "--target: a, b");
+        assert_refused(choose(BTreeMap::new(), None), ErrorKind::NotFound, "there is no backup target");
+    }
+
+    #[test]
+    fn the_name_of_a_target_cannot_leave_the_directory_of_the_records() {
+        check_name("nas-1.a_b").unwrap();
+        for name in ["", "..", ".temporary", "a/b"] {
+            assert_refused(check_name(name), ErrorKind::InvalidInput, "invalid target name");
+        }
+    }
 }

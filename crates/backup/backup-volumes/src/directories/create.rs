@@ -158,3 +158,24 @@ impl Job<'_> {
         self.target.repository.back_up_directories(&request, &monitor).map_err(classify)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+    use session::error::ErrorKind;
+
+    #[test]
+    fn the_directories_of_a_backup_do_not_overlap() {
+        assert_eq!(check_paths(&["/a/", "//ab", "/b/a"]).unwrap(), ["/a", "/ab", "/b/a"]);
+        for (names, text) in [
+            (vec!["/a", "v"], "either volumes or directories"),
+            (vec!["/a", "/a/."], "`/a` is named twice"),
+            (vec!["/a", "/a/b"], "`/a/b` is named twice, or lies in another"),
+            (vec!["/"], "the root directory"),
+            (vec!["/a"; GROUP_MAX + 1], "1 to 64 directories"),
+        ] {
+            assert_refused(check_paths(&names), ErrorKind::InvalidInput, text);
+        }
+    }
+}

@@ -109,3 +109,45 @@ impl Record {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_refused;
+    use crate::targets::tests::new_target;
+    use session::error::ErrorKind;
+
+    #[test]
+    fn a_record_has_one_form_of_the_location_and_only_the_variables_that_were_used() {
+        let environment = BTreeMap::from([
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:9000/"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("UNRELATED", "private"),
+        ]);
+        let variables = |name: &str| environment.get(name).map(|value| value.to_string());
+        let record = |location| {
+            Record::new(&NewTarget { variables: &variables, ..new_target(location, Placement::Both) }).unwrap()
+        };
+        for location in ["s3://bucket/x/", "s3:http://127.0.0.1:9000/bucket/x"] {
+            assert_eq!(record(location).location, "s3:http://127.0.0.1:9000/bucket/x");
+        }
+        let stored = Vec::from_iter(record("s3://bucket").variables.into_keys());
+        assert_eq!(stored, ["AWS_ACCESS_KEY_ID", "AWS_ENDPOINT_URL", "AWS_SECRET_ACCESS_KEY"]);
+        assert!(record("/nas").variables.is_empty());
+        assert_refused(
+            Record::new(&new_target("s3://bucket", Placement::Both)),
+            ErrorKind::InvalidInput,
+            "AWS_ACCESS_KEY_ID",
+        );
+    }
+
+    #[test]
+    fn an_unreadable_record_is_refused_without_quoting_it() {
+        let error = Record::decode(br#"{"version":"hunter2"}"#, "the file").map(drop).unwrap_err();
+        assert_eq!(format!("{error:#}"), "the file is invalid at line 1; remove the target and add it again");
+        let later = Record { version: VERSION + 1, ..Record::new(&new_target("/nas", Placement::Both)).unwrap() };
+        let stored = serde_json::to_vec(&later).unwrap();
+        assert_refused(Record::decode(&stored, "the file"), ErrorKind::Unsupported, "needs a newer release");
+    }
+}

@@ -170,4 +170,26 @@ mod tests {
         assert!(["data/ab/ID", "locks/damage-ID", "snapshots/ID"].into_iter().all(can_create));
         assert!(!["config", "keys/ID", "ID", "data/notes", "data/../ID", "other/ID"].into_iter().any(can_create));
     }
+
+    #[test]
+    fn only_the_parts_of_the_repository_can_be_read_listed_or_deleted() {
+        let read = || Action::Read { limit: 1 };
+        let range = |length| Action::ReadRange { offset: 0, length };
+        for (name, action, expected) in [
+            ("config", read(), true),
+            ("keys/ID", read(), true),
+            ("data/notes", read(), false),
+            ("other/ID", read(), false),
+            ("data/ab/ID", range(PART_BYTES_MAX), true),
+            ("data/ab/ID", range(PART_BYTES_MAX + 1), false),
+            ("other/ID", range(1), false),
+            ("snapshots", Action::List, true),
+            ("", Action::List, false),
+            ("locks/ID", Action::Delete, true),
+            ("keys/ID", Action::Delete, false),
+            ("config", Action::Delete, false),
+        ] {
+            assert_eq!(is_allowed(&Request { name: name.replace("ID", &"ab".repeat(32)), action }), expected, "{name}");
+        }
+    }
 }

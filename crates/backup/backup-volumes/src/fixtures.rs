@@ -1,0 +1,54 @@
+//! The values and assertions that the unit tests share.
+
+use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, volume_tag};
+use crate::metadata::WholeFile;
+use anyhow::Result;
+use backup_repository::{Backup, BackupRequest, DirectorySummary, Id, Image, Options, Repository, Unmonitored};
+use backup_target::{Directory, Secret};
+use jiff::Timestamp;
+use session::error::ErrorKind;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use types::snapshots::Snapshot;
+
+/// Only a repository can make a [`Backup`], so the tests change copies of this one.
+static TEMPLATE: LazyLock<Backup> = LazyLock::new(|| {
+    let directory = tempfile::tempdir().unwrap();
+    let options = Options { key_cost: 1, lock_delay: Duration::ZERO, ..Options::new("h1") };
+    let password = Secret::new("password".to_owned());
+    let repository = Repository::init(Arc::new(Directory::new(directory.path())), &password, options).unwrap();
+    let source = WholeFile::of(&|path| Ok(std::fs::write(path, "content")?)).unwrap();
+    let request =
+        BackupRequest { images: &[Image { name: "v", source: &source, settings: &[] }], ..BackupRequest::default() };
+    repository.back_up(&request, &Unmonitored).unwrap().backup
+});
+
+/// Returns a backup of a volume or a directory with this inode. Its time in seconds, and each byte of its id, is `number`.
+pub fn backup(number: u8, cluster: u128, name: &str, inode: u64) -> Backup {
+    let mut backup = TEMPLATE.clone();
+    backup.id = Id([number; 32]);
+    backup.time = Timestamp::from_second(number.into()).unwrap();
+    backup.tags = vec![format!("{CLUSTER_TAG}c{cluster}"), format!("{CLUSTER_ID_TAG}{cluster:032x}")];
+    if crate::paths::is_path(name) {
+        backup.images.clear();
+        backup.directories.push(DirectorySummary { path: name.into(), size: 0, files: 0, inode, damaged: 0 });
+    } else {
+        backup.images[0].name = name.into();
+        backup.tags.push(format!("{}{inode}", volume_tag(name)));
+    }
+    backup
+}
+
+pub fn snapshot(id: u32, size: u64) -> Snapshot {
+    let uuid = 100 + u128::from(id);
+    Snapshot { id, uuid, name: format!("s{id}"), size, created: 0, priority: 0, schedule: None, is_deleted: false }
+}
+
+/// Checks the kind of an error, which decides the status in the management API, and a part of its message.
+#[track_caller]
+pub fn assert_refused<T>(result: Result<T>, kind: ErrorKind, text: &str) {
+    let Err(error) = result else { panic!("accepted, although this refusal was expected: {text}") };
+    let message = format!("{error:#}");
+    assert!(message.contains(text), "expected `{text}` in: {message}");
+    assert_eq!(ErrorKind::of(&error), kind, "{message}");
+}
