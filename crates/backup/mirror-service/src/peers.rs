@@ -94,8 +94,7 @@ impl Peer {
 }
 
 pub(crate) fn parse_address(text: &str) -> Result<Address> {
-    Address::parse(text, MIRROR_PORT.default as u16)
-        .map_err(|why| error_as!(InvalidInput, "invalid address `{text}`: {why}"))
+    Address::parse(text, MIRROR_PORT.default as u16).map_err(|why| ErrorKind::InvalidInput.error(why))
 }
 
 fn check_addresses(all: &[String]) -> Result<()> {
@@ -324,6 +323,8 @@ mod tests {
             assert_eq!(parse_address(text).unwrap().to_string(), expected);
             check_addresses(&texts(text, 16)).unwrap();
         }
+        let message = parse_address("a b").unwrap_err().to_string();
+        assert_eq!(message.matches("invalid address").count(), 1, "{message}");
         for count in [0, 17] {
             assert_refused(check_addresses(&texts("west", count)), InvalidInput, "1 to 16 addresses");
         }

@@ -4,7 +4,6 @@ use crate::channel::POLL_INTERVAL;
 use anyhow::{Result, bail};
 use client::{ClientAnswer, LockAction};
 use mirror::{Mirror, Status};
-use session::error::{ErrorKind, OrError};
 use session::leader::Leader;
 use session::link::Link;
 use session::{bail_as, ensure_as, error_as, records};
@@ -54,12 +53,19 @@ impl Listing {
     }
 
     pub fn get(&self, name: &str) -> Result<&Status> {
+        if self.unreadable.iter().any(|other| other == name) {
+            return Err(unreadable(name));
+        }
         self.mirrors.iter().find(|status| status.name == name).ok_or_else(|| not_found(name))
     }
 }
 
 pub(crate) fn not_found(name: &str) -> anyhow::Error {
     error_as!(NotFound, "mirror `{name}` does not exist; `pstorage mirror status` shows the existing ones")
+}
+
+fn unreadable(name: &str) -> anyhow::Error {
+    error_as!(Unsupported, "mirror `{name}` needs a newer release of pstorage; upgrade this host")
 }
 
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<()> {
@@ -80,9 +86,7 @@ pub(crate) fn get(link: &mut Link, name: &str) -> Result<InodeId> {
 pub(crate) fn read(link: &mut Link, name: &str, ino: InodeId) -> Result<Mirror> {
     let mirror = records::read(link, ino, MIRROR_XATTR)?;
     ensure_as!(Busy, get(link, name)? == ino, "mirror `{name}` has just been replaced; try again");
-    mirror.or_error(ErrorKind::Unsupported, || {
-        format!("mirror `{name}` needs a newer release of pstorage; upgrade this host")
-    })
+    mirror.ok_or_else(|| unreadable(name))
 }
 
 pub(crate) fn create(link: &mut Link, name: &str, mirror: &Mirror) -> Result<()> {
@@ -150,6 +154,7 @@ mod tests {
     use super::*;
     use crate::fixtures::{NOW, assert_refused, primary};
     use mirror::Attempt;
+    use session::error::ErrorKind;
     use wire::volume::VolumeUser;
     use wire::volume::backups::ListedSchedule;
 
@@ -170,6 +175,7 @@ mod tests {
         assert_eq!(listing.unreadable, ["later", "empty"]);
         assert_eq!(listing.mirrors.len(), 1);
         assert_eq!(listing.get("m").unwrap().attempt, Attempt::default());
+        assert_refused(listing.get("later"), ErrorKind::Unsupported, "mirror `later` needs a newer release");
         assert_refused(listing.get("other"), ErrorKind::NotFound, "mirror `other` does not exist");
     }
 
