@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 #[test]
 fn listed_backups_stay_restorable() {
-    run_seeds(0..4);
+    run_seeds(0..6);
 }
 
 #[test]
 #[ignore = "soak test"]
 fn many_seeds() {
-    run_seeds(crate::selected_seeds::selected_or(4..200));
+    run_seeds(crate::selected_seeds::selected_or(6..500));
 }
 
 /// Random kills rarely hit the last requests of pruning, so this test tries every request.

@@ -308,7 +308,7 @@ fn run(seed: u64) {
 /// `PSTORAGE_SEEDS=FIRST..END` selects other seeds.
 #[test]
 fn snapshots_never_change_and_return_all_their_memory() {
-    for seed in crate::seeds::selected_or(0..12) {
+    for seed in crate::seeds::selected_or(0..30) {
         println!("seed {seed}");
         run(seed);
     }
