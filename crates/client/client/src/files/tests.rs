@@ -1,17 +1,21 @@
-//! Tests of the front end's cache over the life of a lease.
+//! Tests of the front end's cache and of writes over the life of a lease.
 
 use super::{DataPath, FileHandler, Files, FilesHandler};
 use crate::calls::Calls;
 use crate::config::ClientConfig;
 use crate::env::Env;
 use crate::event::Event;
-use crate::operations::Operations;
+use crate::op::ClientError;
+use crate::operations::{OpKind, Operations};
 use crate::session::Session;
 use crate::write::{Change, QueuedChange};
 use host::node::Effects;
-use types::{Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Nanos, SessionId};
+use types::{
+    ChunkId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Member, Nanos, ReplicaId, Seq, SessionId, View,
+    ViewVer,
+};
 use wire::LeaseKind;
-use wire::meta::Grant;
+use wire::meta::{ChunkGrant, Grant};
 use wire::names::{Attr, FileKind};
 
 const INO: InodeId = InodeId(7);
@@ -111,5 +115,36 @@ fn caching_declared_during_a_return_applies_to_the_next_lease() {
         file.on_grant(read_grant(2), Default::default(), fx);
         assert!(!file.revoke_cached_pages());
         assert_eq!(file.env.take_events(), [Event::Revoke { ino: INO, epoch: LeaseEpoch(2) }]);
+    });
+}
+
+#[test]
+fn a_failed_in_doubt_write_does_not_stay_in_flight_under_the_next_lease() {
+    let write_grant = |epoch, last| {
+        let members = Vec::from_iter((1..=3).map(|n| Member::new(CsId(1024 + n), ReplicaId(n))));
+        let view = View { ver: ViewVer(1), members, joiner: None };
+        let chunks = vec![ChunkGrant { index: 0, chunk: ChunkId(1), view, last }];
+        Grant { kind: LeaseKind::Write, chunks, ..read_grant(epoch) }
+    };
+    with_files(|files| {
+        files.with_opened_file(INO, |file| {
+            let fx = &mut Effects::default();
+            file.on_grant(write_grant(1, Some(Seq(0))), Default::default(), fx);
+            file.writer().set_content_location(false);
+            let change = Change::Write { at: Some(0), data: vec![1; 4096].into(), buffered: false };
+            file.ops.begin(1, OpKind::Write { ino: INO }, 0, Nanos::ZERO);
+            file.submit_change(QueuedChange::new(1, Nanos::ZERO, change));
+            _ = file.step(fx);
+            assert!(file.file.writes.has_in_flight());
+
+            file.on_revoked(LeaseEpoch(1), fx);
+            file.on_grant(write_grant(2, None), Default::default(), fx);
+            assert!(file.file.writes.has_in_doubt(), "the chunk's last record is not known yet");
+
+            // The revocation of the second lease was lost. The third shows that the write was applied.
+            file.on_grant(write_grant(3, Some(Seq(1))), Default::default(), fx);
+            assert!(matches!(file.ops.take_finished()[..], [(1, Err(ClientError::LeaseLost))]));
+            assert!(!file.file.writes.has_in_flight(), "the lease could never be returned");
+        })
     });
 }

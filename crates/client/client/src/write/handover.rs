@@ -64,6 +64,8 @@ impl Writer<'_> {
         for token in self.tokens(|in_flight| in_flight.record.is_some()) {
             self.fail_record(token, error);
         }
+        // Those records include the in-doubt writes.
+        self.file.in_doubt.clear();
         self.requeue_rmws(|_| true);
         self.lose_dirty(error);
         self.file.in_flight = 0;
