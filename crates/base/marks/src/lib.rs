@@ -1,13 +1,18 @@
-//! Test instrumentation for product code: coverage points at rare branches, and switches that disable protocol rules.
+//! Test instrumentation for product code: coverage points at rare branches, assertions of invariants, and switches that disable
+//! protocol rules.
 //!
-//! In release builds a coverage point compiles to nothing, so the state machines stay pure. With the `count` feature, each thread
-//! counts the points it hits.
+//! In release builds coverage points and assertions compile to nothing, so the state machines stay pure. With the `count`
+//! feature, each thread counts the points it hits, and can record violated invariants.
 #![cfg_attr(not(feature = "count"), no_std)]
 #![forbid(unsafe_code)]
 
+mod invariants;
 mod names;
 mod switches;
 
+#[cfg(feature = "count")]
+pub use invariants::recording::record_violations;
+pub use invariants::{VIOLATED, report_violation};
 pub use names::NAMES;
 
 /// Declares a coverage point at a branch, as in `coverage_point!("member.refuse.diverged")`. Each name must be used in exactly one place,

@@ -4,6 +4,7 @@ use crate::bounds::Bounds;
 use crate::replicas::Context;
 use crate::work::Work;
 use chunk_store::{ChunkStore, Effects, StoreError, Ticket};
+use marks::invariant;
 use std::collections::BTreeMap;
 use types::NodeId;
 use wire::Msg;
@@ -91,6 +92,11 @@ impl ReadLoad {
                 left => self.started.by_peer.insert(peer, left),
             };
         }
+        invariant!(self.started.total == self.in_store, "between turns, the started reads are those in the store");
+        invariant!(
+            self.started.total == self.started.by_peer.values().sum::<u64>(),
+            "each read is charged to one peer"
+        );
     }
 
     pub fn set_unsent(&mut self, queues: &[(NodeId, u64)]) {

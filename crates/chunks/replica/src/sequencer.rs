@@ -4,6 +4,8 @@
 //! There is one [`Sequencer`] per chunk and lease. A client runs it under a write lease; the metadata leader runs it
 //! for idle chunks.
 
+mod invariants;
+
 pub use crate::route::OWN_SITE;
 use crate::route::Route;
 use crate::rules::Rules;
@@ -12,9 +14,9 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use types::{
-    BootVerifier, ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, View, ViewVer,
+    BLOCK, BootVerifier, ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, View, ViewVer,
 };
 use wire::meta::{DropReason, ViewRequest};
 use wire::{DataCtl, Msg, Refusal, RelayMsg, ReplicaReply, ReplicaRequest, WriteHeader, WriteMsg, flags};
@@ -171,6 +173,7 @@ impl Sequencer {
             slow_flush_reported_at: Nanos::ZERO,
         };
         s.start_join(view.joiner, now);
+        s.check_invariants();
         s
     }
 
@@ -181,6 +184,10 @@ impl Sequencer {
     /// The chunk being sequenced.
     pub fn chunk(&self) -> ChunkId {
         self.chunk
+    }
+    /// The epoch of the lease.
+    pub fn epoch(&self) -> LeaseEpoch {
+        self.epoch
     }
     /// Highest record number assigned so far.
     fn issued(&self) -> Seq {
@@ -266,6 +273,11 @@ impl Sequencer {
     /// header and must have checked [`Self::has_capacity`]. `token` is returned in [`SeqOut::completed`] once the write
     /// is acknowledged.
     pub fn write(&mut self, mut msg: WriteMsg, token: u64, now: Nanos, out: &mut SeqOut) -> Seq {
+        invariant!(
+            msg.header.offset.is_multiple_of(BLOCK) && msg.header.length.is_multiple_of(BLOCK),
+            "a record holds whole blocks: {:?}",
+            msg.header
+        );
         self.route.choose(msg.payload.len(), self.is_idle());
         let seq = self.next;
         self.next = seq.next();
@@ -282,6 +294,7 @@ impl Sequencer {
         self.records.insert(seq, Record { msg, token, issued: now });
         self.last_issue = now;
         self.send_from(seq, now, out);
+        self.check_invariants();
         seq
     }
 
@@ -460,6 +473,7 @@ impl Sequencer {
             if !enough || !joined {
                 break;
             }
+            self.check_acknowledgement(s);
             self.done = s;
             if let Some(r) = self.records.get(&s) {
                 self.outstanding_bytes -= u64::from(r.msg.header.length);
@@ -475,6 +489,7 @@ impl Sequencer {
             }
             self.records.pop_first();
         }
+        self.check_invariants();
     }
 
     /// Adopts a committed view. Older views are ignored (L8).
@@ -647,6 +662,7 @@ impl Sequencer {
                     j.commit_requested = true;
                     j.last_sent = now;
                     coverage_point!("sequencer.join-requested");
+                    invariant!(last >= self.done, "a replica joins the view with every acknowledged write (I1): {j:?}");
                     out.view_changes.push(ViewRequest::Add(j.member));
                 }
             }
@@ -693,6 +709,8 @@ impl Sequencer {
             self.announce(now, out);
         }
         self.drive_join(now, out);
+        self.check_invariants();
+        self.check_outstanding_bytes();
     }
     /// Sends the current `stable` to all members.
     pub fn announce(&mut self, now: Nanos, out: &mut SeqOut) {

@@ -1,6 +1,8 @@
 //! The durable state of one replica of a chunk, and how a write record changes it. The same function runs when a write
 //! is accepted and when the journal is replayed, so both produce the same state.
 
+mod invariants;
+
 use crate::ops::Ops;
 use crate::regions::Regions;
 use crate::rules::Rules;

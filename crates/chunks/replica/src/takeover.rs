@@ -2,6 +2,7 @@
 //! `docs/internals/protocols/replication.md`). There is one [`Takeover`] per chunk and fence. The metadata leader runs
 //! it and carries out its actions.
 
+mod invariants;
 mod power_loss;
 mod replacement;
 
@@ -14,7 +15,7 @@ use crate::tails::{self, Rollback};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use replacement::Target;
 use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, ReplicaId, Seq, SessionId, View};
 use wire::{MdsToCs, ReplicaReport};
@@ -375,6 +376,7 @@ impl Takeover {
         if self.phase != Phase::Committing {
             return vec![];
         }
+        invariant!(view.ver > self.view.ver, "a commit raises the view version: chunk {}", self.chunk);
         self.view = view;
         self.unclean.clear();
         let view = &self.view;
@@ -383,7 +385,7 @@ impl Takeover {
         if targets.is_empty() {
             return self.merge(now);
         }
-        self.phase = Phase::Replacing { targets: targets.clone(), survivor: None, committed: true };
+        self.enter(Phase::Replacing { targets: targets.clone(), survivor: None, committed: true });
         self.since = now;
         self.sent = Nanos::ZERO;
         self.send_replaces(&targets, None, now)
@@ -396,7 +398,7 @@ impl Takeover {
 
     fn restart(&mut self, why: &'static str) -> Vec<Action> {
         self.retry.failed_replacements += u32::from(matches!(self.phase, Phase::Replacing { .. }));
-        self.phase = Phase::Over;
+        self.enter(Phase::Over);
         vec![Action::Restart(why)]
     }
     fn winner(&self) -> &ReplicaReport {
@@ -480,8 +482,9 @@ impl Takeover {
         (if self.rules.written_epoch_decides { written } else { LeaseEpoch::NONE }, last)
     }
     fn finish(&mut self) -> Vec<Action> {
+        self.check_result();
         let winner = self.winner().clone();
-        self.phase = Phase::Over;
+        self.enter(Phase::Over);
         vec![Action::Done { last: winner.last, winner }]
     }
 
@@ -640,8 +643,13 @@ impl Takeover {
             return self.merge(now);
         }
         coverage_point!("takeover.members-dropped");
-        self.phase = Phase::Committing;
-        vec![Action::Change { drop, add: vec![], loss: None }]
+        self.change_view(drop, vec![], None)
+    }
+
+    fn change_view(&mut self, drop: Vec<Member>, add: Vec<Member>, loss: Option<(LeaseEpoch, Seq)>) -> Vec<Action> {
+        self.check_change(&drop, &add);
+        self.enter(Phase::Committing);
+        vec![Action::Change { drop, add, loss }]
     }
 
     fn merge(&mut self, now: Nanos) -> Vec<Action> {
@@ -675,7 +683,7 @@ impl Takeover {
         let waiting: BTreeSet<CsId> = self.clean.keys().copied().collect();
         self.since = now;
         self.sent = Nanos::ZERO;
-        self.phase = Phase::Converge { winner, last, ranges: ranges.clone(), waiting: waiting.clone() };
+        self.enter(Phase::Converge { winner, last, ranges: ranges.clone(), waiting: waiting.clone() });
         self.send_converge(winner, last, &ranges, &waiting, now)
     }
     fn send_converge(

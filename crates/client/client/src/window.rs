@@ -5,6 +5,7 @@
 //! A reply resumes only its own file, which would take the freed space again and so keep the whole window. A file with less than
 //! an equal share may therefore exceed the window. The others then wait until they have fallen back to their shares.
 
+use marks::invariant;
 use std::collections::BTreeMap;
 use types::InodeId;
 
@@ -57,6 +58,7 @@ impl<R: Request> Window<R> {
     }
     /// Adds a request that is not outstanding yet. Ids are never reused.
     pub fn insert(&mut self, id: u64, request: R) {
+        invariant!(!self.entries.contains_key(&id), "the id of a request is not in use: {id}");
         self.entries.insert(id, Entry { request, cost: 0 });
     }
     /// Marks request `id` as outstanding, with a payload of `bytes`.
@@ -83,8 +85,13 @@ impl<R: Request> Window<R> {
         own.bytes = own.bytes + u64::from(new) - u64::from(old);
         own.requests = own.requests + usize::from(new > 0) - usize::from(old > 0);
         if own.requests == 0 {
+            invariant!(own.bytes == 0, "a file without requests occupies nothing: inode {ino}");
             self.files.remove(&ino);
         }
+        invariant!(
+            self.files.is_empty() == (self.used == 0),
+            "the window is in use exactly while requests are outstanding"
+        );
     }
     pub fn remove(&mut self, id: &u64) -> Option<R> {
         let entry = self.entries.remove(id)?;

@@ -1,5 +1,6 @@
 //! A set of chunks that can be queried by file, so that the leader need not walk all chunks of a large file.
 
+use marks::invariant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use types::{ChunkId, InodeId};
@@ -34,6 +35,7 @@ impl ChunkSet {
     pub fn insert(&mut self, ino: InodeId, chunk: ChunkId) {
         self.files.insert(chunk, ino);
         self.by_file.insert((ino, chunk));
+        invariant!(self.files.len() == self.by_file.len(), "a chunk belongs to one file: chunk {chunk}, inode {ino}");
     }
 
     pub fn remove(&mut self, chunk: &ChunkId) {

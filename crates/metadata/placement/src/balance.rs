@@ -81,6 +81,7 @@ impl Balance {
         let (mut deficit_sums, mut large_deficit_sums, mut urgent) = (vec![0], vec![0], 0);
         for (i, share) in shares.iter().enumerate() {
             let s = table.server(i);
+            debug_assert!(*share <= s.capacity, "a server's share fits its capacity: {s:?}");
             let deficit = share.saturating_sub(s.used);
             let large = if deficit > s.capacity / TOLERANCE_DIVISOR { deficit } else { 0 };
             deficit_sums.push(deficit_sums[i] + deficit);
@@ -165,7 +166,7 @@ impl Table {
             let i = deficit_sums.partition_point(|b| *b <= x) - 1;
             let improves = balance.offset(self, i, moved) + MARGIN <= balance.offset(self, from, 0);
             if improves && !at.contains(&i) && !self.shares_domain(domain, &others, i) && open(self.server(i).cs) {
-                return Some((self.server(from).cs, self.server(i).cs));
+                return Some(self.checked_move(domain, members, self.server(from).cs, self.server(i).cs));
             }
         }
         None

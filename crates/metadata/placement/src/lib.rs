@@ -9,6 +9,7 @@
 //! Sampling alone would choose it too rarely, and the other domains would fill up before it.
 
 mod balance;
+mod invariants;
 mod rooms;
 mod table;
 #[cfg(test)]
@@ -92,6 +93,10 @@ impl Table {
             && let Some(slot) = self.sample_evenly(groups, domain, &taken, &open, &mut rng)
         {
             taken.push(slot);
+        }
+        if cfg!(debug_assertions) {
+            self.check_choice(groups, &taken, known, &open);
+            self.check_spread(groups, if uses_rooms { Domain::Room } else { domain }, &taken, known, &open);
         }
         let mut chosen: Vec<CsId> = taken[known..].iter().map(|i| self.server(*i).cs).collect();
         // The first replica has more work than the others. Rotate randomly, because the order of selection depends on

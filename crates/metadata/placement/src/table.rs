@@ -79,6 +79,7 @@ impl Table {
         }
         let mut ids: Vec<(CsId, usize)> = slots.iter().enumerate().map(|(i, s)| (s.server.cs, i)).collect();
         ids.sort_unstable();
+        debug_assert!(ids.is_sorted_by(|a, b| a.0 < b.0), "each server is listed once");
         let largest = DOMAINS.map(|d| {
             let mut ranges: Vec<Range<usize>> =
                 slots.chunk_by(|a, b| a.domains[d as usize] == b.domains[d as usize]).map(|c| 0..c.len()).collect();

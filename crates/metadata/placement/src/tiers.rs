@@ -37,6 +37,10 @@ impl Rule {
     fn uses_rooms(&self) -> bool {
         self.has_sites || self.domain == Domain::Room
     }
+    /// The kind of domain whose spread has the highest priority.
+    fn widest_domain(&self) -> Domain {
+        if self.uses_rooms() { Domain::Room } else { self.domain }
+    }
     /// Returns true if a new replica may be placed on `tier`.
     pub fn allows(&self, tier: u8) -> bool {
         !self.strict || tier == self.tier
@@ -141,7 +145,8 @@ impl Tiers {
             after.push(to);
             Some((self.score(rule, &after), *from, to))
         };
-        members.iter().filter_map(moved).max().filter(|best| best.0 > now).map(|(_, from, to)| (from, to))
+        let (_, from, to) = members.iter().filter_map(moved).max().filter(|best| best.0 > now)?;
+        Some(self.sites().checked_move(rule.widest_domain(), members, from, to))
     }
     /// Returns a move `(from, to)` that gives the chunk a replica on an `open` server that `is_local`, if it has none there and
     /// the placement gets no worse.
@@ -160,7 +165,8 @@ impl Tiers {
         let to = *self.choose(1, rule, &[], is_candidate, seed).first()?;
         let moved = |from: &CsId| (self.score(rule, &[without(members, *from), vec![to]].concat()), *from);
         let best = members.iter().map(moved).max_by_key(|(score, _)| *score);
-        best.filter(|(score, _)| *score >= self.score(rule, members)).map(|(_, from)| (from, to))
+        let (_, from) = best.filter(|(score, _)| *score >= self.score(rule, members))?;
+        Some(self.sites().checked_move(rule.widest_domain(), members, from, to))
     }
     /// Returns the member that balancing and trimming should leave in place, because it `is_local`.
     pub fn local_member(&self, members: &[CsId], is_local: impl Fn(CsId) -> bool) -> Option<CsId> {

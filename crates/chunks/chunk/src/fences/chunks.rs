@@ -5,7 +5,7 @@ use crate::replicas::Context;
 use crate::resync::Resync;
 use crate::work::{AfterPatch, AfterServerState};
 use chunk_store::StoreError;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use replica::leader_commands::{ClearVerdict, FenceVerdict};
 use replica::member::{lost_report, report, store_fence};
 use replica::state::ReplicaState;
@@ -135,6 +135,7 @@ impl Fences {
                 coverage_point!("fence.waits-for-writes");
                 return true; // Writes accepted before the fence must complete first.
             }
+            invariant!(stored.promised >= epoch, "a fence is stored before it is acknowledged: chunk {chunk}");
             let report = report(stored);
             match wait.marks_clean {
                 true => send_marked_clean(cx, wait.reply, epoch, true, report),

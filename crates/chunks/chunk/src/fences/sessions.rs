@@ -3,9 +3,9 @@
 use super::Fences;
 use crate::replicas::Context;
 use crate::work::AfterServerState;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use replica::late_records::witness;
-use replica::member::{has_ended, needs_fence_report, report};
+use replica::member::{has_ended, is_blocked, needs_fence_report, report};
 use types::{ChunkId, LeaseEpoch, Nanos, NodeId, SessionId};
 use wire::{CsToMds, Msg, ReplicaReport};
 
@@ -102,6 +102,10 @@ impl Fences {
             if wait.reply_time().is_none_or(|time| cx.now < time) || cx.replicas.bytes_in_flight(session).is_some() {
                 return true;
             }
+            invariant!(
+                is_blocked(cx.store().server(), session),
+                "a session is blocked before its fence is acknowledged: session {session}"
+            );
             let replicas = cx.store().replicas_after(wait.part.after);
             let mut replicas = replicas.filter(|stored| needs_fence_report(&cx.cfg.rules, stored, session));
             let reports = replicas.by_ref().take(wait.part.limit.max(1)).map(|stored| {

@@ -5,7 +5,8 @@ use crate::storage::ReserveUse;
 use crate::work::{AfterPatch, Requester, Work};
 use bytes::Bytes;
 use chunk_store::{Extent, StoreError, Ticket};
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
+use replica::member::is_blocked;
 use replica::state::ReplicaState;
 use types::{ChunkId, NodeId, ReplicaId, Seq, SessionId, Term};
 use wire::{CsToMds, Msg, WriteHeader, WriteKind, flags};
@@ -31,6 +32,14 @@ impl Context<'_> {
     ) -> Result<(), StoreError> {
         // Content in the trash must not become visible through a new replica.
         self.storage.purge(chunk)?;
+        if cfg!(debug_assertions)
+            && let Some(next) = &state
+        {
+            next.check_invariants();
+            if let Some(stored) = self.store().replica(chunk) {
+                stored.check_successor(next);
+            }
+        }
         // Initialize the volatile state first, so that it starts from the stored state rather than from this change.
         self.volatile(chunk);
         let (ticket, ()) =
@@ -51,6 +60,12 @@ impl Context<'_> {
         payload: Bytes,
     ) -> Result<(), StoreError> {
         let (chunk, session) = (header.chunk, header.session);
+        invariant!(!is_blocked(self.store().server(), session), "a blocked session writes nothing: session {session}");
+        if cfg!(debug_assertions)
+            && let Some(stored) = self.store().replica(chunk)
+        {
+            stored.check_record(header);
+        }
         let is_raised = !header.has_flag(flags::DURABLE) && self.needs_durability(header);
         let header = if is_raised { &WriteHeader { flags: header.flags | flags::DURABLE, ..*header } } else { header };
         // Initialize the volatile state first, so that it starts from the stored state rather than from this write.
@@ -133,6 +148,10 @@ impl Context<'_> {
 impl Replicas {
     /// Returns the credit that a completed write has used.
     pub fn release_credit(&mut self, session: SessionId, bytes: u64) {
+        invariant!(
+            bytes <= self.bytes_in_flight(session).unwrap_or(0),
+            "a write returns only the credit that it has used: session {session}"
+        );
         if let Some(used) = self.in_flight.get_mut(&session) {
             *used = used.saturating_sub(bytes);
             if *used == 0 {

@@ -3,6 +3,7 @@
 use super::Context;
 use crate::work::Requester;
 use bytes::Bytes;
+use marks::invariant;
 use replica::member::is_blocked;
 use replica::state::ReplicaState;
 use types::{Seq, SessionId};
@@ -20,6 +21,12 @@ impl Context<'_> {
             _ => (Seq(0), Seq(0)),
         };
         let store = self.storage.store();
+        invariant!(
+            self.replicas.has_changes_in_flight(to.chunk)
+                || store.replica(to.chunk).is_none_or(|stored| last <= stored.last),
+            "a reply confirms only records that the replica has: chunk {}, record {last}",
+            to.chunk
+        );
         let is_servable = |stored: &ReplicaState| {
             stored.replica == to.replica
                 && !stored.unclean

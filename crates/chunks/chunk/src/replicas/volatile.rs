@@ -2,6 +2,7 @@
 //! joining replica already has.
 
 use crate::work::Requester;
+use marks::invariant;
 use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, NodeId, ReplicaId, Seq};
 
@@ -97,6 +98,7 @@ impl VolatileState {
     }
     /// Records that a change was submitted to the store.
     pub(super) fn submitted(&mut self, ticket: u64, ends: Option<Seq>, durable: bool) {
+        invariant!(self.queue.back().is_none_or(|newest| newest.ticket < ticket), "changes are queued in ticket order");
         self.queue.push_back(Pending { ticket, ends, durable, done: false });
     }
     /// Whether no change is in flight.
@@ -134,6 +136,7 @@ impl VolatileState {
                 self.durable = self.durable.min(s);
             }
         }
+        invariant!(self.durable <= self.held, "only stored records count as durable: {self:?}");
         self.held != before
     }
     /// Schedules an acknowledgement to `requester` for when `held` reaches `due`.

@@ -4,6 +4,7 @@
 //! Within a flow, the chunks take turns in order of arrival, and the requests for one chunk are sorted. A repeated request
 //! replaces the queued one, and a resent record overtakes its successors, which would otherwise be refused for the gap.
 
+use marks::invariant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::ChunkId;
 
@@ -89,6 +90,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         }
         flow.bytes = flow.bytes + size - replaced.unwrap_or(0);
         self.bytes = self.bytes + size - replaced.unwrap_or(0);
+        self.check_invariants(id);
     }
 
     /// Removes the first request of a flow, and charges the flow for its `work`. Returns the request with its size.
@@ -136,7 +138,22 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         if flow.requests.is_empty() {
             self.take_flow(id);
         }
+        self.check_invariants(id);
         Some((request, size))
+    }
+
+    /// Checks the totals, and the flow that has changed.
+    fn check_invariants(&self, id: F) {
+        invariant!(self.order.len() == self.flows.len(), "each flow has one place in the order");
+        invariant!(!self.flows.is_empty() || self.bytes == 0, "an empty queue counts no bytes");
+        invariant!(
+            self.flows.get(&id).is_none_or(|flow| !flow.turns.is_empty() && flow.turns.len() == flow.requests.len()),
+            "a flow has requests, and one turn for each"
+        );
+        invariant!(
+            self.flows.get(&id).is_none_or(|flow| flow.bytes <= self.bytes),
+            "the total includes the bytes of each flow"
+        );
     }
 }
 

@@ -64,7 +64,7 @@ impl Takeover {
         if servers.may_give_up(&wait) {
             return None;
         }
-        self.phase = Phase::Over;
+        self.enter(Phase::Over);
         Some(vec![Action::Wait(wait)])
     }
 }

@@ -4,7 +4,7 @@ use super::{Action, Phase, RETRY_INTERVAL, Servers, Takeover};
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use types::{CsId, LeaseEpoch, Member, Nanos, ReplicaId};
 use wire::{MdsToCs, ReplicaReport};
 
@@ -36,9 +36,14 @@ impl Takeover {
         if ids.len() != targets.len() {
             return self.restart("fewer replica ids were allocated than requested");
         }
+        invariant!(
+            ids.iter().all(|id| self.view.members.iter().all(|member| member.replica() < *id)),
+            "a new replica has a higher id than every member: chunk {}, {ids:?}",
+            self.chunk
+        );
         let targets = targets.iter().zip(ids).map(|(t, id)| (*t, Member::new(t.cs, *id))).collect();
         let survivor = if all_unclean { self.survivor() } else { None };
-        self.phase = Phase::Replacing { targets, survivor, committed: false };
+        self.enter(Phase::Replacing { targets, survivor, committed: false });
         self.since = now;
         self.sent = Nanos::ZERO;
         vec![]
@@ -76,9 +81,8 @@ impl Takeover {
             let w = self.winner();
             let loss = Some((w.written, w.last));
             self.to_rebuild = targets.iter().filter(|(_, m)| !made(m)).copied().collect();
-            self.phase = Phase::Committing;
-            let (drop, add) = (self.view.members.clone(), targets.iter().map(|(_, m)| *m).collect());
-            return vec![Action::Change { drop, add, loss }];
+            let add = targets.iter().map(|(_, m)| *m).collect();
+            return self.change_view(self.view.members.clone(), add, loss);
         }
         if !targets.iter().all(|(_, m)| made(m)) {
             return vec![];
@@ -90,8 +94,7 @@ impl Takeover {
         let add: Vec<Member> = targets.iter().map(|(_, m)| *m).collect();
         let keep: BTreeSet<ReplicaId> = self.clean.values().map(|r| r.replica).collect();
         let drop = self.view.members.iter().filter(|m| !keep.contains(&m.replica())).copied().collect();
-        self.phase = Phase::Committing;
-        vec![Action::Change { drop, add, loss: None }]
+        self.change_view(drop, add, None)
     }
     /// Starts replacing replicas when the clean ones are not enough.
     pub(super) fn replace_missing(&mut self, silent: &[Member], servers: &dyn Servers) -> Vec<Action> {
@@ -148,7 +151,7 @@ impl Takeover {
             (list, false)
         };
         let n = u32::try_from(targets.len()).expect("views are small");
-        self.phase = Phase::AllocatingIds { targets, all_unclean };
+        self.enter(Phase::AllocatingIds { targets, all_unclean });
         vec![Action::AllocateIds(n)]
     }
     /// An unclean member is preferred, because it has most of the data.

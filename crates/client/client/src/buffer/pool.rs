@@ -2,6 +2,7 @@
 
 use crate::calls::{CallPurpose, Calls};
 use crate::env::Env;
+use marks::invariant;
 use std::collections::BTreeSet;
 use types::{InodeId, Nanos};
 use wire::names::MetaOp;
@@ -33,6 +34,7 @@ impl BufferPool {
     }
     /// Records that dirty bytes have been written out or discarded.
     pub fn release(&mut self, bytes: u64) {
+        invariant!(bytes <= self.bytes, "only bytes that were charged are released: {bytes} of {}", self.bytes);
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 

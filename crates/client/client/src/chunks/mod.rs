@@ -20,6 +20,7 @@ use crate::session::Session;
 use base_holes::BaseHoles;
 use blocks::Blocks;
 use map::Mapping;
+use marks::invariant;
 use replica::ops::Ops;
 use replica::sequencer::Sequencer;
 use std::collections::{BTreeMap, BTreeSet};
@@ -148,6 +149,20 @@ impl Chunk {
     pub fn lock_holders(&self, range: ChunkRange) -> impl Iterator<Item = u64> {
         self.locks.iter().filter(move |lock| range.overlaps(lock.offset, lock.length)).map(|lock| lock.token)
     }
+    /// Checks that the sequencer agrees with the chunk and the lease.
+    fn check_invariants(&self, lease: &FileLease) {
+        let Chunk { id, view, .. } = self;
+        let Some(sequencer) = &self.sequencer else { return };
+        invariant!(lease.epoch() == Some(sequencer.epoch()), "a sequencer ends with its lease: chunk {id}");
+        invariant!(
+            sequencer.ver() == view.ver && sequencer.view().members == view.members,
+            "a sequencer has the newest view of its chunk: chunk {id}, {view:?}"
+        );
+        invariant!(
+            lease.is_write() || (sequencer.is_idle() && sequencer.joiner().is_none()),
+            "only the writer issues records and drives joins: chunk {id}"
+        );
+    }
     /// Whether the chunk has a pending timer or is waiting for a reply.
     fn is_busy(&self) -> bool {
         match &self.sequencer {
@@ -222,6 +237,11 @@ impl FileChunks {
     /// Whether all sequencers are idle.
     pub fn is_settled(&self) -> bool {
         self.busy_chunks().all(|(_, chunk)| chunk.sequencer.as_ref().is_none_or(Sequencer::is_idle))
+    }
+    /// Whether every record is acknowledged, and the members have been sent that. It visits all chunks, not only the busy ones.
+    pub fn is_stable_announced(&self) -> bool {
+        let mut sequencers = self.mapped.values().filter_map(|chunk| chunk.sequencer.as_ref());
+        sequencers.all(|sequencer| sequencer.is_idle() && !sequencer.has_unannounced_stable())
     }
     /// Returns the last acknowledged record of each chunk in use.
     pub fn last_records(&self) -> Vec<(ChunkId, Seq)> {

@@ -5,6 +5,7 @@
 use super::ChunkHandler;
 use crate::env::BUSY_TICK;
 use host::node::Effects;
+use marks::invariant;
 use replica::sequencer::{SeqOut, Sequencer};
 use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId, Seq, View};
 use wire::meta::{DropReason, ViewRequest};
@@ -18,6 +19,15 @@ impl ChunkHandler<'_> {
     /// Sends a record to the members of the chunk at `index`, and returns the chunk and the record's number.
     pub fn write(&mut self, index: u32, record: WriteMsg, token: u64, fx: &mut Effects) -> Option<(ChunkId, Seq)> {
         let (now, header) = (self.env.now(), record.header);
+        invariant!(
+            self.lease.is_write() && !self.lease.is_returning(),
+            "a record is issued only while a write lease is held: {:?}",
+            self.lease
+        );
+        invariant!(
+            u64::from(header.offset) + u64::from(header.length) <= 1 << types::CHUNK_LOG2_MAX,
+            "a record lies within the largest chunk: {header:?}"
+        );
         let chunk = self.chunks.mapped.get_mut(&index)?;
         let sequencer = chunk.sequencer.as_mut()?;
         let relay_min = self.env.config().relay_min.filter(|_| self.servers.may_relay(&sequencer.view().members, now));
@@ -164,6 +174,11 @@ impl ChunkHandler<'_> {
     }
     /// Applies the output of a sequencer, and returns the tokens of the records that it has completed.
     fn apply(&mut self, index: u32, out: SeqOut, fx: &mut Effects) -> Vec<u64> {
+        if cfg!(debug_assertions)
+            && let Some(chunk) = self.chunks.get(index)
+        {
+            chunk.check_invariants(self.lease);
+        }
         for (cs, message) in out.send {
             fx.send.push((NodeId::Cs(cs), message));
         }

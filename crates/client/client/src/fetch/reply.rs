@@ -5,7 +5,7 @@ use crate::chunks::ChunkRange;
 use crate::op::ClientError;
 use bytes::Bytes;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId};
 use wire::integrity::IntegrityMsg;
 use wire::{DataMsg, Msg, Refusal, ReplicaReply, ReplicaRequest};
@@ -166,6 +166,22 @@ impl Fetcher<'_> {
             self.request_read_leases(id, Nanos::ZERO, fx);
             return None;
         }
+        invariant!(
+            self.lease.epoch() == Some(sequencer.epoch()) && fetch.chunk == Some(sequencer.chunk()),
+            "a read completes under the lease and in the chunk for which it was sent (C6): inode {}",
+            self.lease.ino()
+        );
+        invariant!(
+            !sequencer.overlaps(fetch.range.offset, fetch.range.length),
+            "a read returns no unacknowledged data (I4): chunk {}, {:?}",
+            sequencer.chunk(),
+            fetch.range
+        );
+        invariant!(
+            is_validated || fetch.purpose.ticket().is_none(),
+            "an application's read needs chunk read leases (L5): chunk {}",
+            sequencer.chunk()
+        );
         let fetch = self.fetches.window.get_mut(&id)?;
         let (_, mut found) = fetch.reply.take()?;
         if let Some(inherited) = fetch.inherited.take() {

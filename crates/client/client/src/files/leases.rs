@@ -5,7 +5,7 @@ use crate::durability::FlushNotice;
 use crate::lease::{GrantKind, Recalled};
 use crate::op::ClientError;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use types::LeaseEpoch;
 use wire::details::LeaseTerms;
 use wire::meta::Grant;
@@ -111,6 +111,7 @@ impl FileHandler<'_> {
     pub(super) fn return_lease(&mut self, fx: &mut Effects) {
         self.file.pages.clear();
         self.chunks().announce_stable(fx);
+        self.writer().check_drained();
         self.send_return(fx);
     }
     pub(super) fn send_return(&mut self, fx: &mut Effects) {
@@ -163,6 +164,7 @@ impl FileHandler<'_> {
     /// Clears all state that is valid only under the current lease. No write may be in flight under it.
     fn end_lease(&mut self, ending: Ending) {
         let ino = self.ino();
+        invariant!(!self.file.writes.has_in_flight(), "no write stays in flight when its lease ends: inode {ino}");
         match ending {
             Ending::Lost => self.file.pages.on_lease_lost(ino, self.env),
             Ending::Upgraded | Ending::Returned => self.file.pages.on_lease_changed(),

@@ -3,6 +3,7 @@
 
 mod flushing;
 mod handler;
+mod invariants;
 mod leases;
 mod proxying;
 mod step;

@@ -69,6 +69,7 @@ impl FilesHandler<'_> {
     }
     fn release(&mut self, ino: InodeId) {
         let Some(file) = self.files.table.remove(&ino) else { return };
+        file.check_released();
         self.files.released_upto = self.files.released_upto.max(file.lease.ignores_grants_upto());
         self.files.timed.remove(&ino);
         self.data.schedule.note_synced(ino);
@@ -190,6 +191,7 @@ impl FileHandler<'_> {
     fn handle<R>(mut self, input: impl FnOnce(&mut FileHandler) -> R) -> R {
         let result = input(&mut self);
         self.note_served();
+        self.file.check_invariants();
         result
     }
 }

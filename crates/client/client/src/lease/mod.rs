@@ -5,7 +5,7 @@ use crate::env::Env;
 use crate::quota::FileAccounts;
 use crate::session::Session;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use replica::rules::Rules;
 use types::{ChunkId, InodeId, LeaseEpoch, Nanos, Seq};
 use wire::details::{InodeFlags, LeaseTerms};
@@ -106,6 +106,24 @@ pub(crate) struct FileLease {
 impl FileLease {
     pub fn new(ino: InodeId, ignore_grants_upto: LeaseEpoch) -> FileLease {
         FileLease { ino, ignore_grants_upto, ..FileLease::default() }
+    }
+
+    pub fn check_invariants(&self) {
+        match self.current {
+            Some(lease) => {
+                invariant!(
+                    lease.epoch == self.last_epoch && lease.epoch <= self.ignore_grants_upto,
+                    "the current lease is the latest, and is not accepted again (L8): {self:?}"
+                );
+                invariant!(!self.reclaimable, "only a lease that has ended is reclaimed: {self:?}");
+            }
+            None => {
+                invariant!(
+                    self.returning.is_none() && self.draining_since.is_none(),
+                    "only the current lease is being returned: {self:?}"
+                );
+            }
+        }
     }
 
     pub fn ino(&self) -> InodeId {
@@ -240,6 +258,12 @@ impl FileLease {
     /// Makes a grant the current lease.
     pub fn accept(&mut self, grant: &Grant, terms: LeaseTerms, env: &Env) {
         let Grant { kind, epoch, share, exclusive_since, .. } = *grant;
+        invariant!(self.current.is_none(), "a lease ends before the next one is accepted: {self:?}");
+        invariant!(epoch > self.ignore_grants_upto, "a grant is above every epoch seen for the file (L8): {self:?}");
+        invariant!(
+            matches!(kind, LeaseKind::Read | LeaseKind::Write),
+            "a grant is for a read or write lease: {kind:?}"
+        );
         self.current = Some(Lease { kind, epoch, since: env.now(), share });
         (self.flags, self.accounts) = (terms.flags, FileAccounts::of(terms.into()));
         self.snapshots = terms.snapshots;

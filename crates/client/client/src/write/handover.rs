@@ -8,7 +8,7 @@ use crate::chunks::{InDoubtWrite, Ready};
 use crate::op::ClientError;
 use crate::operations::{OpKind, Task};
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use std::collections::BTreeSet;
 use types::{LeaseEpoch, Seq};
 use wire::meta::Grant;
@@ -33,6 +33,22 @@ impl Writer<'_> {
         }
         self.issue_pieces(fx);
         false
+    }
+    /// Runs before the lease is returned.
+    pub fn check_drained(&self) {
+        let ino = self.ino();
+        invariant!(
+            self.file.in_flight == 0 && self.tokens(|_| true).is_empty(),
+            "a lease is returned only when no write is in flight or in doubt (L2): inode {ino}"
+        );
+        invariant!(
+            self.chunks.is_stable_announced(),
+            "a lease is returned only when the members have been sent `stable` for all records (L2): inode {ino}"
+        );
+        invariant!(
+            !self.lease.is_write() || !self.file.has_unwritten(),
+            "buffered writes are written out before the write lease is returned: inode {ino}"
+        );
     }
     /// Whether no record is in flight.
     pub(super) fn is_settled(&self) -> bool {
@@ -174,6 +190,7 @@ impl Writer<'_> {
             let InDoubtWrite { index, chunk, epoch, seq: record, token, .. } = write;
             if record <= self.chunks.sequencer(index).map_or(Seq(0), |sequencer| sequencer.done()) {
                 coverage_point!("client.in-doubt-happened");
+                invariant!(self.path.in_flight.get(&token).is_some(), "an in-doubt write has not ended: chunk {chunk}");
                 self.file.in_flight += 1; // `on_acknowledged` decrements it again.
                 self.unflushed.add(RecordLocation { chunk, index, epoch, record });
                 self.on_acknowledged(token);

@@ -9,7 +9,7 @@ use crate::op::ClientError;
 use crate::window::Request;
 use bytes::Bytes;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use types::{Durability, InodeId, Nanos, OpId, Seq};
 use wire::names::MetaError;
 use wire::share::RecordLocation;
@@ -253,6 +253,11 @@ impl Writer<'_> {
         let Some(InFlight { index, ticket, record, .. }) = self.take_in_flight(token) else { return };
         self.unflushed.predictor().on_acknowledged(token, self.env.now());
         if let (Some(epoch), Some(chunk), Some(record)) = (self.lease.epoch(), self.chunks.get(index), record) {
+            invariant!(
+                self.chunks.sequencer(index).is_some_and(|sequencer| record <= sequencer.done()),
+                "a write completes only after all members have its record (I1): chunk {}, record {record}",
+                chunk.id()
+            );
             self.note_written(ticket, RecordLocation { chunk: chunk.id(), index, epoch, record });
             // A loss of earlier writes is left to a flush to report.
             if self.chunks.sequencer(index).is_some_and(|s| s.flushed() >= record) && !self.unflushed.has_error() {
@@ -276,6 +281,10 @@ impl Writer<'_> {
     /// Removes a piece that is in flight under the current lease.
     pub(super) fn take_in_flight(&mut self, token: u64) -> Option<InFlight> {
         let in_flight = self.path.in_flight.remove(&token)?;
+        invariant!(
+            in_flight.ino == self.ino() && self.file.in_flight > 0,
+            "a file counts each of its pieces in flight: token {token}"
+        );
         self.file.in_flight = self.file.in_flight.saturating_sub(1);
         Some(in_flight)
     }

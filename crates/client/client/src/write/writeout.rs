@@ -7,6 +7,7 @@ use super::{FileWrites, Writer};
 use crate::buffer::{Location, Run};
 use crate::op::ClientError;
 use crate::operations::{OpKind, Task};
+use marks::invariant;
 use types::{INLINE_MAX, InodeId};
 use wire::names::{SetAttr, SetTime};
 
@@ -155,6 +156,7 @@ impl Writer<'_> {
     }
     pub(super) fn on_write_out_done(&mut self, bytes: u64, error: Option<ClientError>) {
         self.path.pool.release(bytes);
+        invariant!(self.file.write_outs > 0, "a file counts each of its write-outs: inode {}", self.ino());
         self.file.write_outs = self.file.write_outs.saturating_sub(1);
         if let Some(error) = error {
             self.fail_next_flush(error);

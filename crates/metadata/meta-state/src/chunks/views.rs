@@ -8,6 +8,7 @@ use crate::command::ViewChange;
 use crate::kv::Kv;
 use crate::outcome::{ViewRefusal, ViewResult};
 use crate::table;
+use marks::invariant;
 use types::{ChunkId, CsId, Member, View, ViewVer};
 
 enum Rejection {
@@ -47,6 +48,11 @@ impl Chunks {
             Err(Rejection::Refused(why)) => return ViewResult::Refused(before.view, why),
         };
         after.min = after.min.max(after.effective_min(min));
+        invariant!(
+            !has_valid_view(&before) || has_valid_view(&after),
+            "a view keeps `min` members, each with its own server and id (I2): chunk {chunk}, {change:?}"
+        );
+        invariant!(after.view.ver > ver, "each change raises the view version: chunk {chunk}");
         self.write(kv, chunk, Some(&before), &after);
         for m in effects.obsolete {
             self.add_tombstone(kv, chunk, m, index);
@@ -56,6 +62,13 @@ impl Chunks {
         }
         ViewResult::Ok(after.view)
     }
+}
+
+fn has_valid_view(record: &ChunkRecord) -> bool {
+    let is_unique = |member: Member| {
+        record.replicas().filter(|other| other.cs == member.cs || other.replica() == member.replica()).count() == 1
+    };
+    record.view.members.len() >= usize::from(record.min.max(1)) && record.replicas().all(is_unique)
 }
 
 fn apply_change<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Effects, Rejection> {

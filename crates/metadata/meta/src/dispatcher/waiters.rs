@@ -7,7 +7,7 @@ use crate::grants::{Readiness, check_lease, is_in_foreign_directory};
 use crate::leases::{Route, Waiter};
 use crate::requests::OpResult;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use types::{Incarnation, OpId};
 use types::{InodeId, SessionId};
 use wire::LeaseKind;
@@ -135,12 +135,33 @@ impl MetaServer {
     fn serve_waiter(&mut self, ino: InodeId, waiter: Waiter, grants: &mut Vec<Grant>, fx: &mut Effects) -> bool {
         match self.waiter_checks().check_lease(ino, waiter, !grants.is_empty(), fx) {
             Readiness::Ready => {
-                !self.chunk_checks().prepare_grant(ino, Some(waiter.want))
-                    && self.grants().grant(ino, waiter, grants, fx)
+                if self.chunk_checks().prepare_grant(ino, Some(waiter.want)) {
+                    return false;
+                }
+                self.check_grant(ino, waiter);
+                self.grants().grant(ino, waiter, grants, fx)
             }
             Readiness::Blocked => false,
             Readiness::Skipped => true,
         }
+    }
+
+    /// Checks the invariants of a grant that concern other components than the leases.
+    fn check_grant(&self, ino: InodeId, waiter: Waiter) {
+        let Leader { declarations, fences, takeovers, views, joins, .. } = &self.leader;
+        let is_joining = |chunk| self.cx.state.chunk(chunk).is_some_and(|record| record.view.joiner.is_some());
+        invariant!(self.cx.is_leader(), "only the leader grants leases");
+        invariant!(declarations.is_complete(), "a new leader grants nothing until all leases are declared (L6)");
+        invariant!(!fences.has_uncommitted(), "no lease is granted while the block of a session is being committed");
+        invariant!(takeovers.all_in(ino).next().is_none(), "no client gets a file during a takeover: inode {ino}");
+        invariant!(
+            !views.changing_in(ino).any(is_joining),
+            "no lease is granted while a join may be committed: inode {ino}"
+        );
+        invariant!(
+            !joins.blocks_grant(&self.cx, ino, waiter.want == LeaseKind::Read),
+            "a chunk has one sequencer, so a writer waits for the leader's joins: inode {ino}"
+        );
     }
 
     /// Continues the changes of snapshots. Each waits for its files as a reader would, and also for the other readers.

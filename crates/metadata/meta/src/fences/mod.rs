@@ -18,7 +18,7 @@ use crate::log::{OnApply, RaftLog};
 use crate::sessions::Sessions;
 use finality::FinalFences;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use meta_state::{Command, Session, State};
 use pacing::FencePacing;
 use retirement::Retirement;
@@ -331,6 +331,10 @@ impl Fences {
     }
 
     pub fn on_settled(&mut self, session: SessionId) {
+        invariant!(
+            self.get(session).is_none_or(|fence| fence.committed),
+            "a session is blocked before it is settled: session {session}"
+        );
         self.fences.remove(&session);
     }
 }

@@ -10,7 +10,7 @@ use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::views::Views;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use meta_state::{Outcome, ViewChange, ViewResult};
 use replica::sequencer::{SeqOut, Sequencer};
 use types::{ChunkId, CsId, NodeId, SessionId, View};
@@ -132,6 +132,10 @@ impl JoinHandler<'_> {
                             return self.leases.recall_all(self.cx, ino);
                         }
                     }
+                    invariant!(
+                        self.leases.is_unheld(ino),
+                        "readers leave before the leader adds a member (L5): chunk {chunk}"
+                    );
                     return self.joins.commit(self.cx, self.log, self.views, chunk);
                 }
                 ViewRequest::Cancel(_) => return self.joins.cancel(self.cx, self.log, self.views, chunk),

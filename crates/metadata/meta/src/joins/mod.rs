@@ -41,6 +41,10 @@ impl Joins {
         self.driven.len()
     }
 
+    pub fn is_driving(&self, chunk: ChunkId) -> bool {
+        self.driven.contains_key(&chunk)
+    }
+
     /// Stops driving the chunk's join, because a takeover or a view change ends it.
     pub fn abandon(&mut self, chunk: ChunkId) {
         self.driven.remove(&chunk);

@@ -3,6 +3,7 @@
 
 use super::file::{FileLease, Held};
 use crate::budget::Discarded;
+use marks::invariant;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, LeaseEpoch, SessionId};
 use wire::LeaseKind;
@@ -105,6 +106,11 @@ impl FileTable {
             }
         }
         leases.insert((epoch, ino));
+        invariant!(
+            file.holders.0.len() == 1 || file.writer().is_none(),
+            "a file has any number of read leases or one write lease: inode {ino}, {:?}",
+            file.holders
+        );
     }
     pub fn remove_holder(&mut self, ino: InodeId, session: SessionId) -> Option<Held> {
         let holders = &mut self.get_mut(&ino)?.holders;
@@ -116,6 +122,10 @@ impl FileTable {
         Some(held)
     }
     fn unindex(&mut self, session: SessionId, epoch: LeaseEpoch, ino: InodeId) {
+        invariant!(
+            self.by_session.get(&session).is_some_and(|leases| leases.contains(&(epoch, ino))),
+            "every lease is in the index of its session: inode {ino}, session {session}"
+        );
         if self.by_session.get_mut(&session).is_some_and(|leases| leases.remove(&(epoch, ino)) && leases.is_empty()) {
             self.by_session.remove(&session);
         }

@@ -8,6 +8,7 @@ mod confirmations;
 mod file;
 mod file_table;
 mod frozen;
+mod invariants;
 mod last_records;
 mod layouts;
 mod openers;

@@ -13,7 +13,7 @@ use crate::sessions::Sessions;
 use crate::volumes;
 use crate::volumes::is_hidden_from;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use meta_state::{ChunkRecord, Command};
 use types::{ChunkId, InodeId, LeaseEpoch, SessionId};
 use wire::LeaseKind;
@@ -227,6 +227,7 @@ impl Leases {
         Waiter { session, want }: Waiter,
     ) -> LeaseEpoch {
         let (epoch, is_batched) = (self.mint(), self.is_checked_in_batches(ino));
+        self.check_grant(cx, sessions, ino, Waiter { session, want }, epoch);
         let file = self.file(ino);
         let share = file.share_of(sessions, session);
         file.queue.pop_front();
@@ -243,6 +244,10 @@ impl Leases {
         if before.is_some() {
             coverage_point!("lease.upgraded");
         }
+        invariant!(
+            before.is_none_or(|held| held.kind < want),
+            "a grant replaces only a weaker lease of its session: inode {ino}"
+        );
         file.track_proxy_lease(session, epoch, share);
         self.files.insert_holder(
             ino,

@@ -13,7 +13,7 @@ use crate::requests::ReturnedLease;
 use crate::sessions::Sessions;
 use crate::volumes::is_gateway_of;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use meta_state::{Command, EndSource};
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::meta::FileEnd;
@@ -119,6 +119,8 @@ impl Leases {
         fence: LeaseEpoch,
         (since, sent): (Nanos, Nanos),
     ) {
+        invariant!(fence > epoch, "a fence has a higher epoch than the lease that it revokes: inode {ino}");
+        invariant!(self.held(ino, session, epoch).is_none(), "a revoked lease is no longer held: inode {ino}");
         self.openers.insert(ino, session);
         let revoked = Revoked { session, epoch, fence, since, sent, min_epoch_proposed: false, fenced_all: false };
         self.file(ino).revoked.push(revoked);

@@ -6,6 +6,7 @@ use crate::log::{OnApply, RaftLog};
 use crate::requests::OpRequest;
 use crate::sessions::Sessions;
 use host::node::Effects;
+use marks::invariant;
 use meta_state::{Command, EndSource};
 use types::{InodeId, LeaseEpoch, SessionId};
 use wire::FromMds;
@@ -24,6 +25,7 @@ impl Leases {
 
     /// Records that one of the updates that block a grant of this file was applied.
     pub fn end_update(&mut self, ino: InodeId) {
+        invariant!(self.has_pending_update(ino), "only an update that has begun ends: inode {ino}");
         let left = self.pending_updates.get(&ino).map_or(0, |n| n.saturating_sub(1));
         if left == 0 {
             self.pending_updates.remove(&ino);

@@ -14,7 +14,7 @@ use crate::log::RaftLog;
 use crate::servers::ChunkServers;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use meta_state::ChunkRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, Member, Nanos, ViewVer};
@@ -366,6 +366,10 @@ impl Planner<'_> {
         if !transfers.admits(&record, to, why) {
             return Step::Limited;
         } else if can_join {
+            invariant!(
+                record.view.on(to).is_none(),
+                "a replica joins on a server outside the view: chunk {chunk}, server {to}"
+            );
             transfers.add(chunk, &record, to);
             plan.joins.push((chunk, record.view.ver, to));
             return Step::Joining;

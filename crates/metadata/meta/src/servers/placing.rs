@@ -4,6 +4,7 @@ use super::move_history::MoveHistory;
 use super::sites::Sites;
 use super::{ChunkServers, Server};
 use crate::context::Context;
+use marks::invariant;
 use meta_state::ROOT;
 use placement::{Domain, Replicas, Rule, Tiers};
 use std::cell::RefCell;
@@ -53,6 +54,7 @@ impl Placing<'_> {
         if let Some((from, to)) = self.localize(rule, &servers, home, seed) {
             servers.iter_mut().filter(|cs| **cs == from).for_each(|cs| *cs = to);
         }
+        check_choice(&[], &servers, rule.replicas);
         servers
     }
     /// Like [`Self::choose`], but never chooses a server in `not`. Those servers do not occupy their domains.
@@ -62,6 +64,7 @@ impl Placing<'_> {
             cached.table.choose(n, rule, members, |cs| self.is_eligible(cs) && !not.contains(&cs), seed)
         });
         self.sites.keep_shares(self.cx, rule, members, &mut chosen);
+        check_choice(members, &chosen, n);
         chosen
     }
     /// Whether a new chunk may be created on these servers.
@@ -99,6 +102,7 @@ impl Placing<'_> {
         {
             servers.truncate(rule.replicas - 1);
             servers.push(cs);
+            check_choice(&[], servers, rule.replicas);
         }
     }
     /// Like [`Self::choose`], but among the `candidates`, however full they are.
@@ -133,6 +137,7 @@ impl Placing<'_> {
                 }),
             );
         }
+        check_choice(members, &all, n);
         all
     }
     /// Returns the number of distinct domains that contain these servers.
@@ -282,6 +287,15 @@ impl Placing<'_> {
         });
         Tiers::new(&all.collect::<Vec<_>>())
     }
+}
+
+/// Checks the servers that were chosen for up to `n` more replicas of a chunk on `members`.
+fn check_choice(members: &[CsId], chosen: &[CsId], n: usize) {
+    invariant!(chosen.len() <= n, "no more servers are chosen than requested: {chosen:?}");
+    invariant!(
+        chosen.iter().enumerate().all(|(k, cs)| !members.contains(cs) && !chosen[..k].contains(cs)),
+        "each replica has its own server: {chosen:?} beside {members:?}"
+    );
 }
 
 impl ChunkServers {

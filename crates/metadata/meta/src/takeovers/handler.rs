@@ -13,7 +13,7 @@ use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::views::Views;
 use host::node::Effects;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use meta_state::{AdminState, ChunkRecord, Command, EndSource, Outcome, ViewChange, ViewResult, messages};
 use placement::Rule;
 use replica::late_records::SessionFences;
@@ -302,6 +302,8 @@ impl TakeoverHandler<'_> {
     fn finish(&mut self, chunk: ChunkId, last: Seq, end: FileEnd) {
         let cx = self.cx;
         let Some(Running { takeover, ino, .. }) = self.takeovers.running.remove(&chunk) else { return };
+        invariant!(!self.takeovers.contains(chunk), "a chunk has at most one takeover: chunk {chunk}");
+        invariant!(!self.joins.is_driving(chunk), "the leader drives no join during a takeover: chunk {chunk}");
         self.takeovers.stalled.on_takeover_finished();
         let seals = &mut self.takeovers.seals;
         seals.remove(&chunk);

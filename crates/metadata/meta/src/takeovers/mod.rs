@@ -15,7 +15,7 @@ use crate::joins::Joins;
 use crate::leases::Leases;
 use crate::limits::{DELAYED_TAKEOVERS_MAX, TAKEOVERS_MAX, TICK, takeovers_max};
 use crate::views::Views;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use queue::TakeoverQueue;
 use replica::takeover::{Retry, Seal, Takeover};
 use stalled::Stalled;
@@ -222,6 +222,7 @@ impl Takeovers {
         restarts: u32,
         retry: Retry,
     ) {
+        invariant!(!self.contains(chunk), "a chunk has at most one takeover: chunk {chunk}");
         let now = cx.now;
         let rules = cx.rules;
         let Some(record) = cx.state.chunk(chunk) else { return views.forget_unwanted(chunk) };
@@ -233,6 +234,10 @@ impl Takeovers {
         }
         joins.abandon(chunk);
         let epoch = leases.mint();
+        invariant!(
+            self.seals.get(&chunk).is_none_or(|sealed| sealed.seal.to < epoch),
+            "a takeover has a higher epoch than the previous one: chunk {chunk}"
+        );
         let view = record.view.clone();
         let revoked: Vec<SessionId> = leases.revoked_sessions(record.ino).collect();
         let against = match revoked.as_slice() {

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::limits::COMPLAINT_TTL;
 use crate::log::{OnApply, RaftLog};
 use full_members::FullMembers;
-use marks::coverage_point;
+use marks::{coverage_point, invariant};
 use meta_state::{Command, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, InodeId, Member, Nanos, ViewVer};
@@ -70,6 +70,7 @@ impl Views {
         change: ViewChange,
         then: OnApply,
     ) {
+        invariant!(!self.is_changing(chunk), "a view has one proposed change at a time: chunk {chunk}, {change:?}");
         if log.propose(cx, &Command::ChangeView { chunk, ver, change }, then) {
             self.changing.insert(cx.state.chunk(chunk).map_or(InodeId::NONE, |record| record.ino), chunk);
         }
