@@ -18,6 +18,9 @@ pub struct Arguments {
     /// The system to simulate: files on the production cluster, a mix of all its features, its directory leases, or a quorum register that tests the simulator itself
     #[arg(long, global = true, default_value = SYSTEMS[0], value_parser = SYSTEMS.to_vec())]
     pub system: String,
+    /// Continue after a violated invariant, to see what the checkers find; the run still fails
+    #[arg(long, global = true)]
+    pub keep_going: bool,
     #[command(subcommand)]
     pub command: Command,
 }

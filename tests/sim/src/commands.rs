@@ -5,18 +5,21 @@ use crate::mutants::{self, Limits};
 #[cfg(feature = "cluster")]
 use sim::cluster::mixed::{self, Feature, Mix};
 use sim::coverage::Coverage;
+use sim::panics::{self, PANIC};
 use sim::quorum::{Bug, Quorum};
-use sim::run::{MAX_ASSUMED_DRIFT, Outcome, Plan, run};
+use sim::run::{Failure, MAX_ASSUMED_DRIFT, Outcome, Plan, run};
 use sim::system::System;
 use sim::world::{MS, S};
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+const PPM_PER_PERCENT: u64 = 10_000;
+
 thread_local! {
-    /// The seed that this thread is running, for the panic report.
-    static SEED: Cell<u64> = const { Cell::new(0) };
+    /// The seed that this thread is running and the command that repeats it, for a build that aborts on a panic.
+    static RUNNING: RefCell<(u64, String)> = const { RefCell::new((0, String::new())) };
 }
 
 /// The system to simulate, its mutant if any, and the options of its runs.
@@ -25,6 +28,8 @@ struct Target {
     system: String,
     mutant: Option<String>,
     plan: Plan,
+    /// Violated invariants do not end a run.
+    keep_going: bool,
     /// The features that every seed of the mixed system has.
     #[cfg(feature = "cluster")]
     required: Vec<Feature>,
@@ -32,10 +37,10 @@ struct Target {
 
 impl Target {
     /// Fails if the system has no such mutant.
-    fn new(system: String, options: &RunOptions) -> Result<Target, String> {
+    fn new(system: String, keep_going: bool, options: &RunOptions) -> Result<Target, String> {
         let mut plan = Plan { corruption: options.corruption, large: options.large, ..Plan::default() };
         if options.clocks > 0 {
-            plan.clock_drift = options.clocks * 10_000;
+            plan.clock_drift = options.clocks * PPM_PER_PERCENT;
         }
         if has_own_workload(&system) && (options.corruption || options.large || options.clocks > 0) {
             return Err(format!("--damage, --large and --clocks do not apply to the {system} system"));
@@ -48,6 +53,7 @@ impl Target {
             system,
             mutant: options.mutant.clone(),
             plan,
+            keep_going,
             #[cfg(feature = "cluster")]
             required: Feature::all()
                 .filter(|feature| {
@@ -134,23 +140,58 @@ impl Target {
         }
         Bug::ALL.iter().map(|b| b.0).collect()
     }
-    fn run(&self, seed: u64, listen: Option<sim::trace::Sink>) -> Result<Outcome, String> {
-        SEED.set(seed);
+    /// Returns the command that repeats the run of `seed`.
+    fn replay_command(&self, seed: u64) -> String {
+        let mut command = format!("sim run --system {} --seed {seed}", self.system);
+        if let Some(mutant) = &self.mutant {
+            command += &format!(" --mutant {mutant}");
+        }
+        if self.plan.clock_drift != Plan::default().clock_drift {
+            command += &format!(" --clocks {}", self.plan.clock_drift / PPM_PER_PERCENT);
+        }
+        let flags =
+            [(self.plan.corruption, " --damage"), (self.plan.large, " --large"), (self.keep_going, " --keep-going")];
+        command.extend(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| *flag));
+        #[cfg(feature = "cluster")]
+        if self.system == "mixed" {
+            command.extend(self.required.iter().map(|feature| format!(" --with {feature:?}").to_lowercase()));
+        }
+        command + " --trace"
+    }
+    /// Calls `run`. With `keep_going`, also returns the invariants that it has violated.
+    fn watch<T>(&self, run: impl FnOnce() -> T) -> (T, Vec<String>) {
+        if self.keep_going { marks::record_violations(run) } else { (run(), Vec::new()) }
+    }
+    fn run(&self, seed: u64, listen: Option<sim::trace::Sink>) -> Outcome {
+        let command = self.replay_command(seed);
+        RUNNING.set((seed, command.clone()));
+        let simulate = || self.simulate(seed, listen).expect("the options have been validated");
+        let (mut outcome, violations) = self.watch(|| panics::catch_in_seed(seed, simulate));
+        let found = outcome.failure.take().map(|Failure { reason, detail }| format!("{reason}\n{detail}"));
+        let mut problems = violations.into_iter().chain(found);
+        if let Some(first) = problems.next() {
+            let (reason, rest) = first.split_once('\n').unwrap_or((first.as_str(), ""));
+            let mut detail = format!("replay with: {command}\n{rest}");
+            detail.extend(problems.map(|problem| format!("then: {problem}\n")));
+            outcome.failure = Some(Failure { reason: reason.into(), detail });
+        }
+        outcome
+    }
+    fn simulate(&self, seed: u64, listen: Option<sim::trace::Sink>) -> Result<Outcome, String> {
         #[cfg(feature = "cluster")]
         if has_own_workload(&self.system) {
             let switches = sim::cluster::Switches::without(self.mutant.as_deref()).ok_or("unknown mutant")?;
             if self.system == "writeback" {
                 return Ok(sim::cluster::writeback::run(seed, switches, listen));
             }
-            let mut outcome = mixed::run(seed, Mix::draw(seed, &self.required, switches), listen);
-            if let Some(failure) = &mut outcome.failure {
-                let with = String::from_iter(self.required.iter().map(|f| format!(" --with {f:?}").to_lowercase()));
-                let replay = format!("seed {seed}; replay with: sim run --system mixed --seed {seed}{with} --trace\n");
-                failure.detail.insert_str(0, &replay);
-            }
-            return Ok(outcome);
+            return Ok(mixed::run(seed, Mix::draw(seed, &self.required, switches), listen));
         }
         Ok(run(seed, self.make(seed)?.as_mut(), self.plan, listen))
+    }
+    fn run_scenario(&self, script: sim::catalog::Script) -> Result<(), String> {
+        let (result, mut problems) = self.watch(|| panics::catch(|| script(self.mutant.as_deref())).flatten());
+        problems.extend(result.err());
+        if problems.is_empty() { Ok(()) } else { Err(problems.join("\n    then: ")) }
     }
 }
 
@@ -159,27 +200,40 @@ fn has_own_workload(system: &str) -> bool {
     matches!(system, "mixed" | "writeback")
 }
 
-/// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.
-pub fn execute(Arguments { system, command }: Arguments) -> Result<bool, String> {
-    // A panic in a node is a test failure. `mutants` looks for this line in the output of its child processes.
+/// Such a build cannot catch a panic. `mutants` looks for the first line in the output of its child processes.
+fn report_panics_before_abort() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        println!("FAIL seed {}: panic: {info}", SEED.get());
+        let (seed, command) = RUNNING.take();
+        println!("FAIL seed {seed}: {PANIC}{}", info.payload_as_str().unwrap_or("no message"));
+        if !command.is_empty() {
+            println!("replay with: {command}");
+        }
         default_hook(info);
     }));
+}
+
+/// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.
+pub fn execute(Arguments { system, keep_going, command }: Arguments) -> Result<bool, String> {
+    if !cfg!(debug_assertions) {
+        eprintln!("sim: this build has no debug assertions, so it checks no invariants");
+    }
+    if cfg!(panic = "abort") {
+        report_panics_before_abort();
+    }
     match command {
-        Command::Seeds(args) => Ok(seeds(&Target::new(system, &args.options)?, &args)),
+        Command::Seeds(args) => Ok(seeds(&Target::new(system, keep_going, &args.options)?, &args)),
         Command::Run { seed, trace, from, options } => {
             sim::trace::start_at(from.saturating_mul(S));
-            single(&Target::new(system, &options)?, seed, trace)
+            Ok(single(&Target::new(system, keep_going, &options)?, seed, trace))
         }
         Command::Mutants { limit, images, jobs, only, seeds_only } => {
-            let target = Target::new(system, &RunOptions::default())?;
+            let target = Target::new(system, keep_going, &RunOptions::default())?;
             let limits = Limits { seeds: limit, images, seeds_only };
             mutants::search(&target.system, target.mutants(), limits, jobs.max(1), &only)
         }
         Command::Scenarios { mutant, only, trace } => {
-            let target = Target::new(system, &RunOptions { mutant, ..RunOptions::default() })?;
+            let target = Target::new(system, keep_going, &RunOptions { mutant, ..RunOptions::default() })?;
             if trace {
                 sim::scenario::print_traces();
             }
@@ -197,7 +251,7 @@ fn print_coverage(target: &Target, runs: &Coverage, json: bool) {
     let mut scripted = Coverage::default();
     for (_, _, script) in sim::catalog::scenarios(&target.system) {
         // Only coverage matters here. The `scenarios` subcommand reports failures.
-        let _ = script(target.mutant.as_deref());
+        let _ = target.run_scenario(script);
     }
     scripted.collect_points();
     if json {
@@ -269,7 +323,7 @@ fn seeds(target: &Target, args: &SeedsArgs) -> bool {
                     if seed >= first + count {
                         return;
                     }
-                    let o = target.run(seed, None).expect("the options were validated before the threads started");
+                    let o = target.run(seed, None);
                     if stop && o.failure.is_some() {
                         stopped.store(true, Ordering::Relaxed);
                     }
@@ -318,11 +372,11 @@ fn seeds(target: &Target, args: &SeedsArgs) -> bool {
     t.failed == 0
 }
 
-fn single(target: &Target, seed: u64, trace: bool) -> Result<bool, String> {
+fn single(target: &Target, seed: u64, trace: bool) -> bool {
     let start = Instant::now();
     let sink = |now: u64, line: &str| println!("{:>12.6} {line}", now as f64 / 1e9);
     let listen = trace.then(|| Box::new(sink) as sim::trace::Sink);
-    let o = target.run(seed, listen)?;
+    let o = target.run(seed, listen);
     let s = &o.stats;
     let [w, r, f, n, l] = s.kinds;
     println!("acknowledged {} (writes {w}, reads {r}, flushes {f}, names {n}, locks {l})", s.acknowledged);
@@ -344,7 +398,7 @@ fn single(target: &Target, seed: u64, trace: bool) -> Result<bool, String> {
         o.hash,
         start.elapsed().as_secs_f64()
     );
-    Ok(o.failure.is_none())
+    o.failure.is_none()
 }
 
 /// Prefix of the line that gives the reason for a scenario's failure.
@@ -357,7 +411,7 @@ fn scenarios(target: &Target, only: Option<&str>) -> bool {
             continue;
         }
         let start = Instant::now();
-        let result = script(target.mutant.as_deref());
+        let result = target.run_scenario(script);
         all += 1;
         failed += u64::from(result.is_err());
         println!("{name:<32} {:>5.1} s  {}", start.elapsed().as_secs_f64(), if result.is_ok() { "ok" } else { "FAIL" });
@@ -398,4 +452,36 @@ fn images(count: u64, seed: u64, mutant: Option<&str>) -> Result<bool, String> {
     let failed = chunks.failures.len() + log.failures.len();
     println!("{} images, {failed} failed; {:.1} s", chunks.images + log.images, start.elapsed().as_secs_f64());
     Ok(failed == 0)
+}
+
+#[cfg(all(test, feature = "cluster", debug_assertions))]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    fn target_of(command: &str) -> (Target, u64) {
+        let Arguments { system, keep_going, command } = Arguments::parse_from(command.split_whitespace());
+        let Command::Run { seed, options, .. } = command else { panic!("{command:?} does not run one seed") };
+        (Target::new(system, keep_going, &options).unwrap(), seed)
+    }
+
+    #[test]
+    fn the_replay_command_has_every_option() {
+        for command in [
+            "sim run --system cluster --seed 3 --mutant epochs --clocks 10 --damage --large --keep-going --trace",
+            "sim run --system mixed --seed 4 --with ha --trace",
+        ] {
+            let (target, seed) = target_of(command);
+            assert_eq!(target.replay_command(seed), command);
+        }
+    }
+
+    #[test]
+    fn a_mutant_stops_at_its_invariant_with_a_command_that_repeats_it() {
+        let command = "sim run --system cluster --seed 1 --mutant ack_by_all --trace";
+        let (target, seed) = target_of(command);
+        let Failure { reason, detail } = target.run(seed, None).failure.unwrap();
+        assert!(reason.contains("every member has every acknowledged write (I1)"), "{reason}");
+        assert!(detail.contains(command), "{detail}");
+    }
 }

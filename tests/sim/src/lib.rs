@@ -16,6 +16,7 @@ pub mod history;
 pub mod lock_op;
 pub mod lock_workload;
 pub mod network;
+pub mod panics;
 pub mod quorum;
 pub mod rng;
 pub mod run;

@@ -1,5 +1,5 @@
 //! Mutation testing: checks that disabling any one rule makes some scenario, seed or crash image fail. Each mutant runs
-//! in child processes, because it may trigger an assertion.
+//! in child processes, because it may abort. A violated invariant counts as a failure.
 
 use crate::commands::WHY;
 use std::path::Path;
@@ -54,6 +54,7 @@ pub fn search(
     }
     println!("{:<32} {:>8}  first detected by", "mutant", "time");
     let (next, found) = (AtomicU64::new(0), AtomicU64::new(0));
+    let by_invariants = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
@@ -62,12 +63,13 @@ pub fn search(
                     let what = match search_one(&program, system, name, &scripts, limits) {
                         Ok((Some(find), skipped)) => {
                             found.fetch_add(1, Ordering::Relaxed);
+                            by_invariants.fetch_add(find.contains(marks::VIOLATED).into(), Ordering::Relaxed);
                             if skipped > 0 { format!("{find} ({skipped} seeds skipped)") } else { find }
                         }
                         Ok((None, n)) => format!("NOT FOUND ({n} seeds skipped)"),
                         Err(e) => format!("NOT FOUND: {e}"),
                     };
-                    let what: String = what.chars().take(160).collect();
+                    let what: String = what.chars().take(240).collect();
                     println!("{name:<32} {:>6.1} s  {what}", start.elapsed().as_secs_f64());
                 }
             });
@@ -75,7 +77,8 @@ pub fn search(
     });
     let (all, found) = (names.len() as u64, found.into_inner());
     println!(
-        "{all} mutants, {found} found, {} not found (limit {} seeds, {} images)",
+        "{all} mutants, {found} found ({} by an invariant), {} not found (limit {} seeds, {} images)",
+        by_invariants.into_inner(),
         all - found,
         limits.seeds,
         limits.images
@@ -130,7 +133,7 @@ fn scenario_failure(program: &Path, system: &str, mutant: Option<&str>, name: &s
         return Ok(None);
     }
     let text = String::from_utf8_lossy(&out.stdout);
-    let why = text.lines().find_map(|l| l.strip_prefix(WHY).or(l.find("panic: ").map(|at| &l[at..])));
+    let why = text.lines().find_map(|l| l.strip_prefix(WHY).or(l.find(sim::panics::PANIC).map(|at| &l[at..])));
     match why {
         Some(why) => Ok(Some(why.to_string())),
         None => Err(format!("`scenarios --only {name}` exited with {} without reporting a failure", out.status)),

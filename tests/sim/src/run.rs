@@ -154,12 +154,7 @@ pub fn run(seed: u64, system: &mut dyn System, plan: Plan, listen: Option<Sink>)
         stale,
         clock_drift,
     };
-    let failure = run.run_phases(plan).err().map(|mut f| {
-        let how = [(plan.corruption, " --damage"), (plan.large, " --large")];
-        let how: String = how.iter().filter(|(on, _)| *on).map(|(_, flag)| *flag).collect();
-        f.detail = format!("seed {seed}; replay with: sim run --seed {seed}{how} --trace\n{}", f.detail);
-        f
-    });
+    let failure = run.run_phases(plan).err();
     Outcome { seed, failure, stats: run.stats(), hash: run.world.trace.value() }
 }
 

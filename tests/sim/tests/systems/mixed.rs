@@ -5,6 +5,7 @@
 use sim::cluster::Switches;
 use sim::cluster::mixed::{Feature, Mix, run};
 use sim::faults::Fault;
+use sim::panics::catch_in_seed;
 use std::collections::BTreeSet;
 
 #[test]
@@ -41,7 +42,8 @@ fn the_files_of_every_workload_are_encoded_and_get_snapshots_while_in_use() {
         .map(String::from),
     );
     for seed in 1..=20 {
-        let outcome = run(seed, Mix::draw(seed, &Vec::from_iter(Feature::all()), Switches::ALL), None);
+        let mix = Mix::draw(seed, &Vec::from_iter(Feature::all()), Switches::ALL);
+        let outcome = catch_in_seed(seed, || run(seed, mix, None));
         assert_eq!(outcome.failure, None, "seed {seed} with all features");
         missing.retain(|what| outcome.stats.counts.get(what).is_none_or(|count| *count == 0));
         if missing.is_empty() {
@@ -56,7 +58,8 @@ fn bursts_reach_each_bound_of_the_chunk_servers() {
     let bounds = ["writes", "old content", "reads", "a write was queued"];
     let mut missing = BTreeSet::from_iter(bounds.map(|bound| format!("bound reached: {bound}")));
     for seed in 1..=20 {
-        let outcome = run(seed, Mix::with_features(seed, &[Feature::Volumes, Feature::Snapshots], Switches::ALL), None);
+        let mix = Mix::with_features(seed, &[Feature::Volumes, Feature::Snapshots], Switches::ALL);
+        let outcome = catch_in_seed(seed, || run(seed, mix, None));
         assert_eq!(outcome.failure, None, "seed {seed}");
         missing.retain(|what| !outcome.stats.counts.contains_key(what));
         if missing.is_empty() {
@@ -84,7 +87,8 @@ fn the_seeds_detect_a_mutant_of_each_feature() {
     for (rule, features) in mutants {
         let switches = Switches::without(Some(rule)).unwrap();
         let failure = |seed| Some((seed, run(seed, Mix::with_features(seed, &features, switches), None).failure?));
-        let (seed, failure) = (1..=100).find_map(failure).unwrap_or_else(|| panic!("no seed fails without {rule}"));
+        let (found, _) = marks::record_violations(|| (1..=100).find_map(failure));
+        let (seed, failure) = found.unwrap_or_else(|| panic!("no seed fails without {rule}"));
         println!("{rule}: seed {seed}: {}", failure.reason);
     }
 }
@@ -100,6 +104,9 @@ fn the_same_seed_is_the_same_run() {
 fn scenarios_pass_with_all_rules_and_one_needs_its_rule() {
     for (name, what, script) in sim::cluster::mixed::scenarios::all() {
         assert_eq!(script(None), Ok(()), "{name}: {what}");
-        assert!(name != "attach-needs-storage" || script(Some("displaced_fences_reach_chunks")).is_err());
+        if name == "attach-needs-storage" {
+            let (result, _) = marks::record_violations(|| script(Some("displaced_fences_reach_chunks")));
+            assert!(result.is_err());
+        }
     }
 }

@@ -8,7 +8,11 @@ use sim::cluster::scenarios::sites::seeds::run;
 use std::ops::Range;
 
 fn check(seeds: Range<u64>) {
-    let failures = Vec::from_iter(seeds.filter_map(|seed| Some(format!("seed {seed}: {}", run(seed, None).err()?))));
+    let failure = |seed| {
+        let reason = sim::panics::catch(|| run(seed, None)).flatten().err()?;
+        Some(format!("seed {seed}: {reason}\nreplay with: SITES_SEED={seed} cargo xtask soak site-seeds"))
+    };
+    let failures = Vec::from_iter(seeds.filter_map(failure));
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
@@ -19,7 +23,9 @@ fn no_write_is_lost_and_only_one_side_writes() {
 
 #[test]
 fn a_seed_fails_without_the_rule_of_two_sites() {
-    assert!((0..12).any(|seed| run(seed, Some("writes_need_two_sites")).is_err_and(|e| e.contains("in one site"))));
+    let fails = |seed| run(seed, Some("writes_need_two_sites")).is_err_and(|e| e.contains("in one site"));
+    let (is_detected, _) = marks::record_violations(|| (0..12).any(fails));
+    assert!(is_detected);
 }
 
 /// `SITES_SEED` replays one seed with a trace.

@@ -80,8 +80,8 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     stats.counts.extend(history.counts.iter().map(|(what, count)| (what.to_string(), *count)));
     (stats.net, stats.time, stats.coverage) = (world.network.stats, world.now(), world.coverage.clone());
     stats.coverage.collect_points();
-    let detail = format!("seed {seed}; replay with: sim run --system writeback --seed {seed} --trace");
-    Outcome { seed, failure: result.err().map(|reason| Failure { reason, detail }), stats, hash: world.trace.value() }
+    let failure = result.err().map(|reason| Failure { reason, detail: String::new() });
+    Outcome { seed, failure, stats, hash: world.trace.value() }
 }
 
 /// Checks the history, and returns the number of changes that were rolled back.
