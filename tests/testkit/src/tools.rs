@@ -32,6 +32,15 @@ pub fn cargo() -> Command {
     c
 }
 
+/// Waits until no other test prepares the shared file or directory `name`. The lock lasts until the result is dropped.
+pub fn lock(name: &str) -> Result<std::fs::File> {
+    let directory = target_dir()?.join("tools");
+    std::fs::create_dir_all(&directory).with_context(|| format!("failed to create `{}`", directory.display()))?;
+    let path = directory.join(format!("{name}.lock"));
+    let file = std::fs::File::create(&path).and_then(|file| file.lock().map(|()| file));
+    file.with_context(|| format!("failed to lock `{}`", path.display()))
+}
+
 /// Returns the path of the binary of crate `name` in exactly this version. If it is not on the path, it is installed
 /// from the registry into the `tools` directory below the target directory, where later runs reuse it.
 pub fn install_crate(name: &str, version: &str) -> Result<PathBuf> {
@@ -42,6 +51,7 @@ pub fn install_crate_binary(name: &str, version: &str, program: &str) -> Result<
     find_or_install((name, version), program, Path::is_file)
 }
 fn find_or_install((name, version): (&str, &str), program: &str, fits: impl Fn(&Path) -> bool) -> Result<PathBuf> {
+    let _lock = lock(name)?;
     let own = target_dir()?.join("tools");
     let built = own.join("bin").join(program);
     for found in on_path(program).into_iter().chain([built.clone()]) {
@@ -79,11 +89,11 @@ pub fn python_environment(packages: &[&str]) -> Result<PathBuf> {
 /// Returns a minimal Debian root file system with systemd, which is bootstrapped once into the target directory. Later
 /// runs reuse it, so mount an overlay on it instead of modifying it.
 pub fn debian_rootfs() -> Result<PathBuf> {
+    let _lock = lock("debian")?;
     require_program("debootstrap", "debootstrap")?;
     let directory = target_dir()?.join("tools");
     let (done, partial) = (directory.join("debian-udev"), directory.join(format!("debian-{}", std::process::id())));
     if !done.is_dir() {
-        std::fs::create_dir_all(&directory).with_context(|| format!("failed to create `{}`", directory.display()))?;
         let mut c = Command::new("debootstrap");
         c.args(["--variant=minbase", "--include=systemd,systemd-sysv,udev,iproute2,man-db,psmisc", "bookworm"])
             .arg(&partial);
@@ -105,6 +115,7 @@ pub fn debian_rootfs() -> Result<PathBuf> {
 pub fn debian_rootfs_with(name: &str, script: &str) -> Result<PathBuf> {
     let (base, mut hasher) = (debian_rootfs()?, DefaultHasher::new());
     script.hash(&mut hasher);
+    let _lock = lock(&format!("debian-{name}"))?;
     let done = base.with_file_name(format!("debian-{name}-{:016x}", hasher.finish()));
     if !done.is_dir() {
         let partial = done.with_extension(std::process::id().to_string());

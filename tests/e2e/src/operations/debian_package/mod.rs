@@ -62,11 +62,22 @@ pub fn run(a: &Arguments) -> Result<String> {
 
 /// Builds a Debian package from the binary under test and returns its path.
 pub fn build_package(product: &Product, calls: &Path) -> Result<PathBuf> {
-    package_with("deb", product, calls)?.pop().context("`cargo xtask deb` printed no package path")
+    // Tests that run side by side build into the same directory, so each takes a copy.
+    let _lock = tools::lock("packages")?;
+    let built = run_packaging("deb", product, calls)?.pop().context("`cargo xtask deb` printed no package path")?;
+    let copy = calls.join(built.file_name().context("the package has no file name")?);
+    std::fs::copy(&built, &copy).with_context(|| format!("failed to copy `{}`", built.display()))?;
+    Ok(copy)
+}
+
+/// Builds a whole release from the binary under test, and returns its files.
+pub fn build_release(product: &Product, calls: &Path) -> Result<Vec<PathBuf>> {
+    let _lock = tools::lock("packages")?;
+    run_packaging("dist", product, calls)
 }
 
 /// Runs `cargo xtask deb` or `cargo xtask dist` on the binary under test, and returns the files that it has built.
-pub fn package_with(task: &str, product: &Product, calls: &Path) -> Result<Vec<PathBuf>> {
+fn run_packaging(task: &str, product: &Product, calls: &Path) -> Result<Vec<PathBuf>> {
     let mut command = tools::cargo();
     command.args(["run", "--quiet", "-p", "xtask", "--", task, "--quick", "--program"]).arg(product.exe());
     command.current_dir(tools::workspace());

@@ -1,7 +1,7 @@
 //! Checks the output of `cargo xtask dist`: the checksums, the contents of all packages, the image, the bill of materials, the
 //! book, and the installation of the RPM and the tarball.
 
-use super::debian_package::{Rootfs, package_with};
+use super::debian_package::{Rootfs, build_release};
 use anyhow::{Context, Result, ensure};
 use std::process::Command;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let debian = tools::debian_rootfs()?;
     let work_dir = WorkDir::create(a)?;
     let dir = work_dir.dir();
-    let files = package_with("dist", &Product::install(dir)?, dir)?;
+    let files = build_release(&Product::install(dir)?, dir)?;
     let deb = files.iter().rfind(|file| file.extension().is_some_and(|e| e == "deb")).context("no Debian package")?;
     let trees = [Rootfs::new(&debian, &dir.join("rpm"), deb)?, Rootfs::new(&debian, &dir.join("tarball"), deb)?];
     let mut shell = Command::new("unshare");
