@@ -166,7 +166,7 @@ enum Command {
     /// Native snapshots, clones, flattens and rollbacks match a model while chunk servers are killed and replaced.
     #[command(name = "native-snapshots")]
     NativeSnapshots(Flags),
-    /// Bursts of requests of all kinds and sizes keep every byte, take at most 10 s, and stay within the documented memory.
+    /// Bursts of requests of all kinds and sizes keep every byte, never hang, and stay within the documented memory.
     #[command(name = "volume-stress")]
     VolumeStress(Flags),
     /// A guest on an exclusive volume migrates, and writes nothing once it has been frozen and replaced.

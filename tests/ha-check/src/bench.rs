@@ -1,7 +1,9 @@
 //! Times planning for a large cluster beside `crm_simulate`.
 
+use crate::figure::{self, Target};
 use crate::pacemaker;
 use crate::random::NOW;
+use crate::statistics::median;
 use anyhow::{Context, Result, ensure};
 use ha_policy::model::{
     Agent, AgentClass, AttributeSet, Cluster, Configuration, Group, Location, LocationSubject, Millis, Node, NodeState,
@@ -15,8 +17,8 @@ use std::time::{Duration, Instant};
 
 const NODES: usize = 64;
 const GROUPS: usize = 256;
-const TARGET_SPEEDUP: f64 = 50.0;
-const TARGET_GROWTH: f64 = 30.0;
+const TARGET_SPEEDUP: Target = Target::AtLeast(50.0);
+const TARGET_GROWTH: Target = Target::AtMost(30.0);
 /// Linux reports CPU time in hundredths of a second, so a measurement repeats for at least this long.
 const MIN_DURATION: Duration = Duration::from_secs(2);
 
@@ -41,13 +43,12 @@ struct Timing {
 }
 
 impl Bench {
-    pub fn run(&self) -> Result<bool> {
+    pub fn run(&self) -> Result<()> {
         std::fs::create_dir_all(&self.dir).with_context(|| self.dir.display().to_string())?;
         let peer = pacemaker::version()?;
-        let mut misses = Vec::new();
-        let mut compare = |what: String, slow: Timing, fast: Timing, is_met: fn(f64) -> bool| {
+        let compare = |what: String, slow: Timing, fast: Timing, target: Target| {
             println!("  => {what}: {:.1} times (CPU time: {:.1})", slow.wall / fast.wall, slow.cpu / fast.cpu);
-            misses.extend((!is_met(slow.wall / fast.wall)).then_some(what));
+            figure::report(&what, slow.wall / fast.wall, "×", target);
         };
         for (state, loses_node) in [("steady", false), ("one node failed", true)] {
             println!("{state:58}{:>10}{:>10}", "wall ms", "CPU ms");
@@ -59,19 +60,18 @@ impl Bench {
                 run(Command::new("crm_simulate").args(["--run", "--xml-file"]).arg(&file))
             })?;
             let ours = measure(&format!("pstorage, {}", describe(&base, &file)?), || self.simulate(&file))?;
-            compare(format!("speed-up, {state}"), theirs, ours, |ratio| ratio >= TARGET_SPEEDUP);
+            compare(format!("speed-up, {state}"), theirs, ours, TARGET_SPEEDUP);
             let file = self.save(&more_groups, "large.xml")?;
             let large = measure(&format!("pstorage, {}", describe(&more_groups, &file)?), || self.simulate(&file))?;
             std::fs::remove_file(file)?;
-            compare(format!("growth with the groups, {state}"), large, ours, |ratio| ratio <= TARGET_GROWTH);
+            compare(format!("growth with the groups, {state}"), large, ours, TARGET_GROWTH);
 
             // With ten times the nodes as well, the probe records would make a file 100 times as large.
             let small = measure_planner(&base)?;
             let large = measure_planner(&running_cluster(10 * NODES, 10 * GROUPS, loses_node)?)?;
-            compare(format!("growth with nodes and groups, {state}"), large, small, |ratio| ratio <= TARGET_GROWTH);
+            compare(format!("growth with nodes and groups, {state}"), large, small, TARGET_GROWTH);
         }
-        misses.iter().for_each(|what| println!("target missed: {what}"));
-        Ok(misses.is_empty())
+        Ok(())
     }
 
     fn save(&self, cluster: &Cluster, name: &str) -> Result<PathBuf> {
@@ -117,11 +117,10 @@ fn measure(label: &str, mut work: impl FnMut() -> Result<()>) -> Result<Timing> 
     while begin.elapsed() < MIN_DURATION {
         let start = Instant::now();
         work()?;
-        runs.push(start.elapsed());
+        runs.push(start.elapsed().as_secs_f64());
     }
-    runs.sort();
-    let timing =
-        Timing { wall: runs[runs.len() / 2].as_secs_f64(), cpu: (cpu_seconds()? - cpu_before) / runs.len() as f64 };
+    let cpu = (cpu_seconds()? - cpu_before) / runs.len() as f64;
+    let timing = Timing { wall: median(runs), cpu };
     println!("  {label:56}{:10.1}{:10.1}", timing.wall * 1e3, timing.cpu * 1e3);
     Ok(timing)
 }

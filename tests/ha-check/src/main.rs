@@ -6,10 +6,16 @@ mod command;
 mod conformance;
 mod differential;
 mod failover;
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../testkit/src/figure.rs"]
+mod figure;
 mod pacemaker;
 #[cfg(test)]
 mod properties;
 mod random;
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../testkit/src/statistics.rs"]
+mod statistics;
 
 use clap::Parser;
 use std::process::ExitCode;
@@ -30,7 +36,7 @@ fn main() -> ExitCode {
         Command::Cases(options) => conformance::run(&options),
         Command::Differential(command) => command.run(),
         Command::Failover(command) => command.run(),
-        Command::Bench(command) => command.run(),
+        Command::Bench(command) => command.run().map(|()| true),
     };
     match passed {
         Ok(true) => ExitCode::SUCCESS,

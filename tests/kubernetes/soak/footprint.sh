@@ -37,8 +37,8 @@ step_idle() {
         END { for (key in cpu) printf "%s %.1f %.2f\n", key, memory[key], cpu[key] }' | sort >"$state/idle"
     while read -r node name mebibytes percent; do
         if [[ $name == total ]]; then
-            check_target "$node memory" "$mebibytes" 400 MiB
-            check_target "$node CPU" "$percent" 3 %
+            check_limit "$node memory" "$mebibytes" 400 MiB
+            report_target "idle CPU of $node" "$percent" 3 %
         else
             figure "$(printf '%s %-26s %6s MiB %6s %%' "$node" "$name" "$mebibytes" "$percent")"
         fi

@@ -41,7 +41,7 @@ step_install() {
     install_chart
     create_claim ordinary ReadWriteOnce
     fill_claims ordinary
-    check_target "from helm install to a written claim" "$(seconds_since "$start")" 120 s
+    report_target "from helm install to a written claim" "$(seconds_since "$start")" 120 s
     wait_until_healthy
     figure "from helm install to a healthy cluster: $(seconds_since "$start") s"
 }

@@ -66,7 +66,9 @@ step_node_loss() {
     node=$(postgres_node) start=$EPOCHSECONDS
     cluster power-off "$node"
     wait_for_commits
-    check_target "from the loss of $node to the next commit" "$(longest_pause)" 45 s
+    report_target "next commit after the loss of a node" "$(longest_pause)" 45 s
+    # Kubernetes by itself waits 300 s before it evicts the pods of a lost node.
+    check_limit "outage after the loss of $node" "$(longest_pause)" 150 s
     check_database "loss of $node"
     cluster power-on "$node"
     wait_until_healthy

@@ -12,10 +12,24 @@ fail_later() {
     echo "FAILED: $*"
 }
 
-# check_target WHAT VALUE LIMIT UNIT
-check_target() {
-    figure "$1: $2 $4 (target: under $3 $4)"
-    awk "BEGIN { exit !($2 < $3) }" || fail_later "$1: $2 $4, but the target is under $3 $4"
+is_below() { awk "BEGIN { exit !($1 < $2) }"; }
+
+# report_target WHAT VALUE TARGET UNIT
+# The value should be below the target, but a miss is no failure. The format is that of tests/testkit/src/figure.rs.
+report_target() {
+    local met=true verdict=met
+    is_below "$2" "$3" || met=false verdict=missed
+    figure "$1: $2 $4 (target: under $3 $4, $verdict)"
+    [[ ${PSTORAGE_FIGURES:-} ]] || return 0
+    jq -nc --arg name "$1" --argjson value "$2" --arg unit "$4" --argjson target "$3" --argjson met "$met" \
+        '{$name, $value, $unit, relation: "<", $target, $met}' >>"$PSTORAGE_FIGURES"
+}
+
+# check_limit WHAT VALUE LIMIT UNIT
+# This is for memory, and for generous limits against outages.
+check_limit() {
+    figure "$1: $2 $4 (limit: under $3 $4)"
+    is_below "$2" "$3" || fail_later "$1: $2 $4, but the limit is $3 $4"
 }
 
 seconds_since() { awk "BEGIN { printf \"%.1f\", $EPOCHREALTIME - $1 }"; }

@@ -1,6 +1,7 @@
 //! A background load that runs `fio` repeatedly, verifies what it wrote and records latencies.
 
 use crate::hosts::Host;
+use crate::statistics::median;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -59,10 +60,10 @@ impl VerifyLoad {
     /// Returns the median of the p99 write latencies, in µs, of the runs between `from` and `to`, and the number of
     /// those runs.
     pub fn p99(&self, from: SystemTime, to: SystemTime) -> Result<(f64, usize)> {
-        self.p99_of("write", from, to)
+        self.percentile_of("write", 99, from, to)
     }
-    /// Like [`Self::p99`], for the operation `what`: `read`, `write` or `sync`.
-    pub fn p99_of(&self, what: &str, from: SystemTime, to: SystemTime) -> Result<(f64, usize)> {
+    /// Like [`Self::p99`], for any percentile that fio reports, and the operation `what`: `read`, `write` or `sync`.
+    pub fn percentile_of(&self, what: &str, percent: u32, from: SystemTime, to: SystemTime) -> Result<(f64, usize)> {
         let mut all = Vec::new();
         for entry in std::fs::read_dir(&self.results_dir)? {
             let path = entry?.path();
@@ -78,11 +79,10 @@ impl VerifyLoad {
             let json: Value = serde_json::from_str(&text[text.find('{').unwrap_or(0)..])
                 .with_context(|| format!("failed to parse fio's output in `{}`", path.display()))?;
             let times = if what == "sync" { "lat_ns" } else { "clat_ns" };
-            let p99 = json["jobs"][0][what][times]["percentile"]["99.000000"].as_f64();
-            all.push(p99.with_context(|| format!("`{}` has no 99th percentile of {what}", path.display()))? / 1000.0);
+            let nanos = json["jobs"][0][what][times]["percentile"][format!("{percent}.000000")].as_f64();
+            all.push(nanos.with_context(|| format!("`{}` has no p{percent} of {what}", path.display()))? / 1000.0);
         }
         ensure!(!all.is_empty(), "no fio run falls within the interval");
-        all.sort_by(f64::total_cmp);
-        Ok((all[all.len() / 2], all.len()))
+        Ok((median(all.iter().copied()), all.len()))
     }
 }

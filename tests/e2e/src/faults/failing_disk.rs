@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 use testkit::arguments::Arguments;
 use testkit::background_reader::FileSet;
+use testkit::figure::{self, Target};
 use testkit::forgetfs::{DiskFaults, Options};
 use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::product::Product;
@@ -22,7 +23,7 @@ const ADDED_LATENCY: Duration = Duration::from_millis(200);
 const ADAPTATION_TIME: Duration = Duration::from_secs(10);
 /// Duration of each latency measurement, with and without the fault.
 const MEASUREMENT_TIME: Duration = Duration::from_secs(24);
-/// Maximum ratio of p99 latency with the fault to p99 latency without it.
+/// The target for the ratio of p99 latency with the fault to p99 latency without it.
 const MAX_SLOWDOWN: f64 = 3.0;
 const SIZE_MIB: u64 = 256;
 /// Number of full read passes while reads are failing.
@@ -44,7 +45,6 @@ pub fn run(a: &Arguments) -> Result<String> {
     cluster.run_ok(&mut hosts, CLIENT_HOST, &["set-attr", "-p", "/", "chunk-size=4M"], TIMEOUT)?;
     let mount_point = cluster.mount(&mut hosts, CLIENT_HOST, "")?;
     let mut results = vec![];
-    let mut exceeded = vec![];
     // The order matters: clients avoid a disk that was slow, so they would never hit the read errors.
     if a.is_selected("unreadable") {
         let mib = a.size.unwrap_or(SIZE_MIB);
@@ -54,29 +54,33 @@ pub fn run(a: &Arguments) -> Result<String> {
         results.push(line);
     }
     if a.is_selected("slow") {
-        let (line, over_limit) = test_slow_disk(&mut hosts, &mount_point, work_dir.dir())?;
+        let line = test_slow_disk(&mut hosts, &mount_point, work_dir.dir())?;
         println!("result  {line}");
         results.push(line);
-        exceeded.extend(over_limit);
     }
     cluster.unmount(&mut hosts, CLIENT_HOST)?;
     drop(hosts);
-    let line = results.join("; ");
-    ensure!(exceeded.is_empty(), "{line}; more than {MAX_SLOWDOWN} times slower: {}", exceeded.join(", "));
     work_dir.remove()?;
-    Ok(line)
+    Ok(results.join("; "))
 }
 
-/// Measures p99 latency before and after slowing the disk. Returns the result line and the request kinds that exceed
-/// the limit.
-fn test_slow_disk(hosts: &mut Hosts, mount_point: &Path, dir: &Path) -> Result<(String, Vec<&'static str>)> {
+/// The latencies of one period, in milliseconds.
+struct Latencies {
+    /// For each of [`KINDS`].
+    p99: Vec<f64>,
+    median_sync: f64,
+}
+
+/// Measures the latency before and after slowing the disk.
+fn test_slow_disk(hosts: &mut Hosts, mount_point: &Path, dir: &Path) -> Result<String> {
     let load = VerifyLoad::start_mixed(hosts.host(CLIENT_HOST), mount_point, &dir.join("load"), 50)?;
     std::thread::sleep(Duration::from_secs(8)); // Let fio create its file and the caches warm up.
     let measure = || {
         let from = SystemTime::now();
         std::thread::sleep(MEASUREMENT_TIME);
-        let of = |what| Ok(load.p99_of(what, from, SystemTime::now())?.0 / 1000.0);
-        KINDS.into_iter().map(of).collect::<Result<Vec<f64>>>()
+        let millis = |what, percent| anyhow::Ok(load.percentile_of(what, percent, from, SystemTime::now())?.0 / 1000.0);
+        let p99 = KINDS.into_iter().map(|kind| millis(kind, 99)).collect::<Result<_>>()?;
+        anyhow::Ok(Latencies { p99, median_sync: millis("sync", 50)? })
     };
     let before = measure()?;
     hosts.host(FAILING_HOST).set_disk_faults(DiskFaults { delay: ADDED_LATENCY, ..DiskFaults::default() })?;
@@ -84,17 +88,27 @@ fn test_slow_disk(hosts: &mut Hosts, mount_point: &Path, dir: &Path) -> Result<(
     let after = measure()?;
     hosts.host(FAILING_HOST).set_disk_faults(DiskFaults::default())?;
     load.finish(hosts.host(CLIENT_HOST))?;
-    let both = || KINDS.into_iter().zip(before.iter().zip(&after));
-    let summaries: Vec<String> =
-        both().map(|(k, (b, a))| format!("{k}s {b:.1} and {a:.1} ms ({:.1} times)", a / b)).collect();
-    let exceeded = both().filter(|(_, (b, a))| **a > **b * MAX_SLOWDOWN).map(|(k, _)| k).collect();
+    let mut summaries = Vec::new();
+    for (kind, (before, after)) in KINDS.into_iter().zip(before.p99.iter().zip(&after.p99)) {
+        let slowdown = after / before;
+        figure::report(&format!("p99 of {kind}s with a slow disk"), slowdown, "×", Target::AtMost(MAX_SLOWDOWN));
+        summaries.push(format!("{kind}s {before:.1} and {after:.1} ms ({slowdown:.1} times)"));
+    }
+    // While the slow disk is in use, nearly every sync waits for it. Other load on the machine hardly moves the median.
+    let limit = (ADDED_LATENCY.as_secs_f64() * 1000.0).max(before.median_sync * MAX_SLOWDOWN);
+    ensure!(
+        after.median_sync < limit,
+        "the client still waits for the slow disk: the median sync takes {:.0} ms instead of {:.0} ms",
+        after.median_sync,
+        before.median_sync
+    );
     let line = format!(
         "{} ms added latency on one of five disks: p99 before and {} s after: {}",
         ADDED_LATENCY.as_millis(),
         ADAPTATION_TIME.as_secs(),
         summaries.join(", ")
     );
-    Ok((line, exceeded))
+    Ok(line)
 }
 const KINDS: [&str; 3] = ["read", "write", "sync"];
 

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::time::Duration;
 use testkit::arguments::Arguments;
+use testkit::figure::Pause;
 use testkit::hosts::{Cluster, Fio, HostOptions, Hosts, Network};
 use testkit::process::wait_until;
 use testkit::product::Product;
@@ -20,8 +21,8 @@ const SERVERS: usize = 3;
 /// The hosts with mounts. Both write the shared file, and the first also writes a file of its own.
 const CLIENTS: [usize; 2] = [4, 5];
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest acceptable write. A server that is silent for 2 s would be declared dead.
-const STALL_LIMIT: Duration = Duration::from_millis(1500);
+/// The longest write. A server that is silent for 2 s would be declared dead, which [`FAILURES`] would show.
+const STALL: Pause = Pause::new(Duration::from_millis(1500), Duration::from_secs(15));
 const LOAD: &str = "--time_based --runtime=6 --ioengine=libaio --iodepth=4 --rw=randwrite --size=16m --verify=crc32c \
                     --verify_backlog=64 --fallocate=none";
 /// The time from the start of the load to the fault.
@@ -70,7 +71,7 @@ impl Fixture {
             for network in Network::BOTH {
                 let name = format!("{}-{fault}", network.interface());
                 let stall = self.write_during(&name, |hosts| set(hosts, network, true))?;
-                ensure!(stall <= STALL_LIMIT, "{name}: a write took {} ms", stall.as_millis());
+                STALL.check(&format!("longest request with {name}"), stall)?;
                 stalls.push(format!("{name} {} ms", stall.as_millis()));
                 self.cluster.run_ok(&mut self.hosts, CLIENTS[0], &["status"], TIMEOUT).context(name)?;
                 // An address that fails again within minutes is not reported again.

@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::block_writer::BackgroundWriter;
+use testkit::figure::Pause;
 use testkit::forgetfs::{DiskFaults, Options};
 use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::process::wait_until;
 use testkit::product::Product;
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 const HOSTS: usize = 3;
@@ -23,13 +25,14 @@ const HOT_MIB: u64 = 128;
 const COLD_MIB: u64 = 256;
 /// Number of small files, which give each disk many replicas.
 const SMALL_FILES: usize = 400;
-/// Limits for the maximum and the median write stall during a rolling restart.
-const MAX_STALL: Duration = Duration::from_millis(300);
-const MAX_MEDIAN_STALL: Duration = Duration::from_millis(100);
-/// Maximum write stall when a host is partitioned.
-const MAX_PARTITION_STALL: Duration = Duration::from_secs(2);
-/// Deadline for writes to resume after a full restart, counted from when `min` replicas of every chunk are back.
-const RESUME_DEADLINE: Duration = Duration::from_secs(1);
+/// The longest write stall during a rolling restart.
+const STALL: Pause = Pause::new(Duration::from_millis(300), Duration::from_secs(15));
+/// The median of those stalls. A client that ignored the closed connection would wait for its timeout of 1 s each time.
+const MEDIAN_STALL: Pause = Pause::new(Duration::from_millis(100), Duration::from_secs(1));
+/// The write stall when a host is partitioned. The partition lasts as long as the limit.
+const PARTITION_STALL: Pause = Pause::new(Duration::from_secs(2), Duration::from_secs(10));
+/// The time until writes resume after a full restart, counted from when `min` replicas of every chunk are back.
+const RESUME: Pause = Pause::new(Duration::from_secs(1), Duration::from_secs(20));
 /// Maximum resync volume relative to the dirty regions. Copying whole chunks would far exceed it.
 const MAX_RESYNC_PERCENT: u64 = 120;
 /// Extra resync bytes allowed per round, for tails and for regions written at the edges of a measurement.
@@ -207,7 +210,7 @@ impl Fixture {
     fn partition(&mut self, round: u64) -> Result<()> {
         let (host, started) = (round as usize % HOSTS + 1, Instant::now());
         self.hosts.isolate(host)?;
-        std::thread::sleep(MAX_PARTITION_STALL * 2);
+        std::thread::sleep(PARTITION_STALL.limit());
         self.hosts.reconnect(host)?;
         self.wait_healthy(started)?;
         let now = Instant::now();
@@ -216,13 +219,13 @@ impl Fixture {
         self.silent.push(gap);
         Ok(())
     }
-    fn summarize(&mut self, rounds: u64) -> (String, Vec<String>) {
-        let ends = |list: &mut Vec<Duration>| {
-            list.sort();
-            (list[(list.len() - 1) / 2], list[list.len() - 1])
+    fn summarize(&self, rounds: u64) -> (String, Vec<String>) {
+        let ends = |list: &[Duration]| {
+            let longest = list.iter().copied().max().unwrap_or_default();
+            (Duration::from_secs_f64(median(list.iter().map(Duration::as_secs_f64))), longest)
         };
-        let (gap, service, power) = (ends(&mut self.gaps), ends(&mut self.service), ends(&mut self.power));
-        let silent = ends(&mut self.silent);
+        let (gap, service, power) = (ends(&self.gaps), ends(&self.service), ends(&self.power));
+        let silent = ends(&self.silent);
         let [moved, dirty, resynced, unflushed] = self.moved.map(|b| b >> 20);
         let line = format!(
             "{rounds} rounds: rolling restart of six servers: longest stall {} ms (median {}); full restart: \
@@ -236,20 +239,13 @@ impl Fixture {
             silent.1.as_millis(),
             silent.0.as_millis()
         );
-        let mut exceeded = vec![];
-        if gap.1 > MAX_STALL || gap.0 > MAX_MEDIAN_STALL {
-            exceeded.push(format!(
-                "longest stall over {} ms or median stall over {} ms",
-                MAX_STALL.as_millis(),
-                MAX_MEDIAN_STALL.as_millis()
-            ));
-        }
-        if service.1 > RESUME_DEADLINE {
-            exceeded.push(format!("writes resumed more than {} s after a full restart", RESUME_DEADLINE.as_secs()));
-        }
-        if silent.1 > MAX_PARTITION_STALL {
-            exceeded.push(format!("stall over {} s during a host partition", MAX_PARTITION_STALL.as_secs()));
-        }
+        let pauses = [
+            STALL.check("longest write stall in a rolling restart", gap.1),
+            MEDIAN_STALL.check("median write stall in a rolling restart", gap.0),
+            RESUME.check("writes resume after a full restart", service.1),
+            PARTITION_STALL.check("longest write stall in a partition", silent.1),
+        ];
+        let mut exceeded = Vec::from_iter(pauses.into_iter().filter_map(Result::err).map(|e| e.to_string()));
         if self.moved.chunks(2).any(|pair| pair[0] > pair[1] * MAX_RESYNC_PERCENT / 100 + SLACK * rounds) {
             exceeded.push("resync moved more than the dirty regions".into());
         }

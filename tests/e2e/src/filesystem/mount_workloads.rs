@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::content::random_file;
 use testkit::dev_cluster::DevCluster;
+use testkit::figure;
 use testkit::mounts::mount_process;
 use testkit::product::Product;
 use testkit::tools::{self, run_in};
@@ -19,7 +20,7 @@ use testkit::work_dir::WorkDir;
 const TREE: &str = "/usr/share";
 /// Deadline for the mount to be usable again after its process is killed.
 const REMOUNT_DEADLINE: Duration = Duration::from_secs(30);
-const READY_DEADLINE: Duration = Duration::from_secs(5);
+const READY_TARGET: Duration = Duration::from_secs(5);
 /// Maximum allocated space relative to the replicated data size.
 const MAX_ALLOCATED_PERCENT: u64 = 115;
 const REPLICAS: u64 = 3;
@@ -36,13 +37,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let product = Product::install(work_dir.dir())?;
     let mut dev = DevCluster::new(&product, &work_dir.dir().join("dev"), "flush").mounted_on(&mount_point);
     let ready = dev.start()?;
-    if ready > READY_DEADLINE {
-        bail!(
-            "cluster and mount were ready after {:.1} s; the limit is {} s",
-            ready.as_secs_f64(),
-            READY_DEADLINE.as_secs()
-        );
-    }
+    figure::report_time("start of the cluster and its mount", ready, READY_TARGET);
     let (tree, build) = match a.only.as_slice() {
         [] => (Some(TREE), true),
         [one] if one == BUILD => (None, true),

@@ -1,7 +1,7 @@
 //! Five nodes on two networks, each with a member of one group. The first three also run the servers.
 //!
 //! * Each host in turn is killed, frozen and partitioned while it writes a file. The other members must agree on the new
-//!   view within a second after the leader has detected the failure, and a partitioned member must be suspended first.
+//!   view soon after the leader has detected the failure, and a partitioned member must be suspended first.
 //! * Each network in turn fails. No member may see an event, and no node may rejoin.
 //! * All members must have seen the same events in the same order.
 
@@ -11,14 +11,15 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use testkit::arguments::Arguments;
+use testkit::figure::Pause;
 use testkit::hosts::{Cluster, HostOptions, Hosts, Network};
 use testkit::process::wait_until;
 use testkit::product::Product;
 use testkit::work_dir::WorkDir;
 
 const HOSTS: [usize; 5] = [1, 2, 3, 4, 5];
-/// The longest time from the detection of a failure until all members have finished the change, in seconds.
-const AGREEMENT_LIMIT: f64 = 1.0;
+/// The time from the detection of a failure until all members have finished the change. They must not wait for a session timeout.
+const AGREEMENT: Pause = Pause::new(Duration::from_secs(1), Duration::from_secs(15));
 /// How long a network stays cut. It exceeds the failover budget.
 const CUT_TIME: Duration = Duration::from_secs(6);
 
@@ -61,7 +62,9 @@ pub fn run(a: &Arguments) -> Result<String> {
     }
     results.push(format!("{} events in one order", check_order(&mut fx)?));
     let line = results.join("; ");
-    ensure!(slowest <= AGREEMENT_LIMIT, "{line}; the limit after detection is {AGREEMENT_LIMIT} s");
+    AGREEMENT
+        .check("agreement after the detection of a failure", Duration::from_secs_f64(slowest))
+        .with_context(|| line.clone())?;
     drop(fx);
     work_dir.remove()?;
     Ok(line)

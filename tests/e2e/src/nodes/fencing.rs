@@ -12,6 +12,7 @@ use testkit::hosts::{Cluster, Fio, HostOptions, Hosts};
 use testkit::process::wait_until;
 use testkit::product::Product;
 use testkit::rng::Rng;
+use testkit::statistics::{median, percentile};
 use testkit::tools;
 use testkit::work_dir::WorkDir;
 
@@ -71,8 +72,9 @@ pub fn run(a: &Arguments) -> Result<String> {
     drop(fx);
     let (trials, queued) = (outcomes.len(), outcomes.iter().filter(|o| o.queued >= 4096).count());
     ensure!(3 * queued >= trials, "only {queued} of {trials} trials had writes in the victim's sockets");
-    outcomes.sort_by_key(|outcome| outcome.fence_time);
-    let [median, longest] = [trials / 2, trials - 1].map(|i| outcomes[i].fence_time.as_secs_f64());
+    let fence_times = || outcomes.iter().map(|outcome| outcome.fence_time.as_secs_f64());
+    let median = median(fence_times());
+    let longest = percentile(fence_times(), 100);
     work_dir.remove()?;
     Ok(format!(
         "no byte changed in {trials} trials, {queued} of them with writes in the victim's sockets; `node fence` took \

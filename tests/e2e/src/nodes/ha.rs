@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::process::wait_until;
 use testkit::product::Product;
+use testkit::statistics::median;
 
 /// The arguments are the mount point and the file of acknowledgements.
 const WRITER: &str = r#"#!/bin/sh
@@ -215,9 +216,9 @@ fn compare_journal(service: &str, journal: &str, acknowledged: &str) -> Result<u
 
 fn describe_outages(outages: &[(Fault, Duration)]) -> String {
     let describe = |fault: Fault| {
-        let mut times: Vec<f64> = outages.iter().filter(|o| o.0 == fault).map(|o| o.1.as_secs_f64()).collect();
-        times.sort_by(f64::total_cmp);
-        Some(format!("{fault:?} {:.2} s (at most {:.2} s)", times.get(times.len() / 2)?, times.last()?))
+        let times = || outages.iter().filter(move |o| o.0 == fault).map(|o| o.1.as_secs_f64());
+        let longest = times().reduce(f64::max)?;
+        Some(format!("{fault:?} {:.2} s (at most {longest:.2} s)", median(times())))
     };
     FAULTS.into_iter().filter_map(describe).collect::<Vec<_>>().join(", ")
 }

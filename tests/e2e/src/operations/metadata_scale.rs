@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::dev_cluster::read_cluster_address;
+use testkit::figure::{self, Target};
 use testkit::library_client::{LibraryClient, ROOT};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::procfs;
@@ -50,8 +51,10 @@ pub fn run(a: &Arguments) -> Result<String> {
     let caught_up = started.elapsed();
     ensure!(status["report"]["term"] == term, "the transfer caused an election");
     ensure!(large.bytes_per_file <= 2 * small.bytes_per_file, "memory per file has more than doubled");
-    ensure!(large.restart <= 20 * small.restart, "the restart takes more than twice its share");
-    ensure!(2.0 * large.creates_per_second >= small.creates_per_second, "the create rate has more than halved");
+    let restart = large.restart.div_duration_f64(small.restart);
+    figure::report("restart time with ten times the files", restart, "×", Target::AtMost(20.0));
+    let creates = large.creates_per_second / small.creates_per_second;
+    figure::report("create rate with ten times the files", creates, "×", Target::AtLeast(0.5));
     drop(c);
     work_dir.remove()?;
     Ok(format!("{} files; a new server caught up in {caught_up:.1?}; {}", large.files, status["metadata"]["usage"]))

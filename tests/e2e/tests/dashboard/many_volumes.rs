@@ -4,11 +4,12 @@ use crate::cluster;
 use anyhow::{Result, ensure};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use testkit::figure;
 use testkit::manual_cluster::ManualCluster;
 
 const VOLUMES: usize = 5000;
 const TEMPLATES: usize = 20;
-const LIMIT: Duration = Duration::from_secs(1);
+const TARGET: Duration = Duration::from_secs(1);
 
 /// Makes the templates, which have data, and their clones. Every fifth clone gets a snapshot.
 fn create_volumes(c: &ManualCluster) -> Result<()> {
@@ -29,8 +30,8 @@ fn create_volumes(c: &ManualCluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "asserts a timing"]
-fn five_thousand_volumes_are_usable_within_a_second() -> Result<()> {
+#[ignore = "a measurement; run by `cargo xtask targets dashboard`"]
+fn five_thousand_volumes_can_be_listed_sorted_and_searched() -> Result<()> {
     let mut c = cluster::empty("many")?;
     if std::env::var_os("PSTORAGE_BIN").is_none() {
         ensure!(
@@ -44,26 +45,21 @@ fn five_thousand_volumes_are_usable_within_a_second() -> Result<()> {
     // The first request finds no cache.
     c.stop("web").and_then(|()| cluster::start_web(&mut c))?;
     let mut b = cluster::browse(&c)?;
-    let mut slowest = Duration::ZERO;
-    let mut report = |what, started: Instant| {
-        slowest = slowest.max(started.elapsed());
-        println!("{what}: {:.2?}", started.elapsed());
-    };
+    let report = |what: &str, started: Instant| figure::report_time(what, started.elapsed(), TARGET);
     for _ in 0..5 {
         b.open("about:blank")?;
         std::thread::sleep(Duration::from_secs(3));
         let started = Instant::now();
         b.open(&format!("http://{}/#/volumes", cluster::address(&c)))?;
         b.shows(&["5,000 volumes", "Healthy"])?;
-        report("loading the page", started);
+        report("loading the list of 5,000 volumes", started);
     }
     let started = Instant::now();
     b.click("Sort by Used").and_then(|()| b.shows(&["Used ↓"]))?;
-    report("sorting", started);
+    report("sorting the list", started);
     let started = Instant::now();
     b.search("vm-4999").and_then(|()| b.wait_for_text("tbody tr:only-child", &["vm-4999"]))?;
-    report("searching", started);
-    ensure!(slowest < LIMIT, "a step took {slowest:.2?}");
+    report("searching the list", started);
     let started = Instant::now();
     b.go("volumes/template0").and_then(|()| b.wait_for_text(".tree", &["of 249"]))?;
     println!("the page of a template: {:.2?}", started.elapsed());

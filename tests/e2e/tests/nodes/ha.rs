@@ -280,7 +280,7 @@ fn agents_and_managers_follow_a_restore_to_a_new_address() -> Result<()> {
 }
 
 #[test]
-#[ignore = "asserts a timing; `cargo xtask soak ha-stop` runs it"]
+#[ignore = "a measurement; `cargo xtask soak ha-stop` runs it"]
 fn a_manager_that_waits_for_the_cluster_stops_at_once() -> Result<()> {
     let mut c = cluster("ha-waiting", 1, 1, LONG_BUDGET_MS)?;
     start(&mut c, "manager", "ha-manager --simulated --node a", "has no HA configuration")?;
@@ -289,8 +289,9 @@ fn a_manager_that_waits_for_the_cluster_stops_at_once() -> Result<()> {
     std::thread::sleep(Duration::from_secs(1));
     let started = Instant::now();
     c.stop("manager")?;
-    ensure!(started.elapsed() < Duration::from_secs(5), "it took {:?}", started.elapsed());
-    Ok(())
+    // A manager that finished its request first would take nine seconds.
+    let pause = testkit::figure::Pause::new(Duration::from_secs(5), Duration::from_secs(8));
+    Ok(pause.check("stop of a manager that waits for the cluster", started.elapsed())?)
 }
 
 #[test]

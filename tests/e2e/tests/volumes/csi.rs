@@ -323,17 +323,18 @@ fn two_hundred_claims_come_and_go_ten_at_a_time() -> Result<()> {
                 let claim = new_claim(d, &format!("pvc-{number}"), 1024, "", SingleNodeWriter)?;
                 write_durably(&claim.start_pod("a")?.join("file"), "text")?;
                 claim.stop_pod("a").and_then(|()| claim.delete())?;
-                times.push(started.elapsed());
+                times.push(started.elapsed().as_secs_f64());
             }
             anyhow::Ok(times)
         };
         let results =
             std::thread::scope(|scope| [(); 10].map(|()| scope.spawn(work)).map(|thread| thread.join().unwrap()));
-        let mut times = results.into_iter().collect::<Result<Vec<_>>>()?.concat();
-        times.sort();
-        let (total, median, most) = (started.elapsed(), times[times.len() / 2], times[times.len() - 1]);
+        let times = results.into_iter().collect::<Result<Vec<_>>>()?.concat();
+        let total = started.elapsed();
+        let median = testkit::statistics::median(times.iter().copied());
+        let most = testkit::statistics::percentile(times, 100);
         println!(
-            "{CLAIMS} claims in {total:.1?}, or {:.0?} each; from creation to deletion: median {median:.2?}, at most {most:.2?}",
+            "{CLAIMS} claims in {total:.1?}, or {:.0?} each; from creation to deletion: median {median:.2} s, at most {most:.2} s",
             total / CLAIMS
         );
         Ok(())

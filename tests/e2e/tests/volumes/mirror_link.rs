@@ -4,12 +4,15 @@ use crate::mirrors::{content, site};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::figure::{self, Target};
 use testkit::hosts::slow_link::{Relay, SlowLink};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
 use testkit::rng::Rng;
 
 const LINK: SlowLink = SlowLink { delay: Duration::from_millis(50), bytes_per_s: 12_500_000 };
+/// A mirror that never recovered from a cut would reach this lag, in seconds.
+const LAG_LIMIT: u64 = 300;
 const BLOCKS: u64 = 4096;
 /// The seconds for which the link is up, and then cut. The long cuts end the connections. They move through the interval.
 /// `PSTORAGE_CUTS=N` selects the first N.
@@ -72,6 +75,8 @@ fn a_hundred_volumes_keep_up_over_a_link_that_is_cut_repeatedly() -> Result<()> 
     for name in &names {
         ensure!(content(&east, name)? == content(&west, name)?, "the copy of {name} differs");
     }
-    ensure!(lag < 120 && ratio <= 1.2, "the lag or the traffic is above its target");
+    figure::report("largest lag while the link is up", lag as f64, "s", Target::Below(120.0));
+    ensure!(lag < LAG_LIMIT, "a mirror has not kept up");
+    ensure!(ratio <= 1.2, "the traffic is {ratio:.3} times the changed data");
     Ok(())
 }

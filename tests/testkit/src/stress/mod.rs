@@ -8,9 +8,10 @@ mod memory;
 mod region;
 mod volume;
 
+use crate::figure::Pause;
 use crate::manual_cluster::ManualCluster;
 use crate::rng::Rng;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 pub use connection::Totals;
 use memory::MemoryLimits;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +34,7 @@ pub struct Scale {
     /// Every volume gets each kind of burst once, however short this is.
     pub duration: Duration,
     /// The longest time that a request may take, if that is checked.
-    pub wait_limit: Option<Duration>,
+    pub wait_limit: Option<Pause>,
 }
 
 struct Worker<'a> {
@@ -151,7 +152,8 @@ pub fn run(c: &mut ManualCluster, seed: u64, scale: Scale) -> Result<String> {
     limits.check()?;
     // A slow request does not end the run early, so that the data and the memory are still checked for its whole length.
     let summary = format!("{totals}; peak memory: {}", limits.describe_peaks());
-    let limit = scale.wait_limit.unwrap_or(Duration::MAX);
-    ensure!(totals.longest_wait <= limit, "a request took longer than {limit:?}: {summary}");
+    if let Some(wait) = scale.wait_limit {
+        wait.check("longest request", totals.longest_wait).with_context(|| summary.clone())?;
+    }
     Ok(summary)
 }

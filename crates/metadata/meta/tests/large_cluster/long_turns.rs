@@ -5,7 +5,8 @@ use crate::copies::Copies;
 use crate::layout::{SMALL, Size, server_id};
 use crate::world::{OPERATOR, Usage, World};
 use meta::HostOptions;
-use types::{InodeId, LayoutChange, Nanos, NodeId};
+use std::time::Duration;
+use types::{InodeId, LayoutChange, NodeId};
 use wire::coordination::CoordinationMsg;
 use wire::coordination::query::{Answer, FenceDelay, Query};
 use wire::names::MetaOp;
@@ -140,7 +141,7 @@ fn operations_on_large_files_and_clients_are_complete() {
 
 #[test]
 #[ignore = "a benchmark that needs a release build and 8 GiB of memory"]
-fn no_turn_takes_more_than_50_ms() {
+fn turns_stay_short_at_full_size() {
     // The large file has 1 PiB.
     let size = Size {
         servers: 1000,
@@ -154,7 +155,5 @@ fn no_turn_takes_more_than_50_ms() {
     };
     let mut world = World::new(size, &HostOptions::default());
     world.turns_take_time = true;
-    for (name, usage) in run(&mut world) {
-        assert!(usage.longest_turn <= Nanos::from_millis(50), "a turn of `{name}` took too long");
-    }
+    crate::check_turns(&run(&mut world), size, Duration::from_millis(50));
 }

@@ -2,6 +2,9 @@
 //! is spread over many turns. The benchmark measures the same scenario at full size.
 
 mod copies;
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../../../../tests/testkit/src/figure.rs"]
+mod figure;
 mod full_servers;
 mod layout;
 mod long_turns;
@@ -9,14 +12,26 @@ mod peers;
 mod rebuild;
 mod world;
 
+use figure::{Pause, Target};
 use layout::{OFFLINE_AFTER, SMALL, Size, server_id};
 use meta::HostOptions;
 use std::collections::BTreeSet;
-use types::{ChunkId, CsId, Nanos};
+use std::time::Duration;
+use types::{ChunkId, CsId};
 use wire::status::ClusterReport;
 use world::{Usage, World};
 
 const IDLE_SECONDS: u64 = 60;
+/// A leader whose turn takes this long loses its followers.
+const TURN_LIMIT: Duration = Duration::from_secs(1);
+
+/// Reports the CPU time of the longest turn of each phase.
+fn check_turns(phases: &[(&str, Usage)], size: Size, target: Duration) {
+    for (phase, usage) in phases {
+        let name = format!("longest turn with {} servers and {} chunks: {phase}", size.servers, size.chunks);
+        Pause::new(target, TURN_LIMIT).check(&name, Duration::from_nanos(usage.longest_turn.0)).unwrap();
+    }
+}
 
 fn take_over_volume(w: &mut World) {
     let (ino, chunks) = (w.files.all[0].ino, w.files.all[0].chunks.clone());
@@ -148,14 +163,14 @@ fn ten_times_the_size_costs_at_most_twelve_times_as_much() {
         println!("{size:?}");
         let mut world = World::new(size, &HostOptions::default());
         world.turns_take_time = true;
-        run(size, &mut world)
+        let phases = run(size, &mut world);
+        check_turns(&phases, size, Duration::from_millis(100));
+        phases
     });
     let idle = |phases: &[(&str, Usage)]| phases.iter().find(|(name, _)| *name == "idle").unwrap().1;
     let cpu = idle(&large).cpu.0 as f64 / idle(&small).cpu.0 as f64;
     let traffic = idle(&large).bytes as f64 / idle(&small).bytes as f64;
     println!("idle: {cpu:.1} times the CPU time, {traffic:.1} times the traffic");
-    assert!(cpu <= 12.0 && traffic <= 12.0);
-    for (name, usage) in small.into_iter().chain(large) {
-        assert!(usage.longest_turn <= Nanos::from_millis(100), "a turn of `{name}` took too long");
-    }
+    figure::report("idle CPU time at ten times the size", cpu, "×", Target::AtMost(12.0));
+    assert!(traffic <= 12.0);
 }

@@ -18,6 +18,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::Pause;
 use testkit::hosts::{Cluster, HostOptions, Hosts, WorkerProcess};
 use testkit::product::Product;
 use testkit::work_dir::WorkDir;
@@ -34,16 +35,16 @@ const CONTENDER_HOST: usize = 6;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Duration of a freeze or partition. It exceeds the session timeout.
 const PARTITION_DURATION: Duration = Duration::from_secs(40);
-/// Takeover deadline after the lease holder's host is killed.
-const HOST_KILL_DEADLINE_MS: u64 = 1000;
-/// Takeover deadline after only the mount process is killed, which its parent detects.
-const MOUNT_KILL_DEADLINE_MS: u64 = 300;
-/// Read deadline when the unreachable holder caches nothing: one chunk read lease plus a second.
-const UNCACHED_READ_DEADLINE_MS: u64 = 1500;
-/// Read deadline when the unreachable holder may cache the file: one session timeout plus a second.
-const CACHED_READ_DEADLINE_MS: u64 = 31_000;
-/// Lock deadline when the holder is unreachable: the leader's session timeout plus the time to fence the session.
-const LOCK_DEADLINE_MS: u64 = 36_000;
+/// The takeover after the lease holder's host is killed. This limit and the next two are far below the session timeout.
+const HOST_KILL: Pause = Pause::new(Duration::from_secs(1), Duration::from_secs(15));
+/// The takeover after only the mount process is killed, which its parent detects.
+const MOUNT_KILL: Pause = Pause::new(Duration::from_millis(300), Duration::from_secs(15));
+/// A read when the unreachable holder caches nothing. The target is one chunk read lease plus a second.
+const UNCACHED_READ: Pause = Pause::new(Duration::from_millis(1500), Duration::from_secs(15));
+/// A read when the unreachable holder may cache the file. The target is one session timeout plus a second.
+const CACHED_READ: Pause = Pause::new(Duration::from_secs(31), Duration::from_secs(60));
+/// A lock when the holder is unreachable. The target is the leader's session timeout plus the time to fence the session.
+const LOCK: Pause = Pause::new(Duration::from_secs(36), Duration::from_secs(60));
 
 type Part = fn(&mut Fixture) -> Result<String>;
 const PARTS: [(&str, Part); 4] =
@@ -148,16 +149,19 @@ fn expect_reply(p: &mut WorkerProcess, order: &str, expected: &str) -> Result<()
     ensure!(line == expected, "`{order}`: got `{line}`, expected `{expected}`");
     Ok(())
 }
-fn check_deadline(what: &str, ms: u64, limit: u64) -> Result<()> {
-    ensure!(ms <= limit, "{what} took {ms} ms, limit is {limit} ms");
-    Ok(())
+
+/// Checks how long the contender has waited for `step` after the `fault` of the holder on `host`.
+fn check_wait(pause: Pause, step: &str, fault: &str, host: usize, ms: u64) -> Result<()> {
+    let holder = if host == CACHING_HOST { "a caching holder" } else { "a holder with cache=none" };
+    Ok(pause.check(&format!("{step} after the {fault} of {holder}"), Duration::from_millis(ms))?)
 }
 
 /// Kills all processes on the host.
 fn kill_host(fx: &mut Fixture) -> Result<String> {
     test_crash(
         fx,
-        HOST_KILL_DEADLINE_MS,
+        "host kill",
+        HOST_KILL,
         |fx, host| {
             let started = Instant::now();
             fx.hosts.kill(host)?;
@@ -170,7 +174,8 @@ fn kill_host(fx: &mut Fixture) -> Result<String> {
 fn kill_mount(fx: &mut Fixture) -> Result<String> {
     test_crash(
         fx,
-        MOUNT_KILL_DEADLINE_MS,
+        "mount kill",
+        MOUNT_KILL,
         |fx, host| {
             let server = find_fuse_server(fx.hosts.host(host).namespaces()?.processes())?;
             let started = Instant::now();
@@ -184,10 +189,11 @@ fn kill_mount(fx: &mut Fixture) -> Result<String> {
     )
 }
 /// For each holder host in turn: injects the fault with `end`, which returns its start time, checks that the contender
-/// takes over within `limit` milliseconds, and remounts after restoring the host with `back`.
+/// takes over in time, and remounts after restoring the host with `back`.
 fn test_crash(
     fx: &mut Fixture,
-    limit: u64,
+    fault: &str,
+    pause: Pause,
     end: fn(&mut Fixture, usize) -> Result<Instant>,
     back: fn(&mut Fixture, usize) -> Result<()>,
 ) -> Result<String> {
@@ -198,8 +204,8 @@ fn test_crash(
         let (mut contender, late) = fx.start_contender(&dir, started)?;
         let w = wait_for_takeover(&mut contender, late)?;
         drop(holder);
-        check_deadline("a read", w.read, limit)?;
-        check_deadline("a lock", w.lock, limit)?;
+        check_wait(pause, "read", fault, host, w.read)?;
+        check_wait(pause, "lock", fault, host, w.lock)?;
         expect_reply(&mut contender, "check", "mine")?;
         lines.push(w.to_string());
         back(fx, host)?;
@@ -249,12 +255,9 @@ fn test_isolation(
     let (mut lines, mut elapsed) = (Vec::new(), Vec::new());
     for (host, mut contender, late) in contenders {
         let w = wait_for_takeover(&mut contender, late)?;
-        check_deadline(
-            "a read",
-            w.read,
-            if host == CACHING_HOST { CACHED_READ_DEADLINE_MS } else { UNCACHED_READ_DEADLINE_MS },
-        )?;
-        check_deadline("a lock", w.lock, LOCK_DEADLINE_MS)?;
+        let read = if host == CACHING_HOST { CACHED_READ } else { UNCACHED_READ };
+        check_wait(read, "read", "isolation", host, w.read)?;
+        check_wait(LOCK, "lock", "isolation", host, w.lock)?;
         lines.push(w.to_string());
         elapsed.push(contender);
     }

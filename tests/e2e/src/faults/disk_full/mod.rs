@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::background_reader::FileSet;
+use testkit::figure::Pause;
 use testkit::hosts::{Cluster, HostOptions, Hosts, WorkerProcess};
 use testkit::process::wait_until;
 use testkit::product::Product;
@@ -23,13 +24,13 @@ const CLIENT_HOST: usize = 4;
 const WAITER: usize = 1;
 const SPARE_HOST: usize = 5;
 const DISK_MIB: u64 = 1024;
-/// Deadline for reporting ENOSPC, and for removing a file.
-const ENOSPC_DEADLINE: Duration = Duration::from_secs(1);
-/// Deadlines for the writer to resume after space is freed, and after a server is added.
-const FREED_SPACE_DEADLINE: Duration = Duration::from_secs(20);
-const ADDED_SERVER_DEADLINE: Duration = Duration::from_secs(60);
-/// Deadline for a blocked write to complete once the missing server is running.
-const BLOCKED_WRITE_DEADLINE: Duration = Duration::from_secs(1);
+/// A request to a full cluster, which must not wait for free space.
+const WHILE_FULL: Pause = Pause::new(Duration::from_secs(1), Duration::from_secs(15));
+/// The time until the writer resumes after space is freed, and after a server is added.
+const FREED_SPACE: Pause = Pause::new(Duration::from_secs(20), Duration::from_secs(120));
+const ADDED_SERVER: Pause = Pause::new(Duration::from_secs(60), Duration::from_secs(180));
+/// The time until a blocked write completes once the missing server is running.
+const BLOCKED_WRITE: Pause = Pause::new(Duration::from_secs(1), Duration::from_secs(120));
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Minimum share of the initial free space reported by `df` that must be writable.
 const MIN_USABLE_PERCENT: u64 = 85;
@@ -97,10 +98,10 @@ impl Fixture {
         std::thread::sleep(Duration::from_secs(3));
         let removed = self.run_promptly("mkdir empty && touch empty/file && rm empty/file && rmdir empty")?;
         let ballast = self.run_promptly("rm ballast")?;
-        let after_removal = self.wait_for_resume("after a file was removed", FREED_SPACE_DEADLINE)?;
+        let after_removal = self.wait_for_resume("after a file was removed", FREED_SPACE)?;
         self.wait_until_full("again")?;
         self.cluster.make_cs(&mut self.hosts, SPARE_HOST)?;
-        let joined = self.wait_for_resume("after a server was added", ADDED_SERVER_DEADLINE)?;
+        let joined = self.wait_for_resume("after a server was added", ADDED_SERVER)?;
         self.writer.send("stop")?;
         let compared = self.writer.receive(TIMEOUT)?;
         let compared = compared
@@ -131,28 +132,28 @@ impl Fixture {
             bail!("unexpected output from the writer: {line}")
         };
         println!("ok      full {what} after {mib} MiB, ENOSPC after {ms} ms");
-        ensure!(u128::from(*ms) <= ENOSPC_DEADLINE.as_millis(), "{what}: ENOSPC took {ms} ms");
+        WHILE_FULL.check("ENOSPC on a full cluster", Duration::from_millis(*ms))?;
         Ok((*ms, *mib))
     }
     /// Waits until the writer resumes, and returns how long that took.
-    fn wait_for_resume(&mut self, what: &str, limit: Duration) -> Result<Duration> {
+    fn wait_for_resume(&mut self, what: &str, pause: Pause) -> Result<Duration> {
         let started = Instant::now();
         let line = self.writer.receive(TIMEOUT).with_context(|| format!("the writer did not resume {what}"))?;
         let elapsed = started.elapsed();
-        let longest: u128 = line
+        let longest: u64 = line
             .strip_prefix("on ")
             .and_then(|w| w.parse().ok())
             .with_context(|| format!("unexpected output from the writer: {line}"))?;
         println!("ok      resumed {:.1} s {what}; the slowest failed write took {longest} ms", elapsed.as_secs_f64());
-        ensure!(longest <= ENOSPC_DEADLINE.as_millis(), "{what}: a write took {longest} ms while the cluster was full");
-        ensure!(elapsed <= limit, "{what}: the writer took {:.1} s to resume", elapsed.as_secs_f64());
+        WHILE_FULL.check("ENOSPC on a full cluster", Duration::from_millis(longest))?;
+        pause.check(&format!("writes resume {what}"), elapsed)?;
         Ok(elapsed)
     }
-    /// Runs a shell command in the mount and checks that it finishes within a second.
+    /// Runs a shell command in the mount and checks that it does not wait for free space.
     fn run_promptly(&mut self, what: &str) -> Result<Duration> {
         let script = format!("cd {} && {what}", self.mount_point.display());
         let elapsed = self.hosts.host(CLIENT_HOST).shell()?.run_ok(&script, TIMEOUT)?.elapsed;
-        ensure!(elapsed <= ENOSPC_DEADLINE, "`{what}` took {} ms on a full cluster", elapsed.as_millis());
+        WHILE_FULL.check("namespace operations on a full cluster", elapsed).with_context(|| format!("`{what}`"))?;
         Ok(elapsed)
     }
     /// Writes to a directory that requires three replicas while only two chunk servers are running.
@@ -190,11 +191,7 @@ impl Fixture {
             rejected.status != 0 && fields.contains("No space left on device"),
             "expected ENOSPC for three replicas on two servers, got: {fields}"
         );
-        ensure!(
-            rejected.elapsed <= ENOSPC_DEADLINE,
-            "too few servers: ENOSPC took {} ms",
-            rejected.elapsed.as_millis()
-        );
+        WHILE_FULL.check("ENOSPC with too few servers", rejected.elapsed)?;
         let status = self.cluster.status(&mut self.hosts, CLIENT_HOST)?;
         println!("status  available: {}, next: {}", status["available"], status["next"]);
         let waiter = self.start_blocked_write(&dir)?;
@@ -202,7 +199,7 @@ impl Fixture {
         let started = Instant::now();
         while shell.run(&write, TIMEOUT)?.status != 0 {
             ensure!(
-                started.elapsed() < FREED_SPACE_DEADLINE,
+                started.elapsed() < FREED_SPACE.limit(),
                 "a file with three replicas is still not writable although three servers are running"
             );
             std::thread::sleep(Duration::from_millis(50));
@@ -210,11 +207,8 @@ impl Fixture {
         let on = started.elapsed();
         ensure!(waiter.receive(TIMEOUT)? == "written", "the blocked write with full=wait failed");
         let waited = started.elapsed();
-        ensure!(
-            waited <= BLOCKED_WRITE_DEADLINE.max(on),
-            "the blocked write with full=wait completed only {:.1} s after the server was started",
-            waited.as_secs_f64()
-        );
+        FREED_SPACE.check("writes resume after the missing server has started", on)?;
+        BLOCKED_WRITE.check("a write with full=wait completes after the missing server has started", waited)?;
         drop(waiter);
         self.cluster.unmount(&mut self.hosts, WAITER)?;
         self.cluster.start(&mut self.hosts, SPARE_HOST, "cs")?;

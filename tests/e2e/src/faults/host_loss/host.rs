@@ -1,18 +1,19 @@
 //! Permanent loss of a host and its disks.
 
 use super::{CLIENT_HOST, Fixture, OTHER_HOST, SERVERS, TIMEOUT};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use testkit::background_reader::FileSet;
 use testkit::block_writer::BackgroundWriter;
+use testkit::figure::Pause;
 use testkit::verify_load::VerifyLoad;
 
 const SIZE_MIB: u64 = 512;
 const BLOCKS_MIB: u64 = 64;
-/// Maximum time for which the loss of a host may stall a write.
-const MAX_WRITE_STALL: Duration = Duration::from_secs(3);
+/// How long the loss of a host may stall a write.
+const WRITE_STALL: Pause = Pause::new(Duration::from_secs(3), Duration::from_secs(20));
 
 impl Fixture {
     pub(super) fn test_host_loss(&mut self) -> Result<String> {
@@ -87,7 +88,7 @@ impl Fixture {
             moved >> 20
         );
         println!("ok      {line}");
-        ensure!(wait <= MAX_WRITE_STALL, "{line}: a write may stall for at most {} s", MAX_WRITE_STALL.as_secs());
+        WRITE_STALL.check("longest write stall after the loss of a host", wait)?;
         Ok(line)
     }
     /// Returns the id of the metadata leader and the number of its host.

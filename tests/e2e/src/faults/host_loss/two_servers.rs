@@ -4,9 +4,10 @@ use super::{CLIENT_HOST, Fixture, OTHER_HOST, TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
+use testkit::figure::Pause;
 
-/// Deadline for reads and writes that are expected to succeed.
-const IO_DEADLINE: Duration = Duration::from_secs(10);
+/// Reads and writes that are expected to succeed. The lost servers stay away, so a request that waits for them never ends.
+const IO: Pause = Pause::new(Duration::from_secs(10), Duration::from_secs(60));
 /// A write that is still running after this long counts as blocked.
 const BLOCKED_AFTER: Duration = Duration::from_secs(4);
 /// The hosts whose chunk servers are killed.
@@ -28,13 +29,13 @@ impl Fixture {
         (0..16).try_for_each(|n| user.run_ok(&write(n), TIMEOUT).map(drop))?;
 
         self.kill_chunk_server(LOST[0])?;
-        let first = user.run_ok(&write(16), IO_DEADLINE).context("a write failed with two of three servers")?.elapsed;
+        let first = user.run_ok(&write(16), IO.limit()).context("a write failed with two of three servers")?.elapsed;
         self.kill_chunk_server(LOST[1])?;
         let reads = [
-            user.run_ok(&read("written"), IO_DEADLINE)
+            user.run_ok(&read("written"), IO.limit())
                 .context("reading the active file failed with one server")?
                 .elapsed,
-            user.run_ok(&read("quiet"), IO_DEADLINE).context("reading the idle file failed with one server")?.elapsed,
+            user.run_ok(&read("quiet"), IO.limit()).context("reading the idle file failed with one server")?.elapsed,
         ];
         self.pause_survivor_during(&read("quiet"))?;
         let mut late = self.hosts.host(CLIENT_HOST).command("sh")?;
@@ -47,8 +48,11 @@ impl Fixture {
         );
         // Read from another host, which must first obtain a read lease.
         self.cluster.mount(&mut self.hosts, OTHER_HOST, "")?;
-        let elsewhere = self.hosts.host(OTHER_HOST).shell()?.run_ok(&read("quiet"), IO_DEADLINE);
+        let elsewhere = self.hosts.host(OTHER_HOST).shell()?.run_ok(&read("quiet"), IO.limit());
         let elsewhere = elsewhere.context("reading the idle file from another host failed with one server")?.elapsed;
+        for elapsed in [first, reads[0], reads[1], elsewhere] {
+            IO.check("longest request after the loss of one or two servers", elapsed)?;
+        }
         self.check_status_lists_lost_servers()?;
 
         // Restart the server that was lost first, and so missed a write.
@@ -87,7 +91,7 @@ impl Fixture {
         std::thread::sleep(PAUSE);
         signal(self, Signal::SIGCONT)?;
         let reader = self.hosts.host(CLIENT_HOST).process("reader").context("the read was not started")?;
-        let status = reader.wait(IO_DEADLINE).context("a read did not resume after the last server had paused")?;
+        let status = reader.wait(IO.limit()).context("a read did not resume after the last server had paused")?;
         ensure!(status.success(), "a read exited with {status} after the last server had paused: {}", reader.output()?);
         Ok(())
     }

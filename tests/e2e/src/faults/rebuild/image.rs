@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use testkit::block_writer::REGION;
 use testkit::rng::Rng;
+use testkit::statistics::percentile;
 
 const BLOCK: usize = 4096;
 const MIB: usize = 1 << 20;
@@ -105,11 +106,13 @@ impl Image {
     pub fn write_stats(&self, from: Instant, to: Instant) -> Option<WriteStats> {
         let mut all = self.shared.writes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         all.retain(|w| (from..to).contains(&w.0));
-        all.sort_unstable_by_key(|w| w.1);
+        if all.is_empty() {
+            return None;
+        }
         let dirty = all.iter().map(|w| w.2 / REGION).collect::<BTreeSet<_>>().len() as u64 * REGION;
         Some(WriteStats {
             per_second: all.len() as f64 / (to - from).as_secs_f64(),
-            p99: all.get(all.len() * 99 / 100)?.1,
+            p99: Duration::from_secs_f64(percentile(all.iter().map(|w| w.1.as_secs_f64()), 99)),
             dirty,
         })
     }

@@ -8,6 +8,7 @@ use client::{ClientAnswer, ClientOp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
+use testkit::figure::{self, Target};
 use types::{CsId, InodeId};
 use wire::LeaseKind;
 use wire::names::{MetaOp, MetaOutcome};
@@ -15,7 +16,7 @@ use wire::server::Site;
 
 const FILES: usize = 2000;
 const MAX_MOVED_RATIO: f64 = 1.1;
-/// Maximum relative error of the time estimate made after a tenth of the duration.
+/// The target for the relative error of the time estimate made after a tenth of the duration.
 const MAX_ESTIMATE_ERROR: f64 = 0.25;
 
 /// Given the servers that hold a chunk, returns how many replicas still have to be created.
@@ -90,10 +91,11 @@ impl Fixture {
             "{what}: all jobs have finished, but some replicas are misplaced or missing"
         );
         self.check_limit(work.moved as f64 <= needed as f64 * MAX_MOVED_RATIO, format!("bytes ({what})"));
-        self.check_limit(
-            needed == 0 || work.estimate_error.is_some_and(|off| off.abs() <= MAX_ESTIMATE_ERROR),
-            format!("time estimate ({what})"),
-        );
+        if needed > 0 {
+            let error = work.estimate_error.map_or(f64::NAN, f64::abs);
+            let target = Target::AtMost(MAX_ESTIMATE_ERROR * 100.0);
+            figure::report(&format!("error of the time estimate ({what})"), error * 100.0, "%", target);
+        }
         let off = work
             .estimate_error
             .filter(|_| needed > 0)

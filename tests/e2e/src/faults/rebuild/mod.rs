@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::{self, Target};
 use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::library_client::LibraryClient;
 use testkit::product::Product;
@@ -25,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 /// Duration of the baseline latency measurement.
 const BASELINE_TIME: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum ratio of p99 latency during background work to the baseline.
+/// The target for the ratio of p99 latency during background work to the baseline.
 const MAX_SLOWDOWN: f64 = 2.0;
 
 struct Fixture {
@@ -180,14 +181,15 @@ impl Fixture {
             forecasts.iter().find(|f| f.0 >= elapsed / 10.0).map(|(at, eta)| (at + eta - elapsed) / elapsed);
         Ok(Work { from, to, moved, estimate_error })
     }
+    /// Checks an amount of data, and lets the test continue. Times are reported as figures instead.
     fn check_limit(&mut self, holds: bool, what: String) {
         self.exceeded.extend((!holds).then_some(what));
     }
-    /// Checks and formats the impact of `work` on the image's write latency.
+    /// Reports and formats the impact of `work` on the image's write latency.
     fn latency_impact(&mut self, what: &str, image: &Image, baseline: Duration, work: &Work) -> Result<String> {
         let w = image.write_stats(work.from, work.to).context("no writes completed during the background work")?;
         let times = w.p99.div_duration_f64(baseline);
-        self.check_limit(times <= MAX_SLOWDOWN, format!("p99 ({what})"));
+        figure::report(&format!("p99 of writes ({what})"), times, "×", Target::AtMost(MAX_SLOWDOWN));
         Ok(format!("p99 {times:.2} times {} µs at {:.0} writes/s", baseline.as_micros(), w.per_second))
     }
     fn record_result(&mut self, line: String) {

@@ -4,11 +4,13 @@ use super::image::Image;
 use super::{CLIENT_HOST, Fixture, TIMEOUT, Work, is_replicated};
 use anyhow::{Context, Result};
 use std::time::{Duration, Instant};
+use testkit::figure::{self, Target};
 use wire::status::CsState;
 
 const OFFLINE_TIME: Duration = Duration::from_secs(60);
-const MAX_RESYNC_SECS: f64 = 30.0;
-/// Minimum rebuild rate of an idle cluster, as a fraction of the disk's copy rate.
+const RESYNC_TARGET: Duration = Duration::from_secs(30);
+const IDLE_RESYNC_TARGET: Duration = Duration::from_secs(1);
+/// The target for the rebuild rate of an idle cluster, as a fraction of the disk's copy rate.
 const MIN_IDLE_RATE_RATIO: f64 = 0.7;
 
 impl Fixture {
@@ -27,7 +29,7 @@ impl Fixture {
         let (part, impact) =
             (work.moved as f64 / outage.dirty as f64, self.latency_impact("resync", &image, baseline, &work)?);
         self.check_limit(part <= 1.2, "resync volume".into());
-        self.check_limit(work.seconds() <= MAX_RESYNC_SECS, "resync duration".into());
+        figure::report_time("resync after a minute of writes", work.to - work.from, RESYNC_TARGET);
         self.record_result(format!(
             "offline for {} s under {:.0} writes/s over {mib} MiB: {} MiB moved ({part:.2} times the dirty \
              regions) in {:.1} s, {impact}",
@@ -50,7 +52,8 @@ impl Fixture {
             Ok(())
         })?;
         let seconds = (replicated - from).as_secs_f64();
-        self.check_limit(moved == 0 && seconds <= 1.0, "resync without writes".into());
+        self.check_limit(moved == 0, "resync volume without writes".into());
+        figure::report_time("resync without writes", replicated - from, IDLE_RESYNC_TARGET);
         self.record_result(format!(
             "offline without writes: fully replicated {seconds:.2} s after the restart, {moved} bytes moved"
         ));
@@ -64,7 +67,7 @@ impl Fixture {
         let mut image = Image::create(&self.mount_point.join("image"), mib)?;
         let (idle, disk) = (self.replace_server(1, 3)?, self.disk_copy_rate(mib)?);
         let rate = (idle.moved >> 20) as f64 / idle.seconds();
-        self.check_limit(rate >= disk * MIN_IDLE_RATE_RATIO, "idle rebuild rate".into());
+        figure::report("idle rebuild rate against the disk's", rate / disk, "×", Target::AtLeast(MIN_IDLE_RATE_RATIO));
         self.record_result(format!(
             "lost a server with {} MiB while idle: rebuilt in {:.1} s at {rate:.0} MiB/s, {:.0} % of the \
              disk's copy rate of {disk:.0} MiB/s",

@@ -66,7 +66,7 @@ pub fn run(a: &Arguments) -> Result<String> {
          {gaps}",
         max_recovery.as_secs_f64(),
     );
-    let exceeded = gaps.exceeded_limits();
+    let exceeded = gaps.check();
     if !exceeded.is_empty() {
         bail!("{line}; limits exceeded: {}", exceeded.join(", "));
     }

@@ -4,17 +4,27 @@ use super::{Stalls, Victim};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
+use testkit::figure::Pause;
+use testkit::statistics::{median, percentile};
 
 /// The time between two completed operations.
 pub type Stall = Duration;
 
-/// Stall limits after a kill, as (victim, operation kind, statistic, limit in ms).
-const LIMITS: [(Victim, Kind, Statistic, u128); 4] = [
-    (Victim::ChunkServer, Kind::Writes, Statistic::Median, 100),
-    (Victim::ChunkServer, Kind::Writes, Statistic::Longest, 300),
-    (Victim::Leader, Kind::Namespace, Statistic::Longest, 2000),
-    (Victim::Leader, Kind::Writes, Statistic::Longest, 100),
+/// The stalls after a kill that have a target.
+const PAUSES: [(Victim, Kind, Statistic, Pause); 4] = [
+    // A client that ignored the closed connection would wait for its timeout of 1 s after every kill.
+    (
+        Victim::ChunkServer,
+        Kind::Writes,
+        Statistic::Median,
+        Pause::new(Duration::from_millis(100), Duration::from_secs(1)),
+    ),
+    (Victim::ChunkServer, Kind::Writes, Statistic::Longest, Pause::new(Duration::from_millis(300), OUTAGE)),
+    (Victim::Leader, Kind::Namespace, Statistic::Longest, Pause::new(Duration::from_secs(2), OUTAGE)),
+    (Victim::Leader, Kind::Writes, Statistic::Longest, Pause::new(Duration::from_millis(100), OUTAGE)),
 ];
+const OUTAGE: Duration = Duration::from_secs(15);
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Kind {
     Writes,
@@ -38,28 +48,31 @@ impl StallStats {
             self.0.entry((who, Kind::Namespace)).or_default().push(w.namespace);
         }
     }
-    fn value(&self, who: Option<Victim>, kind: Kind, which: Statistic) -> Option<u128> {
-        let mut all = self.0.get(&(who, kind))?.clone();
-        all.sort();
-        let at = if which == Statistic::Median { (all.len() - 1) / 2 } else { all.len() - 1 };
-        all.get(at).map(|d| d.as_millis())
+    fn value(&self, who: Option<Victim>, kind: Kind, which: Statistic) -> Option<Stall> {
+        let seconds = self.0.get(&(who, kind))?.iter().map(Duration::as_secs_f64);
+        Some(Duration::from_secs_f64(match which {
+            Statistic::Median => median(seconds),
+            Statistic::Longest => percentile(seconds, 100),
+        }))
     }
-    /// Describes each limit that was exceeded.
-    pub fn exceeded_limits(&self) -> Vec<String> {
-        let mut out = Vec::new();
-        for (who, kind, which, limit) in LIMITS {
-            if let Some(v) = self.value(Some(who), kind, which).filter(|v| *v > limit) {
-                out.push(format!("{which:?} stall of {kind:?} after killing {who:?} was {v} ms, limit is {limit} ms"));
+    /// Reports the figures, and describes each limit that was exceeded.
+    pub fn check(&self) -> Vec<String> {
+        let mut exceeded = Vec::new();
+        for (who, kind, which, pause) in PAUSES {
+            if let Some(stall) = self.value(Some(who), kind, which)
+                && let Err(e) = pause.check(&format!("{which:?} stall of {kind:?} after killing {who:?}"), stall)
+            {
+                exceeded.push(e.to_string());
             }
         }
-        out
+        exceeded
     }
 }
 impl fmt::Display for StallStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, (who, kind)) in self.0.keys().enumerate() {
             let name = who.map_or("baseline".into(), |w| format!("{w:?}"));
-            let v = |which| self.value(*who, *kind, which).unwrap_or(0);
+            let v = |which| self.value(*who, *kind, which).unwrap_or_default().as_millis();
             write!(
                 f,
                 "{}{name} {kind:?} median {} max {}",
@@ -81,13 +94,14 @@ mod tests {
         let w =
             |writes, names| Stalls { writes: Duration::from_millis(writes), namespace: Duration::from_millis(names) };
         let mut fx = StallStats::default();
-        fx.add(Victim::ChunkServer, w(1, 1), w(90, 5000));
-        fx.add(Victim::ChunkServer, w(1, 1), w(299, 5000));
-        fx.add(Victim::Follower, w(1, 1), w(5000, 5000));
-        assert_eq!(fx.exceeded_limits(), [""; 0]);
-        fx.add(Victim::Leader, w(1, 1), w(101, 1999));
-        assert_eq!(fx.exceeded_limits().len(), 1);
-        fx.add(Victim::ChunkServer, w(1, 1), w(301, 1));
-        assert_eq!(fx.exceeded_limits().len(), 3, "{:?}", fx.exceeded_limits());
+        fx.add(Victim::ChunkServer, w(1, 1), w(90, 20_000));
+        fx.add(Victim::ChunkServer, w(1, 1), w(1100, 20_000));
+        fx.add(Victim::Follower, w(1, 1), w(20_000, 20_000));
+        fx.add(Victim::Leader, w(1, 1), w(101, 2001));
+        assert_eq!(fx.check(), [""; 0], "missed targets are no failures");
+        fx.add(Victim::Leader, w(1, 1), w(101, 20_000));
+        assert_eq!(fx.check().len(), 1);
+        fx.add(Victim::ChunkServer, w(1, 1), w(20_000, 1));
+        assert_eq!(fx.check().len(), 3, "{:?}", fx.check());
     }
 }

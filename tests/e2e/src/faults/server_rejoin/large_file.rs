@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::dev_cluster::read_cluster_address;
+use testkit::figure::Pause;
 use testkit::library_client::{ClusterAddress, LibraryClient};
 use testkit::power_loss_cluster::PowerLossCluster;
 use testkit::process::wait_until;
@@ -27,10 +28,10 @@ const BLOCK: u32 = 4096;
 const DEPTH: u64 = 64;
 /// The number of reads that accompany each write.
 const READS: u64 = 31;
-/// The next leader is elected, waits for the dead client and fences it.
-const PAUSE_LIMIT: Duration = Duration::from_secs(10);
-/// To check all chunks at once takes several times as long.
-const PAUSE_AT_RETURN_LIMIT: Duration = Duration::from_secs(3);
+/// The next leader is elected, waits for the dead client and fences it. No request may wait until the host returns.
+const PAUSE_AT_LOSS: Pause = Pause::new(Duration::from_secs(10), OUTAGE);
+/// To check all chunks at once takes several times as long as the target.
+const PAUSE_AT_RETURN: Pause = Pause::new(Duration::from_secs(3), Duration::from_secs(30));
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// Long enough for the dead client's session to end, so that the snapshot and the host's return meet its fence.
 const OUTAGE: Duration = Duration::from_secs(15);
@@ -150,25 +151,39 @@ pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
         m.start_all()?;
         wait_until_clean(&m, || m.dev().run_ok(&["fs", "snapshot", "/large@returned"], TIMEOUT).map(drop))
     };
-    let (unclean, written, read) = std::thread::scope(|scope| {
-        let (writer, reader, unclean) = (scope.spawn(write), scope.spawn(read), cut_and_restore_power());
+    let (check, written, read) = std::thread::scope(|scope| {
+        let (writer, reader, check) = (scope.spawn(write), scope.spawn(read), cut_and_restore_power());
         is_clean.store(true, Ordering::Relaxed);
-        (unclean, writer.join().expect("the writer does not panic"), reader.join().expect("the reader does not panic"))
+        (check, writer.join().expect("the writer does not panic"), reader.join().expect("the reader does not panic"))
     });
-    let ((at_loss, at_return), of_reader, unclean) = (written?, read?, unclean?);
+    let (at_loss, at_return) = written?;
+    let of_reader = read?;
+    let ReplicaCheck { unclean, duration } = check?;
     m.check()?;
     let result = format!(
         "a file of {} GiB paused for {at_loss:.1?} when a host lost power, and for {at_return:.1?} when it returned with \
          {unclean} unclean replicas, and a small file for {of_reader:.1?}",
         (CHUNKS * CHUNK_BYTES) >> 30
     );
-    ensure!(at_loss.max(of_reader) <= PAUSE_LIMIT, "{result}; the limit is {PAUSE_LIMIT:?}");
-    ensure!(at_return <= PAUSE_AT_RETURN_LIMIT, "{result}; the limit for the return is {PAUSE_AT_RETURN_LIMIT:?}");
+    PAUSE_AT_LOSS.check("longest request while the leader's host is off", at_loss.max(of_reader))?;
+    PAUSE_AT_RETURN.check("longest burst while that host's replicas are checked", at_return)?;
+    // This comparison holds at any speed of the machine.
+    ensure!(
+        at_return <= PAUSE_AT_RETURN.target().max(duration / 2),
+        "{result}; the file has waited for most of the check, which took {duration:.1?}"
+    );
     Ok(result)
 }
 
-/// Returns the largest number of unclean replicas that was seen. Calls `during_check` once their number has begun to fall.
-fn wait_until_clean(m: &PowerLossCluster, during_check: impl FnOnce() -> Result<()>) -> Result<u64> {
+/// The check of the returned host's replicas.
+struct ReplicaCheck {
+    /// The largest number of unclean replicas that was seen.
+    unclean: u64,
+    duration: Duration,
+}
+
+/// Calls `during_check` once the number of unclean replicas has begun to fall.
+fn wait_until_clean(m: &PowerLossCluster, during_check: impl FnOnce() -> Result<()>) -> Result<ReplicaCheck> {
     let mut during_check = Some(during_check);
     let (mut most, started) = (0, Instant::now());
     while started.elapsed() < TIMEOUT {
@@ -178,7 +193,7 @@ fn wait_until_clean(m: &PowerLossCluster, during_check: impl FnOnce() -> Result<
             action()?;
         }
         if most > 0 && now == Some(0) && m.dev().status()?["healthy"] == true {
-            return Ok(most);
+            return Ok(ReplicaCheck { unclean: most, duration: started.elapsed() });
         }
         std::thread::sleep(Duration::from_millis(300));
     }

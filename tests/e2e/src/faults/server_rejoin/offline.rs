@@ -1,6 +1,6 @@
 //! Freezes a chunk server, first while the cluster is idle and then for a minute under random writes to a large file.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::path::Path;
@@ -9,13 +9,14 @@ use testkit::arguments::Arguments;
 use testkit::block_writer::{BlockWriter, REGION};
 use testkit::content::random_file;
 use testkit::dev_cluster::DevCluster;
+use testkit::figure;
 use testkit::product::Product;
 use testkit::rng::Rng;
 
 const SIZE_MIB: u64 = 2048;
 const BUSY_OUTAGE: Duration = Duration::from_secs(60);
 const IDLE_OUTAGE: Duration = Duration::from_secs(10);
-const IDLE_REJOIN_DEADLINE: Duration = Duration::from_secs(1);
+const IDLE_REJOIN_TARGET: Duration = Duration::from_secs(1);
 const REJOIN_DEADLINE: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum resync volume relative to the dirty regions.
@@ -43,9 +44,8 @@ pub fn run(product: &Product, dir: &Path, a: &Arguments) -> Result<String> {
     frozen.thaw()?;
     let quiet = dev.wait_healthy(REJOIN_DEADLINE)?;
     let moved = dev.settled_counter(Some(VICTIM), "fetched")? - before;
-    if moved > 0 || quiet > IDLE_REJOIN_DEADLINE {
-        bail!("rejoin without writes was too slow or moved data: {:.2} s, {moved} bytes", quiet.as_secs_f64());
-    }
+    ensure!(moved == 0, "the rejoin without writes moved {moved} bytes");
+    figure::report_time("rejoin without writes", quiet, IDLE_REJOIN_TARGET);
 
     let mut load = BlockWriter::open(&dev.address()?, "file", mib, Rng::from_parts(&[a.seed, 60]))?;
     load.write_until(Duration::from_secs(2), |_| Ok(false))?;

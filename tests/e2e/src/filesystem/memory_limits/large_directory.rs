@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::dev_cluster::DevCluster;
 use testkit::extra_mount::ExtraMount;
+use testkit::figure::{self, Target};
 use testkit::file_ops::drop_dentry_cache;
 use testkit::mounts::mount_process;
 use testkit::procfs;
@@ -22,10 +23,10 @@ use testkit::work_dir::WorkDir;
 
 const ENTRIES: usize = 100_000;
 const CREATE_THREADS: usize = 8;
-/// Deadline for listing the directory and calling stat on every entry.
-const SCAN_DEADLINE: Duration = Duration::from_secs(2);
-/// Maximum duration of `ls -l` relative to the passthrough file system.
-const LS_PERCENT: u32 = 130;
+/// The target for listing the directory and calling stat on every entry.
+const SCAN_TARGET: Duration = Duration::from_secs(2);
+/// The target for the duration of `ls -l` relative to the passthrough file system.
+const LS_TARGET: Target = Target::AtMost(1.3);
 /// File descriptors reserved for the passthrough file system beyond one per entry.
 const RESERVED_FDS: usize = 1000;
 const REPETITIONS: usize = 3;
@@ -88,12 +89,8 @@ pub(super) fn run(_: &Arguments, work_dir: &WorkDir) -> Result<String> {
         s(ls[1]),
         grown.join(", ")
     );
-    if stat_time > SCAN_DEADLINE {
-        bail!("{line}: listing with stat took more than {} s", SCAN_DEADLINE.as_secs());
-    }
-    if ls[0] > ls[1] * LS_PERCENT / 100 {
-        bail!("{line}: `ls -l` is {:.2} times slower than on passthrough", s(ls[0]) / s(ls[1]));
-    }
+    figure::report_time("listing a large directory with stat", stat_time, SCAN_TARGET);
+    figure::report("time of `ls -l` against passthrough", ls[0].div_duration_f64(ls[1]), "×", LS_TARGET);
     if let Some(i) = (0..watched.len()).find(|i| after[*i] > before[*i] + GROWTH_MAX) {
         bail!("{line}: {} retains {} MiB more than before", watched[i].0, (after[i] - before[i]) >> 10);
     }

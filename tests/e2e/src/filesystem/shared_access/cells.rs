@@ -9,9 +9,10 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::Pause;
 use testkit::rng::Rng;
 
-const MAX_LATENCY: Duration = Duration::from_secs(1);
+const LATENCY: Pause = Pause::new(Duration::from_secs(1), Duration::from_secs(15));
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Distance between cells in bytes. Each cell is in its own page, and no write fills a page.
 const CELL_STRIDE: u64 = 6000;
@@ -48,9 +49,7 @@ pub(super) fn run(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
         bail!("not all hosts see write {rounds} in every cell: {}", describe_all_hosts(fixture, &file));
     }
     let line = format!("{rounds} writes by each of {HOSTS} hosts; slowest {} {} ms", slowest.1, slowest.0);
-    if Duration::from_millis(slowest.0) > MAX_LATENCY {
-        bail!("{line}: more than {} s", MAX_LATENCY.as_secs());
-    }
+    LATENCY.check("slowest call on a shared file", Duration::from_millis(slowest.0)).with_context(|| line.clone())?;
     Ok(line)
 }
 

@@ -1,4 +1,4 @@
-//! All hosts concurrently create, rename and remove files in one directory. Every operation must be fast and take
+//! All hosts concurrently create, rename and remove files in one directory. Every operation must take
 //! effect exactly once, and all hosts must see the same final listing.
 
 use super::{Fixture, HOSTS, ROUNDS, TIMEOUT};
@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::Pause;
 use testkit::rng::Rng;
 
 /// Duration at the default number of rounds.
 const SECONDS: u64 = 60;
-const MAX_LATENCY: Duration = Duration::from_secs(1);
+const LATENCY: Pause = Pause::new(Duration::from_secs(1), Duration::from_secs(15));
 /// Number of file names that all hosts contend for.
 const SHARED_NAMES: u64 = 40;
 /// Maximum number of private files that a host keeps after a rename.
@@ -69,9 +70,8 @@ pub(super) fn run(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
     if count("made") != count("removed") + left {
         wrong.push(format!("{} files created and {} removed, but {left} remain", count("made"), count("removed")));
     }
-    let longest = longest(&slow);
-    if longest > MAX_LATENCY {
-        wrong.push(format!("an operation took longer than {} s", MAX_LATENCY.as_secs()));
+    if let Err(e) = LATENCY.check("slowest operation in a shared directory", longest(&slow)) {
+        wrong.push(e.to_string());
     }
     let line = format!(
         "{} operations in {seconds} s ({} shared names created, {} renamed, {} removed); slowest: {}",

@@ -2,19 +2,21 @@
 //! The measured call is the one that has to acquire the lease.
 
 use super::{Fixture, ROUNDS, TIMEOUT};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::Pause;
 use testkit::hosts::WorkerProcess;
+use testkit::statistics::{median, percentile};
 
 const BLOCK: usize = 4096;
-/// Maximum median latency.
-const MAX_MEDIAN_US: u64 = 3000;
+/// The median latency. The leader waits at least 300 ms for a holder that does not return its lease.
+const HANDOVER: Pause = Pause::new(Duration::from_millis(3), Duration::from_millis(300));
 
 /// Measures both kinds of handover and checks their medians.
 pub(super) fn run(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
@@ -32,14 +34,12 @@ pub(super) fn run(fixture: &mut Fixture, a: &Arguments) -> Result<String> {
     }
     let line = format!(
         "from writer to writer {}, from writer to reader {}",
-        format_percentiles(&mut writes),
-        format_percentiles(&mut reads)
+        format_percentiles(&writes),
+        format_percentiles(&reads)
     );
     for (what, all) in [("writer", &writes), ("reader", &reads)] {
-        ensure!(
-            all[all.len() / 2] <= MAX_MEDIAN_US,
-            "{line}: the median handover to a {what} exceeds {MAX_MEDIAN_US} µs"
-        );
+        let latency = Duration::from_secs_f64(median(all.iter().copied()) / 1e6);
+        HANDOVER.check(&format!("median handover to a {what}"), latency).with_context(|| line.clone())?;
     }
     Ok(line)
 }
@@ -49,16 +49,14 @@ fn start(fixture: &mut Fixture, host: usize, file: &Path) -> Result<WorkerProces
     WorkerProcess::start(command)
 }
 /// Sends a command to a worker and returns the latency that it reports, in microseconds.
-fn call(p: &mut WorkerProcess, order: &str) -> Result<u64> {
+fn call(p: &mut WorkerProcess, order: &str) -> Result<f64> {
     p.send(order)?;
     let output = p.receive(TIMEOUT).with_context(|| order.to_string())?;
     output.parse().ok().with_context(|| format!("`{order}`: {output}"))
 }
-/// Sorts the latencies and formats their median, 99th percentile and maximum.
-fn format_percentiles(all: &mut [u64]) -> String {
-    all.sort_unstable();
-    let at = |per_cent: usize| all[(all.len() * per_cent / 100).min(all.len() - 1)];
-    format!("p50 {} µs, p99 {} µs, max {} µs", at(50), at(99), at(100))
+fn format_percentiles(all: &[f64]) -> String {
+    let at = |percent| percentile(all.iter().copied(), percent);
+    format!("median {:.0} µs, p99 {:.0} µs, max {:.0} µs", median(all.iter().copied()), at(99), at(100))
 }
 
 fn block(number: u64) -> [u8; BLOCK] {

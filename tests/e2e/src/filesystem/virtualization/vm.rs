@@ -6,10 +6,12 @@ use anyhow::{Context, Result, ensure};
 use guest::{Image, Machine, Options, QEMU};
 use serde_json::Value;
 use std::time::{Duration, Instant};
+use testkit::figure::Pause;
 use testkit::hosts::address;
 use testkit::tools;
 
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The limit is below the session timeout, which the new host must not have to wait for.
+const MIGRATION_PAUSE: Pause = Pause::new(Duration::from_secs(1), Duration::from_secs(20));
 /// Interval for polling the guest's I/O counters.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The guest's fio verifies its writes after this many.
@@ -88,11 +90,8 @@ pub(super) fn run(fx: &mut Fixture, format: &str) -> Result<String> {
         memory >> 20,
         beside as f64 / f64::from(1 << 20)
     );
-    ensure!(
-        pause <= PAUSE_MAX && beside <= MAX_EXTRA_TRAFFIC,
-        "pause over {PAUSE_MAX:?} or other traffic over {} MiB: {line}",
-        MAX_EXTRA_TRAFFIC >> 20
-    );
+    ensure!(beside <= MAX_EXTRA_TRAFFIC, "other traffic over {} MiB: {line}", MAX_EXTRA_TRAFFIC >> 20);
+    MIGRATION_PAUSE.check(&format!("I/O pause in the migration of a {format} image"), pause)?;
     Ok(line)
 }
 

@@ -3,12 +3,14 @@
 use super::echo::{ADDRESS, Client};
 use super::pacemaker::Pacemaker;
 use crate::nodes::{Fixture, TIMEOUT};
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use std::path::Path;
 use std::time::Duration;
 use testkit::arguments::Arguments;
+use testkit::figure::{self, Target};
 use testkit::hosts::Hosts;
 use testkit::rng::Rng;
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 pub(super) const HOSTS: usize = 3;
@@ -66,7 +68,7 @@ struct Outages(Vec<f64>);
 
 impl Outages {
     fn median(&self) -> f64 {
-        (self.0[(self.0.len() - 1) / 2] + self.0[self.0.len() / 2]) / 2.0
+        median(self.0.iter().copied())
     }
 }
 
@@ -136,8 +138,16 @@ pub fn run(a: &Arguments) -> Result<String> {
         [0, 1, 2].map(describe).join("; "),
         shortest.median() / theirs[0].median()
     );
-    // The target for a killed node is 0.25, which the default lease rules out. This limit catches a regression.
-    ensure!(ratios[0] <= 0.7 && ratios[1] <= 0.1 && ratios[2] <= 1.0, "too slow: {line}");
+    // The default lease rules out the first target. The second shows a regression.
+    figure::report("outage against Pacemaker's: killed node", ratios[0], "×", Target::AtMost(0.25));
+    figure::report(
+        "outage against Pacemaker's: killed node, given the default lease",
+        ratios[0],
+        "×",
+        Target::AtMost(0.7),
+    );
+    figure::report("outage against Pacemaker's: killed service", ratios[1], "×", Target::AtMost(0.1));
+    figure::report("outage against Pacemaker's: planned move", ratios[2], "×", Target::AtMost(1.0));
     work_dir.remove()?;
     Ok(line)
 }

@@ -7,14 +7,17 @@ use guest::{Image, Machine, Options, QEMU};
 use serde_json::Value;
 use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::Pause;
 use testkit::process::{Process, wait_until};
 use testkit::work_dir::WorkDir;
 
 const NFS_ADDRESS: &str = "192.168.0.50";
 const SMB_ADDRESS: &str = "192.168.0.51";
-const OUTAGE_MAX: f64 = 20.0;
+/// The limit allows for a timeout of `smbclient`, which is 20 s. It is below the NFS client's timeout of 60 s.
+const OUTAGE: Pause = Pause::new(Duration::from_secs(20), Duration::from_secs(50));
+const WRITERS: [&str; 3] = ["an open NFS file", "new NFS files", "SMB"];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Fault {
@@ -163,7 +166,7 @@ impl Test {
         }
         // A client that waits for a reply sends nothing, so only the next server can tell it about the failure.
         let mut silent = self.fx.hosts.bridge().run_in_network(|| Ok(TcpStream::connect((SMB_ADDRESS, 445))?))?;
-        silent.set_read_timeout(Some(Duration::from_secs(20)))?;
+        silent.set_read_timeout(Some(OUTAGE.limit()))?;
         std::thread::sleep(Duration::from_secs(4));
         let before = self.wait_for_writes()?.map(|times| times.len());
         let mounts = "$(grep -l 'pstorage-share/file[s]' /proc/[0-9]*/cmdline | cut -d/ -f3)";
@@ -174,8 +177,10 @@ impl Test {
             Fault::ServerCrash => _ = self.fx.sh(host, "kill -9 $(pidof ganesha.nfsd smbd)")?,
             Fault::MountCrash => _ = self.fx.sh(host, &format!("kill -9 {mounts}"))?,
         }
+        let failed = Instant::now();
         let end = silent.read(&mut [0]).map_err(|e| e.kind());
         ensure!(matches!(end, Ok(0) | Err(ErrorKind::ConnectionReset)), "a silent connection was not reset: {end:?}");
+        OUTAGE.check("reset of a silent SMB connection", failed.elapsed())?;
         self.wait_for_writes()?;
         wait_until("the end of the grace period", TIMEOUT, || {
             self.fx.run(other, "share list").is_ok_and(|list| !list.contains("grace"))
@@ -209,12 +214,16 @@ impl Test {
     }
 
     fn run(&mut self, rounds: usize) -> Result<String> {
-        let (mut report, mut longest) = (Vec::new(), 0.0);
+        let mut report = Vec::new();
+        let mut exceeded = Vec::new();
         for fault in FAULTS.into_iter().cycle().take(rounds) {
             let pauses @ [open, new, smb] =
                 self.survive(fault).with_context(|| format!("after {fault:?}, and {report:?}"))?;
             report.push(format!("{fault:?} {open:.1}/{new:.1}/{smb:.1} s"));
-            longest = pauses.into_iter().fold(longest, f64::max);
+            for (writer, pause) in WRITERS.into_iter().zip(pauses) {
+                let name = format!("pause of {writer} after {fault:?}");
+                exceeded.extend(OUTAGE.check(&name, Duration::from_secs_f64(pause)).err().map(|e| e.to_string()));
+            }
         }
         let stop = "touch /tmp/stop; until [ -e /tmp/append.done -a -e /tmp/create.done -o -s /tmp/errors ]; do sleep 0.1; done";
         self.guest.run_ok(stop, guest::TIMEOUT)?;
@@ -229,7 +238,7 @@ impl Test {
             (1..=3).any(|host| self.fx.log(host, "contender").contains("got the lock"))
         })?;
         let report = format!("pauses of an open NFS file, new NFS files and SMB: {}", report.join(", "));
-        ensure!(longest <= OUTAGE_MAX, "a pause exceeds {OUTAGE_MAX} s; {report}");
+        ensure!(exceeded.is_empty(), "{}; {report}", exceeded.join("; "));
         Ok(format!("{appends} appends and {files} files over NFS, and {puts} files over SMB are intact; {report}"))
     }
 }

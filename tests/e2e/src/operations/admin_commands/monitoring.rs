@@ -4,12 +4,13 @@
 use super::{CLIENT_HOST, metric_script};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
+use testkit::figure::Pause;
 use testkit::hosts::{Operator, PASSWORD};
 
 /// Maximum difference between the rates reported by `stat` and by fio.
 const MAX_DEVIATION_PERCENT: f64 = 10.0;
-/// Deadline for a setting to reach all processes. A mount receives settings when it renews its session.
-const PROPAGATION_DEADLINE: Duration = Duration::from_secs(15);
+/// The time that a setting takes to reach all processes. A mount receives settings when it renews its session.
+const PROPAGATION: Pause = Pause::new(Duration::from_secs(15), Duration::from_secs(60));
 
 pub fn test_stat(o: &mut Operator) -> Result<String> {
     // Use a rate that even a busy machine sustains, because fio averages over about 24 s and `stat` over only about 20
@@ -69,7 +70,7 @@ pub fn test_set_config(o: &mut Operator) -> Result<String> {
     }
     o.expect_output(3, &format!("pstorage set-config --version {version} mds.log.level=4"), 1, "nothing was changed")?;
     o.run_ok(3, &format!("before=$({0}); sleep 2; test $before = $({0})", traced("mdsd")))?;
-    ensure!(slowest <= PROPAGATION_DEADLINE, "the setting took {slowest:?} to reach all processes");
+    PROPAGATION.check("a setting reaches all processes", slowest)?;
     Ok(format!("set-config reaches all {} processes within {:.1} s", all.len(), slowest.as_secs_f64()))
 }
 

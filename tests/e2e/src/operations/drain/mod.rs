@@ -9,6 +9,7 @@ use serde_json::Value;
 use std::time::{Duration, Instant, SystemTime};
 use testkit::arguments::Arguments;
 use testkit::background_reader::FileSet;
+use testkit::figure::Pause;
 use testkit::hosts::{Cluster, HostOptions, Hosts};
 use testkit::process::wait_until;
 use testkit::product::{CommandOutput, Product};
@@ -22,8 +23,10 @@ const CLIENT_HOST: usize = 5;
 const SPARE_HOST: usize = 6;
 const DISK_MIB: u64 = 6144;
 const SIZE_MIB: u64 = 1024;
-/// Deadline for a new server's capacity to show up in `df`.
-const CAPACITY_DEADLINE: Duration = Duration::from_secs(10);
+/// The time until a new server's capacity shows up in `df`.
+const NEW_CAPACITY: Pause = Pause::new(Duration::from_secs(10), Duration::from_secs(60));
+/// The removal of a server that has never started, which must not wait until that server is declared offline.
+const EMPTY_REMOVAL: Pause = Pause::new(Duration::from_secs(5), Duration::from_secs(30));
 /// Maximum amount of data moved, relative to the amount that has to move.
 const MAX_MOVED_PERCENT: u64 = 110;
 /// Rough allowance for per-replica overhead and for files that the load rewrites.
@@ -137,14 +140,15 @@ impl Fixture {
         let mut after = before;
         while after < before + before / INITIAL_SERVERS as u64 / 2 {
             ensure!(
-                started.elapsed() < CAPACITY_DEADLINE,
+                started.elapsed() < NEW_CAPACITY.limit(),
                 "`df` shows no additional capacity {} s after a server was added",
-                CAPACITY_DEADLINE.as_secs()
+                NEW_CAPACITY.limit().as_secs()
             );
             std::thread::sleep(Duration::from_millis(50));
             after = capacity(self)?;
         }
         let seen = started.elapsed();
+        NEW_CAPACITY.check("`df` shows a new server", seen)?;
         let elapsed = self.wait_idle("a server was added")?;
         let all = self.servers()?;
         let taken = |c: &Value| c["allocated"].as_u64().unwrap_or(0) >> 20;
@@ -190,7 +194,7 @@ impl Fixture {
         let never = self.cluster.make_cs_only(&mut self.hosts, SPARE_HOST, "never")?;
         let started = Instant::now();
         self.run_checked(&["rm-cs", "--wait", &never.to_string()])?;
-        ensure!(started.elapsed() < Duration::from_secs(5), "removing an empty server took {:?}", started.elapsed());
+        EMPTY_REMOVAL.check("removal of an empty server", started.elapsed())?;
         ensure!(self.server(id)?.is_some_and(|c| c["state"] == "active"), "server {id} should still be active");
         self.wait_idle("a drain of two servers was cancelled")?;
         println!("ok      invalid removals rejected");
@@ -210,9 +214,7 @@ impl Fixture {
         let moved = (self.fetched()? - before) >> 20;
         ensure!(moved * 100 <= holds * MAX_MOVED_PERCENT + SLACK_MIB * 100, "{moved} MiB moved for {holds} MiB");
         let cs = self.hosts.host(2).process("cs").context("no chunk server on host2")?;
-        wait_until("the removed chunk server to exit", Duration::from_secs(20), || {
-            cs.try_wait().is_ok_and(|e| e.is_some())
-        })?;
+        wait_until("the removed chunk server to exit", TIMEOUT, || cs.try_wait().is_ok_and(|e| e.is_some()))?;
         let text = cs.output()?;
         ensure!(text.contains("was dropped from its cluster"), "unexpected output from the removed server: {text}");
         let slower = self.describe_latency(from);
@@ -227,7 +229,7 @@ impl Fixture {
         let cs = self.hosts.host(2).disk().join("cs");
         self.hosts.host(2).run_ok(&["rm".as_ref(), "-r".as_ref(), cs.as_os_str()], TIMEOUT)?;
         self.cluster.make_cs(&mut self.hosts, 2)?;
-        wait_until("the new server", Duration::from_secs(20), || self.id_on(2).is_ok())?;
+        wait_until("the new server", TIMEOUT, || self.id_on(2).is_ok())?;
         let id = self.id_on(2)?;
         ensure!(id > before, "the id of the removed chunk server {before} was reused");
         self.wait_idle("the disk was replaced")?;

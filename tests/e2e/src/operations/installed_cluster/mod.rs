@@ -9,14 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure;
 use testkit::hosts::{HostOptions, Hosts};
 use testkit::product::{self, Product};
 use testkit::tools;
 use testkit::work_dir::WorkDir;
 
 const HOSTS: usize = 3;
-/// The limit for the three commands to produce a healthy cluster.
-const SETUP_LIMIT: Duration = Duration::from_secs(60);
+/// The target for the three commands to produce a healthy cluster.
+const SETUP_TARGET: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(3600);
 const CHECKS: &str = include_str!("checks.sh");
 
@@ -81,7 +82,7 @@ fn in_namespaces(debian: &Path, package: &Path, dir: &Path) -> Result<Duration> 
     }
     systems.run(1, "eventually has_nothing_to_do")?;
     let time = started.elapsed();
-    eprintln!("the setup took {time:.1?}");
+    figure::report_time("from `init` to a healthy cluster of three hosts", time, SETUP_TARGET);
     let status: Value = serde_json::from_str(&systems.run(1, "pstorage status --json")?)?;
     let found = json!([status["report"]["norm"], status["report"]["min"], status["security"]]);
     ensure!(found == json!([3, 2, "encrypted"]), "{status}");
@@ -93,7 +94,6 @@ fn in_namespaces(debian: &Path, package: &Path, dir: &Path) -> Result<Duration> 
     systems.run(2, "expect_control_without_ptrace")?;
     systems.run(3, "dpkg -i /opt/pstorage.deb; pstorage service host restart; expect_services")?;
     systems.run(3, "expect_removal")?;
-    ensure!(time < SETUP_LIMIT, "the setup took {time:.1?}; the limit is {SETUP_LIMIT:?}");
     Ok(time)
 }
 

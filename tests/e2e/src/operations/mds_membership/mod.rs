@@ -15,6 +15,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::Pause;
 use testkit::hosts::{Cluster, HostOptions, Hosts, WorkerProcess};
 use testkit::process::wait_until;
 use testkit::product::{CommandOutput, Product};
@@ -25,10 +26,8 @@ use testkit::work_dir::WorkDir;
 const SERVERS: usize = 5;
 /// The client host.
 const CLIENT_HOST: usize = 6;
-/// Maximum stall of a namespace operation during a planned membership change.
-const MAX_CHANGE_STALL_MS: u64 = 2000;
-/// Maximum stall of a namespace operation when two servers are killed.
-const MAX_KILL_STALL_MS: u64 = 2000;
+/// The stall of a namespace operation during a planned membership change, or when two servers are killed.
+const STALL: Pause = Pause::new(Duration::from_secs(2), Duration::from_secs(20));
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The metadata servers created so far, as (id, host, name of the repository and process).
@@ -186,10 +185,9 @@ impl Fixture {
     fn change(&mut self, what: &str, f: impl FnOnce(&mut Fixture) -> Result<()>) -> Result<()> {
         let ms = self.measure_stall(f).with_context(|| what.to_string())?;
         println!("ok      {what}: {ms} ms");
-        ensure!(
-            ms <= MAX_CHANGE_STALL_MS,
-            "{what}: a namespace operation stalled for {ms} ms, limit is {MAX_CHANGE_STALL_MS} ms"
-        );
+        STALL
+            .check("namespace stall in a planned change", Duration::from_millis(ms))
+            .with_context(|| what.to_string())?;
         self.stalls.push((what.into(), ms));
         Ok(())
     }
@@ -260,10 +258,7 @@ impl Fixture {
             Ok(())
         })?;
         println!("ok      round {round}: killed metadata servers {leader} (the leader) and {}: {ms} ms", victims[1].0);
-        ensure!(
-            ms <= MAX_KILL_STALL_MS,
-            "a namespace operation stalled for {ms} ms after two kills, limit is {MAX_KILL_STALL_MS} ms"
-        );
+        STALL.check("namespace stall after two kills", Duration::from_millis(ms))?;
         self.stalls.push(("two kills".into(), ms));
         self.change("replacing two", |fx| {
             for (i, (id, host, _)) in victims.iter().enumerate() {

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure;
 use testkit::http::{Client, Response};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
@@ -20,7 +21,7 @@ const PYTHON_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Generated requests would revoke the test's token, reconfigure its cluster, or fill all slots with imports that wait for data.
 const EXCLUDED: &str = "--exclude-tag disks --exclude-tag hosts --exclude-tag cluster --exclude-tag access --exclude-operation-id start_import";
 const VOLUMES: usize = 1000;
-const LIST_LIMIT: Duration = Duration::from_secs(1);
+const LIST_TARGET: Duration = Duration::from_secs(1);
 const PARTS: [(&str, fn(&mut Fixture) -> Result<String>); 5] =
     [("client", client), ("schemathesis", schemathesis), ("many", many), ("full", full), ("quorum", quorum)];
 
@@ -136,7 +137,7 @@ fn many(f: &mut Fixture) -> Result<String> {
     let started = Instant::now();
     let (all, took) = (f.call("GET", "volumes", &Value::Null, 200)?, started.elapsed());
     ensure!(all["items"].as_array().map(Vec::len) == Some(VOLUMES) && all["next"].is_null(), "the list is incomplete");
-    ensure!(took < LIST_LIMIT, "the list took {took:?}");
+    figure::report_time(&format!("list of {VOLUMES} volumes"), took, LIST_TARGET);
     let (mut seen, mut after) = (Vec::new(), Some(String::new()));
     while let Some(last) = after {
         let page = f.call("GET", &format!("volumes?limit=77&after={last}"), &Value::Null, 200)?;

@@ -2,8 +2,8 @@
 //!
 //! The product's connections are measured plain and sealed, and a blocking socket is measured plain and with TLS
 //! records as a control. The modes are interleaved in one run, and each encrypted mode is compared with its plain
-//! counterpart. Sealing must meet its targets. On a CPU whose cipher alone takes over half of a target, the limit is
-//! twice the cipher's time. Sealing must never cost more than TLS records.
+//! counterpart. Sealing has two targets. The second allows for the machine: on a CPU whose cipher alone takes over half of the
+//! first target, it is twice the cipher's time, but never more than the cost of TLS records.
 
 use super::fixture::{Fixture, NAME, credentials, make_key, unix_time};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -21,6 +21,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::{self, Target};
+use testkit::statistics::median;
 use trust::manager::CERT_LIFETIME_SECS;
 use trust::password::Record;
 use trust::{Authority, Key, ReplicatedTrust, Role};
@@ -53,7 +55,6 @@ pub(super) fn run(_: &mut Fixture, a: &Arguments) -> Result<String> {
     };
     let key = make_key(&agreed, CLUSTER, "cost", Role::Server, unix_time() + CERT_LIFETIME_SECS)?;
     let mut results = vec![];
-    let mut exceeded = vec![];
     for (bytes, messages, window) in SIZES {
         // Samples, indexed by mode and then direction.
         let mut all: [[Vec<f64>; 2]; 4] = Default::default();
@@ -73,30 +74,24 @@ pub(super) fn run(_: &mut Fixture, a: &Arguments) -> Result<String> {
                 }
             }
         }
-        let median = |v: &mut Vec<f64>| {
-            v.sort_by(f64::total_cmp);
-            v[v.len() / 2]
-        };
-        let us = all.each_mut().map(|w| w.each_mut().map(median));
-        let cipher = median(&mut cipher);
+        let us = all.map(|directions| directions.map(median));
+        let cipher = median(cipher);
         let (sealed, records) = ([0, 1].map(|d| us[1][d] - us[0][d]), [0, 1].map(|d| us[3][d] - us[2][d]));
         for (d, what) in ["write", "read"].into_iter().enumerate() {
             let kib = bytes >> 10;
             let target = if bytes == 4096 { SMALL_TARGET_US } else { records[d] * LARGE_TARGET_RATIO };
-            let verdict = if sealed[d] <= target { "met" } else { "MISSED" };
+            let name = format!("CPU time to seal a {kib} KiB {what}");
+            figure::report(&name, sealed[d], "µs", Target::AtMost(target));
+            let attainable = Target::AtMost(target.max(2.0 * cipher).min(records[d]));
+            figure::report(&format!("{name}, given the cipher and TLS"), sealed[d], "µs", attainable);
             results.push(format!(
-                "{kib} KiB {what}: plain {:.1}, sealed {:.1} ({:+.1}, target of {target:.1} {verdict}), \
+                "{kib} KiB {what}: plain {:.1}, sealed {:.1} ({:+.1}), \
                  cipher {cipher:.1}, TLS records {:+.1} us",
                 us[0][d], us[1][d], sealed[d], records[d]
             ));
-            if sealed[d] > target.max(2.0 * cipher).min(records[d]) {
-                exceeded.push(format!("{kib} KiB {what}"));
-            }
         }
     }
-    let results = results.join("; ");
-    ensure!(exceeded.is_empty(), "{results}. Limits exceeded: {}", exceeded.join(", "));
-    Ok(results)
+    Ok(results.join("; "))
 }
 
 /// Returns the CPU time used by this process, in microseconds.

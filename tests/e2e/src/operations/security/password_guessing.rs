@@ -7,6 +7,7 @@ use net::BlockingConnection;
 use std::net::SocketAddr;
 use std::time::Instant;
 use testkit::arguments::Arguments;
+use testkit::figure::{self, Target};
 use testkit::hosts::address;
 use trust::password::Prover;
 use types::{Incarnation, NodeId};
@@ -51,7 +52,7 @@ pub(super) fn run(fx: &mut Fixture, _: &Arguments) -> Result<String> {
     let beside = Instant::now();
     fx.run_ok_with_input(LEGITIMATE_HOST, &["auth-node", "-P"], PASSWORD)?;
     let beside = beside.elapsed().as_secs_f64();
-    ensure!(beside < 3.0 * alone + 2.0, "another host waited {beside:.1} s, {alone:.1} s without guesses");
+    figure::report("login of another host during the guesses", beside, "s", Target::Below(3.0 * alone + 2.0));
     let output = ["192.168.0.3: refused: wrong password", "192.168.0.3: refused: too many wrong passwords"];
     let times = fx.wait_for_event_texts(1, &output)?;
     ensure!(times == [1, 1], "expected each event once, got counts {times:?}");

@@ -1,12 +1,13 @@
 //! Measures random reads over a slow network with and without a read cache, then checks correctness with a corrupted
 //! cache and with writes from another host.
 
-use super::{MIN_SPEEDUP, NAME, TIMEOUT};
+use super::{NAME, SPEEDUP, TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 use testkit::arguments::Arguments;
+use testkit::figure;
 use testkit::hosts::{Cluster, Fio, HostOptions, Hosts, SlowLink};
 use testkit::product::Product;
 use testkit::rng::Rng;
@@ -60,7 +61,7 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
         second / without,
         ROUNDS + 1
     );
-    ensure!(second >= MIN_SPEEDUP * without, "speedup is less than {MIN_SPEEDUP} x: {line}");
+    figure::report("read rate with a cache", second / without, "×", SPEEDUP);
     Ok(line)
 }
 

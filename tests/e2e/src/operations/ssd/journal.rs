@@ -2,11 +2,12 @@
 //! on a fast device.
 
 use super::throttle::Throttle;
-use super::{MIN_SPEEDUP, NAME, TIMEOUT, move_journal};
-use anyhow::{Result, ensure};
+use super::{NAME, SPEEDUP, TIMEOUT, move_journal};
+use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::time::Duration;
 use testkit::arguments::Arguments;
+use testkit::figure::{self, Pause};
 use testkit::hosts::{Cluster, Fio, HostOptions, Hosts};
 use testkit::product::Product;
 
@@ -16,8 +17,8 @@ const UNTHROTTLED_IOPS: u32 = 1_000_000;
 const WRITES: &str = "--size=128m --bs=4k --rw=randwrite --sync=dsync --verify=crc32c --do_verify=0";
 /// Number of writes that fit into half of a 72 MiB journal.
 const BURST: u64 = 3000;
-/// Maximum write latency. It is far shorter than a checkpoint on such a disk.
-const STALL_MAX: Duration = Duration::from_secs(10);
+/// The longest write. It must not wait for a whole checkpoint, which takes 30 s for [`BURST`] writes on such a disk.
+const STALL: Pause = Pause::new(Duration::from_secs(10), Duration::from_secs(20));
 /// Text of the event that reports a dropped replica.
 const DROPPED: &str = "dropped its replica";
 
@@ -59,7 +60,7 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
         full.per_second / without,
         full.max_latency.as_secs_f64()
     );
-    ensure!(with >= MIN_SPEEDUP * without, "speedup is less than {MIN_SPEEDUP} x: {line}");
-    ensure!(full.max_latency <= STALL_MAX, "writes stalled: {line}");
+    figure::report("rate of durable writes with a fast journal", with / without, "×", SPEEDUP);
+    STALL.check("longest write with a full journal", full.max_latency).with_context(|| line.clone())?;
     Ok(line)
 }

@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 use std::path::Path;
 use std::time::Duration;
 use testkit::arguments::Arguments;
+use testkit::figure::Target;
 use testkit::hosts::{Cluster, Hosts};
 use testkit::product::Product;
 use testkit::tools;
@@ -17,8 +18,8 @@ use testkit::work_dir::WorkDir;
 
 const NAME: &str = "ssd";
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Minimum speedup that a fast device must provide.
-const MIN_SPEEDUP: f64 = 5.0;
+/// The speedup that a fast device should provide.
+const SPEEDUP: Target = Target::AtLeast(5.0);
 
 type Part = fn(&Arguments, &Product, &Path) -> Result<String>;
 const PARTS: [(&str, Part); 3] =

@@ -1,13 +1,15 @@
 //! Compares the optimised one of two paths, with a reservation held, against a single gateway that has no agent.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, IscsiClient, Request};
+use testkit::figure::{self, Target};
 use testkit::multipath::{Action, Commands, Paths};
 use testkit::rng::Rng;
+use testkit::statistics::median;
 
-const REQUIRED_RATIO: f64 = 0.9;
+const RATIO: Target = Target::AtLeast(0.9);
 const PAIRS: usize = 11;
 const DEPTH: u16 = 32;
 const BLOCK: u32 = 4096;
@@ -35,12 +37,6 @@ fn measure(client: &mut IscsiClient, writes: bool, time: Duration, rng: &Rng) ->
     client.run(Request::Flush).map(|_| rate)
 }
 
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
 pub fn run(paths: &mut Paths<'_>, a: &Arguments) -> Result<String> {
     let portal = (paths.cluster.address(3), 3260).into();
     paths.cluster.ok("iscsi create -n single")?;
@@ -58,7 +54,6 @@ pub fn run(paths: &mut Paths<'_>, a: &Arguments) -> Result<String> {
     }
 
     let (rng, time, mut lines) = (Rng::seeded(a.seed), Duration::from_secs(a.seconds.unwrap_or(2)), Vec::new());
-    let mut lowest = f64::MAX;
     for (name, writes) in [("reads", false), ("writes", true)] {
         let mut pairs = [[0.0; 2]; PAIRS];
         for (n, pair) in pairs.iter_mut().enumerate() {
@@ -69,8 +64,7 @@ pub fn run(paths: &mut Paths<'_>, a: &Arguments) -> Result<String> {
         let ratio = median(pairs.iter().map(|[single, shared]| shared / single));
         let [single, shared] = [0, 1].map(|side| median(pairs.iter().map(|pair| pair[side])));
         lines.push(format!("{name} {shared:.0}/s against {single:.0}/s, median ratio {ratio:.2}"));
-        lowest = lowest.min(ratio);
+        figure::report(&format!("rate of {name} against a single gateway"), ratio, "×", RATIO);
     }
-    ensure!(lowest >= REQUIRED_RATIO, "{}; the target is {REQUIRED_RATIO}", lines.join("; "));
     Ok(lines.join("; "))
 }

@@ -4,9 +4,11 @@ use anyhow::{Context, Result, ensure};
 use nix::unistd::Pid;
 use std::fs;
 use std::time::{Duration, Instant};
+use testkit::figure::{self, Target};
 use testkit::manual_cluster::{ManualCluster, pattern};
 use testkit::procfs;
 use testkit::rng::Rng;
+use testkit::statistics::median;
 
 const FILES: u32 = 1_000_000;
 const ARCHIVED_FILES: u64 = 1000;
@@ -18,7 +20,7 @@ fn timed(c: &ManualCluster, script: &str) -> Result<Duration> {
 
 #[test]
 #[ignore = "a measurement; run by `cargo xtask soak directory-snapshots`"]
-fn a_snapshot_of_a_million_files_takes_no_time_and_no_memory() -> Result<()> {
+fn a_snapshot_of_a_million_files_takes_no_memory() -> Result<()> {
     let Some(mut c) = super::cluster("million-files", 1, "1:1")? else { return Ok(()) };
     let top = c.mount_with("mount", "-o metadata=writeback")?.join("top");
     for directory in (0..FILES / 1000).map(|n| top.join(n.to_string())) {
@@ -32,14 +34,15 @@ fn a_snapshot_of_a_million_files_takes_no_time_and_no_memory() -> Result<()> {
         let (before, time) = (resident()?, timed(&c, &format!("pstorage fs snapshot /top@{name}"))?);
         let growth = resident()?.saturating_sub(before);
         println!("the {name} snapshot of {FILES} files took {time:.0?}, and the metadata server grew by {growth} KiB");
-        ensure!(time < Duration::from_secs(1) && growth < 10 << 10);
+        figure::report_time(&format!("{name} snapshot of a million files"), time, Duration::from_secs(1));
+        ensure!(growth < 10 << 10, "the metadata server grew by {growth} KiB");
     }
     c.sh("rm -r mount/top/7; test $(ls mount/top/.snapshots/first/7 | wc -l) = 1000").map(drop)
 }
 
 #[test]
 #[ignore = "a measurement; run by `cargo xtask soak directory-snapshots`"]
-fn ten_snapshots_hardly_slow_tar_down() -> Result<()> {
+fn tar_extracts_into_a_directory_with_ten_snapshots() -> Result<()> {
     let Some(mut c) = super::cluster("tar-snapshots", 3, "3:2")? else { return Ok(()) };
     let rng = Rng::seeded(1);
     for n in 0..ARCHIVED_FILES {
@@ -48,7 +51,6 @@ fn ten_snapshots_hardly_slow_tar_down() -> Result<()> {
         fs::write(directory.join(n.to_string()), pattern(n as u8, rng.below(size) as usize))?;
     }
     c.sh("tar -cf files.tar source")?;
-    let mut ratios = Vec::new();
     for mode in ["sync", "writeback"] {
         c.mount_with(mode, &format!("-o metadata={mode}"))?;
         let extract = |top: &str, into: &str| {
@@ -66,12 +68,13 @@ fn ten_snapshots_hardly_slow_tar_down() -> Result<()> {
                 snapshot(&format!("{is_replacing}{round}"))?;
                 pairs.push(plain.div_duration_f64(extract("kept", &into)?));
             }
-            pairs.sort_by(f64::total_cmp);
             println!("metadata={mode}, {case}: {pairs:.2?} of the speed without snapshots");
-            ratios.push(pairs[1]);
+            let name = format!("speed of tar with snapshots: metadata={mode}, {case}");
+            figure::report(&name, median(pairs), "×", Target::AtLeast(0.8));
         }
+        c.sh(&format!("for top in plain kept; do diff -r source {mode}/{mode}-$top/same/source; done"))?;
+        c.sh(&format!("diff -r source {mode}/{mode}-kept/.snapshots/s0/same/source"))?;
     }
-    ensure!(ratios.iter().all(|ratio| *ratio >= 0.8), "{ratios:.2?}");
     Ok(())
 }
 

@@ -6,13 +6,15 @@ use crate::hosts::{print_diagnosis, token_in};
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use testkit::figure::Pause;
 use testkit::hosts::Operator;
 use testkit::tools::workspace;
 
 const SITES: [&[usize]; 2] = [&[1, 3], &[2, 4]];
 const WITNESS: usize = 5;
 const ADDRESS: &str = "192.168.0.100";
-const FAILOVER_LIMIT: Duration = Duration::from_secs(15);
+/// The limit is below the session timeout, which a failover must not wait for.
+const FAILOVER: Pause = Pause::new(Duration::from_secs(15), Duration::from_secs(30));
 /// Just below the default failover budget.
 const SHORT_CUT_MAX: Duration = Duration::from_millis(4800);
 
@@ -24,7 +26,7 @@ struct Test {
 }
 
 #[test]
-#[ignore = "takes minutes, and asserts times; run `cargo xtask soak two-sites`"]
+#[ignore = "takes minutes; run `cargo xtask soak two-sites`"]
 fn postgresql_survives_the_loss_of_either_site_and_of_the_link() -> Result<()> {
     let files = Fixture::new("two-sites");
     let o = Operator::with_system_directories(program(), &files.path(""), WITNESS)?;
@@ -120,7 +122,7 @@ impl Test {
                 return Ok(String::from_utf8_lossy(&output.stdout).trim().into());
             }
             ensure!(
-                started.elapsed() < 6 * FAILOVER_LIMIT,
+                started.elapsed() < 3 * FAILOVER.limit(),
                 "psql has failed: {}",
                 String::from_utf8_lossy(&output.stderr)
             );
@@ -149,9 +151,9 @@ impl Test {
         let (site, started) = (SITES[self.site_of_database()?], Instant::now());
         site.iter().try_for_each(|host| self.o.hosts.isolate(*host))?;
         site.iter().try_for_each(|host| self.o.hosts.power_cut(*host))?;
-        let outage = started.elapsed() + self.insert_for(FAILOVER_LIMIT)?;
+        let outage = started.elapsed() + self.insert_for(FAILOVER.target())?;
         println!("loss of the hosts {site:?}: the next commit came after {outage:.1?}");
-        ensure!(outage < FAILOVER_LIMIT, "the failover was too slow");
+        FAILOVER.check("next commit after the loss of a site", outage)?;
         site.iter().try_for_each(|host| self.o.boot(*host))?;
         println!("their return: the longest commit took {:.1?}", self.insert_for(Duration::from_secs(10))?);
         await_redundancy(&mut self.o)
