@@ -1,14 +1,15 @@
 //! Measures exclusive volumes: the time of a forced attach after the owner's host has died, and their cost on a gateway.
 
-use crate::compare::table::median;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use std::time::Instant;
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::figure::{self, Target};
 use testkit::manual_cluster::ManualCluster;
 use testkit::procfs;
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 const ROUNDS: u64 = 3;
@@ -16,7 +17,7 @@ const SIZE: u64 = 1 << 40;
 const VOLUMES: u64 = 300;
 const BLOCK: [u8; 4096] = [1; 4096];
 
-const FORCE_SECONDS_MAX: f64 = 3.0;
+const FORCE_SECONDS: Target = Target::AtMost(3.0);
 const VOLUME_KIB_MAX: u64 = 1024;
 
 /// Runs the benchmark and returns its result line. Each time is the median of `--rounds`.
@@ -48,7 +49,7 @@ fn write(client: &mut NbdClient, offset: u64) -> Result<()> {
 
 fn measure_takeovers(c: &mut ManualCluster, rounds: u64) -> Result<String> {
     start_gateway(c, "new")?;
-    let (mut lines, mut slowest) = (vec![], 0f64);
+    let mut lines = vec![];
     for (has_leader, host) in [(false, "a follower"), (true, "the leader")] {
         let times = (0..rounds)
             .map(|round| take_over(c, &format!("v-{has_leader}-{round}"), has_leader))
@@ -56,11 +57,9 @@ fn measure_takeovers(c: &mut ManualCluster, rounds: u64) -> Result<String> {
         let (attached, written): (Vec<f64>, Vec<f64>) = times.into_iter().unzip();
         let (attached, written) = (median(attached), median(written));
         lines.push(format!("host with {host}: attached after {attached:.2} s, first write after {written:.2} s"));
-        slowest = slowest.max(attached);
+        figure::report(&format!("forced attach after the loss of {host}"), attached, "s", FORCE_SECONDS);
     }
-    let line = lines.join("; ");
-    ensure!(slowest <= FORCE_SECONDS_MAX, "{line}; the limit is {FORCE_SECONDS_MAX} s");
-    Ok(line)
+    Ok(lines.join("; "))
 }
 
 /// Returns the seconds until the command has returned, and until the new owner has written. The old one has written every

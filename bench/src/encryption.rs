@@ -1,12 +1,13 @@
 //! Compares an encrypted volume with a plain one, through one NBD gateway of a cluster with three replicas.
 
-use crate::compare::table::median;
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::figure::{self, Target};
 use testkit::manual_cluster::{ManualCluster, pattern};
 use testkit::rng::Rng;
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 const ROUNDS: u64 = 7;
@@ -64,11 +65,10 @@ fn compare(a: &Arguments, guests: &mut [NbdClient], load: &Load, size: u64) -> R
             rates[index].push(measure(&mut guests[index], load, size, duration, Rng::from_parts(&[a.seed, round]))?);
         }
     }
-    let ratio = median(rates[0].iter().zip(&rates[1]).map(|(plain, encrypted)| encrypted / plain).collect());
+    let ratio = median(rates[0].iter().zip(&rates[1]).map(|(plain, encrypted)| encrypted / plain));
     let [plain, encrypted] = rates.map(median);
-    let line = format!("{ratio:.2} times plain ({encrypted:.0} and {plain:.0} requests/s)");
-    ensure!(ratio >= load.ratio_min, "{line}; the target is {}", load.ratio_min);
-    Ok(line)
+    figure::report(&format!("{} against a plain volume", load.name), ratio, "×", Target::AtLeast(load.ratio_min));
+    Ok(format!("{ratio:.2} times plain ({encrypted:.0} and {plain:.0} requests/s)"))
 }
 
 /// Returns the requests per second, at random aligned offsets.

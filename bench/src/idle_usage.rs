@@ -1,7 +1,7 @@
 //! Measures the CPU and memory usage of a mounted cluster, and the CPU usage of a gateway with open volumes, that are idle
 //! after a load.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use nix::unistd::Pid;
 use std::path::Path;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::content::random_file;
 use testkit::dev_cluster::DevCluster;
 use testkit::extra_mount::enable_fuse_uring;
+use testkit::figure::{self, Target};
 use testkit::mounts::mount_process;
 use testkit::process::Process;
 use testkit::procfs::{pss, ticks};
@@ -21,10 +22,10 @@ const SIZE_MIB: u64 = 512;
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 const MEASURE_TIME: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The limit on CPU usage, in thousandths of one CPU.
-const CPU_MAX_PERMILLE: u64 = 20;
+/// In percent of one CPU.
+const CLUSTER_CPU: Target = Target::AtMost(2.0);
 /// The same for the gateway together with one chunk server.
-const GATEWAY_CPU_MAX_PERMILLE: f64 = 10.0;
+const GATEWAY_CPU: Target = Target::AtMost(1.0);
 const GATEWAY_THREADS: usize = 8;
 const MEMORY_MAX_MIB: u64 = 300;
 const SERVERS: [&str; 6] = ["mds1", "mds2", "mds3", "cs1", "cs2", "cs3"];
@@ -76,13 +77,9 @@ pub fn run(a: &Arguments) -> Result<String> {
         parts.join(", "),
         pair_used / 10.0
     );
-    if used > CPU_MAX_PERMILLE || memory > MEMORY_MAX_MIB || pair_used > GATEWAY_CPU_MAX_PERMILLE {
-        bail!(
-            "{line}; the limits are {} %, {MEMORY_MAX_MIB} MiB and {} %",
-            CPU_MAX_PERMILLE / 10,
-            GATEWAY_CPU_MAX_PERMILLE / 10.0
-        );
-    }
+    figure::report("idle CPU of six servers and a mount", used as f64 / 10.0, "%", CLUSTER_CPU);
+    figure::report("idle CPU of a chunk server and a gateway", pair_used / 10.0, "%", GATEWAY_CPU);
+    ensure!(memory <= MEMORY_MAX_MIB, "{line}; the limit is {MEMORY_MAX_MIB} MiB");
     work_dir.remove()?;
     Ok(line)
 }

@@ -1,7 +1,6 @@
 //! Measures how scrubbing affects client latency, by alternating 4 KiB I/O at queue depth 32 with and without a scrub.
 
-use crate::compare::table::median;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use client::ClientOp;
 use nix::sys::signal::{Signal, kill};
@@ -10,9 +9,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::dev_cluster::DevCluster;
+use testkit::figure::{self, Target};
 use testkit::library_client::LibraryClient;
 use testkit::product::Product;
 use testkit::rng::Rng;
+use testkit::statistics::{median, percentile};
 use testkit::work_dir::WorkDir;
 use types::InodeId;
 use wire::LeaseKind;
@@ -27,8 +28,8 @@ const MEASURE_TIME: Duration = Duration::from_millis(1000);
 const WARM_UP: Duration = Duration::from_millis(300);
 /// The background scrub rate in bytes per second, which corresponds to 1.3 TB in 30 days.
 const SCRUB_RATE: u64 = 1 << 20;
-/// The largest allowed increase of the p99 latency during a scrub, in percent.
-const MAX_INCREASE_PERCENT: f64 = 5.0;
+/// The increase of the p99 latency during a scrub, in percent.
+const INCREASE: Target = Target::AtMost(5.0);
 
 /// The p99 latencies of reads and of writes, in microseconds.
 type ReadWriteP99 = [f64; 2];
@@ -56,7 +57,7 @@ pub fn run(a: &Arguments) -> Result<String> {
             let before = scrubbed_blocks(&dev)?;
             for writes in [false, true] {
                 let mut latencies = measure(&mut client, ino, size, writes, &rng, MEASURE_TIME)?;
-                pair[usize::from(with)][usize::from(writes)] = p99(&mut latencies)?;
+                pair[usize::from(with)][usize::from(writes)] = p99(&latencies)?;
                 all[usize::from(with)][usize::from(writes)].append(&mut latencies);
             }
             checked += if with { scrubbed_blocks(&dev)? - before } else { 0 };
@@ -72,9 +73,9 @@ pub fn run(a: &Arguments) -> Result<String> {
     let manual = measure_manual_scrub(&mut dev, size, &rng)?;
     let spread = ratios.each_ref().map(|r| standard_deviation(r) * 100.0);
     let medians = ratios.map(|r| (median(r) - 1.0) * 100.0);
-    let [mut baseline, mut scrubbing] = all;
-    let baseline = [p99(&mut baseline[0])?, p99(&mut baseline[1])?];
-    let scrubbing = [p99(&mut scrubbing[0])?, p99(&mut scrubbing[1])?];
+    let [baseline, scrubbing] = all;
+    let baseline = [p99(&baseline[0])?, p99(&baseline[1])?];
+    let scrubbing = [p99(&scrubbing[0])?, p99(&scrubbing[1])?];
     let increase = [0, 1].map(|k| (scrubbing[k] / baseline[k] - 1.0) * 100.0);
     let line = format!(
         "4K at depth {DEPTH}, p99 with a background scrub ({checked} blocks scrubbed) compared with none: \
@@ -92,8 +93,8 @@ pub fn run(a: &Arguments) -> Result<String> {
         manual[0],
         manual[1],
     );
-    if increase.iter().any(|m| *m > MAX_INCREASE_PERCENT) {
-        bail!("{line}; the limit is {MAX_INCREASE_PERCENT} %");
+    for (kind, increase) in ["reads", "writes"].into_iter().zip(increase) {
+        figure::report(&format!("increase of the p99 of {kind} during a scrub"), increase, "%", INCREASE);
     }
     work_dir.remove()?;
     Ok(line)
@@ -138,8 +139,8 @@ fn set_scrub_days(dev: &DevCluster, days: f64) -> Result<()> {
 fn measure_manual_scrub(dev: &mut DevCluster, size: u64, rng: &Rng) -> Result<ReadWriteP99> {
     dev.run_ok(&["scrub", "--now"], TIMEOUT)?;
     let (mut client, ino) = open(dev)?;
-    let reads = p99(&mut measure(&mut client, ino, size, false, rng, MEASURE_TIME)?)?;
-    let writes = p99(&mut measure(&mut client, ino, size, true, rng, MEASURE_TIME)?)?;
+    let reads = p99(&measure(&mut client, ino, size, false, rng, MEASURE_TIME)?)?;
+    let writes = p99(&measure(&mut client, ino, size, true, rng, MEASURE_TIME)?)?;
     client.close()?;
     dev.stop()?;
     Ok([reads, writes])
@@ -151,9 +152,9 @@ fn scrubbed_blocks(dev: &DevCluster) -> Result<u64> {
 }
 
 /// Returns the 99th percentile.
-fn p99(latencies: &mut [f64]) -> Result<f64> {
-    latencies.sort_by(f64::total_cmp);
-    latencies.get(latencies.len() * 99 / 100).copied().context("no operation completed")
+fn p99(latencies: &[f64]) -> Result<f64> {
+    ensure!(!latencies.is_empty(), "no operation completed");
+    Ok(percentile(latencies.iter().copied(), 99))
 }
 /// Reads or writes random blocks for `duration` and returns the latencies in microseconds.
 fn measure(

@@ -23,7 +23,7 @@ const ROUNDS: u64 = 2;
 /// `df` and `status` may differ by this much, because they sample shared disks at different times.
 const DF_TOLERANCE_PERCENT: u64 = 2;
 /// `df` and `status` must agree within this time after startup.
-const DF_TIMEOUT: Duration = Duration::from_secs(5);
+const DF_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Servers reserve their capacity divided by this number.
 const RESERVE_DIVISOR: u64 = 20;

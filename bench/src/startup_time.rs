@@ -1,15 +1,16 @@
 //! Measures how long `pstorage dev` takes to become ready, in a new directory and in one that holds data.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::content::{ensure_equal, random_file};
 use testkit::dev_cluster::DevCluster;
+use testkit::figure;
 use testkit::product::Product;
 use testkit::work_dir::WorkDir;
 
-const FIRST_START_MAX: Duration = Duration::from_secs(5);
-const RESTART_MAX: Duration = Duration::from_secs(3);
+const FIRST_START_TARGET: Duration = Duration::from_secs(5);
+const RESTART_TARGET: Duration = Duration::from_secs(3);
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 const SIZE_MIB: u64 = 1024;
 
@@ -35,9 +36,8 @@ pub fn run(a: &Arguments) -> Result<String> {
         put.as_secs_f64(),
         stopped.as_secs_f64()
     );
-    if fresh > FIRST_START_MAX || again > RESTART_MAX {
-        bail!("{line}; the limits are {} and {} s", FIRST_START_MAX.as_secs(), RESTART_MAX.as_secs());
-    }
+    figure::report_time("first start", fresh, FIRST_START_TARGET);
+    figure::report_time("restart with data", again, RESTART_TARGET);
     work_dir.remove()?;
     Ok(line)
 }

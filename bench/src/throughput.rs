@@ -1,10 +1,11 @@
-//! Runs `pstorage bench` on a new cluster and checks some of its results against targets.
+//! Runs `pstorage bench` on a new cluster and reports some of its results beside their targets.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use serde_json::Value;
 use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::dev_cluster::DevCluster;
+use testkit::figure::{self, Target};
 use testkit::product::Product;
 use testkit::work_dir::WorkDir;
 
@@ -29,24 +30,17 @@ pub fn run(a: &Arguments) -> Result<String> {
     let figures: Vec<&str> = output.stdout.lines().filter(|l| l.starts_with('{')).collect();
     let line = figures.join(" ");
     let lines: Vec<Value> = figures.iter().map(|l| serde_json::from_str(l)).collect::<Result<_, _>>()?;
-    let figure = |case: &str, of: &str, what: &str| {
+    let result = |case: &str, of: &str, what: &str| {
         let found = lines.iter().find(|l| l["case"] == case).and_then(|l| l[of][what].as_f64());
         found.with_context(|| format!("`bench` reported no {what} for {case}: {}", output.stdout))
     };
-    for (case, limit) in CPU_MAX {
-        let cpu = figure(case, "cluster", "cpu_us")?;
-        if cpu > limit {
-            bail!("{line}: {case} uses {cpu:.0} us of CPU time, above the limit of {limit}");
-        }
+    for (case, target) in CPU_MAX {
+        let cpu = result(case, "cluster", "cpu_us")?;
+        figure::report(&format!("CPU time of a {case}"), cpu, "µs", Target::AtMost(target));
     }
     let (case, least) = LARGE_WRITE;
-    let part = figure(case, "cluster", "per_s")? * REPLICAS * 100.0 / figure(case, "raw", "per_s")?;
-    if part < least {
-        bail!(
-            "{line}: {case} reaches {part:.0} % of the disk's throughput divided by {REPLICAS}, below the \
-             target of {least} %"
-        );
-    }
+    let part = result(case, "cluster", "per_s")? * REPLICAS * 100.0 / result(case, "raw", "per_s")?;
+    figure::report(&format!("{case}, against a third of the disk's throughput"), part, "%", Target::AtLeast(least));
     work_dir.remove()?;
     Ok(format!("{case}: {part:.0} % of the disk's throughput divided by {REPLICAS}; {line}"))
 }

@@ -1,17 +1,18 @@
 //! Measures the commands that list many volumes.
 
-use crate::compare::table::median;
 use anyhow::{Result, ensure};
 use std::time::Instant;
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::figure::{self, Target};
 use testkit::manual_cluster::ManualCluster;
 use testkit::product::parse_json;
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 const ROUNDS: u64 = 5;
 const VOLUMES: usize = 1000;
-const SECONDS_MAX: f64 = 1.0;
+const SECONDS: Target = Target::Below(1.0);
 
 /// Runs the benchmark and returns its result line. Each time is the median of `--rounds`.
 pub fn run(a: &Arguments) -> Result<String> {
@@ -53,7 +54,6 @@ fn measure(c: &ManualCluster, command: &str, key: &str, rounds: u64) -> Result<S
         Ok(seconds)
     };
     let seconds = median((0..rounds).map(round).collect::<Result<Vec<_>>>()?);
-    let line = format!("{VOLUMES} volumes in {seconds:.3} s");
-    ensure!(seconds < SECONDS_MAX, "{line}; the limit is {SECONDS_MAX} s");
-    Ok(line)
+    figure::report(&format!("`{command}` with {VOLUMES} volumes"), seconds, "s", SECONDS);
+    Ok(format!("{VOLUMES} volumes in {seconds:.3} s"))
 }

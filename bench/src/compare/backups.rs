@@ -1,7 +1,6 @@
 //! Backups to a directory: their time compared with restic's, their cost after small changes, and their effect on a guest.
 
 use super::blocks::{BlockLoad, FileAccess, RunParams};
-use super::table::median;
 use super::workloads::{READ, WRITE};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -10,6 +9,7 @@ use testkit::arguments::Arguments;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
 use testkit::s3_server::program;
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 const PARTS: [&str; 3] = ["restic", "sparse", "latency"];

@@ -2,11 +2,9 @@
 //! fio uses both volumes through one NBD gateway.
 
 use super::blocks::{self, BlockLoad, FileAccess, RunParams};
-use super::finding::{Finding, report};
 use super::measurement::LoadResult;
 use super::snapshots::alternate;
 use super::systems::ceph::Ceph;
-use super::table::median;
 use anyhow::{Context, Result};
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
@@ -14,10 +12,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::figure::{self, Target};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
 use testkit::product::Product;
 use testkit::rng::Rng;
+use testkit::statistics::{median, percentile};
 use testkit::work_dir::WorkDir;
 
 const SERVERS: usize = 6;
@@ -47,7 +47,7 @@ struct Bench {
 }
 
 pub fn run(a: &Arguments) -> Result<String> {
-    let parts: [(&str, fn(&mut Bench) -> Result<Finding>); 7] = [
+    let parts: [(&str, fn(&mut Bench) -> Result<String>); 7] = [
         ("space", Bench::space),
         ("reads", Bench::reads),
         ("degraded", Bench::degraded_reads),
@@ -65,7 +65,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let mut results = Vec::new();
     for (name, part) in parts.into_iter().filter(|(name, _)| a.is_selected(name)) {
         bench.encode().with_context(|| format!("before the part `{name}`"))?;
-        results.push((name, report(name, part(&mut bench).context(name)?)));
+        results.push((name, part(&mut bench).inspect(|line| println!("{name}: {line}"))));
     }
     drop(bench);
     work_dir.finish(&results)
@@ -112,45 +112,53 @@ impl Bench {
         load.run(disk, &RunParams { seed: self.params.seed + round, ..self.params }, &self.c.path(""))
     }
 
-    fn compare(&self, what: &str, load: &BlockLoad, ratio_min: f64) -> Result<Finding> {
+    fn compare(&self, what: &str, load: &BlockLoad, ratio_min: Option<f64>) -> Result<String> {
         let [replicated, encoded, ratio] =
             alternate(self.rounds, |round, side| Ok(self.measure(load, &self.disk(side), round)?.per_s))?;
-        Ok((format!("{what} {ratio:.2} times replicated ({encoded:.0} and {replicated:.0}/s)"), ratio >= ratio_min))
+        if let Some(ratio_min) = ratio_min {
+            figure::report(&format!("rate of {what} against replicas"), ratio, "×", Target::AtLeast(ratio_min));
+        }
+        Ok(format!("{what} {ratio:.2} times replicated ({encoded:.0} and {replicated:.0}/s)"))
     }
 
     /// The other volume counts with three times its size, so its own overhead is charged to the encoded one.
-    fn space(&mut self) -> Result<Finding> {
+    fn space(&mut self) -> Result<String> {
         let mut ratio = f64::NAN;
         // The replicas are deleted in the background.
-        let is_met = wait_until("the deletion of the replicas", TIMEOUT, || {
+        let deleted = wait_until("the deletion of the replicas", TIMEOUT, || {
             ratio = self.disk_usage().unwrap_or(f64::NAN) / (self.params.mib << 20) as f64 - 3.0;
             ratio <= 1.55
         });
-        Ok((format!("{ratio:.3} times the data"), is_met.is_ok()))
+        let line = format!("{ratio:.3} times the data");
+        deleted.with_context(|| line.clone())?;
+        Ok(line)
     }
 
-    fn reads(&mut self) -> Result<Finding> {
-        Ok(both(self.compare("4 KiB", &SMALL_READS, 0.9)?, self.compare("1 MiB", &LARGE_READS, 0.9)?))
+    fn reads(&mut self) -> Result<String> {
+        let small = self.compare("4 KiB reads", &SMALL_READS, Some(0.9))?;
+        let large = self.compare("1 MiB reads", &LARGE_READS, Some(0.9))?;
+        Ok(format!("{small}; {large}"))
     }
 
     /// Every stripe lacks two shards, and has no server to rebuild them on.
-    fn degraded_reads(&mut self) -> Result<Finding> {
+    fn degraded_reads(&mut self) -> Result<String> {
         let stopped = [0, 1].map(|index| format!("cs{}", self.servers[index]));
         stopped.iter().try_for_each(|name| self.c.stop(name))?;
         (0..2).try_for_each(|side| self.measure(&LARGE_READS, &self.disk(side), 0).map(drop))?;
-        let found = both(self.compare("1 MiB", &LARGE_READS, 0.5)?, self.compare("4 KiB", &SMALL_READS, 0.0)?);
+        let large = self.compare("degraded 1 MiB reads", &LARGE_READS, Some(0.5))?;
+        let small = self.compare("degraded 4 KiB reads", &SMALL_READS, None)?;
         stopped.iter().try_for_each(|name| self.c.start(name))?;
-        self.c.wait_healthy(1, SERVERS).map(|_| found)
+        self.c.wait_healthy(1, SERVERS).map(|_| format!("{large}; {small}"))
     }
 
     /// Most writes are the first to their block since it was encoded.
-    fn writes(&mut self) -> Result<Finding> {
-        self.compare("4 KiB", &SMALL_WRITES, 0.8)
+    fn writes(&mut self) -> Result<String> {
+        self.compare("4 KiB writes", &SMALL_WRITES, Some(0.8))
     }
 
     /// Compares the 99th percentiles of single reads and writes of the replicated volume, before and during background work.
     /// `prepare` returns the command that starts the work, and `key` in the status is positive while that lasts.
-    fn latency(&mut self, prepare: fn(&mut Bench) -> Result<String>, key: &str) -> Result<Finding> {
+    fn latency(&mut self, work: &str, prepare: fn(&mut Bench) -> Result<String>, key: &str) -> Result<String> {
         let mut ratios = [Vec::new(), Vec::new()];
         for _ in 0..self.rounds.div_ceil(2) {
             let (command, is_done) = (prepare(self)?, AtomicBool::new(false));
@@ -178,10 +186,12 @@ impl Bench {
             self.c.wait_healthy(1, SERVERS)?;
         }
         let [reads, writes] = ratios.map(median);
-        Ok((format!("reads {reads:.2} and writes {writes:.2} times idle"), reads.max(writes) <= 2.0))
+        figure::report(&format!("p99 of reads during {work}"), reads, "×", Target::AtMost(2.0));
+        figure::report(&format!("p99 of writes during {work}"), writes, "×", Target::AtMost(2.0));
+        Ok(format!("reads {reads:.2} and writes {writes:.2} times idle"))
     }
 
-    fn latency_while_encoding(&mut self) -> Result<Finding> {
+    fn latency_while_encoding(&mut self) -> Result<String> {
         let prepare = |bench: &mut Bench| {
             blocks::write_blocks(
                 &bench.disk(1),
@@ -192,11 +202,11 @@ impl Bench {
             )?;
             Ok("encode -q --volume encoded --now".into())
         };
-        self.latency(prepare, "converting")
+        self.latency("encoding", prepare, "converting")
     }
 
     /// The replicas of the removed server are repaired at the same time.
-    fn latency_while_repairing(&mut self) -> Result<Finding> {
+    fn latency_while_repairing(&mut self) -> Result<String> {
         let prepare = |bench: &mut Bench| {
             bench.c.ok("jobs pause balance")?;
             bench.add_server()?;
@@ -206,23 +216,20 @@ impl Bench {
             std::fs::remove_dir_all(bench.c.path(&name))?;
             Ok(format!("rm-cs {id}"))
         };
-        self.latency(prepare, "shards_to_rebuild")
+        self.latency("repair", prepare, "shards_to_rebuild")
     }
 
     /// Both systems acknowledge a write when it is durable, and survive the loss of two disks.
-    fn ceph(&mut self) -> Result<Finding> {
+    fn ceph(&mut self) -> Result<String> {
         let scratch = self.c.path("");
         let ceph = Ceph::start_erasure_coded(&scratch, self.params.mib)?;
         blocks::fill(&ceph.image(), &self.params, &scratch)?;
         let disks = [ceph.image(), self.disk(1)];
         let [theirs, ours, ratio] =
             alternate(self.rounds, |round, side| Ok(self.measure(&SMALL_WRITES, &disks[side], round)?.per_s))?;
-        Ok((format!("4 KiB writes {ratio:.1} times Ceph RBD ({ours:.0} and {theirs:.0}/s)"), ratio >= 3.0))
+        figure::report("rate of 4 KiB writes against Ceph RBD", ratio, "×", Target::AtLeast(3.0));
+        Ok(format!("4 KiB writes {ratio:.1} times Ceph RBD ({ours:.0} and {theirs:.0}/s)"))
     }
-}
-
-fn both(first: Finding, second: Finding) -> Finding {
-    (format!("{}; {}", first.0, second.0), first.1 && second.1)
 }
 
 /// Waits for some time, and returns when that began and ended.
@@ -249,7 +256,5 @@ fn time_requests(mut guest: NbdClient, params: RunParams, is_done: &AtomicBool) 
 }
 
 fn percentile_99(samples: &[(Instant, f64)], period: Range<Instant>) -> f64 {
-    let mut times = Vec::from_iter(samples.iter().filter(|(at, _)| period.contains(at)).map(|(_, time)| *time));
-    times.sort_by(f64::total_cmp);
-    times.get(times.len() * 99 / 100).copied().unwrap_or(f64::INFINITY)
+    percentile(samples.iter().filter(|(at, _)| period.contains(at)).map(|(_, time)| *time), 99)
 }

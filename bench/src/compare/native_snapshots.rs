@@ -1,19 +1,19 @@
 //! `bench native-snapshots`: what native snapshots and clones cost. Each comparison alternates between its two sides.
 
 use super::blocks::{self, FileAccess, RunParams};
-use super::finding::{Finding, report};
 use super::snapshots::alternate;
 use super::systems::ceph::Ceph;
-use super::table::median;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nix::unistd::Pid;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::figure::{self, Target};
 use testkit::manual_cluster::ManualCluster;
 use testkit::procfs;
 use testkit::rng::Rng;
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 const MIB: u64 = 1 << 20;
@@ -40,7 +40,7 @@ struct Bench {
 }
 
 pub fn run(a: &Arguments) -> Result<String> {
-    let parts: [(&str, fn(&mut Bench) -> Result<Finding>); 7] = [
+    let parts: [(&str, fn(&mut Bench) -> Result<String>); 7] = [
         ("creation", Bench::creation),
         ("first", Bench::first_writes),
         ("ceph", Bench::first_writes_beside_ceph),
@@ -58,7 +58,7 @@ pub fn run(a: &Arguments) -> Result<String> {
         c.start_gateway("nbd", "nbd --socket nbd.sock")?;
         let mut bench =
             Bench { c, rounds: a.rounds.unwrap_or(5), mib: a.size.unwrap_or(1024), rng: Rng::seeded(a.seed) };
-        results.push((name, report(name, part(&mut bench).context(name)?)));
+        results.push((name, part(&mut bench).inspect(|line| println!("{name}: {line}"))));
     }
     work_dir.finish(&results)
 }
@@ -113,7 +113,7 @@ impl Bench {
     }
 
     /// Every chunk of the volume has data, and the guest writes to all of them. The times include the start of the command.
-    fn creation(&mut self) -> Result<Finding> {
+    fn creation(&mut self) -> Result<String> {
         self.c.ok(&format!("volume create large --size {TIB}"))?;
         let mut guest = self.connect("large")?;
         let mut chunks = 0..TIB / CHUNK;
@@ -149,7 +149,10 @@ impl Bench {
             "1 TiB under load: snapshot {snapshot:.0} ms, clone {clone:.0} ms, longest pause {pause:.0} ms ({usual:.0} ms in a \
              second without a snapshot)"
         );
-        Ok((line, snapshot.max(clone) <= 100.0 && pause <= 50.0))
+        figure::report("snapshot of 1 TiB under load", snapshot, "ms", Target::AtMost(100.0));
+        figure::report("clone of 1 TiB under load", clone, "ms", Target::AtMost(100.0));
+        figure::report("pause of a guest at a snapshot", pause, "ms", Target::AtMost(50.0));
+        Ok(line)
     }
 
     fn write_rate(&self, disk: &FileAccess<'_>, round: u64) -> Result<f64> {
@@ -157,7 +160,7 @@ impl Bench {
         Ok(blocks::write_blocks(disk, &run, FIRST_WRITES, DEPTH.into(), &self.c.path(""))?.per_s)
     }
 
-    fn first_writes(&mut self) -> Result<Finding> {
+    fn first_writes(&mut self) -> Result<String> {
         let names = ["plain", "first"];
         names.iter().try_for_each(|name| self.import(name, self.mib, ""))?;
         let [without, with, ratio] = alternate(self.rounds * 3, |round, side| {
@@ -166,14 +169,12 @@ impl Bench {
             }
             self.write_rate(&self.uri(names[side]), round)
         })?;
-        Ok((
-            format!("{with:.0} first writes/s against {without:.0} without a snapshot; ratio {ratio:.2}"),
-            ratio >= 0.7,
-        ))
+        figure::report("rate of first writes against no snapshot", ratio, "×", Target::AtLeast(0.7));
+        Ok(format!("{with:.0} first writes/s against {without:.0} without a snapshot; ratio {ratio:.2}"))
     }
 
     /// Both systems acknowledge a write when it is on three disks, and get the same offsets.
-    fn first_writes_beside_ceph(&mut self) -> Result<Finding> {
+    fn first_writes_beside_ceph(&mut self) -> Result<String> {
         self.import("first", self.mib, "--durability sync")?;
         let ceph = Ceph::start(&self.c.path(""), self.mib)?;
         blocks::fill(&ceph.image(), &RunParams { mib: self.mib, seconds: 0, seed: 1 }, &self.c.path(""))?;
@@ -185,10 +186,8 @@ impl Bench {
             }
             self.write_rate(&disks[side], round)
         })?;
-        Ok((
-            format!("{ours:.0} durable first writes/s against {theirs:.0} of Ceph RBD; ratio {ratio:.2}"),
-            ratio >= 5.0,
-        ))
+        figure::report("rate of durable first writes against Ceph RBD", ratio, "×", Target::AtLeast(5.0));
+        Ok(format!("{ours:.0} durable first writes/s against {theirs:.0} of Ceph RBD; ratio {ratio:.2}"))
     }
 
     fn compare_reads(&self, names: [&str; 2]) -> Result<[f64; 3]> {
@@ -202,7 +201,7 @@ impl Bench {
     }
 
     /// Both volumes get the same number of writes.
-    fn reads(&mut self) -> Result<Finding> {
+    fn reads(&mut self) -> Result<String> {
         let names = ["plain", "old"];
         for name in names {
             self.import(name, READ_MIB, "")?;
@@ -215,14 +214,12 @@ impl Bench {
             }
         }
         let [without, with, ratio] = self.compare_reads(names)?;
-        Ok((
-            format!("{with:.0} reads/s with {SNAPSHOTS} snapshots against {without:.0}; ratio {ratio:.2}"),
-            ratio >= 0.95,
-        ))
+        figure::report(&format!("read rate with {SNAPSHOTS} snapshots"), ratio, "×", Target::AtLeast(0.95));
+        Ok(format!("{with:.0} reads/s with {SNAPSHOTS} snapshots against {without:.0}; ratio {ratio:.2}"))
     }
 
     /// Each clone writes 3 % of the blocks.
-    fn clone_reads(&mut self) -> Result<Finding> {
+    fn clone_reads(&mut self) -> Result<String> {
         ["plain", "v0"].iter().try_for_each(|name| self.import(name, READ_MIB, ""))?;
         for n in 1..=CLONE_DEPTH {
             self.c.sh(&format!("pstorage volume snapshot v{0}@base && pstorage volume clone v{0}@base v{n}", n - 1))?;
@@ -231,10 +228,8 @@ impl Bench {
             }
         }
         let [plain, clone, ratio] = self.compare_reads(["plain", &format!("v{CLONE_DEPTH}")])?;
-        Ok((
-            format!("{clone:.0} reads/s of a clone {CLONE_DEPTH} deep against {plain:.0}; ratio {ratio:.2}"),
-            ratio >= 0.8,
-        ))
+        figure::report(&format!("read rate of a clone {CLONE_DEPTH} deep"), ratio, "×", Target::AtLeast(0.8));
+        Ok(format!("{clone:.0} reads/s of a clone {CLONE_DEPTH} deep against {plain:.0}; ratio {ratio:.2}"))
     }
 
     /// Returns the number of the servers' child processes, the largest memory of a metadata server in MiB, and the CPU usage of
@@ -254,7 +249,7 @@ impl Bench {
         Ok((pids.iter().map(|pid| procfs::children(*pid).len()).sum(), memory >> 10, cpu))
     }
 
-    fn many_volumes(&mut self) -> Result<Finding> {
+    fn many_volumes(&mut self) -> Result<String> {
         let names = Vec::from_iter((0..VOLUMES).map(|n| format!("v{n}")));
         for name in &names {
             self.c.ok(&format!("volume create {name} --size 10G"))?;
@@ -272,7 +267,9 @@ impl Bench {
              server, idle CPU of all servers {:.1} % against {:.1} %",
             after.2, before.2
         );
-        Ok((line, processes == 0 && memory <= 100 && after.2 <= before.2 + 0.5))
+        figure::report("idle CPU that the snapshots add", after.2 - before.2, "%", Target::AtMost(0.5));
+        ensure!(processes == 0 && memory <= 100, "{line}; the limits are no process and 100 MiB");
+        Ok(line)
     }
 
     /// Returns the bytes that one replica of everything takes, once the servers have written back their journals.
@@ -288,7 +285,7 @@ impl Bench {
     }
 
     /// Each snapshot is followed by random overwrites of different blocks.
-    fn space(&mut self) -> Result<Finding> {
+    fn space(&mut self) -> Result<String> {
         const WRITES: u64 = 1000;
         self.import("volume", self.mib, "")?;
         let (before, mut client) = (self.allocated()?, self.connect("volume")?);
@@ -300,6 +297,8 @@ impl Bench {
         }
         client.run(Request::Flush)?;
         let kib = self.allocated()?.saturating_sub(before) as f64 / 1024.0 / (WRITES * self.rounds * 2) as f64;
-        Ok((format!("{kib:.1} KiB per replica for each overwrite of 4 KiB"), kib <= 8.0))
+        let line = format!("{kib:.1} KiB per replica for each overwrite of 4 KiB");
+        ensure!(kib <= 8.0, "{line}; the limit is 8 KiB");
+        Ok(line)
     }
 }

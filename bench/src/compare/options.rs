@@ -32,8 +32,8 @@ Examples:
   cargo xtask bench help                                    list the other benchmarks
 
 Run it as root on Debian. It installs the packages of the systems that the workloads need, and enables FUSE over
-io_uring; both remain afterwards. It writes figures.md, figures.svg and figures.jsonl, lists each target as reached or
-missed, and fails if one is missed. Without cargo it builds nothing, and skips commit 0c78f791 (release 0.2) if its
+io_uring; both remain afterwards. It writes figures.md, figures.svg and figures.jsonl, and lists each target as reached or
+missed. Without cargo it builds nothing, and skips commit 0c78f791 (release 0.2) if its
 programs are missing. --quick uses loads of 2 to 5 s and 500 files, and can miss stalls that a longer load provokes.
 
 Method:

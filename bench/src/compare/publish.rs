@@ -3,15 +3,16 @@
 use super::options::Options;
 use super::table::{Summary, render, summarize};
 use super::{Results, chart, targets};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
+use testkit::figure;
 
 /// The maximum number of CPUs that unrelated processes may use. Above it, they distort the results.
 const OTHERS_MAX: f64 = 0.3;
 /// The names of the report, the chart and the raw measurements.
 const FILES: [&str; 3] = ["figures.md", "figures.svg", "figures.jsonl"];
 
-/// Prints the report and writes the output files. Then fails if a target was missed.
+/// Prints the report and writes the output files. A missed target is no failure.
 pub fn publish(outcome: &Results, options: &Options) -> Result<()> {
     let lines = summarize(&outcome.measurements);
     let text = render(outcome, &lines, FILES[1]);
@@ -26,6 +27,9 @@ pub fn publish(outcome: &Results, options: &Options) -> Result<()> {
         println!("wrote {}", path.display());
     }
     let verdicts = targets::evaluate(&outcome.measurements);
+    for v in &verdicts {
+        figure::report(&format!("{}: {}", v.workload.name, v.metric), v.measured, "", v.target());
+    }
     let missed = verdicts.iter().filter(|v| !v.is_met());
     let missed: Vec<String> = missed
         .map(|v| format!("; {}, {}: {:.2}, target {}", v.workload.name, v.metric, v.measured, v.bound()))
@@ -34,11 +38,9 @@ pub fn publish(outcome: &Results, options: &Options) -> Result<()> {
     for (system, why) in &outcome.skipped {
         println!("compare: {system} was skipped, because {why}");
     }
-    ensure!(
-        missed.is_empty(),
-        "{} targets were missed; use `--profile NAME --only WORKLOAD` to see where the time goes",
-        missed.len()
-    );
+    if !missed.is_empty() {
+        println!("compare: use `--profile NAME --only WORKLOAD` to see where the time goes");
+    }
     Ok(())
 }
 

@@ -2,19 +2,19 @@
 //! its two sides, so that drift of the machine affects both alike.
 
 use super::blocks::{self, FileAccess, RunParams};
-use super::finding::{Finding, report};
 use super::systems::ceph::Ceph;
-use crate::compare::table::median;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
+use testkit::figure::{self, Target};
 use testkit::manual_cluster::ManualCluster;
 use testkit::product::Product;
 use testkit::rng::Rng;
 use testkit::snapshots::{ActiveServer, start_agents};
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 const MIB: u64 = 1 << 20;
@@ -39,7 +39,7 @@ struct Bench {
 }
 
 pub fn run(a: &Arguments) -> Result<String> {
-    let parts: [(&str, fn(&mut Bench) -> Result<Finding>); 5] = [
+    let parts: [(&str, fn(&mut Bench) -> Result<String>); 5] = [
         ("creation", Bench::creation),
         ("steady", Bench::steady_writes),
         ("failover", Bench::failover),
@@ -60,7 +60,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let mut bench = Bench { c, rounds: a.rounds.unwrap_or(5), mib: a.size.unwrap_or(1024), rng: Rng::seeded(a.seed) };
     let mut results = Vec::new();
     for (name, part) in parts.into_iter().filter(|(name, _)| a.is_selected(name)) {
-        results.push((name, report(name, part(&mut bench).context(name)?)));
+        results.push((name, part(&mut bench).inspect(|line| println!("{name}: {line}"))));
     }
     drop(bench);
     work_dir.finish(&results)
@@ -68,7 +68,7 @@ pub fn run(a: &Arguments) -> Result<String> {
 
 /// Returns the median of each side of some pairs, and that of their ratios.
 fn medians(pairs: &[[f64; 2]]) -> [f64; 3] {
-    let of = |value: fn(&[f64; 2]) -> f64| median(pairs.iter().map(value).collect());
+    let of = |value: fn(&[f64; 2]) -> f64| median(pairs.iter().map(value));
     [of(|pair| pair[0]), of(|pair| pair[1]), of(|pair| pair[1] / pair[0])]
 }
 
@@ -120,7 +120,7 @@ impl Bench {
     }
 
     /// The volumes are attached, and have an unflushed write. The large one has data in each of its gibibytes.
-    fn creation(&mut self) -> Result<Finding> {
+    fn creation(&mut self) -> Result<String> {
         let volumes = [("small", 1), ("large", 100)];
         let mut clients = Vec::new();
         for (name, gib) in volumes {
@@ -136,10 +136,16 @@ impl Bench {
             Ok(started.elapsed().as_secs_f64() * 1000.0)
         })?;
         // The end of a command is noticed within 2 ms.
-        Ok((format!("{small:.1} ms on 1 GiB and {large:.1} ms on 100 GiB"), large <= small * 1.05 + 2.5))
+        figure::report(
+            "snapshot of 100 GiB, where the target derives from 1 GiB",
+            large,
+            "ms",
+            Target::AtMost(small * 1.05 + 2.5),
+        );
+        Ok(format!("{small:.1} ms on 1 GiB and {large:.1} ms on 100 GiB"))
     }
 
-    fn steady_writes(&mut self) -> Result<Finding> {
+    fn steady_writes(&mut self) -> Result<String> {
         let mut clients = [self.volume("plain", STEADY_MIB, "")?, self.volume("steady", STEADY_MIB, "")?];
         for n in 0..SNAPSHOTS {
             self.c.ok(&format!("volume snapshot --engine csnap steady@s{n}"))?;
@@ -149,14 +155,12 @@ impl Bench {
         clients.iter_mut().try_for_each(overwrite)?;
         let [without, with, ratio] =
             alternate(self.rounds * 8, |_, side| Ok(write_for(&mut clients[side], &self.rng, STEADY_TIME)?.0))?;
-        Ok((
-            format!("{without:.0} writes/s without snapshots and {with:.0} with {SNAPSHOTS}; ratio {ratio:.2}"),
-            ratio >= 0.9,
-        ))
+        figure::report(&format!("write rate with {SNAPSHOTS} snapshots"), ratio, "×", Target::AtLeast(0.9));
+        Ok(format!("{without:.0} writes/s without snapshots and {with:.0} with {SNAPSHOTS}; ratio {ratio:.2}"))
     }
 
     /// Times a first write from the kill of its server, or from when the group has noticed that the server is frozen.
-    fn failover(&mut self) -> Result<Finding> {
+    fn failover(&mut self) -> Result<String> {
         let mut client = self.volume("failing", STEADY_MIB, "")?;
         let (c, mut longest) = (&self.c, [0.0f64; 2]);
         let [killed, frozen, _] = alternate(self.rounds, |round, side| {
@@ -194,11 +198,12 @@ impl Bench {
              {:.0}) after a frozen one is detected",
             longest[0], longest[1]
         );
-        Ok((line, longest[0].max(longest[1]) <= 1000.0))
+        figure::report("first write after a failover", longest[0].max(longest[1]), "ms", Target::AtMost(1000.0));
+        Ok(line)
     }
 
     /// Another gateway reads the part of a snapshot that is still in the origin. It has no target.
-    fn backup(&mut self) -> Result<Finding> {
+    fn backup(&mut self) -> Result<String> {
         let mut writer = self.volume("busy", 2 * STEADY_MIB, "")?;
         self.c.ok("volume snapshot --engine csnap busy@backup")?;
         overwrite(&mut writer)?;
@@ -235,11 +240,11 @@ impl Bench {
             "{alone:.0} writes/s alone and {beside:.0} beside a backup at {speed:.0} MiB/s; ratio {ratio:.2}; longest stall in a \
              second {stall:.0} ms"
         );
-        Ok((line, true))
+        Ok(line)
     }
 
     /// Both systems acknowledge a write when it is on three disks, and get the same offsets.
-    fn first_writes(&mut self) -> Result<Finding> {
+    fn first_writes(&mut self) -> Result<String> {
         let (mib, scratch) = (self.mib, self.c.path(""));
         drop(self.volume("first", mib, "--durability sync")?);
         let ceph = Ceph::start(&scratch, mib)?;
@@ -248,7 +253,7 @@ impl Bench {
             ceph.image(),
             FileAccess::Nbd(format!("nbd+unix:///first?socket={}", self.c.path("first.sock").display())),
         ];
-        let (mut lines, mut is_met) = (Vec::new(), true);
+        let mut lines = Vec::new();
         for (depth, count) in FIRST_WRITES {
             let [theirs, ours, ratio] = alternate(self.rounds, |round, side| {
                 let name = format!("s{depth}-{round}");
@@ -260,12 +265,17 @@ impl Bench {
                 Ok(blocks::write_blocks(&disks[side], &run, count, depth, &scratch)?.per_s)
             })?;
             lines.push(format!("{ours:.0}/s against {theirs:.0} of Ceph RBD at depth {depth}, ratio {ratio:.2}"));
-            is_met &= ratio >= 1.0;
+            figure::report(
+                &format!("rate of first writes against Ceph RBD at depth {depth}"),
+                ratio,
+                "×",
+                Target::AtLeast(1.0),
+            );
         }
         ensure!(
             self.c.json("status")?["report"]["degraded"] == 0,
             "the cluster was degraded, and so had less to write"
         );
-        Ok((lines.join("; "), is_met))
+        Ok(lines.join("; "))
     }
 }

@@ -4,6 +4,7 @@ use super::measurement::Measurement;
 use super::systems::{BASELINE, PEERS, PSTORAGE};
 use super::workloads::{self, Load, Workload};
 use super::{Results, publish, targets};
+use testkit::statistics::median;
 
 /// The results of one workload on one system, aggregated over all rounds.
 pub struct Summary<'a> {
@@ -38,7 +39,7 @@ pub fn summarize(measurements: &[Measurement]) -> Vec<Summary<'_>> {
             let of = |system: &'static str| {
                 measurements.iter().filter(move |c| c.workload == workload.name && c.system == system)
             };
-            let middle = |what: fn(&Measurement) -> f64| median(of(system).map(what).collect());
+            let middle = |what: fn(&Measurement) -> f64| median(of(system).map(what));
             let pairs = of(system).filter_map(|c| {
                 let own = of(PSTORAGE).find(|o| o.round == c.round)?;
                 Some(own.done.per_s / c.done.per_s)
@@ -59,21 +60,11 @@ pub fn summarize(measurements: &[Measurement]) -> Vec<Summary<'_>> {
                 others: middle(|c| c.others),
                 stolen: middle(|c| c.stolen),
                 idle_systems: middle(|c| c.idle_systems),
-                ratio: (system != PSTORAGE).then(|| median(pairs.collect())),
+                ratio: (system != PSTORAGE).then(|| median(pairs)),
             });
         }
     }
     lines
-}
-
-/// Returns the median, or 0 for an empty list.
-pub fn median(mut all: Vec<f64>) -> f64 {
-    all.sort_by(f64::total_cmp);
-    match all.len() {
-        0 => 0.0,
-        n if n % 2 == 1 => all[n / 2],
-        n => f64::midpoint(all[n / 2 - 1], all[n / 2]),
-    }
 }
 
 /// Returns the report. `chart` is the file name of the chart that it embeds.
@@ -133,13 +124,13 @@ pub(super) fn render(outcome: &Results, lines: &[Summary<'_>], chart: &str) -> S
 fn render_threads(measurements: &[Measurement]) -> String {
     let row = |workload: &Workload| {
         let rounds = || measurements.iter().filter(|m| m.workload == workload.name && m.system == PSTORAGE);
-        let time = |name| median(rounds().filter_map(|m| m.threads.get(name)).copied().collect());
+        let time = |name| median(rounds().filter_map(|m| m.threads.get(name)).copied());
         let mut times: Vec<(&String, f64)> = rounds().next()?.threads.keys().map(|name| (name, time(name))).collect();
         times.sort_by(|a, b| b.1.total_cmp(&a.1));
         let busiest = times.first()?.1;
         let shown = times.iter().filter(|(_, us)| *us >= busiest / 50.0);
         let list: Vec<String> = shown.map(|(name, us)| format!("{name} {}", format_number(*us))).collect();
-        let share = 100.0 * busiest / median(rounds().map(|m| m.cpu_us).collect());
+        let share = 100.0 * busiest / median(rounds().map(|m| m.cpu_us));
         Some(format!("| {} | {} | {share:.0}% |\n", workload.title, list.join(", ")))
     };
     let rows: String = workloads::ALL.iter().filter_map(row).collect();
@@ -222,7 +213,6 @@ pub(super) mod tests {
         let found: Vec<_> = lines.iter().map(|l| (l.system, l.per_s, l.ratio)).collect();
         assert_eq!(found, [(PSTORAGE, 60.0, None), ("gluster", 50.0, Some(1.2))]);
         assert_eq!(lines[0].latency_us[2], 100.0);
-        assert_eq!((median(vec![]), median(vec![4.0, 1.0])), (0.0, 2.5));
     }
 
     #[test]

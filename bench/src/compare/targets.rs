@@ -2,8 +2,9 @@
 
 use super::measurement::Measurement;
 use super::systems::{PSTORAGE, WRITEBACK};
-use super::table::median;
 use super::workloads::{self, Load, Workload};
+use testkit::figure;
+use testkit::statistics::median;
 
 /// More rounds are measured if a result is within this fraction of its target.
 const CLOSE_MARGIN: f64 = 0.2;
@@ -43,9 +44,12 @@ pub struct TargetResult {
 }
 
 impl TargetResult {
+    pub fn target(&self) -> figure::Target {
+        if self.is_maximum { figure::Target::AtMost(self.required) } else { figure::Target::AtLeast(self.required) }
+    }
     /// Returns whether the target is met.
     pub fn is_met(&self) -> bool {
-        if self.is_maximum { self.measured <= self.required } else { self.measured >= self.required }
+        self.target().is_met_by(self.measured)
     }
     /// Returns the target for the report.
     pub fn bound(&self) -> String {

@@ -7,7 +7,6 @@ mod etcd;
 mod grpc;
 
 use crate::compare::packages;
-use crate::compare::table::median;
 use anyhow::{Context, Result, bail, ensure};
 use connect::agent::{
     Event, Flags, GroupEvent, GroupOptions, LockId, LockOp, Membership, Mode, Notice, Op, Reply, Session, SpaceId,
@@ -18,8 +17,10 @@ use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::dev_cluster::{DevCluster, wait_voters};
+use testkit::figure::{self, Target};
 use testkit::procfs;
 use testkit::product::Product;
+use testkit::statistics::median;
 use testkit::work_dir::WorkDir;
 
 const IN_FLIGHT: u64 = 32;
@@ -32,9 +33,9 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Lets followers catch up, and restarted servers finish their start.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-const RATE_RATIO_MIN: f64 = 3.0;
+const RATE_RATIO: Target = Target::AtLeast(3.0);
 const LOCK_BYTES_MAX: u64 = 300;
-const LEADER_CHANGE_RATIO_MAX: f64 = 2.0;
+const LEADER_CHANGE_RATIO: Target = Target::AtMost(2.0);
 
 /// A name of 16 bytes.
 fn lock_name(number: u64) -> String {
@@ -133,7 +134,7 @@ fn compare_rates(dev: &DevCluster, rounds: u64, time: Duration) -> Result<String
     let (ours, theirs, version) = (median(ours), median(theirs), packages::version(etcd::PACKAGE)?);
     let line =
         format!("{ours:.0} locks and unlocks per second, {:.1} times the {theirs:.0} of etcd {version}", ours / theirs);
-    ensure!(ours >= RATE_RATIO_MIN * theirs, "{line}; the target is {RATE_RATIO_MIN} times");
+    figure::report("lock rate against etcd", ours / theirs, "×", RATE_RATIO);
     Ok(line)
 }
 
@@ -204,9 +205,7 @@ fn measure_idle_locks(dev: &DevCluster, rounds: u64) -> Result<String> {
         "with {IDLE_LOCKS} locks and {GROUPS} groups, a lock costs {in_server} bytes in a metadata server and {in_agent} in \
          the agent, and a leader change takes {loaded:.2} s against {empty:.2} s without"
     );
-    ensure!(
-        in_server + in_agent <= LOCK_BYTES_MAX && loaded <= LEADER_CHANGE_RATIO_MAX * empty,
-        "{line}; the targets are {LOCK_BYTES_MAX} bytes and {LEADER_CHANGE_RATIO_MAX} times"
-    );
+    figure::report("time of a leader change with many locks against none", loaded / empty, "×", LEADER_CHANGE_RATIO);
+    ensure!(in_server + in_agent <= LOCK_BYTES_MAX, "{line}; the limit is {LOCK_BYTES_MAX} bytes");
     Ok(line)
 }

@@ -11,7 +11,6 @@ mod sustained;
 mod tables;
 mod writes;
 
-use super::finding::{Finding, report};
 use super::interrupt;
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
@@ -42,7 +41,8 @@ struct Section {
     part: &'static str,
     /// A Markdown table with its heading and notes.
     table: String,
-    finding: Finding,
+    /// One line for the result.
+    summary: String,
 }
 
 pub fn run(a: &Arguments) -> Result<String> {
@@ -59,7 +59,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     // A part that fails does not hide the parts before it.
     sections.iter().for_each(|section| println!("\n{}", section.table));
     measured.map_err(interrupt::prefer_interruption)?;
-    work_dir.finish(&Vec::from_iter(sections.into_iter().map(|s| (s.part, report(s.part, s.finding)))))
+    work_dir.finish(&Vec::from_iter(sections.into_iter().map(|s| (s.part, Ok(s.summary)))))
 }
 
 /// Runs the selected parts among `writes`, `ceph` and `vitastor`, which share their rounds.
@@ -67,7 +67,7 @@ fn measure_rows(a: &Arguments, mib: u64, dir: &Path, sections: &mut Vec<Section>
     let mut has_vitastor = a.is_selected("vitastor");
     if let (true, Err(why)) = (has_vitastor, super::systems::vitastor::find_monitor()) {
         let line = format!("not measured: {why}");
-        sections.push(Section { part: "vitastor", table: format!("Vitastor was {line}."), finding: (line, true) });
+        sections.push(Section { part: "vitastor", table: format!("Vitastor was {line}."), summary: line });
         has_vitastor = false;
     }
     let sides = [

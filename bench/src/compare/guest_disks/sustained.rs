@@ -8,13 +8,14 @@ use crate::compare::blocks::{self, BlockLoad, RunParams};
 use crate::compare::interrupt;
 use crate::compare::measurement::LoadResult;
 use crate::compare::snapshots::alternate;
-use crate::compare::table::median;
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
+use testkit::figure::{self, Target};
 use testkit::manual_cluster::ManualCluster;
+use testkit::statistics::median;
 
 const VOLUME: &str = "guest";
 const LOAD: BlockLoad = BlockLoad {
@@ -64,8 +65,10 @@ pub fn measure(settings: &Settings, work_dir: &Path) -> Result<Section> {
         pauses[side].push(pause);
         Ok(load.per_s)
     })?;
-    let added = median(pauses[1].iter().zip(&pauses[0]).map(|(with, without)| with - without).collect());
+    let added = median(pauses[1].iter().zip(&pauses[0]).map(|(with, without)| with - without));
     let [pause_without, pause_with] = pauses.map(median);
+    figure::report("sustained rate with snapshots", ratio, "×", Target::AtLeast(MIN_RATIO));
+    figure::report("pause that snapshots add", added, "ms", Target::AtMost(MAX_ADDED_PAUSE_MS));
     let (is_fast, is_smooth) = (ratio >= MIN_RATIO, added <= MAX_ADDED_PAUSE_MS);
     let Settings { run: RunParams { mib, seconds, .. }, rounds, interval } = settings;
     let table = format!(
@@ -80,7 +83,7 @@ pub fn measure(settings: &Settings, work_dir: &Path) -> Result<Section> {
         verdict(is_smooth)
     );
     let line = format!("with snapshots, {ratio:.2} × the rate and {added:+.0} ms on the longest pause");
-    Ok(Section { part: "sustained", table, finding: (line, is_fast && is_smooth) })
+    Ok(Section { part: "sustained", table, summary: line })
 }
 
 /// Runs the load on a new cluster.

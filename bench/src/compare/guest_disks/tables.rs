@@ -5,7 +5,8 @@ use super::Section;
 use super::rows::ROWS;
 use super::store::Side;
 use super::writes::{PEER_SECONDS, Results, Sample};
-use crate::compare::table::median;
+use testkit::figure::{self, Target};
+use testkit::statistics::median;
 
 const MIN_RATIO_TO_FULL: f64 = 0.8;
 const MAX_KIB: f64 = 13.0;
@@ -16,12 +17,12 @@ pub fn verdict(is_met: bool) -> &'static str {
 }
 
 fn medians(samples: &[Sample]) -> Sample {
-    let of = |value: fn(&Sample) -> f64| median(samples.iter().map(value).collect());
+    let of = |value: fn(&Sample) -> f64| median(samples.iter().map(value));
     Sample { writes: of(|s| s.writes), per_s: of(|s| s.per_s), kib: of(|s| s.kib) }
 }
 
 fn rate_ratio(samples: &[Sample], reference: &[Sample]) -> f64 {
-    median(samples.iter().zip(reference).map(|(sample, reference)| sample.per_s / reference.per_s).collect())
+    median(samples.iter().zip(reference).map(|(sample, reference)| sample.per_s / reference.per_s))
 }
 
 /// Returns the part `writes`.
@@ -41,12 +42,22 @@ pub fn against_full_volume(results: &Results) -> Section {
         let samples = &results.samples[&(Side::Pstorage, index)];
         let (Sample { per_s, kib, .. }, ratio) = (medians(samples), rate_ratio(samples, full));
         let targets = (index > 0).then_some([ratio >= MIN_RATIO_TO_FULL, kib <= MAX_KIB]);
+        if index > 0 {
+            let title = row.title(results.mib);
+            figure::report(
+                &format!("{title}: rate against fully written"),
+                ratio,
+                "×",
+                Target::AtLeast(MIN_RATIO_TO_FULL),
+            );
+            figure::report(&format!("{title}: written per write and replica"), kib, "KiB", Target::AtMost(MAX_KIB));
+        }
         met += usize::from(targets == Some([true; 2]));
         let verdicts = targets.map_or([""; 2], |targets| targets.map(verdict)).join(" | ");
         table += &format!("| {} | {per_s:.0} | {ratio:.2} × | {kib:.1} | {verdicts} |\n", row.title(results.mib));
     }
     let all = ROWS.len() - 1;
-    Section { part: "writes", table, finding: (format!("{met} of {all} rows meet both targets"), met == all) }
+    Section { part: "writes", table, summary: format!("{met} of {all} rows meet both targets") }
 }
 
 /// Returns the part `ceph` or `vitastor`. Both sides must have the same durability.
@@ -66,10 +77,16 @@ pub fn against_peer(results: &Results, ours: Side, peer: Side) -> Section {
         let (ratio, to_full) = (rate_ratio(ours, theirs), rate_ratio(theirs, full));
         let (ours, theirs, is_met) = (medians(ours), medians(theirs), ratio >= MIN_RATIO_TO_PEER);
         met += usize::from(is_met);
+        figure::report(
+            &format!("{}: rate against {name}", row.title(results.mib)),
+            ratio,
+            "×",
+            Target::AtLeast(MIN_RATIO_TO_PEER),
+        );
         table += &format!("| {} | {:.0} | {:.1} ", row.title(results.mib), ours.per_s, ours.kib);
         table += &format!("| {:.0} | {to_full:.2} × | {:.1} | {:.0} ", theirs.per_s, theirs.kib, theirs.writes);
         table += &format!("| {ratio:.2} × | {} |\n", verdict(is_met));
     }
     let line = format!("{met} of {} rows reach {MIN_RATIO_TO_PEER} × {name}", ROWS.len());
-    Section { part: peer.name(), table, finding: (line, met == ROWS.len()) }
+    Section { part: peer.name(), table, summary: line }
 }
