@@ -26,6 +26,7 @@ mod soak;
 mod source;
 mod step;
 mod suite;
+mod targets;
 mod tidy;
 
 use clap::{Args, Parser};
@@ -45,6 +46,8 @@ enum Task {
     Soak(soak::Options),
     /// Run every soak test in its short form on the current commit. An interrupted check resumes
     ReleaseCheck(release_check::Options),
+    /// Run the measuring tests and benchmarks one at a time, and print each figure beside its target
+    Targets(targets::Options),
     /// Check crate layering, source rules and documentation links
     Tidy,
     /// Install the system packages that all tests and benchmarks need
@@ -111,6 +114,7 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
         Task::Ci => ci::run(root, &mut report),
         Task::Soak(options) => return soak::run(root, &options),
         Task::ReleaseCheck(options) => return release_check::run(root, &options),
+        Task::Targets(options) => return targets::run(root, &options),
         Task::Tidy => ci::run_tidy(root, &mut report),
         Task::Setup => report.check("setup", setup::for_end_to_end),
         Task::Sim(Forwarded { args }) => return Err(launch::exec(root, SIM, None, &args)),

@@ -2,15 +2,21 @@
 
 mod catalog;
 mod definition;
+mod figures;
 mod list_check;
 mod runner;
+#[cfg(test)]
+mod time_limits;
 
+#[cfg(test)]
+pub use definition::Program;
 pub use definition::{Demand, Form, Soak};
+pub use figures::Figure;
 pub use list_check::check_list;
 pub use runner::{Profile, Runner};
 
 use crate::step::Report;
-use catalog::SOAKS;
+use catalog::{BENCHMARKS, SOAKS};
 use clap::Args;
 use std::path::Path;
 
@@ -22,7 +28,7 @@ pub struct Options {
     /// Run the short forms, as `release-check` does
     #[arg(long)]
     short: bool,
-    /// Use the build of `cargo xtask test` instead of a release build. Tests may then miss their speed targets
+    /// Use the build of `cargo xtask test` instead of a release build
     #[arg(long)]
     dev: bool,
     /// Tests, or the groups `sim`, `e2e` and `other`; everything by default
@@ -36,13 +42,13 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
     let form = if options.short { Form::Short } else { Form::Long };
     let mut report = Report::default();
     if options.list {
-        soaks.iter().for_each(|soak| println!("{:26}{:7}{}", soak.name, soak.group(), soak.words(form)));
+        print_list(&soaks, form);
         return Ok(report);
     }
     let profile = if options.dev { Profile::Dev } else { Profile::Release };
     if let Some(runner) = Runner::prepare(root, &mut report, &soaks, form, profile) {
         for soak in &soaks {
-            report.run(root, &runner.step(soak)?);
+            runner.run(root, &mut report, soak)?;
         }
     }
     Ok(report)
@@ -52,13 +58,30 @@ pub fn all() -> Vec<Soak> {
     SOAKS.to_vec()
 }
 
-/// Returns the tests that have one of these names, or belong to one of these groups.
-pub fn select(names: &[String]) -> Result<Vec<Soak>, String> {
-    let is_named = |soak: &Soak, name: &String| name == soak.name || name == soak.group();
-    if let Some(unknown) = names.iter().find(|name| !SOAKS.iter().any(|soak| is_named(soak, name))) {
-        return Err(format!("unknown soak test `{unknown}`; `cargo xtask soak --list` lists them"));
+/// Returns the soak tests that report figures, and the benchmarks.
+pub fn measuring() -> Vec<Soak> {
+    SOAKS.iter().chain(BENCHMARKS).filter(|soak| soak.is_measuring).copied().collect()
+}
+
+pub fn print_list(soaks: &[Soak], form: Form) {
+    for soak in soaks {
+        println!("{:26}{:7}{}", soak.name, soak.group(), soak.words(form));
     }
-    Ok(SOAKS.iter().filter(|soak| names.iter().any(|name| is_named(soak, name))).copied().collect())
+}
+
+/// Returns the soak tests that have one of these names, or belong to one of these groups.
+pub fn select(names: &[String]) -> Result<Vec<Soak>, String> {
+    select_among(SOAKS, names)
+        .map_err(|name| format!("unknown soak test `{name}`; `cargo xtask soak --list` lists them"))
+}
+
+/// Fails with the first name that selects nothing.
+pub fn select_among<'a>(soaks: &[Soak], names: &'a [String]) -> Result<Vec<Soak>, &'a String> {
+    let is_named = |soak: &Soak, name: &String| name == soak.name || name == soak.group();
+    if let Some(unknown) = names.iter().find(|name| !soaks.iter().any(|soak| is_named(soak, name))) {
+        return Err(unknown);
+    }
+    Ok(soaks.iter().filter(|soak| names.iter().any(|name| is_named(soak, name))).copied().collect())
 }
 
 #[cfg(test)]
@@ -86,14 +109,33 @@ mod tests {
     }
 
     #[test]
-    fn every_end_to_end_test_is_included_in_both_forms() {
-        let source = std::fs::read_to_string(crate::root().join("tests/e2e/src/main.rs")).unwrap();
+    fn benchmarks_have_names_of_their_own_and_all_measure() {
+        let names = BTreeSet::from_iter(SOAKS.iter().chain(BENCHMARKS).map(|soak| soak.name));
+        assert_eq!(names.len(), SOAKS.len() + BENCHMARKS.len());
+        assert!(BENCHMARKS.iter().all(|soak| soak.is_measuring));
+    }
+
+    /// Checks that both forms of the catalogue run each subcommand of a program, except for `left_out`.
+    fn check_subcommands(group: &str, main: &str, left_out: &[&str]) {
+        let source = std::fs::read_to_string(crate::root().join(main)).unwrap();
         let lines: Vec<&str> = source.lines().map(str::trim).collect();
-        let definitions = lines.windows(2).filter(|pair| pair[1].ends_with("(Flags),"));
+        let definitions = lines.windows(2).filter(|pair| pair[1].ends_with("Flags),"));
         let subcommands = BTreeSet::from_iter(definitions.filter_map(|pair| pair[0].split('"').nth(1)));
         for form in [Form::Long, Form::Short] {
-            let end_to_end = SOAKS.iter().filter(|soak| soak.group() == "e2e");
-            assert_eq!(BTreeSet::from_iter(end_to_end.map(|soak| soak.invocation(form).1[0])), subcommands);
+            let entries = SOAKS.iter().chain(BENCHMARKS).filter(|soak| soak.group() == group);
+            let listed = entries.map(|soak| soak.invocation(form).1[0]).chain(left_out.iter().copied());
+            assert_eq!(BTreeSet::from_iter(listed), subcommands);
         }
+    }
+
+    #[test]
+    fn every_end_to_end_test_is_included_in_both_forms() {
+        check_subcommands("e2e", "tests/e2e/src/main.rs", &[]);
+    }
+
+    #[test]
+    fn every_benchmark_with_a_target_is_included_in_both_forms() {
+        let without_targets = ["backups", "small-files"];
+        check_subcommands("bench", "bench/src/main.rs", &without_targets);
     }
 }

@@ -12,7 +12,7 @@ pub enum Form {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Program {
-    /// A binary of the workspace: `sim`, `e2e` or `ha-check`.
+    /// A binary of the workspace: `sim`, `e2e`, `bench` or `ha-check`.
     Binary(&'static str),
     /// The `#[ignore]`d tests of a test program, from the build of `cargo xtask test`.
     Ignored(TestTarget),
@@ -62,20 +62,24 @@ impl Tools {
 /// What a test needs of the machine, which decides what the release check runs beside it.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Demand {
-    /// It measures a speed, or keeps the CPUs or the disk busy while time limits apply.
+    /// It needs most of the memory or of the CPUs, or changes the kernel's state for all processes.
     WholeMachine,
-    /// It needs about one CPU at most and has no tight time limits, so several such tests can run at once.
+    /// It keeps a CPU or the disk busy for much of its time.
+    Heavy,
+    /// It waits for much of its time, and needs about one CPU at most.
     Light,
     /// It only computes and has no time limits, so it can use the CPU time that others leave.
     SpareTime,
 }
 
-/// Every soak test enforces its own limits, and exits with a non-zero status if it misses one.
+/// A soak test exits with a non-zero status if it finds a fault. A missed target for speed is no fault.
 #[derive(Clone, Copy, Debug)]
 pub struct Soak {
     pub name: &'static str,
     pub program: Program,
     pub demand: Demand,
+    /// Whether it reports figures with `testkit::figure`, in both forms. `cargo xtask targets` runs these tests.
+    pub is_measuring: bool,
     /// As in a shell, leading words of the form `NAME=VALUE` set environment variables.
     long: &'static str,
     short: &'static str,
@@ -88,9 +92,23 @@ pub struct Soak {
 
 impl Soak {
     pub const fn new(name: &'static str, program: Program, args: &'static str) -> Soak {
-        let (extra_tools, required_output, required_variable) = (None, None, None);
-        let demand = Demand::WholeMachine;
-        Soak { name, program, demand, long: args, short: args, extra_tools, required_output, required_variable }
+        Soak {
+            name,
+            program,
+            demand: Demand::Heavy,
+            is_measuring: false,
+            long: args,
+            short: args,
+            extra_tools: None,
+            required_output: None,
+            required_variable: None,
+        }
+    }
+    pub const fn alone(self) -> Soak {
+        Soak { demand: Demand::WholeMachine, ..self }
+    }
+    pub const fn measures(self) -> Soak {
+        Soak { is_measuring: true, ..self }
     }
     pub const fn light(self) -> Soak {
         Soak { demand: Demand::Light, ..self }
@@ -114,7 +132,7 @@ impl Soak {
 
     pub fn group(&self) -> &'static str {
         match self.program {
-            Program::Binary(name @ ("sim" | "e2e")) => name,
+            Program::Binary(name @ ("sim" | "e2e" | "bench")) => name,
             _ => "other",
         }
     }
@@ -123,7 +141,7 @@ impl Soak {
     pub fn runs_product(&self) -> bool {
         matches!(
             self.program,
-            Program::Binary("e2e")
+            Program::Binary("e2e" | "bench")
                 | Program::CargoWithProduct
                 | Program::Ignored(TestTarget { package: "e2e" | "guest", .. })
         )
