@@ -1,7 +1,7 @@
 //! The parts of the interface that need no cluster: commands, flags, program names, mount options and `pstorage.conf`.
 
 use crate::fixture::Fixture;
-use crate::{assert_none_missing, entries};
+use crate::{assert_none_missing, entries, recorded};
 use std::os::unix::process::CommandExt;
 use std::process::Output;
 
@@ -74,6 +74,7 @@ fn program_names_select_a_command() {
         ("mdsd", "mdsd"),
         ("csd", "csd"),
         ("pstorage-eventlog", "get-event"),
+        ("pstorage-iscsi", "iscsi"),
         ("pstorage-stat", "stat"),
         ("pstorage-hwflush-check", "hwflush-check"),
         ("pstorage-generator", "generate-units"),
@@ -97,7 +98,8 @@ fn fake_mount(fixture: &Fixture, options: &str) -> Output {
 #[test]
 fn mount_options_are_accepted() {
     let fixture = Fixture::new("options");
-    let options = entries(include_str!("released/mount-options.txt"));
+    let released = recorded::read("mount-options.txt");
+    let options = entries(&released);
     let missing: Vec<String> = options.filter_map(|option| failure(option, &fake_mount(&fixture, option))).collect();
     assert_none_missing("mount options", &missing);
 }

@@ -1,9 +1,8 @@
 //! Checks that every released command, flag, exit code, JSON key, event kind, setting, mount option, metric and HTTP
 //! route still works, as `docs/reference/compatibility.md` guarantees.
 //!
-//! The files in `released/` were recorded from releases 0.1 (commit a4571e1) and 0.3 (commit f275ac54). Add to them at each
-//! release, and never change or remove a line. Names that are hard to provoke, such as most warning codes, have unit
-//! tests in the `overview` package.
+//! The files in `released/` were recorded from releases 0.1 (commit a4571e1), 0.3 (commit f275ac54) and 0.4 (commit 7e85a855).
+//! Never change or remove a line. [`unrecorded`] finds what they lack, and adds it for a new release.
 //!
 //! [`typed_input`] checks the forms that options and files accept, [`web`] the dashboard's API, [`rest_api`] the
 //! REST API, and [`nouns_and_verbs`] that the current names of commands do what the released ones do.
@@ -14,10 +13,19 @@ mod definitions;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;
+mod help;
+mod manual;
 mod nouns_and_verbs;
 mod observed;
+mod openapi;
+mod recorded;
+mod records;
 mod rest_api;
+mod scenario;
+mod script;
+mod stored;
 mod typed_input;
+mod unrecorded;
 mod volumes_and_nodes;
 mod web;
 mod wire_names;

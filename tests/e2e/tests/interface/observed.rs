@@ -5,12 +5,12 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Each line is the source of the output, a colon, and one name.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Observed(BTreeSet<String>);
 
 impl Observed {
     pub fn add(&mut self, source: &str, name: &str) {
-        self.0.insert(format!("{source}: {name}"));
+        self.0.insert(format!("{source}: {name}").trim_end().into());
     }
 
     /// Adds the path and the type of every scalar.
@@ -31,12 +31,31 @@ impl Observed {
         self.add(source, path);
     }
 
+    /// Adds the path and the value of every scalar.
+    pub fn add_values(&mut self, source: &str, path: &str, value: &Value) {
+        match value {
+            Value::Object(map) => {
+                for (key, inner) in map {
+                    self.add_values(source, &format!("{path}.{key}"), inner);
+                }
+            }
+            Value::Array(items) => {
+                for (index, item) in items.iter().enumerate() {
+                    self.add_values(source, &format!("{path}[{index}]"), item);
+                }
+            }
+            scalar => self.add(source, &format!("{path} = {scalar}")),
+        }
+    }
+
     /// Adds every series with its type, but without the label values that differ between clusters.
     pub fn add_metrics(&mut self, source: &str, page: &str) {
         let mut metric_type = "";
         for line in page.lines() {
-            if line.starts_with("# TYPE ") {
+            if let Some(declaration) = line.strip_prefix("# TYPE ") {
                 metric_type = line.rsplit(' ').next().unwrap();
+                // A metric may have no series in this state of the cluster.
+                self.add(source, declaration);
             } else if let Some((name, rest)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
                 let labels = rest.split('}').next().unwrap().split(',').map(|label| match label.split_once('=') {
                     Some(("role" | "op" | "state", _)) | None => label,
@@ -58,21 +77,47 @@ impl Observed {
         }
     }
 
-    /// Fails if a released line was not observed. To record a release, run one test with `PSTORAGE_BIN` set to its program
-    /// and `PSTORAGE_RECORD` to a file name. The observed lines are written to that file, except those that a longer line
-    /// implies. Keep only the lines that do not depend on timing or on the machine.
+    /// Fails if a released line was not observed.
+    #[track_caller]
     pub fn assert_covers(&self, released: &str) {
-        if let Some(path) = std::env::var_os("PSTORAGE_RECORD") {
-            let extends = |long: &str, short: &str| {
-                long.strip_prefix(short).is_some_and(|rest| rest.starts_with([' ', '.', '[']))
-            };
-            let lines = self.0.iter().filter(|line| !self.0.iter().any(|other| extends(other, line)));
-            std::fs::write(path, lines.map(|line| format!("{line}\n")).collect::<String>()).unwrap();
-        }
-        assert_none_missing("output keys", &self.missing(released));
+        assert!(entries(released).next().is_some(), "the released file is empty");
+        assert_none_missing("parts of the interface", &self.missing(released));
     }
 
     pub fn missing(&self, released: &str) -> Vec<String> {
         entries(released).filter(|line| !self.0.contains(*line)).map(String::from).collect()
+    }
+
+    /// Returns the lines that `released` lacks, except those that a longer line implies.
+    pub fn unrecorded(&self, released: &str) -> Vec<String> {
+        let released = Observed::from_iter(entries(released).map(String::from));
+        let is_new = |line: &&String| !released.0.contains(*line) && !released.implies(line) && !self.implies(line);
+        self.0.iter().filter(is_new).cloned().collect()
+    }
+
+    /// Whether another line adds a type, a key or a detail to this one.
+    fn implies(&self, line: &str) -> bool {
+        let mut rests = self.0.range(line.to_owned()..).map_while(|other| other.strip_prefix(line));
+        rests.any(|rest| rest.starts_with([' ', '.', '[']))
+    }
+
+    pub fn intersect(&mut self, other: &Observed) {
+        self.0.retain(|line| other.0.contains(line));
+    }
+
+    pub fn extend(&mut self, other: Observed) {
+        self.0.extend(other.0);
+    }
+
+    /// Drops the lines that give the type of a JSON value. Their keys remain.
+    pub fn without_types(mut self) -> Observed {
+        self.0.retain(|line| ![" bool", " number", " string"].iter().any(|suffix| line.ends_with(suffix)));
+        self
+    }
+}
+
+impl FromIterator<String> for Observed {
+    fn from_iter<I: IntoIterator<Item = String>>(lines: I) -> Observed {
+        Observed(lines.into_iter().collect())
     }
 }

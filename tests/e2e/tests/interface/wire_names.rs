@@ -1,7 +1,8 @@
 //! The names and settings in the `wire` crate that users see, including those that a short test cannot provoke.
 
-use crate::entries;
+use crate::{entries, recorded};
 use serde_json::{Value, from_value, json, to_value};
+use wire::events::Kind;
 use wire::jobs::Job;
 use wire::locks::{Family, LockKind};
 use wire::settings::Setting;
@@ -27,18 +28,32 @@ fn enum_variants_keep_their_json_values() {
     assert_eq!(to_value(parsed).unwrap(), released);
 }
 
+/// Returns the lines of `event-kinds.txt` for the current kinds.
+pub fn event_kinds() -> impl Iterator<Item = String> {
+    Kind::ALL.iter().map(|kind| describe_event(kind.name()))
+}
+
+fn describe_event(kind: &str) -> String {
+    let event = EventReport::new(1, 0, &format!("{kind} 1025\ttext"));
+    format!("{} {} {}", event.kind, event.source, event.severity)
+}
+
+/// Returns the lines of `settings.txt` for the current settings.
+pub fn settings() -> impl Iterator<Item = String> {
+    wire::settings::ALL.iter().map(|s| format!("{} {} {} {}", s.name, s.default, s.range.0, s.range.1))
+}
+
 #[test]
 fn stored_events_keep_their_kind_source_and_severity() {
-    for entry in entries(include_str!("released/event-kinds.txt")) {
+    for entry in entries(&recorded::read("event-kinds.txt")) {
         let kind = entry.split(' ').next().unwrap();
-        let event = EventReport::new(1, 0, &format!("{kind} 1025\ttext"));
-        assert_eq!(format!("{} {} {}", event.kind, event.source, event.severity), entry);
+        assert_eq!(describe_event(kind), entry);
     }
 }
 
 #[test]
 fn settings_keep_their_defaults_and_accept_their_ranges() {
-    for entry in entries(include_str!("released/settings.txt")) {
+    for entry in entries(&recorded::read("settings.txt")) {
         let (name, numbers) = entry.split_once(' ').unwrap();
         let numbers: Vec<u64> = numbers.split(' ').map(|number| number.parse().unwrap()).collect();
         let Setting { default, range: (min, max), .. } = *Setting::from_name(name).expect(name);
