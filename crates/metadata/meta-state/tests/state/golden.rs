@@ -618,3 +618,83 @@ fn the_format_of_retention_is_stable() {
     let s = load_golden("snapshot-retention.bin", &w);
     assert_eq!(Vec::from_iter(s.snapshots_of(ino).map(|snapshot| snapshot.created)), [120, 3600]);
 }
+
+/// A state with a site that is down, the witnesses of a fence, and the stamp of a restore.
+#[test]
+fn the_formats_of_sites_and_stamps_are_stable() {
+    use meta_state::{DownReason, RestoreRequest, SiteChange};
+    use types::{MdsId, NodeId};
+    use wire::sites::Location;
+    let mut w = build();
+    w.apply(Command::FeatureLevel { level: 16 });
+    for change in [
+        SiteChange::Locate { server: NodeId::Mds(MdsId(1)), location: Some(Location::Witness) },
+        SiteChange::Locate { server: NodeId::Cs(w.cs[0]), location: Location::of_room("east") },
+        SiteChange::DeclareDown { site: "east".into(), reason: DownReason::Lost },
+    ] {
+        w.apply(Command::ChangeSite { change, time: 20 });
+    }
+    let stamp = w.state.stamp();
+    w.state.begin_restore(&RestoreRequest { mds: MdsId(1), addr: "127.0.0.1:1", term: Term(2), time: 30 });
+    let session = w.open(10);
+    w.apply(Command::BlockSession { session, epoch: LeaseEpoch::new(Term(3), 1), time: 40 });
+    w.apply(Command::WitnessFence { session, servers: w.cs[..2].to_vec() });
+    let s = load_golden("snapshot-sites.bin", &w);
+    assert!(s.sites().is_down("east") && s.sites().is_witness(MdsId(1)));
+    assert_eq!(s.backup_stamp(), stamp);
+    assert_eq!(s.fence_witnesses(session), Some(w.cs[..2].to_vec()));
+}
+
+/// The commands that only the leader proposes. The messages of `wire` pin the operations of clients.
+#[test]
+fn the_commands_of_level_16_keep_their_encoding() {
+    use meta_state::{DownReason, PurgeReason, SiteChange};
+    use wire::sites::Location;
+    use wire::volume::deleted::DeletedName;
+    let mut commands = vec![Command::ExpireGrace { share: "data".into(), period: 3, time: 4 }];
+    for reason in [PurgeReason::Expired, PurgeReason::LowSpace] {
+        commands.push(Command::PurgeVolume { name: DeletedName { time: 7, volume: "vm".into() }, reason, time: 8 });
+    }
+    for change in [
+        SiteChange::Locate { server: types::NodeId::Cs(types::CsId(1025)), location: Location::of_room("east") },
+        SiteChange::DeclareDown { site: "east".into(), reason: DownReason::Lost },
+        SiteChange::DeclareDown { site: "east".into(), reason: DownReason::NoReplacement },
+        SiteChange::DeclareUp { site: "east".into() },
+        SiteChange::MarkCaughtUp { site: "east".into() },
+        SiteChange::Forget { site: "east".into() },
+    ] {
+        commands.push(Command::ChangeSite { change, time: 9 });
+    }
+    let batch = Command::Batch(commands);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands-level-16.bin");
+    if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
+        std::fs::write(&path, batch.encode()).unwrap();
+    }
+    let golden = std::fs::read(&path).unwrap();
+    assert!(golden == batch.encode(), "the encoding of a command changed");
+    assert_eq!(Command::decode(&golden), Ok(batch));
+}
+
+#[test]
+fn every_table_has_a_row_in_a_golden_snapshot() {
+    use meta_state::Kv;
+    let mut covered = std::collections::BTreeSet::new();
+    for file in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")).unwrap() {
+        let file = file.unwrap();
+        if file.file_name().to_string_lossy().contains("snapshot") {
+            let state = State::load(&std::fs::read(file.path()).unwrap()).unwrap();
+            covered.extend(state.kv().range(&[], None).map(|(key, _)| key[0]));
+        }
+    }
+    let source = include_str!("../../src/table.rs");
+    let numbers = source.lines().filter_map(|line| line.strip_prefix("pub const ")?.split_once(": u8 = "));
+    let mut tables = 0;
+    for (name, number) in numbers {
+        assert!(
+            covered.contains(&number.trim_end_matches(';').parse().unwrap()),
+            "no golden snapshot has table {name}"
+        );
+        tables += 1;
+    }
+    assert_eq!(tables, covered.len(), "`table.rs` does not declare every table");
+}

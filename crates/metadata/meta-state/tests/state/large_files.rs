@@ -89,3 +89,10 @@ fn a_chunk_over_a_distant_stripe_tells_its_index() {
     let (_, chunk, record) = w.state.all_chunks(ino).next().unwrap();
     assert_eq!(overlay_index(chunk, record.view.ver), Some(index));
 }
+
+#[test]
+fn the_format_of_an_unfinished_change_is_stable() {
+    let (mut w, ino) = large_file(LARGE_FILES_LEVEL);
+    truncate(&mut w, ino, 2);
+    assert!(crate::golden::load_golden("snapshot-unfinished-change.bin", &w).is_truncating(ino));
+}

@@ -120,3 +120,21 @@ fn level_4_format_is_stable_and_only_current_changes_apply() {
     let nodes = c.world.state.coordination().ha_update(Revision(0)).nodes;
     assert_eq!(Vec::from_iter(nodes.iter().map(|node| node.state)), [ha::NodeState::Lost; 2]);
 }
+
+/// A state with the rows that level 16 adds for nodes and sessions: a lifted fence, and the origin of a closed session.
+#[test]
+fn level_16_format_is_stable() {
+    let mut c = Cluster::new();
+    c.world.apply(Command::FeatureLevel { level: 16 });
+    c.join("n3", 1);
+    let fence = NodeChange::Fence { is_powered_off: true };
+    for change in [NodeChange::Leave, fence, NodeChange::FinishFence, NodeChange::Unfence] {
+        c.change(HostId(3), change);
+    }
+    let session = c.world.open(30);
+    c.world.apply(Command::SetOrigin { session, origin: Origin { name: "n2".into(), boot: Some(BootId(1)) } });
+    c.world.apply(Command::CloseSession { session, time: 3 });
+    let state = crate::golden::load_golden("snapshot-nodes-level-16.bin", &c.world);
+    assert_eq!(meta_state::coordination::was_unfenced(state.kv(), "n3", c.world.session), Some(true));
+    assert_eq!(state.coordination(), c.world.state.coordination());
+}

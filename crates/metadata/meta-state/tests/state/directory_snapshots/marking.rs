@@ -85,3 +85,10 @@ fn a_file_that_returns_to_a_tree_that_it_once_shared_stays_in_the_snapshots_of_i
     w.op(MetaOp::Setattr { ino, set: SetAttr { uid: Some(7), ..SetAttr::default() } }).unwrap();
     assert_eq!(lookup(&w, snapshot_root(&w, top, "two").unwrap(), b"f").unwrap().uid, 0);
 }
+
+#[test]
+fn the_format_of_an_unfinished_mark_is_stable() {
+    let (mut w, [top, _], _) = shared_files();
+    as_leader(&mut w, Change::Mark { ino: top, steps: STEPS });
+    assert!(!crate::golden::load_golden("snapshot-unfinished-mark.bin", &w).is_fully_marked(top));
+}
