@@ -1,6 +1,6 @@
-//! The public API of the `client` crate as of feature level 1 (commit a4571e1), with the types that it exposes and what
-//! an application needs to drive a [`Client`]. This file must keep compiling: add to it, but never rename or remove
-//! anything in it. See `docs/reference/compatibility.md`.
+//! The public API of the `client` crate as of releases 0.1 (commit a4571e1) and 0.4 (commit 7e85a855), with the types that it
+//! exposes and what an application needs to drive a [`Client`]. This file must keep compiling: add to it, but never rename or
+//! remove anything in it. See `docs/reference/compatibility.md`.
 #![allow(deprecated)]
 
 use bytes::Bytes;
@@ -378,6 +378,86 @@ members!(Loop<Client> {
 members!(Key { read: fn(&Path) -> Result<Option<Key>, KeyError> });
 members!(trust::Keeper { new: fn(Key, Box<dyn Store>) -> Result<trust::Keeper, KeyError> });
 members!(dyn Store { save: fn(&mut (dyn Store + 'static), &Key), load: fn(&mut (dyn Store + 'static)) -> Option<Key> });
+
+/// What the releases up to 0.4 have added.
+mod release_0_4 {
+    use bytes::Bytes;
+    use client::{
+        Admission, Client, ClientAnswer, ClientError, ClientOp, DetailsCache, DirectReadStats, InvalidLog, LockAction,
+        LogStore, SnapshotOp, Unfinished, WritebackStats,
+    };
+    use types::{CopyId, CsId, InodeId, MdsId, Member, Nanos, ReplicaId};
+    use wire::file_snapshots::SnapshotId;
+    use wire::integrity::{ChunkLook, ChunkScrub, Compared, Integrity, ReplicaComparison, ScrubStats};
+    use wire::load::{Meter, ResourceUsage, Vitals};
+    use wire::locks::{Family, LockAnswer, LockFamily, LockKind, LockResult};
+    use wire::names::{MetaOp, Remover};
+    use wire::versions::SnapshotUsage;
+
+    members!(Client {
+        direct_read_stats: fn(&Client) -> DirectReadStats,
+        meter: fn(&Client) -> &Meter,
+        presumed_leader: fn(&Client) -> MdsId,
+        set_local: fn(&mut Client, bool),
+        depend_on_session: fn(&mut Client),
+        set_site: fn(&mut Client, &str),
+        note_server_down: fn(&mut Client, CsId),
+        flush_every: fn(&mut Client, Nanos),
+        flush_before_returning_leases: fn(&mut Client),
+        enable_metadata_writeback: fn(&mut Client),
+        log_changes_to: fn(&mut Client, Box<dyn LogStore>),
+        replay: fn(&mut Client, Unfinished),
+        writeback_stats: fn(&Client) -> WritebackStats,
+        is_absent: fn(&Client, InodeId, &[u8]) -> bool,
+        release_new_file: fn(&mut Client, InodeId) -> bool,
+        attr_cache_ttl: fn(&Client, InodeId, Nanos) -> Nanos,
+        cache_generation: fn(&Client) -> u64,
+    });
+    variants!(ClientOp {
+        Remove { op: MetaOp, remover: Remover },
+        WriteDurably { ino: InodeId, offset: u64, data: Bytes },
+        FirstExtents { ino: InodeId, offset: u64, length: u64 },
+        FlushAcknowledged { ino: InodeId },
+        WriteOut { ino: InodeId },
+        SyncAll,
+        Snapshot(SnapshotOp),
+    });
+    variants!(SnapshotOp {
+        Read { snapshot: SnapshotId, offset: u64, length: u32 },
+        Extents { snapshot: SnapshotId, offset: u64, length: u64 },
+        Changes { snapshot: SnapshotId, since: u32, offset: u64, length: u64 },
+        Usage { ino: InodeId, live: Vec<u32> },
+        Replicated { ino: InodeId, offset: u64, length: u64 },
+    });
+    variants!(ClientAnswer { Synced(Vec<(InodeId, ClientError)>), Usage(Vec<SnapshotUsage>), Durable });
+    variants!(ClientError { SnapshotDeleted });
+    variants!(LockAction { Set { kind: LockKind, wait: bool }, Test { kind: LockKind }, Clear });
+    fields!(DirectReadStats { reads: u64, retries: u64 });
+    fields!(WritebackStats {
+        directories: u64,
+        changes: u64,
+        batches: u64,
+        losses: u64,
+        lost_files: u64,
+        stalled_files: u64
+    });
+    fields!(Remover { uid: u32, checked: Vec<InodeId> });
+    fields!(SnapshotId { ino: InodeId, id: u32 });
+    fields!(SnapshotUsage { overwritten: u64, exclusive: u64 });
+    const _: Option<(&Admission, &DetailsCache, &InvalidLog)> = None;
+    const _: fn(&mut dyn LogStore, &[u8]) -> bool = |store, bytes| store.append(bytes) && store.replace(bytes);
+
+    // The standard names of items that release 0.1 named differently.
+    const _: fn(CopyId) -> ReplicaId = |value| value;
+    const _: fn(Member) -> ReplicaId = |member| member.replica();
+    const _: fn(ChunkLook) -> ChunkScrub = |value| value;
+    const _: fn(Compared) -> ReplicaComparison = |value| value;
+    const _: fn(Integrity) -> ScrubStats = |value| value;
+    const _: fn(Vitals) -> ResourceUsage = |value| value;
+    const _: fn(Family) -> LockFamily = |value| value;
+    const _: fn(LockAnswer) -> LockResult = |value| value;
+    const _: fn(trust::Keeper) -> trust::TrustManager = |value| value;
+}
 
 #[test]
 fn released_traits_are_implemented() {

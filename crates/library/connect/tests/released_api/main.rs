@@ -1,5 +1,5 @@
-//! The public API of the `connect` crate as of release 0.3 (commit f275ac54). These files must keep compiling: add to them, but
-//! never rename or remove anything in them. See `docs/reference/compatibility.md`.
+//! The public API of the `connect` crate as of releases 0.3 (commit f275ac54) and 0.4 (commit 7e85a855). These files must keep
+//! compiling: add to them, but never rename or remove anything in them. See `docs/reference/compatibility.md`.
 
 /// Requires that a struct has these public fields. It may have more.
 macro_rules! fields {
@@ -25,6 +25,7 @@ macro_rules! variants {
 }
 
 mod clusters;
+mod release_0_4;
 mod sessions;
 mod snapshots;
 mod volumes;
