@@ -10,6 +10,7 @@ use client::{Client, ClientAnswer, ClientConfig, ClientError, ClientOp};
 use host::node::Effects;
 use net::{Loop, LoopConfig, SignalFlag};
 use std::collections::BTreeMap;
+use std::mem::ManuallyDrop;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use trust::{Key, TrustManager};
@@ -33,8 +34,9 @@ pub type OpResult = Result<ClientAnswer, ClientError>;
 
 /// A connection to a cluster.
 pub struct Link {
-    /// `None` after [`Self::into_loop`] has taken it.
-    inner: Option<Loop<Client>>,
+    /// `None` after [`Self::into_loop`] has taken it. Only [`Self::drop`] destroys it, because every crate that drops a link
+    /// would otherwise compile the destructors of all the client's collections again.
+    inner: Option<ManuallyDrop<Box<Loop<Client>>>>,
     next: u64,
     done: BTreeMap<u64, OpResult>,
     /// See [`Self::take_other_results`].
@@ -183,7 +185,7 @@ impl Link {
         let cluster = group.cluster;
         known::remember(name, cluster, &group.mds);
         Ok(Link {
-            inner: Some(inner),
+            inner: Some(ManuallyDrop::new(Box::new(inner))),
             next: 1,
             done: BTreeMap::new(),
             other_results: Vec::new(),
@@ -343,7 +345,7 @@ impl Link {
     }
     /// Returns this host's key, or `None` in a cluster without a password.
     pub fn key(&self) -> Option<&Key> {
-        self.inner.as_ref().and_then(Loop::key)
+        self.inner.as_ref()?.key()
     }
     /// Whether the contents of small files should go to chunks instead of their inodes.
     pub fn is_inline_budget_used_up(&self) -> bool {
@@ -351,7 +353,7 @@ impl Link {
     }
     /// Whether a password change is in progress, during which old keys are still valid.
     pub fn is_changing_password(&self) -> bool {
-        self.inner.as_ref().and_then(Loop::keeper).is_some_and(TrustManager::changing)
+        self.inner.as_ref().and_then(|inner| inner.keeper()).is_some_and(TrustManager::changing)
     }
     /// Runs a metadata operation.
     pub fn meta(&mut self, op: MetaOp) -> Result<Result<MetaOutcome, MetaError>> {
@@ -384,7 +386,8 @@ impl Link {
     }
     /// Hands the event loop and its client over to the caller.
     pub fn into_loop(mut self) -> Loop<Client> {
-        self.inner.take().expect("only into_loop takes the event loop, and it consumes the link")
+        let inner = self.inner.take().expect("only into_loop takes the event loop, and it consumes the link");
+        *ManuallyDrop::into_inner(inner)
     }
     pub fn event_loop(&mut self) -> &mut Loop<Client> {
         self.inner.as_mut().expect("only into_loop takes the event loop, and it consumes the link")
@@ -446,12 +449,15 @@ fn outcome(answer: OpResult) -> Result<Result<MetaOutcome, MetaError>> {
         Ok(other) => bail!("unexpected reply from the cluster to a metadata operation: {other:?}"),
     }
 }
+
 impl Drop for Link {
+    #[inline(never)]
     fn drop(&mut self) {
         // Close the session even if the command failed. Otherwise other clients would wait for it after the next leader
         // change.
         if !self.closed && self.is_attached() {
             let _ = self.detach(Duration::from_millis(500));
         }
+        drop(self.inner.take().map(ManuallyDrop::into_inner));
     }
 }
