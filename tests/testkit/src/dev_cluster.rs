@@ -224,6 +224,7 @@ impl Drop for DevCluster {
 pub fn wait_healthy(timeout: Duration, mut status: impl FnMut() -> Result<Value>) -> Result<Duration> {
     let started = Instant::now();
     loop {
+        let check_start = Instant::now();
         // Errors are expected while servers restart, so keep polling.
         let now = status();
         if let Ok(s) = &now
@@ -234,7 +235,7 @@ pub fn wait_healthy(timeout: Duration, mut status: impl FnMut() -> Result<Value>
         if started.elapsed() > timeout {
             bail!("timed out after {} s waiting for a healthy cluster: {now:#?}", timeout.as_secs());
         }
-        std::thread::sleep(Duration::from_millis(50));
+        crate::process::pause_after_check(check_start);
     }
 }
 

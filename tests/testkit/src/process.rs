@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// The interval between checks while waiting for a condition.
+/// The shortest interval between checks while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A child process in its own process group. Dropping it kills the group.
@@ -138,14 +139,23 @@ pub fn wait_until_stopped(pids: &[Pid]) -> io::Result<()> {
 /// Polls until `done` returns true, and returns the elapsed time. The timeout error includes `what`.
 pub fn wait_until(what: &str, timeout: Duration, mut done: impl FnMut() -> bool) -> io::Result<Duration> {
     let start = Instant::now();
-    while !done() {
+    loop {
+        let check_start = Instant::now();
+        if done() {
+            return Ok(start.elapsed());
+        }
         if start.elapsed() > timeout {
             return Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 format!("timed out after {timeout:?} waiting for {what}"),
             ));
         }
-        std::thread::sleep(POLL_INTERVAL);
+        pause_after_check(check_start);
     }
-    Ok(start.elapsed())
+}
+
+/// Sleeps for a multiple of the time that a check has taken. Many checks run a command, and would otherwise keep a CPU from the
+/// servers that they wait for.
+pub fn pause_after_check(check_start: Instant) {
+    std::thread::sleep((check_start.elapsed() * 4).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
 }
