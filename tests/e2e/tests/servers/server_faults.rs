@@ -189,6 +189,8 @@ fn an_upgraded_store_needs_few_open_files() {
     fx.wait_servers(NAME, 0, 1);
     // The store may use half of the 64 descriptors, which in format 1 allows 15 segments of 8 MiB.
     assert!(server.output().unwrap().contains("64 open files caps its capacity at 119 MiB"), "{:?}", server.output());
+    // Segments of format 1 keep their two descriptors, so a store that fills up before its upgrade stays capped.
+    server.wait_for("no longer caps its capacity", 0, TIMEOUT).unwrap();
     put(&fx, "/fits", &"x".repeat((64 << 20) / REPEAT)).assert_success();
     let fits = || put(&fx, "/more", &"x".repeat((64 << 20) / REPEAT)).code == Some(0);
     testkit::process::wait_until("the store to grow", std::time::Duration::from_secs(120), fits).unwrap();
