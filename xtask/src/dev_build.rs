@@ -1,40 +1,27 @@
-//! Builds the whole workspace with its test programs, in the dev profile. All tests share this one build, because cargo
-//! would compile the dependencies again for each other selection of packages.
+//! The build that all tests share: the dev profile, with the features of the whole workspace.
+
+pub mod features;
 
 use crate::step::{self, Report, Step};
+use crate::workspace::TargetKind;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Unlike `--all-targets`, these build no test program for a library that has `test = false`.
-const BUILD: &str = "build --lib --bins --tests --examples --bench * --message-format json";
-const LINTING_WRAPPER: &str = "xtask/compile-and-lint";
+/// Unlike `--all-targets`, this selects no test program for a library that has `test = false`.
+pub const EVERYTHING: &str = "--workspace --all-features --lib --bins --tests --examples --bench *";
+const COMPILER_WRAPPER: &str = "xtask/compile";
 
-#[derive(Clone, Copy, PartialEq)]
-pub enum Lints {
-    /// The build is that of a plain `cargo test`.
-    Ignored,
-    /// The build goes through [`LINTING_WRAPPER`], and any warning is a failure.
-    Checked,
+/// Returns a step that runs cargo with these arguments on the shared build.
+pub fn cargo(root: &Path, name: &str, args: &str) -> Step {
+    let wrapper = root.join(COMPILER_WRAPPER).display().to_string();
+    // The wrapper decides which crates are compiled incrementally.
+    Step::cargo(name, args).env("RUSTC_WORKSPACE_WRAPPER", &wrapper).env("CARGO_INCREMENTAL", "0")
 }
 
-impl Lints {
-    /// Returns a step that runs a subcommand of cargo, with its arguments, on this build.
-    pub fn cargo(self, root: &Path, name: &str, command: &str) -> Step {
-        let (subcommand, args) = command.split_once(' ').unwrap_or((command, ""));
-        // Without all features, the simulator only tests itself.
-        let step = Step::cargo(name, &format!("{subcommand} --workspace --all-features {args}"));
-        match self {
-            Lints::Ignored => step,
-            Lints::Checked => step.env("RUSTC_WORKSPACE_WRAPPER", &root.join(LINTING_WRAPPER).display().to_string()),
-        }
-    }
-}
-
+#[derive(Default)]
 pub struct DevBuild {
     pub tests: Vec<TestProgram>,
-    /// The compiler's warnings. Cargo repeats those of crates that are up to date.
-    pub diagnostics: Vec<String>,
 }
 
 pub struct TestProgram {
@@ -46,49 +33,57 @@ pub struct TestProgram {
 }
 
 impl DevBuild {
-    /// Runs the build as a step of `report`. Returns `None` if it fails.
-    pub fn run(root: &Path, report: &mut Report, lints: Lints) -> Option<DevBuild> {
+    /// Builds everything as a step of `report`. Returns `None` if that fails.
+    pub fn run(root: &Path, report: &mut Report) -> Option<DevBuild> {
+        DevBuild::run_steps(root, report, vec![cargo(root, "build", &format!("build {EVERYTHING}"))])
+    }
+
+    /// Like [`Self::run`], for commands from [`cargo`] that each build a part.
+    pub fn run_steps(root: &Path, report: &mut Report, steps: Vec<Step>) -> Option<DevBuild> {
         let mut build = None;
         report.check("build", || {
             let mut lines = Vec::new();
-            let result =
-                step::execute(root, &Step { is_echoed: false, ..lints.cargo(root, "build", BUILD) }, &mut lines);
-            let messages = Vec::from_iter(lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
-            let (tests, diagnostics) =
-                (Vec::from_iter(messages.iter().filter_map(TestProgram::of)), diagnostics(&messages));
-            match result {
-                Err(error) => [diagnostics, vec![error]].concat(),
-                Ok(()) if tests.is_empty() => vec!["cargo reported no test programs".into()],
-                Ok(()) => {
-                    build = Some(DevBuild { tests, diagnostics });
-                    Vec::new()
+            for step in steps {
+                let step = Step { is_echoed: false, ..step.args(["--message-format=json-render-diagnostics"]) };
+                if let Err(error) = step::execute(root, &step, &mut lines) {
+                    return vec![error];
                 }
             }
+            let messages = lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            build = Some(DevBuild { tests: messages.filter_map(|message| TestProgram::of(&message)).collect() });
+            Vec::new()
         });
         build
     }
 }
 
-fn diagnostics(messages: &[Value]) -> Vec<String> {
-    let texts = messages.iter().filter_map(|message| message["message"]["rendered"].as_str());
-    // A library is compiled again for its unit tests.
-    BTreeSet::from_iter(texts).into_iter().map(String::from).collect()
-}
-
 impl TestProgram {
     /// Returns the test program that a message of cargo announces.
     pub fn of(message: &Value) -> Option<TestProgram> {
-        let kind = &message["target"]["kind"][0];
-        let is_test = message["profile"]["test"] == true && kind != "bench";
+        let kind = TargetKind::of(&message["target"]);
+        let is_test = message["profile"]["test"] == true && kind != TargetKind::Other;
         let executable = message["executable"].as_str().filter(|_| is_test)?.into();
         let dir = Path::new(message["manifest_path"].as_str()?).parent()?.into();
-        let name = message["target"]["name"].as_str().filter(|_| kind == "test").map(String::from);
+        let name = message["target"]["name"].as_str().filter(|_| kind == TargetKind::Test).map(String::from);
         Some(TestProgram { dir, name, executable })
+    }
+
+    pub fn package(&self) -> &str {
+        self.dir.file_name().and_then(|name| name.to_str()).unwrap_or_default()
     }
 
     /// Returns a step that runs the program as cargo would.
     pub fn step(&self, name: &str) -> Step {
         Step { dir: self.dir.clone(), ..Step::new(name, &self.executable, "") }
+    }
+
+    /// Returns the names of the tests that these arguments select.
+    pub fn list(&self, args: &[&str]) -> Result<BTreeSet<String>, String> {
+        let step = Step { is_echoed: false, ..self.step("list").args(["--list"]).args(args.iter().copied()) };
+        let mut lines = Vec::new();
+        step::execute(&self.dir, &step, &mut lines)
+            .map_err(|error| format!("failed to list the tests of {}: {error}", self.executable))?;
+        Ok(lines.iter().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
     }
 }
 

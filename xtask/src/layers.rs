@@ -1,9 +1,8 @@
 //! Enforces the direction of dependencies: a crate may use no later subsystem and no higher layer than its own.
 
-use crate::step::cargo;
+use crate::workspace;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// The values of `package.metadata.layer` in the manifests under `crates`, lowest layer first. The test and tool packages
 /// outside `crates` form the top layer, so no product crate may depend on them.
@@ -81,15 +80,7 @@ fn check_lints(root: &Path, p: &Package) -> Option<String> {
 }
 
 fn read_workspace(root: &Path) -> Result<Vec<Package>, String> {
-    let out = Command::new(cargo())
-        .args(["metadata", "--no-deps", "--format-version", "1"])
-        .current_dir(root)
-        .output()
-        .map_err(|e| format!("cargo metadata: {e}"))?;
-    if !out.status.success() {
-        return Err(format!("cargo metadata: {}", String::from_utf8_lossy(&out.stderr).trim()));
-    }
-    let all: Value = serde_json::from_slice(&out.stdout).map_err(|e| format!("cargo metadata: {e}"))?;
+    let all = workspace::metadata(root)?;
     let root = root.canonicalize().map_err(|e| format!("{}: {e}", root.display()))?;
     all["packages"].as_array().into_iter().flatten().map(|p| parse_package(&root, p)).collect()
 }

@@ -28,6 +28,7 @@ mod step;
 mod suite;
 mod targets;
 mod tidy;
+mod workspace;
 
 use clap::{Args, Parser};
 use std::path::{Path, PathBuf};
@@ -39,7 +40,7 @@ use step::Report;
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 enum Task {
     /// Install missing packages, then run the workspace tests, simulator seeds and crash images
-    Test,
+    Test(suite::Options),
     /// Run `test`, and check formatting, lints, tidy rules and documentation
     Ci,
     /// Run long tests: thousands of seeds, mutants, end-to-end tests and fuzzing
@@ -110,8 +111,8 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
     const SIM: &[&str] = &["--package", "sim", "--all-features"];
     let mut report = Report::default();
     match task {
-        Task::Test => suite::run(root, &mut report, dev_build::Lints::Ignored),
-        Task::Ci => ci::run(root, &mut report),
+        Task::Test(options) => return suite::run(root, &options),
+        Task::Ci => return ci::run(root),
         Task::Soak(options) => return soak::run(root, &options),
         Task::ReleaseCheck(options) => return release_check::run(root, &options),
         Task::Targets(options) => return targets::run(root, &options),

@@ -109,6 +109,20 @@ impl Step {
         self.env.push((name.into(), None));
         self
     }
+    /// Returns the command, which has no standard input.
+    pub fn command(&self, root: &Path) -> Command {
+        let mut command = self.isolation.command(&self.program);
+        command.args(&self.args).current_dir(root.join(&self.dir)).stdin(Stdio::null());
+        for (name, value) in &self.env {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        // A separate process group lets a timeout kill everything that the step started.
+        command.process_group(0);
+        command
+    }
 }
 
 /// Returns a command that does not inherit cargo's variables about the xtask package.
@@ -137,16 +151,8 @@ pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), 
             .map_err(|e| format!("failed to open {}: {e}", path.display()))
     };
     let mut log = step.log.as_ref().map(open).transpose()?;
-    let mut command = step.isolation.command(&step.program);
-    command.args(&step.args).current_dir(root.join(&step.dir)).stdin(Stdio::null()).stdout(Stdio::piped());
-    for (name, value) in &step.env {
-        match value {
-            Some(value) => command.env(name, value),
-            None => command.env_remove(name),
-        };
-    }
-    // A separate process group lets a timeout kill everything that the step started.
-    let mut child = command.process_group(0).spawn().map_err(|e| format!("failed to start {}: {e}", step.program))?;
+    let spawned = step.command(root).stdout(Stdio::piped()).spawn();
+    let mut child = spawned.map_err(|e| format!("failed to start {}: {e}", step.program))?;
     let stdout = child.stdout.take().expect("standard output is piped");
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
@@ -157,7 +163,8 @@ pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), 
         }
     });
     let time_out = |child: &mut Child| {
-        kill_group(child);
+        kill_group(child.id());
+        let _ = child.wait();
         Err(format!("timed out after {:?}", step.timeout))
     };
     loop {
@@ -189,17 +196,16 @@ pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), 
     }
 }
 
-fn kill_group(leader: &mut Child) {
-    // The group id cannot have been reused, because its leader has not been reaped yet.
-    if let Err(e) = Command::new("kill").args(["-9", "--", &format!("-{}", leader.id())]).status() {
+/// Kills a process group. Its leader must not have been reaped yet, so that the id cannot have been reused.
+pub fn kill_group(leader: u32) {
+    if let Err(e) = Command::new("kill").args(["-9", "--", &format!("-{leader}")]).status() {
         eprintln!("failed to run kill: {e}");
     }
-    let _ = leader.wait();
 }
 
 /// Sums the passed and failed tests in the summary lines of `cargo test`, or returns `None` if there are no such lines.
 /// Totals that other programs print, such as seeds and images, are not counted.
-fn count_tests(lines: &[String]) -> Option<(u64, u64)> {
+pub fn count_tests(lines: &[String]) -> Option<(u64, u64)> {
     let mut totals = None;
     for line in lines.iter().filter_map(|l| l.trim().strip_prefix("test result: ")) {
         let words: Vec<&str> = line.split([' ', ';', '.']).filter(|w| !w.is_empty()).collect();
@@ -304,6 +310,10 @@ impl Report {
         let error = (!ok).then(|| format!("{} problem(s)", problems.len()));
         let (passed, failed) = (u64::from(ok), u64::from(!ok));
         self.push(StepResult { name: name.into(), duration: start.elapsed(), passed, failed, error });
+    }
+    /// Adds the result of tests that the caller has run.
+    pub fn add_tests(&mut self, name: &str, duration: Duration, passed: u64, failed: u64) {
+        self.push(StepResult { name: name.into(), duration, passed, failed, error: None });
     }
     fn push(&mut self, result: StepResult) {
         println!("== {result}");

@@ -2,7 +2,7 @@
 
 use super::definition::{Form, Program, Soak, TestTarget};
 use super::figures::{self, Figure};
-use crate::dev_build::{DevBuild, Lints, TestProgram, built_binary};
+use crate::dev_build::{DevBuild, TestProgram, built_binary};
 use crate::step::{Isolation, Report, Step};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ impl Runner {
         let needs_tests = soaks.iter().any(|soak| matches!(soak.program, Program::Ignored(_)));
         let (mut builds, mut binaries) = (Report::default(), PathBuf::from(built_binary("")));
         let needs_dev_build = needs_tests || (needs_drivers && profile == Profile::Dev);
-        let dev_build = needs_dev_build.then(|| DevBuild::run(root, &mut builds, Lints::Ignored)).flatten();
+        let dev_build = needs_dev_build.then(|| DevBuild::run(root, &mut builds)).flatten();
         if profile == Profile::Release {
             binaries.set_file_name("release");
             if soaks.iter().any(Soak::runs_product) {

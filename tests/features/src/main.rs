@@ -1,0 +1,3 @@
+//! Cargo requires a target in each package. Only the manifest of this one matters; see `xtask/src/dev_build/features.rs`.
+
+fn main() {}
