@@ -1,4 +1,4 @@
-//! Starts the simulator, an end-to-end test or a benchmark in a release build.
+//! Starts the simulator, an end-to-end test or a benchmark in an optimised build.
 
 use crate::step;
 use std::os::unix::process::CommandExt;
@@ -8,7 +8,7 @@ use std::path::Path;
 /// Returns only on error.
 pub fn exec(root: &Path, cargo_args: &[&str], subcommand: Option<&str>, args: &[String]) -> String {
     let mut cargo = step::command(&step::cargo());
-    cargo.args(["run", "--release"]).args(cargo_args).arg("--manifest-path").arg(root.join("Cargo.toml"));
+    cargo.arg("run").args(cargo_args).arg("--manifest-path").arg(root.join("Cargo.toml"));
     cargo.arg("--").args(subcommand).args(args);
     format!("failed to start cargo: {}", cargo.exec())
 }

@@ -53,10 +53,10 @@ enum Task {
     Tidy,
     /// Install the system packages that all tests and benchmarks need
     Setup,
-    /// Run the simulator in a release build (seeds, run, scenarios, mutants)
+    /// Run the simulator in an optimised build (seeds, run, scenarios, mutants)
     #[command(disable_help_flag = true)]
     Sim(Forwarded),
-    /// Check recovery from crash images in a release build
+    /// Check recovery from crash images in an optimised build
     #[command(disable_help_flag = true)]
     Images(Forwarded),
     /// Run one end-to-end test in a release build; `cargo xtask e2e --help` lists them
@@ -108,7 +108,7 @@ fn main() -> ExitCode {
 }
 
 fn run(root: &Path, task: Task) -> Result<Report, String> {
-    const SIM: &[&str] = &["--package", "sim", "--all-features"];
+    const SIM: &[&str] = &["--profile", "sim", "--package", "sim", "--all-features"];
     let mut report = Report::default();
     match task {
         Task::Test(options) => return suite::run(root, &options),
@@ -120,12 +120,16 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
         Task::Setup => report.check("setup", setup::for_end_to_end),
         Task::Sim(Forwarded { args }) => return Err(launch::exec(root, SIM, None, &args)),
         Task::Images(Forwarded { args }) => return Err(launch::exec(root, SIM, Some("images"), &args)),
-        Task::EndToEnd(Forwarded { args }) => return Err(launch::exec(root, &["--package", "e2e"], None, &args)),
+        Task::EndToEnd(Forwarded { args }) => {
+            return Err(launch::exec(root, &["--release", "--package", "e2e"], None, &args));
+        }
         Task::Bench(Forwarded { args }) => {
             let default = args.first().is_none_or(|arg| arg.starts_with('-')).then_some("compare");
-            return Err(launch::exec(root, &["--package", "bench"], default, &args));
+            return Err(launch::exec(root, &["--release", "--package", "bench"], default, &args));
         }
-        Task::HaCheck(Forwarded { args }) => return Err(launch::exec(root, &["--package", "ha-check"], None, &args)),
+        Task::HaCheck(Forwarded { args }) => {
+            return Err(launch::exec(root, &["--release", "--package", "ha-check"], None, &args));
+        }
         Task::Counts { record } => report.check("counts", || counts::run(root, record)),
         Task::Fuzz(options) => return fuzz::run(root, &options),
         Task::Arm64(options) => return arm64::run(root, &options),

@@ -4,17 +4,15 @@
 use super::catalog::{NOT_SOAKS, SOAKS};
 use super::definition::{Form, Program};
 use super::runner::find_test;
-use crate::dev_build::{DevBuild, TestProgram};
-use crate::step::{self, Step};
+use crate::dev_build::DevBuild;
 use std::collections::BTreeSet;
-use std::path::Path;
 
 /// Returns one message for each problem.
-pub fn check_list(root: &Path, build: &DevBuild) -> Vec<String> {
-    compare(root, build).unwrap_or_else(|error| vec![error])
+pub fn check_list(build: &DevBuild) -> Vec<String> {
+    compare(build).unwrap_or_else(|error| vec![error])
 }
 
-fn compare(root: &Path, build: &DevBuild) -> Result<Vec<String>, String> {
+fn compare(build: &DevBuild) -> Result<Vec<String>, String> {
     let (mut problems, mut selected) = (Vec::new(), BTreeSet::new());
     for soak in SOAKS {
         let (target, options) = match soak.program {
@@ -24,13 +22,13 @@ fn compare(root: &Path, build: &DevBuild) -> Result<Vec<String>, String> {
         };
         let program = find_test(build, target).ok_or(format!("the test program of `{}` does not exist", soak.name))?;
         for form in [Form::Long, Form::Short] {
-            let tests = list(root, program, &[options, &soak.invocation(form).1].concat())?;
+            let tests = program.list(&[options, &soak.invocation(form).1].concat())?;
             problems.extend(tests.is_empty().then(|| format!("the soak test `{}` selects no test", soak.name)));
             selected.extend(tests.into_iter().map(|test| (&program.executable, test)));
         }
     }
     for program in &build.tests {
-        for test in list(root, program, &["--ignored"])? {
+        for test in program.list(&["--ignored"])? {
             let is_exempt = test.rsplit("::").next().is_some_and(|name| NOT_SOAKS.contains(&name));
             if !is_exempt && !selected.contains(&(&program.executable, test.clone())) {
                 let dir = program.dir.display();
@@ -41,12 +39,4 @@ fn compare(root: &Path, build: &DevBuild) -> Result<Vec<String>, String> {
         }
     }
     Ok(problems)
-}
-
-/// Returns the names of the tests that these arguments select.
-fn list(root: &Path, program: &TestProgram, args: &[&str]) -> Result<Vec<String>, String> {
-    let (step, mut lines) = (program.step("list").args(["--list"]).args(args.iter().copied()), Vec::new());
-    step::execute(root, &Step { is_echoed: false, ..step }, &mut lines)
-        .map_err(|error| format!("failed to list the tests of {}: {error}", program.executable))?;
-    Ok(lines.iter().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
 }

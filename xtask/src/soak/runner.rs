@@ -17,8 +17,8 @@ const BUILD_PRODUCT: &str = "build --release --package pstorage";
 const BUILD_DRIVERS: &str = "build --release --bin e2e --bin ha-check --examples \
     --package pstorage --package e2e --package ha-check --package fuse";
 const BUILD_BENCHMARKS: &str = "build --release --bin bench --package pstorage --package bench";
-/// The simulator counts coverage points, so it needs its own build of the state machines.
-const BUILD_SIMULATOR: &str = "build --release --package sim";
+/// The simulator counts coverage points and checks invariants, so it needs its own build of the state machines.
+const BUILD_SIMULATOR: &str = "build --profile sim --package sim";
 /// Private items are documented too, so that links to them resolve.
 const API_DOCS: &str = "doc --workspace --all-features --no-deps --document-private-items --keep-going";
 /// These change how the product behaves or which tests run, and may be left over from other work.
@@ -90,6 +90,9 @@ impl Runner {
         let mut step = match soak.program {
             // With `CARGO`, the comparison builds the earlier release that some of its targets refer to.
             Program::Binary("bench") if self.profile == Profile::Release => Step::new(name, &binary("bench"), ""),
+            Program::Binary("sim") if self.profile == Profile::Release => {
+                Step::new(name, &self.binaries.with_file_name("sim").join("sim").display().to_string(), "")
+            }
             // Without `CARGO`, a test uses the binaries beside it, and does not build them again.
             Program::Binary(program) => Step::new(name, &binary(program), "").without_env("CARGO"),
             Program::Ignored(target) => {

@@ -109,7 +109,7 @@ impl<'a> Selection<'a> {
     /// In a full run, checks the lists on which the other kinds of run rely.
     pub fn check_lists(&self, root: &Path, build: &DevBuild, report: &mut Report) {
         if self.scope == Scope::Full {
-            report.check("soak-list", || soak::check_list(root, build));
+            report.check("soak-list", || soak::check_list(build));
             report.check("quick-list", || jobs::check_slow_tests(build).unwrap_or_else(|error| vec![error]));
             report.check("features", || features::check(root, self.workspace).unwrap_or_else(|error| vec![error]));
         }
