@@ -10,6 +10,10 @@ pub const FIRST_RELEASE: &str = "a4571e1";
 pub const SECOND_RELEASE: &str = "0c78f791";
 /// The commit of release 0.3.0, which is at feature level 15.
 pub const THIRD_RELEASE: &str = "f275ac54";
+/// The commit of release 0.4.0, which is at feature level 16.
+pub const FOURTH_RELEASE: &str = "7e85a855";
+/// The release from which the tests of whole installations upgrade. The current build may still have its version and feature level.
+pub const PREVIOUS_RELEASE: &str = FOURTH_RELEASE;
 
 /// Tests need a release's behaviour, but not its speed. This profile has the checks of a release build, and the light optimisation
 /// of a development build, which takes much less time.

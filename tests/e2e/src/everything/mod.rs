@@ -32,7 +32,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::product::Product;
-use testkit::released::{self, THIRD_RELEASE};
+use testkit::released::{self, PREVIOUS_RELEASE};
 use testkit::rng::Rng;
 use testkit::work_dir::WorkDir;
 use workload::Workloads;
@@ -48,7 +48,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     // Another test may build its package in the same place.
     let new = work_dir.dir().join("pstorage.deb");
     std::fs::copy(package, &new)?;
-    let first = if a.is_selected("upgrade") { released::package(THIRD_RELEASE)? } else { new.clone() };
+    let first = if a.is_selected("upgrade") { released::package(PREVIOUS_RELEASE)? } else { new.clone() };
 
     let site = Arc::new(Site::new(work_dir.dir(), a.seed)?);
     let watched = site.clone();

@@ -1,4 +1,4 @@
-//! Upgrades a cluster of release 0.3 under load. Its deleted templates are then pruned, and its clones read the same.
+//! Upgrades a cluster of release 0.3 or later under load. Its deleted templates end up pruned, and its clones read the same.
 
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::native_snapshots::dirty_ranges;
 use testkit::process::wait_until;
-use testkit::released::{self, THIRD_RELEASE};
+use testkit::released;
 use testkit::snapshots::Writer;
 
 const MIB: usize = 1 << 20;
@@ -42,9 +42,9 @@ fn verify(c: &ManualCluster, socket: &str, expected: &[Vec<u8>]) -> Result<()> {
     Ok(())
 }
 
-pub fn run(c: &mut ManualCluster) -> Result<String> {
+pub fn run(c: &mut ManualCluster, release: &str) -> Result<String> {
     let new = c.program().to_owned();
-    c.use_program(&released::binary(THIRD_RELEASE)?);
+    c.use_program(&released::binary(release)?);
     c.create(3, 3, "3:2")?;
     c.start_gateway("old", "nbd --socket old.sock")?;
     let expected = TEMPLATES.iter().map(|template| create_clone(c, template)).collect::<Result<Vec<_>>>()?;

@@ -1,13 +1,13 @@
 //! Upgrades a cluster with csnap snapshots and clones under load, and converts them to native ones.
 
-use super::run_parts;
+use super::{retained_upgrade, run_parts};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
-use testkit::released;
+use testkit::released::{self, FOURTH_RELEASE, THIRD_RELEASE};
 use testkit::snapshots::{NODES, Writer, start_agents};
 
 /// A commit from before native snapshots.
@@ -16,7 +16,14 @@ const MIB: usize = 1 << 20;
 const DEVICES: [&str; 7] = ["gold", "gold@one", "gold@two", "web", "web@one", "db", "nested"];
 
 pub fn run(a: &Arguments) -> Result<String> {
-    run_parts(a, &[("convert", upgrade_and_convert), ("retained", super::retained_upgrade::run)])
+    run_parts(
+        a,
+        &[
+            ("convert", upgrade_and_convert),
+            ("retained", |c| retained_upgrade::run(c, THIRD_RELEASE)),
+            ("retained-0.4", |c| retained_upgrade::run(c, FOURTH_RELEASE)),
+        ],
+    )
 }
 
 fn write(c: &ManualCluster, volume: &str, offset: usize, data: &[u8]) -> Result<()> {

@@ -92,6 +92,10 @@ impl Cluster {
         testkit::product::parse_json(&self.any_host()?.run_ok(&format!("pstorage {command} --json"))?)
     }
 
+    pub fn feature_level(&self) -> Result<u64> {
+        self.json("upgrade status")?["feature_level"].as_u64().context("`upgrade status` has no feature level")
+    }
+
     /// Returns the host that runs an HA resource.
     pub fn host_of(&self, resource: &str) -> Result<usize> {
         let status = self.json("ha status")?;

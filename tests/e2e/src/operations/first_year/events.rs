@@ -24,6 +24,8 @@ fn keeping_the_guest(cluster: &mut Cluster, planned: impl FnOnce(&mut Cluster) -
 
 /// Upgrades one host at a time, with the command that the package prints.
 pub fn upgrade(cluster: &mut Cluster) -> Result<()> {
+    let newest_level = u64::from(wire::hello::FEATURE_LEVEL);
+    let has_new_level = cluster.feature_level()? < newest_level;
     keeping_the_guest(cluster, |cluster| {
         for host in cluster.running() {
             let output = cluster.install(host)?;
@@ -35,7 +37,8 @@ pub fn upgrade(cluster: &mut Cluster) -> Result<()> {
         cluster.recover(&["upgrade finalize"])
     })?;
     let is_finalized = cluster.operator.history.iter().any(|command| command.ends_with("upgrade finalize"));
-    ensure!(is_finalized, "`status` has not asked to finalize the upgrade");
+    ensure!(is_finalized || !has_new_level, "`status` has not asked to finalize the upgrade");
+    ensure!(cluster.feature_level()? == newest_level, "the cluster is not at the newest feature level");
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::product::Product;
-use testkit::released::{self, THIRD_RELEASE};
+use testkit::released::{self, PREVIOUS_RELEASE};
 use testkit::tools;
 use testkit::work_dir::WorkDir;
 
@@ -43,7 +43,7 @@ pub fn run(a: &Arguments) -> Result<String> {
     let product = a.program.as_ref().map_or_else(|| Product::install(dir), |file| Product::install_from(file, dir))?;
     let current = dir.join("pstorage.deb");
     std::fs::copy(build_package(&product, dir)?, &current)?;
-    let first = if a.is_selected("upgrade") { released::package(THIRD_RELEASE)? } else { current.clone() };
+    let first = if a.is_selected("upgrade") { released::package(PREVIOUS_RELEASE)? } else { current.clone() };
 
     hosts::isolate()?;
     log("setting up the cluster");

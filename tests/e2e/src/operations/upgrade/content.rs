@@ -1,5 +1,6 @@
 //! Fills a cluster with what an earlier release can store, and checks that it stays the same.
 
+use super::services::Services;
 use anyhow::{Result, ensure};
 use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::manual_cluster::{ManualCluster, pattern};
@@ -20,27 +21,29 @@ const DESCRIBE_FILES: &str = "find . ! -type d -printf '%p %y %m %U %G %n %s %T@
     find . -type f -exec sha1sum {} + | sort; getfattr -d 2048; getfacl -n 1 deep";
 
 /// The release that writes the content.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub enum Release {
     Second,
     Third,
+    Fourth,
 }
 
 pub struct Content {
     /// Each volume and snapshot, with its data.
     images: Vec<(&'static str, Vec<u8>)>,
     release: Release,
+    services: Option<Services>,
 }
 
 impl Content {
     /// Needs a mount, and a gateway on `socket`.
-    pub fn create(c: &ManualCluster, release: Release, mount: &str, socket: &str) -> Result<Content> {
+    pub fn create(c: &mut ManualCluster, release: Release, mount: &str, socket: &str) -> Result<Content> {
         c.sh(&format!("MOUNT={mount}; {CREATE_FILES}; pstorage set-config cs.trash.hours=5"))?;
-        let mut content = Content { images: Vec::new(), release };
+        let mut content = Content { images: Vec::new(), release, services: None };
         let plain = content.import(c, "plain", 1, "")?;
         c.sh("pstorage iscsi create -n target; pstorage iscsi lun-add -t target -l 3 --volume plain")?;
         // `snapshot-upgrade` has the snapshots of release 0.2, which need agents.
-        if release == Release::Third {
+        if release >= Release::Third {
             c.sh("umask 077; mkdir etc/encryption-keys; openssl rand -hex 32 >etc/encryption-keys/default")?;
             let secret = content.import(c, "secret", 2, "--encrypt")?;
             let cold = content.import(c, "cold", 3, "")?;
@@ -52,6 +55,9 @@ impl Content {
             for (seed, name) in (4..).zip(["plain", "secret", "cold", "clone"]) {
                 content.overwrite(c, socket, name, &pattern(seed, MIB + 512))?;
             }
+        }
+        if release >= Release::Fourth {
+            content.services = Some(Services::create(c, mount)?);
         }
         c.ok("metadata backup metadata.backup").map(|_| content)
     }
@@ -84,7 +90,7 @@ impl Content {
     }
 
     /// Checks the settings, the target, and the files that the earlier release has written outside the cluster.
-    pub fn verify_records(&self, c: &ManualCluster) -> Result<()> {
+    pub fn verify_records(&mut self, c: &mut ManualCluster) -> Result<()> {
         for (command, text) in [
             ("config get cs.trash.hours", "5"),
             ("attr get -p /tree --json", "5000"),
@@ -95,11 +101,14 @@ impl Content {
             ensure!(output.contains(text), "`{command}` does not print `{text}`: {output}");
         }
         c.ok("metadata verify metadata.backup")?;
-        if self.release == Release::Third {
+        if self.release >= Release::Third {
             c.sh(
                 "pstorage volume receive received <secret.stream; pstorage volume export -q received@one received.img
                   pstorage volume export -q secret@one secret.img; cmp secret.img received.img",
             )?;
+        }
+        if let Some(services) = &mut self.services {
+            services.verify(c)?;
         }
         c.ok("scrub /").map(drop)
     }

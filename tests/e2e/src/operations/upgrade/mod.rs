@@ -1,13 +1,14 @@
 //! Upgrades clusters of the earlier releases. The parts for `--only` are:
 //!
-//! * `rolling` and `rolling-0.3` restart release 0.1 or 0.3 process by process, under `fio` with verification.
-//! * `stored-0.2` and `stored-0.3` open the directories of a cluster that was killed.
+//! * `rolling`, `rolling-0.3` and `rolling-0.4` restart release 0.1, 0.3 or 0.4 process by process, under `fio` with verification.
+//! * `stored-0.2`, `stored-0.3` and `stored-0.4` open the directories of a cluster that was killed.
 //! * `oversized` starts from metadata that release 0.1 cannot compact.
 //! * `archives` runs only when it is named. It rewrites the directories of release 0.1 that the `metadata` tests open.
 
 mod content;
+mod mixed_clients;
+mod services;
 mod stored;
-mod third_release;
 
 use anyhow::{Context, Result, ensure};
 use content::Release;
@@ -18,24 +19,28 @@ use std::process::Command;
 use testkit::arguments::Arguments;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::product::Product;
-use testkit::released::{self, FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE};
+use testkit::released::{self, FIRST_RELEASE, FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE};
 use testkit::tools::{self, run_in};
 use testkit::work_dir::WorkDir;
 
 /// A name, the commit that the cluster starts with, and a function that also gets the binary under test.
 type Part = (&'static str, &'static str, fn(ManualCluster, &Path) -> Result<String>);
-const PARTS: [Part; 5] = [
+const PARTS: [Part; 7] = [
     ("rolling", FIRST_RELEASE, rolling),
     ("oversized", FIRST_RELEASE, oversized),
     ("stored-0.2", SECOND_RELEASE, |c, new| stored::run(c, Release::Second, new)),
     ("stored-0.3", THIRD_RELEASE, |c, new| stored::run(c, Release::Third, new)),
-    ("rolling-0.3", THIRD_RELEASE, third_release::run),
+    ("rolling-0.3", THIRD_RELEASE, |c, new| mixed_clients::run(c, Release::Third, new)),
+    ("stored-0.4", FOURTH_RELEASE, |c, new| stored::run(c, Release::Fourth, new)),
+    ("rolling-0.4", FOURTH_RELEASE, |c, new| mixed_clients::run(c, Release::Fourth, new)),
 ];
 
 /// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.validate_parts(&PARTS.map(|(name, ..)| name).into_iter().chain(["archives"]).collect::<Vec<_>>())?;
     tools::require_program("fio", "fio")?;
+    tools::require_program("qemu-io", "qemu-utils")?;
+    tools::require_program("jq", "jq")?;
     let work_dir = WorkDir::create(a)?;
     let product = Product::install(work_dir.dir())?;
     let cluster = |part: &str, commit| {

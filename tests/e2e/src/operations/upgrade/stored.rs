@@ -13,7 +13,7 @@ const SERVERS: [&str; 6] = ["mds1", "mds2", "mds3", "cs1", "cs2", "cs3"];
 pub fn run(mut c: ManualCluster, release: Release, new: &Path) -> Result<String> {
     c.create(3, 3, "3:2")?;
     start_clients(&mut c, "old")?;
-    let mut content = Content::create(&c, release, "old", "old.sock")?;
+    let mut content = Content::create(&mut c, release, "old", "old.sock")?;
     c.ok("volume create busy --size 8M")?;
     let writer = Writer::start(&c.path("old.sock"), "busy", 8 << 20, Duration::from_millis(1))?;
     writer.wait_for_progress()?;
@@ -25,7 +25,7 @@ pub fn run(mut c: ManualCluster, release: Release, new: &Path) -> Result<String>
         c.wait_healthy(3, 3)?;
         if stage == "finalized" {
             c.ok("upgrade finalize")?;
-            content.verify_records(&c)?;
+            content.verify_records(&mut c)?;
         }
         start_clients(&mut c, stage)?;
         let socket = format!("{stage}.sock");

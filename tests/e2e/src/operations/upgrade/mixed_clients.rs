@@ -1,4 +1,4 @@
-//! Upgrades a cluster of release 0.3 under load. Its mount and its gateway keep running beside the new features.
+//! Upgrades a cluster of release 0.3 or later under load. Its mount and its gateway keep running beside the new features.
 
 use super::content::{Content, Release, verify_files};
 use super::stored::start_clients;
@@ -9,11 +9,12 @@ use std::time::Duration;
 use testkit::manual_cluster::{ManualCluster, pattern};
 use testkit::snapshots::Writer;
 
-pub fn run(mut c: ManualCluster, new: &Path) -> Result<String> {
+/// The cluster's program is that of `release`.
+pub fn run(mut c: ManualCluster, release: Release, new: &Path) -> Result<String> {
     let old = c.program().to_owned();
     c.create(3, 3, "3:2")?;
     start_clients(&mut c, "old")?;
-    let mut content = Content::create(&c, Release::Third, "old", "old.sock")?;
+    let mut content = Content::create(&mut c, release, "old", "old.sock")?;
     c.sh("pstorage volume create busy --size 8M; mkdir old/load")?;
     let writer = Writer::start(&c.path("old.sock"), "busy", 8 << 20, Duration::from_millis(5))?;
     start_load(&mut c, "old-load", "old/load")?;
@@ -37,7 +38,9 @@ pub fn run(mut c: ManualCluster, new: &Path) -> Result<String> {
         content.overwrite(&c, ["old.sock", "new.sock"][usize::from(seed % 2)], "clone", &pattern(seed, 70_144))?;
     }
     verify_everywhere(&c, &content).context("before the feature level is raised")?;
-    c.refused("fs snapshot /tree@early", "upgrade finalize")?;
+    if release == Release::Third {
+        c.refused("fs snapshot /tree@early", "upgrade finalize")?;
+    }
     c.ok("upgrade finalize")?;
     use_new_features(&c)?;
     for server in ["mds1", "mds2", "mds3", "cs2"] {
@@ -52,7 +55,7 @@ pub fn run(mut c: ManualCluster, new: &Path) -> Result<String> {
         snapshots.iter_mut().try_for_each(|(expected, name)| expected.verify(&c.path(socket), name))?;
     }
     verify_everywhere(&c, &content).context("at the end")?;
-    content.verify_records(&c)?;
+    content.verify_records(&mut c)?;
     Ok(format!("14 restarts and the step under fio and {writes} writes to a volume, with clients of both releases"))
 }
 
@@ -60,7 +63,7 @@ fn verify_everywhere(c: &ManualCluster, content: &Content) -> Result<()> {
     content.verify(c, "old", "old.sock").and_then(|()| content.verify(c, "new", "new.sock"))
 }
 
-/// The old mount knows neither snapshots of directories nor quotas per user, but must be subject to both.
+/// A mount of release 0.3 knows neither snapshots of directories nor quotas per user, but must be subject to both.
 fn use_new_features(c: &ManualCluster) -> Result<()> {
     c.sh("cp -a tree old/changed; sync -f old; pstorage fs snapshot /changed@before; pstorage fs snapshot /load@busy
           echo overwritten | dd of=old/changed/9000000 conv=notrunc,fsync status=none; echo more >>old/changed/1
