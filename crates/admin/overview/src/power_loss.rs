@@ -147,3 +147,35 @@ pub fn to_json(all: &[WaitingChunks]) -> Value {
 pub fn add_metrics(m: &mut Metrics, all: &[WaitingChunks]) {
     m.single_gauge("chunks_waiting", "Chunks that wait for a chunk server after a power loss.", count(all) as f64);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `status` and `metadata continue` print these keys only after a power loss, which the record of the interface lacks.
+    #[test]
+    fn the_released_keys_are_present() {
+        let file = wire::admin::AffectedFile {
+            ino: types::InodeId(7),
+            path: Some("/file".into()),
+            problem: FileProblem::Offline,
+        };
+        let waiting = WaitingChunks {
+            servers: vec![types::CsId(1025)],
+            chunks: 2,
+            continues_in: Some(30),
+            files: vec![file],
+            has_more_files: true,
+        };
+        let entry = &to_json(&[waiting])[0];
+        for (key, value) in [
+            ("servers", json!([1025])),
+            ("chunks", json!(2)),
+            ("continues_in", json!(30)),
+            ("has_more_files", json!(true)),
+        ] {
+            assert_eq!(entry[key], value, "{key}");
+        }
+        assert_eq!(entry["files"][0]["path"], "/file");
+    }
+}

@@ -72,3 +72,16 @@ fn metrics(cluster: &str, condition: &Condition) -> String {
     metrics.gauge("kubernetes_drain_delayed", "Whether the node is cordoned, but may not be drained yet.", delays);
     metrics.text()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_metrics_are_present() {
+        let condition = Condition { is_ready: true, has_contact: true, delayed_drains: [("a".into(), true)].into() };
+        let page = metrics("c", &condition);
+        assert!(page.contains("\npstorage_kubernetes_storage_ready{cluster=\"c\"} 1\n"), "{page}");
+        assert!(page.contains("\npstorage_kubernetes_drain_delayed{cluster=\"c\",node=\"a\"} 1\n"), "{page}");
+    }
+}
