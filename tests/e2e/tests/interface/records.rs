@@ -61,6 +61,6 @@ pub fn read(backup: &Path) -> Result<Vec<Record>> {
 
 fn split_varint(bytes: &[u8]) -> (u64, &[u8]) {
     let length = 1 + bytes.iter().take_while(|byte| **byte >= 0x80).count();
-    let number = bytes[..length].iter().rev().fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f));
+    let number = bytes[..length].iter().rev().fold(0, |number, byte| (number << 7) | u64::from(byte & 0x7f));
     (number, &bytes[length..])
 }

@@ -136,9 +136,9 @@ fn find_aliases(path: &Path, aliases: &mut Vec<String>) -> Result<()> {
         let is_attribute =
             |line: &&str| ["#[arg(", "#[command(", "#[value("].iter().any(|start| line.starts_with(start));
         for line in source.lines().map(str::trim).filter(is_attribute) {
-            for key in [" alias = ", "(alias = ", " aliases = [", "(aliases = ["] {
-                if let Some((_, rest)) = line.split_once(key) {
-                    let list = rest.split(if key.ends_with('[') { [']', ']'] } else { [',', ')'] }).next().unwrap();
+            for (start, end) in [(" alias = ", ','), (" aliases = [", ']')] {
+                if let Some((_, rest)) = line.replace('(', " ").split_once(start) {
+                    let list = rest.split(end).next().unwrap();
                     aliases.extend(list.split('"').skip(1).step_by(2).map(String::from));
                 }
             }
