@@ -164,6 +164,16 @@ mod tests {
     }
 
     #[test]
+    fn the_trend_has_the_released_keys() {
+        let mut history = History::default();
+        record(&mut history, 0..DAY);
+        let trend = &history.to_json(START + DAY, HOUR)["trend"];
+        for key in ["seconds", "bytes_per_day", "days_until_full"] {
+            assert!(trend[key].is_number(), "{key} in {trend}");
+        }
+    }
+
+    #[test]
     fn outages_and_unknown_values_stay_gaps() {
         let mut history = History::default();
         record(&mut history, 0..HOUR);

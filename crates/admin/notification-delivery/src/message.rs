@@ -133,6 +133,22 @@ mod tests {
     }
 
     #[test]
+    fn the_webhook_has_the_released_keys() {
+        let mut message = message("h is down", 1);
+        message.entries[0].cause.advice = Some("Start it.".into());
+        let text = message.to_chat_text();
+        let expected = json!({
+            "version": 1, "cluster": message.cluster, "host": message.host, "time": "1970-01-01T00:00:00Z",
+            "level": "warning", "health": "degraded", "text": text, "content": text, "allowed_mentions": { "parse": [] },
+            "causes": [{
+                "code": "host-down", "subject": "h", "state": "new", "level": "warning", "time": "1970-01-01T00:00:00Z",
+                "message": "h is down", "advice": "Start it.",
+            }],
+        });
+        assert_eq!(message.to_json(), expected);
+    }
+
+    #[test]
     fn names_cannot_mention_or_leave_the_code_block() {
         let message = message("```\r\nBcc: x <!channel> <@U1> @all vm1@monday", 1);
         let text = message.to_chat_text();

@@ -23,6 +23,8 @@ pub mod page;
 mod plural;
 pub mod power_loss;
 mod racks;
+#[cfg(test)]
+mod released_keys;
 pub mod resources;
 pub mod restore;
 pub mod retained;

@@ -139,3 +139,25 @@ pub fn describe(record: &Result<Record, RecordError>) -> Vec<String> {
     }));
     lines
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scsi::{Registration, Reservation, ReservationType};
+
+    /// The record of the interface has no initiator that reserves a LUN.
+    #[test]
+    fn reservations_have_the_released_keys() {
+        let nexus = Nexus { initiator: "iqn.a".into(), port: 2 };
+        let mut record = Record::new([0; 16]);
+        record.persistent.registrations.push(Registration { nexus: nexus.clone(), key: 0xabc });
+        record.persistent.reservation =
+            Some(Reservation { kind: ReservationType::ExclusiveAccess, holder: Some(nexus.clone()) });
+        record.reserved_by = Some(nexus);
+        let printed = to_json(&Ok(record));
+        let registration = json!({ "key": "0xabc", "initiator": "iqn.a", "port": 2, "holder": true });
+        assert_eq!(printed["registrations"], json!([registration]));
+        assert_eq!(printed["reservation_type"], 3);
+        assert_eq!(printed["reserved_by"], json!({ "initiator": "iqn.a", "port": 2 }));
+    }
+}

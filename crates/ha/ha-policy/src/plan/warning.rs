@@ -82,3 +82,30 @@ pub enum FenceCause {
     #[error("{0} failed on the node")]
     ResourceFailed(String),
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_codes_are_unchanged() {
+        let name = String::new;
+        for (warning, code) in [
+            (Warning::NoFenceDevice, "no-fence-device"),
+            (Warning::FencingDisabled, "fencing-disabled"),
+            (Warning::UnfencedNode { node: name() }, "unfenced-node"),
+            (Warning::CannotFence { node: name(), cause: FenceCause::Lost }, "cannot-fence"),
+            (Warning::NoDeviceForNode { node: name() }, "no-device-for-node"),
+            (Warning::NoQuorum, "no-quorum"),
+            (Warning::NoNode { resource: name() }, "no-node"),
+            (Warning::MultipleActive { resource: name() }, "multiple-active"),
+            (Warning::Blocked { resource: name() }, "resource-blocked"),
+            (Warning::ThresholdReached { resource: name(), node: name() }, "threshold-reached"),
+            (Warning::OrderCycle { action: name() }, "order-cycle"),
+            (Warning::ConstraintIgnored { constraint: name() }, "constraint-ignored"),
+            (Warning::TooManyInstances { resource: name(), limit: 1 }, "too-many-instances"),
+        ] {
+            assert_eq!(warning.code(), code);
+        }
+    }
+}
