@@ -9,8 +9,8 @@ use std::path::Path;
 use testkit::tools::workspace;
 
 const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
-const HOW_TO_RECORD: &str = "record them with `PSTORAGE_RECORD=1 cargo test -p e2e --test interface -- --ignored \
-                             --test-threads=1 unrecorded::`, as docs/internals/upgrades.md describes";
+const HOW_TO_RECORD: &str = "record them with `PSTORAGE_RECORD=1 cargo xtask test e2e unrecorded:: --ignored \
+                             --nocapture`, as docs/internals/upgrades.md describes";
 /// A key may appear by chance, such as that of a transfer in progress. Only what all of this many runs show is recorded.
 const RUNS: usize = 3;
 

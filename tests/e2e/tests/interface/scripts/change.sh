@@ -344,3 +344,8 @@ show 'mirror switch' db
 ## host 1
 show 'mirror remove' db --yes
 show 'mirror peer remove' north
+
+## host 2
+# This comes last because the host has no libvirt daemon, so the guest can neither start nor stop.
+echo "<domain type='kvm'><name>guest</name><devices/></domain>" >guest.xml
+show 'ha add-vm' guest.xml --no-wait

@@ -43,6 +43,7 @@ metrics web 127.0.0.1:2520 volume_unhealthy
 await '.missing[0]' scrub /.volumes/vm
 pstorage cs remove --force 1025 >/dev/null
 await '.files[0]' 'metadata lost'
+exits 1 'metadata accept-loss' --all --yes
 show 'metadata accept-loss' --all --zeros --yes
 show 'metadata report'
 show 'volume snapshots' vm

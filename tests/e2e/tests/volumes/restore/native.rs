@@ -3,6 +3,7 @@
 use super::{io, restore, wait_healthy};
 use crate::cluster;
 use anyhow::{Result, ensure};
+use serde_json::Value;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
 
@@ -74,9 +75,15 @@ fn a_clone_is_separated_only_from_a_base_that_it_cannot_read_and_only_with_conse
     wait_until("the space of the snapshot", TIMEOUT, is_trimmed)?;
     restore(&mut c)?;
 
-    c.ok("volume recover kept --flattened")?;
+    // The record of the interface has no entry in `actions` or `failed`.
+    let recovered: Value = serde_json::from_str(&c.ok("volume recover kept --flattened --json")?)?;
+    let action = &recovered["actions"][0];
+    ensure!(action["volume"] == "kept" && action["action"].is_string(), "{recovered}");
     io(&c, "kept", &["read -P 1 0 4M", "read -P 1 64M 1M"])?;
     c.refused("volume recover --all", "volume recover gone --accept-loss")?;
+    let refused = c.json("volume recover --all")?;
+    let failure = &refused["failed"][0];
+    ensure!(failure["volume"] == "gone" && failure["error"].is_string(), "{refused}");
     c.refused("volume recover gone --flattened", "cannot read its base")?;
     c.ok("volume recover gone --accept-loss --yes")?;
     io(&c, "gone", &["read -P 1 0 4M", "read -P 0 64M 1M"]).map(drop)
