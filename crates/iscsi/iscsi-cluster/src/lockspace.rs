@@ -160,4 +160,9 @@ mod tests {
         assert_eq!(printed["reservation_type"], 3);
         assert_eq!(printed["reserved_by"], json!({ "initiator": "iqn.a", "port": 2 }));
     }
+
+    #[test]
+    fn an_unreadable_record_has_the_released_key() {
+        assert!(to_json(&Err(RecordError::Corrupt))["error"].is_string());
+    }
 }

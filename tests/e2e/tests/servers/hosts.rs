@@ -229,8 +229,10 @@ fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
     let stuck = "pstorage fs mkdir /wide; pstorage set-attr -p /wide replicas=4:2; pstorage fs put data /wide/file
         pstorage host remove --yes host3 >removal.log 2>&1 &
         until pstorage host list | grep 'host3 *removing'; do sleep 0.1; done
-        kill $!; pstorage host remove --cancel host3; pstorage fs rm /wide/file";
+        kill $!; pstorage host remove --cancel host3 --json >cancel.json; pstorage fs rm /wide/file";
     o.run_ok(1, stuck)?;
+    let kept = o.json(1, "cat cancel.json")?;
+    ensure!(kept["name"] == "host3" && kept["state"] == "kept" && kept["message"].is_string(), "{kept}");
     o.expect_output(1, "pstorage host remove --cancel host3", 1, "is not being removed")?;
     o.expect_output(2, "pstorage host remove host1", 1, "it still uses volume `vm1`")?;
     o.run_ok(1, "pstorage host remove host2")?;

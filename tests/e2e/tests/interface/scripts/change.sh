@@ -242,6 +242,7 @@ show 'web expose' --listen 192.168.0.1:8443
 show 'web expose' --off
 show 'key list'
 show 'key revoke' guest
+show 'key create' printed --volumes 'vm*' --output -
 show 'token create' --role client --uses 1
 show 'token revoke' "$(jq -r .id last.json)"
 show 'token list'
