@@ -5,13 +5,11 @@ use super::Leases;
 use crate::context::Context;
 use crate::sessions::Sessions;
 use host::node::Effects;
-use marks::invariant;
 use types::InodeId;
 
 impl Leases {
     /// Stops the grants on a file. The caller recalls its leases.
     pub fn freeze(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, fx: &mut Effects) {
-        invariant!(!self.is_frozen(ino), "a file belongs to one freeze at a time: inode {ino}");
         self.frozen.insert(ino, None);
         self.end_share(cx, sessions, ino, fx);
     }
