@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use volume_admin::Engines;
@@ -33,6 +33,28 @@ const RECEIVERS_MAX: usize = 32;
 const HANDSHAKES_MAX: usize = 128;
 const HANDSHAKES_PER_ADDRESS: usize = 32;
 const WARNINGS_MAX: usize = 2048;
+/// A command can use a new peer before this host has polled the peers again, so a connection from an unknown one waits this long.
+const NEW_PEER_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(4);
+
+/// The peers by the id of the pair. A connection thus causes no work in the cluster before it has authenticated itself.
+#[derive(Default)]
+struct KnownPeers {
+    all: Mutex<BTreeMap<u128, Peer>>,
+    replaced: Condvar,
+}
+
+impl KnownPeers {
+    fn replace(&self, all: Vec<Peer>) {
+        *lock(&self.all) = all.into_iter().filter_map(|peer| Some((peer.key().ok()?.facts.cluster.0, peer))).collect();
+        self.replaced.notify_all();
+    }
+
+    fn wait_for(&self, id: u128, timeout: Duration) -> Option<Peer> {
+        let waited = self.replaced.wait_timeout_while(lock(&self.all), timeout, |all| !all.contains_key(&id));
+        let (all, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        all.get(&id).cloned()
+    }
+}
 
 /// The source of each connection that has not shown a peer's permanent key.
 #[derive(Default)]
@@ -61,8 +83,7 @@ struct Shared {
     at: ClusterSpec,
     host: String,
     is_stopping: AtomicBool,
-    /// By the id of the pair. A connection thus causes no work in the cluster before it has authenticated itself.
-    peers: Mutex<BTreeMap<u128, Peer>>,
+    peers: KnownPeers,
     handshakes: Handshakes,
     receivers: AtomicUsize,
     /// The last warning about each subject, which is not repeated.
@@ -139,7 +160,7 @@ impl Shared {
     }
 
     fn receive(&self, socket: TcpStream, from: IpAddr) -> Result<()> {
-        let accepted = Channel::accept(socket, |id| lock(&self.peers).get(&id).cloned());
+        let accepted = Channel::accept(socket, |id| self.peers.wait_for(id, NEW_PEER_TIMEOUT));
         let (channel, peer) = accepted.inspect_err(|_| self.handshakes.end(from))?;
         // A token authenticates even after its use, so it must not occupy a receiver.
         if channel.identity.role != trust::Role::Server {
@@ -235,8 +256,7 @@ impl Service {
         if let Answer::Version(version) = leader.query(&Query::DirectoryVersion { name: PEERS_DIRECTORY.into() })?
             && version != self.peers_version
         {
-            let all = shared.query(peers::list)?.into_iter();
-            *lock(&shared.peers) = all.filter_map(|peer| Some((peer.key().ok()?.facts.cluster.0, peer))).collect();
+            shared.peers.replace(shared.query(peers::list)?);
             self.peers_version = version;
         }
         if self.listen_at.is_some_and(|time| time <= Instant::now()) {
@@ -304,6 +324,20 @@ mod tests {
         assert_eq!(admitted(5), 0);
         handshakes.end(address(1));
         assert_eq!([2, 5].map(admitted), [0, 1]);
+    }
+
+    #[test]
+    fn a_connection_waits_for_a_peer_that_has_just_been_added() {
+        let (peer, _) = Peer::invited("east", &[], &["127.0.0.1:2513".into()], 0).unwrap();
+        let id = peer.key().unwrap().facts.cluster.0;
+        let peers = KnownPeers::default();
+        assert!(peers.wait_for(id, Duration::ZERO).is_none());
+        std::thread::scope(|scope| {
+            let connection = scope.spawn(|| peers.wait_for(id, Duration::from_secs(600)));
+            std::thread::sleep(TICK);
+            peers.replace(vec![peer]);
+            assert_eq!(connection.join().unwrap().unwrap().name, "east");
+        });
     }
 
     #[test]
