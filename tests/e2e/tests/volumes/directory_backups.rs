@@ -62,6 +62,7 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
     c.ok("backup restore /srv/data --as /to/copy")?;
     assert_eq!(describe(&c, "mnt/to/copy")?, old);
     c.sh("test $(ls -A mnt/to) = copy; test mnt/to/copy/sub/large -ef mnt/to/copy/sub/deep/second")?;
+    assert_eq!(c.json("scrub /to/copy")?["missing"], json!([]), "a file has a chunk that was never written");
     let copy = c.json("backup create /to/copy")?;
     assert_eq!(copy["read"], first["read"], "the holes have been filled");
 

@@ -50,7 +50,11 @@ fn creation(parent: Handle, entry: &Entry) -> ClientOp {
     let (parent, name) = (InodeId(parent.0), entry.name.clone());
     let new = NewInode { mode: entry.mode, uid: entry.uid, gid: entry.gid, mtime: None, exact: true };
     let op = match entry.kind {
-        EntryKind::File => MetaOp::Create { parent, name, new, body: None, layout: None, exclusive: true },
+        EntryKind::File => {
+            // A file without a body gets a chunk, which an empty one would never write.
+            let body = (entry.size == 0).then(Vec::new);
+            MetaOp::Create { parent, name, new, body, layout: None, exclusive: true }
+        }
         EntryKind::Directory => MetaOp::Mkdir { parent, name, new },
         EntryKind::Symlink => MetaOp::Symlink { parent, name, new, target: entry.link_target.clone() },
         kind => MetaOp::Mknod { parent, name, new, kind: file_kind(kind), rdev: entry.device },

@@ -68,8 +68,6 @@ impl Services {
         c.mount("restored")?;
         verify_files(c, "restored/kept/.snapshots/one").context("the snapshot of a directory")?;
         verify_files(c, "restored/kept-restored").context("the backup of a directory")?;
-        // The restore gives the empty file a chunk that is never written. The final scrub of `/` would report it as not scrubbed.
-        c.sh("rm -r restored/kept-restored")?;
 
         c.kill("scheduler mirror")?;
         start_mirror_service(c)?;
