@@ -11,7 +11,7 @@ use testkit::statistics::{median, percentile};
 pub type Stall = Duration;
 
 /// The stalls after a kill that have a target.
-const PAUSES: [(Victim, Kind, Statistic, Pause); 4] = [
+const PAUSES: [(Victim, Kind, Statistic, Pause); 5] = [
     // A client that ignored the closed connection would wait for its timeout of 1 s after every kill.
     (
         Victim::ChunkServer,
@@ -21,6 +21,13 @@ const PAUSES: [(Victim, Kind, Statistic, Pause); 4] = [
     ),
     (Victim::ChunkServer, Kind::Writes, Statistic::Longest, Pause::new(Duration::from_millis(300), OUTAGE)),
     (Victim::Leader, Kind::Namespace, Statistic::Longest, Pause::new(Duration::from_secs(2), OUTAGE)),
+    // Writes that waited for the next leader would stall for the election, which takes about 800 ms.
+    (
+        Victim::Leader,
+        Kind::Writes,
+        Statistic::Median,
+        Pause::new(Duration::from_millis(100), Duration::from_millis(600)),
+    ),
     (Victim::Leader, Kind::Writes, Statistic::Longest, Pause::new(Duration::from_millis(100), OUTAGE)),
 ];
 const OUTAGE: Duration = Duration::from_secs(15);

@@ -1,7 +1,7 @@
 //! Measures random reads over a slow network with and without a read cache, then checks correctness with a corrupted
 //! cache and with writes from another host.
 
-use super::{NAME, SPEEDUP, TIMEOUT};
+use super::{MIN_SPEEDUP, NAME, SPEEDUP, TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -62,6 +62,7 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
         ROUNDS + 1
     );
     figure::report("read rate with a cache", second / without, "×", SPEEDUP);
+    ensure!(second >= MIN_SPEEDUP * without, "the cache has no effect: {line}");
     Ok(line)
 }
 

@@ -2,7 +2,7 @@
 //! on a fast device.
 
 use super::throttle::Throttle;
-use super::{NAME, SPEEDUP, TIMEOUT, move_journal};
+use super::{MIN_SPEEDUP, NAME, SPEEDUP, TIMEOUT, move_journal};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::time::Duration;
@@ -61,6 +61,7 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
         full.max_latency.as_secs_f64()
     );
     figure::report("rate of durable writes with a fast journal", with / without, "×", SPEEDUP);
+    ensure!(with >= MIN_SPEEDUP * without, "the fast journal has no effect: {line}");
     STALL.check("longest write with a full journal", full.max_latency).with_context(|| line.clone())?;
     Ok(line)
 }

@@ -20,6 +20,8 @@ const NAME: &str = "ssd";
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The speedup that a fast device should provide.
 const SPEEDUP: Target = Target::AtLeast(5.0);
+/// Below this speedup, the fast device is not being used. The slow path is throttled, so this holds on a loaded machine too.
+const MIN_SPEEDUP: f64 = 1.5;
 
 type Part = fn(&Arguments, &Product, &Path) -> Result<String>;
 const PARTS: [(&str, Part); 3] =
