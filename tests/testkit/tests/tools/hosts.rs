@@ -243,16 +243,20 @@ fn slow_link_delays_both_directions() {
             .run_in_network(|| Ok(TcpStream::connect_timeout(&at, TIMEOUT)?))
             .unwrap();
         let (mut here, peer) = listener.accept().unwrap();
-        let started = Instant::now();
-        there.write_all(b"x").unwrap();
-        here.read_exact(&mut [0]).unwrap();
-        here.write_all(b"y").unwrap();
-        there.read_exact(&mut [0]).unwrap();
-        let elapsed = started.elapsed();
+        let mut round_trip = || {
+            let started = Instant::now();
+            there.write_all(b"x").unwrap();
+            here.read_exact(&mut [0]).unwrap();
+            here.write_all(b"y").unwrap();
+            there.read_exact(&mut [0]).unwrap();
+            started.elapsed()
+        };
         if (from, to) == (2, 3) {
-            assert!(elapsed < delay, "other hosts must not be slowed: {elapsed:?}");
+            // A slow link delays every round trip, and a busy machine only some.
+            assert!((0..20).any(|_| round_trip() < delay), "other hosts must not be slowed");
             continue;
         }
+        let elapsed = round_trip();
         assert!(elapsed >= 2 * delay && elapsed < TIMEOUT, "{from} to {to}: {elapsed:?}");
         if to == 2 {
             assert_eq!(peer.ip(), address(1), "the proxy must preserve the source address");
