@@ -5,6 +5,7 @@
 mod changes;
 mod cpu_load;
 mod execution;
+mod interruption;
 mod jobs;
 mod scheduler;
 mod selection;
@@ -46,13 +47,15 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
     let selection = Selection::new(root, &workspace, options)?;
     let mut report = Report::default();
     if selection.packages.is_empty() {
-        println!("No crate has changed. `--since COMMIT` includes earlier changes.");
+        println!("The changes affect no test of a quick run. `--since COMMIT` includes earlier changes.");
         return Ok(report);
     }
     // The build needs none of the packages, and their installation mostly waits.
-    let installation = std::thread::spawn(setup::for_tests);
+    let installation = selection.needs_packages().then(|| std::thread::spawn(setup::for_tests));
     let build = DevBuild::run_steps(root, &mut report, selection.build_steps(root));
-    report.check("setup", || installation.join().unwrap_or_else(|_| vec!["the installation has panicked".into()]));
+    if let Some(installation) = installation {
+        report.check("setup", || installation.join().unwrap_or_else(|_| vec!["the installation has panicked".into()]));
+    }
     let Some(build) = build else { return Ok(report) };
     selection.check_lists(root, &build, &mut report);
 
@@ -63,7 +66,7 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
     }
     println!("== tests");
     let start = Instant::now();
-    let outcomes = execution::run(root, jobs, options.nocapture)?;
+    let outcomes = execution::run(root, jobs, options.nocapture, &*interruption::watch()?)?;
     summary::print(&outcomes);
     let passed = outcomes.iter().map(|outcome| outcome.passed).sum();
     let failed = outcomes.iter().map(|outcome| outcome.failed).sum();

@@ -17,7 +17,8 @@ pub fn changed_files(root: &Path, since: Option<&str>) -> Result<Vec<String>, St
     let mut files = differences(since.unwrap_or("HEAD"))?;
     files.extend(git(root, &["ls-files", "--others", "--exclude-standard", "-z"])?);
     if files.is_empty() && since.is_none() {
-        return differences("HEAD^");
+        let remedy = "nothing is uncommitted, and this clone lacks the previous commit; run `cargo xtask test CRATE`";
+        return differences("HEAD^").map_err(|_| remedy.into());
     }
     Ok(files)
 }
@@ -44,7 +45,12 @@ pub fn affected_packages<'a>(root: &Path, workspace: &'a Workspace, files: &[Str
 
 /// Returns the source files that name one of these files by its path, as they do to include a systemd unit or a shared test module.
 fn readers(root: &Path, files: &[String]) -> Vec<String> {
-    let patterns = Vec::from_iter(files.iter().map(|file| format!("-e../{file}\"")));
+    // The paths are relative to the including file, so only their ends are known.
+    let pattern = |file: &String| {
+        let components = Vec::from_iter(file.split('/'));
+        format!("-e/{}\"", components[components.len().saturating_sub(3)..].join("/"))
+    };
+    let patterns = Vec::from_iter(files.iter().map(pattern));
     if patterns.is_empty() {
         return Vec::new();
     }
@@ -87,7 +93,9 @@ mod tests {
         recreate_dir(&root).unwrap();
         git(&root, &["init"]).unwrap();
         edit("high/src/lib.rs", r#"include_str!("../../package/unit.service")"#);
+        edit("high/tests/a.rs", r#"#[path = "../../low/tests/shared/mock.rs"]"#);
         commit();
+        assert!(changed_files(&root, None).unwrap_err().contains("lacks the previous commit"));
 
         edit("README.md", "");
         assert_eq!(affected(None), [""; 0]);
@@ -100,6 +108,9 @@ mod tests {
         assert_eq!(affected(Some("HEAD^")), ["high", "low"]);
         commit();
         edit("low/src/lib.rs", "");
+        assert_eq!(affected(None), ["high", "low"]);
+        commit();
+        edit("low/tests/shared/mock.rs", "");
         assert_eq!(affected(None), ["high", "low"]);
         commit();
         edit("Cargo.lock", "");

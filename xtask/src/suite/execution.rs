@@ -1,12 +1,14 @@
 //! Runs jobs as the scheduler decides, and measures each.
 
 use super::cpu_load::CpuTimes;
+use super::interruption;
 use super::jobs::Job;
 use super::scheduler::Scheduler;
 use crate::dist::files::recreate_dir;
 use crate::step::{self, Step};
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use wait4::Wait4;
@@ -26,30 +28,34 @@ pub struct Outcome {
 }
 
 /// Runs all jobs, and prints a line as each ends. With `is_serial`, they run one at a time and print their own output.
-pub fn run(root: &Path, jobs: Vec<Job>, is_serial: bool) -> Result<Vec<Outcome>, String> {
-    if is_serial {
-        return Ok(jobs.iter().map(|job| run_one(root, &job.step, None)).collect());
-    }
+pub fn run(root: &Path, jobs: Vec<Job>, is_serial: bool, is_interrupted: &AtomicBool) -> Result<Vec<Outcome>, String> {
     // A process that outlives its test would keep a pipe open, so the output goes to files.
     let log_dir = std::env::temp_dir().join(format!("xtask-test-{}", std::process::id()));
     recreate_dir(&log_dir)?;
     let total = jobs.len();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let mut scheduler = Scheduler::new(cpus, jobs.into_iter().enumerate().collect(), |(_, job)| job.class);
+    let mut started = 0;
     let mut outcomes = Vec::new();
     let mut cpu_times = CpuTimes::read();
     let mut measured_at = Instant::now();
     let (sender, finished) = mpsc::channel();
     std::thread::scope(|scope| {
-        while outcomes.len() < total {
-            while let Some((number, job)) = scheduler.start_next() {
-                let log = log_dir.join(number.to_string());
+        while outcomes.len() < total && !is_interrupted.load(Ordering::Relaxed) {
+            while (!is_serial || started == outcomes.len())
+                && let Some((number, job)) = scheduler.start_next()
+            {
+                let log = (!is_serial).then(|| log_dir.join(number.to_string()));
                 let sender = sender.clone();
-                scope.spawn(move || sender.send((job.class, run_one(root, &job.step, Some(log)))).is_ok());
+                scope.spawn(move || sender.send((job.class, run_one(root, &job.step, log))).is_ok());
+                started += 1;
             }
             if let Ok((class, outcome)) = finished.recv_timeout(LOAD_INTERVAL.saturating_sub(measured_at.elapsed())) {
                 scheduler.on_finished(class);
                 println!("[{:4}/{total}] {outcome}", outcomes.len() + 1);
+                if outcome.error.is_some() {
+                    println!("{}", outcome.output.trim());
+                }
                 outcomes.push(outcome);
             }
             if measured_at.elapsed() >= LOAD_INTERVAL {
@@ -58,8 +64,17 @@ pub fn run(root: &Path, jobs: Vec<Job>, is_serial: bool) -> Result<Vec<Outcome>,
                 measured_at = Instant::now();
             }
         }
+        // A job that has just been started may have no process yet.
+        let mut running = started - outcomes.len();
+        while running > 0 {
+            interruption::kill_descendants();
+            running -= usize::from(finished.recv_timeout(LOAD_INTERVAL).is_ok());
+        }
     });
     std::fs::remove_dir_all(&log_dir).map_err(|e| format!("{}: {e}", log_dir.display()))?;
+    if outcomes.len() < total {
+        return Err(format!("interrupted after {} of {total} tests", outcomes.len()));
+    }
     Ok(outcomes)
 }
 
@@ -123,13 +138,13 @@ mod tests {
     fn failures_hangs_and_missing_programs_are_reported_with_their_output() {
         let sh = |name, script: &str| Step::new(name, "sh", "-c").args([script]);
         let steps = [
-            sh("a", "echo fine; sleep 5 &"),
+            sh("a", "echo fine; sleep 1 &"),
             sh("b", "echo out; echo err >&2; exit 3"),
             Step { timeout: Duration::from_millis(100), ..sh("c", "sleep 1000") },
             Step::new("d", "/no/such/program", ""),
         ];
         let jobs = steps.map(|step| Job { step, class: Class::Ordinary });
-        let mut outcomes = run(&std::env::temp_dir(), jobs.into(), false).unwrap();
+        let mut outcomes = run(&std::env::temp_dir(), jobs.into(), false, &AtomicBool::new(false)).unwrap();
         outcomes.sort_by_key(|outcome| outcome.name.clone());
         let totals = Vec::from_iter(outcomes.iter().map(|outcome| (outcome.passed, outcome.failed)));
         assert_eq!(totals, [(1, 0), (0, 1), (0, 1), (0, 1)]);

@@ -7,7 +7,7 @@ use super::jobs::Class;
 use std::collections::VecDeque;
 
 /// Another test starts while the tests use less than this share of the CPUs.
-const MAX_LOAD: f64 = 0.75;
+const MAX_LOAD: f64 = 0.9;
 /// Bounds the memory, and the load if all waiting tests wake up at once.
 const MAX_JOBS_PER_CPU: usize = 5;
 
@@ -98,7 +98,7 @@ mod tests {
         let mut scheduler = Scheduler::new(2, vec![Class::Cluster; 100], |class| *class);
         assert_eq!(started(&mut scheduler).len(), 3);
         for _ in 3..2 * MAX_JOBS_PER_CPU {
-            scheduler.on_load(0.9);
+            scheduler.on_load(0.95);
             assert_eq!(started(&mut scheduler).len(), 0);
             scheduler.on_load(0.1);
             assert_eq!(started(&mut scheduler).len(), 1);

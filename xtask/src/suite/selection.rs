@@ -65,6 +65,11 @@ impl<'a> Selection<'a> {
         self.packages.iter().any(|selected| selected.name == package)
     }
 
+    /// Whether the run installs the programs that tests use. A short run of other crates leaves the machine as it is.
+    pub fn needs_packages(&self) -> bool {
+        self.packages.iter().any(|package| needs_cluster(&package.name))
+    }
+
     /// Returns the commands that build the selected test programs, and the programs that those start.
     pub fn build_steps(&self, root: &Path) -> Vec<Step> {
         let build = |args: &str| dev_build::cargo(root, "build", &format!("build {args}"));
