@@ -22,6 +22,8 @@ pub fn cargo(root: &Path, name: &str, args: &str) -> Step {
 #[derive(Default)]
 pub struct DevBuild {
     pub tests: Vec<TestProgram>,
+    /// The names of the targets that were not up to date.
+    pub compiled: Vec<String>,
 }
 
 pub struct TestProgram {
@@ -42,18 +44,26 @@ impl DevBuild {
     pub fn run_steps(root: &Path, report: &mut Report, steps: Vec<Step>) -> Option<DevBuild> {
         let mut build = None;
         report.check("build", || {
-            let mut lines = Vec::new();
-            for step in steps {
-                let step = Step { is_echoed: false, ..step.args(["--message-format=json-render-diagnostics"]) };
-                if let Err(error) = step::execute(root, &step, &mut lines) {
-                    return vec![error];
-                }
-            }
-            let messages = lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-            build = Some(DevBuild { tests: messages.filter_map(|message| TestProgram::of(&message)).collect() });
-            Vec::new()
+            let result = DevBuild::build(root, steps).map(|done| build = Some(done));
+            Vec::from_iter(result.err())
         });
         build
+    }
+
+    pub fn build(root: &Path, steps: Vec<Step>) -> Result<DevBuild, String> {
+        let mut lines = Vec::new();
+        for step in steps {
+            let step = Step { is_echoed: false, ..step.args(["--message-format=json-render-diagnostics"]) };
+            step::execute(root, &step, &mut lines)?;
+        }
+        let mut build = DevBuild::default();
+        for message in lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
+            build.tests.extend(TestProgram::of(&message));
+            if message["fresh"] == false {
+                build.compiled.extend(message["target"]["name"].as_str().map(String::from));
+            }
+        }
+        Ok(build)
     }
 }
 

@@ -9,12 +9,15 @@ use std::path::Path;
 
 /// The crates whose tests start the product or a guest, and need programs of other crates.
 const CLUSTER_PACKAGES: [&str; 2] = ["e2e", "guest"];
-/// The programs that those tests start.
+/// The programs that those tests start. With `--examples`, cargo also enables the features that only tests ask for.
 const CLUSTER_PROGRAMS: &str = "--bin pstorage --bin testkit --examples";
 /// A quick run also leaves out these crates. Their tests check tools, and take longer to build than most others.
 const TOOL_PACKAGES: [&str; 2] = ["bench", "testkit"];
 /// The test programs of other crates that start the product.
 const PRODUCT_TESTS: [&str; 1] = ["conventions"];
+
+/// Between them, these crates need every kind of command that [`Selection::build_steps`] returns.
+const SAMPLE_PACKAGES: [&str; 3] = ["e2e", "ha", "sim"];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Scope {
@@ -70,7 +73,8 @@ impl<'a> Selection<'a> {
         self.packages.iter().any(|package| needs_cluster(&package.name))
     }
 
-    /// Returns the commands that build the selected test programs, and the programs that those start.
+    /// Returns the commands that build the selected test programs, and the programs that those start. Cargo builds the binaries
+    /// of a crate, such as `sim`, along with its integration tests.
     pub fn build_steps(&self, root: &Path) -> Vec<Step> {
         let build = |args: &str| dev_build::cargo(root, "build", &format!("build {args}"));
         if self.scope == Scope::Full {
@@ -89,9 +93,6 @@ impl<'a> Selection<'a> {
                 let step = dev_build::cargo(root, "build", "test --no-run");
                 steps.push(step.args(features::select(self.workspace, &packages)).args(targets));
             }
-        }
-        if self.includes("sim") {
-            steps.push(build("--workspace --all-features --bin sim"));
         }
         if self.packages.iter().any(|package| needs_cluster(&package.name) || package.name == "testkit") {
             steps.push(build(&format!("--workspace --all-features {CLUSTER_PROGRAMS}")));
@@ -116,8 +117,23 @@ impl<'a> Selection<'a> {
         if self.scope == Scope::Full {
             report.check("soak-list", || soak::check_list(build));
             report.check("quick-list", || jobs::check_slow_tests(build).unwrap_or_else(|error| vec![error]));
+            report.check("shared-build", || self.check_shared_build(root).unwrap_or_else(|error| vec![error]));
             report.check("features", || features::check(root, self.workspace).unwrap_or_else(|error| vec![error]));
         }
+    }
+
+    /// Returns one message for each sample crate whose tests the full build has not left up to date.
+    fn check_shared_build(&self, root: &Path) -> Result<Vec<String>, String> {
+        let mut problems = Vec::new();
+        for package in self.packages.iter().filter(|package| SAMPLE_PACKAGES.contains(&package.name.as_str())) {
+            let selection = Selection { scope: Scope::Crate, packages: vec![package], ..*self };
+            let compiled = DevBuild::build(root, selection.build_steps(root))?.compiled;
+            if !compiled.is_empty() {
+                let name = &package.name;
+                problems.push(format!("`cargo xtask test {name}` has compiled these again: {}", compiled.join(", ")));
+            }
+        }
+        Ok(problems)
     }
 }
 
