@@ -21,12 +21,12 @@ const PAUSES: [(Victim, Kind, Statistic, Pause); 5] = [
     ),
     (Victim::ChunkServer, Kind::Writes, Statistic::Longest, Pause::new(Duration::from_millis(300), OUTAGE)),
     (Victim::Leader, Kind::Namespace, Statistic::Longest, Pause::new(Duration::from_secs(2), OUTAGE)),
-    // Writes that waited for the next leader would stall for the election, which takes about 800 ms.
+    // Writes that waited for the next leader would stall for the election, which takes 500 ms or more.
     (
         Victim::Leader,
         Kind::Writes,
         Statistic::Median,
-        Pause::new(Duration::from_millis(100), Duration::from_millis(600)),
+        Pause::new(Duration::from_millis(100), Duration::from_millis(400)),
     ),
     (Victim::Leader, Kind::Writes, Statistic::Longest, Pause::new(Duration::from_millis(100), OUTAGE)),
 ];
