@@ -171,7 +171,7 @@ show 'iscsi lun-grow' -t store -l 0 -s 2M
 show 'iscsi create' -n other
 show 'iscsi lun-add' -t other -l 0 --volume restored
 serve 'iscsi serve' -t other --portal 127.0.0.1:3261 --metrics 127.0.0.1:2593
-qemu-io -f raw iscsi://127.0.0.1:3261/iqn.2014-06.com.pstorage:other/0 -c 'sleep 600000' >/dev/null 2>&1 &
+iscsi-perf -m 1 -b 1 iscsi://127.0.0.1:3261/iqn.2014-06.com.pstorage:other/0 >/dev/null 2>&1 &
 initiator=$!
 await '.targets[0].ports[0].sessions[0]' 'iscsi list' -t other
 metrics iscsi 127.0.0.1:2593 gateway_lun_paths
