@@ -18,6 +18,8 @@ for mode in sync writeback; do
 	pstorage attr set --user 1002 . quota-bytes=8M quota-files=unlimited
 	pstorage attr set --group 2000 . quota-bytes=1536K
 	eventually 'has --user 1001 used-bytes=262144'
+	# The writer of `old` may still hold a lease from before the quota, which allows 5 s of growth. A reader revokes it.
+	cat "$B/$mode/below/old" >/dev/null
 
 	# A user gets exactly the limit, and holds up no other while it keeps trying.
 	exceeds fill 1001 below/new 100
