@@ -1,12 +1,15 @@
 //! The values and assertions that the unit tests share.
 
+#[path = "../../../client/session/tests/shared/refusal.rs"]
+mod refusal;
+
+pub use refusal::assert_refused;
+
 use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, volume_tag};
 use crate::metadata::WholeFile;
-use anyhow::Result;
 use backup_repository::{Backup, BackupRequest, DirectorySummary, Id, Image, Options, Repository, Unmonitored};
 use backup_target::{Directory, Secret};
 use jiff::Timestamp;
-use session::error::ErrorKind;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use types::snapshots::Snapshot;
@@ -42,13 +45,4 @@ pub fn backup(number: u8, cluster: u128, name: &str, inode: u64) -> Backup {
 pub fn snapshot(id: u32, size: u64) -> Snapshot {
     let uuid = 100 + u128::from(id);
     Snapshot { id, uuid, name: format!("s{id}"), size, created: 0, priority: 0, schedule: None, is_deleted: false }
-}
-
-/// Checks the kind of an error, which decides the status in the management API, and a part of its message.
-#[track_caller]
-pub fn assert_refused<T>(result: Result<T>, kind: ErrorKind, text: &str) {
-    let Err(error) = result else { panic!("accepted, although this refusal was expected: {text}") };
-    let message = format!("{error:#}");
-    assert!(message.contains(text), "expected `{text}` in: {message}");
-    assert_eq!(ErrorKind::of(&error), kind, "{message}");
 }

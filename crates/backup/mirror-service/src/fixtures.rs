@@ -1,10 +1,13 @@
 //! The values and assertions that the unit tests share.
 
+#[path = "../../../client/session/tests/shared/refusal.rs"]
+mod refusal;
+
+pub use refusal::assert_refused;
+
 use crate::Token;
 use crate::peers::Peer;
-use anyhow::Result;
 use mirror::{Mirror, Settings};
-use session::error::ErrorKind;
 
 /// The time of the tests that need no real clock, in seconds since 1970. It is in the past.
 pub const NOW: u64 = 1_700_000_000;
@@ -21,13 +24,4 @@ pub fn invitation_at(now: u64) -> (Peer, Token) {
 /// Returns a primary that has seen no restore of the metadata.
 pub fn primary() -> Mirror {
     Mirror::new(7, "west", vec!["v".into()], Settings { interval: 60, rate: Some(1000) }, 0, NOW).unwrap()
-}
-
-/// Checks the kind of an error, which decides the status in the management API, and a part of its message.
-#[track_caller]
-pub fn assert_refused<T>(result: Result<T>, kind: ErrorKind, text: &str) {
-    let Err(error) = result else { panic!("accepted, although this refusal was expected: {text}") };
-    let message = format!("{error:#}");
-    assert!(message.contains(text), "expected `{text}` in: {message}");
-    assert_eq!(ErrorKind::of(&error), kind, "{message}");
 }

@@ -1,7 +1,10 @@
 //! The values and assertions that the unit tests share.
 
-use anyhow::Result;
-use session::error::ErrorKind;
+#[path = "../../../client/session/tests/shared/refusal.rs"]
+mod refusal;
+
+pub use refusal::assert_refused;
+
 use snapshot_stream::Header;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -48,13 +51,4 @@ pub fn wrapped_key(name: &str, generation: u64) -> encryption::Header {
     let mut header = encryption::Header::generate(&secret).unwrap();
     header.generation = generation;
     header
-}
-
-/// Checks the kind of an error, which decides the status in the management API, and a part of its message.
-#[track_caller]
-pub fn assert_refused<T>(result: Result<T>, kind: ErrorKind, text: &str) {
-    let Err(error) = result else { panic!("accepted, although this refusal was expected: {text}") };
-    let message = format!("{error:#}");
-    assert!(message.contains(text), "expected `{text}` in: {message}");
-    assert_eq!(ErrorKind::of(&error), kind, "{message}");
 }
