@@ -13,8 +13,6 @@ use std::time::{Duration, Instant};
 /// The shortest interval between checks while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How `marks::invariant!` begins its message.
-const VIOLATION: &str = "invariant violated at ";
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A child process in its own process group. Dropping it kills the group.
@@ -126,7 +124,7 @@ impl Drop for Process {
         }
         // The log is usually deleted next, and a test may not notice that a server has crashed.
         let output = self.output().unwrap_or_default();
-        if let Some(violation) = output.lines().find(|line| line.starts_with(VIOLATION)) {
+        if let Some(violation) = output.lines().find(|line| line.starts_with(marks::VIOLATED)) {
             eprintln!("{}: {violation}", self.name);
             assert!(std::thread::panicking(), "{} has violated an invariant", self.name);
         }
