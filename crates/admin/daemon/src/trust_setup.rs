@@ -108,12 +108,14 @@ fn read_secrets(repository: &Path) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         )
     })
 }
-/// Returns the command that creates the cluster, including its initial secrets if it has any.
+/// Returns the command that creates the cluster, with its initial secrets if it has any, and with the settings in which a new
+/// cluster differs from an upgraded one.
 pub fn init_command(init: Command, repository: &Path) -> Result<Command> {
     let trust =
         read_secrets(repository)?.map(|(a, p)| Command::InitTrust { authority: Secret(a), password: Secret(p) });
     let level = Command::FeatureLevel { level: wire::hello::FEATURE_LEVEL.into() };
-    Ok(Command::Batch([init].into_iter().chain(trust).chain([level]).collect()))
+    let strict_domains = Command::SetSetting { key: wire::settings::STRICT_DOMAINS.name.into(), value: "1".into() };
+    Ok(Command::Batch([init].into_iter().chain(trust).chain([level, strict_domains]).collect()))
 }
 
 /// Loads the key of a host that runs a metadata server.

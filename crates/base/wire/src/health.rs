@@ -5,6 +5,7 @@ use crate::hello::Features;
 use crate::jobs::{Job, JobSummary};
 use crate::risks::{Hardware, Risks};
 use crate::sites::{Location, SITE_MESSAGES, SitesReport};
+use crate::space::{SPACE_MESSAGES, SpaceReport};
 use serde::{Deserialize, Serialize};
 use types::{CsId, Incarnation};
 
@@ -41,6 +42,10 @@ pub enum HealthMsg {
     QuerySites,
     /// MDS → client. `None` unless the sender is the leader.
     Sites(Option<Box<SitesReport>>),
+    /// Client → MDS; needs no session.
+    QuerySpace,
+    /// MDS → client. `None` unless the sender is the leader.
+    Space(Option<Box<SpaceReport>>),
 }
 
 impl HealthMsg {
@@ -50,6 +55,7 @@ impl HealthMsg {
             HealthMsg::Hardware(_) | HealthMsg::QueryRisks | HealthMsg::Risks(_) => Features::RISKS,
             HealthMsg::QueryJobs | HealthMsg::Jobs(_) => Features::JOB_LIST,
             HealthMsg::Location(_) | HealthMsg::QuerySites | HealthMsg::Sites(_) => SITE_MESSAGES,
+            HealthMsg::QuerySpace | HealthMsg::Space(_) => SPACE_MESSAGES,
         }
     }
 }

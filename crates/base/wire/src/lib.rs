@@ -42,6 +42,7 @@ pub mod settings;
 pub mod share;
 pub mod sites;
 pub mod snapshot;
+pub mod space;
 pub mod status;
 pub mod stripes;
 pub mod trust;

@@ -372,8 +372,9 @@ impl HealthMsg {
             | Self::Risks(..)
             | Self::Jobs(..)
             | Self::Location(..)
-            | Self::Sites(..) => true,
-            Self::Query | Self::QueryRisks | Self::QueryJobs | Self::QuerySites => false,
+            | Self::Sites(..)
+            | Self::Space(..) => true,
+            Self::Query | Self::QueryRisks | Self::QueryJobs | Self::QuerySites | Self::QuerySpace => false,
         }
     }
 }

@@ -64,6 +64,22 @@ pub const FREE_MARGIN: Setting = Setting {
     description: "MiB of each chunk server's space that is not used for new replicas, if this is more than \
          `mds.alloc.fill_margin`.",
 };
+/// The further space on each chunk server that background work does not use, in percent.
+pub const GUEST_RESERVE: Setting = Setting {
+    name: "mds.alloc.guest_reserve",
+    default: 5,
+    range: (0, 50),
+    description: "Percentage of each chunk server's space, below the fill margin, that repairs, moves, restores and mirrors \
+         leave for the writes of guests.",
+};
+/// Whether the minimum number of replicas counts failure domains.
+pub const STRICT_DOMAINS: Setting = Setting {
+    name: "mds.alloc.strict_domains",
+    default: 0,
+    range: (0, 1),
+    description: "1 acknowledges a write only if its minimum number of replicas are in different failure domains, provided \
+         that the cluster has that many. 0 also accepts several disks of one host.",
+};
 /// Whether replicas may spill over to other tiers.
 pub const STRICT_TIER: Setting = Setting {
     name: "mds.alloc.strict_tier",
@@ -290,7 +306,7 @@ pub const WRITE_INTENTS: &str = "cs.write.intents";
 pub const LOCAL_WRITES: &str = "client.write.local";
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 36] = [
+pub const ALL: [Setting; 38] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
@@ -301,8 +317,10 @@ pub const ALL: [Setting; 36] = [
     TRASH_HOURS,
     FILL_MARGIN,
     FREE_MARGIN,
+    GUEST_RESERVE,
     LOCALITY,
     SITES,
+    STRICT_DOMAINS,
     STRICT_TIER,
     BACKUP_COUNT,
     BACKUP_INTERVAL,

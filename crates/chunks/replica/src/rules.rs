@@ -348,6 +348,18 @@ marks::switches! {
     lost_sites_are_awaited,
     /// A witness that wins an election serves nothing, and transfers the leadership.
     witnesses_hand_over,
+    /// A failure domain gets a further replica of a chunk only if all others have one, or if the chunk needs it for `min`.
+    repairs_add_domains,
+    /// A full or slow member is not dropped if that would leave the chunk in fewer than `min` failure domains.
+    drops_keep_domains,
+    /// The replica that is dropped after a move is not the only one in its failure domain while two others share one.
+    moves_keep_domains,
+    /// With `mds.alloc.strict_domains`, a chunk is created in `min` failure domains, and stays in that many.
+    writes_need_min_domains,
+    /// Repairs and moves do not use a server's reserve for guests.
+    guest_reserve_is_kept,
+    /// A chunk gets a further replica only if the server keeps enough space for the chunks that have fewer.
+    least_protected_go_first,
     }
 }
 

@@ -486,6 +486,13 @@ pub enum Command {
         /// Nanoseconds since 1970.
         time: i64,
     },
+    /// Records the location and the tier of a chunk server. Feature level 17.
+    LocateCs {
+        /// The server.
+        cs: CsId,
+        /// `None` forgets the server.
+        site: Option<wire::server::Site>,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -553,6 +560,7 @@ impl Command {
             Command::Encoding(_) | Command::Op { op: MetaOp::SetEncoding { .. }, .. } => wire::stripes::ENCODING_LEVEL,
             Command::ChangeBase { .. } => wire::bases::BASES_LEVEL,
             Command::PurgeVolume { .. } => wire::volume::deleted::UNDELETE_LEVEL,
+            Command::LocateCs { .. } => wire::space::SPACE_LEVEL,
             Command::ChangeSite { .. } => wire::sites::SITES_LEVEL,
             Command::Op { op, .. } if op.needs_owner_quotas() => wire::owner_quotas::OWNER_QUOTAS_LEVEL,
             Command::ExpireGrace { .. } | Command::Op { op: MetaOp::Share(_), .. } => wire::file_shares::SHARES_LEVEL,

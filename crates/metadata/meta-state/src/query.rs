@@ -295,6 +295,14 @@ impl<K: Kv> State<K> {
     pub fn servers(&self) -> impl Iterator<Item = (CsId, Server)> {
         chunks::servers(&self.kv)
     }
+    /// Returns the location and the tier that a chunk server has last reported.
+    pub fn server_location(&self, cs: CsId) -> Option<wire::server::Site> {
+        crate::server_locations::get(&self.kv, cs)
+    }
+    /// Returns the chunk servers that have a [location](Self::server_location).
+    pub fn located_servers(&self) -> impl Iterator<Item = CsId> {
+        crate::server_locations::servers(&self.kv)
+    }
     /// Returns the administrative state of a chunk server.
     pub fn admin_state(&self, cs: CsId) -> AdminState {
         self.chunks.admin_state(cs)

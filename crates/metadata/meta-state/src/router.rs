@@ -99,6 +99,7 @@ impl<K: Kv> State<K> {
         let attachments = Attachments::open(&kv)?;
         let snapshots = FileSnapshots::open(&kv)?;
         let sites = Sites::open(&kv)?;
+        crate::server_locations::open(&kv)?;
         Ok(State {
             kv,
             namespace,
@@ -401,6 +402,9 @@ impl<K: Kv> State<K> {
             },
             Command::ChangeSite { change, time } => {
                 done(self.sites.apply(kv, change, *time).ok_or(Refused::Argument("site")))
+            }
+            Command::LocateCs { cs, site } => {
+                done(crate::server_locations::set(kv, *cs, site.as_ref()).ok_or(Refused::Argument("location")))
             }
             Command::ExpireGrace { share, period, time } => {
                 self.expire_grace(share, *period, *time);

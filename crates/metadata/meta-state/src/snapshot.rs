@@ -322,6 +322,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::KEPT_FILE,
         table::SHARE,
         table::UNFINISHED_MARK,
+        table::SERVER_LOCATION,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -139,6 +139,8 @@ pub const OWNER_LIMIT: u8 = 61;
 pub const SHARE: u8 = 62;
 /// How far the search for the files that a marked directory shares has come: [directory]. Feature level 16.
 pub const UNFINISHED_MARK: u8 = 63;
+/// The location and the tier of a chunk server: [cs]. Feature level 17.
+pub const SERVER_LOCATION: u8 = 64;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -61,9 +61,13 @@ impl Msg {
             Msg::Data(_) | Msg::Version(_) | Msg::Stripe(_) | Msg::Reach(_) => Some(Rights::READ),
             Msg::Integrity(IntegrityMsg::SuspectedCorruption { .. }) => Some(Rights::READ),
             Msg::ToMds(ToMds::Events { .. })
-            | Msg::Health(HealthMsg::Query | HealthMsg::QueryRisks | HealthMsg::QueryJobs | HealthMsg::QuerySites) => {
-                Some(Rights::MONITOR)
-            }
+            | Msg::Health(
+                HealthMsg::Query
+                | HealthMsg::QueryRisks
+                | HealthMsg::QueryJobs
+                | HealthMsg::QuerySites
+                | HealthMsg::QuerySpace,
+            ) => Some(Rights::MONITOR),
             Msg::Admin(message) => matches!(**message, AdminMsg::Request(Request::Status | Request::WaitingChunks))
                 .then_some(Rights::MONITOR),
             Msg::Coordination(message) => match **message {

@@ -24,6 +24,7 @@ use wire::hello::Features;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::risks::Risks;
 use wire::sites::{SITE_MESSAGES, SitesReport};
+use wire::space::{SPACE_MESSAGES, SpaceReport};
 use wire::status::ClusterReport;
 use wire::stripes::{EncodingStatus, StripeMsg};
 use wire::trust::RejectReason;
@@ -71,6 +72,8 @@ pub struct Snapshot {
     pub risks: Option<Risks>,
     /// Empty without a leader, or if its release has no sites.
     pub sites: SitesReport,
+    /// `None` without a leader, or if its release does not report it.
+    pub space: Option<SpaceReport>,
     /// The chunks that wait for servers after a power loss.
     pub waiting: Vec<wire::power_loss::WaitingChunks>,
     /// `None` without a leader, or if its release has no erasure coding.
@@ -133,12 +136,13 @@ impl Connection {
         };
         let risks = self.features.contains(Features::RISKS).then(|| self.risks()).transpose()?.flatten();
         let sites = self.features.contains(SITE_MESSAGES).then(|| self.sites()).transpose()?.unwrap_or_default();
+        let space = self.space()?;
         let encoding = self.serves_encoding().then(|| self.encoding_status()).transpose()?.flatten();
         let waiting = match self.serves_waiting_chunks().then(|| self.request(Request::WaitingChunks)).transpose()? {
             Some(Reply::Waiting(waiting)) => waiting,
             _ => Vec::new(),
         };
-        Ok(Snapshot { report, health, metadata, nodes, risks, sites, waiting, encoding, ..Snapshot::default() })
+        Ok(Snapshot { report, health, metadata, nodes, risks, sites, space, waiting, encoding, ..Snapshot::default() })
     }
 
     fn sites(&mut self) -> Result<SitesReport> {
@@ -147,6 +151,18 @@ impl Connection {
             _ => None,
         })?
         .map_or_else(|| bail!("the server is no longer the leader"), |sites| Ok(*sites))
+    }
+
+    /// Returns `None` if the server is not the leader, if its release does not have this query, or if this host's key may not
+    /// monitor the cluster.
+    pub fn space(&mut self) -> Result<Option<SpaceReport>> {
+        if !self.features.contains(SPACE_MESSAGES) || !self.may_monitor {
+            return Ok(None);
+        }
+        self.call(Msg::Health(HealthMsg::QuerySpace), |reply| match reply {
+            Msg::Health(HealthMsg::Space(space)) => Some(space.map(|space| *space)),
+            _ => None,
+        })
     }
 
     fn risks(&mut self) -> Result<Option<Risks>> {

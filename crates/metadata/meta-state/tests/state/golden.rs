@@ -675,6 +675,25 @@ fn the_commands_of_level_16_keep_their_encoding() {
     assert_eq!(Command::decode(&golden), Ok(batch));
 }
 
+/// A state with the location of a chunk server, and the command that stores it.
+#[test]
+fn the_formats_of_server_locations_are_stable() {
+    let mut w = build();
+    let location = ["east", "row1", "rack2"].map(String::from);
+    let site = wire::server::Site { location, host_id: "h1".into(), tier: 2 };
+    let command = Command::LocateCs { cs: w.cs[0], site: Some(site.clone()) };
+    assert_eq!(HEXLOWER.encode(&command.encode()), "012d810801046561737404726f7731057261636b3202683102");
+    w.apply(Command::FeatureLevel { level: 16 });
+    assert!(matches!(w.apply(command.clone()), Outcome::Refused(_)));
+    w.apply(Command::FeatureLevel { level: 17 });
+    w.apply(command);
+    let invalid = wire::server::Site { tier: types::TIERS, ..site.clone() };
+    assert!(matches!(w.apply(Command::LocateCs { cs: w.cs[1], site: Some(invalid) }), Outcome::Refused(_)));
+    let state = load_golden("snapshot-level-17.bin", &w);
+    assert_eq!(state.server_location(w.cs[0]), Some(site));
+    assert_eq!(Vec::from_iter(state.located_servers()), [w.cs[0]]);
+}
+
 #[test]
 fn every_table_has_a_row_in_a_golden_snapshot() {
     use meta_state::Kv;

@@ -117,6 +117,10 @@ impl MetaServer {
                 let sites = self.risks.report_sites(Cluster { cx, log, members, servers });
                 fx.send.push((from, Msg::Health(HealthMsg::Sites(sites.map(Box::new)))));
             }
+            (NodeId::Client(_), Msg::Health(HealthMsg::QuerySpace)) => {
+                let space = self.reporter().space();
+                fx.send.push((from, Msg::Health(HealthMsg::Space(space.map(Box::new)))));
+            }
             (NodeId::Mds(peer), Msg::Health(HealthMsg::Location(location)))
                 if cx.is_leader() && cx.state.member(peer).is_some() =>
             {

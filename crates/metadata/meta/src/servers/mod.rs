@@ -17,6 +17,7 @@ mod reservations;
 pub(crate) mod shard_targets;
 mod sites;
 mod space;
+mod space_report;
 
 pub(crate) use address_updates::Sent;
 pub(crate) use complaints::{Reporter, Verdict};
@@ -42,7 +43,7 @@ use types::{ChunkId, CsId, Incarnation, Nanos, NodeId, ReplicaId, SessionId};
 use wire::health::DiskReport;
 use wire::load::Load;
 use wire::server::{Site, Space};
-use wire::settings::{FILL_MARGIN, FREE_MARGIN, RESERVE_LIMIT, emergency_reserve};
+use wire::settings::{FILL_MARGIN, FREE_MARGIN, GUEST_RESERVE, RESERVE_LIMIT, emergency_reserve};
 use wire::{FromMds, Msg};
 
 /// The leader's view of a chunk server.
@@ -179,6 +180,11 @@ fn reserved_bytes(cx: &Context, capacity: u64) -> u64 {
     // The writes to the last chunks that were placed must not run into the emergency reserve.
     let emergency = emergency_reserve(capacity, cx.setting(&RESERVE_LIMIT)) / 4 * 5;
     (share as u64).max(cx.setting(&FREE_MARGIN) << 20).max(emergency).min(capacity)
+}
+
+/// Returns the further bytes that background work must leave free on a server with this capacity.
+fn guest_reserve(cx: &Context, capacity: u64) -> u64 {
+    capacity / 100 * cx.setting(&GUEST_RESERVE)
 }
 
 impl ChunkServers {
