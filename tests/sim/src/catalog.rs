@@ -27,6 +27,8 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
         }
         #[cfg(feature = "cluster")]
         "writeback" => crate::cluster::writeback::scenarios::all(),
+        #[cfg(feature = "cluster")]
+        "space" => crate::cluster::space::scenarios::all(),
         _ => Vec::new(),
     }
 }
@@ -34,7 +36,7 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
 /// Returns the scenarios that must fail when this rule is disabled. The mutant search tries them first.
 pub fn scenarios_for_mutant(system: &str, mutant: &str) -> Vec<&'static str> {
     #[cfg(feature = "cluster")]
-    if matches!(system, "cluster" | "mixed") {
+    if matches!(system, "cluster" | "mixed" | "space") {
         use crate::cluster::{scenarios, snapshots};
         let all = scenarios::MUTANT_SCENARIOS.iter().chain(&snapshots::scenarios::MUTANT_SCENARIOS);
         let all = all.chain(&snapshots::encoding::scenarios::MUTANT_SCENARIOS);

@@ -136,6 +136,7 @@ impl Target {
             }
             "mixed" => return Feature::all().flat_map(Feature::rules).collect(),
             "writeback" => return sim::cluster::writeback::RULES.to_vec(),
+            "space" => return sim::cluster::space::RULES.to_vec(),
             _ => {}
         }
         Bug::ALL.iter().map(|b| b.0).collect()
@@ -184,6 +185,9 @@ impl Target {
             if self.system == "writeback" {
                 return Ok(sim::cluster::writeback::run(seed, switches, listen));
             }
+            if self.system == "space" {
+                return Ok(sim::cluster::space::run(seed, switches, listen));
+            }
             return Ok(mixed::run(seed, Mix::draw(seed, &self.required, switches), listen));
         }
         Ok(run(seed, self.make(seed)?.as_mut(), self.plan, listen))
@@ -197,7 +201,7 @@ impl Target {
 
 /// Whether the system has its own workload and faults.
 fn has_own_workload(system: &str) -> bool {
-    matches!(system, "mixed" | "writeback")
+    matches!(system, "mixed" | "writeback" | "space")
 }
 
 /// Such a build cannot catch a panic. `mutants` looks for the first line in the output of its child processes.

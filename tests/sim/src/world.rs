@@ -141,6 +141,10 @@ impl World {
     pub fn global_time(&self, host: HostId, at: types::Nanos) -> u64 {
         self.hosts[host.0].real(at)
     }
+    /// Returns the time on the host's clock.
+    pub fn local_time(&self, host: HostId) -> types::Nanos {
+        self.hosts[host.0].local(self.now)
+    }
     /// Returns the slots with this role.
     pub fn slots_of(&self, role: Role) -> Vec<SlotId> {
         self.all_slots().into_iter().filter(|s| self.slot(*s).role == role).collect()

@@ -190,6 +190,7 @@ pub const SOAKS: &[Soak] = &[
     sim("mixed-seeds", "seeds --system mixed --count 2000").short("seeds --system mixed --first 69 --count 100"),
     sim("writeback-seeds", "seeds --system writeback --count 2000")
         .short("seeds --system writeback --first 41 --count 100"),
+    sim("space-seeds", "seeds --system space --count 1000").short("seeds --system space --first 41 --count 60"),
     sim("quorum", "seeds --system quorum --count 2000").short("seeds --system quorum --count 30"),
     sim("images", "images --count 50000").short("images --count 6000"),
     sim("mutants", "mutants --limit 2000 --images 50000"),

@@ -14,22 +14,24 @@ struct Simulation {
     quick_count: u32,
 }
 
-const SIMULATIONS: [Simulation; 6] = [
+const SIMULATIONS: [Simulation; 7] = [
     Simulation { name: "seeds", args: "seeds --jobs 1", count: 60, quick_count: 4 },
     Simulation { name: "mixed", args: "seeds --jobs 1 --system mixed", count: 68, quick_count: 4 },
     Simulation { name: "large-seeds", args: "seeds --jobs 1 --large", count: 6, quick_count: 0 },
     Simulation { name: "damage", args: "seeds --jobs 1 --damage", count: 12, quick_count: 1 },
     Simulation { name: "writeback", args: "seeds --jobs 1 --system writeback", count: 40, quick_count: 4 },
+    Simulation { name: "space", args: "seeds --jobs 1 --system space", count: 40, quick_count: 3 },
     Simulation { name: "images", args: "images", count: 3000, quick_count: 200 },
 ];
 
 /// A quick run leaves out the tests whose full names start with one of these. They run many seeds, or test the simulator itself.
-const SLOW_TESTS: [&str; 5] = [
+const SLOW_TESTS: [&str; 6] = [
     "sim systems mixed::the_files_of_every_workload",
     "sim systems mixed::the_seeds_detect_a_mutant",
     "sim systems quorum::",
     "sim systems rules::each_rule_has_a_scenario",
     "sim systems sites::",
+    "sim systems space::",
 ];
 
 pub const DOC_TESTS: &str = "doc-tests";

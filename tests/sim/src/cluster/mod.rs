@@ -15,6 +15,7 @@ mod servers;
 mod shards;
 mod sizes;
 pub mod snapshots;
+pub mod space;
 mod survey;
 mod switches;
 pub mod writeback;
@@ -60,6 +61,8 @@ pub struct ClusterConfig {
     pub servers: u32,
     /// Number of sites, over which the hosts are dealt in turn, or 0. With two, the third metadata server is a witness.
     pub sites: u32,
+    /// Number of racks, over which the hosts are dealt in turn, or 0.
+    pub racks: u32,
     /// If files are erasure coded, the fewest parity shards that they have.
     pub parity: Option<u8>,
     /// The gateways may use write proxies.
@@ -102,6 +105,11 @@ impl ClusterConfig {
         index.checked_rem(self.sites).map(|site| format!("site{site}")).unwrap_or_default()
     }
 
+    /// Returns the rack of the host with this index. It is empty if there are no racks.
+    fn rack_of(&self, host: u32) -> String {
+        host.checked_rem(self.racks).map(|rack| format!("rack{rack}")).unwrap_or_default()
+    }
+
     fn location_of(&self, mds: MdsId) -> Option<Location> {
         if self.sites == 2 && mds.0 == 3 {
             Some(Location::Witness)
@@ -130,6 +138,7 @@ impl Default for ClusterConfig {
             clients: 2,
             servers: 4,
             sites: 0,
+            racks: 0,
             parity: None,
             shares: true,
             switches: Switches::ALL,

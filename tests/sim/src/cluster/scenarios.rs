@@ -79,6 +79,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(sizes::all());
     all.extend(large_files::all());
     all.extend(volumes::all());
+    all.extend(super::space::scenarios::all());
     all.extend(super::coordination::scenarios::all());
     all.extend(super::coordination::multipath::scenarios::all());
     all.extend([
@@ -280,6 +281,12 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("writes_need_two_sites", "site-fails-after-the-other-sites-replicas"),
     ("lost_sites_are_awaited", "site-stays-down"),
     ("witnesses_hand_over", "witness-wins-an-election"),
+    ("repairs_add_domains", "one-of-three-hosts-leaves"),
+    ("drops_keep_domains", "only-disk-of-second-host-fills"),
+    ("moves_keep_domains", "move-beside-a-full-disk"),
+    ("writes_need_min_domains", "one-of-two-hosts-leaves"),
+    ("guest_reserve_is_kept", "repair-does-not-fit"),
+    ("least_protected_go_first", "small-hosts-join"),
     ("unclean_are_compared", "digest-resync-after-power-loss"),
     ("restored_are_unclean", "restored-after-missed-write"),
     ("digests_are_strong", "same-checksum-other-bytes"),

@@ -20,6 +20,7 @@ use wire::Msg;
 use wire::admin::{AdminMsg, Request};
 use wire::hello::{FEATURE_LEVEL, Features};
 use wire::names::MetaOp;
+use wire::settings::Setting;
 
 /// Id of the first chunk server of a cluster.
 pub const FIRST_CS: u32 = 1025;
@@ -36,6 +37,16 @@ const FINALIZE_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
 /// Returns the encoded initial state of every metadata server: an initialized cluster with ids for `servers` chunk
 /// servers.
 pub fn initial_state(layout: Layout, servers: u32, cluster_config: &ClusterConfig) -> Vec<u8> {
+    initial_state_with(layout, servers, cluster_config, &[])
+}
+
+/// Like [`initial_state`], with further settings.
+pub fn initial_state_with(
+    layout: Layout,
+    servers: u32,
+    cluster_config: &ClusterConfig,
+    settings: &[(Setting, u64)],
+) -> Vec<u8> {
     let time = 1_800_000_000_000_000_000;
     let open = || State::open(MemoryKv::default()).expect("an empty table can be read");
     let mds = (1..=METADATA_SERVERS).map(|m| (MdsId(m), format!("mds{m}"))).collect();
@@ -63,6 +74,9 @@ pub fn initial_state(layout: Layout, servers: u32, cluster_config: &ClusterConfi
     all.push(Command::SetSetting { key: "mds.wd.restart_tout".into(), value: restart.into() });
     if cluster_config.sites > 0 {
         all.push(Command::SetSetting { key: wire::settings::SITES.name.into(), value: "1".into() });
+    }
+    for (setting, value) in settings {
+        all.push(Command::SetSetting { key: setting.name.into(), value: value.to_string() });
     }
     if cluster_config.upgrade_at.is_none() {
         all.push(Command::FeatureLevel { level: FEATURE_LEVEL.into() });
@@ -192,7 +206,7 @@ pub fn start_chunk_server(
         host: format!("host{host}"),
         site: wire::server::Site {
             tier,
-            location: [cluster_config.site_of(host), String::new(), String::new()],
+            location: [cluster_config.site_of(host), String::new(), cluster_config.rack_of(host)],
             ..Default::default()
         },
         wall_base: ctx.wall.saturating_sub_unsigned(ctx.now.0),

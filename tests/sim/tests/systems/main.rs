@@ -6,3 +6,4 @@ mod mixed;
 mod quorum;
 mod rules;
 mod sites;
+mod space;

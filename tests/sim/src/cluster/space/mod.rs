@@ -1,0 +1,26 @@
+//! Failure domains and space: well-filled hosts with several disks of unequal size leave for long, return, join and get new
+//! disks, while a guest writes.
+//!
+//! The checkers use nothing of the product's placement code. They compare each committed view with the simulator's own record
+//! of the hosts, racks and sites, and with the bytes on the disks.
+
+mod check;
+mod fixture;
+mod guest;
+pub mod scenarios;
+mod seeds;
+mod shape;
+mod topology;
+mod views;
+
+pub use seeds::run;
+
+/// The rules that this system exercises.
+pub const RULES: [&str; 6] = [
+    "repairs_add_domains",
+    "drops_keep_domains",
+    "moves_keep_domains",
+    "writes_need_min_domains",
+    "guest_reserve_is_kept",
+    "least_protected_go_first",
+];
