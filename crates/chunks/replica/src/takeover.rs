@@ -120,16 +120,27 @@ pub struct Retry {
     straggler: Option<ReplicaId>,
 }
 
+/// The failure domain that a view lacks although it has enough members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MissingDomain {
+    /// A single site would acknowledge the writes. That is allowed once the others are declared down.
+    Site,
+    /// Fewer than `min` of the layout's failure domains would.
+    HostOrRack,
+}
+
 /// The leader's knowledge of chunk servers, queried at every step.
 pub trait Servers: SessionFences {
     /// Whether the server is known to be dead, by certificate or after a long silence. Dead servers are not waited for.
     fn is_dead(&self, cs: CsId) -> bool;
-    /// Chooses up to `n` servers outside `members` for new replicas of a chunk that has replicas on `members`.
-    fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId>;
-    /// Whether a view of `members` must not shrink to `kept`, because a single site would then acknowledge the writes.
-    fn lacks_second_site(&self, members: &[CsId], kept: &[CsId]) -> bool;
-    /// Chooses a server outside `members` and outside the site of `kept`.
-    fn choose_in_second_site(&self, members: &[CsId], kept: &[CsId]) -> Option<CsId>;
+    /// Chooses up to `n` servers outside `members` for new replicas of a chunk that keeps those on `kept`.
+    fn choose(&self, n: usize, members: &[CsId], kept: &[CsId]) -> Vec<CsId>;
+    /// Returns what a view of `members` would lack for acknowledging writes if it became one of `kept`.
+    fn missing_domain(&self, members: &[CsId], kept: &[CsId]) -> Option<MissingDomain>;
+    /// Whether a replica on `cs` would be in that domain.
+    fn is_in_missing_domain(&self, members: &[CsId], kept: &[CsId], cs: CsId) -> bool;
+    /// Chooses a server in that domain and outside `members`.
+    fn choose_in_missing_domain(&self, members: &[CsId], kept: &[CsId]) -> Option<CsId>;
     /// Whether every lease holder of the file has confirmed its revocation or has an expired session.
     fn have_holders_stopped(&self) -> bool;
     /// Whether an operator has removed the server, or is removing it.
@@ -562,7 +573,7 @@ impl Takeover {
         } else if self.needs_confirmed_leader() && !servers.is_leader_confirmed() {
             coverage_point!("takeover.confirms-leadership");
             out.push(Action::ConfirmLeadership);
-        } else if self.clean.len() >= self.min && !self.would_lose_second_site(servers) {
+        } else if self.clean.len() >= self.min && !self.would_lose_domain(servers) {
             decision = self.drop_members_or_merge(now);
         } else if all || waited >= WAIT_FOR_MEMBERS {
             decision = self.replace_missing(&silent, servers);
@@ -613,10 +624,10 @@ impl Takeover {
         self.view.members.iter().map(|member| member.cs).collect()
     }
 
-    fn would_lose_second_site(&self, servers: &dyn Servers) -> bool {
+    fn would_lose_domain(&self, servers: &dyn Servers) -> bool {
         let (drop, mut kept) = (self.members_to_drop(), self.member_servers());
         kept.retain(|cs| !drop.iter().any(|member| member.cs == *cs));
-        !drop.is_empty() && servers.lacks_second_site(&self.member_servers(), &kept)
+        !drop.is_empty() && servers.missing_domain(&self.member_servers(), &kept).is_some()
     }
 
     /// Returns the members that must leave the view if enough clean replicas have replied.

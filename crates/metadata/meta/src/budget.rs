@@ -83,6 +83,11 @@ impl Spacing {
         *was_postponed = self.is_long_turn && !*was_postponed;
         *was_postponed
     }
+
+    /// Returns the latest result of [`Self::postpones`].
+    pub fn was_postponed(&self, routine: Routine) -> bool {
+        self.was_postponed[routine as usize]
+    }
 }
 
 /// The large collections of a former leader, which are freed a few entries at a time.

@@ -73,8 +73,8 @@ impl MapHandler<'_> {
             // Encoded and inherited data must stay writable, and above all discardable, for as long as replicated data does.
             let inherits =
                 || self.cx.state.stripes().at(request.ino, i).is_some() || self.cx.state.is_clone(request.ino);
-            if servers.len() < layout.min.into() && inherits() {
-                servers = placing.choose_urgent(rule.replicas, rule, &[], seed);
+            if !placing.has_min(rule, &servers) && inherits() {
+                servers = placing.choose_urgent(&[], rule.replicas, rule, &[], seed);
             }
             placing.add_second_site(rule, &mut servers, rule.has_sites && inherits(), seed);
             chunks.push((i, servers));
@@ -87,14 +87,13 @@ impl MapHandler<'_> {
         {
             return;
         }
-        let min = usize::from(layout.min);
-        let enough = chunks.iter().all(|(_, servers)| servers.len() >= min);
+        let enough = chunks.iter().all(|(_, servers)| placing.has_min(rule, servers));
         // A server that is restarting is no lack of space, until it is declared offline. A volume waits for
         // offline servers too, because its guest would take the error for a full disk.
         if !enough && kind == LeaseKind::Write {
             let is_volume = volumes::attached_sessions(&self.cx.state, request.ino).next().is_some();
             let awaited = placing.awaited_servers(rule, &self.servers.offline(self.cx), is_volume);
-            if chunks.iter().all(|(_, servers)| servers.len() + awaited >= min) {
+            if chunks.iter().all(|(_, servers)| placing.has_min(rule, &[&servers[..], &awaited].concat())) {
                 return;
             }
         }

@@ -9,6 +9,7 @@
 //! Sampling alone would choose it too rarely, and the other domains would fill up before it.
 
 mod balance;
+mod domains;
 mod invariants;
 mod rooms;
 mod table;
@@ -17,6 +18,7 @@ mod tests;
 mod tiers;
 
 pub use balance::{Balance, Replicas};
+pub use domains::{Domains, Position, Spread, without};
 pub use table::{Server, Site, Table};
 pub use tiers::{Rule, Tiers};
 use types::CsId;

@@ -1,7 +1,7 @@
 //! Tier-aware placement. The priorities are separate failure domains first, the requested tier second, and balance
 //! third.
 
-use crate::{Balance, DOMAINS, Domain, Replicas, Server, Site, Table};
+use crate::{Balance, DOMAINS, Domain, Replicas, Server, Site, Table, without};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use types::{CsId, Layout, TIERS};
@@ -34,7 +34,7 @@ impl Rule {
         let (domain, tier) = (Domain::from_layout(layout.domain), layout.tier.min(TIERS - 1));
         Rule { domain, has_sites: false, tier, strict, replicas: layout.norm.into(), min: layout.min.into() }
     }
-    fn uses_rooms(&self) -> bool {
+    pub(crate) fn uses_rooms(&self) -> bool {
         self.has_sites || self.domain == Domain::Room
     }
     /// The kind of domain whose spread has the highest priority.
@@ -213,10 +213,6 @@ impl Tiers {
         own.for_each(|(_, table)| table.reserve(cs, bytes));
         self.balances.clear();
     }
-}
-
-fn without(members: &[CsId], one: CsId) -> Vec<CsId> {
-    members.iter().copied().filter(|cs| *cs != one).collect()
 }
 
 #[cfg(test)]

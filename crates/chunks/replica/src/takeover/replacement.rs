@@ -1,6 +1,7 @@
-//! The part of a takeover that makes new replicas, because fewer than `min` members are clean, or all of those are in one site.
+//! The part of a takeover that makes new replicas, because fewer than `min` members are clean, or those are in too few failure
+//! domains.
 
-use super::{Action, Phase, RETRY_INTERVAL, Servers, Takeover};
+use super::{Action, MissingDomain, Phase, RETRY_INTERVAL, Servers, Takeover};
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -108,7 +109,7 @@ impl Takeover {
             }
             let stays = |m: &&Member| !silent.contains(m) || !self.rules.all_reply_before_reset;
             let kept = Vec::from_iter(self.view.members.iter().filter(stays).map(|member| member.cs));
-            if servers.lacks_second_site(&self.member_servers(), &kept) {
+            if servers.missing_domain(&self.member_servers(), &kept) == Some(MissingDomain::Site) {
                 return vec![Action::DeclareSitesDown { kept }];
             }
             let all = self.view.members.iter().filter(stays).map(|m| Target {
@@ -118,30 +119,37 @@ impl Takeover {
             });
             (all.collect(), true)
         } else {
-            let (mut members, kept) = (self.member_servers(), Vec::from_iter(self.clean_servers()));
+            let members = self.member_servers();
+            let are_dead = silent.iter().all(|m| servers.is_dead(m.cs));
+            let mut planned = Vec::from_iter(self.clean_servers());
             let mut list = Vec::new();
-            if servers.lacks_second_site(&members, &kept) {
-                let Some(target) = self.target_in_second_site(&members, &kept, servers) else {
-                    return vec![Action::DeclareSitesDown { kept }];
-                };
-                members.extend((!members.contains(&target.cs)).then_some(target.cs));
-                list.push(target);
+            while let Some(missing) = servers.missing_domain(&members, &planned) {
+                match self.target_in_missing_domain(missing, &members, &planned, servers) {
+                    Some(target) => {
+                        planned.push(target.cs);
+                        list.push(target);
+                    }
+                    None if missing == MissingDomain::Site => return vec![Action::DeclareSitesDown { kept: planned }],
+                    None => {
+                        self.is_stalled = are_dead;
+                        return vec![];
+                    }
+                }
             }
             if !servers.have_holders_stopped() && self.rules.holders_leave_first {
                 coverage_point!("takeover.waits-for-holders");
                 self.waiting_for_holders = true;
                 return vec![];
             }
-            let (missing, first) =
-                (self.min.saturating_sub(kept.len()).max(list.len()), list.first().map(|target| target.cs));
-            let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs) && Some(*cs) != first);
-            let are_dead = silent.iter().all(|m| servers.is_dead(m.cs));
+            let missing = self.min.saturating_sub(self.clean.len()).max(list.len());
+            let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs) && !planned.contains(cs));
             let silent = silent.iter().filter(|_| !self.rules.silent_not_replaced);
             let silent = silent.map(|m| Target::new(m.cs, m.replica()));
             list.extend(silent.chain(unclean.map(|cs| Target::new(cs, self.replica_on(cs)))));
             list.truncate(missing);
 
-            let outside = servers.choose(missing - list.len(), &members);
+            let kept = Vec::from_iter(self.clean_servers().chain(list.iter().map(|target| target.cs)));
+            let outside = servers.choose(missing - list.len(), &members, &kept);
             list.extend(outside.into_iter().map(|cs| Target::new(cs, OUTSIDE)));
             if list.len() < missing {
                 coverage_point!("takeover.too-few-servers");
@@ -155,14 +163,19 @@ impl Takeover {
         vec![Action::AllocateIds(n)]
     }
     /// An unclean member is preferred, because it has most of the data.
-    fn target_in_second_site(&self, members: &[CsId], kept: &[CsId], servers: &dyn Servers) -> Option<Target> {
-        if self.retry.failed_replacements >= SECOND_SITE_TRIES {
+    fn target_in_missing_domain(
+        &self,
+        missing: MissingDomain,
+        members: &[CsId],
+        kept: &[CsId],
+        servers: &dyn Servers,
+    ) -> Option<Target> {
+        if missing == MissingDomain::Site && self.retry.failed_replacements >= SECOND_SITE_TRIES {
             return None;
         }
-        let is_suitable =
-            |cs: &&CsId| !servers.is_dead(**cs) && !servers.lacks_second_site(members, &[kept, &[**cs]].concat());
+        let is_suitable = |cs: &&CsId| !servers.is_dead(**cs) && servers.is_in_missing_domain(members, kept, **cs);
         let unclean = self.unclean.keys().find(is_suitable).map(|cs| Target::new(*cs, self.replica_on(*cs)));
-        unclean.or_else(|| Some(Target::new(servers.choose_in_second_site(members, kept)?, OUTSIDE)))
+        unclean.or_else(|| Some(Target::new(servers.choose_in_missing_domain(members, kept)?, OUTSIDE)))
     }
     /// Where the view's replica is lost, the server may hold an older one, which may be destroyed as well.
     fn replica_on(&self, cs: CsId) -> ReplicaId {

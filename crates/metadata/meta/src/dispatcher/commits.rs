@@ -124,7 +124,7 @@ impl MetaServer {
             (then, _) => then,
         };
         match command {
-            Command::ChangeSite { .. } => self.servers.invalidate_placement(),
+            Command::ChangeSite { .. } => self.servers.invalidate_domains(),
             Command::ChangeBase { change: BaseChange::Protect { ino, .. }, .. } => {
                 self.recovery.on_placement_changed();
                 self.leader.encoding.on_encoding_changed(ino);

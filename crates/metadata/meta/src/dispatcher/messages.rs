@@ -3,6 +3,7 @@
 use super::{Leader, MetaServer};
 use crate::fences::FenceReply;
 use crate::permissions::protection;
+use crate::recovery::is_size_query;
 use crate::reporting;
 use crate::requests::{Attaching, MapRequest, OpRequest, Restriction, ReturnedLease};
 use crate::risks::Cluster;
@@ -21,6 +22,7 @@ use wire::health::HealthMsg;
 use wire::integrity::IntegrityMsg;
 use wire::names::MetaOp;
 use wire::node_relay::NodeRelay;
+use wire::stripes::StripeMsg;
 use wire::versions::VersionMsg;
 use wire::volume::VolumeMsg;
 use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
@@ -160,9 +162,12 @@ impl MetaServer {
                 }
                 self.snapshots().on_server_message(cs, *message, fx)
             }
-            (NodeId::Cs(cs), Msg::Stripe(message)) if cx.is_leader() && !leader.hold.is_active(cx) => {
-                self.encoding().on_server_message(cs, *message, fx)
-            }
+            (NodeId::Cs(cs), Msg::Stripe(message)) if cx.is_leader() && !leader.hold.is_active(cx) => match *message {
+                StripeMsg::Inspected { id, replicas } if is_size_query(id) => {
+                    self.recovery.on_sizes(cx, servers, id, &replicas)
+                }
+                message => self.encoding().on_server_message(cs, message, fx),
+            },
             (NodeId::Client(_), Msg::Stripe(query)) => {
                 fx.send.extend(self.encoding().answer(*query, |_| true).map(|reply| (from, reply.into())))
             }

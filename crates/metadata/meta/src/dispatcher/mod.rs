@@ -250,16 +250,7 @@ impl MetaServer {
     /// Writes events about changes in the cluster if this server is the leader. The host process calls this after each
     /// loop iteration. Returns true if it proposed an event, which the next iteration sends.
     pub fn report_events(&mut self, now: Nanos) -> bool {
-        let postpones = self.spacing.postpones(Routine::Count);
-        self.spacing.is_long_turn = false;
-        if !self.is_leader() {
-            return false;
-        } else if postpones {
-            self.resume_at = self.cx.now + Nanos(1);
-            return false;
-        }
-        self.recovery.count_jobs(&self.cx, &self.servers);
-        if !self.monitor.is_due(now) {
+        if !self.is_leader() || self.spacing.was_postponed(Routine::Count) || !self.monitor.is_due(now) {
             return false;
         }
         self.cx.now = self.cx.now.max(now);
@@ -473,7 +464,12 @@ impl Node for MetaServer {
         }
         self.log.flush_notes(fx);
         self.leader.routes.divert(fx);
-        let has_work = postpones || self.budgets.is_any_spent() || self.leader.takeovers.has_new();
+        let postpones_count = self.spacing.postpones(Routine::Count) && self.is_leader();
+        self.spacing.is_long_turn = false;
+        if self.is_leader() && !postpones_count {
+            self.recovery.count_jobs(&self.cx, &self.servers);
+        }
+        let has_work = postpones || postpones_count || self.budgets.is_any_spent() || self.leader.takeovers.has_new();
         self.resume_at = if has_work { self.cx.now + Nanos(1) } else { Nanos::NEVER };
         self.budgets = Budgets::new(self.cx.options.turn_budget);
     }

@@ -6,6 +6,7 @@
 use super::EncodingHandler;
 use super::conversions::Obstacle;
 use super::scan::{Candidate, Goal, garbage_blocks};
+use crate::servers::Priority;
 use crate::servers::shard_targets::{Needed, Targets};
 use meta_state::StripeRecord;
 use types::{BLOCK, ChunkId, CsId, Layout, Nanos, Scheme};
@@ -93,8 +94,9 @@ impl EncodingHandler<'_> {
     ) -> Result<Vec<CsId>, Obstacle> {
         let (cx, norm) = (self.cx, usize::from(layout.norm));
         let (targets, placing) = (Targets::new(cx, self.servers, layout, norm), self.servers.placing(cx));
-        let is_open = |cs| targets.accepts(cs, Needed { bytes, is_urgent: false });
-        let mut chosen = placing.choose_among(is_open, norm, targets.rule, &[], seed);
+        let priority = if matches!(candidate.goal, Goal::Salvage) { Priority::Guest } else { Priority::Background };
+        let is_open = |cs| targets.accepts(cs, Needed { bytes, priority: Some(priority) });
+        let mut chosen = placing.choose_useful(is_open, norm, targets.rule, &[], seed);
         let local = placing.localize(targets.rule, &chosen, cx.home_of(candidate.place.ino), seed);
         if let Some((from, to)) = local.filter(|(_, to)| is_open(*to)) {
             chosen.iter_mut().filter(|cs| **cs == from).for_each(|cs| *cs = to);
@@ -102,9 +104,9 @@ impl EncodingHandler<'_> {
         let no_space = |text| if self.has_been_idle(Nanos::ZERO) { Obstacle::Full(text) } else { Obstacle::Space };
         match (candidate.goal, chosen.len()) {
             (Goal::Salvage, 0) => Err(no_space("no running chunk server has space for it".into())),
-            (Goal::Replicas, count) if count < norm => {
-                Err(no_space(format!("fewer than {norm} running chunk servers have space for its replicas")))
-            }
+            (Goal::Replicas, count) if count < norm => Err(no_space(format!(
+                "fewer than {norm} running chunk servers in separate failure domains have space for its replicas"
+            ))),
             (Goal::Replicas, _) if !placing.suffices(targets.rule, &chosen) => {
                 Err(no_space("only one site has space for its replicas".into()))
             }
@@ -112,7 +114,7 @@ impl EncodingHandler<'_> {
         }
     }
 
-    /// `holders` are the servers of what the stripe replaces, if it may use the emergency reserves.
+    /// `holders` are the servers of what the stripe replaces, if it does not grow. It may then use all reserves.
     fn choose_shard_servers(
         &self,
         layout: &Layout,
@@ -123,12 +125,12 @@ impl EncodingHandler<'_> {
     ) -> Result<Vec<CsId>, Obstacle> {
         let (cx, count) = (self.cx, scheme.shards());
         let targets = Targets::new(cx, self.servers, layout, count);
-        let choose = |bytes, is_urgent| targets.choose(count, &[], &[], Needed { bytes, is_urgent }, seed);
         let shard = bytes.div_ceil(scheme.data.into()) + u64::from(BLOCK);
+        let choose = |priority| targets.choose(count, &[], &[], Needed { bytes: shard, priority }, seed);
         let with_reserves =
             || targets.choose_with_reserves(shard, holders.filter(|_| self.has_been_idle(REPORT_DELAY))?, seed);
-        let chosen = choose(shard, false)
-            .or_else(|| choose(shard, true).filter(|_| self.has_been_idle(Nanos::ZERO)))
+        let chosen = choose(Some(Priority::Background))
+            .or_else(|| choose(None).filter(|_| holders.is_some() && self.has_been_idle(Nanos::ZERO)))
             .or_else(with_reserves);
         let has_stopped_server = || self.servers.iter().any(|(_, server)| !server.is_running(cx.now));
         chosen.ok_or_else(|| match targets.domains(CsId::NONE) {

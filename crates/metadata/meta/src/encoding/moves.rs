@@ -6,6 +6,7 @@ use super::health::server_faults;
 use super::repairs::shard_bytes;
 use crate::background::{Cursor, JobStatus};
 use crate::budget::Budget;
+use crate::servers::Priority;
 use crate::servers::shard_targets::{Needed, Targets};
 use host::node::Effects;
 use meta_state::StripeRecord;
@@ -92,7 +93,7 @@ impl EncodingHandler<'_> {
         };
         let (shard, mut after) = (all.iter().position(|cs| *cs == from)?, all.clone());
         after[shard] = to;
-        let fits = targets.accepts(to, Needed { bytes: shard_bytes(record), is_urgent: false });
+        let fits = targets.accepts(to, Needed { bytes: shard_bytes(record), priority: Some(Priority::Background) });
         (fits && targets.spread(&after) >= targets.spread(&all))
             .then(|| placing.reserve_bytes(to, shard_bytes(record)))?;
         Some((shard, to))

@@ -3,6 +3,7 @@
 use super::EncodingHandler;
 use super::health::{Fault, server_faults, spare};
 use super::jobs::{Failure, Job, Kind};
+use crate::servers::Priority;
 use crate::servers::shard_targets::{Needed, Targets};
 use host::node::Effects;
 use meta_state::StripeRecord;
@@ -53,7 +54,8 @@ impl EncodingHandler<'_> {
         record: &StripeRecord,
         faults: &[Option<Fault>],
     ) -> Option<(usize, CsId)> {
-        let needed = Needed { bytes: shard_bytes(record), is_urgent: spare(record, faults)? == 0 };
+        let priority = if spare(record, faults)? == 0 { Priority::BelowMinimum } else { Priority::Background };
+        let needed = Needed { bytes: shard_bytes(record), priority: Some(priority) };
         let (all, has_failed) =
             (Vec::from_iter(record.servers()), self.encoding.repairs.failures.contains_key(&stripe));
         let mut faulty =
@@ -62,7 +64,7 @@ impl EncodingHandler<'_> {
         faulty.into_iter().filter(|(fault, _)| fault.needs_rebuild()).find_map(|(fault, shard)| {
             let own = Some(all[shard]).filter(|cs| match fault {
                 Fault::Damaged => !self.servers.is_leaving(*cs),
-                Fault::Missing => targets.accepts(*cs, Needed { is_urgent: true, ..needed }),
+                Fault::Missing => targets.accepts(*cs, Needed { priority: None, ..needed }),
                 _ => false,
             });
             let others = [&all[..shard], &all[shard + 1..]].concat();

@@ -1,14 +1,17 @@
 //! Progress of background jobs. There is no work queue, so while work remains the leader repeatedly scans the chunks in
 //! small batches and counts it. Progress, rate and remaining time are derived from how the counts decrease.
 
+use super::counting::{Counter, Findings, Remaining, Shortage};
+use super::demand::{Demand, HeldBack};
+use super::sizes::Sizes;
 use crate::background::{Cursor, JobStatus};
 use crate::context::Context;
 use crate::limits::{TICK, full_scan_batch};
 use crate::servers::ChunkServers;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use types::{ChunkId, CsId, Nanos};
+use types::{ChunkId, Nanos};
 use wire::jobs::{Job, JobReport};
-use wire::server::REPLICA_OVERHEAD_BYTES;
+use wire::space::WaitingWork;
 
 /// Pause between the end of one scan and the start of the next.
 const SCAN_PAUSE: Nanos = Nanos::from_millis(500);
@@ -22,20 +25,6 @@ const RATE_WINDOW: Nanos = Nanos::from_secs(120);
 const RATE_WINDOW_MIN: Nanos = Nanos::from_secs(2);
 /// A runnable job that makes no progress for this long is reported as stalled.
 const STALL_TIMEOUT: Nanos = Nanos::from_secs(600);
-
-/// The remaining work of a job.
-#[derive(Clone, Copy, Default, PartialEq, Debug)]
-struct Remaining {
-    replicas: u64,
-    bytes: u64,
-    stuck: u64,
-}
-
-impl Remaining {
-    fn work(&self) -> u64 {
-        self.bytes + self.replicas * REPLICA_OVERHEAD_BYTES
-    }
-}
 
 /// The progress of a job that has work.
 #[derive(Default)]
@@ -109,9 +98,7 @@ struct Scan {
     /// The last chunk scanned, and the time of the next step.
     cursor: Cursor<ChunkId>,
     /// The work found so far.
-    found: BTreeMap<Job, Remaining>,
-    /// The bytes that the scanned replicas on running servers would have without holes.
-    span: u64,
+    found: Findings,
     /// Number of scans completed since the last change. The first of them may have started before the change.
     ended: u8,
 }
@@ -123,6 +110,10 @@ pub(crate) struct Jobs {
     /// One for each [`Scope`].
     scans: [Scan; 2],
     priority_moves: bool,
+    /// The work that waits for space.
+    shortages: BTreeMap<Job, Shortage>,
+    /// From the latest scan of [`Scope::Repairs`].
+    demand: Demand,
     /// The share of data in the replicas, in millionths, if they have many holes. The counts include those.
     density: Option<u64>,
 }
@@ -157,6 +148,29 @@ impl Jobs {
         self.priority_moves
     }
 
+    /// Returns true if replicas can be moved to a better place. Space that has been freed announces itself in no other way.
+    pub fn has_relocations(&self) -> bool {
+        self.open.contains_key(&Job::Relocate)
+    }
+
+    pub fn waiting_for_space(&self) -> Vec<WaitingWork> {
+        let describe = |(job, shortage): (&Job, &Shortage)| WaitingWork {
+            job: *job,
+            replicas: shortage.replicas,
+            bytes: shortage.bytes,
+            servers: shortage.servers.iter().copied().collect(),
+        };
+        self.shortages.iter().map(describe).collect()
+    }
+
+    /// Returns the space that better protected chunks must leave to the others.
+    pub(super) fn held_back(&self, cx: &Context, servers: &ChunkServers) -> HeldBack {
+        if cx.is_paused(Job::Replicate) {
+            return HeldBack::default();
+        }
+        self.demand.held_back(cx, servers, &self.scans[Scope::Repairs as usize].found.demand)
+    }
+
     /// Returns the jobs that have work or are paused. Empty on a follower.
     pub fn reports(&self, cx: &Context) -> Vec<JobReport> {
         if !cx.is_leader() {
@@ -175,13 +189,15 @@ impl Jobs {
     }
 
     /// Scans the next batches of chunks.
-    pub(super) fn count(&mut self, cx: &Context, servers: &ChunkServers, has_placement_scan: bool) {
+    pub(super) fn count(&mut self, cx: &Context, servers: &ChunkServers, sizes: &Sizes, has_placement_scan: bool) {
         let (now, full_batch) = (cx.now, full_scan_batch(cx.state.counts().chunks));
         let known = cx.state.degraded().len() + cx.state.surplus().len() + servers.leaving().len() > 0;
         // The same turn also plans the repairs.
         let batch = if known { full_batch.min(REPAIR_BATCH_MAX) } else { full_batch };
+        self.restart_outdated_count(cx, servers);
         for scope in [Scope::Repairs, Scope::All] {
-            let any = known || has_placement_scan || self.is_counting() || self.open.keys().any(|j| *j != Job::Scrub);
+            let has_work = self.open.keys().any(|j| *j != Job::Scrub) || !self.shortages.is_empty();
+            let any = known || has_placement_scan || self.is_counting() || has_work;
             let scan = &mut self.scans[scope as usize];
             let after = scan.cursor.position_or_start();
             let chunks = match scope {
@@ -190,7 +206,16 @@ impl Jobs {
                 Scope::All if any || scan.cursor.is_running() => cx.state.chunks_after(after).take(batch).collect(),
                 Scope::All => Vec::new(),
             };
-            chunks.iter().for_each(|chunk| count_chunk(cx, servers, scope, *chunk, scan));
+            if scope == Scope::Repairs && !scan.cursor.is_running() {
+                scan.found.demand = Demand::begin(cx, servers);
+            }
+            let mut counter = Counter::new(cx, servers, sizes, &mut scan.found);
+            for chunk in &chunks {
+                match scope {
+                    Scope::Repairs => counter.count_repairs(*chunk),
+                    Scope::All => counter.count_moves(*chunk),
+                }
+            }
             let last = chunks.get(batch - 1).copied();
             scan.cursor.advance_or_finish(last);
             scan.cursor.schedule(now + if last.is_some() { TICK } else { SCAN_PAUSE });
@@ -200,14 +225,30 @@ impl Jobs {
         }
     }
 
+    /// Repairs wait for a count that knows which servers are available.
+    fn restart_outdated_count(&mut self, cx: &Context, servers: &ChunkServers) {
+        let scan = &mut self.scans[Scope::Repairs as usize];
+        let newest = if scan.cursor.is_running() { &scan.found.demand } else { &self.demand };
+        if newest.is_worth_recounting(cx, servers) {
+            scan.found = Findings::default();
+            scan.cursor.abandon();
+            scan.cursor.schedule(Nanos::ZERO);
+        }
+    }
+
     fn end_count(&mut self, cx: &Context, servers: &ChunkServers, scope: Scope) {
         let scan = &mut self.scans[scope as usize];
-        let mut found = std::mem::take(&mut scan.found);
+        let Findings { work: mut found, span, shortages, demand } = std::mem::take(&mut scan.found);
         scan.ended = scan.ended.saturating_add(1);
+        self.shortages.retain(|job, _| Scope::of(*job) != scope);
+        self.shortages.extend(shortages);
+        if scope == Scope::Repairs {
+            self.demand = demand;
+        }
         if scope == Scope::All {
             let running = servers.iter().filter(|(cs, _)| servers.is_running(cx, **cs));
             let allocated: u128 = running.map(|(_, server)| u128::from(server.space.allocated)).sum();
-            if let Some(density) = (allocated * 1_000_000).checked_div(std::mem::take(&mut scan.span).into()) {
+            if let Some(density) = (allocated * 1_000_000).checked_div(span.into()) {
                 self.density = (1..DENSE).contains(&density).then_some(density as u64);
             }
             // Many chunks are candidates for balancing, but only the total deficit has to move.
@@ -244,61 +285,6 @@ fn chunks_to_repair(cx: &Context, servers: &ChunkServers, after: ChunkId, count:
         chunks.extend(degraded.map(|(_, chunk)| chunk).take(count));
     }
     chunks.into_iter().take(count).collect()
-}
-
-/// Adds the work of a scope's jobs that one chunk needs to a scan.
-fn count_chunk(
-    cx: &Context,
-    servers: &ChunkServers,
-    scope: Scope,
-    chunk: ChunkId,
-    Scan { found, span, .. }: &mut Scan,
-) {
-    let Some(record) = cx.state.chunk(chunk) else { return };
-    let (placing, rule) = (servers.placing(cx), cx.rule_of(chunk));
-    let size = placing.replica_bytes(chunk);
-    if scope == Scope::All {
-        *span += size * record.view.members.iter().filter(|m| servers.is_running(cx, m.cs)).count() as u64;
-    }
-    let filling = record.view.joiner.and_then(|j| servers.get(j.cs)?.resyncing.iter().find(|f| f.0 == chunk));
-    let mut copied = filling.map_or(0, |f| f.1);
-    let mut add = |job: Job, stuck: bool| {
-        let left = found.entry(job).or_default();
-        left.replicas += 1;
-        left.bytes += size.saturating_sub(std::mem::take(&mut copied));
-        left.stuck += u64::from(stuck);
-    };
-    let (mut stay, go): (Vec<CsId>, Vec<CsId>) =
-        record.view.members.iter().map(|m| m.cs).partition(|cs| !servers.is_leaving(*cs));
-    let missing = rule.replicas.saturating_sub(stay.len());
-    if missing > 0 && scope == Scope::Repairs {
-        let source = record.view.members.iter().any(|m| servers.is_running(cx, m.cs));
-        let places = if source { placing.choose_excluding(&go, missing, rule, &stay, chunk.0).len() } else { 0 };
-        return (0..missing).for_each(|n| add(go.get(n).map_or(Job::Replicate, |cs| cx.job_for(*cs)), n >= places));
-    }
-    if scope == Scope::Repairs {
-        return (rule.replicas..record.view.members.len()).for_each(|_| add(Job::Trim, false));
-    }
-    if missing > 0 || servers.stable_servers(cx, &record).is_none() {
-        return;
-    }
-    while stay.len() > rule.replicas
-        && let Some(worst) = placing.worst(rule, &stay, cx.home_of(record.ino))
-    {
-        stay.retain(|cs| *cs != worst);
-    }
-    // Each move strictly improves the placement or its locality, so the loop terminates.
-    let home = cx.settled_home_of(record.ino);
-    while let Some((from, to)) =
-        placing.relocate(rule, &stay, chunk.0).or_else(|| placing.localize(rule, &stay, home, chunk.0))
-    {
-        stay.retain(|cs| *cs != from);
-        stay.push(to);
-        add(Job::Relocate, false);
-    }
-    if placing.rebalance(chunk, rule, &stay, cx.home_of(record.ino), chunk.0).is_some() {
-        add(Job::Balance, false);
-    }
 }
 
 #[cfg(test)]

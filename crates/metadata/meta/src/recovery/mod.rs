@@ -2,13 +2,19 @@
 //! replicas on leaving or offline servers, replicas that needlessly share a domain or are on the wrong tier, volumes
 //! without a replica on their writer's host, and unbalanced usage.
 
+mod counting;
+mod demand;
 mod endangered;
 mod homes;
 mod jobs;
 mod planner;
+mod sizes;
+mod space_budget;
 mod throttle;
 mod transfers;
 mod trim;
+
+pub(crate) use sizes::is_size_query;
 
 use crate::background::{JobStatus, LastError};
 use crate::context::Context;
@@ -23,6 +29,8 @@ use host::node::Effects;
 use jobs::Jobs;
 use meta_state::ViewChange;
 use planner::{Planner, Scans};
+use sizes::Sizes;
+use space_budget::Incoming;
 use std::collections::BTreeMap;
 use throttle::Throttle;
 use trim::Trim;
@@ -31,6 +39,7 @@ use wire::health::{Failing, Task};
 use wire::jobs::Job;
 use wire::names::MetaOp;
 use wire::server::REPLICA_OVERHEAD_BYTES;
+use wire::stripes::Inspection;
 
 /// The scans for work, and the work in progress.
 #[derive(Default)]
@@ -43,6 +52,8 @@ pub(crate) struct Recovery {
     verifications: u64,
     throttle: Throttle,
     jobs: Jobs,
+    sizes: Sizes,
+    incoming: Incoming,
 }
 
 impl Recovery {
@@ -83,7 +94,12 @@ impl Recovery {
 
     /// Counts the remaining work in the next batch of chunks.
     pub fn count_jobs(&mut self, cx: &Context, servers: &ChunkServers) {
-        self.jobs.count(cx, servers, self.scans.has_placement_scan());
+        self.jobs.count(cx, servers, &self.sizes, self.scans.has_placement_scan());
+    }
+
+    /// Handles a server's reply to a [query for sizes](is_size_query).
+    pub fn on_sizes(&mut self, cx: &Context, servers: &ChunkServers, id: u64, replicas: &[Option<Inspection>]) {
+        self.sizes.on_reply(cx, servers, id, replicas);
     }
 
     /// `failing` lists the tasks that keep failing.
@@ -122,8 +138,11 @@ impl RecoveryHandler<'_> {
         let cx = self.cx;
         self.views.full_members.sweep(cx, self.servers).into_iter().for_each(|ino| self.leases.wake(ino));
         let mut scans = std::mem::take(&mut self.recovery.scans);
-        let plan = self.planner().plan(&mut scans);
+        let mut incoming = std::mem::take(&mut self.recovery.incoming);
+        let plan = self.planner().plan(&mut scans, &mut incoming);
         self.recovery.scans = scans;
+        self.recovery.incoming = incoming;
+        self.recovery.sizes.sweep(cx, self.servers, &plan.size_queries, fx);
         if !plan.joins.is_empty() {
             self.recovery.throttle.charge(plan.joins.len() as u64 * REPLICA_OVERHEAD_BYTES);
             self.servers.invalidate_placement();
@@ -145,6 +164,6 @@ impl RecoveryHandler<'_> {
 
     fn planner(&self) -> Planner<'_> {
         let RecoveryHandler { cx, log, servers, leases, views, takeovers, recovery, .. } = self;
-        Planner { cx, log, servers, leases, views, takeovers, jobs: &recovery.jobs }
+        Planner { cx, log, servers, leases, views, takeovers, jobs: &recovery.jobs, sizes: &recovery.sizes }
     }
 }

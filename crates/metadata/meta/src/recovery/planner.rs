@@ -3,6 +3,8 @@
 use super::endangered::Endangered;
 use super::homes::Homes;
 use super::jobs::Jobs;
+use super::sizes::Sizes;
+use super::space_budget::{Admission, Incoming, Request, SpaceBudget};
 use super::transfers::{Reason, Transfers};
 use super::trim::Surplus;
 use crate::background::{Cursor, JobStatus};
@@ -11,7 +13,7 @@ use crate::context::Context;
 use crate::leases::Leases;
 use crate::limits::{DEGRADED_SCAN_BATCH, FULL_SCAN_BATCH_MIN, LEAVING_SCAN_BATCH, full_scan_batch, takeovers_max};
 use crate::log::RaftLog;
-use crate::servers::ChunkServers;
+use crate::servers::{ChunkServers, Placing, Priority, SpaceNeed, servers_of};
 use crate::takeovers::Takeovers;
 use crate::views::Views;
 use marks::{coverage_point, invariant};
@@ -84,12 +86,15 @@ pub(super) struct Plan {
     pub takeovers: Vec<(InodeId, ChunkId)>,
     pub trims: Vec<(ChunkId, ViewVer, Member)>,
     pub suspects: Vec<ChunkId>,
+    /// The chunks whose size decides whether their join fits.
+    pub size_queries: Vec<ChunkId>,
 }
 
 /// A plan that is being made.
 struct Draft<'a> {
     plan: Plan,
     transfers: Transfers<'a>,
+    space: SpaceBudget<'a>,
     /// How many more takeovers may start in the background. Some may be stuck waiting for servers.
     takeovers_left: usize,
     former: FormerMembers,
@@ -122,9 +127,9 @@ impl FormerMembers {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Joining,
-    /// The chunk needs a takeover first.
+    /// The chunk needs a takeover first, or its size has to be measured.
     Preparing,
-    /// A limit on the joins is reached.
+    /// A limit on the joins is reached, or other joins may need the space.
     Limited,
     /// The chunk needs no replica, or cannot get one now.
     Skipped,
@@ -139,16 +144,18 @@ pub(super) struct Planner<'a> {
     pub views: &'a Views,
     pub takeovers: &'a Takeovers,
     pub jobs: &'a Jobs,
+    pub sizes: &'a Sizes,
 }
 
 impl Planner<'_> {
     /// Continues the scans.
-    pub fn plan(&self, scans: &mut Scans) -> Plan {
+    pub fn plan(&self, scans: &mut Scans, incoming: &mut Incoming) -> Plan {
         let (cx, servers) = (self.cx, self.servers);
         scans.proposed.retain(|(chunk, _)| self.views.is_changing(*chunk));
         let mut draft = Draft {
             plan: Plan::default(),
-            transfers: Transfers::new(cx, servers, &scans.proposed),
+            transfers: Transfers::new(cx, servers, &scans.proposed, incoming),
+            space: SpaceBudget { cx, servers, incoming, held_back: self.jobs.held_back(cx, servers) },
             takeovers_left: (takeovers_max(servers.len()) / 4).saturating_sub(self.takeovers.running_or_queued()),
             former: FormerMembers::new(cx, servers),
         };
@@ -188,7 +195,7 @@ impl Planner<'_> {
 
     fn replace_full_members(&self, draft: &mut Draft) {
         for (chunk, full) in self.views.full_members.waiting() {
-            self.plan_new_replica(chunk, Reason::Repair, draft, |_, _| {
+            self.plan_new_replica(chunk, Reason::FullMember, draft, |_, _, _| {
                 self.servers.place_successor(self.cx, chunk, full, self.log.seed(chunk))
             });
         }
@@ -201,12 +208,12 @@ impl Planner<'_> {
             if searches.is_empty() {
                 return;
             }
-            let step = self.plan_new_replica(chunk, Reason::Repair, draft, |record, former| {
+            let step = self.plan_new_replica(chunk, Reason::Repair, draft, |placing, record, former| {
                 let missing = || {
                     (record.is_degraded() || self.servers.sites().has_lost_member(self.cx, &record.view))
-                        .then(|| searches.next().and(self.place_missing(chunk, record, former)))?
+                        .then(|| searches.next().and(self.place_missing(placing, chunk, record, former)))?
                 };
-                self.place_replacement(chunk, record).or_else(missing)
+                self.place_replacement(placing, chunk, record).or_else(missing)
             });
             if matches!(step, Step::Joining | Step::Skipped) {
                 endangered.queue.remove(&entry);
@@ -224,8 +231,8 @@ impl Planner<'_> {
         let seen: BTreeSet<ChunkId> = first.iter().copied().collect();
         let rest = rest.into_iter().map(|(_, chunk)| chunk).filter(|chunk| !seen.contains(chunk));
         for chunk in first.into_iter().chain(rest) {
-            self.plan_new_replica(chunk, Reason::Repair, draft, |record, former| {
-                self.place_missing(chunk, record, former)
+            self.plan_new_replica(chunk, Reason::Repair, draft, |placing, record, former| {
+                self.place_missing(placing, chunk, record, former)
             });
         }
     }
@@ -236,7 +243,7 @@ impl Planner<'_> {
             let members = &record.view.members;
             if members.len() <= record.norm.into()
                 && self.replaced_member(chunk, &record).is_some()
-                && self.place_replacement(chunk, &record).is_none()
+                && self.place_replacement(self.placing_for(&self.request(chunk, &record)), chunk, &record).is_none()
             {
                 self.trim(chunk, draft);
                 return Step::Skipped;
@@ -248,7 +255,9 @@ impl Planner<'_> {
                 true if may_move => Reason::Move,
                 _ => return Step::Skipped,
             };
-            self.plan_new_replica(chunk, why, draft, |record, _| self.place_replacement(chunk, record))
+            self.plan_new_replica(chunk, why, draft, |placing, record, _| {
+                self.place_replacement(placing, chunk, record)
+            })
         };
         prepared.retain(|chunk| matches!(replace(*chunk, draft), Step::Preparing | Step::Limited));
         leaving.retain(|cs, _| self.servers.is_leaving(*cs));
@@ -272,7 +281,7 @@ impl Planner<'_> {
 
     /// Scans all chunks for better placements when servers were added, volumes have moved or usage is unbalanced.
     fn scan_placement(&self, scan: &mut PlacementScan, draft: &mut Draft) {
-        let placing = self.servers.placing(self.cx);
+        let placing = self.servers.placing(self.cx).needing(SpaceNeed { priority: Priority::Background, bytes: 1 });
         if !scan.cursor.is_running() {
             if self.cx.now.since(scan.checked) < BUSY_SCAN_INTERVAL {
                 return;
@@ -281,7 +290,8 @@ impl Planner<'_> {
             let open: BTreeSet<CsId> = placing.eligible_servers().collect();
             let has_new_servers = !open.is_subset(&scan.eligible);
             scan.eligible = open;
-            let due = !scan.cursor.is_resting(self.cx.now) && (scan.found || self.servers.imbalance(self.cx) > 0);
+            let has_work = || scan.found || self.jobs.has_relocations() || self.servers.imbalance(self.cx) > 0;
+            let due = !scan.cursor.is_resting(self.cx.now) && has_work();
             if !scan.homes.need_scan(self.cx) && !has_new_servers && !due {
                 return;
             }
@@ -294,10 +304,10 @@ impl Planner<'_> {
         let chunks: Vec<ChunkId> = self.cx.state.chunks_after(scan.cursor.position_or_start()).take(batch).collect();
         let mut passed_over = 0;
         for &chunk in &chunks {
-            let record = self.cx.state.chunk(chunk);
-            if record.is_some_and(|record| self.place_better(chunk, &record).is_some()) {
+            if self.has_better_place(chunk) {
                 scan.found = true;
-                match self.plan_new_replica(chunk, Reason::Move, draft, |record, _| self.place_better(chunk, record)) {
+                let place = |placing: Placing, record: &ChunkRecord, _: &_| self.place_better(placing, chunk, record);
+                match self.plan_new_replica(chunk, Reason::Move, draft, place) {
                     // Reserve the space so that the following placements account for it.
                     Step::Joining => {
                         draft.plan.joins.last().into_iter().for_each(|join| placing.record_move(chunk, join.2))
@@ -315,15 +325,30 @@ impl Planner<'_> {
         }
     }
 
+    fn has_better_place(&self, chunk: ChunkId) -> bool {
+        let Some(record) = self.cx.state.chunk(chunk) else { return false };
+        // Most chunks have none on any server, and that is cheaper to find out.
+        self.place_better(self.servers.placing(self.cx), chunk, &record).is_some()
+            && self.place_better(self.placing_for(&self.request(chunk, &record)), chunk, &record).is_some()
+    }
+
+    fn request(&self, chunk: ChunkId, record: &ChunkRecord) -> Request {
+        Request::new(self.cx, self.servers, self.sizes, chunk, record)
+    }
+
+    fn placing_for(&self, request: &Request) -> Placing<'_> {
+        self.servers.placing(self.cx).needing(request.least_need())
+    }
+
     /// Plans the next step towards a new replica on the server chosen by `to`.
     fn plan_new_replica(
         &self,
         chunk: ChunkId,
         why: Reason,
         draft: &mut Draft,
-        to: impl FnOnce(&ChunkRecord, &FormerMembers) -> Option<CsId>,
+        to: impl FnOnce(Placing, &ChunkRecord, &FormerMembers) -> Option<CsId>,
     ) -> Step {
-        let Draft { plan, transfers, takeovers_left, former } = draft;
+        let Draft { plan, transfers, space, takeovers_left, former } = draft;
         if transfers.contains(chunk) || self.cx.state.lost_chunks().contains(&chunk) {
             return Step::Skipped;
         }
@@ -336,7 +361,7 @@ impl Planner<'_> {
                 || self.servers.is_leaving(m.cs)
                 || self.servers.is_running(self.cx, m.cs) && self.servers.has_inventory(m.cs)
         };
-        let may_start = has_source && (why == Reason::Repair || record.view.members.iter().all(is_healthy));
+        let may_start = has_source && (why != Reason::Move || record.view.members.iter().all(is_healthy));
         if !may_start || record.view.members.len() > usize::from(record.norm) {
             return Step::Skipped;
         }
@@ -362,15 +387,30 @@ impl Planner<'_> {
             return Step::Preparing;
         }
         // A busy server is not replaced by another, which could be a worse place. The next try draws again.
-        let Some(to) = to(&record, former) else { return Step::Skipped };
+        let request = match why {
+            Reason::FullMember => self.request(chunk, &record).for_guest(),
+            Reason::Repair => self.request(chunk, &record),
+            Reason::Move => self.request(chunk, &record).for_move(),
+        };
+        let Some(to) = to(self.placing_for(&request), &record, former) else { return Step::Skipped };
         if !transfers.admits(&record, to, why) {
             return Step::Limited;
-        } else if can_join {
+        }
+        match space.admit(chunk, to, &request) {
+            Admission::Granted => {}
+            Admission::Deferred => return Step::Limited,
+            Admission::NeedsSize => {
+                plan.size_queries.push(chunk);
+                return Step::Preparing;
+            }
+        }
+        if can_join {
             invariant!(
                 record.view.on(to).is_none(),
                 "a replica joins on a server outside the view: chunk {chunk}, server {to}"
             );
             transfers.add(chunk, &record, to);
+            space.charge(chunk, to, &request);
             plan.joins.push((chunk, record.view.ver, to));
             return Step::Joining;
         }
@@ -383,9 +423,16 @@ impl Planner<'_> {
     }
 
     /// Chooses the server for a degraded chunk's new replica.
-    fn place_missing(&self, chunk: ChunkId, record: &ChunkRecord, former: &FormerMembers) -> Option<CsId> {
-        let members: Vec<CsId> = record.view.members.iter().map(|m| m.cs).collect();
-        let place = || self.servers.place_joiner(self.cx, chunk, &members, &former.all, self.log.seed(chunk));
+    fn place_missing(
+        &self,
+        placing: Placing,
+        chunk: ChunkId,
+        record: &ChunkRecord,
+        former: &FormerMembers,
+    ) -> Option<CsId> {
+        let members = servers_of(&record.view);
+        let place =
+            || placing.choose_joiner(chunk, self.cx.rule_of(chunk), &members, &former.all, self.log.seed(chunk));
         // Wait for a restarting server. It needs only a small resync, whereas any other server needs the whole chunk.
         if members.len() > 1 && former.returning.iter().any(|cs| self.cx.state.has_resync_base(*cs, chunk)) {
             coverage_point!("recovery.awaited");
@@ -397,7 +444,7 @@ impl Planner<'_> {
     }
 
     /// Chooses the server that replaces a leaving server's replica.
-    fn place_replacement(&self, chunk: ChunkId, record: &ChunkRecord) -> Option<CsId> {
+    fn place_replacement(&self, placing: Placing, chunk: ChunkId, record: &ChunkRecord) -> Option<CsId> {
         let (stay, go): (Vec<CsId>, Vec<CsId>) =
             record.view.members.iter().map(|m| m.cs).partition(|cs| !self.servers.is_leaving(*cs));
         if go.is_empty() {
@@ -405,19 +452,17 @@ impl Planner<'_> {
         }
         coverage_point!("recovery.elsewhere");
         let (rule, seed) = (self.cx.rule_of(chunk), self.log.seed(chunk));
-        let placing = self.servers.placing(self.cx);
-        let to = placing.choose_excluding(&go, 1, rule, &stay, seed).pop()?;
+        let to = placing.choose_replacements(&go, 1, rule, &stay, seed).pop()?;
         if !self.servers.sites().forbids(self.cx, rule, &[&stay[..], &go].concat(), &[&stay[..], &[to]].concat()) {
             return Some(to);
         }
-        let is_urgent = go.iter().any(|cs| !self.servers.is_running(self.cx, *cs));
-        placing.choose_in_second_site(rule, &stay, is_urgent, |_| true, seed)
+        placing.choose_in_second_site(rule, &stay, false, |_| true, seed)
     }
 
     /// Returns a better server for one of the chunk's replicas, if a move is worthwhile.
-    fn place_better(&self, chunk: ChunkId, record: &ChunkRecord) -> Option<CsId> {
+    fn place_better(&self, placing: Placing, chunk: ChunkId, record: &ChunkRecord) -> Option<CsId> {
         let members = self.servers.stable_servers(self.cx, record).filter(|_| !record.is_degraded())?;
-        let (rule, placing) = (self.cx.rule_of(chunk), self.servers.placing(self.cx));
+        let rule = self.cx.rule_of(chunk);
         if let Some((_, to)) = placing.relocate(rule, &members, self.log.seed(chunk)) {
             coverage_point!("recovery.apart");
             return Some(to).filter(|_| !self.cx.is_paused(Job::Relocate));

@@ -1,5 +1,7 @@
 //! Limits the replicas that are being copied to and from each disk and each host. The total therefore grows with the cluster.
 
+use super::sizes;
+use super::space_budget::Incoming;
 use crate::context::Context;
 use crate::servers::ChunkServers;
 use meta_state::ChunkRecord;
@@ -20,6 +22,8 @@ const RESYNC_DIVISOR: u64 = 4;
 /// The reason why a chunk gets another replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reason {
+    /// A write waits, because a member that the chunk cannot spare is full.
+    FullMember,
     /// The chunk has too few usable replicas.
     Repair,
     /// One of its replicas should move to another server.
@@ -66,8 +70,13 @@ pub(super) struct Transfers<'a> {
 }
 
 impl<'a> Transfers<'a> {
-    /// `proposed` are the joins that the replicated state may not have yet.
-    pub fn new(cx: &'a Context, servers: &'a ChunkServers, proposed: &[(ChunkId, CsId)]) -> Transfers<'a> {
+    /// `proposed` are the joins that the replicated state may not have yet. All joins are also recorded as `incoming`.
+    pub fn new(
+        cx: &'a Context,
+        servers: &'a ChunkServers,
+        proposed: &[(ChunkId, CsId)],
+        incoming: &mut Incoming,
+    ) -> Transfers<'a> {
         let mut transfers = Transfers { cx, servers, chunks: BTreeSet::new(), loads: BTreeMap::new() };
         let running = cx.state.joining().map(|chunk| (chunk, None));
         for (chunk, to) in running.chain(proposed.iter().map(|(chunk, to)| (*chunk, Some(*to)))) {
@@ -75,8 +84,10 @@ impl<'a> Transfers<'a> {
                 && let Some(to) = to.or(record.view.joiner.map(|joiner| joiner.cs))
             {
                 transfers.add(chunk, &record, to);
+                incoming.record(cx.now, to, chunk, || sizes::upper_bound(cx, servers, chunk, &record));
             }
         }
+        incoming.expire(cx, servers);
         transfers
     }
 
@@ -112,9 +123,8 @@ impl<'a> Transfers<'a> {
         }
     }
 
-    /// A joining replica reads from the first member that answers.
     fn source(&self, record: &ChunkRecord) -> Option<CsId> {
-        record.view.members.iter().map(|member| member.cs).find(|cs| self.servers.is_running(self.cx, *cs))
+        sizes::source(self.cx, self.servers, record).map(|member| member.cs)
     }
 
     fn resources(&self, record: &ChunkRecord, to: CsId) -> impl Iterator<Item = Resource<'a>> + use<'a> {

@@ -6,6 +6,7 @@
 use super::RecoveryHandler;
 use super::planner::Planner;
 use crate::limits::VERIFY_RETRY_INTERVAL;
+use crate::servers::servers_of;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{ChunkRecord, ViewChange};
@@ -44,6 +45,7 @@ impl Planner<'_> {
             true => self.worst_member(chunk, &record)?,
             false => self.replaced_member(chunk, &record)?,
         };
+        let victim = self.better_victim(chunk, &record, victim).unwrap_or(victim);
         // The member may hold the only copy of some data, so it stays until the others are known to have it too.
         let known = |m: &Member| {
             self.servers.is_running(self.cx, m.cs)
@@ -71,12 +73,23 @@ impl Planner<'_> {
         let sites = Some(self.servers.sites()).filter(|sites| sites.count() > 0)?;
         let (leaving, staying): (Vec<CsId>, Vec<CsId>) =
             record.view.members.iter().map(|member| member.cs).partition(|cs| self.servers.is_leaving(*cs));
+        let rule = self.cx.rule_of(chunk);
+        let has_min = staying.iter().filter(|cs| !sites.is_in_lost_site(self.cx, **cs)).count() >= rule.min;
         let is_replaced = |cs: &CsId| {
-            let mut needed = vec![*cs];
-            sites.keep_shares(self.cx, self.cx.rule_of(chunk), &staying, &mut needed);
-            needed.is_empty()
+            has_min && !sites.has_share_left(self.cx, rule, &staying, *cs) && self.is_spare(chunk, record, *cs)
         };
         record.view.on(leaving.into_iter().find(is_replaced)?)
+    }
+
+    fn is_spare(&self, chunk: ChunkId, record: &ChunkRecord, cs: CsId) -> bool {
+        self.servers.missing_without(self.cx, chunk, &record.view, cs).is_none()
+    }
+
+    /// A member that is leaving or full stays while another needlessly shares a failure domain.
+    fn better_victim(&self, chunk: ChunkId, record: &ChunkRecord, victim: Member) -> Option<Member> {
+        let placing = self.servers.placing(self.cx);
+        let better = placing.better_victim(self.cx.rule_of(chunk), &servers_of(&record.view), victim.cs);
+        record.view.on(better.filter(|cs| self.is_spare(chunk, record, *cs))?)
     }
 
     /// Returns the member whose removal harms the chunk least.
@@ -88,7 +101,7 @@ impl Planner<'_> {
         let worst =
             || self.servers.placing(self.cx).worst(self.cx.rule_of(chunk), &servers, self.cx.home_of(record.ino));
         let full = servers.iter().copied().find(|cs| self.servers.is_out_of_space(*cs));
-        let is_spare = |cs: &CsId| !self.servers.is_needed_for_second_site(self.cx, chunk, &record.view, *cs);
+        let is_spare = |cs: &CsId| self.is_spare(chunk, record, *cs);
         let any_spare = || servers.iter().copied().rfind(is_spare);
         let victim = gone
             .filter(is_spare)

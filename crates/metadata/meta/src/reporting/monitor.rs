@@ -10,7 +10,7 @@ use crate::observations::{Dropped, Observations};
 use crate::servers::Server;
 use meta_state::{AdminState, EventRecord, messages};
 use std::collections::BTreeMap;
-use types::{ChunkId, CsId, MdsId, Nanos, Term};
+use types::{CsId, MdsId, Nanos, Term};
 use wire::events::Kind;
 use wire::health::Task;
 use wire::jobs::Job;
@@ -241,8 +241,7 @@ impl Reporter<'_> {
         let open = batch.history.open_problem(Topic::Redundancy, "");
         // The job also counts the replicas on offline servers, which are still in their views.
         let job = self.recovery.jobs().reports(self.cx).into_iter().find(|j| j.job == Job::Replicate && j.is_open());
-        let first = self.cx.state.degraded().next();
-        if first.is_none() && job.is_none() {
+        if self.cx.state.degraded().len() == 0 && job.is_none() {
             monitor.degraded_since = None;
             let all_reachable =
                 self.servers.ids().all(|cs| self.servers.is_running(self.cx, cs) || self.cx.state.replicas_on(cs) == 0);
@@ -255,14 +254,7 @@ impl Reporter<'_> {
         if now.since(*monitor.degraded_since.get_or_insert(now)) < REPORT_DELAY {
             return;
         }
-        let has_no_place = |chunk: ChunkId| {
-            self.cx.state.chunk(chunk).is_some_and(|r| {
-                let members: Vec<CsId> = r.view.members.iter().map(|m| m.cs).collect();
-                r.view.joiner.is_none()
-                    && self.servers.place_joiner(self.cx, chunk, &members, &[], self.log.seed(chunk)).is_none()
-            })
-        };
-        let stuck = first.map_or(job.is_some_and(|j| j.stuck == j.copies), has_no_place);
+        let stuck = job.is_some_and(|job| job.stuck == job.copies);
         let kind = if stuck { Kind::RepairStuck } else { Kind::Repair };
         if open.is_none_or(|o| o.kind != kind)
             && let Some(census) = census()

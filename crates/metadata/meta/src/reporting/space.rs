@@ -6,6 +6,7 @@ use wire::space::SpaceReport;
 impl Reporter<'_> {
     /// Returns `None` on a follower.
     pub fn space(&self) -> Option<SpaceReport> {
-        self.cx.is_leader().then(|| self.servers.space_report(self.cx))
+        self.cx.leadership?;
+        Some(SpaceReport { waiting: self.recovery.jobs().waiting_for_space(), ..self.servers.space_report(self.cx) })
     }
 }

@@ -62,9 +62,8 @@ impl ChunkServers {
             self.servers.get(&id).is_some_and(|s| s.admin_state.is_in_service() && (id == cs || !s.is_dead(cx.now)))
         };
         for (id, capacity) in self.disks.capacities(cs, can_grow) {
-            let kept = super::reserved_bytes(cx, capacity);
             if let Some(server) = self.servers.get_mut(&id) {
-                (server.space.capacity, server.reserved) = (capacity, kept);
+                server.set_capacity(cx, capacity);
             }
         }
     }

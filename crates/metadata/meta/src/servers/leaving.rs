@@ -116,9 +116,15 @@ impl ChunkServers {
     pub fn sweep_admin_states(&mut self, cx: &Context, log: &mut RaftLog) {
         let state = &cx.state;
         self.servers.retain(|cs, _| state.admin_state(*cs) != AdminState::Dropped);
+        let mut has_changed = false;
         for (cs, s) in &mut self.servers {
+            has_changed |= s.admin_state != state.admin_state(*cs);
             s.admin_state = state.admin_state(*cs);
         }
+        if has_changed {
+            self.invalidate_domains();
+        }
+        self.sweep_locations(cx, log);
         // This includes servers that never registered.
         let empty: Vec<CsId> = state.releasing().filter(|cs| state.replicas_on(*cs) == 0).collect();
         self.term.dropping.retain(|cs| state.admin_state(*cs) == AdminState::Releasing);

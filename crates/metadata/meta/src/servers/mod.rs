@@ -5,10 +5,13 @@ mod admission;
 mod complaints;
 mod deletions;
 mod disks;
+mod domains;
+mod headroom;
 mod identity;
 mod integrity;
 mod inventory;
 mod leaving;
+mod locations;
 mod move_history;
 mod peer_checks;
 mod placing;
@@ -21,7 +24,10 @@ mod space_report;
 
 pub(crate) use address_updates::Sent;
 pub(crate) use complaints::{Reporter, Verdict};
+pub(crate) use domains::servers_of;
+pub(crate) use headroom::{Priority, SpaceNeed};
 pub(crate) use integrity::{on_scrub_requested, request_scrub};
+pub(crate) use placing::Placing;
 pub(crate) use registration::ended_sessions;
 pub(crate) use registration::{Heartbeat, Registration};
 
@@ -67,6 +73,12 @@ pub(crate) struct Server {
     pub space: Space,
     /// Bytes reserved as a margin that new replicas must not use.
     pub reserved: u64,
+    /// The further bytes that background work must not use.
+    guest_reserve: u64,
+    /// When it last reported its space.
+    pub reported_at: Nanos,
+    /// What it had allocated when it last registered, or last had no former replicas.
+    allocated_before_resync: u64,
     /// The space that it sets aside for metadata write-back, which its capacity does not include.
     reservation: Reservation,
     /// The load on its disk.
@@ -105,6 +117,9 @@ impl Server {
             down_announced: false,
             space: Space::default(),
             reserved: 0,
+            guest_reserve: 0,
+            reported_at: Nanos::ZERO,
+            allocated_before_resync: 0,
             reservation: Reservation::default(),
             load: Load::default(),
             slow_since: None,
@@ -121,7 +136,19 @@ impl Server {
 
     /// Returns the bytes available for new replicas.
     pub fn free(&self) -> u64 {
-        self.space.capacity.saturating_sub(self.reserved).saturating_sub(self.space.allocated)
+        self.headroom(Priority::Guest)
+    }
+
+    fn set_capacity(&mut self, cx: &Context, capacity: u64) {
+        self.space.capacity = capacity;
+        self.reserved = reserved_bytes(cx, capacity);
+        self.guest_reserve = if cx.rules.guest_reserve_is_kept { guest_reserve(cx, capacity) } else { 0 };
+    }
+
+    fn record_space(&mut self, cx: &Context, space: Space) {
+        self.space = space;
+        self.set_capacity(cx, space.capacity);
+        self.reported_at = cx.now;
     }
 
     pub fn tier(&self) -> u8 {
@@ -172,6 +199,8 @@ struct TermState {
     address_changes: AddressChanges,
     deletions: Deletions,
     sites: sites::Sites,
+    /// When the stored locations are next compared with the reported ones.
+    next_location_check: Nanos,
 }
 
 /// Returns the bytes that new replicas must leave free on a server with this capacity.
@@ -197,6 +226,7 @@ impl ChunkServers {
         for (cs, record) in cx.state.servers().filter(|(cs, record)| record.incarnation.is_some() && !is_dropped(*cs)) {
             self.servers.entry(cs).or_insert_with(|| Server::unregistered(&record.addr, &record.host, cx.now));
         }
+        self.load_locations(cx);
         self.reports.values_mut().for_each(Report::forget_proposals);
         self.refresh_sites(cx);
     }

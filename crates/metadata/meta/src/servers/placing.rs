@@ -1,16 +1,16 @@
 //! Chooses servers for replicas by passing the leader's view of the chunk servers to [`placement`].
 
+use super::disks::Disks;
 use super::move_history::MoveHistory;
 use super::sites::Sites;
-use super::{ChunkServers, Server};
+use super::{ChunkServers, Server, SpaceNeed};
 use crate::context::Context;
 use marks::invariant;
 use meta_state::ROOT;
-use placement::{Domain, Replicas, Rule, Tiers};
-use std::cell::RefCell;
+use placement::{Domain, Domains, Replicas, Rule, Tiers};
+use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Nanos};
-use wire::server::Site;
 
 /// The free bytes that the successor of a full server needs besides the replica.
 const SUCCESSOR_HEADROOM: u64 = 32 << 20;
@@ -18,33 +18,41 @@ const SUCCESSOR_HEADROOM: u64 = 32 << 20;
 /// Interval for rebuilding the placement table from server reports. Only liveness has to be more current than that.
 const REFRESH_INTERVAL: Nanos = Nanos::from_secs(1);
 
-/// A placement table and the conditions under which it was built.
-struct CachedTable {
+/// A table of the servers and the conditions under which it was built.
+struct CachedTable<T = Tiers> {
     at: Nanos,
     servers: usize,
-    table: Tiers,
+    table: T,
 }
 
 #[derive(Default)]
 pub(super) struct PlacementCache {
     /// It is rebuilt when it is stale.
     table: RefCell<Option<CachedTable>>,
+    /// Likewise. It does not depend on the usage, so it is rebuilt less often.
+    domains: RefCell<Option<CachedTable<Domains>>>,
     moves: RefCell<MoveHistory>,
 }
 
 /// A view of the current servers for placement decisions.
 #[derive(Clone, Copy)]
 pub(crate) struct Placing<'a> {
-    servers: &'a BTreeMap<CsId, Server>,
+    pub(super) servers: &'a BTreeMap<CsId, Server>,
     cache: &'a PlacementCache,
     /// Servers that accept no replicas because theirs are being rebuilt elsewhere.
     excluded: &'a BTreeSet<CsId>,
-    sites: &'a Sites,
-    cx: &'a Context,
+    pub(super) sites: &'a Sites,
+    pub(super) disks: &'a Disks,
+    pub(super) cx: &'a Context,
+    need: SpaceNeed,
 }
 
 impl Placing<'_> {
-    /// Chooses up to `n` more servers for a chunk with replicas on `members`, in separate domains where possible.
+    /// Restricts all choices to the servers that have this space. Without that, they are for the new chunks of guests.
+    pub fn needing(self, need: SpaceNeed) -> Self {
+        Placing { need, ..self }
+    }
+    /// Chooses up to `n` more servers for a chunk with replicas on `members`, in separate domains where the cluster has them.
     pub fn choose(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         self.choose_excluding(&[], n, rule, members, seed)
     }
@@ -59,17 +67,56 @@ impl Placing<'_> {
     }
     /// Like [`Self::choose`], but never chooses a server in `not`. Those servers do not occupy their domains.
     pub fn choose_excluding(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
+        self.choose_useful(|cs| self.is_eligible(cs) && !not.contains(&cs), n, rule, members, seed)
+    }
+    /// Chooses up to `n` servers for the replicas that a chunk lacks without its members on the servers `leaving`.
+    pub fn choose_replacements(
+        &self,
+        leaving: &[CsId],
+        n: usize,
+        rule: Rule,
+        staying: &[CsId],
+        seed: u64,
+    ) -> Vec<CsId> {
+        // A member that is being drained still acknowledges writes.
+        let running = leaving.iter().filter(|cs| self.servers.get(cs).is_some_and(|s| s.is_running(self.cx.now)));
+        let min = rule.min.saturating_sub(running.count());
+        self.choose_up_to_min(|cs| self.is_eligible(cs) && !leaving.contains(&cs), n, rule, staying, min, seed)
+    }
+    /// Like [`Self::choose`], but among the `candidates`, however full they are.
+    pub fn choose_useful(
+        &self,
+        candidates: impl Fn(CsId) -> bool,
+        n: usize,
+        rule: Rule,
+        members: &[CsId],
+        seed: u64,
+    ) -> Vec<CsId> {
+        self.choose_up_to_min(candidates, n, rule, members, rule.min, seed)
+    }
+    /// Servers that add no protection are chosen only until the chunk has `min` replicas.
+    fn choose_up_to_min(
+        &self,
+        candidates: impl Fn(CsId) -> bool,
+        n: usize,
+        rule: Rule,
+        members: &[CsId],
+        min: usize,
+        seed: u64,
+    ) -> Vec<CsId> {
         let n = n.min(self.sites.new_replicas_max(self.cx, rule, members));
-        let mut chosen = self.with(|cached| {
-            cached.table.choose(n, rule, members, |cs| self.is_eligible(cs) && !not.contains(&cs), seed)
-        });
-        self.sites.keep_shares(self.cx, rule, members, &mut chosen);
+        let mut chosen = self.choose_among(&candidates, n, rule, members, seed);
+        let found = chosen.len();
+        self.keep_useful(rule, members, min, &mut chosen);
+        // The table does not know which members are dead, or which site waits for one of its hosts.
+        while chosen.len() < found {
+            let taken = [members, &chosen].concat();
+            let is_useful = |cs| candidates(cs) && self.adds_protection(rule, &taken, cs);
+            let Some(other) = self.choose_among(is_useful, 1, rule, &taken, seed).pop() else { break };
+            chosen.push(other);
+        }
         check_choice(members, &chosen, n);
         chosen
-    }
-    /// Whether a new chunk may be created on these servers.
-    pub fn suffices(&self, rule: Rule, servers: &[CsId]) -> bool {
-        servers.len() >= rule.min && self.sites.second_site_servers(self.cx, rule, servers).is_empty()
     }
     /// Chooses the servers for a new chunk, if there are enough.
     pub fn choose_all(&self, rule: Rule, seed: u64) -> Option<Vec<CsId>> {
@@ -86,7 +133,7 @@ impl Placing<'_> {
         seed: u64,
     ) -> Option<CsId> {
         let is_usable =
-            |cs, s: &Server| s.is_running(self.cx.now) && self.is_in_use(cs, s) && (is_urgent || s.free() > 0);
+            |cs, s: &Server| s.is_running(self.cx.now) && self.is_in_use(cs, s) && (is_urgent || self.has_space(s));
         let mut all = self.sites.second_site_servers(self.cx, rule, kept);
         all.retain(|cs| is_suitable(*cs) && self.servers.get(cs).is_some_and(|server| is_usable(*cs, server)));
         if all.iter().any(|cs| self.is_eligible(*cs)) {
@@ -105,8 +152,8 @@ impl Placing<'_> {
             check_choice(&[], servers, rule.replicas);
         }
     }
-    /// Like [`Self::choose`], but among the `candidates`, however full they are.
-    pub fn choose_among(
+    /// Like [`Self::choose_useful`], but the caller has to check that the servers are far enough apart.
+    pub(super) fn choose_among(
         &self,
         candidates: impl Fn(CsId) -> bool,
         n: usize,
@@ -120,22 +167,19 @@ impl Placing<'_> {
     pub fn choose_slow(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         let is_slow = |cs: CsId| {
             let Some(s) = self.servers.get(&cs).filter(|_| !not.contains(&cs)) else { return false };
-            s.is_running(self.cx.now) && s.is_slow(self.cx.now) && self.is_in_use(cs, s) && s.free() > 0
+            s.is_running(self.cx.now) && s.is_slow(self.cx.now) && self.is_in_use(cs, s) && self.has_space(s)
         };
-        self.choose_among(is_slow, n, rule, members, seed)
+        self.choose_useful(is_slow, n, rule, members, seed)
     }
-    /// Like [`Self::choose`], for replicas that cannot wait for free space. It may use the reserved margin of a disk,
+    /// Like [`Self::choose_excluding`], for replicas that cannot wait for free space. It may use the reserved margin of a disk,
     /// and any tier.
-    pub fn choose_urgent(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
-        let mut all = self.choose(n, rule, members, seed);
+    pub fn choose_urgent(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
+        let mut all = self.choose_excluding(not, n, rule, members, seed);
         if all.len() < n {
             let taken = [members, all.as_slice()].concat();
-            let runs = |cs: CsId| self.servers.get(&cs).is_some_and(|s| s.is_running(self.cx.now));
-            all.extend(
-                self.with(|cached| {
-                    cached.table.choose(n - all.len(), Rule { strict: false, ..rule }, &taken, runs, seed)
-                }),
-            );
+            let runs =
+                |cs: CsId| !not.contains(&cs) && self.servers.get(&cs).is_some_and(|s| s.is_running(self.cx.now));
+            all.extend(self.choose_useful(runs, n - all.len(), Rule { strict: false, ..rule }, &taken, seed));
         }
         check_choice(members, &all, n);
         all
@@ -146,7 +190,8 @@ impl Placing<'_> {
     }
     /// Returns a move `(from, to)` that improves the spread or brings a replica closer to its tier.
     pub fn relocate(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<(CsId, CsId)> {
-        self.with(|cached| cached.table.relocate(rule, members, |cs| self.is_eligible(cs), seed))
+        let better = self.with(|cached| cached.table.relocate(rule, members, |cs| self.is_eligible(cs), seed));
+        better.filter(|(from, to)| self.move_keeps_domains(rule, members, *from, *to))
     }
     /// Returns a move `(from, to)` that brings a replica to the host `home`.
     pub fn localize(&self, rule: Rule, members: &[CsId], home: Option<&str>, seed: u64) -> Option<(CsId, CsId)> {
@@ -197,14 +242,48 @@ impl Placing<'_> {
         self.servers.keys().copied().filter(|cs| self.is_eligible(*cs))
     }
     /// Returns true if the server accepts new replicas.
-    fn is_eligible(&self, cs: CsId) -> bool {
-        self.servers.get(&cs).is_some_and(|s| self.is_responsive(s) && self.is_in_use(cs, s) && s.free() > 0)
+    pub(super) fn is_eligible(&self, cs: CsId) -> bool {
+        self.servers.get(&cs).is_some_and(|s| self.has_space(s) && self.is_responsive(s) && self.is_in_use(cs, s))
+    }
+    fn has_space(&self, s: &Server) -> bool {
+        s.headroom(self.need.priority) >= self.need.bytes
+    }
+    /// Chooses the server for a chunk's missing replica. One of the `former` servers that still has a replica is preferred,
+    /// because it needs only a small resync.
+    pub fn choose_joiner(
+        &self,
+        chunk: ChunkId,
+        rule: Rule,
+        members: &[CsId],
+        former: &[CsId],
+        seed: u64,
+    ) -> Option<CsId> {
+        let mut former = former.iter().copied().filter(|cs| self.can_resync(chunk, rule, members, *cs));
+        let Some(chosen) = self.choose(1, rule, members, seed).pop() else { return former.next() };
+        let is_as_good = |cs: &CsId| {
+            self.is_responsive(&self.servers[cs])
+                && self.with(|cached| cached.table.is_at_least_as_good(rule, members, *cs, chosen))
+        };
+        Some(former.find(is_as_good).unwrap_or(chosen))
+    }
+    /// Whether the server has a former replica of the chunk that may be brought up to date.
+    pub fn can_resync(&self, chunk: ChunkId, rule: Rule, members: &[CsId], cs: CsId) -> bool {
+        let Some(s) = self.servers.get(&cs).filter(|_| !members.contains(&cs)) else { return false };
+        // No other site takes the share of one that has only slow servers.
+        let is_usable = if self.sites.count() > 0 { s.is_running(self.cx.now) } else { self.is_responsive(s) };
+        let has_space = s.resync_headroom(self.need.priority) > 0 && !self.disks.is_out_of_space(cs);
+        if !(is_usable && has_space && self.is_in_use(cs, s) && rule.allows(s.tier())) {
+            return false;
+        }
+        let mut chosen = Vec::from_iter(self.cx.state.has_resync_base(cs, chunk).then_some(cs));
+        self.keep_useful(rule, members, rule.min, &mut chosen);
+        !chosen.is_empty()
     }
     fn is_responsive(&self, s: &Server) -> bool {
         s.is_running(self.cx.now) && !s.is_slow(self.cx.now)
     }
     /// Returns true unless the server has failed, is being emptied, or lacks a site.
-    fn is_in_use(&self, cs: CsId, s: &Server) -> bool {
+    pub(super) fn is_in_use(&self, cs: CsId, s: &Server) -> bool {
         s.last_error.is_empty()
             && s.admin_state.is_in_service()
             && !self.excluded.contains(&cs)
@@ -214,9 +293,9 @@ impl Placing<'_> {
     pub fn has_unregistered_servers(&self) -> bool {
         self.servers.values().any(|s| !s.registered && !s.is_dead(self.cx.now))
     }
-    /// Counts the servers that take no replicas under `rule` now but are expected to again without an operator's help.
+    /// Returns the servers that take no replicas under `rule` now but are expected to again without an operator's help.
     /// The `offline` ones count only if the caller `waits_for_offline`.
-    pub fn awaited_servers(&self, rule: Rule, offline: &BTreeSet<CsId>, waits_for_offline: bool) -> usize {
+    pub fn awaited_servers(&self, rule: Rule, offline: &BTreeSet<CsId>, waits_for_offline: bool) -> Vec<CsId> {
         let awaited = self.servers.iter().filter(|(cs, s)| {
             // The capacity and tier of a server that has not reported to this leader are unknown.
             let may_fit = (s.free() > 0 || s.space.capacity == 0) && (s.site.is_none() || rule.allows(s.tier()));
@@ -226,7 +305,7 @@ impl Placing<'_> {
             };
             may_fit && !self.is_responsive(s) && may_return
         });
-        awaited.count()
+        awaited.map(|(cs, _)| *cs).collect()
     }
     /// Records a move that has not been proposed yet, and reserves space for it.
     pub fn record_move(&self, chunk: ChunkId, to: CsId) {
@@ -245,16 +324,28 @@ impl Placing<'_> {
             i.attr.size.saturating_sub(u64::from(index) << log2).min(1 << log2)
         })
     }
+    fn is_current<T>(&self, cached: &CachedTable<T>) -> bool {
+        self.cx.now.since(cached.at) < REFRESH_INTERVAL && cached.servers == self.servers.len()
+    }
+    fn cached<T>(&self, table: T) -> CachedTable<T> {
+        CachedTable { at: self.cx.now, servers: self.servers.len(), table }
+    }
     fn with<T>(&self, f: impl FnOnce(&mut CachedTable) -> T) -> T {
         let mut places = self.cache.table.borrow_mut();
-        let good = |cached: &CachedTable| {
-            self.cx.now.since(cached.at) < REFRESH_INTERVAL && cached.servers == self.servers.len()
-        };
-        let made = match places.take().filter(good) {
-            Some(cached) => places.insert(cached),
-            None => places.insert(CachedTable { at: self.cx.now, servers: self.servers.len(), table: self.table() }),
-        };
-        f(made)
+        places.take_if(|cached| !self.is_current(cached));
+        f(places.get_or_insert_with(|| self.cached(self.table())))
+    }
+    pub(super) fn domains(&self) -> Ref<'_, Domains> {
+        loop {
+            let current = Ref::filter_map(self.cache.domains.borrow(), |cached| {
+                cached.as_ref().filter(|cached| self.is_current(cached)).map(|cached| &cached.table)
+            });
+            match current {
+                Ok(domains) => return domains,
+                Err(stale) => drop(stale),
+            }
+            self.cache.domains.replace(Some(self.cached(self.locations().domains())));
+        }
     }
     fn table(&self) -> Tiers {
         // Count joining replicas in full. Their servers have reported little of them so far, and concurrent joins would
@@ -265,11 +356,7 @@ impl Placing<'_> {
             (*n, *bytes) = (*n + 1, *bytes + self.replica_bytes(c));
         }
         let there = self.servers.iter().filter(|(cs, s)| s.admin_state.is_in_service() && !self.excluded.contains(cs));
-        // A server that has been offline since before this term is assumed to be at the site of other servers on its
-        // host.
-        let sites: BTreeMap<&str, &Site> =
-            self.servers.values().filter_map(|s| Some((&*s.host, s.site.as_ref()?))).collect();
-        let nowhere = Site::default();
+        let locations = self.locations();
         let all = there.map(|(cs, s)| {
             // Replica counts change faster than servers report, so extrapolate the usage. A replica that was joining at
             // the time of the report is partly included in it.
@@ -279,11 +366,8 @@ impl Placing<'_> {
             let new = replicas.saturating_sub(then).saturating_sub(n);
             let used = s.space.allocated.saturating_add(new * each).saturating_add(bytes);
             let used = used.saturating_sub(then.saturating_sub(replicas) * each);
-            let site = s.site.as_ref().or_else(|| sites.get(&*s.host).copied()).unwrap_or(&nowhere);
-            let ([room, row, rack], host) =
-                (&site.location, if site.host_id.is_empty() { &s.host } else { &site.host_id });
             let server = placement::Server { cs: *cs, capacity: s.space.capacity, used };
-            ([self.cx.state.sites().site_of(*cs).unwrap_or(room), row, rack, host], s.tier(), server)
+            (locations.site_of(*cs, s), s.tier(), server)
         });
         Tiers::new(&all.collect::<Vec<_>>())
     }
@@ -300,42 +384,24 @@ fn check_choice(members: &[CsId], chosen: &[CsId], n: usize) {
 
 impl ChunkServers {
     pub fn placing<'a>(&'a self, cx: &'a Context) -> Placing<'a> {
-        let (servers, cache, excluded) = (&self.servers, &self.placement_cache, &self.leaving);
-        Placing { servers, cache, excluded, sites: self.sites(), cx }
+        Placing {
+            servers: &self.servers,
+            cache: &self.placement_cache,
+            excluded: &self.leaving,
+            sites: self.sites(),
+            disks: &self.disks,
+            cx,
+            need: SpaceNeed::NEW_CHUNK,
+        }
     }
     /// Discards the placement table after a change of servers, their capacities or their replicas.
     pub fn invalidate_placement(&mut self) {
         *self.placement_cache.table.get_mut() = None;
     }
-    /// Chooses the server for a new replica. One of the `former` servers that still has a replica is preferred, because it
-    /// needs only a small resync.
-    pub fn place_joiner(
-        &self,
-        cx: &Context,
-        chunk: ChunkId,
-        members: &[CsId],
-        former: &[CsId],
-        seed: u64,
-    ) -> Option<CsId> {
-        let (placing, rule) = (self.placing(cx), cx.rule_of(chunk));
-        let Some(chosen) = placing.choose(1, rule, members, seed).pop() else {
-            // No other site takes the share of a full one, and a former replica needs little space.
-            let has_base =
-                |cs: &CsId| self.sites().count() > 0 && !members.contains(cs) && cx.state.has_resync_base(*cs, chunk);
-            let is_usable = |cs: &CsId| {
-                self.get(*cs).is_some_and(|s| s.is_running(cx.now) && placing.is_in_use(*cs, s))
-                    && !self.is_out_of_space(*cs)
-            };
-            let mut usable = Vec::from_iter(former.iter().copied().filter(has_base).filter(is_usable));
-            self.sites().keep_shares(cx, rule, members, &mut usable);
-            return usable.first().copied();
-        };
-        let former = former.iter().copied().filter(|cs| placing.is_eligible(*cs));
-        let former = former.filter(|cs| !members.contains(cs) && cx.state.has_resync_base(*cs, chunk));
-        let mut former = former.filter(|cs| rule.allows(self.servers[cs].tier()));
-        former
-            .find(|cs| placing.with(|cached| cached.table.is_at_least_as_good(rule, members, *cs, chosen)))
-            .or(Some(chosen))
+    /// Discards the failure domains too, after a change of a server's location or administrative state.
+    pub fn invalidate_domains(&mut self) {
+        *self.placement_cache.domains.get_mut() = None;
+        self.invalidate_placement();
     }
     /// Chooses the server for a replica that takes the place of the one on `old`, which may be in the same failure domain.
     pub fn place_successor(&self, cx: &Context, chunk: ChunkId, old: CsId, seed: u64) -> Option<CsId> {
@@ -349,7 +415,9 @@ impl ChunkServers {
         let fast = placing.choose_excluding(&unsuitable, 1, rule, &others, seed).pop();
         let successor = fast.or_else(|| placing.choose_slow(&unsuitable, 1, rule, &others, seed).pop())?;
         let [before, after] = [old, successor].map(|cs| [&others[..], &[cs]].concat());
-        (!self.sites().forbids(cx, rule, &before, &after)).then_some(successor)
+        let keeps_domains =
+            placing.missing_domain(rule, &before, &after).is_none() && placing.keeps_min_domains(rule, &before, &after);
+        keeps_domains.then_some(successor)
     }
     /// Returns the servers' total deficit in bytes under the root directory's layout.
     pub fn imbalance(&self, cx: &Context) -> u64 {

@@ -69,13 +69,14 @@ impl ChunkServers {
         }
         let server = self.servers.entry(cs).or_insert_with(|| Server::unregistered(&addr, &host, cx.now));
         (server.addr, server.host, server.site, server.proxy) = (addr.clone(), host.clone(), Some(site), proxy);
-        (server.space, server.reserved) = (space, super::reserved_bytes(cx, space.capacity));
+        server.record_space(cx, space);
+        server.allocated_before_resync = space.allocated;
         server.replicas = cx.state.replicas_on(cs);
         if cx.state.server(cs).is_some() {
             server.propose_location(cx, log, cs);
         }
         self.share_free_space(cx, cs, incarnation);
-        self.invalidate_placement();
+        self.invalidate_domains();
         fx.address.push((NodeId::Cs(cs), addr.clone()));
         let (time, capacity) = (cx.wall_time(), space.capacity);
         let cmd = Command::RegisterCs { cs, incarnation, boot, lost_memory, addr, host, capacity, time };
@@ -136,7 +137,10 @@ impl ChunkServers {
         let servers = self.addresses(cx, members, &mut sent);
         let is_slow = self.has_high_latency(cx, cs, &load);
         if let Some(server) = self.servers.get_mut(&cs) {
-            (server.space, server.reserved) = (space, super::reserved_bytes(cx, space.capacity));
+            server.record_space(cx, space);
+            if cx.state.tombstones_from(cs, Default::default()).next().is_none() {
+                server.allocated_before_resync = space.allocated;
+            }
             (server.load, server.last_error, server.resyncing) = (load, last_error, resyncing);
             (server.replicas, server.addresses, server.reset) = (cx.state.replicas_on(cs), sent, None);
             server.slow_since = is_slow.then(|| server.slow_since.unwrap_or(cx.now));

@@ -103,9 +103,15 @@ impl ChunkServers {
             let (rule, norm) = (cx.rule(layout), usize::from(layout.norm));
             let mut chosen = placing.choose_excluding(&unreserved, norm, rule, &[], seed);
             if chosen.len() < norm {
-                let usual = placing.choose(norm, rule, &[], seed).len();
-                let wanted = if usual >= layout.min.into() { usual } else { norm };
-                chosen.extend(placing.choose_among(has_some, wanted.saturating_sub(chosen.len()), rule, &chosen, seed));
+                let usual = placing.choose(norm, rule, &[], seed);
+                let wanted = if placing.has_min(rule, &usual) { usual.len() } else { norm };
+                chosen.extend(placing.choose_useful(
+                    has_some,
+                    wanted.saturating_sub(chosen.len()),
+                    rule,
+                    &chosen,
+                    seed,
+                ));
                 chosen.extend(placing.choose(wanted.saturating_sub(chosen.len()), rule, &chosen, seed));
             }
             placing.add_second_site(rule, &mut chosen, true, seed);

@@ -2,7 +2,7 @@
 //! would then cost more than the scheme suggests.
 
 use super::sites::even_share;
-use super::{ChunkServers, Server};
+use super::{ChunkServers, Priority, Server};
 use crate::context::Context;
 use meta_state::StripeRecord;
 use placement::{Domain, Rule};
@@ -21,8 +21,9 @@ pub(crate) struct Targets<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Needed {
     pub bytes: u64,
-    /// It may use the margin that is kept free of new replicas, except for the emergency reserve.
-    pub is_urgent: bool,
+    /// `None` if it frees space or replaces a lost shard in place. It may then use the margin that is kept free of new replicas,
+    /// except for the emergency reserve.
+    pub priority: Option<Priority>,
 }
 
 impl<'a> Targets<'a> {
@@ -53,13 +54,14 @@ impl<'a> Targets<'a> {
     pub fn fallback(&self) -> Option<Targets<'a>> {
         let domain = if self.rule.domain == Domain::Disk { Domain::Disk } else { Domain::Host };
         let rule = Rule { domain, strict: false, ..self.rule };
-        (rule != self.rule && self.domains(CsId::NONE) < rule.replicas).then_some(Targets { rule, ..*self })
+        let domains = self.servers.placing(self.cx).domains_in_service(self.rule);
+        (rule != self.rule && domains < rule.replicas).then_some(Targets { rule, ..*self })
     }
 
     pub fn accepts(&self, cs: CsId, needed: Needed) -> bool {
-        self.accepts_leaving(cs, needed.bytes, |server| match needed.is_urgent {
-            true => self.emergency_reserve(server),
-            false => server.reserved,
+        self.accepts_leaving(cs, needed.bytes, |server| match needed.priority {
+            None => self.emergency_reserve(server),
+            Some(priority) => server.kept_from(priority),
         })
     }
 

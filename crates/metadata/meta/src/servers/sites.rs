@@ -129,13 +129,6 @@ impl ChunkServers {
         &self.term.sites
     }
 
-    /// Whether the rule of two sites forbids dropping the member on `cs`.
-    pub fn is_needed_for_second_site(&self, cx: &Context, chunk: ChunkId, view: &View, cs: CsId) -> bool {
-        let members = || view.members.iter().map(|member| member.cs);
-        let kept = || Vec::from_iter(members().filter(|other| *other != cs));
-        self.sites().count() > 0 && self.sites().forbids(cx, cx.rule_of(chunk), &Vec::from_iter(members()), &kept())
-    }
-
     /// Records that a chunk can continue only with the members on `kept`. The next sweep declares the sites of the others down.
     pub fn give_up_sites(&mut self, cx: &Context, members: &[CsId], kept: &[CsId]) {
         let sites_of =

@@ -3,9 +3,8 @@
 use super::ChunkServers;
 use crate::context::Context;
 use meta_state::{ROOT, StripeTotals};
-use placement::Rule;
 use std::collections::BTreeMap;
-use types::{CsId, Layout};
+use types::Layout;
 
 impl ChunkServers {
     /// Returns the total and the free space for files with this layout, in bytes.
@@ -38,16 +37,6 @@ impl ChunkServers {
         let gained =
             content_blocks.saturating_sub(stored_blocks / u64::from(layout.norm.max(1))) * u64::from(types::BLOCK);
         (replicas(total) + gained, replicas(free))
-    }
-
-    /// Whether some of these servers are full, and none of the others is expected back.
-    pub fn are_full(&self, cx: &Context, rule: Rule, servers: &[CsId]) -> bool {
-        let is_full = |cs: &CsId| {
-            self.get(*cs).is_some_and(|s| {
-                s.is_running(cx.now) && (s.free() == 0 || self.is_out_of_space(*cs) || !rule.allows(s.tier()))
-            })
-        };
-        servers.iter().any(is_full) && !self.expected_back(cx).iter().any(|cs| servers.contains(cs))
     }
 
     /// Like [`Self::space`], for the layout of the root directory.

@@ -17,7 +17,7 @@ use marks::{coverage_point, invariant};
 use meta_state::{AdminState, ChunkRecord, Command, EndSource, Outcome, ViewChange, ViewResult, messages};
 use placement::Rule;
 use replica::late_records::SessionFences;
-use replica::takeover::{Action, Servers, Wait};
+use replica::takeover::{Action, MissingDomain, Servers, Wait};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, View};
 use wire::meta::FileEnd;
 use wire::{MdsToCs, Msg, ReplicaReport};
@@ -193,6 +193,8 @@ impl TakeoverHandler<'_> {
             running.takeover.note_no_readers();
         }
         let (rule, seed) = (cx.rule_of(chunk), running.takeover.epoch().0);
+        // The chunk's minimum follows a lowered one of its layout only in the background.
+        let rule = Rule { min: rule.min.max(record.min.into()), ..rule };
         let is_leader_confirmed = self.log.was_leader_at(cx, running.replied_at);
         let (servers, fences, waiting) = (&*self.servers, self.fences, &self.takeovers.waiting);
         let known = ServersFor { cx, servers, fences, waiting, rule, seed, holders_gone, is_leader_confirmed };
@@ -372,22 +374,20 @@ impl Servers for ServersFor<'_> {
         self.servers.is_dead(self.cx, cs)
     }
 
-    fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId> {
-        self.servers.placing(self.cx).choose_urgent(n, self.rule, members, self.seed)
+    fn choose(&self, n: usize, members: &[CsId], kept: &[CsId]) -> Vec<CsId> {
+        self.servers.placing(self.cx).choose_urgent(members, n, self.rule, kept, self.seed)
     }
 
-    fn lacks_second_site(&self, members: &[CsId], kept: &[CsId]) -> bool {
-        self.servers.sites().forbids(self.cx, self.rule, members, kept)
+    fn missing_domain(&self, members: &[CsId], kept: &[CsId]) -> Option<MissingDomain> {
+        self.servers.placing(self.cx).missing_domain(self.rule, members, kept)
     }
 
-    fn choose_in_second_site(&self, members: &[CsId], kept: &[CsId]) -> Option<CsId> {
-        self.servers.placing(self.cx).choose_in_second_site(
-            self.rule,
-            kept,
-            true,
-            |cs| !members.contains(&cs),
-            self.seed,
-        )
+    fn is_in_missing_domain(&self, members: &[CsId], kept: &[CsId], cs: CsId) -> bool {
+        self.servers.placing(self.cx).is_in_missing_domain(self.rule, members, kept, cs)
+    }
+
+    fn choose_in_missing_domain(&self, members: &[CsId], kept: &[CsId]) -> Option<CsId> {
+        self.servers.placing(self.cx).choose_in_missing_domain(self.rule, members, kept, self.seed)
     }
 
     fn have_holders_stopped(&self) -> bool {

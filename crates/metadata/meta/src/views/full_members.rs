@@ -1,4 +1,4 @@
-//! The chunks that cannot be written because one of their last `min` members is out of space, while another server has space.
+//! The chunks that cannot be written because a member that they cannot spare is out of space, while another server has space.
 //!
 //! Each refused write ends the lease, and with it every join in the file. A writer that keeps retrying would therefore never let
 //! the chunk move. The file gets no lease while the chunk is copied.
@@ -56,7 +56,7 @@ impl FullMembers {
     pub fn sweep(&mut self, cx: &Context, servers: &ChunkServers) -> Vec<InodeId> {
         let is_over = |chunk: &ChunkId, replacement: &mut Replacement| {
             let Some(record) = cx.state.chunk(*chunk) else { return true };
-            if record.view.members.len() > usize::from(record.min) || record.view.on(replacement.full).is_none() {
+            if record.view.on(replacement.full).is_none() || servers.can_spare(cx, *chunk, replacement.full) {
                 return true;
             }
             let waited = cx.now.since(replacement.since);

@@ -12,6 +12,7 @@ use crate::sessions::Sessions;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{ViewChange, messages};
+use replica::takeover::MissingDomain;
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Nanos, NodeId, SessionId, View, ViewVer};
 use wire::hello::Features;
 use wire::jobs::Job;
@@ -150,7 +151,8 @@ impl ViewHandler<'_> {
             coverage_point!("views.all-silent");
             return;
         }
-        let is_last_of_site = self.servers.is_needed_for_second_site(self.cx, chunk, &view, member.cs);
+        let missing = self.servers.missing_without(self.cx, chunk, &view, member.cs);
+        let is_last_of_site = missing == Some(MissingDomain::Site);
         if is_last_of_site && !proof && !self.has_replacement_in_second_site(chunk, &view, member.cs, since) {
             return;
         }
@@ -159,14 +161,19 @@ impl ViewHandler<'_> {
         // determine. Likewise, dropping an unresponsive member while another is unclean may drop the last good replica.
         let doubtful = others().any(|other| self.servers.is_unverified(chunk, other));
         let lost = matches!(reason, DropReason::Refused(Refusal::Unclean | Refusal::NoReplica)) || doubtful;
-        if view.members.len() > usize::from(record.min) && !lost && !is_last_of_site {
+        let is_full = reason == DropReason::Refused(Refusal::NoSpace);
+        let may_drop = match is_full {
+            true => self.servers.can_spare(self.cx, chunk, member.cs),
+            false => view.members.len() > usize::from(record.min) && missing.is_none(),
+        };
+        if may_drop && !lost {
             self.drop_member(by, chunk, view.ver, member, reason);
         } else {
             // The member cannot simply be dropped. Revoke the lease, so that a takeover repairs the chunk by merging or
             // replacing.
             coverage_point!("views.at-its-smallest");
-            let is_full = reason == DropReason::Refused(Refusal::NoSpace) && !self.cx.is_paused(Job::Replicate);
-            if is_full && !lost && self.servers.place_successor(self.cx, chunk, member.cs, chunk.0).is_some() {
+            let may_move = is_full && !lost && !self.cx.is_paused(Job::Replicate);
+            if may_move && self.servers.place_successor(self.cx, chunk, member.cs, chunk.0).is_some() {
                 self.views.full_members.insert(now, ino, chunk, member.cs);
             }
             self.views.unwanted.insert((chunk, member));
@@ -203,9 +210,7 @@ impl ViewHandler<'_> {
         let dead = |other: &Member| self.servers.is_dead(self.cx, other.cs);
         let others = || record.view.members.iter().filter(|other| other.cs != member.cs);
         let slow = self.servers.get(member.cs).is_some_and(|s| s.is_slow(now));
-        let enough = record.view.members.len() > usize::from(record.min)
-            && !others().all(dead)
-            && !self.servers.is_needed_for_second_site(self.cx, chunk, &record.view, member.cs);
+        let enough = self.servers.can_spare(self.cx, chunk, member.cs) && !others().all(dead);
         if slow && enough && !others().any(|other| self.servers.is_unverified(chunk, other)) {
             coverage_point!("views.spared");
             self.drop_member(by, chunk, record.view.ver, member, DropReason::Late);

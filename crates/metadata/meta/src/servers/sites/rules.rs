@@ -14,21 +14,20 @@ pub(crate) fn even_share(count: usize, places: impl Iterator<Item = usize> + Clo
 }
 
 impl Sites {
-    /// Removes those of the `chosen` servers that would give a site more than its share of a chunk on `members`, unless the chunk
-    /// needs them for `min`. A site that is down or full would otherwise make the others fill up.
-    pub fn keep_shares(&self, cx: &Context, rule: Rule, members: &[CsId], chosen: &mut Vec<CsId>) {
+    /// Whether the site of `cs` has less than its share of a chunk on `members`.
+    pub fn has_share_left(&self, cx: &Context, rule: Rule, members: &[CsId], cs: CsId) -> bool {
         if self.sites.is_empty() || !cx.rules.lost_sites_are_awaited {
-            return;
+            return true;
         }
-        let (share, stored) =
-            (even_share(rule.replicas, self.sites.values().map(|site| site.places(rule))), cx.state.sites());
-        let mut taken = Vec::from_iter(members.iter().copied().filter(|cs| !self.is_in_lost_site(cx, *cs)));
-        let beyond = Vec::from_iter(chosen.extract_if(.., |cs| {
-            let fits = taken.iter().filter(|other| stored.site_of(**other) == stored.site_of(*cs)).count() < share;
-            taken.extend(fits.then_some(*cs));
-            !fits
-        }));
-        chosen.extend(beyond.into_iter().take(rule.min.saturating_sub(taken.len())));
+        let site_of = |cs: CsId| cx.state.sites().site_of(cs);
+        let in_site =
+            members.iter().filter(|other| site_of(**other) == site_of(cs) && !self.is_in_lost_site(cx, **other));
+        in_site.count() < even_share(rule.replicas, self.sites.values().map(|site| site.places(rule)))
+    }
+
+    pub fn one_server_of_each_down_site(&self, cx: &Context) -> Vec<CsId> {
+        let down = self.sites.values().filter(|site| cx.state.sites().is_down(&site.name));
+        down.filter_map(|site| site.servers.first().copied()).collect()
     }
 
     /// Returns how many replicas may be added to `members`. The share of each lost site is left for its return.

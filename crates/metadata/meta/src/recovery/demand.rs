@@ -1,0 +1,77 @@
+//! The space that the least protected chunks still need. Other chunks must leave it to them.
+
+use crate::context::Context;
+use crate::servers::ChunkServers;
+use std::collections::{BTreeMap, BTreeSet};
+use types::CsId;
+
+/// A count of up to this many chunks takes less than a second, so repairs can wait for it.
+const QUICK_COUNT_MAX: u64 = 8192;
+
+/// The result of one count of the chunks that need repair.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Demand {
+    /// The bytes of the chunks for which a server has space, by the number of their failure domains.
+    bytes: BTreeMap<usize, u64>,
+    /// The servers that were running and staying when the count began.
+    available: BTreeSet<CsId>,
+    /// The degraded chunks with one member at that time.
+    single: u64,
+}
+
+fn available(cx: &Context, servers: &ChunkServers) -> impl Iterator<Item = CsId> {
+    let running = servers.iter().filter(|(cs, server)| server.is_running(cx.now) && !servers.is_leaving(**cs));
+    running.map(|(cs, _)| *cs)
+}
+
+fn single(cx: &Context) -> u64 {
+    let redundancies = cx.state.replicas().redundancies();
+    redundancies
+        .filter(|(redundancy, _)| redundancy.members == 1 && redundancy.norm > 1)
+        .map(|(_, chunks)| chunks)
+        .sum()
+}
+
+impl Demand {
+    pub fn begin(cx: &Context, servers: &ChunkServers) -> Demand {
+        Demand { bytes: BTreeMap::new(), available: available(cx, servers).collect(), single: single(cx) }
+    }
+
+    pub fn add(&mut self, protection: usize, bytes: u64) {
+        *self.bytes.entry(protection).or_default() += bytes;
+    }
+
+    /// Whether servers have come or gone since the count began, and a new count would end soon.
+    pub fn is_worth_recounting(&self, cx: &Context, servers: &ChunkServers) -> bool {
+        let on_leaving: u64 = servers.leaving().map(|cs| cx.state.replicas_on(cs)).sum();
+        (1..=QUICK_COUNT_MAX).contains(&(on_leaving + cx.state.degraded().len() as u64))
+            && !available(cx, servers).eq(self.available.iter().copied())
+    }
+
+    /// Returns what the other chunks must leave, given this finished count and the one that is `running`.
+    pub fn held_back(&self, cx: &Context, servers: &ChunkServers, running: &Demand) -> HeldBack {
+        let mut bytes = self.bytes.clone();
+        for (protection, found) in &running.bytes {
+            let known = bytes.entry(*protection).or_default();
+            *known = (*known).max(*found);
+        }
+        let uncounted = match self.is_worth_recounting(cx, servers) {
+            true => u64::MAX,
+            false => single(cx).saturating_sub(self.single) * types::Layout::default().chunk_bytes(),
+        };
+        let least_protected = bytes.entry(1).or_default();
+        *least_protected = least_protected.saturating_add(uncounted);
+        HeldBack(bytes)
+    }
+}
+
+/// The bytes that chunks need, by the number of their failure domains.
+#[derive(Debug, Default)]
+pub(super) struct HeldBack(BTreeMap<usize, u64>);
+
+impl HeldBack {
+    /// Returns the bytes that a chunk in this many failure domains must leave on the server that it is copied to.
+    pub fn from(&self, protection: usize) -> u64 {
+        self.0.range(..protection).fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
+    }
+}
