@@ -20,6 +20,8 @@ use std::io;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use volume_admin::Engines;
+use volume_admin::budget::guard::{Accuracy, NewData, Work};
+use volume_admin::budget::reserve::{AtReserve, Reserve};
 use volume_admin::copy::Configure;
 use volume_admin::copy::pipeline::Pipeline;
 use volume_admin::snapshots::damage::DamageState;
@@ -90,10 +92,17 @@ impl VolumeBackup {
             volumes::encryption::set_header(&mut link, file.ino, &header.into_received())?;
         }
         configure(&mut link, &file)?;
+        let layout = volumes::by_inode(&mut link, file.ino)?.layout;
+        let bytes = self.image.data_ranges(0..self.size()).map(|range| range.end - range.start).sum();
+        let action = format!("restoring volume `{name}`");
+        NewData { action, work: Work::Restore, accuracy: Accuracy::UpTo, layout, bytes }
+            .confirm(&mut link, observer)?;
+        let mut reserve = Reserve::new(&link, AtReserve::of_restore(observer));
+        reserve.expect(layout, bytes);
         DamageState::default().require(&mut link, file.ino, self.settings.is_damaged, &[])?;
         let mut storage = engines.raw_storage(link).without_failure_log();
         storage.volumes().adopt(name, file.ino, file.size);
-        let filled = self.fill(Volume::open_in(storage, name, Access::ReadWrite)?, observer);
+        let filled = self.fill(Volume::open_in(storage, name, Access::ReadWrite)?, &mut reserve, observer);
         let mut link = filled.with_context(|| format!("volume `{name}` was not created"))?;
         volumes::publish(&mut link, &file)?;
         let (volume, target, backup) = (name.into(), self.target.clone(), short_id(self.backup.id));
@@ -101,8 +110,8 @@ impl VolumeBackup {
         link.close().map(|()| file)
     }
 
-    fn fill(&self, volume: Volume, observer: &dyn Observer) -> Result<Link> {
-        let sink = VolumeSink(Mutex::new(Pipeline::new(&volume, observer)));
+    fn fill(&self, volume: Volume, reserve: &mut Reserve, observer: &dyn Observer) -> Result<Link> {
+        let sink = VolumeSink(Mutex::new(Pipeline::new(&volume, observer).within(Some(reserve))));
         self.image.restore(&sink, &Observed::new(observer, self.rate)).map_err(classify)?;
         let mut writes = sink.0.into_inner().unwrap_or_else(PoisonError::into_inner);
         while writes.pop()?.is_some() {}

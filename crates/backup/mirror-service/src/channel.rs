@@ -60,6 +60,11 @@ impl Writer {
         bytes.append(&mut sealed);
         socket.write_all(&bytes)
     }
+
+    /// Tells the receiver how much data the next stream has. Release 0.4 ignores it.
+    pub fn announce(&self, bytes: u64) -> io::Result<()> {
+        self.send(&Frame::KeepAlive, &bytes.to_le_bytes())
+    }
 }
 
 pub(crate) struct Channel {
@@ -70,6 +75,8 @@ pub(crate) struct Channel {
     frames: Receiver<Result<Received>>,
     /// The unread part of the last payload.
     data: Cursor<Vec<u8>>,
+    /// What the peer has last passed to [`Writer::announce`].
+    pub announced: Option<u64>,
     /// Dropping it ends the keep-alives.
     _alive: Sender<()>,
 }
@@ -235,6 +242,7 @@ impl Channel {
             socket,
             frames,
             data: Cursor::default(),
+            announced: None,
             _alive,
         };
         std::thread::Builder::new().name("mirror-read".into()).spawn(move || {
@@ -242,7 +250,8 @@ impl Channel {
             loop {
                 let result = read_frame(&mut input, &mut opener);
                 let has_failed = result.is_err();
-                if !matches!(result, Ok((Frame::KeepAlive, _))) && (queue.send(result).is_err() || has_failed) {
+                let is_idle = matches!(&result, Ok((Frame::KeepAlive, payload)) if payload.is_empty());
+                if !is_idle && (queue.send(result).is_err() || has_failed) {
                     // This also ends a write that waits for a dead link.
                     return drop(input.get_ref().shutdown(Shutdown::Both));
                 }
@@ -275,9 +284,13 @@ impl Channel {
     /// Waits for the next frame, and calls `idle` meanwhile.
     pub fn receive(&mut self, mut idle: impl FnMut() -> Result<()>) -> Result<Frame> {
         loop {
-            if let Some((frame, payload)) = self.poll(POLL_INTERVAL)? {
-                self.data = Cursor::new(payload);
-                return Ok(frame);
+            match self.poll(POLL_INTERVAL)? {
+                Some((Frame::KeepAlive, payload)) => self.announced = payload.try_into().ok().map(u64::from_le_bytes),
+                Some((frame, payload)) => {
+                    self.data = Cursor::new(payload);
+                    return Ok(frame);
+                }
+                None => {}
             }
             idle()?;
         }
@@ -361,6 +374,15 @@ mod tests {
         let (_sender, receiver) = connect(&token.key().unwrap(), &peer);
         assert_eq!(receiver.unwrap().identity.role, Role::Client);
         assert_eq!(paired_channels().1.identity.role, Role::Server);
+    }
+
+    #[test]
+    fn an_announcement_is_not_a_frame_of_its_own() {
+        let (sender, mut receiver) = paired_channels();
+        sender.writer.announce(7).unwrap();
+        sender.writer.send(&Frame::Data, b"x").unwrap();
+        assert_eq!(next(&mut receiver).unwrap(), Frame::Data);
+        assert_eq!(receiver.announced, Some(7));
     }
 
     #[test]

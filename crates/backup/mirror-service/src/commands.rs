@@ -6,7 +6,7 @@ use crate::site::ClusterSite;
 use crate::store::{self, Listing};
 use crate::{members, peers};
 use anyhow::{Context, Result};
-use mirror::{Attempt, Found, Mirror, Point, Refusal, Role, Settings, Side, Status};
+use mirror::{Attempt, Found, Frame, Mirror, Point, Refusal, Role, Settings, Side, Status};
 use session::cluster::ClusterSpec;
 use session::error::ErrorKind;
 use session::leader::{Leader, require_server_key};
@@ -14,9 +14,12 @@ use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
 use session::{bail_as, ensure_as, records};
 use volume_admin::Engines;
+use volume_admin::budget::Estimate;
+use volume_admin::budget::guard::{Accuracy, Need, Work};
 use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::{clones, mirrored};
-use volume_admin::volumes;
+use volume_admin::volumes::inventory::data_bytes;
+use volume_admin::volumes::{self, VolumeFile};
 use wire::volume::mirrors::{MIRRORS_DIRECTORY, MirrorEvent, snapshot_name};
 
 /// The cluster that this process belongs to.
@@ -195,10 +198,26 @@ impl<'a> Local<'a> {
                 "mirrors need native snapshots, but volume `{volume}` uses csnap; run `pstorage volume convert {volume}` first"
             );
         }
-        let channel = Channel::dial_patiently(&mut link, &peer.name, &peer.addresses, &peer.key()?)?;
+        let dial = |link: &mut Link| Channel::dial_patiently(link, &peer.name, &peer.addresses, &peer.key()?);
+        let first = dial(&mut link)?;
+        if let Some(estimate) = self.estimate_copies(&mut link, first, &files) {
+            let action = format!("the copy in peer `{}`", peer.name);
+            let need = Need { action, work: Work::Mirror, accuracy: Accuracy::About, estimate };
+            need.confirm_in(&mut link, self.observer)?;
+        }
+        let channel = dial(&mut link)?;
         files.iter().try_for_each(|file| members::assign(&mut link, file, Some(mirror.id)))?;
         store::create(&mut link, name, &Mirror { is_paused: true, ..mirror })?;
         link.close().map(|()| channel)
+    }
+
+    /// Asks the peer about its space. Returns `None` if it does not tell, as with release 0.4.
+    fn estimate_copies(self, link: &mut Link, mut channel: Channel, files: &[VolumeFile]) -> Option<Estimate> {
+        let bytes = files.iter().map(|file| data_bytes(self.at, file)).sum::<Result<u64>>().ok()?;
+        match channel.call(link, &Frame::QuerySpace { bytes }).ok()? {
+            Frame::Space { needed, available } => Some(Estimate { needed, available }),
+            _ => None,
+        }
     }
 
     pub fn set(self, name: &str, change: Change) -> Result<Outcome> {

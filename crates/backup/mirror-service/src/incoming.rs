@@ -5,7 +5,7 @@ use crate::outgoing::save_attempt;
 use crate::peers::{self, Peer};
 use crate::site::ClusterSite;
 use crate::{Local, store};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use mirror::{Attempt, Failure, Frame, Refusal, Reply, Request, Rules, Side};
 use session::error::ErrorKind;
 use session::leader::Leader;
@@ -14,6 +14,7 @@ use session::records;
 use std::time::{Duration, Instant};
 use trust::Role;
 use types::InodeId;
+use volume_admin::budget::{Estimate, guard};
 use volume_admin::volumes;
 use wire::volume::mirrors::ATTEMPT_XATTR;
 
@@ -60,6 +61,10 @@ fn start<'a>(local: Local<'a>, channel: &mut Channel, peer: &Peer) -> Result<Sta
         (Frame::Join { addresses }, Role::Client) => {
             return Ok(Start::Answered(Frame::Joined { key: peers::redeem(&mut link, peer, addresses)? }));
         }
+        (Frame::QuerySpace { bytes }, Role::Server) => {
+            peers::confirm(&mut link, peer)?;
+            return estimate_space(&mut link, bytes).map(Start::Answered);
+        }
         (Frame::Request { mirror, request }, Role::Server) => (mirror, request),
         _ => return Err(Refusal::Unexpected.into()),
     };
@@ -74,6 +79,15 @@ fn start<'a>(local: Local<'a>, channel: &mut Channel, peer: &Peer) -> Result<Sta
     // The removal of a peer fences only the holders of locks.
     peers::confirm(&mut link, peer)?;
     Ok(Start::Locked(Box::new(ClusterSite::load(local, link, &name, ino)?), request))
+}
+
+/// New copies get the layout of the directory of the volumes.
+fn estimate_space(link: &mut Link, bytes: u64) -> Result<Frame> {
+    let parent = volumes::directory(link, wire::volume::DIRECTORY)?.unwrap_or(session::files::ROOT);
+    let layout = volumes::by_inode(link, parent)?.layout;
+    let estimate = guard::estimate_new_data(link, layout, bytes);
+    let Estimate { needed, available } = estimate.context("the cluster's space is unknown")?;
+    Ok(Frame::Space { needed, available })
 }
 
 /// Creates the record of a new copy, or checks a request against the existing record.

@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 use types::rate_limit::TokenBucket;
 use types::{InodeId, Nanos};
-use volume_admin::snapshots::send::{Selection, send};
+use volume_admin::snapshots::send::{Selection, send_announced};
+use volume_admin::volumes::{self, inventory::data_bytes};
 use wire::volume::mirrors::{ATTEMPT_XATTR, MirrorEvent};
 
 const BURST_MS: u64 = 100;
@@ -105,9 +106,16 @@ impl ClusterSite<'_> {
         let (mut attempt, meter) = (self.attempt.clone(), Meter { sent: self.attempt.sent.into(), ..Meter::default() });
         let (link, channel) = self.connections()?;
         let frames = DataFrames { writer: channel.writer.clone(), meter: &meter, rate, bucket: TokenBucket::default() };
+        let whole = transfer.base.is_none().then(|| volumes::get(link, &transfer.volume)).transpose()?;
         let work = || {
-            frames.writer.send(&request, &[])?;
-            send(engines, at, &selection, BufWriter::with_capacity(PAYLOAD_MAX, frames), &meter)
+            let writer = frames.writer.clone();
+            writer.send(&request, &[])?;
+            // The amount serves only the receiver's messages.
+            if let Some(bytes) = whole.as_ref().and_then(|file| data_bytes(at, file).ok()) {
+                writer.announce(bytes)?;
+            }
+            let output = BufWriter::with_capacity(PAYLOAD_MAX, frames);
+            send_announced(engines, at, &selection, output, &meter, |bytes| Ok(writer.announce(bytes)?))
         };
         let mut next_record = Instant::now() + FIRST_PROGRESS_DELAY;
         let (mut position, mut advanced_at) = ((0, 0), Instant::now());

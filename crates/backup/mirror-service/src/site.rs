@@ -13,8 +13,10 @@ use session::{files, records};
 use snapshot_stream::{Decoder, Header};
 use std::time::{Duration, Instant};
 use types::InodeId;
+use volume_admin::budget::reserve::{AtReserve, Reserve};
 use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::{self, mirrored, native};
+use volume_admin::volumes::inventory::data_bytes;
 use volume_admin::volumes::rewrite::Rewrite;
 use volume_admin::volumes::{self, VolumeFile, attachment};
 use wire::volume::VolumeEvent;
@@ -39,6 +41,8 @@ pub(crate) struct ClusterSite<'a> {
     /// The name of the snapshots from [`Site::preserve`].
     pub preserved: Option<String>,
     restore: u64,
+    /// It limits the transfers of all volumes, but no rollback, without which the copy would be unusable.
+    reserve: Reserve,
     /// Until when a rollback waits for the space of the snapshots that this session has deleted.
     trim_deadline: Instant,
     /// A reading of the leader's clock.
@@ -56,6 +60,7 @@ impl<'a> ClusterSite<'a> {
             ino,
             stored: mirror.clone(),
             attempt: records::read(&mut link, ino, ATTEMPT_XATTR)?.unwrap_or_default(),
+            reserve: Reserve::new(&link, AtReserve::Fail),
             link: Some(link),
             channel: None,
             preserved: None,
@@ -207,6 +212,7 @@ impl Site for ClusterSite<'_> {
         let (mut link, channel) = self.link.take().zip(self.channel.as_mut()).context(NO_SESSION)?;
         // The sender may take long to find the changes.
         ensure!(channel.receive(|| keep_session(&mut link))? == Frame::Data, Refusal::Unexpected);
+        let announced = channel.announced.take();
         let (decoder, header) = Decoder::new(channel)?;
         ensure!(is_acceptable(&header, transfer), Refusal::Changed(name.clone()));
         if volumes::peek(&mut link, name)?.is_none() {
@@ -217,7 +223,9 @@ impl Site for ClusterSite<'_> {
             })?;
         }
         let file = members::lock(&mut link, id, std::slice::from_ref(name))?.remove(0);
-        let link = mirrored::apply(engines, link, file.clone(), (decoder, header), observer);
+        let present = if header.base.is_none() { data_bytes(self.local.at, &file).unwrap_or(0) } else { 0 };
+        self.reserve.expect(file.layout, remaining_bytes(&header, announced, present));
+        let link = mirrored::apply(engines, link, file.clone(), (decoder, header), &mut self.reserve, observer);
         mirrored::unlock(self.link.insert(link.with_context(|| format!("cannot receive volume `{name}`"))?), file.ino)
     }
 
@@ -228,6 +236,13 @@ impl Site for ClusterSite<'_> {
     fn send(&mut self, transfer: Transfer) -> Result<()> {
         self.send_stream(transfer)
     }
+}
+
+/// Estimates the data that a stream adds to a copy. For a full stream, the sender announces the data of the whole volume, of which
+/// the copy has `present` bytes.
+fn remaining_bytes(header: &Header, announced: Option<u64>, present: u64) -> u64 {
+    let rest = header.size.saturating_sub(header.start);
+    announced.and_then(|bytes| bytes.checked_sub(present)).map_or(rest, |bytes| bytes.min(rest))
 }
 
 /// Whether a stream is intact, and is the one that its request has announced. The state machine has checked only the request.
@@ -260,6 +275,8 @@ mod tests {
             has_damaged_base: false,
         };
         assert!(is_acceptable(&header, &transfer));
+        assert_eq!(remaining_bytes(&header, Some(9000), 4096), 9000 - 4096);
+        assert_eq!(remaining_bytes(&header, None, 4096), (1 << 20) - 4096);
         for other in [
             Header { uuid: uuid + 1, ..header.clone() },
             Header { name: snapshot_name(3), ..header.clone() },

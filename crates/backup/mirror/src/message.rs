@@ -48,6 +48,7 @@ pub enum Reply {
 /// The head of a sealed frame.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Frame {
+    /// Before a stream, its payload may be the stream's amount of data, as eight bytes in little-endian order.
     KeepAlive,
     /// The frame's payload is the next part of a snapshot stream.
     Data,
@@ -64,6 +65,15 @@ pub enum Frame {
     },
     Joined {
         key: String,
+    },
+    /// Asks whether new copies with this much data would fit. It has a connection of its own, which release 0.4 closes.
+    QuerySpace {
+        bytes: u64,
+    },
+    /// In bytes of disk space.
+    Space {
+        needed: u64,
+        available: u64,
     },
 }
 

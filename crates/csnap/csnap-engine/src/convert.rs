@@ -15,10 +15,12 @@ use session::cluster::ClusterSpec;
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::{Observer, Progress};
 use session::{bail_as, ensure_as};
+use volume_admin::budget::guard::{Accuracy, NewData, Work};
 use volume_admin::snapshots::CheckUnused;
 use volume_admin::snapshots::damage::DamageState;
 use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::history::History;
+use volume_admin::volumes::inventory::data_bytes;
 use volume_admin::volumes::rewrite::{self, Untouched};
 use volume_admin::volumes::{self, VolumeFile};
 
@@ -59,6 +61,11 @@ impl Original {
         // A snapshot's identity as a device depends on its engine.
         history.snapshots.iter().try_for_each(|snapshot| check_unused(link, &format!("{name}@{}", snapshot.name)))?;
         Ok(Original { untouched: Untouched::watch(link, &file, "convert")?, history, store, base })
+    }
+
+    /// The data of the volume and of its snapshots.
+    fn stored_bytes(&self, at: &ClusterSpec) -> Result<u64> {
+        Ok(data_bytes(at, &self.history.file)? + self.store.as_ref().map_or(0, |(_, status)| status.used))
     }
 
     /// The bytes that the progress counts: those of each snapshot and of the current content.
@@ -109,6 +116,10 @@ pub fn convert(
         observer
             .note(&format!("`{name}` gets its own copy of its base; converting the base instead keeps the sharing"));
     }
+    let bytes = originals.iter().map(|original| original.stored_bytes(at)).sum::<Result<u64>>()?;
+    let action = format!("converting volume `{name}`");
+    NewData { action, work: Work::Copy, accuracy: Accuracy::About, layout: file.layout, bytes }
+        .confirm(&mut link, observer)?;
     observer.enable_cancellation()?;
     let total = originals.iter().map(Original::extent).fold(0, u64::saturating_add);
     let mut copier = copy::Copier::new(Progress::start(observer, "converting", total), observer);

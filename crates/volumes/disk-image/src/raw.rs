@@ -6,6 +6,7 @@ use crate::stream::{Progress, Stream, Watched, check_cancelled, read_up_to};
 use crate::{Error, Format, SECTOR, tables};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 pub(crate) enum Data<'a> {
@@ -78,6 +79,13 @@ impl<'a> RawDisk<'a> {
             Data::File(file) => file.length,
             Data::Stream(_) => None,
         }
+    }
+
+    /// The size without the holes of a file.
+    pub fn allocated(&self) -> Option<u64> {
+        let Data::File(watched) = &self.data else { return None };
+        let regular = watched.file.metadata().ok().filter(|metadata| metadata.is_file());
+        Some(regular.map_or(u64::MAX, |metadata| metadata.blocks() * 512).min(watched.length?))
     }
 
     /// Returns the next `length` bytes with their offset, and skips the holes of a file. `length` is a multiple of 512.

@@ -5,6 +5,7 @@
 //! implements the same [interface](snapshots::engine) in a crate that this one does not know.
 #![forbid(unsafe_code)]
 
+pub mod budget;
 pub mod copy;
 pub mod entries;
 #[cfg(test)]

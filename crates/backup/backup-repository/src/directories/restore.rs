@@ -67,6 +67,22 @@ impl PathReader {
         &self.node.entry
     }
 
+    /// Returns the sum of the sizes of its files, with their holes. It reads all trees below the entry.
+    pub fn size(&self, monitor: &dyn Monitor) -> Result<u64> {
+        let mut trees = self.session.read(monitor, |blobs| Ok(TreeReader::new(blobs.index)))?;
+        let mut unread = Vec::from_iter(self.node.subtree);
+        let mut size = if unread.is_empty() { self.node.entry.size } else { 0 };
+        while let Some(tree) = unread.pop() {
+            for node in self.session.read(monitor, |blobs| lookup::list(&mut trees, blobs, tree))? {
+                match node.subtree {
+                    Some(below) => unread.push(below),
+                    None => size = size.saturating_add(node.entry.size),
+                }
+            }
+        }
+        Ok(size)
+    }
+
     /// Creates the entry in a directory, under `name`. After an error, the sink holds a part of it.
     pub fn restore(&self, sink: &dyn TreeSink, parent: Handle, name: &[u8], monitor: &dyn Monitor) -> Result<Restored> {
         let mut node = self.node.clone();

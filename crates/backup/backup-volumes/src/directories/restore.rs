@@ -10,7 +10,7 @@ use crate::catalog::short_id;
 use crate::error::classify;
 use crate::progress::Observed;
 use crate::targets::Target;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use backup_repository::{Backup, EntryKind, Handle, Id, PathReader, Restored};
 use session::cluster::ClusterSpec;
 use session::ensure_as;
@@ -19,6 +19,8 @@ use session::link::Link;
 use session::observer::{Observer, Unattended};
 use std::time::Duration;
 use types::InodeId;
+use volume_admin::budget::guard::{Accuracy, NewData, Work};
+use volume_admin::budget::reserve::{AtReserve, Reserve};
 use volume_admin::volumes::{self, CHANGE_LOCK, RELEASE_TIMEOUT};
 use wire::names::{MetaError, MetaOp, MetaOutcome, RenameMode};
 use wire::volume::VolumeEvent;
@@ -165,8 +167,8 @@ impl PathBackup {
         staging: InodeId,
         observer: &dyn Observer,
     ) -> Result<Restored> {
-        let (sink, name) = (ClusterSink::new(remote), destination.name.as_bytes());
-        sink.clear(staging)?;
+        let name = destination.name.as_bytes();
+        let sink = self.prepare(remote, staging, &destination.path, observer)?;
         let restored = self.reader.restore(&sink, Handle(staging.0), name, &Observed::new(observer, self.rate));
         let (restored, destination, event) =
             (restored.map_err(classify)?, destination.clone(), self.event(&destination.path));
@@ -191,10 +193,37 @@ impl PathBackup {
     ) -> Result<()> {
         let remote = Remote::open(at, observer, None)?;
         let Some(ino) = remote.call(open)? else { return Ok(()) };
-        let (sink, event) = (ClusterSink::new(&remote), self.event(path));
-        sink.clear(ino)?;
+        let event = self.event(path);
+        let sink = self.prepare(&remote, ino, path, observer)?;
         self.reader.restore_into(&sink, Handle(ino.0), &Observed::new(observer, self.rate)).map_err(classify)?;
         remote.call(move |link| commit(link, ino).map(|()| link.report(event)))
+    }
+
+    /// Empties the directory that the restore fills, and checks the space.
+    fn prepare<'a>(
+        &self,
+        remote: &'a Remote<'a>,
+        directory: InodeId,
+        path: &str,
+        observer: &'a dyn Observer,
+    ) -> Result<ClusterSink<'a>> {
+        let sink = ClusterSink::new(remote);
+        sink.clear(directory)?;
+        let bytes = match self.backup.directory(&self.path).filter(|whole| whole.path == self.path) {
+            Some(whole) => whole.size,
+            None => self.reader.size(&Observed::new(observer, None)).map_err(classify)?,
+        };
+        let MetaOutcome::Attr { layout, .. } = remote.meta(MetaOp::Getattr { ino: directory })? else {
+            bail!("unexpected reply from the cluster: expected attributes");
+        };
+        let action = format!("restoring `{path}`");
+        let data = NewData { action, work: Work::Restore, accuracy: Accuracy::UpTo, layout, bytes };
+        let at_reserve = AtReserve::of_restore(observer);
+        let (need, mut reserve) = remote.call(move |link| Ok((data.need(link), Reserve::new(link, at_reserve))))?;
+        // The session's own thread keeps it alive.
+        need.map_or(Ok(()), |need| need.confirm(observer))?;
+        reserve.expect(layout, bytes);
+        Ok(sink.within(reserve, observer))
     }
 
     fn event(&self, path: &str) -> VolumeEvent {

@@ -8,10 +8,12 @@ use anyhow::Result;
 use backup_repository::{Entry, EntryKind, Handle, TreeSink};
 use bytes::Bytes;
 use client::{ClientError, ClientOp};
+use session::observer::Observer;
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::{INLINE_MAX, InodeId};
+use volume_admin::budget::reserve::Reserve;
 use volume_admin::snapshots::damage::DamageState;
 use wire::LeaseKind;
 use wire::details::AclKind;
@@ -23,6 +25,8 @@ const MAX_WRITE_BYTES: usize = 32 << 20;
 pub(super) struct ClusterSink<'a> {
     remote: &'a Remote<'a>,
     writes: Mutex<Writes>,
+    /// It is locked only along with `writes`.
+    reserve: Option<(Mutex<Reserve>, &'a dyn Observer)>,
 }
 
 #[derive(Default)]
@@ -64,7 +68,12 @@ fn creation(parent: Handle, entry: &Entry) -> ClientOp {
 
 impl<'a> ClusterSink<'a> {
     pub fn new(remote: &'a Remote<'a>) -> ClusterSink<'a> {
-        ClusterSink { remote, writes: Mutex::default() }
+        ClusterSink { remote, writes: Mutex::default(), reserve: None }
+    }
+
+    /// Makes its writes stop at the reserve for guests.
+    pub fn within(self, reserve: Reserve, observer: &'a dyn Observer) -> ClusterSink<'a> {
+        ClusterSink { reserve: Some((Mutex::new(reserve), observer)), ..self }
     }
 
     fn writes(&self) -> MutexGuard<'_, Writes> {
@@ -150,6 +159,10 @@ impl TreeSink for ClusterSink<'_> {
         let (end, copy) = (offset + data.len() as u64, Bytes::copy_from_slice(data));
         let mut writes = self.writes();
         writes.wait_until(self.remote, MAX_WRITES, MAX_WRITE_BYTES).map_err(to_io)?;
+        if let Some((reserve, observer)) = self.reserve.as_ref().filter(|_| end > INLINE_MAX as u64) {
+            let mut reserve = reserve.lock().unwrap_or_else(PoisonError::into_inner);
+            reserve.admit(data.len() as u64, *observer, || writes.wait_until(self.remote, 0, 0)).map_err(to_io)?;
+        }
         // Only a buffered write can be stored in the inode.
         let write = ClientOp::Write { ino: InodeId(file.0), offset, data: copy, buffered: end <= INLINE_MAX as u64 };
         writes.pending.push_back((self.remote.submit(write), data.len()));

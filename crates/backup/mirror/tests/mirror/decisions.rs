@@ -72,6 +72,8 @@ fn the_encodings_do_not_change() {
         (Frame::Failed("x".into()), &[5, 1, b'x']),
         (Frame::Join { addresses: vec!["x".into()] }, &[6, 1, 1, b'x']),
         (Frame::Joined { key: "x".into() }, &[7, 1, b'x']),
+        (Frame::QuerySpace { bytes: 5 }, &[8, 5]),
+        (Frame::Space { needed: 5, available: 6 }, &[9, 5, 6]),
     ];
     for (frame, bytes) in all {
         assert_eq!((frame.encode(), Frame::decode(bytes)), (bytes.into(), Some(frame)));

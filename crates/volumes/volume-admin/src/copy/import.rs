@@ -1,10 +1,11 @@
 //! Copies a disk image into a file without a name, which becomes the volume once it is complete.
 
 use super::pipeline::{PIECE, Pipeline, nonzero_runs};
-use super::{Configure, SECTOR, image};
+use super::{Configure, SECTOR, image, keep_session};
 use crate::Engines;
+use crate::budget::guard::{Accuracy, NewData, Work};
 use crate::volumes::{self, SIZE_MAX, VolumeFile, replacement};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use block::{Access, Request};
 use bytes::Bytes;
 use disk_image::{Disk, Format, Image, Input, Options, RawDisk};
@@ -14,12 +15,10 @@ use session::error::ErrorKind;
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
 use std::ffi::OsStr;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::mpsc::{TryRecvError, channel};
-use std::time::Duration;
 use volume_stack::{Volume, VolumeStack};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The size with which the file for a stream starts. It doubles when the stream goes beyond it.
 const STREAM_GROWTH_MIN: u64 = 1 << 30;
 
@@ -149,6 +148,12 @@ fn fill(
         Disk::Image(image) => Some(image.size),
     };
     ensure_as!(InvalidInput, known_size != Some(0), "the disk in the image is empty");
+    if let Some((accuracy, bytes)) = amount_of_data(&disk) {
+        observer.end_progress();
+        let layout = volumes::by_inode(&mut link, file.ino)?.layout;
+        let action = format!("importing into volume `{}`", file.name);
+        NewData { action, work: Work::Copy, accuracy, layout, bytes }.confirm(&mut link, observer)?;
+    }
     // An encrypted sector cannot be cut.
     let unit = if volumes::encryption::header(&mut link, file.ino)?.is_some() { SECTOR } else { 1 };
     match known_size {
@@ -169,6 +174,19 @@ fn fill(
     }
     observer.check_cancelled()?;
     Ok((link, size))
+}
+
+/// Returns `None` for a stream.
+fn amount_of_data(disk: &Disk<'_>) -> Option<(Accuracy, u64)> {
+    match disk {
+        // Blocks of zeros take no space.
+        Disk::Raw(raw) => Some((Accuracy::UpTo, raw.allocated()?)),
+        // The image may be compressed.
+        Disk::Image(image) => {
+            let allocated = std::fs::metadata(&image.path).ok()?.blocks() * SECTOR;
+            Some((Accuracy::About, allocated.min(image.size)))
+        }
+    }
 }
 
 fn check_size(size: u64) -> Result<()> {
@@ -192,23 +210,6 @@ fn grow_for_stream(link: &mut Link, file: &mut VolumeFile, needed: u64) -> Resul
             result => return result,
         }
     }
-}
-
-/// Runs `work` while another thread renews the link's session.
-fn keep_session<T>(link: &mut Link, work: impl FnOnce() -> T) -> Result<T> {
-    std::thread::scope(|scope| {
-        let (working, done) = channel::<()>();
-        let renew = move || {
-            while done.try_recv() == Err(TryRecvError::Empty) {
-                link.poll(POLL_INTERVAL)?;
-            }
-            Ok(())
-        };
-        let thread = std::thread::Builder::new().name("session".into()).spawn_scoped(scope, renew)?;
-        let result = work();
-        drop(working);
-        thread.join().map_err(|_| anyhow!("the session's thread has panicked"))?.map(|()| result)
-    })
 }
 
 fn copy(
@@ -263,6 +264,7 @@ fn convert(storage: VolumeStack, name: &str, image: &Image<'_>, observer: &dyn O
 #[cfg(test)]
 mod tests {
     use super::*;
+    use anyhow::anyhow;
 
     #[test]
     fn a_failed_import_tells_a_bad_image_from_a_failure_and_says_what_remains() {

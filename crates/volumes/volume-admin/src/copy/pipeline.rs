@@ -1,5 +1,6 @@
 //! Keeps several requests to a volume in flight, and returns their replies in order.
 
+use crate::budget::reserve::Reserve;
 use anyhow::{Result, bail};
 use block::{Reply, Request};
 use bytes::Bytes;
@@ -20,15 +21,39 @@ pub struct Pipeline<'a> {
     volume: &'a Volume,
     observer: &'a dyn Observer,
     in_flight: VecDeque<(u64, Completion)>,
+    reserve: Option<&'a mut Reserve>,
 }
 
 impl<'a> Pipeline<'a> {
     pub fn new(volume: &'a Volume, observer: &'a dyn Observer) -> Pipeline<'a> {
-        Pipeline { volume, observer, in_flight: VecDeque::new() }
+        Pipeline { volume, observer, in_flight: VecDeque::new(), reserve: None }
+    }
+
+    /// Makes its writes stop at the reserve for guests. Their replies may then be dropped.
+    pub fn within(self, reserve: Option<&'a mut Reserve>) -> Pipeline<'a> {
+        Pipeline { reserve, ..self }
+    }
+
+    /// See [`Reserve::is_reached`].
+    pub fn has_reached_reserve(&self) -> bool {
+        self.reserve.as_ref().is_some_and(|reserve| reserve.is_reached())
+    }
+
+    fn admit(&mut self, bytes: u64) -> Result<()> {
+        let Some(reserve) = self.reserve.take() else { return Ok(()) };
+        let result = reserve.admit(bytes, self.observer, || {
+            while self.pop()?.is_some() {}
+            Ok(())
+        });
+        self.reserve = Some(reserve);
+        result
     }
 
     /// Starts a request. If the pipeline is full, returns the offset and reply of the oldest.
     pub fn push(&mut self, request: Request) -> Result<Option<(u64, Reply)>> {
+        if let Request::Write { data, .. } = &request {
+            self.admit(data.len() as u64)?;
+        }
         self.in_flight.push_back((request.range().start, self.volume.start(request)));
         if self.in_flight.len() > DEPTH { self.pop() } else { Ok(None) }
     }

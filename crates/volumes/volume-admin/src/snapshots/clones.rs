@@ -55,7 +55,7 @@ pub fn flatten(engines: Engines, at: &ClusterSpec, name: &str, observer: &dyn Ob
     let volume = Volume::open_in(storage, name, Access::ReadWrite)?;
     observer.enable_cancellation()?;
     ensure!(volume.info().id == device, "volume `{name}` was replaced in the meantime");
-    with_link(at, |link| check_flatten(link, &file, &volume, size))
+    with_link(at, |link| check_flatten(link, &file, &volume, size, observer))
         .with_context(|| format!("cannot flatten volume `{name}`"))?;
     base.copy_into(&volume, size, observer)
         .with_context(|| format!("cannot flatten volume `{name}`, which is intact and still a clone"))?;

@@ -5,6 +5,7 @@
 //! The caller holds the change lock of every volume that it passes in.
 
 use crate::Engines;
+use crate::budget::reserve::Reserve;
 use crate::copy::Configure;
 use crate::snapshots::engine::Engine;
 use crate::snapshots::history::History;
@@ -178,6 +179,7 @@ pub fn apply(
     mut link: Link,
     mut file: VolumeFile,
     (mut decoder, header): (Decoder<impl Read>, Header),
+    reserve: &mut Reserve,
     observer: &dyn Observer,
 ) -> Result<Link> {
     let key = key_of(&header)?;
@@ -196,7 +198,8 @@ pub fn apply(
         let old = header.base.is_none().then(|| OldContent::new(offset..header.size));
         let volume = open(engines.raw_storage(link), &file)?;
         let applied;
-        (link, applied) = receive::apply(volume, &mut decoder, offset, CHECKPOINT_BYTES, old, observer)?;
+        (link, applied) =
+            receive::apply(volume, &mut decoder, offset, CHECKPOINT_BYTES, old, Some(&mut *reserve), observer)?;
         offset = applied.offset;
         mark_of(&header, offset).record(&mut link, file.ino)?;
         if applied.end? {

@@ -1,6 +1,7 @@
 //! Applies a stream to a volume, and takes the snapshot that it describes.
 
 use crate::Engines;
+use crate::budget::reserve::Reserve;
 use crate::copy::Configure;
 use crate::copy::pipeline::{PIECE, Pipeline};
 use crate::snapshots::admission::{self, Receiver};
@@ -82,7 +83,7 @@ fn receive_one(
     loop {
         let (recorded, result);
         (link, result) = open_for_rewrite(engines.raw_storage(link), &file.name)
-            .and_then(|volume| apply(volume, &mut decoder, progress.offset, CHECKPOINT_BYTES, None, observer))
+            .and_then(|volume| apply(volume, &mut decoder, progress.offset, CHECKPOINT_BYTES, None, None, observer))
             .map_err(|error| undo_if_full(engines, at, &file, &start, error.context(resumable(progress.offset))))?;
         (recorded, progress.offset) =
             (progress.offset, if matches!(result.end, Ok(true)) { header.size } else { result.offset });
@@ -228,7 +229,7 @@ fn equals_snapshot(
 pub(super) struct Applied {
     /// Everything before this offset is durable.
     pub offset: u64,
-    /// Whether the stream is complete, or why it cannot be read further.
+    /// Whether the stream is complete, or why it cannot be read or applied further.
     pub end: Result<bool>,
 }
 
@@ -239,9 +240,10 @@ pub(super) fn apply(
     mut offset: u64,
     checkpoint_bytes: u64,
     mut old: Option<OldContent>,
+    reserve: Option<&mut Reserve>,
     observer: &dyn Observer,
 ) -> Result<(Link, Applied)> {
-    let mut writes = Pipeline::new(&volume, observer);
+    let mut writes = Pipeline::new(&volume, observer).within(reserve);
     let mut written = 0;
     let end = loop {
         let record = match decoder.next_record() {
@@ -249,20 +251,16 @@ pub(super) fn apply(
             Ok(Some(record)) => record,
             other => break other.map(|_| true).map_err(anyhow::Error::from),
         };
-        offset = record.range().end;
+        let record_end = record.range().end;
         if let Record::Data { data, .. } = &record {
             written += data.len() as u64;
         }
-        match (&mut old, record) {
-            (Some(old), Record::Data { offset, data }) => old.write(&mut writes, offset, &data.into())?,
-            (Some(old), Record::Zeros(bytes)) => old.discard_until(&mut writes, bytes.end)?,
-            (None, Record::Data { offset, data }) => {
-                writes.push(Request::Write { offset, data: data.into(), fua: false })?;
-            }
-            (None, Record::Zeros(bytes)) => {
-                writes.push(Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false })?;
-            }
+        match write_record(&mut writes, old.as_mut(), record) {
+            // No write has failed, so the next attempt can start with this record.
+            Err(error) if writes.has_reached_reserve() => break Err(error),
+            result => result?,
         }
+        offset = record_end;
         // With a slow stream, a failure would otherwise go unnoticed until the pipeline is full.
         writes.drop_completed()?;
         if written >= checkpoint_bytes {
@@ -274,6 +272,19 @@ pub(super) fn apply(
     }
     while writes.pop()?.is_some() {}
     Ok((volume.close()?, Applied { offset, end }))
+}
+
+fn write_record(writes: &mut Pipeline<'_>, old: Option<&mut OldContent>, record: Record) -> Result<()> {
+    match (old, record) {
+        (Some(old), Record::Data { offset, data }) => old.write(writes, offset, &data.into()),
+        (Some(old), Record::Zeros(bytes)) => old.discard_until(writes, bytes.end),
+        (None, Record::Data { offset, data }) => {
+            writes.push(Request::Write { offset, data: data.into(), fua: false }).map(drop)
+        }
+        (None, Record::Zeros(bytes)) => {
+            writes.push(Request::Discard { offset: bytes.start, length: bytes.end - bytes.start, fua: false }).map(drop)
+        }
+    }
 }
 
 pub(super) fn finish(

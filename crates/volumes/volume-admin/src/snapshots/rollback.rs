@@ -76,6 +76,7 @@ fn check_space(
     history: &mut History,
     (target, source): (&Snapshot, &Volume),
     changes: &[Changed],
+    observer: &dyn Observer,
 ) -> Result<()> {
     let copies = bytes_to_copy(link, history, target)?;
     let file = &history.file;
@@ -91,7 +92,7 @@ fn check_space(
     let mut demand = Demand::new(link, file)?;
     demand.add_elsewhere(elsewhere);
     each_window(source, changes, |writes, discards| demand.add(link, &writes, &discards))?;
-    demand.check(link, if copies > 0 { ", or delete the newer snapshots" } else { "" })
+    demand.check(link, "rolling back", if copies > 0 { ", or delete the newer snapshots" } else { "" }, observer)
 }
 
 /// Returns a volume to its snapshot `VOLUME@NAME`, once the observer has confirmed it.
@@ -115,7 +116,7 @@ pub fn rollback(engines: Engines, at: &ClusterSpec, name: &str, observer: &dyn O
     let added = history.written.parts(snapshot.size..file.size);
     changes.extend(added.into_iter().map(|bytes| Changed { bytes, was_zero: true }));
     let source = history.open(at, &snapshot)?;
-    check_space(&mut link, &mut history, (&snapshot, &source), &changes)
+    check_space(&mut link, &mut history, (&snapshot, &source), &changes, observer)
         .with_context(|| format!("cannot roll back volume `{volume}`"))?;
     untouched.begin(&Rewrite::Rollback(snapshot.name.clone()), &mut link, &file, "roll back")?;
     let rewrite = || {

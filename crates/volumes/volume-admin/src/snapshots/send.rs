@@ -74,6 +74,18 @@ pub fn send(
     output: impl Write,
     observer: &dyn Observer,
 ) -> Result<()> {
+    send_announced(engines, at, selection, output, observer, |_| Ok(()))
+}
+
+/// Like [`send`]. Before an incremental stream starts, `announce` gets an upper bound of the data in it.
+pub fn send_announced(
+    engines: Engines,
+    at: &ClusterSpec,
+    selection: &Selection,
+    output: impl Write,
+    observer: &dyn Observer,
+    announce: impl FnOnce(u64) -> Result<()>,
+) -> Result<()> {
     let Selection { volume, snapshot: name, from, resume } = *selection;
     let (history, new, base, changes, key) = with_link(at, |link| {
         let mut history = volumes::get(link, volume).and_then(|file| History::of(engines, link, &file))?;
@@ -94,6 +106,10 @@ pub fn send(
     }
     if let Some(base) = from.filter(|_| has_damaged_base) {
         observer.note(&format!("`{volume}@{base}` is damaged, so the stream has all data instead of the changes"));
+    }
+    if let Some(base) = base.as_ref().filter(|_| !has_damaged_base) {
+        let changed = changes.iter().map(|changed| changed.bytes.end - changed.bytes.start).sum::<u64>();
+        announce(changed + (new.size - base.size.max(resume)))?;
     }
     let source = history.open(at, &new)?;
     observer.enable_cancellation()?;

@@ -1,5 +1,6 @@
 //! Lists the volumes of a cluster and measures their data. It needs no session and no lease, so it never disturbs a guest.
 
+use super::VolumeFile;
 use anyhow::{Context, Result};
 use session::cluster::ClusterSpec;
 use session::leader::Leader;
@@ -39,6 +40,11 @@ impl std::fmt::Display for Locality {
 /// Whether some chunk has both replicas and a stripe.
 pub fn has_overlap(file: &FileEncoding) -> bool {
     file.replicated + file.encoded > file.total_chunks()
+}
+
+/// Returns the bytes of data in a volume, without those that only its snapshots have.
+pub fn data_bytes(at: &ClusterSpec, file: &VolumeFile) -> Result<u64> {
+    Ok(Inventory::open(at)?.file_usage(file.ino, file.size, file.layout)?.bytes)
 }
 
 pub struct Inventory {

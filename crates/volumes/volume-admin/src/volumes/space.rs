@@ -3,12 +3,14 @@
 //! A write goes to the servers of its chunk, however much space the others have, so each server is checked separately. Other
 //! volumes can still take the space while the operation runs.
 
+use crate::budget::guard::{Accuracy, NewData, Work};
 use crate::snapshots::diff::each_allocated;
 use crate::snapshots::native;
 use crate::snapshots::native::operations::change_patiently;
 use crate::volumes::VolumeFile;
 use anyhow::Result;
 use session::link::Link;
+use session::observer::Observer;
 use session::{bail_as, ensure_as};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -119,8 +121,9 @@ impl<'a> Demand<'a> {
         Ok(())
     }
 
-    /// Fails if the space is lacking. `remedy` says what else the user can do than free or add space.
-    pub fn check(self, link: &mut Link, remedy: &str) -> Result<()> {
+    /// Fails if the space is lacking, and asks if it is reserved for guests. `action` is such as "flattening". `remedy` says what
+    /// else the user can do than free or add space.
+    pub fn check(self, link: &mut Link, action: &str, remedy: &str, observer: &dyn Observer) -> Result<()> {
         if self.added.is_empty() && self.elsewhere == 0 {
             return Ok(());
         }
@@ -157,7 +160,10 @@ impl<'a> Demand<'a> {
                 units::bytes(free)
             );
         }
-        Ok(())
+        let action = format!("{action} volume `{}`", self.file.name);
+        let bytes = self.elsewhere + added.saturating_sub(freed);
+        NewData { action, work: Work::Copy, accuracy: Accuracy::About, layout: self.file.layout, bytes }
+            .confirm(link, observer)
     }
 
     /// Returns the servers of the chunks that change, as far as those exist.
@@ -179,7 +185,13 @@ impl<'a> Demand<'a> {
 
 /// Fails if a clone has no space for what it inherits in its first `size` bytes. A native one rewrites its own blocks too, which
 /// its snapshots then keep.
-pub(crate) fn check_flatten(link: &mut Link, file: &VolumeFile, volume: &Volume, size: u64) -> Result<()> {
+pub(crate) fn check_flatten(
+    link: &mut Link,
+    file: &VolumeFile,
+    volume: &Volume,
+    size: u64,
+    observer: &dyn Observer,
+) -> Result<()> {
     let mut demand = Demand::new(link, file)?;
     let mut start = 0;
     while start < size {
@@ -195,7 +207,7 @@ pub(crate) fn check_flatten(link: &mut Link, file: &VolumeFile, volume: &Volume,
         }
         start = end;
     }
-    demand.check(link, "")
+    demand.check(link, "flattening", "", observer)
 }
 
 /// Adds the lengths of ranges to the sums of their chunks.
