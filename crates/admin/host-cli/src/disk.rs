@@ -51,7 +51,7 @@ struct Formatting {
     /// Format a device even if it has partitions, a file system or another signature. One that is in use is still refused.
     #[arg(long)]
     wipe: bool,
-    /// Do not ask before formatting, or about a doubtful disk. Without a terminal, formatting needs this.
+    /// Do not ask before formatting, or about a doubtful disk or a lack of space. Without a terminal, formatting needs this.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -140,6 +140,9 @@ this command is interrupted, and `cs remove --undo` cancels it."
         /// The id of a disk, or its device or directory on this host.
         #[arg(value_name = "DISK", required = true)]
         disks: Vec<PathBuf>,
+        /// Do not ask if the data would reach the reserve for guests.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Open and mount this host's encrypted disks. It runs by itself before their servers start.
     #[command(after_help = "Example:
@@ -219,13 +222,17 @@ impl Disk {
                 let old = resolve(name, old)?;
                 let replacement = Replacement::check(at, old, new, formatting.wipe, formatting.encryption.key())?;
                 disk::warn_of_plain_disks(name, std::slice::from_ref(&replacement.disk), &*observer);
+                context.cluster_assuming_yes(formatting.yes).disks().confirm_space(&[old], replacement.new.as_ref())?;
                 disk::confirm(std::slice::from_ref(&replacement.disk), formatting.yes, &*observer)?;
                 let added =
                     self.report_added(&replacement.disk, replacement.add_disk(&context.program()?, &*observer)?);
                 json!({ "added": [added], "removed": self.remove(context, &[old])? })
             }
-            Command::Remove { disks } => {
+            Command::Remove { disks, yes } => {
                 let ids = disks.iter().map(|disk| resolve(name, disk)).collect::<Result<Vec<_>>>()?;
+                let cluster = context.cluster_assuming_yes(*yes);
+                cluster.disks().check_removal(&ids)?;
+                cluster.disks().confirm_space(&ids, None)?;
                 json!({ "removed": self.remove(context, &ids)? })
             }
             Command::Unlock => unreachable!("it needs no cluster"),

@@ -69,8 +69,8 @@ localhost, now and at every boot. The address defaults to that of the default ro
 address, the ports and the disks pass their checks. After an interruption, repeat the command.
 
 Traffic is encrypted, and new volumes are exclusive. All data gets two replicas on two hosts, and three from three hosts on,
-unless you have changed the replicas of `/`. The cluster keeps three metadata servers, or five from seven hosts on. With
---encrypt, the metadata is in a LUKS image, which takes a quarter of the free space of /var/lib/pstorage, up to 32 GiB.
+if they fit and you have not changed the replicas of `/`. The cluster keeps three metadata servers, or five from seven hosts on.
+With --encrypt, the metadata is in a LUKS image, which takes a quarter of the free space of /var/lib/pstorage, up to 32 GiB.
 
 The password is needed only for `auth login` and the dashboard. By default it is random, and stored in /etc/pstorage/NAME.password."
 )]
@@ -230,8 +230,9 @@ fn print_services(ready: &Ready) {
 
 fn print_risks(ready: &Ready) {
     let topology = &ready.topology;
-    if let Some(risk) = topology.policy.and_then(|_| overview::hosts::describe_risk(&topology.report, &topology.sites))
-    {
+    let waiting = overview::hosts::describe_waiting_rise(&topology.report, topology.rise());
+    let risk = || topology.policy.and_then(|_| overview::hosts::describe_risk(&topology.report, &topology.sites));
+    if let Some(risk) = waiting.map(|warning| warning.message()).or_else(risk) {
         println!("\nWarning: {risk}.");
     }
 }

@@ -36,7 +36,7 @@ enum Command {
   pstorage site set --witness
 
 It restarts this host's servers, so run it on one host at a time. Sites take effect once all hosts with disks have one. Replicas
-and metadata servers then move until they are spread evenly.")]
+and metadata servers then move until they are spread evenly. Two sites need four replicas; the command says how much space that takes.")]
     Set {
         /// The name of the site.
         #[arg(value_name = "NAME", value_parser = site::parse, required_unless_present = "witness")]

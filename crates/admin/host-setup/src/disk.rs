@@ -24,6 +24,7 @@ mod tool;
 mod unencrypted;
 pub mod unlock;
 
+pub(crate) use add::usable_bytes;
 pub use add::{AddOptions, Added, add};
 pub use attach::has_chunk_server;
 pub use check::{Disk, check, confirm, encrypt};

@@ -6,7 +6,7 @@ use crate::service::{Verb, host};
 use anyhow::{Context, Result, bail, ensure};
 use daemon::registry::{self, Kind};
 use manage::Cluster;
-use manage::hosts::{Host, Topology};
+use manage::hosts::{Host, Intent, Topology};
 use session::cluster::ClusterSpec;
 use session::location;
 use session::observer::Observer;
@@ -14,6 +14,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use volume_admin::budget::guard::Need;
 pub use wire::sites::Location;
 use wire::sites::{SITE_NAME_MAX, WITNESS_ROOM};
 
@@ -57,6 +58,15 @@ pub(crate) fn check(
         return if assumes_yes { Ok(()) } else { observer.confirm("Add it?") };
     }
     Ok(())
+}
+
+/// For an observer that does not know of `--yes`.
+pub(crate) fn confirm_space(need: &Need, assumes_yes: bool, observer: &dyn Observer) -> Result<()> {
+    if assumes_yes {
+        need.announce(observer);
+        return Ok(());
+    }
+    need.confirm(observer)
 }
 
 /// Stores the location, and restarts the servers of `cluster` on this host if it has changed. The row and the rack stay.
@@ -137,6 +147,9 @@ pub fn set(
     let topology = watcher.poll()?;
     let has_servers = topology.host(&name).is_some_and(|host| host.cs.len() + host.mds.len() > 0);
     check(&topology, Some(new), has_servers, assumes_yes, observer)?;
+    if let Some(need) = new.site().and_then(|site| topology.need_of(Intent::SetSite { host: &name, name: site })) {
+        confirm_space(&need, assumes_yes, observer)?;
+    }
     let is_reported = |topology: &Topology| {
         let mut disks = topology.host(&name).into_iter().flat_map(|host| &host.cs);
         disks.all(|cs| cs.alive && Location::of_room(&cs.site.location[0]).as_ref() == Some(new))

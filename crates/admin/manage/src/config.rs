@@ -1,5 +1,6 @@
 //! The cluster-wide settings. All servers and mounts apply a change within seconds.
 
+use crate::hosts::Intent;
 use crate::{Cluster, Result};
 use anyhow::bail;
 use input::config::option_name;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use volume_admin::volumes::attachment;
 use wire::admin::Request;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
-use wire::settings::{KEEP_DELETED, VOLUME_ACCESS};
+use wire::settings::{KEEP_DELETED, SITES, VOLUME_ACCESS};
 use wire::volume::attachment::ATTACHMENT_LEVEL;
 use wire::volume::deleted::UNDELETE_LEVEL;
 
@@ -71,6 +72,13 @@ impl Config<'_> {
                  finalize`"
             );
         }
+        // If the hosts cannot be read, the change itself fails with the better message.
+        if turns_on(SITES)
+            && let Ok(topology) = self.0.hosts().watch().and_then(|mut watcher| watcher.poll())
+            && let Some(need) = topology.need_of(Intent::EnableSites)
+        {
+            need.confirm(self.0.observer())?;
+        }
         let encode = |change: &Change| {
             (change.setting.name.into(), change.value.map_or(String::new(), |value| value.to_string()))
         };
@@ -118,7 +126,7 @@ fn unit_of(setting: &Setting) -> Unit {
         TRASH_HOURS => Unit::Time(duration::HOUR),
         SCRUB_DAYS => Unit::Time(duration::DAY),
         FREE_MARGIN | RESERVE_LIMIT | MEMORY_LIMIT | INLINE_BUDGET => Unit::Mebibytes,
-        FILL_MARGIN | LATENCY_GROWTH => Unit::Percent,
+        FILL_MARGIN | GUEST_RESERVE | LATENCY_GROWTH => Unit::Percent,
         Setting { range: (0, 1), .. } => Unit::Switch,
         _ => Unit::Number,
     }

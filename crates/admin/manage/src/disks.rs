@@ -108,15 +108,22 @@ impl Disks<'_> {
         self.0.with_link(|link| check(link, &[old], Some(new)).map(drop))
     }
 
+    /// Tells the observer what the replicas of these servers need elsewhere, and asks if that is lacking even with a `new` disk.
+    pub fn confirm_space(&self, ids: &[CsId], new: Option<&NewDisk>) -> Result<()> {
+        let need = self.0.servers().need_of_removal(ids, new)?;
+        Ok(need.map_or(Ok(()), |need| need.confirm(self.0.observer()))?)
+    }
+
     /// Starts to drain the servers, dead or alive, or changes nothing if one cannot be removed. Ids that the cluster does not
-    /// have are skipped. The disk monitors of their hosts unregister them afterwards.
+    /// have are skipped. The disk monitors of their hosts unregister them afterwards. It asks no question; see
+    /// [`Self::confirm_space`].
     pub fn start_removal(&self, ids: &[CsId]) -> Result<()> {
         let leaving = self.0.with_link(|link| check(link, ids, None))?;
         let serving = leaving.iter().map(|disk| &disk.server).filter(|server| server.state != CsState::Releasing);
         let serving = Vec::from_iter(serving.map(|server| server.id));
         for (count, id) in serving.iter().enumerate() {
             // The leader also considers tiers and failure domains above the host.
-            if let Err(refusal) = self.0.servers().drain(&[*id], false) {
+            if let Err(refusal) = self.0.servers().drain_confirmed(&[*id], false) {
                 self.0.servers().cancel_drain(&serving[..count])?;
                 return Err(refusal);
             }

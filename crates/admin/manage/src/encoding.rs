@@ -6,7 +6,7 @@ mod setting;
 
 pub use conversion::{Conversion, EncodingReport, Problem};
 pub(crate) use outage::check_stop;
-pub(crate) use setting::{Setter, warning};
+pub(crate) use setting::{Setter, check_decoding, warning};
 pub use types::{Encoding, Scheme};
 pub use wire::stripes::{EncodingStatus, FileEncoding, StripeCounts};
 

@@ -98,11 +98,10 @@ impl Files<'_> {
         let (observer, path) = (self.0.observer(), file.path);
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
             let ino = file.resolve(link)?;
-            if !quota.is_empty() {
-                quota.apply(link, ino, path, observer)?;
-            }
+            let set_quota =
+                |link: &mut Link| if quota.is_empty() { Ok(()) } else { quota.apply(link, ino, path, observer) };
             if change.is_empty() {
-                return Ok(0);
+                return set_quota(link).map(|()| 0);
             }
             let (root, what, mut setter) =
                 (file.entry(link)?, format!("`{path}`"), Setter::new(link, change, observer)?);
@@ -111,6 +110,11 @@ impl Files<'_> {
                 true => setter.check_tree(link, root.clone())?,
                 false => change.check_quiet_period(layout::get(link, ino)?.1, &what)?,
             }
+            let reached = is_tree || root.kind == FileKind::File;
+            if reached {
+                crate::layout_space::confirm(link, root.clone(), change, &what, observer)?;
+            }
+            set_quota(link)?;
             let changed = match setter.apply(link, ino, &what)? {
                 Ok(()) if is_tree => setter.apply_below(link, root.clone())?,
                 Ok(()) => 1,
@@ -125,7 +129,6 @@ impl Files<'_> {
                 }
                 Err(e) => return Err(ErrorKind::from(&e).error(format!("`{path}`: {e}"))),
             };
-            let reached = is_tree || root.kind == FileKind::File;
             let changed =
                 changed + if reached { crate::retained::follow_clones(link, root, change, observer)? } else { 0 };
             if let (Ok((_, wanted)), Ok(report)) = (layout::get(link, ino), link.status()) {

@@ -3,6 +3,7 @@
 //! Any cluster can list and remove hosts. Only one that `pstorage init` has created has a [`Policy`] and [`Record`]s, and only
 //! such a cluster is reconfigured automatically; see `docs/internals/protocols/metadata-group.md`.
 
+mod forecast;
 mod inventory;
 mod machines;
 pub mod membership;
@@ -12,6 +13,8 @@ mod removal;
 pub mod replicas;
 mod topology;
 
+pub use forecast::Intent;
+pub(crate) use forecast::with_new_server;
 pub use inventory::{Host, HostState, assemble, is_silent};
 pub use machines::Machine;
 pub use port_checks::PortCheck;

@@ -32,6 +32,7 @@ pub mod ha;
 pub mod hosts;
 pub mod jobs;
 pub mod layout;
+mod layout_space;
 pub mod mirrors;
 pub mod nodes;
 pub mod notifications;

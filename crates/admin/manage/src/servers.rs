@@ -4,6 +4,8 @@ mod planned_stop;
 mod power;
 mod stop_check;
 
+use crate::disks::NewDisk;
+use crate::hosts::with_new_server;
 use crate::jobs::{self, Job, JobReport};
 use crate::{Cluster, ErrorKind, Result, encoding};
 use anyhow::bail;
@@ -13,7 +15,11 @@ use session::{bail_as, ensure_as};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use terminal::units;
+use volume_admin::budget::guard::{Accuracy, Need, Work};
+use volume_admin::budget::{self, Estimate};
 use wire::names::{MetaError, MetaOp};
+use wire::server::Site;
+use wire::space::{ServerState, SpaceReport};
 use wire::status::{ClusterReport, CsReport, CsState};
 
 pub use planned_stop::Obstacle;
@@ -51,8 +57,25 @@ pub struct Servers<'a>(pub(crate) &'a Cluster);
 
 impl Servers<'_> {
     /// Starts to move all replicas off the servers, which are removed once they are empty. With `force`, it starts even if
-    /// the other servers lack the space or are too few.
+    /// the other servers lack the space or are too few, and the observer is only warned of that.
     pub fn drain(&self, ids: &[CsId], force: bool) -> Result<()> {
+        if let Some(need) = self.need_of_removal(ids, None)? {
+            match force {
+                true => _ = need.announce(self.0.observer()),
+                false => need.confirm(self.0.observer())?,
+            }
+        }
+        self.drain_confirmed(ids, force)
+    }
+
+    /// Returns `None` if the cluster's space is unknown, or if the removal of all these servers has begun. A `new` disk is like
+    /// the first of them.
+    pub(crate) fn need_of_removal(&self, ids: &[CsId], new: Option<&NewDisk>) -> Result<Option<Need>> {
+        let report = self.0.with_link_within(CONNECT_TIMEOUT, |link| Ok(budget::report(link)))?;
+        Ok(report.and_then(|report| need_of_removal(&report, ids, new)))
+    }
+
+    pub(crate) fn drain_confirmed(&self, ids: &[CsId], force: bool) -> Result<()> {
         let name = self.0.name()?;
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
             for (i, cs) in ids.iter().enumerate() {
@@ -202,6 +225,22 @@ impl Servers<'_> {
     }
 }
 
+fn need_of_removal(report: &SpaceReport, ids: &[CsId], new: Option<&NewDisk>) -> Option<Need> {
+    let old = report.servers.iter().find(|server| ids.contains(&server.cs) && server.state != ServerState::Excluded)?;
+    let with_new = new.map(|NewDisk { host, bytes }| {
+        let on_host = report.servers.iter().find(|server| server.host == *host).and_then(|server| server.site.clone());
+        let tier = old.site.as_ref().map_or(0, |site| site.tier);
+        with_new_server(report, host, &Site { tier, ..on_host.unwrap_or_default() }, *bytes)
+    });
+    let plural = if ids.len() == 1 { "" } else { "s" };
+    Some(Need {
+        action: format!("removing chunk server{plural} {}", format_ids(ids)),
+        work: Work::Removal,
+        accuracy: Accuracy::About,
+        estimate: Estimate::for_removal(with_new.as_ref().unwrap_or(report), ids),
+    })
+}
+
 fn select_for_maintenance(name: &str, report: &ClusterReport, which: &[&str]) -> anyhow::Result<Vec<CsId>> {
     let mut ids: Vec<CsId> = vec![];
     for word in which {
@@ -280,4 +319,23 @@ fn are_removed(r: &ClusterReport, ids: &[CsId]) -> anyhow::Result<bool> {
         bail!("the removal of chunk server {} was cancelled by another command", c.id);
     }
     Ok(there.next().is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hosts::replicas::tests::space;
+
+    #[test]
+    fn a_removal_counts_a_new_disk_and_is_announced_only_once() {
+        let mut report = space("h1:30/50 h1:30/50 h2:60/500 h3:60/500");
+        let lacking =
+            |report: &SpaceReport, new| need_of_removal(report, &[CsId(0)], new).map(|need| need.estimate.lacking());
+        let on = |host: &str| NewDisk { host: host.into(), bytes: 10 };
+        let own = on("h1");
+        let other = on("h2");
+        assert_eq!([None, Some(&own), Some(&other)].map(|new| lacking(&report, new)), [Some(10), Some(0), Some(10)]);
+        report.servers[0].state = ServerState::Excluded;
+        assert_eq!(lacking(&report, None), None);
+    }
 }

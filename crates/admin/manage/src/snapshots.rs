@@ -10,7 +10,9 @@ use iscsi_cluster::store::refuse_if_lun;
 use std::io::{BufRead, Write};
 use std::ops::Range;
 use std::time::Duration;
+use volume_admin::budget::guard::{Accuracy, NewData, Work};
 use volume_admin::snapshots::{self, clones, damage, diff, receive, rollback, schedules, send};
+use volume_admin::volumes;
 
 pub use csnap_engine::convert::Converted;
 pub use csnap_store::{Schedule, Snapshot};
@@ -67,7 +69,7 @@ impl Snapshots<'_> {
                 link,
                 snapshot,
                 new_volume,
-                &|link, file| settings.apply_to_clone(link, file, observer),
+                &|link, file| settings.apply_to_clone(link, snapshot, file, observer),
                 observer,
             )?;
             warn_if_full(link, &file, observer);
@@ -131,6 +133,20 @@ impl Snapshots<'_> {
         Ok(send::send(ENGINES, &self.0.at, selection, output, self.0.observer())?)
     }
 
+    /// Tells the observer what a stream of this size needs at least. Its header does not say how much data it has.
+    pub fn announce_stream(&self, volume: &str, stream_bytes: u64, settings: &Settings) -> Result<()> {
+        self.0.with_link(|link| {
+            let ino = match volumes::peek(link, volume)? {
+                Some((ino, _)) => ino,
+                None => volumes::directory(link, wire::volume::DIRECTORY)?.unwrap_or(volume::ROOT),
+            };
+            let layout = settings.layout.of(crate::layout::get(link, ino)?.1);
+            let action = format!("receiving into volume `{volume}`");
+            let data = NewData { action, work: Work::Copy, accuracy: Accuracy::AtLeast, layout, bytes: stream_bytes };
+            data.confirm(link, self.0.observer())
+        })
+    }
+
     /// Applies each of the streams in `input` to a volume, which a full stream creates, and takes the stream's snapshot.
     pub fn receive(
         &self,
@@ -142,7 +158,7 @@ impl Snapshots<'_> {
         let observer = self.0.observer();
         let to = receive::Destination {
             name: volume,
-            configure: &|link, file| settings.apply(link, file, observer),
+            configure: &|link, file| settings.apply_to_data(link, file, observer),
             engine: self.1,
         };
         Ok(receive::receive(ENGINES, &self.0.at, &to, input, observer, on_received)?)

@@ -141,7 +141,7 @@ impl Volumes<'_> {
         self.0.with_link(|link| {
             ensure_as!(InvalidInput, !settings.is_empty(), "nothing to change; see `pstorage volume set --help`");
             let file = volumes::get_for_change(link, name)?;
-            settings.apply(link, &file, self.0.observer())?;
+            settings.apply_to_data(link, &file, self.0.observer())?;
             if !settings.layout.is_empty() {
                 let entry = Location { path: name, inode: Some(file.ino) }.entry(link)?;
                 crate::retained::follow_clones(link, entry, settings.layout, self.0.observer())?;
@@ -277,10 +277,11 @@ impl Settings {
         self.apply(link, file, observer)
     }
 
-    /// For a clone that has no name yet.
+    /// For a clone of `snapshot` that has no name yet.
     pub(crate) fn apply_to_clone(
         &self,
         link: &mut Link,
+        snapshot: &str,
         file: &VolumeFile,
         observer: &dyn Observer,
     ) -> anyhow::Result<()> {
@@ -290,6 +291,21 @@ impl Settings {
                 encryption::rewrap(link, file.ino, key)?.is_some(),
                 "the snapshot is not encrypted, so its clone cannot be; copy it into an encrypted volume instead"
             );
+        }
+        self.apply(link, file, observer)?;
+        crate::layout_space::confirm_clone(link, snapshot, file, observer)
+    }
+
+    /// For a volume that may have data.
+    pub(crate) fn apply_to_data(
+        &self,
+        link: &mut Link,
+        file: &VolumeFile,
+        observer: &dyn Observer,
+    ) -> anyhow::Result<()> {
+        if !self.layout.is_empty() {
+            let entry = Location { path: &file.name, inode: Some(file.ino) }.entry(link)?;
+            crate::layout_space::confirm(link, entry, self.layout, &format!("volume `{}`", file.name), observer)?;
         }
         self.apply(link, file, observer)
     }

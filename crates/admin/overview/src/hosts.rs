@@ -4,7 +4,8 @@ use crate::Verdict;
 use crate::advice::Advice;
 use crate::servers::has_disk_failed;
 use crate::warning::{Part, Warning};
-use manage::hosts::{Host, assemble, replicas};
+use manage::hosts::replicas::{self, Obstacle, Rise};
+use manage::hosts::{Host, assemble};
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use std::collections::BTreeMap;
@@ -142,7 +143,9 @@ pub fn describe_risk(report: &ClusterReport, sites: &SitesReport) -> Option<Stri
         return None;
     }
     let join = |hosts| {
-        format!("Add {hosts} with the command that `pstorage token create` prints, and all data gets three replicas")
+        format!(
+            "Add {hosts} with the command that `pstorage token create` prints, and all data gets three replicas if they fit"
+        )
     };
     let has_quorum_of_three = report.mds.iter().filter(|server| server.voter).count() >= 3;
     Some(match (report.norm, replicas::usable_hosts(report)) {
@@ -159,12 +162,32 @@ pub fn describe_risk(report: &ClusterReport, sites: &SitesReport) -> Option<Stri
     })
 }
 
+/// Says why the data has fewer replicas than its hosts allow. It takes the place of [`describe_risk`].
+pub fn describe_waiting_rise(report: &ClusterReport, rise: Rise) -> Option<Warning> {
+    let ((norm, min), obstacle) = rise.waiting?;
+    let present = format!("data has replicas={}:{}, and the rise to {norm}:{min} waits", report.norm, report.min);
+    Some(match obstacle {
+        Obstacle::Space(lacking) => {
+            Warning::new("rise-waiting", format!("{present} for about {} of disk space", units::bytes(lacking))).advise(
+                "Add disks to the hosts with the least space in `pstorage host list`, add a host, or free space. The replicas \
+                 then rise by themselves, unless you have changed those of `/`",
+            )
+        }
+        Obstacle::Copying => Warning::new("rise-waiting", format!("{present} until the present replicas are complete"))
+            .advise("It starts then if it fits; see `pstorage jobs`"),
+    })
+}
+
 pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
-    if let Some(risk) =
-        describe_risk(&advice.snapshot.report, &advice.snapshot.sites).filter(|_| advice.has_joined_hosts())
-    {
+    let Snapshot { report, sites, space, .. } = advice.snapshot;
+    // Reading the policy would need a session. It differs from `/` only during a step, or after an operator's change.
+    let rise = replicas::plan((report.norm, report.min), report, sites, space.as_ref());
+    let waiting =
+        describe_waiting_rise(report, rise).map(|warning| warning.about_servers(advice.unavailable_servers()));
+    let risk = || describe_risk(report, sites).map(|risk| Warning::new("too-few-hosts", risk));
+    if let Some(warning) = waiting.or_else(risk).filter(|_| advice.has_joined_hosts()) {
         verdict.warnings.retain(|warning| !SUPERSEDED.contains(&&*warning.code));
-        verdict.warnings.insert(0, Warning::new("too-few-hosts", risk));
+        verdict.warnings.insert(0, warning);
     }
     for host in down_hosts(advice.snapshot) {
         let remedy = format!(

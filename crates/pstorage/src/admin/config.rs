@@ -1,6 +1,6 @@
 //! `config`: shows and changes cluster-wide settings.
 
-use crate::observer::cluster;
+use crate::observer::{Terminal, cluster};
 use anyhow::Result;
 use manage::config::{ALL, find_setting, parse_changes};
 use serde_json::json;
@@ -72,6 +72,9 @@ pub struct SetConfig {
     /// Apply the change only if the settings are still at this version, as shown by `config list`.
     #[arg(long, value_name = "NUMBER")]
     version: Option<u64>,
+    /// Do not ask if the space for sites is lacking.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 pub fn config(at: &ClusterSpec, a: &Config) -> Result<()> {
@@ -106,7 +109,7 @@ pub fn get_config(at: &ClusterSpec, a: &GetConfig) -> Result<()> {
 
 pub fn set_config(at: &ClusterSpec, a: &SetConfig) -> Result<()> {
     let changes = parse_changes(&a.changes)?;
-    let values = cluster(at).config().set(&changes, a.version)?;
+    let values = Terminal::default().assuming_yes(a.yes).manage(at).config().set(&changes, a.version)?;
     overview::changes::describe_settings(&changes, &values).iter().for_each(|line| println!("{line}"));
     Ok(())
 }

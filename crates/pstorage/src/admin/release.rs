@@ -1,6 +1,6 @@
 //! `cs remove`: drains chunk servers and removes them from the cluster, or cancels their removal.
 
-use crate::observer::cluster;
+use crate::observer::Terminal;
 use anyhow::Result;
 use overview::changes::{describe_cancelled, describe_draining};
 use overview::servers::format_ids;
@@ -28,13 +28,17 @@ pub struct RmCs {
     /// data that only it has then fail.
     #[arg(short, long, conflicts_with = "undo")]
     force: bool,
+    /// Do not ask if the space is lacking.
+    #[arg(short, long)]
+    yes: bool,
     /// Ids of the chunk servers.
     #[arg(value_name = "ID", required = true)]
     ids: Vec<u32>,
 }
 
 pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
-    let (cluster, ids) = (cluster(at), Vec::from_iter(a.ids.iter().map(|id| CsId(*id))));
+    let cluster = Terminal::default().assuming_yes(a.yes).manage(at);
+    let ids = Vec::from_iter(a.ids.iter().map(|id| CsId(*id)));
     if a.undo {
         describe_cancelled(&cluster.servers().cancel_drain(&ids)?).iter().for_each(|line| println!("{line}"));
         return Ok(());

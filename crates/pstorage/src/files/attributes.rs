@@ -94,7 +94,8 @@ pub struct SetAttr {
     /// Do not show a progress bar.
     #[arg(short, long)]
     quiet: bool,
-    /// Accept an encoding that survives fewer failures than the replicas. Without a terminal, it is refused otherwise.
+    /// Do not ask if the space is lacking, and accept an encoding that survives fewer failures than the replicas. Without a
+    /// terminal, such an encoding is refused otherwise.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -213,8 +214,12 @@ pub fn set_attr(at: &ClusterSpec, a: &SetAttr) -> Result<()> {
     let (quota, others) = QuotaChange::extract(&a.changes)?;
     let (change, (at, file)) = (Change::parse(&others)?, locate(at, a.path, &a.target)?);
     let change = Change { allows_less_redundancy: a.yes, ..change };
-    let changed =
-        Terminal::default().quiet(a.quiet).manage(&at).files().set_attributes(file, change, quota, a.recursive)?;
+    let changed = Terminal::default().quiet(a.quiet).assuming_yes(a.yes).manage(&at).files().set_attributes(
+        file,
+        change,
+        quota,
+        a.recursive,
+    )?;
     if changed > 1 {
         println!("Files and directories changed: {changed}.");
     }

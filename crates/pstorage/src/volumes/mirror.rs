@@ -104,6 +104,9 @@ The copies get the same names. The first transfer runs in the background, and `m
         /// Most bytes per second to send, such as 20M.
         #[arg(long, value_name = "BYTES", value_parser = parse_bandwidth)]
         rate: Option<u64>,
+        /// Do not ask if the peer lacks the space for the copy.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Show the mirrors, with the age of each one's newest complete copy.
     #[command(visible_aliases = ["list", "ls"], after_help = "Example:\n  pstorage -c west mirror status")]
@@ -255,12 +258,13 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
     };
     match &a.command {
         Command::Peer(a) => peer::run(mirrors, a, output)?,
-        Command::Add { volumes, name, peer, every, rate } => {
+        Command::Add { volumes, name, peer, every, rate, yes } => {
             let (name, settings) = (
                 name.as_ref().unwrap_or(&volumes[0]),
                 Settings { interval: *every, rate: rate.filter(|rate| *rate > 0) },
             );
-            let status = mirrors.add(name, volumes, peer.as_deref(), settings)?.status;
+            let cluster = Terminal::default().quiet(a.quiet).assuming_yes(*yes).manage(&at);
+            let status = cluster.mirrors().add(name, volumes, peer.as_deref(), settings)?.status;
             let (volumes, peer, every) = (volumes.join(", "), &status.mirror.peer, interval_text(*every));
             output.line(
                 mirror_json(&status),

@@ -194,6 +194,9 @@ The clone may be in use. An interrupted command can be run again.")]
         /// Do not show a progress bar.
         #[arg(short, long)]
         quiet: bool,
+        /// Do not ask if the space is lacking.
+        #[arg(short, long)]
+        yes: bool,
     },
     Rollback(snapshot::Rollback),
     ClearDamage(snapshot::ClearDamage),
@@ -243,13 +246,13 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Snapshot(take) => snapshot::take(&cluster, take)?,
         Command::Snapshots { name } => return snapshot::list(&cluster, name, a.json),
         Command::Schedule(schedule) => snapshot::schedule(&cluster, schedule)?,
-        Command::Clone(clone) => snapshot::clone(&cluster, clone)?,
+        Command::Clone(clone) => snapshot::clone(at, clone)?,
         Command::Rollback(rollback) => snapshot::rollback(at, rollback)?,
         Command::ClearDamage(clear) => snapshot::clear_damage(&cluster, clear)?,
         Command::Diff(diff) => return snapshot::diff(&cluster, diff, a.json),
         Command::Convert(convert) => snapshot::convert(at, convert)?,
-        Command::Flatten { name, quiet } => {
-            let file = Terminal::default().quiet(*quiet).manage(at).snapshots().flatten(name)?;
+        Command::Flatten { name, quiet, yes } => {
+            let file = Terminal::default().quiet(*quiet).assuming_yes(*yes).manage(at).snapshots().flatten(name)?;
             Outcome::of(&file, format!("Volume `{name}` no longer depends on a snapshot."))
         }
         Command::Create { name, size, settings } => {
@@ -261,7 +264,8 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
             Outcome::of(&resized.volume, describe_resized(&resized))
         }
         Command::Set { name, settings } => {
-            Outcome::of(&volumes.set(name, &settings.parse()?)?, format!("Changed volume `{name}`."))
+            let cluster = Terminal::default().assuming_yes(settings.yes).manage(at);
+            Outcome::of(&cluster.volumes().set(name, &settings.parse()?)?, format!("Changed volume `{name}`."))
         }
         Command::Rekey { name, encryption_key: new } => {
             let old = volumes.rekey(name, *new)?;

@@ -106,6 +106,40 @@ fn a_host_whose_name_changes_still_counts_once() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_replicas_rise_as_far_as_they_fit_and_further_with_new_disks() -> Result<()> {
+    if !has_root() {
+        return Ok(());
+    }
+    let files = Fixture::new("waiting-rise");
+    let mut o = Operator::with_system_directories(program(), &files.path(""), 3)?;
+    let token = token_in(&o.run_ok(1, "pstorage init mycl --disk /srv/a")?)?;
+    // With this margin, each small disk takes less than the data, but more than half of it.
+    let data = "pstorage config set mds.alloc.free_space_margin=200; pstorage attr set -p / chunk-size=4M
+        head -c 64M /dev/urandom >data; pstorage fs put data /file";
+    o.run_ok(1, data)?;
+    o.retry(1, "pstorage status --json | jq -e '.report.cs[0].allocated >= 64 * 1024 * 1024'")?;
+    let join = format!("mkdir /srv/a; mount -t tmpfs -o size=600m small /srv/a; pstorage join {token} --disk /srv/a");
+    let second = o.expect_output(2, &join, 0, "the automatic rise to replicas=2:1 needs about")?;
+    ensure!(second.contains("data has replicas=1:1, and the rise to 2:1 waits for about"), "{second}");
+    o.run_ok(3, &join)?;
+    let waiting = r#".warnings[] | select(.code == "rise-waiting") | .message"#;
+    let is_waiting = "grep 'replicas=2:1, and the rise to 3:1 waits for about' && jq -e '.report.degraded == 0' status";
+    o.retry(
+        1,
+        &format!(
+            "pstorage status --json >status || :; jq -c .warnings status; jq -r '{waiting}' status | {is_waiting}"
+        ),
+    )?;
+    o.expect_output(1, "pstorage attr get -p /file", 0, "replicas=2:1")?;
+
+    for host in [2, 3] {
+        o.run_ok(host, "pstorage disk add /srv/b")?;
+    }
+    o.retry(1, "pstorage attr get -p /file | grep replicas=3:2")?;
+    o.run_ok(1, "! pstorage status | grep rise-waiting; pstorage fs cat /file | cmp - data").map(drop)
+}
+
 /// Reads, writes and flushes until `stop` is set, and verifies every read. Returns the number of writes.
 fn load(mut disk: NbdClient, stop: &AtomicBool) -> Result<usize> {
     let content = |write: usize| (write as u32 + 1).to_le_bytes().repeat(BLOCK / 4);

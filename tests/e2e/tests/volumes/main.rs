@@ -18,6 +18,7 @@ mod file_snapshots;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod full_cluster;
+mod guest_reserve;
 mod health_and_load;
 mod images;
 mod iscsi;

@@ -11,7 +11,7 @@ use testkit::process::wait_until;
 use testkit::qemu_io::QemuIo;
 
 /// Starts the mirror service of host `hN`.
-fn start_service(c: &mut ManualCluster, n: usize) -> Result<()> {
+pub fn start_service(c: &mut ManualCluster, n: usize) -> Result<()> {
     let command = c.command(&format!("--node h{n} mirror service --listen {}", c.address(n)));
     Ok(c.spawn_command(&format!("h{n}"), command)?.wait_for("is listening", 0, TIMEOUT)?)
 }

@@ -7,7 +7,7 @@ use crate::host_config::{HostConfig, HostRole, set_default_umask};
 use crate::service::host;
 use crate::{auth, disk, manager, memory, reachability, site, token};
 use anyhow::{Context, Result, bail};
-use manage::hosts::{Host, Topology};
+use manage::hosts::{Host, Intent, Topology};
 use manage::{Cluster, ErrorKind};
 use session::cluster::ClusterSpec;
 use session::observer::Observer;
@@ -62,7 +62,8 @@ pub fn join(
     if options.location.is_some() || config.is_storage_host() {
         // A repeated call may be what brings the quorum back.
         topology(at).iter().try_for_each(|now| {
-            site::check(now, options.location.as_ref(), config.is_storage_host(), options.assumes_yes, observer)
+            site::check(now, options.location.as_ref(), config.is_storage_host(), options.assumes_yes, observer)?;
+            confirm_space(now, &config, &checked.disks, options, observer)
         })?;
     }
     check_network(at, &config, options, observer)?;
@@ -72,6 +73,26 @@ pub fn join(
     budget.fit_to_cluster(|| *metadata_bytes, observer).store()?;
     config.write()?;
     finish(at, checked, options.location.as_ref(), || *metadata_bytes, program, observer)
+}
+
+/// A further host can raise the replicas of all data.
+fn confirm_space(
+    now: &Topology,
+    config: &HostConfig,
+    disks: &[disk::Disk],
+    options: &HostOptions,
+    observer: &dyn Observer,
+) -> Result<()> {
+    let sizes = Vec::from_iter(disks.iter().filter(|disk| disk.is_new()).map(disk::usable_bytes));
+    if sizes.is_empty() {
+        return Ok(());
+    }
+    let mut own = daemon::site::of_this_host()?;
+    if let Some(name) = options.location.as_ref().and_then(site::Location::site) {
+        own.location[0] = name.into();
+    }
+    let need = now.need_of(Intent::Join { host: &config.name, site: &own, disks: &sizes });
+    need.map_or(Ok(()), |need| site::confirm_space(&need, options.assumes_yes, observer))
 }
 
 fn check_network(at: &ClusterSpec, config: &HostConfig, options: &HostOptions, observer: &dyn Observer) -> Result<()> {

@@ -118,7 +118,7 @@ fn sizes(disk: &Disk, repository: PathBuf) -> CsOptions {
 }
 
 /// Estimates how much a new server on the disk could store, with the default of `mds.alloc.fill_margin`.
-pub(super) fn usable_bytes(disk: &Disk) -> u64 {
+pub(crate) fn usable_bytes(disk: &Disk) -> u64 {
     let CsOptions { journal_size, segment, ring, .. } = sizes(disk, PathBuf::new());
     let file_system = if disk.device.is_some() { FILE_SYSTEM_MIB } else { 0 };
     let capacity = disk.bytes().saturating_sub((journal_size + segment + ring + file_system) << 20);

@@ -21,6 +21,8 @@ pub struct Replacement {
     /// The host name for placement, if the old server has one of its own.
     host: Option<String>,
     has_separate_journal: bool,
+    /// `None` if the cluster has the disk already.
+    pub new: Option<NewDisk>,
 }
 
 impl Replacement {
@@ -46,15 +48,15 @@ impl Replacement {
         }
         let host = old_entry.and(old_disk).map(|disk| disk.host()).filter(|host| !host.is_empty() && *host != own_host);
         let host = host.map(String::from);
-        if all.iter().any(|disk| Some(disk.server.id) == added && disk.server.alive) {
-            cluster.disks().check_removal(&[old])?;
-        } else {
-            let new = NewDisk { host: host.clone().unwrap_or(own_host), bytes: usable_bytes(&disk) };
-            cluster.disks().check_replacement(old, &new)?;
+        let is_running = all.iter().any(|disk| Some(disk.server.id) == added && disk.server.alive);
+        let new = (!is_running).then(|| NewDisk { host: host.clone().unwrap_or(own_host), bytes: usable_bytes(&disk) });
+        match &new {
+            Some(new) => cluster.disks().check_replacement(old, new)?,
+            None => cluster.disks().check_removal(&[old])?,
         }
         let tier = old_disk.map_or(0, |disk| disk.server.site.tier);
         let has_separate_journal = old_entry.is_some_and(|entry| !entry.journals.is_empty());
-        Ok(Replacement { disk, at: at.clone(), tier, host, has_separate_journal })
+        Ok(Replacement { disk, at: at.clone(), tier, host, has_separate_journal, new })
     }
 
     /// Adds the new disk on the tier of the old one, which the caller then removes.

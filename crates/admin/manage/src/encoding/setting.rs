@@ -184,7 +184,7 @@ fn decoding_growth(file: &FileEncoding, new: &Layout) -> u64 {
 }
 
 /// A decoding that lacks space would fill the cluster, and then stop half way.
-fn check_decoding(link: &mut Link, ino: InodeId, new: &Layout, growth: u64, what: &str) -> Result<()> {
+pub(crate) fn check_decoding(link: &mut Link, ino: InodeId, new: &Layout, growth: u64, what: &str) -> Result<()> {
     let Ok(MetaOutcome::Space(Space { free, .. })) = link.meta(MetaOp::Space { ino })? else { return Ok(()) };
     let free = free.saturating_mul(layout::get(link, ino)?.1.norm.into());
     ensure_as!(

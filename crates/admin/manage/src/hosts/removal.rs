@@ -144,6 +144,10 @@ pub(super) fn remove(cluster: &Cluster, name: &str, on_progress: impl FnMut(&Job
             cluster.name()?
         ));
     }
+    // The question below also covers a lack of space.
+    if let Some(need) = cluster.servers().need_of_removal(&chunk_servers(&host), None)? {
+        need.announce(cluster.observer());
+    }
     cluster.observer().confirm(&question)?;
     let mut removal = Removal { cluster, watcher: cluster.hosts().watch()?, host: &host };
     removal.begin().with_context(|| format!("cannot remove host `{name}`"))?;

@@ -1,4 +1,4 @@
-//! Raises the replicas of a cluster's files as hosts join. It never lowers them.
+//! Raises the replicas of a cluster's files as hosts join, as far as they fit. It never lowers them.
 
 use super::{Policy, records};
 use crate::Observer;
@@ -8,11 +8,13 @@ use session::link::Link;
 use session::monitor::{Monitor, Snapshot};
 use std::collections::BTreeSet;
 use transfer::path::DirReader;
-use types::{InodeId, LayoutChange};
+use types::{InodeId, Layout, LayoutChange};
 use volume::ROOT;
+use volume_admin::budget::Estimate;
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::sites::SitesReport;
+use wire::space::SpaceReport;
 use wire::status::{ClusterReport, CsReport, CsState};
 
 /// The replicas and their minimum, in the order in which a cluster gets them. The minimum rises last, because writes to a chunk
@@ -50,11 +52,78 @@ pub fn hosts_of_two_sites(report: &ClusterReport, sites: &SitesReport) -> Option
         .ok()
 }
 
-pub(super) fn next(policy: Policy, report: &ClusterReport, sites: &SitesReport) -> Option<(u8, u8)> {
-    let root = (report.norm, report.min);
-    match hosts_of_two_sites(report, sites) {
-        Some(hosts) => next_stage_of_two_sites(policy.replicas, root, hosts),
-        None => next_stage(policy.replicas, root, usable_hosts(report)),
+/// The hosts that take replicas.
+#[derive(Clone, Copy)]
+pub(super) enum Spread {
+    Hosts(usize),
+    TwoSites([usize; 2]),
+}
+
+impl Spread {
+    fn next_stage(self, completed: (u8, u8), root: (u8, u8)) -> Option<(u8, u8)> {
+        match self {
+            Spread::Hosts(hosts) => next_stage(completed, root, hosts),
+            Spread::TwoSites(hosts) => next_stage_of_two_sites(completed, root, hosts),
+        }
+    }
+}
+
+/// Returns the replicas of `/` after all steps that these hosts allow.
+pub(super) fn final_stage(completed: (u8, u8), root: (u8, u8), spread: Spread) -> (u8, u8) {
+    spread.next_stage(completed, root).map_or(root, |next| final_stage(next, next, spread))
+}
+
+/// Returns the layout of `/` at a stage.
+pub(super) fn layout_of(space: &SpaceReport, (norm, min): (u8, u8)) -> Layout {
+    Layout { norm, min, ..space.layout }.with_encoding(None)
+}
+
+/// What becomes of the replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Rise {
+    /// The highest stage that the hosts allow, and that fits.
+    pub next: Option<(u8, u8)>,
+    /// The stage after that, if the hosts allow it.
+    pub waiting: Option<((u8, u8), Obstacle)>,
+}
+
+/// Why a stage waits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Obstacle {
+    /// This many bytes of disk space are lacking.
+    Space(u64),
+    /// Whether it fits is known only once the replicas of the present stage exist.
+    Copying,
+}
+
+/// `completed` is the stage of the [`Policy`]. Without `space`, every stage fits.
+pub fn plan(completed: (u8, u8), report: &ClusterReport, sites: &SitesReport, space: Option<&SpaceReport>) -> Rise {
+    let spread = hosts_of_two_sites(report, sites).map_or(Spread::Hosts(usable_hosts(report)), Spread::TwoSites);
+    let mut rise = Rise::default();
+    let Some(highest) = spread.next_stage(completed, (report.norm, report.min)) else { return rise };
+    let lower = STAGES.into_iter().filter(|stage| stage.1 == 1 && completed < *stage && *stage < highest);
+    for stage in lower.chain([highest]) {
+        rise.waiting = space.and_then(|space| obstacle(stage, report, space)).map(|obstacle| (stage, obstacle));
+        if rise.waiting.is_some() {
+            break;
+        }
+        rise.next = Some(stage);
+    }
+    rise
+}
+
+fn obstacle(stage: (u8, u8), report: &ClusterReport, space: &SpaceReport) -> Option<Obstacle> {
+    // This also lets an interrupted step finish.
+    if stage.0 <= report.norm {
+        return None;
+    }
+    let lacking =
+        |present| Estimate::for_all_data(space, &layout_of(space, present), &layout_of(space, stage)).lacking();
+    let is_copying = report.counting || report.degraded + report.blocked + report.standby > 0;
+    match lacking((report.norm, report.min)) {
+        // While replicas are missing, all that is stored may be different data.
+        0 => (is_copying && lacking(FIRST) > 0).then_some(Obstacle::Copying),
+        bytes => Some(Obstacle::Space(bytes)),
     }
 }
 
@@ -86,8 +155,9 @@ pub(super) fn raise(link: &mut Link, observer: &dyn Observer) -> Result<bool> {
         return Ok(false);
     }
     let Some(policy) = records::read_policy(link)? else { return Ok(false) };
-    let Snapshot { report, sites, .. } = Monitor::of(&link.at, &link.group).poll()?;
-    let Some(to) = next(policy, &report, &sites).filter(|to| report.current && is_due(*to, &report)) else {
+    let Snapshot { report, sites, space, .. } = Monitor::of(&link.at, &link.group).poll()?;
+    let next = plan(policy.replicas, &report, &sites, space.as_ref()).next;
+    let Some(to) = next.filter(|to| report.current && is_due(*to, &report)) else {
         return Ok(false);
     };
     observer
@@ -159,8 +229,85 @@ impl Pass<'_> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use types::CsId;
+    use wire::sites::SiteReport;
+    use wire::space::ServerSpace;
+
+    /// Each word is a server as `HOST:ALLOCATED/CAPACITY`. The ids count from 0, and the layout is 3:2 over hosts.
+    pub fn space(servers: &str) -> SpaceReport {
+        let server = |(id, text): (u32, &str)| {
+            let parts = Vec::from_iter(text.split([':', '/']));
+            ServerSpace {
+                cs: CsId(id),
+                host: parts[0].into(),
+                site: Some(Default::default()),
+                allocated: Some(parts[1].parse().unwrap()),
+                capacity: parts[2].parse().unwrap(),
+                ..ServerSpace::default()
+            }
+        };
+        let layout = Layout { norm: 3, min: 2, domain: 1, ..Layout::default() };
+        SpaceReport { layout, servers: (0..).zip(servers.split(' ')).map(server).collect(), ..SpaceReport::default() }
+    }
+
+    fn report(space: &SpaceReport, (norm, min): (u8, u8)) -> ClusterReport {
+        let describe = |server: &ServerSpace| CsReport {
+            id: server.cs,
+            host: server.host.clone(),
+            alive: true,
+            ..CsReport::default()
+        };
+        ClusterReport { norm, min, cs: space.servers.iter().map(describe).collect(), ..ClusterReport::default() }
+    }
+
+    #[test]
+    fn the_cluster_takes_the_highest_stage_that_fits() {
+        use Obstacle::Space;
+        for (completed, root, servers, next, waiting) in [
+            ((1, 1), (1, 1), "h1:401/999 h2:0/308", None, Some(((2, 1), Space(93)))),
+            ((1, 1), (1, 1), "h1:401/999 h2:0/308 h3:0/308", Some((2, 1)), Some(((3, 1), Space(186)))),
+            ((1, 1), (1, 1), "h1:401/999 h2:0/401 h3:0/401", Some((3, 1)), None),
+            ((2, 1), (2, 1), "h1:400/999 h2:200/300 h3:200/300", None, Some(((3, 1), Space(200)))),
+            ((2, 1), (2, 1), "h1:400/999 h2:200/300 h3:200/300 h4:0/200", Some((3, 1)), None),
+            ((2, 1), (3, 1), "h1:400/400 h2:9/9 h3:9/9", Some((3, 1)), None),
+            ((3, 1), (3, 1), "h1:9/9 h2:9/9 h3:9/9", Some((3, 2)), None),
+        ] {
+            let space = space(servers);
+            let rise = plan(completed, &report(&space, root), &SitesReport::default(), Some(&space));
+            assert_eq!(rise, Rise { next, waiting }, "{completed:?} {servers}");
+        }
+        let full = report(&space("h1:9/9 h2:9/9 h3:9/9"), FIRST);
+        assert_eq!(plan(FIRST, &full, &SitesReport::default(), None).next, Some((3, 1)));
+    }
+
+    #[test]
+    fn missing_replicas_do_not_make_the_data_look_smaller() {
+        let rise = |servers| {
+            let space = space(servers);
+            let copying = ClusterReport { degraded: 1, ..report(&space, (2, 1)) };
+            plan((2, 1), &copying, &SitesReport::default(), Some(&space))
+        };
+        let waiting = Some(((3, 1), Obstacle::Copying));
+        assert_eq!(rise("h1:200/999 h2:100/300 h3:100/300"), Rise { next: None, waiting });
+        assert_eq!(rise("h1:200/999 h2:100/400 h3:100/400").next, Some((3, 1)));
+    }
+
+    #[test]
+    fn two_sites_stay_at_their_stage_until_the_fourth_replica_fits() {
+        let site = |ids: [u32; 2]| SiteReport { cs: ids.map(CsId).into(), ..SiteReport::default() };
+        let sites = SitesReport { sites: vec![site([0, 1]), site([2, 3])], ..SitesReport::default() };
+        let rise = |stage, servers| {
+            let space = space(servers);
+            plan(stage, &report(&space, stage), &sites, Some(&space))
+        };
+        for stage in [(3, 1), (3, 2)] {
+            let waiting = Some(((4, 2), Obstacle::Space(16)));
+            assert_eq!(rise(stage, "a1:78/100 a2:78/100 b1:78/100 b2:78/100"), Rise { next: None, waiting });
+            assert_eq!(rise(stage, "a1:75/100 a2:75/100 b1:75/100 b2:75/100").next, Some((4, 2)));
+        }
+    }
 
     #[test]
     fn each_of_two_sites_always_has_the_minimum() {

@@ -1,6 +1,7 @@
 //! Observes a cluster's hosts, and prepares the input for the decisions about metadata servers and replicas.
 
 use super::membership::{self, Candidate, Condition, Member, Step};
+use super::replicas::Rise;
 use super::{Host, HostState, Policy, PortCheck, Record, assemble, port_checks, records, replicas};
 use crate::{Cluster, Result};
 use session::ensure_as;
@@ -12,6 +13,7 @@ use types::MdsId;
 use wire::admin::MetadataStatus;
 use wire::coordination::query::{Answer, Query};
 use wire::sites::{SITES_LEVEL, SitesReport};
+use wire::space::SpaceReport;
 use wire::status::{ClusterReport, MdsReport};
 use wire::volume::HOSTS_DIRECTORY;
 
@@ -25,6 +27,8 @@ pub struct Topology {
     pub report: Box<ClusterReport>,
     pub hosts: Vec<Host>,
     pub sites: SitesReport,
+    /// `None` if the leader's release does not report it.
+    pub space: Option<SpaceReport>,
     /// `None` if the cluster is never reconfigured automatically.
     pub policy: Option<Policy>,
     /// By the name of the joining host.
@@ -117,9 +121,15 @@ impl Topology {
         membership::plan(hosts, &Vec::from_iter(members), &self.candidates())
     }
 
-    /// Returns the replicas, and their minimum, that files are to get next. The step may still have to wait for replication.
+    /// Returns the replicas, and their minimum, that files are to get next. The step fits, but may still have to wait for
+    /// replication.
     pub fn next_replicas(&self) -> Option<(u8, u8)> {
-        replicas::next(self.policy.filter(|_| !self.is_restoring())?, &self.report, &self.sites)
+        self.rise().next
+    }
+
+    pub fn rise(&self) -> Rise {
+        let plan = |policy: Policy| replicas::plan(policy.replicas, &self.report, &self.sites, self.space.as_ref());
+        self.policy.filter(|_| !self.is_restoring()).map(plan).unwrap_or_default()
     }
 }
 
@@ -186,6 +196,7 @@ impl Watcher {
             report,
             hosts,
             sites: snapshot.sites,
+            space: snapshot.space,
             policy,
             port_checks,
             metadata: snapshot.metadata,

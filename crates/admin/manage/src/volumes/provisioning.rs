@@ -79,7 +79,7 @@ impl Volumes<'_> {
         let configure = |link: &mut Link, file: &VolumeFile| {
             match content {
                 Content::Empty { .. } => settings.apply_to_empty(link, file, observer)?,
-                Content::CloneOf(_) => settings.apply_to_clone(link, file, observer)?,
+                Content::CloneOf(snapshot) => settings.apply_to_clone(link, snapshot, file, observer)?,
             }
             check(link, file)?;
             set_label(link, file.ino, label)

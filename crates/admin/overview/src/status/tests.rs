@@ -276,3 +276,26 @@ fn the_recovery_of_a_quorum_is_folded_under_its_loss() {
     let lines = Verdict::of_outage(&NoQuorum::from_snapshot("x", &s)).lines();
     assert!(lines.len() == 2 && lines[0].starts_with("[no-quorum]") && lines[1].starts_with("  - [lost-quorum]"));
 }
+
+#[test]
+fn a_rise_that_does_not_fit_names_the_lacking_space_and_promises_no_copying() {
+    let mut s = cluster(3);
+    s.report.norm = 2;
+    s.report.min = 1;
+    let server = |(n, allocated, capacity)| wire::space::ServerSpace {
+        cs: CsId(n),
+        host: format!("h{n}"),
+        allocated: Some(allocated),
+        capacity,
+        ..Default::default()
+    };
+    let layout = Layout { norm: 2, min: 1, domain: 1, ..Layout::default() };
+    let servers = [(1, 400, 900), (2, 200, 300), (3, 200, 300)].map(server).into();
+    s.space = Some(wire::space::SpaceReport { layout, servers, ..Default::default() });
+    let has = |s: &Snapshot, code: &str, text: &str| {
+        evaluate("x", s).warnings.iter().any(|warning| warning.code == code && warning.finding().contains(text))
+    };
+    assert!(has(&s, "rise-waiting", "the rise to 3:1 waits for about 200 B") && !has(&s, "too-few-hosts", ""));
+    s.has_host_records = false;
+    assert!(!has(&s, "rise-waiting", ""));
+}

@@ -173,6 +173,7 @@ pub fn remove(call: Call, (Path(at), retry): (Path<InDisk>, Retry)) -> Result<Ac
     operations::start(call, (ADMINISTRATOR, None), retry, move |cluster| {
         let disk = cluster.disks().get(id)?;
         cluster.disks().check_removal(&[id])?;
+        cluster.disks().confirm_space(&[id], None)?;
         monitor.enable_cancellation()?;
         match cluster.disks().remove(&[id], report_progress(&monitor)) {
             Ok(()) => Ok(vec![describe_disk_removed(&disk)]),

@@ -40,6 +40,9 @@ pub struct Mirror {
     progress: Option<MirrorProgress>,
     /// The warning that `pstorage status` shows about it.
     problem: Option<MirrorProblem>,
+    /// Only in the response to its creation, such as that the peer lacks space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<String>>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -78,6 +81,7 @@ fn describe(status: &Status) -> Mirror {
             total: now.total,
         }),
         problem: problem(status).map(|(code, message)| MirrorProblem { code, message }),
+        warnings: None,
     }
 }
 
@@ -113,7 +117,8 @@ pub fn add(call: Call, Body(new): Body<NewMirror>) -> Result<Created<Mirror>, Er
         return Ok(Created { value: describe(existing), is_new: false });
     }
     let added = call.cluster.mirrors().add(&new.name, &volumes, Some(&new.peer), settings)?;
-    Ok(Created { value: describe(&added.status), is_new: true })
+    let warnings = Some(call.monitor.status().warnings).filter(|all| !all.is_empty());
+    Ok(Created { value: Mirror { warnings, ..describe(&added.status) }, is_new: true })
 }
 
 #[derive(Deserialize, JsonSchema)]

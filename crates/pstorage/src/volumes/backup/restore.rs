@@ -46,7 +46,10 @@ fn describe(found: &VolumeBackup) -> String {
 Nothing is overwritten, and the volume or file appears only once it is complete. The volume gets the settings that it had, unless you
 give others. An encrypted volume stays encrypted. Its image file is plain text, so --to-file needs the encryption key.
 
-A path can name a directory that was backed up, or anything below one. The parent of its destination must exist.")]
+A path can name a directory that was backed up, or anything below one. The parent of its destination must exist.
+
+A restore stops at the space that is reserved for guests. On a terminal, it waits there until you make room. Otherwise, and with
+--yes, it fails and removes what it has written.")]
 pub struct Restore {
     /// The name that the volume had when it was backed up, or a path that starts with `/`.
     #[arg(required_unless_present = "metadata")]
@@ -73,7 +76,8 @@ pub struct Restore {
 }
 
 pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<()> {
-    let (observer, settings) = (Arc::new(Terminal::default().quiet(a.quiet)), a.settings.parse()?);
+    let observer = Arc::new(Terminal::default().quiet(a.quiet).assuming_yes(a.settings.yes));
+    let settings = a.settings.parse()?;
     let (volume, id) = (a.volume.as_deref().unwrap_or_default(), a.selection.backup.as_deref());
     let open = || a.selection.open(at, &observer, a.rate);
     if let Some(path) = &a.to_file {

@@ -27,9 +27,10 @@ pub struct Settings {
     /// Time without a write after which a chunk is encoded. The default is 1d.
     #[arg(long, value_name = "DURATION")]
     encode_after: Option<String>,
-    /// Accept an encoding that survives fewer failures than the replicas. Without a terminal, it is refused otherwise.
+    /// Do not ask if the space is lacking, and accept an encoding that survives fewer failures than the replicas. Without a
+    /// terminal, such an encoding is refused otherwise.
     #[arg(short, long)]
-    yes: bool,
+    pub yes: bool,
     /// Most requests per second, or 0 for no limit.
     #[arg(long, value_name = "N")]
     iops: Option<u64>,
@@ -45,7 +46,7 @@ pub struct Settings {
 #[derive(clap::Args)]
 pub struct NewSettings {
     #[command(flatten)]
-    settings: Settings,
+    pub settings: Settings,
     /// Encrypt the volume with a random key, which this host's encryption key `default` protects.
     #[arg(long)]
     encrypt: bool,

@@ -135,10 +135,13 @@ pub struct Convert {
     /// Do not show a progress bar.
     #[arg(short, long)]
     quiet: bool,
+    /// Do not ask if the space is lacking.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 pub fn convert(at: &ClusterSpec, a: &Convert) -> Result<Outcome> {
-    let all = Terminal::default().quiet(a.quiet).manage(at).snapshots().convert(&a.name)?;
+    let all = Terminal::default().quiet(a.quiet).assuming_yes(a.yes).manage(at).snapshots().convert(&a.name)?;
     let parts = all.iter().map(|c| format!("Converted volume `{}` with {} snapshots.", c.volume.name, c.snapshots));
     let text = match all.is_empty() {
         true => format!("Volume `{}` does not use csnap, so there is nothing to convert.", a.name),
@@ -210,7 +213,8 @@ pub fn parse_keep(text: &str) -> Result<Retention, String> {
     if is_valid { Ok(policy) } else { Err("a schedule keeps 1 to 254 snapshots".into()) }
 }
 
-pub fn clone(cluster: &Cluster, a: &MakeClone) -> Result<Outcome> {
+pub fn clone(at: &ClusterSpec, a: &MakeClone) -> Result<Outcome> {
+    let cluster = Terminal::default().assuming_yes(a.settings.settings.yes).manage(at);
     let file = cluster.snapshots().create_clone(&a.snapshot, &a.new_name, &a.settings.parse()?)?;
     Ok(Outcome::of(
         &file,

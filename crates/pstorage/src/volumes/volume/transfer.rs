@@ -133,7 +133,7 @@ pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
     // Each file from an archive stays open.
     host::open_files::raise_limit();
     let (cluster, options) = (
-        Terminal::default().quiet(a.quiet).manage(at),
+        Terminal::default().quiet(a.quiet).assuming_yes(a.settings.settings.yes).manage(at),
         ImportOptions { format: a.format, member: a.member.clone(), must_be_new: a.new, is_untrusted: false },
     );
     let Imported { volume, image_size } = cluster.volumes().import(&a.name, &a.file, &options, &a.settings.parse()?)?;
@@ -173,10 +173,10 @@ pub fn receive(at: &ClusterSpec, a: &Receive, as_json: bool) -> Result<()> {
         (outcome.json["snapshot"], outcome.json["damaged"]) = (snapshot.into(), is_damaged.into());
         outcome.print(as_json);
     };
-    Ok(cluster(at).snapshots().with_engine(a.choice.engine).receive(
-        &a.name,
-        io::stdin().lock(),
-        &a.settings.parse()?,
-        print,
-    )?)
+    let settings = a.settings.parse()?;
+    let input = File::from(io::stdin().as_fd().try_clone_to_owned()?).metadata()?;
+    if input.is_file() && input.len() > 0 {
+        cluster(at).snapshots().announce_stream(&a.name, input.len(), &settings)?;
+    }
+    Ok(cluster(at).snapshots().with_engine(a.choice.engine).receive(&a.name, io::stdin().lock(), &settings, print)?)
 }

@@ -5,7 +5,8 @@ use std::path::Path;
 use testkit::tools::workspace;
 
 /// The codes that a test outside this soak provokes, follows and sees clear, with its file below `tests/e2e`.
-const TESTED_ELSEWHERE: [(&str, &str); 7] = [
+const TESTED_ELSEWHERE: [(&str, &str); 8] = [
+    ("rise-waiting", "tests/servers/hosts.rs"),
     ("no-site", "tests/servers/sites.rs"),
     ("site-at-risk", "tests/servers/sites.rs"),
     ("site-down", "tests/servers/sites.rs"),
