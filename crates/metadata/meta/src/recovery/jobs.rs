@@ -114,6 +114,7 @@ pub(crate) struct Jobs {
     shortages: BTreeMap<Job, Shortage>,
     /// From the latest scan of [`Scope::Repairs`].
     demand: Demand,
+    next_demand_check: Nanos,
     /// The share of data in the replicas, in millionths, if they have many holes. The counts include those.
     density: Option<u64>,
 }
@@ -227,6 +228,10 @@ impl Jobs {
 
     /// Repairs wait for a count that knows which servers are available.
     fn restart_outdated_count(&mut self, cx: &Context, servers: &ChunkServers) {
+        if cx.now < self.next_demand_check {
+            return;
+        }
+        self.next_demand_check = cx.now + TICK;
         let scan = &mut self.scans[Scope::Repairs as usize];
         let newest = if scan.cursor.is_running() { &scan.found.demand } else { &self.demand };
         if newest.is_worth_recounting(cx, servers) {

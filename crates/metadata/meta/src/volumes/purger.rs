@@ -9,7 +9,7 @@ use crate::budget::Budget;
 use crate::capacity;
 use crate::context::Context;
 use crate::log::{OnApply, RaftLog};
-use crate::servers::ChunkServers;
+use crate::servers::{ChunkServers, Priority};
 use meta_state::{Command, PurgeReason, State};
 use std::collections::BTreeMap;
 use types::{CsId, InodeId, Nanos};
@@ -119,7 +119,10 @@ impl Purger {
     fn start_round(&mut self, cx: &Context, servers: &ChunkServers) -> Option<Round> {
         let (mut shortages, mut is_any_full) = (BTreeMap::new(), false);
         for (cs, server) in servers.iter().filter(|(_, s)| s.is_running(cx.now) && s.admin_state.is_in_service()) {
-            if let bytes @ 1.. = (server.space.capacity / HEADROOM_DIVISOR).saturating_sub(server.free()) {
+            // Repairs must not wait for a purge either, however large the reserve for guests is.
+            let wanted = server.space.capacity / HEADROOM_DIVISOR;
+            let for_repairs = (wanted / 2).saturating_sub(server.headroom(Priority::Background));
+            if let bytes @ 1.. = wanted.saturating_sub(server.free()).max(for_repairs) {
                 let is_full = server.free() == 0;
                 shortages.insert(*cs, bytes.saturating_mul(if is_full { 1 << self.full_rounds } else { 1 }));
                 is_any_full |= is_full;
