@@ -77,6 +77,7 @@ impl MapHandler<'_> {
                 servers = placing.choose_urgent(&[], rule.replicas, rule, &[], seed);
             }
             placing.add_second_site(rule, &mut servers, rule.has_sites && inherits(), seed);
+            placing.record_new_chunk(&servers);
             chunks.push((i, servers));
         }
         // In each of the following cases the request is dropped, and the client retries.

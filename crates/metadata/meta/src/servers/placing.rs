@@ -11,6 +11,7 @@ use placement::{Domain, Domains, Replicas, Rule, Tiers};
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Nanos};
+use wire::server::REPLICA_OVERHEAD_BYTES;
 
 /// The free bytes that the successor of a full server needs besides the replica.
 const SUCCESSOR_HEADROOM: u64 = 32 << 20;
@@ -312,6 +313,13 @@ impl Placing<'_> {
         self.reserve_bytes(to, self.replica_bytes(chunk));
         let members = self.cx.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
         self.cache.moves.borrow_mut().record(self.cx.now, chunk, members.iter().map(|member| member.cs).chain([to]));
+    }
+    /// Adds a new chunk to the usage in the table. A burst of new chunks would otherwise prefer the same servers until the next
+    /// refresh.
+    pub fn record_new_chunk(&self, servers: &[CsId]) {
+        for (cs, server) in servers.iter().filter_map(|cs| self.servers.get_key_value(cs)) {
+            self.reserve_bytes(*cs, (server.space.allocated / server.replicas.max(1)).max(REPLICA_OVERHEAD_BYTES));
+        }
     }
     pub fn reserve_bytes(&self, cs: CsId, bytes: u64) {
         self.with(|cached| cached.table.reserve(cs, bytes));
