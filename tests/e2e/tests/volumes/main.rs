@@ -20,6 +20,7 @@ mod fixture;
 mod full_cluster;
 mod guest_reserve;
 mod health_and_load;
+mod host_outages;
 mod images;
 mod iscsi;
 mod large;
