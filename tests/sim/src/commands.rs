@@ -99,7 +99,12 @@ impl Target {
                 let upgrade_at = (seed % 17 < 9).then_some(50 + seed * 37 % 600);
                 // In about a third of the runs, metadata servers have hardly any budget per turn.
                 let turn_budget = (seed % 19 < 6).then_some(1 + seed as usize % 3);
+                // In about a quarter of the runs, two hosts have a second disk. Most of those runs have strict domains.
+                let second_disks = if seed % 31 >= 23 { 2 } else { 0 };
                 let shape = ClusterConfig {
+                    servers: ClusterConfig::default().servers + second_disks,
+                    second_disks,
+                    strict_domains: seed % 31 >= 25,
                     upgrade_at,
                     turn_budget,
                     tight_bounds: seed % 23 < 7 && sizes.bulk == 0,

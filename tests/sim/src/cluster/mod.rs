@@ -1,5 +1,5 @@
-//! The production cluster under simulation: three metadata servers and usually four chunk servers, each of these on a host
-//! of its own, as is each client.
+//! The production cluster under simulation: three metadata servers and four chunk servers, usually each of these
+//! on a host of its own, as is each client.
 
 mod application;
 pub mod attachment;
@@ -59,6 +59,10 @@ pub struct ClusterConfig {
     pub clients: u32,
     /// Number of chunk servers.
     pub servers: u32,
+    /// The last this many chunk servers are second disks of the first hosts.
+    pub second_disks: u32,
+    /// `mds.alloc.strict_domains` is on, and every view is checked against it.
+    pub strict_domains: bool,
     /// Number of sites, over which the hosts are dealt in turn, or 0. With two, the third metadata server is a witness.
     pub sites: u32,
     /// Number of racks, over which the hosts are dealt in turn, or 0.
@@ -137,6 +141,8 @@ impl Default for ClusterConfig {
             files: 3,
             clients: 2,
             servers: 4,
+            second_disks: 0,
+            strict_domains: false,
             sites: 0,
             racks: 0,
             parity: None,
@@ -282,12 +288,17 @@ impl System for Cluster {
             Roster { ids: (0..count).map(id).collect(), spare, mds: mds.clone(), ..Roster::default() };
         let rules = self.config.switches.rules;
         let is_witness = |id: &MdsId| self.config.location_of(*id) == Some(Location::Witness);
+        let host_count = count - self.config.second_disks;
+        let mut hosts = Vec::new();
         for i in 0..count {
-            let host = world.add_host();
-            if mds.get(i as usize).is_some_and(|id| !is_witness(id)) {
+            if i < host_count {
+                hosts.push(world.add_host());
+            }
+            let host = hosts[(i % host_count) as usize];
+            if i < host_count && mds.get(i as usize).is_some_and(|id| !is_witness(id)) {
                 self.add_metadata_server(world, i, host, &state);
             }
-            let (cs, site) = (id(i), (i, u8::from(self.config.membership_changes && i + 1 == count)));
+            let (cs, site) = (id(i), (i % host_count, u8::from(self.config.membership_changes && i + 1 == count)));
             let shape = self.config;
             let proxy_incarnation = Rc::new(Cell::new(Incarnation::NONE));
             let (proxy_id, peers) = (proxy_incarnation.clone(), shared_roster.clone());

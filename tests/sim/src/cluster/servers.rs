@@ -1,6 +1,7 @@
 //! Metadata servers and chunk servers as actors, and the initial state of the metadata cluster.
 
 use super::bounds::{self, BoundsChecker};
+use super::space::HostChecker;
 use super::{ClusterConfig, EndedSessions, METADATA_SERVERS, SUCCESSORS, Sizes};
 use crate::actor::{Actor, StartContext};
 use chunk::{Bounds, Caches, ChunkConfig, ChunkServer, Pace};
@@ -75,6 +76,9 @@ pub fn initial_state_with(
     if cluster_config.sites > 0 {
         all.push(Command::SetSetting { key: wire::settings::SITES.name.into(), value: "1".into() });
     }
+    if cluster_config.strict_domains {
+        all.push(Command::SetSetting { key: wire::settings::STRICT_DOMAINS.name.into(), value: "1".into() });
+    }
     for (setting, value) in settings {
         all.push(Command::SetSetting { key: setting.name.into(), value: value.to_string() });
     }
@@ -97,6 +101,8 @@ struct MetaEnvironment {
     upgrade: Upgrade,
     /// The features of the peers that pose as another release.
     assumed_features: BTreeMap<NodeId, Features>,
+    /// It is `None` unless the cluster has strict domains.
+    host_checker: Option<HostChecker>,
 }
 
 /// The simulated upgrade.
@@ -158,9 +164,10 @@ pub fn start_metadata_server(
     let at = cluster_config.upgrade_at.unwrap_or(0);
     let upgrade = Upgrade { at, next_try: ctx.now, sends_whole_snapshots: at % 2 == 1 };
     let (reported_sessions, assumed_features) = Default::default();
+    let host_checker = cluster_config.strict_domains.then(HostChecker::default);
     Ok(Box::new(MetaActor(
         server,
-        MetaEnvironment { ended_sessions: over, reported_sessions, upgrade, assumed_features },
+        MetaEnvironment { ended_sessions: over, reported_sessions, upgrade, assumed_features, host_checker },
     )))
 }
 
@@ -266,6 +273,15 @@ impl MetaActor {
             self.0.input(now, Input::Message(OPERATOR, request), &mut Effects::default());
         }
     }
+    /// A follower may skip views by installing a snapshot, so only the leader checks them.
+    fn check_hosts(&mut self, fx: &mut Effects) {
+        let Some(checker) = &mut self.1.host_checker else { return };
+        if !self.0.is_leader() {
+            *checker = HostChecker::default();
+        } else if let Err(violation) = checker.check(self.0.state()) {
+            fx.fatal.get_or_insert(violation);
+        }
+    }
     /// Makes the server take a peer for one with these features, whatever it advertises later.
     pub fn assume_features(&mut self, peer: NodeId, features: Features) {
         self.1.assumed_features.insert(peer, features);
@@ -292,6 +308,7 @@ impl Node for MetaActor {
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.upgrade(now);
         self.0.settle(now, fx);
+        self.check_hosts(fx);
         let blocked = self.0.state().blocked().map(|(s, _)| s.0);
         self.1.ended_sessions.borrow_mut().extend(blocked.filter(|s| self.1.reported_sessions.insert(*s)));
     }

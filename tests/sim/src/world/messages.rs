@@ -6,6 +6,7 @@ use crate::coverage::{Fate, kind};
 use crate::rng::Rng;
 use crate::slot::Work;
 use host::node::Input;
+use std::io::Write;
 use types::NodeId;
 use wire::{Encoded, Msg};
 
@@ -14,6 +15,9 @@ use wire::{Encoded, Msg};
 const BACKOFF: (u64, u64) = (10 * MS, 500 * MS);
 /// Number of frames in one simulated second at which the run is reported as a livelock.
 const RUNAWAY: u64 = 400_000;
+/// The most bytes of a message in the trace. With all their data, the messages of one run can take gigabytes.
+const SENT_TEXT_MAX: usize = 4096;
+const RECEIVED_TEXT_MAX: usize = 160;
 
 /// A message in transit, as seen by a scenario's rule.
 pub struct Envelope<'a> {
@@ -80,7 +84,7 @@ impl World {
             }
             return;
         };
-        self.note(|| format!("{me} -> {to} {msg:?}"));
+        self.note(|| format!("{me} -> {to} {}", abbreviate(&msg, SENT_TEXT_MAX)));
         let mut verdict = Verdict::Pass;
         for (_, rule) in &mut self.rules {
             verdict = rule(&Envelope { now, from, to: to_slot, msg: &msg });
@@ -151,7 +155,7 @@ impl World {
                 self.refused.remove(&(a, to));
                 self.coverage.message(kind(&msg), Fate::Received);
                 self.trace.frame(self.now, b.0 as u64, &frame);
-                self.note(|| format!("{to} <- {from} {}", brief(&msg)));
+                self.note(|| format!("{to} <- {from} {}", abbreviate(&msg, RECEIVED_TEXT_MAX)));
                 self.slots[b.0].peers.insert(from, self.now);
                 if matches!((from, to, &msg), (NodeId::Cs(_), NodeId::Client(_), Msg::Read(_) | Msg::Version(_))) {
                     self.share_read_map((a, from), (b, to));
@@ -214,8 +218,12 @@ fn flip(frame: &Encoded, rng: &mut Rng) -> Encoded {
     Encoded { head: head.into(), payload: payload.into() }
 }
 
-/// Abbreviates a message for the trace line of its arrival. The line for its sending has the full content.
-fn brief(msg: &Msg) -> String {
-    let text = format!("{msg:?}");
-    text.chars().take(160).collect()
+/// Returns the first `limit` bytes of a message's description, without formatting the rest.
+fn abbreviate(msg: &Msg, limit: usize) -> String {
+    let mut text = vec![0; limit];
+    let mut rest = &mut text[..];
+    // The write fails when the buffer is full.
+    _ = write!(rest, "{msg:?}");
+    let length = limit - rest.len();
+    String::from_utf8_lossy(&text[..length]).into_owned()
 }

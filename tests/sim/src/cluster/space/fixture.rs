@@ -134,7 +134,9 @@ impl Fixture {
 
     pub fn add_disk(&mut self, host: u32, mib: u32) {
         let cs = CsId(servers::FIRST_CS + self.topology.disks.len() as u32);
-        let config = ClusterConfig { sizes: Sizes { segments: mib, ..SIZES }, ..self.config };
+        // A resync stores a whole replica in one record, which may take a quarter of the journal.
+        let journal = (4 * self.replica_max()).next_multiple_of(1 << 20) + (1 << 20);
+        let config = ClusterConfig { sizes: Sizes { segments: mib, journal, ..SIZES }, ..self.config };
         let rules = config.switches.rules;
         let start = move |ctx| servers::start_chunk_server(ctx, cs, (host, 0), &MDS, rules, &config, Incarnation::NONE);
         let name = format!("cs {}", cs.0);

@@ -13,6 +13,7 @@ mod shape;
 mod topology;
 mod views;
 
+pub(super) use check::hosts::HostChecker;
 pub use seeds::run;
 
 /// The rules that this system exercises.

@@ -1,14 +1,13 @@
 //! Checks, once the cluster has had time, that the repairs which fit are done and that the others are reported.
 
-use crate::cluster::CHUNK_BLOCKS;
 use crate::cluster::space::topology::{Disk, Service, Topology};
 use crate::cluster::space::views::{Chunk, Views};
-use types::BLOCK;
+
 use wire::jobs::Job;
 use wire::space::WaitingWork;
 
-/// A replica surely fits into this space. The leader may take a sparse chunk for a dense one.
-const CHUNK_BYTES: u64 = CHUNK_BLOCKS as u64 * BLOCK as u64;
+/// What a replica may need beyond its first content: the guest's new blocks, and a unit that is being rewritten.
+const GROWTH_MAX: u64 = 128 << 10;
 
 /// Returns the members that run, and are not being drained.
 pub fn staying<'a>(topology: &'a Topology, chunk: &Chunk) -> Vec<&'a Disk> {
@@ -33,9 +32,9 @@ pub fn destinations<'a>(topology: &'a Topology, chunk: &Chunk) -> Vec<&'a Disk> 
     topology.disks.iter().filter(is_suitable).collect()
 }
 
-pub fn check_repairs(topology: &Topology, views: &Views) -> Result<(), String> {
+pub fn check_repairs(topology: &Topology, views: &Views, replica_max: u64) -> Result<(), String> {
     for chunk in views.chunks.values() {
-        let fits = |disk: &&Disk| disk.allocated + CHUNK_BYTES <= disk.background_limit();
+        let fits = |disk: &&Disk| disk.allocated + replica_max + GROWTH_MAX <= disk.background_limit();
         if let Some(disk) = destinations(topology, chunk).into_iter().find(fits) {
             let free = (disk.background_limit() - disk.allocated) >> 10;
             return Err(format!("repair: {chunk} lacks a replica, although server {} has {free} KiB for it", disk.cs));

@@ -93,9 +93,11 @@ impl ReserveChecker {
     fn owes_space(&self, topology: &Topology, disk: &Disk) -> bool {
         let account = self.account(disk);
         let resynced = account.returned_with + disk.reserve() / 4;
-        let by_background = resynced.max(disk.background_limit() + disk.reserve() / 2) + self.replica_max;
+        let urgent = if account.has_urgent_replica { disk.reserve() / 2 } else { 0 };
+        let by_background = resynced.max(disk.background_limit() + urgent) + self.replica_max;
         let most = by_background.max(account.filled) + self.new_bytes + account.replacements;
-        topology.is_healthy(disk) && most < disk.usable()
+        // The end of each of these small segments is too short for a unit.
+        topology.is_healthy(disk) && most + disk.capacity / 16 < disk.usable()
     }
 
     /// A write may fail only if the guest or a fault has used up the space. `chunk` is `None` if it could not be created.
