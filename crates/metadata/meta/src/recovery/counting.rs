@@ -70,7 +70,7 @@ impl<'a> Counter<'a> {
         let rule = self.cx.rule_of(chunk);
         let (staying, leaving): (Vec<CsId>, Vec<CsId>) =
             servers_of(&record.view).into_iter().partition(|cs| !self.servers.is_leaving(*cs));
-        let missing = rule.replicas.saturating_sub(staying.len());
+        let missing = self.count_missing(rule, &staying);
         if missing == 0 {
             let surplus = record.view.members.len().saturating_sub(rule.replicas);
             return self.add_work(chunk, &record, (0..surplus).map(|_| (Job::Trim, false)));
@@ -99,6 +99,14 @@ impl<'a> Counter<'a> {
             }
         }
         self.add_work(chunk, &record, (0..missing).map(|nth| (job(nth), nth >= places.len())));
+    }
+
+    /// Members in a lost site count as missing only beyond the share that is left for its return.
+    fn count_missing(&self, rule: Rule, staying: &[CsId]) -> usize {
+        let sites = self.servers.sites();
+        let present = staying.iter().filter(|cs| !sites.is_in_lost_site(self.cx, **cs)).count();
+        let replaceable = rule.replicas.saturating_sub(present).min(sites.new_replicas_max(self.cx, rule, staying));
+        rule.replicas.saturating_sub(staying.len()).max(replaceable)
     }
 
     fn resync_server(&self, placing: Placing, chunk: ChunkId, rule: Rule, members: &[CsId]) -> Option<CsId> {

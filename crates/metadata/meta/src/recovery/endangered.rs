@@ -34,10 +34,12 @@ impl Endangered {
         }
         let Some(from) = self.cursor.position() else { return };
         let down = BTreeSet::<CsId>::from_iter(servers.ids().filter(|cs| servers.is_dead(cx, *cs)));
+        let has_third_site = servers.sites().replaceable_servers().next().is_some();
         let mut overlaps = cx.state.replicas().overlaps([&down, &BTreeSet::new()], from);
         for overlap in overlaps.by_ref().take(CHUNKS_PER_UNIT * cx.options.turn_budget) {
             let running = overlap.redundancy.members - overlap.members_on[0];
-            if running > 0 && running + 2 <= overlap.redundancy.norm {
+            // The servers of a lost site never become offline, so no other scan finds a chunk that has one of two replicas there.
+            if running > 0 && running + 2 <= overlap.redundancy.norm || running == 1 && has_third_site {
                 self.queue.insert((running, overlap.chunk));
                 if self.queue.len() > QUEUE_MAX {
                     self.queue.pop_last();

@@ -192,7 +192,8 @@ impl Jobs {
     /// Scans the next batches of chunks.
     pub(super) fn count(&mut self, cx: &Context, servers: &ChunkServers, sizes: &Sizes, has_placement_scan: bool) {
         let (now, full_batch) = (cx.now, full_scan_batch(cx.state.counts().chunks));
-        let known = cx.state.degraded().len() + cx.state.surplus().len() + servers.leaving().len() > 0;
+        let known = cx.state.degraded().len() + cx.state.surplus().len() + servers.leaving().len() > 0
+            || servers.sites().replaceable_servers().next().is_some();
         // The same turn also plans the repairs.
         let batch = if known { full_batch.min(REPAIR_BATCH_MAX) } else { full_batch };
         self.restart_outdated_count(cx, servers);
@@ -281,7 +282,8 @@ impl Jobs {
 
 /// Returns the first `count` chunks of [`Scope::Repairs`] after `after`.
 fn chunks_to_repair(cx: &Context, servers: &ChunkServers, after: ChunkId, count: usize) -> Vec<ChunkId> {
-    let (state, leaving) = (&cx.state, servers.leaving().collect());
+    let state = &cx.state;
+    let leaving = servers.leaving().chain(servers.sites().replaceable_servers()).collect();
     let overlaps = state.replicas().overlaps([&leaving, &BTreeSet::new()], ChunkId(after.0 + 1));
     let mut chunks = BTreeSet::from_iter(overlaps.map(|overlap| overlap.chunk).take(count));
     chunks.extend(state.surplus_after(after).take(count));

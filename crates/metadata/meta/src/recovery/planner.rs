@@ -390,6 +390,8 @@ impl Planner<'_> {
         let request = match why {
             Reason::FullMember => self.request(chunk, &record).for_guest(),
             Reason::Repair => self.request(chunk, &record),
+            // The drain of a degraded chunk may be all that it can get, and must not wait for the space that is held back for itself.
+            Reason::Move if record.is_degraded() => self.request(chunk, &record),
             Reason::Move => self.request(chunk, &record).for_move(),
         };
         let Some(to) = to(self.placing_for(&request), &record, former) else { return Step::Skipped };

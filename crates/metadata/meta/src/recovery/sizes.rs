@@ -39,7 +39,12 @@ pub(super) struct Sizes {
 /// Returns the most that a replica of the chunk is expected to occupy.
 pub(super) fn upper_bound(cx: &Context, servers: &ChunkServers, chunk: ChunkId, record: &ChunkRecord) -> u64 {
     let snapshots = cx.state.file_snapshots().terms(record.ino).newest.min(SNAPSHOTS_ASSUMED_MAX);
-    servers.placing(cx).replica_bytes(chunk) * u64::from(1 + snapshots)
+    let bytes = match servers.placing(cx).replica_bytes(chunk) {
+        // The file has grown, and its writer has not reported the new size yet.
+        0 if record.index > 0 => cx.state.inode(record.ino).map_or(0, |inode| inode.layout.chunk_bytes()),
+        bytes => bytes,
+    };
+    bytes * u64::from(1 + snapshots)
 }
 
 /// Returns the average size of a replica on the chunk's first running member, if the file's size allows that much.

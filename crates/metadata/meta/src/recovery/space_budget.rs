@@ -11,30 +11,42 @@ use types::{ChunkId, CsId, Nanos};
 /// The space of the joins that their servers' latest reports may not include.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
-    /// The bytes of each join, and when it was last known to run.
-    joins: BTreeMap<(CsId, ChunkId), (u64, Nanos)>,
+    joins: BTreeMap<(CsId, ChunkId), IncomingJoin>,
     totals: BTreeMap<CsId, u64>,
+}
+
+#[derive(Debug)]
+struct IncomingJoin {
+    bytes: u64,
+    /// When it was last known to run.
+    seen_at: Nanos,
+    /// When it was first known to have ended. A report from between these times may precede its data.
+    ended_at: Option<Nanos>,
 }
 
 impl Incoming {
     /// Adds a join, or records that it is still running.
     pub fn record(&mut self, now: Nanos, to: CsId, chunk: ChunkId, bytes: impl FnOnce() -> u64) {
-        let (_, seen_at) = self.joins.entry((to, chunk)).or_insert_with(|| {
+        let join = self.joins.entry((to, chunk)).or_insert_with(|| {
             let bytes = bytes();
             *self.totals.entry(to).or_default() += bytes;
-            (bytes, now)
+            IncomingJoin { bytes, seen_at: now, ended_at: None }
         });
-        *seen_at = now;
+        join.seen_at = now;
+        join.ended_at = None;
     }
 
     /// Forgets the joins that had ended before their server's latest report.
     pub fn expire(&mut self, cx: &Context, servers: &ChunkServers) {
-        let is_reported = |(to, _): &(CsId, ChunkId), (_, seen_at): &mut (u64, Nanos)| {
-            *seen_at < cx.now
-                && servers.get(*to).is_none_or(|server| server.reported_at > *seen_at || server.is_dead(cx.now))
+        let is_reported = |(to, _): &(CsId, ChunkId), join: &mut IncomingJoin| {
+            if join.seen_at == cx.now {
+                return false;
+            }
+            let ended_at = *join.ended_at.get_or_insert(cx.now);
+            servers.get(*to).is_none_or(|server| server.reported_at > ended_at || server.is_dead(cx.now))
         };
-        for ((to, _), (bytes, _)) in self.joins.extract_if(.., is_reported) {
-            self.totals.entry(to).and_modify(|total| *total -= bytes);
+        for ((to, _), join) in self.joins.extract_if(.., is_reported) {
+            self.totals.entry(to).and_modify(|total| *total -= join.bytes);
         }
         self.totals.retain(|_, total| *total > 0);
     }

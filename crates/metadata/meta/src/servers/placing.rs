@@ -285,7 +285,8 @@ impl Placing<'_> {
     }
     /// Returns true unless the server has failed, is being emptied, or lacks a site.
     pub(super) fn is_in_use(&self, cs: CsId, s: &Server) -> bool {
-        s.last_error.is_empty()
+        // A server reports each write that it refuses as an error, but more space would cure that.
+        (s.last_error.is_empty() || self.need == SpaceNeed::NOTHING && self.disks.is_out_of_space(cs))
             && s.admin_state.is_in_service()
             && !self.excluded.contains(&cs)
             && self.sites.admits(self.cx, cs)

@@ -6,6 +6,7 @@
 use super::{Site, Sites};
 use crate::context::Context;
 use placement::Rule;
+use std::collections::BTreeSet;
 use types::CsId;
 
 /// Returns the most of `count` items that one site gets if they are spread evenly. Each site can take as many as its `places`.
@@ -30,6 +31,13 @@ impl Sites {
         down.filter_map(|site| site.servers.first().copied()).collect()
     }
 
+    /// Returns the servers of lost sites, if a third site could take their replicas. A chunk with fewer replicas than there are sites
+    /// has no share to leave for a lost one.
+    pub fn replaceable_servers(&self) -> impl Iterator<Item = CsId> {
+        let lost = self.sites.values().filter(|site| site.is_lost && self.sites.len() > 2);
+        lost.flat_map(|site| &site.servers).copied()
+    }
+
     /// Returns how many replicas may be added to `members`. The share of each lost site is left for its return.
     pub fn new_replicas_max(&self, cx: &Context, rule: Rule, members: &[CsId]) -> usize {
         let suitable = || self.sites.values().filter(|site| site.suits(rule));
@@ -37,7 +45,11 @@ impl Sites {
             0 => usize::MAX,
             lost => {
                 let allowed = (rule.replicas - rule.replicas / suitable().count() * lost).max(rule.min);
-                allowed.saturating_sub(members.iter().filter(|cs| !self.is_in_lost_site(cx, **cs)).count())
+                let kept = members.iter().filter(|cs| !self.is_in_lost_site(cx, **cs));
+                // Replicas that share a site, to reach `min`, do not use up the share of another.
+                let sites = BTreeSet::from_iter(kept.clone().map(|cs| cx.state.sites().site_of(*cs))).len();
+                let empty_sites = (suitable().count() - lost).min(allowed).saturating_sub(sites);
+                allowed.saturating_sub(kept.count()).max(empty_sites)
             }
         }
     }
