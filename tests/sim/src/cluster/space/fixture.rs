@@ -11,7 +11,7 @@ use super::shape::{Replicas, Shape};
 use super::topology::{Disk, Kind, MARGIN_PERCENT, NOTICE_TIME, OFFLINE_TIMEOUT, RESERVE_PERCENT, Service, Topology};
 use super::views::Views;
 use crate::actor::{AdminOp, AppOp, HostId, Role, SlotId};
-use crate::cluster::{ClusterConfig, METADATA_SERVERS, MetaActor, Sizes, Switches, application, servers};
+use crate::cluster::{ChunkActor, ClusterConfig, METADATA_SERVERS, MetaActor, Sizes, Switches, application, servers};
 use crate::disks::Tear;
 use crate::network::NetConfig;
 use crate::rng::Rng;
@@ -20,6 +20,7 @@ use crate::world::{MS, S, World};
 use meta_state::ROOT;
 use std::rc::Rc;
 use types::{BLOCK, CsId, Incarnation, InodeId, Layout, MdsId};
+use wire::health::DiskId;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::settings;
 
@@ -138,7 +139,14 @@ impl Fixture {
         let journal = (4 * self.replica_max()).next_multiple_of(1 << 20) + (1 << 20);
         let config = ClusterConfig { sizes: Sizes { segments: mib, journal, ..SIZES }, ..self.config };
         let rules = config.switches.rules;
-        let start = move |ctx| servers::start_chunk_server(ctx, cs, (host, 0), &MDS, rules, &config, Incarnation::NONE);
+        let start = move |ctx| {
+            let mut actor = servers::start_chunk_server(ctx, cs, (host, 0), &MDS, rules, &config, Incarnation::NONE)?;
+            // Only a server that knows its disk reports that it is out of space.
+            if let Some(server) = actor.as_any().downcast_mut::<ChunkActor>() {
+                server.0.set_disk_id(Some(DiskId(cs.0.into())));
+            }
+            Ok(actor)
+        };
         let name = format!("cs {}", cs.0);
         let slot = self.world.add_slot(&name, Role::Cs, self.hosts[host as usize], SIZES.ring, Box::new(start));
         self.world.start_later(slot, MS);
@@ -153,6 +161,7 @@ impl Fixture {
             service: Service::Unregistered,
             service_since: 0,
             impaired_until: 0,
+            was_slow: false,
             capacity: 0,
             allocated: 0,
         });
@@ -313,19 +322,21 @@ impl Fixture {
     /// Another user of the disk's file system takes all free space for this time.
     pub fn fill_disk(&mut self, cs: CsId, time: u64) {
         let until = self.world.now() + time;
-        let slot = self.impair(cs, until);
+        let slot = self.impair(cs, until).slot;
         self.world.slot_mut(slot).disk.full_until = until;
     }
 
     pub fn slow_disk(&mut self, cs: CsId, time: u64) {
-        let slot = self.impair(cs, self.world.now() + time + SLOW_DISK_AVOIDED);
+        let disk = self.impair(cs, self.world.now() + time + SLOW_DISK_AVOIDED);
+        disk.was_slow = true;
+        let slot = disk.slot;
         self.world.slow_disk(slot, 800, time);
     }
 
-    fn impair(&mut self, cs: CsId, until: u64) -> SlotId {
+    fn impair(&mut self, cs: CsId, until: u64) -> &mut Disk {
         let disk = &mut self.topology.disks[(cs.0 - servers::FIRST_CS) as usize];
         disk.impaired_until = disk.impaired_until.max(until);
-        disk.slot
+        disk
     }
 }
 

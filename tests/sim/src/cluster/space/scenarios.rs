@@ -122,7 +122,6 @@ fn repair_does_not_fit(mutant: Option<&str>) -> Result<(), String> {
         return Err("no work waits for space".into());
     }
     fixture.add_host(&[12]);
-    fixture.run_for(S)?;
     fixture.settle()?;
     expect_hosts(&fixture, 3)?;
     fixture.finish()
@@ -132,7 +131,6 @@ fn small_hosts_join(mutant: Option<&str>) -> Result<(), String> {
     let mut fixture = start(Shape::of_hosts(&[&[24]], (3, 1)), 60, mutant)?;
     fixture.add_host(&[11]);
     fixture.add_host(&[11]);
-    fixture.run_for(S)?;
     fixture.settle()?;
     expect_hosts(&fixture, 2)?;
     fixture.finish()

@@ -45,6 +45,8 @@ pub struct Disk {
     pub service_since: u64,
     /// The end of the last period in which it was full or counted as slow.
     pub impaired_until: u64,
+    /// A takeover may take it for unresponsive.
+    pub was_slow: bool,
     pub capacity: u64,
     pub allocated: u64,
 }

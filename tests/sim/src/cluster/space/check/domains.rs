@@ -7,7 +7,7 @@ use types::CsId;
 /// Why the member on a running server, with a clean replica, may have been dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
-    /// Its disk was full or slow, and the guest has written to the chunk or the chunk had no surplus.
+    /// Its disk was slow. Or it was full, and the guest has written to the chunk or the chunk had no surplus.
     Write,
     /// Nothing but a move, a drain or a surplus explains it.
     Move,

@@ -19,6 +19,13 @@ struct Account {
     has_urgent_replica: bool,
 }
 
+impl Account {
+    /// Former replicas occupy their space already, so a disk that is above its limit may still bring them up to date.
+    fn resync_limit(&self, disk: &Disk) -> u64 {
+        self.filled.max(self.returned_with) + disk.reserve() / 4
+    }
+}
+
 /// What was true when a join began.
 #[derive(Clone, Copy)]
 struct Join {
@@ -76,7 +83,7 @@ impl ReserveChecker {
             limit += disk.reserve() / 2;
         }
         if join.has_former_replica {
-            limit = limit.max(account.returned_with + disk.reserve() / 4);
+            limit = limit.max(account.resync_limit(disk));
         }
         if disk.allocated > limit + self.replica_max + self.new_bytes + account.replacements {
             return Err(format!(
@@ -92,10 +99,10 @@ impl ReserveChecker {
     /// Whether the disk must have space for a small write, if background work has kept to its limits.
     fn owes_space(&self, topology: &Topology, disk: &Disk) -> bool {
         let account = self.account(disk);
-        let resynced = account.returned_with + disk.reserve() / 4;
+        let resynced = account.resync_limit(disk);
         let urgent = if account.has_urgent_replica { disk.reserve() / 2 } else { 0 };
         let by_background = resynced.max(disk.background_limit() + urgent) + self.replica_max;
-        let most = by_background.max(account.filled) + self.new_bytes + account.replacements;
+        let most = by_background + self.new_bytes + account.replacements;
         // The end of each of these small segments is too short for a unit.
         topology.is_healthy(disk) && most + disk.capacity / 16 < disk.usable()
     }
