@@ -79,6 +79,23 @@ fn a_scheduled_backup_outlives_its_claim_and_becomes_a_new_one() -> Result<()> {
 }
 
 #[test]
+fn a_restore_with_a_scoped_key_stops_at_the_reserve_for_guests() -> Result<()> {
+    with_driver("csi-reserve", Keys::Scoped, Crashes::Never, |d| {
+        d.cluster.sh(&format!(
+            "{ADD_TARGET} --local; {MOUNT_SECRET}
+            head -c 2M /dev/urandom >image; pstorage volume import old image; pstorage backup create old
+            pstorage config set mds.alloc.fill_margin=50 mds.alloc.guest_reserve=50"
+        ))?;
+        let request = creation("new", 2, capability(BLOCK, SingleNodeWriter), from_snapshot(&handle(d, "old")?));
+        d.refused(CONTROLLER, request.clone(), Code::ResourceExhausted, "reserved for guests");
+        d.cluster.ok("config set mds.alloc.guest_reserve=5")?;
+        let claim = Claim::create(d, request)?;
+        d.cluster.sh("pstorage volume export k8s-new - | cmp - image")?;
+        claim.delete()
+    })
+}
+
+#[test]
 fn restores_outlast_their_calls_wait_for_their_turn_and_survive_a_restart() -> Result<()> {
     with_driver("csi-restores", Keys::Scoped, Crashes::Never, |d| {
         // The second backup has its settings in another pack than its data.
