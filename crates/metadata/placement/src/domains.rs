@@ -157,11 +157,23 @@ impl Domains {
         self.count(kind.unwrap_or(Domain::Disk), servers)
     }
 
-    /// Returns a member that is better dropped than `victim`, because it needlessly shares a domain and the victim does not.
+    /// Counts the sites in service that contain these servers.
+    fn sites_in_service(&self, rule: Rule, servers: &[CsId]) -> usize {
+        let slots = Vec::from_iter(servers.iter().filter_map(|cs| self.table.position(*cs)));
+        if rule.has_sites { self.occupied(rule, Domain::Room, &slots) } else { 0 }
+    }
+
+    /// Returns a member that is better dropped than `victim`, because it needlessly shares a site or a domain and the victim does not.
     pub fn better_victim(&self, rule: Rule, members: &[CsId], victim: CsId) -> Option<CsId> {
         let rest = without(members, victim);
-        let is_crowded = |cs: &CsId| !self.may_add(rule, &without(&rest, *cs), *cs);
         let spread_without = |cs: &CsId| self.spread(rule, &without(members, *cs));
+        let sites = self.sites_in_service(rule, members);
+        if self.sites_in_service(rule, &rest) < sites {
+            let shares_site =
+                |cs: &CsId| self.count(Domain::Room, &without(members, *cs)) == self.count(Domain::Room, members);
+            return rest.iter().copied().filter(shares_site).max_by_key(spread_without);
+        }
+        let is_crowded = |cs: &CsId| !self.may_add(rule, &without(&rest, *cs), *cs);
         let best = rest.iter().copied().filter(is_crowded).max_by_key(spread_without);
         best.filter(|cs| spread_without(cs) > self.spread(rule, &rest))
     }
@@ -255,6 +267,9 @@ mod tests {
         assert_eq!(all.better_victim(HOSTS, &ids(&[0, 1, 2, 3]), CsId(0)), None);
         let shrinking = domains("ax1 ax1 ax2 ax3-");
         assert_eq!(shrinking.better_victim(HOSTS, &ids(&[0, 1, 2, 3]), CsId(3)), None, "no other host is left");
+        let sites = domains("ax1 ax2 bx3 cx4 dx5-");
+        assert_eq!(sites.better_victim(SITES, &ids(&[0, 1, 2, 3]), CsId(3)), Some(CsId(1)));
+        assert_eq!(sites.better_victim(SITES, &ids(&[0, 1, 2, 4]), CsId(4)), None, "that site is being removed");
     }
 
     #[test]

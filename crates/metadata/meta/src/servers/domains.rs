@@ -43,7 +43,8 @@ impl Placing<'_> {
 
     /// Whether a replica on `cs` brings a chunk on `members` closer to acknowledging writes.
     fn counts_for_min(&self, rule: Rule, members: &[CsId], cs: CsId) -> bool {
-        self.missing_kind(rule, None, members).is_none_or(|kind| self.is_in_further_domain(kind, members, cs))
+        let present = Vec::from_iter(members.iter().copied().filter(|cs| !self.sites.is_in_lost_site(self.cx, *cs)));
+        self.missing_kind(rule, None, &present).is_none_or(|kind| self.is_in_further_domain(kind, &present, cs))
     }
 
     fn is_in_further_domain(&self, kind: Domain, members: &[CsId], cs: CsId) -> bool {
