@@ -286,7 +286,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("moves_keep_domains", "move-beside-a-full-disk"),
     ("writes_need_min_domains", "one-of-two-hosts-leaves"),
     ("guest_reserve_is_kept", "repair-does-not-fit"),
-    ("least_protected_go_first", "small-hosts-join"),
+    ("least_protected_go_first", "second-replicas-start-later"),
     ("unclean_are_compared", "digest-resync-after-power-loss"),
     ("restored_are_unclean", "restored-after-missed-write"),
     ("digests_are_strong", "same-checksum-other-bytes"),

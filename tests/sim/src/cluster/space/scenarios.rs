@@ -42,6 +42,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "two hosts have space for a second replica of everything, but not for a third",
             small_hosts_join,
         ),
+        (
+            "second-replicas-start-later",
+            "a new host keeps its space for second replicas, although the third ones are ready sooner",
+            second_replicas_start_later,
+        ),
     ]
 }
 
@@ -131,6 +136,25 @@ fn small_hosts_join(mutant: Option<&str>) -> Result<(), String> {
     let mut fixture = start(Shape::of_hosts(&[&[24]], (3, 1)), 60, mutant)?;
     fixture.add_host(&[11]);
     fixture.add_host(&[11]);
+    fixture.settle()?;
+    expect_hosts(&fixture, 2)?;
+    fixture.finish()
+}
+
+fn second_replicas_start_later(mutant: Option<&str>) -> Result<(), String> {
+    let shape = Shape { files: vec![(1, 1), (2, 1)], ..Shape::of_hosts(&[&[16], &[16]], (2, 1)) };
+    // The first file has only one replica, so this fills both hosts to just above the limit for repairs.
+    let mut fixture = start(shape, 112, mutant)?;
+    fixture.set_replicas(0, (2, 1));
+    fixture.set_replicas(1, (3, 1));
+    fixture.run_for(S)?;
+    // The new leader needs a takeover for each chunk of the closed file, and none for those of the file with a writer.
+    fixture.begin(0, Action::Close);
+    fixture.restart_leader();
+    fixture.run_for(5 * S)?;
+    fixture.begin(1, Action::Overwrite);
+    fixture.wait_for_guest()?;
+    fixture.add_host(&[14]);
     fixture.settle()?;
     expect_hosts(&fixture, 2)?;
     fixture.finish()
