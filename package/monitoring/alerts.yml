@@ -148,7 +148,10 @@ groups:
           runbook: /usr/share/doc/pstorage/guide/operating.md
 
       - alert: PstorageNearlyFull
-        expr: max by (cluster) (1 - pstorage_allocatable_free_bytes / pstorage_allocatable_total_bytes) >= 0.8
+        # Once a host is full and new data gets fewer replicas, the free space is that of the other hosts.
+        expr: >-
+          max by (cluster) (1 - pstorage_allocatable_free_bytes / pstorage_allocatable_total_bytes) >= 0.8
+          or max by (cluster) (pstorage_warning{code="space-low"})
         for: 1m
         labels:
           severity: warning

@@ -138,17 +138,19 @@ impl Observation {
 
     /// `None` without a leader.
     pub(crate) fn measurement(&self) -> Option<Measurement> {
-        let Snapshot { report, health, .. } = self.current().ok()?;
-        let (load, total) = (&report.load, health.allocatable_total);
+        let snapshot = self.current().ok()?;
+        let report = &snapshot.report;
+        let load = &report.load;
+        let space = overview::space::capacity(snapshot);
         let seconds = |micros: u64| (micros > 0).then_some(micros as f64 / 1e6);
-        // The leader counts only running servers, so an outage would look like a change in use.
-        let is_complete = total > 0 && report.cs.iter().all(|server| server.alive && server.trouble.is_empty());
+        // The figures are estimates during an outage, which would look like a change in use.
+        let is_complete = space.total > 0 && report.cs.iter().all(|server| server.alive && server.trouble.is_empty());
         Some(Measurement {
             operations: [load.reads, load.writes].map(|count| load.rate(count)),
             bytes: [load.read_bytes, load.write_bytes].map(|count| load.rate(count)),
             latency: seconds(load.average()),
             p99_latency: seconds(load.p99[0].max(load.p99[1])),
-            space: is_complete.then_some((total.saturating_sub(health.allocatable_free), total)),
+            space: is_complete.then_some((space.used, space.total)),
         })
     }
 }

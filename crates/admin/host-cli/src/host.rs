@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result, ensure};
 use host_setup::host_config::HostConfig;
 use host_setup::memory::Budget;
 use manage::servers::{Obstacle, STOP_REMEDY};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::process::ExitCode;
 use terminal::exit::UNHEALTHY;
 
@@ -98,12 +98,10 @@ impl Host {
             Command::Memory { budget } => crate::memory::run(context, *budget, self.json)?,
             Command::List => {
                 let hosts = context.cluster().hosts().list()?;
+                let rebuilds = overview::space::Rebuilds::query(&context.cluster())?;
                 match self.json {
-                    true => println!(
-                        "{}",
-                        json!({ "hosts": hosts.iter().map(overview::hosts::to_json).collect::<Value>() })
-                    ),
-                    false => overview::hosts::table(&hosts).print(),
+                    true => println!("{}", overview::hosts::list_to_json(&hosts, &rebuilds)),
+                    false => overview::hosts::table(&hosts, &rebuilds).print(),
                 }
             }
             Command::Remove { name, cancel: true, .. } => {

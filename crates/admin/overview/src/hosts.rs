@@ -3,6 +3,7 @@
 use crate::Verdict;
 use crate::advice::Advice;
 use crate::servers::has_disk_failed;
+use crate::space::{Rebuilds, rebuilds};
 use crate::warning::{Part, Warning};
 use manage::hosts::replicas::{self, Obstacle, Rise};
 use manage::hosts::{Host, assemble};
@@ -12,10 +13,12 @@ use std::collections::BTreeMap;
 use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
+use wire::jobs::Job;
 use wire::sites::SitesReport;
 use wire::status::{ClusterReport, MdsReport};
 
-const COLUMNS: &[&str] = &["HOST", "STATE", "ROLE", "METADATA", "DISKS", "USED", "CAPACITY", "LOCATION", "ADDRESSES"];
+const COLUMNS: &[&str] =
+    &["HOST", "STATE", "ROLE", "METADATA", "DISKS", "USED", "CAPACITY", "LOCATION", "ADDRESSES", "REBUILD"];
 /// The warnings of a cluster with too few hosts. Their remedies are for a cluster that is configured by hand.
 const SUPERSEDED: [&str; 2] = ["single-replica", "no-witness"];
 
@@ -42,7 +45,7 @@ fn space(host: &Host) -> (u64, u64) {
     (host.cs.iter().map(|cs| cs.allocated).sum(), host.cs.iter().map(|cs| cs.capacity).sum())
 }
 
-pub fn table(hosts: &[Host]) -> Table {
+pub fn table(hosts: &[Host], rebuilds: &Rebuilds) -> Table {
     let list = |items: Vec<String>| Cell::text(if items.is_empty() { "-".into() } else { items.join(", ") });
     let row = |host: &Host| {
         let ((used, capacity), disks) = (space(host), host.cs.len());
@@ -61,9 +64,20 @@ pub fn table(hosts: &[Host]) -> Table {
             bytes(capacity),
             list(Some(location(host)).into_iter().filter(|text| !text.is_empty()).collect()),
             list(host.addresses.iter().map(ToString::to_string).collect()),
+            Cell::text(rebuilds.of_host(host).map_or("-".into(), rebuilds::cell)),
         ]
     };
     Table { columns: COLUMNS, rows: hosts.iter().map(row).collect() }
+}
+
+/// The output of `host list --json`.
+pub fn list_to_json(hosts: &[Host], rebuilds: &Rebuilds) -> Value {
+    let describe = |host| {
+        let mut out = to_json(host);
+        out["rebuild"] = json!(rebuilds.of_host(host).map(rebuilds::to_json));
+        out
+    };
+    json!({ "hosts": hosts.iter().map(describe).collect::<Value>() })
 }
 
 pub fn to_json(host: &Host) -> Value {
@@ -158,6 +172,9 @@ pub fn describe_risk(report: &ClusterReport, sites: &SitesReport) -> Option<Stri
             "data has two replicas, but the cluster stops if the host of the voting metadata server fails. {}",
             join("a third host")
         ),
+        _ if is_copying_stuck(report) => {
+            "some data lacks its third replica, and until it has one a write needs only one replica; see `pstorage jobs`".into()
+        }
         _ => "the data is being copied to three hosts, and until then a write needs only one replica; see `pstorage jobs`".into(),
     })
 }
@@ -176,6 +193,10 @@ pub fn describe_waiting_rise(report: &ClusterReport, rise: Rise) -> Option<Warni
         Obstacle::Copying => Warning::new("rise-waiting", format!("{present} until the present replicas are complete"))
             .advise("It starts then if it fits; see `pstorage jobs`"),
     })
+}
+
+fn is_copying_stuck(report: &ClusterReport) -> bool {
+    report.joining == 0 && report.jobs.iter().any(|job| job.job == Job::Replicate && (job.paused || job.stuck > 0))
 }
 
 pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {

@@ -1,7 +1,9 @@
 //! Background jobs in `jobs`, `status` and the dashboard.
 
+use crate::plural::count;
 use manage::jobs::{JobReport, JobState, JobStatus, JobSummary};
 use serde_json::{Value, json};
+use session::monitor::Snapshot;
 use std::time::Duration;
 use terminal::table::{Cell, Table};
 use terminal::{compat, units};
@@ -109,8 +111,20 @@ fn format_eta(j: &JobReport) -> String {
 
 /// Formats a job's progress as one line.
 pub fn line(j: &JobReport) -> String {
+    line_with(j, &format_eta(j))
+}
+
+/// Like [`line`], and says so if the job waits for space.
+pub fn status_line(j: &JobReport, snapshot: &Snapshot) -> String {
+    match crate::space::waiting(snapshot).find(|work| work.job == j.job && !j.paused) {
+        Some(work) => line_with(j, &format!("waiting for space for {}", count(work.replicas, "replica"))),
+        None => line(j),
+    }
+}
+
+fn line_with(j: &JobReport, outlook: &str) -> String {
     let (left, rate) = (units::bytes(j.bytes), units::bytes(j.rate));
-    format!("{}: {} % done, {left} left, {rate}/s; {}", j.job.name(), j.done / 10, format_eta(j))
+    format!("{}: {} % done, {left} left, {rate}/s; {outlook}", j.job.name(), j.done / 10)
 }
 
 #[cfg(test)]

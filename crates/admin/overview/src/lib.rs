@@ -32,6 +32,7 @@ pub mod risks;
 pub mod servers;
 pub mod sites;
 pub mod snapshots;
+pub mod space;
 pub mod stat;
 pub mod status;
 pub mod stores;

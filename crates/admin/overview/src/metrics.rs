@@ -145,8 +145,7 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
         m.single_gauge("volumes_provisioned_bytes", "Sum of the sizes of all volumes.", totals.provisioned as f64);
         m.single_gauge("gateways", "Gateways that have a session.", totals.gateways.len() as f64);
     }
-    m.single_gauge("allocatable_free_bytes", "Free space available for file data.", health.allocatable_free as f64);
-    m.single_gauge("allocatable_total_bytes", "Total space available for file data.", health.allocatable_total as f64);
+    current.iter().for_each(|snapshot| crate::space::add_metrics(&mut m, snapshot));
     m.single_gauge("files", "Number of files, directories and symlinks.", r.inodes as f64);
     m.single_gauge("file_bytes", "Total size of all files.", r.bytes as f64);
     m.single_gauge("sessions", "Clients that hold a session.", r.sessions as f64);

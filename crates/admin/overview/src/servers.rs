@@ -3,7 +3,8 @@
 use crate::advice::{Advice, on_host};
 use crate::plural::{count, select};
 use crate::warning::{Part, Warning};
-use crate::{Answer, Availability, Safety, Verdict};
+use crate::{Answer, Availability, Safety, Verdict, space};
+use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::escape;
 use wire::health::{Health, Shortage, Task};
@@ -12,14 +13,10 @@ use wire::status::{ClusterReport, CsReport, CsState, ServerError};
 
 pub use manage::servers::format_ids;
 
-/// Space usage, in percent, at which `status` starts to warn.
-const USAGE_WARNING_PERCENT: u64 = 80;
-
-/// Returns the space usage of the running chunk servers in percent, and how many of them can accept new chunks.
-fn fill(r: &ClusterReport) -> Option<(u64, usize)> {
-    let run = || r.cs.iter().filter(|c| c.alive);
-    let (taken, all) = run().fold((0, 0), |(t, a), c| (t + c.allocated, a + c.allocated + c.free));
-    Some(((taken * 100).checked_div(all)?, run().filter(|c| c.free > 0).count()))
+/// Counts the running chunk servers that accept new chunks. Returns `None` if none has reported any space.
+fn servers_with_space(r: &ClusterReport) -> Option<usize> {
+    let running = || r.cs.iter().filter(|c| c.alive);
+    running().any(|c| c.allocated + c.free > 0).then(|| running().filter(|c| c.free > 0).count())
 }
 
 pub fn has_disk_failed(server: &CsReport) -> bool {
@@ -48,7 +45,7 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
     let (r, health) = (&*advice.snapshot.report, &advice.snapshot.health);
     let is_whole = r.blocked + r.degraded + r.standby == 0 && r.cs.iter().all(|c| c.alive);
     let healthy = is_whole && health.failing.is_empty();
-    let mut v = Verdict { safe: safety(r, health), available: Availability::Yes, warnings: Vec::new(), healthy };
+    let mut v = Verdict { safe: safety(advice.snapshot), available: Availability::Yes, warnings: Vec::new(), healthy };
     if r.norm == 1 {
         let raise = advice.command("attr set -p -R / replicas=3:2");
         v.warn(Warning::new(
@@ -119,6 +116,7 @@ fn check_space(advice: Advice, v: &mut Verdict) {
         let down = advice.staying(advice.unreadable_servers()).into_iter().filter(|_| is_outage);
         let hosts = advice.full_hosts();
         let there = if hosts.is_empty() { String::new() } else { format!(" on {}", hosts.join(", ")) };
+        let fewer_replicas = space::describe_fewer_replicas(advice).filter(|_| health.shortage.is_none());
         v.warn(match health.shortage.filter(|shortage| lacks_hosts(r, shortage)) {
             Some(Shortage { needed, tier, .. }) => Warning::new(
                 "too-few-cs",
@@ -128,15 +126,14 @@ fn check_space(advice: Advice, v: &mut Verdict) {
             )
             .advise(format!("Lower the replicas of that file or volume, or {}", advice.add_host()))
             .about_servers(down),
-            None => Warning::new("full", "no space is left for new data")
+            None => Warning::new("full", fewer_replicas.unwrap_or("no space is left for new data".into()))
                 .advise(format!("Delete files or volumes, or add disks with {add_disk}{there}"))
                 .about([Part::Space])
                 .about_servers(r.cs.iter().filter(|c| c.alive && c.free == 0).map(|c| c.id))
                 .about_servers(full.iter().map(|c| c.id).chain(down)),
         });
-    } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= USAGE_WARNING_PERCENT) {
-        let remedy = format!("Delete files or volumes soon, or add disks with {add_disk}");
-        v.warn(Warning::new("space-low", format!("{percent} % of the space is used")).advise(remedy));
+    } else if let Some(warning) = space::low_space(advice) {
+        v.warn(warning);
     }
     if !full.is_empty() {
         v.healthy = false;
@@ -225,7 +222,8 @@ fn check_metadata_servers(advice: Advice, v: &mut Verdict) {
     }
 }
 
-fn safety(r: &ClusterReport, health: &Health) -> Safety {
+fn safety(snapshot: &Snapshot) -> Safety {
+    let r = &snapshot.report;
     let all = r.chunks;
     let single = match r.single {
         0 => String::new(),
@@ -242,7 +240,7 @@ fn safety(r: &ClusterReport, health: &Health) -> Safety {
         return Safety::new(Answer::AsFarAsKnown, details);
     }
     let details = if r.degraded > 0 {
-        format!("{} of {all} chunks lack replicas{}{single}", r.degraded, repair_state(r, health))
+        format!("{} of {all} chunks lack replicas{}{single}", r.degraded, repair_state(snapshot))
     } else if r.standby > 0 {
         format!("{} of {all} chunks have a replica on a server that is not responding{single}", r.standby)
     } else if r.norm == 1 && r.single == all {
@@ -260,9 +258,13 @@ fn chunk_servers(number: usize) -> &'static str {
 }
 
 /// Returns the clause that completes the sentence "N chunks lack replicas".
-fn repair_state(r: &ClusterReport, health: &Health) -> String {
+fn repair_state(snapshot: &Snapshot) -> String {
+    let Snapshot { report: r, health, .. } = snapshot;
+    let waiting = space::waiting(snapshot).find(|work| work.job == Job::Replicate);
     match r.jobs.iter().find(|j| j.job == Job::Replicate) {
         Some(job) if job.paused => ", and repair is paused".into(),
+        _ if waiting.is_some() && r.joining == 0 => ", and repair waits for space".into(),
+        _ if waiting.is_some() => ", and a part of the repair waits for space".into(),
         Some(job) if job.stuck > 0 && job.stuck >= job.copies => ", and no chunk server can take them".into(),
         _ if health.failing.iter().any(|f| f.task == Task::Job(Job::Replicate)) => ", and repair keeps failing".into(),
         Some(job) if job.stuck > 0 => format!(", and no chunk server can take {} of these replicas", job.stuck),
@@ -290,16 +292,14 @@ fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
         let (subject, verb) = (chunk_servers(found), select(found, "has", "have"));
         format!("no new data can be written: {found} {subject} {verb} free space, and {needed} are needed")
     };
-    match (health.shortage, fill(r)) {
+    match (health.shortage, servers_with_space(r)) {
         // The servers with space share a site or another failure domain.
-        (Some(s), Some((_, with_space)))
-            if s.default_layout && with_space >= usize::from(s.needed) && is_a_room_full(r) =>
-        {
+        (Some(s), Some(with_space)) if s.default_layout && with_space >= usize::from(s.needed) && is_a_room_full(r) => {
             Some("no new data can be written: it needs a replica in a site or room that is full".into())
         }
         (Some(s), _) if s.default_layout => Some(nothing_new(s.found.into(), s.needed)),
         // A leader of an older release reports no shortage.
-        (_, Some((_, with_space))) if with_space < usize::from(r.min) => Some(nothing_new(with_space, r.min)),
+        (_, Some(with_space)) if with_space < usize::from(r.min) => Some(nothing_new(with_space, r.min)),
         (Some(s), _) => Some(format!(
             "files that need {} replicas on tier {} cannot grow: {} chunk servers can take one",
             s.needed, s.tier, s.found
@@ -338,13 +338,28 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
         v.warn(Warning::new("paused", format!("background jobs are paused; resume them with {resume}")));
     }
     if let stuck @ 1.. = r.jobs.iter().map(|j| j.stuck).sum::<u64>() {
-        let remedy = format!(
-            "Add a disk with {}, on another host if there are fewer hosts than replicas",
-            advice.command("disk add PATH")
-        );
-        let warning = Warning::new("no-placement", format!("no chunk server can take {}", count(stuck, "replica")));
-        v.warn(warning.advise(remedy).about([Part::Space]).about_servers(advice.staying(advice.unavailable_servers())));
+        v.warn(stuck_replicas(advice, stuck));
     }
+}
+
+fn stuck_replicas(advice: Advice, stuck: u64) -> Warning {
+    let finding = format!("no chunk server can take {}", count(stuck, "replica"));
+    let servers = advice.staying(advice.unavailable_servers());
+    if stuck <= space::waiting(advice.snapshot).map(|work| work.replicas).sum() {
+        return Warning::new("no-placement", finding).about([Part::Space, Part::BackgroundSpace]);
+    }
+    let awaited = space::awaited_hosts(advice.snapshot);
+    if !awaited.is_empty() {
+        let hosts = format!("{} {}", select(awaited.len(), "host", "hosts"), awaited.join(", "));
+        let finding = format!("{finding} until the return of {hosts}, because every other failure domain has one");
+        let remedy = format!("Start {hosts}. More disks on the other hosts would not help");
+        return Warning::new("no-placement", finding).advise(remedy).about_servers(servers);
+    }
+    let remedy = format!(
+        "Add a disk with {}, on another host if there are fewer hosts than replicas",
+        advice.command("disk add PATH")
+    );
+    Warning::new("no-placement", finding).advise(remedy).about([Part::Space]).about_servers(servers)
 }
 
 #[cfg(test)]
@@ -357,10 +372,12 @@ mod tests {
     use wire::status::{CleanupReport, MdsReport};
 
     fn evaluate(name: &str, r: &ClusterReport) -> Verdict {
-        evaluate_with(name, r, Health::default())
+        // Each server holds a replica of everything.
+        let allocatable_free = r.cs.iter().map(|c| c.free).min().unwrap_or(0);
+        evaluate_with(name, r, Health { allocatable_free, allocatable_total: 95, ..Health::default() })
     }
     fn evaluate_with(cluster: &str, r: &ClusterReport, health: Health) -> Verdict {
-        let snapshot = session::monitor::Snapshot { report: Box::new(r.clone()), health, ..Default::default() };
+        let snapshot = Snapshot { report: Box::new(r.clone()), health, ..Default::default() };
         evaluate_servers(Advice { cluster, snapshot: &snapshot })
     }
     fn cs(id: u32, alive: bool) -> CsReport {

@@ -8,7 +8,7 @@ use crate::servers::{evaluate_servers, full_servers};
 use crate::sites::Sites;
 use crate::stores::Stores;
 use crate::volumes::{self, Totals};
-use crate::{Verdict, backups, disks, metadata, mirrors, nodes, resources, risks, stripes};
+use crate::{Verdict, backups, disks, metadata, mirrors, nodes, resources, risks, space, stripes};
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
@@ -36,6 +36,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     });
     crate::hosts::evaluate(advice, &mut verdict);
     Sites::of(snapshot).evaluate(advice, &mut verdict);
+    space::evaluate(advice, &mut verdict);
     crate::deleted_volumes::explain_low_space(advice, &mut verdict);
     crate::native_snapshots::explain_low_space(advice, &mut verdict);
     crate::warning::fold(&mut verdict.warnings);
@@ -65,7 +66,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["disks"] = disks::to_json(&disks::of(snapshot));
     out["disk_encryption"] = json!(DiskEncryption::of(snapshot));
     out["volumes"] = json!(Totals::of(snapshot));
-    out["space"] = json!({ "free": snapshot.health.allocatable_free, "total": snapshot.health.allocatable_total });
+    out["space"] = space::to_json(snapshot);
     out["space"]["full_servers"] = full_servers(&snapshot.report, &snapshot.health).map(|c| c.id.0).collect();
     compat::json("status", out)
 }
@@ -81,4 +82,4 @@ pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

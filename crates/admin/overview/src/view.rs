@@ -64,11 +64,14 @@ pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) ->
             .chain(crate::Verdict::of_outage(&outage).lines())
             .collect();
     }
-    let (free, total) = (snapshot.health.allocatable_free, snapshot.health.allocatable_total);
+    let space = crate::space::capacity(snapshot);
+    let capacity::Capacity { free, total, .. } = space;
     let b = units::bytes;
     let sum = |f: fn(&CsReport) -> u64| r.cs.iter().map(f).sum::<u64>();
     let (used, capacity) = (sum(|c| c.allocated), sum(|c| c.capacity));
-    let low = free < low_space.bytes || free.saturating_mul(100) < total.saturating_mul(low_space.percent);
+    let low = space.has_fewer_replicas
+        || free < low_space.bytes
+        || free.saturating_mul(100) < total.saturating_mul(low_space.percent);
     let cs = |s: CsState| r.cs.iter().filter(|c| c.state == s).count();
     let rare =
         ["slow", FULL, "failed", "releasing"].map(|name| match r.cs.iter().filter(|c| state_of(c) == name).count() {
@@ -109,6 +112,8 @@ pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) ->
             r.load.rate(r.load.flushes)
         ),
     ];
+    lines.extend(crate::space::usage_line(snapshot).map(|line| format!("Data: {line}")));
+    lines.extend(crate::space::Rebuilds::of(snapshot.space.as_ref()).line().map(|line| format!("Rebuild: {line}")));
     if let Some(all) = crate::stripes::of(snapshot) {
         lines.push(format!("Stripes: {}", crate::stripes::states_line(all)));
         let parts = [vec![crate::stripes::space_line(all)], crate::stripes::job_lines(all)];

@@ -6,7 +6,7 @@
 use types::{CsId, MdsId};
 
 /// The codes that can explain other warnings, from the deepest cause on.
-const CAUSES: [&str; 14] = [
+const CAUSES: [&str; 15] = [
     "no-quorum",
     "metadata-behind",
     "restoring",
@@ -21,6 +21,7 @@ const CAUSES: [&str; 14] = [
     "full",
     "cs-full",
     "cs-slow",
+    "waiting-for-space",
 ];
 
 /// Something that has failed or is lacking.
@@ -30,6 +31,8 @@ pub enum Part {
     MetadataServer(MdsId),
     Node(String),
     Space,
+    /// The space that background work may use.
+    BackgroundSpace,
     Quorum,
 }
 

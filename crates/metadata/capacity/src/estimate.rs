@@ -1,7 +1,7 @@
 //! Estimates whether an operation fits below the guest reserve, where background work stops.
 
 use crate::plan::Plan;
-use crate::topology::{Topology, is_available, sum};
+use crate::topology::{Topology, is_running, sum};
 use std::cmp::Reverse;
 use types::{CsId, Layout};
 use wire::space::{ServerSpace, ServerState, SpaceReport};
@@ -24,9 +24,9 @@ impl Estimate {
         self.needed.saturating_sub(self.available)
     }
 
-    /// For writing `bytes` of new data to the servers that are available now.
+    /// For writing `bytes` of new data to the servers that run now.
     pub fn for_new_data(report: &SpaceReport, layout: &Layout, bytes: u64) -> Estimate {
-        match Topology::new(report, layout).plan(is_available) {
+        match Topology::new(report, layout).plan(is_running) {
             Some(plan) => Estimate::of(&plan, bytes, |_| 0, |index| report.servers[index].free_for_background()),
             None => Estimate { needed: bytes.saturating_mul(layout.norm.into()), available: 0 },
         }

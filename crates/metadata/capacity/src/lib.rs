@@ -15,5 +15,5 @@ mod tests;
 mod topology;
 
 pub use estimate::{Estimate, replicated_data};
-pub use figures::Capacity;
+pub use figures::{Capacity, NEARLY_FULL_PERCENT};
 pub use outage::{HostRebuild, Rebuild, host_rebuilds, needs_strict_domains};

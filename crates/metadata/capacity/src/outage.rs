@@ -1,7 +1,7 @@
 //! What the loss of a host, and its return, mean for the space.
 
 use crate::estimate::{Estimate, layouts_by_tier};
-use crate::topology::{DISK, Topology, domains, is_available};
+use crate::topology::{DISK, Topology, domains, is_running};
 use std::collections::BTreeMap;
 use wire::space::{ServerSpace, ServerState, SpaceReport};
 
@@ -15,6 +15,13 @@ pub enum Rebuild {
     Lacks(u64),
     /// The layout has one replica, or the cluster one host, so there is nothing to rebuild from.
     NoOtherReplica,
+}
+
+impl Rebuild {
+    /// Returns the raw bytes that the other hosts lack, or 0 if space is not the obstacle.
+    pub fn lacking(self) -> u64 {
+        if let Rebuild::Lacks(bytes) = self { bytes } else { 0 }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,20 +63,23 @@ impl Estimate {
     /// Both figures include what those servers hold already.
     pub fn for_return(report: &SpaceReport) -> Estimate {
         let topology = Topology::new(report, &report.layout);
-        let (Some(full), Some(present)) = (topology.full_plan(), topology.plan(is_available)) else {
+        let (Some(full), Some(present)) = (topology.full_plan(), topology.plan(is_running)) else {
             return Estimate::default();
         };
         let data = present.supply(|index| topology.held(&report.servers[index])).data();
-        // The other servers are taken to be unlimited, because their lack of space is not a matter of the return.
-        let lacking = |space: fn(&ServerSpace) -> u64| {
+        // The other servers are taken to be unlimited, because their lack of space is not a matter of the return. So is a
+        // server whose capacity is unknown.
+        let lacking = |space: &dyn Fn(&ServerSpace) -> u64| {
             let supply = full.supply(|index| match &report.servers[index] {
-                server if server.state == ServerState::Unreachable => space(server),
+                server if server.state == ServerState::Unreachable && server.capacity > 0 => space(server),
                 _ => data.saturating_mul(full.replicas as u64),
             });
             supply.lacking(data)
         };
-        let needed = lacking(|_| 0);
-        Estimate { needed, available: needed - lacking(|server| server.usable().saturating_sub(server.guest_reserve)) }
+        let limit =
+            |server: &ServerSpace| server.usable().saturating_sub(server.guest_reserve).max(topology.held(server));
+        let needed = lacking(&|_| 0);
+        Estimate { needed, available: needed - lacking(&limit) }
     }
 }
 

@@ -3,7 +3,7 @@
 //! This follows the leader's rules. A domain gets a second replica only if every domain in service has one, or if the chunk needs it
 //! to reach its minimum. Sites get even shares, and the share of a lost site is left for its return.
 
-use crate::topology::{DISK, Kind, Member, ROOM, Topology, domains, is_available};
+use crate::topology::{DISK, Kind, Member, ROOM, Topology, domains, is_running};
 use wire::space::ServerSpace;
 
 /// The servers of a domain that take replicas, by their positions in the report.
@@ -62,7 +62,7 @@ impl Topology<'_> {
 
     /// Whether the open servers are in two sites and in `min` domains, as far as a write needs that.
     fn has_required_domains(&self, sites: &[&[Member]], min: usize, is_open: Filter) -> bool {
-        let works = |site: &[Member]| site.iter().any(|member| is_open(member) || is_available(self.server(member)));
+        let works = |site: &[Member]| site.iter().any(|member| is_open(member) || is_running(self.server(member)));
         let working = Vec::from_iter(sites.iter().copied().filter(|site| works(site)));
         let open_sites = working.iter().filter(|site| site.iter().any(is_open)).count();
         if self.layout.norm > 1 && open_sites < working.len().min(2) {

@@ -67,7 +67,7 @@ fn fewer_domains_than_replicas_share_them_between_disks() {
     assert_eq!(figures(&cluster(3, 2, "h1:30 h1:30 h2:30 h2:30")), [40, 0, 40]);
     assert_eq!(figures(&cluster(3, 2, "h1:90 h1:90 h1:90 h2:10")), [10, 0, 10], "each host has a replica");
     assert_eq!(figures(&cluster(3, 2, "h1:30 h2:20")), [20, 0, 20], "two disks hold two replicas");
-    assert!(capacity(&cluster(3, 2, "h1:30")).lacks_domains);
+    assert_eq!(figures(&cluster(3, 2, "h1:30")), [0, 0, 0]);
 }
 
 #[test]
@@ -89,18 +89,28 @@ fn the_smaller_site_limits_the_space() {
     assert_eq!([1, 2, 3, 4].map(total), [120, 20, 20, 10]);
     assert_eq!(capacity(&with_sites(cluster(4, 2, "a1:50 a2:50 b1:90 b2:10"))).total, 10);
     let full_site = capacity(&with_sites(cluster(4, 2, "a1:10/50 a2:10/50 b1:10/10 b2:10/10")));
-    assert_eq!((full_site.free, full_site.free_with_fewer_replicas), (0, 0), "a write needs both sites");
+    assert_eq!((full_site.total, full_site.free), (10, 0), "a write needs both sites");
 }
 
 #[test]
 fn a_full_small_host_leaves_space_only_for_fewer_replicas() {
     let report = cluster(2, 1, "h1:40/120 h2:30/30");
-    assert_eq!(figures(&report), [30, 30, 0]);
-    assert_eq!(capacity(&report).free_with_fewer_replicas, 80);
+    assert_eq!(figures(&report), [120, 40, 80]);
+    assert!(capacity(&report).has_fewer_replicas);
+    assert_eq!(figures(&cluster(2, 1, "h1:29/120 h2:29/30")), [30, 29, 1]);
     let mut report = cluster(3, 2, "h1:15/50 h1:15/50 h2:30/30 h3:30/30");
-    assert_eq!(capacity(&report).free_with_fewer_replicas, 0);
+    assert_eq!(figures(&report), [30, 30, 0]);
     report.has_strict_domains = false;
-    assert_eq!(capacity(&report).free_with_fewer_replicas, 35);
+    assert_eq!(capacity(&report).free, 35);
+}
+
+#[test]
+fn a_server_with_an_error_offers_no_space_but_is_no_outage() {
+    let mut report = cluster(3, 2, "h1:20/50 h2:20/50 h3:20/50");
+    report.servers[0].state = ServerState::Failed;
+    assert_eq!(figures(&report), [50, 20, 30]);
+    report.servers[1].state = ServerState::Failed;
+    assert_eq!(figures(&report), [20, 20, 0]);
 }
 
 #[test]
@@ -131,10 +141,9 @@ fn the_total_falls_when_the_others_take_over_a_share() {
 }
 
 #[test]
-fn nothing_is_free_without_enough_domains() {
+fn all_figures_are_zero_without_enough_domains() {
     let mut report = without("x", cluster(3, 2, "h1:10/50 h1:10/50 x2:20/100 x3:20/100"));
-    assert_eq!(figures(&report), [20, 20, 0]);
-    assert!(capacity(&report).lacks_domains);
+    assert_eq!(figures(&report), [0, 0, 0]);
     report.has_strict_domains = false;
     assert_eq!(capacity(&report).free, 40);
 }
@@ -144,8 +153,8 @@ fn data_can_outgrow_a_host_or_site_that_is_away() {
     let away = |data| without("h3", cluster(3, 2, &format!("h1:{data}/100 h2:{data}/100 h3:20/50")));
     assert_eq!(figures(&away(45)), [50, 45, 5]);
     assert!(Estimate::for_return(&away(45)).fits());
-    assert_eq!(figures(&away(60)), [60, 60, 0]);
-    assert_eq!(capacity(&away(60)).free_with_fewer_replicas, 40);
+    assert_eq!(figures(&away(60)), [100, 60, 40]);
+    assert!(capacity(&away(60)).has_fewer_replicas);
     assert_eq!(Estimate::for_return(&away(60)), Estimate { needed: 60, available: 50 });
     let sites = with_sites(cluster(4, 2, "a1:60/90 a2:60/90 b1:20/50 b2:20/50"));
     assert_eq!(Estimate::for_return(&without("b", sites)).lacking(), 20);
@@ -215,7 +224,8 @@ fn the_free_space_is_what_a_greedy_placement_stores() {
         let mut report = cluster(per_site as u8 * sites.len() as u8, 1, &disks);
         report.has_sites = sites.len() > 1;
         let free = greedy(&report, sites, per_site as usize);
-        assert_eq!(capacity(&report).free, free, "{per_site} in each site of {disks}");
+        let space = capacity(&report);
+        assert_eq!(if space.has_fewer_replicas { 0 } else { space.free }, free, "{per_site} in each site of {disks}");
         assert!(Estimate::for_new_data(&report, &report.layout, free).fits());
         assert!(!Estimate::for_new_data(&report, &report.layout, free + 1).fits());
     }

@@ -25,7 +25,7 @@ pub(crate) struct Topology<'a> {
     pub has_sites: bool,
     /// The members of each domain are adjacent.
     pub members: Vec<Member>,
-    /// The mean size of the replicas on the available servers, if they have any.
+    /// The mean size of the replicas on the running servers, if they have any.
     replica_size: Option<u64>,
 }
 
@@ -44,7 +44,7 @@ impl<'a> Topology<'a> {
             members.push(Member { index, domains });
             previous = path;
         }
-        let available = || report.servers.iter().filter(|server| is_available(server));
+        let available = || report.servers.iter().filter(|server| is_running(server));
         let allocated = sum(available().filter_map(|server| server.allocated));
         let replica_size = allocated.checked_div(sum(available().map(|server| server.replicas)));
         Topology { report, layout: *layout, has_sites: report.has_sites, members, replica_size }
@@ -64,7 +64,7 @@ impl<'a> Topology<'a> {
     pub fn held(&self, server: &ServerSpace) -> u64 {
         let estimate = self.replica_size.map(|size| size.saturating_mul(server.replicas));
         match (server.allocated, estimate) {
-            (Some(allocated), _) if is_available(server) => allocated,
+            (Some(allocated), _) if is_running(server) => allocated,
             (Some(allocated), Some(estimate)) => allocated.min(estimate),
             (allocated, estimate) => allocated.or(estimate).unwrap_or(0).min(server.capacity),
         }
@@ -100,8 +100,9 @@ pub(crate) fn domains(members: &[Member], kind: Kind) -> impl Iterator<Item = &[
     members.chunk_by(move |a, b| a.domains[kind] == b.domains[kind])
 }
 
-pub(crate) fn is_available(server: &ServerSpace) -> bool {
-    server.state == ServerState::Available
+/// A server that has failed still runs, and its error may be that it is full.
+pub(crate) fn is_running(server: &ServerSpace) -> bool {
+    matches!(server.state, ServerState::Available | ServerState::Failed)
 }
 
 /// The sizes come from other processes, so their sum must not overflow.

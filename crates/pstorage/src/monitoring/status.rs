@@ -6,7 +6,7 @@ use overview::retained::Retained;
 use overview::status::{evaluate, outage_json, to_json};
 use overview::stores::Stores;
 use overview::volumes::Totals;
-use overview::{Verdict, metadata, nodes, resources, risks, stripes, view};
+use overview::{Verdict, metadata, nodes, resources, risks, space, stripes, view};
 use session::cluster::ClusterSpec;
 use session::find;
 use session::link::Link;
@@ -149,11 +149,16 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     sites.lines().iter().for_each(|line| println!("  site:      {line}"));
     sites.witness_lines().iter().for_each(|line| println!("  witness:   {line}"));
     println!("  chunks:    {}", chunk_states(r));
+    space::usage_line(snapshot).iter().for_each(|line| println!("  space:     {line}"));
+    space::Rebuilds::of(snapshot.space.as_ref()).line().iter().for_each(|line| println!("  rebuild:   {line}"));
     if let Some(all) = stripes::of(snapshot) {
         println!("  stripes:   {}\n  encoding:  {}", stripes::states_line(all), stripes::space_line(all));
         stripes::job_lines(all).iter().for_each(|line| println!("  job:       {line}"));
     }
-    r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", overview::jobs::line(j)));
+    r.jobs
+        .iter()
+        .filter(|j| j.is_open())
+        .for_each(|j| println!("  job:       {}", overview::jobs::status_line(j, snapshot)));
     status.iter().for_each(|s| println!("  metadata:  {}", metadata::usage(s)));
     if let Some(totals) = Totals::of(snapshot) {
         totals.line().iter().for_each(|line| println!("  volumes:   {line}"));

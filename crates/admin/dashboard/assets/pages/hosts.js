@@ -32,6 +32,15 @@ function nodeState({ name, state, waiting_for: cause }, host) {
   return h("div", shown, name !== host && h("span.note", ` as node ${name}`), cause && note(cause));
 }
 
+function rebuildOutlook({ state, lacking_bytes: lacking }) {
+  return {
+    fits: "Its data can be rebuilt on the others",
+    lacks_space: h("span.problem", `The others lack ${bytes(lacking)} to rebuild its data`),
+    no_other_domain: "Its data waits for its return",
+    no_other_replica: "No other host has its data",
+  }[state];
+}
+
 function clientList(host, report) {
   const versions = new Map(host.clients.map(client => [client.description, client.version]));
   const all = report.clients.filter(client => versions.has(client.description)).map(client => ({ ...client, ...rates(client.load) }));
@@ -69,6 +78,7 @@ function hostCard(host, { report, disks, coordination }) {
     ["Roles", sentence(host.roles.filter(role => role !== "leader").join(", "))],
     ["Site", host.site],
     ["Rack", host.rack],
+    ["If it fails", host.rebuild && rebuildOutlook(host.rebuild)],
     ["Version", host.versions.length > 0 && [host.versions.join(", "), host.outdated && [" ", badge("warn", "Older")]]],
     ["Metadata server", metadata.length > 0 && metadata.map(metadataRole)],
     ["Agent", nodes.length > 0 && nodes.map(node => nodeState(node, name))],

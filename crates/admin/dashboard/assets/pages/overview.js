@@ -16,7 +16,8 @@ export const LEVELS = {
 };
 /** The page that shows more about a warning, by its code. */
 const RELATED_PAGES = [
-  [/^(host-|cs-|mds-|node-|too-few-cs|maintenance|no-quorum|space-low|full)/, "hosts", "the hosts"],
+  [/^(host-|cs-|mds-|node-|too-few-cs|maintenance|no-quorum|space-low|full|waiting-for-space|outgrown)/, "hosts", "the hosts"],
+  [/^domains-not-strict/, "settings", "the settings"],
   [/^site-/, "hosts", "the sites"],
   [/^backup-/, "backups", "the backups"],
   [/^mirror-/, "mirrors", "the mirrors"],
@@ -116,27 +117,33 @@ function trend(history) {
   return days === null || days > 3 * 365 ? change : `${change} At this rate it is full in about ${duration(days * 86_400)}.`;
 }
 
-function capacity({ space: { free, total }, report }, history) {
-  const share = total ? (total - free) / total : 0;
+function capacity({ space, report }, history) {
+  const { free, used, total, provisioned } = space;
+  const share = total ? used / total : 0;
   const isPartial = report.cs.some(server => !server.alive);
   const figures = total
     ? [
-        h("p.figure", h("b", bytes(total - free)), ` of ${bytes(total)} used (${Math.round(100 * share)} %), ${bytes(free)} free`),
+        h("p.figure", h("b", bytes(used)), ` of ${bytes(total)} used (${space.percent_used} %), ${bytes(free)} free`),
         bar([[usageTone(share), share]]),
+        provisioned !== null &&
+          note(
+            `${bytes(provisioned)} is provisioned, which is ${Math.floor((100 * provisioned) / total)} % of the total. ` +
+              `Background work leaves the last ${bytes(space.guest_reserve)} to guests.`,
+          ),
       ]
     : h("p.figure", h("b", "Unknown"), " while too few chunk servers are running");
   return card(
     "Capacity",
-    note(`for files with ${count(report.norm, "replica")}`),
+    note(space.has_fewer_replicas ? "new data gets fewer replicas" : `for files with ${count(report.norm, "replica")}`),
     figures,
-    note(isPartial ? "Only the running chunk servers are counted, and the trend pauses." : trend(history)),
+    note(isPartial ? "The trend pauses while chunk servers are down." : trend(history)),
     history && chart(history, { title: "used space", series: [["used", "Used"]], format: bytes, floor: 2 ** 20, base: 1024 }),
   );
 }
 
 const stateRow = ([tone, name, chunks, meaning]) => h("li", h(`span.key.${tone}`, name), h("span.note", meaning), h("b", number(chunks)));
 
-function redundancy({ report: r, failures }) {
+function redundancy({ report: r, failures, space }) {
   const states = [
     ["good", "Healthy", r.healthy, "have all their replicas"],
     ["info", "Standby", r.standby, "wait for a server to return"],
@@ -154,6 +161,7 @@ function redundancy({ report: r, failures }) {
     bar(states.map(([tone, , chunks]) => [tone, chunks / r.chunks])),
     h("ul.states", states.map(stateRow)),
     failures && (failures.single_points.length ? alert("warn", `${failures.summary}.`) : note(message(`${failures.summary}.`))),
+    space.rebuild_summary && note(message(`${space.rebuild_summary}.`)),
   );
 }
 

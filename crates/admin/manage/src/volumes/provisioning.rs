@@ -5,13 +5,17 @@
 use super::{Settings, VolumeFile, Volumes, size};
 use crate::{Result, layout};
 use anyhow::bail;
+use capacity::Capacity;
 use csnap_engine::ENGINES;
+use session::leader::Leader;
 use session::link::Link;
-use types::InodeId;
+use session::monitor::{Monitor, check_monitor};
+use types::{InodeId, Layout};
 use volume_admin::snapshots::{names, native};
 use volume_admin::volumes::{self, LABEL_XATTR, attachment, rewrite};
 use wire::details::Space;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, XattrMode};
+use wire::space::SpaceReport;
 use wire::volume::DIRECTORY;
 use wire::volume::attachment::Attachment;
 
@@ -130,15 +134,31 @@ impl Volumes<'_> {
         self.0.with_link(|link| volumes::peek(link, name)?.map(|(ino, _)| space_of(link, ino)).transpose())
     }
 
-    /// Estimates the bytes that can still be written with this many replicas, on the tier of the root directory.
-    pub fn free_space(&self, replicas: Option<u8>) -> Result<u64> {
+    /// Returns the space for files with these replicas and their minimum, and otherwise the layout of the root directory. Without a
+    /// minimum, that of the root directory applies.
+    pub fn capacity(&self, norm: Option<u8>, min: Option<u8>) -> Result<Capacity> {
         self.0.with_link(|link| {
-            let MetaOutcome::Statfs { free, .. } = link.meta(MetaOp::Statfs)?? else {
+            let root = layout::get(link, volume::ROOT)?.1;
+            let norm = norm.unwrap_or(root.norm).max(1);
+            let wanted = Layout { norm, min: min.unwrap_or(root.min).min(norm), ..root };
+            if wanted != root
+                && check_monitor(link.at.name()?).is_ok()
+                && let Some(report) = Monitor::of(&link.at, &link.group).poll()?.space
+            {
+                return Ok(Capacity::of(&report, &wanted));
+            }
+            let MetaOutcome::Statfs { total, free, .. } = link.meta(MetaOp::Statfs)?? else {
                 bail!("unexpected reply from the cluster: expected its free space");
             };
-            let default = layout::get(link, volume::ROOT)?.1.norm;
-            Ok(free.saturating_mul(default.into()) / u64::from(replicas.unwrap_or(default).max(1)))
+            // Without the report, other replicas can only be estimated.
+            let scale = |bytes: u64| bytes.saturating_mul(root.norm.into()) / u64::from(norm);
+            Ok(Capacity::from_totals(scale(total), scale(free)))
         })
+    }
+
+    /// Returns the space of each chunk server, or `None` if the leader's release does not report it or this key may not monitor.
+    pub fn space_report(&self) -> Result<Option<SpaceReport>> {
+        Ok(Leader::open(&self.0.at)?.monitor().poll()?.space)
     }
 }
 

@@ -13,7 +13,7 @@ use wire::status::{CleanupReport, ClusterReport, CsReport, CsState, MdsReport};
 use wire::volume::VolumeSummary;
 
 /// Joined hosts `h1`, `h2`, …, each with an agent and a chunk server of its number. The first three have metadata servers.
-fn cluster(hosts: u32) -> Snapshot {
+pub(crate) fn cluster(hosts: u32) -> Snapshot {
     let cs = |n| {
         let (id, addr, host) = (CsId(n), format!("10.0.0.{n}:2700"), format!("h{n}"));
         CsReport { id, addr, host, alive: true, allocated: 10, free: 90, copies: 1, ..CsReport::default() }

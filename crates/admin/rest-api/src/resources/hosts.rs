@@ -13,6 +13,7 @@ use crate::{Call, Error};
 use manage::hosts::{self, Machine, RemovalPlan};
 use manage::{Cluster, ErrorKind, Observer};
 use overview::changes::{describe_host_kept, describe_host_removed, describe_maintenance, describe_maintenance_ended};
+use overview::space::{Rebuild, Rebuilds};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -52,6 +53,36 @@ struct HostClient {
     version: Option<String>,
 }
 
+/// Whether the data of a host could be rebuilt on the others. With `no_other_domain`, every other failure domain has a replica
+/// already, so the data waits for the host's return. That is normal with three hosts.
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum RebuildState {
+    Fits,
+    LacksSpace,
+    NoOtherDomain,
+    NoOtherReplica,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct HostRebuild {
+    state: RebuildState,
+    /// The disk space that the other hosts lack for it.
+    lacking_bytes: u64,
+}
+
+impl From<Rebuild> for HostRebuild {
+    fn from(rebuild: Rebuild) -> HostRebuild {
+        let state = match rebuild {
+            Rebuild::Fits => RebuildState::Fits,
+            Rebuild::Lacks(_) => RebuildState::LacksSpace,
+            Rebuild::NoOtherDomain => RebuildState::NoOtherDomain,
+            Rebuild::NoOtherReplica => RebuildState::NoOtherReplica,
+        };
+        HostRebuild { state, lacking_bytes: rebuild.lacking() }
+    }
+}
+
 #[derive(Serialize, JsonSchema)]
 pub struct Host {
     /// Its address, if no name is known.
@@ -73,10 +104,12 @@ pub struct Host {
     /// False for this server's own host, and for a machine that runs only clients. The host's `removal` says whether the cluster
     /// can spare it now.
     removable: bool,
+    /// Null for a host without disks, and if the metadata leader does not report it.
+    rebuild: Option<HostRebuild>,
 }
 
 impl Host {
-    fn new(machine: &Machine) -> Host {
+    fn new(machine: &Machine, rebuilds: &Rebuilds) -> Host {
         let host = &machine.host;
         let roles = [
             (HostRole::Storage, !host.cs.is_empty() || host.record.is_some() && !host.is_witness()),
@@ -110,22 +143,29 @@ impl Host {
             nodes: machine.nodes.clone(),
             clients: clients.collect(),
             removable: machine.is_removable,
+            rebuild: rebuilds.of_host(host).map(Into::into),
         }
     }
 }
 
+fn all_hosts(cluster: &Cluster) -> manage::Result<Vec<Host>> {
+    let machines = cluster.hosts().machines()?;
+    let rebuilds = Rebuilds::query(cluster)?;
+    Ok(machines.iter().map(|machine| Host::new(machine, &rebuilds)).collect())
+}
+
 /// Returns the items of `GET /hosts` and the body of `GET /upgrade`, for the dashboard's own API.
 pub fn hosts_and_upgrade(cluster: &Cluster) -> manage::Result<Value> {
-    let hosts = Vec::from_iter(cluster.hosts().machines()?.iter().map(Host::new));
+    let hosts = all_hosts(cluster)?;
     Ok(json!({ "hosts": hosts, "upgrade": Upgrade::new(&cluster.upgrade().status()?) }))
 }
 
 pub fn list(call: Call, Query(paging): Query<Paging>) -> Result<Json<Page<Host>>, Error> {
-    Ok(Json(paging.page(call.cluster.hosts().machines()?.iter().map(Host::new), |host| &host.name)))
+    Ok(Json(paging.page(all_hosts(&call.cluster)?, |host| &host.name)))
 }
 
 pub fn get(call: Call, Path(at): Path<InHost>) -> Result<Json<Host>, Error> {
-    Ok(Json(Host::new(&call.cluster.hosts().machine(&at.host)?)))
+    Ok(Json(Host::new(&call.cluster.hosts().machine(&at.host)?, &Rebuilds::query(&call.cluster)?)))
 }
 
 pub fn start_maintenance(call: Call, Path(at): Path<InHost>) -> Result<Json<ActionResult>, Error> {

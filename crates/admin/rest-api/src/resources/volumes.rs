@@ -305,8 +305,13 @@ pub struct SpaceQuery {
 pub struct Space {
     /// An estimate of the bytes that can still be written.
     free: u64,
+    /// The bytes of data that are stored.
+    used: u64,
+    /// The sum of `used` and `free`. It is 0 while too few chunk servers are running.
+    total: u64,
 }
 
 pub fn space(call: Call, Query(query): Query<SpaceQuery>) -> Result<Json<Space>, Error> {
-    Ok(Json(Space { free: call.cluster.volumes().free_space(query.replicas.map(Int::get))? }))
+    let space = call.cluster.volumes().capacity(query.replicas.map(Int::get), None)?;
+    Ok(Json(Space { free: space.free, used: space.used, total: space.total }))
 }

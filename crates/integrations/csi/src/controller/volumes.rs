@@ -155,7 +155,8 @@ impl Controller {
 
     pub fn get_capacity(&self, request: GetCapacityRequest) -> Result<GetCapacityResponse> {
         let layout = Parameters::new(&request.parameters).settings()?.layout;
-        let free = self.cluster.volumes().free_space(layout.replicas.map(|(norm, _)| norm))?;
+        let (norm, min) = layout.replicas.unzip();
+        let free = self.cluster.volumes().capacity(norm, min)?.free;
         Ok(GetCapacityResponse {
             available_capacity: bytes(free),
             maximum_volume_size: Some(bytes(capacity::largest_volume(free, layout.tier.is_some()))),

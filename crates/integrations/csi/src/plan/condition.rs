@@ -4,8 +4,6 @@ use bpfman_csi::v1::VolumeCondition;
 
 const DAY: u64 = 86_400;
 const KEY_WARNING_DAYS: u64 = 90;
-/// `pstorage status` warns from the same level on.
-const NEARLY_FULL_PERCENT: u64 = 80;
 
 pub fn describe(problem: Option<String>) -> VolumeCondition {
     VolumeCondition { abnormal: problem.is_some(), message: problem.unwrap_or("no problem is known".into()) }
@@ -27,7 +25,8 @@ pub fn space_problem(total: u64, free: u64) -> Option<&'static str> {
 
 /// Returns the reason and the message of the event for a claim whose servers have these total and free bytes.
 pub fn space_warning(total: u64, free: u64) -> Option<(&'static str, String)> {
-    let percent = 100 - u128::from(free.min(total)) * 100 / u128::from(total.max(1));
+    let space = capacity::Capacity::from_totals(total, free);
+    let percent = space.percent_used();
     let remedy = "Delete claims, snapshots or files, or add a disk.";
     match (total, free) {
         (0, _) => None,
@@ -37,7 +36,7 @@ pub fn space_warning(total: u64, free: u64) -> Option<(&'static str, String)> {
                 "The storage cluster is full, so writes of new data wait. {remedy} A pod that is deleted now loses what it has not synced."
             ),
         )),
-        _ => (percent >= NEARLY_FULL_PERCENT.into()).then(|| {
+        _ => space.is_nearly_full().then(|| {
             (
                 "StorageNearlyFull",
                 format!("The storage cluster is {percent}% full. Writes will wait once it is full. {remedy}"),

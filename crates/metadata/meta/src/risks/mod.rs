@@ -22,6 +22,7 @@ use wire::Msg;
 use wire::health::HealthMsg;
 use wire::paths::Ip;
 use wire::risks::{FailurePoint, Hardware, Risks};
+use wire::settings::STRICT_DOMAINS;
 
 /// A cluster with more replicas than this is counted in the background, and queries get the latest result.
 const REPLICAS_PER_QUERY: u64 = 16_384;
@@ -154,6 +155,8 @@ impl RiskAssessor {
                 tier: server.tier(),
                 is_running: server.is_running(cx.now),
                 is_eligible: eligible.contains(id),
+                is_counted: server.admin_state.is_in_service()
+                    && !cx.state.sites().site_of(*id).is_some_and(|site| cx.state.sites().is_down(site)),
             }
         });
         let membership = log.raft().membership();
@@ -166,6 +169,7 @@ impl RiskAssessor {
             is_running: id == cx.id || members.was_seen_within(cx, id, SILENCE),
         });
         let mut topology = Topology::new(cs.collect(), mds.collect());
+        topology.has_strict_domains = cx.setting(&STRICT_DOMAINS) == 1;
         if cx.has_sites() {
             let sites = sites::domains(cx, &topology);
             topology.domains.extend(sites);

@@ -10,6 +10,8 @@ use wire::risks::{Cause, Effect, NewChunks};
 struct Servers<'a> {
     ids: BTreeSet<CsId>,
     hosts: BTreeMap<&'a str, usize>,
+    /// A further host is in service but takes no replicas now, so these hosts get a second replica only to reach the minimum.
+    lacks_hosts: bool,
 }
 
 impl<'a> Servers<'a> {
@@ -21,7 +23,7 @@ impl<'a> Servers<'a> {
     }
 
     fn of(all: impl Iterator<Item = &'a ChunkServer>) -> Servers<'a> {
-        let mut servers = Servers { ids: BTreeSet::new(), hosts: BTreeMap::new() };
+        let mut servers = Servers { ids: BTreeSet::new(), hosts: BTreeMap::new(), lacks_hosts: false };
         for server in all {
             servers.ids.insert(server.id);
             *servers.hosts.entry(host_of(&server.hardware)).or_default() += 1;
@@ -31,7 +33,8 @@ impl<'a> Servers<'a> {
 
     /// Returns the fewest replicas that a new chunk may have outside the domain, unless it would have none inside.
     fn replicas_outside(&self, domain: &Domain, rule: Rule) -> Option<usize> {
-        let replicas = rule.replicas.min(self.ids.len());
+        let most = if self.lacks_hosts { self.hosts.len().max(rule.min) } else { usize::MAX };
+        let replicas = rule.replicas.min(self.ids.len()).min(most);
         // Every host gets one replica before any gets a second.
         let other_hosts = if rule.domain == placement::Domain::Disk { 0 } else { self.hosts.len().saturating_sub(1) };
         let inside = domain.cs.intersection(&self.ids).count().min(replicas.saturating_sub(other_hosts).max(1));
@@ -50,7 +53,16 @@ pub(super) struct Candidates<'a> {
 
 impl<'a> Candidates<'a> {
     pub fn new(topology: &'a Topology, layout: Layout, rule: Rule) -> Candidates<'a> {
-        let now = Servers::preferred(topology.cs.iter().filter(|server| server.is_eligible), rule);
+        let mut now = Servers::preferred(topology.cs.iter().filter(|server| server.is_eligible), rule);
+        if rule.domain != placement::Domain::Disk {
+            let counted = topology.cs.iter().filter(|server| server.is_counted && rule.allows(server.tier));
+            let hosts = Servers::of(counted).hosts.len();
+            // Each site decides by its own hosts.
+            now.lacks_hosts = now.hosts.len() < hosts && !rule.has_sites;
+            if topology.has_strict_domains && now.hosts.len() < rule.min && hosts >= rule.min {
+                now = Servers::of(std::iter::empty());
+            }
+        }
         Candidates { layout, rule, now, at_best: Servers::preferred(topology.cs.iter(), rule) }
     }
 

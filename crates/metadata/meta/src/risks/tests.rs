@@ -18,7 +18,7 @@ fn topology(cs: &str, mds: &str) -> Topology {
     let cs = cs.split(' ').zip(0..).map(|(word, id)| {
         let (word, tier) = word.split_once('@').unwrap_or((word, "0"));
         let (hardware, tier, address) = (hardware(word), tier.parse().unwrap(), format!("10.0.1.{id}:1"));
-        ChunkServer { id: CsId(id), address, hardware, tier, is_running: true, is_eligible: true }
+        ChunkServer { id: CsId(id), address, hardware, tier, is_running: true, is_eligible: true, is_counted: true }
     });
     let mds = mds.split(' ').zip(1..).map(|(word, id)| {
         let (hardware, address) = (Some(hardware(word)), format!("10.0.0.{id}:1"));
@@ -58,6 +58,32 @@ fn each_cause_is_found_where_it_applies() {
     let mut degraded = topology("a b c", "x y z");
     degraded.cs[2].is_eligible = false;
     assert_eq!(causes(&degraded, layout(3, 2), false)[0], blocks("a", Cause::UnavailableServers));
+}
+
+#[test]
+fn strict_domains_keep_new_data_off_a_single_host() {
+    let losses = |topology: &Topology, layout| {
+        Vec::from_iter(causes(topology, layout, false).into_iter().filter(|found| found.1 == Effect::LosesData))
+    };
+    let mut one_left = topology("a a b c", "x y z");
+    one_left.cs[2].is_eligible = false;
+    one_left.cs[3].is_eligible = false;
+    let loses = [("a".to_owned(), Effect::LosesData, Cause::UnavailableServers)];
+    assert_eq!(losses(&one_left, layout(3, 2)), loses);
+    one_left.has_strict_domains = true;
+    assert_eq!(causes(&one_left, layout(3, 2), false), []);
+    assert_eq!(losses(&one_left, layout(3, 1))[0], loses[0], "one host is the minimum");
+    one_left.cs[2].is_counted = false;
+    one_left.cs[3].is_counted = false;
+    assert_eq!(losses(&one_left, layout(3, 2)), loses, "the cluster has no second host");
+}
+
+#[test]
+fn a_host_gets_no_second_replica_in_place_of_one_that_is_away() {
+    let mut degraded = topology("a/1 a/2 b/1 b/2 c/1", "x y z");
+    degraded.cs[4].is_eligible = false;
+    let names = Vec::from_iter(causes(&degraded, layout(3, 2), false).into_iter().map(|(name, ..)| name));
+    assert_eq!(names, ["a", "a1", "a2", "b", "b1", "b2"]);
 }
 
 #[test]

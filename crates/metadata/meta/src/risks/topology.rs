@@ -14,6 +14,8 @@ pub(super) struct ChunkServer {
     pub is_running: bool,
     /// It accepts new replicas.
     pub is_eligible: bool,
+    /// It is in service and outside the sites that are declared down, so its failure domain counts even while it is offline or full.
+    pub is_counted: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -45,6 +47,8 @@ pub(super) struct Topology {
     mds: Vec<MetadataServer>,
     /// Each host is followed by its disks. The sites come last.
     pub domains: Vec<Domain>,
+    /// A new chunk needs its minimum of replicas in different failure domains.
+    pub has_strict_domains: bool,
 }
 
 fn ip_of(address: &str) -> Option<IpAddr> {
@@ -76,7 +80,7 @@ impl Topology {
         };
         cs.iter().for_each(|server| add(&server.hardware, format!("cs{}", server.id), Some(server.id), None));
         mds.iter().for_each(|server| add(&locate(server, &cs), format!("mds{}", server.id), None, Some(server.id)));
-        Topology { cs, mds, domains: domains.into_values().collect() }
+        Topology { cs, mds, domains: domains.into_values().collect(), has_strict_domains: false }
     }
 
     pub fn servers(&self) -> impl Iterator<Item = NodeId> {

@@ -201,6 +201,7 @@ struct TermState {
     sites: sites::Sites,
     /// When the stored locations are next compared with the reported ones.
     next_location_check: Nanos,
+    space: std::cell::RefCell<space::SpaceCache>,
 }
 
 /// Returns the bytes that new replicas must leave free on a server with this capacity.

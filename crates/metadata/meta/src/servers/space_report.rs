@@ -4,6 +4,7 @@ use super::{ChunkServers, Server, guest_reserve, reserved_bytes};
 use crate::context::Context;
 use meta_state::{ROOT, StripeTotals};
 use types::{BLOCK, CsId};
+use wire::server::Site;
 use wire::settings::{STRICT_DOMAINS, STRICT_TIER};
 use wire::space::{ServerSpace, ServerState, SpaceReport};
 
@@ -40,7 +41,7 @@ impl ChunkServers {
         ServerSpace {
             cs,
             host: server.host.clone(),
-            site: server.site.clone(),
+            site: location(cx, cs, server),
             state,
             capacity,
             allocated: has_reported.then_some(server.space.allocated),
@@ -49,4 +50,13 @@ impl ChunkServers {
             replicas: cx.state.replicas_on(cs),
         }
     }
+}
+
+/// Returns the location that the server has reported to this leader or an earlier one. Its room is the site that placement uses.
+fn location(cx: &Context, cs: CsId, server: &Server) -> Option<Site> {
+    let mut site = server.site.clone().or_else(|| cx.state.server_location(cs));
+    if let Some(room) = cx.state.sites().site_of(cs) {
+        room.clone_into(&mut site.get_or_insert_default().location[0]);
+    }
+    site
 }

@@ -19,13 +19,15 @@ use testkit::released::{self, THIRD_RELEASE};
 /// Guards against hangs.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const COMMON: &str = include_str!("common.sh");
+const UNEQUAL_HOSTS: &str = include_str!("unequal_hosts.sh");
 /// The cases of a script share a cluster.
-const SCRIPTS: [(&str, &str); 14] = [
+const SCRIPTS: [(&str, &str); 15] = [
     ("servers", include_str!("servers.sh")),
     ("growth", include_str!("growth.sh")),
     ("single-points", include_str!("single_points.sh")),
     ("disks", include_str!("disks.sh")),
     ("space", include_str!("space.sh")),
+    ("unequal-hosts", UNEQUAL_HOSTS),
     ("networks", include_str!("networks.sh")),
     ("metadata", include_str!("metadata.sh")),
     ("disasters", include_str!("disasters.sh")),
@@ -71,6 +73,15 @@ fn each_warning_clears_when_its_advice_is_followed() -> Result<()> {
     run("joined", joined::CASES.map(|(code, _)| code).into(), &joined::run);
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
     Ok(())
+}
+
+#[test]
+fn df_stat_status_and_metrics_agree_on_the_space_of_unequal_hosts() -> Result<()> {
+    if !can_mount() {
+        return Ok(());
+    }
+    let files = Fixture::new("figures");
+    run_script(&files.path(""), &format!("{UNEQUAL_HOSTS}compare_figures\n"), &[])
 }
 
 /// Runs a script in namespaces of its own, so that no mount or process outlives it.
