@@ -1,7 +1,7 @@
 //! Follows the committed views of all chunks.
 
 use meta_state::State;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, Member, View};
 
 #[derive(Clone, Debug)]
@@ -12,6 +12,8 @@ pub struct Chunk {
     pub norm: usize,
     pub min: usize,
     pub view: View,
+/// The servers that have had a member or a joining replica in an earlier view.
+pub former: BTreeSet<CsId>,
     /// When its view or its NORM last changed.
     pub changed_at: u64,
 }
@@ -87,8 +89,10 @@ impl Views {
             if self.chunks.get(&id).is_some_and(is_same) {
                 continue;
             }
-            let after =
-                Chunk { id, ino: record.ino, index: record.index, norm, min, view: record.view, changed_at: now };
+            let mut former = BTreeSet::new();
+if let Some(old) = self.chunks.get(&id) { former.extend(&old.former); former.extend(old.servers()); former.extend(old.view.joiner.map(|joiner| joiner.cs)); }
+let after =
+                Chunk { id, ino: record.ino, index: record.index, norm, min, view: record.view, former, changed_at: now };
             changes.push(Change { before: self.chunks.insert(id, after.clone()), after });
         }
         changes

@@ -3,7 +3,7 @@
 use crate::cluster::space::guest::{Action, Refusal};
 use crate::cluster::space::topology::{Disk, Topology, count_domains};
 use crate::cluster::space::views::Chunk;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use types::{ChunkId, CsId};
 
 /// What entitles a disk to be above the limit for background work.
@@ -36,7 +36,7 @@ struct Join {
 pub struct ReserveChecker {
     accounts: BTreeMap<CsId, Account>,
     joins: BTreeMap<ChunkId, Join>,
-    former_replicas: BTreeSet<(ChunkId, CsId)>,
+    
     /// The largest replica. The leader only estimates sizes, and may overshoot by one replica.
     replica_max: u64,
     /// The bytes that the guest has added since it filled the cluster. They may be on any disk.
@@ -48,7 +48,7 @@ impl ReserveChecker {
     pub fn new(topology: &Topology, replica_max: u64) -> ReserveChecker {
         let open = |disk: &Disk| (disk.cs, Account { filled: disk.allocated, ..Account::default() });
         let accounts = topology.disks.iter().map(open).collect();
-        ReserveChecker { accounts, joins: BTreeMap::new(), former_replicas: BTreeSet::new(), replica_max, new_bytes: 0 }
+        ReserveChecker { accounts, joins: BTreeMap::new(),  replica_max, new_bytes: 0 }
     }
 
     fn account(&self, disk: &Disk) -> Account {
@@ -67,17 +67,11 @@ impl ReserveChecker {
         self.accounts.entry(cs).or_default().replacements += bytes;
     }
 
-    pub fn record_drop(&mut self, chunk: &Chunk, cs: CsId) {
-        self.former_replicas.insert((chunk.id, cs));
-    }
-
-    /// A former member that has no data may have left before the chunk's first write.
-    pub fn record_join(&mut self, topology: &Topology, chunk: &Chunk, cs: CsId, has_data: bool) {
-        let has_former_replica = self.former_replicas.remove(&(chunk.id, cs)) || has_data;
+pub fn record_join(&mut self, topology: &Topology, chunk: &Chunk, cs: CsId) {
         let healthy = chunk.servers().map(|cs| topology.disk(cs)).filter(|disk| topology.is_healthy(disk));
         let is_below_min = count_domains(topology.kind, healthy) < chunk.min;
         self.accounts.entry(cs).or_default().has_urgent_replica |= is_below_min;
-        self.joins.insert(chunk.id, Join { is_below_min, has_former_replica });
+        self.joins.insert(chunk.id, Join { is_below_min, has_former_replica: chunk.former.contains(&cs) });
     }
 
     /// Checks a disk that has received a replica by a join.
