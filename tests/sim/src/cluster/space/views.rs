@@ -12,8 +12,8 @@ pub struct Chunk {
     pub norm: usize,
     pub min: usize,
     pub view: View,
-/// The servers that have had a member or a joining replica in an earlier view.
-pub former: BTreeSet<CsId>,
+    /// The servers that have had a member or a joining replica in an earlier view.
+    pub former: BTreeSet<CsId>,
     /// When its view or its NORM last changed.
     pub changed_at: u64,
 }
@@ -90,9 +90,21 @@ impl Views {
                 continue;
             }
             let mut former = BTreeSet::new();
-if let Some(old) = self.chunks.get(&id) { former.extend(&old.former); former.extend(old.servers()); former.extend(old.view.joiner.map(|joiner| joiner.cs)); }
-let after =
-                Chunk { id, ino: record.ino, index: record.index, norm, min, view: record.view, former, changed_at: now };
+            if let Some(old) = self.chunks.get(&id) {
+                former.extend(&old.former);
+                former.extend(old.servers());
+                former.extend(old.view.joiner.map(|joiner| joiner.cs));
+            }
+            let after = Chunk {
+                id,
+                ino: record.ino,
+                index: record.index,
+                norm,
+                min,
+                view: record.view,
+                former,
+                changed_at: now,
+            };
             changes.push(Change { before: self.chunks.insert(id, after.clone()), after });
         }
         changes

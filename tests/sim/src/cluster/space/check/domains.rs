@@ -37,8 +37,10 @@ fn check_addition(topology: &Topology, chunk: &Chunk, cs: CsId) -> Result<(), St
     let target = topology.disk(cs);
     let mut others = disks(topology, chunk);
     others.retain(|disk| disk.cs != cs && !topology.is_down(disk));
-// A member that is being drained keeps its domain occupied, unless this is its replacement.
-if others.len() >= chunk.norm { others.retain(|disk| !topology.is_gone_or_going(disk)); }
+    // A member that is being drained keeps its domain occupied, unless this is its replacement.
+    if others.len() >= chunk.norm {
+        others.retain(|disk| !topology.is_gone_or_going(disk));
+    }
     let mut healthy = others.clone();
     healthy.retain(|disk| topology.is_healthy(disk));
     if healthy.len() < chunk.min {

@@ -17,14 +17,17 @@ pub fn staying<'a>(topology: &'a Topology, chunk: &Chunk) -> Vec<&'a Disk> {
 
 /// Returns the disks on which a missing replica of this chunk would add a failure domain, whatever their space.
 pub fn destinations<'a>(topology: &'a Topology, chunk: &Chunk) -> Vec<&'a Disk> {
-    let mut members = staying(topology, chunk); let has_source = chunk.servers().any(|cs| topology.is_up(topology.disk(cs)));
+    let mut members = staying(topology, chunk);
+    let has_source = chunk.servers().any(|cs| topology.is_up(topology.disk(cs)));
     if members.len() >= chunk.norm || !has_source {
         return Vec::new();
     }
     // A chunk that accepts no writes cannot be drained, so only a further domain helps it.
-let running = Vec::from_iter(chunk.servers().map(|cs| topology.disk(cs)).filter(|disk| disk.is_running));
-if running.len() < chunk.min { members = running; }
-// Which site gets the remainder of an uneven split is the leader's choice.
+    let running = Vec::from_iter(chunk.servers().map(|cs| topology.disk(cs)).filter(|disk| disk.is_running));
+    if running.len() < chunk.min {
+        members = running;
+    }
+    // Which site gets the remainder of an uneven split is the leader's choice.
     let share = (chunk.norm / topology.sites.max(1) as usize).max(1);
     let is_suitable = |disk: &&Disk| {
         topology.is_healthy(disk)

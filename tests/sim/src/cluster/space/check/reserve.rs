@@ -36,7 +36,7 @@ struct Join {
 pub struct ReserveChecker {
     accounts: BTreeMap<CsId, Account>,
     joins: BTreeMap<ChunkId, Join>,
-    
+
     /// The largest replica. The leader only estimates sizes, and may overshoot by one replica.
     replica_max: u64,
     /// The bytes that the guest has added since it filled the cluster. They may be on any disk.
@@ -48,7 +48,7 @@ impl ReserveChecker {
     pub fn new(topology: &Topology, replica_max: u64) -> ReserveChecker {
         let open = |disk: &Disk| (disk.cs, Account { filled: disk.allocated, ..Account::default() });
         let accounts = topology.disks.iter().map(open).collect();
-        ReserveChecker { accounts, joins: BTreeMap::new(),  replica_max, new_bytes: 0 }
+        ReserveChecker { accounts, joins: BTreeMap::new(), replica_max, new_bytes: 0 }
     }
 
     fn account(&self, disk: &Disk) -> Account {
@@ -67,7 +67,7 @@ impl ReserveChecker {
         self.accounts.entry(cs).or_default().replacements += bytes;
     }
 
-pub fn record_join(&mut self, topology: &Topology, chunk: &Chunk, cs: CsId) {
+    pub fn record_join(&mut self, topology: &Topology, chunk: &Chunk, cs: CsId) {
         let healthy = chunk.servers().map(|cs| topology.disk(cs)).filter(|disk| topology.is_healthy(disk));
         let is_below_min = count_domains(topology.kind, healthy) < chunk.min;
         self.accounts.entry(cs).or_default().has_urgent_replica |= is_below_min;
