@@ -11,7 +11,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// The highest feature level that this program supports. See `docs/internals/upgrades.md`.
-pub const FEATURE_LEVEL: u8 = 17;
+pub const FEATURE_LEVEL: u8 = 18;
 /// The feature level from which changes of very large files are applied in steps.
 pub const LARGE_FILES_LEVEL: u16 = 14;
 
