@@ -9,13 +9,7 @@ use std::time::Duration;
 use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
-
-pub const OVERDUE_CODE: &str = "backup-overdue";
-pub const FAILING_CODE: &str = "backup-schedule";
-pub const UNMATCHED_CODE: &str = "backup-no-volume";
-pub const PAUSED_CODE: &str = "backup-paused";
-pub const RETENTION_CODE: &str = "backup-retention";
-pub const DAMAGED_CODE: &str = "backup-damaged";
+use warning_codes::WarningCode;
 
 /// Returns `None` if the leader does not list them.
 pub fn of(cluster: &Snapshot) -> Option<ScheduleListing> {
@@ -70,7 +64,7 @@ fn explain(schedule: &Schedule, cause: Cause) -> String {
 }
 
 /// Returns the code and the text of each warning about a schedule.
-pub fn problems(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
+pub fn problems(schedule: &Schedule, now: u64) -> Vec<(WarningCode, String)> {
     let (Schedule { name, definition, runs, .. }, mut all) = (schedule, Vec::new());
     let (target, maintenance) = (&definition.target, &runs.maintenance);
     let newest = runs.complete.map_or("it has not completed a run yet".into(), |time| {
@@ -79,14 +73,14 @@ pub fn problems(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
     match schedule.health(now) {
         Health::Ok => {}
         Health::Paused => all.push((
-            PAUSED_CODE,
+            WarningCode::BackupPaused,
             format!("backup schedule `{name}` is paused, and {newest}; run `pstorage backup schedule resume {name}`"),
         )),
         Health::Failing(cause) => {
-            all.push((FAILING_CODE, format!("backup schedule `{name}`: {}", explain(schedule, cause))))
+            all.push((WarningCode::BackupSchedule, format!("backup schedule `{name}`: {}", explain(schedule, cause))))
         }
         Health::Overdue(cause) => all.push((
-            OVERDUE_CODE,
+            WarningCode::BackupOverdue,
             format!("backup schedule `{name}` is overdue: {newest}, and {}", explain(schedule, cause)),
         )),
     }
@@ -95,10 +89,16 @@ pub fn problems(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
     all.extend((!patterns.is_empty()).then(|| {
         let noun = if definition.directories().next().is_some() { "volume or directory" } else { "volume" };
         let advice = "was renamed or deleted, repeat `pstorage backup schedule set` with the current names";
-        (UNMATCHED_CODE, format!("backup schedule `{name}` has found no {noun} for {patterns}; if a {noun} {advice}"))
+        (
+            WarningCode::BackupNoVolume,
+            format!("backup schedule `{name}` has found no {noun} for {patterns}; if a {noun} {advice}"),
+        )
     }));
     all.extend(maintenance.damage.as_ref().map(|damage| {
-        (DAMAGED_CODE, format!("in backup target `{target}`, {damage}; run `pstorage backup verify --target {target}`"))
+        (
+            WarningCode::BackupDamaged,
+            format!("in backup target `{target}`, {damage}; run `pstorage backup verify --target {target}`"),
+        )
     }));
     let advice = "If the target's credentials must not delete, set the schedule without --keep";
     let stuck =
@@ -106,7 +106,7 @@ pub fn problems(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
     let stuck = stuck.into_iter().find_map(|(what, error)| Some((what, error.as_ref()?)));
     all.extend(stuck.filter(|_| definition.retention.is_some()).map(|(what, error)| {
         (
-            RETENTION_CODE,
+            WarningCode::BackupRetention,
             format!("backup schedule `{name}` cannot {what}, so the target keeps growing: {error}. {advice}"),
         )
     }));
@@ -117,13 +117,13 @@ pub fn problems(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
 pub fn evaluate(listing: &ScheduleListing, verdict: &mut Verdict) {
     for schedule in &listing.schedules {
         for (code, text) in problems(schedule, listing.now) {
-            verdict.healthy &= ![OVERDUE_CODE, DAMAGED_CODE].contains(&code);
+            verdict.healthy &= ![WarningCode::BackupOverdue, WarningCode::BackupDamaged].contains(&code);
             verdict.warn(Warning::new(code, text).with_subject(&schedule.name));
         }
     }
     for name in &listing.unreadable {
         let text = format!("backup schedule `{name}` needs a newer release of pstorage, so its state is unknown");
-        verdict.warn(Warning::new(FAILING_CODE, escape::text(&text).to_string()).with_subject(name));
+        verdict.warn(Warning::new(WarningCode::BackupSchedule, escape::text(&text).to_string()).with_subject(name));
     }
 }
 

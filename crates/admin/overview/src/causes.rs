@@ -5,41 +5,18 @@ use crate::{Verdict, Warning};
 use notification::{Cause, Finding, Level, Status};
 use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
+use warning_codes::{Severity, WarningCode};
 
-/// As in the packaged alerting rules: data is lost, unavailable or without a current backup, or a disk has failed.
-const CRITICAL: [&str; 17] = [
-    "lost",
-    "lost-chunks",
-    "quarantined",
-    "offline-chunks",
-    "stripes-unreadable",
-    "power-loss",
-    "metadata-behind",
-    "site-down",
-    "cs-error",
-    "full",
-    "metadata-full",
-    "snapshots-full",
-    "ha-down",
-    "backup-overdue",
-    "backup-damaged",
-    "mirror-overdue",
-    "mirror-conflict",
-];
-/// These are critical while some data is unavailable.
-const CRITICAL_IF_UNAVAILABLE: [&str; 5] = ["host-down", "cs-unreachable", "cs-full", "too-few-cs", "failing"];
-/// It needs no action.
-const IGNORED: &str = "cleanup";
 /// `status` shows the first code instead of the second, which is therefore not resolved.
-const REPLACES: [(&str, &str); 8] = [
-    ("backup-overdue", "backup-schedule"),
-    ("mirror-overdue", "mirror-failing"),
-    ("mirror-conflict", "mirror-failing"),
-    ("mirror-conflict", "mirror-overdue"),
-    ("full", "space-low"),
-    ("too-few-cs", "space-low"),
-    ("too-few-cs", "full"),
-    ("cs-unreachable", "cs-slow"),
+const REPLACES: [(WarningCode, WarningCode); 8] = [
+    (WarningCode::BackupOverdue, WarningCode::BackupSchedule),
+    (WarningCode::MirrorOverdue, WarningCode::MirrorFailing),
+    (WarningCode::MirrorConflict, WarningCode::MirrorFailing),
+    (WarningCode::MirrorConflict, WarningCode::MirrorOverdue),
+    (WarningCode::Full, WarningCode::SpaceLow),
+    (WarningCode::TooFewCs, WarningCode::SpaceLow),
+    (WarningCode::TooFewCs, WarningCode::Full),
+    (WarningCode::CsUnreachable, WarningCode::CsSlow),
 ];
 
 /// `host` is the one that observes the cluster.
@@ -57,26 +34,30 @@ pub fn of_outage(outage: &NoQuorum, host: &str) -> Status {
     let message = format!("host {host} reaches no metadata leader ({}), so its operations wait", outage.cause());
     let advice = outage.steps().first().map(|step| format!("Next step: {}", step.text));
     Status::Outage {
-        cause: Cause::new("no-quorum", host, Level::Critical, &message, advice.as_deref()),
+        cause: Cause::new(WarningCode::NoQuorum.name(), host, Level::Critical, &message, advice.as_deref()),
         responding: outage.members.iter().filter(|member| member.alive).filter_map(|member| member.id).collect(),
     }
 }
 
 fn findings(verdict: &Verdict) -> Vec<Finding> {
     let is_unavailable = verdict.available != Availability::Yes;
-    let is_critical = |warning: &Warning| {
-        CRITICAL.contains(&&*warning.code) || is_unavailable && CRITICAL_IF_UNAVAILABLE.contains(&&*warning.code)
+    let is_critical = |warning: &Warning| match warning.code.severity() {
+        Severity::Critical => true,
+        Severity::CriticalIfUnavailable => is_unavailable,
+        Severity::Warning | Severity::Notice => false,
     };
     let mut all = Vec::new();
-    for (index, warning) in verdict.warnings.iter().enumerate().filter(|(_, warning)| warning.code != IGNORED) {
+    for (index, warning) in
+        verdict.warnings.iter().enumerate().filter(|(_, warning)| warning.code.severity() != Severity::Notice)
+    {
         let mut consequences = verdict.warnings.iter().filter(|other| other.cause == Some(index));
         let level =
             if is_critical(warning) || consequences.any(is_critical) { Level::Critical } else { Level::Warning };
         for (subject, message) in warning.subjects() {
-            let cause = |code| Cause::new(code, subject, level, message, warning.remedy());
-            all.push(Finding { cause: cause(&warning.code), is_consequence: warning.cause.is_some() });
+            let cause = |code: WarningCode| Cause::new(code.name(), subject, level, message, warning.remedy());
+            all.push(Finding { cause: cause(warning.code), is_consequence: warning.cause.is_some() });
             let replaced = REPLACES.iter().filter(|(code, _)| *code == warning.code);
-            all.extend(replaced.map(|(_, code)| Finding { cause: cause(code), is_consequence: true }));
+            all.extend(replaced.map(|(_, code)| Finding { cause: cause(*code), is_consequence: true }));
         }
     }
     // No warning states these, and the warnings that lead to them may all have been announced before.
@@ -140,7 +121,7 @@ mod tests {
     #[test]
     fn a_failing_schedule_is_not_resolved_by_becoming_overdue() {
         let mut verdict = Verdict::healthy();
-        verdict.warn(Warning::new("backup-overdue", "late").with_subject("daily"));
+        verdict.warn(Warning::new(WarningCode::BackupOverdue, "late").with_subject("daily"));
         assert_eq!(announced(&verdict), ["critical backup-overdue daily"]);
         let kept = findings(&verdict).pop().unwrap().cause.id;
         assert_eq!((&*kept.code, &*kept.subject), ("backup-schedule", "daily"));

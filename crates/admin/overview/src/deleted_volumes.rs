@@ -5,6 +5,7 @@ use crate::{Verdict, plural};
 use manage::volumes::DeletedSummary;
 use serde_json::{Value, json};
 use terminal::prometheus::Metrics;
+use warning_codes::WarningCode;
 
 fn total_size(all: &[DeletedSummary]) -> u64 {
     all.iter().fold(0, |sum, volume| sum.saturating_add(volume.size))
@@ -19,7 +20,7 @@ pub fn line(all: &[DeletedSummary]) -> Option<String> {
 
 /// The warning of low space begins before the leader purges deleted volumes, so deleting one may not end it.
 pub(crate) fn explain_low_space(advice: Advice, verdict: &mut Verdict) {
-    let warning = verdict.warnings.iter_mut().find(|warning| warning.code == "space-low");
+    let warning = verdict.warnings.iter_mut().find(|warning| warning.code == WarningCode::SpaceLow);
     if let Some(warning) =
         warning.filter(|_| advice.snapshot.deleted_volumes.as_ref().is_some_and(|all| !all.is_empty()))
     {

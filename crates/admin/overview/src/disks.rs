@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::units;
+use warning_codes::WarningCode;
 use wire::status::{CsReport, CsState};
 
 const UNKNOWN: &str = "-";
@@ -141,7 +142,7 @@ pub(crate) fn evaluate(advice: Advice, disks: &[Disk], verdict: &mut Verdict) {
             let remedy = format!("Before it fails, {}", advice.replace_disk(&disk.server));
             let failed = Some(id).filter(|_| has_disk_failed(&disk.server));
             verdict.warn(
-                Warning::new("disk-failing", finding)
+                Warning::new(WarningCode::DiskFailing, finding)
                     .with_subject(format!("{id} {}", device.path))
                     .advise(remedy)
                     .about_servers(failed),

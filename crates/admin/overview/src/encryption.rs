@@ -3,6 +3,7 @@
 use crate::{Verdict, Warning};
 use session::monitor::Snapshot;
 use terminal::prometheus::{Metrics, label};
+use warning_codes::WarningCode;
 
 /// The most servers of a kind that the warning names.
 const NAMED_MAX: usize = 8;
@@ -67,7 +68,7 @@ impl DiskEncryption {
         );
         if self.line().is_some() && !plain.is_empty() {
             verdict.warn(Warning::new(
-                "encryption-mixed",
+                WarningCode::EncryptionMixed,
                 format!(
                     "some disks are encrypted, but not those of {}; use `pstorage disk replace --encrypt` for a \
                  chunk server, and `pstorage host remove` and `join --encrypt` for a metadata server",

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
+use warning_codes::WarningCode;
 use wire::jobs::Job;
 use wire::sites::SitesReport;
 use wire::status::{ClusterReport, MdsReport};
@@ -20,7 +21,7 @@ use wire::status::{ClusterReport, MdsReport};
 const COLUMNS: &[&str] =
     &["HOST", "STATE", "ROLE", "METADATA", "DISKS", "USED", "CAPACITY", "LOCATION", "ADDRESSES", "REBUILD"];
 /// The warnings of a cluster with too few hosts. Their remedies are for a cluster that is configured by hand.
-const SUPERSEDED: [&str; 2] = ["single-replica", "no-witness"];
+const SUPERSEDED: [WarningCode; 2] = [WarningCode::SingleReplica, WarningCode::NoWitness];
 
 fn role(host: &Host) -> &'static str {
     if host.is_storage_host() { "storage" } else { "client" }
@@ -185,12 +186,12 @@ pub fn describe_waiting_rise(report: &ClusterReport, rise: Rise) -> Option<Warni
     let present = format!("data has replicas={}:{}, and the rise to {norm}:{min} waits", report.norm, report.min);
     Some(match obstacle {
         Obstacle::Space(lacking) => {
-            Warning::new("rise-waiting", format!("{present} for about {} of disk space", units::bytes(lacking))).advise(
+            Warning::new(WarningCode::RiseWaiting, format!("{present} for about {} of disk space", units::bytes(lacking))).advise(
                 "Add disks to the hosts with the least space in `pstorage host list`, add a host, or free space. The replicas \
                  then rise by themselves, unless you have changed those of `/`",
             )
         }
-        Obstacle::Copying => Warning::new("rise-waiting", format!("{present} until the present replicas are complete"))
+        Obstacle::Copying => Warning::new(WarningCode::RiseWaiting, format!("{present} until the present replicas are complete"))
             .advise("It starts then if it fits; see `pstorage jobs`"),
     })
 }
@@ -205,9 +206,9 @@ pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
     let rise = replicas::plan((report.norm, report.min), report, sites, space.as_ref());
     let waiting =
         describe_waiting_rise(report, rise).map(|warning| warning.about_servers(advice.unavailable_servers()));
-    let risk = || describe_risk(report, sites).map(|risk| Warning::new("too-few-hosts", risk));
+    let risk = || describe_risk(report, sites).map(|risk| Warning::new(WarningCode::TooFewHosts, risk));
     if let Some(warning) = waiting.or_else(risk).filter(|_| advice.has_joined_hosts()) {
-        verdict.warnings.retain(|warning| !SUPERSEDED.contains(&&*warning.code));
+        verdict.warnings.retain(|warning| !SUPERSEDED.contains(&warning.code));
         verdict.warnings.insert(0, warning);
     }
     for host in down_hosts(advice.snapshot) {
@@ -217,7 +218,7 @@ pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
             advice.remove_host(&host)
         );
         verdict.warn(
-            Warning::new("host-down", format!("host {} is down", escape::text(&host.name)))
+            Warning::new(WarningCode::HostDown, format!("host {} is down", escape::text(&host.name)))
                 .with_subject(&host.name)
                 .advise(remedy)
                 .about_servers(host.cs.iter().map(|cs| cs.id))

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use terminal::{escape, units};
 use types::NodeId;
+use warning_codes::WarningCode;
 use wire::admin::{AffectedFile, FileProblem, MemberStatus, MetadataStatus};
 use wire::hello::FEATURE_LEVEL;
 
@@ -30,13 +31,13 @@ pub(crate) fn evaluate(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
         let remedy = "If newer metadata servers exist, start those instead and restart the chunk servers. Otherwise check the \
                       clock, run `pstorage service mdsd stop` on all hosts, and then `pstorage metadata recover -r DIR` and \
                       `pstorage service mdsd start` on one, where `pstorage service list` shows DIR";
-        let warning = Warning::new("metadata-behind", finding).advise(remedy);
+        let warning = Warning::new(WarningCode::MetadataBehind, finding).advise(remedy);
         ("the metadata is older than the data", warning.about_servers(s.servers_ahead.iter().copied()))
     } else if let Some(restore) = s.restore.as_ref().filter(|restore| !restore.is_finished) {
         let ids = format_ids(&restore.awaited);
         let step = match restore.awaited[..] {
-            [] => Warning::new("restoring", "no action needed: the restored metadata is being compared with the chunk servers"),
-            _ => Warning::new("restoring", format!("waiting for chunk servers {ids} to list their replicas"))
+            [] => Warning::new(WarningCode::Restoring, "no action needed: the restored metadata is being compared with the chunk servers"),
+            _ => Warning::new(WarningCode::Restoring, format!("waiting for chunk servers {ids} to list their replicas"))
                 .advise(format!(
                     "Run `pstorage service csd restart` on their hosts, with this release. Only if they are gone for good, give \
                      them up with {}",
@@ -63,9 +64,12 @@ fn check_memory(name: &str, s: &MetadataStatus, v: &mut Verdict) {
     );
     if used >= limit {
         v.limit("no files can be created because the metadata is at its memory limit");
-        v.warn(Warning::new("metadata-full", format!("{figures}: {remedy}")));
+        v.warn(Warning::new(WarningCode::MetadataFull, format!("{figures}: {remedy}")));
     } else if used >= limit / 100 * MEMORY_WARNING_PERCENT {
-        v.warn(Warning::new("metadata-memory", format!("{figures}, at which creating files fails: {remedy}")));
+        v.warn(Warning::new(
+            WarningCode::MetadataMemory,
+            format!("{figures}, at which creating files fails: {remedy}"),
+        ));
     }
 }
 
@@ -75,7 +79,7 @@ fn check_member(m: &MemberStatus, v: &mut Verdict) {
     if m.is_stuck {
         v.warn(
             Warning::new(
-                "mds-behind",
+                WarningCode::MdsBehind,
                 format!("metadata server {id} needs a snapshot that is too large for its release: upgrade it"),
             )
             .with_subject(id),
@@ -83,19 +87,19 @@ fn check_member(m: &MemberStatus, v: &mut Verdict) {
     } else if is_behind {
         v.warn(
             Warning::new(
-                "mds-behind",
+                WarningCode::MdsBehind,
                 format!("metadata server {id} has not caught up ({}): keep the other servers running", lag(m)),
             )
             .with_subject(id),
         );
     }
     if !report.snapshot_error.is_empty() {
-        v.warn(Warning::new("snapshot-failing", format!("the log of metadata server {id} keeps growing: {}. Correct that on its host; the server tries again by itself",
+        v.warn(Warning::new(WarningCode::SnapshotFailing, format!("the log of metadata server {id} keeps growing: {}. Correct that on its host; the server tries again by itself",
             report.snapshot_error
         )).with_subject(id));
     }
     if !report.backup_error.is_empty() {
-        v.warn(Warning::new("backup-failing", format!("the automatic backup of metadata server {id} failed: {}. Correct that on its host; the server tries again by itself",
+        v.warn(Warning::new(WarningCode::BackupFailing, format!("the automatic backup of metadata server {id} failed: {}. Correct that on its host; the server tries again by itself",
             report.backup_error
         )).with_subject(id));
     }
@@ -114,7 +118,7 @@ fn check_files(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
             .filter(|names| !names.is_empty())
             .map_or(String::new(), |names| format!(" of {names}"));
         v.warn(Warning::new(
-            "lost-chunks",
+            WarningCode::LostChunks,
             format!(
                 "reading parts{files} fails; {list}. Bring their servers back if you can. Otherwise `pstorage -c {name} metadata \
              accept-loss --all` continues from the newest replicas that remain, which may lack recent writes. If a chunk has none, \
@@ -125,7 +129,7 @@ fn check_files(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
         v.safe = Safety::new(Answer::No, "a restore of the metadata has quarantined files");
         v.healthy = false;
         v.warn(Warning::new(
-            "quarantined",
+            WarningCode::Quarantined,
             format!(
                 "reading {files} fails, because data was deleted or lost after the restored backup; {list}. \
              Restore or delete the files. For one that was not deleted after that backup, `pstorage -c {name} metadata \
@@ -136,7 +140,8 @@ fn check_files(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
     let offline = names(FileProblem::Offline);
     if !offline.is_empty() {
         let remedy = format!("Start the chunk servers that are down; {list}");
-        let warning = Warning::new("offline-chunks", format!("reads of {offline} wait for their chunk servers"));
+        let warning =
+            Warning::new(WarningCode::OfflineChunks, format!("reads of {offline} wait for their chunk servers"));
         v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     }
 }
@@ -147,12 +152,12 @@ fn check_versions(name: &str, s: &MetadataStatus, v: &mut Verdict) {
     if releases.len() > 1 {
         let releases: Vec<String> = releases.iter().map(ToString::to_string).collect();
         v.warn(Warning::new(
-            "mixed-versions",
+            WarningCode::MixedVersions,
             format!("the servers run releases {}; see `pstorage -c {name} upgrade status`", releases.join(" and ")),
         ));
     } else if s.level < FEATURE_LEVEL && s.blockers(FEATURE_LEVEL).next().is_none() {
         v.warn(Warning::new(
-            "upgrade-pending",
+            WarningCode::UpgradePending,
             format!(
                 "all servers are upgraded: run `pstorage -c {name} upgrade finalize` once you no longer \
              need to roll back"

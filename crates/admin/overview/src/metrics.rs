@@ -101,7 +101,7 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
     m.single_gauge("healthy", "1 if `pstorage status` finds the cluster healthy.", yes(verdict.healthy));
     let help = "0 healthy, 1 healthy with warnings, 2 degraded, 3 data is unavailable or not known to be safe.";
     m.single_gauge("health_level", help, f64::from(verdict.level() as u8));
-    let codes: BTreeSet<&str> = verdict.warnings.iter().map(|warning| &*warning.code).collect();
+    let codes: BTreeSet<&str> = verdict.warnings.iter().map(|warning| warning.code.name()).collect();
     m.gauge("warning", "1 for each warning of `pstorage status`.", codes.iter().map(|code| (label("code", code), 1.0)));
     let Some(Snapshot { report: r, health, metadata, .. }) = snapshot else { return m.text() };
     let mds = |f: fn(&wire::status::MdsReport) -> f64| {

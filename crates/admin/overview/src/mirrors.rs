@@ -10,11 +10,7 @@ use std::time::Duration;
 use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
-
-pub const OVERDUE_CODE: &str = "mirror-overdue";
-pub const FAILING_CODE: &str = "mirror-failing";
-pub const CONFLICT_CODE: &str = "mirror-conflict";
-pub const PAUSED_CODE: &str = "mirror-paused";
+use warning_codes::WarningCode;
 
 /// Returns `None` if the leader does not list them.
 pub fn of(cluster: &Snapshot) -> Option<Listing> {
@@ -52,7 +48,7 @@ pub fn progress(status: &Status) -> Option<&Progress> {
 }
 
 /// Returns the code and the text of a mirror's warning.
-pub fn problem(status: &Status) -> Option<(&'static str, String)> {
+pub fn problem(status: &Status) -> Option<(WarningCode, String)> {
     let (name, peer) = (&status.name, &status.mirror.peer);
     let age = status.lag().map_or("it has no complete copy yet".into(), |lag| {
         format!("its newest complete copy is {} old", duration(lag))
@@ -78,11 +74,15 @@ pub fn problem(status: &Status) -> Option<(&'static str, String)> {
     };
     let (code, text) = match status.health() {
         Health::Ok | Health::Initial | Health::Waiting | Health::Switching => return None,
-        Health::Paused => (PAUSED_CODE, format!("is paused, and {age}; run `pstorage mirror resume {name}`")),
-        Health::Failing if status.has_interrupted_promotion() => (FAILING_CODE, format!("is failing: {cause}")),
-        Health::Failing => (FAILING_CODE, format!("is failing: {cause}. It tries again by itself")),
-        Health::Overdue => (OVERDUE_CODE, format!("is overdue, and {age}: {cause}")),
-        Health::Conflict => (CONFLICT_CODE, format!("has stopped: {cause}")),
+        Health::Paused => {
+            (WarningCode::MirrorPaused, format!("is paused, and {age}; run `pstorage mirror resume {name}`"))
+        }
+        Health::Failing if status.has_interrupted_promotion() => {
+            (WarningCode::MirrorFailing, format!("is failing: {cause}"))
+        }
+        Health::Failing => (WarningCode::MirrorFailing, format!("is failing: {cause}. It tries again by itself")),
+        Health::Overdue => (WarningCode::MirrorOverdue, format!("is overdue, and {age}: {cause}")),
+        Health::Conflict => (WarningCode::MirrorConflict, format!("has stopped: {cause}")),
     };
     // The causes quote the peer.
     Some((code, escape::text(&format!("mirror `{name}` {text}")).into()))
@@ -93,7 +93,7 @@ pub fn evaluate(listing: &Listing, verdict: &mut Verdict) {
     let unreadable = listing.unreadable.iter().map(|name| {
         let text =
             format!("mirror `{}` needs a newer release of pstorage, so its state is unknown", escape::text(name));
-        (name, (FAILING_CODE, text))
+        (name, (WarningCode::MirrorFailing, text))
     });
     let problems = listing.mirrors.iter().filter_map(|status| Some((&status.name, problem(status)?)));
     let mut by_code = BTreeMap::<_, Vec<_>>::new();
@@ -102,7 +102,7 @@ pub fn evaluate(listing: &Listing, verdict: &mut Verdict) {
     }
     for (code, each) in by_code {
         let (text, count) = (each[0].1.clone(), each.len());
-        verdict.healthy &= ![OVERDUE_CODE, CONFLICT_CODE].contains(&code);
+        verdict.healthy &= ![WarningCode::MirrorOverdue, WarningCode::MirrorConflict].contains(&code);
         let more =
             if count > 1 { format!(". `pstorage mirror status` shows {} more", count - 1) } else { String::new() };
         verdict.warn(Warning::new(code, text + &more).with_subjects(each));

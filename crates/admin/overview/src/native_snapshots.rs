@@ -8,20 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use terminal::escape;
 use terminal::prometheus::Metrics;
 use types::InodeId;
+use warning_codes::WarningCode;
 use wire::file_snapshots::FileSummary;
 
 /// The most files that get a warning of each kind.
 const WARNINGS_MAX: usize = 5;
 /// The most directories that a warning about space names.
 const PATHS_SHOWN: usize = 5;
-const SCHEDULE_FAILED_CODE: &str = "snapshot-schedule";
-const FULL_CODE: &str = "snapshots-full";
-const DAMAGED_CODE: &str = "snapshot-damaged";
 
 #[derive(serde::Serialize)]
 pub struct Problem {
     /// The code of its warning.
-    code: &'static str,
+    code: WarningCode,
     volume: Option<String>,
     /// `None` for a file that has been removed.
     path: Option<String>,
@@ -81,11 +79,15 @@ fn problems_of(file: &FileSummary, volume: Option<&String>) -> impl Iterator<Ite
             file.damaged
         )
     });
-    [(SCHEDULE_FAILED_CODE, failed), (FULL_CODE, full), (DAMAGED_CODE, damaged)].into_iter().filter_map(
-        move |(code, message)| {
-            Some(Problem { code, volume: volume.cloned(), path: file.path.clone(), message: message? })
-        },
-    )
+    [
+        (WarningCode::SnapshotSchedule, failed),
+        (WarningCode::SnapshotsFull, full),
+        (WarningCode::SnapshotDamaged, damaged),
+    ]
+    .into_iter()
+    .filter_map(move |(code, message)| {
+        Some(Problem { code, volume: volume.cloned(), path: file.path.clone(), message: message? })
+    })
 }
 
 /// Deleting a file frees nothing while a snapshot of its directory has it, and no other command lists those directories.
@@ -101,7 +103,9 @@ pub(crate) fn explain_low_space(advice: Advice, verdict: &mut Verdict) {
         if paths.len() > PATHS_SHOWN { " and other directories" } else { "" },
         advice.command(&format!("fs snapshots {}", quote(first)))
     );
-    let is_about_space = |warning: &&mut Warning| ["full", "space-low", "cs-full"].contains(&warning.code.as_str());
+    let is_about_space = |warning: &&mut Warning| {
+        matches!(warning.code, WarningCode::Full | WarningCode::SpaceLow | WarningCode::CsFull)
+    };
     verdict.warnings.iter_mut().find(is_about_space).into_iter().for_each(|warning| warning.add_effect(&effect));
 }
 
@@ -134,13 +138,13 @@ impl NativeSnapshots {
         (snapshots > 0 || clones + trimming > 0).then(|| format!("{snapshots} native; clones: {clones}{freeing}"))
     }
 
-    fn problems(&self, code: &str) -> impl Iterator<Item = &Problem> {
+    fn problems(&self, code: WarningCode) -> impl Iterator<Item = &Problem> {
         self.problems.iter().filter(move |problem| problem.code == code)
     }
 
     pub fn evaluate(&self, verdict: &mut Verdict) {
         verdict.healthy &= self.problems.is_empty();
-        for code in [DAMAGED_CODE, FULL_CODE, SCHEDULE_FAILED_CODE] {
+        for code in [WarningCode::SnapshotDamaged, WarningCode::SnapshotsFull, WarningCode::SnapshotSchedule] {
             verdict.warnings.extend(self.problems(code).take(WARNINGS_MAX).map(|p| {
                 Warning::new(code, &p.message)
                     .with_subject(p.volume.as_deref().or(p.path.as_deref()).unwrap_or_default())
@@ -152,7 +156,7 @@ impl NativeSnapshots {
                 ));
             }
         }
-        if let count @ 1.. = self.problems(FULL_CODE).count() {
+        if let count @ 1.. = self.problems(WarningCode::SnapshotsFull).count() {
             verdict.limit(&format!("writes to {count} files with full snapshots fail"));
         }
     }

@@ -9,6 +9,7 @@ use session::leader::explain_delay;
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
 use terminal::units;
+use warning_codes::WarningCode;
 use wire::coordination::query::{FenceDelay, NodeInfo, NodeState, Overview};
 
 const COLUMNS: &[&str] = &["ID", "NAME", "STATE", "SINCE", "SESSIONS", "GROUPS", "LOCKS", "ADDRESSES"];
@@ -99,8 +100,8 @@ pub(crate) fn evaluate(advice: Advice, o: &Overview, verdict: &mut Verdict) {
         if let Some(delay) = &node.fence_delay {
             verdict.limit(&format!("the locks and groups of node {name} wait for its fence"));
             let cause = explain_delay(delay).replace("fence NODE", &format!("fence {word}"));
-            let warning =
-                Warning::new("fencing", format!("node {name} is not fenced yet, because {cause}")).with_subject(name);
+            let warning = Warning::new(WarningCode::Fencing, format!("node {name} is not fenced yet, because {cause}"))
+                .with_subject(name);
             // A fence that waits for chunk servers has a remedy of its own.
             verdict.warn(if matches!(delay, FenceDelay::ChunkServers(_)) {
                 warning
@@ -120,7 +121,7 @@ pub(crate) fn evaluate(advice: Advice, o: &Overview, verdict: &mut Verdict) {
                 remedy += &format!(". If the host is gone, run {}", advice.command(&format!("{noun} remove {word}")));
             }
             verdict.warn(
-                Warning::new("node-down", format!("no agent responds on {name}"))
+                Warning::new(WarningCode::NodeDown, format!("no agent responds on {name}"))
                     .with_subject(name)
                     .advise(remedy)
                     .about(part),
@@ -129,14 +130,17 @@ pub(crate) fn evaluate(advice: Advice, o: &Overview, verdict: &mut Verdict) {
         if node.state == NodeState::Fenced && node.fenced_by_operator {
             let unfence = advice.command(&format!("node unfence {word}"));
             verdict.warn(
-                Warning::new("node-fenced", format!("an operator has fenced {name}: {unfence} lifts the fence"))
-                    .with_subject(name),
+                Warning::new(
+                    WarningCode::NodeFenced,
+                    format!("an operator has fenced {name}: {unfence} lifts the fence"),
+                )
+                .with_subject(name),
             );
         }
     }
     if o.nodes.len() > 1 && advice.snapshot.report.mds.iter().filter(|mds| mds.voter).count() < 3 {
         verdict.warn(Warning::new(
-            "no-witness",
+            WarningCode::NoWitness,
             format!(
                 "with fewer than three voting metadata servers, losing the host of one stops the locks and groups on all nodes: \
                  {}; any third machine can be a witness",

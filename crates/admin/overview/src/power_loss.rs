@@ -11,6 +11,7 @@ use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::prometheus::Metrics;
 use types::CsId;
+use warning_codes::WarningCode;
 use wire::admin::{AffectedFile, FileProblem};
 use wire::power_loss::{WRITE_INTENTS_LEVEL, WaitingChunks};
 
@@ -53,7 +54,8 @@ fn warning(advice: Advice, waiting: &WaitingChunks) -> Warning {
         files.join(", "),
         format_ids(&waiting.servers)
     );
-    let mut warning = Warning::new("power-loss", finding).advise(remedy).about_servers(waiting.servers.iter().copied());
+    let mut warning =
+        Warning::new(WarningCode::PowerLoss, finding).advise(remedy).about_servers(waiting.servers.iter().copied());
     warning.volumes = waiting.files.iter().filter_map(volume_of).collect();
     warning
 }
@@ -107,7 +109,7 @@ fn check_stalled(advice: Advice, verdict: &mut Verdict) {
         advice.command(&format!("cs remove --force {}", as_arguments(&servers))),
         advice.command("metadata accept-loss --all")
     );
-    verdict.warn(Warning::new("power-loss", finding).advise(remedy).about_servers(servers));
+    verdict.warn(Warning::new(WarningCode::PowerLoss, finding).advise(remedy).about_servers(servers));
 }
 
 /// Call it after the chunks and the metadata have been evaluated, because it explains some of their findings.
@@ -119,7 +121,7 @@ pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
         return;
     }
     if chunks >= report.offline {
-        verdict.warnings.retain(|warning| warning.code != "offline-chunks");
+        verdict.warnings.retain(|warning| warning.code != WarningCode::OfflineChunks);
         if verdict.safe.answer != Answer::No {
             verdict.safe = Safety::new(
                 Answer::Unknown,

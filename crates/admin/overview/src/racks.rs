@@ -4,6 +4,7 @@ use crate::{Verdict, Warning};
 use std::collections::{BTreeMap, BTreeSet};
 use terminal::escape;
 use types::Layout;
+use warning_codes::WarningCode;
 use wire::status::{CsReport, CsState};
 
 /// The value of [`Layout::domain`] for racks.
@@ -34,7 +35,7 @@ pub(crate) fn evaluate(cluster: &str, servers: &[CsReport], layout: &Layout, has
     let layout = Layout { norm: usize::from(layout.norm).div_ceil(sites.len().max(1)) as u8, ..*layout };
     if let Some(rack) = sites.values().find_map(|servers| shared_rack(servers, &layout)) {
         verdict.warn(Warning::new(
-            "racks-ignored",
+            WarningCode::RacksIgnored,
             format!(
                 "the placement ignores the hosts' racks, so several replicas of a chunk can be on {}: run `pstorage \
              -c {cluster} attr set -p -R / failure-domain=rack`",

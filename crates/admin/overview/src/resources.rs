@@ -3,10 +3,11 @@
 use crate::advice::Advice;
 use crate::{Verdict, Warning};
 use ha::View;
-use ha::status::{Service, State, Status};
+use ha::status::{Code, Service, State, Status};
 use session::monitor::Snapshot;
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
+use warning_codes::WarningCode;
 
 /// Returns `None` if the cluster has no HA configuration, or this host may not read it.
 pub fn status_of(snapshot: &Snapshot) -> Option<Status> {
@@ -44,18 +45,21 @@ pub(crate) fn evaluate(advice: Advice, status: &Status, verdict: &mut Verdict) {
         let cleanup = advice.command(&format!("ha cleanup {}", down[0]));
         let remedy = format!("{} shows why. Once that is corrected, run {cleanup}", advice.command("ha status"));
         verdict.warn(
-            Warning::new("ha-down", format!("HA resources are down ({names})")).with_subjects(each).advise(remedy),
+            Warning::new(WarningCode::HaDown, format!("HA resources are down ({names})"))
+                .with_subjects(each)
+                .advise(remedy),
         );
     }
-    for (code, message) in status.warnings.iter().filter(|(code, _)| code.starts_with("ha-")) {
-        verdict.warn(match *code {
-            "ha-no-manager" => Warning::new(code, format!("{message}, with {}", advice.start_agent())),
-            "ha-evaluation" | "ha-no-freeze" | "ha-no-fence-device" | "ha-unseen-node" => {
+    for (code, message) in &status.warnings {
+        let Code::Cluster(code) = *code else { continue };
+        verdict.warn(match code {
+            WarningCode::HaNoManager => Warning::new(code, format!("{message}, with {}", advice.start_agent())),
+            WarningCode::HaEvaluation | WarningCode::HaNoFreeze | WarningCode::HaNoFenceDevice | WarningCode::HaUnseenNode => {
                 let (export, import) = (advice.command("ha export"), advice.command("ha import --replace FILE"));
                 Warning::new(code, message)
                     .advise(format!("{export} prints the configuration, and {import} loads the edited one"))
             }
-            "ha-unreadable" => {
+            WarningCode::HaUnreadable => {
                 let import = advice.command("ha import --replace FILE");
                 Warning::new(code, message).advise(format!(
                     "If a newer release has written it, upgrade this host. Otherwise {import} replaces the configuration"

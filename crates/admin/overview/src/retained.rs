@@ -8,9 +8,9 @@ use session::monitor::Snapshot;
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
+use warning_codes::WarningCode;
 use wire::bases::BASES_LEVEL;
 
-const LESS_REDUNDANT_CODE: &str = "base-less-redundant";
 /// The most bases that get a warning of their own.
 const WARNINGS_MAX: usize = 5;
 /// The most clones that a row of the table names.
@@ -75,10 +75,10 @@ impl Retained {
 
     pub fn evaluate(&self, verdict: &mut Verdict) {
         let warnings = self.less_redundant.iter().take(WARNINGS_MAX);
-        verdict.warnings.extend(warnings.map(|message| Warning::new(LESS_REDUNDANT_CODE, message)));
+        verdict.warnings.extend(warnings.map(|message| Warning::new(WarningCode::BaseLessRedundant, message)));
         if let more @ 1.. = self.less_redundant.len().saturating_sub(WARNINGS_MAX) {
             verdict.warn(Warning::new(
-                LESS_REDUNDANT_CODE,
+                WarningCode::BaseLessRedundant,
                 format!("{more} more files have this problem; `status --json` lists them"),
             ));
         }

@@ -11,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use terminal::escape;
 use terminal::prometheus::{Metrics, label};
 use types::{Layout, NodeId};
+use warning_codes::WarningCode;
 use wire::risks::{Cause, Effect, FailurePoint, NewChunks, Risks};
 use wire::status::ClusterReport;
 
@@ -204,7 +205,7 @@ pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
         let addresses = servers.into_iter().map(|(ip, servers)| format!("{ip} ({})", join(servers, ", "))).collect();
         verdict.warn(
             Warning::new(
-                "network-down",
+                WarningCode::NetworkDown,
                 format!(
                     "a redundant network has failed: running servers are unreachable at {}. Check their links and the \
              switch, and the link of metadata server {}, which does the probing",
@@ -241,7 +242,8 @@ pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
     }
     for ((remedy, is_consequence), effects) in by_remedy {
         let servers = advice.unavailable_servers().into_iter().filter(|_| is_consequence).map(Part::ChunkServer);
-        verdict.warn(Warning::new("single-point-of-failure", join(effects, "; ")).advise(remedy).about(servers));
+        verdict
+            .warn(Warning::new(WarningCode::SinglePointOfFailure, join(effects, "; ")).advise(remedy).about(servers));
     }
 }
 

@@ -7,6 +7,7 @@ use crate::{Answer, Availability, Safety, Verdict, space};
 use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::escape;
+use warning_codes::WarningCode;
 use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsReport, CsState, ServerError};
@@ -49,7 +50,7 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
     if r.norm == 1 {
         let raise = advice.command("attr set -p -R / replicas=3:2");
         v.warn(Warning::new(
-            "single-replica",
+            WarningCode::SingleReplica,
             format!("data has only one replica: once you have three chunk servers, run {raise}"),
         ));
     }
@@ -58,7 +59,7 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         v.healthy = false;
         let list = advice.command("event list");
         v.warn(Warning::new(
-            "lost",
+            WarningCode::Lost,
             format!("{list} lists the affected chunks; restore those files from a backup, or bring back a server that has them"),
         ));
     }
@@ -76,7 +77,12 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         // A takeover that waits after a power loss becomes overdue.
         let waiting = advice.snapshot.waiting.iter().filter(|_| f.task == Task::Takeover);
         let awaited = waiting.flat_map(|chunks| chunks.servers.iter().copied());
-        v.warn(Warning::new("failing", &f.detail).with_subject(f.task.name()).advise(remedy).about_servers(awaited));
+        v.warn(
+            Warning::new(WarningCode::Failing, &f.detail)
+                .with_subject(f.task.name())
+                .advise(remedy)
+                .about_servers(awaited),
+        );
     }
     r.cs.iter().for_each(|server| check_chunk_server(advice, server, &mut v));
     check_repair(advice, &mut v);
@@ -91,7 +97,7 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         };
         let finding = format!("a client has gone away (session {}) and its locks were released; {waits}", c.session.0);
         let servers = if c.servers.is_empty() { advice.unreadable_servers() } else { c.servers.clone() };
-        v.warn(Warning::new("cleanup", finding).advise("No action is needed").about_servers(servers));
+        v.warn(Warning::new(WarningCode::Cleanup, finding).advise("No action is needed").about_servers(servers));
     }
     v
 }
@@ -105,7 +111,8 @@ fn check_space(advice: Advice, v: &mut Verdict) {
         let running = if alive == 1 { "1 chunk server is".into() } else { format!("{alive} chunk servers are") };
         v.available = Availability::No(format!("{running} running, but a write needs {}", r.min));
         v.healthy = false;
-        let warning = Warning::new("too-few-cs", format!("{running} running, but a new chunk needs {}", r.min));
+        let warning =
+            Warning::new(WarningCode::TooFewCs, format!("{running} running, but a new chunk needs {}", r.min));
         let down = advice.staying(advice.unreadable_servers());
         v.warn(warning.advise(format!("Add a chunk server with {add_disk}")).about_servers(down));
     } else if let Some(limit) = lack_of_space(r, health) {
@@ -119,14 +126,14 @@ fn check_space(advice: Advice, v: &mut Verdict) {
         let fewer_replicas = space::describe_fewer_replicas(advice).filter(|_| health.shortage.is_none());
         v.warn(match health.shortage.filter(|shortage| lacks_hosts(r, shortage)) {
             Some(Shortage { needed, tier, .. }) => Warning::new(
-                "too-few-cs",
+                WarningCode::TooFewCs,
                 format!(
                     "a write in the last minute needed {needed} replicas on tier {tier}, which has fewer running hosts"
                 ),
             )
             .advise(format!("Lower the replicas of that file or volume, or {}", advice.add_host()))
             .about_servers(down),
-            None => Warning::new("full", fewer_replicas.unwrap_or("no space is left for new data".into()))
+            None => Warning::new(WarningCode::Full, fewer_replicas.unwrap_or("no space is left for new data".into()))
                 .advise(format!("Delete files or volumes, or add disks with {add_disk}{there}"))
                 .about([Part::Space])
                 .about_servers(r.cs.iter().filter(|c| c.alive && c.free == 0).map(|c| c.id))
@@ -139,9 +146,11 @@ fn check_space(advice: Advice, v: &mut Verdict) {
         v.healthy = false;
         let names = Vec::from_iter(full.iter().copied().map(describe)).join(", ");
         let state = select(full.len(), "is full and refuses writes", "are full and refuse writes");
-        let warning = Warning::new("cs-full", format!("{} {names} {state}", chunk_servers(full.len()))).with_subjects(
-            full.iter().map(|c| (c.id.to_string(), format!("chunk server {} is full and refuses writes", describe(c)))),
-        );
+        let warning = Warning::new(WarningCode::CsFull, format!("{} {names} {state}", chunk_servers(full.len())))
+            .with_subjects(
+                full.iter()
+                    .map(|c| (c.id.to_string(), format!("chunk server {} is full and refuses writes", describe(c)))),
+            );
         let remedy = format!("Delete files, free space on their disks, or add a disk with {add_disk}");
         v.warn(warning.advise(remedy).about_servers(full.iter().map(|c| c.id)));
     }
@@ -162,7 +171,7 @@ fn check_chunk_server(advice: Advice, c: &CsReport, v: &mut Verdict) {
         // A server that has stopped since its error needs to be started first.
         let servers = Some(c.id).filter(|_| c.alive || has_disk_failed(c));
         v.warn(
-            Warning::new("cs-error", format!("chunk server {name}: {}", c.trouble))
+            Warning::new(WarningCode::CsError, format!("chunk server {name}: {}", c.trouble))
                 .with_subject(c.id)
                 .advise(remedy)
                 .about_servers(servers),
@@ -173,14 +182,14 @@ fn check_chunk_server(advice: Advice, c: &CsReport, v: &mut Verdict) {
             format!("Run `pstorage service csd start` {there}. If its disk is lost, {}", advice.replace_disk(c))
         });
         v.warn(
-            Warning::new("cs-unreachable", format!("chunk server {name} is not responding"))
+            Warning::new(WarningCode::CsUnreachable, format!("chunk server {name} is not responding"))
                 .with_subject(c.id)
                 .advise(remedy)
                 .about_servers([c.id]),
         );
     } else if c.state == CsState::Slow {
-        let warning =
-            Warning::new("cs-slow", format!("chunk server {name} is slow and is being avoided")).with_subject(c.id);
+        let warning = Warning::new(WarningCode::CsSlow, format!("chunk server {name} is slow and is being avoided"))
+            .with_subject(c.id);
         v.warn(warning.advise(format!("If its disk stays slow, {}", advice.replace_disk(c))).about_servers([c.id]));
     }
 }
@@ -211,7 +220,7 @@ fn check_metadata_servers(advice: Advice, v: &mut Verdict) {
             };
             v.warn(
                 Warning::new(
-                    "mds-unreachable",
+                    WarningCode::MdsUnreachable,
                     format!("metadata server {} ({}) is not responding; {quorum}", m.id, m.addr),
                 )
                 .with_subject(m.id)
@@ -318,8 +327,10 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
     let r = &advice.snapshot.report;
     if let Some(hosts) = r.braked {
         let raise = advice.command(&format!("config set mds.wd.max_offline_cs_hosts={hosts}"));
-        let warning =
-            Warning::new("recovery-suspended", format!("recovery is suspended because {hosts} hosts are offline"));
+        let warning = Warning::new(
+            WarningCode::RecoverySuspended,
+            format!("recovery is suspended because {hosts} hosts are offline"),
+        );
         v.warn(warning.advise(format!("Check the network; if they are permanently gone, run {raise}")));
     }
     let kept = Vec::from_iter(r.cs.iter().filter(|c| c.state == CsState::Maintenance));
@@ -330,12 +341,12 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
         let finding = format!("{} {names} {state} data is not re-replicated", chunk_servers(kept.len()));
         let remedy = format!("When the work is done, run {}", advice.command(&format!("maintenance end {ids}")));
         let stopped = kept.iter().filter(|c| !c.alive).map(|c| c.id);
-        v.warn(Warning::new("maintenance", finding).advise(remedy).about_servers(stopped));
+        v.warn(Warning::new(WarningCode::Maintenance, finding).advise(remedy).about_servers(stopped));
     }
     let paused: Vec<&str> = r.jobs.iter().filter(|j| j.paused).map(|j| j.job.name()).collect();
     if !paused.is_empty() {
         let resume = advice.command(&format!("jobs resume {}", paused.join(" ")));
-        v.warn(Warning::new("paused", format!("background jobs are paused; resume them with {resume}")));
+        v.warn(Warning::new(WarningCode::Paused, format!("background jobs are paused; resume them with {resume}")));
     }
     if let stuck @ 1.. = r.jobs.iter().map(|j| j.stuck).sum::<u64>() {
         v.warn(stuck_replicas(advice, stuck));
@@ -346,20 +357,20 @@ fn stuck_replicas(advice: Advice, stuck: u64) -> Warning {
     let finding = format!("no chunk server can take {}", count(stuck, "replica"));
     let servers = advice.staying(advice.unavailable_servers());
     if stuck <= space::waiting(advice.snapshot).map(|work| work.replicas).sum() {
-        return Warning::new("no-placement", finding).about([Part::Space, Part::BackgroundSpace]);
+        return Warning::new(WarningCode::NoPlacement, finding).about([Part::Space, Part::BackgroundSpace]);
     }
     let awaited = space::awaited_hosts(advice.snapshot);
     if !awaited.is_empty() {
         let hosts = format!("{} {}", select(awaited.len(), "host", "hosts"), awaited.join(", "));
         let finding = format!("{finding} until the return of {hosts}, because every other failure domain has one");
         let remedy = format!("Start {hosts}. More disks on the other hosts would not help");
-        return Warning::new("no-placement", finding).advise(remedy).about_servers(servers);
+        return Warning::new(WarningCode::NoPlacement, finding).advise(remedy).about_servers(servers);
     }
     let remedy = format!(
         "Add a disk with {}, on another host if there are fewer hosts than replicas",
         advice.command("disk add PATH")
     );
-    Warning::new("no-placement", finding).advise(remedy).about([Part::Space]).about_servers(servers)
+    Warning::new(WarningCode::NoPlacement, finding).advise(remedy).about([Part::Space]).about_servers(servers)
 }
 
 #[cfg(test)]

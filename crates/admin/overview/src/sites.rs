@@ -11,6 +11,7 @@ use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
 use types::{Layout, MdsId, NodeId};
+use warning_codes::WarningCode;
 use wire::sites::{SiteReport, SitesReport};
 use wire::status::{ClusterReport, CsReport};
 
@@ -291,8 +292,9 @@ impl<'a> Sites<'a> {
             {
                 let remedy = "Check its power and its link. It catches up by itself when it returns. If it is lost for good, let \
                               new hosts join it, and then remove the old ones";
-                let warning =
-                    Warning::new("site-down", format!("site {name} is down")).with_subject(&name).advise(remedy);
+                let warning = Warning::new(WarningCode::SiteDown, format!("site {name} is down"))
+                    .with_subject(&name)
+                    .advise(remedy);
                 verdict.warn(
                     warning
                         .about_servers(site.cs.iter().copied())
@@ -302,7 +304,7 @@ impl<'a> Sites<'a> {
             let Survival::No(dependencies) = self.survival(site) else { continue };
             for dependency in dependencies {
                 let finding = format!("the cluster depends on site {name}: {}", dependency.describe());
-                let warning = Warning::new("site-at-risk", finding)
+                let warning = Warning::new(WarningCode::SiteAtRisk, finding)
                     .with_subject(&name)
                     .advise(self.remedy(advice, site, dependency));
                 verdict.warn(match dependency {
@@ -329,7 +331,7 @@ impl<'a> Sites<'a> {
                 (escape::text(&host.name), if host.cs.is_empty() { "" } else { ", so its disks get no new replicas" });
             let remedy = format!("Run {} on {name}", advice.command("site set NAME"));
             verdict.warn(
-                Warning::new("no-site", format!("host {name} is in no site{effect}"))
+                Warning::new(WarningCode::NoSite, format!("host {name} is in no site{effect}"))
                     .with_subject(&name)
                     .advise(remedy),
             );

@@ -8,6 +8,7 @@ use session::monitor;
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
 use terminal::units;
+use warning_codes::WarningCode;
 use wire::volume::{StoreSummary, VolumeSummary};
 
 /// The most stores that `status` names in warnings.
@@ -86,7 +87,7 @@ impl Stores {
         for (label, problem) in problems.iter().take(WARNINGS_MAX) {
             verdict.healthy = false;
             verdict.warn(
-                Warning::new("snapshot-store", format!("`{label}` has a snapshot store, and its {problem}"))
+                Warning::new(WarningCode::SnapshotStore, format!("`{label}` has a snapshot store, and its {problem}"))
                     .with_subject(label),
             );
         }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use terminal::prometheus::{Metrics, label};
 use terminal::units;
+use warning_codes::WarningCode;
 use wire::jobs::Job;
 
 /// Returns `None` for a cluster that does not use erasure coding.
@@ -79,7 +80,7 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
         v.limit(&format!("reads of {unreadable} stripes are blocked"));
         let remedy =
             format!("Start the chunk servers that are down; `pstorage -c {name} metadata lost` lists the files");
-        let warning = Warning::new("stripes-unreadable", format!("{unreadable} stripes cannot be read"));
+        let warning = Warning::new(WarningCode::StripesUnreadable, format!("{unreadable} stripes cannot be read"));
         v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     } else if standby + degraded + urgent > 0 {
         v.safe.add_detail(&format!("{} of {all} stripes lack shards, and {weakest}", standby + degraded + urgent));
@@ -95,7 +96,8 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
             _ => format!("`pstorage -c {name} jobs` shows their repair"),
         };
         let spare = if urgent > 0 { format!(", and {urgent} have none to spare") } else { String::new() };
-        let warning = Warning::new("stripes-degraded", format!("{} stripes lack shards{spare}", degraded + urgent));
+        let warning =
+            Warning::new(WarningCode::StripesDegraded, format!("{} stripes lack shards{spare}", degraded + urgent));
         v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     }
     if s.stuck > 0 && unreadable == 0 {
@@ -105,7 +107,7 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
         );
         let remedy = format!("Set a scheme with fewer shards, or {}", advice.add_host());
         v.warn(
-            Warning::new("no-shard-placement", finding)
+            Warning::new(WarningCode::NoShardPlacement, finding)
                 .advise(remedy)
                 .about_servers(advice.staying(advice.unavailable_servers())),
         );
@@ -113,13 +115,13 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
     for (reason, path) in &s.problems {
         let finding = format!("erasure coding has failed for files such as {path}: {reason}");
         v.warn(
-            Warning::new("encoding-failed", finding)
+            Warning::new(WarningCode::EncodingFailed, finding)
                 .advise("Once that is corrected, the cluster tries again by itself"),
         );
     }
     if s.is_paused {
         v.warn(Warning::new(
-            "paused",
+            WarningCode::Paused,
             format!("erasure coding is paused; resume it with `pstorage -c {name} jobs resume encode`"),
         ));
     }

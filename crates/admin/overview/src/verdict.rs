@@ -4,7 +4,7 @@ use crate::warning::{self, Part, Warning};
 use serde_json::{Value, json};
 use session::quorum::NoQuorum;
 use std::fmt;
-use terminal::compat::WARNING_CODES;
+use warning_codes::WarningCode;
 
 /// The `safe`, `available` and `next` lines of `status`, and the overall result.
 pub struct Verdict {
@@ -113,7 +113,7 @@ impl Verdict {
     pub fn of_outage(outage: &NoQuorum) -> Verdict {
         let safe = Safety::new(Answer::Unknown, "the state of the chunk servers is not available without a leader");
         let mut warnings = Vec::from_iter(outage.steps().into_iter().map(|step| Warning::new(step.code, step.text)));
-        if warnings.iter().any(|warning| warning.code == "no-quorum") {
+        if warnings.iter().any(|warning| warning.code == WarningCode::NoQuorum) {
             warnings = warnings.into_iter().map(|warning| warning.about([Part::Quorum])).collect();
             warning::fold(&mut warnings);
         }
@@ -144,7 +144,7 @@ impl Verdict {
     }
     /// Returns the keys of `status --json` that are present with or without a quorum.
     pub fn to_json(&self) -> Value {
-        let with_old_code = |w: &Warning| format!("[{}] {}", WARNING_CODES.old(&w.code), w.message());
+        let with_old_code = |w: &Warning| format!("[{}] {}", w.code.old_name(), w.message());
         let object =
             |w: &Warning| json!({ "code": w.code, "message": w.message(), "cause": w.cause, "volumes": w.volumes });
         json!({

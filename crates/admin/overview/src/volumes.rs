@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use terminal::table::{Cell, Table};
 use terminal::units;
 use volume_admin::volumes::rewrite;
+use warning_codes::WarningCode;
 use wire::description::{Purpose, SessionDescription};
 use wire::status::{ClientReport, ClusterReport};
 use wire::volume::{DIRECTORY, IncompleteVolume, RestoreFault, VolumeSummary, VolumeUser};
@@ -92,13 +93,13 @@ pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
         let name = String::from_utf8_lossy(&volume.name);
         let cause = rewrite::explain(&name, &volume.operation);
         verdict.warn(
-            Warning::new("volume-incomplete", format!("volume `{name}` cannot be attached, because {cause}"))
+            Warning::new(WarningCode::VolumeIncomplete, format!("volume `{name}` cannot be attached, because {cause}"))
                 .with_subject(name),
         );
     }
     if let more @ 1.. = incomplete.len().saturating_sub(WARNINGS_MAX) {
         verdict.warn(Warning::new(
-            "volume-incomplete",
+            WarningCode::VolumeIncomplete,
             format!("{more} more volumes are incomplete; `status --json` lists them"),
         ));
     }

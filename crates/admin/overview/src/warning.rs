@@ -1,28 +1,10 @@
 //! A warning of `status`, and the rule that folds consequences under their cause.
 //!
-//! Each warning lists the [`Part`]s of the cluster that it is about. Among the warnings about one part, the one whose code
-//! comes first in [`CAUSES`] is the cause. Only a cause keeps its remedy, so that the remedies do not compete.
+//! Each warning lists the [`Part`]s of the cluster that it is about. Among the warnings about one part, the one with the
+//! lowest [rank](WarningCode::rank) is the cause. Only a cause keeps its remedy, so that the remedies do not compete.
 
 use types::{CsId, MdsId};
-
-/// The codes that can explain other warnings, from the deepest cause on.
-const CAUSES: [&str; 15] = [
-    "no-quorum",
-    "metadata-behind",
-    "restoring",
-    "power-loss",
-    "maintenance",
-    "site-down",
-    "host-down",
-    "cs-error",
-    "cs-unreachable",
-    "mds-unreachable",
-    "node-down",
-    "full",
-    "cs-full",
-    "cs-slow",
-    "waiting-for-space",
-];
+use warning_codes::WarningCode;
 
 /// Something that has failed or is lacking.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,7 +20,7 @@ pub enum Part {
 
 #[derive(Clone, Debug)]
 pub struct Warning {
-    pub code: String,
+    pub code: WarningCode,
     finding: String,
     remedy: Option<String>,
     parts: Vec<Part>,
@@ -52,11 +34,10 @@ pub struct Warning {
 
 impl Warning {
     /// A warning that can be a consequence keeps its remedy out of `finding`; see [`Self::advise`].
-    pub fn new(code: &str, finding: impl Into<String>) -> Warning {
-        let (code, finding) = (code.into(), finding.into());
+    pub fn new(code: WarningCode, finding: impl Into<String>) -> Warning {
         Warning {
             code,
-            finding,
+            finding: finding.into(),
             remedy: None,
             parts: Vec::new(),
             subjects: Vec::new(),
@@ -121,12 +102,12 @@ impl Warning {
     }
 
     fn rank(&self) -> usize {
-        CAUSES.iter().position(|code| *code == self.code).unwrap_or(CAUSES.len())
+        self.code.rank().unwrap_or(usize::MAX)
     }
 
     /// Whether it can explain others.
     pub fn is_fault(&self) -> bool {
-        self.rank() < CAUSES.len()
+        self.code.rank().is_some()
     }
 }
 

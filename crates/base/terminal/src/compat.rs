@@ -46,16 +46,6 @@ pub const EVENT_KINDS: Renames = Renames(&[
     ("host-out", "host-revoked"),
 ]);
 
-pub const WARNING_CODES: Renames = Renames(&[
-    ("one-copy", "single-replica"),
-    ("braked", "recovery-suspended"),
-    ("cs-away", "cs-unreachable"),
-    ("mds-away", "mds-unreachable"),
-    ("cs-trouble", "cs-error"),
-    ("no-place", "no-placement"),
-    ("filling", "space-low"),
-]);
-
 /// Without the prefix `pstorage_`.
 pub const METRICS: Renames = Renames(&[
     ("answers", "up"),
@@ -210,7 +200,7 @@ mod tests {
     #[test]
     fn every_old_name_is_documented() {
         let page = include_str!("../../../../docs/reference/compatibility.md").replace("`pstorage_", "`");
-        let tables = [EVENT_KINDS, WARNING_CODES, METRICS, MDS_STATES].into_iter();
+        let tables = [EVENT_KINDS, METRICS, MDS_STATES].into_iter();
         let tables = tables.chain(KEYS.iter().map(|entry| entry.1)).chain(VALUES.iter().map(|entry| entry.3));
         let keys = VALUES.iter().map(|entry| (entry.1, entry.2));
         for (old, standard) in tables.flat_map(|renames| renames.0).copied().chain(keys) {

@@ -2,7 +2,7 @@
 
 use crate::{Console, columns, edits};
 use anyhow::Result;
-use ha::status::{Failure, Member, Node, Service, State, Status};
+use ha::status::{Code, Failure, Member, Node, Service, State, Status};
 use ha_control::operations::{describe_failure, is_unmanaged};
 use ha_policy::model::{Resource, Timestamp};
 use ha_policy::recorder::primitive_of;
@@ -64,7 +64,7 @@ pub fn status_json(status: &Status) -> Value {
             "time": time.map(|time| time.0),
         })
     };
-    let warning = |(code, message): &(&str, String)| json!({"code": code, "message": message});
+    let warning = |(code, message): &(Code, String)| json!({"code": code.name(), "message": message});
     json!({
         "controller": status.controller,
         "resources": status.services.iter().map(service_json).collect::<Value>(),
@@ -97,7 +97,7 @@ pub fn print(console: &mut dyn Console, status: &Status, as_json: bool) {
         [node.name.clone(), node.state().into(), roles.join(", ")]
     };
     let failure = |failure: &Failure| [describe_failure(failure), String::new(), String::new()];
-    let warning = |(_, message): &(&str, String)| [message.clone(), String::new(), String::new()];
+    let warning = |(_, message): &(Code, String)| [message.clone(), String::new(), String::new()];
     for (title, rows) in [
         ("Nodes:", Vec::from_iter(status.nodes.iter().map(row))),
         ("Failures, which `pstorage ha cleanup` clears:", status.failures.iter().map(failure).collect()),

@@ -6,13 +6,14 @@ use crate::store::{Draft, Store};
 use crate::{edits, restart};
 use anyhow::{Context, Result, bail, ensure};
 use ha::Situation;
-use ha::status::{Failure, Service, State, Status};
+use ha::status::{Code, Failure, Service, State, Status};
 use ha_policy::Explanation;
 use ha_policy::model::{Cluster, Resource, Role, set_value};
 use ha_policy::scenario::Simulation;
 use session::cluster::ClusterSpec;
 use session::{ensure_as, error_as};
 use std::time::Duration;
+use warning_codes::WarningCode;
 
 /// The state in which a resource has ended up.
 pub struct Outcome {
@@ -77,11 +78,19 @@ pub fn outcome(
     let service = status.service_of(&name).with_context(|| format!("{name} has no members, or has been removed"))?;
     let member = service.members.iter().find(|member| member.name == id);
     let (state, nodes) = member.map_or((service.state, &service.nodes), |member| (member.state, &member.nodes));
-    status.warnings.iter().filter(|(code, _)| *code == "ha-fenced-node").for_each(|(_, message)| warn(message));
+    status
+        .warnings
+        .iter()
+        .filter(|(code, _)| *code == Code::Cluster(WarningCode::HaFencedNode))
+        .for_each(|(_, message)| warn(message));
     if expected.is_some_and(|expected| expected != state) && wait.is_some() {
         ensure_managed(service).context("the change is saved, but has no effect yet")?;
         let failure = status.failures.iter().find(|f| service.members.iter().any(|member| member.name == f.resource));
-        let unseen = status.warnings.iter().find(|(code, _)| *code == "ha-unseen-node").map(|(_, text)| text.clone());
+        let unseen = status
+            .warnings
+            .iter()
+            .find(|(code, _)| *code == Code::Cluster(WarningCode::HaUnseenNode))
+            .map(|(_, text)| text.clone());
         let cause = failure.map_or(unseen.unwrap_or(format!("see `pstorage ha explain {name}`")), |failure| {
                 format!(
                     "{}; see the HA manager's log on that node, and run `pstorage ha cleanup {name}` once that is corrected",

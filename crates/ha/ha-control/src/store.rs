@@ -4,7 +4,7 @@ use crate::present;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cib::Severity;
 use ha::documents::{Request, Requests, encode};
-use ha::status::{Service, State, Status};
+use ha::status::{Code, Service, State, Status};
 use ha::{Situation, View};
 use ha_policy::model::{
     self, AgentClass, Cluster, Configuration, Node, PlacementRules, Timestamp, first_value, set_value,
@@ -18,6 +18,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::NodeId;
+use warning_codes::WarningCode;
 use wire::admin::BackupToken;
 use wire::coordination::query::{NodeInfo, NodeState};
 use wire::ha::{Edit, HaMsg};
@@ -33,7 +34,7 @@ const ENROLMENT_TIME_NS: i64 = 5_000_000_000;
 const INSTANCES_MAX: usize = 1000;
 
 /// Returns a code and a message if the node's agent is online, but its manager no longer takes part.
-pub fn enrolment_warning(view: &View, status: &Status, node: &NodeInfo) -> Option<(&'static str, String)> {
+pub fn enrolment_warning(view: &View, status: &Status, node: &NodeInfo) -> Option<(Code, String)> {
     let name = &node.name;
     let enrolled_by = host::clock::wall_base().saturating_add_unsigned(host::clock::now().0) - ENROLMENT_TIME_NS;
     let is_offline =
@@ -42,7 +43,8 @@ pub fn enrolment_warning(view: &View, status: &Status, node: &NodeInfo) -> Optio
         "{name} gets no resources although its agent is online: its HA manager is stopped, or waits for a dead mount or a \
          gateway to return after a fence; see the manager's log on that node"
     );
-    (node.state == NodeState::Online && node.since < enrolled_by && is_offline).then_some(("ha-not-enrolled", text))
+    (node.state == NodeState::Online && node.since < enrolled_by && is_offline)
+        .then_some((Code::Cluster(WarningCode::HaNotEnrolled), text))
 }
 
 /// Reads a stored configuration, and adds the cluster's nodes to it.
@@ -113,7 +115,7 @@ impl Store {
     }
 
     /// What the HA store does not show about the nodes. Returns codes and messages.
-    pub fn node_warnings(&mut self) -> Vec<(&'static str, String)> {
+    pub fn node_warnings(&mut self) -> Vec<(Code, String)> {
         let nodes = self.leader.overview().map(|overview| overview.nodes).unwrap_or_default().into_iter();
         let status = self.status();
         let warning = |node: NodeInfo| {
@@ -125,7 +127,7 @@ impl Store {
                 "{name} was fenced by an operator or after a failed stop (see `pstorage ha history`); once it is in order, \
                  run `pstorage node unfence {name}`"
             );
-            Some(("ha-fenced-node", text))
+            Some((Code::Cluster(WarningCode::HaFencedNode), text))
         };
         nodes.filter(|node| self.view.nodes.contains_key(&node.name)).filter_map(warning).collect()
     }

@@ -13,6 +13,25 @@ use ha_policy::model::{Agent, Resource, Role, Score, Task, Timestamp, first_valu
 use ha_policy::recorder::{has_failed, primitive_of};
 use ha_policy::{Operation, Plan, ResourcePlan, Warning};
 use std::collections::BTreeSet;
+use warning_codes::WarningCode;
+
+/// The code of a warning of `ha status`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Code {
+    /// `pstorage status` shows it too.
+    Cluster(WarningCode),
+    /// The code of one of the planner's warnings.
+    Plan(&'static str),
+}
+
+impl Code {
+    pub fn name(self) -> &'static str {
+        match self {
+            Code::Cluster(code) => code.name(),
+            Code::Plan(name) => name,
+        }
+    }
+}
 
 /// A group has the highest state of its members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -130,7 +149,7 @@ pub struct Status {
     pub services: Vec<Service>,
     pub failures: Vec<Failure>,
     /// Codes and messages.
-    pub warnings: Vec<(&'static str, String)>,
+    pub warnings: Vec<(Code, String)>,
 }
 
 impl Status {
@@ -290,22 +309,22 @@ fn failures(view: &View, situation: &Situation) -> Vec<Failure> {
     failures
 }
 
-fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(&'static str, String)> {
-    let mut warnings = Vec::from_iter(view.problem().map(|problem| ("ha-unreadable", problem)));
+fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(Code, String)> {
+    let mut warnings = Vec::from_iter(view.problem().map(|problem| (WarningCode::HaUnreadable, problem)));
     let configuration = &view.configuration;
     if !situation.is_fencing_enabled {
         let text = "stonith-enabled=false is for evaluation only: a failed node is fenced by the storage alone, and may go \
                     on writing to other shared storage; remove the property";
-        warnings.push(("ha-evaluation", text.into()));
+        warnings.push((WarningCode::HaEvaluation, text.into()));
     }
     if first_value(&configuration.properties, "no-quorum-policy") == Some("ignore") {
         let text = "no-quorum-policy=ignore is for evaluation only, and has no effect: nodes without a majority of the \
                     metadata servers stop their resources; remove the property";
-        warnings.push(("ha-evaluation", text.into()));
+        warnings.push((WarningCode::HaEvaluation, text.into()));
     }
     if first_value(&configuration.properties, "stop-all-resources").and_then(parse_bool) == Some(true) {
         let text = "all resources are kept stopped, as after `pstorage shutdown`; run `pstorage startup` to start them";
-        warnings.push(("ha-shut-down", text.into()));
+        warnings.push((WarningCode::HaShutDown, text.into()));
     }
     if autonomy::wants_freeze(configuration) {
         let protected = autonomy::protected_primitives(situation);
@@ -316,17 +335,17 @@ fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(&'static st
                  fence device, or set fence-with=storage on it if it writes only to this cluster",
                 own.id
             );
-            ("ha-no-freeze", text)
+            (WarningCode::HaNoFreeze, text)
         }));
     }
     if view.controller().is_none() && !configuration.resources.is_empty() {
         let text = "no node runs an HA manager; start the agent on hosts that have a server key";
-        warnings.push(("ha-no-manager", text.into()));
+        warnings.push((WarningCode::HaNoManager, text.into()));
     }
     if let Some(primitive) = situation.powered_primitives().next().filter(|_| !situation.has_devices) {
         let text = "needs power fencing and is not recovered from a lost node, because there is no fence device; add one, \
                     or set the meta attribute fence-with=storage if its data is on pstorage";
-        warnings.push(("ha-no-fence-device", format!("{primitive} {text}")));
+        warnings.push((WarningCode::HaNoFenceDevice, format!("{primitive} {text}")));
     }
     if situation.powered_primitives().next().is_some_and(|id| awaits_unseen(view, situation, id)) {
         let text = format!(
@@ -334,7 +353,7 @@ fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(&'static st
              or remove such nodes from the configuration, or set the property startup-fencing=false",
             situation.unseen.join(", ")
         );
-        warnings.push(("ha-unseen-node", text));
+        warnings.push((WarningCode::HaUnseenNode, text));
     }
     for name in situation.standings.keys().filter(|name| situation.awaits_power_fence(name)) {
         let text = format!(
@@ -343,8 +362,9 @@ fn warnings(view: &View, situation: &Situation, plan: &Plan) -> Vec<(&'static st
         );
         let is_recorded =
             |node: &crate::Node| view.orders.losses.get(&node.row.manager).is_some_and(|l| l.remaining.is_some());
-        warnings.extend(view.nodes.get(name).is_some_and(is_recorded).then_some(("ha-fencing", text)));
+        warnings.extend(view.nodes.get(name).is_some_and(is_recorded).then_some((WarningCode::HaFencing, text)));
     }
-    warnings.extend(plan.warnings.iter().map(|warning| (warning.code(), warning.to_string())));
-    warnings
+    let of_cluster = warnings.into_iter().map(|(code, text)| (Code::Cluster(code), text));
+    let of_plan = plan.warnings.iter().map(|warning| (Code::Plan(warning.code()), warning.to_string()));
+    of_cluster.chain(of_plan).collect()
 }

@@ -10,13 +10,14 @@ use ::capacity::{Capacity, Estimate, needs_strict_domains};
 use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::{escape, units};
+use warning_codes::WarningCode;
 use wire::jobs::Job;
 use wire::settings::STRICT_DOMAINS;
 use wire::space::{ServerSpace, ServerState, SpaceReport};
 
 pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
     let Some(report) = &advice.snapshot.space else { return };
-    let is_full = verdict.warnings.iter().any(|warning| warning.code == "full");
+    let is_full = verdict.warnings.iter().any(|warning| warning.code == WarningCode::Full);
     verdict.warnings.extend(waiting_work(advice, report, is_full));
     verdict.warnings.extend(outgrown(advice, report));
     verdict.warnings.extend(lax_domains(advice, report));
@@ -27,11 +28,11 @@ pub(crate) fn low_space(advice: Advice) -> Option<Warning> {
     let add_disk = advice.command("disk add PATH");
     if let Some(finding) = describe_fewer_replicas(advice) {
         let remedy = format!("Delete files or volumes, or run {add_disk} on {}", advice.full_hosts().join(", "));
-        return Some(Warning::new("space-low", finding).advise(remedy));
+        return Some(Warning::new(WarningCode::SpaceLow, finding).advise(remedy));
     }
     let space = Some(capacity(advice.snapshot)).filter(Capacity::is_nearly_full)?;
     let remedy = format!("Delete files or volumes soon, or add disks with {add_disk}");
-    Some(Warning::new("space-low", format!("{} % of the space is used", space.percent_used())).advise(remedy))
+    Some(Warning::new(WarningCode::SpaceLow, format!("{} % of the space is used", space.percent_used())).advise(remedy))
 }
 
 /// Names the full hosts if writes go on without them. A server that has failed or is away has its own warning.
@@ -75,7 +76,7 @@ fn waiting_work(advice: Advice, report: &SpaceReport, is_full: bool) -> Option<W
     let place = if hosts.is_empty() { String::new() } else { format!(" on {}", list_hosts(hosts.into_iter(), ", ")) };
     let remedy = format!("Delete files or volumes, or run {}{place}", advice.command("disk add PATH"));
     let finding = Vec::from_iter(findings.iter().map(|(_, finding)| finding.as_str())).join("; ");
-    let warning = Warning::new("waiting-for-space", finding).with_subjects(findings).advise(remedy);
+    let warning = Warning::new(WarningCode::WaitingForSpace, finding).with_subjects(findings).advise(remedy);
     // Unless the cluster is full, the guests' writes are not affected.
     Some(warning.about([Part::BackgroundSpace]).about(is_full.then_some(Part::Space)))
 }
@@ -95,7 +96,7 @@ fn outgrown(advice: Advice, report: &SpaceReport) -> Option<Warning> {
     );
     let remedy =
         format!("Delete files or volumes, or after the outage run {} on {names}", advice.command("disk add PATH"));
-    Some(Warning::new("outgrown", finding).advise(remedy))
+    Some(Warning::new(WarningCode::Outgrown, finding).advise(remedy))
 }
 
 fn lax_domains(advice: Advice, report: &SpaceReport) -> Option<Warning> {
@@ -105,7 +106,7 @@ fn lax_domains(advice: Advice, report: &SpaceReport) -> Option<Warning> {
         "Run {}, and such a write waits or fails instead",
         advice.command(&format!("config set {}=1", STRICT_DOMAINS.name))
     );
-    needs_strict_domains(report).then(|| Warning::new("domains-not-strict", finding).advise(remedy))
+    needs_strict_domains(report).then(|| Warning::new(WarningCode::DomainsNotStrict, finding).advise(remedy))
 }
 
 /// Returns the names of the hosts that are down, and whose replicas no other failure domain can take.

@@ -89,7 +89,7 @@ fn only_cause(s: &Snapshot, code: &str) -> String {
     let verdict = evaluate("x", s);
     let [cause, consequences @ ..] = &verdict.warnings[..] else { panic!("there is no warning") };
     let is_folded = consequences.iter().all(|warning| warning.cause == Some(0) && !warning.message().contains('`'));
-    assert!(cause.code == code && is_folded, "{:#?}", verdict.lines());
+    assert!(cause.code.name() == code && is_folded, "{:#?}", verdict.lines());
     cause.message()
 }
 
@@ -293,7 +293,7 @@ fn a_rise_that_does_not_fit_names_the_lacking_space_and_promises_no_copying() {
     let servers = [(1, 400, 900), (2, 200, 300), (3, 200, 300)].map(server).into();
     s.space = Some(wire::space::SpaceReport { layout, servers, ..Default::default() });
     let has = |s: &Snapshot, code: &str, text: &str| {
-        evaluate("x", s).warnings.iter().any(|warning| warning.code == code && warning.finding().contains(text))
+        evaluate("x", s).warnings.iter().any(|warning| warning.code.name() == code && warning.finding().contains(text))
     };
     assert!(has(&s, "rise-waiting", "the rise to 3:1 waits for about 200 B") && !has(&s, "too-few-hosts", ""));
     s.has_host_records = false;

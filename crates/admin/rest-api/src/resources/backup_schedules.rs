@@ -139,7 +139,7 @@ impl BackupSchedule {
             next_run: schedule.due_time(now).map(|due| Time(due.max(now))),
             last_run: runs.last.map(|last| BackupRun::new(last, is_running)),
             failures: failures.map(|failure| BackupFailure { volume: failure.volume, cause: failure.cause }).collect(),
-            problems: problems.map(|(code, message)| BackupProblem { code, message }).collect(),
+            problems: problems.map(|(code, message)| BackupProblem { code: code.name(), message }).collect(),
         }
     }
 }

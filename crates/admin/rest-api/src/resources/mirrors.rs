@@ -80,7 +80,7 @@ fn describe(status: &Status) -> Mirror {
             done: now.done,
             total: now.total,
         }),
-        problem: problem(status).map(|(code, message)| MirrorProblem { code, message }),
+        problem: problem(status).map(|(code, message)| MirrorProblem { code: code.name(), message }),
         warnings: None,
     }
 }

@@ -5,6 +5,7 @@ use serde::Serialize;
 use std::fmt;
 use std::net::SocketAddr;
 use types::MdsId;
+use warning_codes::WarningCode;
 use wire::status::ClusterReport;
 
 /// A metadata server, as seen from this host.
@@ -37,12 +38,12 @@ pub struct AuthFailure {
 /// A next step for the operator, with the code of its warning in `status`.
 #[derive(Clone, Debug)]
 pub struct Step {
-    pub code: &'static str,
+    pub code: WarningCode,
     pub text: String,
 }
 
 impl Step {
-    fn new(code: &'static str, text: impl Into<String>) -> Step {
+    fn new(code: WarningCode, text: impl Into<String>) -> Step {
         Step { code, text: text.into() }
     }
 }
@@ -113,7 +114,7 @@ impl NoQuorum {
              hosts' clocks with `date -u`, and if they agree, run `pstorage -c {} auth-node` on the host with the outdated key",
             self.cluster
         );
-        Some(Step::new("auth-failed", text))
+        Some(Step::new(WarningCode::AuthFailed, text))
     }
 
     /// Returns the [steps](Self::steps) in the form `[code] text`.
@@ -130,7 +131,7 @@ impl NoQuorum {
         // Nothing is known about the quorum then, and a recovery would start a second history beside a working one.
         let is_known = steps.is_empty();
         if is_known && up >= needed {
-            steps.push(Step::new("no-leader", "try again in a few seconds; if it persists, check the network between the metadata servers, their disks \
+            steps.push(Step::new(WarningCode::NoLeader, "try again in a few seconds; if it persists, check the network between the metadata servers, their disks \
                  and their logs"));
         }
         if !down.is_empty() {
@@ -140,22 +141,24 @@ impl NoQuorum {
                 down.join(", ")
             );
             steps.push(match is_known && up < needed {
-                true => Step::new("no-quorum", text),
-                false => Step::new("mds-unreachable", text),
+                true => Step::new(WarningCode::NoQuorum, text),
+                false => Step::new(WarningCode::MdsUnreachable, text),
             });
         } else if self.members.is_empty() {
-            steps
-                .push(Step::new("no-quorum", "run `pstorage service mdsd start` on the hosts of the metadata servers"));
+            steps.push(Step::new(
+                WarningCode::NoQuorum,
+                "run `pstorage service mdsd start` on the hosts of the metadata servers",
+            ));
         }
         if is_known && up < needed && self.members.len() == 2 {
             steps.push(Step::new(
-                "no-witness",
+                WarningCode::NoWitness,
                 "two hosts cannot tell a failed peer from a broken network, so the locks and groups on the \
                  remaining one have stopped; once both run, `pstorage status` says how to add a witness",
             ));
         }
         if is_known && up > 0 && up < needed {
-            steps.push(Step::new("lost-quorum", "only if those servers are lost for good: run `pstorage service mdsd stop`, `pstorage \
+            steps.push(Step::new(WarningCode::LostQuorum, "only if those servers are lost for good: run `pstorage service mdsd stop`, `pstorage \
                  metadata recover -r DIR` and `pstorage service mdsd start` on a surviving host, where `pstorage list-services` \
                  shows DIR"));
         }

@@ -117,7 +117,7 @@ impl Store {
     }
 
     fn warns(&self, code: &str) -> bool {
-        Status::new(self.manager.view(), NOW).warnings.iter().any(|(other, _)| *other == code)
+        Status::new(self.manager.view(), NOW).warnings.iter().any(|(other, _)| other.name() == code)
     }
 }
 
