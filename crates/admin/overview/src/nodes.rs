@@ -98,7 +98,12 @@ pub(crate) fn evaluate(advice: Advice, o: &Overview, verdict: &mut Verdict) {
     for node in &o.nodes {
         let (name, word, part) = (&node.name, quote(&node.name), [Part::Node(node.name.clone())]);
         if let Some(delay) = &node.fence_delay {
-            verdict.limit(&format!("the locks and groups of node {name} wait for its fence"));
+            verdict.limit(&match delay {
+                FenceDelay::ChunkServers(_) if node.locks + node.memberships == 0 => {
+                    format!("the files without a reachable replica wait for the fence of node {name}")
+                }
+                _ => format!("the locks and groups of node {name} wait for its fence"),
+            });
             let cause = explain_delay(delay).replace("fence NODE", &format!("fence {word}"));
             let warning = Warning::new(WarningCode::Fencing, format!("node {name} is not fenced yet, because {cause}"))
                 .with_subject(name);

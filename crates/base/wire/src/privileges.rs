@@ -307,6 +307,7 @@ impl Query {
             | Self::Spaces
             | Self::Resources { .. }
             | Self::FenceClient { .. }
+            | Self::ReplaceClient { .. }
             | Self::DirectoryVersion { .. }
             | Self::WasUnfenced { .. } => false,
         }

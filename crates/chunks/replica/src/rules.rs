@@ -63,6 +63,12 @@ marks::switches! {
     all_fences_have_witnesses,
     /// A takeover also waits for a member that is no witness, but stored the fence well before those that replied.
     earlier_fences_are_awaited,
+    /// A chunk that has no witness gets those servers as witnesses that acknowledge the fence later.
+    witnesses_are_added,
+    /// A later witness does not count for a chunk that has an earlier one.
+    first_witnesses_decide,
+    /// No lease is granted on a chunk until a member has the fence of every session that may write it.
+    unreached_chunks_are_held,
     /// A replica that was clean when its server blocked a session can undo late records even after a power loss.
     witnesses_survive_power_loss,
     /// A replica that had lost writes before its server blocked a session undoes none of that session's records.

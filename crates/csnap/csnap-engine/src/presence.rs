@@ -190,6 +190,19 @@ pub fn try_to_exclude(link: &mut Link, leader: &mut Leader, file: InodeId, proce
     Ok(is_excluded)
 }
 
+/// Like [`try_to_exclude`], for the server that succeeds the process. It does not wait for chunks whose servers are all
+/// unreachable, because its own requests to such chunks do.
+pub fn try_to_replace(link: &mut Link, leader: &mut Leader, file: InodeId, process: &Process) -> Result<bool> {
+    if process.node_epoch.is_some() {
+        return try_to_exclude(link, leader, file, process);
+    }
+    let is_replaced = leader.replace_client(Incarnation(process.client))? == Answer::Done;
+    if is_replaced {
+        process.forget(link, file)?;
+    }
+    Ok(is_replaced)
+}
+
 /// Removes the records of a node's users of shared disks that can no longer write, and returns the others with their stores.
 pub fn release_node(at: &ClusterSpec, leader: &mut Leader, node: &str) -> Result<Vec<(StoreId, Process)>> {
     let list = |c: &mut Connection| if c.serves_snapshots() { c.stores().map(Some) } else { Ok(Some(Vec::new())) };

@@ -227,7 +227,7 @@ impl Standby<'_> {
             let (link, mut awaited) = (self.storage.link(), None);
             for other in presence::processes(link, self.file)?.into_iter().filter(|p| p.epoch.is_some() && p != me) {
                 ensure!(other.epoch < me.epoch, "another server has become active in the meantime");
-                if !presence::try_to_exclude(link, &mut self.leader, self.file, &other)? {
+                if !presence::try_to_replace(link, &mut self.leader, self.file, &other)? {
                     awaited = Some(other);
                 }
             }

@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 use types::Incarnation;
 use wire::coordination::Epoch;
-use wire::coordination::query::{Answer, Query};
+use wire::coordination::query::Answer;
 use wire::volume::LunEvent;
 
 /// The interval of the coordinator's timers.
@@ -91,7 +91,7 @@ impl Membership {
             let (mut leader, mut reported) = (None, Instant::now());
             loop {
                 let open = leader.take().map_or_else(|| Leader::open(&at), Ok);
-                let obstacle = match open.and_then(|open| leader.insert(open).query(&Query::FenceClient { client })) {
+                let obstacle = match open.and_then(|open| leader.insert(open).replace_client(client)) {
                     Ok(Answer::Done) => break,
                     Ok(Answer::Pending(Some(delay))) => delay.to_string(),
                     Ok(other) => unexpected(&other).to_string(),

@@ -493,6 +493,13 @@ pub enum Command {
         /// `None` forgets the server.
         site: Option<wire::server::Site>,
     },
+    /// Records another round of witnesses of a fence, for the chunks that have none. Feature level 18.
+    AddWitnesses {
+        /// The blocked session.
+        session: SessionId,
+        /// The servers that have acknowledged its fence. Those of earlier rounds are ignored.
+        servers: Vec<CsId>,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -537,6 +544,11 @@ impl Command {
             | Command::Ha { command: HaCommand::Change { change: wire::ha::Change::Idle { .. }, .. }, .. } => {
                 wire::coordination::NODE_RECOVERY_LEVEL
             }
+            Command::AddWitnesses { .. }
+            | Command::Coordination {
+                command: CoordinationCommand::ChangeNode { change: NodeChange::Release | NodeChange::Readmit, .. },
+                ..
+            } => wire::coordination::query::PARTIAL_FENCES_LEVEL,
             Command::OpenSessionFrom { .. } | Command::SetOrigin { .. } | Command::Coordination { .. } => {
                 COORDINATION_LEVEL
             }

@@ -346,6 +346,20 @@ impl Coordination {
                 node.state = NodeState::Fenced;
                 messages::node_fenced(&name)
             }
+            (NodeChange::Release, NodeState::Fencing) => {
+                let mut releases = RELEASES_PER_COMMAND;
+                out.changes.hosts.insert(host);
+                if self.dlm.release(kv, dlm::Departed::Node(host), &mut releases, self.rules, out) {
+                    self.end_idle_epoch(kv, host, out);
+                    self.ha.set_state(kv, host, store::NodeState::Fenced { is_powered_off: node.is_powered_off });
+                    out.events.push(messages::node_released(&name).about(&name));
+                }
+                return self.nodes.put(kv, host, node);
+            }
+            (NodeChange::Readmit, NodeState::Fencing) if !node.is_fenced_by_operator && !self.has_holdings(host) => {
+                node.state = NodeState::Offline;
+                messages::node_readmitted(&name)
+            }
             (NodeChange::Unfence, NodeState::Fenced) => {
                 if node.is_fenced_by_operator {
                     lifted_fences::record(kv, &name);

@@ -70,7 +70,7 @@ pub use restores::Restore;
 pub use router::{Applied, State};
 pub use salvage::{AHEAD_KEY_PREFIX, RestoreRequest, clock_id};
 pub use server_locations::is_storable_location;
-pub use sessions::{Block, SESSION_RETIREMENT_LEVEL, SLOTS, Session};
+pub use sessions::{Block, SESSION_RETIREMENT_LEVEL, SLOTS, Session, Witnesses};
 pub use settings::{Cluster, SETTING_MAX};
 pub use sites::{DownReason, SiteChange, Sites};
 pub use snapshot::{LoadError, SNAPSHOT_HEADER_LEN, SNAPSHOT_VERSION, SnapshotCursor, SnapshotLoader};

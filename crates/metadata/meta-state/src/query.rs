@@ -344,8 +344,8 @@ impl<K: Kv> State<K> {
     pub fn ended_sessions(&self) -> wire::server::EndedSessions {
         self.sessions.ended(&self.kv)
     }
-    /// Returns the chunk servers that had blocked an unsettled session when its fence was declared final, if it was.
-    pub fn fence_witnesses(&self, session: SessionId) -> Option<Vec<CsId>> {
+    /// Returns the witnesses of an unsettled session's fence, if that was declared final.
+    pub fn fence_witnesses(&self, session: SessionId) -> Option<sessions::Witnesses> {
         sessions::witnesses(&self.kv, session)
     }
     /// Returns the low-water mark. Sessions below it are rejected.

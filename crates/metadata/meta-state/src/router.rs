@@ -326,6 +326,10 @@ impl<K: Kv> State<K> {
                 sessions::record_witnesses(kv, *session, servers);
                 Outcome::Done
             }
+            Command::AddWitnesses { session, servers } => {
+                sessions::add_witnesses(kv, *session, servers);
+                Outcome::Done
+            }
             Command::RecordEvent { time, record } => {
                 events::record(kv, *time, record.clone());
                 Outcome::Done

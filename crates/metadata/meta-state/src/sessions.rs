@@ -53,6 +53,42 @@ impl Row for SlotRow {}
 struct WitnessRow(Vec<CsId>);
 impl Row for WitnessRow {}
 
+/// The chunk servers that are known to have stored a session's fence. They are committed in rounds, and a server may have
+/// accepted the session's records until its own round.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Witnesses {
+    /// Each with its round, counted from 0.
+    servers: BTreeMap<CsId, u32>,
+    rounds: u32,
+}
+
+impl Witnesses {
+    /// Returns the number of rounds.
+    pub fn rounds(&self) -> u32 {
+        self.rounds
+    }
+
+    /// Returns the round in which a server became a witness.
+    pub fn round_of(&self, cs: CsId) -> Option<u32> {
+        self.servers.get(&cs).copied()
+    }
+
+    /// Whether the server is a witness of any round.
+    pub fn contains(&self, cs: CsId) -> bool {
+        self.servers.contains_key(&cs)
+    }
+
+    /// Whether `first` is a witness, and `second` is none or became one in a later round.
+    pub fn precedes(&self, first: CsId, second: CsId) -> bool {
+        self.round_of(first).is_some_and(|round| self.round_of(second).is_none_or(|other| round < other))
+    }
+
+    /// Returns the witnesses of all rounds, in id order.
+    pub fn servers(&self) -> Vec<CsId> {
+        self.servers.keys().copied().collect()
+    }
+}
+
 /// The result of checking an operation against its session and the reply cache.
 #[derive(Debug)]
 pub enum Admission {
@@ -103,6 +139,7 @@ impl Sessions {
         })?;
         table::read_all::<WitnessRow, K>(kv, FENCE_WITNESSES, |mut k, _| {
             k.u64()?;
+            let _later_round = k.u32();
             k.end(())
         })?;
         Ok(x)
@@ -203,7 +240,7 @@ impl Sessions {
         let block = s.block.as_mut().ok_or(Refused::SessionLive)?;
         block.settled = true;
         self.write(kv, id, &s);
-        kv.delete(&witness_key(id));
+        table::delete_prefix(kv, &witness_key(id));
         Ok(())
     }
 
@@ -322,9 +359,23 @@ pub fn record_witnesses<K: Kv>(kv: &mut K, id: SessionId, servers: &[CsId]) {
     }
 }
 
-/// Returns the witnesses of an unsettled fence, if it has any.
-pub fn witnesses<K: Kv>(kv: &K, id: SessionId) -> Option<Vec<CsId>> {
-    table::get::<WitnessRow, K>(kv, &witness_key(id)).map(|row| row.0)
+/// Records those of the servers that are no witnesses yet as the next round of a fence that has a first one.
+pub fn add_witnesses<K: Kv>(kv: &mut K, id: SessionId, servers: &[CsId]) {
+    let Some(known) = witnesses(kv, id) else { return };
+    let added = Vec::from_iter(servers.iter().copied().filter(|cs| !known.contains(*cs)));
+    if !added.is_empty() {
+        table::put(kv, &witness_key(id).u32(known.rounds), &WitnessRow(added));
+    }
+}
+
+/// Returns the witnesses of an unsettled fence, if they have been chosen.
+pub fn witnesses<K: Kv>(kv: &K, id: SessionId) -> Option<Witnesses> {
+    let mut all = Witnesses::default();
+    for (_, row) in table::scan::<WitnessRow, K>(kv, &witness_key(id)) {
+        all.servers.extend(row.0.into_iter().map(|cs| (cs, all.rounds)));
+        all.rounds += 1;
+    }
+    (all.rounds > 0).then_some(all)
 }
 
 /// Returns a live or blocked session.
@@ -402,7 +453,12 @@ mod tests {
         x.block(&mut kv, s, e(1), 0).unwrap();
         record_witnesses(&mut kv, s, &[CsId(2)]);
         record_witnesses(&mut kv, s, &[CsId(2), CsId(3)]);
-        assert_eq!(witnesses(&kv, s), Some(vec![CsId(2)]));
+        assert_eq!(witnesses(&kv, s).unwrap().servers(), [CsId(2)]);
+        add_witnesses(&mut kv, s, &[CsId(2)]);
+        add_witnesses(&mut kv, s, &[CsId(1), CsId(2)]);
+        let all = witnesses(&kv, s).unwrap();
+        assert_eq!([1, 2, 3].map(|cs| all.round_of(CsId(cs))), [Some(1), Some(0), None]);
+        assert_eq!(Sessions::open(&kv).as_ref(), Ok(&x));
         x.check(&kv).unwrap();
         x.settle(&mut kv, s).unwrap();
         assert_eq!(witnesses(&kv, s), None);

@@ -61,7 +61,8 @@ pub const CHUNK_GAP: u8 = 22;
 pub const LOST_CHUNK: u8 = 23;
 /// File that may be stale or incomplete: [ino]. Feature level 2.
 pub const REPORTED_FILE: u8 = 24;
-/// Witnesses of the fence of a session that is not yet settled: [session]. Feature level 3.
+/// Witnesses of the fence of a session that is not yet settled: [session]. Feature level 3. From level 18, later rounds have
+/// the key [session][round u32].
 pub const FENCE_WITNESSES: u8 = 25;
 /// Node: [host u32]. Feature level 3, like the tables up to [`OWNED_LOCK`].
 pub const NODE: u8 = 26;

@@ -116,7 +116,7 @@ impl WriterFencing<'_> {
             }
             *next = index.saturating_add(1);
         }
-        // The witnesses are chosen only once, so not before every chunk has one.
+        // Below feature level 18 the witnesses are chosen only once, so not before every chunk has one.
         chunks.next().is_none() && self.fences.make_final(self.cx, session)
     }
 }

@@ -11,7 +11,7 @@ mod disasters;
 mod drains;
 mod fenced_hosts;
 mod fences;
-mod fixture;
+pub(super) mod fixture;
 mod flushes;
 mod joins;
 mod large_files;
@@ -463,6 +463,13 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("node_leases_are_confirmed", "node-with-deposed-leader"),
     ("timing_shrinks_late", "node-budget-shrinks"),
     ("fences_wait_for_storage", "node-fence-needs-storage"),
+    ("fences_wait_for_storage", "node-writes-unreached-chunk"),
+    ("successors_skip_unreached_chunks", "node-writes-unreached-chunk"),
+    ("successors_skip_unreached_chunks", "node-writes-unknown-chunk"),
+    ("unreached_chunks_are_held", "node-writes-unreached-chunk"),
+    ("unreached_chunks_are_held", "node-writes-unknown-chunk"),
+    ("witnesses_are_added", "node-gets-late-witness"),
+    ("first_witnesses_decide", "node-late-witness-has-late-record"),
     ("ended_tails_roll_back", "node-fenced-with-its-server"),
     ("fenced_nodes_get_no_sessions", "node-fenced-and-restarted"),
     ("fenced_processes_stay_out", "node-client-outlives-fence"),

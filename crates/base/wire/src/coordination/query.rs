@@ -12,6 +12,10 @@ use types::{CsId, Incarnation, SessionId};
 pub const LIFTED_FENCES_LEVEL: u16 = 16;
 /// [`Query::WasUnfenced`] and its answer.
 pub const LIFTED_FENCES: Features = Features((LIFTED_FENCES_LEVEL as u64) << 32);
+/// The feature level from which the chunks that a fence cannot reach delay only their own users.
+pub const PARTIAL_FENCES_LEVEL: u16 = 18;
+/// [`Query::ReplaceClient`].
+pub const PARTIAL_FENCES: Features = Features((PARTIAL_FENCES_LEVEL as u64) << 32);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Query {
@@ -64,6 +68,11 @@ pub enum Query {
         node: String,
         since: SessionId,
     },
+    /// Like `FenceClient`, for a process that takes over the client's work. The answer is `Done` once none of the client's writes
+    /// can follow another client's access to the same chunk. Chunks whose servers are all unreachable do not delay it.
+    ReplaceClient {
+        client: Incarnation,
+    },
 }
 
 impl Query {
@@ -71,6 +80,7 @@ impl Query {
         match self {
             Query::FenceClient { .. } | Query::DirectoryVersion { .. } => Features::SERVICES,
             Query::WasUnfenced { .. } => LIFTED_FENCES,
+            Query::ReplaceClient { .. } => PARTIAL_FENCES,
             _ => Features::COORDINATION,
         }
     }

@@ -57,6 +57,11 @@ impl Leader {
             answer => Ok(answer),
         }
     }
+    /// Sends [`Query::ReplaceClient`], or the stricter query that an older leader has instead.
+    pub fn replace_client(&mut self, client: types::Incarnation) -> Result<Answer> {
+        let is_known = self.call(Connection::serves_nodes, |c| Ok(Some(c.serves_partial_fences())))?;
+        self.query(&if is_known { Query::ReplaceClient { client } } else { Query::FenceClient { client } })
+    }
     /// Repeats a request until its work is done.
     pub fn complete(&mut self, query: &Query, timeout: Option<Duration>, observer: &dyn Observer) -> Result<()> {
         let (started, mut reported) = (Instant::now(), None::<FenceDelay>);

@@ -200,6 +200,10 @@ impl Connection {
         self.features.contains(Features::COORDINATION)
     }
 
+    pub(crate) fn serves_partial_fences(&self) -> bool {
+        self.features.contains(wire::coordination::query::PARTIAL_FENCES)
+    }
+
     pub fn serves_encoding(&self) -> bool {
         self.features.contains(Features::ERASURE_CODING)
     }

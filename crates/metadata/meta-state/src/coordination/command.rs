@@ -66,4 +66,8 @@ pub enum NodeChange {
     Remove,
     /// Like `Fail`, but a node that only stands by is not fenced.
     Expire,
+    /// Like `FinishFence`, while the fence has yet to reach some chunks. The node stays in the state `Fencing`.
+    Release,
+    /// Lets a node rejoin that has failed and was released. The fences of its sessions continue.
+    Readmit,
 }

@@ -30,6 +30,8 @@ marks::switches! {
     fences_wait_for_leases,
     /// A fence is complete only once every chunk that the node may write has a member that rejects it.
     fences_wait_for_storage,
+    /// The chunks that a fence cannot reach do not delay the successors of a node or a client.
+    successors_skip_unreached_chunks,
     /// Failures are detected with the longest timing that a running lease may have.
     timing_shrinks_late,
     }

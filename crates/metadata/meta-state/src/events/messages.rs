@@ -320,6 +320,9 @@ messages! {
     node_fence_requested(node): NodeFenced, "an operator is fencing node {node}";
     node_powered_off(node): NodeFenced, "an operator is fencing node {node}, and confirms that it is powered off";
     node_fenced(node): NodeFenced, "node {node} is fenced: it can no longer write, and its locks and groups are released";
+    node_released(node): NodeFenced,
+        "the locks, groups and HA resources of node {node} are released; chunks whose servers are all unreachable wait for its fence";
+    node_readmitted(node): Node, "node {node} may rejoin; chunks whose servers are all unreachable still wait for its fence";
     node_unfenced(node): Node, "node {node} was unfenced and may rejoin";
     node_removed(node, id): Node, "node {node} (id {id}) was removed";
     member_exited(pid, node, group): Group, "process {pid} on node {node} exited without leaving group {group}";

@@ -642,7 +642,7 @@ fn the_formats_of_sites_and_stamps_are_stable() {
     let s = load_golden("snapshot-sites.bin", &w);
     assert!(s.sites().is_down("east") && s.sites().is_witness(MdsId(1)));
     assert_eq!(s.backup_stamp(), stamp);
-    assert_eq!(s.fence_witnesses(session), Some(w.cs[..2].to_vec()));
+    assert_eq!(s.fence_witnesses(session).unwrap().servers(), w.cs[..2]);
 }
 
 /// The commands that only the leader proposes. The messages of `wire` pin the operations of clients.
@@ -692,6 +692,31 @@ fn the_formats_of_server_locations_are_stable() {
     let state = load_golden("snapshot-level-17.bin", &w);
     assert_eq!(state.server_location(w.cs[0]), Some(site));
     assert_eq!(Vec::from_iter(state.located_servers()), [w.cs[0]]);
+}
+
+/// A state with two rounds of witnesses, and the commands of fences that have not reached all chunks.
+#[test]
+fn the_formats_of_partial_fences_are_stable() {
+    use meta_state::coordination::{CoordinationCommand, NodeChange};
+    let mut w = build();
+    let session = w.session;
+    let change = |change| {
+        let command = CoordinationCommand::ChangeNode { host: wire::coordination::HostId(1), version: 2, change };
+        Command::Coordination { command, time: 3 }
+    };
+    let add = Command::AddWitnesses { session, servers: w.cs[..2].to_vec() };
+    let commands = [add.clone(), change(NodeChange::Release), change(NodeChange::Readmit)];
+    assert_eq!(commands.each_ref().map(Command::required_level), [18; 3]);
+    assert_eq!(
+        commands.map(|command| HEXLOWER.encode(&command.encode())),
+        ["012e010281088208", "01210301020706", "01210301020806"]
+    );
+    w.apply(Command::FeatureLevel { level: 18 });
+    w.apply(Command::BlockSession { session, epoch: types::LeaseEpoch(1 << 40), time: 3 });
+    w.apply(Command::WitnessFence { session, servers: vec![w.cs[1]] });
+    w.apply(add);
+    let witnesses = load_golden("snapshot-witness-rounds.bin", &w).fence_witnesses(session).unwrap();
+    assert_eq!([0, 1, 2].map(|nth| witnesses.round_of(w.cs[nth])), [Some(1), Some(0), None]);
 }
 
 #[test]

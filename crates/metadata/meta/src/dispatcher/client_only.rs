@@ -32,7 +32,9 @@ impl MetaServer {
                 return self.receive(from, message, fx);
             }
             Msg::Coordination(ref query) => {
-                if let CoordinationMsg::Query(Query::FenceClient { client: victim }) = **query
+                if let CoordinationMsg::Query(
+                    Query::FenceClient { client: victim } | Query::ReplaceClient { client: victim },
+                ) = **query
                     && !self.permissions().may_fence(client, victim)
                 {
                     let why = "this host has a client-only key, and cannot fence a client of another host".into();

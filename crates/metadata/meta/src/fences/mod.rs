@@ -9,6 +9,7 @@ mod revoke;
 mod unreached;
 
 pub(crate) use delivery::FenceReply;
+pub(crate) use finality::has_missed_fence;
 
 use crate::chunk_set::ChunkSet;
 use crate::context::Context;
@@ -42,6 +43,8 @@ pub(crate) struct SessionFence {
     pub acked_by: BTreeSet<CsId>,
     /// When each of those servers acknowledged the fence.
     acked_at: BTreeMap<CsId, Nanos>,
+    /// The number of acknowledgements for which the committed witnesses were last found to be enough.
+    witnessed_acknowledgements: usize,
     /// The last chunk in the reply of each server that has sent a part of it.
     listed_to: BTreeMap<CsId, ChunkId>,
     /// A running server is about to acknowledge the fence, as far as the last sweep knows.
@@ -80,6 +83,7 @@ impl SessionFence {
             reads_until: last_seen + SESSION_TIMEOUT,
             acked_by: BTreeSet::new(),
             acked_at: BTreeMap::new(),
+            witnessed_acknowledgements: 0,
             listed_to: BTreeMap::new(),
             is_under_way: true,
             paced_replicas: 0,

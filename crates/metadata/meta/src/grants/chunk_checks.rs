@@ -140,6 +140,7 @@ impl ChunkChecks<'_> {
             let lacking = members.iter().filter(|member| lacks_fence(member.cs));
             let surplus = members.len().saturating_sub(record.min.into());
             lacking.enumerate().all(|(nth, member)| nth < surplus && is_skipped(member.cs))
+                || !self.cx.rules.unreached_chunks_are_held && members.iter().all(|member| lacks_fence(member.cs))
         };
         let mut chunks = self.cx.state.file_chunks(ino, first, usize::MAX);
         for (_, chunk, record) in chunks.by_ref().take(self.chunk_limit(ino)) {

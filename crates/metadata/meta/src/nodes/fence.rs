@@ -1,4 +1,7 @@
 //! Fences a node or one client: ends its storage sessions, and decides when none of its writes can take effect.
+//!
+//! A chunk whose servers are all unreachable cannot be fenced, but no other client can use it before it is. Successors therefore
+//! do not wait for such chunks. See `docs/internals/protocols/fencing.md`.
 
 use super::NodeHandler;
 use crate::fences::SessionFence;
@@ -9,10 +12,19 @@ use meta_state::{AdminState, ChunkRecord, State};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Incarnation, Nanos, SessionId};
 use wire::coordination::HostId;
-use wire::coordination::query::{FenceDelay, NodeState};
+use wire::coordination::query::{FenceDelay, NodeState, PARTIAL_FENCES_LEVEL};
 
 /// A check is repeated after this long, because the chunks may have changed.
 const RECHECK_INTERVAL: Nanos = Nanos::from_secs(1);
+
+/// How far a fence must have come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Extent {
+    /// It has reached the chunks that have a reachable member. Successors may start.
+    Reachable,
+    /// It has reached all chunks that the session may write.
+    Complete,
+}
 
 /// The latest check of each blocked session's chunks.
 #[derive(Debug, Default)]
@@ -49,7 +61,7 @@ fn sessions_of<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = Ses
 
 impl NodeHandler<'_> {
     /// Takes the next steps of the sessions' fences. A host that is powered off sends nothing more, and needs no witnesses.
-    fn end_sessions(&mut self, sessions: &[SessionId], is_powered_off: bool, fx: &mut Effects) {
+    fn end_sessions(&mut self, sessions: &[SessionId], extent: Extent, is_powered_off: bool, fx: &mut Effects) {
         // C5: a session that has not attached may still serve pages that it cached under the previous leader.
         let may_block =
             |session: &SessionId| self.sessions.is_attached(*session) || self.cx.time_as_leader() >= ATTACH_TIMEOUT;
@@ -63,33 +75,62 @@ impl NodeHandler<'_> {
                 self.coordinator.coverage.update(&self.cx.state, session, fence, self.cx.now);
             }
         }
-        let is_covered = |session: &SessionId| self.coverage_delay(*session).is_none();
-        let is_open = |session: &SessionId| !is_powered_off && !is_final(&self.cx.state, *session);
-        for session in sessions.iter().copied().filter(is_open).filter(is_covered).collect::<Vec<_>>() {
-            self.fences.make_final(self.cx, session);
+        for &session in sessions.iter().filter(|_| !is_powered_off) {
+            if self.coverage_delay(session, extent).is_none() {
+                self.fences.make_final(self.cx, session);
+            }
         }
     }
 
     /// Continues the fence of one client, and returns what it waits for. The requester repeats the call.
-    pub(super) fn advance_client_fence(&mut self, client: Incarnation, fx: &mut Effects) -> Option<FenceDelay> {
+    pub(super) fn advance_client_fence(
+        &mut self,
+        client: Incarnation,
+        extent: Extent,
+        fx: &mut Effects,
+    ) -> Option<FenceDelay> {
         let own = self.cx.state.sessions().filter(|(_, row)| row.incarnation == client);
         let sessions: Vec<SessionId> = own.map(|(session, _)| session).collect();
-        self.end_sessions(&sessions, false, fx);
-        sessions.into_iter().find_map(|session| self.session_delay(session))
+        self.end_sessions(&sessions, extent, false, fx);
+        sessions.into_iter().find_map(|session| self.session_delay(session, extent))
     }
 
     pub(super) fn advance_fence(&mut self, host: HostId, fx: &mut Effects) {
         let node = self.cx.state.coordination().nodes.get(host).filter(|node| node.state == NodeState::Fencing);
         let Some(node) = node.cloned() else { return };
-        self.end_sessions(&sessions_of(&self.cx.state, &node).collect::<Vec<_>>(), node.is_powered_off, fx);
-        let is_due = self.coordinator.finishing.get(&host) != Some(&node.version) && self.delay(host, &node).is_none();
-        if is_due && self.propose_change(host, node.version, NodeChange::FinishFence) {
+        let sessions = Vec::from_iter(sessions_of(&self.cx.state, &node));
+        self.end_sessions(&sessions, Extent::Reachable, node.is_powered_off, fx);
+        let has_holdings = self.cx.state.coordination().has_holdings(host);
+        let change = match self.delay(host, &node, Extent::Complete) {
+            None => NodeChange::FinishFence,
+            Some(_) if has_holdings && self.is_releasable(host, &node) => NodeChange::Release,
+            Some(_) => return,
+        };
+        let is_new = self.coordinator.finishing.get(&host) != Some(&node.version);
+        if is_new && self.propose_change(host, node.version, change) {
             self.coordinator.finishing.insert(host, node.version);
         }
     }
 
-    /// Returns what keeps the node's locks and memberships from being released.
-    pub(super) fn delay(&self, host: HostId, node: &Node) -> Option<FenceDelay> {
+    fn is_releasable(&self, host: HostId, node: &Node) -> bool {
+        self.has_partial_fences() && self.delay(host, node, Extent::Reachable).is_none()
+    }
+
+    /// Whether a failed node has been released, and only unreachable chunks keep its fence from being complete.
+    pub(super) fn may_readmit(&self, host: HostId, node: &Node) -> bool {
+        node.state == NodeState::Fencing
+            && !node.is_fenced_by_operator
+            && !self.cx.state.coordination().has_holdings(host)
+            && self.is_releasable(host, node)
+    }
+
+    fn has_partial_fences(&self) -> bool {
+        let state = &self.cx.state;
+        state.feature_level() >= PARTIAL_FENCES_LEVEL && state.coordination().rules.successors_skip_unreached_chunks
+    }
+
+    /// Returns what keeps the node's fence from reaching this extent.
+    pub(super) fn delay(&self, host: HostId, node: &Node, extent: Extent) -> Option<FenceDelay> {
         let (state, now) = (&self.cx.state, self.cx.now);
         let coordination = state.coordination();
         // A session from before the feature level was raised may belong to any host.
@@ -99,7 +140,7 @@ impl NodeHandler<'_> {
         for session in sessions_of(state, node).filter(|_| coordination.rules.fences_wait_for_storage) {
             let is_blocked = state.session(session).is_none_or(|row| row.block.is_some());
             if !(is_blocked && node.is_powered_off)
-                && let Some(delay) = self.session_delay(session)
+                && let Some(delay) = self.session_delay(session, extent)
             {
                 return Some(delay);
             }
@@ -111,23 +152,25 @@ impl NodeHandler<'_> {
             .then_some(FenceDelay::Lease)
     }
 
-    fn session_delay(&self, session: SessionId) -> Option<FenceDelay> {
-        self.coverage_delay(session).or((!is_final(&self.cx.state, session)).then_some(FenceDelay::Sessions))
+    fn session_delay(&self, session: SessionId, extent: Extent) -> Option<FenceDelay> {
+        let awaits_witnesses = || (!self.fences.is_final(self.cx, session)).then_some(FenceDelay::Sessions);
+        self.coverage_delay(session, extent).or_else(awaits_witnesses)
     }
 
-    /// Returns `None` once no write of the session can be acknowledged.
-    fn coverage_delay(&self, session: SessionId) -> Option<FenceDelay> {
+    /// Returns `None` once no write of the session to the chunks of this extent can be acknowledged.
+    fn coverage_delay(&self, session: SessionId, extent: Extent) -> Option<FenceDelay> {
+        // While no server at all replies, successors could only fail.
+        let have_servers_replied = |fence: &SessionFence| !fence.is_recent() && !fence.acked_by.is_empty();
+        let skips_unreached = extent == Extent::Reachable
+            && self.has_partial_fences()
+            && self.fences.get(session).is_some_and(have_servers_replied);
         match self.coordinator.coverage.0.get(&session) {
             _ if is_settled(&self.cx.state, session) => None,
+            Some(_) if skips_unreached => None,
             Some(check) => check.unfenced.clone().map(FenceDelay::ChunkServers),
             None => Some(FenceDelay::Sessions),
         }
     }
-}
-
-/// Whether takeovers know which servers rejected the session in time. See [`crate::fences::Fences::make_final`].
-fn is_final(state: &State, session: SessionId) -> bool {
-    is_settled(state, session) || state.fence_witnesses(session).is_some()
 }
 
 fn is_settled(state: &State, session: SessionId) -> bool {
@@ -139,7 +182,7 @@ fn is_settled(state: &State, session: SessionId) -> bool {
 fn unfenced_replica_set(state: &State, session: SessionId, fence: &SessionFence) -> Option<Vec<CsId>> {
     let witnesses = state.fence_witnesses(session).unwrap_or_default();
     let mut open = fence.servers_without(state);
-    open.retain(|cs| !witnesses.contains(cs) && state.admin_state(*cs) != AdminState::Dropped);
+    open.retain(|cs| !witnesses.contains(*cs) && state.admin_state(*cs) != AdminState::Dropped);
     let servers_if_open = |chunk: ChunkRecord| {
         let servers: BTreeSet<CsId> = chunk.view.members.iter().map(|m| m.cs).collect();
         (!servers.is_empty() && servers.is_subset(&open)).then(|| servers.into_iter().collect())

@@ -182,6 +182,11 @@ impl NodeHandler<'_> {
                 return self.grant_lease(agent, host, epoch, stamp, fx);
             }
             Some((_, node)) if node.is_fenced_by_operator => Err(JoinRefusal::Fenced),
+            // The agent repeats its request.
+            Some((host, node)) if self.may_readmit(host, node) => {
+                self.propose_change(host, node.version, NodeChange::Readmit);
+                return;
+            }
             Some((_, node)) if node.state == NodeState::Fencing => Err(JoinRefusal::Fencing),
             // The agent's proof counts for more than a last heartbeat that was handled late.
             Some((_, node)) if exited.is_some() && exited == expected => {

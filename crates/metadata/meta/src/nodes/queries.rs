@@ -1,6 +1,7 @@
 //! Serves operators' requests about nodes, groups and locks.
 
 use super::NodeHandler;
+use super::fence::Extent;
 use crate::log::OnApply;
 use crate::web_tokens;
 use host::node::Effects;
@@ -20,6 +21,10 @@ const PAGE_BYTES: usize = 256 << 10;
 const ITEM_BYTES: usize = 64;
 /// The version of a directory covers this many pages of its listing, which bounds the time for one query.
 const VERSION_PAGES_MAX: usize = 16;
+
+fn progress(delay: Option<FenceDelay>) -> Answer {
+    delay.map_or(Answer::Done, |delay| Answer::Pending(Some(delay)))
+}
 
 impl NodeHandler<'_> {
     pub(super) fn answer(&mut self, query: Query, fx: &mut Effects) -> Answer {
@@ -51,9 +56,8 @@ impl NodeHandler<'_> {
             Query::Remove { node } if state.nodes.by_name(&node).is_none() => Ok(Answer::Done),
             Query::Remove { node } => self.change_node(&node, NodeChange::Remove),
             Query::Purge { space, resources } => Ok(self.purge(&space, resources)),
-            Query::FenceClient { client } => {
-                Ok(self.advance_client_fence(client, fx).map_or(Answer::Done, |delay| Answer::Pending(Some(delay))))
-            }
+            Query::FenceClient { client } => Ok(progress(self.advance_client_fence(client, Extent::Complete, fx))),
+            Query::ReplaceClient { client } => Ok(progress(self.advance_client_fence(client, Extent::Reachable, fx))),
             Query::DirectoryVersion { name } => Ok(Answer::Version(directory_version(&self.cx.state, name))),
             Query::WasUnfenced { node, since } => {
                 Ok(Answer::WasUnfenced(was_unfenced(self.cx.state.kv(), &node, since)))
@@ -90,6 +94,10 @@ impl NodeHandler<'_> {
             {
                 return Ok(Answer::Pending(self.fence_delay(host, node)));
             }
+            (NodeChange::Unfence | NodeChange::Remove, _) if self.may_readmit(host, node) => {
+                self.propose_change(host, node.version, NodeChange::Readmit);
+                return Ok(Answer::Pending(None));
+            }
             (NodeChange::Unfence | NodeChange::Remove, NodeState::Fencing) => {
                 return Err("its fence is not complete yet; see `pstorage node list`, and try again afterwards".into());
             }
@@ -112,7 +120,8 @@ impl NodeHandler<'_> {
     }
 
     fn fence_delay(&self, host: HostId, node: &Node) -> Option<FenceDelay> {
-        (node.state == NodeState::Fencing).then(|| self.delay(host, node).unwrap_or(FenceDelay::Locks))
+        (node.state == NodeState::Fencing)
+            .then(|| self.delay(host, node, Extent::Complete).unwrap_or(FenceDelay::Locks))
     }
 
     fn overview(&self) -> Overview {

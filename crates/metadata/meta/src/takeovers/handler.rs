@@ -2,7 +2,7 @@
 
 use super::{DelayedTakeover, Running, Sealed, Takeovers, Waiting};
 use crate::context::Context;
-use crate::fences::Fences;
+use crate::fences::{self, Fences};
 use crate::hold::Hold;
 use crate::joins::Joins;
 use crate::leases::Leases;
@@ -197,7 +197,8 @@ impl TakeoverHandler<'_> {
         let rule = Rule { min: rule.min.max(record.min.into()), ..rule };
         let is_leader_confirmed = self.log.was_leader_at(cx, running.replied_at);
         let (servers, fences, waiting) = (&*self.servers, self.fences, &self.takeovers.waiting);
-        let known = ServersFor { cx, servers, fences, waiting, rule, seed, holders_gone, is_leader_confirmed };
+        let members = &record.view.members;
+        let known = ServersFor { cx, servers, fences, waiting, members, rule, seed, holders_gone, is_leader_confirmed };
         let actions = running.takeover.step(cx.now, &known);
         if running.takeover.has_no_replica() && !actions.is_empty() {
             self.log.propose_lost_mark(cx, chunk, true);
@@ -363,6 +364,7 @@ struct ServersFor<'a> {
     servers: &'a ChunkServers,
     fences: &'a Fences,
     waiting: &'a Waiting,
+    members: &'a [types::Member],
     rule: Rule,
     seed: u64,
     holders_gone: bool,
@@ -413,7 +415,7 @@ impl SessionFences for ServersFor<'_> {
     }
 
     fn has_missed_fence(&self, session: SessionId, cs: CsId) -> bool {
-        self.cx.state.fence_witnesses(session).is_some_and(|witnesses| !witnesses.contains(&cs))
+        fences::has_missed_fence(self.cx, session, cs, self.members)
     }
 
     fn was_fenced_before(&self, session: SessionId, earlier: CsId, later: CsId) -> bool {

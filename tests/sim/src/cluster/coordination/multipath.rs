@@ -117,7 +117,7 @@ impl Paths {
                 world
                     .node::<Operator>(path.fencer)
                     .into_iter()
-                    .for_each(|f| f.query = Some(Query::FenceClient { client }));
+                    .for_each(|f| f.query = Some(Query::ReplaceClient { client }));
                 world.wake(path.fencer);
             }
         }

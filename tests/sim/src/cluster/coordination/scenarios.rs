@@ -1,5 +1,7 @@
 //! Scenarios for nodes, service groups and the lock manager. The programs' checkers run throughout.
 
+mod unreached_chunks;
+
 use super::super::Switches;
 use super::faults::{Draw, evict_program, kill_program};
 use super::group_user::GroupUser;
@@ -14,7 +16,7 @@ use wire::coordination::query::{NodeState, Query};
 
 /// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
-    vec![
+    let mut all: Vec<(&str, &str, Script)> = vec![
         (
             "programs-contend",
             "programs use locks and groups, die and are evicted, on a network that loses and repeats",
@@ -68,7 +70,9 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             client_outlives_fence(m, 45 * S)
         }),
         ("node-lock-flood", "a flood of lock requests delays neither a view change nor a fence", lock_flood),
-    ]
+    ];
+    all.extend(unreached_chunks::all());
+    all
 }
 
 fn start(mutant: Option<&str>, has_storage: bool) -> Result<Hosts, String> {
