@@ -6,6 +6,7 @@ mod bad_input;
 mod broken_paths;
 mod disks;
 mod dissolve;
+mod fenced_hosts;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;

@@ -62,6 +62,12 @@ impl Operator {
         self.mount_system_directories(host)?;
         self.run_ok(host, "for script in /etc/rc2.d/S*; do env -i PATH=$PATH $script start || :; done").map(drop)
     }
+    /// Starts a host with empty system directories, as after a new installation.
+    pub fn reinstall(&mut self, host: usize) -> Result<()> {
+        self.hosts.start(host)?;
+        self.run_ok(host, "rm -r system; find /etc/pstorage -mindepth 1 -delete")?;
+        self.mount_system_directories(host)
+    }
     /// Runs this line before each further script on a host, including its boot scripts.
     pub fn set_prologue(&mut self, host: usize, line: String) {
         self.prologues.insert(host, line);

@@ -15,11 +15,15 @@ use session::probe::ProbeIdentity;
 use session::{find, keys};
 use std::cell::LazyCell;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use trust::{Key, Role, Token};
 use types::Incarnation;
+use wire::coordination::SessionDenial;
+use wire::coordination::query::NodeState;
 
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the command waits for the fence of a node that has only just failed.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The token names the cluster, whatever `at` does. `program` is the `pstorage` executable.
 pub fn join(
@@ -57,7 +61,10 @@ pub fn join(
                 renumber(&earlier, &config, program, observer)?;
             }
         }
-        None => redeem(token)?,
+        None => {
+            redeem(token)?;
+            lift_automatic_fence(at, &config, program, observer)?;
+        }
     }
     if options.location.is_some() || config.is_storage_host() {
         // A repeated call may be what brings the quorum back.
@@ -73,6 +80,36 @@ pub fn join(
     budget.fit_to_cluster(|| *metadata_bytes, observer).store()?;
     config.write()?;
     finish(at, checked, options.location.as_ref(), || *metadata_bytes, program, observer)
+}
+
+/// Admits a host whose node has failed and was fenced. Its agent would do that by joining, but the steps before its start need
+/// sessions. The processes that the fence has evicted stay out.
+fn lift_automatic_fence(at: &ClusterSpec, config: &HostConfig, program: &Path, observer: &dyn Observer) -> Result<()> {
+    let (cluster, started) = (Cluster::new(at.clone()), Instant::now());
+    loop {
+        // A repeated call may be what brings the quorum back.
+        let nodes = cluster.nodes().list().map(|overview| overview.nodes).unwrap_or_default();
+        let Some(node) = nodes.into_iter().find(|node| node.name == config.name) else { return Ok(()) };
+        if node.fenced_by_operator {
+            return Err(SessionDenial::Fenced(node.name).into());
+        }
+        if !matches!(node.state, NodeState::Fencing | NodeState::Fenced) {
+            return Ok(());
+        }
+        if !config.is_storage_host() {
+            // A client's key cannot unfence a node, but its services need none of the other steps.
+            config.write()?;
+            return host::start(config, program);
+        }
+        match cluster.nodes().unfence(&node.name) {
+            Ok(()) => {
+                observer.note(&format!("node `{}` had failed and was fenced; it is admitted again", node.name));
+                return Ok(());
+            }
+            Err(_) if started.elapsed() < FENCE_TIMEOUT => std::thread::sleep(super::POLL_INTERVAL),
+            Err(e) => return Err(e.into()),
+        }
+    }
 }
 
 /// A further host can raise the replicas of all data.
@@ -157,6 +194,7 @@ fn rejoin(
     if identity()? != old {
         host::stop_services(earlier)?;
     }
+    lift_automatic_fence(at, earlier, program, observer)?;
     let now = topology(at)?;
     // Its old agent may have joined with the new key already.
     if now.host(&earlier.name).is_some_and(Host::is_storage_host) || now.is_restoring() {
