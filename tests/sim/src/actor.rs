@@ -214,6 +214,18 @@ pub enum AdminOp {
     SetOwnerQuota(wire::owner_quotas::OwnerKind, u64),
     /// Sets the flags of this inode.
     SetFlags(u64, wire::details::InodeFlags),
+    /// Asks for the cluster's status.
+    Status,
+    /// Asks for the chunks of this inode, as `fs info` does.
+    Describe(u64),
+    /// Asks who may write this inode.
+    ShowAttachment(u64),
+    /// Lets only one writer at a time use this inode.
+    MakeExclusive(u64),
+    /// Makes the client the writer of this exclusive inode.
+    Claim(u64),
+    /// Takes this inode from its writer by force.
+    ForceDetach(u64),
 }
 
 /// An operation on the bytes of a file.

@@ -3,8 +3,11 @@
 use clap::{Args, Parser, Subcommand};
 
 /// The systems that this build can simulate. The first is the default.
-const SYSTEMS: &[&str] =
-    if cfg!(feature = "cluster") { &["cluster", "mixed", "writeback", "space", "quorum"] } else { &["quorum"] };
+const SYSTEMS: &[&str] = if cfg!(feature = "cluster") {
+    &["cluster", "mixed", "writeback", "space", "progress", "quorum"]
+} else {
+    &["quorum"]
+};
 
 /// Deterministic simulator for pstorage.
 #[derive(Parser, Debug)]
@@ -15,7 +18,7 @@ const SYSTEMS: &[&str] =
                   and with 2 on a usage error."
 )]
 pub struct Arguments {
-    /// The system to simulate: files on the production cluster, a mix of all its features, its directory leases, its use of space and failure domains, or a quorum register that tests the simulator itself
+    /// The system to simulate: files on the production cluster, a mix of all its features, its directory leases, its use of space and failure domains, its progress during lasting faults, or a quorum register that tests the simulator itself
     #[arg(long, global = true, default_value = SYSTEMS[0], value_parser = SYSTEMS.to_vec())]
     pub system: String,
     /// Continue after a violated invariant, to see what the checkers find; the run still fails

@@ -128,7 +128,7 @@ impl Target {
     fn mutants(&self) -> Vec<&'static str> {
         #[cfg(feature = "cluster")]
         match self.system.as_str() {
-            "cluster" => {
+            "cluster" | "progress" => {
                 let names = sim::cluster::Switches::names().into_iter();
                 let others = [
                     &sim::cluster::attachment::RULES[..],
@@ -193,6 +193,9 @@ impl Target {
             if self.system == "space" {
                 return Ok(sim::cluster::space::run(seed, switches, listen));
             }
+            if self.system == "progress" {
+                return Ok(sim::cluster::progress::run(seed, switches, listen));
+            }
             return Ok(mixed::run(seed, Mix::draw(seed, &self.required, switches), listen));
         }
         Ok(run(seed, self.make(seed)?.as_mut(), self.plan, listen))
@@ -206,7 +209,7 @@ impl Target {
 
 /// Whether the system has its own workload and faults.
 fn has_own_workload(system: &str) -> bool {
-    matches!(system, "mixed" | "writeback" | "space")
+    matches!(system, "mixed" | "writeback" | "space" | "progress")
 }
 
 /// Such a build cannot catch a panic. `mutants` looks for the first line in the output of its child processes.

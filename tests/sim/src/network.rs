@@ -106,6 +106,10 @@ impl Network {
     pub fn burst(&mut self, ppm: u32, until: u64) {
         self.burst = (ppm, until);
     }
+    /// Whether a burst of loss is under way at `now`.
+    pub fn has_burst(&self, now: u64) -> bool {
+        self.burst.1 > now
+    }
     /// Returns true if this direction is cut at `now`.
     pub fn is_cut(&self, now: u64, from: SlotId, to: SlotId) -> bool {
         self.cuts.get(&(from, to)).is_some_and(|u| *u > now)

@@ -198,6 +198,10 @@ impl<Sys: System> Driver<Sys> {
 
     /// Clears all faults, waits for repairs to finish, and checks the history and the final state.
     pub fn finish(mut self) -> Result<(), String> {
+        self.settle_and_check()
+    }
+    /// Like [`Self::finish`], but leaves the world to the caller.
+    pub fn settle_and_check(&mut self) -> Result<(), String> {
         self.world.clear_faults();
         self.work.refresh_all(&self.world);
         let (mut last, mut next, mut since) = (String::new(), 0, None);

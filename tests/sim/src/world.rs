@@ -57,6 +57,9 @@ pub struct Finished {
     pub answer: AppResult,
 }
 
+/// A checker that looks at the world at regular intervals. It may count and report violations, but must change nothing else.
+pub type Observer = Box<dyn FnMut(&mut World)>;
+
 /// All simulated hosts, processes and pending events.
 pub struct World {
     now: u64,
@@ -73,6 +76,11 @@ pub struct World {
     pub direct_reads: DirectReads,
     rules: Vec<(u32, Rule)>,
     next_rule: u32,
+    /// The number of messages that rules have dropped or held.
+    intercepted: u64,
+    /// With its interval.
+    observer: Option<(u64, Observer)>,
+    next_observation: u64,
     /// Reconnect backoff by (sender's slot, receiver): the time of the next attempt, and the next delay.
     refused: BTreeMap<(SlotId, NodeId), (u64, u64)>,
     /// The current simulated second and the number of frames sent in it.
@@ -105,6 +113,9 @@ impl World {
             direct_reads: DirectReads::default(),
             rules: Vec::new(),
             next_rule: 0,
+            intercepted: 0,
+            observer: None,
+            next_observation: 0,
             refused: BTreeMap::new(),
             rate: (0, 0),
             held: Vec::new(),
@@ -129,6 +140,11 @@ impl World {
     pub fn add_slot(&mut self, name: &str, role: Role, host: HostId, ring: usize, maker: ActorFactory) -> SlotId {
         self.slots.push(Slot::new(name, role, host, ring, maker));
         SlotId(self.slots.len() - 1)
+    }
+
+    /// Sets the observer. It runs between two events and causes none, so a seed is the same run without it.
+    pub fn observe_every(&mut self, interval: u64, observer: Observer) {
+        self.observer = Some((interval, observer));
     }
 
     // ---- inspection ----
@@ -222,6 +238,11 @@ impl World {
     }
     /// Processes the next event, if there is one. Returns `Some` if it was an alarm.
     pub fn step(&mut self) -> Option<u64> {
+        if let Some((interval, mut observer)) = self.observer.take_if(|_| self.now >= self.next_observation) {
+            self.next_observation = self.now + interval;
+            observer(self);
+            self.observer = Some((interval, observer));
+        }
         let ((at, _), event) = self.queue.pop_first()?;
         self.now = at;
         match event {

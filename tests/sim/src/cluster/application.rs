@@ -19,6 +19,7 @@ use wire::coordination::{BootId, Origin};
 use wire::file_snapshots::{Change, NewSnapshot};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
 use wire::owner_quotas::{Owner, Subject};
+use wire::volume::attachment::{AccessMode, Change as AttachmentChange, Token, WriterId};
 
 /// First ticket for this module's internal operations. Application tickets are lower.
 const FIRST_INTERNAL_TICKET: u64 = 1 << 48;
@@ -39,6 +40,17 @@ struct Resolution {
     waiting: Vec<(u64, AppOp)>,
 }
 
+/// An operation that has been submitted, and has no answer yet.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub client: NodeId,
+    /// Tells apart the requests of one process, whose tickets may repeat.
+    pub number: u64,
+    pub op: AppOp,
+    /// The inode of its file, once that is known.
+    pub ino: Option<InodeId>,
+}
+
 /// A simulated client process, including the parts of a mount that affect correctness.
 pub struct Application {
     /// The production client.
@@ -49,6 +61,9 @@ pub struct Application {
     calls: BTreeMap<u64, RootEntry>,
     /// Pending application operations, by ticket.
     pending: BTreeMap<u64, AppOp>,
+    /// All operations without an answer, by ticket, with their numbers.
+    unanswered: BTreeMap<u64, (u64, AppOp)>,
+    submitted: u64,
     next: u64,
     finished: Vec<(u64, AppResult)>,
     /// Cached lookup results with their cache generation, as a mount caches them.
@@ -106,6 +121,8 @@ pub fn start(cfg: ClientConfig, now: Nanos) -> Application {
         known: BTreeMap::new(),
         calls: BTreeMap::new(),
         pending: BTreeMap::new(),
+        unanswered: BTreeMap::new(),
+        submitted: 0,
         next: FIRST_INTERNAL_TICKET,
         finished: Vec::new(),
         lookup_cache: BTreeMap::new(),
@@ -179,7 +196,18 @@ fn translate(op: &AppOp, ino: InodeId) -> ClientOp {
 
 /// Translates an administrative command into a client operation.
 pub fn translate_admin_op(what: AdminOp) -> ClientOp {
+    let attachment = |ino, change| MetaOp::ChangeAttachment { ino: InodeId(ino), volume: "volume".into(), change };
     let op = match what {
+        AdminOp::Status => return ClientOp::Status,
+        AdminOp::Describe(ino) => MetaOp::Info { ino: InodeId(ino) },
+        AdminOp::ShowAttachment(ino) => MetaOp::Attachment { ino: InodeId(ino) },
+        AdminOp::MakeExclusive(ino) => attachment(ino, Box::new(AttachmentChange::SetMode(AccessMode::Exclusive))),
+        AdminOp::Claim(ino) => {
+            let (owner, host, token) = ("owner".into(), "host".into(), Token(1, 1));
+            let id = WriterId::Device { boot: 1, number: 1 };
+            attachment(ino, Box::new(AttachmentChange::Claim { owner, id, host, token, replaces: None }))
+        }
+        AdminOp::ForceDetach(ino) => attachment(ino, Box::new(AttachmentChange::Detach { force: true, exited: None })),
         AdminOp::Release(cs) => MetaOp::ReleaseCs { cs: CsId(cs), force: false },
         AdminOp::Keep(cs) => MetaOp::KeepCs { cs: CsId(cs) },
         AdminOp::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
@@ -439,6 +467,13 @@ impl Application {
             }
         }
     }
+    /// Returns the operations that have no answer yet.
+    pub(super) fn requests(&self) -> impl Iterator<Item = Request> {
+        self.unanswered.values().map(|(number, op)| {
+            let ino = op.file().and_then(|file| self.known.get(&RootEntry::File(file))?.ino);
+            Request { client: self.client.id(), number: *number, op: op.clone(), ino }
+        })
+    }
     /// Returns the simulated page cache, for scenarios.
     pub fn pages(&mut self) -> Option<&mut PageCache> {
         self.pages.as_mut()
@@ -516,6 +551,9 @@ impl Application {
                     }
                     let session = self.client.session().0;
                     self.finished.push((ticket, translate_result(&op, result, session)));
+                } else {
+                    // The result of an administrative command is not passed on.
+                    self.unanswered.remove(&ticket);
                 }
             }
         }
@@ -524,6 +562,8 @@ impl Application {
 
 impl App for Application {
     fn submit(&mut self, now: Nanos, ticket: u64, op: AppOp, fx: &mut Effects) {
+        self.submitted += 1;
+        self.unanswered.insert(ticket, (self.submitted, op.clone()));
         if let AppOp::Admin(what) = op {
             return self.client.submit(now, ticket, translate_admin_op(what), fx);
         }
@@ -539,6 +579,7 @@ impl App for Application {
         }
     }
     fn finished(&mut self) -> Vec<(u64, AppResult)> {
+        self.finished.iter().for_each(|(ticket, _)| _ = self.unanswered.remove(ticket));
         std::mem::take(&mut self.finished)
     }
 }

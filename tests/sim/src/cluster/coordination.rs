@@ -143,6 +143,7 @@ impl Hosts {
         let mut rng = Rng::new(seed);
         let mut world = World::new(rng.next(), NetConfig::RELIABLE);
         listen.into_iter().for_each(|sink| world.trace.listen(sink));
+        super::progress::Monitor::watch(&mut world);
         let config = ClusterConfig { switches, ..ClusterConfig::default() };
         let chunk_log2 = config.sizes.chunk_log2;
         let (stripe_log2, durability) = (chunk_log2, Durability::Sync);

@@ -10,6 +10,7 @@ mod gateway;
 mod locking;
 pub mod mixed;
 mod pages;
+pub mod progress;
 pub mod scenarios;
 mod servers;
 mod shards;
@@ -187,6 +188,7 @@ const SPARE_CHUNK_SERVERS: u32 = 12;
 pub struct Cluster {
     config: ClusterConfig,
     survey: Survey,
+    monitor: Rc<RefCell<progress::Monitor>>,
     /// Sessions whose end a metadata server has applied since the last call of `take_ended_sessions`.
     ended_sessions: EndedSessions,
     /// An administrative command has removed a server or changed its state.
@@ -207,6 +209,7 @@ impl Cluster {
         Cluster {
             config,
             survey: Survey::default(),
+            monitor: Rc::default(),
             ended_sessions: EndedSessions::default(),
             admin_used: false,
             has_degraded_disk: false,
@@ -277,6 +280,7 @@ impl Cluster {
 
 impl System for Cluster {
     fn build(&mut self, world: &mut World) {
+        self.monitor = progress::Monitor::watch(world);
         world.direct_reads.map_bytes = self.config.read_map_bytes;
         let mds: Vec<MdsId> = (1..=METADATA_SERVERS + u32::from(self.config.membership_changes)).map(MdsId).collect();
         let count = self.config.servers;

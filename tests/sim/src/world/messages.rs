@@ -61,6 +61,11 @@ impl World {
         self.rules.retain(|r| r.0 != rule);
     }
 
+    /// Returns the number of messages that rules have dropped or held so far.
+    pub fn intercepted(&self) -> u64 {
+        self.intercepted
+    }
+
     pub(super) fn send(&mut self, from: SlotId, to: NodeId, msg: Msg) {
         let Some(me) = self.slots[from.0].id else { return };
         let now = self.now;
@@ -93,6 +98,7 @@ impl World {
                 break;
             }
         }
+        self.intercepted += u64::from(matches!(verdict, Verdict::Drop | Verdict::Hold));
         let frame = match verdict {
             Verdict::Drop => return self.coverage.message(kind, Fate::Lost),
             Verdict::Hold => return self.held.push((from, to_slot, me, to, msg)),

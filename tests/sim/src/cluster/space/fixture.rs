@@ -71,6 +71,7 @@ impl Fixture {
         if let Some(sink) = listen {
             world.trace.listen(sink);
         }
+        crate::cluster::progress::Monitor::watch(&mut world);
         world.note(|| format!("EVENT {shape:?}"));
         let config = ClusterConfig {
             sites: shape.sites,
