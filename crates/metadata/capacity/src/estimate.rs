@@ -1,5 +1,6 @@
 //! Estimates whether an operation fits below the guest reserve, where background work stops.
 
+use crate::figures::Capacity;
 use crate::plan::Plan;
 use crate::topology::{Topology, is_running, sum};
 use std::cmp::Reverse;
@@ -24,9 +25,11 @@ impl Estimate {
         self.needed.saturating_sub(self.available)
     }
 
-    /// For writing `bytes` of new data to the servers that run now.
+    /// For writing `bytes` of new data to the servers that run now. The data gets fewer replicas if full servers force that.
     pub fn for_new_data(report: &SpaceReport, layout: &Layout, bytes: u64) -> Estimate {
-        match Topology::new(report, layout).plan(is_running) {
+        let has_fewer_replicas = Capacity::of(report, layout).has_fewer_replicas;
+        let takes_data = |server: &ServerSpace| if has_fewer_replicas { server.free() > 0 } else { is_running(server) };
+        match Topology::new(report, layout).plan(takes_data) {
             Some(plan) => Estimate::of(&plan, bytes, |_| 0, |index| report.servers[index].free_for_background()),
             None => Estimate { needed: bytes.saturating_mul(layout.norm.into()), available: 0 },
         }

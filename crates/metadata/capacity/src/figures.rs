@@ -43,12 +43,13 @@ impl Capacity {
         // Until the replicas of a server that is away have been rebuilt, the others hold less than all the data.
         let mut used = taken(&present).max(data(&full, &held));
         let mut free = data(&present, &ServerSpace::free).min(data(&full, &ServerSpace::usable).saturating_sub(used));
-        let free_for_background = data(&present, &ServerSpace::free_for_background).min(free);
+        let mut free_for_background = data(&present, &ServerSpace::free_for_background).min(free);
         let mut has_fewer_replicas = false;
         if free == 0
             && let Some(remaining) = topology.plan(|server| server.free() > 0)
         {
             free = data(&remaining, &ServerSpace::free);
+            free_for_background = data(&remaining, &ServerSpace::free_for_background).min(free);
             used = used.max(taken(&remaining));
             has_fewer_replicas = free > 0;
         }

@@ -97,6 +97,7 @@ fn a_full_small_host_leaves_space_only_for_fewer_replicas() {
     let report = cluster(2, 1, "h1:40/120 h2:30/30");
     assert_eq!(figures(&report), [120, 40, 80]);
     assert!(capacity(&report).has_fewer_replicas);
+    assert_eq!(capacity(&report).free_for_background, 80, "a restore continues as the guests do");
     assert_eq!(figures(&cluster(2, 1, "h1:29/120 h2:29/30")), [30, 29, 1]);
     let mut report = cluster(3, 2, "h1:15/50 h1:15/50 h2:30/30 h3:30/30");
     assert_eq!(figures(&report), [30, 30, 0]);
@@ -226,8 +227,8 @@ fn the_free_space_is_what_a_greedy_placement_stores() {
         let free = greedy(&report, sites, per_site as usize);
         let space = capacity(&report);
         assert_eq!(if space.has_fewer_replicas { 0 } else { space.free }, free, "{per_site} in each site of {disks}");
-        assert!(Estimate::for_new_data(&report, &report.layout, free).fits());
-        assert!(!Estimate::for_new_data(&report, &report.layout, free + 1).fits());
+        assert!(Estimate::for_new_data(&report, &report.layout, space.free).fits());
+        assert!(!Estimate::for_new_data(&report, &report.layout, space.free + 1).fits());
     }
 }
 

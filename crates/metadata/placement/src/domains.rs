@@ -201,7 +201,7 @@ mod tests {
             tier: (!word.ends_with('?')).then_some(u8::from(word.ends_with('+'))),
             is_in_service: !word.ends_with('-'),
         };
-        Domains::new(&Vec::from_iter(servers.to_owned().leak().split(' ').map(|word| &*word).zip(0..).map(position)))
+        Domains::new(&Vec::from_iter(servers.to_owned().leak().split(' ').zip(0..).map(position)))
     }
 
     fn ids(numbers: &[u32]) -> Vec<CsId> {

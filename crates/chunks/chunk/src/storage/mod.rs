@@ -30,6 +30,8 @@ pub(crate) struct Storage {
     reserve: ReserveSize,
     /// Bytes by which the store may still grow. `None` if not measured.
     disk_free: Option<u64>,
+    /// The store's capacity at that measurement.
+    blocks_when_measured: u64,
     disk_reporter: DiskReporter,
     /// The oldest in-flight disk request at the last [`Self::sample_stall`], and when it was first seen.
     oldest_request: Option<(Tag, Nanos)>,
@@ -42,6 +44,7 @@ pub(crate) struct Storage {
 impl Storage {
     pub fn new(store: ChunkStore, disk_free: Option<u64>) -> Storage {
         let mut storage = Storage {
+            blocks_when_measured: store.usage().capacity_blocks,
             trash: Trash::from_store(&store),
             store,
             effects: chunk_store::Effects::default(),

@@ -47,15 +47,13 @@ pub(super) struct ReserveSize {
     limit_mib: u64,
     /// The bytes that the store has been asked to hold.
     target: u64,
-    /// The store's blocks when its disk was last measured.
-    measured_blocks: u64,
     /// The store's blocks when the target was set, and whether it had failed to grow.
     basis: Option<(u64, bool)>,
 }
 
 impl Default for ReserveSize {
     fn default() -> ReserveSize {
-        ReserveSize { limit_mib: RESERVE_LIMIT.default, target: 0, measured_blocks: 0, basis: None }
+        ReserveSize { limit_mib: RESERVE_LIMIT.default, target: 0, basis: None }
     }
 }
 
@@ -66,7 +64,7 @@ impl Storage {
 
     /// Call it whenever `disk_free` has been set.
     pub(super) fn on_disk_measured(&mut self) {
-        (self.reserve.measured_blocks, self.reserve.basis) = (self.store.usage().capacity_blocks, None);
+        self.reserve.basis = None;
         self.resize_reserve();
     }
 
@@ -78,8 +76,7 @@ impl Storage {
             return;
         }
         let Some(growable) = self.growable_blocks(&usage) else { return };
-        let grown = self.disk_free.map_or(0, |_| usage.capacity_blocks.saturating_sub(self.reserve.measured_blocks));
-        let growable = if is_blocked { 0 } else { growable.saturating_sub(grown) * u64::from(BLOCK) };
+        let growable = if is_blocked { 0 } else { growable * u64::from(BLOCK) };
         let size = emergency_reserve(usage.capacity_blocks * u64::from(BLOCK) + growable, self.reserve.limit_mib);
         let target = if growable < HOLD_FACTOR * size { size } else { 0 };
         if std::mem::replace(&mut self.reserve.target, target) != target {

@@ -11,6 +11,7 @@ const BLOCK_BYTES: u64 = BLOCK as u64;
 impl Storage {
     pub fn set_disk_free(&mut self, bytes: u64) {
         self.disk_free = Some(bytes);
+        self.blocks_when_measured = self.store.usage().capacity_blocks;
         self.store.report_disk_free(bytes);
         self.on_disk_measured();
     }
@@ -21,8 +22,13 @@ impl Storage {
     pub fn reserve_space(&mut self, bytes: u64) {
         self.store.reserve_space(bytes, &mut self.effects);
     }
+    /// Returns the free space on the disk, less what the store has taken since it was measured.
+    fn disk_free_now(&self, usage: &Usage) -> Option<u64> {
+        let grown = usage.capacity_blocks.saturating_sub(self.blocks_when_measured) * BLOCK_BYTES;
+        self.disk_free.map(|free| free.saturating_sub(grown))
+    }
     pub(super) fn growable_blocks(&self, usage: &Usage) -> Option<u64> {
-        self.disk_free.map(|free| self.store.blocks_to_gain(free)).or(usage.growable_blocks)
+        self.disk_free_now(usage).map(|free| self.store.blocks_to_gain(free)).or(usage.growable_blocks)
     }
     /// Returns how many more bytes the store could accept, if it grew and emptied its trash.
     pub fn available_bytes(&self) -> u64 {
@@ -54,7 +60,8 @@ impl Storage {
     }
     /// Builds the disk report that has to precede `space`.
     pub fn disk_report(&mut self, incarnation: Incarnation, space: Space) -> Option<DiskReport> {
-        let owned = self.store.usage().capacity_blocks * BLOCK_BYTES;
-        self.disk_reporter.report(incarnation, space, owned, self.disk_free.unwrap_or(u64::MAX))
+        let usage = self.store.usage();
+        let disk_free = self.disk_free_now(&usage).unwrap_or(u64::MAX);
+        self.disk_reporter.report(incarnation, space, usage.capacity_blocks * BLOCK_BYTES, disk_free)
     }
 }

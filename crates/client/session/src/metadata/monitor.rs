@@ -188,6 +188,10 @@ impl Connection {
         self.features.release()
     }
 
+    pub fn keeps_guest_reserve(&self) -> bool {
+        self.features.contains(SPACE_MESSAGES)
+    }
+
     pub fn serves_admin_requests(&self) -> bool {
         self.features.contains(Features::ADMIN)
     }

@@ -72,6 +72,7 @@ impl<'a> Counter<'a> {
             servers_of(&record.view).into_iter().partition(|cs| !self.servers.is_leaving(*cs));
         let missing = self.count_missing(rule, &staying);
         if missing == 0 {
+            self.count_expected_demand(chunk, &record, rule, &staying);
             let surplus = record.view.members.len().saturating_sub(rule.replicas);
             return self.add_work(chunk, &record, (0..surplus).map(|_| (Job::Trim, false)));
         }
@@ -99,6 +100,24 @@ impl<'a> Counter<'a> {
             }
         }
         self.add_work(chunk, &record, (0..missing).map(|nth| (job(nth), nth >= places.len())));
+    }
+
+    /// Counts the space for a chunk that has one replica left, and is repaired only once its dead members count as offline.
+    fn count_expected_demand(&mut self, chunk: ChunkId, record: &ChunkRecord, rule: Rule, members: &[CsId]) {
+        let cx = self.cx;
+        let (dead, others): (Vec<CsId>, Vec<CsId>) =
+            members.iter().partition(|cs| self.servers.is_going_offline(cx, **cs));
+        if dead.is_empty() {
+            return;
+        }
+        let request = Request::new(cx, self.servers, self.sizes, chunk, record);
+        if request.protection != 1 {
+            return;
+        }
+        let need = request.need(|| sizes::estimate(cx, self.servers, chunk, record));
+        if !self.servers.placing(cx).needing(need).choose_replacements(&dead, 1, rule, &others, chunk.0).is_empty() {
+            self.found.demand.add(request.protection, request.bytes());
+        }
     }
 
     /// Members in a lost site count as missing only beyond the share that is left for its return.

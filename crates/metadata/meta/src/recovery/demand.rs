@@ -44,8 +44,13 @@ impl Demand {
     /// Whether servers have come or gone since the count began, and a new count would end soon.
     pub fn is_worth_recounting(&self, cx: &Context, servers: &ChunkServers) -> bool {
         let on_leaving: u64 = servers.leaving().map(|cs| cx.state.replicas_on(cs)).sum();
-        (1..=QUICK_COUNT_MAX).contains(&(on_leaving + cx.state.degraded().len() as u64))
+        let to_repair = on_leaving + cx.state.degraded().len() as u64;
+        let on_dead = || -> u64 {
+            servers.ids().filter(|cs| servers.is_going_offline(cx, *cs)).map(|cs| cx.state.replicas_on(cs)).sum()
+        };
+        (1..=QUICK_COUNT_MAX).contains(&to_repair)
             && !available(cx, servers).eq(self.available.iter().copied())
+            && to_repair + on_dead() <= QUICK_COUNT_MAX
     }
 
     /// Returns what the other chunks must leave, given this finished count and the one that is `running`.

@@ -283,7 +283,11 @@ impl Jobs {
 /// Returns the first `count` chunks of [`Scope::Repairs`] after `after`.
 fn chunks_to_repair(cx: &Context, servers: &ChunkServers, after: ChunkId, count: usize) -> Vec<ChunkId> {
     let state = &cx.state;
-    let leaving = servers.leaving().chain(servers.sites().replaceable_servers()).collect();
+    let mut leaving = BTreeSet::from_iter(servers.leaving().chain(servers.sites().replaceable_servers()));
+    // The chunks of these servers matter only as rivals for the space of other repairs.
+    if state.degraded().len() + leaving.len() > 0 {
+        leaving.extend(servers.ids().filter(|cs| servers.is_going_offline(cx, *cs)));
+    }
     let overlaps = state.replicas().overlaps([&leaving, &BTreeSet::new()], ChunkId(after.0 + 1));
     let mut chunks = BTreeSet::from_iter(overlaps.map(|overlap| overlap.chunk).take(count));
     chunks.extend(state.surplus_after(after).take(count));

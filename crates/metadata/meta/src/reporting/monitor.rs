@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::limits::MDS_TIMEOUT;
 use crate::observations::{Dropped, Observations};
 use crate::servers::Server;
+use capacity::NEARLY_FULL_PERCENT;
 use meta_state::{AdminState, EventRecord, messages};
 use std::collections::BTreeMap;
 use types::{CsId, MdsId, Nanos, Term};
@@ -31,8 +32,6 @@ const RECURRENCE: Nanos = Nanos::from_secs(60);
 const LAG_WARN_ENTRIES: u64 = 1000;
 /// A lagging server is reported as caught up when it is at most this many entries behind.
 const LAG_CLEAR_ENTRIES: u64 = 100;
-/// Cluster usage, in percent, at which space is reported as low.
-const USAGE_WARN_PERCENT: u64 = 80;
 /// Cluster usage, in percent, below which the low space warning is cleared.
 const USAGE_CLEAR_PERCENT: u64 = 75;
 
@@ -285,12 +284,13 @@ impl Reporter<'_> {
                 _ => {}
             }
         }
-        let sum = |f: fn(&Server) -> u64| known.iter().map(|(_, server)| f(server)).sum::<u64>();
-        let (used, of) = (sum(|server| server.space.allocated), sum(|server| server.space.capacity));
-        let percent = (u128::from(used) * 100 / u128::from(of.max(1))) as u64;
+        let space = self.servers.default_capacity(self.cx);
+        let percent = if space.has_fewer_replicas { 100 } else { space.percent_used() };
         match batch.history.open_problem(Topic::Space, "") {
-            None if percent >= USAGE_WARN_PERCENT => {
-                batch.add("", messages::space_low(percent, format_bytes(used), format_bytes(of)));
+            _ if space.lacks_domains => {}
+            None if percent >= NEARLY_FULL_PERCENT => {
+                let total = if space.has_fewer_replicas { space.used } else { space.total };
+                batch.add("", messages::space_low(percent, format_bytes(space.used), format_bytes(total)));
             }
             Some(_) if percent < USAGE_CLEAR_PERCENT && known.len() == self.servers.len() => {
                 batch.add("", messages::space_ok(percent));

@@ -18,12 +18,18 @@ impl Placing<'_> {
         servers.iter().copied().filter(|cs| !self.is_dead(*cs)).collect()
     }
 
+    fn running(&self, servers: &[CsId]) -> Vec<CsId> {
+        let is_running = |cs: &CsId| self.servers.get(cs).is_some_and(|server| server.is_running(self.cx.now));
+        servers.iter().copied().filter(is_running).collect()
+    }
+
     /// Whether a further replica on `cs` protects a chunk on `members` against a further failure, as far as the cluster has the
-    /// domains for that. It must do so both if the dead members return and if they do not.
+    /// domains for that. It must do so both if the members that do not run return and if they do not. That includes those that a
+    /// new leader has not heard from yet.
     pub(super) fn adds_protection(&self, rule: Rule, members: &[CsId], cs: CsId) -> bool {
         let is_apart = |kept: &[CsId]| self.domains().may_add(rule, kept, cs);
         self.sites.has_share_left(self.cx, rule, members, cs)
-            && (!self.cx.rules.repairs_add_domains || is_apart(members) && is_apart(&self.not_dead(members)))
+            && (!self.cx.rules.repairs_add_domains || is_apart(members) && is_apart(&self.running(members)))
     }
 
     /// Removes those of the `chosen` servers that add no protection, unless the chunk needs them to have `min` replicas. A domain

@@ -41,6 +41,17 @@ impl ChunkServers {
             .collect()
     }
 
+    /// Whether the server is dead, and its replicas will be rebuilt unless it returns before it counts as offline.
+    pub fn is_going_offline(&self, cx: &Context, cs: CsId) -> bool {
+        self.get(cs).is_some_and(|server| {
+            server.is_dead(cx.now)
+                && server.admin_state.is_in_service()
+                && !is_in_maintenance(cx, server)
+                && !self.sites().is_in_lost_site(cx, cs)
+                && self.sites().silence(cx, cs, server) < Nanos::from_millis(cx.setting(&OFFLINE_TIMEOUT))
+        })
+    }
+
     /// Recovery from offline servers is suspended while so many hosts are offline that the network may be at fault,
     /// unless an operator raises the limit. Returns the number of offline hosts and the limit in that case.
     pub fn recovery_suspension(&self, cx: &Context, offline: &BTreeSet<CsId>) -> Option<(u64, u64)> {

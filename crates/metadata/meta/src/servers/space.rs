@@ -52,6 +52,11 @@ impl ChunkServers {
         (total, free)
     }
 
+    /// Like [`Self::capacity`], for the layout of the root directory.
+    pub fn default_capacity(&self, cx: &Context) -> Capacity {
+        self.capacity(cx, &cx.state.inode(ROOT).map(|root| root.layout).unwrap_or_default())
+    }
+
     /// Like [`Self::space`], for the layout of the root directory.
     pub fn default_space(&self, cx: &Context) -> (u64, u64) {
         cx.state.inode(ROOT).map_or((0, 0), |root| self.space(cx, &root.layout))

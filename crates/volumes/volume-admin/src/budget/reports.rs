@@ -4,7 +4,6 @@ use anyhow::{Result, bail};
 use session::cluster::ClusterSpec;
 use session::link::{Link, with_link};
 use session::monitor::{Monitor, check_monitor};
-use wire::hello::Release;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::settings::{GUEST_RESERVE, SITES, STRICT_DOMAINS, STRICT_TIER};
 use wire::space::{ServerSpace, ServerState, SpaceReport};
@@ -43,7 +42,7 @@ impl Poller {
         }
         let snapshot = self.monitor.poll_servers()?;
         let Some(leader) = self.monitor.leader() else { bail!("the cluster has no leader") };
-        if self.may_monitor || leader.release() < Release::CURRENT {
+        if self.may_monitor || !leader.keeps_guest_reserve() {
             return Ok(snapshot.space);
         }
         // The CSI driver's key usually may not monitor, but every key is shown the servers and the settings.

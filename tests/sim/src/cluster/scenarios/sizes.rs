@@ -316,10 +316,14 @@ fn behind_a_backlog(mutant: Option<&str>) -> Result<(), String> {
         ops.push(c.driver.begin(a, AppOp::Bytes { file: BYTES, op: write(unit) })?);
     }
     c.driver.run_for(500 * MS);
-    let begun = c.driver.world.now();
-    c.driver.write(b, 0, 1)?;
-    let waited = (c.driver.world.now() - begun) / MS;
-    ensure(waited > 1000, format!("the write waited only {waited} ms, so the servers were not overloaded"))?;
+    // How long a write waits depends on where in a checkpoint it arrives.
+    let mut waited = 0;
+    for block in 1..=8 {
+        let begun = c.driver.world.now();
+        c.driver.write(b, 0, block)?;
+        waited = waited.max((c.driver.world.now() - begun) / MS);
+    }
+    ensure(waited > 1000, format!("the writes waited at most {waited} ms, so the servers were not overloaded"))?;
     for op in ops {
         ensure(c.driver.wait(op)? == AppResult::Done, "a write failed")?;
     }

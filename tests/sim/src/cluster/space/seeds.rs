@@ -97,7 +97,7 @@ impl Run {
     fn draw_event(&mut self) -> Option<Event> {
         let shape = &self.fixture.shape;
         let mut disks = self.fixture.topology.disks.clone();
-        disks.retain(|disk| disk.service == Service::InService);
+        disks.retain(|disk| disk.service == Service::Active);
         let disk = self.rng.pick(&disks)?;
         let kind = match self.rng.percent(40) {
             true if shape.sites > 0 => Kind::Site,

@@ -25,7 +25,7 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Service {
     Unregistered,
-    InService,
+    Active,
     Draining,
     Removed,
 }
@@ -112,7 +112,7 @@ impl Topology {
     }
 
     pub fn is_in_service(&self, disk: &Disk) -> bool {
-        disk.service == Service::InService && self.is_noticed(disk.service_since)
+        disk.service == Service::Active && self.is_noticed(disk.service_since)
     }
 
     pub fn is_gone_or_going(&self, disk: &Disk) -> bool {

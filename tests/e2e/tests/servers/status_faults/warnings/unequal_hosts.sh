@@ -73,14 +73,13 @@ case_outgrown() {
 }
 
 case_waiting-for-space() {
-	# The default reserve of such a small disk is only a few chunks.
-	pstorage set-config mds.alloc.guest_reserve=50
 	stop_cs 3
 	put_large_file
 	start_cs 3
 	appears 'PATH` on h3'
+	# The repair has left space for guests.
+	await status_is '.report.joining == 0 and .report.cs[3].free > 0'
 	follow 'disk add' "PATH=$PWD/added"
 	clears
-	pstorage set-config mds.alloc.guest_reserve=5
 	is_healthy
 }

@@ -12,7 +12,7 @@ const GROWTH_MAX: u64 = 128 << 10;
 /// Returns the members that run, and are not being drained.
 pub fn staying<'a>(topology: &'a Topology, chunk: &Chunk) -> Vec<&'a Disk> {
     let disks = chunk.servers().map(|cs| topology.disk(cs));
-    disks.filter(|disk| disk.is_running && disk.service == Service::InService).collect()
+    disks.filter(|disk| disk.is_running && disk.service == Service::Active).collect()
 }
 
 /// Returns the disks on which a missing replica of this chunk would add a failure domain, whatever their space.
