@@ -11,6 +11,7 @@
 extern crate alloc;
 
 pub mod intents;
+pub mod join_history;
 pub mod late_records;
 pub mod leader_commands;
 pub mod lineage;

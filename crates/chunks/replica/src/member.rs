@@ -261,6 +261,8 @@ pub enum JoinVerdict {
     Fresh(Box<ReplicaState>),
     /// The join has already begun. Just reply.
     Known,
+    /// The join has begun under an earlier lease. Its [history](crate::join_history) decides whether it continues.
+    Handover,
 }
 
 impl ReplicaContext<'_> {
@@ -278,12 +280,14 @@ impl ReplicaContext<'_> {
                 coverage_point!("join.low-epoch");
                 return Err(Refusal::Fenced);
             }
-            if req.replica == c.replica && c.joining.is_some() && req.epoch == c.promised {
+            let is_later = req.epoch > c.promised && self.rules.joins_outlive_leases;
+            if req.replica == c.replica && c.joining.is_some() && (req.epoch == c.promised || is_later) {
                 if c.unclean && self.rules.unclean {
                     return Err(Refusal::Unclean);
                 }
                 coverage_point!("join.known");
-                return if self.is_abandoned() { Err(Refusal::NoReplica) } else { Ok(JoinVerdict::Known) };
+                let verdict = if is_later { JoinVerdict::Handover } else { JoinVerdict::Known };
+                return if self.is_abandoned() { Err(Refusal::NoReplica) } else { Ok(verdict) };
             }
             if req.replica <= c.replica && self.rules.no_older_replica {
                 coverage_point!("join.older-id");

@@ -366,6 +366,12 @@ marks::switches! {
     guest_reserve_is_kept,
     /// A chunk gets a further replica only if the server keeps enough space for the chunks that have fewer.
     least_protected_go_first,
+    /// A join continues when its file's lease passes to another client.
+    joins_outlive_leases,
+    /// It does so only if the joining replica has every record of the leases before.
+    joins_continue_without_gaps,
+    /// A chunk that cannot be taken over costs no holder its lease, and holds up no grant.
+    stalled_chunks_block_only_themselves,
     }
 }
 

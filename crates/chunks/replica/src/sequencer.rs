@@ -5,6 +5,7 @@
 //! for idle chunks.
 
 mod invariants;
+mod join;
 
 pub use crate::route::OWN_SITE;
 use crate::route::Route;
@@ -14,6 +15,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
+use join::Join;
 use marks::{coverage_point, invariant};
 use types::{
     BLOCK, BootVerifier, ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, View, ViewVer,
@@ -33,7 +35,6 @@ pub const VIEW_CHANGE_RETRY_INTERVAL: Nanos = Nanos::from_millis(100);
 pub const ANNOUNCE_DELAY: Nanos = Nanos::from_millis(50);
 /// A join is cancelled if it lags by more than this many bytes, because its pending records are held in memory.
 pub const JOIN_BACKLOG_MAX: u64 = 32 << 20;
-const JOIN_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
 
 /// The known state of one member or of the joining replica.
 #[derive(Clone, Debug)]
@@ -70,20 +71,6 @@ impl Peer {
             drop_requested_at: Nanos::ZERO,
         }
     }
-}
-
-/// Progress of a join.
-#[derive(Clone, Debug)]
-struct Join {
-    member: Member,
-    base: Seq,
-    started: bool,
-    copied: bool,
-    barrier: Option<Seq>,
-    /// The commit has been requested, so the joining replica now counts towards the read lease quorum.
-    commit_requested: bool,
-    last_sent: Nanos,
-    since: Nanos,
 }
 
 /// A write that some member or the joining replica does not have yet.
@@ -235,6 +222,13 @@ impl Sequencer {
         let n = self.view.members.len() + usize::from(joiner);
         (n + 1).saturating_sub(self.min)
     }
+    /// The members that have owed a reply for at least `time`.
+    pub fn overdue_members(&self, now: Nanos, time: Nanos) -> impl Iterator<Item = CsId> {
+        let is_overdue = move |peer: &&Peer| {
+            self.view.has(peer.member) && peer.last < self.issued() && now.since(peer.progress) >= time
+        };
+        self.peers.values().filter(is_overdue).map(|peer| peer.member.cs)
+    }
     /// The joining replica, while a join is in progress.
     pub fn joiner(&self) -> Option<Member> {
         self.join.as_ref().map(|j| j.member)
@@ -294,6 +288,9 @@ impl Sequencer {
         self.records.insert(seq, Record { msg, token, issued: now });
         self.last_issue = now;
         self.send_from(seq, now, out);
+        if self.join.as_ref().is_some_and(|join| !join.started) {
+            self.drive_join(now, out);
+        }
         self.check_invariants();
         seq
     }
@@ -430,30 +427,6 @@ impl Sequencer {
         self.complete(out);
     }
 
-    /// Handles a progress report from the joining replica.
-    pub fn on_join_state(&mut self, cs: CsId, ans: &ReplicaReply, copied: bool, now: Nanos, out: &mut SeqOut) {
-        let Some(j) = &mut self.join else { return };
-        if ans.epoch != self.epoch || j.member.cs != cs || j.member.replica() != ans.replica {
-            return;
-        }
-        if let Some(r) = ans.refusal {
-            if r != Refusal::Starting {
-                coverage_point!("sequencer.join-refused");
-                out.view_changes.push(ViewRequest::Cancel(j.member));
-            }
-            return;
-        }
-        let first = !j.started;
-        j.started = true;
-        j.copied |= copied;
-        if first {
-            j.last_sent = Nanos::ZERO;
-        }
-        self.on_reply(cs, ans, now, out);
-        self.resend(cs, now, out);
-        self.drive_join(now, out);
-    }
-
     fn complete(&mut self, out: &mut SeqOut) {
         loop {
             let s = self.done.next();
@@ -520,24 +493,6 @@ impl Sequencer {
             self.leave_relay(now, out);
         }
         self.drive_join(now, out);
-    }
-    fn start_join(&mut self, joiner: Option<Member>, now: Nanos) {
-        let Some(member) = joiner else { return };
-        if self.join.is_some() || self.view.has(member) {
-            return;
-        }
-        let base = self.issued();
-        self.peers.insert(member.cs, Peer::new(member, base, now));
-        self.join = Some(Join {
-            member,
-            base,
-            started: false,
-            copied: false,
-            barrier: None,
-            commit_requested: false,
-            last_sent: Nanos::ZERO,
-            since: now,
-        });
     }
 
     /// Handles a broken connection to `cs`.
@@ -631,40 +586,6 @@ impl Sequencer {
             let at = Seq(s.0 - 1);
             if let Some(p) = self.peers.get_mut(&cs) {
                 p.sent = at;
-            }
-        }
-    }
-
-    fn drive_join(&mut self, now: Nanos, out: &mut SeqOut) {
-        let Some(j) = self.join.clone() else { return };
-        let req = self.request(j.member, now);
-        if !j.copied && now.since(j.last_sent) >= JOIN_RETRY_INTERVAL {
-            out.send.push((j.member.cs, Msg::Data(DataCtl::JoinStart { req, base: j.base })));
-            if !j.started && now.since(j.since) >= UNRESPONSIVE_TIMEOUT {
-                // This changes no view. It makes the leader look for another path to the server.
-                out.view_changes.push(ViewRequest::Drop(j.member, DropReason::Silent));
-            }
-            if j.started && self.done >= j.base {
-                let sources = self.view.members.clone();
-                out.send.push((j.member.cs, Msg::Data(DataCtl::Pull { req, sources })));
-            }
-            if let Some(j) = &mut self.join {
-                j.last_sent = now;
-            }
-        }
-        if j.copied && self.done >= j.base {
-            let barrier = j.barrier.unwrap_or(self.issued());
-            let last = self.peers.get(&j.member.cs).map_or(Seq(0), |p| p.last);
-            let ready = last >= barrier || !self.rules.join_barrier;
-            if let Some(j) = &mut self.join {
-                j.barrier = Some(barrier);
-                if ready && (!j.commit_requested || now.since(j.last_sent) >= JOIN_RETRY_INTERVAL) {
-                    j.commit_requested = true;
-                    j.last_sent = now;
-                    coverage_point!("sequencer.join-requested");
-                    invariant!(last >= self.done, "a replica joins the view with every acknowledged write (I1): {j:?}");
-                    out.view_changes.push(ViewRequest::Add(j.member));
-                }
             }
         }
     }

@@ -249,6 +249,10 @@ impl Takeover {
     pub fn is_waiting_for_holders(&self) -> bool {
         self.waiting_for_holders && self.phase == Phase::Fence
     }
+    /// Whether only an unresponsive member can tell whether a fenced session's records arrived in time.
+    pub fn is_waiting_for_witness(&self) -> bool {
+        self.waiting_for_witness
+    }
     /// Whether the takeover cannot finish before a server returns, is removed, or has space again. It may then be dropped, and
     /// started again later.
     pub fn is_stalled(&self) -> bool {
@@ -286,6 +290,10 @@ impl Takeover {
     /// The servers whose replicas have replied and are clean.
     pub fn clean_servers(&self) -> impl Iterator<Item = CsId> {
         self.clean.keys().copied()
+    }
+    /// The largest file size that a clean member has reported.
+    pub fn reported_end(&self) -> Option<u64> {
+        self.clean.values().map(|report| report.file_end).max()
     }
     /// The epoch of the fence.
     pub fn epoch(&self) -> LeaseEpoch {

@@ -11,6 +11,11 @@ impl<K: Kv> State<K> {
         namespace::subdirectory(&self.kv, parent, name)
     }
 
+    /// Returns the directory of the inode's newest link.
+    pub fn parent_of(&self, ino: InodeId) -> Option<InodeId> {
+        namespace::get(&self.kv, ino).map(|inode| inode.parent)
+    }
+
     /// Whether `directory` is `top` or one of its descendants. A removed directory keeps its place while a file counts in it.
     pub fn is_within(&self, top: InodeId, directory: InodeId) -> bool {
         self.namespace.usage.contains(top, directory)

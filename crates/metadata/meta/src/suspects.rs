@@ -6,7 +6,7 @@ use crate::leases::Leases;
 use crate::limits::suspect_files_max;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
-use crate::takeovers::Takeovers;
+use crate::takeovers::{Takeovers, would_stall};
 use crate::views::Views;
 use host::node::Effects;
 use marks::coverage_point;
@@ -180,6 +180,9 @@ impl SuspectHandler<'_> {
             }
             return self.sessions.send(session, FromMds::Revoke { ino, epoch }, fx);
         }
+        if self.takeovers.is_futile(self.cx, self.servers, chunk) {
+            return self.leases.note_blocked(self.cx, ino, session);
+        }
         coverage_point!("lease.unsettled");
         self.leases.mark_unsettled(ino, chunk);
         self.mark_following_suspect(ino, chunk);
@@ -202,6 +205,7 @@ impl SuspectHandler<'_> {
                     && self.cx.state.chunk(*chunk).is_some_and(|record| {
                         !self.leases.is_last_known(record.ino, *chunk) && is_unwritten(record.ino)
                     })
+                    && !would_stall(self.cx, self.servers, *chunk, None)
             };
         let after = self.cx.state.chunks_on(gone, ChunkId(chunk.0 + 1)).take(SPECULATIVE_SCAN_BATCH);
         let next: Vec<ChunkId> = after.filter(is_due).take(budget).collect();

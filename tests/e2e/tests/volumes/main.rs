@@ -31,6 +31,7 @@ mod mirrors;
 mod multipath;
 mod nbd;
 mod power_cut;
+mod progress;
 mod protection;
 mod proxmox;
 mod restore;

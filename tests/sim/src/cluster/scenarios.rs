@@ -1,5 +1,6 @@
 //! Scripted scenarios for the production cluster, based on the counterexamples that motivate the replication rules.
 
+mod blocked;
 mod broken_paths;
 mod cases;
 mod compare;
@@ -13,6 +14,7 @@ mod fenced_hosts;
 mod fences;
 pub(super) mod fixture;
 mod flushes;
+mod join_handover;
 mod joins;
 mod large_files;
 mod layouts;
@@ -51,6 +53,8 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(missing_host::all());
     all.extend(sites::all());
     all.extend(joins::all());
+    all.extend(join_handover::all());
+    all.extend(blocked::all());
     all.extend(content::all());
     all.extend(names::all());
     all.extend(quotas::all());
@@ -167,14 +171,11 @@ fn read_then_write(mutant: Option<&str>) -> Result<(), String> {
 fn member_replaced_during_reads(mutant: Option<&str>) -> Result<(), String> {
     let mut c = setup(mutant)?;
     c.driver.write(c.clients[0], 0, 0)?;
-    // The old lease holder can reach only one chunk server.
-    for other in c.mds.iter().chain(&c.cs[1..]).copied().collect::<Vec<_>>() {
-        c.driver.cut(c.clients[0], other);
-    }
-    // That chunk server cannot reach any other server.
-    for other in c.mds.iter().chain(&c.cs[1..]).copied().collect::<Vec<_>>() {
-        c.driver.cut(c.cs[0], other);
-    }
+    // The old lease holder can reach only one member, and that member cannot reach any other server.
+    let [member, ..] = c.three_members()?;
+    let others = Vec::from_iter(c.mds.iter().chain(&c.cs).copied().filter(|slot| *slot != member));
+    c.partition(c.clients[0], &others);
+    c.partition(member, &others);
     c.driver.write(c.clients[1], 0, 0)?;
     let read = crate::actor::AppOp::Read { file: 0, block: 0, count: 1 };
     for _ in 0..40 {
@@ -287,6 +288,13 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("writes_need_min_domains", "one-of-two-hosts-leaves"),
     ("guest_reserve_is_kept", "repair-does-not-fit"),
     ("least_protected_go_first", "second-replicas-start-later"),
+    ("joins_outlive_leases", "repair-beside-a-reader"),
+    ("joins_outlive_leases", "drain-of-an-unused-chunk"),
+    ("joins_continue_without_gaps", "joiner-misses-a-lease"),
+    ("stalled_chunks_block_only_themselves", "reads-beside-a-blocked-write"),
+    ("stalled_chunks_block_only_themselves", "lower-min-ends-a-blocked-write"),
+    ("stalled_chunks_block_only_themselves", "file-with-an-offline-chunk"),
+    ("stalled_chunks_block_only_themselves", "in-doubt-write-on-an-offline-chunk"),
     ("unclean_are_compared", "digest-resync-after-power-loss"),
     ("restored_are_unclean", "restored-after-missed-write"),
     ("digests_are_strong", "same-checksum-other-bytes"),

@@ -48,6 +48,7 @@ impl Context<'_> {
             }
             if let Some(volatile) = self.volatile(chunk) {
                 volatile.end_resync();
+                volatile.join = None;
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 
 use crate::work::Requester;
 use marks::invariant;
+use replica::join_history::JoinHistory;
 use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, NodeId, ReplicaId, Seq};
 
@@ -87,6 +88,8 @@ pub(crate) struct VolatileState {
     pending_acks: BTreeMap<NodeId, PendingAck>,
     /// Set if this incarnation began the join or replacement that is resyncing the replica.
     pub(super) resync: Option<ResyncProgress>,
+    /// Set from the start of a join in this incarnation until the replica is a member.
+    pub join: Option<Box<JoinHistory>>,
     /// The last write record was a discard or zeroing.
     pub(super) ends_with_zeroing: bool,
 }
@@ -94,7 +97,16 @@ pub(crate) struct VolatileState {
 impl VolatileState {
     pub(super) fn new(replica: ReplicaId, held: Seq, durable: Seq) -> VolatileState {
         let (queue, pending_acks) = Default::default();
-        VolatileState { replica, held, durable, queue, pending_acks, resync: None, ends_with_zeroing: false }
+        VolatileState {
+            replica,
+            held,
+            durable,
+            queue,
+            pending_acks,
+            resync: None,
+            join: None,
+            ends_with_zeroing: false,
+        }
     }
     /// Records that a change was submitted to the store.
     pub(super) fn submitted(&mut self, ticket: u64, ends: Option<Seq>, durable: bool) {

@@ -36,8 +36,11 @@ impl Resync {
         theirs: Vec<PageDigest>,
     ) {
         let (chunk, (to, piece)) = (reply.chunk, split_request_id(id));
-        let Some(pull) = self.pulls.get_mut(&chunk).filter(|p| p.to == to && p.epoch == reply.epoch) else { return };
-        let Some((offset, length)) = as_cs(from).and_then(|cs| pull.piece(piece, cs)) else { return };
+        let Some(pull) = self.pulls.get_mut(&chunk).filter(|p| p.to == to) else { return };
+        let Some((offset, length)) = as_cs(from).and_then(|cs| pull.piece(piece, cs, reply.epoch)) else { return };
+        if pull.repeats(piece, reply, cx.now) {
+            return;
+        }
         note_fetched(cx, pull, reply);
         let work = Work::Compare { chunk, to, piece, theirs };
         if reply.refusal.is_none()

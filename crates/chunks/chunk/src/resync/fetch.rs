@@ -1,14 +1,14 @@
 //! Plans what a pull fetches, from the state and the allocated ranges of its source.
 
 use super::pull::{Phase, Purpose};
-use super::{Resync, skip_versions, zero_extents};
+use super::{Resync, note_source, skip_versions, zero_extents};
 use crate::replicas::Context;
 use crate::validation::as_cs;
 use crate::work::{AfterPatch, PullKind};
 use marks::coverage_point;
 use replica::regions::{Regions, difference, intersection};
 use types::{BLOCK, ChunkId, NodeId, ReplicaId, Seq};
-use wire::{Refusal, ReplicaReply, ReplicaReport};
+use wire::{ReplicaReply, ReplicaReport};
 
 /// Byte ranges of a chunk, as (offset, length).
 type Ranges = [(u32, u32)];
@@ -26,9 +26,10 @@ impl Resync {
         let Some(pull) = self.pulls.get_mut(&reply.chunk).filter(|p| p.awaits(Phase::State, as_cs(from), reply)) else {
             return;
         };
-        if reply.refusal == Some(Refusal::Starting) {
+        if pull.must_wait(reply, cx.now) {
             return pull.back_off();
         }
+        note_source(cx, reply.chunk, report.as_ref().map_or(Seq(0), |report| report.last));
         pull.has_versions |= has_versions;
         let base = if pull.is_join() { pull.stable } else { Seq(0) };
         let is_usable = |r: &ReplicaReport| {
@@ -64,10 +65,11 @@ impl Resync {
     ) {
         let pull = self.pulls.get_mut(&reply.chunk);
         let Some(pull) = pull.filter(|p| p.to == to && p.awaits(Phase::List, as_cs(from), reply)) else { return };
-        if reply.refusal == Some(Refusal::Starting) {
+        if pull.must_wait(reply, cx.now) {
             coverage_point!("pull.source-starts");
             return pull.back_off();
         }
+        note_source(cx, reply.chunk, reply.last);
         if reply.refusal.is_some() || !are_valid_ranges(extents) || !changed.is_none_or(are_valid_ranges) {
             if let Err(reason) = pull.next_source() {
                 self.fail(cx, reply.chunk, reason);

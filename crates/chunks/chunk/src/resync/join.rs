@@ -5,6 +5,8 @@ use super::pull::{Phase, Pull, Purpose};
 use crate::replicas::{Context, ResyncProgress};
 use crate::work::{AfterPatch, Requester, ResyncStep};
 use chunk_store::StoreError;
+use marks::coverage_point;
+use replica::join_history::JoinHistory;
 use replica::member::JoinVerdict;
 use replica::state::{Joining, ReplicaState};
 use types::{ChunkId, Member, NodeId, Seq, Term, ViewVer};
@@ -24,11 +26,11 @@ impl Resync {
         let (chunk, requester) = (request.chunk, Requester::new(from, request));
         match cx.check_available().and_then(|()| cx.member(chunk).check_join_start(request, base)) {
             Err(refusal) => self.send_join_state(cx, &requester, Some(refusal)),
-            Ok(JoinVerdict::Known) => {
-                if set_driver(cx, requester).is_none_or(|progress| progress.started) {
-                    self.send_join_state(cx, &requester, None);
-                }
-            }
+            Ok(JoinVerdict::Known) => self.confirm_start(cx, requester),
+            Ok(JoinVerdict::Handover) => match self.hand_over(cx, request, base) {
+                Ok(()) => self.confirm_start(cx, requester),
+                Err(refusal) => self.send_join_state(cx, &requester, Some(refusal)),
+            },
             Ok(JoinVerdict::Fresh(_)) if cx.replicas.is_deleted(chunk, request.replica) => {
                 self.send_join_state(cx, &requester, Some(Refusal::NoReplica))
             }
@@ -38,7 +40,12 @@ impl Resync {
                     base.ver = ViewVer(0);
                 }
                 match self.install_replica(cx, *fresh, ResyncStep::JoinStarted) {
-                    Ok(()) => _ = set_driver(cx, requester),
+                    Ok(()) => {
+                        set_driver(cx, requester);
+                        if let Some(volatile) = cx.volatile(chunk) {
+                            volatile.join = Some(Box::new(JoinHistory::new(base)));
+                        }
+                    }
                     Err(error) => {
                         if let Some(refusal) = cx.on_store_error(&error) {
                             self.send_join_state(cx, &requester, Some(refusal));
@@ -47,6 +54,29 @@ impl Resync {
                 }
             }
         }
+    }
+    fn confirm_start(&self, cx: &mut Context, requester: Requester) {
+        if set_driver(cx, requester).is_none_or(|progress| progress.started) {
+            self.send_join_state(cx, &requester, None);
+        }
+    }
+    /// Continues a join under the higher epoch of `request`.
+    fn hand_over(&mut self, cx: &mut Context, request: &ReplicaRequest, base: Seq) -> Result<(), Refusal> {
+        let (chunk, rules, now) = (request.chunk, cx.cfg.rules, cx.now);
+        let mut state = cx.store().replica(chunk).cloned().ok_or(Refusal::NoReplica)?;
+        let volatile = cx.volatile(chunk).ok_or(Refusal::NoReplica)?;
+        let held = volatile.held();
+        let history = volatile.join.as_mut().ok_or(Refusal::NoReplica)?;
+        history.check_handover(&rules, base, (state.last, held), now)?;
+        state.promised = request.epoch;
+        state.advance_watermarks(base, Seq(0));
+        let stored = cx.patch(chunk, Some(state), Vec::new(), false, None, AfterPatch::Nothing);
+        stored.map_err(|error| cx.on_store_error(&error).unwrap_or(Refusal::Starting))?;
+        coverage_point!("join.handed-over");
+        if let Some(pull) = self.pulls.get_mut(&chunk).filter(|pull| pull.to == request.replica) {
+            pull.continue_under(request, base);
+        }
+        Ok(())
     }
     pub(super) fn on_join_started(&mut self, cx: &mut Context, chunk: ChunkId) {
         let Some(progress) = cx.volatile(chunk).and_then(|volatile| volatile.resync_mut()) else { return };
@@ -61,6 +91,9 @@ impl Resync {
         let (chunk, requester) = (request.chunk, Requester::new(from, request));
         if let Err(refusal) = cx.check_available().and_then(|()| cx.member(chunk).check_pull(request)) {
             return self.send_join_state(cx, &requester, Some(refusal));
+        }
+        if let Some(history) = cx.volatile(chunk).and_then(|volatile| volatile.join.as_mut()) {
+            history.note_acknowledged(request.stable);
         }
         sources.retain(|member| member.cs != cx.cfg.cs);
         if set_driver(cx, requester).is_some_and(|progress| progress.started) {

@@ -257,10 +257,18 @@ fn skip_versions(cx: &mut Context, chunk: ChunkId) {
 
 /// Notes that a source has sent data or digests that may reflect its newest record.
 fn note_fetched(cx: &mut Context, pull: &Pull, reply: &ReplicaReply) {
+    note_source(cx, pull.chunk, reply.last);
     let progress = cx.volatile(pull.chunk).and_then(|volatile| volatile.resync_mut());
     if let Some(progress) = progress.filter(|_| pull.has_versions) {
         progress.needs_versions = true;
         progress.newest_fetched = progress.newest_fetched.max(reply.last);
+    }
+}
+
+/// Notes that what a source has sent may reflect its records up to `last`.
+fn note_source(cx: &mut Context, chunk: ChunkId, last: Seq) {
+    if let Some(history) = cx.volatile(chunk).and_then(|volatile| volatile.join.as_mut()) {
+        history.note_source(last);
     }
 }
 

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use chunk_store::Extent;
 use marks::coverage_point;
 use types::{BLOCK, NodeId};
-use wire::{DataMsg, Refusal};
+use wire::DataMsg;
 
 impl Resync {
     pub fn on_source_data(&mut self, cx: &mut Context, from: NodeId, piece: DataMsg) {
-        let pull = self.pulls.get(&piece.ans.chunk).filter(|pull| pull.epoch == piece.ans.epoch);
-        let is_expected = pull.zip(as_cs(from)).is_some_and(|(pull, cs)| pull.piece(piece.id as u32, cs).is_some());
+        let pull = self.pulls.get(&piece.ans.chunk).zip(as_cs(from));
+        let is_expected = pull.is_some_and(|(pull, cs)| pull.piece(piece.id as u32, cs, piece.ans.epoch).is_some());
         if is_expected && piece.ans.refusal.is_none() {
             self.fetched += piece.payload.len() as u64;
         }
@@ -36,11 +36,9 @@ impl Resync {
     /// Returns the piece if the store has no space at the moment. Holding it in memory is safe because few are in flight.
     fn store_piece(&mut self, cx: &mut Context, from: NodeId, piece: DataMsg) -> Option<DataMsg> {
         let (chunk, epoch, (to, id)) = (piece.ans.chunk, piece.ans.epoch, split_request_id(piece.id));
-        let pull = self.pulls.get_mut(&chunk).filter(|pull| pull.to == to && pull.epoch == epoch)?;
-        let (offset, length) = pull.piece(id, as_cs(from)?)?;
-        if piece.ans.refusal == Some(Refusal::Starting) {
-            pull.back_off();
-            pull.postpone(id);
+        let pull = self.pulls.get_mut(&chunk).filter(|pull| pull.to == to)?;
+        let (offset, length) = pull.piece(id, as_cs(from)?, epoch)?;
+        if pull.repeats(id, &piece.ans, cx.now) {
             return None;
         }
         let is_whole = piece.ans.refusal.is_none() && piece.offset == offset && piece.payload.len() == length as usize;
@@ -61,7 +59,7 @@ impl Resync {
             }
             return None;
         }
-        if !cx.member(chunk).accepts_resync_data(to, epoch) {
+        if !cx.member(chunk).accepts_resync_data(to, pull.epoch) {
             self.cancel(chunk);
             return None;
         }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId, ReplicaId, Seq, SessionId, UNIT, ViewVer};
 use wire::server::REPLICA_OVERHEAD_BYTES;
 use wire::versions::FETCHES_VERSIONS;
-use wire::{CompletedOp, DataCtl, ReplicaReply, ReplicaReport, ReplicaRequest};
+use wire::{CompletedOp, DataCtl, Refusal, ReplicaReply, ReplicaReport, ReplicaRequest};
 
 /// Maximum size of one request in bytes.
 const PIECE_MAX: u32 = 1 << 20;
@@ -25,6 +25,8 @@ const RETRIES_MAX: u32 = 8;
 const HELD: Nanos = Nanos(Nanos::NEVER.0 - 1);
 /// Delay before retrying a source that is still starting.
 const STARTING_BACKOFF: Nanos = Nanos::from_millis(100);
+/// A join whose sources have passed to the next lease holder waits this long for that holder to continue it.
+const NEXT_DRIVER_TIMEOUT: Nanos = Nanos::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Backoff {
@@ -87,6 +89,9 @@ struct InFlight {
     from: CsId,
     /// The timeout, or `NEVER` while the store is writing the piece.
     until: Nanos,
+    epoch: LeaseEpoch,
+    /// Where the chunk ended when that epoch did. A source with more records has one that was never acknowledged.
+    ended_at: Option<Seq>,
 }
 
 /// The fetch of one replica.
@@ -118,6 +123,8 @@ pub(super) struct Pull {
     until: Nanos,
     /// Delays requests while a source is still starting.
     backoff: Backoff,
+    /// When a source first refused the present epoch.
+    fenced_at: Option<Nanos>,
     todo: VecDeque<Piece>,
     flight: BTreeMap<u32, InFlight>,
     /// Number of blocks to fetch, as far as known.
@@ -148,6 +155,7 @@ impl Pull {
             tries: 0,
             until: Nanos::ZERO,
             backoff: Backoff::No,
+            fenced_at: None,
             todo: VecDeque::new(),
             flight: BTreeMap::new(),
             total: 0,
@@ -273,7 +281,8 @@ impl Pull {
                     *ids = ids.wrapping_add(1);
                     let source = if whole.tries == 0 { source } else { self.current().unwrap_or(source) };
                     let piece = Piece { length, ..whole };
-                    self.flight.insert(*ids, InFlight { piece, from: source.cs, until: now + SOURCE_TIMEOUT });
+                    let (from, until) = (source.cs, now + SOURCE_TIMEOUT);
+                    self.flight.insert(*ids, InFlight { piece, from, until, epoch: self.epoch, ended_at: None });
                     let (req, to, id) = (self.request(source, now), self.to, u64::from(*ids));
                     let id = if self.has_versions { id | FETCHES_VERSIONS } else { id };
                     let request = match piece.wanted {
@@ -313,7 +322,42 @@ impl Pull {
         self.phase = Phase::State;
         true
     }
-    /// Retries the request shortly, because the source is still starting.
+    /// Continues a join under the next driver's epoch, which begins after the record `base`.
+    pub fn continue_under(&mut self, req: &ReplicaRequest, base: Seq) {
+        self.epoch = req.epoch;
+        self.session = req.session;
+        self.stable = self.stable.max(req.stable);
+        self.fenced_at = None;
+        self.backoff = Backoff::No;
+        self.until = Nanos::ZERO;
+        for piece in self.flight.values_mut() {
+            piece.ended_at.get_or_insert(base);
+        }
+    }
+    /// Whether the request is to be repeated shortly, because the source is starting or the join has a new driver.
+    pub fn must_wait(&mut self, reply: &ReplicaReply, now: Nanos) -> bool {
+        match reply.refusal {
+            Some(Refusal::Starting) => true,
+            Some(Refusal::Fenced) if self.is_join() => {
+                now.since(*self.fenced_at.get_or_insert(now)) < NEXT_DRIVER_TIMEOUT
+            }
+            _ => false,
+        }
+    }
+    /// Requeues piece `id` if its reply cannot be used, but does not count as a failure either. Returns true then.
+    pub fn repeats(&mut self, id: u32, reply: &ReplicaReply, now: Nanos) -> bool {
+        let ended_at = self.flight.get(&id).and_then(|piece| piece.ended_at);
+        let is_outdated = ended_at.is_some_and(|last| reply.refusal.is_some() || reply.last > last);
+        let must_wait = !is_outdated && self.must_wait(reply, now);
+        if must_wait {
+            self.back_off();
+        }
+        if is_outdated || must_wait {
+            self.postpone(id);
+        }
+        is_outdated || must_wait
+    }
+    /// Retries the request shortly.
     pub fn back_off(&mut self) {
         self.until = Nanos::ZERO;
         self.backoff = Backoff::Requested;
@@ -337,7 +381,7 @@ impl Pull {
         }
     }
     /// Requeues a piece without counting a failure.
-    pub fn postpone(&mut self, id: u32) {
+    fn postpone(&mut self, id: u32) {
         if let Some(f) = self.flight.remove(&id) {
             self.todo.push_front(f.piece);
         }
@@ -354,10 +398,10 @@ impl Pull {
         let ids: Vec<u32> = self.flight.iter().filter(|(_, f)| lost(f)).map(|(id, _)| *id).collect();
         ids.into_iter().try_for_each(|id| self.failed(id))
     }
-    /// Returns (offset, length) of piece `id` if it is still expected from `cs`.
-    pub fn piece(&self, id: u32, cs: CsId) -> Option<(u32, u32)> {
+    /// Returns (offset, length) of piece `id` if it is still expected from `cs` under `epoch`.
+    pub fn piece(&self, id: u32, cs: CsId, epoch: LeaseEpoch) -> Option<(u32, u32)> {
         let f = self.flight.get(&id)?;
-        (f.from == cs && f.until != Nanos::NEVER).then_some((f.piece.offset, f.piece.length))
+        (f.from == cs && f.epoch == epoch && f.until != Nanos::NEVER).then_some((f.piece.offset, f.piece.length))
     }
     /// Records that the store is writing the piece. It counts as in flight until [`Self::stored`].
     pub fn storing(&mut self, id: u32) {

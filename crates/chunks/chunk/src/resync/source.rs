@@ -10,7 +10,7 @@ use replica::regions::Regions;
 use replica::state::UNKNOWN_VERSION;
 use types::{NodeId, ReplicaId, ViewVer};
 use wire::versions::FETCHES_VERSIONS;
-use wire::{DataCtl, DataMsg, Msg, Refusal, ReplicaRequest};
+use wire::{DataCtl, DataMsg, Msg, Refusal, ReplicaReply, ReplicaRequest};
 
 /// Splits the id in a source's reply into the requesting replica and its piece number.
 pub(super) fn split_request_id(id: u64) -> (ReplicaId, u32) {
@@ -30,7 +30,9 @@ pub(crate) fn list_extents(
         Err(None) => return,
         Err(refusal) => (refusal, Vec::new()),
     };
-    let ans = cx.build_reply(&Requester::new(from, request), refusal, false);
+    let requester = Requester::new(from, request);
+    let mut ans = cx.build_reply(&requester, refusal, false);
+    include_unstored_records(cx, &requester, &mut ans);
     let since = if cx.cfg.rules.missed_since_member { since } else { since.map(|_| UNKNOWN_VERSION) };
     let changed = since.zip(cx.store().replica(request.chunk)).and_then(|(ver, stored)| stored.changed_since(ver));
     let changed = changed.map(Regions::ranges);
@@ -69,14 +71,21 @@ pub(crate) fn start_read(
 
 pub(crate) fn finish_read(cx: &mut Context, read: &Read, wanted: PullKind, content: Content) {
     let Read { id, offset, .. } = *read;
+    // The next lease holder may have written during the read. A join that copied its record could not continue under it.
+    let is_fenced = cx.requested_replica(&read.requester).is_some_and(|stored| stored.promised > read.requester.epoch);
+    let content = if is_fenced && cx.cfg.rules.epochs { Err(Refusal::Fenced) } else { content };
     let (mut ans, payload, crcs) = cx.build_read_reply(&read.requester, content, false);
-    // The data includes records that are not stored yet, whose versions the receiver must fetch too.
-    if let Some(stored) = cx.requested_replica(&read.requester).filter(|_| cx.has_versions(ans.chunk)) {
-        ans.last = stored.last;
-    }
+    include_unstored_records(cx, &read.requester, &mut ans);
     let reply = match wanted {
         PullKind::Bytes => Msg::ReplicaData(DataMsg { ans, id, offset, crcs, payload }),
         PullKind::Digests => Msg::Data(DataCtl::Digests { ans, id, pages: page_digests(&cx.cfg.rules, &payload) }),
     };
     cx.send(read.requester.node, reply);
+}
+
+/// What a source sends includes the records that it has accepted and not yet stored, so its reply has to name them.
+fn include_unstored_records(cx: &Context, requester: &Requester, reply: &mut ReplicaReply) {
+    if let Some(stored) = cx.requested_replica(requester) {
+        reply.last = stored.last;
+    }
 }

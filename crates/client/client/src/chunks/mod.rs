@@ -1,6 +1,7 @@
 //! The chunks of one leased file: their map, and for each chunk its view and the sequencer that replicates its records.
 
 mod base_holes;
+mod blocked;
 mod blocks;
 mod map;
 mod position;
@@ -237,6 +238,10 @@ impl FileChunks {
     /// Whether all sequencers are idle.
     pub fn is_settled(&self) -> bool {
         self.busy_chunks().all(|(_, chunk)| chunk.sequencer.as_ref().is_none_or(Sequencer::is_idle))
+    }
+    /// See [`Sequencer::awaits_joiner`].
+    pub fn awaits_joiner(&self, now: Nanos) -> bool {
+        self.busy_chunks().any(|(_, chunk)| chunk.sequencer.as_ref().is_some_and(|s| s.awaits_joiner(now)))
     }
     /// Whether every record is acknowledged, and the members have been sent that. It visits all chunks, not only the busy ones.
     pub fn is_stable_announced(&self) -> bool {

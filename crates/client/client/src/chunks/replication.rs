@@ -127,15 +127,17 @@ impl ChunkHandler<'_> {
             self.apply(index, out, fx);
         }
     }
-    /// Tells the members which records are stable, because the lease is about to be returned.
+    /// Tells the members and the joining replicas which records are stable, because the lease is about to be returned.
     pub fn announce_stable(&mut self, fx: &mut Effects) {
         let mut out = SeqOut::default();
         for index in &self.chunks.busy {
-            if let Some(sequencer) = self.chunks.mapped.get_mut(index).and_then(|chunk| chunk.sequencer.as_mut())
-                && sequencer.has_unannounced_stable()
-            {
+            let Some(sequencer) = self.chunks.mapped.get_mut(index).and_then(|chunk| chunk.sequencer.as_mut()) else {
+                continue;
+            };
+            if sequencer.has_unannounced_stable() {
                 sequencer.announce(self.env.now(), &mut out);
             }
+            sequencer.hand_over_join(self.env.now(), &mut out);
         }
         fx.send.extend(out.send.into_iter().map(|(cs, message)| (NodeId::Cs(cs), message)));
     }

@@ -202,7 +202,9 @@ impl FileHandler<'_> {
     }
     /// Answers the leader's query for the current file size.
     pub fn report_size(&mut self, epoch: LeaseEpoch, number: u64, fx: &mut Effects) {
-        if self.file.lease.epoch() == Some(epoch) {
+        // The report would leave out a completed write that is still in the buffer.
+        let is_complete = self.file.writes.size().visible() <= self.file.writes.size().issued();
+        if self.file.lease.epoch() == Some(epoch) && is_complete {
             let ((session, incarnation), end) = (self.session.identity(), self.file.writes.size().report(epoch));
             self.session.send(ToMds::FileEndReply { session, incarnation, number, end }, self.env.now(), fx);
         }

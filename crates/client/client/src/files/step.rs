@@ -61,10 +61,12 @@ impl FileHandler<'_> {
     }
 
     fn run_operations(&mut self, fx: &mut Effects) -> FollowUp {
-        // In-doubt writes are resolved first, and no other operation may overtake them.
+        // In-doubt writes are resolved first, unless their chunks wait for servers.
         if self.file.writes.has_in_doubt() {
             self.writer().investigate_in_doubt(fx);
-            return FollowUp::None;
+            if !self.file.writes.has_in_doubt() || !self.writer().may_overtake_in_doubt() {
+                return FollowUp::None;
+            }
         }
         if let Some(oldest) = self.writer().start_changes(fx) {
             return FollowUp::WriteOut(oldest);
@@ -94,10 +96,14 @@ impl FileHandler<'_> {
     }
 
     fn should_drain(&mut self) -> bool {
-        let file = &mut *self.file;
-        if !file.lease.is_recalled() && !file.lease.is_closing() {
+        if !self.file.lease.is_recalled() && !self.file.lease.is_closing() {
             return false;
         }
+        if self.writer().is_return_blocked() {
+            self.file.lease.postpone_drain();
+            return false;
+        }
+        let file = &mut *self.file;
         let mut pending = file.lease_for_pending_ops();
         if pending == LeaseKind::None && self.data.fetches.has_any_for(file.lease.ino()) {
             // A read in flight would restart under the next lease, possibly at an unresponsive member.
@@ -115,7 +121,10 @@ impl FileHandler<'_> {
             return self.run_operations(fx);
         }
         self.send_stalled(false, fx); // Write-outs may be waiting for them.
-        if self.writer().drain(fx) && self.ensure_flushed_for_return() {
+        if self.writer().drain(fx)
+            && self.ensure_flushed_for_return()
+            && !self.file.chunks.awaits_joiner(self.env.now())
+        {
             self.return_lease(fx);
         }
         FollowUp::None

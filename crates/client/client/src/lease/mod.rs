@@ -349,6 +349,10 @@ impl FileLease {
         }
         drains
     }
+    /// Lets all requests use a recalled lease again, because it cannot be returned for now.
+    pub fn postpone_drain(&mut self) {
+        self.draining_since = None;
+    }
     /// Until when a recalled lease is retained although no operation is pending. This lets a streaming application
     /// complete several requests per lease instead of paying for a handover on each.
     fn retain_until(&self, lease: Lease) -> Nanos {

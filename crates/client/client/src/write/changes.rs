@@ -47,6 +47,9 @@ impl Writer<'_> {
                 coverage_point!("client.left-for-the-next-lease");
                 break;
             }
+            if self.file.has_in_doubt() && !self.is_overwrite(next) {
+                break;
+            }
             let (ticket, is_part) = (next.ticket, next.has_started || next.attempt.is_some_and(|prior| prior.part));
             let charge = self.quota_charge(&next.change);
             match self.start_change(next.clone(), fx) {

@@ -2,6 +2,7 @@
 //! or split into *pieces*. Each piece is padded to whole blocks and issued as a *record*, and is complete when all
 //! members of its chunk have acknowledged that record.
 
+mod blocked;
 mod changes;
 mod handover;
 mod inline;

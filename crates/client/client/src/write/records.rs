@@ -57,8 +57,10 @@ impl Writer<'_> {
                 Ready::Yes => match self.check_snapshots(blocks) {
                     Some(Ok(())) if self.issue_front(fx) => {}
                     Some(Err(error)) => self.fail_front(error),
+                    _ if self.overtake_blocked_pieces() => {}
                     _ => return,
                 },
+                Ready::Wait if self.overtake_blocked_pieces() => {}
                 Ready::Wait => return,
                 Ready::Hole => self.skip_front(),
                 Ready::Lost => self.fail_pieces(index, ClientError::DataLost),

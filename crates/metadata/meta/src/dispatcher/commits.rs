@@ -20,9 +20,9 @@ use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{BaseChange, Command, Outcome};
 use types::Term;
+use wire::FromMds;
 use wire::file_snapshots::{Changed, Refusal};
 use wire::names::MetaOp;
-use wire::{FromMds, LeaseKind};
 
 fn snapshot_result(outcome: Outcome) -> Result<Changed, Refusal> {
     if let Outcome::Snapshots(result) = outcome { result } else { Err(Refusal::Invalid) }
@@ -274,7 +274,7 @@ impl MetaServer {
 
     fn reply_to_query(&mut self, query: &OpRequest, fx: &mut Effects) {
         if let Some(ino) = TreeReads::file_to_check(&self.cx, &self.leader.leases, query)
-            && self.chunk_checks().prepare_grant(ino, Some(LeaseKind::Read))
+            && self.chunk_checks().prepare_all_chunks(ino)
         {
             coverage_point!("trees.read-waits");
             return self.leader.snapshots.tree_reads.defer(query);

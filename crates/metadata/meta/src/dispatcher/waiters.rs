@@ -123,6 +123,7 @@ impl MetaServer {
         if !self.leader.leases.has_size_queries(ino) {
             return false;
         }
+        self.chunk_checks().park_takeovers(ino);
         let Some(is_known) = self.waiter_checks().check_size(ino, fx) else { return false };
         let has_released = is_known && self.leader.leases.release_size_queries(&mut self.log, ino);
         if !has_released {
@@ -135,7 +136,9 @@ impl MetaServer {
     fn serve_waiter(&mut self, ino: InodeId, waiter: Waiter, grants: &mut Vec<Grant>, fx: &mut Effects) -> bool {
         match self.waiter_checks().check_lease(ino, waiter, !grants.is_empty(), fx) {
             Readiness::Ready => {
-                if self.chunk_checks().prepare_grant(ino, Some(waiter.want)) {
+                if self.joins().prepare_grant(ino, waiter.want, fx)
+                    || self.chunk_checks().prepare_grant(ino, Some(waiter.want))
+                {
                     return false;
                 }
                 self.check_grant(ino, waiter);
@@ -194,7 +197,7 @@ impl MetaServer {
     /// Recalls the leases on a frozen file and settles its chunks. Returns what still stands in the way.
     fn vacate(&mut self, ino: InodeId, fx: &mut Effects) -> Option<Obstacle> {
         self.waiter_checks().check_frozen(ino, fx).or_else(|| {
-            let is_waiting = self.chunk_checks().prepare_grant(ino, Some(LeaseKind::Read));
+            let is_waiting = self.chunk_checks().prepare_all_chunks(ino);
             is_waiting.then_some(Obstacle::Takeover)
         })
     }
@@ -202,9 +205,7 @@ impl MetaServer {
     /// Serves the layout change at the head of the queue. Returns true if the next waiter may be served.
     fn serve_layout_change(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
         match self.waiter_checks().check_layout_change(ino, fx) {
-            Readiness::Ready => {
-                !self.chunk_checks().prepare_grant(ino, Some(LeaseKind::Write)) && self.grants().change_layout(ino, fx)
-            }
+            Readiness::Ready => !self.chunk_checks().prepare_layout_change(ino) && self.grants().change_layout(ino, fx),
             Readiness::Blocked => false,
             Readiness::Skipped => true,
         }

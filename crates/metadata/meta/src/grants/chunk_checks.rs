@@ -1,6 +1,5 @@
 //! What has to be settled about a file's chunks before the leader grants a lease on it.
 
-use super::is_busy;
 use crate::budget::Budget;
 use crate::context::Context;
 use crate::fences::{Fences, SessionFence};
@@ -44,9 +43,24 @@ impl ChunkChecks<'_> {
     /// Starts the takeovers that must finish before a grant, and cancels leader-driven joins if a session wants to write.
     /// Returns true if the grant has to wait.
     pub fn prepare_grant(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
+        self.prepare_chunks(ino, want) || self.takeovers.has_blocking_in(ino)
+    }
+
+    /// Like [`Self::prepare_grant`] for a writer. A change of the layout needs no chunk's content or size, and may be just what a
+    /// stalled takeover lacks. It waits for one only while that keeps a revoked holder from reading.
+    pub fn prepare_layout_change(&mut self, ino: InodeId) -> bool {
+        let ignores_stalled = self.cx.rules.stalled_chunks_block_only_themselves && !self.leases.has_revocations(ino);
+        self.prepare_chunks(ino, Some(LeaseKind::Write)) || !ignores_stalled && self.takeovers.has_blocking_in(ino)
+    }
+
+    /// Returns true if anything is under way, apart from the takeovers that have stopped.
+    fn prepare_chunks(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
         let cx = self.cx;
         if cx.state.is_truncating(ino) || self.awaits_fences(ino) {
             return true;
+        }
+        if want.is_some() {
+            self.park_takeovers(ino);
         }
         if !self.leases.has_suspects(ino) && self.takeovers.running_in(ino).count() > TAKEOVERS_WITHOUT_SCAN {
             if want.is_some() {
@@ -77,9 +91,22 @@ impl ChunkChecks<'_> {
             |chunk| cx.rules.joins_end_before_grants && cx.state.chunk(chunk).is_some_and(|r| r.view.joiner.is_some());
         is_queued
             || is_held_back
-            || is_busy(self.leases, self.takeovers, ino)
+            || self.leases.has_pending_update(ino)
+            || self.takeovers.active_in(ino).next().is_some()
             || self.joins.blocks_grant(cx, ino, is_for_reader)
             || self.views.changing_in(ino).any(|chunk| self.takeovers.has_running() || is_joining(chunk))
+    }
+
+    /// Like [`Self::prepare_grant`] for a reader, for work on the file as a whole. That also waits for parked takeovers.
+    pub fn prepare_all_chunks(&mut self, ino: InodeId) -> bool {
+        self.prepare_grant(ino, Some(LeaseKind::Read)) || self.takeovers.has_parked_in(ino)
+    }
+
+    /// Keeps the takeovers that cannot finish from holding up the file.
+    pub fn park_takeovers(&mut self, ino: InodeId) {
+        let limit = self.budget.left().max(1);
+        let examined = self.takeovers.park_in(self.cx, self.servers, self.leases, self.fences, ino, limit);
+        self.budget.charge(examined);
     }
 
     /// Returns true if waiting for the servers to acknowledge the fences is quicker than fencing the file's chunks one by one.
@@ -145,7 +172,9 @@ impl ChunkChecks<'_> {
         let mut chunks = self.cx.state.file_chunks(ino, first, usize::MAX);
         for (_, chunk, record) in chunks.by_ref().take(self.chunk_limit(ino)) {
             self.budget.charge(1);
-            if !is_fenced(&record) && !self.leases.is_last_known(ino, chunk) {
+            let is_handled =
+                || self.leases.is_last_known(ino, chunk) || self.takeovers.is_parked_since(self.fences, chunk);
+            if !is_fenced(&record) && !is_handled() {
                 due.push(chunk);
             }
         }

@@ -28,7 +28,11 @@ impl FileSizes<'_> {
     /// term, may have written beyond the committed size. The size is then unknown until the replicas have reported it.
     pub(super) fn is_known(&self, ino: InodeId) -> bool {
         let state = &self.cx.state;
-        let is_busy = || self.leases.has_pending_update(ino) || self.takeovers.all_in(ino).next().is_some();
+        let may_hide_end = |chunk: ChunkId| self.takeovers.may_hide_end(self.cx, self.leases, self.fences, chunk);
+        let is_out_of_reach = |chunk: ChunkId| self.takeovers.is_held_up(chunk) && !may_hide_end(chunk);
+        let is_busy = || {
+            self.leases.has_pending_update(ino) || may_have(self.takeovers.all_in(ino), |chunk| !is_out_of_reach(chunk))
+        };
         if self.leases.is_recovering_end(ino, is_busy) {
             return false;
         }
@@ -42,8 +46,9 @@ impl FileSizes<'_> {
         if self.fences.is_empty() {
             return true;
         }
-        let is_unknown =
-            |chunk: ChunkId| !self.leases.is_last_known(ino, chunk) && !state.lost_chunks().contains(&chunk);
+        let is_unknown = |chunk: ChunkId| {
+            !self.leases.is_last_known(ino, chunk) && !state.lost_chunks().contains(&chunk) && !is_out_of_reach(chunk)
+        };
         let listed = self.fences.values().flat_map(|fence| fence.chunks.of_file(ino));
         let (takeovers, suspects) = (self.takeovers.all_in(ino), self.leases.suspects(state, ino));
         if may_have(takeovers.chain(listed).chain(suspects), |chunk| is_unknown(chunk) && state.chunk(chunk).is_some())
@@ -55,6 +60,7 @@ impl FileSizes<'_> {
         let is_unheard = |chunk: ChunkId, record: ChunkRecord| {
             is_unknown(chunk)
                 && self.fences.values().any(|fence| !record.view.members.iter().any(|m| fence.acked_by.contains(&m.cs)))
+                && may_hide_end(chunk)
         };
         let mut chunks = state.all_chunks(ino).peekable();
         if chunks.by_ref().take(FEW_CHUNKS).any(|(_, chunk, record)| is_unheard(chunk, record)) {

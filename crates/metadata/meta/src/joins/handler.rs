@@ -1,6 +1,6 @@
 //! Advances joins on replies, committed view changes and timeouts.
 
-use super::{Joins, LeaderJoin};
+use super::Joins;
 use crate::context::Context;
 use crate::fences::Fences;
 use crate::leases::Leases;
@@ -12,10 +12,10 @@ use crate::views::Views;
 use host::node::Effects;
 use marks::{coverage_point, invariant};
 use meta_state::{Outcome, ViewChange, ViewResult};
-use replica::sequencer::{SeqOut, Sequencer};
-use types::{ChunkId, CsId, NodeId, SessionId, View};
-use wire::DataCtl;
+use replica::sequencer::SeqOut;
+use types::{ChunkId, CsId, NodeId, View};
 use wire::meta::ViewRequest;
+use wire::{DataCtl, LeaseKind};
 
 /// Works on the joins, and on the views and leases that they affect.
 pub(crate) struct JoinHandler<'a> {
@@ -61,15 +61,10 @@ impl JoinHandler<'_> {
                 self.joins.driven.remove(&chunk); // The join was committed or cancelled.
                 self.leases.wake(ino);
             }
-            (false, Some(member)) if !written => {
-                // Without a writer, the leader drives the join under its own epoch.
-                if let Some(last) = self.leases.last_record(ino, chunk) {
-                    let epoch = self.leases.mint();
-                    let (norm, min) = (usize::from(record.norm), usize::from(record.min));
-                    let group = SessionId::GROUP;
-                    let seq = Sequencer::new(rules, chunk, ino, group, epoch, norm, min, view.clone(), last, now);
-                    let join = LeaderJoin { ino, seq, member, since: now, ready: false, committing: false };
-                    self.joins.driven.insert(chunk, join);
+            (false, Some(member)) => {
+                self.joins.supervise(now, ino, chunk, member);
+                if !written {
+                    self.adopt(chunk, fx);
                 }
             }
             _ => {}
@@ -91,7 +86,11 @@ impl JoinHandler<'_> {
                 if copied {
                     join.since = now;
                 }
+                let was_started = join.seq.has_join_started();
                 join.seq.on_join_state(cs, &reply, copied, now, &mut out);
+                if !was_started && self.leases.first_waiter(join.ino).is_some() {
+                    self.leases.wake(join.ino);
+                }
                 reply.chunk
             }
             DataCtl::Ack(reply) => {
@@ -104,7 +103,7 @@ impl JoinHandler<'_> {
         self.process_output(chunk, out, fx);
     }
 
-    fn process_output(&mut self, chunk: ChunkId, out: SeqOut, fx: &mut Effects) {
+    pub(super) fn process_output(&mut self, chunk: ChunkId, out: SeqOut, fx: &mut Effects) {
         fx.send.extend(out.send.into_iter().map(|(cs, message)| (NodeId::Cs(cs), message)));
         let Some(join) = self.joins.driven.get_mut(&chunk) else { return };
         if out.fenced {
@@ -171,7 +170,7 @@ impl JoinHandler<'_> {
         self.supervise(is_taking_over, fx);
     }
 
-    /// Cancels joins that have no driver, and resends the view to lease holders that may have missed their join.
+    /// Adopts or cancels joins that have no driver, and resends the view to lease holders that may have missed their join.
     fn supervise(&mut self, is_taking_over: impl Fn(ChunkId) -> bool, fx: &mut Effects) {
         let now = self.cx.now;
         let joining: Vec<ChunkId> = self.cx.state.joining().collect();
@@ -179,6 +178,7 @@ impl JoinHandler<'_> {
         let mut cancel = vec![];
         let mut resend = vec![];
         let mut recall = vec![];
+        let mut adopt = vec![];
         for chunk in joining {
             if self.joins.driven.contains_key(&chunk) || self.views.is_changing(chunk) || is_taking_over(chunk) {
                 continue;
@@ -186,16 +186,22 @@ impl JoinHandler<'_> {
             let Some(record) = self.cx.state.chunk(chunk) else { continue };
             let Some(joiner) = record.view.joiner else { continue };
             let written = self.leases.writer(record.ino).is_some();
-            let began = *self.joins.supervised.entry(chunk).or_insert(now);
+            let began = self.joins.supervise(now, record.ino, chunk, joiner).began;
             let lost = self.servers.is_dead(self.cx, joiner.cs) || self.servers.is_leaving(joiner.cs);
-            if !written || lost || now.since(began) >= JOIN_TIMEOUT {
+            if !written && !self.can_continue(record.ino, chunk) || lost || now.since(began) >= JOIN_TIMEOUT {
                 cancel.push((chunk, record.view.ver, joiner));
+            } else if !written {
+                let has_next_writer = self.leases.waiters(record.ino).any(|waiter| waiter.want == LeaseKind::Write);
+                adopt.extend((!has_next_writer).then_some(chunk));
             } else if now.since(began) >= JOIN_IDLE_TIMEOUT {
                 coverage_point!("views.join-of-idle-holder");
                 recall.push(record.ino); // The holder is not using this chunk, so the leader will drive the next join.
             } else if now.since(began).as_millis() % 1000 < 60 && now != began {
                 resend.push(chunk);
             }
+        }
+        for chunk in adopt {
+            self.adopt(chunk, fx);
         }
         for chunk in resend {
             self.leases.announce_view(self.cx, self.sessions, chunk, fx);

@@ -1,6 +1,7 @@
 //! Joins in progress. The leader drives the joins of chunks without a writer, and supervises all joins.
 
 mod handler;
+mod handover;
 
 pub(crate) use handler::JoinHandler;
 
@@ -26,13 +27,23 @@ struct LeaderJoin {
     committing: bool,
 }
 
+/// What the leader knows about a join, whoever drives it.
+#[derive(Clone, Copy)]
+struct Supervised {
+    ino: InodeId,
+    member: Member,
+    /// When the join began or last made progress.
+    began: Nanos,
+    /// When the leader last started to drive it.
+    adopted_at: Option<Nanos>,
+}
+
 /// The joins of one term.
 #[derive(Default)]
 pub(crate) struct Joins {
     /// The joins that the leader drives.
     driven: BTreeMap<ChunkId, LeaderJoin>,
-    /// When each join that a writer drives began or last made progress.
-    supervised: BTreeMap<ChunkId, Nanos>,
+    supervised: BTreeMap<ChunkId, Supervised>,
 }
 
 impl Joins {
@@ -48,6 +59,16 @@ impl Joins {
     /// Stops driving the chunk's join, because a takeover or a view change ends it.
     pub fn abandon(&mut self, chunk: ChunkId) {
         self.driven.remove(&chunk);
+    }
+
+    /// Returns the entry of the chunk's join, and starts one if the joining replica is new.
+    fn supervise(&mut self, now: Nanos, ino: InodeId, chunk: ChunkId, member: Member) -> &mut Supervised {
+        let new = Supervised { ino, member, began: now, adopted_at: None };
+        let known = self.supervised.entry(chunk).or_insert(new);
+        if known.member != member {
+            *known = new;
+        }
+        known
     }
 
     fn of_file(&self, ino: InodeId) -> impl Iterator<Item = (ChunkId, &LeaderJoin)> {
@@ -70,7 +91,7 @@ impl Joins {
         {
             for (chunk, _) in resyncing {
                 self.driven.entry(*chunk).and_modify(|join| join.since = cx.now);
-                self.supervised.entry(*chunk).and_modify(|began| *began = cx.now);
+                self.supervised.entry(*chunk).and_modify(|join| join.began = cx.now);
             }
         }
     }

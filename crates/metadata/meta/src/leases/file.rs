@@ -78,6 +78,12 @@ impl Recalled {
             || now.since(self.since) >= RECALL_TOTAL_TIMEOUT
     }
 
+    /// Keeps the time for which the holder cannot make progress from counting against it.
+    pub fn excuse(&mut self, now: Nanos) {
+        self.last_progress = now;
+        self.since = self.since.max(Nanos(now.0.saturating_sub(RECALL_STALL_TIMEOUT.0)));
+    }
+
     /// Records the remaining work that the holder reported.
     pub fn record_progress(&mut self, now: Nanos, left: u64) {
         self.last_reply = now;
@@ -127,6 +133,8 @@ pub(super) struct FileLease {
     pub fence_scan: Option<FenceScan>,
     /// The most recently revoked writer, until the next grant.
     pub last_writer: Option<RevokedWriter>,
+    /// Until then, the writer is taken to wait for a chunk that lacks servers.
+    pub blocked_until: Nanos,
     /// Attribute queries that are waiting for the writer.
     pub stats: Vec<OpRequest>,
     /// The next writer, and the attribute invalidations that must complete before it gets the lease.

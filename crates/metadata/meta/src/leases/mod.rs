@@ -3,6 +3,7 @@
 //! `docs/internals/protocols/sessions-and-leases.md`.
 
 mod batches;
+mod blocked;
 mod by_session;
 mod confirmations;
 mod file;

@@ -238,7 +238,7 @@ impl Leases {
         let revoked = file.last_writer.take().filter(|writer| writer.session == session);
         let exclusive_since = revoked.map(|writer| writer.exclusive_since).or(continued).unwrap_or(epoch);
         // Each unchecked chunk may cost the writer a revocation, which does not show that it cannot reach the servers.
-        let counted = revoked.filter(|_| !file.queue.is_empty() && !is_batched);
+        let counted = revoked.filter(|_| !file.queue.is_empty() && !is_batched && !file.is_blocked(cx.now));
         let reclaims = counted.map(|writer| writer.reclaims.incremented(cx.now));
         let reclaims = reclaims.unwrap_or_default();
         if before.is_some() {

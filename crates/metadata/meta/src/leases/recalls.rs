@@ -1,6 +1,7 @@
 //! Takes leases back: recalls, returns, revocations and their timeouts.
 
 use super::Leases;
+use super::blocked::BLOCKED_RECALL_TIMEOUT;
 use super::file::{Recalled, Revoked};
 use super::share::Ended;
 use crate::context::Context;
@@ -11,7 +12,7 @@ use crate::limits::{
 use crate::log::{OnApply, RaftLog};
 use crate::requests::ReturnedLease;
 use crate::sessions::Sessions;
-use crate::volumes::is_gateway_of;
+use crate::volumes::{is_gateway_of, may_write};
 use host::node::Effects;
 use marks::{coverage_point, invariant};
 use meta_state::{Command, EndSource};
@@ -240,6 +241,7 @@ impl Leases {
         let (mut revoke, mut silent_gateways) = (vec![], vec![]);
         let is_large = |ino| cx.state.count_chunks(ino).0 as usize > many_chunks(cx.options.turn_budget);
         let mut unacknowledged = vec![];
+        let mut blocked = vec![];
         self.files.set_quiet_aside();
         let recalls = self.files.active().flat_map(|(_, file)| file.holders.values()).filter_map(|held| held.recalled);
         let mut outstanding = recalls.filter(|recall| recall.sent != Nanos::ZERO).count();
@@ -247,6 +249,7 @@ impl Leases {
         for (ino, file) in self.files.active_mut() {
             self.suspect_files += usize::from(!file.suspects.is_empty());
             let has_waiters = file.has_waiters();
+            let (is_blocked, is_wanted_by_leader) = (file.is_blocked(now), file.is_wanted_by_leader());
             let mut is_postponed = false;
             for (session, held) in file.holders.iter_mut() {
                 let Some(recall) = &mut held.recalled else { continue };
@@ -265,6 +268,13 @@ impl Leases {
                 };
                 if recall.sent == Nanos::ZERO {
                     recall.last_reply = now;
+                }
+                if is_blocked && held.kind == LeaseKind::Write && recall.has_replied() {
+                    let is_displaced = !may_write(cx, ino, *session);
+                    if (is_wanted_by_leader || is_displaced) && now.since(recall.since) >= BLOCKED_RECALL_TIMEOUT {
+                        blocked.push(ino);
+                    }
+                    recall.excuse(now);
                 }
                 let is_costly =
                     now.since(recall.last_reply) >= timeout && is_large(ino) && is_gateway_of(&cx.state, ino, *session);
@@ -310,6 +320,10 @@ impl Leases {
         self.confirmations.expire(now);
         for (ino, session, epoch) in unacknowledged {
             self.propose_min_lease_epoch(cx, log, ino, session, epoch);
+        }
+        for ino in blocked {
+            coverage_point!("lease.taken-while-blocked");
+            self.revoke_all(cx, sessions, ino, fx);
         }
         for ino in revoke {
             if let Some(file) = self.files.get_mut(&ino) {

@@ -256,11 +256,13 @@ impl Leases {
         }
     }
 
-    /// Asks the write proxy for the file size, without recalling its lease. Returns false if no proxy holds the file.
+    /// Asks a write proxy or a blocked writer for the file size, without a recall. Returns false if neither holds the file.
     pub fn query_proxy_end(&mut self, cx: &Context, sessions: &Sessions, ino: InodeId, fx: &mut Effects) -> bool {
         let now = cx.now;
-        let Some((session, epoch)) = self.writer(ino).filter(|(s, _)| sessions.sharing(*s) == Sharing::WriteProxy)
-        else {
+        let keeps_lease = |writer: SessionId| {
+            sessions.sharing(writer) == Sharing::WriteProxy || self.is(ino, |file| file.is_blocked(now))
+        };
+        let Some((session, epoch)) = self.writer(ino).filter(|(writer, _)| keeps_lease(*writer)) else {
             if let Some(file) = self.files.get_mut(&ino) {
                 file.requeue_end_query();
             }

@@ -1,5 +1,6 @@
 //! Steps the running takeovers on replies, commits and timeouts.
 
+use super::parking::{Stop, takeover_rule};
 use super::{DelayedTakeover, Running, Sealed, Takeovers, Waiting};
 use crate::context::Context;
 use crate::fences::{self, Fences};
@@ -45,12 +46,7 @@ pub(crate) struct TakeoverHandler<'a> {
 impl TakeoverHandler<'_> {
     /// Starts the takeovers that are due, and steps all that are running.
     pub fn sweep(&mut self, fx: &mut Effects) {
-        let alive = self.servers.ids().filter(|cs| !self.servers.is_dead(self.cx, *cs)).collect();
-        let retried = self.takeovers.stalled.release(self.cx.now, alive);
-        for (ino, chunk) in self.takeovers.waiting.release(self.cx, self.servers).into_iter().chain(retried) {
-            self.takeovers.queue.chunks.insert(ino, chunk);
-            self.leases.wake(ino);
-        }
+        self.takeovers.retry_stopped(self.cx, self.servers, self.leases);
         self.takeovers.start_queued(self.cx, self.leases, self.views, self.joins);
         self.takeovers.restart_due(self.cx, self.leases, self.views, self.joins);
         self.takeovers.new = self.takeovers.running.keys().copied().collect();
@@ -192,9 +188,7 @@ impl TakeoverHandler<'_> {
         if is_unheld && (are_readers_known || !cx.rules.takeovers_wait_for_unknown_readers) {
             running.takeover.note_no_readers();
         }
-        let (rule, seed) = (cx.rule_of(chunk), running.takeover.epoch().0);
-        // The chunk's minimum follows a lowered one of its layout only in the background.
-        let rule = Rule { min: rule.min.max(record.min.into()), ..rule };
+        let (rule, seed) = (takeover_rule(cx, chunk, &record), running.takeover.epoch().0);
         let is_leader_confirmed = self.log.was_leader_at(cx, running.replied_at);
         let (servers, fences, waiting) = (&*self.servers, self.fences, &self.takeovers.waiting);
         let members = &record.view.members;
@@ -208,13 +202,12 @@ impl TakeoverHandler<'_> {
     }
 
     fn yield_if_stalled(&mut self, chunk: ChunkId) {
-        let Takeovers { running, stalled, .. } = &mut *self.takeovers;
+        let running = &self.takeovers.running;
         if running.len() > STALLED_TAKEOVERS_MAX
             && self.cx.rules.stalled_takeovers_yield
-            && let Some(Running { takeover, ino, .. }) = running.get(&chunk).filter(|one| one.takeover.is_stalled())
+            && running.get(&chunk).is_some_and(|one| one.takeover.is_stalled())
         {
-            stalled.insert(*ino, chunk, takeover.needs_silent_members());
-            running.remove(&chunk);
+            self.takeovers.stop_stalled(self.cx, self.servers, self.fences, chunk);
             self.takeovers.start_queued(self.cx, self.leases, self.views, self.joins);
         }
     }
@@ -280,8 +273,10 @@ impl TakeoverHandler<'_> {
                     self.finish(chunk, last, FileEnd { ino, epoch, size, mtime, truncate_gen, zeroed: false });
                 }
                 Action::Wait(wait) => {
+                    let stop = Stop::of(cx, self.servers, self.fences, &running.takeover);
                     self.takeovers.running.remove(&chunk);
                     self.takeovers.waiting.insert(ino, chunk, wait);
+                    self.takeovers.stopped.insert(ino, chunk, stop);
                     return self.takeovers.start_queued(cx, self.leases, self.views, self.joins);
                 }
                 Action::Restart(why) => return self.schedule_restart(chunk, why),

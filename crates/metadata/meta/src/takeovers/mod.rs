@@ -1,11 +1,13 @@
 //! Runs takeovers on the leader: starts, steps and restarts them, and sends or proposes the actions that they request.
 
 mod handler;
+mod parking;
 mod queue;
 mod stalled;
 mod waiting;
 
 pub(crate) use handler::TakeoverHandler;
+pub(crate) use parking::would_stall;
 pub(crate) use waiting::Waiting;
 
 use crate::budget::Discarded;
@@ -16,6 +18,7 @@ use crate::leases::Leases;
 use crate::limits::{DELAYED_TAKEOVERS_MAX, TAKEOVERS_MAX, TICK, takeovers_max};
 use crate::views::Views;
 use marks::{coverage_point, invariant};
+use parking::Stopped;
 use queue::TakeoverQueue;
 use replica::takeover::{Retry, Seal, Takeover};
 use stalled::Stalled;
@@ -58,6 +61,8 @@ pub(crate) struct Takeovers {
     delayed: BTreeMap<ChunkId, DelayedTakeover>,
     pub waiting: Waiting,
     stalled: Stalled,
+    /// Has the chunks of both `waiting` and `stalled`.
+    stopped: Stopped,
     /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
     /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
     seals: BTreeMap<ChunkId, Sealed>,
@@ -71,7 +76,7 @@ impl Takeovers {
     /// Ends the term. Freeing millions of entries at once would stall the event loop.
     pub fn discard(self, discarded: &mut Discarded) {
         discarded.add(self.queue.chunks.into_entries().chain(self.waiting.into_entries()));
-        discarded.add(self.stalled.into_entries());
+        discarded.add(self.stalled.into_entries().chain(self.stopped.into_entries()));
     }
 
     /// Returns true if a takeover of the chunk is running, queued, waiting, stalled or scheduled to restart.
@@ -125,11 +130,14 @@ impl Takeovers {
         self.running.iter().filter(move |(_, running)| running.ino == ino).map(|(chunk, _)| *chunk)
     }
 
-    /// Returns the file's chunks with a takeover that is running, waiting, stalled or scheduled to restart.
+    /// Returns the file's chunks with a takeover that is running, waiting, stalled or scheduled to restart, and not parked.
     pub fn started_in(&self, ino: InodeId) -> impl Iterator<Item = ChunkId> {
+        self.active_in(ino).chain(self.stopped.blocking.of_file(ino))
+    }
+
+    /// Returns the file's chunks with a takeover that is running or scheduled to restart.
+    pub fn active_in(&self, ino: InodeId) -> impl Iterator<Item = ChunkId> {
         self.running_in(ino)
-            .chain(self.waiting.chunks().of_file(ino))
-            .chain(self.stalled.chunks().of_file(ino))
             .chain(self.delayed.iter().filter(move |(_, delayed)| delayed.ino == ino).map(|(chunk, _)| *chunk))
     }
 
@@ -163,8 +171,7 @@ impl Takeovers {
         self.running.remove(&chunk);
         self.delayed.remove(&chunk);
         self.queue.chunks.remove(&chunk);
-        self.waiting.remove(chunk);
-        self.stalled.remove(chunk);
+        self.remove_stopped(chunk);
         views.forget_unwanted(chunk);
     }
 
@@ -180,6 +187,10 @@ impl Takeovers {
         chunk: ChunkId,
     ) {
         let is_pointless = hold.is_active(cx) || cx.state.lost_chunks().contains(&chunk);
+        // The file has had holders since the takeover of a parked chunk ran.
+        if !is_pointless && self.is_parked(chunk) {
+            self.remove_stopped(chunk);
+        }
         if !is_pointless && !self.contains(chunk) {
             leases.forget_last_record(ino, chunk);
             leases.take_deferred(chunk);

@@ -9,6 +9,7 @@ use crate::log::RaftLog;
 use crate::observations::Observations;
 use crate::servers::{ChunkServers, Reporter, Verdict};
 use crate::sessions::Sessions;
+use crate::takeovers::would_stall;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{ViewChange, messages};
@@ -149,14 +150,13 @@ impl ViewHandler<'_> {
             // others is known before dropping it or revoking the lease. The holder keeps its in-flight writes
             // meanwhile.
             coverage_point!("views.all-silent");
-            return;
+            return self.leases.note_blocked(self.cx, ino, by);
         }
         let missing = self.servers.missing_without(self.cx, chunk, &view, member.cs);
         let is_last_of_site = missing == Some(MissingDomain::Site);
         if is_last_of_site && !proof && !self.has_replacement_in_second_site(chunk, &view, member.cs, since) {
             return;
         }
-        self.views.complaints.remove(&(chunk, member));
         // A replica that is unclean or has an unexpected id may hold the last of some data, which only a takeover can
         // determine. Likewise, dropping an unresponsive member while another is unclean may drop the last good replica.
         let doubtful = others().any(|other| self.servers.is_unverified(chunk, other));
@@ -166,6 +166,14 @@ impl ViewHandler<'_> {
             true => self.servers.can_spare(self.cx, chunk, member.cs),
             false => view.members.len() > usize::from(record.min) && missing.is_none(),
         };
+        let is_unheard = self.servers.get(member.cs).is_none_or(|server| server.last_seen <= since);
+        let silent = is_unheard.then_some(member.cs);
+        if !proof && !may_drop && !lost && would_stall(self.cx, self.servers, chunk, silent) {
+            // The holder can still read the chunk's acknowledged data, and use the other chunks.
+            coverage_point!("views.no-replacement");
+            return self.leases.note_blocked(self.cx, ino, by);
+        }
+        self.views.complaints.remove(&(chunk, member));
         if may_drop && !lost {
             self.drop_member(by, chunk, view.ver, member, reason);
         } else {

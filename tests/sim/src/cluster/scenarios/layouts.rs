@@ -71,7 +71,7 @@ fn fewer_replicas_during_reads(mutant: Option<&str>) -> Result<(), String> {
 
 impl Fixture {
     /// Sets the target and minimum replica counts of file 0.
-    fn set_replicas(&mut self, replicas: (u8, u8)) -> Result<(), String> {
+    pub fn set_replicas(&mut self, replicas: (u8, u8)) -> Result<(), String> {
         let ino = self.first_chunk()?.ino;
         let ticket = (1 << 47) + 4096 + self.driver.world.now();
         let op = AppOp::Admin(AdminOp::SetReplicas(ino.0, replicas));
