@@ -1,8 +1,9 @@
 //! What the loss of a host, and its return, mean for the space.
 
 use crate::estimate::{Estimate, layouts_by_tier};
-use crate::topology::{DISK, Topology, domains, is_running};
+use crate::topology::{DISK, Topology, domains, is_running, sum};
 use std::collections::BTreeMap;
+use wire::jobs::Job;
 use wire::space::{ServerSpace, ServerState, SpaceReport};
 
 /// Whether the replicas of a host could be rebuilt on the other hosts, from the best case to the worst.
@@ -33,6 +34,8 @@ pub struct HostRebuild {
 /// Judges each host with a server in service, in the order of their names, under the layout of the root directory.
 pub fn host_rebuilds(report: &SpaceReport) -> Vec<HostRebuild> {
     let mut hosts: BTreeMap<&str, Rebuild> = BTreeMap::new();
+    // The replicas that have left their chunks already are on no server, and need their space first.
+    let waiting = sum(report.waiting.iter().filter(|work| work.job == Job::Replicate).map(|work| work.bytes));
     for layout in layouts_by_tier(report, |_| true) {
         let topology = Topology::new(report, &layout);
         let before = topology.full_plan();
@@ -44,7 +47,8 @@ pub fn host_rebuilds(report: &SpaceReport) -> Vec<HostRebuild> {
             let rebuild = match (&before, &after) {
                 _ if layout.norm < 2 || names.len() < 2 => Rebuild::NoOtherReplica,
                 (Some(before), Some(after)) if after.replicas >= before.replicas => {
-                    match Estimate::for_loss(&topology, Some(before), Some(after), |s| s.host == *host).lacking() {
+                    let estimate = Estimate::for_loss(&topology, Some(before), Some(after), |s| s.host == *host);
+                    match estimate.lacking().max(waiting) {
                         0 => Rebuild::Fits,
                         bytes => Rebuild::Lacks(bytes),
                     }

@@ -3,8 +3,9 @@
 use crate::{Capacity, Estimate, Rebuild, host_rebuilds, needs_strict_domains, replicated_data};
 use types::rng::Rng;
 use types::{CsId, Layout};
+use wire::jobs::Job;
 use wire::server::Site;
-use wire::space::{ServerSpace, ServerState, SpaceReport};
+use wire::space::{ServerSpace, ServerState, SpaceReport, WaitingWork};
 
 fn layout(norm: u8, min: u8) -> Layout {
     Layout { norm, min, ..Layout::default() }
@@ -139,6 +140,14 @@ fn the_total_falls_when_the_others_take_over_a_share() {
     let mut rebuilt = without("h4", cluster(3, 2, "h1:40/90 h2:40/90 h3:40/90 h4:30/90"));
     rebuilt.servers[3].replicas = 0;
     assert_eq!(figures(&rebuilt), [90, 40, 50]);
+}
+
+#[test]
+fn no_host_can_be_rebuilt_while_a_repair_waits_for_space() {
+    let mut report = cluster(3, 2, "h1:10/100 h2:10/100 h3:10/100 h4:10/100");
+    assert_eq!(host_rebuilds(&report)[0].rebuild, Rebuild::Fits);
+    report.waiting.push(WaitingWork { job: Job::Replicate, replicas: 1, bytes: 7, servers: Vec::new() });
+    assert_eq!(host_rebuilds(&report)[0].rebuild, Rebuild::Lacks(7));
 }
 
 #[test]

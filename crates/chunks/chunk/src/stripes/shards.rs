@@ -50,7 +50,9 @@ pub(super) fn inspect(cx: &Context, chunk: ChunkId, replica: ReplicaId) -> Optio
     };
     let bytes = cx.store().allocated_bytes(chunk) + cx.store().old_content_bytes(chunk);
     let inspection = Inspection { write, last: stored.last, bytes, has_ops: !stored.ops.list().is_empty() };
-    (stored.replica == replica && !stored.unclean && !stored.is_incomplete()).then_some(inspection)
+    let is_usable = stored.replica == replica && !stored.unclean && !stored.is_incomplete();
+    // The leader names no replica if it asks how much space a former one occupies.
+    (is_usable || !replica.is_some()).then_some(inspection)
 }
 
 impl Shards {

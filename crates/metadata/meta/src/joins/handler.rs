@@ -149,8 +149,7 @@ impl JoinHandler<'_> {
         let mut outs = vec![];
         let mut cancel = vec![];
         for (chunk, join) in &mut self.joins.driven {
-            let cs = join.member.cs;
-            let lost = self.servers.is_dead(self.cx, cs) || self.servers.is_leaving(cs);
+            let lost = cannot_finish(self.cx, self.servers, join.member.cs);
             // Without sources, the server would spend its whole recovery rate on retries.
             let is_deleted = self.cx.state.chunk(*chunk).is_none();
             if lost || is_deleted || now.since(join.since) >= JOIN_TIMEOUT {
@@ -187,7 +186,7 @@ impl JoinHandler<'_> {
             let Some(joiner) = record.view.joiner else { continue };
             let written = self.leases.writer(record.ino).is_some();
             let began = self.joins.supervise(now, record.ino, chunk, joiner).began;
-            let lost = self.servers.is_dead(self.cx, joiner.cs) || self.servers.is_leaving(joiner.cs);
+            let lost = cannot_finish(self.cx, self.servers, joiner.cs);
             if !written && !self.can_continue(record.ino, chunk) || lost || now.since(began) >= JOIN_TIMEOUT {
                 cancel.push((chunk, record.view.ver, joiner));
             } else if !written {
@@ -213,4 +212,9 @@ impl JoinHandler<'_> {
             self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCancel(joiner));
         }
     }
+}
+
+/// Whether the joins on a server are pointless. A partial replica on a full one would only hold space that guests need.
+fn cannot_finish(cx: &Context, servers: &ChunkServers, cs: CsId) -> bool {
+    servers.is_dead(cx, cs) || servers.is_leaving(cs) || servers.is_out_of_space(cs)
 }

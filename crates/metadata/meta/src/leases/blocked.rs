@@ -18,6 +18,11 @@ impl FileLease {
         now < self.blocked_until
     }
 
+    /// The sessions in the queue wait for the blocked writer, and that may be waiting for a layout change behind them.
+    pub fn put_layout_changes_first(&mut self) {
+        self.queue.make_contiguous().sort_by_key(|waiter| waiter.session != SessionId::GROUP);
+    }
+
     /// Whether takeovers or a change of the layout wait for the holders.
     pub fn is_wanted_by_leader(&self) -> bool {
         !self.suspects.is_empty() || !self.layouts.is_empty()

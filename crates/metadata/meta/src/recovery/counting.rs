@@ -2,9 +2,9 @@
 
 use super::demand::Demand;
 use super::sizes::{self, Sizes};
-use super::space_budget::Request;
+use super::space_budget::{Request, may_resync};
 use crate::context::Context;
-use crate::servers::{ChunkServers, Placing, Priority, SpaceNeed, servers_of};
+use crate::servers::{ChunkServers, Placing, SpaceNeed, servers_of};
 use meta_state::ChunkRecord;
 use placement::{Rule, without};
 use std::cell::OnceCell;
@@ -131,11 +131,11 @@ impl<'a> Counter<'a> {
     fn resync_server(&self, placing: Placing, chunk: ChunkId, rule: Rule, members: &[CsId]) -> Option<CsId> {
         let candidates = self.resync_servers.get_or_init(|| {
             let running = self.servers.iter().filter(|(_, server)| server.is_running(self.cx.now));
-            let with_space = running.filter(|(_, server)| server.resync_headroom(Priority::BelowMinimum) > 0);
             let has_tombstones = |cs: &CsId| self.cx.state.tombstones_from(*cs, Default::default()).next().is_some();
-            with_space.map(|(cs, _)| *cs).filter(has_tombstones).take(RESYNC_SERVERS_MAX).collect()
+            running.map(|(cs, _)| *cs).filter(has_tombstones).take(RESYNC_SERVERS_MAX).collect()
         });
-        candidates.iter().copied().find(|cs| placing.can_resync(chunk, rule, members, *cs))
+        let has_space = |cs: CsId| may_resync(self.servers, self.sizes, chunk, cs, placing.priority());
+        candidates.iter().copied().find(|cs| has_space(*cs) && placing.can_resync(chunk, rule, members, *cs))
     }
 
     /// Counts the replicas of a complete chunk that could be placed better.

@@ -3,8 +3,8 @@
 use super::endangered::Endangered;
 use super::homes::Homes;
 use super::jobs::Jobs;
-use super::sizes::Sizes;
-use super::space_budget::{Admission, Incoming, Request, SpaceBudget};
+use super::sizes::{Sizes, Subject};
+use super::space_budget::{Admission, Incoming, Request, SpaceBudget, may_resync};
 use super::transfers::{Reason, Transfers};
 use super::trim::Surplus;
 use crate::background::{Cursor, JobStatus};
@@ -86,8 +86,8 @@ pub(super) struct Plan {
     pub takeovers: Vec<(InodeId, ChunkId)>,
     pub trims: Vec<(ChunkId, ViewVer, Member)>,
     pub suspects: Vec<ChunkId>,
-    /// The chunks whose size decides whether their join fits.
-    pub size_queries: Vec<ChunkId>,
+    /// The replicas whose size decides whether a join fits.
+    pub size_queries: Vec<Subject>,
 }
 
 /// A plan that is being made.
@@ -155,7 +155,13 @@ impl Planner<'_> {
         let mut draft = Draft {
             plan: Plan::default(),
             transfers: Transfers::new(cx, servers, &scans.proposed, incoming),
-            space: SpaceBudget { cx, servers, incoming, held_back: self.jobs.held_back(cx, servers) },
+            space: SpaceBudget {
+                cx,
+                servers,
+                sizes: self.sizes,
+                incoming,
+                held_back: self.jobs.held_back(cx, servers),
+            },
             takeovers_left: (takeovers_max(servers.len()) / 4).saturating_sub(self.takeovers.running_or_queued()),
             former: FormerMembers::new(cx, servers),
         };
@@ -402,7 +408,9 @@ impl Planner<'_> {
             Admission::Granted => {}
             Admission::Deferred => return Step::Limited,
             Admission::NeedsSize => {
-                plan.size_queries.push(chunk);
+                plan.size_queries.push(Subject::Current(chunk));
+                plan.size_queries
+                    .extend(self.cx.state.has_resync_base(to, chunk).then_some(Subject::Former(chunk, to)));
                 return Step::Preparing;
             }
         }
@@ -433,8 +441,10 @@ impl Planner<'_> {
         former: &FormerMembers,
     ) -> Option<CsId> {
         let members = servers_of(&record.view);
+        let has_space = |cs: &CsId| may_resync(self.servers, self.sizes, chunk, *cs, placing.priority());
+        let candidates = Vec::from_iter(former.all.iter().copied().filter(has_space));
         let place =
-            || placing.choose_joiner(chunk, self.cx.rule_of(chunk), &members, &former.all, self.log.seed(chunk));
+            || placing.choose_joiner(chunk, self.cx.rule_of(chunk), &members, &candidates, self.log.seed(chunk));
         // Wait for a restarting server. It needs only a small resync, whereas any other server needs the whole chunk.
         if members.len() > 1 && former.returning.iter().any(|cs| self.cx.state.has_resync_base(*cs, chunk)) {
             coverage_point!("recovery.awaited");

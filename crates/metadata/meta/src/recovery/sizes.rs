@@ -6,7 +6,7 @@ use crate::servers::ChunkServers;
 use host::node::Effects;
 use meta_state::ChunkRecord;
 use std::collections::BTreeMap;
-use types::{ChunkId, CsId, Member, Nanos, NodeId};
+use types::{ChunkId, CsId, Member, Nanos, NodeId, ReplicaId};
 use wire::stripes::{Inspection, StripeMsg};
 
 /// Distinguishes these queries from those of the conversions, which use the same message.
@@ -27,11 +27,20 @@ struct Entry {
     bytes: Option<u64>,
 }
 
+/// A replica whose size is wanted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Subject {
+    /// That of any member.
+    Current(ChunkId),
+    /// The outdated one on a server that has left the view.
+    Former(ChunkId, CsId),
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
-    entries: BTreeMap<ChunkId, Entry>,
-    /// The chunks of each running query, and when it was sent.
-    queries: BTreeMap<u64, (Nanos, Vec<ChunkId>)>,
+    entries: BTreeMap<Subject, Entry>,
+    /// The subjects of each running query, and when it was sent.
+    queries: BTreeMap<u64, (Nanos, Vec<Subject>)>,
     last_query: u64,
     next_expiry: Nanos,
 }
@@ -67,14 +76,20 @@ pub(crate) fn is_size_query(id: u64) -> bool {
 
 impl Sizes {
     pub fn get(&self, chunk: ChunkId) -> Option<u64> {
-        self.entries.get(&chunk)?.bytes
+        self.entries.get(&Subject::Current(chunk))?.bytes
     }
 
-    /// Forgets old sizes, and asks for those of these chunks.
-    pub fn sweep(&mut self, cx: &Context, servers: &ChunkServers, chunks: &[ChunkId], fx: &mut Effects) {
+    /// Returns the bytes by which the former replica on `cs` grows when it is brought up to date.
+    pub fn resync_growth(&self, chunk: ChunkId, cs: CsId) -> Option<u64> {
+        let former = self.entries.get(&Subject::Former(chunk, cs))?.bytes?;
+        Some(self.get(chunk)?.saturating_sub(former))
+    }
+
+    /// Forgets old sizes, and asks for those of these subjects.
+    pub fn sweep(&mut self, cx: &Context, servers: &ChunkServers, subjects: &[Subject], fx: &mut Effects) {
         let overdue = self.queries.extract_if(.., |_, (since, _)| cx.now.since(*since) >= QUERY_TIMEOUT);
-        for chunk in Vec::from_iter(overdue.flat_map(|(_, (_, chunks))| chunks)) {
-            self.record(cx, servers, chunk, None);
+        for subject in Vec::from_iter(overdue.flat_map(|(_, (_, subjects))| subjects)) {
+            self.record(cx, servers, subject, None);
         }
         if cx.now >= self.next_expiry {
             self.next_expiry = cx.now + QUERY_TIMEOUT;
@@ -82,36 +97,53 @@ impl Sizes {
         }
         let mut by_server: BTreeMap<CsId, Vec<_>> = BTreeMap::new();
         let mut left = QUERIES_PER_SWEEP.min(ENTRIES_MAX - self.entries.len());
-        for chunk in chunks {
+        for subject in subjects {
             if left > 0
-                && !self.entries.contains_key(chunk)
-                && let Some(member) = cx.state.chunk(*chunk).and_then(|record| source(cx, servers, &record))
+                && !self.entries.contains_key(subject)
+                && let Some((cs, replica)) = subject.locate(cx, servers)
             {
                 left -= 1;
-                self.entries.insert(*chunk, Entry { asked_at: cx.now, bytes: None });
-                by_server.entry(member.cs).or_default().push((*chunk, member.replica()));
+                self.entries.insert(*subject, Entry { asked_at: cx.now, bytes: None });
+                by_server.entry(cs).or_default().push((*subject, replica));
             }
         }
-        for (cs, replicas) in by_server {
+        for (cs, wanted) in by_server {
             self.last_query += 1;
             let id = QUERY_FLAG | self.last_query;
-            self.queries.insert(id, (cx.now, replicas.iter().map(|(chunk, _)| *chunk).collect()));
+            let (subjects, replicas) = wanted.into_iter().unzip();
+            self.queries.insert(id, (cx.now, subjects));
             fx.send.push((NodeId::Cs(cs), StripeMsg::Inspect { id, replicas }.into()));
         }
     }
 
     pub fn on_reply(&mut self, cx: &Context, servers: &ChunkServers, id: u64, replicas: &[Option<Inspection>]) {
-        let Some((_, chunks)) = self.queries.remove(&id) else { return };
-        for (index, chunk) in chunks.into_iter().enumerate() {
+        let Some((_, subjects)) = self.queries.remove(&id) else { return };
+        for (index, subject) in subjects.into_iter().enumerate() {
             let inspection = replicas.get(index).copied().flatten();
-            self.record(cx, servers, chunk, inspection.map(|inspection| inspection.bytes));
+            self.record(cx, servers, subject, inspection.map(|inspection| inspection.bytes));
         }
     }
 
-    fn record(&mut self, cx: &Context, servers: &ChunkServers, chunk: ChunkId, bytes: Option<u64>) {
-        let estimated = || cx.state.chunk(chunk).map_or(0, |record| estimate(cx, servers, chunk, &record));
-        if let Some(entry) = self.entries.get_mut(&chunk) {
+    fn record(&mut self, cx: &Context, servers: &ChunkServers, subject: Subject, bytes: Option<u64>) {
+        let estimated = || match subject {
+            Subject::Current(chunk) => cx.state.chunk(chunk).map_or(0, |record| estimate(cx, servers, chunk, &record)),
+            Subject::Former(..) => 0,
+        };
+        if let Some(entry) = self.entries.get_mut(&subject) {
             entry.bytes = Some(bytes.unwrap_or_else(estimated));
+        }
+    }
+}
+
+impl Subject {
+    /// Returns the server to ask, and the replica to ask about.
+    fn locate(self, cx: &Context, servers: &ChunkServers) -> Option<(CsId, (ChunkId, ReplicaId))> {
+        match self {
+            Subject::Current(chunk) => {
+                let member = source(cx, servers, &cx.state.chunk(chunk)?)?;
+                Some((member.cs, (chunk, member.replica())))
+            }
+            Subject::Former(chunk, cs) => Some((cs, (chunk, ReplicaId::NONE))),
         }
     }
 }

@@ -105,6 +105,13 @@ impl Request {
     }
 }
 
+/// Whether the former replica on `cs` may be brought up to date, as far as is known. One that does not grow always may, however
+/// much the guests have written to its server.
+pub(super) fn may_resync(servers: &ChunkServers, sizes: &Sizes, chunk: ChunkId, cs: CsId, priority: Priority) -> bool {
+    servers.get(cs).is_some_and(|server| server.resync_headroom(priority) > 0)
+        || sizes.resync_growth(chunk, cs).is_none_or(|growth| growth == 0)
+}
+
 /// Whether a join may start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Admission {
@@ -119,6 +126,7 @@ pub(super) enum Admission {
 pub(super) struct SpaceBudget<'a> {
     pub cx: &'a Context,
     pub servers: &'a ChunkServers,
+    pub sizes: &'a Sizes,
     pub incoming: &'a mut Incoming,
     pub held_back: HeldBack,
 }
@@ -140,12 +148,14 @@ impl SpaceBudget<'_> {
             false => server.headroom(request.priority).saturating_sub(held_back),
         };
         let is_limited = self.cx.rules.guest_reserve_is_kept || held_back > 0;
-        if !is_limited || available > 0 && available.saturating_sub(incoming) >= request.bytes() {
+        let growth = self.sizes.resync_growth(chunk, to).filter(|_| is_resync);
+        let left = available.saturating_sub(incoming);
+        let fits = available > 0 && left >= request.bytes() || growth.is_some_and(|growth| growth <= left);
+        // One at a time, resyncs exceed the limit by less than a chunk.
+        let is_only_resync = is_resync && available > 0 && incoming == 0;
+        if !is_limited || fits || is_only_resync {
             Admission::Granted
-        } else if is_resync && available > 0 && incoming == 0 {
-            // Its growth is unknown, and usually small. One at a time, resyncs exceed the limit by less than a chunk.
-            Admission::Granted
-        } else if request.measured.is_none() && available > incoming {
+        } else if is_resync && growth.is_none() || request.measured.is_none() && available > incoming {
             Admission::NeedsSize
         } else {
             Admission::Deferred
@@ -153,6 +163,7 @@ impl SpaceBudget<'_> {
     }
 
     pub fn charge(&mut self, chunk: ChunkId, to: CsId, request: &Request) {
-        self.incoming.record(self.cx.now, to, chunk, || request.bytes());
+        let growth = self.sizes.resync_growth(chunk, to).filter(|_| self.cx.state.has_resync_base(to, chunk));
+        self.incoming.record(self.cx.now, to, chunk, || growth.unwrap_or(request.bytes()));
     }
 }

@@ -3,7 +3,7 @@
 use super::disks::Disks;
 use super::move_history::MoveHistory;
 use super::sites::Sites;
-use super::{ChunkServers, Server, SpaceNeed};
+use super::{ChunkServers, Priority, Server, SpaceNeed};
 use crate::context::Context;
 use marks::invariant;
 use meta_state::ROOT;
@@ -267,12 +267,15 @@ impl Placing<'_> {
         };
         Some(former.find(is_as_good).unwrap_or(chosen))
     }
-    /// Whether the server has a former replica of the chunk that may be brought up to date.
+    pub fn priority(&self) -> Priority {
+        self.need.priority
+    }
+    /// Whether the server has a former replica of the chunk that may be brought up to date, if it grows by little enough.
     pub fn can_resync(&self, chunk: ChunkId, rule: Rule, members: &[CsId], cs: CsId) -> bool {
         let Some(s) = self.servers.get(&cs).filter(|_| !members.contains(&cs)) else { return false };
         // No other site takes the share of one that has only slow servers.
         let is_usable = if self.sites.count() > 0 { s.is_running(self.cx.now) } else { self.is_responsive(s) };
-        let has_space = s.resync_headroom(self.need.priority) > 0 && !self.disks.is_out_of_space(cs);
+        let has_space = !self.disks.is_out_of_space(cs);
         if !(is_usable && has_space && self.is_in_use(cs, s) && rule.allows(s.tier())) {
             return false;
         }

@@ -38,6 +38,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             repair_does_not_fit,
         ),
         (
+            "nearly-full-host-returns",
+            "a host catches up although new data has taken it further into the reserve for guests",
+            nearly_full_host_returns,
+        ),
+        (
             "small-hosts-join",
             "two hosts have space for a second replica of everything, but not for a third",
             small_hosts_join,
@@ -128,6 +133,24 @@ fn repair_does_not_fit(mutant: Option<&str>) -> Result<(), String> {
     }
     fixture.add_host(&[12]);
     fixture.settle()?;
+    expect_hosts(&fixture, 3)?;
+    fixture.finish()
+}
+
+fn nearly_full_host_returns(mutant: Option<&str>) -> Result<(), String> {
+    let mut fixture = start(Shape::of_hosts(&[&[16], &[16], &[16]], (3, 2)), 93, mutant)?;
+    fixture.leave(2, Departure::PowerLoss);
+    for index in 0..fixture.guest.chunks_in(0) {
+        fixture.guest.begin_at(&mut fixture.world, 0, index, Action::Overwrite);
+        fixture.wait_for_guest()?;
+    }
+    fixture.bring_back(2);
+    fixture.run_for(2 * S)?;
+    for _ in 0..2 {
+        fixture.begin(0, Action::Create(48));
+        fixture.wait_for_guest()?;
+    }
+    fixture.run_for(30 * S)?;
     expect_hosts(&fixture, 3)?;
     fixture.finish()
 }
