@@ -1,16 +1,18 @@
-//! `site`: lists the sites, and puts this host into one.
+//! `site`: lists the sites, puts this host into one, and names the preferred one.
 
 use crate::Context;
 use anyhow::Result;
 use host_setup::site::{self, Location};
+use overview::changes::describe_preferred_site;
 use overview::sites::Sites;
 use serde_json::json;
 
-/// List the sites, and put this host into one.
+/// List the sites, put this host into one, or prefer one.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage site list
   pstorage site set b
+  pstorage site prefer a
 
 A site is a server room or a building that can fail as a whole. `pstorage init` and `pstorage join` take one with --site.")]
 pub struct Site {
@@ -48,20 +50,48 @@ and metadata servers then move until they are spread evenly. Two sites need four
         #[arg(short, long)]
         yes: bool,
     },
+    /// Name the site that continues when only the link between the sites fails.
+    #[command(after_help = "Examples:
+  pstorage site prefer a
+  pstorage site prefer --none
+
+The site with the metadata leader continues, so the leader is kept in the preferred site. It stays elsewhere while that site is lost,
+or lacks recent writes. `pstorage site list` shows whether the preferred site has the leader.")]
+    Prefer {
+        /// The name of the site.
+        #[arg(value_name = "NAME", required_unless_present = "none")]
+        site: Option<String>,
+        /// Prefer no site.
+        #[arg(long, conflicts_with = "site")]
+        none: bool,
+    },
 }
 
 impl Site {
     pub fn run(&self, context: &Context<'_>) -> Result<()> {
         match &self.command {
             Command::List => {
-                let (report, sites) = context.cluster().hosts().sites()?;
-                let sites = Sites::new(&report, &sites);
+                let snapshot = context.cluster().hosts().sites()?;
+                let sites = Sites::of(&snapshot);
                 match sites.table() {
                     _ if self.json => println!("{}", sites.to_json()),
-                    Some(table) => table.print(),
+                    Some(table) => {
+                        table.print();
+                        sites
+                            .preference()
+                            .map(overview::preference::describe)
+                            .inspect(|line| println!("Preferred: {line}"));
+                    }
                     None => {
                         println!("The cluster has no sites. To add them, run `pstorage site set NAME` on each host.")
                     }
+                }
+            }
+            Command::Prefer { site, none: _ } => {
+                context.cluster().hosts().prefer_site(site.as_deref())?;
+                match self.json {
+                    true => println!("{}", json!({ "preferred": site })),
+                    false => println!("{}", describe_preferred_site(site.as_deref())),
                 }
             }
             Command::Set { site, witness, yes } => {

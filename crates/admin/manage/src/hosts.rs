@@ -8,6 +8,7 @@ mod inventory;
 mod machines;
 pub mod membership;
 mod port_checks;
+mod preference;
 mod records;
 mod removal;
 pub mod replicas;
@@ -21,19 +22,19 @@ pub use port_checks::PortCheck;
 pub use records::{FailureDomains, Policy, Record, RecordState};
 pub use removal::{MetadataServerAfterCancel, RemovalPlan};
 pub use topology::{Topology, Watcher};
+pub use wire::failover::PreferenceState;
 
 use crate::jobs::JobReport;
 use crate::{Cluster, Result};
 use session::keys;
 use session::leader::Leader;
 use session::link::{CONNECT_TIMEOUT, Link};
+use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
 use std::collections::BTreeMap;
 use types::MdsId;
 use wire::names::MetaOp;
 use wire::settings::{KEEP_DELETED, MOUNT_METADATA, POWER_LOSS_WAIT, PROTECT_VOLUMES, SITES, VOLUME_ACCESS};
-use wire::sites::SitesReport;
-use wire::status::ClusterReport;
 use wire::volume::attachment::AccessMode;
 
 /// See [`Cluster::hosts`].
@@ -92,12 +93,12 @@ impl Hosts<'_> {
         })
     }
 
-    /// Returns the servers, and what the loss of each site would do.
-    pub fn sites(&self) -> Result<(Box<ClusterReport>, SitesReport)> {
+    /// Returns the servers, what the loss of each site would do, and the preferred site.
+    pub fn sites(&self) -> Result<Snapshot> {
         session::monitor::check_monitor(self.0.name()?)?;
         let snapshot = Leader::open(&self.0.at)?.monitor().poll()?;
         match snapshot.report.current {
-            true => Ok((snapshot.report, snapshot.sites)),
+            true => Ok(snapshot),
             false => Err(anyhow::Error::from(NoQuorum::from_snapshot(self.0.name()?, &snapshot)).into()),
         }
     }

@@ -106,6 +106,15 @@ pub fn describe_host_kept(name: &str, server: MetadataServerAfterCancel) -> Stri
     format!("{kept} If it had a metadata server, that server is already removed. {remedy}.")
 }
 
+pub fn describe_preferred_site(site: Option<&str>) -> String {
+    match site {
+        Some(site) => {
+            format!("Site `{site}` is preferred. It gets the metadata leader as soon as it has all recent writes.")
+        }
+        None => "No site is preferred. The metadata leader stays where it is.".into(),
+    }
+}
+
 pub fn describe_finalized(cluster: &str, before: u8, level: u8) -> String {
     format!("Cluster `{cluster}` is {} at feature level {level}.", if before < level { "now" } else { "already" })
 }

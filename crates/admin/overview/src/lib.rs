@@ -20,8 +20,10 @@ pub mod mirrors;
 pub mod native_snapshots;
 pub mod nodes;
 pub mod page;
+mod paths;
 mod plural;
 pub mod power_loss;
+pub mod preference;
 mod racks;
 #[cfg(test)]
 mod released_keys;

@@ -133,6 +133,7 @@ pub fn text(cluster: &str, verdict: &Verdict, snapshot: Option<&Snapshot>) -> St
     current.iter().for_each(|snapshot| crate::hosts::add_metrics(&mut m, snapshot));
     current.iter().for_each(|snapshot| risks::add_metrics(&mut m, snapshot));
     current.iter().for_each(|snapshot| crate::sites::Sites::of(snapshot).add_metrics(&mut m));
+    current.iter().for_each(|snapshot| crate::paths::add_metrics(&mut m, snapshot));
     current.iter().for_each(|snapshot| disks::add_metrics(&mut m, &disks::of(snapshot)));
     current.iter().for_each(|snapshot| crate::encryption::DiskEncryption::of(snapshot).add_metrics(&mut m));
     if let Some(totals) = current.and_then(Totals::of) {

@@ -1,6 +1,7 @@
 //! Describes what the failure of one more disk or host would do, and which networks have failed.
 
 use crate::advice::Advice;
+use crate::paths::{REPAIR_PATHS, describe_obstacle};
 use crate::plural::{count, select};
 use crate::warning::Part;
 use crate::{Answer, Safety, Verdict, Warning};
@@ -38,7 +39,7 @@ fn name(point: &FailurePoint) -> String {
     }
 }
 
-fn join(mut items: Vec<String>, separator: &str) -> String {
+pub(crate) fn join(mut items: Vec<String>, separator: &str) -> String {
     let more = items.len().saturating_sub(NAMED_MAX);
     items.truncate(NAMED_MAX);
     items.extend((more > 0).then(|| format!("{more} more")));
@@ -87,6 +88,9 @@ pub fn summary(snapshot: &Snapshot, risks: &Risks) -> String {
         }
         (Some(_), true) => parts.push("any single disk or host can fail".into()),
         (Some(_), false) => {}
+    }
+    if snapshot.failover.as_ref().is_some_and(|paths| !paths.is_complete) {
+        parts.push("some paths that a new leader would need have not been checked".into());
     }
     parts.extend(risks.counted.filter(|age| *age > 0).map(|age| format!("replicas counted {age} s ago")));
     parts.join("; ")
@@ -153,7 +157,7 @@ fn describe_metadata(point: &FailurePoint) -> String {
     format!("the loss of {} ({servers} {}) would {effect}", name(point), list(&point.mds))
 }
 
-fn describe_server(r: &ClusterReport, server: NodeId) -> String {
+pub(crate) fn describe_server(r: &ClusterReport, server: NodeId) -> String {
     match server {
         NodeId::Mds(id) => format!("metadata server {id}"),
         NodeId::Cs(id) => match r.cs.iter().find(|c| c.id == id && !c.host.is_empty()) {
@@ -237,6 +241,16 @@ pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
     let is_growing = advice.has_joined_hosts() && crate::hosts::describe_risk(r, &advice.snapshot.sites).is_some();
     let is_news = r.mds.iter().all(|m| m.alive || !m.voter) && !is_growing;
     for point in distinct(risks, |p| Some((p.metadata?, p.mds.clone()))).filter(|p| is_news && !p.is_only_one) {
+        if let Some(obstacle) =
+            advice.snapshot.failover.as_ref().and_then(|paths| paths.obstacle_without(&point.cs, &point.mds))
+        {
+            let finding =
+                format!("the loss of {} would block writes, because {}", name(point), describe_obstacle(obstacle));
+            verdict.warn(
+                Warning::new(WarningCode::SinglePointOfFailure, finding).advise(REPAIR_PATHS).about([Part::Paths]),
+            );
+            continue;
+        }
         let remedy = format!("The metadata must not depend on one host: {}", advice.add_metadata_servers());
         by_remedy.entry((remedy, false)).or_default().push(describe_metadata(point));
     }
@@ -247,7 +261,7 @@ pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
     }
 }
 
-fn server_id(server: NodeId) -> (&'static str, u64) {
+pub(crate) fn server_id(server: NodeId) -> (&'static str, u64) {
     match server {
         NodeId::Mds(id) => ("mds", id.0.into()),
         NodeId::Cs(id) => ("cs", id.0.into()),

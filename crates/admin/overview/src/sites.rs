@@ -1,6 +1,7 @@
 //! Presents the sites, and whether the cluster would survive the loss of each.
 
 use crate::advice::Advice;
+use crate::paths::{REPAIR_PATHS, describe_obstacle};
 use crate::plural::count;
 use crate::warning::Part;
 use crate::{Verdict, Warning};
@@ -12,6 +13,7 @@ use terminal::table::{Cell, Table};
 use terminal::{escape, units};
 use types::{Layout, MdsId, NodeId};
 use warning_codes::WarningCode;
+use wire::failover::{FailoverReport, Obstacle, Preference};
 use wire::sites::{SiteReport, SitesReport};
 use wire::status::{ClusterReport, CsReport};
 
@@ -46,6 +48,7 @@ enum Dependency {
     /// Writes do not wait for any other site.
     NewWrites,
     Quorum,
+    Paths(Obstacle),
 }
 
 impl Dependency {
@@ -62,6 +65,7 @@ impl Dependency {
             }
             Dependency::NewWrites => "writes do not wait for another site".into(),
             Dependency::Quorum => "the other metadata servers are no quorum".into(),
+            Dependency::Paths(obstacle) => describe_obstacle(obstacle).into(),
         }
     }
 }
@@ -95,15 +99,32 @@ impl Survival {
 pub struct Sites<'a> {
     cluster: &'a ClusterReport,
     report: &'a SitesReport,
+    /// `None` if the leader's release does not know the paths.
+    failover: Option<&'a FailoverReport>,
 }
 
 impl<'a> Sites<'a> {
-    pub fn new(cluster: &'a ClusterReport, report: &'a SitesReport) -> Sites<'a> {
-        Sites { cluster, report }
+    pub fn of(snapshot: &'a Snapshot) -> Sites<'a> {
+        Sites { cluster: &snapshot.report, report: &snapshot.sites, failover: snapshot.failover.as_ref() }
     }
 
-    pub fn of(snapshot: &'a Snapshot) -> Sites<'a> {
-        Sites::new(&snapshot.report, &snapshot.sites)
+    pub fn preference(self) -> Option<&'a Preference> {
+        self.failover?.preference.as_ref()
+    }
+
+    fn is_preferred(self, site: &'a SiteReport) -> bool {
+        self.preference().is_some_and(|preference| preference.site == site.name)
+    }
+
+    fn has_leader(self, site: &'a SiteReport) -> bool {
+        self.cluster.mds.iter().any(|server| server.leader && site.mds.contains(&server.id))
+    }
+
+    /// Whether the site has fallen behind, and runs without a link to another site.
+    fn is_cut_off(self, site: &'a SiteReport) -> bool {
+        let links = self.failover.into_iter().flat_map(|report| &report.links_down);
+        let mut between_sites = links.filter(|link| link.ends.iter().all(|end| end.site().is_some()));
+        site.behind_since.is_some() && between_sites.any(|link| link.ends.iter().any(|end| end.room() == site.name))
     }
 
     fn servers(self, site: &'a SiteReport) -> impl Iterator<Item = &'a CsReport> {
@@ -145,8 +166,9 @@ impl<'a> Sites<'a> {
             .or(counted(site.unreplicated_chunks, Dependency::UnreplicatedChunks))
             .or(counted(site.blocked_chunks, Dependency::BlockedChunks))
             .or(site.dependent_layout.map(Dependency::NewChunks));
-        let all =
-            [replicas, counted(site.dependent_stripes, Dependency::Stripes), site.metadata.map(|_| Dependency::Quorum)];
+        let obstacle = self.failover.and_then(|report| report.obstacle_without(&site.cs, &site.mds));
+        let metadata = obstacle.map(Dependency::Paths).or(site.metadata.map(|_| Dependency::Quorum));
+        let all = [replicas, counted(site.dependent_stripes, Dependency::Stripes), metadata];
         let dependencies = Vec::from_iter(all.into_iter().flatten());
         if !dependencies.is_empty() {
             Survival::No(dependencies)
@@ -156,6 +178,8 @@ impl<'a> Sites<'a> {
             Survival::Unknown("some servers are in no site")
         } else if self.cluster.cs.iter().any(|cs| cs.alive && cs.unclean > 0 && !site.cs.contains(&cs.id)) {
             Survival::Unknown("replicas in another site are being checked")
+        } else if self.has_leader(site) && self.failover.is_some_and(|report| !report.is_complete) {
+            Survival::Unknown("some paths that a new leader would need have not been checked")
         } else {
             Survival::Yes
         }
@@ -165,6 +189,7 @@ impl<'a> Sites<'a> {
     pub fn lines(self) -> Vec<String> {
         let line = |site| {
             let state = match (self.state(site), site.behind_since) {
+                (_, Some(since)) if self.is_cut_off(site) => format!("cut off since {} UTC", units::time(since)),
                 (State::Down, Some(since)) => format!("down since {} UTC", units::time(since)),
                 (state, _) => state.name().replace('-', " "),
             };
@@ -186,7 +211,7 @@ impl<'a> Sites<'a> {
             let [used, capacity] = self.space(site).map(|n| Cell::number(units::bytes(n), n as f64));
             vec![
                 Cell::text(&site.name),
-                Cell::text(self.state(site).name()),
+                Cell::text(if self.is_cut_off(site) { "cut-off" } else { self.state(site).name() }),
                 list(self.hosts(site).into_iter().map(Into::into).collect()),
                 list(site.mds.iter().map(ToString::to_string).collect()),
                 used,
@@ -207,10 +232,16 @@ impl<'a> Sites<'a> {
                 "chunk_servers": site.cs, "metadata_servers": site.mds, "used": used, "capacity": capacity,
                 "loss_survived": survival.answer(), "loss": survival.describe(), "sole_chunks": site.sole_chunks,
                 "blocked_chunks": site.blocked_chunks, "dependent_stripes": site.dependent_stripes,
-                "unreplicated_chunks": site.unreplicated_chunks,
+                "unreplicated_chunks": site.unreplicated_chunks, "cut_off": self.is_cut_off(site),
+                "preferred": self.is_preferred(site), "has_leader": self.has_leader(site),
             })
         };
+        let preferred = |preference: &Preference| {
+            let description = crate::preference::describe(preference);
+            json!({ "site": preference.site, "state": preference.state, "description": description })
+        };
         json!({
+            "preferred": self.preference().map(preferred),
             "enabled": self.report.is_enabled, "sites": self.report.sites.iter().map(site).collect::<Value>(),
             "witnesses": self.report.witnesses, "counted_seconds_ago": self.report.counted,
         })
@@ -230,6 +261,12 @@ impl<'a> Sites<'a> {
             "1 if the cluster would survive the loss of the site. Absent while that is unknown.",
             each(&|site| self.survival(site).answer().map(f64::from)),
         );
+        m.gauge("site_preferred", "1 for the preferred site.", each(&|site| Some(self.is_preferred(site).into())));
+        m.gauge(
+            "site_has_leader",
+            "1 for the site of the metadata leader, which continues if only the link between the sites fails.",
+            each(&|site| Some(self.has_leader(site).into())),
+        );
         m.gauge(
             "site_sole_chunks",
             "Chunks whose current replicas are all in the site.",
@@ -242,6 +279,7 @@ impl<'a> Sites<'a> {
         let others = self.others_with_disks(site).count();
         match (dependency, site.dependent_layout) {
             _ if others == 0 => format!("Run {token}, and let hosts in a second site join with --site NAME"),
+            (Dependency::Paths(_), _) => REPAIR_PATHS.into(),
             (Dependency::Quorum, _) if self.report.sites.len() + self.report.witnesses.len() < 3 => {
                 format!("Run {token}, and let a host outside both sites join with --witness")
             }
@@ -292,7 +330,8 @@ impl<'a> Sites<'a> {
             {
                 let remedy = "Check its power and its link. It catches up by itself when it returns. If it is lost for good, let \
                               new hosts join it, and then remove the old ones";
-                let warning = Warning::new(WarningCode::SiteDown, format!("site {name} is down"))
+                let state = if self.is_cut_off(site) { "declared down" } else { "down" };
+                let warning = Warning::new(WarningCode::SiteDown, format!("site {name} is {state}"))
                     .with_subject(&name)
                     .advise(remedy);
                 verdict.warn(
@@ -309,11 +348,17 @@ impl<'a> Sites<'a> {
                     .advise(self.remedy(advice, site, dependency));
                 verdict.warn(match dependency {
                     Dependency::Quorum => warning.about(silent.clone()),
+                    Dependency::Paths(_) => warning.about([Part::Paths]),
+                    // No copying can end this while the other site is cut off.
+                    _ if self.others_with_disks(site).any(|other| self.is_cut_off(other)) => {
+                        warning.about([Part::Paths])
+                    }
                     _ => warning.about_servers(advice.unavailable_servers()),
                 });
             }
         }
         self.warn_of_unassigned(advice, verdict);
+        self.preference().into_iter().for_each(|preference| crate::preference::evaluate(advice, preference, verdict));
     }
 
     fn warn_of_unassigned(self, advice: Advice, verdict: &mut Verdict) {

@@ -36,6 +36,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     });
     crate::hosts::evaluate(advice, &mut verdict);
     Sites::of(snapshot).evaluate(advice, &mut verdict);
+    snapshot.failover.iter().for_each(|report| crate::paths::evaluate(advice, report, &mut verdict));
     space::evaluate(advice, &mut verdict);
     crate::deleted_volumes::explain_low_space(advice, &mut verdict);
     crate::native_snapshots::explain_low_space(advice, &mut verdict);
@@ -62,6 +63,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["retained"] = json!(Retained::of(snapshot));
     out["failures"] = json!(snapshot.risks.as_ref().map(|all| risks::to_json(snapshot, all)));
     out["sites"] = Sites::of(snapshot).to_json();
+    out["paths"] = json!(snapshot.failover.as_ref().map(crate::paths::to_json));
     out["erasure_coding"] = json!(stripes::of(snapshot).map(stripes::to_json));
     out["disks"] = disks::to_json(&disks::of(snapshot));
     out["disk_encryption"] = json!(DiskEncryption::of(snapshot));
@@ -77,6 +79,7 @@ pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
     out["quorum"] = json!(false);
     out["mds"] = json!(outage.members);
     out["auth_failures"] = json!(outage.auth_failures);
+    out["cut_off"] = json!(outage.cut_off);
     out["error"] = json!({ "kind": "failure", "message": error });
     out
 }

@@ -16,6 +16,8 @@ pub enum Part {
     /// The space that background work may use.
     BackgroundSpace,
     Quorum,
+    /// The paths between running servers.
+    Paths,
 }
 
 #[derive(Clone, Debug)]

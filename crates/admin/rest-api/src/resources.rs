@@ -23,6 +23,7 @@ pub mod operations;
 pub mod policies;
 pub mod retained;
 pub mod settings;
+pub mod sites;
 pub mod snapshots;
 pub mod target_state;
 pub mod targets;

@@ -72,6 +72,7 @@ texts! {
         "1 to 255 letters, digits and `._-:/@`, starting with a letter or a digit";
     NodeName: 1..=64, "^[A-Za-z0-9_][A-Za-z0-9._-]*$", "host1", "a name from `pstorage node list`";
     HostName: 1..=255, PRINTABLE, "host1", "a name from `pstorage host list`";
+    SiteName: 1..=64, PRINTABLE, "a", "a name from `pstorage site list`";
     DiskPath: 2..=4096, r"^/[^\x00-\x1f\x7f-\x9f]+$", "/dev/sdb", "an absolute path, such as /dev/sdb";
     DiskDescription: 1..=8192, r"^[^\x00]+$", "/dev/sdb (ACME HD, serial number S1, 3.6 TiB)", "the `disk` of the check";
     SettingName: 1..=64, NAME, "cs.scrub.days", "a name from `pstorage config list`";

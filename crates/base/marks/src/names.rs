@@ -138,6 +138,7 @@ pub const NAMES: &[&str] = &[
     "members.change",
     "members.hand-over",
     "members.notified-of-removal",
+    "members.to-preferred-site",
     "merge.foreign-ranges",
     "merge.overtaken",
     "names.invalidate",

@@ -10,6 +10,9 @@ warning_codes! {
     causes {
         NoQuorum = "no-quorum", Critical,
             "Most metadata servers are down, so all operations wait. Start those that `status` lists.";
+        CutOff = "cut-off", Critical,
+            "This host or [its site](sites.md#when-a-link-fails) cannot reach the leader, while the rest of the cluster \
+             may continue. Repair the network, and do not recover the metadata.";
         MetadataBehind = "metadata-behind", Critical,
             "The metadata is older than the chunks. See [disaster recovery](disaster-recovery.md).";
         Restoring = "restoring", Warning,
@@ -19,9 +22,15 @@ warning_codes! {
             "Files wait for a host [after a power cut](power-cuts.md). Start it, or run `metadata continue`.";
         Maintenance = "maintenance", Warning,
             "Chunk servers are in maintenance, so their data is not re-replicated. Run `maintenance end`.";
+        SiteLinkDown = "site-link-down", Warning,
+            "No path works [between two sites](sites.md#when-a-link-fails), or between a site and the witness, although \
+             servers run at both ends. Repair that network.";
         SiteDown = "site-down", Critical,
             "No host of a [site](sites.md#when-a-site-fails) responds. Restore its power or its link, and it catches \
              up by itself.";
+        PathDown = "path-down", Warning,
+            "A running server cannot reach a running metadata server, so a failover may fail. Check the network and the \
+             [firewalls](ports.md) between their hosts.";
         HostDown = "host-down", CriticalIfUnavailable,
             "Nothing on the host responds. Start it, or let another one join and run `host remove`.";
         CsError = "cs-error", Critical,
@@ -54,6 +63,9 @@ warning_codes! {
              the space that the warning names, and the replicas rise by themselves.";
         SiteAtRisk = "site-at-risk", Warning,
             "The cluster would not survive the loss of a site. The warning names the reason and the remedy.";
+        SiteNotLeading = "site-not-leading", Warning,
+            "The [preferred site](sites.md#a-preferred-site) cannot get the metadata leader, so it would not continue \
+             without the link. The warning names the reason and the remedy.";
         NoSite = "no-site", Warning,
             "The cluster has sites, but this host is in none. Run `site set NAME` there.";
         SingleReplica = "single-replica", Warning,

@@ -67,6 +67,9 @@ pub enum Request {
     WaitingChunks,
     /// Lets chunks continue without these servers after a power loss. Replied to with [`Reply::Waiting`].
     ContinueWithout { servers: Vec<CsId> },
+    /// Names the site that should have the leader, or none. Replied to with [`Reply::Pending`] until that is committed, and then
+    /// with [`Reply::Status`].
+    PreferSite { site: Option<String> },
 }
 
 /// Proves access to a metadata server's directory. A cluster with a password relies on the host's key instead.

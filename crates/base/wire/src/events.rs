@@ -137,6 +137,12 @@ kinds! {
     SiteDown = "site-down", Mds, Warn;
     /// A site that was declared down takes part in writes again, or has caught up.
     SiteUp = "site-up", Mds, Info;
+    /// No path works between two sites, or between a site and the witness, although servers run at both ends.
+    SiteLinkDown = "site-link-down", Mds, Warn;
+    /// That link works again.
+    SiteLinkUp = "site-link-up", Mds, Info;
+    /// A site was named as the preferred one, or the preference was removed.
+    SitePreferred = "site-preferred", Mds, Info;
     /// Replicas were dropped, and their chunks continue in a degraded state.
     ReplicasDropped = "copies-dropped", Mds, Warn;
     /// Degraded chunks are being re-replicated.
@@ -181,9 +187,9 @@ kinds! {
     Refused = "refused", Auth, Warn;
     /// A metadata server cannot issue keys.
     NoKeys = "no-keys", Auth, Err;
-    /// A running server cannot be reached at one of its addresses.
+    /// A running server cannot be reached at one of its addresses, or cannot reach a running metadata server.
     PathDown = "path-down", Mds, Warn;
-    /// A server can be reached at an address again.
+    /// A server can be reached at an address again, or no path between running servers is broken any more.
     PathUp = "path-up", Mds, Info;
     /// A setting was changed.
     Setting = "setting", Mds, Info;

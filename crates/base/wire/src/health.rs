@@ -1,6 +1,7 @@
 //! Health information that [`ClusterReport`](crate::status::ClusterReport) has no fields for. These messages are sent only to
 //! peers that advertise [`Features::HEALTH`].
 
+use crate::failover::{FAILOVER_MESSAGES, FailoverReport, Probe};
 use crate::hello::Features;
 use crate::jobs::{Job, JobSummary};
 use crate::risks::{Hardware, Risks};
@@ -46,6 +47,14 @@ pub enum HealthMsg {
     QuerySpace,
     /// MDS → client. `None` unless the sender is the leader.
     Space(Option<Box<SpaceReport>>),
+    /// CS or MDS → each MDS, periodically.
+    Probe(Box<Probe>),
+    /// MDS → CS or MDS.
+    ProbeReply,
+    /// Client → any MDS; needs no session.
+    QueryFailover,
+    /// MDS → client.
+    Failover(Box<FailoverReport>),
 }
 
 impl HealthMsg {
@@ -56,6 +65,8 @@ impl HealthMsg {
             HealthMsg::QueryJobs | HealthMsg::Jobs(_) => Features::JOB_LIST,
             HealthMsg::Location(_) | HealthMsg::QuerySites | HealthMsg::Sites(_) => SITE_MESSAGES,
             HealthMsg::QuerySpace | HealthMsg::Space(_) => SPACE_MESSAGES,
+            HealthMsg::Probe(_) | HealthMsg::ProbeReply => FAILOVER_MESSAGES,
+            HealthMsg::QueryFailover | HealthMsg::Failover(_) => FAILOVER_MESSAGES,
         }
     }
 }

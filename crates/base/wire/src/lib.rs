@@ -14,6 +14,7 @@ pub mod details;
 pub mod directories;
 pub mod directory_snapshots;
 pub mod events;
+pub mod failover;
 pub mod file_shares;
 pub mod file_snapshots;
 pub mod frame;

@@ -295,6 +295,9 @@ impl Msg {
             Msg::Admin(m) if matches!(**m, AdminMsg::Request(crate::admin::Request::DropShards { .. })) => {
                 Features::STRIPE_SALVAGE
             }
+            Msg::Admin(m) if matches!(**m, AdminMsg::Request(crate::admin::Request::PreferSite { .. })) => {
+                crate::failover::FAILOVER_MESSAGES
+            }
             Msg::Admin(m) if m.is_about_power_loss() => crate::power_loss::POWER_LOSS,
             Msg::CsToMds(CsToMds::FencedAfterPowerLoss { .. }) => crate::power_loss::POWER_LOSS,
             Msg::Admin(m) if matches!(**m, AdminMsg::Ledger(_)) => crate::admin::ledger::LEDGER,

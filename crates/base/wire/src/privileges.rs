@@ -211,6 +211,7 @@ impl Request {
             | Self::UnreadableFiles { .. }
             | Self::AcceptLoss { .. }
             | Self::DropShards { .. }
+            | Self::PreferSite { .. }
             | Self::ContinueWithout { .. } => true,
             Self::Status | Self::WaitingChunks => false,
         }
@@ -374,8 +375,12 @@ impl HealthMsg {
             | Self::Jobs(..)
             | Self::Location(..)
             | Self::Sites(..)
+            | Self::Probe(..)
+            | Self::ProbeReply
+            | Self::Failover(..)
             | Self::Space(..) => true,
             Self::Query | Self::QueryRisks | Self::QueryJobs | Self::QuerySites | Self::QuerySpace => false,
+            Self::QueryFailover => false,
         }
     }
 }

@@ -15,7 +15,7 @@ pub const WITNESS_ROOM: &str = "witness";
 pub const SITE_NAME_MAX: usize = 64;
 
 /// Where a server is.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Location {
     Site(String),
     /// Outside all sites. A metadata server there only votes.
@@ -29,6 +29,10 @@ impl Location {
             WITNESS_ROOM => Some(Location::Witness),
             _ => Some(Location::Site(room.into())).filter(Location::is_valid),
         }
+    }
+
+    pub fn room(&self) -> &str {
+        self.site().unwrap_or(WITNESS_ROOM)
     }
 
     pub fn is_valid(&self) -> bool {

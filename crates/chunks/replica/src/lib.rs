@@ -6,6 +6,7 @@
 //! - [`takeover`] recovers a chunk from a failed lease holder.
 //! - [`intents`] tells which writes a server may have lost with its memory.
 //! - [`state`] defines the durable replica state that all of them use.
+//! - [`probes`] tests the paths from a server to the metadata servers.
 #![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 extern crate alloc;
@@ -19,6 +20,7 @@ pub mod member;
 #[cfg(test)]
 mod member_tests;
 pub mod ops;
+pub mod probes;
 pub mod read_leases;
 pub mod regions;
 mod route;

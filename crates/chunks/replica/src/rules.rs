@@ -354,6 +354,8 @@ marks::switches! {
     lost_sites_are_awaited,
     /// A witness that wins an election serves nothing, and transfers the leadership.
     witnesses_hand_over,
+    /// The leadership moves to the preferred site, unless that site is behind.
+    preferred_site_leads,
     /// A failure domain gets a further replica of a chunk only if all others have one, or if the chunk needs it for `min`.
     repairs_add_domains,
     /// A full or slow member is not dropped if that would leave the chunk in fewer than `min` failure domains.

@@ -19,7 +19,7 @@ pub mod records;
 
 pub use addressing::{cluster, find, known, known_paths, local_servers, probe};
 pub use local::{json_file, keys, location, node, service_user, timed_read};
-pub use metadata::{access, leader, monitor, placements, quorum};
+pub use metadata::{access, cut_off, leader, monitor, placements, quorum};
 
 /// Returns this host's name in its cluster. After `init` or `join`, that is the name in `host.json`, so that a host does not
 /// count as a second one when its system name changes.

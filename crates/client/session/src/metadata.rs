@@ -3,6 +3,7 @@
 pub mod access;
 mod backup_schedules;
 mod bases;
+pub mod cut_off;
 mod deleted_volumes;
 pub mod leader;
 mod mirrors;

@@ -573,6 +573,9 @@ impl Command {
             Command::ChangeBase { .. } => wire::bases::BASES_LEVEL,
             Command::PurgeVolume { .. } => wire::volume::deleted::UNDELETE_LEVEL,
             Command::LocateCs { .. } => wire::space::SPACE_LEVEL,
+            Command::ChangeSite { change: crate::SiteChange::Prefer { .. }, .. } => {
+                wire::failover::PREFERRED_SITE_LEVEL
+            }
             Command::ChangeSite { .. } => wire::sites::SITES_LEVEL,
             Command::Op { op, .. } if op.needs_owner_quotas() => wire::owner_quotas::OWNER_QUOTAS_LEVEL,
             Command::ExpireGrace { .. } | Command::Op { op: MetaOp::Share(_), .. } => wire::file_shares::SHARES_LEVEL,

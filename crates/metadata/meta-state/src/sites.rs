@@ -1,9 +1,9 @@
-//! The locations of the servers, and the sites that are declared down. They are replicated because a leader that is elected after
+//! The locations of the servers, the sites that are declared down, and the preferred site. They are replicated because a leader that is elected after
 //! the loss of a site never hears from the servers there.
 
 use crate::events::{self, messages};
 use crate::kv::Kv;
-use crate::table::{self, DOWN_SITE, KeyBuf, LOCATION, Row, RowError};
+use crate::table::{self, DOWN_SITE, KeyBuf, LOCATION, PREFERRED_SITE, Row, RowError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{CsId, MdsId, NodeId};
@@ -42,9 +42,19 @@ pub enum SiteChange {
     Forget {
         site: String,
     },
+    /// Names the site that should have the leader, or none. Feature level 18.
+    Prefer {
+        site: Option<String>,
+    },
 }
 
 impl Row for Location {}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Preferred {
+    site: String,
+}
+impl Row for Preferred {}
 
 /// A site that may lack acknowledged writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -55,11 +65,12 @@ struct Behind {
 }
 impl Row for Behind {}
 
-/// An index of both tables.
+/// An index of the three tables.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sites {
     locations: BTreeMap<NodeId, Location>,
     behind: BTreeMap<String, Behind>,
+    preferred: Option<String>,
 }
 
 fn location_key(server: NodeId) -> Option<KeyBuf> {
@@ -70,8 +81,12 @@ fn location_key(server: NodeId) -> Option<KeyBuf> {
     }
 }
 
+fn is_valid_name(site: &str) -> bool {
+    (1..=SITE_NAME_MAX).contains(&site.len())
+}
+
 fn down_key(site: &str) -> Option<KeyBuf> {
-    (1..=SITE_NAME_MAX).contains(&site.len()).then(|| KeyBuf::table(DOWN_SITE).raw(site.as_bytes()))
+    is_valid_name(site).then(|| KeyBuf::table(DOWN_SITE).raw(site.as_bytes()))
 }
 
 impl Sites {
@@ -90,6 +105,10 @@ impl Sites {
             let site = str::from_utf8(key.rest()).ok()?;
             sites.behind.insert(site.into(), row);
             down_key(site).map(drop)
+        })?;
+        table::read_all::<Preferred, K>(kv, PREFERRED_SITE, |key, row| {
+            sites.preferred = Some(Some(row.site).filter(|site| is_valid_name(site))?);
+            key.end(())
         })?;
         Ok(sites)
     }
@@ -127,6 +146,18 @@ impl Sites {
                     events::record(kv, time, messages::site_caught_up(site));
                 }
             }
+            SiteChange::Prefer { site } if *site == self.preferred => {}
+            SiteChange::Prefer { site: Some(site) } if !is_valid_name(site) => return None,
+            SiteChange::Prefer { site: Some(site) } => {
+                table::put(kv, &KeyBuf::table(PREFERRED_SITE), &Preferred { site: site.clone() });
+                self.preferred = Some(site.clone());
+                events::record(kv, time, messages::site_preferred(site));
+            }
+            SiteChange::Prefer { site: None } => {
+                kv.delete(&KeyBuf::table(PREFERRED_SITE));
+                self.preferred = None;
+                events::record(kv, time, messages::site_preference_removed());
+            }
         }
         Some(())
     }
@@ -155,6 +186,11 @@ impl Sites {
 
     pub fn is_witness(&self, mds: MdsId) -> bool {
         self.location(NodeId::Mds(mds)) == Some(&Location::Witness)
+    }
+
+    /// The site that the administrator has named to continue when only the link between the sites fails.
+    pub fn preferred(&self) -> Option<&str> {
+        self.preferred.as_deref()
     }
 
     pub fn is_down(&self, site: &str) -> bool {

@@ -323,6 +323,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::SHARE,
         table::UNFINISHED_MARK,
         table::SERVER_LOCATION,
+        table::PREFERRED_SITE,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -142,6 +142,8 @@ pub const SHARE: u8 = 62;
 pub const UNFINISHED_MARK: u8 = 63;
 /// The location and the tier of a chunk server: [cs]. Feature level 17.
 pub const SERVER_LOCATION: u8 = 64;
+/// The site that should have the leader. The only row has an empty key. Feature level 18.
+pub const PREFERRED_SITE: u8 = 65;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

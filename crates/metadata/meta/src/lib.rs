@@ -8,7 +8,7 @@
 //!   the cursors and the status of [`background`] jobs, [`chunk_set`], the read-only [`context`], and the clients'
 //!   [`requests`].
 //! - Metadata cluster: [`log`] proposes and applies commands, [`divergence`] compares the servers' states, [`members`]
-//!   tracks the servers and changes the Raft membership, and [`capacity`] limits the size of the state.
+//!   tracks the servers and the paths to them, and changes the Raft membership, and [`capacity`] limits the size of the state.
 //! - Chunk servers: [`observations`] collects facts for the monitor, [`hold`] stops the cluster while its metadata is
 //!   out of date, and [`servers`] is the registry, which also places replicas.
 //! - Disasters: [`ledger`] has the chunk servers keep what a restore must not undo.

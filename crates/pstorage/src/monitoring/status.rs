@@ -108,6 +108,7 @@ fn print_outage(name: &str, outage: &NoQuorum, error: &anyhow::Error, as_json: b
         let state = match (m.alive, outage.has_auth_failure(m)) {
             (true, _) => "running",
             (false, true) => "running, but authentication fails",
+            (false, false) if outage.cut_off.is_some() => "unreachable from this host",
             (false, false) => "not responding",
         };
         println!("  {id:<4} {:<22} {state}", m.addr);
@@ -148,6 +149,7 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     let sites = overview::sites::Sites::of(snapshot);
     sites.lines().iter().for_each(|line| println!("  site:      {line}"));
     sites.witness_lines().iter().for_each(|line| println!("  witness:   {line}"));
+    sites.preference().map(overview::preference::describe).inspect(|line| println!("  preferred: {line}"));
     println!("  chunks:    {}", chunk_states(r));
     space::usage_line(snapshot).iter().for_each(|line| println!("  space:     {line}"));
     space::Rebuilds::of(snapshot.space.as_ref()).line().iter().for_each(|line| println!("  rebuild:   {line}"));

@@ -282,6 +282,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("writes_need_two_sites", "site-fails-after-the-other-sites-replicas"),
     ("lost_sites_are_awaited", "site-stays-down"),
     ("witnesses_hand_over", "witness-wins-an-election"),
+    ("preferred_site_leads", "preferred-site-continues"),
     ("repairs_add_domains", "one-of-three-hosts-leaves"),
     ("drops_keep_domains", "only-disk-of-second-host-fills"),
     ("moves_keep_domains", "move-beside-a-full-disk"),

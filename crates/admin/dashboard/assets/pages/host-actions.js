@@ -88,6 +88,25 @@ export const keepHostButton = host =>
     command: () => ["host remove", host, "--cancel"],
   }));
 
+export function preferButton({ name, preferred }) {
+  if (preferred) {
+    return adminButton("Stop preferring", `site ${name}`, () => ({
+      title: `Stop preferring site ${name}`,
+      text: "If only the link between the sites fails, the site that happens to have the metadata leader continues.",
+      verb: "Stop preferring",
+      request: () => ["DELETE", "preferred-site"],
+      command: () => ["site prefer", "--none"],
+    }));
+  }
+  return adminButton("Prefer", `site ${name}`, () => ({
+    title: `Prefer site ${name}`,
+    text: "This site then gets the metadata leader, and continues if only the link between the sites fails.",
+    verb: "Prefer",
+    request: () => ["PUT", "preferred-site", { site: name }],
+    command: () => ["site prefer", name],
+  }));
+}
+
 export function finalizeButton({ newest_level: level }) {
   const finalize = () => ({
     title: "Finalize the upgrade",

@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { UNKNOWN, bytes, compareNames, count, duration, latency, matches, namesOf, number, rates, sentence, some, sum } from "../format.js";
 import { badge, card, empty, facts, filter, keyed, menu, message, note, paged, progress, stateBadge, table } from "../ui.js";
 import { addDiskButton, diskTable } from "./disks.js";
-import { addHostButton, finalizeButton, keepHostButton, maintenanceButton, removeHostButton } from "./host-actions.js";
+import { addHostButton, finalizeButton, keepHostButton, maintenanceButton, preferButton, removeHostButton } from "./host-actions.js";
 import { isOpen, jobProgress } from "./jobs.js";
 import { usage } from "./volume-cells.js";
 
@@ -118,21 +118,23 @@ function upgradeCard(upgrade, hosts) {
   );
 }
 
-function siteCard(sites) {
+function siteCard({ sites, preferred }) {
   const columns = [
     ["Site", site => [h("b", site.name), note(some(site.hosts))]],
-    ["State", site => stateBadge(SITE_STATES, site.state), ".state"],
+    ["State", site => (site.cut_off ? badge("bad", "Cut off") : stateBadge(SITE_STATES, site.state)), ".state"],
     ["Space", site => (site.capacity ? usage({ used: site.used, size: site.capacity }) : UNKNOWN), ".medium"],
     ["Its loss would be", site => (site.loss_survived === false ? h("span.problem", message(site.loss)) : message(site.loss))],
+    ["", preferButton, ".actions"],
   ];
-  return card("Sites", null, table("Sites", columns, sites));
+  return card("Sites", null, table("Sites", columns, sites), preferred && note(`Preferred: ${preferred.description}`));
 }
 
 /** Only the leader knows the hosts. */
-function withoutLeader({ mds }) {
+function withoutLeader({ mds, cut_off: cutOff }) {
+  const [running, silent] = cutOff ? ["Running", "Unreachable"] : ["Running, no leader", "Not responding"];
   const columns = [
     ["Server", server => [h("b", server.id ?? "?"), note(server.addr)]],
-    ["State", server => (server.alive ? badge("warn", "Running, no leader") : badge("bad", "Not responding")), ".state"],
+    ["State", server => (server.alive ? badge("warn", running) : badge("bad", silent)), ".state"],
   ];
   const servers = table("Metadata servers", columns, mds, "This host knows no address of one.");
   return [
@@ -155,7 +157,7 @@ function hostList(status, { hosts, upgrade }) {
     h(
       "div.page",
       upgradeCard(upgrade, hosts),
-      status.sites?.sites.length > 0 && siteCard(status.sites.sites),
+      status.sites?.sites.length > 0 && siteCard(status.sites),
       removal && card("Moving data off the disks that are being removed", null, jobProgress(removal)),
     ),
     h("div.heading", h("h2", `${count(hosts.length, "host")}, ${count(status.report.cs.length, "disk")}`), tools),

@@ -1,7 +1,7 @@
 //! The routes for hosts, disks, upgrades, settings, HA and jobs.
 
 use super::{ADMINISTRATOR, UNSCOPED};
-use crate::resources::{cluster_settings, disks, ha, hosts, jobs, upgrade};
+use crate::resources::{cluster_settings, disks, ha, hosts, jobs, sites, upgrade};
 use crate::route::Route;
 
 pub fn add(all: &mut Vec<Route>) {
@@ -48,6 +48,12 @@ pub fn add(all: &mut Vec<Route>) {
             "Show the feature level, and what keeps it from being raised.";
         "POST /upgrade/finalize", finalize_upgrade, ADMINISTRATOR, upgrade::finalize,
             "Raise the feature level to that of this server's release. The upgrade cannot be rolled back afterwards.";
+        "GET /preferred-site", get_preferred_site, UNSCOPED, sites::get_preferred,
+            "Show the site that should continue when only the link between the sites fails, and whether it has the leader.";
+        "PUT /preferred-site", prefer_site, ADMINISTRATOR, sites::prefer,
+            "Name the preferred site. The metadata leader moves there, unless that site is lost or lacks recent writes.";
+        "DELETE /preferred-site", remove_site_preference, ADMINISTRATOR, sites::remove_preference,
+            "Prefer no site.";
         "GET /settings", list_settings, UNSCOPED, cluster_settings::list,
             "List the cluster's settings, by name.";
         "PUT /settings/{setting}", change_setting, ADMINISTRATOR, cluster_settings::set,

@@ -66,6 +66,7 @@ impl Msg {
                 | HealthMsg::QueryRisks
                 | HealthMsg::QueryJobs
                 | HealthMsg::QuerySites
+                | HealthMsg::QueryFailover
                 | HealthMsg::QuerySpace,
             ) => Some(Rights::MONITOR),
             Msg::Admin(message) => matches!(**message, AdminMsg::Request(Request::Status | Request::WaitingChunks))

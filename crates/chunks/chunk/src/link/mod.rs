@@ -1,4 +1,5 @@
-//! The chunk server's link to the metadata cluster: finds the leader, registers, and sends the inventory and heartbeats.
+//! The chunk server's link to the metadata cluster: finds the leader, registers, and sends the inventory, heartbeats and
+//! probes.
 
 mod heartbeat;
 mod inventory;
@@ -15,11 +16,14 @@ use crate::work::AfterServerState;
 pub(crate) use heartbeat::space;
 use inventory::Inventory;
 pub(crate) use registration::Registration;
+use replica::probes::Prober;
 use replica::state::ServerState;
 use reservation::Reservation;
 use rollback::Rollback;
 use tails::Tails;
 use types::{ChunkId, MdsId, Nanos, NodeId, Term};
+use wire::Msg;
+use wire::health::HealthMsg;
 use wire::load::Load;
 
 /// Interval between heartbeats, and between registration attempts.
@@ -54,6 +58,7 @@ pub(crate) struct MdsLink {
     inventory: Option<Inventory>,
     rollback: Rollback,
     tails: Tails,
+    pub prober: Prober,
     /// Recent disk load.
     load: Load,
     /// The non-default cluster settings for chunk servers, once a leader has sent them.
@@ -95,7 +100,7 @@ impl MdsLink {
         self.tails.remove(chunk);
     }
 
-    /// Runs the timers for registration, inventory and heartbeats.
+    /// Runs the timers for registration, inventory, heartbeats and probes.
     pub fn step(&mut self, cx: &mut Context, resync: &Resync) {
         if self.leader.is_some() && cx.now.since(self.last_reply) > LEADER_TIMEOUT {
             (self.leader, self.next) = (None, cx.now);
@@ -113,6 +118,11 @@ impl MdsLink {
         }
         if let Some(inventory) = self.inventory.as_mut().filter(|inventory| cx.now >= inventory.deadline()) {
             inventory.send_part(cx, self.leader);
+        }
+        // The heartbeats wake the server often enough for this.
+        if self.prober.is_due(cx.now) {
+            let probe = Msg::Health(HealthMsg::Probe(Box::new(self.prober.begin_round(cx.now, &self.servers))));
+            self.servers.iter().for_each(|server| cx.send(NodeId::Mds(*server), probe.clone()));
         }
     }
     pub fn deadline(&self) -> Nanos {

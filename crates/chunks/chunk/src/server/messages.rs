@@ -15,6 +15,7 @@ use wire::access::AccessMsg;
 use wire::admin::AdminMsg;
 use wire::directories::DirectoryMsg;
 use wire::events::Kind;
+use wire::health::HealthMsg;
 use wire::jobs::Job;
 use wire::server::EndedSessions;
 use wire::settings::TRASH_HOURS;
@@ -72,6 +73,7 @@ impl Router {
             (Msg::MdsToCs(message), NodeId::Mds(sender)) if !cx.storage.has_failed() => {
                 self.on_mds_message(cx, sender, message)
             }
+            (Msg::Health(HealthMsg::ProbeReply), NodeId::Mds(sender)) => self.link.prober.on_reply(sender),
             (Msg::Reach(message), _) => {
                 let is_serving = cx.check_available().is_ok() && !self.requests.is_stuck(cx.now);
                 paths::on_check_message(cx, self.link.leader(), is_serving, from, message);

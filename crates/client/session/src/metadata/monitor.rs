@@ -2,6 +2,7 @@
 //! that have changed, so it also works without a quorum or with all servers down.
 
 use crate::cluster::{ClusterSpec, client_address, parse_bootstrap};
+use crate::cut_off::{self, CutOff};
 use crate::link::Link;
 use crate::placements::DegradedVolumes;
 use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
@@ -17,6 +18,7 @@ use types::{ClusterId, CsId, InodeId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
 use wire::coordination::CoordinationMsg;
 use wire::coordination::query::{Answer, Overview, Query};
+use wire::failover::{FAILOVER_MESSAGES, FailoverReport};
 use wire::file_snapshots::FileSummary;
 use wire::ha::{HaMsg, Revision, Update};
 use wire::health::{DISKS_DIRECTORY, Health, HealthMsg};
@@ -74,6 +76,10 @@ pub struct Snapshot {
     pub sites: SitesReport,
     /// `None` without a leader, or if its release does not report it.
     pub space: Option<SpaceReport>,
+    /// The paths that a change of leader would need. Without a leader, a follower's report. `None` if the server's release has none.
+    pub failover: Option<FailoverReport>,
+    /// Set if the cluster has a leader that this host cannot reach.
+    pub cut_off: Option<CutOff>,
     /// The chunks that wait for servers after a power loss.
     pub waiting: Vec<wire::power_loss::WaitingChunks>,
     /// `None` without a leader, or if its release has no erasure coding.
@@ -137,12 +143,25 @@ impl Connection {
         let risks = self.features.contains(Features::RISKS).then(|| self.risks()).transpose()?.flatten();
         let sites = self.features.contains(SITE_MESSAGES).then(|| self.sites()).transpose()?.unwrap_or_default();
         let space = self.space()?;
+        let failover = self.failover()?;
         let encoding = self.serves_encoding().then(|| self.encoding_status()).transpose()?.flatten();
         let waiting = match self.serves_waiting_chunks().then(|| self.request(Request::WaitingChunks)).transpose()? {
             Some(Reply::Waiting(waiting)) => waiting,
             _ => Vec::new(),
         };
-        Ok(Snapshot { report, health, metadata, nodes, risks, sites, space, waiting, encoding, ..Snapshot::default() })
+        Ok(Snapshot {
+            report,
+            health,
+            metadata,
+            nodes,
+            risks,
+            sites,
+            space,
+            failover,
+            waiting,
+            encoding,
+            ..Snapshot::default()
+        })
     }
 
     fn sites(&mut self) -> Result<SitesReport> {
@@ -161,6 +180,17 @@ impl Connection {
         }
         self.call(Msg::Health(HealthMsg::QuerySpace), |reply| match reply {
             Msg::Health(HealthMsg::Space(space)) => Some(space.map(|space| *space)),
+            _ => None,
+        })
+    }
+
+    /// Returns `None` if the server's release does not have this query, or if this host's key may not monitor the cluster.
+    pub(crate) fn failover(&mut self) -> Result<Option<FailoverReport>> {
+        if !self.features.contains(FAILOVER_MESSAGES) || !self.may_monitor {
+            return Ok(None);
+        }
+        self.call(Msg::Health(HealthMsg::QueryFailover), |reply| match reply {
+            Msg::Health(HealthMsg::Failover(report)) => Some(Some(*report)),
             _ => None,
         })
     }
@@ -621,7 +651,8 @@ impl Monitor {
             })?;
         }
         drop(sender);
-        let deadline = Instant::now() + 2 * TIMEOUT;
+        let started = Instant::now();
+        let deadline = started + 2 * TIMEOUT;
         let (mut followers, mut errors, mut auth_failures, mut is_revoked) = (vec![], vec![], vec![], false);
         while let Ok((address, reply)) = replies.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             match reply {
@@ -629,7 +660,7 @@ impl Monitor {
                     self.leader = Some(connection);
                     return Ok(snapshot);
                 }
-                Ok((snapshot, _)) => followers.push(snapshot),
+                Ok(follower) => followers.push(follower),
                 Err(e) => {
                     if let Some(error) = e.downcast_ref::<ConnectionError>().filter(|error| error.is_refusal()) {
                         is_revoked |= error.is_revoked();
@@ -642,17 +673,23 @@ impl Monitor {
         }
         // The server of a host that was removed while it was down would report that the others have failed.
         ensure_as!(PermissionDenied, followers.is_empty() || !is_revoked, "{}", RejectReason::Revoked);
-        let answered: Vec<MdsId> = followers.iter().map(|s| MdsId(s.report.answered_by)).collect();
-        let Some(mut newest) = followers.into_iter().max_by_key(|s| s.report.applied) else {
+        let answered: Vec<MdsId> = followers.iter().map(|(s, _)| MdsId(s.report.answered_by)).collect();
+        // A follower that is in contact with a leader knows the most.
+        let newest = followers.into_iter().max_by_key(|(s, _)| (cut_off::follows_leader(&s.report), s.report.applied));
+        let Some((mut newest, mut follower)) = newest else {
             errors.sort();
             return Err(Unreachable::new(self.at.name()?, &self.addresses, &errors.join("; ")).into());
         };
-        // Followers do not hear from each other, so they cannot tell which servers are up.
+        // This is asked last, so that a leader that has just failed is no longer named.
+        let failover = follower.failover().ok().flatten();
+        let (via, own) = (MdsId(newest.report.answered_by), crate::location::of_this_host());
+        let cut_off = failover.as_ref().and_then(|report| CutOff::find(report, via, &answered, own, started.elapsed()));
+        // What counts is which servers this host reaches.
         for mds in &mut newest.report.mds {
             (mds.alive, mds.leader) = (answered.contains(&mds.id), false);
         }
         auth_failures.sort_by(|a, b| a.addr.cmp(&b.addr));
-        Ok(Snapshot { auth_failures, ..newest })
+        Ok(Snapshot { auth_failures, failover, cut_off, ..newest })
     }
 
     fn start_search(&mut self) {

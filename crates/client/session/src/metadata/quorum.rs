@@ -1,5 +1,6 @@
 //! Explains why a cluster has no leader: which metadata servers are down, and what to do.
 
+use crate::cut_off::CutOff;
 use crate::monitor::Snapshot;
 use serde::Serialize;
 use std::fmt;
@@ -55,20 +56,33 @@ pub struct NoQuorum {
     cluster: String,
     pub members: Vec<Member>,
     pub auth_failures: Vec<AuthFailure>,
+    /// Set if the cluster has a leader, and only this host or its site lacks one.
+    pub cut_off: Option<Box<CutOff>>,
+    has_sites: bool,
 }
 
 impl NoQuorum {
+    fn new(cluster: &str, members: Vec<Member>) -> NoQuorum {
+        NoQuorum { cluster: cluster.into(), members, auth_failures: Vec::new(), cut_off: None, has_sites: false }
+    }
+
     /// Builds the error from the report in a [snapshot](crate::monitor::Snapshot).
     pub fn from_report(cluster: &str, report: &ClusterReport) -> NoQuorum {
         let members = report.mds.iter();
         let members =
             members.map(|m| Member { id: Some(m.id), addr: m.addr.clone(), alive: m.alive, voter: Some(m.voter) });
-        NoQuorum { cluster: cluster.into(), members: members.collect(), auth_failures: Vec::new() }
+        NoQuorum::new(cluster, members.collect())
     }
 
-    /// Like [`Self::from_report`], and also tells the servers that refuse this host from those that are down.
+    /// Like [`Self::from_report`], and also tells the servers that refuse this host from those that are down, and a broken
+    /// network from a lost quorum.
     pub fn from_snapshot(cluster: &str, snapshot: &Snapshot) -> NoQuorum {
-        NoQuorum { auth_failures: snapshot.auth_failures.clone(), ..NoQuorum::from_report(cluster, &snapshot.report) }
+        NoQuorum {
+            auth_failures: snapshot.auth_failures.clone(),
+            cut_off: snapshot.cut_off.clone().filter(|_| snapshot.auth_failures.is_empty()).map(Box::new),
+            has_sites: snapshot.failover.as_ref().is_some_and(|report| !report.locations.is_empty()),
+            ..NoQuorum::from_report(cluster, &snapshot.report)
+        }
     }
 
     pub fn has_auth_failure(&self, member: &Member) -> bool {
@@ -77,13 +91,13 @@ impl NoQuorum {
 
     /// The servers that refuse this host may have a leader.
     fn scope(&self) -> &'static str {
-        if self.auth_failures.is_empty() { "" } else { " that this host can use" }
+        if self.auth_failures.is_empty() && self.cut_off.is_none() { "" } else { " that this host can use" }
     }
 
     /// Builds the error for a cluster in which none of these peer addresses responds.
     pub fn all_down(cluster: &str, addresses: &[SocketAddr]) -> NoQuorum {
         let member = |a: &SocketAddr| Member { id: None, addr: a.to_string(), alive: false, voter: None };
-        NoQuorum { cluster: cluster.into(), members: addresses.iter().map(member).collect(), auth_failures: Vec::new() }
+        NoQuorum::new(cluster, addresses.iter().map(member).collect())
     }
 
     /// Returns the number of responding voters and the number that a quorum needs.
@@ -97,6 +111,8 @@ impl NoQuorum {
         if !self.auth_failures.is_empty() {
             let count = self.auth_failures.len();
             format!("authentication fails between this host and {count} of the running metadata servers")
+        } else if let Some(cut_off) = &self.cut_off {
+            cut_off.cause()
         } else if !self.members.iter().any(|m| m.alive) {
             "no metadata server is responding".into()
         } else if up < needed {
@@ -123,6 +139,9 @@ impl NoQuorum {
     }
 
     pub fn steps(&self) -> Vec<Step> {
+        if let Some(cut_off) = &self.cut_off {
+            return vec![Step::new(WarningCode::CutOff, cut_off.remedy())];
+        }
         let (up, needed) = self.votes();
         // Only voters restore a quorum.
         let down = self.members.iter().filter(|m| !m.alive && m.voter != Some(false) && !self.has_auth_failure(m));
@@ -150,6 +169,13 @@ impl NoQuorum {
                 "run `pstorage service mdsd start` on the hosts of the metadata servers",
             ));
         }
+        if is_known && up < needed && self.has_sites {
+            steps.push(Step::new(
+                WarningCode::CutOff,
+                "this site may only be cut off, while another site continues: run `pstorage status` there, and check the \
+                 links between the sites and to the witness",
+            ));
+        }
         if is_known && up < needed && self.members.len() == 2 {
             steps.push(Step::new(
                 WarningCode::NoWitness,
@@ -175,7 +201,7 @@ mod tests {
         let member = |n| Member { id: Some(MdsId(n)), addr: format!("a{n}"), alive: n == 1, voter: Some(true) };
         let failure = |n| AuthFailure { addr: format!("a{n}"), reason: "expired".into() };
         let auth_failures = (2..).take(refusing).map(failure).collect();
-        let outage = NoQuorum { cluster: "c".into(), members: (1..=3).map(member).collect(), auth_failures };
+        let outage = NoQuorum { auth_failures, ..NoQuorum::new("c", (1..=3).map(member).collect()) };
         outage.remedies().iter().map(|step| step.split(' ').next().unwrap().into()).collect()
     }
 
@@ -184,5 +210,29 @@ mod tests {
         assert_eq!(codes(0), ["[no-quorum]", "[lost-quorum]"]);
         assert_eq!(codes(1), ["[auth-failed]", "[mds-unreachable]"]);
         assert_eq!(codes(2), ["[auth-failed]"]);
+    }
+
+    #[test]
+    fn a_host_that_is_cut_off_is_not_told_to_restart_or_recover() {
+        let server = |n| wire::status::MdsReport {
+            id: MdsId(n),
+            addr: String::new(),
+            leader: false,
+            alive: n == 3,
+            voter: true,
+            leaving: false,
+            vitals: Default::default(),
+        };
+        let mut snapshot = Snapshot::default();
+        snapshot.report.mds = (1..=3).map(server).collect();
+        let codes = |snapshot: &Snapshot| {
+            Vec::from_iter(NoQuorum::from_snapshot("c", snapshot).steps().iter().map(|step| step.code.to_string()))
+        };
+        let locations = vec![(MdsId(3), wire::sites::Location::Witness)];
+        snapshot.failover = Some(wire::failover::FailoverReport { locations, ..Default::default() });
+        assert_eq!(codes(&snapshot), ["no-quorum", "cut-off", "lost-quorum"]);
+        snapshot.cut_off =
+            Some(CutOff { leader: MdsId(1), reported_by: MdsId(3), leader_site: None, isolated_site: None });
+        assert_eq!(codes(&snapshot), ["cut-off"]);
     }
 }

@@ -141,6 +141,14 @@ messages! {
          wait for it";
     site_up(site): SiteUp, "site {site} is up again, and receives the changes that it has missed";
     site_caught_up(site): SiteUp, "site {site} has caught up";
+    site_link_down(link): SiteLinkDown, "{link} is down, although servers run at both ends; check that network";
+    site_link_up(link): SiteLinkUp, "{link} works again";
+    site_preferred(site): SitePreferred, "site {site} is now preferred, and continues if only the link between the sites fails";
+    site_preference_removed(): SitePreferred, "no site is preferred any more";
+    paths_broken(server, mds, count): PathDown,
+        "{server} and metadata server {mds} are running, but cannot reach each other (broken paths: {count}); check the \
+         network and the firewalls";
+    paths_working(): PathUp, "no path between running servers is broken any more";
     cs_slow(cs, location, ms): CsSlow,
         "chunk server {cs} ({location}) is slow: disk requests take {ms} ms, many times longer than on other servers. It \
          receives no new replicas, and writes avoid it; check the disk";

@@ -719,6 +719,28 @@ fn the_formats_of_partial_fences_are_stable() {
     assert_eq!([0, 1, 2].map(|nth| witnesses.round_of(w.cs[nth])), [Some(1), Some(0), None]);
 }
 
+/// A state with a preferred site, and the command that stores it.
+#[test]
+fn the_formats_of_the_preferred_site_are_stable() {
+    let mut w = build();
+    let prefer = |site: Option<&str>| {
+        let change = meta_state::SiteChange::Prefer { site: site.map(Into::into) };
+        Command::ChangeSite { change, time: 1 }
+    };
+    assert_eq!(HEXLOWER.encode(&prefer(Some("east")).encode()), "012b0501046561737402");
+    w.apply(Command::FeatureLevel { level: 17 });
+    assert!(matches!(w.apply(prefer(Some("east"))), Outcome::Refused(_)));
+    w.apply(Command::FeatureLevel { level: 18 });
+    for site in [Some("west"), None, Some("east"), Some("east")] {
+        w.apply(prefer(site));
+    }
+    assert!(matches!(w.apply(prefer(Some(""))), Outcome::Refused(_)));
+    let state = load_golden("snapshot-preferred-site.bin", &w);
+    assert_eq!(state.sites().preferred(), Some("east"));
+    let events = state.events(usize::MAX);
+    assert_eq!(events.iter().filter(|event| event.text.starts_with("site-preferred")).count(), 3);
+}
+
 #[test]
 fn every_table_has_a_row_in_a_golden_snapshot() {
     use meta_state::Kv;

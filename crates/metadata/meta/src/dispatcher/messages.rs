@@ -2,6 +2,7 @@
 
 use super::{Leader, MetaServer};
 use crate::fences::FenceReply;
+use crate::members::request_preference;
 use crate::permissions::protection;
 use crate::recovery::is_size_query;
 use crate::reporting;
@@ -69,6 +70,7 @@ impl MetaServer {
             (NodeId::Mds(peer), Msg::NodeRelay(NodeRelay { client, message })) if cx.is_peer(peer) => {
                 let message = message.into();
                 if cx.other_leader() == Some(peer) {
+                    members.on_relayed_reply(cx);
                     fx.send.push((NodeId::Client(client), message));
                 } else if cx.is_leader() && leader.routes.accept(cx, client, peer, &message) {
                     self.route(NodeId::Client(client), message, fx);
@@ -123,6 +125,14 @@ impl MetaServer {
                 let space = self.reporter().space();
                 fx.send.push((from, Msg::Health(HealthMsg::Space(space.map(Box::new)))));
             }
+            (NodeId::Client(_), Msg::Health(HealthMsg::QueryFailover)) => {
+                let report = self.risks.report_failover(Cluster { cx, log, members, servers });
+                fx.send.push((from, Msg::Health(HealthMsg::Failover(Box::new(report)))));
+            }
+            (NodeId::Cs(_) | NodeId::Mds(_), Msg::Health(HealthMsg::Probe(probe))) => {
+                members.paths_mut().on_probe(cx, from, *probe, fx)
+            }
+            (NodeId::Mds(peer), Msg::Health(HealthMsg::ProbeReply)) => members.paths_mut().on_reply(peer),
             (NodeId::Mds(peer), Msg::Health(HealthMsg::Location(location)))
                 if cx.is_leader() && cx.state.member(peer).is_some() =>
             {
@@ -445,6 +455,11 @@ impl MetaServer {
                 self.log.finalize_upgrade(cx, level, &status);
                 Reply::Status(Box::new(status))
             }
+            Request::PreferSite { site } => match request_preference(cx, &mut self.log, site) {
+                Ok(true) => Reply::Status(Box::new(self.metadata_reporter().metadata_status())),
+                Ok(false) => Reply::Pending,
+                Err(reason) => Reply::Refused(reason),
+            },
             Request::RestoreReport { after } => Reply::Page(reporting::reported_files(cx, after)),
             Request::UnreadableFiles { after } => Reply::Page(reporting::unreadable_files(
                 cx,

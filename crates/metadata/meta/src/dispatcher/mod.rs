@@ -311,6 +311,7 @@ impl MetaServer {
         }
         if self.log.tick(&self.cx) {
             self.members.send_report(&self.cx, &mut self.log, fx);
+            self.members.paths_mut().step(&self.cx, fx);
             self.risks.announce(&self.cx, fx);
             if self.members.hand_over_if_unfit(&self.cx, &mut self.log) && !self.is_leader() {
                 self.become_leader(Term(self.log.raft().role().term), fx);

@@ -4,9 +4,13 @@
 
 mod addresses;
 mod histories;
+mod paths;
 mod planner;
+mod preference;
 mod reports;
 mod succession;
+
+pub(crate) use preference::request_preference;
 
 use crate::context::Context;
 use crate::limits::{MDS_SWAP_TIMEOUT, MDS_TIMEOUT, STARTUP_VOTE_DELAY, TICK};
@@ -17,7 +21,9 @@ use histories::QuorumContact;
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{Command, messages};
+use paths::Paths;
 use planner::{MembershipPlanner, Step};
+use preference::PreferenceTimers;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use succession::{Fitness, Succession};
@@ -58,6 +64,8 @@ pub(crate) struct Members {
     next_step: Nanos,
     /// Set while this server has the leadership, but does not suit as the leader.
     succession: Option<Succession>,
+    preference: PreferenceTimers,
+    paths: Paths,
 }
 
 impl Members {
@@ -76,7 +84,17 @@ impl Members {
             next_report: Nanos::ZERO,
             next_step: cx.now,
             succession: None,
+            preference: PreferenceTimers::default(),
+            paths: Paths::default(),
         }
+    }
+
+    pub fn paths(&self) -> &Paths {
+        &self.paths
+    }
+
+    pub fn paths_mut(&mut self) -> &mut Paths {
+        &mut self.paths
     }
 
     /// Returns all metadata servers with their client-facing addresses.

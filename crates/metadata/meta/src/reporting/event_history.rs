@@ -25,6 +25,8 @@ pub(super) enum Topic {
     Space,
     Growth,
     Task,
+    Link,
+    Paths,
 }
 
 fn topic(kind: Kind) -> Option<Topic> {
@@ -41,6 +43,8 @@ fn topic(kind: Kind) -> Option<Topic> {
         Kind::SpaceLow | Kind::SpaceBack => Topic::Space,
         Kind::NoSpace => Topic::Growth,
         Kind::TaskFailing | Kind::TaskRecovered => Topic::Task,
+        Kind::SiteLinkDown | Kind::SiteLinkUp => Topic::Link,
+        Kind::PathDown | Kind::PathUp => Topic::Paths,
         _ => return None,
     })
 }

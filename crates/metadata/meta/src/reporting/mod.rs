@@ -7,6 +7,7 @@ mod files;
 mod health;
 mod metadata;
 mod monitor;
+mod paths;
 mod space;
 mod status;
 mod waiting;

@@ -51,15 +51,15 @@ pub(crate) struct Monitor {
 }
 
 /// The new events of one check.
-struct EventBatch {
+pub(super) struct EventBatch {
     wall: i64,
-    history: EventHistory,
+    pub history: EventHistory,
     list: Vec<EventRecord>,
 }
 
 impl EventBatch {
     /// Adds an event. Returns false if its topic is rate-limited.
-    fn add(&mut self, about: &str, event: EventRecord) -> bool {
+    pub fn add(&mut self, about: &str, event: EventRecord) -> bool {
         let is_due = Kind::from_name(&event.kind).is_none_or(|kind| self.history.try_record(kind, about, self.wall));
         self.list.extend(is_due.then(|| event.about(about)));
         is_due
@@ -98,6 +98,7 @@ impl Monitor {
             self.leader_announced = batch.add("", messages::leader_elected(cx.id, term.0));
         }
         cluster.check_metadata_servers(self, &mut batch);
+        cluster.check_paths(&mut batch);
         cluster.check_chunk_servers(seen, &mut census, &mut batch);
         report_drops(cx, seen, &mut batch);
         cluster.check_redundancy(self, &mut census, &mut batch);

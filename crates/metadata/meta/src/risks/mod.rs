@@ -1,6 +1,7 @@
 //! Finds the disks, hosts and sites whose failure would block writes or lose data.
 
 mod chunks;
+mod failover;
 mod new_chunks;
 mod sites;
 #[cfg(test)]
@@ -14,6 +15,7 @@ use crate::log::RaftLog;
 use crate::members::Members;
 use crate::servers::ChunkServers;
 use chunks::Count;
+use failover::Connectivity;
 use host::node::Effects;
 use std::collections::BTreeMap;
 use topology::{ChunkServer, MetadataServer, Topology};
@@ -170,6 +172,11 @@ impl RiskAssessor {
         });
         let mut topology = Topology::new(cs.collect(), mds.collect());
         topology.has_strict_domains = cx.setting(&STRICT_DOMAINS) == 1;
+        topology.connectivity = Connectivity {
+            leader: cx.is_leader().then_some(cx.id),
+            witnesses: membership.voters.iter().copied().filter(|id| cx.state.sites().is_witness(*id)).collect(),
+            broken: members.paths().broken(cx.now).collect(),
+        };
         if cx.has_sites() {
             let sites = sites::domains(cx, &topology);
             topology.domains.extend(sites);

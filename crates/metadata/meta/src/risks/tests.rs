@@ -118,3 +118,29 @@ fn a_host_with_a_majority_of_the_metadata_servers_is_reported() {
     assert_eq!(of("a/1 a/2 c"), [("a".into(), None, Some(Effect::BlocksWrites))]);
     assert_eq!(of("a/1"), [None, Some("1".into())].map(|disk| ("a".into(), disk, Some(Effect::LosesData))));
 }
+
+#[test]
+fn broken_paths_matter_only_for_the_loss_of_the_leader() {
+    use wire::failover::{Obstacle, Path};
+    let [mds, cs] = [|id| NodeId::Mds(MdsId(id)), |id| NodeId::Cs(CsId(id))];
+    let of = |servers, witness: Option<u32>, broken: &[(NodeId, u32)]| {
+        let mut topology = topology("a b c d", servers);
+        topology.connectivity = Connectivity {
+            leader: Some(MdsId(1)),
+            witnesses: witness.into_iter().map(MdsId).collect(),
+            broken: broken.iter().map(|(server, to)| Path::new(*server, MdsId(*to))).collect(),
+        };
+        let hosts = topology.domains.iter().filter(|domain| domain.disk.is_none());
+        let affected = hosts.filter(|host| topology.effect_on_metadata(host).is_some());
+        Vec::from_iter(affected.map(|host| (host.host.clone(), topology.obstacle_to_failover(host))))
+    };
+    let only_leader = |obstacle| [("a".to_owned(), Some(obstacle))];
+    assert_eq!(of("a b c", None, &[(mds(3), 2)]), only_leader(Obstacle::VotersCutOff));
+    assert_eq!(of("a b c", None, &[(cs(3), 2)]), only_leader(Obstacle::ChunkServersCutOff));
+    assert_eq!(of("a b c", None, &[(cs(0), 2)]), [], "that chunk server fails with the leader");
+    assert_eq!(of("a b c", Some(3), &[(cs(3), 3)]), [], "a witness does not stay the leader");
+    assert_eq!(of("a b c d e", None, &[(mds(2), 3)]), []);
+    // Server 2 reaches all others, but may have the shortest log.
+    let star = [(mds(3), 4), (mds(3), 5), (mds(4), 5)];
+    assert_eq!(of("a b c d e", None, &star), only_leader(Obstacle::VotersCutOff));
+}

@@ -1,5 +1,6 @@
 //! Groups the servers by the hosts and disks that they depend on.
 
+use super::failover::Connectivity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use types::{CsId, MdsId, NodeId};
@@ -49,6 +50,7 @@ pub(super) struct Topology {
     pub domains: Vec<Domain>,
     /// A new chunk needs its minimum of replicas in different failure domains.
     pub has_strict_domains: bool,
+    pub connectivity: Connectivity,
 }
 
 fn ip_of(address: &str) -> Option<IpAddr> {
@@ -80,7 +82,8 @@ impl Topology {
         };
         cs.iter().for_each(|server| add(&server.hardware, format!("cs{}", server.id), Some(server.id), None));
         mds.iter().for_each(|server| add(&locate(server, &cs), format!("mds{}", server.id), None, Some(server.id)));
-        Topology { cs, mds, domains: domains.into_values().collect(), has_strict_domains: false }
+        let domains = domains.into_values().collect();
+        Topology { cs, mds, domains, has_strict_domains: false, connectivity: Connectivity::default() }
     }
 
     pub fn servers(&self) -> impl Iterator<Item = NodeId> {
@@ -97,13 +100,23 @@ impl Topology {
         }
     }
 
+    /// The number of voters that an election or a commit needs.
+    pub fn quorum(&self) -> usize {
+        self.mds.iter().filter(|server| server.is_voter).count() / 2 + 1
+    }
+
+    /// Returns the running voters outside a domain.
+    pub fn voters_without(&self, domain: &Domain) -> Vec<MdsId> {
+        let running = self.mds.iter().filter(|server| server.is_voter && server.is_running);
+        running.map(|server| server.id).filter(|id| !domain.mds.contains(id)).collect()
+    }
+
     pub fn effect_on_metadata(&self, domain: &Domain) -> Option<Effect> {
-        let voters = || self.mds.iter().filter(|server| server.is_voter);
-        let left = voters().filter(|server| server.is_running && !domain.mds.contains(&server.id)).count();
         match domain.mds.len() {
             0 => None,
             all if all == self.mds.len() => Some(Effect::LosesData),
-            _ => (left <= voters().count() / 2).then_some(Effect::BlocksWrites),
+            _ if self.voters_without(domain).len() < self.quorum() => Some(Effect::BlocksWrites),
+            _ => self.obstacle_to_failover(domain).map(|_| Effect::BlocksWrites),
         }
     }
 }

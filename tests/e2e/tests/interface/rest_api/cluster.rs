@@ -30,6 +30,10 @@ fn hosts_settings_and_jobs_agree_with_the_commands() -> Result<()> {
         assert_eq!(c.ok("jobs")?.contains("paused"), is_paused);
     }
 
+    assert_eq!(call(&admin, "GET preferred-site", 200), json!({ "site": null, "leading": false, "description": null }));
+    refused(&admin, r#"PUT preferred-site {"site": "a"}"#, 404, "not-found");
+    assert_eq!(call(&admin, "DELETE preferred-site", 200)["message"], c.ok("site prefer --none")?.trim());
+
     let before = call(&admin, "GET settings", 200);
     assert_eq!(call(&admin, r#"PUT settings/cs.scrub.days {"value": "2w"}"#, 200)["is_default"], false);
     refused(&admin, r#"PUT settings/cs.scrub.days {"value": "often"}"#, 422, "invalid-input");

@@ -1,6 +1,8 @@
 //! Scenarios for a cluster in several sites.
 
 mod fixture;
+mod paths;
+mod preference;
 pub mod seeds;
 
 use super::super::{ClusterConfig, Sizes};
@@ -16,8 +18,12 @@ use std::rc::Rc;
 use wire::Msg;
 use wire::events::Kind;
 
-/// Returns the name, description and script of every scenario in this file.
+/// Returns the name, description and script of every scenario in this module.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
+    [replicas(), paths::all(), preference::all()].concat()
+}
+
+fn replicas() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
             "site-fails-after-the-other-sites-replicas",

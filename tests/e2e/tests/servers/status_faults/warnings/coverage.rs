@@ -5,11 +5,15 @@ use testkit::tools::workspace;
 use warning_codes::WarningCode;
 
 /// The codes that a test outside this soak provokes, follows and sees clear, with its file below `tests/e2e`.
-const TESTED_ELSEWHERE: [(&str, &str); 8] = [
+const TESTED_ELSEWHERE: [(&str, &str); 12] = [
     ("rise-waiting", "tests/servers/hosts.rs"),
     ("no-site", "tests/servers/sites.rs"),
     ("site-at-risk", "tests/servers/sites.rs"),
     ("site-down", "tests/servers/sites.rs"),
+    ("site-link-down", "tests/servers/sites.rs"),
+    ("site-not-leading", "tests/servers/sites.rs"),
+    ("path-down", "tests/servers/sites.rs"),
+    ("cut-off", "tests/servers/sites.rs"),
     ("power-loss", "tests/volumes/power_cut.rs"),
     ("ha-unreadable", "tests/servers/status_faults/warnings/unreadable.rs"),
     ("mixed-versions", "src/operations/upgrade/mod.rs"),

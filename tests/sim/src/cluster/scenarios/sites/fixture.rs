@@ -7,6 +7,8 @@ use crate::disks::Tear;
 use crate::system::System;
 use crate::world::{MS, S};
 use std::collections::BTreeSet;
+use types::MdsId;
+use wire::sites::Location;
 
 /// The latency in each direction between two sites, and to the witness.
 const SITE_DELAY: u64 = 2 * MS;
@@ -18,6 +20,7 @@ pub struct Sites {
     pub c: Fixture,
     /// The processes in each place. Place `n` has the metadata server `n` and, if it is a site, the client `n`.
     pub places: [Vec<SlotId>; 3],
+    config: ClusterConfig,
 }
 
 pub fn config(sites: u32, servers: u32, (norm, min): (u8, u8)) -> ClusterConfig {
@@ -42,7 +45,11 @@ impl Sites {
                 world.network.set_distance(b, a, delay);
             }
         }
-        Ok(Sites { c, places })
+        Ok(Sites { c, places, config })
+    }
+
+    pub fn location(&self, place: usize) -> Location {
+        self.config.location_of(MdsId(place as u32 + 1)).expect("every metadata server has a location")
     }
 
     pub fn place_of(&self, slot: SlotId) -> usize {

@@ -1,7 +1,9 @@
-//! Loses each site, the witness and the link between the sites in random order, under a random workload.
+//! Loses each site, the witness and the link between the sites in random order, under a random workload. Half of the seeds have a
+//! preferred site, which changes between the faults.
 
 use super::super::fixture::ensure;
 use super::fixture::{Sites, THIRD, config};
+use super::paths::{expect_all_paths_work, expect_links_down, indispensable_sites};
 use crate::actor::{AppOp, AppResult};
 use crate::rng::Rng;
 use crate::system::{Load, System};
@@ -22,6 +24,8 @@ enum Fault {
     CutLink,
     /// That link fails several times, each time before the repairs have finished.
     FlapLink,
+    /// The link between the other two places fails, so that the cluster depends on the leader's site.
+    CutFollowers,
     /// A place keeps running without any link.
     Isolate(usize),
     /// The chunk servers of a site fail one after the other.
@@ -33,6 +37,7 @@ struct Run {
     rng: Rng,
     /// A site has been declared down since the cluster was last repaired.
     was_declared: bool,
+    preferred: Option<usize>,
 }
 
 impl Run {
@@ -87,11 +92,31 @@ impl Run {
                 self.sites.power_on(place);
             }
             Fault::CutLink => {
+                if let Some(site) = self.preferred {
+                    self.sites.await_leader_in(site)?;
+                }
                 self.sites.cut(0, 1);
                 let found = self.writing_sites()?;
+                let is_preferred_writing = self.preferred.is_none_or(|site| found.contains(&site));
                 // A third site can relay between the other two.
                 let is_right = if self.sites.c.clients.len() == 2 { found.len() == 1 } else { found.contains(&THIRD) };
-                ensure(is_right, format!("the sites {found:?} write"))?;
+                ensure(is_right && is_preferred_writing, format!("the sites {found:?} write"))?;
+                let leader = self.sites.c.leader()?;
+                expect_links_down(&mut self.sites, leader, &[[0, 1]])?;
+            }
+            Fault::CutFollowers => {
+                if let Some(site) = self.preferred {
+                    self.sites.await_leader_in(site)?;
+                }
+                let leader = self.sites.c.leader()?;
+                let site = self.sites.place_of(leader);
+                let others = [(site + 1) % 3, (site + 2) % 3];
+                self.sites.cut(others[0], others[1]);
+                let found = self.writing_sites()?;
+                ensure(found.contains(&site), format!("the sites {found:?} write"))?;
+                expect_links_down(&mut self.sites, leader, &[others])?;
+                let indispensable = indispensable_sites(&mut self.sites)?;
+                ensure(indispensable.contains(&site), "the loss of the leader's site is called survivable")?;
             }
             Fault::FlapLink => {
                 for _ in 0..3 {
@@ -121,6 +146,14 @@ impl Run {
         self.was_declared = false;
         Ok(())
     }
+
+    /// The next fault may strike while the leadership moves.
+    fn change_preference(&mut self) -> Result<(), String> {
+        let sites = self.sites.c.clients.len();
+        self.preferred = Some(self.rng.below(sites as u64) as usize).filter(|_| self.rng.below(8) > 0);
+        self.sites.c.driver.world.note(|| format!("PREFERRED: {:?}", self.preferred));
+        self.sites.prefer(self.preferred)
+    }
 }
 
 /// Runs one seed. The checkers of the history allow for no lost write.
@@ -131,14 +164,25 @@ pub fn run(seed: u64, mutant: Option<&str>) -> Result<(), String> {
     let load = Load { counter_file: None, ..sites.c.driver.system.load() };
     sites.c.driver.work = Workload::new(load, Rng::new(rng.next()));
     let [isolated, failing] = [3, 2].map(|places| rng.below(places) as usize);
-    let mut faults = vec![Fault::CutLink, Fault::FlapLink, Fault::Isolate(isolated), Fault::Spread(failing)];
+    let mut faults =
+        vec![Fault::CutLink, Fault::CutFollowers, Fault::FlapLink, Fault::Isolate(isolated), Fault::Spread(failing)];
     faults.extend([0, 1, THIRD].map(Fault::Lose));
-    let mut run = Run { sites, rng, was_declared: false };
+    let mut run = Run { sites, rng, was_declared: false, preferred: None };
+    let has_preference = seed as usize / CLUSTERS.len() % 2 == 1;
     while !faults.is_empty() {
         let fault = faults.swap_remove(run.rng.below(faults.len() as u64) as usize);
         run.work_up_to(3 * S)?;
+        if has_preference {
+            run.change_preference()?;
+            run.work_up_to(200 * MS)?;
+        }
         run.sites.c.driver.world.note(|| format!("FAULT: {fault:?}"));
         run.inject(fault).map_err(|e| format!("{fault:?}: {e}"))?;
     }
+    if let Some(site) = run.preferred {
+        run.sites.await_leader_in(site)?;
+    }
+    run.work_for(5 * S)?;
+    expect_all_paths_work(&mut run.sites.c)?;
     run.sites.c.driver.finish()
 }
