@@ -43,8 +43,9 @@ impl ChunkHandler<'_> {
             };
             fx.send.push((NodeId::Cs(member.cs), Msg::Data(DataCtl::ChunkState(request))));
         }
-        let is_lost = |member: &Member| self.servers.sites.is_lost(member.cs);
-        let needs_lost_site = chunk.known_last.is_none() && chunk.view.members.iter().any(is_lost);
+        let remaining = chunk.view.members.iter().filter(|member| !self.servers.sites.is_lost(member.cs)).count();
+        let may_drop = self.lease.is_write() && remaining >= usize::from(self.chunks.layout.min);
+        let needs_lost_site = chunk.known_last.is_none() && remaining < chunk.view.members.len() && !may_drop;
         let is_overdue = now.since(chunk.since) >= POSITION_TIMEOUT;
         if is_overdue && !chunk.positions.is_empty() {
             chunk.silent_members().for_each(|member| self.servers.note_silent(member.cs));
@@ -62,7 +63,8 @@ impl ChunkHandler<'_> {
         let Some(chunk) = self.chunks.get(index) else { return };
         let silent = Vec::from_iter(chunk.silent_members());
         let may_drop = self.lease.is_write() && chunk.positions.len() >= usize::from(self.chunks.layout.min);
-        if may_drop && silent.iter().all(|member| self.servers.down(member.cs).is_some()) {
+        let is_down = |member: &Member| self.servers.down(member.cs).is_some() || self.servers.sites.is_lost(member.cs);
+        if may_drop && silent.iter().all(is_down) {
             let drop = |member| ViewRequest::Drop(member, DropReason::Silent);
             self.request_view_changes(index, silent.into_iter().map(drop).collect(), fx);
         } else if silent.iter().all(|member| self.servers.down(member.cs) == Some(Down::Silent)) {

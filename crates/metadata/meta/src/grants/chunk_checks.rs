@@ -23,6 +23,8 @@ const TAKEOVERS_WITHOUT_SCAN: usize = 8;
 const LISTED_PER_TAKEOVER: u64 = 8;
 /// From this feature level on, a writer drops a dead member instead of asking for a takeover.
 const DROPS_MEMBERS: Features = Features(16 << 32);
+/// From this one on, it also drops the members in a lost site.
+const DROPS_LOST_SITES: Features = Features(18 << 32);
 
 /// Starts and awaits the takeovers and joins that affect a grant.
 pub(crate) struct ChunkChecks<'a> {
@@ -138,8 +140,8 @@ impl ChunkChecks<'_> {
     ///
     /// That comparison costs more than the takeover, which is quick for a small file. It costs an older writer its lease each time.
     fn may_skip_dead_members(&self, ino: InodeId) -> bool {
-        let is_older =
-            |session| session != SessionId::GROUP && !self.sessions.supports(self.cx, session, DROPS_MEMBERS);
+        let needed = if self.servers.sites().has_lost_site() { DROPS_LOST_SITES } else { DROPS_MEMBERS };
+        let is_older = |session| session != SessionId::GROUP && !self.sessions.supports(self.cx, session, needed);
         is_large(self.cx, ino) && !self.leases.first_waiter(ino).is_some_and(|waiter| is_older(waiter.session))
     }
 
@@ -158,10 +160,7 @@ impl ChunkChecks<'_> {
         let Some(first) = resumed.map_or(Some(0), |scan| scan.next) else { return true };
         let fences = Vec::from_iter(self.fences.affecting(self.leases, ino));
         let lacks_fence = |cs: CsId| fences.iter().any(|fence| !fence.acked_by.contains(&cs));
-        // A holder would ask for the takeover of each chunk with a member in a lost site, and lose its lease every time.
-        let is_skipped = |cs: CsId| {
-            skips_dead && self.servers.is_dead(self.cx, cs) && !self.servers.sites().is_in_lost_site(self.cx, cs)
-        };
+        let is_skipped = |cs: CsId| skips_dead && self.servers.is_dead(self.cx, cs);
         let is_fenced = |record: &ChunkRecord| {
             let members = &record.view.members;
             let lacking = members.iter().filter(|member| lacks_fence(member.cs));

@@ -93,6 +93,10 @@ impl Sites {
         self.sites.get(site).is_some_and(|site| site.is_lost)
     }
 
+    pub fn has_lost_site(&self) -> bool {
+        self.sites.values().any(|site| site.is_lost)
+    }
+
     /// Returns the servers in service of each site.
     pub fn servers(&self) -> impl Iterator<Item = &[CsId]> {
         self.sites.values().map(|site| &site.servers[..])

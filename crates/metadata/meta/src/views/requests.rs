@@ -159,7 +159,8 @@ impl ViewHandler<'_> {
         }
         // A replica that is unclean or has an unexpected id may hold the last of some data, which only a takeover can
         // determine. Likewise, dropping an unresponsive member while another is unclean may drop the last good replica.
-        let doubtful = others().any(|other| self.servers.is_unverified(chunk, other));
+        let doubtful = others().any(|other| self.servers.is_unverified(chunk, other))
+            && !self.can_lose_site(chunk, &view, record.min, member.cs);
         let lost = matches!(reason, DropReason::Refused(Refusal::Unclean | Refusal::NoReplica)) || doubtful;
         let is_full = reason == DropReason::Refused(Refusal::NoSpace);
         let may_drop = match is_full {
@@ -189,6 +190,16 @@ impl ViewHandler<'_> {
             self.leases.mark_unsettled(ino, chunk);
             self.leases.revoke_all(self.cx, self.sessions, ino, fx);
         }
+    }
+
+    /// Whether the member on `cs` is in a lost site, and at least `min` members elsewhere are all running and clean. A new leader
+    /// has never heard from the other members in that site, but a takeover would drop them too.
+    fn can_lose_site(&self, chunk: ChunkId, view: &View, min: u8, cs: CsId) -> bool {
+        let is_lost = |cs: CsId| self.servers.sites().is_in_lost_site(self.cx, cs);
+        let is_good =
+            |other: &Member| self.servers.is_running(self.cx, other.cs) && !self.servers.is_unverified(chunk, other);
+        let remaining = || view.members.iter().filter(|other| !is_lost(other.cs));
+        is_lost(cs) && remaining().count() >= usize::from(min) && remaining().all(is_good)
     }
 
     /// Whether a server that has been heard from `since` the complaint began can replace the member on `cs`. Otherwise the whole

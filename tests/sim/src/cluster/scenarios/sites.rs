@@ -1,6 +1,7 @@
 //! Scenarios for a cluster in several sites.
 
 mod fixture;
+mod large_files;
 mod paths;
 mod preference;
 pub mod seeds;
@@ -20,7 +21,7 @@ use wire::events::Kind;
 
 /// Returns the name, description and script of every scenario in this module.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
-    [replicas(), paths::all(), preference::all()].concat()
+    [replicas(), large_files::all(), paths::all(), preference::all()].concat()
 }
 
 fn replicas() -> Vec<(&'static str, &'static str, Script)> {
