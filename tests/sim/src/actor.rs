@@ -190,6 +190,12 @@ impl AppOp {
 pub enum AdminOp {
     /// Drains this chunk server and removes it from the cluster.
     Release(u32),
+    /// Removes this chunk server, even if it has the only replicas of some chunks.
+    GiveUp(u32),
+    /// Clears the mark of this damaged file, which has had this many losses.
+    ClearDamage(u64, u64),
+    /// Changes a setting.
+    Configure(&'static wire::settings::Setting, u64),
     /// Cancels the drain of this chunk server.
     Keep(u32),
     /// Sets the target and minimum replica counts of this file.

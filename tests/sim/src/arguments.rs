@@ -3,7 +3,9 @@
 use clap::{Args, Parser, Subcommand};
 
 /// The systems that this build can simulate. The first is the default.
-const SYSTEMS: &[&str] = if cfg!(feature = "cluster") {
+const SYSTEMS: &[&str] = if cfg!(feature = "status") {
+    &["cluster", "mixed", "writeback", "space", "progress", "status", "quorum"]
+} else if cfg!(feature = "cluster") {
     &["cluster", "mixed", "writeback", "space", "progress", "quorum"]
 } else {
     &["quorum"]
@@ -18,7 +20,7 @@ const SYSTEMS: &[&str] = if cfg!(feature = "cluster") {
                   and with 2 on a usage error."
 )]
 pub struct Arguments {
-    /// The system to simulate: files on the production cluster, a mix of all its features, its directory leases, its use of space and failure domains, its progress during lasting faults, or a quorum register that tests the simulator itself
+    /// The system to simulate: files on the production cluster, a mix of all its features, its directory leases, its use of space and failure domains, its progress during lasting faults, what `status` says about it, or a quorum register that tests the simulator itself
     #[arg(long, global = true, default_value = SYSTEMS[0], value_parser = SYSTEMS.to_vec())]
     pub system: String,
     /// Continue after a violated invariant, to see what the checkers find; the run still fails

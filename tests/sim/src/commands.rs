@@ -142,6 +142,7 @@ impl Target {
             "mixed" => return Feature::all().flat_map(Feature::rules).collect(),
             "writeback" => return sim::cluster::writeback::RULES.to_vec(),
             "space" => return sim::cluster::space::RULES.to_vec(),
+            "status" => return Vec::new(),
             _ => {}
         }
         Bug::ALL.iter().map(|b| b.0).collect()
@@ -196,6 +197,10 @@ impl Target {
             if self.system == "progress" {
                 return Ok(sim::cluster::progress::run(seed, switches, listen));
             }
+            #[cfg(feature = "status")]
+            if self.system == "status" {
+                return Ok(sim::cluster::status::run(seed, sim::cluster::status::Release::Current(switches), listen));
+            }
             return Ok(mixed::run(seed, Mix::draw(seed, &self.required, switches), listen));
         }
         Ok(run(seed, self.make(seed)?.as_mut(), self.plan, listen))
@@ -209,7 +214,7 @@ impl Target {
 
 /// Whether the system has its own workload and faults.
 fn has_own_workload(system: &str) -> bool {
-    matches!(system, "mixed" | "writeback" | "space" | "progress")
+    matches!(system, "mixed" | "writeback" | "space" | "progress" | "status")
 }
 
 /// Such a build cannot catch a panic. `mutants` looks for the first line in the output of its child processes.

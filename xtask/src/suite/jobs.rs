@@ -14,24 +14,28 @@ struct Simulation {
     quick_count: u32,
 }
 
-const SIMULATIONS: [Simulation; 7] = [
+const SIMULATIONS: [Simulation; 9] = [
     Simulation { name: "seeds", args: "seeds --jobs 1", count: 60, quick_count: 4 },
     Simulation { name: "mixed", args: "seeds --jobs 1 --system mixed", count: 68, quick_count: 4 },
     Simulation { name: "large-seeds", args: "seeds --jobs 1 --large", count: 6, quick_count: 0 },
     Simulation { name: "damage", args: "seeds --jobs 1 --damage", count: 12, quick_count: 1 },
     Simulation { name: "writeback", args: "seeds --jobs 1 --system writeback", count: 40, quick_count: 4 },
     Simulation { name: "space", args: "seeds --jobs 1 --system space", count: 40, quick_count: 3 },
+    Simulation { name: "progress", args: "seeds --jobs 1 --system progress", count: 12, quick_count: 1 },
+    Simulation { name: "status", args: "seeds --jobs 1 --system status", count: 12, quick_count: 1 },
     Simulation { name: "images", args: "images", count: 3000, quick_count: 200 },
 ];
 
 /// A quick run leaves out the tests whose full names start with one of these. They run many seeds, or test the simulator itself.
-const SLOW_TESTS: [&str; 6] = [
+const SLOW_TESTS: [&str; 8] = [
     "sim systems mixed::the_files_of_every_workload",
     "sim systems mixed::the_seeds_detect_a_mutant",
+    "sim systems progress::",
     "sim systems quorum::",
     "sim systems rules::each_rule_has_a_scenario",
     "sim systems sites::",
     "sim systems space::",
+    "sim systems status::",
 ];
 
 pub const DOC_TESTS: &str = "doc-tests";

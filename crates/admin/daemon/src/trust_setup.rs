@@ -114,8 +114,10 @@ pub fn init_command(init: Command, repository: &Path) -> Result<Command> {
     let trust =
         read_secrets(repository)?.map(|(a, p)| Command::InitTrust { authority: Secret(a), password: Secret(p) });
     let level = Command::FeatureLevel { level: wire::hello::FEATURE_LEVEL.into() };
-    let strict_domains = Command::SetSetting { key: wire::settings::STRICT_DOMAINS.name.into(), value: "1".into() };
-    Ok(Command::Batch([init].into_iter().chain(trust).chain([level, strict_domains]).collect()))
+    let values = wire::settings::INITIAL_VALUES.iter().filter(|initial| !initial.needs_init);
+    let settings = values
+        .map(|initial| Command::SetSetting { key: initial.setting.name.into(), value: initial.value.to_string() });
+    Ok(Command::Batch([init].into_iter().chain(trust).chain([level]).chain(settings).collect()))
 }
 
 /// Loads the key of a host that runs a metadata server.

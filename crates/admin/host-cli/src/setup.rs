@@ -230,9 +230,9 @@ fn print_services(ready: &Ready) {
 
 fn print_risks(ready: &Ready) {
     let topology = &ready.topology;
-    let waiting = overview::hosts::describe_waiting_rise(&topology.report, topology.rise());
-    let risk = || topology.policy.and_then(|_| overview::hosts::describe_risk(&topology.report, &topology.sites));
-    if let Some(risk) = waiting.map(|warning| warning.message()).or_else(risk) {
-        println!("\nWarning: {risk}.");
+    let waiting = overview::replicas::describe_waiting_rise(&topology.report, topology.rise());
+    let risk = || topology.policy.and_then(|_| overview::replicas::describe_risk(&topology.report, &topology.sites));
+    if let Some(risk) = waiting.or_else(risk) {
+        println!("\nWarning: {}.", risk.message());
     }
 }

@@ -34,8 +34,7 @@ use session::quorum::NoQuorum;
 use std::collections::BTreeMap;
 use types::MdsId;
 use wire::names::MetaOp;
-use wire::settings::{KEEP_DELETED, MOUNT_METADATA, POWER_LOSS_WAIT, PROTECT_VOLUMES, SITES, VOLUME_ACCESS};
-use wire::volume::attachment::AccessMode;
+use wire::settings::{INITIAL_VALUES, SITES};
 
 /// See [`Cluster::hosts`].
 pub struct Hosts<'a>(pub(crate) &'a Cluster);
@@ -76,19 +75,15 @@ impl Hosts<'_> {
         removal::cancel(self.0, name)
     }
 
-    /// Gives a new cluster its policy, exclusive and protected volumes, a day to restore deleted ones, mounts with write-back and
-    /// a short wait after a power loss. Does nothing if the cluster has a policy.
+    /// Gives a new cluster its policy and the [`INITIAL_VALUES`] of its settings. Does nothing if the cluster has a policy.
     pub fn create_policy(&self) -> Result<()> {
         self.0.with_link(|link| {
             if records::read_policy(link)?.is_some() {
                 return Ok(());
             }
-            let exclusive = (VOLUME_ACCESS.name.into(), (AccessMode::Exclusive as u8).to_string());
-            let writeback = (MOUNT_METADATA.name.into(), "1".into());
-            let wait = (POWER_LOSS_WAIT.name.into(), "60".into());
-            let protect = (PROTECT_VOLUMES.name.into(), "1".into());
-            let keep = (KEEP_DELETED.name.into(), "86400".into());
-            link.meta(MetaOp::Configure { changes: vec![exclusive, writeback, wait, protect, keep], version: None })??;
+            let values = INITIAL_VALUES.iter().filter(|initial| initial.needs_init);
+            let changes = values.map(|initial| (initial.setting.name.into(), initial.value.to_string())).collect();
+            link.meta(MetaOp::Configure { changes, version: None })??;
             records::write_policy(link, &Policy { replicas: replicas::FIRST })
         })
     }

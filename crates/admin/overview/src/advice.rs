@@ -3,12 +3,17 @@
 //! A command in backticks must work as it is printed. Only what the cluster cannot know, such as the `PATH` of a new disk, is
 //! left to the operator.
 
+use crate::racks::RACK;
 use crate::servers::{format_ids, has_disk_failed};
+use crate::space::rebuilds::list_hosts;
+use crate::step::{Remedy, Step};
 use manage::disks::{NewDisk, is_removable};
 use manage::hosts::Host;
 use session::monitor::Snapshot;
+use std::collections::BTreeSet;
 use terminal::escape;
 use types::{CsId, Layout};
+use wire::jobs::{Job, JobReport};
 use wire::status::{CsReport, CsState};
 
 /// A new leader takes every chunk server for unresponsive until it registers. Running ones have done that within this time.
@@ -40,6 +45,11 @@ impl Advice<'_> {
         format!("`pstorage -c {} {arguments}`", self.cluster)
     }
 
+    /// Returns the command of a step that has [arguments](Step::arguments).
+    pub fn run(&self, step: &Step) -> String {
+        self.command(&step.arguments().unwrap_or_default())
+    }
+
     /// Whether `init` and `join` have set up the hosts. Such hosts may lack the services of the packages.
     pub fn has_joined_hosts(&self) -> bool {
         self.snapshot.has_host_records
@@ -57,13 +67,25 @@ impl Advice<'_> {
     }
 
     /// Says how the unavailable chunk servers can take replicas again. A disk helps only on a host that has no space.
-    pub fn restore_servers(&self) -> String {
-        match &self.full_hosts()[..] {
-            [] => format!("Bring back the chunk servers that are down, full or slow, or {}", self.add_host()),
-            names => {
-                format!("Delete files or volumes, or run {} on {}", self.command("disk add PATH"), names.join(", "))
+    pub fn restore_servers(&self) -> Remedy {
+        match self.full_hosts() {
+            names if names.is_empty() => {
+                self.add_host().after("Bring back the chunk servers that are down, full or slow, or")
             }
+            names => self.add_disks(names).after("Delete files or volumes, or"),
         }
+    }
+
+    /// Says how these hosts get more space.
+    pub fn add_disks(&self, hosts: Vec<String>) -> Remedy {
+        let there = if hosts.is_empty() {
+            String::new()
+        } else {
+            format!(" on {}", list_hosts(hosts.iter().map(String::as_str), ", "))
+        };
+        let step = Step::AddDisks(hosts);
+        let text = format!("run {}{there}", self.run(&step));
+        Remedy::new(step, text)
     }
 
     /// Returns the names of the hosts on which every chunk server is full.
@@ -71,7 +93,7 @@ impl Advice<'_> {
         let is_full = |cs: &CsReport| cs.alive && (cs.free == 0 || self.snapshot.health.out_of_space.contains(&cs.id));
         let hosts = crate::hosts::hosts_of(self.snapshot).into_iter();
         let full = hosts.filter(|host| !host.cs.is_empty() && host.cs.iter().all(is_full));
-        full.map(|host| escape::text(&host.name).to_string()).collect()
+        full.map(|host| host.name).collect()
     }
 
     /// The chunk servers whose replicas cannot be read.
@@ -104,17 +126,42 @@ impl Advice<'_> {
     }
 
     /// Says how another host gets a chunk server.
-    pub fn add_host(&self) -> String {
-        match self.has_joined_hosts() {
+    pub fn add_host(&self) -> Remedy {
+        let text = match self.has_joined_hosts() {
             true => format!("add a host with the command that {} prints", self.command("token create")),
             false => format!("run {} on another host", self.command("disk add PATH")),
+        };
+        match self.lacks_racks() {
+            true => Remedy::new(Step::AddRack, format!("{text}, in a further rack")),
+            false => Remedy::new(Step::AddHost { site: None }, text),
         }
+    }
+
+    /// Whether the replicas are to be in different racks, and fewer racks run than there are replicas.
+    fn lacks_racks(&self) -> bool {
+        let Snapshot { report, default_layout, sites, .. } = self.snapshot;
+        let in_use = report.cs.iter().filter(|cs| cs.alive && cs.state != CsState::Releasing);
+        let racks = BTreeSet::from_iter(in_use.map(|cs| &cs.site.location)).len();
+        !sites.is_enabled && default_layout.is_some_and(|layout| layout.domain == RACK && racks < layout.norm.into())
+    }
+
+    /// Whether some of the replicas of a chunk have to share a failure domain.
+    pub fn lacks_domains(&self) -> bool {
+        let report = &self.snapshot.report;
+        self.lacks_racks() || manage::hosts::replicas::usable_hosts(report) < report.norm.into()
+    }
+
+    /// Whether a job is copying or moving replicas, or can do so.
+    pub fn is_copying(&self) -> bool {
+        let report = &self.snapshot.report;
+        let is_moving = |job: &JobReport| job.job < Job::Balance && !job.paused && job.copies > job.stuck;
+        report.counting || report.joining > 0 || report.jobs.iter().any(is_moving)
     }
 
     /// Says how the cluster gets more metadata servers.
     pub fn add_metadata_servers(&self) -> String {
         match self.has_joined_hosts() {
-            true => self.add_host(),
+            true => self.add_host().text,
             false => format!(
                 "run {} and `pstorage service mdsd start` on other hosts until three have a metadata server",
                 self.command("mds create -a ADDR -r DIR")
@@ -134,46 +181,73 @@ impl Advice<'_> {
     }
 
     /// Returns the way out if these servers are down, and may hold the only replicas of some chunks.
-    fn give_up(&self, servers: &[&CsReport]) -> Option<String> {
-        let Snapshot { report, encoding, .. } = self.snapshot;
+    fn give_up(&self, servers: &[&CsReport]) -> Option<Remedy> {
+        let Snapshot { report, encoding, records, .. } = self.snapshot;
         let unreadable = report.offline + encoding.as_ref().map_or(0, |status| status.counts.unreadable);
         let ids = Vec::from_iter(servers.iter().filter(|cs| !cs.alive && cs.copies > 0).map(|cs| cs.id));
-        (unreadable > 0 && !ids.is_empty()).then(|| {
-            if self.is_leader_new() {
-                return "check again in a moment, because the new metadata leader may not have heard from it yet"
-                    .into();
-            }
-            let command = self.command(&format!("cs remove --force {}", as_arguments(&ids)));
-            format!("{command} gives up the data that has no other replica")
+        if unreadable == 0 || ids.is_empty() {
+            return None;
+        }
+        let is_awaited = |id: &CsId| records.as_ref().is_none_or(|records| !records.given_up.contains(id));
+        let awaited = Vec::from_iter(ids.into_iter().filter(is_awaited));
+        Some(if awaited.is_empty() {
+            let list = self.command("metadata lost");
+            Remedy::new(
+                Step::Wait,
+                format!("its disks have been given up already, and {list} lists the files that need them"),
+            )
+        } else if self.is_leader_new() {
+            Remedy::new(
+                Step::Wait,
+                "check again in a moment, because the new metadata leader may not have heard from it yet",
+            )
+        } else {
+            let step = Step::GiveUp(awaited);
+            let text = format!("{} gives up the data that has no other replica", self.run(&step));
+            Remedy::new(step, text)
         })
     }
 
     /// Completes "If it is lost, …". The command is named only once the cluster would accept it.
-    pub fn remove_host(&self, host: &Host) -> String {
+    pub fn remove_host(&self, host: &Host) -> Remedy {
         let ids = Vec::from_iter(host.cs.iter().map(|cs| cs.id));
-        match self.give_up(&Vec::from_iter(&host.cs)) {
-            Some(way_out) => way_out,
-            None if self.is_removable(&ids, None) => {
-                format!("run {}", self.command(&format!("host remove {}", quote(&host.name))))
-            }
-            None => format!("first {}, to take over its replicas", self.add_host()),
+        if let Some(way_out) = self.give_up(&Vec::from_iter(&host.cs)) {
+            return way_out;
         }
+        // The command accepts a removal that has begun, but then waits for it.
+        let is_stuck = !ids.is_empty()
+            && self.staying(ids.clone()).is_empty()
+            && self.snapshot.report.jobs.iter().any(|job| job.stuck > 0);
+        if !is_stuck && self.is_removable(&ids, None) {
+            let step = Step::RemoveHost(host.name.clone());
+            let text = format!("run {}", self.run(&step));
+            return Remedy::new(step, text);
+        }
+        let Remedy { text, step } = self.add_host();
+        Remedy { text: format!("first {text}, to take over its replicas"), step }
     }
 
     /// Says how to get rid of a disk that is lost or failing.
-    pub fn replace_disk(&self, server: &CsReport) -> String {
+    pub fn replace_disk(&self, server: &CsReport) -> Remedy {
+        if let Some(way_out) = self.give_up(&[server]) {
+            return way_out;
+        }
+        let there = format!("{}, with a new disk as PATH", on_host(&server.host));
         let new = NewDisk { host: server.host.clone(), bytes: server.allocated };
-        match self.give_up(&[server]) {
-            Some(way_out) => way_out,
-            None if self.is_removable(&[server.id], Some(&new)) => {
-                let command = self.command(&format!("disk replace {} PATH", server.id));
-                format!("run {command} {}, with a new disk as PATH", on_host(&server.host))
-            }
-            None => format!(
-                "first run {} {}, with a new disk as PATH",
-                self.command("disk add PATH"),
-                on_host(&server.host)
-            ),
+        let replace = Step::ReplaceDisk(server.id);
+        let is_sibling = |cs: &CsReport| cs.id != server.id && cs.host == server.host && cs.state == CsState::Active;
+        if self.snapshot.report.cs.iter().any(is_sibling) && self.is_removable(&[server.id], None) {
+            let remove = Step::RemoveDisk(server.id);
+            let text =
+                format!("run {}. To keep the capacity, instead run {} {there}", self.run(&remove), self.run(&replace));
+            Remedy::new(remove, text)
+        } else if self.is_removable(&[server.id], Some(&new)) {
+            let text = format!("run {} {there}", self.run(&replace));
+            Remedy::new(replace, text)
+        } else {
+            let add = Step::AddDisks(vec![server.host.clone()]);
+            let text = format!("first run {} {there}", self.run(&add));
+            Remedy::new(add, text)
         }
     }
 }

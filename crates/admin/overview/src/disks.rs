@@ -139,12 +139,12 @@ pub(crate) fn evaluate(advice: Advice, disks: &[Disk], verdict: &mut Verdict) {
         for device in disk.devices().iter().filter(|device| device.health == Health::Failing) {
             let (id, host, reason) = (disk.server.id, disk.host(), device.reason.as_deref().unwrap_or_default());
             let finding = format!("{device} of chunk server {id} on {host} is failing: {reason}");
-            let remedy = format!("Before it fails, {}", advice.replace_disk(&disk.server));
+            let remedy = advice.replace_disk(&disk.server).after("Before it fails,");
             let failed = Some(id).filter(|_| has_disk_failed(&disk.server));
             verdict.warn(
                 Warning::new(WarningCode::DiskFailing, finding)
                     .with_subject(format!("{id} {}", device.path))
-                    .advise(remedy)
+                    .with_remedy(remedy)
                     .about_servers(failed),
             );
         }

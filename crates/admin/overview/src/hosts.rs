@@ -1,11 +1,10 @@
 //! Presents hosts in `host list`, `status` and the metrics.
 
-use crate::Verdict;
 use crate::advice::Advice;
 use crate::servers::has_disk_failed;
 use crate::space::{Rebuilds, rebuilds};
 use crate::warning::{Part, Warning};
-use manage::hosts::replicas::{self, Obstacle, Rise};
+use crate::{Step, Verdict};
 use manage::hosts::{Host, assemble};
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
@@ -14,14 +13,10 @@ use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
 use warning_codes::WarningCode;
-use wire::jobs::Job;
-use wire::sites::SitesReport;
-use wire::status::{ClusterReport, MdsReport};
+use wire::status::MdsReport;
 
 const COLUMNS: &[&str] =
     &["HOST", "STATE", "ROLE", "METADATA", "DISKS", "USED", "CAPACITY", "LOCATION", "ADDRESSES", "REBUILD"];
-/// The warnings of a cluster with too few hosts. Their remedies are for a cluster that is configured by hand.
-const SUPERSEDED: [WarningCode; 2] = [WarningCode::SingleReplica, WarningCode::NoWitness];
 
 fn role(host: &Host) -> &'static str {
     if host.is_storage_host() { "storage" } else { "client" }
@@ -152,75 +147,15 @@ pub(crate) fn down_hosts(snapshot: &Snapshot) -> Vec<Host> {
     hosts_of(snapshot).into_iter().filter(is_down).collect()
 }
 
-/// Says what is at risk in a cluster that `init` has created, until it has three replicas. Two sites have warnings of their own.
-pub fn describe_risk(report: &ClusterReport, sites: &SitesReport) -> Option<String> {
-    if !replicas::is_provisional((report.norm, report.min)) || replicas::hosts_of_two_sites(report, sites).is_some() {
-        return None;
-    }
-    let join = |hosts| {
-        format!(
-            "Add {hosts} with the command that `pstorage token create` prints, and all data gets three replicas if they fit"
-        )
-    };
-    let has_quorum_of_three = report.mds.iter().filter(|server| server.voter).count() >= 3;
-    Some(match (report.norm, replicas::usable_hosts(report)) {
-        (1, ..=1) => format!("data has one replica, so the failure of a disk or of its host loses it. {}", join("two hosts")),
-        (1, _) => return None,
-        (2, _) if has_quorum_of_three => {
-            format!("data has two replicas, and only one while a host is down. {}", join("a host with a disk"))
-        }
-        (2, _) => format!(
-            "data has two replicas, but the cluster stops if the host of the voting metadata server fails. {}",
-            join("a third host")
-        ),
-        _ if is_copying_stuck(report) => {
-            "some data lacks its third replica, and until it has one a write needs only one replica; see `pstorage jobs`".into()
-        }
-        _ => "the data is being copied to three hosts, and until then a write needs only one replica; see `pstorage jobs`".into(),
-    })
-}
-
-/// Says why the data has fewer replicas than its hosts allow. It takes the place of [`describe_risk`].
-pub fn describe_waiting_rise(report: &ClusterReport, rise: Rise) -> Option<Warning> {
-    let ((norm, min), obstacle) = rise.waiting?;
-    let present = format!("data has replicas={}:{}, and the rise to {norm}:{min} waits", report.norm, report.min);
-    Some(match obstacle {
-        Obstacle::Space(lacking) => {
-            Warning::new(WarningCode::RiseWaiting, format!("{present} for about {} of disk space", units::bytes(lacking))).advise(
-                "Add disks to the hosts with the least space in `pstorage host list`, add a host, or free space. The replicas \
-                 then rise by themselves, unless you have changed those of `/`",
-            )
-        }
-        Obstacle::Copying => Warning::new(WarningCode::RiseWaiting, format!("{present} until the present replicas are complete"))
-            .advise("It starts then if it fits; see `pstorage jobs`"),
-    })
-}
-
-fn is_copying_stuck(report: &ClusterReport) -> bool {
-    report.joining == 0 && report.jobs.iter().any(|job| job.job == Job::Replicate && (job.paused || job.stuck > 0))
-}
-
 pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
-    let Snapshot { report, sites, space, .. } = advice.snapshot;
-    // Reading the policy would need a session. It differs from `/` only during a step, or after an operator's change.
-    let rise = replicas::plan((report.norm, report.min), report, sites, space.as_ref());
-    let waiting =
-        describe_waiting_rise(report, rise).map(|warning| warning.about_servers(advice.unavailable_servers()));
-    let risk = || describe_risk(report, sites).map(|risk| Warning::new(WarningCode::TooFewHosts, risk));
-    if let Some(warning) = waiting.or_else(risk).filter(|_| advice.has_joined_hosts()) {
-        verdict.warnings.retain(|warning| !SUPERSEDED.contains(&warning.code));
-        verdict.warnings.insert(0, warning);
-    }
     for host in down_hosts(advice.snapshot) {
-        let remedy = format!(
-            "Start it or, if it is running, check its network and run {}. If it is lost, {}",
-            advice.start_host(&host),
-            advice.remove_host(&host)
-        );
+        let remedy = format!("Start it or, if it is running, check its network and run {}", advice.start_host(&host));
         verdict.warn(
             Warning::new(WarningCode::HostDown, format!("host {} is down", escape::text(&host.name)))
                 .with_subject(&host.name)
                 .advise(remedy)
+                .with_step(Step::StartHosts(vec![host.name.clone()]))
+                .if_lost(advice.remove_host(&host).after("If it is lost,"))
                 .about_servers(host.cs.iter().map(|cs| cs.id))
                 .about(host.mds.iter().map(|mds| Part::MetadataServer(mds.id)))
                 .about([Part::Node(host.name.clone())]),

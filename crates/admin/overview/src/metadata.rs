@@ -2,7 +2,7 @@
 
 use crate::advice::Advice;
 use crate::servers::format_ids;
-use crate::{Answer, Availability, Safety, Verdict, Warning};
+use crate::{Answer, Availability, Safety, Step, Verdict, Warning};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use terminal::{escape, units};
@@ -124,7 +124,7 @@ fn check_files(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
              accept-loss --all` continues from the newest replicas that remain, which may lack recent writes. If a chunk has none, \
              restore or delete its file, or fill the gap with `pstorage -c {name} metadata accept-loss --all --zeros`"
             ),
-        ));
+        ).with_step(Step::AcceptLoss));
     } else if let Some(files) = Some(names(FileProblem::Lost)).filter(|files| !files.is_empty()) {
         v.safe = Safety::new(Answer::No, "a restore of the metadata has quarantined files");
         v.healthy = false;

@@ -56,6 +56,7 @@ fn warn_of_link(advice: Advice, report: &FailoverReport, link: &Link) -> Warning
     Warning::new(WarningCode::SiteLinkDown, escape::text(&finding))
         .with_subject(escape::text(&link.name()))
         .advise("Check that network, and its firewalls and VPN. The servers reconnect by themselves")
+        .with_step(crate::Step::RepairPaths)
         .about(parts)
 }
 
@@ -76,6 +77,7 @@ fn warn_of_paths(advice: Advice, report: &FailoverReport) -> Warning {
         .advise(
             "Check the network and the firewalls between their hosts. Every server must reach every metadata server",
         )
+        .with_step(crate::Step::RepairPaths)
         .about(cut_off.chain([Part::Paths]))
 }
 

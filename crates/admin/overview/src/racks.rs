@@ -8,7 +8,7 @@ use warning_codes::WarningCode;
 use wire::status::{CsReport, CsState};
 
 /// The value of [`Layout::domain`] for racks.
-const RACK: u8 = 2;
+pub(crate) const RACK: u8 = 2;
 
 /// Returns a rack with several hosts, if `failure-domain=rack` would spread the replicas better than `layout` does.
 fn shared_rack(servers: &[CsReport], layout: &Layout) -> Option<String> {

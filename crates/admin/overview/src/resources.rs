@@ -4,6 +4,7 @@ use crate::advice::Advice;
 use crate::{Verdict, Warning};
 use ha::View;
 use ha::status::{Code, Service, State, Status};
+use ha_policy::model::Timestamp;
 use session::monitor::Snapshot;
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
@@ -13,9 +14,10 @@ use warning_codes::WarningCode;
 pub fn status_of(snapshot: &Snapshot) -> Option<Status> {
     let mut view = View::default();
     view.apply(snapshot.ha.clone()?, ha_cli::parse);
-    let mut status = Status::new(&view, ha_cli::present());
+    let mut status = Status::new(&view, Timestamp(snapshot.time / 1_000_000_000));
     let nodes = snapshot.nodes.iter().flat_map(|overview| &overview.nodes);
-    let warnings = Vec::from_iter(nodes.filter_map(|node| ha_cli::enrolment_warning(&view, &status, node)));
+    let warnings =
+        Vec::from_iter(nodes.filter_map(|node| ha_cli::enrolment_warning(&view, &status, node, snapshot.time)));
     status.warnings.extend(warnings);
     Some(status)
 }

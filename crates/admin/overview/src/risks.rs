@@ -3,6 +3,7 @@
 use crate::advice::Advice;
 use crate::paths::{REPAIR_PATHS, describe_obstacle};
 use crate::plural::{count, select};
+use crate::step::{Remedy, Step};
 use crate::warning::Part;
 use crate::{Answer, Safety, Verdict, Warning};
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use terminal::escape;
 use terminal::prometheus::{Metrics, label};
-use types::{Layout, NodeId};
+use types::{CsId, Layout, MdsId, NodeId};
 use warning_codes::WarningCode;
 use wire::risks::{Cause, Effect, FailurePoint, NewChunks, Risks};
 use wire::status::ClusterReport;
@@ -32,8 +33,21 @@ fn effect(point: &FailurePoint) -> Option<Effect> {
     effect_on_chunks(point).max(point.metadata)
 }
 
+/// Whether the name is a device number such as `0:58`, which a file system without a block device of its own has.
+fn is_device_number(disk: &str) -> bool {
+    disk.split_once(':').is_some_and(|(major, minor)| major.parse::<u32>().is_ok() && minor.parse::<u32>().is_ok())
+}
+
 fn name(point: &FailurePoint) -> String {
     match &point.disk {
+        Some(disk) if is_device_number(disk) => {
+            let server = match (point.cs.first(), point.mds.first()) {
+                (Some(cs), _) => format!("chunk server {cs}"),
+                (None, Some(mds)) => format!("metadata server {mds}"),
+                (None, None) => format!("device {disk}"),
+            };
+            format!("the disk of {server} on {}", escape::text(&point.host))
+        }
         Some(disk) => format!("disk {} on {}", escape::text(disk), escape::text(&point.host)),
         None => format!("host {}", escape::text(&point.host)),
     }
@@ -66,6 +80,21 @@ fn distinct<T: PartialEq>(
     })
 }
 
+/// Says why the effect of a further failure is not known, if it is not.
+pub(crate) fn obstacle(report: &ClusterReport) -> Option<&'static str> {
+    // The leader counts only the chunks that a failure would newly block.
+    let is_blocked = report.blocked > 0 || report.cs.iter().filter(|cs| cs.alive).count() < report.min.into();
+    is_blocked.then_some("some writes are blocked already")
+}
+
+/// Whether `status` says that I/O continues, and that no data is lost, if the host or disk with exactly these servers fails.
+pub fn is_survived(snapshot: &Snapshot, cs: &[CsId], mds: &[MdsId]) -> bool {
+    let Some(risks) = &snapshot.risks else { return false };
+    let is_named = risks.points.iter().any(|point| point.cs == cs && point.mds == mds);
+    let are_paths_known = snapshot.failover.as_ref().is_none_or(|paths| paths.is_complete);
+    !is_named && are_paths_known && risks.counted.is_some() && obstacle(&snapshot.report).is_none()
+}
+
 /// The `failures` line of `status`.
 pub fn summary(snapshot: &Snapshot, risks: &Risks) -> String {
     let r = &snapshot.report;
@@ -80,6 +109,7 @@ pub fn summary(snapshot: &Snapshot, risks: &Risks) -> String {
     let mut parts: Vec<String> = found.into_iter().flatten().collect();
     let has_weak_stripes = snapshot.encoding.as_ref().is_some_and(|stripes| stripes.survives == Some(0));
     parts.extend(has_weak_stripes.then(|| "some stripes have no shard to spare".into()));
+    parts.extend(obstacle(r).map(|why| format!("other failures are not assessed, because {why}")));
     match (risks.counted, parts.is_empty()) {
         (None, true) => parts.push("unknown: the replicas are being counted".into()),
         (None, false) => parts.push("the replicas are still being counted".into()),
@@ -96,39 +126,50 @@ pub fn summary(snapshot: &Snapshot, risks: &Risks) -> String {
     parts.join("; ")
 }
 
-fn remedy_for_new_chunks(advice: Advice, NewChunks { layout, cause, .. }: NewChunks) -> String {
+fn remedy_for_new_chunks(advice: Advice, NewChunks { layout, cause, .. }: NewChunks) -> Remedy {
     let Layout { norm, min, tier, .. } = layout;
-    let set =
-        |what: &str| format!("run {} on the files that matter", advice.command(&format!("attr set -p -R PATH {what}")));
+    let set = |replicas| {
+        let step = Step::SetReplicas(replicas);
+        let text = format!("run {} on the files that matter", advice.run(&step));
+        Remedy::new(step, text)
+    };
     let tier = if tier == 0 { String::new() } else { format!(" on tier {tier}") };
     match cause {
-        Cause::OneReplica => format!("Files with replicas=1 have no second replica: {}", set("replicas=3:2")),
-        Cause::NoSpareReplica => {
-            format!(
-                "With replicas={norm}:{min} a write needs every replica: {}",
-                set(&format!("replicas={}:{min}", norm + 1))
-            )
-        }
-        Cause::DiskDomain => {
-            format!(
-                "With the disk as their failure domain, replicas can share one host: {}",
-                set("failure-domain=host")
-            )
-        }
+        Cause::OneReplica => set((3, 2)).after("Files with replicas=1 have no second replica:"),
+        Cause::NoSpareReplica => set((norm + 1, min)).after(&format!("With replicas={norm}:{min} a write needs every replica:")),
+        Cause::DiskDomain => Remedy::from(format!(
+            "With the disk as their failure domain, replicas can share one host: run {} on the files that matter",
+            advice.command("attr set -p -R PATH failure-domain=host")
+        )),
         Cause::UnavailableServers => advice.restore_servers(),
-        Cause::SharedDisk => {
+        Cause::SharedDisk => Remedy::from(
             "Several replicas share that disk: give each chunk server its own for data and journal, or add chunk servers on \
              other hosts"
-                .into()
-        }
-        Cause::TooFewHosts => format!(
-            "Files with replicas={norm}:{min}{tier} depend on one host, because too few hosts have chunk servers for them: {}",
-            match layout.tier {
-                0 => advice.add_host(),
-                tier => format!("run {} on another host", advice.command(&format!("disk add --tier {tier} PATH"))),
-            }
+                .to_owned(),
         ),
+        Cause::TooFewHosts => {
+            let add = match layout.tier {
+                0 => advice.add_host(),
+                tier => format!("run {} on another host", advice.command(&format!("disk add --tier {tier} PATH"))).into(),
+            };
+            add.after(&format!(
+                "Files with replicas={norm}:{min}{tier} depend on one host, because too few hosts have chunk servers for them:"
+            ))
+        }
     }
+}
+
+fn remedy_for_existing_chunks(advice: Advice) -> Remedy {
+    let cause =
+        "These chunks have no replica to spare, or several in one failure domain, and writes would wait for new ones:";
+    let remedy = if advice.is_copying() {
+        Remedy::new(Step::Wait, format!("wait for the copying that {} shows", advice.command("jobs")))
+    } else if advice.full_hosts().is_empty() {
+        advice.add_host()
+    } else {
+        advice.add_disks(advice.full_hosts()).after("free space, or")
+    };
+    remedy.after(cause)
 }
 
 fn describe_chunks(point: &FailurePoint) -> String {
@@ -195,7 +236,7 @@ fn qualify_safety(risks: &Risks, safe: &mut Safety) {
 
 /// Adds one warning for each remedy. None of them makes the cluster unhealthy.
 pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
-    let (cluster, r) = (advice.cluster, &*advice.snapshot.report);
+    let r = &*advice.snapshot.report;
     qualify_safety(risks, &mut verdict.safe);
     if !risks.unreachable.is_empty() {
         let mut servers: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
@@ -221,24 +262,21 @@ pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
         );
     }
     // The flag is set if servers that are unavailable are to blame.
-    let mut by_remedy: BTreeMap<(String, bool), Vec<String>> = BTreeMap::new();
+    let mut by_remedy: BTreeMap<(String, bool), (Remedy, Vec<String>)> = BTreeMap::new();
+    let mut add = |remedy: Remedy, is_consequence, effect| {
+        by_remedy.entry((remedy.text.clone(), is_consequence)).or_insert((remedy, Vec::new())).1.push(effect)
+    };
     for point in distinct(risks, |p| Some((effect_on_chunks(p)?, p.cs.clone()))).filter(|p| !p.is_only_one) {
-        let remedy = match point.new_chunks {
+        let (remedy, is_consequence) = match point.new_chunks {
             // `single-replica` has said so.
             Some(NewChunks { cause: Cause::OneReplica, .. }) if r.norm == 1 => continue,
             Some(new) => (remedy_for_new_chunks(advice, new), new.cause == Cause::UnavailableServers),
-            None => (
-                format!(
-                    "These chunks have no replica to spare, or several in one failure domain, and writes would wait for new \
-                     ones: see `pstorage -c {cluster} jobs`, and if that has nothing to do, add hosts or free space"
-                ),
-                true,
-            ),
+            None => (remedy_for_existing_chunks(advice), true),
         };
-        by_remedy.entry(remedy).or_default().push(describe_chunks(point));
+        add(remedy, is_consequence, describe_chunks(point));
     }
     // `mds-unreachable` says when one more failure would stop the cluster, and `too-few-hosts` when hosts have yet to join.
-    let is_growing = advice.has_joined_hosts() && crate::hosts::describe_risk(r, &advice.snapshot.sites).is_some();
+    let is_growing = advice.has_joined_hosts() && crate::replicas::describe_risk(r, &advice.snapshot.sites).is_some();
     let is_news = r.mds.iter().all(|m| m.alive || !m.voter) && !is_growing;
     for point in distinct(risks, |p| Some((p.metadata?, p.mds.clone()))).filter(|p| is_news && !p.is_only_one) {
         if let Some(obstacle) =
@@ -252,12 +290,13 @@ pub(crate) fn evaluate(advice: Advice, risks: &Risks, verdict: &mut Verdict) {
             continue;
         }
         let remedy = format!("The metadata must not depend on one host: {}", advice.add_metadata_servers());
-        by_remedy.entry((remedy, false)).or_default().push(describe_metadata(point));
+        add(remedy.into(), false, describe_metadata(point));
     }
-    for ((remedy, is_consequence), effects) in by_remedy {
+    for ((_, is_consequence), (remedy, effects)) in by_remedy {
         let servers = advice.unavailable_servers().into_iter().filter(|_| is_consequence).map(Part::ChunkServer);
-        verdict
-            .warn(Warning::new(WarningCode::SinglePointOfFailure, join(effects, "; ")).advise(remedy).about(servers));
+        verdict.warn(
+            Warning::new(WarningCode::SinglePointOfFailure, join(effects, "; ")).with_remedy(remedy).about(servers),
+        );
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::advice::{Advice, on_host};
 use crate::plural::{count, select};
+use crate::step::{Remedy, Step};
 use crate::warning::{Part, Warning};
 use crate::{Answer, Availability, Safety, Verdict, space};
 use session::monitor::Snapshot;
@@ -10,6 +11,7 @@ use terminal::escape;
 use warning_codes::WarningCode;
 use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
+use wire::settings::MAX_OFFLINE_HOSTS;
 use wire::status::{ClusterReport, CsReport, CsState, ServerError};
 
 pub use manage::servers::format_ids;
@@ -72,6 +74,7 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         v.limit("some files are unavailable because a takeover keeps failing");
     }
     check_space(advice, &mut v);
+    v.warnings.extend(crate::blocked_writes::warning(advice));
     for f in &health.failing {
         let remedy = format!("Check the logs of the chunk servers; {} collects them", advice.command("report create"));
         // A takeover that waits after a power loss becomes overdue.
@@ -97,7 +100,12 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         };
         let finding = format!("a client has gone away (session {}) and its locks were released; {waits}", c.session.0);
         let servers = if c.servers.is_empty() { advice.unreadable_servers() } else { c.servers.clone() };
-        v.warn(Warning::new(WarningCode::Cleanup, finding).advise("No action is needed").about_servers(servers));
+        v.warn(
+            Warning::new(WarningCode::Cleanup, finding)
+                .advise("No action is needed")
+                .with_step(Step::Wait)
+                .about_servers(servers),
+        );
     }
     v
 }
@@ -107,6 +115,8 @@ fn check_space(advice: Advice, v: &mut Verdict) {
     let (r, health) = (&*advice.snapshot.report, &advice.snapshot.health);
     let (alive, add_disk) = (r.cs.iter().filter(|c| c.alive).count(), advice.command("disk add PATH"));
     let full = Vec::from_iter(full_servers(r, health));
+    // Another disk would not help sooner than the balancing does.
+    let is_relieved = health.shortage.is_none() && is_being_relieved(r, &full);
     if alive < usize::from(r.min) {
         let running = if alive == 1 { "1 chunk server is".into() } else { format!("{alive} chunk servers are") };
         v.available = Availability::No(format!("{running} running, but a write needs {}", r.min));
@@ -114,15 +124,20 @@ fn check_space(advice: Advice, v: &mut Verdict) {
         let warning =
             Warning::new(WarningCode::TooFewCs, format!("{running} running, but a new chunk needs {}", r.min));
         let down = advice.staying(advice.unreadable_servers());
-        v.warn(warning.advise(format!("Add a chunk server with {add_disk}")).about_servers(down));
+        v.warn(
+            warning
+                .advise(format!("Add a chunk server with {add_disk}"))
+                .with_step(Step::AddDisks(Vec::new()))
+                .about_servers(down),
+        );
+    } else if let Some(limit) = lack_of_space(r, health).filter(|_| is_relieved) {
+        v.limit(&limit);
     } else if let Some(limit) = lack_of_space(r, health) {
         v.limit(&limit);
         // The space that is left may be on servers that are down.
         let with_space = r.cs.iter().filter(|c| !c.alive || c.free > 0).count();
         let is_outage = health.out_of_space.is_empty() && alive < r.cs.len() && with_space >= usize::from(r.min);
         let down = advice.staying(advice.unreadable_servers()).into_iter().filter(|_| is_outage);
-        let hosts = advice.full_hosts();
-        let there = if hosts.is_empty() { String::new() } else { format!(" on {}", hosts.join(", ")) };
         let fewer_replicas = space::describe_fewer_replicas(advice).filter(|_| health.shortage.is_none());
         v.warn(match health.shortage.filter(|shortage| lacks_hosts(r, shortage)) {
             Some(Shortage { needed, tier, .. }) => Warning::new(
@@ -131,10 +146,10 @@ fn check_space(advice: Advice, v: &mut Verdict) {
                     "a write in the last minute needed {needed} replicas on tier {tier}, which has fewer running hosts"
                 ),
             )
-            .advise(format!("Lower the replicas of that file or volume, or {}", advice.add_host()))
+            .with_remedy(advice.add_host().after("Lower the replicas of that file or volume, or"))
             .about_servers(down),
             None => Warning::new(WarningCode::Full, fewer_replicas.unwrap_or("no space is left for new data".into()))
-                .advise(format!("Delete files or volumes, or add disks with {add_disk}{there}"))
+                .with_remedy(remedy_for_space(advice, &full).after("Delete files or volumes, or"))
                 .about([Part::Space])
                 .about_servers(r.cs.iter().filter(|c| c.alive && c.free == 0).map(|c| c.id))
                 .about_servers(full.iter().map(|c| c.id).chain(down)),
@@ -151,46 +166,85 @@ fn check_space(advice: Advice, v: &mut Verdict) {
                 full.iter()
                     .map(|c| (c.id.to_string(), format!("chunk server {} is full and refuses writes", describe(c)))),
             );
-        let remedy = format!("Delete files, free space on their disks, or add a disk with {add_disk}");
-        v.warn(warning.advise(remedy).about_servers(full.iter().map(|c| c.id)));
+        let remedy = match is_relieved {
+            true => {
+                Remedy::new(Step::Wait, format!("Data is being moved to other disks; see {}", advice.command("jobs")))
+            }
+            false => advice.add_disks(hosts_of(&full)).after("Delete files, free space on their disks, or"),
+        };
+        v.warn(warning.with_remedy(remedy).about_servers(full.iter().map(|c| c.id)));
     }
+}
+
+fn remedy_for_space(advice: Advice, full: &[&CsReport]) -> Remedy {
+    let Snapshot { report, health, .. } = advice.snapshot;
+    let hosts = advice.full_hosts();
+    if !hosts.is_empty() {
+        return advice.add_disks(hosts);
+    }
+    // Balancing moves no replica to a failure domain that has another one, so a further disk there would stay empty.
+    match health.shortage.is_none() && have_emptier_disks(report, full) && advice.lacks_domains() {
+        true => advice.add_host(),
+        false => advice.add_disks(hosts_of(full)),
+    }
+}
+
+fn hosts_of(servers: &[&CsReport]) -> Vec<String> {
+    let names = servers.iter().map(|cs| cs.host.clone()).filter(|host| !host.is_empty());
+    BTreeSet::from_iter(names).into_iter().collect()
+}
+
+/// Whether each of the full servers has a disk on its host that is at most half full.
+fn have_emptier_disks(r: &ClusterReport, full: &[&CsReport]) -> bool {
+    let has_space = |cs: &&CsReport| cs.state == CsState::Active && cs.free > cs.allocated;
+    let has_neighbour = |server: &&CsReport| r.cs.iter().filter(has_space).any(|cs| cs.host == server.host);
+    !full.is_empty() && full.iter().all(has_neighbour)
+}
+
+fn is_being_relieved(r: &ClusterReport, full: &[&CsReport]) -> bool {
+    have_emptier_disks(r, full) && r.jobs.iter().any(|job| job.job == Job::Balance && job.is_open() && !job.paused)
 }
 
 fn check_chunk_server(advice: Advice, c: &CsReport, v: &mut Verdict) {
     let (name, there) = (describe(c), on_host(&c.host));
     let leaving = (c.state == CsState::Releasing).then(|| {
-        format!("It is being removed, and leaves once its replicas have been replaced; see {}", advice.command("jobs"))
+        let jobs = advice.command("jobs");
+        Remedy::new(
+            Step::Wait,
+            format!("It is being removed, and leaves once its replicas have been replaced; see {jobs}"),
+        )
     });
     let has_error = !c.trouble.is_empty() && !reports_no_space(c);
     if has_error {
         v.healthy = false;
         let remedy = leaving.clone().unwrap_or_else(|| match has_disk_failed(c) {
-            true => format!("If the disk is lost, {}", advice.replace_disk(c)),
-            false => format!("Correct that, and run `pstorage service csd restart` {there}"),
+            true => advice.replace_disk(c).after("If the disk is lost,"),
+            false => format!("Correct that, and run `pstorage service csd restart` {there}").into(),
         });
         // A server that has stopped since its error needs to be started first.
         let servers = Some(c.id).filter(|_| c.alive || has_disk_failed(c));
         v.warn(
             Warning::new(WarningCode::CsError, format!("chunk server {name}: {}", c.trouble))
                 .with_subject(c.id)
-                .advise(remedy)
+                .with_remedy(remedy)
                 .about_servers(servers),
         );
     }
     if !c.alive {
-        let remedy = leaving.unwrap_or_else(|| {
-            format!("Run `pstorage service csd start` {there}. If its disk is lost, {}", advice.replace_disk(c))
+        let warning = Warning::new(WarningCode::CsUnreachable, format!("chunk server {name} is not responding"))
+            .with_subject(c.id)
+            .about_servers([c.id]);
+        v.warn(match leaving {
+            Some(remedy) => warning.with_remedy(remedy),
+            None => warning
+                .advise(format!("Run `pstorage service csd start` {there}"))
+                .with_step(Step::StartChunkServers(vec![c.id]))
+                .if_lost(advice.replace_disk(c).after("If its disk is lost,")),
         });
-        v.warn(
-            Warning::new(WarningCode::CsUnreachable, format!("chunk server {name} is not responding"))
-                .with_subject(c.id)
-                .advise(remedy)
-                .about_servers([c.id]),
-        );
     } else if c.state == CsState::Slow {
         let warning = Warning::new(WarningCode::CsSlow, format!("chunk server {name} is slow and is being avoided"))
             .with_subject(c.id);
-        v.warn(warning.advise(format!("If its disk stays slow, {}", advice.replace_disk(c))).about_servers([c.id]));
+        v.warn(warning.with_remedy(advice.replace_disk(c).after("If its disk stays slow,")).about_servers([c.id]));
     }
 }
 
@@ -225,6 +279,7 @@ fn check_metadata_servers(advice: Advice, v: &mut Verdict) {
                 )
                 .with_subject(m.id)
                 .advise(remedy)
+                .with_step(Step::StartMetadataServer(m.id))
                 .about([Part::MetadataServer(m.id)]),
             );
         }
@@ -326,27 +381,29 @@ fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
 fn check_repair(advice: Advice, v: &mut Verdict) {
     let r = &advice.snapshot.report;
     if let Some(hosts) = r.braked {
-        let raise = advice.command(&format!("config set mds.wd.max_offline_cs_hosts={hosts}"));
+        let raise = Step::Configure(vec![(&MAX_OFFLINE_HOSTS, hosts)]);
         let warning = Warning::new(
             WarningCode::RecoverySuspended,
             format!("recovery is suspended because {hosts} hosts are offline"),
         );
-        v.warn(warning.advise(format!("Check the network; if they are permanently gone, run {raise}")));
+        let remedy = format!("Check the network; if they are permanently gone, run {}", advice.run(&raise));
+        v.warn(warning.advise(remedy).with_step(raise));
     }
     let kept = Vec::from_iter(r.cs.iter().filter(|c| c.state == CsState::Maintenance));
     if !kept.is_empty() {
-        let ids = Vec::from_iter(kept.iter().map(|c| c.id.to_string())).join(" ");
+        let end = Step::EndMaintenance(kept.iter().map(|c| c.id).collect());
         let names = Vec::from_iter(kept.iter().copied().map(describe)).join(", ");
         let state = select(kept.len(), "is in maintenance, and its", "are in maintenance, and their");
         let finding = format!("{} {names} {state} data is not re-replicated", chunk_servers(kept.len()));
-        let remedy = format!("When the work is done, run {}", advice.command(&format!("maintenance end {ids}")));
+        let remedy = format!("When the work is done, run {}", advice.run(&end));
         let stopped = kept.iter().filter(|c| !c.alive).map(|c| c.id);
-        v.warn(Warning::new(WarningCode::Maintenance, finding).advise(remedy).about_servers(stopped));
+        v.warn(Warning::new(WarningCode::Maintenance, finding).advise(remedy).with_step(end).about_servers(stopped));
     }
-    let paused: Vec<&str> = r.jobs.iter().filter(|j| j.paused).map(|j| j.job.name()).collect();
+    let paused = Vec::from_iter(r.jobs.iter().filter(|j| j.paused).map(|j| j.job));
     if !paused.is_empty() {
-        let resume = advice.command(&format!("jobs resume {}", paused.join(" ")));
-        v.warn(Warning::new(WarningCode::Paused, format!("background jobs are paused; resume them with {resume}")));
+        let resume = Step::ResumeJobs(paused);
+        let finding = format!("background jobs are paused; resume them with {}", advice.run(&resume));
+        v.warn(Warning::new(WarningCode::Paused, finding).with_step(resume));
     }
     if let stuck @ 1.. = r.jobs.iter().map(|j| j.stuck).sum::<u64>() {
         v.warn(stuck_replicas(advice, stuck));
@@ -359,18 +416,30 @@ fn stuck_replicas(advice: Advice, stuck: u64) -> Warning {
     if stuck <= space::waiting(advice.snapshot).map(|work| work.replicas).sum() {
         return Warning::new(WarningCode::NoPlacement, finding).about([Part::Space, Part::BackgroundSpace]);
     }
+    // A chunk without a reachable replica cannot be copied, however many disks there are.
+    if advice.snapshot.report.offline > 0 {
+        return Warning::new(WarningCode::NoPlacement, finding).about_servers(advice.unreadable_servers());
+    }
     let awaited = space::awaited_hosts(advice.snapshot);
     if !awaited.is_empty() {
-        let hosts = format!("{} {}", select(awaited.len(), "host", "hosts"), awaited.join(", "));
+        let hosts = format!("{} {}", select(awaited.len(), "host", "hosts"), escape::text(&awaited.join(", ")));
         let finding = format!("{finding} until the return of {hosts}, because every other failure domain has one");
         let remedy = format!("Start {hosts}. More disks on the other hosts would not help");
-        return Warning::new(WarningCode::NoPlacement, finding).advise(remedy).about_servers(servers);
+        return Warning::new(WarningCode::NoPlacement, finding)
+            .advise(remedy)
+            .with_step(Step::StartHosts(awaited))
+            .about_servers(servers);
     }
     let remedy = format!(
         "Add a disk with {}, on another host if there are fewer hosts than replicas",
         advice.command("disk add PATH")
     );
-    Warning::new(WarningCode::NoPlacement, finding).advise(remedy).about([Part::Space]).about_servers(servers)
+    let step = advice.add_host().step.filter(|_| advice.lacks_domains()).unwrap_or(Step::AddDisks(Vec::new()));
+    Warning::new(WarningCode::NoPlacement, finding)
+        .advise(remedy)
+        .with_step(step)
+        .about([Part::Space])
+        .about_servers(servers)
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Presents the sites, and whether the cluster would survive the loss of each.
 
-use crate::advice::Advice;
+use crate::advice::{Advice, quote};
 use crate::paths::{REPAIR_PATHS, describe_obstacle};
 use crate::plural::count;
+use crate::step::{Remedy, Step};
 use crate::warning::Part;
 use crate::{Verdict, Warning};
 use serde_json::{Value, json};
@@ -15,7 +16,7 @@ use types::{Layout, MdsId, NodeId};
 use warning_codes::WarningCode;
 use wire::failover::{FailoverReport, Obstacle, Preference};
 use wire::sites::{SiteReport, SitesReport};
-use wire::status::{ClusterReport, CsReport};
+use wire::status::{ClusterReport, CsReport, CsState};
 
 const COLUMNS: &[&str] = &["SITE", "STATE", "HOSTS", "METADATA", "USED", "CAPACITY", "LOSS"];
 
@@ -174,6 +175,8 @@ impl<'a> Sites<'a> {
             Survival::No(dependencies)
         } else if self.report.counted.is_none() {
             Survival::Unknown("the replicas are being counted")
+        } else if let Some(why) = crate::risks::obstacle(self.cluster) {
+            Survival::Unknown(why)
         } else if !self.report.unassigned.is_empty() {
             Survival::Unknown("some servers are in no site")
         } else if self.cluster.cs.iter().any(|cs| cs.alive && cs.unclean > 0 && !site.cs.contains(&cs.id)) {
@@ -183,6 +186,11 @@ impl<'a> Sites<'a> {
         } else {
             Survival::Yes
         }
+    }
+
+    /// Whether `status` says that the loss of this site is survived.
+    pub fn is_survived(self, site: &'a SiteReport) -> bool {
+        self.survival(site) == Survival::Yes
     }
 
     /// The `site` lines of `status`.
@@ -274,10 +282,10 @@ impl<'a> Sites<'a> {
         );
     }
 
-    fn remedy(self, advice: Advice, site: &'a SiteReport, dependency: Dependency) -> String {
+    fn remedy(self, advice: Advice, site: &'a SiteReport, dependency: Dependency) -> Remedy {
         let token = advice.command("token create");
         let others = self.others_with_disks(site).count();
-        match (dependency, site.dependent_layout) {
+        let text = match (dependency, site.dependent_layout) {
             _ if others == 0 => format!("Run {token}, and let hosts in a second site join with --site NAME"),
             (Dependency::Paths(_), _) => REPAIR_PATHS.into(),
             (Dependency::Quorum, _) if self.report.sites.len() + self.report.witnesses.len() < 3 => {
@@ -291,30 +299,60 @@ impl<'a> Sites<'a> {
                 "Use replicas for these files, or a scheme with as many parity shards as one site holds".into()
             }
             (Dependency::UnreplicatedChunks(_) | Dependency::NewChunks(_), _)
-            | (Dependency::BlockedChunks(_), Some(_)) => {
-                let has_two_hosts = self.report.sites.iter().all(|site| self.hosts(site).len() != 1);
-                let replicas = if others > 1 {
-                    "3:2"
-                } else if has_two_hosts {
-                    "4:2"
-                } else {
-                    "2:1"
-                };
-                format!(
-                    "Run {} on the files that matter",
-                    advice.command(&format!("attr set -p -R PATH replicas={replicas}"))
-                )
+            | (Dependency::BlockedChunks(_), Some(_)) => return self.remedy_for_layout(advice, site),
+            _ => return self.remedy_for_chunks(advice, site),
+        };
+        text.into()
+    }
+
+    /// Counts the hosts that keep their disks.
+    fn hosts_in_service(self, site: &'a SiteReport) -> usize {
+        let staying = self.servers(site).filter(|cs| cs.state != CsState::Releasing);
+        BTreeSet::from_iter(staying.map(|cs| &cs.host)).len()
+    }
+
+    fn add_host(advice: Advice, site: &SiteReport) -> Remedy {
+        let text =
+            format!("Run {}, and let a host join with --site {}", advice.command("token create"), quote(&site.name));
+        Remedy::new(Step::AddHost { site: Some(site.name.clone()) }, text)
+    }
+
+    /// It never lowers the replicas, or their minimum.
+    fn remedy_for_layout(self, advice: Advice, site: &'a SiteReport) -> Remedy {
+        let (norm, min) = site.dependent_layout.map_or((1, 1), |layout| (layout.norm, layout.min));
+        let small = self.report.sites.iter().find(|site| !site.cs.is_empty() && self.hosts_in_service(site) < 2);
+        let (enough, minimum) = match (self.others_with_disks(site).count(), small) {
+            (2.., _) => (3, 2),
+            (_, None) => (4, 2),
+            (_, Some(_)) if min == 1 => (2, 1),
+            (_, Some(small)) => return Self::add_host(advice, small),
+        };
+        let replicas = (norm.max(enough), min.max(minimum));
+        if replicas == (norm, min) {
+            return self.remedy_for_chunks(advice, site);
+        }
+        let step = Step::SetReplicas(replicas);
+        let text = format!("Run {} on the files that matter", advice.run(&step));
+        Remedy::new(step, text)
+    }
+
+    /// The other sites lack their share of the replicas, or have it on too few hosts.
+    fn remedy_for_chunks(self, advice: Advice, site: &'a SiteReport) -> Remedy {
+        let free = |site: &&'a SiteReport| self.servers(site).map(|cs| cs.free).sum::<u64>();
+        match self.others_with_disks(site).min_by_key(free) {
+            Some(other) if !advice.is_copying() && !other.is_down => {
+                let Remedy { text, step } = Self::add_host(advice, other);
+                Remedy { text: format!("{text}, or add disks there"), step }
             }
-            _ => format!(
-                "Wait for the copying that {} shows. If it has stopped, add disks to the other site",
-                advice.command("jobs")
-            ),
+            _ => Remedy::new(Step::Wait, format!("Wait for the copying that {} shows", advice.command("jobs"))),
         }
     }
 
     pub(crate) fn evaluate(self, advice: Advice, verdict: &mut Verdict) {
         let silent =
             self.cluster.mds.iter().filter(|server| !server.alive).map(|server| Part::MetadataServer(server.id));
+        let of_lost_sites =
+            self.report.sites.iter().filter(|site| site.is_lost).flat_map(|site| site.cs.iter().copied());
         for site in &self.report.sites {
             let name = escape::text(&site.name);
             if site.sole_chunks > 0 && self.others_with_disks(site).next().is_some() {
@@ -333,7 +371,8 @@ impl<'a> Sites<'a> {
                 let state = if self.is_cut_off(site) { "declared down" } else { "down" };
                 let warning = Warning::new(WarningCode::SiteDown, format!("site {name} is {state}"))
                     .with_subject(&name)
-                    .advise(remedy);
+                    .advise(remedy)
+                    .with_step(Step::StartSite(site.name.clone()));
                 verdict.warn(
                     warning
                         .about_servers(site.cs.iter().copied())
@@ -345,9 +384,10 @@ impl<'a> Sites<'a> {
                 let finding = format!("the cluster depends on site {name}: {}", dependency.describe());
                 let warning = Warning::new(WarningCode::SiteAtRisk, finding)
                     .with_subject(&name)
-                    .advise(self.remedy(advice, site, dependency));
+                    .with_remedy(self.remedy(advice, site, dependency));
                 verdict.warn(match dependency {
-                    Dependency::Quorum => warning.about(silent.clone()),
+                    // The metadata server of a lost site moves to another site, and moves back when its own returns.
+                    Dependency::Quorum => warning.about(silent.clone()).about_servers(of_lost_sites.clone()),
                     Dependency::Paths(_) => warning.about([Part::Paths]),
                     // No copying can end this while the other site is cut off.
                     _ if self.others_with_disks(site).any(|other| self.is_cut_off(other)) => {

@@ -14,6 +14,7 @@ use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
 use terminal::compat;
 
+/// The result depends only on the arguments, so the simulator can check it against what really happens.
 pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     let advice = Advice { cluster: name, snapshot };
     let mut verdict = evaluate_servers(advice);
@@ -34,10 +35,13 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     snapshot.default_layout.iter().for_each(|root| {
         crate::racks::evaluate(name, &snapshot.report.cs, root, snapshot.sites.is_enabled, &mut verdict)
     });
+    crate::replicas::evaluate(advice, &mut verdict);
     crate::hosts::evaluate(advice, &mut verdict);
     Sites::of(snapshot).evaluate(advice, &mut verdict);
     snapshot.failover.iter().for_each(|report| crate::paths::evaluate(advice, report, &mut verdict));
     space::evaluate(advice, &mut verdict);
+    crate::damage::evaluate(advice, &mut verdict);
+    crate::settings::evaluate(advice, &mut verdict);
     crate::deleted_volumes::explain_low_space(advice, &mut verdict);
     crate::native_snapshots::explain_low_space(advice, &mut verdict);
     crate::warning::fold(&mut verdict.warnings);

@@ -105,10 +105,10 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
             "no chunk server can take {} shards, because each shard of a stripe needs free space in a failure domain of its own",
             s.stuck
         );
-        let remedy = format!("Set a scheme with fewer shards, or {}", advice.add_host());
+        let remedy = advice.add_host().after("Set a scheme with fewer shards, or");
         v.warn(
             Warning::new(WarningCode::NoShardPlacement, finding)
-                .advise(remedy)
+                .with_remedy(remedy)
                 .about_servers(advice.staying(advice.unavailable_servers())),
         );
     }

@@ -3,6 +3,8 @@
 //! Each warning lists the [`Part`]s of the cluster that it is about. Among the warnings about one part, the one with the
 //! lowest [rank](WarningCode::rank) is the cause. Only a cause keeps its remedy, so that the remedies do not compete.
 
+use crate::step::{Remedy, Step};
+use std::collections::BTreeSet;
 use types::{CsId, MdsId};
 use warning_codes::WarningCode;
 
@@ -25,6 +27,10 @@ pub struct Warning {
     pub code: WarningCode,
     finding: String,
     remedy: Option<String>,
+    /// What the remedy asks for first. It is `None` if the remedy needs judgement, or concerns more than servers and replicas.
+    pub step: Option<Step>,
+    /// What the remedy asks for if the disk or the host is lost.
+    pub step_if_lost: Option<Step>,
     parts: Vec<Part>,
     /// What tells it from other warnings with its code. If it covers several subjects, each has a finding of its own.
     subjects: Vec<(String, Option<String>)>,
@@ -41,6 +47,8 @@ impl Warning {
             code,
             finding: finding.into(),
             remedy: None,
+            step: None,
+            step_if_lost: None,
             parts: Vec::new(),
             subjects: Vec::new(),
             volumes: Vec::new(),
@@ -51,6 +59,32 @@ impl Warning {
     /// Adds the sentences that say what to do.
     pub fn advise(self, remedy: impl Into<String>) -> Warning {
         Warning { remedy: Some(remedy.into()), ..self }
+    }
+
+    /// Names the step that the message describes.
+    pub(crate) fn with_step(self, step: Step) -> Warning {
+        self.assert_names(&step);
+        Warning { step: Some(step), ..self }
+    }
+
+    /// Like [`Self::advise`] and [`Self::with_step`].
+    pub(crate) fn with_remedy(self, remedy: Remedy) -> Warning {
+        let warning = self.advise(remedy.text);
+        remedy.step.into_iter().fold(warning, Warning::with_step)
+    }
+
+    /// Appends a sentence to the remedy, for the case that the disk or the host is lost.
+    pub(crate) fn if_lost(mut self, remedy: Remedy) -> Warning {
+        self.remedy = Some(Vec::from_iter(self.remedy.into_iter().chain([remedy.text])).join(". "));
+        remedy.step.iter().for_each(|step| self.assert_names(step));
+        Warning { step_if_lost: remedy.step, ..self }
+    }
+
+    fn assert_names(&self, step: &Step) {
+        debug_assert!(
+            step.arguments().is_none_or(|arguments| self.message().contains(&arguments)),
+            "the message `{self}` does not name the command of {step:?}"
+        );
     }
 
     pub fn about(mut self, parts: impl IntoIterator<Item = Part>) -> Warning {
@@ -136,12 +170,34 @@ pub(crate) fn lines(warnings: &[Warning]) -> Vec<String> {
     for (index, cause) in warnings.iter().enumerate().filter(|(_, warning)| warning.cause.is_none()) {
         lines.push(cause.to_string());
         let mut rest = Vec::from_iter(warnings.iter().filter(|warning| warning.cause == Some(index)));
+        let is_implied =
+            |warning: &mut &Warning| cause.code == WarningCode::SiteDown && is_implied_by_site(warning.code);
+        let implied = BTreeSet::from_iter(rest.extract_if(.., is_implied).map(|warning| warning.code));
         while let Some(first) = rest.first().copied() {
             lines.push(match rest.extract_if(.., |other| other.code == first.code).count() {
                 1 => format!("  - {first}"),
                 count => format!("  - {first} (and {} more)", count - 1),
             });
         }
+        if !implied.is_empty() {
+            let codes = Vec::from_iter(implied.iter().map(|code| format!("[{code}]")));
+            lines.push(format!("  - also {}; `status --json` has the details", codes.join(" ")));
+        }
     }
     lines
+}
+
+/// Whether such a warning only repeats that a site's servers are down.
+fn is_implied_by_site(code: WarningCode) -> bool {
+    matches!(
+        code,
+        WarningCode::HostDown
+            | WarningCode::CsUnreachable
+            | WarningCode::MdsUnreachable
+            | WarningCode::NodeDown
+            | WarningCode::Cleanup
+            | WarningCode::NoPlacement
+            | WarningCode::SinglePointOfFailure
+            | WarningCode::RiseWaiting
+    )
 }

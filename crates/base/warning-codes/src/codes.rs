@@ -61,6 +61,18 @@ warning_codes! {
         RiseWaiting = "rise-waiting", Warning,
             "The hosts allow more replicas, but those [do not fit](operating.md#when-more-replicas-do-not-fit). Add \
              the space that the warning names, and the replicas rise by themselves.";
+        ReplicasLowered = "replicas-lowered", Warning,
+            "The hosts allow more replicas, or a higher minimum, than `/` has. They do not \
+             [rise by themselves](operating.md#hosts) after you have changed them. Run the `attr set` of the warning.";
+        WritesBlocked = "writes-blocked", Warning,
+            "Chunks have a current replica, but fewer than a write needs. Bring their servers back. A \
+             [lower minimum](operating.md#writing-with-one-replica) lets the writes continue, at the risk of losing them.";
+        DataDamaged = "data-damaged", Warning,
+            "Volumes or files are [damaged](damaged-data.md), because a loss was accepted. Restore or check them, and \
+             clear the mark.";
+        SettingsMissing = "settings-missing", Notice,
+            "An upgraded cluster lacks [protective settings](upgrading.md#settings-of-new-clusters) that new clusters \
+             have. Set each of them, to any value.";
         SiteAtRisk = "site-at-risk", Warning,
             "The cluster would not survive the loss of a site. The warning names the reason and the remedy.";
         SiteNotLeading = "site-not-leading", Warning,

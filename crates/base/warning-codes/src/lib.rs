@@ -57,7 +57,7 @@ pub use codes::WarningCode;
 /// How notifications report a warning.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Severity {
-    /// It needs no action, and is not reported.
+    /// Nothing has happened that needs action, so it is not reported.
     Notice,
     /// It is reported as a warning.
     Warning,

@@ -1,6 +1,7 @@
 //! Health information that [`ClusterReport`](crate::status::ClusterReport) has no fields for. These messages are sent only to
 //! peers that advertise [`Features::HEALTH`].
 
+use crate::admin_records::{AdminRecords, RECORD_MESSAGES};
 use crate::failover::{FAILOVER_MESSAGES, FailoverReport, Probe};
 use crate::hello::Features;
 use crate::jobs::{Job, JobSummary};
@@ -55,6 +56,10 @@ pub enum HealthMsg {
     QueryFailover,
     /// MDS → client.
     Failover(Box<FailoverReport>),
+    /// Client → MDS; needs no session.
+    QueryRecords,
+    /// MDS → client. `None` unless the sender is the leader.
+    Records(Option<Box<AdminRecords>>),
 }
 
 impl HealthMsg {
@@ -67,6 +72,7 @@ impl HealthMsg {
             HealthMsg::QuerySpace | HealthMsg::Space(_) => SPACE_MESSAGES,
             HealthMsg::Probe(_) | HealthMsg::ProbeReply => FAILOVER_MESSAGES,
             HealthMsg::QueryFailover | HealthMsg::Failover(_) => FAILOVER_MESSAGES,
+            HealthMsg::QueryRecords | HealthMsg::Records(_) => RECORD_MESSAGES,
         }
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod admin_records;
 pub mod bases;
 mod changes;
 pub mod coordination;

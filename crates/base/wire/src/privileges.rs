@@ -375,12 +375,13 @@ impl HealthMsg {
             | Self::Jobs(..)
             | Self::Location(..)
             | Self::Sites(..)
+            | Self::Records(..)
             | Self::Probe(..)
             | Self::ProbeReply
             | Self::Failover(..)
             | Self::Space(..) => true,
             Self::Query | Self::QueryRisks | Self::QueryJobs | Self::QuerySites | Self::QuerySpace => false,
-            Self::QueryFailover => false,
+            Self::QueryFailover | Self::QueryRecords => false,
         }
     }
 }

@@ -289,6 +289,52 @@ pub const PROTECT_VOLUMES: Setting = Setting {
          cluster's own records. 0 treats them like other files.",
 };
 
+/// A value that new clusters get. The default stays as it is, so that an upgrade changes nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct InitialValue {
+    pub setting: &'static Setting,
+    pub value: u64,
+    /// Only `pstorage init` sets it. A cluster that is created by hand does not get it.
+    pub needs_init: bool,
+    /// What it protects against, if anything. `status` then tells upgraded clusters about it.
+    pub protection: Option<&'static str>,
+}
+
+/// All values in which a new cluster differs from the defaults.
+pub const INITIAL_VALUES: [InitialValue; 6] = [
+    InitialValue { setting: &MOUNT_METADATA, value: 1, needs_init: true, protection: None },
+    InitialValue {
+        setting: &STRICT_DOMAINS,
+        value: 1,
+        needs_init: false,
+        protection: Some("writes that only one host has"),
+    },
+    InitialValue {
+        setting: &POWER_LOSS_WAIT,
+        value: 60,
+        needs_init: true,
+        protection: Some("waiting for a host that stays off after a power cut"),
+    },
+    InitialValue {
+        setting: &VOLUME_ACCESS,
+        value: AccessMode::Exclusive as u64,
+        needs_init: true,
+        protection: Some("two writers of a new volume"),
+    },
+    InitialValue {
+        setting: &KEEP_DELETED,
+        value: 86_400,
+        needs_init: true,
+        protection: Some("the accidental deletion of a volume"),
+    },
+    InitialValue {
+        setting: &PROTECT_VOLUMES,
+        value: 1,
+        needs_init: true,
+        protection: Some("the removal of volumes through a mount"),
+    },
+];
+
 /// Not a setting, but sent to clients along with theirs while [`INLINE_BUDGET`] is used up.
 pub const INLINE_IS_FULL: &str = "client.inline.full";
 

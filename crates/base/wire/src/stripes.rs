@@ -88,7 +88,7 @@ pub enum StripeMsg {
         stripe: ChunkId,
         id: u64,
     },
-    /// MDS → CS: asks about replicas or shards.
+    /// MDS → CS: asks about replicas or shards. `ReplicaId::NONE` stands for whichever replica of the chunk the server has.
     Inspect {
         id: u64,
         replicas: Vec<(ChunkId, ReplicaId)>,

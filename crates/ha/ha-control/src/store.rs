@@ -33,10 +33,11 @@ const ENROLMENT_TIME_NS: i64 = 5_000_000_000;
 /// More would not fit into a node's report.
 const INSTANCES_MAX: usize = 1000;
 
-/// Returns a code and a message if the node's agent is online, but its manager no longer takes part.
-pub fn enrolment_warning(view: &View, status: &Status, node: &NodeInfo) -> Option<(Code, String)> {
+/// Returns a code and a message if the node's agent is online, but its manager no longer takes part. `now` is in nanoseconds
+/// since 1970.
+pub fn enrolment_warning(view: &View, status: &Status, node: &NodeInfo, now: i64) -> Option<(Code, String)> {
     let name = &node.name;
-    let enrolled_by = host::clock::wall_base().saturating_add_unsigned(host::clock::now().0) - ENROLMENT_TIME_NS;
+    let enrolled_by = now - ENROLMENT_TIME_NS;
     let is_offline =
         view.nodes.contains_key(name) && status.nodes.iter().any(|own| own.name == *name && !own.is_online);
     let text = format!(
@@ -118,9 +119,10 @@ impl Store {
     pub fn node_warnings(&mut self) -> Vec<(Code, String)> {
         let nodes = self.leader.overview().map(|overview| overview.nodes).unwrap_or_default().into_iter();
         let status = self.status();
+        let now = host::clock::wall_base().saturating_add_unsigned(host::clock::now().0);
         let warning = |node: NodeInfo| {
             if !node.fenced_by_operator {
-                return enrolment_warning(&self.view, &status, &node);
+                return enrolment_warning(&self.view, &status, &node, now);
             }
             let name = node.name;
             let text = format!(

@@ -3,13 +3,17 @@
 //!
 //! The servers fall into three groups: reachable, awaited and offline. A count walks the index entries of the two
 //! smaller groups, over several turns if needed. All other chunks are entirely on the largest group.
+//!
+//! With strict domains, the reachable members of a chunk must also be in enough hosts or racks. The index does not tell that, so
+//! the count then reads the record of each chunk that has both enough reachable members and an unreachable one.
 
 use crate::budget::{Budget, ENTRIES_PER_UNIT};
 use crate::context::Context;
-use crate::servers::ChunkServers;
+use crate::servers::{ChunkServers, servers_of};
 use meta_state::{Redundancy, State};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Incarnation, Nanos};
+use wire::settings::STRICT_DOMAINS;
 
 /// How long the result of a count that took several turns is reused, if no server has changed its state.
 const RESULT_TTL: Nanos = Nanos::from_secs(2);
@@ -106,20 +110,29 @@ struct Count {
     cursor: Cursor,
     /// Corrections to the assumption that every chunk is entirely on the largest group.
     moved: BTreeMap<(Redundancy, MemberCounts), i64>,
+    /// The chunks among those that are blocked, because their reachable members share a host or rack.
+    lacking_domains: BTreeMap<(Redundancy, MemberCounts), i64>,
 }
 
 impl Count {
     fn new(state: &State, servers: Servers) -> Count {
         let replicas = |group: &usize| servers.groups[*group].iter().map(|cs| state.replicas_on(*cs)).sum::<u64>();
         let largest = [OFFLINE, AWAITED, REACHABLE].into_iter().max_by_key(replicas).unwrap_or(REACHABLE);
-        Count { servers, largest, cursor: Cursor::Index(ChunkId::NONE), moved: BTreeMap::new() }
+        Count {
+            servers,
+            largest,
+            cursor: Cursor::Index(ChunkId::NONE),
+            moved: BTreeMap::new(),
+            lacking_domains: BTreeMap::new(),
+        }
     }
 
     /// Continues until the budget is spent. Returns the result at the end.
-    fn step(&mut self, state: &State, registry: &ChunkServers, budget: &mut Budget) -> Option<Census> {
+    fn step(&mut self, cx: &Context, registry: &ChunkServers, budget: &mut Budget) -> Option<Census> {
+        let state = &cx.state;
         while !budget.is_spent() {
             self.cursor = match self.cursor {
-                Cursor::Index(from) => self.walk_index(state, from, budget),
+                Cursor::Index(from) => self.walk_index(cx, registry, from, budget),
                 Cursor::Unclean(cs, chunk) => match registry.unusable_from(cs, chunk).next() {
                     Some((cs, chunk)) if self.servers.unclean.contains(&cs) => {
                         budget.charge(1);
@@ -142,17 +155,40 @@ impl Count {
         None
     }
 
-    fn walk_index(&mut self, state: &State, from: ChunkId, budget: &mut Budget) -> Cursor {
-        let (walked, mut chunks) = ([(self.largest + 1) % 3, (self.largest + 2) % 3], 0);
-        let mut overlaps = state.replicas().overlaps(walked.map(|group| &self.servers.groups[group]), from);
-        for overlap in overlaps.by_ref().take(budget.left() * ENTRIES_PER_UNIT) {
-            let mut members = [overlap.redundancy.members - overlap.members_on[0] - overlap.members_on[1]; 3];
+    fn walk_index(&mut self, cx: &Context, registry: &ChunkServers, from: ChunkId, budget: &mut Budget) -> Cursor {
+        let walked = [(self.largest + 1) % 3, (self.largest + 2) % 3];
+        let is_strict = cx.setting(&STRICT_DOMAINS) == 1;
+        let mut overlaps = cx.state.replicas().overlaps(walked.map(|group| &self.servers.groups[group]), from);
+        let mut entries = 0;
+        while entries < budget.left() * ENTRIES_PER_UNIT
+            && let Some(overlap) = overlaps.next()
+        {
+            let redundancy = overlap.redundancy;
+            let mut members = [redundancy.members - overlap.members_on[0] - overlap.members_on[1]; 3];
             (members[walked[0]], members[walked[1]]) = overlap.members_on.into();
-            self.move_chunk(overlap.redundancy, self.on_largest(overlap.redundancy), members);
-            chunks += 1;
+            self.move_chunk(redundancy, self.on_largest(redundancy), members);
+            entries += 1;
+            if is_strict && redundancy.min > 1 && (redundancy.min..redundancy.members).contains(&members[REACHABLE]) {
+                entries += ENTRIES_PER_UNIT;
+                if self.lacks_domains(cx, registry, overlap.chunk) {
+                    *self.lacking_domains.entry((redundancy, members)).or_default() += 1;
+                }
+            }
         }
-        budget.charge(chunks / ENTRIES_PER_UNIT);
+        budget.charge(entries / ENTRIES_PER_UNIT);
         overlaps.next().map_or(Cursor::Unclean(CsId::default(), ChunkId::NONE), |next| Cursor::Index(next.chunk))
+    }
+
+    /// Whether the chunk's reachable members are in too few failure domains. If one of them is unusable, [`Self::correct`] decides.
+    fn lacks_domains(&self, cx: &Context, registry: &ChunkServers, chunk: ChunkId) -> bool {
+        let Some(record) = cx.state.chunk(chunk).filter(|_| !cx.state.lost_chunks().contains(&chunk)) else {
+            return false;
+        };
+        let members = servers_of(&record.view);
+        let reachable =
+            Vec::from_iter(members.iter().copied().filter(|cs| self.servers.groups[REACHABLE].contains(cs)));
+        !reachable.iter().any(|cs| self.servers.unclean.contains(cs) && registry.is_unusable(*cs, chunk))
+            && registry.placing(cx).lacks_domains(cx.rule_of(chunk), &members, &reachable, None)
     }
 
     /// Counts the chunk's reachable members that are unusable as awaited. If `first` is given, only those on servers with
@@ -187,6 +223,10 @@ impl Count {
             *counts.entry((redundancy, self.on_largest(redundancy))).or_default() += chunks.cast_signed();
         }
         let mut census = Census::default();
+        for (key, chunks) in &self.lacking_domains {
+            *counts.entry(*key).or_default() -= chunks;
+            census.blocked += chunks.cast_unsigned();
+        }
         counts
             .into_iter()
             .for_each(|((redundancy, members), n)| census.add(redundancy, members, n.max(0).cast_unsigned()));
@@ -219,7 +259,7 @@ impl Counting {
             return None;
         }
         let mut count = Count::new(&cx.state, servers);
-        let census = count.step(&cx.state, registry, budget);
+        let census = count.step(cx, registry, budget);
         self.running = census.is_none().then_some(count);
         census
     }
@@ -251,7 +291,7 @@ impl Counting {
         registry: &ChunkServers,
         budget: &mut Budget,
     ) -> Vec<(StatusRequest, Census)> {
-        let Some(census) = self.running.as_mut().and_then(|count| count.step(&cx.state, registry, budget)) else {
+        let Some(census) = self.running.as_mut().and_then(|count| count.step(cx, registry, budget)) else {
             return vec![];
         };
         let Counting { running, requests, later_requests, .. } = std::mem::take(self);

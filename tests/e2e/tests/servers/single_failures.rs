@@ -33,14 +33,19 @@ fn status_names_the_host_whose_loss_would_block_writes_or_lose_data() -> Result<
     let status = c.wait_healthy(3, 3)?;
     assert!(warning(&status).contains("the loss of host h1"), "{status}");
     c.put("/file", &pattern(1, 1 << 20))?;
+    // The two replicas on h1 count as one, so a write needs h2 as well.
+    let both = json!([["h1", "blocks-writes"], ["h2", "blocks-writes"]]);
+    c.wait_status("a warning about both hosts", |s| hosts(s) == both)?;
+    c.ok("config set mds.alloc.strict_domains=0")?;
     let status = c.wait_status("a warning about h1", |s| hosts(s) == json!([["h1", "blocks-writes"]]))?;
     assert!(warning(&status).contains("would block writes to 1 chunk") && status["level"] == "warning", "{status}");
     assert!(c.ok("status")?.contains("the loss of host h1 would block writes"));
 
     // With two servers each, either host may get two replicas of a chunk.
     add_cs(&mut c, 4, 2)?;
-    c.wait_status("both hosts", |s| hosts(s) == json!([["h1", "blocks-writes"], ["h2", "blocks-writes"]]))?;
+    c.wait_status("both hosts", |s| hosts(s) == both)?;
 
+    c.ok("config set mds.alloc.strict_domains=1")?;
     add_cs(&mut c, 5, 3)?;
     c.wait_status("a replica on each host", |s| s["level"] == "healthy" && hosts(s) == json!([]))?;
 

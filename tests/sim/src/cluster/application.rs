@@ -209,6 +209,14 @@ pub fn translate_admin_op(what: AdminOp) -> ClientOp {
         }
         AdminOp::ForceDetach(ino) => attachment(ino, Box::new(AttachmentChange::Detach { force: true, exited: None })),
         AdminOp::Release(cs) => MetaOp::ReleaseCs { cs: CsId(cs), force: false },
+        AdminOp::GiveUp(cs) => MetaOp::ReleaseCs { cs: CsId(cs), force: true },
+        AdminOp::ClearDamage(ino, losses) => {
+            let damage = Box::new(wire::file_snapshots::Damage { losses, ..Default::default() });
+            MetaOp::ChangeSnapshots(Box::new(wire::file_snapshots::Change::SetDamage { ino: InodeId(ino), damage }))
+        }
+        AdminOp::Configure(setting, value) => {
+            MetaOp::Configure { changes: vec![(setting.name.into(), value.to_string())], version: None }
+        }
         AdminOp::Keep(cs) => MetaOp::KeepCs { cs: CsId(cs) },
         AdminOp::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
         AdminOp::Retire(mds) => MetaOp::RmMds { mds: MdsId(mds) },

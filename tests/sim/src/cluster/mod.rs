@@ -17,6 +17,8 @@ mod shards;
 mod sizes;
 pub mod snapshots;
 pub mod space;
+#[cfg(feature = "status")]
+pub mod status;
 mod survey;
 mod switches;
 pub mod writeback;

@@ -3,7 +3,9 @@
 mod cluster;
 mod idle;
 mod mixed;
+mod progress;
 mod quorum;
 mod rules;
 mod sites;
 mod space;
+mod status;

@@ -11,12 +11,10 @@ use std::ops::Range;
 use std::time::Duration;
 use types::{InodeId, MdsId};
 use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT};
+use wire::admin_records::{HOST_XATTR, POLICY_FILE};
 use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
 use wire::volume::HOSTS_DIRECTORY;
 
-const XATTR: &str = "trusted.pstorage.host";
-/// No host's name starts with a dot.
-const POLICY_FILE: &str = ".policy";
 /// Raising the replicas visits every file, so it must not hold up hosts that join.
 const REPLICAS_LOCK: Range<u64> = CHANGE_LOCK.end..CHANGE_LOCK.end + 1;
 
@@ -60,7 +58,7 @@ fn find(link: &mut Link, name: &str) -> Result<Option<InodeId>> {
 fn read_file<T: DeserializeOwned>(link: &mut Link, name: &str, ino: InodeId) -> Result<Option<T>> {
     let unreadable =
         || format!("cannot read `/{HOSTS_DIRECTORY}/{name}` in the cluster; use the release that wrote it");
-    match link.meta(MetaOp::Getxattr { ino, name: XATTR.into() })? {
+    match link.meta(MetaOp::Getxattr { ino, name: HOST_XATTR.into() })? {
         Ok(MetaOutcome::Body(json)) => serde_json::from_slice(&json).map(Some).with_context(unreadable),
         Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
         Err(MetaError::NotFound | MetaError::NoAttr) => Ok(None),
@@ -89,7 +87,7 @@ pub fn write(link: &mut Link, name: &str, content: &impl Serialize) -> Result<()
     let (parent, existing) = (volumes::create_directory(link, HOSTS_DIRECTORY)?, find(link, name)?);
     let ino = existing.map_or_else(|| volumes::create_unnamed(link, parent, name).map(|file| file.ino), Ok)?;
     let value = serde_json::to_vec(content)?;
-    link.meta(MetaOp::Setxattr { ino, name: XATTR.into(), value, mode: XattrMode::Either })??;
+    link.meta(MetaOp::Setxattr { ino, name: HOST_XATTR.into(), value, mode: XattrMode::Either })??;
     if existing.is_none() {
         link.meta(MetaOp::Link { ino, parent, name: name.into() })??;
     }

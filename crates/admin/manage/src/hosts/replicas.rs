@@ -73,6 +73,18 @@ pub(super) fn final_stage(completed: (u8, u8), root: (u8, u8), spread: Spread) -
     spread.next_stage(completed, root).map_or(root, |next| final_stage(next, next, spread))
 }
 
+/// Returns the replicas that these hosts allow, if those of `/` are lower and do not rise by themselves. That is the case after an
+/// operator has lowered them, for example to remove a host or to write during an outage.
+pub fn lowered_from(completed: (u8, u8), report: &ClusterReport, sites: &SitesReport) -> Option<(u8, u8)> {
+    let spread = hosts_of_two_sites(report, sites).map_or(Spread::Hosts(usable_hosts(report)), Spread::TwoSites);
+    let root = (report.norm, report.min);
+    if root.1 > 1 || spread.next_stage(completed, root).is_some() {
+        return None;
+    }
+    let (norm, min) = final_stage(FIRST, FIRST, spread);
+    Some((norm.max(root.0), min)).filter(|allowed| *allowed != root)
+}
+
 /// Returns the layout of `/` at a stage.
 pub(super) fn layout_of(space: &SpaceReport, (norm, min): (u8, u8)) -> Layout {
     Layout { norm, min, ..space.layout }.with_encoding(None)

@@ -79,7 +79,7 @@ impl Rebuilds {
     }
 }
 
-pub(super) fn list_hosts<'a>(names: impl ExactSizeIterator<Item = &'a str>, separator: &str) -> String {
+pub(crate) fn list_hosts<'a>(names: impl ExactSizeIterator<Item = &'a str>, separator: &str) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     let mut shown = Vec::from_iter(names.take(NAMED_MAX).map(|name| escape::text(name).into_owned()));
     if more > 0 {

@@ -5,7 +5,7 @@ use super::{Rebuild, Rebuilds, capacity, waiting};
 use crate::advice::Advice;
 use crate::plural::{count, select};
 use crate::warning::Part;
-use crate::{Verdict, Warning};
+use crate::{Step, Verdict, Warning};
 use ::capacity::{Capacity, Estimate, needs_strict_domains};
 use session::monitor::Snapshot;
 use std::collections::BTreeSet;
@@ -25,14 +25,16 @@ pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
 
 /// Returns the warning for a cluster that still takes new data, but is nearly full.
 pub(crate) fn low_space(advice: Advice) -> Option<Warning> {
-    let add_disk = advice.command("disk add PATH");
     if let Some(finding) = describe_fewer_replicas(advice) {
-        let remedy = format!("Delete files or volumes, or run {add_disk} on {}", advice.full_hosts().join(", "));
-        return Some(Warning::new(WarningCode::SpaceLow, finding).advise(remedy));
+        let remedy = advice.add_disks(advice.full_hosts()).after("Delete files or volumes, or");
+        return Some(Warning::new(WarningCode::SpaceLow, finding).with_remedy(remedy));
     }
     let space = Some(capacity(advice.snapshot)).filter(Capacity::is_nearly_full)?;
-    let remedy = format!("Delete files or volumes soon, or add disks with {add_disk}");
-    Some(Warning::new(WarningCode::SpaceLow, format!("{} % of the space is used", space.percent_used())).advise(remedy))
+    let remedy = advice.add_disks(Vec::new()).after("Delete files or volumes soon, or");
+    Some(
+        Warning::new(WarningCode::SpaceLow, format!("{} % of the space is used", space.percent_used()))
+            .with_remedy(remedy),
+    )
 }
 
 /// Names the full hosts if writes go on without them. A server that has failed or is away has its own warning.
@@ -41,7 +43,8 @@ pub(crate) fn describe_fewer_replicas(advice: Advice) -> Option<String> {
         return None;
     }
     let hosts = advice.full_hosts();
-    (!hosts.is_empty()).then(|| format!("no space is left on {}, so new data gets fewer replicas", hosts.join(", ")))
+    (!hosts.is_empty())
+        .then(|| format!("no space is left on {}, so new data gets fewer replicas", escape::text(&hosts.join(", "))))
 }
 
 fn hosts_with(report: &SpaceReport, is_chosen: impl Fn(&ServerSpace) -> bool) -> BTreeSet<&str> {
@@ -73,10 +76,9 @@ fn waiting_work(advice: Advice, report: &SpaceReport, is_full: bool) -> Option<W
     }
     let servers = BTreeSet::from_iter(waiting(advice.snapshot).flat_map(|work| &work.servers));
     let hosts = hosts_with(report, |server| servers.contains(&server.cs));
-    let place = if hosts.is_empty() { String::new() } else { format!(" on {}", list_hosts(hosts.into_iter(), ", ")) };
-    let remedy = format!("Delete files or volumes, or run {}{place}", advice.command("disk add PATH"));
+    let remedy = advice.add_disks(hosts.into_iter().map(Into::into).collect()).after("Delete files or volumes, or");
     let finding = Vec::from_iter(findings.iter().map(|(_, finding)| finding.as_str())).join("; ");
-    let warning = Warning::new(WarningCode::WaitingForSpace, finding).with_subjects(findings).advise(remedy);
+    let warning = Warning::new(WarningCode::WaitingForSpace, finding).with_subjects(findings).with_remedy(remedy);
     // Unless the cluster is full, the guests' writes are not affected.
     Some(warning.about([Part::BackgroundSpace]).about(is_full.then_some(Part::Space)))
 }
@@ -94,19 +96,19 @@ fn outgrown(advice: Advice, report: &SpaceReport) -> Option<Warning> {
         "the data has outgrown {subject}: after the outage, {} will be lacking there to restore all replicas",
         units::bytes(lacking)
     );
-    let remedy =
-        format!("Delete files or volumes, or after the outage run {} on {names}", advice.command("disk add PATH"));
-    Some(Warning::new(WarningCode::Outgrown, finding).advise(remedy))
+    let remedy = advice
+        .add_disks(hosts.into_iter().map(Into::into).collect())
+        .after("Delete files or volumes, or after the outage");
+    Some(Warning::new(WarningCode::Outgrown, finding).with_remedy(remedy))
 }
 
 fn lax_domains(advice: Advice, report: &SpaceReport) -> Option<Warning> {
     let finding =
         "while others are full or down, the disks of one host or other failure domain can acknowledge a write alone";
-    let remedy = format!(
-        "Run {}, and such a write waits or fails instead",
-        advice.command(&format!("config set {}=1", STRICT_DOMAINS.name))
-    );
-    needs_strict_domains(report).then(|| Warning::new(WarningCode::DomainsNotStrict, finding).advise(remedy))
+    let step = Step::Configure(vec![(&STRICT_DOMAINS, 1)]);
+    let remedy = format!("Run {}, and such a write waits or fails instead", advice.run(&step));
+    needs_strict_domains(report)
+        .then(|| Warning::new(WarningCode::DomainsNotStrict, finding).advise(remedy).with_step(step))
 }
 
 /// Returns the names of the hosts that are down, and whose replicas no other failure domain can take.
@@ -116,5 +118,5 @@ pub(crate) fn awaited_hosts(snapshot: &Snapshot) -> Vec<String> {
         let rebuilds = Rebuilds::of(snapshot.space.as_ref());
         hosts.retain(|host| rebuilds.of_host(host) == Some(Rebuild::NoOtherDomain));
     }
-    hosts.iter().map(|host| escape::text(&host.name).into_owned()).collect()
+    hosts.into_iter().map(|host| host.name).collect()
 }

@@ -1,14 +1,20 @@
 //! Tests that each fault of a cluster has one cause, with a remedy that fits the cluster.
 
 use super::*;
+use crate::Step;
 use session::placements::Placement;
 use types::{CsId, InodeId, Layout, MdsId, SessionId};
+use warning_codes::WarningCode;
+use wire::admin::{AffectedFile, FileProblem, MetadataStatus, MetadataUsage};
+use wire::admin_records::AdminRecords;
 use wire::coordination::Timing;
 use wire::coordination::query::{NodeInfo, NodeState, Overview};
 use wire::health::{Failing, Shortage, Task};
 use wire::jobs::JobReport;
 use wire::power_loss::WaitingChunks;
 use wire::risks::{Cause, Effect, FailurePoint, NewChunks, Risks};
+use wire::settings::INITIAL_VALUES;
+use wire::sites::SiteReport;
 use wire::status::{CleanupReport, ClusterReport, CsReport, CsState, MdsReport};
 use wire::volume::VolumeSummary;
 
@@ -298,4 +304,134 @@ fn a_rise_that_does_not_fit_names_the_lacking_space_and_promises_no_copying() {
     assert!(has(&s, "rise-waiting", "the rise to 3:1 waits for about 200 B") && !has(&s, "too-few-hosts", ""));
     s.has_host_records = false;
     assert!(!has(&s, "rise-waiting", ""));
+}
+
+fn set_records(s: &mut Snapshot, policy: Option<(u8, u8)>, settings: &[(&str, &str)]) {
+    let policy = policy.map(|replicas| serde_json::to_vec(&manage::hosts::Policy { replicas }).unwrap());
+    let settings = settings.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    s.records = Some(AdminRecords { policy, settings, ..AdminRecords::default() });
+}
+
+#[test]
+fn a_cluster_that_has_regrown_is_told_to_raise_its_replicas() {
+    let mut s = cluster(3);
+    set_records(&mut s, Some((3, 2)), &[]);
+    for (root, next) in [((1, 1), "3:1"), ((2, 1), "3:2"), ((3, 1), "3:2"), ((4, 1), "4:2")] {
+        (s.report.norm, s.report.min) = root;
+        let message = only_cause(&s, "replicas-lowered");
+        assert!(message.contains(&format!("`pstorage -c x attr set -p -R / replicas={next}`")), "{message}");
+    }
+    s.report.urgent = 1;
+    assert!(only_cause(&s, "replicas-lowered").contains("Wait until all data has a second replica"));
+
+    // This cluster has yet to raise them by itself.
+    (s.report.norm, s.report.min) = (2, 1);
+    set_records(&mut s, Some((2, 1)), &[]);
+    assert!(only_cause(&s, "too-few-hosts").starts_with("the data is being copied"));
+}
+
+#[test]
+fn two_hosts_need_no_third_if_they_have_a_witness() {
+    let mut s = cluster(3);
+    s.report.cs.pop();
+    (s.report.norm, s.report.min) = (2, 1);
+    assert!(only_cause(&s, "too-few-hosts").starts_with("data has two replicas"));
+    s.report.single = 4;
+    assert!(only_cause(&s, "too-few-hosts").starts_with("data is to have two replicas (4 chunks with one now)"));
+    (s.report.single, s.sites.witnesses) = (0, vec![MdsId(3)]);
+    assert_eq!(evaluate("x", &s).level(), crate::Level::Healthy);
+}
+
+#[test]
+fn an_upgraded_cluster_is_told_about_each_protective_setting_until_it_is_set() {
+    let mut s = cluster(3);
+    let usage = MetadataUsage { memory_limit: 1000, ..MetadataUsage::default() };
+    s.metadata = Some(MetadataStatus { level: wire::hello::FEATURE_LEVEL, usage, ..MetadataStatus::default() });
+    let protective = Vec::from_iter(INITIAL_VALUES.iter().filter(|initial| initial.protection.is_some()));
+    let mut declined = Vec::new();
+    for initial in &protective {
+        set_records(&mut s, Some((3, 2)), &declined);
+        let message = only_cause(&s, "settings-missing");
+        let assignment = format!("config set {}={}", initial.setting.name, initial.setting.show(initial.value));
+        assert!(message.contains(&assignment) && evaluate("x", &s).healthy, "{message}");
+        declined.push((initial.setting.name, "0"));
+    }
+    set_records(&mut s, Some((3, 2)), &declined);
+    assert_eq!(evaluate("x", &s).level(), crate::Level::Healthy);
+
+    // A new cluster that was created by hand has only this one.
+    set_records(&mut s, None, &[("mds.alloc.strict_domains", "1")]);
+    assert_eq!(evaluate("x", &s).level(), crate::Level::Healthy);
+    set_records(&mut s, None, &[]);
+    only_cause(&s, "settings-missing");
+}
+
+#[test]
+fn a_lost_disk_needs_no_replacement_if_its_host_has_another() {
+    let mut s = cluster(3);
+    s.report.cs.push(CsReport { id: CsId(4), ..s.report.cs[2].clone() });
+    stop_server(&mut s);
+    let commands = ["pstorage service csd start", "pstorage -c x disk remove 3", "pstorage -c x disk replace 3 PATH"];
+    assert_commands(&only_cause(&s, "cs-unreachable"), &commands);
+    assert_eq!(evaluate("x", &s).warnings[0].step_if_lost, Some(Step::RemoveDisk(CsId(3))));
+}
+
+#[test]
+fn a_host_that_has_been_given_up_is_not_awaited() {
+    let mut s = with_dead_host(4);
+    (s.report.offline, s.report.led, s.report.cs[2].state) = (1, 60, CsState::Releasing);
+    s.records = Some(AdminRecords::default());
+    assert!(only_cause(&s, "host-down").contains("cs remove --force 3"), "a drain gives nothing up");
+    (s.report.led, s.records) = (0, Some(AdminRecords { given_up: vec![CsId(3)], ..AdminRecords::default() }));
+    let message = only_cause(&s, "host-down");
+    assert!(message.contains("given up already") && !message.contains("check again"), "{message}");
+}
+
+#[test]
+fn a_lower_minimum_is_offered_only_if_a_current_replica_exists() {
+    let mut s = with_dead_host(3);
+    s.report.cs[1].alive = false;
+    (s.report.blocked, s.report.led) = (2, 60);
+    let option = |s: &Snapshot| evaluate("x", s).warnings.into_iter().find(|w| w.code == WarningCode::WritesBlocked);
+    let warning = option(&s).unwrap();
+    let commands = ["pstorage -c x volume set db --replicas 3:1", "pstorage -c x attr set -p -R PATH replicas=3:1"];
+    assert_commands(&warning.message(), &commands);
+    assert!(warning.cause.is_some() && warning.message().contains("are lost if it fails"), "{warning}");
+    s.report.offline = 2;
+    assert!(option(&s).is_none());
+}
+
+#[test]
+fn a_lost_site_takes_few_lines_and_explains_where_the_metadata_servers_are() {
+    let mut s = with_dead_host(3);
+    // Its metadata server has moved to the other site.
+    s.report.mds[2] = MdsReport { alive: true, addr: "10.0.0.2:2513".into(), ..s.report.mds[2].clone() };
+    let site = |name: &str, cs: &[u32]| SiteReport {
+        name: name.into(),
+        cs: cs.iter().copied().map(CsId).collect(),
+        ..SiteReport::default()
+    };
+    let running = SiteReport { metadata: Some(Effect::BlocksWrites), ..site("a", &[1, 2]) };
+    s.sites.sites = vec![running, SiteReport { is_lost: true, ..site("b", &[3]) }];
+    only_cause(&s, "site-down");
+    let lines = evaluate("x", &s).lines();
+    assert!(lines.len() == 3 && lines[2].starts_with("  - also [host-down] [cs-unreachable]"), "{lines:#?}");
+}
+
+#[test]
+fn damaged_data_is_reported_until_its_mark_is_cleared() {
+    let mut s = cluster(3);
+    let file = AffectedFile { ino: InodeId(2), path: Some("/.volumes/vm".into()), problem: FileProblem::Salvaged };
+    s.records = Some(AdminRecords { damaged_files: vec![file], ..AdminRecords::default() });
+    let commands = ["pstorage -c x metadata report", "pstorage -c x volume clear-damage vm"];
+    assert_commands(&only_cause(&s, "data-damaged"), &commands);
+    assert_eq!(evaluate("x", &s).warnings[0].volumes, ["vm"]);
+}
+
+#[test]
+fn a_disk_without_a_name_is_named_after_its_server() {
+    let point = FailurePoint { host: "h1".into(), cs: vec![CsId(1)], lost_chunks: 1, ..FailurePoint::default() };
+    let risks = Risks { points: vec![FailurePoint { disk: Some("0:158".into()), ..point }], ..Risks::default() };
+    let summary = risks::summary(&cluster(3), &risks);
+    assert!(summary.starts_with("the loss of the disk of chunk server 1 on h1 would"), "{summary}");
 }

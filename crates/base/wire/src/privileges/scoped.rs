@@ -64,6 +64,7 @@ impl Msg {
             | Msg::Health(
                 HealthMsg::Query
                 | HealthMsg::QueryRisks
+                | HealthMsg::QueryRecords
                 | HealthMsg::QueryJobs
                 | HealthMsg::QuerySites
                 | HealthMsg::QueryFailover

@@ -59,14 +59,14 @@ impl RestoreFault {
     /// Names the causes and the remedy. `volume` is the name to put into commands.
     pub fn explain(&self, volume: &str) -> String {
         let causes = [
-            (self.clone_has_gaps, "the clone may have been written, flattened or deleted after that backup"),
-            (self.rewrite_is_outdated, "a rollback, stream or import that was unfinished in that backup has continued"),
-            (self.has_reservations, "its SCSI reservations are those of that backup, and may admit a fenced initiator"),
-            (self.lacks_writes, "some of the writes from after that backup may be missing"),
+            (self.clone_has_gaps, "the clone may have been written, flattened or deleted since that state"),
+            (self.rewrite_is_outdated, "a rollback, stream or import that was unfinished in that state has continued"),
+            (self.has_reservations, "its SCSI reservations are those of that state, and may admit a fenced initiator"),
+            (self.lacks_writes, "some of the later writes may be missing"),
         ];
         let causes: Vec<&str> = causes.into_iter().filter(|(applies, _)| *applies).map(|(_, cause)| cause).collect();
         format!(
-            "the metadata was restored from a backup, and {}; run `pstorage volume recover {volume}`",
+            "the metadata was restored or recovered from an earlier state, and {}; run `pstorage volume recover {volume}`",
             causes.join(", and ")
         )
     }

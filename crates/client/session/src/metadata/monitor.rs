@@ -16,6 +16,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
 use types::{ClusterId, CsId, InodeId, MdsId, NodeId};
 use wire::admin::{AdminMsg, MetadataStatus, Reply, Request};
+use wire::admin_records::{AdminRecords, RECORD_MESSAGES};
 use wire::coordination::CoordinationMsg;
 use wire::coordination::query::{Answer, Overview, Query};
 use wire::failover::{FAILOVER_MESSAGES, FailoverReport};
@@ -44,6 +45,8 @@ const SCOPED_DISKS_INTERVAL: Duration = Duration::from_secs(30);
 /// The cluster at one moment. Without a leader (`report.current` is false) only `report.mds` is up to date.
 #[derive(Default)]
 pub struct Snapshot {
+    /// The time of the poll on this host, in nanoseconds since 1970.
+    pub time: i64,
     pub report: Box<ClusterReport>,
     pub health: Health,
     /// `None` without a leader, or if the leader runs the first release.
@@ -80,6 +83,8 @@ pub struct Snapshot {
     pub failover: Option<FailoverReport>,
     /// Set if the cluster has a leader that this host cannot reach.
     pub cut_off: Option<CutOff>,
+    /// `None` without a leader, or if its release does not report them.
+    pub records: Option<AdminRecords>,
     /// The chunks that wait for servers after a power loss.
     pub waiting: Vec<wire::power_loss::WaitingChunks>,
     /// `None` without a leader, or if its release has no erasure coding.
@@ -101,9 +106,25 @@ pub fn check_monitor(name: &str) -> Result<()> {
     keys::check_message(name, &Msg::Health(HealthMsg::Query))
 }
 
+/// Carries the messages of a [`Connection`]. The simulator has its own.
+pub trait Transport {
+    fn send(&mut self, message: &Msg) -> Result<()>;
+    fn receive(&mut self) -> Result<Msg>;
+}
+
+impl Transport for BlockingConnection {
+    fn send(&mut self, message: &Msg) -> Result<()> {
+        Ok(BlockingConnection::send(self, message)?)
+    }
+
+    fn receive(&mut self) -> Result<Msg> {
+        Ok(BlockingConnection::receive(self)?)
+    }
+}
+
 /// A connection to one metadata server.
-pub struct Connection {
-    line: BlockingConnection,
+pub struct Connection<T = BlockingConnection> {
+    line: T,
     features: Features,
     may_monitor: bool,
 }
@@ -120,7 +141,23 @@ impl Connection {
         Ok(Connection { line, features: hello.features(), may_monitor: check_monitor(name).is_ok() })
     }
 
-    fn query(&mut self) -> Result<Snapshot> {
+    /// Connects to a chunk server.
+    pub fn open_chunk_server(name: &str, addresses: &[SocketAddr], cluster: ClusterId, id: CsId) -> Result<Connection> {
+        let identity = ProbeIdentity::with_key(keys::client_id(name)?);
+        let (line, ours, theirs) = probe::exchange_hellos(name, addresses, cluster, identity, TIMEOUT)?;
+        ensure!(theirs.node == NodeId::Cs(id) && theirs.check_compatible(&ours).is_ok(), "another server answered");
+        Ok(Connection { line, features: theirs.features(), may_monitor: false })
+    }
+}
+
+impl<T: Transport> Connection<T> {
+    /// Uses another transport than a socket, to a server that has these features.
+    pub fn over(line: T, features: Features) -> Connection<T> {
+        Connection { line, features, may_monitor: true }
+    }
+
+    /// Asks for everything about the servers, the chunks and the space.
+    pub fn query(&mut self) -> Result<Snapshot> {
         let report = self.call(Msg::ToMds(ToMds::Status { id: 1 }), |reply| match reply {
             Msg::FromMds(FromMds::Status { report, .. }) => Some(report),
             _ => None,
@@ -144,6 +181,7 @@ impl Connection {
         let sites = self.features.contains(SITE_MESSAGES).then(|| self.sites()).transpose()?.unwrap_or_default();
         let space = self.space()?;
         let failover = self.failover()?;
+        let records = self.features.contains(RECORD_MESSAGES).then(|| self.records()).transpose()?.flatten();
         let encoding = self.serves_encoding().then(|| self.encoding_status()).transpose()?.flatten();
         let waiting = match self.serves_waiting_chunks().then(|| self.request(Request::WaitingChunks)).transpose()? {
             Some(Reply::Waiting(waiting)) => waiting,
@@ -158,6 +196,7 @@ impl Connection {
             sites,
             space,
             failover,
+            records,
             waiting,
             encoding,
             ..Snapshot::default()
@@ -191,6 +230,13 @@ impl Connection {
         }
         self.call(Msg::Health(HealthMsg::QueryFailover), |reply| match reply {
             Msg::Health(HealthMsg::Failover(report)) => Some(Some(*report)),
+            _ => None,
+        })
+    }
+
+    fn records(&mut self) -> Result<Option<AdminRecords>> {
+        self.call(Msg::Health(HealthMsg::QueryRecords), |reply| match reply {
+            Msg::Health(HealthMsg::Records(records)) => Some(records.map(|records| *records)),
             _ => None,
         })
     }
@@ -410,14 +456,6 @@ impl Connection {
         Ok(all)
     }
 
-    /// Connects to a chunk server.
-    pub fn open_chunk_server(name: &str, addresses: &[SocketAddr], cluster: ClusterId, id: CsId) -> Result<Connection> {
-        let identity = ProbeIdentity::with_key(keys::client_id(name)?);
-        let (line, ours, theirs) = probe::exchange_hellos(name, addresses, cluster, identity, TIMEOUT)?;
-        ensure!(theirs.node == NodeId::Cs(id) && theirs.check_compatible(&ours).is_ok(), "another server answered");
-        Ok(Connection { line, features: theirs.features(), may_monitor: false })
-    }
-
     /// Sends an administrative request and waits for its reply.
     pub fn request(&mut self, request: Request) -> Result<Reply> {
         self.call(AdminMsg::Request(request).into(), |reply| match reply {
@@ -430,7 +468,7 @@ impl Connection {
     }
 
     /// Sends a message and waits for one that `parse` accepts.
-    pub fn call<T>(&mut self, query: Msg, parse: impl Fn(Msg) -> Option<T>) -> Result<T> {
+    pub fn call<R>(&mut self, query: Msg, parse: impl Fn(Msg) -> Option<R>) -> Result<R> {
         self.line.send(&query)?;
         // Messages about keys may arrive before the reply.
         for _ in 0..8 {
@@ -511,7 +549,7 @@ impl Monitor {
     /// Like [`Self::poll`], but with a key that may not monitor the cluster it succeeds, and reports only the servers.
     pub fn poll_servers(&mut self) -> Result<Snapshot> {
         let from_leader = self.leader.as_mut().and_then(|c| c.query().ok()).filter(|s| s.report.current);
-        let snapshot = match from_leader {
+        let mut snapshot = match from_leader {
             Some(snapshot) => snapshot,
             None => {
                 self.leader = None;
@@ -519,6 +557,7 @@ impl Monitor {
                 self.query_all().inspect_err(|_| self.start_search())?
             }
         };
+        snapshot.time = host::clock::wall_base().saturating_add_unsigned(host::clock::now().0);
         if let Some(leader) = &self.leader {
             self.address_book.merge(&leader.line.address_book);
         }

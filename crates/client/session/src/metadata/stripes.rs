@@ -2,13 +2,13 @@
 
 use crate::keys;
 use crate::leader::Leader;
-use crate::monitor::Connection;
+use crate::monitor::{Connection, Transport};
 use anyhow::Result;
 use types::{InodeId, Layout};
 use wire::Msg;
 use wire::stripes::{EncodingStatus, FILES_MAX, FileEncoding, StripeLocation, StripeMsg};
 
-impl Connection {
+impl<T: Transport> Connection<T> {
     pub(crate) fn query_stripes(&mut self, query: StripeMsg) -> Result<StripeMsg> {
         self.call(query.into(), |reply| if let Msg::Stripe(reply) = reply { Some(*reply) } else { None })
     }

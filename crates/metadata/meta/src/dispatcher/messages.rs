@@ -138,6 +138,10 @@ impl MetaServer {
             {
                 log.propose_location(cx, from, location)
             }
+            (NodeId::Client(_), Msg::Health(HealthMsg::QueryRecords)) => {
+                let records = crate::reporting::admin_records(cx);
+                fx.send.push((from, Msg::Health(HealthMsg::Records(records.map(Box::new)))));
+            }
             (NodeId::Client(_), Msg::Health(HealthMsg::QueryJobs)) => {
                 fx.send.push((from, Msg::Health(HealthMsg::Jobs(self.list_jobs()))));
             }

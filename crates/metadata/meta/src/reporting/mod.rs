@@ -8,6 +8,7 @@ mod health;
 mod metadata;
 mod monitor;
 mod paths;
+mod records;
 mod space;
 mod status;
 mod waiting;
@@ -16,6 +17,7 @@ pub(crate) use disks::log_failing_disk;
 pub(crate) use files::{reported_files, unreadable_files};
 pub(crate) use metadata::MetadataReporter;
 pub(crate) use monitor::Monitor;
+pub(crate) use records::admin_records;
 pub(crate) use status::send_events;
 pub(crate) use waiting::waiting_chunks;
 

@@ -1,7 +1,10 @@
-//! Counts the existing chunks that depend on each site, host and disk. It walks the index of replicas, and reads no chunk record.
+//! Counts the existing chunks that depend on each site, host and disk. It walks the index of replicas. Only with strict
+//! domains does it also read each chunk's record, once.
 
 use super::topology::Topology;
 use crate::budget::{Budget, ENTRIES_PER_UNIT};
+use crate::context::Context;
+use crate::servers::{ChunkServers, servers_of};
 use meta_state::{ReplicaIndex, State};
 use std::collections::BTreeSet;
 use types::{ChunkId, CsId, InodeId, Nanos};
@@ -28,6 +31,8 @@ pub(super) struct Count {
     current: Affected,
     next_chunk: ChunkId,
     next_stripe: (InodeId, u32),
+    /// The last chunk whose failure domains have been examined.
+    last_examined: ChunkId,
 }
 
 fn down(topology: &Topology) -> BTreeSet<CsId> {
@@ -45,11 +50,14 @@ impl Count {
             current: Affected::default(),
             next_chunk: ChunkId::NONE,
             next_stripe: Default::default(),
+            last_examined: ChunkId::NONE,
         }
     }
 
     pub fn is_valid_for(&self, topology: &Topology) -> bool {
-        self.topology.domains == topology.domains && self.down == down(topology)
+        self.topology.domains == topology.domains
+            && self.topology.has_strict_domains == topology.has_strict_domains
+            && self.down == down(topology)
     }
 
     /// Returns the result for the domain with this index.
@@ -58,8 +66,38 @@ impl Count {
     }
 
     /// Continues until the budget is spent. Returns true at the end.
-    pub fn step(&mut self, state: &State, budget: &mut Budget) -> bool {
-        self.count_chunks(state.replicas(), budget) && self.count_stripes(state, budget)
+    pub fn step(&mut self, cx: &Context, servers: &ChunkServers, budget: &mut Budget) -> bool {
+        self.count_chunks(cx.state.replicas(), budget)
+            && self.count_crowded_chunks(cx, servers, budget)
+            && self.count_stripes(&cx.state, budget)
+    }
+
+    /// Adds the chunks that a failure would leave with enough replicas, but in too few hosts or racks.
+    fn count_crowded_chunks(&mut self, cx: &Context, servers: &ChunkServers, budget: &mut Budget) -> bool {
+        let placing = servers.placing(cx);
+        for chunk in cx.state.chunks_after(self.last_examined).take_while(|_| self.topology.has_strict_domains) {
+            if !budget.take() {
+                return false;
+            }
+            self.last_examined = chunk;
+            let Some(record) = cx.state.chunk(chunk).filter(|record| record.min > 1) else { continue };
+            let (rule, members) = (cx.rule_of(chunk), servers_of(&record.view));
+            let running = Vec::from_iter(members.iter().copied().filter(|cs| !self.down.contains(cs)));
+            if placing.spread(rule.domain, &running) == running.len()
+                || placing.lacks_domains(rule, &members, &running, None)
+            {
+                continue;
+            }
+            budget.charge(self.topology.domains.len() / ENTRIES_PER_UNIT);
+            for (domain, affected) in self.topology.domains.iter().zip(&mut self.finished) {
+                let kept = Vec::from_iter(running.iter().copied().filter(|cs| !domain.cs.contains(cs)));
+                let lost_site = domain.site.as_ref().and(domain.cs.first().copied());
+                let is_blocked = (rule.min..running.len()).contains(&kept.len())
+                    && placing.lacks_domains(rule, &members, &kept, lost_site);
+                affected.blocked += u64::from(is_blocked);
+            }
+        }
+        true
     }
 
     fn count_stripes(&mut self, state: &State, budget: &mut Budget) -> bool {

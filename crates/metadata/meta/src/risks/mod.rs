@@ -101,7 +101,7 @@ impl RiskAssessor {
             self.cursor.schedule(cx.now + ANNOUNCE_INTERVAL);
         }
         let mut budget = Budget::new(ENTRIES_PER_SWEEP / ENTRIES_PER_UNIT);
-        if let Some(count) = self.running.take_if(|count| count.step(&cx.state, &mut budget)) {
+        if let Some(count) = self.running.take_if(|count| count.step(cx, cluster.servers, &mut budget)) {
             self.latest = Some(count);
             self.cursor.finish();
             self.cursor.schedule(cx.now + COUNT_INTERVAL);
@@ -116,7 +116,7 @@ impl RiskAssessor {
         let topology = self.topology(cluster);
         if !is_large(cx) {
             let mut count = Count::new(topology.clone(), cx.now);
-            count.step(&cx.state, &mut Budget::new(usize::MAX / ENTRIES_PER_UNIT));
+            count.step(cx, cluster.servers, &mut Budget::new(usize::MAX / ENTRIES_PER_UNIT));
             self.latest = Some(count);
         }
         // A count says nothing about other servers than it was made for.

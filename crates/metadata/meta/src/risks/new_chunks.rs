@@ -49,11 +49,14 @@ pub(super) struct Candidates<'a> {
     now: Servers<'a>,
     /// The candidates if every server accepted replicas.
     at_best: Servers<'a>,
+    /// If the minimum counts hosts, these are the servers that could take a replica.
+    needed_apart: Option<Vec<&'a ChunkServer>>,
 }
 
 impl<'a> Candidates<'a> {
     pub fn new(topology: &'a Topology, layout: Layout, rule: Rule) -> Candidates<'a> {
         let mut now = Servers::preferred(topology.cs.iter().filter(|server| server.is_eligible), rule);
+        let mut needed_apart = None;
         if rule.domain != placement::Domain::Disk {
             let counted = topology.cs.iter().filter(|server| server.is_counted && rule.allows(server.tier));
             let hosts = Servers::of(counted).hosts.len();
@@ -62,12 +65,29 @@ impl<'a> Candidates<'a> {
             if topology.has_strict_domains && now.hosts.len() < rule.min && hosts >= rule.min {
                 now = Servers::of(std::iter::empty());
             }
+            if topology.has_strict_domains && hosts >= rule.min {
+                needed_apart =
+                    Some(topology.cs.iter().filter(|server| server.is_eligible && rule.allows(server.tier)).collect());
+            }
         }
-        Candidates { layout, rule, now, at_best: Servers::preferred(topology.cs.iter(), rule) }
+        Candidates { layout, rule, now, needed_apart, at_best: Servers::preferred(topology.cs.iter(), rule) }
     }
 
     /// Returns the effect of the domain's failure. There is none if no chunk can be created as it is.
     pub fn without(&self, domain: &Domain) -> Option<NewChunks> {
+        self.lacks_replicas_without(domain).or_else(|| self.lacks_hosts_without(domain))
+    }
+
+    fn lacks_hosts_without(&self, domain: &Domain) -> Option<NewChunks> {
+        let left =
+            Servers::of(self.needed_apart.as_ref()?.iter().copied().filter(|server| !domain.cs.contains(&server.id)));
+        let cause =
+            if self.at_best.hosts.len() > self.rule.min { Cause::UnavailableServers } else { Cause::TooFewHosts };
+        let is_blocked = left.hosts.len() < self.rule.min && self.now.ids.len() >= self.rule.min;
+        is_blocked.then_some(NewChunks { effect: Effect::BlocksWrites, layout: self.layout, cause })
+    }
+
+    fn lacks_replicas_without(&self, domain: &Domain) -> Option<NewChunks> {
         let (layout, rule, min) = (self.layout, self.rule, usize::from(self.layout.min));
         let left = self.now.replicas_outside(domain, rule).filter(|left| *left < min && self.now.ids.len() >= min)?;
         let cause = if layout.norm == 1 {

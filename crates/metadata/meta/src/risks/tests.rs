@@ -79,6 +79,15 @@ fn strict_domains_keep_new_data_off_a_single_host() {
 }
 
 #[test]
+fn with_strict_domains_new_data_needs_both_of_two_hosts() {
+    let mut two_hosts = topology("a a b", "x y z");
+    two_hosts.has_strict_domains = true;
+    let names = Vec::from_iter(causes(&two_hosts, layout(3, 2), false).into_iter().map(|(name, ..)| name));
+    assert_eq!(names, ["a", "b", "bcs2"]);
+    assert_eq!(causes(&two_hosts, layout(3, 1), false), []);
+}
+
+#[test]
 fn a_host_gets_no_second_replica_in_place_of_one_that_is_away() {
     let mut degraded = topology("a/1 a/2 b/1 b/2 c/1", "x y z");
     degraded.cs[4].is_eligible = false;

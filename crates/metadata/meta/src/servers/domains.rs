@@ -66,6 +66,20 @@ impl Placing<'_> {
         self.domains().missing(rule, &self.sites.one_server_of_each_down_site(self.cx), members, kept)
     }
 
+    /// Whether the members on `kept` are in too few hosts or racks to acknowledge writes. `lost_site` is a server of a site that is
+    /// assumed to be declared down.
+    pub fn lacks_domains(&self, rule: Rule, members: &[CsId], kept: &[CsId], lost_site: Option<CsId>) -> bool {
+        let mut down = self.sites.one_server_of_each_down_site(self.cx);
+        down.extend(lost_site.filter(|cs| !self.is_in_down_site(*cs)));
+        self.missing_kind(rule, Some(members), kept).is_some()
+            && self.domains().missing(rule, &down, Some(members), kept).is_some()
+    }
+
+    fn is_in_down_site(&self, cs: CsId) -> bool {
+        let sites = self.cx.state.sites();
+        sites.site_of(cs).is_some_and(|site| sites.is_down(site))
+    }
+
     /// Whether these servers are enough, and in enough hosts or racks, for a new chunk to acknowledge writes.
     pub fn has_min(&self, rule: Rule, servers: &[CsId]) -> bool {
         servers.len() >= rule.min && self.missing_kind(rule, None, servers).is_none()
@@ -133,6 +147,19 @@ impl Placing<'_> {
             return None;
         }
         self.domains().better_victim(rule, &self.not_dead(members), victim)
+    }
+
+    /// Whether a new replica on `cs` lets one of the `leaving` members go, or at least spreads the replicas further.
+    /// Otherwise the trim would drop the new replica or its neighbour again, and the copying would never end.
+    pub(super) fn can_replace(&self, rule: Rule, staying: &[CsId], leaving: &[CsId], cs: CsId) -> bool {
+        let Some(first) = leaving.first() else { return true };
+        let before = [staying, leaving].concat();
+        if before.len() < rule.replicas || leaving.iter().any(|cs| self.is_dead(*cs)) {
+            return true;
+        }
+        let joined = [&before[..], &[cs]].concat();
+        let Some(dropped) = self.better_victim(rule, &joined, *first) else { return true };
+        leaving.contains(&dropped) || self.is_further_apart(rule, &before, &without(&joined, dropped))
     }
 
     /// Returns the number of failures that it takes to lose those of these replicas that are not dead.

@@ -52,12 +52,14 @@ pub struct Fixture {
     pub busy_files: u32,
     /// Those files also get a little new data.
     pub adds_data: bool,
+    /// The hosts that are in racks of their own.
+    pub in_own_rack: Vec<u32>,
     config: ClusterConfig,
     rng: Rng,
     hosts: Vec<HostId>,
-    mds: Vec<SlotId>,
-    operator: SlotId,
-    inodes: Vec<InodeId>,
+    pub mds: Vec<SlotId>,
+    pub operator: SlotId,
+    pub inodes: Vec<InodeId>,
     next_tick: u64,
     /// It is `None` until the cluster has been filled.
     reserve: Option<ReserveChecker>,
@@ -105,6 +107,7 @@ impl Fixture {
             guest: Guest::new(guest, shape.files.len(), rng.fork(1)),
             busy_files: 0,
             adds_data: false,
+            in_own_rack: Vec::new(),
             config,
             rng,
             hosts: Vec::new(),
@@ -138,7 +141,8 @@ impl Fixture {
         let cs = CsId(servers::FIRST_CS + self.topology.disks.len() as u32);
         // A resync stores a whole replica in one record, which may take a quarter of the journal.
         let journal = (4 * self.replica_max()).next_multiple_of(1 << 20) + (1 << 20);
-        let config = ClusterConfig { sizes: Sizes { segments: mib, journal, ..SIZES }, ..self.config };
+        let racks = if self.in_own_rack.contains(&host) { host + 1 } else { self.config.racks };
+        let config = ClusterConfig { sizes: Sizes { segments: mib, journal, ..SIZES }, racks, ..self.config };
         let rules = config.switches.rules;
         let start = move |ctx| {
             let mut actor = servers::start_chunk_server(ctx, cs, (host, 0), &MDS, rules, &config, Incarnation::NONE)?;

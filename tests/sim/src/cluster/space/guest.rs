@@ -17,6 +17,8 @@ pub enum Action {
     Extend,
     Overwrite,
     Verify,
+    /// Reads all that has been written to a chunk.
+    VerifyAll,
     Close,
 }
 
@@ -54,11 +56,20 @@ pub struct Guest {
     rng: Rng,
     last_value: u64,
     pub acknowledged: u64,
+    /// The number of writes that have failed with ENOSPC.
+    pub refused: u64,
 }
 
 impl Guest {
     pub fn new(slot: SlotId, files: usize, rng: Rng) -> Guest {
-        Guest { slot, files: (0..files).map(|_| File::default()).collect(), rng, last_value: 0, acknowledged: 0 }
+        Guest {
+            slot,
+            files: (0..files).map(|_| File::default()).collect(),
+            rng,
+            last_value: 0,
+            acknowledged: 0,
+            refused: 0,
+        }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -107,6 +118,7 @@ impl Guest {
             _ if length == 0 => return false,
             Action::Extend if length == CHUNK_BLOCKS => return false,
             Action::Extend => (start + length, 1),
+            Action::VerifyAll => (start, length),
             Action::Overwrite | Action::Verify => {
                 // The store redirects long writes, and changes the blocks of short ones in place.
                 let count = if self.rng.percent(15) { length.min(16) } else { 1 };
@@ -116,7 +128,7 @@ impl Guest {
         let mut values = Vec::new();
         let op = match action {
             Action::Close => AppOp::Close { file },
-            Action::Verify => AppOp::Read { file, block, count },
+            Action::Verify | Action::VerifyAll => AppOp::Read { file, block, count },
             _ => {
                 for at in block..block + count {
                     self.last_value += 1;
@@ -142,6 +154,7 @@ impl Guest {
         }
         match (&request.op, finished.answer) {
             (_, AppResult::Failed(why)) if why == ClientError::Meta(MetaError::NoSpace).to_string() => {
+                self.refused += 1;
                 return Ok(Some(Refusal { action: request.action, file, index }));
             }
             (_, AppResult::Failed(why)) => {

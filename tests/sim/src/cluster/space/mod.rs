@@ -5,12 +5,12 @@
 //! of the hosts, racks and sites, and with the bytes on the disks.
 
 mod check;
-mod fixture;
-mod guest;
+pub(super) mod fixture;
+pub(super) mod guest;
 pub mod scenarios;
-mod seeds;
-mod shape;
-mod topology;
+pub(super) mod seeds;
+pub(super) mod shape;
+pub(super) mod topology;
 mod views;
 
 pub(super) use check::hosts::HostChecker;

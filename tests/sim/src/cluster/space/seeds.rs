@@ -33,34 +33,52 @@ enum Event {
     SlowDisk(CsId),
 }
 
-struct Run {
-    fixture: Fixture,
-    rng: Rng,
+pub struct Run {
+    pub fixture: Fixture,
+    pub rng: Rng,
 }
 
 /// Runs one seed. `listen` receives the trace lines.
 pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     marks::take_counts();
-    let mut rng = Rng::new(seed);
-    let fixture = Fixture::new(Shape::draw(&mut rng), switches, rng.fork(1), listen);
-    let mut run = Run { fixture, rng };
-    let failure = run.run_events().err().map(|reason| Failure { reason, detail: run.fixture.describe_disks() });
-    let Fixture { world, guest, .. } = run.fixture;
-    let mut stats = Stats {
-        acknowledged: guest.acknowledged,
-        net: world.network.stats,
-        time: world.now(),
-        counts: world.counts.clone(),
-        coverage: world.coverage.clone(),
-        ..Stats::default()
-    };
-    stats.coverage.collect_points();
-    Outcome { seed, failure, stats, hash: world.trace.value() }
+    let mut run = Run::new(seed, switches, listen);
+    let result = run.run_events();
+    run.into_outcome(seed, result)
 }
 
 impl Run {
+    pub fn new(seed: u64, switches: Switches, listen: Option<Sink>) -> Run {
+        let mut rng = Rng::new(seed);
+        let fixture = Fixture::new(Shape::draw(&mut rng), switches, rng.fork(1), listen);
+        Run { fixture, rng }
+    }
+
+    pub fn into_outcome(self, seed: u64, result: Result<(), String>) -> Outcome {
+        let failure = result.err().map(|reason| Failure { reason, detail: self.fixture.describe_disks() });
+        let Fixture { world, guest, .. } = self.fixture;
+        let mut stats = Stats {
+            acknowledged: guest.acknowledged,
+            net: world.network.stats,
+            time: world.now(),
+            counts: world.counts.clone(),
+            coverage: world.coverage.clone(),
+            ..Stats::default()
+        };
+        stats.coverage.collect_points();
+        Outcome { seed, failure, stats, hash: world.trace.value() }
+    }
+
     fn run_events(&mut self) -> Result<(), String> {
-        self.fixture.fill(self.rng.range(50, 96))?;
+        self.start(50..96)?;
+        for _ in 0..EVENTS {
+            self.run_event()?;
+        }
+        self.fixture.finish()
+    }
+
+    /// Fills the cluster to a percentage in this range, and starts the guest.
+    pub fn start(&mut self, percent: std::ops::Range<u64>) -> Result<(), String> {
+        self.fixture.fill(self.rng.range(percent.start, percent.end))?;
         // The leader repairs a closed file by itself, and an open one through its writer.
         let files = self.fixture.shape.files.len() as u32;
         self.fixture.busy_files = self.rng.range(1, u64::from(files) + 1) as u32;
@@ -68,21 +86,19 @@ impl Run {
         for file in self.fixture.busy_files..files {
             self.fixture.begin(file, Action::Close);
         }
-        for _ in 0..EVENTS {
-            let Some(event) = (0..20).find_map(|_| self.draw_event()) else { continue };
-            self.fixture.world.note(|| format!("EVENT {event:?}"));
-            self.inject(event);
-            if self.rng.percent(25) {
-                self.fixture.run_for(self.rng.below(7 * S))?;
-                self.change_leader();
-            }
-            if self.rng.percent(70) {
-                self.fixture.settle()?;
-            } else {
-                self.fixture.run_for(self.rng.range(S, 7 * S))?;
-            }
+        Ok(())
+    }
+
+    /// Injects a random event, and lets time pass.
+    pub fn run_event(&mut self) -> Result<(), String> {
+        let Some(event) = (0..20).find_map(|_| self.draw_event()) else { return Ok(()) };
+        self.fixture.world.note(|| format!("EVENT {event:?}"));
+        self.inject(event);
+        if self.rng.percent(25) {
+            self.fixture.run_for(self.rng.below(7 * S))?;
+            self.change_leader();
         }
-        self.fixture.finish()
+        if self.rng.percent(70) { self.fixture.settle() } else { self.fixture.run_for(self.rng.range(S, 7 * S)) }
     }
 
     fn change_leader(&mut self) {

@@ -55,6 +55,21 @@ case_lost-chunks() {
 	is_healthy
 }
 
+case_data-damaged() {
+	add_doomed_server
+	pstorage volume import logs data --format raw --tier 1
+	give_up_doomed_server
+	code=lost-chunks appears
+	follow 'accept-loss --all --zeros'
+	appears /.volumes/logs
+	follow 'metadata report' | grep /.volumes/logs
+	while status_is 'any(.warnings[]; .code == "data-damaged")'; do
+		appears
+		follow 'volume clear-damage'
+	done
+	clears
+}
+
 case_snapshot-damaged() {
 	add_doomed_server
 	pstorage volume import db data --format raw --tier 1

@@ -7,8 +7,9 @@ use testkit::hosts::Operator;
 
 type Case = fn(&mut Cluster) -> Result<()>;
 
-pub const CASES: [(&str, Case); 7] = [
+pub const CASES: [(&str, Case); 8] = [
     ("too-few-hosts", too_few_hosts),
+    ("replicas-lowered", replicas_lowered),
     ("node-down", node_down),
     ("cs-unreachable", cs_unreachable),
     ("no-quorum", no_quorum),
@@ -98,6 +99,14 @@ fn too_few_hosts(c: &mut Cluster) -> Result<()> {
         let output = c.follow(1, &advice, "token create")?;
         c.join(&output)?;
     }
+    c.clears()
+}
+
+fn replicas_lowered(c: &mut Cluster) -> Result<()> {
+    c.grow()?;
+    c.o.run_ok(1, "pstorage attr set -p -R / replicas=2:1")?;
+    let advice = c.appears("replicas=3:2")?;
+    c.follow(1, &advice, "attr set")?;
     c.clears()
 }
 

@@ -56,6 +56,19 @@ case_paused() {
 	clears
 }
 
+case_writes-blocked() {
+	stop_cs 2 3
+	appears 'volume set vm'
+	advice=$(jq -r '.warnings[] | select(.code == "writes-blocked") | .message' status.json)
+	advises 'are lost if it fails'
+	follow 'volume set'
+	await status_is 'all(.warnings[]; .code != "writes-blocked" or .volumes == [])'
+	start_cs 2 3
+	clears
+	pstorage volume set vm --replicas 3:2
+	is_healthy
+}
+
 case_offline-chunks() {
 	stop_cs 1 2 3
 	# The effect on volumes comes from a scan, which may have run while the last server was up.

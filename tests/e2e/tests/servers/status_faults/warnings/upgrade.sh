@@ -12,3 +12,12 @@ case_upgrade-pending() {
 	follow 'upgrade finalize'
 	clears
 }
+
+case_settings-missing() {
+	pstorage service mdsd restart
+	pstorage service csd restart
+	await pstorage upgrade finalize
+	appears volume.keep_deleted
+	follow 'config set'
+	clears
+}

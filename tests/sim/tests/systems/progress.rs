@@ -1,0 +1,40 @@
+//! Tests that the seeds of the progress system find the stalls of release 0.4 by themselves.
+#![cfg(feature = "cluster")]
+
+use replica::rules::Rules;
+use sim::cluster::{Switches, progress};
+
+/// Fails unless each of these checks stops one of the first seeds, which passes with all rules.
+fn expect_failures(rules: Rules, checks: &[&str]) {
+    let mut missing = checks.to_vec();
+    for seed in 1..=100 {
+        let (outcome, _) = marks::record_violations(|| progress::run(seed, Switches { rules, ..Switches::ALL }, None));
+        let Some(failure) = outcome.failure else { continue };
+        let is_found = |check: &&str| failure.reason.starts_with(&format!("{check}:"));
+        if missing.iter().any(is_found) && progress::run(seed, Switches::ALL, None).failure.is_none() {
+            missing.retain(|check| !is_found(check));
+        }
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed fails the checks {missing:?}");
+}
+
+#[test]
+fn the_checks_fail_if_a_change_of_lease_cancels_joins() {
+    expect_failures(Rules { joins_outlive_leases: false, ..Rules::ALL }, &["copy", "balance"]);
+}
+
+#[test]
+fn the_checks_fail_if_a_stuck_chunk_blocks_its_file() {
+    expect_failures(Rules { stalled_chunks_block_only_themselves: false, ..Rules::ALL }, &["read", "request"]);
+}
+
+#[test]
+fn the_same_seed_is_the_same_run() {
+    let [first, again, other] = [1, 1, 2].map(|seed| progress::run(seed, Switches::ALL, None));
+    assert_eq!(first.hash, again.hash);
+    assert_ne!(first.hash, other.hash);
+    assert!(first.stats.counts["progress: checks"] > 0, "{:?}", first.stats);
+}
