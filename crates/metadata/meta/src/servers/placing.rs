@@ -82,7 +82,9 @@ impl Placing<'_> {
         // A member that is being drained still acknowledges writes.
         let running = leaving.iter().filter(|cs| self.servers.get(cs).is_some_and(|s| s.is_running(self.cx.now)));
         let min = rule.min.saturating_sub(running.count());
-        self.choose_up_to_min(|cs| self.is_eligible(cs) && !leaving.contains(&cs), n, rule, staying, min, seed)
+        let is_suitable =
+            |cs| self.is_eligible(cs) && !leaving.contains(&cs) && self.can_replace(rule, staying, leaving, cs);
+        self.choose_up_to_min(is_suitable, n, rule, staying, min, seed)
     }
     /// Like [`Self::choose`], but among the `candidates`, however full they are.
     pub fn choose_useful(
