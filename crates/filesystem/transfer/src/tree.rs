@@ -2,8 +2,10 @@
 //!
 //! One pass [finds](prune) what differs from the snapshot, and another [creates](fill) or replaces it. What the snapshot lacks is
 //! removed last, so a run that fails leaves no file missing. Only if a quota has no [room] for both versions does the
-//! removal come first. No pass keeps a record of its progress, so an interrupted run is simply repeated.
+//! removal come first. No pass keeps a record of its progress, so an interrupted run is simply repeated. Meanwhile, no directory
+//! gives more [access] than it has in both versions.
 
+mod access;
 mod fill;
 mod prune;
 mod room;

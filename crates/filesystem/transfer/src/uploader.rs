@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use types::{InodeId, Layout};
 use wire::LeaseKind;
+use wire::details::AclKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime, XattrMode};
 
 /// Maximum number of files in flight.
@@ -36,6 +37,9 @@ const MAX_UNRECORDED_BYTES: u64 = 16 << 20;
 /// Time limit for each step of saving progress after an interrupt.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The permission bits of a file's owner.
+pub(crate) const OWNER_PERMISSIONS: u16 = 0o700;
+
 /// A file to create.
 pub struct NewFile {
     /// The path to show in error messages.
@@ -46,6 +50,7 @@ pub struct NewFile {
     pub new: NewInode,
     /// Access time to set, if any.
     pub atime: Option<i64>,
+    /// An empty access control list removes the one that the file inherits.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
     /// The content comes from a damaged file, and gets the same mark.
     pub is_damaged: bool,
@@ -118,6 +123,8 @@ struct Job {
     recorded: u64,
     recording: bool,
     attributes: usize,
+    /// Only the owner has access until the access control list is set. Without the list, the mode would admit others.
+    is_private: bool,
 }
 impl Job {
     fn is_data(&self) -> bool {
@@ -220,6 +227,7 @@ impl<'a> Uploader<'a> {
     }
     fn new_job(w: NewFile) -> Job {
         Job {
+            is_private: w.xattrs.iter().any(|(name, _)| name == AclKind::Access.xattr()),
             file: w,
             ino: InodeId::NONE,
             step: Step::Creating,
@@ -519,13 +527,14 @@ impl<'a> Uploader<'a> {
     }
     fn finish(&mut self, id: u64, job: &mut Job) -> Result<bool> {
         let atime = job.file.atime.map(SetTime::At);
-        if !job.is_data() && atime.is_none() {
+        if !job.is_data() && atime.is_none() && !job.is_private {
             return self.rename_to_final(id, job);
         }
         job.step = Step::Finishing;
         let size = job.is_data().then(|| job.size());
         let mtime = job.file.new.mtime.map(SetTime::At);
-        let set = SetAttr { mtime, atime, size, ..SetAttr::default() };
+        let mode = job.is_private.then_some(job.file.new.mode);
+        let set = SetAttr { mode, mtime, atime, size, ..SetAttr::default() };
         self.submit_meta(id, Request::Step, MetaOp::Setattr { ino: job.ino, set });
         Ok(true)
     }
@@ -615,7 +624,9 @@ impl<'a> Uploader<'a> {
 /// resumable and a later run must be able to find it.
 fn create_op(job: &Job) -> MetaOp {
     let w = &job.file;
-    let (parent, new, layout) = (w.parent, w.new.clone(), w.layout);
+    let (parent, layout) = (w.parent, w.layout);
+    let mode = if job.is_private { w.new.mode & OWNER_PERMISSIONS } else { w.new.mode };
+    let new = NewInode { mode, ..w.new.clone() };
     let name = job.temp_name.as_ref().unwrap_or(&w.name).clone();
     match &w.content {
         Content::Inline(b) => MetaOp::Create { parent, name, new, body: Some(b.clone()), layout, exclusive: true },

@@ -31,6 +31,15 @@ impl Network {
         };
         [self.ip, upper].map(|ip| Network { ip, prefix: 1 }).into()
     }
+
+    /// Returns the form for Samba's `hosts allow`. Samba reads a prefix of three digits as a netmask of zeros, which admits all
+    /// hosts, so such a prefix is written as its netmask.
+    pub(crate) fn for_samba(self) -> String {
+        match self.prefix {
+            100..128 => format!("{}/{}", self.ip, Ipv6Addr::from_bits(u128::MAX << (128 - self.prefix))),
+            _ => self.to_string(),
+        }
+    }
 }
 
 impl FromStr for Network {
@@ -88,5 +97,13 @@ mod tests {
         for text in ["", "*", "host", "0.0.0.0", "192.0.2.7/24", "192.0.2.0/33", "192.0.2.0/", "::1/0", "192.0.2.1;"] {
             assert!(text.parse::<Network>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn samba_gets_no_prefix_of_three_digits() {
+        let for_samba = |text: &str| text.parse::<Network>().unwrap().for_samba();
+        assert_eq!(for_samba("fd00:1::/112"), "fd00:1::/ffff:ffff:ffff:ffff:ffff:ffff:ffff:0");
+        assert_eq!(for_samba("fd00:1::/99"), "fd00:1::/99");
+        assert_eq!(for_samba("fd00:1::1/128"), "fd00:1::1");
     }
 }

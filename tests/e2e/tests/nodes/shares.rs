@@ -121,6 +121,10 @@ impl Shares {
         ensure!(self.admin("seq 100000 | cmp - data/by-smb; stat -c %u:%g data/by-smb")? == "1200:1300\n");
         self.expect("smb writer%wrong ls", false, "LOGON_FAILURE")?;
         self.expect("smb % ls", false, "ACCESS_DENIED")?;
+        let change =
+            "printf '%s\\n' secret-1 own-secret own-secret | smbpasswd -c /dev/null -s -r 192.168.0.51 -U writer";
+        self.expect(change, false, "ACCESS_DENIED")?;
+        self.expect("smb writer%secret-1 ls", true, "by-smb")?;
         self.admin("p share set docs --allow 192.168.1.0/24")?;
         self.expect("smb writer%secret-1 ls", false, "negotiation failed")?;
         self.admin("p share set docs --allow 0.0.0.0/0,::/0")?;

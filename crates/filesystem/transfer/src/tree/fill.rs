@@ -1,7 +1,7 @@
 //! Creates the entries of a snapshot that the target lacks or has changed, and gives its directories their attributes.
 
 use super::prune::{Difference, Fate};
-use super::{BATCH, SHARED_SIZE_MIN, TreeSummary, child, find, list, outcome, submit};
+use super::{BATCH, SHARED_SIZE_MIN, TreeSummary, access, child, find, list, outcome, submit};
 use crate::progress::Meter;
 use crate::source::Source;
 use crate::uploader::{Content, NewFile, Uploader};
@@ -31,6 +31,8 @@ struct Directory {
     is_bare: bool,
     /// The target already has the attributes of the source.
     is_final: bool,
+    /// This run has created the target, which admits only its owner until it is finished.
+    is_new: bool,
 }
 
 /// The queries about an entry that is about to be created.
@@ -66,7 +68,8 @@ pub(super) fn run(
     observer: &dyn Observer,
 ) -> Result<Unfinished> {
     let outdated = differences.iter().map(|difference| (difference.parent, &difference.outdated[..])).collect();
-    let unvisited = vec![Directory { source, target, shown: ".".into(), is_bare: false, is_final: false }];
+    let unvisited =
+        vec![Directory { source, target, shown: ".".into(), is_bare: false, is_final: false, is_new: false }];
     let (to, (first, links, unfinished)) = (Uploader::new(link, Meter::new(observer, "copying")), Default::default());
     let mut fill = Fill { to, summary, outdated, first, links, unvisited, unfinished };
     while let Some(directory) = fill.unvisited.pop() {
@@ -109,6 +112,12 @@ fn xattrs(link: &mut Link, ino: InodeId, has_records: bool) -> Result<Xattrs> {
 impl Fill<'_> {
     fn visit(&mut self, mut directory: Directory) -> Result<()> {
         let link = &mut *self.to.link;
+        let may_differ = !directory.is_new && !(directory.is_final && directory.is_bare);
+        if may_differ {
+            let is_restricted = access::restrict(link, &directory.source, directory.target, directory.is_bare)
+                .with_context(|| format!("cannot change `{}`", directory.shown))?;
+            directory.is_final &= !is_restricted;
+        }
         let wanted = list(link, directory.source.ino, &directory.shown)?;
         let mut present = list(link, directory.target, &directory.shown)?;
         if let Some(outdated) = self.outdated.get(&directory.target) {
@@ -126,7 +135,15 @@ impl Fill<'_> {
                 }
                 Some(DirEntry { attr, bare, .. }) if entry.attr.kind == FileKind::Dir => {
                     let (is_bare, is_final) = (entry.bare && *bare, settable(attr) == settable(&entry.attr));
-                    self.unvisited.push(Directory { source: entry.attr, target: attr.ino, shown, is_bare, is_final });
+                    let target = attr.ino;
+                    self.unvisited.push(Directory {
+                        source: entry.attr,
+                        target,
+                        shown,
+                        is_bare,
+                        is_final,
+                        is_new: false,
+                    });
                 }
                 Some(_) => {}
                 None => missing.push(entry),
@@ -143,13 +160,7 @@ impl Fill<'_> {
     fn create_all(&mut self, directory: &Directory, missing: &[DirEntry]) -> Result<()> {
         let link = &mut *self.to.link;
         let inherited = layout_of(link.meta(MetaOp::Getattr { ino: directory.source.ino })??)?;
-        // The new entries have lists of their own, and must not inherit one. It returns with the other attributes.
-        if !directory.is_bare {
-            match link.meta(MetaOp::Removexattr { ino: directory.target, name: AclKind::Default.xattr().into() })? {
-                Ok(_) | Err(MetaError::NoAttr) => {}
-                Err(error) => return Err(error).with_context(|| format!("cannot change `{}`", directory.shown)),
-            }
-        }
+        let inherits_acl = !directory.is_bare && access::acl_of(link, directory.target, AclKind::Default)?.is_some();
         for batch in missing.chunks(BATCH) {
             self.to.meter.observer.check_cancelled()?;
             let link = &mut *self.to.link;
@@ -163,17 +174,23 @@ impl Fill<'_> {
             let files = batch.iter().zip(queries).map(describe).collect::<Result<Vec<_>>>()?;
             for (entry, file) in batch.iter().zip(files) {
                 let shown = file.display_path.clone();
-                self.create(entry, file).with_context(|| format!("cannot create `{shown}`"))?;
+                self.create(entry, file, inherits_acl).with_context(|| format!("cannot create `{shown}`"))?;
             }
         }
         Ok(())
     }
 
-    fn create(&mut self, entry: &DirEntry, file: NewFile) -> Result<()> {
+    /// With `inherits_acl`, the entry gets its directory's default access control list, which its own has to replace.
+    fn create(&mut self, entry: &DirEntry, mut file: NewFile, inherits_acl: bool) -> Result<()> {
         let attr = &entry.attr;
         if attr.kind == FileKind::Dir {
-            return self.create_directory(entry, file);
-        } else if file.is_damaged {
+            return self.create_directory(entry, file, inherits_acl);
+        }
+        let has_acl = file.xattrs.iter().any(|(name, _)| name == AclKind::Access.xattr());
+        if inherits_acl && !has_acl && attr.kind != FileKind::Symlink {
+            file.xattrs.push((AclKind::Access.xattr().into(), Vec::new()));
+        }
+        if file.is_damaged {
             self.to.meter.observer.warn(&damage::describe(&file.display_path));
             self.summary.damaged += 1;
         }
@@ -187,11 +204,21 @@ impl Fill<'_> {
         Ok(())
     }
 
-    fn create_directory(&mut self, entry: &DirEntry, file: NewFile) -> Result<()> {
+    fn create_directory(&mut self, entry: &DirEntry, file: NewFile, inherits_acl: bool) -> Result<()> {
         let (NewFile { parent, name, new, layout, display_path: shown, .. }, link) = (file, &mut *self.to.link);
         // Its mode may be the mask of an access control list that it does not have yet.
         let made = link.meta(MetaOp::Mkdir { parent, name, new: NewInode { mode: 0o700, ..new } })??;
         let ino = path::attr(made)?.0.ino;
+        if !entry.bare
+            && let Some(value) = access::acl_of(link, entry.attr.ino, AclKind::Default)?
+        {
+            link.meta(MetaOp::Setxattr {
+                ino,
+                name: AclKind::Default.xattr().into(),
+                value,
+                mode: XattrMode::Either,
+            })??;
+        }
         if let Some(layout @ Layout { norm, min, domain, chunk_log2, durability, tier, .. }) = layout {
             let (replicas, domain, chunk_log2) = (Some((norm, min)), Some(domain), Some(chunk_log2));
             let change = LayoutChange { replicas, domain, chunk_log2, durability: Some(durability) };
@@ -204,18 +231,31 @@ impl Fill<'_> {
             source: entry.attr.clone(),
             target: ino,
             shown,
-            is_bare: entry.bare,
+            is_bare: entry.bare && !inherits_acl,
             is_final: false,
+            is_new: true,
         });
         Ok(())
     }
 }
 
+impl Directory {
+    fn set_xattrs(&self, link: &mut Link) -> Result<()> {
+        // The access control list opens the directory to its owner and its group, so those must be right first.
+        if !self.is_final {
+            let set = SetAttr { uid: Some(self.source.uid), gid: Some(self.source.gid), ..SetAttr::default() };
+            link.meta(MetaOp::Setattr { ino: self.target, set })??;
+        }
+        copy_xattrs(link, self.source.ino, self.target)
+    }
+}
+
 impl Unfinished {
     pub(super) fn finish(self, link: &mut Link) -> Result<()> {
-        for Directory { source, target, shown, .. } in self.0.iter().filter(|directory| !directory.is_bare) {
-            copy_xattrs(link, source.ino, *target)
-                .with_context(|| format!("cannot set the attributes of `{shown}`"))?;
+        for directory in self.0.iter().filter(|directory| !directory.is_bare) {
+            directory
+                .set_xattrs(link)
+                .with_context(|| format!("cannot set the attributes of `{}`", directory.shown))?;
         }
         let changed = self.0.iter().rev().filter(|directory| !directory.is_final);
         path::set_all(link, changed.map(|directory| Ok((directory.target, settable(&directory.source)))))

@@ -2,7 +2,7 @@
 
 use super::sandbox::{self, FILES, ROOT};
 use super::{Process, REFRESH_INTERVAL, Service};
-use crate::{Server, Share, Smb};
+use crate::{Network, Server, Share, Smb};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 use session::cluster::ClusterSpec;
@@ -34,10 +34,11 @@ fn configuration(share: &Share, smb: &Smb) -> String {
     let (name, ip, port) = (&share.name, share.address.ip(), share.address.port());
     let server = format!("PS{:012X}", share.id >> 16);
     let networks = share.networks.iter().flat_map(|network| network.with_nonzero_prefixes());
-    let networks = Vec::from_iter(networks.map(String::from)).join(" ");
+    let networks = Vec::from_iter(networks.map(Network::for_samba)).join(" ");
     let readers = smb.users.iter().filter(|(_, user)| user.read_only).map(|(name, _)| name.as_str());
     let readers = Vec::from_iter(readers).join(" ");
     // Other hosts change the files too, and cannot break an oplock.
+    // Samba's password file is a copy of the definition. The failing `passwd program` refuses a change that would not last.
     format!(
         "[global]
 server role = standalone server
@@ -51,6 +52,8 @@ server min protocol = SMB2_10
 server multi channel support = no
 hosts allow = {networks}
 passdb backend = smbpasswd:{PASSWORDS}
+unix password sync = yes
+passwd program = /bin/false %u
 map to guest = never
 restrict anonymous = 2
 load printers = no

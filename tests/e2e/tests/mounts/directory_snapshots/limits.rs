@@ -6,6 +6,18 @@ use testkit::manual_cluster::ManualCluster;
 /// Prints the names, link counts and content of the files below a directory.
 const DESCRIBE: &str = r#"describe() { (cd "$1"; find . -type f -printf '%p %n ' -exec cksum {} \; | sort); }"#;
 
+/// Each `secret` is hidden from user 1000 by one version of its directory. `top` gives that user all new files.
+const CREATE_SECRETS: &str =
+    "mkdir mount/private; cd mount/private; mkdir -m 700 mode; mkdir -m 750 owner group list; mkdir later
+    for d in mode owner group list; do echo text >$d/secret; done; seq 50000 >mode/large
+    echo text >secret; chmod 640 secret; setfacl -m d:u:1000:rx,d:o::- .";
+const OPEN_DIRECTORIES: &str =
+    "cd mount/private; rm secret */secret mode/large; chmod 700 later; echo text >later/secret
+    chmod 755 mode; chown 1000 owner; chgrp 1000 group; setfacl -m u:1000:rx list";
+const CHECK_SECRETS: &str = "cd mount/private; getfacl -d . | grep -q ^user:1000; test -e secret
+    for file in secret */secret; do setpriv --reuid 1000 --regid 1000 --clear-groups test ! -r $file || echo $file; done";
+const LIST_ACCESS: &str = "find . | sort | xargs getfacl";
+
 fn describe(c: &ManualCluster, path: &str) -> Result<String> {
     c.sh(&format!("{DESCRIBE}; rm -rf copy; pstorage fs get -qr {path} copy >/dev/null; describe copy"))
 }
@@ -43,7 +55,7 @@ fn a_long_listing_has_the_sizes_that_a_mount_has_just_written(c: &ManualCluster)
 }
 
 #[test]
-fn a_rollback_that_lacks_space_leaves_no_file_missing() -> Result<()> {
+fn a_rollback_that_lacks_space_leaves_no_file_missing_or_exposed() -> Result<()> {
     if !(testkit::prerequisite::has_root() && testkit::prerequisite::can_mount()) {
         return Ok(());
     }
@@ -62,15 +74,24 @@ fn a_rollback_that_lacks_space_leaves_no_file_missing() -> Result<()> {
     c.ok("fs snapshot /top@one")?;
     c.sh("cd mount/top; echo more >>changed; mv moved renamed")?;
     let changed = describe(&c, "/top")?;
+    c.sh(CREATE_SECRETS)?;
+    c.ok("fs snapshot /private@one")?;
+    c.sh(OPEN_DIRECTORIES)?;
     c.sh("! dd if=/dev/urandom of=mount/filler bs=1M count=200 conv=fsync")?;
     c.wait_status("the advice", |status| status["warnings"].to_string().contains("snapshots of /total, /user, /top"))?;
     c.refused("fs rollback /top@one", "is incomplete")?;
     ensure!(describe(&c, "/top")? == changed);
+    c.refused("fs rollback /private@one", "is incomplete")?;
+    let readable = c.sh(CHECK_SECRETS)?;
+    ensure!(readable.is_empty(), "the failed rollback has opened {readable}");
 
     c.ok("fs rm /filler")?;
     testkit::process::wait_until("the rollback", testkit::manual_cluster::TIMEOUT, || {
         c.ok("fs rollback /top@one").is_ok()
     })?;
     ensure!(describe(&c, "/top")? == describe(&c, "/top/.snapshots/one")?);
+    c.ok("fs rollback /private@one")?;
+    let restored = c.sh(&format!("cd mount/private; {LIST_ACCESS}"))?;
+    ensure!(restored == c.sh(&format!("cd mount/private/.snapshots/one; {LIST_ACCESS}"))?, "{restored}");
     Ok(())
 }
