@@ -191,7 +191,8 @@ pub const SOAKS: &[Soak] = &[
     sim("writeback-seeds", "seeds --system writeback --count 2000")
         .short("seeds --system writeback --first 41 --count 100"),
     sim("space-seeds", "seeds --system space --count 1000").short("seeds --system space --first 41 --count 60"),
-    sim("progress-seeds", "seeds --system progress --count 1000").short("seeds --system progress --first 13 --count 30"),
+    sim("progress-seeds", "seeds --system progress --count 1000")
+        .short("seeds --system progress --first 13 --count 30"),
     sim("status-seeds", "seeds --system status --count 1000").short("seeds --system status --first 13 --count 20"),
     sim("quorum", "seeds --system quorum --count 2000").short("seeds --system quorum --count 30"),
     sim("images", "images --count 50000").short("images --count 6000"),

@@ -1,19 +1,32 @@
-//! Tests that the checks of `status` fail if the metadata servers behave as in release 0.4.
+//! Tests that the checks of `status` fail if the metadata servers report only what those of release 0.4 did.
 #![cfg(feature = "status")]
 
+use sim::cluster::Switches;
 use sim::cluster::status::{self, Release};
+use sim::run::Outcome;
 
-/// Returns the reason for which the seed fails.
-fn failure_with_0_4(seed: u64) -> String {
-    let (outcome, _) = marks::record_violations(|| status::run(seed, Release::Version0_4, None));
-    outcome.failure.map(|failure| failure.reason).unwrap_or_default()
+/// Fails unless the check stops one of the first seeds, which passes with the current reports.
+fn expect_failure(run: fn(u64, Release) -> Outcome, check: &str) {
+    let is_found = |seed: u64| {
+        let failure = run(seed, Release::Version0_4).failure;
+        failure.is_some_and(|failure| failure.reason.starts_with(check))
+    };
+    let seed = (1..=100).find(|seed| is_found(*seed)).unwrap_or_else(|| panic!("no seed fails with `{check}`"));
+    let failure = run(seed, Release::Current(Switches::ALL)).failure;
+    assert!(failure.is_none(), "seed {seed}: {failure:?}");
 }
 
 #[test]
-fn probe() {
-    if let Ok(n) = std::env::var("PROBE") {
-        for seed in 1..n.parse::<u64>().unwrap() {
-            println!("{seed} {}", failure_with_0_4(seed).replace('\n', " ").chars().take(260).collect::<String>());
-        }
-    }
+fn a_failure_is_wrongly_called_survivable_without_the_paths() {
+    expect_failure(status::run_failovers, "survival:");
+}
+
+#[test]
+fn the_advice_does_not_end_without_the_records() {
+    expect_failure(status::run_advice, "advice:");
+}
+
+#[test]
+fn there_seems_to_be_nothing_to_do_without_the_records() {
+    expect_failure(status::run_advice, "nothing to do:");
 }

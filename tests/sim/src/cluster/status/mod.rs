@@ -16,7 +16,7 @@ use crate::run::Outcome;
 use crate::trace::Sink;
 use crate::world::S;
 use facts::Observer;
-use replica::rules::Rules;
+use failures::Failure;
 use session::monitor::Snapshot;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -31,24 +31,15 @@ const FILL: std::ops::Range<u64> = 20..96;
 #[derive(Clone, Copy)]
 pub enum Release {
     Current(Switches),
-    /// They follow the rules of release 0.4 about domains and space, and answer only the queries of that release.
+    /// They answer only the queries of release 0.4. The space system covers that release's rules about domains and space.
     Version0_4,
 }
 
 impl Release {
     fn switches(self) -> Switches {
-        let rules = Rules {
-            repairs_add_domains: false,
-            drops_keep_domains: false,
-            moves_keep_domains: false,
-            writes_need_min_domains: false,
-            guest_reserve_is_kept: false,
-            least_protected_go_first: false,
-            ..Rules::ALL
-        };
         match self {
             Release::Current(switches) => switches,
-            Release::Version0_4 => Switches { rules, ..Switches::ALL },
+            Release::Version0_4 => Switches::ALL,
         }
     }
 }
@@ -68,6 +59,25 @@ struct Replays {
 }
 
 impl Replays {
+    fn new(seed: u64, release: Release, listen: Option<Sink>) -> Replays {
+        marks::take_counts();
+        Replays { seed, release, listen: listen.map(|sink| Rc::new(RefCell::new(sink))) }
+    }
+
+    /// Replays the seed with each of these failures, and adds the results to `outcome`. Stops at the first that is not survived.
+    fn inject_each(&self, survivable: Vec<Failure>, mut outcome: Outcome) -> Outcome {
+        for failure in survivable {
+            if outcome.failure.is_some() {
+                break;
+            }
+            let replay = self.run(|moment| failures::check(moment, failure));
+            *outcome.stats.counts.entry(format!("failures survived: {}", failure.kind())).or_default() += 1;
+            outcome.hash ^= replay.hash;
+            outcome.failure = replay.failure;
+        }
+        outcome
+    }
+
     /// Replays the seed up to its moment, and continues with `check`.
     fn run(&self, check: impl FnOnce(&mut Moment) -> Result<(), String>) -> Outcome {
         let listen =
@@ -129,24 +139,28 @@ impl Moment {
 
 /// Runs one seed with all its replays, until one fails. `listen` receives the trace lines.
 pub fn run(seed: u64, release: Release, listen: Option<Sink>) -> Outcome {
-    marks::take_counts();
-    let replays = Replays { seed, release, listen: listen.map(|sink| Rc::new(RefCell::new(sink))) };
+    let replays = Replays::new(seed, release, listen);
     let mut survivable = Vec::new();
-    let mut outcome = replays.run(|moment| {
+    let outcome = replays.run(|moment| {
         survivable = failures::called_survivable(moment);
         operator::follow_advice(moment)
     });
-    if std::env::var_os("NO_REPLAY").is_some() {
-        survivable.clear();
-    } // TEMPORARY
-    for failure in survivable {
-        if outcome.failure.is_some() {
-            break;
-        }
-        let replay = replays.run(|moment| failures::check(moment, failure));
-        *outcome.stats.counts.entry(format!("failures survived: {}", failure.kind())).or_default() += 1;
-        outcome.hash ^= replay.hash;
-        outcome.failure = replay.failure;
-    }
-    outcome
+    replays.inject_each(survivable, outcome)
+}
+
+/// Only follows the advice.
+pub fn run_advice(seed: u64, release: Release) -> Outcome {
+    Replays::new(seed, release, None).run(operator::follow_advice)
+}
+
+/// Only injects the failures of the metadata servers' hosts and of the sites.
+pub fn run_failovers(seed: u64, release: Release) -> Outcome {
+    let replays = Replays::new(seed, release, None);
+    let mut survivable = Vec::new();
+    let outcome = replays.run(|moment| {
+        survivable = failures::called_survivable(moment);
+        Ok(())
+    });
+    survivable.retain(|failure| matches!(failure, Failure::MetadataHost(_) | Failure::Site(_)));
+    replays.inject_each(survivable, outcome)
 }
