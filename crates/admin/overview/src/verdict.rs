@@ -112,7 +112,7 @@ impl Verdict {
     }
     pub fn of_outage(outage: &NoQuorum) -> Verdict {
         let safe = Safety::new(Answer::Unknown, "the state of the chunk servers is not available without a leader");
-        let mut warnings = Vec::from_iter(outage.steps().into_iter().map(|step| Warning::new(step.code, step.text)));
+        let mut warnings = Vec::from_iter(outage.advice().into_iter().map(|step| Warning::new(step.code, step.text)));
         if warnings.iter().any(|warning| warning.code == WarningCode::NoQuorum) {
             warnings = warnings.into_iter().map(|warning| warning.about([Part::Quorum])).collect();
             warning::fold(&mut warnings);

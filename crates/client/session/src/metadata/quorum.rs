@@ -39,13 +39,20 @@ pub struct AuthFailure {
 /// A next step for the operator, with the code of its warning in `status`.
 #[derive(Clone, Debug)]
 pub struct Step {
+    pub code: &'static str,
+    pub text: String,
+}
+
+/// A [`Step`] whose code is typed.
+#[derive(Clone, Debug)]
+pub struct Advice {
     pub code: WarningCode,
     pub text: String,
 }
 
-impl Step {
-    fn new(code: WarningCode, text: impl Into<String>) -> Step {
-        Step { code, text: text.into() }
+impl Advice {
+    fn new(code: WarningCode, text: impl Into<String>) -> Advice {
+        Advice { code, text: text.into() }
     }
 }
 
@@ -122,7 +129,7 @@ impl NoQuorum {
         }
     }
 
-    fn authentication_step(&self) -> Option<Step> {
+    fn authentication_step(&self) -> Option<Advice> {
         let reason = &self.auth_failures.first()?.reason;
         let addresses = Vec::from_iter(self.auth_failures.iter().map(|failure| failure.addr.as_str())).join(", ");
         let text = format!(
@@ -130,7 +137,7 @@ impl NoQuorum {
              hosts' clocks with `date -u`, and if they agree, run `pstorage -c {} auth-node` on the host with the outdated key",
             self.cluster
         );
-        Some(Step::new(WarningCode::AuthFailed, text))
+        Some(Advice::new(WarningCode::AuthFailed, text))
     }
 
     /// Returns the [steps](Self::steps) in the form `[code] text`.
@@ -139,8 +146,12 @@ impl NoQuorum {
     }
 
     pub fn steps(&self) -> Vec<Step> {
+        self.advice().into_iter().map(|Advice { code, text }| Step { code: code.name(), text }).collect()
+    }
+
+    pub fn advice(&self) -> Vec<Advice> {
         if let Some(cut_off) = &self.cut_off {
-            return vec![Step::new(WarningCode::CutOff, cut_off.remedy())];
+            return vec![Advice::new(WarningCode::CutOff, cut_off.remedy())];
         }
         let (up, needed) = self.votes();
         // Only voters restore a quorum.
@@ -150,7 +161,7 @@ impl NoQuorum {
         // Nothing is known about the quorum then, and a recovery would start a second history beside a working one.
         let is_known = steps.is_empty();
         if is_known && up >= needed {
-            steps.push(Step::new(WarningCode::NoLeader, "try again in a few seconds; if it persists, check the network between the metadata servers, their disks \
+            steps.push(Advice::new(WarningCode::NoLeader, "try again in a few seconds; if it persists, check the network between the metadata servers, their disks \
                  and their logs"));
         }
         if !down.is_empty() {
@@ -160,31 +171,31 @@ impl NoQuorum {
                 down.join(", ")
             );
             steps.push(match is_known && up < needed {
-                true => Step::new(WarningCode::NoQuorum, text),
-                false => Step::new(WarningCode::MdsUnreachable, text),
+                true => Advice::new(WarningCode::NoQuorum, text),
+                false => Advice::new(WarningCode::MdsUnreachable, text),
             });
         } else if self.members.is_empty() {
-            steps.push(Step::new(
+            steps.push(Advice::new(
                 WarningCode::NoQuorum,
                 "run `pstorage service mdsd start` on the hosts of the metadata servers",
             ));
         }
         if is_known && up < needed && self.has_sites {
-            steps.push(Step::new(
+            steps.push(Advice::new(
                 WarningCode::CutOff,
                 "this site may only be cut off, while another site continues: run `pstorage status` there, and check the \
                  links between the sites and to the witness",
             ));
         }
         if is_known && up < needed && self.members.len() == 2 {
-            steps.push(Step::new(
+            steps.push(Advice::new(
                 WarningCode::NoWitness,
                 "two hosts cannot tell a failed peer from a broken network, so the locks and groups on the \
                  remaining one have stopped; once both run, `pstorage status` says how to add a witness",
             ));
         }
         if is_known && up > 0 && up < needed {
-            steps.push(Step::new(WarningCode::LostQuorum, "only if those servers are lost for good: run `pstorage service mdsd stop`, `pstorage \
+            steps.push(Advice::new(WarningCode::LostQuorum, "only if those servers are lost for good: run `pstorage service mdsd stop`, `pstorage \
                  metadata recover -r DIR` and `pstorage service mdsd start` on a surviving host, where `pstorage list-services` \
                  shows DIR"));
         }

@@ -112,8 +112,8 @@ fn xattrs(link: &mut Link, ino: InodeId, has_records: bool) -> Result<Xattrs> {
 impl Fill<'_> {
     fn visit(&mut self, mut directory: Directory) -> Result<()> {
         let link = &mut *self.to.link;
-        let may_differ = !directory.is_new && !(directory.is_final && directory.is_bare);
-        if may_differ {
+        let is_unchanged = directory.is_final && directory.is_bare;
+        if !directory.is_new && !is_unchanged {
             let is_restricted = access::restrict(link, &directory.source, directory.target, directory.is_bare)
                 .with_context(|| format!("cannot change `{}`", directory.shown))?;
             directory.is_final &= !is_restricted;

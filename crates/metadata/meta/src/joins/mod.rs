@@ -27,7 +27,7 @@ struct LeaderJoin {
     committing: bool,
 }
 
-/// What the leader knows about a join, whoever drives it.
+/// What the leader knows about a join that it or a lease holder drives.
 #[derive(Clone, Copy)]
 struct Supervised {
     ino: InodeId,

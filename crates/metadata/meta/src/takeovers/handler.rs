@@ -1,6 +1,6 @@
 //! Steps the running takeovers on replies, commits and timeouts.
 
-use super::parking::{Stop, takeover_rule};
+use super::parking::Stop;
 use super::{DelayedTakeover, Running, Sealed, Takeovers, Waiting};
 use crate::context::Context;
 use crate::fences::{self, Fences};
@@ -10,7 +10,7 @@ use crate::leases::Leases;
 use crate::limits::{SEALS_MAX, STALLED_TAKEOVERS_MAX, TICK};
 use crate::log::{OnApply, RaftLog};
 use crate::observations::Observations;
-use crate::servers::ChunkServers;
+use crate::servers::{ChunkServers, takeover_rule};
 use crate::sessions::Sessions;
 use crate::views::Views;
 use host::node::Effects;

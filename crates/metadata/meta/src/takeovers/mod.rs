@@ -7,7 +7,6 @@ mod stalled;
 mod waiting;
 
 pub(crate) use handler::TakeoverHandler;
-pub(crate) use parking::would_stall;
 pub(crate) use waiting::Waiting;
 
 use crate::budget::Discarded;
