@@ -29,6 +29,7 @@ const FILL: std::ops::Range<u64> = 20..96;
 
 /// The behaviour of the metadata servers.
 #[derive(Clone, Copy)]
+#[allow(clippy::large_enum_variant, reason = "a run has one value, which is copied")]
 pub enum Release {
     Current(Switches),
     /// They answer only the queries of release 0.4. The space system covers that release's rules about domains and space.
