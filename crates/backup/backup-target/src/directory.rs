@@ -73,7 +73,10 @@ impl Directory {
                 None => {}
                 Some(metadata) if metadata.is_dir() => self.walk(&name, objects)?,
                 Some(_) if objects.len() == MAX_LISTED_OBJECTS => return Err(ErrorKind::TooLarge),
-                Some(metadata) => objects.push(Object { name, size: metadata.len() }),
+                Some(metadata) => {
+                    let modified = metadata.modified().ok().and_then(|time| time.try_into().ok());
+                    objects.push(Object { name, size: metadata.len(), modified, is_archived: false });
+                }
             }
         }
         Ok(())

@@ -38,6 +38,11 @@ pub enum ErrorKind {
     WrongCredential,
     #[error("access denied; check the permissions on the target")]
     AccessDenied,
+    #[error(
+        "the object is archived (InvalidObjectState); restore the objects under data/ from their storage class with the \
+         provider's tools, and exclude them from the bucket's lifecycle rules"
+    )]
+    Archived,
     /// `seconds` is positive if this host is ahead, and absent if the server did not reveal the difference.
     #[error("the clocks of this host and the server differ {}; synchronise both with NTP", describe_skew(*.seconds))]
     ClockSkew { seconds: Option<i64> },

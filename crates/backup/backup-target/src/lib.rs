@@ -24,6 +24,10 @@ pub struct Object {
     /// Relative to the root of the target, such as `data/21/2159dd`.
     pub name: String,
     pub size: u64,
+    /// When the object was stored, by the target's own clock.
+    pub modified: Option<jiff::Timestamp>,
+    /// Whether its storage class may need a separate request, and hours, before the object can be read.
+    pub is_archived: bool,
 }
 
 /// A store of immutable objects. A listing must reflect every change that finished before the listing began.

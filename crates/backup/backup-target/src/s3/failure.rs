@@ -29,6 +29,7 @@ pub fn from_reply(status: u16, code: String, skew: Option<i64>, is_upload: bool)
     match (status, code.as_str()) {
         (_, "NoSuchBucket") => ErrorKind::MissingBucket,
         (_, "NoSuchKey") => ErrorKind::NotFound,
+        (_, "InvalidObjectState") => ErrorKind::Archived,
         (_, "ExpiredToken" | "TokenRefreshRequired") => ErrorKind::ExpiredCredential,
         (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "InvalidTokenId") => {
             ErrorKind::WrongCredential

@@ -118,7 +118,7 @@ impl Target for S3 {
                     if !object.name.starts_with(&prefix) {
                         return Err(ErrorKind::InvalidReply("the listing has a key outside the requested prefix"));
                     }
-                    objects.push(Object { name: object.name[self.prefix.len()..].into(), size: object.size });
+                    objects.push(Object { name: object.name[self.prefix.len()..].into(), ..*object });
                 }
                 match page.next_token {
                     _ if objects.len() > MAX_LISTED_OBJECTS => break,

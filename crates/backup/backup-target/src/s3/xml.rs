@@ -17,11 +17,21 @@ pub fn parse_page(body: &[u8]) -> Option<Page> {
     let mut objects = Vec::new();
     for (_, content) in fields.iter().filter(|(name, _)| name == "Contents") {
         let fields = children(content)?;
-        objects.push(Object { name: text(&fields, "Key")?, size: text(&fields, "Size")?.parse().ok()? });
+        objects.push(Object {
+            name: text(&fields, "Key")?,
+            size: text(&fields, "Size")?.parse().ok()?,
+            modified: text(&fields, "LastModified").and_then(|time| time.parse().ok()),
+            is_archived: text(&fields, "StorageClass").is_some_and(|class| is_archive_class(&class)),
+        });
     }
     let is_truncated: bool = text(&fields, "IsTruncated")?.parse().ok()?;
     let next_token = if is_truncated { Some(text(&fields, "NextContinuationToken")?) } else { None };
     Some(Page { objects, next_token })
+}
+
+/// The last two are the names that Alibaba OSS and Tencent COS use.
+fn is_archive_class(class: &str) -> bool {
+    ["GLACIER", "DEEP_ARCHIVE", "ARCHIVE", "COLDARCHIVE"].iter().any(|name| class.eq_ignore_ascii_case(name))
 }
 
 /// The rest of an error reply is discarded, because servers quote the signed request in it.

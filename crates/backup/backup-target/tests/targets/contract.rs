@@ -1,16 +1,17 @@
 //! What every target must do.
 
-use backup_target::{ErrorKind, Object, Target};
+use backup_target::{ErrorKind, Target};
 
 /// Leaves the target as it found it.
 pub fn check(target: &dyn Target, object_count: usize) {
     assert_eq!(target.list("a").unwrap(), []);
-    let objects = Vec::from_iter((0..object_count).map(|i| Object { name: format!("a/b/{i:04}"), size: 10 }));
-    let names = || objects.iter().map(|object| object.name.as_str()).chain(["ab"]);
+    let objects = Vec::from_iter((0..object_count).map(|i| (format!("a/b/{i:04}"), 10)));
+    let names = || objects.iter().map(|(name, _)| name.as_str()).chain(["ab"]);
     names().for_each(|name| target.create(name, b"0123456789").unwrap());
     let mut listed = target.list("a").unwrap();
     listed.sort();
-    assert_eq!(listed, objects);
+    assert!(listed.iter().all(|object| object.modified.is_some() && !object.is_archived));
+    assert_eq!(Vec::from_iter(listed.into_iter().map(|object| (object.name, object.size))), objects);
 
     for size in [1, 8 << 20] {
         let error = target.create("ab", &vec![0; size]).unwrap_err();

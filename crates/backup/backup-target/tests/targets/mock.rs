@@ -1,7 +1,7 @@
 //! An S3 server in memory that injects faults. It also acts as a proxy for itself, and does not check signatures.
 
 use backup_target::{Credentials, S3, S3Config, Secret};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -34,6 +34,11 @@ pub struct Request {
 
 pub struct State {
     pub objects: BTreeMap<String, Vec<u8>>,
+    /// When each object was last uploaded, by `clock`.
+    pub modified: BTreeMap<String, jiff::Timestamp>,
+    pub clock: Arc<dyn Fn() -> jiff::Timestamp + Send + Sync>,
+    /// These objects are listed with the storage class `GLACIER`, and cannot be read.
+    pub archived: BTreeSet<String>,
     pub page_size: usize,
     pub clock_offset_seconds: i64,
     pub faults: Box<dyn FnMut(&Request) -> Option<Fault> + Send>,
@@ -56,6 +61,9 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let state = Arc::new(Mutex::new(State {
             objects: BTreeMap::new(),
+            modified: BTreeMap::new(),
+            clock: Arc::new(jiff::Timestamp::now),
+            archived: BTreeSet::new(),
             page_size: 1000,
             clock_offset_seconds: 0,
             faults: Box::new(|_| None),
@@ -168,6 +176,7 @@ fn execute(state: &mut State, request: &Request, upload: Vec<u8>) -> Reply {
         ("PUT", Some(_)) if request.headers.contains_key("if-none-match") => reject(request, 412, "PreconditionFailed"),
         ("PUT", _) => {
             state.objects.insert(request.key.clone(), upload);
+            state.modified.insert(request.key.clone(), (state.clock)());
             done(Vec::new())
         }
         ("DELETE", _) => {
@@ -176,6 +185,7 @@ fn execute(state: &mut State, request: &Request, upload: Vec<u8>) -> Reply {
         }
         _ if request.key.is_empty() => done(list(state, request).into()),
         (_, None) => reject(request, 404, "NoSuchKey"),
+        _ if state.archived.contains(&request.key) => reject(request, 403, "InvalidObjectState"),
         (_, Some(data)) => {
             let Some(range) = request.headers.get("range") else { return done(data.clone()) };
             let (first, last) = range.trim_start_matches("bytes=").split_once('-').unwrap();
@@ -196,7 +206,10 @@ fn list(state: &State, request: &Request) -> String {
     let mut matches = state.objects.iter().filter(|(key, _)| key.starts_with(prefix) && key.as_str() > after);
     let (mut xml, mut last) = (String::new(), "");
     for (key, data) in matches.by_ref().take(state.page_size) {
-        xml += &format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", data.len());
+        let class = if state.archived.contains(key) { "GLACIER" } else { "STANDARD" };
+        xml += &format!("<Contents><Key>{key}</Key><Size>{}</Size><StorageClass>{class}</StorageClass>", data.len());
+        xml.extend(state.modified.get(key).map(|time| format!("<LastModified>{time:.3}</LastModified>")));
+        xml += "</Contents>";
         last = key;
     }
     xml += &format!("<IsTruncated>{}</IsTruncated>", matches.next().is_some());

@@ -81,9 +81,14 @@ impl Target for Proxy {
 
     fn list(&self, directory: &str) -> Result<Vec<Object>, Error> {
         self.counts().listings += 1;
-        let all: Vec<(String, u64)> = serde_json::from_slice(&self.call(directory, Action::List, &[])?)
-            .map_err(|e| ErrorKind::Io(e.into()).at(&self.location))?;
-        Ok(all.into_iter().map(|(name, size)| Object { name, size }).collect())
+        let all: Vec<(String, u64, Option<i64>)> =
+            serde_json::from_slice(&self.call(directory, Action::ListWithTimes, &[])?)
+                .map_err(|e| ErrorKind::Io(e.into()).at(&self.location))?;
+        let object = |(name, size, time): (String, u64, Option<i64>)| {
+            let modified = time.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
+            Object { name, size, modified, is_archived: false }
+        };
+        Ok(all.into_iter().map(object).collect())
     }
 
     fn delete(&self, name: &str) -> Result<(), Error> {

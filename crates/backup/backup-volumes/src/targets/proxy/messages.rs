@@ -33,6 +33,8 @@ pub enum Action {
     },
     /// The reply's data is the JSON of the names and sizes.
     List,
+    /// Like `List`, with the times in milliseconds since 1970. A dashboard of release 0.4 does not ask for them.
+    ListWithTimes,
     Delete,
     RemovePartialUploads,
 }

@@ -7,7 +7,7 @@ use crate::error::classify;
 use crate::location::Location;
 use anyhow::{Context, Result, bail};
 use backup_repository::{Id, Options, Repository};
-use backup_target::{Directory, Error, ErrorKind, Target};
+use backup_target::{Directory, Error, ErrorKind, Object, Target};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use session::cluster::ClusterSpec;
@@ -125,7 +125,7 @@ fn is_allowed(Request { name, action }: &Request) -> bool {
         Action::Create | Action::Delete => is_object && WRITABLE.contains(&top),
         Action::Read { .. } => is_object && is_readable || name == "config",
         Action::ReadRange { length, .. } => is_object && is_readable && *length <= PART_BYTES_MAX,
-        Action::List => is_readable,
+        Action::List | Action::ListWithTimes => is_readable,
         Action::RemovePartialUploads => true,
     }
 }
@@ -139,6 +139,11 @@ fn run(directory: &Directory, request: &Request, data: &[u8]) -> Result<Vec<u8>,
         Action::ReadRange { offset, length } => directory.read_range(name, offset, length),
         Action::List => {
             let all = Vec::from_iter(directory.list(name)?.into_iter().map(|object| (object.name, object.size)));
+            serde_json::to_vec(&all).map_err(|e| ErrorKind::Io(e.into()).at(name))
+        }
+        Action::ListWithTimes => {
+            let entry = |object: Object| (object.name, object.size, object.modified.map(|time| time.as_millisecond()));
+            let all = Vec::from_iter(directory.list(name)?.into_iter().map(entry));
             serde_json::to_vec(&all).map_err(|e| ErrorKind::Io(e.into()).at(name))
         }
         Action::Delete => directory.delete(name).map(no_data),
