@@ -83,6 +83,7 @@ fn a_host_joins_gets_disks_and_is_removed() -> Result<()> {
     }
     b.go("hosts")?;
     b.wait_for_text("[aria-label=Sites] tr", &["room3", "host3"])?;
+    b.close_notices()?;
     b.act("Prefer: site room3", &[], "is preferred")?;
     b.shows(&["Preferred: site room3"])?;
     b.act("Stop preferring: site room3", &[], "No site is preferred")?;

@@ -123,7 +123,7 @@ impl Shares {
         self.expect("smb % ls", false, "ACCESS_DENIED")?;
         let change =
             "printf '%s\\n' secret-1 own-secret own-secret | smbpasswd -c /dev/null -s -r 192.168.0.51 -U writer";
-        self.expect(change, false, "ACCESS_DENIED")?;
+        self.expect(change, false, "Access Denied")?;
         self.expect("smb writer%secret-1 ls", true, "by-smb")?;
         self.admin("p share set docs --allow 192.168.1.0/24")?;
         self.expect("smb writer%secret-1 ls", false, "negotiation failed")?;
