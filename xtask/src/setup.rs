@@ -54,15 +54,15 @@ const TESTS: &[Requirement] = &[
     ("/lib/systemd/systemd", "systemd", "testing the order of the units"),
     ("jq", "jq", "reading JSON in scripts"),
     ("restic", "restic", "checking backups independently"),
+    ("qemu-system-x86_64", "qemu-system-x86", "migration tests"),
+    ("/usr/share/doc/qemu-block-extra/copyright", "qemu-block-extra", "QEMU's iSCSI initiator"),
     ("chromium", "chromium", "dashboard tests"),
 ];
 const END_TO_END: &[Requirement] = &[
     ("/usr/share/postgresql-common/supported-versions", "postgresql", "database tests"),
     ("psql", "postgresql-client", "database tests"),
     ("sqlite3", "sqlite3", "database tests"),
-    ("qemu-system-x86_64", "qemu-system-x86", "virtual machine tests"),
     ("qemu-img", "qemu-utils", "virtual machine tests"),
-    ("/usr/share/doc/qemu-block-extra/copyright", "qemu-block-extra", "QEMU's iSCSI initiator"),
     ("libvirtd", "libvirt-daemon", "libvirt tests"),
     ("virsh", "libvirt-clients", "libvirt tests"),
     ("/usr/share/doc/busybox-static/copyright", "busybox-static", "guest images"),

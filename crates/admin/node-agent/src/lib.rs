@@ -5,7 +5,6 @@
 mod metrics;
 mod placement;
 mod process;
-mod rediscovery;
 mod services;
 
 pub use process::{Options, run};

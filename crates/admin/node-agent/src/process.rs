@@ -1,7 +1,6 @@
 //! The start and the event loop of the agent.
 
 use crate::metrics::AgentRole;
-use crate::rediscovery::Rediscovery;
 use crate::services::NodeServices;
 use agent::{Agent, AgentConfig, AgentRules, Clearance};
 use agentd::Server;
@@ -15,6 +14,7 @@ use net::{Loop, LoopConfig, SignalFlag};
 use session::cluster::{ClusterSpec, own_address};
 use session::node::{self, SocketPath};
 use session::probe::{ClusterInfo, ProbeIdentity};
+use session::rediscovery::Rediscovery;
 use session::{find, keys, known};
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
@@ -122,7 +122,8 @@ pub fn run(at: &ClusterSpec, a: &Options) -> Result<()> {
         server.turn(TURN_LIMIT)?;
         watchdog.tick();
         observer.tick(&mut server.event_loop);
-        rediscovery.tick(&mut server.event_loop);
+        let silence = server.event_loop.node().silence();
+        rediscovery.tick(&mut server.event_loop, silence, agent::Agent::add_metadata_servers);
         let now = server.event_loop.now();
         let agent = server.event_loop.node_mut();
         if reported.replace((agent.member_as(), agent.obstacle().is_some())) != reported {

@@ -105,8 +105,8 @@ pub enum Event {
     Completed { tag: Tag, result: Result<Reply, Error> },
     /// An open device has a new size. Each of its handles gets this event.
     Resized { handle: Handle, size: u64 },
-    /// A handle has lost an exclusive volume, and all its requests fail. The backend refuses to open the volume for its user
-    /// for as long as that would be unsafe.
+    /// A handle has lost its volume to another writer, and all its requests fail. The backend refuses its user's writes for as
+    /// long as they would be unsafe.
     Fenced { handle: Handle },
 }
 

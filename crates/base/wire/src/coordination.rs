@@ -424,6 +424,7 @@ impl CoordinationMsg {
             CoordinationMsg::Query(query) => query.required_features(),
             CoordinationMsg::Answer(query::Answer::Version(_)) => Features::SERVICES,
             CoordinationMsg::Answer(query::Answer::WasUnfenced(_)) => query::LIFTED_FENCES,
+            CoordinationMsg::Answer(query::Answer::WasFenced(_)) => query::PAST_FENCES,
             CoordinationMsg::Predecessor(_) | CoordinationMsg::Succeed { .. } => Features::NODE_RECOVERY,
             _ => Features::COORDINATION,
         }

@@ -211,6 +211,8 @@ kinds! {
     VolumeOwner = "volume-owner", Clnt, Info;
     /// An exclusive volume was taken from its writer by force, or a second writer was refused.
     VolumeFenced = "volume-fenced", Clnt, Warn;
+    /// A client has opened a volume, file or snapshot that is marked as damaged.
+    DamagedOpen = "damaged-open", Clnt, Warn;
     /// A snapshot was taken, cloned or deleted, or a volume was rolled back, flattened or converted.
     VolumeSnapshot = "volume-snapshot", Clnt, Info;
     /// A snapshot of a directory was taken or deleted.

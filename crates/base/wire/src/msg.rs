@@ -332,6 +332,9 @@ impl Msg {
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_owner_exchange() => {
                 Features::OWNER_EXCHANGE
             }
+            Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_shared_writers() => {
+                crate::volume::attachment::SHARED_WRITERS
+            }
             Msg::ToMds(ToMds::Meta { op, .. } | ToMds::Remove { op, .. }) if op.needs_attachments() => {
                 Features::ATTACHMENTS
             }

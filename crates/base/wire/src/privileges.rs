@@ -310,6 +310,7 @@ impl Query {
             | Self::FenceClient { .. }
             | Self::ReplaceClient { .. }
             | Self::DirectoryVersion { .. }
+            | Self::WasFenced { .. }
             | Self::WasUnfenced { .. } => false,
         }
     }

@@ -35,6 +35,8 @@ pub const BASE_XATTR: &str = "trusted.pstorage.base";
 pub const LIMITS_XATTR: &str = "trusted.pstorage.limits";
 /// The extended attribute that changes with the first write after a volume is opened.
 pub const OPENER_XATTR: &str = "trusted.pstorage.opener";
+/// With a guest's number in hexadecimal, the empty extended attribute that keeps this guest from using the volume after a migration.
+pub const MIGRATION_XATTR_PREFIX: &str = "trusted.pstorage.migrating.";
 /// The extended attribute in which a writer records that it has begun or finished creating a file system.
 pub const FORMAT_XATTR: &str = "trusted.pstorage.format";
 /// The extended attribute of a file that has replaced a volume's earlier file. It is set before the file gets its name.

@@ -7,3 +7,4 @@ pub mod known;
 pub mod known_paths;
 pub mod local_servers;
 pub mod probe;
+pub mod rediscovery;

@@ -17,7 +17,7 @@ pub mod metrics;
 pub mod observer;
 pub mod records;
 
-pub use addressing::{cluster, find, known, known_paths, local_servers, probe};
+pub use addressing::{cluster, find, known, known_paths, local_servers, probe, rediscovery};
 pub use local::{json_file, keys, location, node, service_user, timed_read};
 pub use metadata::{access, cut_off, leader, monitor, placements, quorum};
 

@@ -149,6 +149,7 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
     let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     let stop = || stop.is_set();
     let (name, cluster) = (config.at.name()?.to_owned(), link.cluster);
+    let mut rediscovery = session::rediscovery::ClientRediscovery::of(&link);
     let (me, mut event_loop) = (link.me, link.into_loop());
     event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
     let mut observer = Observer::<ClientRole>::new(
@@ -161,6 +162,7 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
     let mut last_heartbeat = config.prints_heartbeats.then(Instant::now);
     let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
         observer.tick(event_loop);
+        rediscovery.tick(event_loop);
         watch_guard.iter_mut().for_each(|watch| watch());
         if last_heartbeat.is_some_and(|last| last.elapsed() >= HEARTBEAT_INTERVAL) {
             last_heartbeat = Some(Instant::now());

@@ -6,13 +6,14 @@ use rustix::net::sockopt;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The clients that a gateway refuses after a fence of its node. They would repeat writes that must not take effect.
 #[derive(Debug)]
 pub struct Cutoff {
-    time: Duration,
+    /// `None` while no fence is known.
+    time: Mutex<Option<Duration>>,
     refuses_unknown: bool,
     record: PathBuf,
     log: Mutex<ConnectionLog>,
@@ -28,18 +29,24 @@ enum Client {
 impl Cutoff {
     /// Refuses the processes that were running at `time` on the boot clock, and with `refuses_unknown` also the local clients
     /// whose process cannot be found. `record` is the file that an operator can remove to end that.
-    pub fn new(time: Duration, refuses_unknown: bool, record: PathBuf) -> Cutoff {
-        Cutoff { time, refuses_unknown, record, log: Mutex::default() }
+    pub fn new(time: Option<Duration>, refuses_unknown: bool, record: PathBuf) -> Cutoff {
+        Cutoff { time: time.into(), refuses_unknown, record, log: Mutex::default() }
+    }
+
+    /// Takes note of a later fence.
+    pub fn advance(&self, time: Duration) {
+        *self.time.lock().unwrap_or_else(PoisonError::into_inner) = Some(time);
     }
 
     pub(crate) fn admits(&self, stream: &Stream) -> bool {
+        let Some(time) = *self.time.lock().unwrap_or_else(PoisonError::into_inner) else { return true };
         let client = match find_client(stream) {
             Client::Remote => return true,
             Client::Process(pid) => process_start(pid).map(|start| (pid, start)),
             Client::Unknown => None,
         };
         let cause = match client {
-            Some((pid, start)) if start <= self.time => format!(
+            Some((pid, start)) if start <= time => format!(
                 "process {pid}, which was running before the node was fenced and could repeat old writes; restart that \
                  process, or remove `{}` and restart the gateway",
                 self.record.display()
@@ -158,7 +165,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("pstorage-cutoff-{}.sock", std::process::id()));
         for (time, is_admitted) in [(start, false), (start - PROCESS_START_UNIT, true)] {
             // An unknown process would get the opposite result.
-            let cutoff = Arc::new(Cutoff::new(time, is_admitted, PathBuf::new()));
+            let cutoff = Arc::new(Cutoff::new(Some(time), is_admitted, PathBuf::new()));
             let unix = Listener::unix(&path).unwrap().with_cutoff(Some(cutoff.clone()));
             let _client = UnixStream::connect(&path).unwrap();
             assert_eq!(unix.accept().unwrap().is_some(), is_admitted);

@@ -81,6 +81,10 @@ impl Disk {
         self.has_unflushed
     }
 
+    pub fn has_unreported_loss(&self) -> bool {
+        self.unreported.is_some()
+    }
+
     /// Starts a request. Later calls get higher tags.
     pub fn submit(&mut self, backend: &mut dyn Backend, origin: Origin, request: Request) -> Tag {
         let bytes = match &request {

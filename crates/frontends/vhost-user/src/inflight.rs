@@ -1,7 +1,8 @@
 //! Records the unfinished requests in shared memory that the front end keeps across a restart of the server.
 //!
 //! Each queue has the layout of "Inflight I/O tracking" in the vhost-user specification. The server may be killed between
-//! any two stores, so their order matters. A trailer after the last queue holds the device's id and its cache mode.
+//! any two stores, so their order matters. A trailer after the last queue holds the device's id, its cache mode, and whether
+//! its guest has been admitted on this host.
 
 use crate::blk::CacheMode;
 use crate::mapping::Mapping;
@@ -29,6 +30,7 @@ const ENTRY_SIZE: usize = 16;
 const DEVICE_ID: usize = 0;
 const HAS_DEVICE_ID: usize = 16;
 const CACHE_MODE: usize = 17;
+const IS_ADMITTED: usize = 18;
 const TRAILER_SIZE: usize = 64;
 
 pub(crate) struct Inflight {
@@ -100,6 +102,14 @@ impl Inflight {
             CacheMode::WriteThrough => 2,
         };
         self.store(self.trailer() + CACHE_MODE, code);
+    }
+
+    pub fn is_admitted(&self) -> bool {
+        self.load::<u8>(self.trailer() + IS_ADMITTED) != 0
+    }
+
+    pub fn set_admitted(&self) {
+        self.store(self.trailer() + IS_ADMITTED, 1u8);
     }
 
     /// Returns the record of a queue, unless the region is too small for it.

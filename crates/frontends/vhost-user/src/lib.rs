@@ -11,6 +11,7 @@ mod channel;
 mod config_space;
 mod dirty_log;
 mod disk;
+mod handover;
 mod inflight;
 mod mapping;
 mod memory;
@@ -20,6 +21,7 @@ mod ring;
 mod server;
 mod session;
 
+pub use handover::MarkCall;
 pub use server::VhostUserServer;
 
 /// The most queues of a device. The protocol has eight bits for their index.

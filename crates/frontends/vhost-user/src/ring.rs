@@ -4,6 +4,7 @@ use crate::blk::{self, Action, Failure, Response};
 use crate::chain::{Chain, Malformed};
 use crate::dirty_log::DirtyLog;
 use crate::disk::{Disk, Origin};
+use crate::handover::MarkCalls;
 use crate::inflight::{Inflight, Record};
 use crate::memory::Memory;
 use crate::notifier::{Kick, Notifier};
@@ -42,6 +43,7 @@ pub(crate) struct Context<'a> {
     pub backend: &'a mut dyn Backend,
     pub disk: &'a mut Disk,
     pub log: &'a mut ConnectionLog,
+    pub marks: &'a mut MarkCalls,
     pub now: Instant,
 }
 
@@ -100,6 +102,11 @@ impl Ring {
 
     pub fn is_running(&self) -> bool {
         self.state == State::Running
+    }
+
+    /// The guest's address of the descriptor table, unless the queue is stopped.
+    pub fn address(&self) -> Option<u64> {
+        (!self.is_stopped()).then(|| self.queue.desc_table())
     }
 
     pub fn suspended_count(&self) -> usize {

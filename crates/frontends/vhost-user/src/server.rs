@@ -1,6 +1,7 @@
 //! Opens the device, and serves one front end after another.
 
 use crate::disk::Disk;
+use crate::handover::{MarkCall, MarkCalls};
 use crate::ring::Context;
 use crate::session::Session;
 use crate::{Config, Ending};
@@ -43,6 +44,7 @@ pub struct VhostUserServer {
     /// Keeps the device open between front ends. Each of those has its own handle, and thus its own right to write.
     idle_handle: Option<Handle>,
     session: Option<Session>,
+    marks: MarkCalls,
     counts: ConnectionCounts,
     log: ConnectionLog,
 }
@@ -62,9 +64,27 @@ impl VhostUserServer {
             device: Device::Unopened,
             idle_handle: None,
             session: None,
+            marks: MarkCalls::default(),
             counts: ConnectionCounts::default(),
             log: ConnectionLog::default(),
         })
+    }
+
+    /// Guards migrations with marks. The caller has to run each call from [`Self::take_mark_call`] on storage that all servers of
+    /// the device share.
+    pub fn with_migration_marks(mut self) -> VhostUserServer {
+        self.marks.is_enabled = true;
+        self
+    }
+
+    /// Returns the next call, once the previous one has finished.
+    pub fn take_mark_call(&mut self) -> Option<MarkCall> {
+        self.marks.take()
+    }
+
+    /// `is_found` is the result of [`MarkCall::Find`].
+    pub fn finish_mark_call(&mut self, is_found: bool) {
+        self.marks.finish(is_found);
     }
 
     /// The device's properties, while it is open.
@@ -80,7 +100,8 @@ impl VhostUserServer {
     fn run_session(&mut self, backend: &mut dyn Backend, now: Instant) {
         let (Device::Open(disk), Some(idle_handle)) = (&mut self.device, self.idle_handle) else { return };
         if let Some(session) = &mut self.session
-            && let Err(ending) = session.poll(&mut Context { backend, disk, log: &mut self.log, now }, &self.ready)
+            && let Err(ending) = session
+                .poll(&mut Context { backend, disk, log: &mut self.log, marks: &mut self.marks, now }, &self.ready)
         {
             match ending {
                 Ending::Disconnected => tracing::debug!("the front end has disconnected"),
@@ -88,6 +109,7 @@ impl VhostUserServer {
             }
             self.counts.rejected += u64::from(matches!(ending, Ending::Rejected(_)));
             self.session = None;
+            self.marks.abandon();
             disk.abandon_all();
             // The backend drops the handle's waiting writes. They could otherwise overwrite what the guest writes after a
             // restart on another host. The protocol has no message with which a front end says that it has finished.
@@ -222,6 +244,7 @@ impl Server for VhostUserServer {
     fn deadline(&self) -> Option<Instant> {
         match &self.device {
             Device::Unopened => Some(Instant::now()),
+            Device::Open(_) if self.marks.has_result() => Some(Instant::now()),
             Device::Open(disk) => {
                 let session = self.session.as_ref().and_then(|session| session.deadline(disk));
                 [session, disk.deadline(), self.listen_at].into_iter().flatten().min()

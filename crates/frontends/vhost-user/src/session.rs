@@ -4,6 +4,7 @@ use crate::blk::Features;
 use crate::channel::{Channel, Message};
 use crate::config_space::ConfigSpace;
 use crate::disk::{Disk, Origin};
+use crate::handover::{Guest, Handover};
 use crate::inflight::Inflight;
 use crate::memory::{Memory, REGIONS_MAX, Region};
 use crate::notifier::{Kick, Notifier};
@@ -71,6 +72,9 @@ pub(crate) struct Session {
     config: ConfigSpace,
     /// The queue whose GET_VRING_BASE is unanswered. No message is read meanwhile.
     stopping: Option<usize>,
+    handover: Handover,
+    /// Whether the poller reports new messages.
+    is_reading: bool,
     settles_at: Option<Instant>,
     is_shutting_down: bool,
 }
@@ -87,6 +91,8 @@ impl Session {
             queues: Queues::default(),
             config: ConfigSpace::new(),
             stopping: None,
+            handover: Handover::default(),
+            is_reading: true,
             settles_at: None,
             is_shutting_down: false,
         })
@@ -109,7 +115,7 @@ impl Session {
     pub fn poll(&mut self, cx: &mut Context<'_>, ready: &[Ready]) -> Result<(), Ending> {
         for ready in ready {
             if ready.token == CHANNEL_TOKEN {
-                if ready.broken && self.stopping.is_some() {
+                if ready.broken && !self.is_reading {
                     return Err(Ending::Disconnected);
                 }
                 self.receive(cx)?;
@@ -118,11 +124,13 @@ impl Session {
                 self.queues.schedule(ready.token as usize);
             }
         }
+        self.advance_handover(cx)?;
         let fua = self.config.mode().needs_fua(self.features);
         let is_enabled = |ring: &Ring| {
             // Without protocol features, there is no message that enables a queue.
             !self.is_shutting_down
                 && !self.shared.dirty.is_awaited()
+                && self.handover.may_serve()
                 && (ring.is_enabled || !self.features.has(VHOST_USER_F_PROTOCOL_FEATURES))
         };
         self.queues.run(cx, &self.shared, fua, is_enabled);
@@ -143,6 +151,11 @@ impl Session {
         self.finish_stop(cx)?;
         if self.settles_at.take_if(|at| *at <= cx.now).is_some() {
             self.shared.memory.release_removed()?;
+            self.advance_handover(cx)?;
+        }
+        let may_read = self.may_read();
+        if std::mem::replace(&mut self.is_reading, may_read) != may_read {
+            self.poller.modify(&self.channel, CHANNEL_TOKEN, Interest { read: may_read, write: false })?;
         }
         // No message may be sent while all queues are stopped.
         if self.settles_at.is_none()
@@ -151,6 +164,32 @@ impl Session {
             && let Err(e) = self.config.announce(cx.disk.info.size)
         {
             cx.log.warn(format_args!("cannot tell the front end about the disk's size: {e}"));
+        }
+        Ok(())
+    }
+
+    fn may_read(&self) -> bool {
+        self.stopping.is_none() && !self.handover.is_holding_front_end()
+    }
+
+    fn advance_handover(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+        let (inflight, could_serve) = (self.shared.inflight.as_ref(), self.handover.may_serve());
+        let is_running = !self.queues.rings.iter().all(Ring::is_stopped);
+        let guest = Guest {
+            id: self.queues.rings.first().and_then(Ring::address),
+            is_running,
+            // Without the region, a restart of this server would look like an arrival.
+            is_admitted: inflight.map_or(is_running, Inflight::is_admitted),
+            is_settled: self.settles_at.is_none() || self.stopping.is_some(),
+            is_migrating: self.shared.dirty.is_enabled(),
+            has_unreported_loss: cx.disk.has_unreported_loss(),
+        };
+        self.handover.advance(guest, cx.marks)?;
+        if self.handover.is_admitted() && !guest.is_admitted {
+            inflight.into_iter().for_each(Inflight::set_admitted);
+        }
+        if self.handover.may_serve() && !could_serve {
+            self.queues.schedule_all();
         }
         Ok(())
     }
@@ -178,16 +217,19 @@ impl Session {
             cx.disk.flush(cx.backend);
             return Ok(());
         }
+        let state = VhostUserVringState::new(index as u32, ring.setup.base.into());
+        self.advance_handover(cx)?;
+        if self.handover.is_holding_front_end() {
+            return Ok(());
+        }
         self.stopping = None;
         self.settles_at = Some(cx.now + SETTLE_TIME);
-        self.poller.modify(&self.channel, CHANNEL_TOKEN, Interest::READ)?;
-        let state = VhostUserVringState::new(index as u32, ring.setup.base.into());
         self.channel.reply(FrontendReq::GET_VRING_BASE, state.as_slice(), None)
     }
 
     fn receive(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
         for _ in 0..MESSAGES_PER_TURN {
-            if self.stopping.is_some() {
+            if !self.may_read() {
                 break;
             }
             let Some(mut message) = self.channel.receive()? else { break };
@@ -209,6 +251,7 @@ impl Session {
                 Answer::Payload(payload) => self.channel.reply(request, &payload, None)?,
                 Answer::WithFd(payload, fd) => self.channel.reply(request, &payload, Some(fd.as_fd()))?,
             }
+            self.advance_handover(cx)?;
         }
         Ok(())
     }
@@ -303,7 +346,6 @@ impl Session {
             _ => {
                 ring.drain();
                 self.stopping = Some(index as usize);
-                self.poller.modify(&self.channel, CHANNEL_TOKEN, Interest { read: false, write: false })?;
                 return Ok(Answer::Deferred);
             }
         }
@@ -328,6 +370,7 @@ impl Session {
                 }
                 if !std::mem::replace(&mut ring.was_started, true) && ring.setup.base != 0 {
                     self.config.on_used_queue(self.shared.inflight.as_ref());
+                    self.handover.on_used_queue();
                 }
                 self.queues.schedule(index.into());
                 self.config.on_start();

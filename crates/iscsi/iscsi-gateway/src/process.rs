@@ -120,6 +120,7 @@ fn run(
     own.iter_mut().filter(|_| predecessor.is_some()).for_each(|own| own.tick());
     let cutoff = own.as_ref().and_then(|own| own.cutoff());
     let (mut link, Prepared { server, target, port }) = start(at, a, predecessor.as_ref(), cutoff)?;
+    own.iter().try_for_each(|own| own.check_missed_fence(&mut link))?;
     let (iqn, portals) = (target.config.iqn(), server.iscsi.portals());
     actual.set(portals.clone());
     let text = format!("Serving iSCSI target {iqn} on {}", list(&portals));

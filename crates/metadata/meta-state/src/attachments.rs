@@ -2,17 +2,19 @@
 
 mod change;
 mod former_names;
+mod shared_writers;
 
 pub(crate) use change::{Origin, is_valid};
 
-use crate::events::EventRecord;
+use crate::events::{EventRecord, messages};
 use crate::kv::Kv;
 use crate::table::{self, ATTACHMENT, KeyBuf, Row, RowError};
 use former_names::{Entry, FormerNames};
+use shared_writers::SharedWriter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use types::{InodeId, SessionId};
-use wire::volume::attachment::{Attachment, AttachmentReply, Change};
+use wire::volume::attachment::{Attachment, AttachmentReply, Change, SHARED_WRITERS_LEVEL};
 
 marks::switches! {
     /// The rules for the writers of volumes that the state enforces. Production uses [`AttachmentRules::ALL`].
@@ -51,9 +53,36 @@ fn key(ino: InodeId) -> KeyBuf {
     KeyBuf::table(ATTACHMENT).u64(ino.0)
 }
 
+/// Returns `None` for a change that concerns the attachment itself.
+fn change_shared_writers<K: Kv>(
+    kv: &mut K,
+    ino: InodeId,
+    attachment: &Attachment,
+    change: &Change,
+    origin: Origin<'_>,
+) -> Option<change::Outcome> {
+    if attachment.is_exclusive() || table::feature_level(kv) < SHARED_WRITERS_LEVEL {
+        return None;
+    }
+    match change {
+        Change::BeginWriting { owner, id } => {
+            let Origin { node, session, volume, .. } = origin;
+            let new =
+                SharedWriter { owner: owner.clone(), id: id.clone(), node: node.into(), session, is_replaced: false };
+            let event = |replaced: Vec<_>| replaced.first().map(|old| messages::writer_replaced(id, old, volume));
+            return Some(shared_writers::begin(kv, ino, new).map(event));
+        }
+        Change::EndWriting { owner, id } => shared_writers::end(kv, ino, owner, id),
+        Change::Readmit { owner } => shared_writers::readmit(kv, ino, owner),
+        _ => return None,
+    }
+    Some(Ok(None))
+}
+
 impl Attachments {
     /// Reads and validates every row of this module.
     pub(crate) fn open<K: Kv>(kv: &K) -> Result<Attachments, RowError> {
+        shared_writers::open(kv)?;
         let mut all = Attachments { former_names: FormerNames::open(kv)?, ..Attachments::default() };
         table::read_all::<Attachment, K>(kv, ATTACHMENT, |mut key, row| {
             all.index(InodeId(key.u64()?), row);
@@ -88,10 +117,12 @@ impl Attachments {
         origin: Origin<'_>,
     ) -> (AttachmentReply, Option<EventRecord>) {
         let mut attachment = self.get(ino).cloned().unwrap_or_default();
-        let (refusal, event) = match change::apply(&mut attachment, change, origin, self.rules) {
-            Ok(event) => (None, event),
-            Err(refusal) => (Some(refusal), None),
-        };
+        let outcome = change_shared_writers(kv, ino, &attachment, change, origin);
+        let (refusal, event) =
+            match outcome.unwrap_or_else(|| change::apply(&mut attachment, change, origin, self.rules)) {
+                Ok(event) => (None, event),
+                Err(refusal) => (Some(refusal), None),
+            };
         self.store(kv, ino, attachment.clone());
         (AttachmentReply { attachment, refusal, responding: Vec::new() }, event)
     }
@@ -138,6 +169,11 @@ impl Attachments {
     }
 
     pub(crate) fn remove_file<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
+        shared_writers::forget(kv, ino);
+        self.remove_row(kv, ino);
+    }
+
+    fn remove_row<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         if self.rows.remove(&ino).is_some() {
             self.fencing.remove(&ino);
             kv.delete(&key(ino));
@@ -146,7 +182,7 @@ impl Attachments {
 
     fn store<K: Kv>(&mut self, kv: &mut K, ino: InodeId, attachment: Attachment) {
         if attachment == Attachment::default() {
-            self.remove_file(kv, ino);
+            self.remove_row(kv, ino);
         } else if self.get(ino) != Some(&attachment) {
             table::put(kv, &key(ino), &attachment);
             self.index(ino, attachment);

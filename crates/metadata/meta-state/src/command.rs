@@ -556,6 +556,7 @@ impl Command {
             Command::DirectoryBatch { .. } | Command::RevokeDirectories { .. } => {
                 wire::directories::DIRECTORY_LEASE_LEVEL
             }
+            Command::Op { op, .. } if op.needs_shared_writers() => wire::volume::attachment::SHARED_WRITERS_LEVEL,
             Command::Op { op, .. } if op.needs_owner_exchange() => wire::volume::attachment::EXCHANGE_LEVEL,
             Command::EndFencing { .. } | Command::Op { op: MetaOp::ChangeAttachment { .. }, .. } => {
                 wire::volume::attachment::ATTACHMENT_LEVEL

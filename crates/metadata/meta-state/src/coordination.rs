@@ -4,10 +4,10 @@
 mod closed_sessions;
 mod command;
 mod dlm;
+mod fence_history;
 mod groups;
 mod ha;
 mod holdings;
-mod lifted_fences;
 mod nodes;
 mod origins;
 mod rules;
@@ -16,9 +16,9 @@ mod streams;
 pub use closed_sessions::ClosedSessions;
 pub use command::{CoordinationCommand, NodeChange};
 pub use dlm::Dlm;
+pub use fence_history::{was_fenced, was_unfenced};
 pub use groups::Groups;
 pub use ha::{HaCommand, HaStore};
-pub use lifted_fences::was_unfenced;
 pub use nodes::{Node, Nodes};
 pub use origins::Origins;
 pub use rules::CoordinationRules;
@@ -97,7 +97,7 @@ impl Coordination {
     /// Reads and validates every row of these parts.
     pub(crate) fn open<K: Kv>(kv: &K) -> Result<Coordination, RowError> {
         streams::open(kv)?;
-        lifted_fences::open(kv)?;
+        fence_history::open(kv)?;
         let (nodes, origins, groups, dlm) = (Nodes::open(kv)?, Origins::open(kv)?, Groups::open(kv)?, Dlm::open(kv)?);
         let closed_sessions = ClosedSessions::open(kv)?;
         Ok(Coordination {
@@ -362,7 +362,7 @@ impl Coordination {
             }
             (NodeChange::Unfence, NodeState::Fenced) => {
                 if node.is_fenced_by_operator {
-                    lifted_fences::record(kv, &name);
+                    fence_history::LIFTED.record(kv, &name);
                 }
                 (node.state, node.is_fenced_by_operator) = (NodeState::Offline, false);
                 messages::node_unfenced(&name)
@@ -385,6 +385,7 @@ impl Coordination {
         if node.state == NodeState::Fencing {
             streams::remove(kv, host);
             self.origins.evict(kv, &node);
+            fence_history::BEGUN.record(kv, &node.identity.name);
             self.groups.suspend(kv, host, self.rules, out);
             self.ha.set_state(kv, host, store::NodeState::Lost);
         } else {

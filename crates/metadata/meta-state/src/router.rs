@@ -527,7 +527,8 @@ impl<K: Kv> State<K> {
                 if !is_file || !attachments::is_valid(volume, change) {
                     return Err(MetaError::Invalid);
                 }
-                let origin = attachments::Origin { session: r.id.session, time: r.time, volume };
+                let node = self.coordination.origins.get(r.id.session).map_or("", |origin| &origin.name);
+                let origin = attachments::Origin { session: r.id.session, node, time: r.time, volume };
                 let (reply, event) = self.attachments.apply(&mut self.kv, *ino, change, origin);
                 event.into_iter().for_each(|event| events::record(&mut self.kv, r.time, event));
                 return Ok(MetaOutcome::Attachment(Box::new(reply)));

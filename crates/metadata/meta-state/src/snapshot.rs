@@ -324,6 +324,8 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::UNFINISHED_MARK,
         table::SERVER_LOCATION,
         table::PREFERRED_SITE,
+        table::PAST_FENCE,
+        table::SHARED_WRITERS,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -144,6 +144,10 @@ pub const UNFINISHED_MARK: u8 = 63;
 pub const SERVER_LOCATION: u8 = 64;
 /// The site that should have the leader. The only row has an empty key. Feature level 18.
 pub const PREFERRED_SITE: u8 = 65;
+/// The latest fence of a node: [name]. Feature level 18.
+pub const PAST_FENCE: u8 = 66;
+/// The remote writers of a shared volume: [ino]. Feature level 18.
+pub const SHARED_WRITERS: u8 = 67;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

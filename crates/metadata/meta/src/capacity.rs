@@ -8,7 +8,7 @@ use wire::admin::MetadataUsage;
 use wire::file_shares::SHARES_DIRECTORY;
 use wire::names::{FileKind, MetaError, MetaOp};
 use wire::settings::{INLINE_BUDGET, MEMORY_LIMIT};
-use wire::volume::OPENER_XATTR;
+use wire::volume::{MIGRATION_XATTR_PREFIX, OPENER_XATTR};
 
 /// The share of the memory limit at which an event is logged, in percent.
 const WARNING_PERCENT: u64 = 80;
@@ -45,6 +45,11 @@ pub(crate) fn check(cx: &Context, op: &MetaOp) -> Option<MetaError> {
     match op {
         // A gateway sets it before its first write to a volume.
         MetaOp::Setxattr { name, value, .. } if name == OPENER_XATTR.as_bytes() && value.len() <= 64 => None,
+        MetaOp::Setxattr { name, value, .. }
+            if name.starts_with(MIGRATION_XATTR_PREFIX.as_bytes()) && value.is_empty() =>
+        {
+            None
+        }
         // Revocations, events and notifications must not fail.
         MetaOp::Setxattr { ino, name, .. } if crate::web_tokens::is_record(&cx.state, *ino, name) => None,
         // An NFS server that cannot record its clients makes them lose their locks in the next failover.

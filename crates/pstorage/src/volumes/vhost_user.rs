@@ -3,7 +3,7 @@
 use crate::volumes::serve::GatewayArgs;
 use anyhow::Result;
 use csnap_engine::ENGINES;
-use gatewayd::{Ready, Return, SHUTDOWN_TIMEOUT};
+use gatewayd::{MigrationMarks, Ready, Return, SHUTDOWN_TIMEOUT};
 use libvirt::GatewayRecord;
 use serde_json::json;
 use session::cluster::ClusterSpec;
@@ -52,7 +52,12 @@ fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
     if !read_only && !a.standby && !own.is_returning() {
         options.check_owner(&mut link, &a.name)?;
     }
-    let server = VhostUserServer::new(config, own.listen_unix(&a.socket)?)?;
+    let mut server = VhostUserServer::new(config, own.listen_unix(&a.socket)?)?;
+    let mut marks = None;
+    if !read_only {
+        marks = Some(MigrationMarks::of(volume_admin::volumes::inode_of(&mut link, &a.name)?));
+        server = server.with_migration_marks();
+    }
     let owner = options.owner.clone().unwrap_or_else(|| attachment::identity(&link).owner);
     let record = GatewayRecord { cluster: at.name()?.into(), owner, volume: Some(a.name.clone()) };
     let _record = (!read_only).then(|| super::nbd::publish(record, &a.socket));
@@ -61,6 +66,9 @@ fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
     let mut ready = Some(Ready { text, json: json!({ "volume": a.name, "socket": socket }) });
     options.serve(at, server, link, SHUTDOWN_TIMEOUT, |gateway| {
         own.tick();
+        if let Some(marks) = &mut marks {
+            marks.tick(&mut gateway.server, gateway.storage.link());
+        }
         Ok(ready.take_if(|_| gateway.server.info().is_some()))
     })
 }

@@ -1,5 +1,6 @@
 //! Brings a gateway back once its node has rejoined, without the guests that it had.
 
+use crate::last_session::LastSession;
 use crate::process::{Options, is_stopping, stop_flag};
 use agentd::rejoin;
 use anyhow::{Context, Result};
@@ -60,7 +61,9 @@ pub struct Return {
     name: String,
     dir: PathBuf,
     predecessor: Option<Predecessor>,
-    cutoff: Option<Arc<Cutoff>>,
+    cutoff: Arc<Cutoff>,
+    /// When this program began to run, on the boot clock.
+    started: Duration,
     addresses: BTreeMap<SocketAddr, SocketAddr>,
     /// The socket stays open, so that it keeps its owner and mode, and a new guest waits instead of failing.
     socket: Option<Listener>,
@@ -77,10 +80,11 @@ impl Return {
         let stored = stored.filter(|record| record.gateway == name && record.boot == boot_id());
         let time = predecessor.as_ref().map(|earlier| earlier.cutoff).or(stored.map(|record| record.cutoff));
         // By a restart, the operator vouches for the clients that the gateway cannot identify.
-        let cutoff = time.map(|time| Arc::new(Cutoff::new(time, predecessor.is_some(), path)));
+        let cutoff = Arc::new(Cutoff::new(time, predecessor.is_some(), path));
+        let started = Duration::from_nanos(host::clock::now().0);
         let addresses = BTreeMap::new();
         let has_served = false;
-        Ok(Return { at: at.clone(), name, dir, predecessor, cutoff, addresses, socket: None, has_served })
+        Ok(Return { at: at.clone(), name, dir, predecessor, cutoff, started, addresses, socket: None, has_served })
     }
 
     /// Whether this process has replaced a gateway that was fenced.
@@ -90,7 +94,7 @@ impl Return {
 
     /// For listeners that the caller creates itself.
     pub fn cutoff(&self) -> Option<Arc<Cutoff>> {
-        self.cutoff.clone()
+        Some(self.cutoff.clone())
     }
 
     pub fn listen_tcp(&mut self, address: SocketAddr) -> Result<Listener> {
@@ -126,9 +130,32 @@ impl Return {
                         return Err(Fenced(e).into());
                     }
                 }
-                other => return other,
+                Err(e) => return Err(e),
+                Ok(mut link) => return self.check_missed_fence(&mut link).map(|()| link),
             }
         }
+    }
+
+    /// Refuses the earlier guests if the previous process of this gateway has missed a fence. [`Self::connect`] includes this.
+    pub fn check_missed_fence(&self, link: &mut Link) -> Result<()> {
+        let last = LastSession::new(&self.dir, boot_id(), file_name(&self.name));
+        let was_fenced = || last.was_fenced(&self.at).context("cannot check whether this node was fenced");
+        if !self.is_returning() && was_fenced()? {
+            tracing::warn!("the node was fenced while this gateway was down; it refuses this host's earlier guests");
+            self.cutoff.advance(self.started);
+            self.store_record(self.started)?;
+        }
+        // A host without any configuration of the cluster is no node, and must not get a directory that suggests otherwise.
+        let is_configured = self.dir.ancestors().nth(2).is_some_and(Path::exists);
+        if is_configured && let Err(e) = last.store(link.event_loop().node().session()) {
+            tracing::warn!("after a crash, this gateway cannot tell whether its node was fenced: {e:#}");
+        }
+        Ok(())
+    }
+
+    fn store_record(&self, cutoff: Duration) -> Result<()> {
+        let record = Record { gateway: self.name.clone(), boot: boot_id(), cutoff };
+        session::json_file::write(&self.dir, &file_name(&self.name), &record)
     }
 
     /// Notes that the gateway may have guests. It must be called in each iteration of the gateway's loop.
@@ -170,7 +197,7 @@ impl Return {
         lifecycle::create_dirs(&self.dir)?;
         let lock = File::open(&self.dir).and_then(|dir| dir.lock_shared().map(|()| dir));
         let _lock = lock.with_context(|| format!("failed to lock `{}`", self.dir.display()))?;
-        session::json_file::write(&self.dir, &file, &Record { gateway: self.name.clone(), boot: boot_id(), cutoff })?;
+        self.store_record(cutoff)?;
         if !self.await_rejoin()? {
             // An operator who has fenced the node also decides which guests continue.
             return if is_stopping() { Ok(()) } else { Ok(fs::remove_file(self.dir.join(file))?) };

@@ -8,10 +8,13 @@
 extern crate terminal;
 
 mod after_fence;
+mod last_session;
 mod metrics;
+mod migration_marks;
 mod process;
 mod threads;
 
 pub use after_fence::Return;
+pub use migration_marks::MigrationMarks;
 pub use process::{Options, Ready, SHUTDOWN_TIMEOUT};
 pub use threads::{Threads, default_thread_count};

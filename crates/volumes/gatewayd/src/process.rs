@@ -168,7 +168,8 @@ impl Options {
         let mut threads = threads.start(self.engines, event_loop.stop_handle(), self.owner.as_deref(), observers)?;
         let mut watchdog = notify::Watchdog::start(event_loop.stop_handle())?;
         let own = self.target.clone().map(WriterId::Target);
-        let mut gateway = Gateway::new(server, self.engines.storage(link).with_owner(self.owner.clone(), own))?;
+        let storage = self.engines.storage(link).with_owner(self.owner.clone(), own).with_damage_warnings();
+        let mut gateway = Gateway::new(server, storage)?;
         while !stop.is_set() && !gateway.server.is_finished() {
             if let Some(ready) = tick(&mut gateway)? {
                 gateway.storage.link().report(VolumeEvent::GatewayStarted);

@@ -101,7 +101,7 @@ impl Threads {
 fn run(server: impl Server, mut link: Link, start: Start) -> Result<bool> {
     let Start { engines, owner, observer, signals, last_turn } = start;
     link.event_loop().set_log(Box::new(|line| tracing::info!("{line}")));
-    let mut gateway = Gateway::new(server, engines.storage(link).with_owner(owner, None))?;
+    let mut gateway = Gateway::new(server, engines.storage(link).with_owner(owner, None).with_damage_warnings())?;
     let limit = loop {
         match signals.ending.get() {
             None => turn(&mut gateway, TURN_LIMIT)?,

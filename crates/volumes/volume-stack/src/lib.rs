@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod blocking;
+mod damage_warnings;
 mod devices;
 mod encryption;
 mod identity;

@@ -1,5 +1,6 @@
 //! Drives the layers with a link's client, so that a protocol server can use the cluster's volumes.
 
+use crate::damage_warnings::DamageWarnings;
 use crate::encryption::Encryption;
 use crate::layer::{Layer, Open, StoreOption};
 use crate::snapshot_views::SnapshotViews;
@@ -8,6 +9,7 @@ use block::{Access, Backend, DirtyBitmaps, Event, Handle, Interruption, Request,
 use gateway::{LocalFiles, Storage};
 use host::node::Effects;
 use session::link::Link;
+use session::rediscovery::ClientRediscovery;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
@@ -26,14 +28,16 @@ pub struct VolumeStack {
     sessions_lost: u64,
     /// It is above all layers, so that it counts neither more requests nor less time than the guest does.
     meter: LoadMeter,
+    damage_warnings: Option<DamageWarnings>,
+    rediscovery: ClientRediscovery,
 }
 
 impl VolumeStack {
     pub fn new(link: Link, plug: Plug) -> VolumeStack {
-        let VolumeStack { mut link, top, sessions_lost, meter } = VolumeStack::raw(link, plug);
-        let waker = link.event_loop().stop_handle();
-        let top = Box::new(Encryption::new(link.cluster, Arc::new(move || waker.wake()), top));
-        VolumeStack { link, top, sessions_lost, meter }
+        let mut stack = VolumeStack::raw(link, plug);
+        let waker = stack.link.event_loop().stop_handle();
+        let top = Box::new(Encryption::new(stack.link.cluster, Arc::new(move || waker.wake()), stack.top));
+        VolumeStack { top, ..stack }
     }
 
     /// Serves what is stored, which for an encrypted volume is cipher text. It needs no key.
@@ -54,7 +58,15 @@ impl VolumeStack {
         volume::configure(link.event_loop().node_mut());
         let mut devices = Devices::new(link.cluster, link.me);
         devices.volumes.set_identity(Some(identity(&link)));
-        VolumeStack { link, top: plug(devices), sessions_lost: 0, meter: LoadMeter::default() }
+        let rediscovery = ClientRediscovery::of(&link);
+        VolumeStack {
+            link,
+            top: plug(devices),
+            sessions_lost: 0,
+            meter: LoadMeter::default(),
+            damage_warnings: None,
+            rediscovery,
+        }
     }
 
     /// Replaces the node's name as the owner of exclusive volumes, and this process as the writer behind [`Backend::open`].
@@ -76,6 +88,11 @@ impl VolumeStack {
     pub fn without_failure_log(mut self) -> VolumeStack {
         self.top.devices().logs_failures = false;
         self
+    }
+
+    /// Logs a warning whenever a damaged volume is opened.
+    pub fn with_damage_warnings(self) -> VolumeStack {
+        VolumeStack { damage_warnings: Some(DamageWarnings::default()), ..self }
     }
 
     /// Gives access to the link for other operations.
@@ -142,6 +159,9 @@ impl VolumeStack {
         for (volume, reason) in self.volumes().take_refusals() {
             self.link.report(VolumeEvent::WriterRefused { volume, reason });
         }
+        if let Some(warnings) = &mut self.damage_warnings {
+            warnings.collect(&mut self.link);
+        }
         self.top.advance();
     }
 }
@@ -187,6 +207,10 @@ impl Backend for VolumeStack {
                 Event::Opened { result: Ok((handle, info)), .. } => {
                     if let Some(ino) = self.volumes().file_of(info.id) {
                         self.meter.on_opened(*handle, ino);
+                        if let Some(warnings) = &mut self.damage_warnings {
+                            let name = self.top.devices().volumes.name_of(ino).unwrap_or_default();
+                            warnings.on_opened(&mut self.link, ino, name);
+                        }
                     }
                     // The layers need the id of the file, so the identity that users see is put in above them.
                     info.id = self.volumes().identity(info.id);
@@ -219,6 +243,7 @@ impl Storage for VolumeStack {
         if now >= self.meter.deadline() {
             self.report_load(now);
         }
+        self.rediscovery.tick(self.link.event_loop());
         let until_due = Duration::from_nanos(self.top.devices().deadline().min(self.meter.deadline()).since(now).0);
         let limit = if self.top.has_output() { Duration::ZERO } else { limit.min(until_due) };
         self.link.event_loop().turn(Some(limit)).map_err(io::Error::other)?;

@@ -32,11 +32,21 @@ enum State {
     Unbound,
 }
 
+/// Whether the cluster knows that a writer of a shared volume writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Writing {
+    NotYet,
+    Requested,
+    Admitted,
+    Refused,
+}
+
 #[derive(Debug)]
 struct Claim {
     id: WriterId,
     token: Token,
     state: State,
+    writing: Writing,
     handles: BTreeSet<Handle>,
     /// Set if the last handle was not closed by the writer: the time until which to wait for its exit.
     interrupted: Option<Nanos>,
@@ -68,7 +78,8 @@ pub(crate) enum Verdict {
     Fenced {
         handle: Handle,
         error: Error,
-        was_exclusive: bool,
+        /// The cluster refuses the writer for as long as it is unsafe, so its server may open the volume again.
+        is_recorded: bool,
     },
 }
 
@@ -79,11 +90,18 @@ pub(crate) struct Claims {
     candidates: VecDeque<Candidate>,
     /// The writers of a shared volume whose fence the cluster has yet to record.
     unreported: Vec<WriterId>,
+    /// The writers that have closed a shared volume, and that the cluster still lists.
+    ended: Vec<WriterId>,
     /// The change that waits for the writes in flight. A claim belongs to the first candidate.
     next_change: Option<Change>,
     call: Option<Call>,
     next_query: Nanos,
     verdicts: Vec<Verdict>,
+}
+
+/// Whether the change may take the right to write from a writer of this gateway, or give it.
+fn is_changing(change: &Change) -> bool {
+    !matches!(change, Change::Fence(_)) && !change.is_for_shared_writer()
 }
 
 impl Claims {
@@ -94,6 +112,7 @@ impl Claims {
             claims,
             candidates,
             unreported,
+            ended: Vec::new(),
             next_change: None,
             call: None,
             next_query: Nanos::NEVER,
@@ -102,7 +121,8 @@ impl Claims {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.claims.is_empty() && self.candidates.is_empty() && self.unreported.is_empty() && self.call.is_none()
+        let has_reports = !self.unreported.is_empty() || !self.ended.is_empty() || self.call.is_some();
+        self.claims.is_empty() && self.candidates.is_empty() && !has_reports
     }
 
     pub fn is_exclusive(&self) -> bool {
@@ -111,10 +131,19 @@ impl Claims {
 
     /// Whether a write may start.
     pub fn may_write(&self) -> bool {
-        let is_changing = |change: &Change| !matches!(change, Change::Fence(_));
         !self.next_change.as_ref().is_some_and(is_changing)
             && !matches!(&self.call, Some(Call::Change(change)) if is_changing(change))
             && self.claims.iter().all(|claim| claim.state != State::Unbound)
+    }
+
+    /// Whether the handle's writer may begin to modify the volume. The first call asks the cluster, if the volume is shared.
+    pub fn begin_writing(&mut self, handle: Handle) -> bool {
+        let is_own = |claim: &&mut Claim| claim.state == State::Shared && claim.handles.contains(&handle);
+        let Some(claim) = self.claims.iter_mut().find(is_own) else { return true };
+        if claim.writing == Writing::NotYet {
+            claim.writing = Writing::Requested;
+        }
+        claim.writing == Writing::Admitted
     }
 
     pub fn allows_more_handles(&self, handle: Handle) -> bool {
@@ -148,7 +177,14 @@ impl Claims {
                 _ => Some(now),
             });
         }
-        self.claims.retain(|claim| claim.state != State::Shared || !claim.handles.is_empty());
+        let is_closed = |claim: &mut Claim| claim.state == State::Shared && claim.handles.is_empty();
+        for claim in Vec::from_iter(self.claims.extract_if(.., is_closed)) {
+            let is_listed = |other: &Claim| other.id == claim.id && other.writing != Writing::NotYet;
+            let has_finished = is_listed(&claim) && interruption.is_none() && !self.claims.iter().any(is_listed);
+            if has_finished && !claim.id.is_unique() && !self.ended.contains(&claim.id) {
+                self.ended.push(claim.id);
+            }
+        }
     }
 
     pub fn on_session_lost(&mut self) {
@@ -173,8 +209,8 @@ impl Claims {
 
     fn fence(&mut self, is_lost: impl Fn(&Claim) -> bool, error: &Error) {
         for claim in self.claims.extract_if(.., |claim| is_lost(claim)) {
-            let was_exclusive = claim.state != State::Shared;
-            let verdict = |handle| Verdict::Fenced { handle, error: error.clone(), was_exclusive };
+            let is_recorded = claim.state != State::Shared || claim.writing == Writing::Refused;
+            let verdict = |handle| Verdict::Fenced { handle, error: error.clone(), is_recorded };
             self.verdicts.extend(claim.handles.into_iter().map(verdict));
         }
     }
@@ -187,7 +223,7 @@ impl Claims {
         if self.next_change.is_none() {
             self.next_change = self.due_change(now, identity);
         }
-        let may_send = |change: &mut Change| !is_writing || matches!(change, Change::Fence(_));
+        let may_send = |change: &mut Change| !is_writing || !is_changing(change);
         let ino = self.ino;
         let volume = volume.into();
         let op = if let Some(change) = self.next_change.take_if(may_send) {
@@ -205,6 +241,12 @@ impl Claims {
     fn due_change(&mut self, now: Nanos, identity: &Identity) -> Option<Change> {
         if let Some(id) = self.unreported.pop() {
             return Some(Change::Fence(FencedWriter { owner: identity.owner.clone(), id, has_migrated: false }));
+        }
+        if let Some(id) = self.ended.pop() {
+            return Some(Change::EndWriting { owner: identity.owner.clone(), id });
+        }
+        if let Some(claim) = self.claims.iter().find(|claim| claim.writing == Writing::Requested) {
+            return Some(Change::BeginWriting { owner: identity.owner.clone(), id: claim.id.clone() });
         }
         let release = |claim: &Claim| {
             let is_final = claim.interrupted.is_none() || (identity.has_exited)(&claim.id);
@@ -229,12 +271,23 @@ impl Claims {
             (Err(e), Call::Query { .. }) if is_session_end(e) => return self.next_query = now,
             // All volumes of such a cluster are shared.
             (Err(ClientError::Meta(MetaError::LevelTooLow)), _) => AttachmentReply::default(),
+            (Err(_), Call::Change(Change::EndWriting { .. })) => return,
+            // The cluster never refuses a local writer at this step.
+            (Err(_), Call::Change(Change::BeginWriting { id, .. })) if id.is_unique() => AttachmentReply::default(),
+            (Err(e), Call::Change(Change::BeginWriting { id, .. })) => {
+                let error = Error::Io(format!("cannot check whether {id} may write the volume: {e}"));
+                return self.fence(|claim| claim.id == *id && claim.writing == Writing::Requested, &error);
+            }
             (Err(ClientError::Meta(MetaError::NotFound)), _) => return self.fail(&Error::NotFound),
             (Err(e), _) => return self.fail(&Error::Io(format!("cannot check the volume's owner: {e}"))),
             (Ok(_), _) => return self.fail(&Error::Io("unexpected reply about the volume's owner".into())),
         };
         let is_accepted = reply.refusal.is_none();
         match call {
+            Call::Change(Change::EndWriting { .. }) => return,
+            Call::Change(Change::BeginWriting { id, .. }) => {
+                return self.on_writing_decided(identity, &id, is_accepted);
+            }
             Call::Change(Change::Release { token, .. }) => self.claims.retain(|claim| claim.token != token),
             Call::Change(Change::Resume { token }) if is_accepted => {
                 self.claims
@@ -261,6 +314,13 @@ impl Claims {
             false => Some(RETRY_INTERVAL),
         };
         self.next_query = self.next_query.min(interval.map_or(Nanos::NEVER, |interval| now + interval));
+    }
+
+    fn on_writing_decided(&mut self, identity: &Identity, id: &WriterId, is_accepted: bool) {
+        let is_waiting = |claim: &Claim| claim.id == *id && claim.writing == Writing::Requested;
+        let decision = if is_accepted { Writing::Admitted } else { Writing::Refused };
+        self.claims.iter_mut().filter(|claim| is_waiting(claim)).for_each(|claim| claim.writing = decision);
+        self.fence(|claim| claim.writing == Writing::Refused, &identity.still_fenced(id));
     }
 
     /// Decides on the first `count` candidates.
@@ -290,7 +350,14 @@ impl Claims {
         self.verdicts.push(Verdict::Admitted(tag, handle));
         match self.claims.iter_mut().find(|claim| claim.token == token) {
             Some(claim) => _ = claim.handles.insert(handle),
-            None => self.claims.push(Claim { id, token, state, handles: [handle].into(), interrupted: None }),
+            None => self.claims.push(Claim {
+                id,
+                token,
+                state,
+                writing: Writing::NotYet,
+                handles: [handle].into(),
+                interrupted: None,
+            }),
         }
     }
 

@@ -172,6 +172,11 @@ impl Volumes {
         Some(inode_of(self.cluster, id)).filter(|ino| self.open.get(ino).is_some_and(|volume| volume.info.id == id))
     }
 
+    /// Returns the name under which a volume was last opened.
+    pub fn name_of(&self, ino: InodeId) -> Option<&str> {
+        self.open.get(&ino).map(|volume| volume.requests.name.as_str())
+    }
+
     /// Returns whether a request has waited for the volume's rate limits since the last call.
     pub fn take_limited(&mut self, ino: InodeId) -> bool {
         self.open.get_mut(&ino).is_some_and(|volume| volume.requests.take_throttled())
@@ -403,10 +408,10 @@ impl Volumes {
                     }
                     out.events.push(Event::Opened { tag, result: Err(error) });
                 }
-                Verdict::Fenced { handle, error, was_exclusive } => {
+                Verdict::Fenced { handle, error, is_recorded } => {
                     out.log.push(format!("volume `{}`: {error}", requests.name));
                     handles.fence(handle, error);
-                    out.events.extend(was_exclusive.then_some(Event::Fenced { handle }));
+                    out.events.extend(is_recorded.then_some(Event::Fenced { handle }));
                 }
             }
         }

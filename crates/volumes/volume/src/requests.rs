@@ -153,7 +153,7 @@ impl Requests {
         &mut self,
         now: Nanos,
         info: &Info,
-        (attachment, tracking, claims): (&mut Attachment, &Tracking, &Claims),
+        (attachment, tracking, claims): (&mut Attachment, &Tracking, &mut Claims),
         handles: &mut Handles,
         out: &mut Outbox,
     ) {
@@ -167,7 +167,7 @@ impl Requests {
                     |id: &u64| self.pending.get(id).is_some_and(|pending| pending.stage == Stage::Flushing);
                 (self.runnable, held) = std::mem::take(&mut self.runnable).into_iter().partition(is_flushing);
             }
-            State::Attached => self.admit(now, info, attachment, handles, out),
+            State::Attached => self.admit(now, info, (attachment, claims), handles, out),
             State::Failed(_) => {
                 self.size_check = None;
                 self.runnable.extend(self.arrived.drain(..));
@@ -197,7 +197,14 @@ impl Requests {
         self.runnable.append(&mut held);
     }
 
-    fn admit(&mut self, now: Nanos, info: &Info, attachment: &mut Attachment, handles: &mut Handles, out: &mut Outbox) {
+    fn admit(
+        &mut self,
+        now: Nanos,
+        info: &Info,
+        (attachment, claims): (&mut Attachment, &mut Claims),
+        handles: &mut Handles,
+        out: &mut Outbox,
+    ) {
         self.throttle.set_limits(attachment.limits());
         while let Some((id, pending)) = self.arrived.front().and_then(|id| self.pending.get_key_value(id)) {
             let (id, request) = (*id, &pending.request);
@@ -212,7 +219,11 @@ impl Requests {
                     return;
                 }
             }
-            if validity.is_ok() && request.modifies() {
+            // A fenced writer must not fence the other gateways in turn.
+            if validity.is_ok() && request.modifies() && handles.check(pending.handle).is_ok() {
+                if !claims.begin_writing(pending.handle) {
+                    return;
+                }
                 let announcement = handles.announcement(pending.handle, || attachment.request_refresh(true));
                 if !attachment.has_refreshed(announcement) {
                     return;

@@ -262,6 +262,13 @@ fn renumbered_servers_find_each_other() -> Result<()> {
     let mut c = cluster("renumber")?;
     c.create(3, 1, "1:1")?;
     c.put("/file", &pattern(1, MIB))?;
+    let mount = c.mount("m")?;
+    c.ok("volume create v --size 1M")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    // As in Kubernetes, this one knows the cluster only from its arguments and from a file.
+    let mut listed = c.command(&format!("nbd --socket listed.sock -b {}", c.address(1)));
+    listed.env("PSTORAGE_SERVERS_FILE", c.path("servers.json"));
+    c.spawn_command("listed", listed)?.wait_for("Serving", 0, TIMEOUT)?;
     ["cs1", "mds3", "mds2", "mds1"].into_iter().try_for_each(|name| c.stop(name))?;
     for file in ["mds1/mds.json", "mds2/mds.json", "mds3/mds.json"] {
         let renumber =
@@ -271,6 +278,12 @@ fn renumbered_servers_find_each_other() -> Result<()> {
     ["mds1", "mds2", "mds3", "cs1"].into_iter().try_for_each(|name| c.start(name))?;
     c.wait_healthy(3, 1)?;
     c.verify("/file", &pattern(1, MIB))?;
+    fs::write(c.path("servers.json"), format!("[\"{}\"]", c.address(4)))?;
+    c.sh(&format!("timeout 60 cp {0}/file {0}/copy", mount.display()))?;
+    c.verify("/copy", &pattern(1, MIB))?;
+    c.sh(
+        "for s in nbd listed; do timeout 60 qemu-io -f raw nbd+unix:///v?socket=$s.sock -c 'write 0 4k' || exit; done",
+    )?;
     let stored = || c.ok("get-event").is_ok_and(|events| events.matches("now listens on").count() == 3);
     Ok(wait_until("the new addresses to be stored", TIMEOUT, stored).map(drop)?)
 }

@@ -98,6 +98,76 @@ fn an_nbd_gateway_returns_for_new_guests_only() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_gateway_that_crashed_during_the_failure_refuses_its_earlier_guests() -> Result<()> {
+    let mut c = cluster("gateway-crash", 1, 1, BUDGET_MS)?;
+    c.ok("volume create v --size 1M")?;
+    let (arguments, server) = ("nbd --node b --socket nbd.sock", "server.type=unix,server.path=nbd.sock");
+    c.start_gateway("nbd", arguments)?;
+    let mut old = Guest::start(&c, "old", server, 0)?;
+    // A crash alone costs the guest nothing.
+    c.kill("nbd")?;
+    c.start_gateway("nbd", arguments)?;
+    old.write(1, 4096)?;
+    wait_until("the second write", TIMEOUT, || c.sh("grep -c wrote old.out").is_ok_and(|count| count == "2\n"))?;
+
+    c.kill("nbd")?;
+    old.write(2, 0)?;
+    fail_node(&mut c)?;
+    rejoin(&mut c)?;
+    for _ in 0..2 {
+        c.start_gateway("nbd", arguments)?;
+        wait_for(&mut c, "nbd", &format!("refused process {},", old.0.id()), 1)?;
+        c.sh("qemu-io -f raw 'nbd+unix:///v?socket=nbd.sock' -c 'read -P 1 0 8k' -c 'write 8k 4k'")?;
+        c.kill("nbd")?;
+    }
+    c.sh(&format!("rm etc/clusters/{NAME}/fenced/b/*.json"))?;
+    c.start_gateway("nbd", arguments)?;
+    wait_until("the admitted write", TIMEOUT, || c.sh("grep -c wrote old.out").is_ok_and(|count| count == "3\n"))?;
+    Ok(())
+}
+
+fn rejoin(c: &mut ManualCluster) -> Result<()> {
+    c.process("b")?.signal(Signal::SIGCONT)?;
+    wait_json(c, "node list", |list| list["nodes"][1]["state"] == "online").map(drop)
+}
+
+#[test]
+fn initiators_return_after_a_fence_unless_another_writer_has_replaced_them() -> Result<()> {
+    let mut c = cluster("gateway-replaced", 1, 1, BUDGET_MS)?;
+    c.sh(
+        "pstorage volume create v --size 1M; pstorage iscsi create -n t; pstorage iscsi lun-add -t t -l 0 --volume v",
+    )?;
+    let portal = format!("{}:23260", c.address(2));
+    let (serve, url) = (
+        format!("iscsi serve -t t --node b --portal {portal}"),
+        format!("iscsi://{portal}/iqn.2014-06.com.pstorage:t/0"),
+    );
+    let write =
+        |c: &ManualCluster, pattern: u8| c.sh(&format!("timeout 3 qemu-io -f raw {url} -c 'write -P {pattern} 0 4k'"));
+    let await_write = |c: &ManualCluster, pattern| wait_until("the LUN", TIMEOUT, || write(c, pattern).is_ok());
+    c.start_gateway("iscsi", &serve)?;
+    c.start_gateway("nbd", "nbd --node a --socket nbd.sock")?;
+    await_write(&c, 1)?;
+    fail_node(&mut c)?;
+    c.sh("qemu-io -f raw 'nbd+unix:///v?socket=nbd.sock' -c 'read -P 1 0 4k'")?;
+    rejoin(&mut c)?;
+    await_write(&c, 2)?;
+
+    fail_node(&mut c)?;
+    c.sh("qemu-io -f raw 'nbd+unix:///v?socket=nbd.sock' -c 'write -P 3 0 4k'")?;
+    rejoin(&mut c)?;
+    wait_for(&mut c, "iscsi", "Serving iSCSI target", 3)?;
+    wait_until("the refusal", TIMEOUT, || {
+        write(&c, 4).is_err() && c.sh("grep -q 'volume attach --to b --readmit' iscsi.log").is_ok()
+    })?;
+    c.sh("qemu-io -f raw 'nbd+unix:///v?socket=nbd.sock' -c 'read -P 3 0 4k'")?;
+    ensure!(c.ok("event list")?.contains("has replaced iSCSI target t"));
+    c.ok("volume attach v --to b --readmit")?;
+    await_write(&c, 5)?;
+    Ok(())
+}
+
 /// Lets a gateway miss an operator's fence and its end, and checks that the gateway exits instead of returning.
 fn miss_a_fence(c: &mut ManualCluster, meanwhile: impl FnOnce(&ManualCluster) -> Result<()>) -> Result<()> {
     c.process("nbd")?.signal(Signal::SIGSTOP)?;

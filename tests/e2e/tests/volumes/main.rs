@@ -26,6 +26,7 @@ mod iscsi;
 mod large;
 mod libvirt_hook;
 mod management;
+mod migration;
 mod mirror_link;
 mod mirrors;
 mod multipath;

@@ -66,3 +66,23 @@ fn cleaning_a_mount_leaves_volumes_and_records_alone() -> Result<()> {
     c.sh("pstorage volume rename plain other; pstorage volume resize other --size 4k --shrink; pstorage iscsi delete -t t")?;
     c.sh("pstorage set-config volume.protect=0; rm mnt/.volumes/other").map(drop)
 }
+
+#[test]
+fn a_volume_cannot_be_separated_from_its_csnap_store() -> Result<()> {
+    let mut c = crate::snapshots::with_agents("protection-csnap")?;
+    c.start_gateway("nbd", "nbd --socket nbd.sock")?;
+    c.ok("volume create v --size 1M")?;
+    io(&c, "v", "-c 'write -P 1 0 1M'")?;
+    c.ok("volume snapshot --engine csnap v@a")?;
+    c.mount("mnt")?;
+    let marks = "trusted.pstorage.snapshots";
+    for harm in ["mv v ../moved".into(), format!("setfattr -x {marks} v"), format!("setfattr -n {marks} -v x v")] {
+        let result = c.sh(&format!("cd mnt/.volumes; {harm}"));
+        ensure!(result.as_ref().is_err_and(|e| e.to_string().contains("not supported")), "{harm}: {result:?}");
+    }
+    ensure!(c.ok("fs mv /.volumes/v /moved").is_err());
+    // A copy can lose the marks that it got by accident, and the volume can have another name.
+    c.sh(&format!("cd mnt/.volumes; cp -a v copy; setfattr -x {marks} copy; mv v w"))?;
+    io(&c, "w", "-c 'write -P 2 0 1M'")?;
+    io(&c, "w@a", "-c 'read -P 1 0 1M'").map(drop)
+}

@@ -16,6 +16,10 @@ pub const LIFTED_FENCES: Features = Features((LIFTED_FENCES_LEVEL as u64) << 32)
 pub const PARTIAL_FENCES_LEVEL: u16 = 18;
 /// [`Query::ReplaceClient`].
 pub const PARTIAL_FENCES: Features = Features((PARTIAL_FENCES_LEVEL as u64) << 32);
+/// The feature level from which the state records each node's latest fence.
+pub const PAST_FENCES_LEVEL: u16 = 18;
+/// [`Query::WasFenced`] and its answer.
+pub const PAST_FENCES: Features = Features((PAST_FENCES_LEVEL as u64) << 32);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Query {
@@ -73,6 +77,12 @@ pub enum Query {
     ReplaceClient {
         client: Incarnation,
     },
+    /// Asks whether the node has been fenced since this session was opened, unless an operator has lifted a fence since then. The
+    /// answer is `WasFenced`.
+    WasFenced {
+        node: String,
+        since: SessionId,
+    },
 }
 
 impl Query {
@@ -81,6 +91,7 @@ impl Query {
             Query::FenceClient { .. } | Query::DirectoryVersion { .. } => Features::SERVICES,
             Query::WasUnfenced { .. } => LIFTED_FENCES,
             Query::ReplaceClient { .. } => PARTIAL_FENCES,
+            Query::WasFenced { .. } => PAST_FENCES,
             _ => Features::COORDINATION,
         }
     }
@@ -103,6 +114,8 @@ pub enum Answer {
     Version(Option<u64>),
     /// `None` below [`LIFTED_FENCES_LEVEL`].
     WasUnfenced(Option<bool>),
+    /// False below [`PAST_FENCES_LEVEL`].
+    WasFenced(bool),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

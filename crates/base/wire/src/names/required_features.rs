@@ -17,6 +17,10 @@ impl MetaOp {
     pub fn needs_owner_exchange(&self) -> bool {
         matches!(self, MetaOp::ChangeAttachment { change, .. } if matches!(**change, Change::BecomeTarget { .. }))
     }
+    /// Whether only a leader with [`crate::volume::attachment::SHARED_WRITERS`] knows the operation.
+    pub fn needs_shared_writers(&self) -> bool {
+        matches!(self, MetaOp::ChangeAttachment { change, .. } if change.is_for_shared_writer())
+    }
     /// Whether only a leader with [`crate::hello::Features::DAMAGE`] knows the operation.
     pub fn needs_damage(&self) -> bool {
         match self {

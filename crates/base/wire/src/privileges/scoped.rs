@@ -73,7 +73,7 @@ impl Msg {
             Msg::Admin(message) => matches!(**message, AdminMsg::Request(Request::Status | Request::WaitingChunks))
                 .then_some(Rights::MONITOR),
             Msg::Coordination(message) => match **message {
-                CoordinationMsg::Origin(_) => Some(Rights::NONE),
+                CoordinationMsg::Origin(_) | CoordinationMsg::Query(Query::WasFenced { .. }) => Some(Rights::NONE),
                 CoordinationMsg::Query(Query::Overview | Query::WasUnfenced { .. }) => Some(Rights::MONITOR),
                 _ => None,
             },

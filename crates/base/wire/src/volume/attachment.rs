@@ -1,6 +1,7 @@
 //! Who may write a volume. See `docs/internals/protocols/attachments.md`.
 
 use super::LockByte;
+use crate::hello::Features;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 use types::SessionId;
@@ -9,6 +10,10 @@ use types::SessionId;
 pub const ATTACHMENT_LEVEL: u16 = 9;
 /// The feature level from which [`Change::BecomeTarget`] exists.
 pub const EXCHANGE_LEVEL: u16 = 16;
+/// The feature level from which the cluster records the remote writers of shared volumes.
+pub const SHARED_WRITERS_LEVEL: u16 = 18;
+/// [`Change::BeginWriting`] and [`Change::EndWriting`].
+pub const SHARED_WRITERS: Features = Features((SHARED_WRITERS_LEVEL as u64) << 32);
 /// A command that resizes, flattens or rewrites an exclusive volume locks this byte, and may then write beside the owner.
 pub const MAINTENANCE_BYTE: u64 = LockByte::Maintenance.offset();
 /// The longest name of an owner, a host or an iSCSI target, in bytes.
@@ -268,6 +273,17 @@ pub enum Change {
     BecomeTarget {
         owner: String,
     },
+    /// Precedes a writer's first write to a shared volume. It is refused if another writer has replaced this one after a fence of
+    /// the gateway's node.
+    BeginWriting {
+        owner: String,
+        id: WriterId,
+    },
+    /// A writer has closed a shared volume, and will repeat none of its writes.
+    EndWriting {
+        owner: String,
+        id: WriterId,
+    },
 }
 
 impl Change {
@@ -275,6 +291,11 @@ impl Change {
     pub fn is_from_gateway(&self) -> bool {
         use Change::{BecomeTarget, Claim, Fence, Release, Resume};
         matches!(self, Claim { .. } | Resume { .. } | Release { .. } | Fence(_) | BecomeTarget { .. })
+            || self.is_for_shared_writer()
+    }
+
+    pub fn is_for_shared_writer(&self) -> bool {
+        matches!(self, Change::BeginWriting { .. } | Change::EndWriting { .. })
     }
 }
 

@@ -267,6 +267,8 @@ impl Slot {
         let op =
             op.filter(|op| !matches!(op, MetaOp::SetEncoding { .. }) || link.leader_supports(Features::ERASURE_CODING));
         let op = op.filter(|op| !op.needs_owner_exchange() || link.leader_supports(Features::OWNER_EXCHANGE));
+        let op = op
+            .filter(|op| !op.needs_shared_writers() || link.leader_supports(wire::volume::attachment::SHARED_WRITERS));
         let op = op.filter(|op| !matches!(op, MetaOp::Share(_)) || link.leader_supports(Features::SHARES));
         let op = op.filter(|op| !op.needs_damage() || link.leader_supports(Features::DAMAGE));
         let op = op.filter(|op| !op.needs_retention() || link.leader_supports(wire::volume::backups::BACKUPS));

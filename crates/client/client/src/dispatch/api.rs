@@ -112,6 +112,10 @@ impl Client {
     pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
         self.session.take_changed_addresses()
     }
+    /// Also tries these metadata servers, at these addresses, until a leader has sent its own list.
+    pub fn add_metadata_servers(&mut self, servers: Vec<(MdsId, String)>, fx: &mut host::node::Effects) {
+        self.session.on_discovery(servers, fx);
+    }
     /// Takes note of a chunk server that was declared dead before this client attached. The leader announces only later ones.
     pub fn note_server_down(&mut self, cs: CsId) {
         self.data.servers.note_down(cs);

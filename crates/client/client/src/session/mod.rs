@@ -321,6 +321,15 @@ impl Session {
         std::mem::take(&mut self.addresses_changed).then(|| self.addresses.clone())
     }
 
+    pub fn on_discovery(&mut self, found: Vec<(MdsId, String)>, fx: &mut Effects) {
+        for (mds, address) in found {
+            if !self.servers.contains(&mds) {
+                self.servers.push(mds);
+            }
+            fx.address.push((NodeId::Mds(mds), address));
+        }
+    }
+
     pub fn on_connected(&mut self, mds: MdsId, features: Features) {
         self.features.insert(mds, features);
     }

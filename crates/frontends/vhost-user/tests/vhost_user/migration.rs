@@ -106,7 +106,7 @@ fn a_stop_waits_for_a_write_and_flushes_it() {
 
 #[test]
 fn unfinished_requests_run_once_at_the_destination() {
-    for (is_live, is_killed) in [(true, false), (false, false), (true, true), (false, true)] {
+    for (is_live, is_killed) in [(true, false), (false, false), (false, true)] {
         let mut server = Server::new();
         let mut driver = Driver::new(&server);
         let log = is_live.then(|| begin_migration(&mut driver));
@@ -139,4 +139,68 @@ fn a_guest_that_arrives_gets_durable_writes_until_it_flushes() {
         assert_eq!(server.control().submitted.last().unwrap().2, is_durable);
         assert_eq!(driver.run(&header(VIRTIO_BLK_T_FLUSH, 0), 0).0, OK);
     }
+}
+
+fn has_mark(server: &Server) -> bool {
+    !server.marks.lock().unwrap().is_empty()
+}
+
+/// Moves the guest, and checks that its next write does not reach the disk.
+fn expect_refusal(server: &mut Server, driver: &mut Driver, bases: Option<&[u16]>) {
+    server.restart(End::Kill);
+    (driver.inflight, driver.is_migrating) = (None, false);
+    driver.write(0, 5, &[2; 512]);
+    // QEMU reconnects for ever, and then keeps its inflight region.
+    for attempt in 1..=2 {
+        driver.connect(server);
+        _ = driver.start(bases);
+        wait_until(|| server.control().counts.rejected == attempt);
+    }
+    assert_eq!(server.control().submitted.iter().filter(|(kind, ..)| *kind == "write").count(), 0);
+}
+
+#[test]
+fn the_destination_refuses_a_guest_whose_server_died_during_the_migration() {
+    let mut server = Server::new();
+    let mut driver = Driver::new(&server);
+    assert_eq!(driver.write_sector(0, 1), OK);
+    begin_migration(&mut driver);
+    wait_until(|| has_mark(&server));
+    expect_refusal(&mut server, &mut driver, None);
+
+    // The same guest may boot again.
+    let mut driver = Driver::new(&server);
+    assert_eq!(driver.write_sector(0, 1), OK);
+    wait_until(|| !has_mark(&server));
+}
+
+#[test]
+fn the_destination_refuses_a_guest_whose_last_flush_has_failed() {
+    for is_live in [true, false] {
+        let mut server = Server::new();
+        let mut driver = Driver::new(&server);
+        assert_eq!(driver.write_sector(0, 1), OK);
+        let _log = is_live.then(|| begin_migration(&mut driver));
+        server.control().flush_error = Some(Error::Io("writes were lost".into()));
+        let bases = driver.stop();
+        assert!(has_mark(&server));
+        expect_refusal(&mut server, &mut driver, Some(&bases));
+    }
+}
+
+#[test]
+fn a_guest_that_stays_after_its_server_died_continues_and_can_migrate_later() {
+    let mut server = Server::new();
+    let mut driver = Driver::new(&server);
+    assert_eq!(driver.write_sector(0, 1), OK);
+    begin_migration(&mut driver);
+    wait_until(|| has_mark(&server));
+    server.restart(End::Kill);
+    driver.is_migrating = false;
+    driver.reconnect(&server).unwrap();
+    assert_eq!(driver.write_sector(0, 2), OK);
+    wait_until(|| !has_mark(&server));
+    let bases = driver.stop();
+    arrive(&mut server, &mut driver, Some(&bases));
+    assert_eq!(driver.write_sector(0, 3), OK);
 }

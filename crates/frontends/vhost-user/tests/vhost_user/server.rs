@@ -3,6 +3,7 @@
 use crate::{TIMEOUT, wait_until};
 use block::{Access, Backend, Error, Event, Handle, Request, Tag};
 use gateway::{ConnectionCounts, Gateway, Listener, LocalFiles, Server as _, Storage};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
@@ -13,7 +14,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use vhost_user::{Config, VhostUserServer};
+use vhost_user::{Config, MarkCall, VhostUserServer};
 
 pub const DISK_SIZE: u64 = 256 << 20;
 
@@ -103,6 +104,8 @@ impl Storage for Faulty {
 pub struct Server {
     dir: PathBuf,
     pub config: Config,
+    /// The marks of migrations, which outlast a restart.
+    pub marks: Arc<Mutex<BTreeSet<u64>>>,
     control: Arc<Mutex<Control>>,
     thread: Option<JoinHandle<io::Result<()>>>,
 }
@@ -117,7 +120,7 @@ impl Server {
             File::create(dir.join(name)).unwrap().set_len(DISK_SIZE).unwrap();
         }
         let config = Config { name: "disk".into(), read_only: false };
-        let mut server = Server { dir, config, control: Arc::default(), thread: None };
+        let mut server = Server { dir, config, marks: Arc::default(), control: Arc::default(), thread: None };
         server.start();
         server
     }
@@ -131,9 +134,18 @@ impl Server {
         let control = self.control.clone();
         let storage = Faulty { files, control: control.clone(), offsets: Default::default(), events: Vec::new() };
         let server = VhostUserServer::new(self.config.clone(), Listener::unix(&self.socket()).unwrap()).unwrap();
+        let marks = self.marks.clone();
         self.thread = Some(std::thread::spawn(move || {
-            let mut gateway = Gateway::new(server, storage)?;
+            let mut gateway = Gateway::new(server.with_migration_marks(), storage)?;
             loop {
+                if let Some(call) = gateway.server.take_mark_call() {
+                    let mut marks = marks.lock().unwrap();
+                    gateway.server.finish_mark_call(match call {
+                        MarkCall::Set(guest) => marks.insert(guest),
+                        MarkCall::Remove(guest) => marks.remove(&guest),
+                        MarkCall::Find(guest) => marks.contains(&guest),
+                    });
+                }
                 gateway.turn(Duration::from_millis(5))?;
                 let mut control = control.lock().unwrap();
                 control.turns += 1;

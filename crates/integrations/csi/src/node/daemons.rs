@@ -14,6 +14,8 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CGROUP: &str = "pstorage-csi";
+/// Tells the processes of an earlier plug-in where the metadata servers are now.
+const SERVERS_FILE: &str = "servers.json";
 
 pub struct Daemons {
     at: ClusterSpec,
@@ -33,6 +35,7 @@ impl Daemons {
         let daemons = Daemons { at: at.clone(), key, cgroups };
         let dir = daemons.runtime_dir()?;
         fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
+        session::json_file::write(&dir, SERVERS_FILE, &at.current_bootstrap())?;
         Ok(daemons)
     }
 
@@ -57,6 +60,7 @@ impl Daemons {
         );
         let config = session::cluster::config_dir_override().map(std::path::absolute).transpose()?;
         command.envs(config.map(|dir| ("PSTORAGE_CONFIG", dir))).env_remove("NOTIFY_SOCKET").current_dir("/");
+        command.env(session::rediscovery::SERVERS_VARIABLE, self.runtime_dir()?.join(SERVERS_FILE));
         command.stdin(Stdio::null());
         Ok(command)
     }

@@ -12,12 +12,14 @@ use wire::volume::attachment::{
 #[derive(Clone, Copy)]
 pub(crate) struct Origin<'a> {
     pub session: SessionId,
+    /// The session's node or host, or empty.
+    pub node: &'a str,
     pub time: i64,
     /// The volume's name, for events.
     pub volume: &'a str,
 }
 
-type Outcome = Result<Option<EventRecord>, Refusal>;
+pub(super) type Outcome = Result<Option<EventRecord>, Refusal>;
 
 /// Whether all names are well-formed, which also bounds the size of a row.
 pub(crate) fn is_valid(volume: &str, change: &Change) -> bool {
@@ -34,6 +36,7 @@ pub(crate) fn is_valid(volume: &str, change: &Change) -> bool {
             | Change::BecomeTarget { owner } => is_valid_owner(owner),
             Change::Claim { owner, id, host, .. } => is_valid_owner(owner) && is_valid_id(id) && is_short(host),
             Change::Fence(FencedWriter { owner, id, .. }) => is_valid_owner(owner) && is_valid_id(id),
+            Change::BeginWriting { owner, id } | Change::EndWriting { owner, id } => is_short(owner) && is_valid_id(id),
             _ => true,
         }
 }
@@ -51,6 +54,8 @@ pub(super) fn apply(row: &mut Attachment, change: &Change, origin: Origin<'_>, r
             t.remember(writer.clone());
             Ok(None)
         }
+        // The volume has become exclusive, so this writer gets no lease.
+        Change::BeginWriting { .. } | Change::EndWriting { .. } => Ok(None),
         _ if !t.row.is_exclusive() => Err(Refusal::Shared),
         Change::Attach { owner, force } => t.attach(owner, *force),
         Change::Detach { force, exited } => t.detach(*force, *exited),
@@ -74,7 +79,8 @@ pub(super) fn apply(row: &mut Attachment, change: &Change, origin: Origin<'_>, r
 /// Fences the writers, and keeps only an explicit owner.
 pub(super) fn fence_all(row: &mut Attachment, rules: AttachmentRules) {
     let kept = row.owner.clone().filter(|_| row.is_explicit).map(|owner| Owner { writer: None, ..owner });
-    let mut t = Transition { row, origin: Origin { session: SessionId::default(), time: 0, volume: "" }, rules };
+    let mut t =
+        Transition { row, origin: Origin { session: SessionId::default(), node: "", time: 0, volume: "" }, rules };
     t.remove(Role::Target);
     t.remove(Role::Owner);
     t.row.owner = kept;

@@ -261,6 +261,8 @@ messages! {
     migration_aborted(volume, target): VolumeOwner, "the migration of volume {volume} to {target} was aborted";
     volume_taken_over(volume, former, owner): VolumeFenced, "volume {volume} was taken from {former} by force, and attached to {owner}";
     volume_detached_by_force(volume, owner): VolumeFenced, "volume {volume} was detached from {owner} by force";
+    writer_replaced(new, old, volume): VolumeFenced, "{new} has replaced {old} as a writer of volume {volume}, after a fence of that one's gateway";
+    damaged_opened(client, content): DamagedOpen, "{client} has opened {content}, which is damaged: parts of it may be zeros or outdated";
     writer_refused(client, volume, reason): VolumeFenced, "{client} refused write access to volume {volume}: {reason}";
     snapshot_taken(volume, name, client): VolumeSnapshot, "snapshot {volume}@{name} was taken from {client}";
     snapshot_deleted(volume, name, client): VolumeSnapshot, "snapshot {volume}@{name} was deleted from {client}";

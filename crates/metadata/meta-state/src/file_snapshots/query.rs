@@ -30,6 +30,20 @@ impl<K: Kv> State<K> {
         damage::get(&self.kv, ino)
     }
 
+    /// Whether a file's current content is damaged, or reads from a damaged base.
+    pub fn is_damaged(&self, ino: InodeId) -> bool {
+        self.damage(ino).is_damaged || self.snapshots.has_damaged_base(&self.kv, ino)
+    }
+
+    /// Whether a file's content in its own snapshot, or in that of a directory, is damaged.
+    pub fn is_snapshot_damaged(&self, snapshot: SnapshotId) -> bool {
+        match self.content_in(snapshot) {
+            Some(Content::Current) => self.is_damaged(snapshot.ino),
+            Some(Content::Snapshot(id)) => self.snapshots.is_damaged(&self.kv, SnapshotId { id, ..snapshot }),
+            Some(Content::Inline) | None => self.snapshots.is_damaged(&self.kv, snapshot),
+        }
+    }
+
     /// Whether a snapshot exists, if only for its clones.
     pub fn has_snapshot(&self, ino: InodeId, id: u32) -> bool {
         self.kv.get(&super::snapshot_key(SnapshotId { ino, id })).is_some()

@@ -49,7 +49,7 @@ use crate::suspects::Marking;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
 use crate::volume_status::VolumeStatuses;
-use crate::volumes::{EventBudget, Purger};
+use crate::volumes::{DamagedOpens, EventBudget, Purger};
 use consensus::{Consensus, Membership};
 use host::node::{Effects, Input, Node};
 use meta_state::{Command, State};
@@ -77,6 +77,7 @@ pub struct MetaServer {
     servers: ChunkServers,
     ledger: Publisher,
     volume_events: EventBudget,
+    damaged_opens: DamagedOpens,
     quota_warnings: QuotaWarnings,
     origins: Origins,
     redirects: Redirects,
@@ -163,6 +164,7 @@ impl MetaServer {
             servers: ChunkServers::default(),
             ledger: Publisher::default(),
             volume_events: EventBudget::default(),
+            damaged_opens: DamagedOpens::default(),
             redirects: Redirects::default(),
             quota_warnings: QuotaWarnings::default(),
             origins: Origins::default(),

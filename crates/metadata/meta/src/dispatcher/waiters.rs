@@ -8,9 +8,11 @@ use crate::leases::{Route, Waiter};
 use crate::requests::OpResult;
 use host::node::Effects;
 use marks::{coverage_point, invariant};
+use meta_state::messages;
 use types::{Incarnation, OpId};
 use types::{InodeId, SessionId};
 use wire::LeaseKind;
+use wire::file_snapshots::Query;
 use wire::hello::Features;
 use wire::meta::Grant;
 use wire::names::FileKind;
@@ -48,7 +50,28 @@ impl MetaServer {
                 Err(error) => outcome = Err(error),
             }
         }
+        self.report_damaged_open(id.session, op, want, &outcome);
         self.replies().send(client, id, op, outcome, grant, fx);
+    }
+
+    /// Logs an event if the reply lets a session read damaged content.
+    fn report_damaged_open(&mut self, session: SessionId, op: &MetaOp, want: LeaseKind, outcome: &OpResult) {
+        let state = &self.cx.state;
+        let (ino, prefix) = match (op, outcome) {
+            (_, Ok(MetaOutcome::Attr { attr, .. })) if want != LeaseKind::None && state.is_damaged(attr.ino) => {
+                (attr.ino, "")
+            }
+            (MetaOp::Snapshots(query), Ok(_)) => match **query {
+                Query::Map { snapshot, .. } if state.is_snapshot_damaged(snapshot) => (snapshot.ino, "a snapshot of "),
+                _ => return,
+            },
+            _ => return,
+        };
+        if self.damaged_opens.note(self.cx.now, session, ino) {
+            let content = format!("{prefix}{}", crate::snapshots::label(state, ino));
+            let event = messages::damaged_opened(self.leader.sessions.description(session), content);
+            self.log.record_event(&self.cx, event);
+        }
     }
 
     /// Handles a lease request. Returns the grant if it is available at once; otherwise the grant is sent later.

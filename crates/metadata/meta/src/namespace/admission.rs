@@ -90,6 +90,7 @@ impl Admission<'_> {
     fn check(&self, request: &OpRequest) -> Option<MetaError> {
         let (cx, op) = (self.cx, &request.op);
         let is_unaware = !details::is_aware(cx, request.client);
+        let is_for_files = self.sessions.is_for_files(request.session);
         self.members
             .check_removal(cx, self.log, op)
             .or_else(|| self.servers.check_release(cx, op))
@@ -99,6 +100,7 @@ impl Admission<'_> {
             .or_else(|| check_new_member(cx, NodeId::Client(request.client), op))
             .or_else(|| capacity::check(cx, op))
             .or_else(|| volumes::check_removal(&cx.state, op))
+            .or_else(|| is_for_files.then(|| volumes::check_file_operation(&cx.state, op)).flatten())
             .or_else(|| volumes::attachments::check(&cx.state, op))
             .or_else(|| volumes::deleted::check_attach(&cx.state, op))
             .or_else(|| volumes::mirrors::check_change(&cx.state, request.session, op))

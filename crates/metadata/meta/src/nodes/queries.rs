@@ -5,7 +5,7 @@ use super::fence::Extent;
 use crate::log::OnApply;
 use crate::web_tokens;
 use host::node::Effects;
-use meta_state::coordination::{CoordinationCommand, Dlm, Node, NodeChange, was_unfenced};
+use meta_state::coordination::{CoordinationCommand, Dlm, Node, NodeChange, was_fenced, was_unfenced};
 use meta_state::{ROOT, State};
 use std::collections::BTreeMap;
 use wire::coordination::locks::SpaceId;
@@ -59,6 +59,11 @@ impl NodeHandler<'_> {
             Query::FenceClient { client } => Ok(progress(self.advance_client_fence(client, Extent::Complete, fx))),
             Query::ReplaceClient { client } => Ok(progress(self.advance_client_fence(client, Extent::Reachable, fx))),
             Query::DirectoryVersion { name } => Ok(Answer::Version(directory_version(&self.cx.state, name))),
+            Query::WasFenced { node, since } => {
+                // An operator who has fenced the node also decides which guests continue.
+                let is_lifted = was_unfenced(self.cx.state.kv(), &node, since) == Some(true);
+                Ok(Answer::WasFenced(was_fenced(self.cx.state.kv(), &node, since) && !is_lifted))
+            }
             Query::WasUnfenced { node, since } => {
                 Ok(Answer::WasUnfenced(was_unfenced(self.cx.state.kv(), &node, since)))
             }

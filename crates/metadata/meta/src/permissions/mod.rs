@@ -29,7 +29,8 @@ use wire::file_snapshots::Change;
 use wire::hello::Features;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
 use wire::volume::{
-    DIRECTORY, FORMAT_XATTR, OPENER_XATTR, PROCESS_XATTR_PREFIX, SESSIONS_XATTR_PREFIX, TARGET_XATTR, TARGETS_DIRECTORY,
+    DIRECTORY, FORMAT_XATTR, MIGRATION_XATTR_PREFIX, OPENER_XATTR, PROCESS_XATTR_PREFIX, SESSIONS_XATTR_PREFIX,
+    TARGET_XATTR, TARGETS_DIRECTORY,
 };
 
 pub(crate) fn is_disks_directory(state: &meta_state::State, ino: InodeId) -> bool {
@@ -257,6 +258,7 @@ impl<'a> Permissions<'a> {
         volumes::attached_sessions(state, ino).any(|session| session == request.session)
             && match (name, value) {
                 (OPENER_XATTR, _) => volumes::is_gateway_of(state, ino, request.session),
+                _ if name.starts_with(MIGRATION_XATTR_PREFIX) => volumes::is_gateway_of(state, ino, request.session),
                 (TARGET_XATTR, Some(new)) => match state.query(&MetaOp::Getxattr { ino, name: name.into() }) {
                     Ok(MetaOutcome::Body(old)) => targets::only_records_a_port(&old, new, request.client),
                     _ => false,

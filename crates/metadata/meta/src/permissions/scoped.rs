@@ -18,8 +18,8 @@ use wire::share::Sharing;
 use wire::volume::backups::{BackupEvent, LAST_BACKUP_XATTR};
 use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::{
-    DIRECTORY, FORMAT_XATTR, MARKS_XATTR, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent, TARGETS_DIRECTORY,
-    VolumeEvent,
+    DIRECTORY, FORMAT_XATTR, MARKS_XATTR, MIGRATION_XATTR_PREFIX, Marks, OPENER_XATTR, STORES_DIRECTORY, SnapshotEvent,
+    TARGETS_DIRECTORY, VolumeEvent,
 };
 use wire::{LeaseKind, ToMds};
 
@@ -384,6 +384,7 @@ impl<'a> ScopedClient<'a> {
         match str::from_utf8(name) {
             _ if !self.includes_volume(ino) => false,
             Ok(OPENER_XATTR | FORMAT_XATTR) => self.may(Rights::WRITE, ino),
+            Ok(name) if name.starts_with(MIGRATION_XATTR_PREFIX) => self.may(Rights::WRITE, ino),
             Ok(LAST_BACKUP_XATTR) if self.has(Rights::SNAPSHOT) => self.may(Rights::READ, ino),
             // Other gateways would follow these marks into a store outside the scope.
             Ok(MARKS_XATTR) if uses_csnap(&Marks::decode(value)) => false,

@@ -11,7 +11,9 @@ use types::{InodeId, SessionId};
 use wire::locks::LockFamily;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::VolumeMsg;
-use wire::volume::attachment::{ATTACHMENT_LEVEL, AttachmentReply, Change, EXCHANGE_LEVEL, MAINTENANCE_BYTE};
+use wire::volume::attachment::{
+    ATTACHMENT_LEVEL, AttachmentReply, Change, EXCHANGE_LEVEL, MAINTENANCE_BYTE, SHARED_WRITERS_LEVEL,
+};
 
 const ATTACHMENTS_PER_PAGE: usize = 256;
 
@@ -40,6 +42,9 @@ pub(crate) fn check(state: &State, op: &MetaOp) -> Option<MetaError> {
             return Some(MetaError::LevelTooLow);
         }
         _ if op.needs_owner_exchange() && state.feature_level() < EXCHANGE_LEVEL => {
+            return Some(MetaError::LevelTooLow);
+        }
+        _ if op.needs_shared_writers() && state.feature_level() < SHARED_WRITERS_LEVEL => {
             return Some(MetaError::LevelTooLow);
         }
         _ if state.attachments().is_empty() => false,

@@ -3,6 +3,7 @@
 
 pub(crate) mod attachments;
 pub(crate) mod backups;
+mod damage;
 pub(crate) mod deleted;
 pub(crate) mod encryption;
 pub(crate) mod mirrors;
@@ -12,9 +13,10 @@ mod scoped;
 mod stores;
 
 pub(crate) use attachments::may_write;
+pub(crate) use damage::DamagedOpens;
 pub(crate) use purger::Purger;
 pub(crate) use scoped::{entries_after, entries_in_scope, matching_entries};
-pub(crate) use stores::{bypasses_snapshots, check_removal, lookup, marks, xattr};
+pub(crate) use stores::{bypasses_snapshots, check_file_operation, check_removal, lookup, marks, xattr};
 
 use crate::context::Context;
 use crate::log::RaftLog;

@@ -8,7 +8,7 @@ use wire::LeaseKind;
 use wire::coordination::SNAPSHOT_GROUP_PREFIX;
 use wire::coordination::query::NodeState;
 use wire::locks::LockFamily;
-use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::names::{MetaError, MetaOp, MetaOutcome, RenameMode};
 use wire::volume::{
     ATTACHED_BYTE, MARKS_XATTR, Marks, STATUS_XATTR, STORES_DIRECTORY, SnapshotEvent, StoreMsg, StoreSummary,
 };
@@ -68,6 +68,36 @@ pub(crate) fn check_removal(state: &State, op: &MetaOp) -> Option<MetaError> {
     let ino = lookup(state, parent, name.clone()).filter(|ino| state.inode(*ino).is_some_and(|i| i.attr.nlink == 1))?;
     let has_native = state.snapshots_of(ino).any(|snapshot| !snapshot.is_deleted);
     (has_native || marks(state, ino)?.origin.is_some()).then_some(MetaError::Unsupported)
+}
+
+/// Refuses the operations of a mount or an `fs` command that would separate a volume from its csnap store.
+pub(crate) fn check_file_operation(state: &State, op: &MetaOp) -> Option<MetaError> {
+    let volumes = || super::directory(state);
+    let ino = match op {
+        MetaOp::Rename { parent, name, to_parent, to_name, mode, .. } if parent != to_parent => match volumes()? {
+            from if from == *parent => lookup(state, from, name.clone())?,
+            from if from == *to_parent && *mode == RenameMode::Exchange => lookup(state, from, to_name.clone())?,
+            _ => return None,
+        },
+        MetaOp::Setxattr { ino, name, .. } | MetaOp::Removexattr { ino, name } if name == MARKS_XATTR.as_bytes() => {
+            *ino
+        }
+        _ => return None,
+    };
+    let own = marks(state, ino).filter(|marks| marks.origin.is_some() || marks.clone.is_some())?;
+    // `cp -a` gives a copy the marks of its original, which is the older file.
+    let is_alike =
+        |other: &InodeId| marks(state, *other).is_some_and(|m| (m.origin, m.clone) == (own.origin, own.clone));
+    (entries(state, volumes()?).filter(is_alike).min() == Some(ino)).then_some(MetaError::Unsupported)
+}
+
+fn entries(state: &State, directory: InodeId) -> impl Iterator<Item = InodeId> {
+    let page = move |after| match state.query(&MetaOp::Readdir { ino: directory, after, limit: STORES_PER_PAGE }) {
+        Ok(MetaOutcome::Names { entries, .. }) => Some(entries),
+        _ => None,
+    };
+    let pages = std::iter::successors(page(Vec::new()), move |previous| page(previous.last()?.name.clone()));
+    pages.flatten().map(|entry| entry.attr.ino)
 }
 
 pub(super) fn answer(state: &State, sessions: &Sessions, now: Nanos, query: StoreMsg) -> Option<StoreMsg> {

@@ -16,7 +16,8 @@ opens it, until that one closes it.
 With --force, the current writer is fenced, even if the owner stays the same. Once the command has returned, none of its writes
 takes effect, and its I/O fails for good. Its host and the other volumes of its gateway keep running.
 
-A gateway cannot tell a fenced iSCSI initiator or remote NBD client from its successor, and refuses both until you add --readmit.")]
+A gateway cannot tell a fenced iSCSI initiator or remote NBD client from its successor, and refuses both until you add --readmit.
+That option also works for a shared volume, which stays without an owner.")]
 pub struct Attach {
     name: String,
     /// The new owner.
@@ -77,6 +78,10 @@ fn outcome(name: &str, attachment: &Attachment) -> Outcome {
 }
 
 pub fn attach(volumes: &Volumes, a: &Attach) -> manage::Result<Outcome> {
+    if a.readmit && !a.force && !volumes.attachment(&a.name)?.is_exclusive() {
+        let text = format!("The shared volume `{}` admits the clients of {} again.", a.name, a.to);
+        return Ok(Outcome { text, ..outcome(&a.name, &volumes.readmit(&a.name, &a.to)?) });
+    }
     let attached = volumes.attach(&a.name, &a.to, a.force)?;
     let attached = if a.readmit { volumes.readmit(&a.name, &a.to)? } else { attached };
     let mut outcome = outcome(&a.name, &attached);

@@ -11,7 +11,7 @@ use types::InodeId;
 use volume::IDENTITY_XATTR;
 use wire::file_snapshots::{Change, Settings};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, XattrMode};
-use wire::volume::{BASE_XATTR, DIRECTORY, MARKS_XATTR, OPENER_XATTR, VolumeEvent};
+use wire::volume::{BASE_XATTR, DIRECTORY, MARKS_XATTR, MIGRATION_XATTR_PREFIX, OPENER_XATTR, VolumeEvent};
 
 /// Returns the identity that the users of a volume see.
 pub fn identity(link: &mut Link, ino: InodeId) -> Result<[u8; 16]> {
@@ -56,7 +56,8 @@ pub fn create_successor(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile>
     // The marks, the base and the opener describe the old content.
     let is_copied =
         |name: &Vec<u8>| [IDENTITY_XATTR, MARKS_XATTR, BASE_XATTR, OPENER_XATTR].iter().all(|n| n.as_bytes() != name);
-    for name in names.into_iter().filter(is_copied) {
+    let is_of_guest = |name: &Vec<u8>| name.starts_with(MIGRATION_XATTR_PREFIX.as_bytes());
+    for name in names.into_iter().filter(|name| is_copied(name) && !is_of_guest(name)) {
         if let MetaOutcome::Body(value) = link.meta(MetaOp::Getxattr { ino: old.ino, name: name.clone() })?? {
             attributes.push((name, value));
         }

@@ -108,7 +108,7 @@ impl Identity {
         format!("the volume is {}; {remedy}", attachment.describe(self.format_time))
     }
 
-    fn still_fenced(&self, id: &WriterId) -> Error {
+    pub(super) fn still_fenced(&self, id: &WriterId) -> Error {
         let remedy = match id {
             WriterId::Process { .. } => "end that process".into(),
             WriterId::Device { .. } => "remove it with `pstorage volume unmap --force`".into(),

@@ -239,3 +239,38 @@ fn backups_of_damaged_data_are_marked_and_never_displace_the_intact_ones() -> Re
     assert_eq!(listed()?, "false false\n");
     Ok(())
 }
+
+#[test]
+fn lost_ranges_fail_until_the_loss_is_accepted_and_then_every_open_is_reported() -> Result<()> {
+    let mut c = with_doomed_server("damaged-open", "native")?;
+    c.sh("pstorage volume create v --size 2M --tier 1; pstorage volume create intact --size 1M")?;
+    io(&c, "v", "-c 'write -P 2 1M 1M'")?;
+    c.ok("volume snapshot v@one")?;
+    c.kill("cs2")?;
+    c.ok(&format!("rm-cs --force {}", c.id("cs2")?))?;
+    wait_until("the loss", TIMEOUT, || c.run("metadata lost").is_ok_and(|all| all.stdout.starts_with("lost ")))?;
+    let error = io(&c, "v", "-c 'read 1M 4k'").expect_err("the range is lost");
+    ensure!(error.to_string().contains("Input/output error"), "{error}");
+    io(&c, "v", "-c 'write -P 1 0 1M' -c 'read -P 1 0 1M'")?;
+
+    c.ok("metadata accept-loss --zeros --all")?;
+    let await_event = |c: &ManualCluster, client: &str, content: &str| {
+        let is_wanted =
+            |line: &str| line.contains(client) && line.contains(&format!("has opened {content}, which is damaged"));
+        wait_until("the event", TIMEOUT, || c.ok("event list").is_ok_and(|events| events.lines().any(is_wanted)))
+    };
+    io(&c, "intact", "-c 'read 0 4k'")?;
+    io(&c, "v", "-c 'read -P 0 1M 1M'")?;
+    c.process("nbd")?.wait_for("volume `v` is damaged", 0, TIMEOUT)?;
+    await_event(&c, "nbd", "v")?;
+    c.start_gateway("second", "nbd --socket second.sock")?;
+    c.sh("qemu-io -f raw -r 'nbd+unix:///v@one?socket=second.sock' -c 'read 1M 4k'")?;
+    await_event(&c, "nbd", "a snapshot of v")?;
+    c.mount("mnt")?;
+    c.sh("cat mnt/.volumes/v >/dev/null")?;
+    await_event(&c, "mnt", "v")?;
+    ensure!(
+        !c.ok("event list")?.contains("opened intact") && !c.process("nbd")?.output()?.contains("`intact` is damaged")
+    );
+    Ok(())
+}

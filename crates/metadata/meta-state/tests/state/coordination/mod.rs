@@ -5,6 +5,7 @@ mod format;
 mod groups;
 mod holdings;
 mod queues;
+mod shared_writers;
 mod tables;
 
 use crate::world::World;
