@@ -138,7 +138,7 @@ impl Return {
 
     /// Refuses the earlier guests if the previous process of this gateway has missed a fence. [`Self::connect`] includes this.
     pub fn check_missed_fence(&self, link: &mut Link) -> Result<()> {
-        let last = LastSession::new(&self.dir, boot_id(), file_name(&self.name));
+        let last = self.last_session();
         let was_fenced = || last.was_fenced(&self.at).context("cannot check whether this node was fenced");
         if !self.is_returning() && was_fenced()? {
             tracing::warn!("the node was fenced while this gateway was down; it refuses this host's earlier guests");
@@ -151,6 +151,10 @@ impl Return {
             tracing::warn!("after a crash, this gateway cannot tell whether its node was fenced: {e:#}");
         }
         Ok(())
+    }
+
+    fn last_session(&self) -> LastSession {
+        LastSession::new(&self.dir, boot_id(), file_name(&self.name))
     }
 
     fn store_record(&self, cutoff: Duration) -> Result<()> {
@@ -198,6 +202,8 @@ impl Return {
         let lock = File::open(&self.dir).and_then(|dir| dir.lock_shared().map(|()| dir));
         let _lock = lock.with_context(|| format!("failed to lock `{}`", self.dir.display()))?;
         self.store_record(cutoff)?;
+        // The fence was not missed, so it must not come back after an operator has removed the record.
+        self.last_session().forget();
         if !self.await_rejoin()? {
             // An operator who has fenced the node also decides which guests continue.
             return if is_stopping() { Ok(()) } else { Ok(fs::remove_file(self.dir.join(file))?) };

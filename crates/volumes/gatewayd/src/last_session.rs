@@ -34,6 +34,10 @@ impl LastSession {
         Ok(Leader::open(at)?.call(Connection::serves_nodes, ask)? == Answer::WasFenced(true))
     }
 
+    pub fn forget(&self) {
+        _ = fs::remove_file(self.boots.join(&self.boot).join(&self.file));
+    }
+
     pub fn store(&self, session: SessionId) -> Result<()> {
         let dir = self.boots.join(&self.boot);
         lifecycle::create_dirs(&dir)?;

@@ -62,9 +62,9 @@ fn restart_gateway(c: &mut ManualCluster) -> Result<()> {
     c.start_gateway("nbd", "nbd --socket nbd.sock")
 }
 
-/// The test acts as new guests, but a gateway that has noticed the fence of its node refuses processes from before it.
+/// The test acts as new guests, but a gateway whose node was fenced refuses processes from before that.
 fn admit_this_process(c: &ManualCluster) -> Result<()> {
-    c.sh("rm -f etc/clusters/*/fenced/*/????????.json").map(drop)
+    c.sh("rm -rf etc/clusters/*/fenced/*/????????.json etc/clusters/*/fenced/*/sessions").map(drop)
 }
 
 fn io(c: &ManualCluster, export: &str, commands: &[&str]) -> Result<String> {

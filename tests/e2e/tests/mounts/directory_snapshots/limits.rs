@@ -14,7 +14,7 @@ const CREATE_SECRETS: &str =
 const OPEN_DIRECTORIES: &str =
     "cd mount/private; rm secret */secret mode/large; chmod 700 later; echo text >later/secret
     chmod 755 mode; chown 1000 owner; chgrp 1000 group; setfacl -m u:1000:rx list";
-const CHECK_SECRETS: &str = "cd mount/private; getfacl -d . | grep -q ^user:1000; test -e secret
+const CHECK_SECRETS: &str = "cd mount/private; getfacl -nd . | grep -q ^user:1000; test -e secret
     for file in secret */secret; do setpriv --reuid 1000 --regid 1000 --clear-groups test ! -r $file || echo $file; done";
 const LIST_ACCESS: &str = "find . | sort | xargs getfacl";
 

@@ -221,6 +221,8 @@ impl World {
                 servers: vec![],
                 settings: vec![],
             },
+            // A server works whether or not its probes are answered.
+            Msg::Health(health::HealthMsg::Probe(_)) => return true,
             // This report accompanies each heartbeat, and needs no reply.
             Msg::Directory(report) if matches!(**report, directories::DirectoryMsg::Reserved { .. }) => return true,
             Msg::Integrity(integrity::IntegrityMsg::Report { integrity, events, incarnation, .. }) => {
