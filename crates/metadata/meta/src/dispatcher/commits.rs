@@ -264,9 +264,9 @@ impl MetaServer {
             maps.into_iter().for_each(|request| self.maps().serve(request, fx));
             for query in queries {
                 // While another session is writing the file, the query is queued until the size is known.
-                match self.sizes().awaited_by(&query) {
-                    Some(ino) => self.leader.leases.queue_size_query(ino, &query),
-                    None => self.reply_to_query(&query, fx),
+                let awaited = self.sizes().awaited_by(&query);
+                if !awaited.is_some_and(|ino| self.leader.leases.queue_size_query(self.cx.now, ino, &query)) {
+                    self.reply_to_query(&query, fx);
                 }
             }
         }

@@ -137,6 +137,8 @@ pub(super) struct FileLease {
     pub blocked_until: Nanos,
     /// Attribute queries that are waiting for the writer.
     pub stats: Vec<OpRequest>,
+    /// When the first of those was queued.
+    pub stats_since: Nanos,
     /// The next writer, and the attribute invalidations that must complete before it gets the lease.
     pub invalidating: Option<(SessionId, Vec<Wait>)>,
     /// Set while several sessions write the file through a write proxy.

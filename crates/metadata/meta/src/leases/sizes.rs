@@ -8,9 +8,13 @@ use crate::sessions::Sessions;
 use host::node::Effects;
 use marks::invariant;
 use meta_state::{Command, EndSource};
-use types::{InodeId, LeaseEpoch, SessionId};
+use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::FromMds;
 use wire::meta::FileEnd;
+use wire::names::MetaOp;
+
+/// A failed writer's size stays unknown for as long as its chunks are offline, which is when an operator asks for them.
+const REPORT_WAIT_MAX: Nanos = Nanos::from_secs(10);
 
 impl Leases {
     /// Returns true if a grant has to wait for a proposal that changes the file.
@@ -80,11 +84,20 @@ impl Leases {
     }
 
     /// Queues an attribute query until the file's size is known. Client retries are queued only once.
-    pub fn queue_size_query(&mut self, ino: InodeId, query: &OpRequest) {
+    /// Returns false if the query only serves a report, and has waited long enough. It then gets the committed size.
+    pub fn queue_size_query(&mut self, now: Nanos, ino: InodeId, query: &OpRequest) -> bool {
         let file = self.file(ino);
+        if file.stats.is_empty() {
+            file.stats_since = now;
+        }
+        if matches!(query.op, MetaOp::Info { .. }) && now.since(file.stats_since) >= REPORT_WAIT_MAX {
+            file.stats.retain(|queued| queued.id() != query.id());
+            return false;
+        }
         if !file.stats.iter().any(|queued| queued.id() == query.id()) {
             file.stats.push(query.clone());
         }
+        true
     }
 
     pub fn has_size_queries(&self, ino: InodeId) -> bool {

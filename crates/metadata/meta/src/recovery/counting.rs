@@ -90,8 +90,9 @@ impl<'a> Counter<'a> {
         }
         if places.len() < missing {
             let joiner = record.view.joiner.map(|joiner| joiner.cs).filter(|_| places.is_empty());
-            places
-                .extend(joiner.or_else(|| self.resync_server(placing, chunk, rule, &[&staying[..], &places].concat())));
+            // A resync adds a failure domain, so it does not go to that of a leaving member either.
+            let members = [&staying[..], &leaving, &places].concat();
+            places.extend(joiner.or_else(|| self.resync_server(placing, chunk, rule, &members)));
             let taken = [&staying[..], &places].concat();
             let unlimited = placing.needing(SpaceNeed::NOTHING);
             let wanted = unlimited.choose_replacements(&leaving, missing - places.len(), rule, &taken, chunk.0);

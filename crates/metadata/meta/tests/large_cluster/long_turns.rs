@@ -85,10 +85,9 @@ fn fence_with_servers_down(w: &mut World) {
     let answer = (0..4).filter_map(|_| fence(w)).last();
     let is_one_chunk = matches!(&answer, Some(Answer::Pending(Some(FenceDelay::ChunkServers(all)))) if all.len() == 3);
     assert!(is_one_chunk, "{answer:?}");
-    assert!(w.clients[2].replies < w.clients[2].requests, "the size is unknown");
+    assert_eq!(w.clients[2].replies, w.clients[2].requests, "no chunk can hide a larger size");
     // Every chunk has a member on one of the other hosts.
     w.servers[..w.size.per_host].iter_mut().for_each(|server| server.is_up = true);
-    w.wait_for_reply(2);
     assert!((0..10).any(|_| fence(w) == Some(Answer::Done)));
     set_hosts_up(w, 3, true);
     w.wait_for_peers();
