@@ -17,16 +17,6 @@ fn expect_failure(run: fn(u64, Release) -> Outcome, check: &str) {
 }
 
 #[test]
-fn a_failure_is_wrongly_called_survivable_without_the_paths() {
-    expect_failure(status::run_failovers, "survival:");
-}
-
-#[test]
 fn the_advice_does_not_end_without_the_records() {
     expect_failure(status::run_advice, "advice:");
-}
-
-#[test]
-fn there_seems_to_be_nothing_to_do_without_the_records() {
-    expect_failure(status::run_advice, "nothing to do:");
 }

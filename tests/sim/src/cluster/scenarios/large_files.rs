@@ -123,7 +123,12 @@ fn server_beside_leader(c: &mut Fixture) -> Result<SlotId, String> {
 /// Counts the takeovers from now on, by their fences to another server. Those to a server that has just started are repeated.
 fn count_takeovers_beside(c: &mut Fixture, server: SlotId) -> Result<Rc<Cell<u32>>, String> {
     let other = c.non_member(&[server])?;
-    Ok(c.driver.rule_count(move |m| m.to == other && matches!(m.msg, Msg::MdsToCs(MdsToCs::FenceChunk { .. }))))
+    // Each chunk counts once. A report of a session's fence that overlaps a takeover causes a second one.
+    let seen = std::cell::RefCell::new(std::collections::BTreeSet::new());
+    Ok(c.driver.rule_count(move |m| match &m.msg {
+        Msg::MdsToCs(MdsToCs::FenceChunk { chunk, .. }) if m.to == other => seen.borrow_mut().insert(*chunk),
+        _ => false,
+    }))
 }
 
 fn server_returns(mutant: Option<&str>) -> Result<(), String> {

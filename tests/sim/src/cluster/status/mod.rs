@@ -153,15 +153,3 @@ pub fn run(seed: u64, release: Release, listen: Option<Sink>) -> Outcome {
 pub fn run_advice(seed: u64, release: Release) -> Outcome {
     Replays::new(seed, release, None).run(operator::follow_advice)
 }
-
-/// Only injects the failures of the metadata servers' hosts and of the sites.
-pub fn run_failovers(seed: u64, release: Release) -> Outcome {
-    let replays = Replays::new(seed, release, None);
-    let mut survivable = Vec::new();
-    let outcome = replays.run(|moment| {
-        survivable = failures::called_survivable(moment);
-        Ok(())
-    });
-    survivable.retain(|failure| matches!(failure, Failure::MetadataHost(_) | Failure::Site(_)));
-    replays.inject_each(survivable, outcome)
-}
