@@ -6,7 +6,8 @@ use crate::actor::{AdminOp, AppOp, AppResult, ByteOp, SlotId};
 use crate::catalog::Script;
 use crate::disks::Tear;
 use crate::world::{MS, S, Verdict};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use wire::{MdsToCs, Msg};
 
@@ -123,8 +124,13 @@ fn server_beside_leader(c: &mut Fixture) -> Result<SlotId, String> {
 /// Counts the takeovers from now on, by their fences to another server. Those to a server that has just started are repeated.
 fn count_takeovers_beside(c: &mut Fixture, server: SlotId) -> Result<Rc<Cell<u32>>, String> {
     let other = c.non_member(&[server])?;
-    // Each chunk counts once. A report of a session's fence that overlaps a takeover causes a second one.
-    let seen = std::cell::RefCell::new(std::collections::BTreeSet::new());
+    Ok(c.driver.rule_count(move |m| m.to == other && matches!(m.msg, Msg::MdsToCs(MdsToCs::FenceChunk { .. }))))
+}
+
+/// Counts each chunk once. A report of a session's fence that overlaps a takeover causes a second one.
+fn count_chunks_taken_over_beside(c: &mut Fixture, server: SlotId) -> Result<Rc<Cell<u32>>, String> {
+    let other = c.non_member(&[server])?;
+    let seen = RefCell::new(BTreeSet::new());
     Ok(c.driver.rule_count(move |m| match &m.msg {
         Msg::MdsToCs(MdsToCs::FenceChunk { chunk, .. }) if m.to == other => seen.borrow_mut().insert(*chunk),
         _ => false,
@@ -204,7 +210,7 @@ fn checked_in_batches(mutant: Option<&str>) -> Result<(), String> {
     c.kill(&[former]);
     c.driver.run_for(40 * S);
     c.driver.bytes(writer, FILE, write_to(0))?;
-    let takeovers = count_takeovers_beside(&mut c, server)?;
+    let takeovers = count_chunks_taken_over_beside(&mut c, server)?;
     c.driver.world.power_on(host);
     for round in 0..200 {
         let before = takeovers.get();
