@@ -30,6 +30,12 @@ pub const NO_SCHEDULER_ADVICE: &str = "check that a host with a server key runs 
 /// Returns what to do about a target in which verification has found damage.
 pub fn advice_on_damage(report: &VerifyReport) -> &'static str {
     match report.is_damage_recorded {
+        _ if report.has_archived() => {
+            "restore the archived objects from their storage class with the provider's tools, and exclude data/ from the bucket's lifecycle rules"
+        }
+        _ if report.damaged_objects.is_empty() && report.unrestorable.values().all(|error| error.is_alteration()) => {
+            "back up its volumes and directories again, and then delete the altered backups"
+        }
         true => "back up its volumes and directories again, which replaces the damaged data that they still have",
         false => "it cannot be written, so new backups may share the damaged data; back up to a new target now",
     }

@@ -25,13 +25,28 @@ pub enum Error {
     Damaged { object: String, cause: Corruption },
     #[error("blob {0} is not in the repository's index; `restic repair index` rebuilds the index")]
     MissingBlob(Id),
+    /// The subject is the name of an image, or the path of a directory.
+    #[error(
+        "`{0}` is no longer what was backed up, because `restic repair snapshots` or `restic rewrite` has removed parts of it; \
+         use another backup, or get what is left with `restic restore`, and delete this one"
+    )]
+    Altered(String),
+    #[error(
+        "its data may be at wrong offsets, because release 0.4 has built it on backup {0:.8}, from which restic had removed \
+         parts; use another backup, and delete this one"
+    )]
+    AlteredParent(Id),
+    #[error(
+        "the target has refused to store {0} because it exists already, but does not have it; the server's conditional writes \
+         (If-None-Match) are faulty, so upgrade it or use another target"
+    )]
+    UploadRefused(String),
     /// `backups` is empty if the damage appeared during repacking, when the affected backups are not known.
     #[error("cannot prune: {cause}. {}", advise_on_damage(.backups, .cause))]
     PruneBlocked { backups: Vec<Id>, cause: Box<Error> },
-    #[error(
-        "the repository is locked by process {pid} on {hostname}; if that has ended, the lock expires at {expires:.0}"
-    )]
-    Locked { hostname: String, pid: i64, is_exclusive: bool, expires: Timestamp },
+    /// `expires` is a time of the target's clock. The locks of restic do not expire.
+    #[error("the repository is locked by process {pid} on {hostname}; if that has ended, {}", advise_on_lock(*.expires))]
+    Locked { hostname: String, pid: i64, is_exclusive: bool, expires: Option<Timestamp> },
     #[error("the repository's locks change too quickly to be checked; try again")]
     LockContention,
     #[error("the lock on the repository expired or was removed during the operation; try again")]
@@ -63,6 +78,13 @@ pub enum Error {
     Sink(io::Error),
     #[error("the operation was cancelled")]
     Cancelled,
+}
+
+fn advise_on_lock(expires: Option<Timestamp>) -> String {
+    match expires {
+        Some(time) => format!("the lock expires at {time:.0}"),
+        None => "remove the lock with `pstorage backup unlock`, because restic's locks do not expire".into(),
+    }
 }
 
 fn advise_on_damage(backups: &[Id], cause: &Error) -> String {
@@ -97,6 +119,9 @@ pub enum Corruption {
     Malformed,
     #[error("its header disagrees with the index")]
     Header,
+    /// Only a verification reports this. The content may be intact.
+    #[error("it is archived, and cannot be read until it is restored from its storage class")]
+    Archived,
 }
 
 impl Corruption {
@@ -108,7 +133,12 @@ impl Corruption {
 impl Error {
     /// Whether the repository's content is at fault, so that a retry would not help.
     pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::MissingBlob(_) | Self::PruneBlocked { .. })
+        matches!(self, Self::Damaged { .. } | Self::MissingBlob(_) | Self::PruneBlocked { .. }) || self.is_alteration()
+    }
+
+    /// Whether the objects are intact, but a backup's content is not what was backed up.
+    pub fn is_alteration(&self) -> bool {
+        matches!(self, Self::Altered(_) | Self::AlteredParent(_))
     }
 
     pub fn target_kind(&self) -> Option<&backup_target::ErrorKind> {

@@ -8,12 +8,14 @@
 //! | `storage` | Moves objects and blobs to and from a target, and keeps the index and the locks. |
 //! | `images` | Backs up, lists, reads and restores images. |
 //! | `directories` | Backs up and restores directories. |
+//! | `integrity` | Notices what other programs have done to a backup. |
 //! | `maintenance` | Verifies, forgets and prunes. It also handles the snapshots of other programs. |
 
 mod directories;
 mod error;
 mod format;
 mod images;
+mod integrity;
 mod maintenance;
 mod monitor;
 mod options;
@@ -39,3 +41,4 @@ pub use monitor::{Monitor, Phase, Progress, Unmonitored};
 pub use options::Options;
 pub use repository::Repository;
 pub use storage::lock::{LockInfo, UnlockReport};
+pub use storage::read_log::ReadLog;

@@ -22,6 +22,8 @@ pub enum Phase {
     Restore,
     /// Counts packs.
     VerifyPacks,
+    /// Counts the bytes of the packs that a verification downloads.
+    ReadPacks,
     /// Counts packs.
     Repack,
     /// Counts objects.
@@ -43,6 +45,11 @@ pub trait Monitor: Sync {
     /// Called when the operation starts to wait for a lock, and again whenever another process holds the lock.
     /// `conflict` is the [`Error::Locked`] that names the holder.
     fn waiting_for(&self, _conflict: &Error) {}
+
+    /// Whether a verification of a [share](crate::Depth::Share) should leave its remaining downloads to the next one.
+    fn should_stop_reading(&self) -> bool {
+        false
+    }
 }
 
 impl<F: Fn(Progress) -> ControlFlow<()> + Sync> Monitor for F {

@@ -9,7 +9,7 @@ use crate::storage::objects::{Kind, Objects};
 use crate::storage::store::Store;
 use crate::{
     BackupReport, BackupRequest, Depth, DirectoryRequest, Id, ImageReader, Listing, Monitor, Options, PathReader,
-    PruneReport, Result, Unmonitored, VerifyReport, directories,
+    PruneReport, ReadLog, Result, Unmonitored, VerifyReport, directories,
 };
 use backup_target::{Secret, Target};
 use std::sync::Arc;
@@ -85,6 +85,11 @@ impl Repository {
         verify::run(&self.store, depth, monitor)
     }
 
+    /// Returns when the verifications have last proved each backup readable.
+    pub fn read_log(&self) -> Result<ReadLog> {
+        ReadLog::load(&self.store).map(|(log, _)| log)
+    }
+
     /// Deletes backups, ignoring those that do not exist. Their data stays until the next [`prune`](Self::prune).
     ///
     /// This takes no lock. A backup that uses one of them as its parent holds a lock itself, which keeps the data from being pruned.
@@ -92,7 +97,8 @@ impl Repository {
         delete::objects(&self.store, None, Kind::Snapshot, backups, monitor)
     }
 
-    /// Removes the locks that have expired, and those whose holders ran on this machine and have ended.
+    /// Removes the locks that have not been refreshed for 30 minutes, including restic's, and those whose holders ran on this
+    /// machine and have ended.
     ///
     /// With `all`, it removes every lock. If a backup is still running, pruning can then delete data that the backup needs.
     pub fn unlock(&self, all: bool) -> Result<UnlockReport> {

@@ -154,8 +154,9 @@ impl Target {
 
     /// Returns the full ids that start with these, and those of their backups that can be read.
     pub fn find(&self, ids: &[String]) -> Result<(Vec<Id>, Vec<Backup>)> {
-        let Listing { mut backups, damaged } =
+        let Listing { mut backups, untagged, damaged } =
             self.repository.list(&self.monitor(&*self.observer)).map_err(classify)?;
+        backups.extend(untagged);
         let all = || backups.iter().map(|backup| backup.id).chain(damaged.iter().map(|(id, _)| *id));
         let found = ids.iter().map(|id| find_id(all(), id)).collect::<Result<BTreeSet<_>>>()?;
         backups.retain(|backup| found.contains(&backup.id));

@@ -21,7 +21,7 @@ pub(crate) struct Observed<'a> {
     observer: &'a dyn Observer,
     /// In bytes per second.
     rate: Option<u64>,
-    /// Shortens the wait for a lock.
+    /// Shortens the wait for a lock, and the reading of a share of the data.
     pub is_out_of_patience: &'a (dyn Fn() -> bool + Sync),
     /// With the bytes of the current phase that have been charged.
     bucket: Mutex<(TokenBucket<BURST_MS>, u64)>,
@@ -57,13 +57,14 @@ impl Monitor for Observed<'_> {
         let is_step = total >= 100 && done > 0 && done * 10 / total != (done - 1) * 10 / total;
         match phase {
             Phase::BackUp | Phase::BackUpFiles => self.observer.progress("backing up", done, total),
+            Phase::ReadPacks => self.observer.progress("reading", done, total),
             Phase::Restore => self.observer.progress("restoring", done, total),
             Phase::VerifyPacks if is_step => self.observer.status(&format!("Verified {done} of {total} packs.")),
             Phase::Repack if is_step => self.observer.status(&format!("Repacked {done} of {total} packs.")),
             _ => {}
         }
         match phase {
-            Phase::BackUp | Phase::ReadFiles | Phase::Restore => self.pace(done),
+            Phase::BackUp | Phase::ReadFiles | Phase::ReadPacks | Phase::Restore => self.pace(done),
             Phase::WaitForLock if (self.is_out_of_patience)() => {
                 return ControlFlow::Break(());
             }
@@ -71,6 +72,10 @@ impl Monitor for Observed<'_> {
             _ => {}
         }
         if self.observer.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn should_stop_reading(&self) -> bool {
+        (self.is_out_of_patience)()
     }
 
     fn waiting_for(&self, conflict: &Error) {

@@ -53,12 +53,16 @@ impl Target {
         // A signal must not leave the lock behind.
         observer.enable_cancellation()?;
         let image = self.repository.open_image(backup.id, name, &self.monitor(observer)).map_err(classify)?;
-        let settings = VolumeSettings::decode(image.settings())?;
+        let mut settings = VolumeSettings::decode(image.settings())?;
         if settings.is_damaged {
             observer.warn(&format!(
                 "volume `{name}` had lost data before backup {}; `pstorage backup list {name}` shows which backups are intact",
                 short_id(backup.id)
             ));
+        }
+        if let Some(doubt) = image.doubt() {
+            observer.warn(&format!("backup {} counts as damaged: {doubt}", short_id(backup.id)));
+            settings.is_damaged = true;
         }
         Ok(VolumeBackup { backup, name: name.into(), settings, image, target: self.name.clone(), rate: self.rate })
     }

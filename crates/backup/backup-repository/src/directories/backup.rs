@@ -6,13 +6,13 @@ use crate::format::node::{Node, encode_tree};
 use crate::format::pack::BlobKind;
 use crate::format::snapshot::Snapshot;
 use crate::images::backup::check_labels;
+use crate::integrity::seal;
 use crate::options::require;
 use crate::parallel::Shared;
 use crate::storage::blobs::Blobs;
 use crate::storage::damage::Records;
 use crate::storage::index::RetainedIndex;
 use crate::storage::lock::{Lock, Mode};
-use crate::storage::objects::Kind;
 use crate::storage::packer::Packer;
 use crate::storage::store::Store;
 use crate::{Backup, BackupReport, Entry, EntryKind, Error, Handle, Id, Monitor, Result, TreeSource};
@@ -58,8 +58,10 @@ pub fn run(
 ) -> Result<BackupReport> {
     check(request)?;
     let lock = Lock::acquire(store, Mode::Shared, monitor)?;
-    let base = |directory: &SourceDirectory| match directory.parent.map(|id| store.load_snapshot(id)) {
+    let base = |directory: &SourceDirectory| match directory.parent.map(|id| store.load_backup(id)) {
         None | Some(Err(Error::NoSuchBackup(_) | Error::Damaged { .. })) => Ok(None),
+        // restic drops the marks of damaged files.
+        Some(Ok(Backup { is_rewritten: true, .. })) => Ok(None),
         Some(parent) => parent.map(|parent| Some(Base { root: parent.tree, time: parent.time })),
     };
     let bases = request.directories.iter().map(base).collect::<Result<Vec<_>>>()?;
@@ -76,20 +78,20 @@ pub fn run(
     let tree = save_ancestors(&packer, all().map(|(directory, found)| (&directory.path[..], found.tree)).collect())?;
     records.add(store, &blobs.damage([]))?;
     let bytes_uploaded = packer.finish()?;
+    lock.confirm()?;
 
     let summaries = all().map(|(directory, &Scanned { size, files, damaged, .. })| {
         DirectorySummary { path: directory.path(), size, files, inode: directory.inode, damaged }.to_tag()
     });
     let snapshot = Snapshot {
-        time: request.time,
         parent: request.directories[0].parent.filter(|_| bases[0].is_some()),
-        tree,
         avoided: records.ids,
         paths: request.directories.iter().map(SourceDirectory::path).collect(),
         hostname: store.options.hostname.clone(),
         tags: request.tags.iter().map(|tag| tag.to_string()).chain(summaries).collect(),
+        ..Snapshot::new(request.time, tree)
     };
-    let backup = Backup::new(lock.publish(Kind::Snapshot, &snapshot)?, snapshot);
+    let backup = seal::commit(store, &lock, snapshot)?;
     Ok(BackupReport { backup, bytes_read, bytes_uploaded })
 }
 

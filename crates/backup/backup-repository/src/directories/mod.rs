@@ -2,8 +2,8 @@
 
 pub mod backup;
 mod content;
-mod links;
-mod lookup;
+pub mod links;
+pub mod lookup;
 pub mod restore;
 mod scan;
 pub mod source;

@@ -8,6 +8,7 @@ use crate::format::node::Node;
 use crate::format::pack::BlobKind;
 use crate::images::restore::{Piece, fetch_all, write_sparse};
 use crate::images::session::ReadSession;
+use crate::integrity::check::check_directory;
 use crate::parallel::Shared;
 use crate::storage::blobs::Blobs;
 use crate::storage::index::RetainedIndex;
@@ -58,8 +59,11 @@ impl PathReader {
         monitor: &dyn Monitor,
     ) -> Result<Self> {
         let session = ReadSession::open(store, index, backup, monitor)?;
+        if let Some(summary) = session.backup.directory(path) {
+            session.read(monitor, |blobs| check_directory(blobs, &session.backup, summary))?;
+        }
         let node = session
-            .read(monitor, |blobs| lookup::find(&mut TreeReader::new(blobs.index), blobs, session.root, path))?;
+            .read(monitor, |blobs| lookup::find(&mut TreeReader::new(blobs.index), blobs, session.backup.tree, path))?;
         Ok(Self { node: node.ok_or_else(|| Error::NoSuchPath(path.into()))?, session })
     }
 

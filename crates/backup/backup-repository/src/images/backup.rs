@@ -4,16 +4,17 @@ use super::catalog::{Backup, is_summary};
 use super::layout::escape;
 use super::upload::Upload;
 use crate::format::pack::BlobKind;
-use crate::format::snapshot::Snapshot;
+use crate::format::snapshot::{IndexState, Snapshot};
 use crate::format::tree::Tree;
+use crate::integrity::seal::{self, layout_tag};
 use crate::monitor::Meter;
 use crate::options::require;
 use crate::parallel::Shared;
 use crate::storage::blobs::Blobs;
 use crate::storage::damage::Records;
 use crate::storage::index::{Index, RetainedIndex};
+use crate::storage::index_state;
 use crate::storage::lock::{Lock, Mode};
-use crate::storage::objects::Kind;
 use crate::storage::packer::Packer;
 use crate::storage::store::Store;
 use crate::{Error, Id, Monitor, Phase, Result, Source};
@@ -52,6 +53,8 @@ pub struct BackupReport {
 
 struct Content {
     tree: Id,
+    layout_tags: Vec<String>,
+    index: Option<IndexState>,
     avoided: BTreeSet<Id>,
     bytes_read: u64,
     bytes_uploaded: u64,
@@ -66,36 +69,48 @@ pub fn run(
     check(request)?;
     let time = request.time.unwrap_or_else(|| store.now());
     let lock = Lock::acquire(store, Mode::Shared, monitor)?;
-    // The parent is read under the lock and past the cache, because its existence proves that its blobs exist.
-    let parent = match request.parent.map(|id| store.load_snapshot(id).map(|snapshot| Backup::new(id, snapshot))) {
+    // The parent is read under the lock and past the cache, because its existence proves that no prune has taken its blobs.
+    let parent = match request.parent.map(|id| store.load_backup(id)) {
         Some(Err(Error::NoSuchBackup(_) | Error::Damaged { .. })) => None,
         parent => parent.transpose()?,
     };
     let plan = |image| Upload::plan(image, parent.as_ref(), store.options.blob_size);
     let uploads = request.images.iter().map(plan).collect::<Result<Vec<_>>>()?;
 
-    let is_unchanged =
-        |parent: &Backup| parent.images.len() == uploads.len() && uploads.iter().all(Upload::is_unchanged);
+    let can_repeat = |parent: &Backup| {
+        !parent.is_rewritten
+            && parent.images.len() == uploads.len()
+            && uploads.iter().all(Upload::is_unchanged)
+            && lock.damage_records.is_subset(&parent.avoided)
+    };
     let content = match &parent {
-        Some(parent) if is_unchanged(parent) && lock.damage_records.is_subset(&parent.avoided) => {
+        Some(parent) if can_repeat(parent) && index_state::still_holds(store, parent.index)? => {
             Meter::start(monitor, Phase::BackUp, 0)?;
-            Content { tree: parent.tree, avoided: lock.damage_records.clone(), bytes_read: 0, bytes_uploaded: 0 }
+            let tag = |image: &Image| Some(layout_tag(image.name, parent.layout(image.name)?));
+            Content {
+                tree: parent.tree,
+                layout_tags: request.images.iter().filter_map(tag).collect(),
+                index: parent.index,
+                avoided: lock.damage_records.clone(),
+                bytes_read: 0,
+                bytes_uploaded: 0,
+            }
         }
         _ => upload_all(store, &*index.refresh(store, monitor)?, &lock, &uploads, monitor)?,
     };
 
     request.before_commit.map_or(Ok(()), |check| check()).map_err(Error::Rejected)?;
-    let summaries = uploads.iter().map(|upload| upload.summary.to_tag());
+    let summaries = uploads.iter().map(|upload| upload.summary.to_tag()).chain(content.layout_tags);
     let snapshot = Snapshot {
-        time,
         parent: parent.as_ref().map(|parent| parent.id),
-        tree: content.tree,
+        index: content.index,
         avoided: content.avoided,
         paths: request.images.iter().map(|image| format!("/{}", escape(image.name))).collect(),
         hostname: store.options.hostname.clone(),
         tags: request.tags.iter().map(|tag| tag.to_string()).chain(summaries).collect(),
+        ..Snapshot::new(time, content.tree)
     };
-    let backup = Backup::new(lock.publish(Kind::Snapshot, &snapshot)?, snapshot);
+    let backup = seal::commit(store, &lock, snapshot)?;
     Ok(BackupReport { backup, bytes_read: content.bytes_read, bytes_uploaded: content.bytes_uploaded })
 }
 
@@ -103,7 +118,7 @@ fn upload_all(store: &Store, index: &Index, lock: &Lock, uploads: &[Upload], mon
     let records = Records::load(store, &lock.damage_records)?;
     let blobs = Blobs { store, index, damaged_packs: &Shared::default() };
     let packer = Packer::new(store, lock, index, &records.damage);
-    let (mut nodes, mut bytes_read) = (Vec::new(), 0);
+    let (mut nodes, mut layout_tags, mut bytes_read) = (Vec::new(), Vec::new(), 0);
     for upload in uploads {
         let (image, bytes) = upload.run(blobs, &packer, monitor).inspect_err(|error| {
             if matches!(error, Error::Cancelled | Error::Source { .. }) {
@@ -111,12 +126,17 @@ fn upload_all(store: &Store, index: &Index, lock: &Lock, uploads: &[Upload], mon
                 _ = packer.flush_index();
             }
         })?;
+        layout_tags.push(layout_tag(&upload.summary.name, image.digest()));
         nodes.push(image.save(&packer, &upload.summary.name)?);
         bytes_read += bytes;
     }
     let tree = packer.add(BlobKind::Tree, &Tree { nodes }.encode())?;
     records.add(store, &blobs.damage([]))?;
-    Ok(Content { tree, avoided: records.ids, bytes_read, bytes_uploaded: packer.finish()? })
+    let bytes_uploaded = packer.finish()?;
+    let index = Some(index_state::current(store)?);
+    // A listing from after a prune would vouch for blobs that are gone, if this process is killed before it withdraws the snapshot.
+    lock.confirm()?;
+    Ok(Content { tree, layout_tags, index, avoided: records.ids, bytes_read, bytes_uploaded })
 }
 
 fn check(request: &BackupRequest) -> Result<()> {
@@ -138,7 +158,7 @@ pub fn check_labels(tags: &[&str], time: Option<Timestamp>) -> Result<()> {
             (1..=1024).contains(&tag.len()) && !tag.contains(','),
             "a tag must have 1 to 1024 bytes, and no comma",
         )?;
-        require(!is_summary(tag), "tags that start with `pstorage-image/` or `pstorage-directory/` are reserved")?;
+        require(!is_summary(tag), "the tags that describe images, directories and seals are reserved")?;
     }
     require(time.is_none_or(|time| time >= Timestamp::UNIX_EPOCH), "the time of a backup must not be before 1970")
 }

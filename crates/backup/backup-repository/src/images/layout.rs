@@ -48,6 +48,19 @@ pub struct StoredImage {
 }
 
 impl StoredImage {
+    /// The id of the description file.
+    pub fn description(&self) -> Id {
+        Id::of(&encode_description(self.geometry, &self.settings))
+    }
+
+    /// Covers the size, the description and the place of every blob.
+    pub fn digest(&self) -> Id {
+        let mut context = ring::digest::Context::new(&ring::digest::SHA256);
+        context.update(&self.geometry.size.to_le_bytes());
+        [self.description()].iter().chain(&self.slots).for_each(|id| context.update(&id.0));
+        Id(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+
     /// Returns the entry for the root tree.
     pub fn save(self, packer: &Packer, name: &str) -> Result<Node> {
         let Self { geometry, settings, slots: mut content } = self;

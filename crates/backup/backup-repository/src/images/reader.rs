@@ -1,14 +1,17 @@
 //! Random access to an image in a backup.
 
+use super::catalog;
 use super::layout::{self, StoredImage};
 use super::restore::{self, Restore, Sink};
 use super::session::ReadSession;
 use crate::format::pack::BlobKind;
+use crate::integrity::check::{check_backup, load_image};
+use crate::integrity::lineage::Lineage;
 use crate::options::require;
 use crate::parallel::Shared;
 use crate::storage::index::RetainedIndex;
 use crate::storage::store::Store;
-use crate::{Id, Monitor, Result, Unmonitored};
+use crate::{Backup, Error, Id, Monitor, Result, Unmonitored};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::Path;
@@ -22,6 +25,7 @@ pub struct ImageReader {
     session: ReadSession,
     image: StoredImage,
     zeros: Id,
+    doubt: Option<Error>,
     /// The most recently used blob comes first.
     cache: Shared<VecDeque<(Id, Arc<Vec<u8>>)>>,
 }
@@ -35,9 +39,15 @@ impl ImageReader {
         monitor: &dyn Monitor,
     ) -> Result<Self> {
         let session = ReadSession::open(store, index, backup, monitor)?;
-        let image = session.read(monitor, |blobs| StoredImage::load(blobs, session.root, name))?;
+        let image = session.read(monitor, |blobs| load_image(blobs, &session.backup, name))?;
+        let doubt = find_altered_ancestor(store, &session, monitor)?.map(Error::AlteredParent);
         let zeros = layout::id_of_zeros(image.geometry.blob_size);
-        Ok(Self { session, image, zeros, cache: Shared::default() })
+        Ok(Self { session, image, zeros, doubt, cache: Shared::default() })
+    }
+
+    /// Why the image may differ from what was backed up, although it can be read.
+    pub fn doubt(&self) -> Option<&Error> {
+        self.doubt.as_ref()
     }
 
     pub fn size(&self) -> u64 {
@@ -105,4 +115,18 @@ impl ImageReader {
         cache.truncate(MAX_CACHED_BLOBS.min(CACHE_BYTES / self.image.geometry.blob_size));
         Ok(blob)
     }
+}
+
+fn find_altered_ancestor(store: &Store, session: &ReadSession, monitor: &dyn Monitor) -> Result<Option<Id>> {
+    if !session.backup.may_inherit_damage() {
+        return Ok(None);
+    }
+    let all = catalog::list(store, monitor)?.backups;
+    let is_altered = |ancestor: &Backup| {
+        session.read(monitor, |blobs| match ancestor.is_rewritten.then(|| check_backup(blobs, ancestor)) {
+            Some(Err(error)) if !error.is_damage() => Err(error),
+            result => Ok(matches!(result, Some(Err(Error::Altered(_))))),
+        })
+    };
+    Lineage::new(&all).altered_ancestor(&session.backup, is_altered)
 }

@@ -6,13 +6,12 @@ use crate::storage::damage::{Damage, Records};
 use crate::storage::index::{Index, MAX_RELOADS, RetainedIndex};
 use crate::storage::lock::Lock;
 use crate::storage::store::Store;
-use crate::{Error, Id, Monitor, Result};
+use crate::{Backup, Error, Id, Monitor, Result};
 use std::sync::Arc;
 
 pub struct ReadSession {
     store: Arc<Store>,
-    backup: Id,
-    pub root: Id,
+    pub backup: Backup,
     retained: Arc<RetainedIndex>,
     index: Shared<Arc<Index>>,
     /// Keeps the data from being pruned if the backup is forgotten during the session.
@@ -22,9 +21,9 @@ pub struct ReadSession {
 impl ReadSession {
     pub fn open(store: &Arc<Store>, retained: &Arc<RetainedIndex>, backup: Id, monitor: &dyn Monitor) -> Result<Self> {
         let lock = Lock::if_writable(Lock::announce(store))?;
-        let root = store.load_snapshot(backup)?.tree;
+        let backup = store.load_backup(backup)?;
         let index = Shared::new(retained.refresh(store, monitor)?);
-        Ok(Self { store: store.clone(), backup, root, retained: retained.clone(), index, _lock: lock })
+        Ok(Self { store: store.clone(), backup, retained: retained.clone(), index, _lock: lock })
     }
 
     /// Repeats `action` with a new index if it finds damage. Pruning replaces the index before it deletes a pack, so the damage
@@ -40,7 +39,7 @@ impl ReadSession {
             };
             let latest = self.retained.refresh(&self.store, monitor)?;
             if latest.file_ids() == index.file_ids() || reloads == MAX_RELOADS {
-                return Err(self.report(error, &blobs.damage([self.backup])));
+                return Err(self.report(error, &blobs.damage([self.backup.id])));
             }
             *self.index.lock() = latest;
             reloads += 1;
@@ -48,7 +47,7 @@ impl ReadSession {
     }
 
     fn report(&self, error: Error, found: &Damage) -> Error {
-        if let Err(forgotten @ Error::NoSuchBackup(_)) = self.store.load_snapshot(self.backup) {
+        if let Err(forgotten @ Error::NoSuchBackup(_)) = self.store.load_snapshot(self.backup.id) {
             return forgotten;
         }
         // The target may be read-only, and the original error matters more.

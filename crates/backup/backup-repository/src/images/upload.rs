@@ -3,6 +3,7 @@
 use super::geometry::Geometry;
 use super::layout::{self, StoredImage};
 use crate::format::pack::BlobKind;
+use crate::integrity::check::load_image;
 use crate::monitor::Meter;
 use crate::options::require;
 use crate::storage::blobs::Blobs;
@@ -19,7 +20,7 @@ pub struct Upload<'a> {
 
 /// The same image in the parent backup.
 struct Base<'a> {
-    root: Id,
+    backup: &'a Backup,
     summary: &'a ImageSummary,
     /// For each slot of the new image.
     is_changed: Vec<bool>,
@@ -36,11 +37,13 @@ impl<'a> Upload<'a> {
         let mut upload = Self { image, geometry, summary, base: None };
         if let Some(parent) = parent
             && let Some(summary) = parent.image(image.name)
+            // Without a digest, the parent may have inherited wrong slots.
+            && parent.layout(image.name).is_some()
         {
             let mut is_changed = vec![false; geometry.slot_count()];
             let mut mark = |range| is_changed[geometry.slots(range)].fill(true);
             if upload.name_error(image.source.changed_since(&summary.version, &mut mark))? == Changes::Known {
-                upload.base = Some(Base { root: parent.tree, summary, is_changed });
+                upload.base = Some(Base { backup: parent, summary, is_changed });
             }
         }
         Ok(upload)
@@ -84,12 +87,12 @@ impl<'a> Upload<'a> {
         let zeros = layout::id_of_zeros(self.geometry.blob_size);
         let mut slots = vec![zeros; must_read.len()];
         let Some(base) = &self.base else { return Ok(slots) };
-        let old = StoredImage::load(blobs, base.root, self.image.name);
+        let old = load_image(blobs, base.backup, self.image.name);
         packer.avoid(&blobs.damaged_packs.lock());
         let old = match old {
             Ok(old) if old.geometry.blob_size == self.geometry.blob_size => old,
-            Ok(_) | Err(Error::Damaged { .. } | Error::MissingBlob(_) | Error::NoSuchImage(_)) => return Ok(slots),
-            Err(error) => return Err(error),
+            Err(error) if !error.is_damage() => return Err(error),
+            _ => return Ok(slots),
         };
         for (slot, id) in old.slots.into_iter().enumerate().take(slots.len()) {
             let is_same = !base.is_changed[slot] && old.geometry.length(slot) == self.geometry.length(slot);

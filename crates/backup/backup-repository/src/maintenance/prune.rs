@@ -86,7 +86,7 @@ fn prune(
     let omitted = store.objects.list(Kind::Snapshot)?.into_keys().find(|id| !snapshots.contains_key(id));
     lock.confirm()?;
     omitted.map_or(Ok(()), |id| Err(Error::IncompleteListing(id)))?;
-    delete::objects(store, Some(lock), Kind::Pack, early, monitor)?;
+    delete_packs(store, lock, early, monitor)?;
     store.objects.target.remove_partial_uploads()?;
 
     let obsolete = Vec::from_iter(plan.repack.iter().chain(&plan.discard).map(|pack| pack.id));
@@ -98,7 +98,7 @@ fn prune(
         plan.keep.iter().try_for_each(|pack| packer.add_to_index(index.describe(pack)))?;
         bytes_uploaded = packer.finish()?;
         delete_index(store, lock, index.file_ids(), monitor)?;
-        delete::objects(store, Some(lock), Kind::Pack, &[&obsolete, late].concat(), monitor)?;
+        delete_packs(store, lock, &[&obsolete, late].concat(), monitor)?;
     }
     let kept = HashSet::<Id>::from_iter(plan.keep.iter().map(|pack| pack.id));
     blobs.damaged_packs.lock().retain(|pack| kept.contains(pack));
@@ -109,6 +109,15 @@ fn prune(
         bytes_uploaded,
         bytes_unused: plan.bytes_unused,
     })
+}
+
+/// No index file lists these packs. But if the lock is removed meanwhile, `restic repair index` can list them again.
+fn delete_packs(store: &Store, lock: &Lock, packs: &[Id], monitor: &dyn Monitor) -> Result<()> {
+    let result = delete::objects(store, Some(lock), Kind::Pack, packs, monitor);
+    if !packs.is_empty() && matches!(lock.confirm(), Err(Error::LockLost)) {
+        lock.record(&Damage { packs: packs.iter().copied().collect(), ..Damage::default() });
+    }
+    result
 }
 
 fn delete_index(store: &Store, lock: &Lock, files: Vec<Id>, monitor: &dyn Monitor) -> Result<()> {

@@ -18,7 +18,7 @@ pub fn find(blobs: Blobs, snapshots: &Sizes, monitor: &dyn Monitor) -> Result<Ve
     let mut chooser = Chooser { blobs, is_intact: HashMap::new() };
     let (mut backups, mut cause) = (Vec::new(), None);
     for &snapshot in snapshots.keys() {
-        let result = walker.walk(snapshot, &mut |copies| {
+        let mut mark = |copies: Range<usize>| {
             if copies.len() == 1 && !suspects.contains(&index.pack_id(&index.entries[copies.start])) {
                 is_used[copies.start] = true;
             } else if !is_used[copies.clone()].contains(&true) {
@@ -26,7 +26,9 @@ pub fn find(blobs: Blobs, snapshots: &Sizes, monitor: &dyn Monitor) -> Result<Ve
                 meter.advance(0)?;
             }
             Ok(())
-        });
+        };
+        let result =
+            walker.load(snapshot).and_then(|found| found.map_or(Ok(()), |found| walker.walk(found.tree, &mut mark)));
         match result {
             Err(error) if error.is_damage() => {
                 backups.push(snapshot);

@@ -8,55 +8,86 @@ use crate::storage::blobs::Blobs;
 use crate::storage::objects::{Kind, Sizes};
 use crate::storage::trees::TreeReader;
 use crate::{Id, Result};
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::ops::Range;
 
-pub struct Walker<'a> {
+/// Gets the index positions of a blob's copies, and returns a value for the blob.
+pub type Visit<'a, T> = &'a mut dyn FnMut(Range<usize>) -> Result<T>;
+
+pub struct Walker<'a, T> {
     blobs: Blobs<'a>,
     trees: TreeReader,
-    /// The trees of the snapshots that were walked without an error. They are not visited again.
-    finished: HashSet<Id>,
+    /// The trees that were walked without an error, each with its least value. They are not visited again.
+    finished: HashMap<Id, T>,
     /// The latest listing of the snapshots, once one of them was missing.
     listed: Option<Sizes>,
 }
 
-impl<'a> Walker<'a> {
+/// A tree between the root and the walk's position.
+struct Level<T> {
+    tree: Id,
+    /// Those that are left.
+    subtrees: Vec<Id>,
+    least: T,
+}
+
+impl<'a, T: Copy + Ord> Walker<'a, T> {
     pub fn new(blobs: Blobs<'a>) -> Self {
-        Self { blobs, trees: TreeReader::new(blobs.index), finished: HashSet::new(), listed: None }
+        Self { blobs, trees: TreeReader::new(blobs.index), finished: HashMap::new(), listed: None }
     }
 
-    /// Passes the index positions of each blob's copies to `visit`. A snapshot that has been forgotten needs no blobs.
-    pub fn walk(&mut self, snapshot: Id, visit: &mut dyn FnMut(Range<usize>) -> Result<()>) -> Result<()> {
-        let mut pending = Vec::from_iter(self.load_root(snapshot)?);
-        let mut visited = HashSet::new();
-        while let Some(tree) = pending.pop() {
-            if self.finished.contains(&tree) || !visited.insert(tree) {
+    /// Visits the blobs below a root, and returns the least of their values.
+    pub fn walk(&mut self, root: Id, visit: Visit<T>) -> Result<T> {
+        if let Some(&least) = self.finished.get(&root) {
+            return Ok(least);
+        }
+        let (mut level, mut above) = (self.enter(root, visit)?, Vec::new());
+        loop {
+            if let Some(&tree) = level.subtrees.last() {
+                match self.finished.get(&tree) {
+                    Some(&least) => {
+                        level.least = level.least.min(least);
+                        level.subtrees.pop();
+                    }
+                    None => above.push(std::mem::replace(&mut level, self.enter(tree, visit)?)),
+                }
                 continue;
             }
-            visit(self.blobs.index.find(BlobKind::Tree, tree)?)?;
-            let decoded = json::decode::<Tree>(&self.trees.read(self.blobs, tree)?);
-            for mut node in decoded.map_err(|_| self.blobs.report_malformed(BlobKind::Tree, tree))?.nodes {
-                pending.extend(node.subtree);
-                node.content.dedup();
-                node.content.iter().try_for_each(|&id| visit(self.blobs.index.find(BlobKind::Data, id)?))?;
+            self.finished.insert(level.tree, level.least);
+            match above.pop() {
+                Some(parent) => level = parent,
+                None => return Ok(level.least),
             }
         }
-        self.finished.extend(visited);
-        Ok(())
     }
 
-    /// Only a listing proves that a snapshot was forgotten. A server may fail to find an object that it still has.
-    fn load_root(&mut self, snapshot: Id) -> Result<Option<Id>> {
+    fn enter(&mut self, tree: Id, visit: Visit<T>) -> Result<Level<T>> {
+        let index = self.blobs.index;
+        let mut level = Level { tree, subtrees: Vec::new(), least: visit(index.find(BlobKind::Tree, tree)?)? };
+        let decoded = json::decode::<Tree>(&self.trees.read(self.blobs, tree)?);
+        for mut node in decoded.map_err(|_| self.blobs.report_malformed(BlobKind::Tree, tree))?.nodes {
+            level.subtrees.extend(node.subtree);
+            node.content.dedup();
+            for id in node.content {
+                level.least = level.least.min(visit(index.find(BlobKind::Data, id)?)?);
+            }
+        }
+        Ok(level)
+    }
+
+    /// Returns `None` for a snapshot that has been forgotten. Only a listing proves that, because a server may fail to find an
+    /// object that it still has.
+    pub fn load(&mut self, snapshot: Id) -> Result<Option<Snapshot>> {
         if self.listed.as_ref().is_some_and(|listed| !listed.contains_key(&snapshot)) {
             return Ok(None);
         }
         let store = self.blobs.store;
-        match store.load::<Snapshot>(Kind::Snapshot, snapshot) {
+        match store.load(Kind::Snapshot, snapshot) {
             Err(error) if error.is_missing_object() => {
                 let listed = self.listed.insert(store.objects.list(Kind::Snapshot)?);
                 if listed.contains_key(&snapshot) { Err(error) } else { Ok(None) }
             }
-            result => Ok(Some(result?.tree)),
+            result => result.map(Some),
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Collects uploaded packs into index files.
 
+use super::damage::Damage;
 use super::lock::Lock;
 use super::objects::Kind;
 use super::store::Store;
-use crate::Result;
 use crate::format::pack::{IndexFile, Pack};
+use crate::{Id, Result};
 use jiff::{SignedDuration, Timestamp};
 
 /// At about 150 bytes of JSON for each blob, a file stays below the format's 8 MiB.
@@ -47,9 +48,23 @@ impl<'a> IndexWriter<'a> {
 
     pub fn flush(&mut self) -> Result<()> {
         if !self.file.packs.is_empty() {
-            self.lock.publish(Kind::Index, &self.file)?;
+            // A prune deletes unindexed packs, and later backups would rely on a file that lists them.
+            self.lock.confirm()?;
+            self.lock.publish(Kind::Index, &self.file, |id| self.withdraw(id))?;
             *self = Self::new(self.store, self.lock);
         }
         Ok(())
+    }
+
+    /// Another backup may rely on the file already, so it is deleted only if none of its packs is left.
+    fn withdraw(&self, id: Id) -> Damage {
+        let objects = &self.store.objects;
+        let is_useless = objects
+            .list(Kind::Pack)
+            .is_ok_and(|listed| self.file.packs.iter().all(|pack| !listed.contains_key(&pack.id)));
+        match is_useless && objects.delete(Kind::Index, id).is_ok() {
+            true => Damage::default(),
+            false => Damage { index_files: [id].into(), ..Damage::default() },
+        }
     }
 }

@@ -36,7 +36,8 @@ pub fn init(objects: Objects, password: &Secret, options: Options) -> Result<Sto
         return Err(error.into());
     }
     // Another process may have been faster, with the same master key or with another one.
-    if let Ok(config) = decode_config(&store.key, &read_config(&store.objects)?.ok_or(Error::NotInitialised)?) {
+    let stored = read_config(&store.objects)?.ok_or_else(|| Error::UploadRefused(CONFIG.into()))?;
+    if let Ok(config) = decode_config(&store.key, &stored) {
         store.id = config.id;
         return Ok(store);
     }

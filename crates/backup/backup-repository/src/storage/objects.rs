@@ -16,6 +16,8 @@ pub enum Kind {
     Lock,
     /// See [`super::damage`].
     Damage,
+    /// See [`super::read_log`].
+    ReadLog,
     Snapshot,
     Index,
     Pack,
@@ -25,7 +27,7 @@ impl Kind {
     pub fn directory(self) -> &'static str {
         match self {
             Self::Key => "keys",
-            Self::Lock | Self::Damage => "locks",
+            Self::Lock | Self::Damage | Self::ReadLog => "locks",
             Self::Snapshot => "snapshots",
             Self::Index => "index",
             Self::Pack => "data",
@@ -36,23 +38,25 @@ impl Kind {
         match self {
             Self::Pack => format!("{}/{id:.2}/{id}", self.directory()),
             Self::Damage => format!("{}/damage-{id}", self.directory()),
+            Self::ReadLog => format!("{}/read-{id}", self.directory()),
             _ => format!("{}/{id}", self.directory()),
         }
     }
 
-    /// Ignores names that the format does not define.
+    /// Returns `None` for a name that the format does not define.
+    pub fn id_of(self, object: &Object) -> Option<Id> {
+        let id = object.name.rsplit(['/', '-']).next()?.parse().ok()?;
+        (self.name(id) == object.name).then_some(id)
+    }
+
     pub fn select(self, objects: &[Object]) -> Sizes {
-        let parse = |object: &Object| {
-            let id = object.name.rsplit(['/', '-']).next()?.parse().ok()?;
-            (self.name(id) == object.name).then_some((id, object.size))
-        };
-        objects.iter().filter_map(parse).collect()
+        objects.iter().filter_map(|object| Some((self.id_of(object)?, object.size))).collect()
     }
 
     fn max_bytes(self) -> usize {
         match self {
             Self::Key | Self::Lock => 1 << 20,
-            Self::Damage | Self::Snapshot | Self::Index => 64 << 20,
+            Self::Damage | Self::ReadLog | Self::Snapshot | Self::Index => 64 << 20,
             Self::Pack => MAX_BYTES,
         }
     }
@@ -67,12 +71,21 @@ impl Objects {
         Ok(kind.select(&self.target.list(kind.directory())?))
     }
 
+    /// Like [`Self::list`], with all that the target reports.
+    pub fn describe(&self, kind: Kind) -> Result<BTreeMap<Id, Object>> {
+        let objects = self.target.list(kind.directory())?;
+        Ok(objects.into_iter().filter_map(|object| Some((kind.id_of(&object)?, object))).collect())
+    }
+
     pub fn create(&self, kind: Kind, data: &[u8]) -> Result<Id> {
         let id = Id::of(data);
         match self.target.create(&kind.name(id), data) {
-            // The content includes a random nonce, so an existing object comes from an earlier attempt of this call.
-            Err(error) if !matches!(error.kind, ErrorKind::AlreadyExists) => Err(error.into()),
-            _ => Ok(id),
+            // The content includes a random nonce, so only an earlier attempt of this call can have stored it.
+            Err(error) if matches!(error.kind, ErrorKind::AlreadyExists) => match self.read(kind, id) {
+                Err(error) if error.is_missing_object() => Err(Error::UploadRefused(kind.name(id))),
+                result => result.map(|_| id),
+            },
+            result => Ok(result.map(|()| id)?),
         }
     }
 

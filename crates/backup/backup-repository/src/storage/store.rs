@@ -5,7 +5,7 @@ use super::objects::{Kind, Objects, Sizes};
 use crate::format::crypto::Key;
 use crate::format::snapshot::Snapshot;
 use crate::format::{envelope, json};
-use crate::{Error, Id, Options, Result};
+use crate::{Backup, Error, Id, Options, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -43,6 +43,10 @@ impl Store {
     pub fn load_snapshot(&self, id: Id) -> Result<Snapshot> {
         self.load(Kind::Snapshot, id)
             .map_err(|error| if error.is_missing_object() { Error::NoSuchBackup(id) } else { error })
+    }
+
+    pub fn load_backup(&self, id: Id) -> Result<Backup> {
+        self.load_snapshot(id).map(|snapshot| Backup::new(id, snapshot))
     }
 
     pub fn open_cache(&self, kind: Kind, listed: &Sizes) -> Cache<'_> {

@@ -19,7 +19,7 @@ struct Inode {
 }
 
 /// A handle is a position in the list, which starts with the top directory.
-struct Tree(Mutex<Vec<Inode>>);
+pub struct Tree(Mutex<Vec<Inode>>);
 
 const TOP: Handle = Handle(0);
 
@@ -43,7 +43,7 @@ impl Tree {
     }
 
     /// Returns its files too. Some have holes or a second link.
-    fn random(seed: u64, count: usize) -> (Tree, Vec<Handle>) {
+    pub fn random(seed: u64, count: usize) -> (Tree, Vec<Handle>) {
         let (tree, mut random) = (Tree::new(), fastrand::Rng::with_seed(seed));
         let (mut directories, mut files) = (vec![TOP], Vec::new());
         for n in 0..count {
@@ -82,7 +82,12 @@ impl Tree {
         all
     }
 
-    fn try_back_up(&self, repository: &Repository, parent: Option<Id>, monitor: &dyn Monitor) -> Result<BackupReport> {
+    pub fn try_back_up(
+        &self,
+        repository: &Repository,
+        parent: Option<Id>,
+        monitor: &dyn Monitor,
+    ) -> Result<BackupReport> {
         let path = ["srv", "a,b"].map(|name| Entry { name: name.into(), ..self.with(TOP, |top| top.entry.clone()) });
         let directories = &[SourceDirectory { handle: TOP, path: path.into(), inode: 7, parent }];
         let time = jiff::Timestamp::from_second(1_700_000_000).unwrap();
@@ -94,10 +99,16 @@ impl Tree {
         self.try_back_up(repository, parent, &Unmonitored).unwrap()
     }
 
-    fn assert_in(&self, repository: &Repository, backup: &Backup) {
-        let (copy, reader) = (Tree::new(), repository.open_path(backup.id, "/srv/a,b", &Unmonitored).unwrap());
-        let Restored { size, files } = reader.restore_into(&copy, TOP, &Unmonitored).unwrap();
+    /// Panics if the restore succeeds with another result than this tree.
+    pub fn restore(&self, repository: &Repository, backup: Id) -> Result<Restored> {
+        let (copy, reader) = (Tree::new(), repository.open_path(backup, "/srv/a,b", &Unmonitored)?);
+        let restored = reader.restore_into(&copy, TOP, &Unmonitored)?;
         assert!(copy.flatten() == self.flatten(), "the restored tree differs");
+        Ok(restored)
+    }
+
+    fn assert_in(&self, repository: &Repository, backup: &Backup) {
+        let Restored { size, files } = self.restore(repository, backup.id).unwrap();
         assert_eq!(
             backup.directories,
             [DirectorySummary { path: "/srv/a,b".into(), size, files, inode: 7, damaged: 0 }]

@@ -12,9 +12,15 @@ pub struct Disk {
     history: Vec<(String, Range<usize>)>,
 }
 
+impl From<Vec<u8>> for Disk {
+    fn from(data: Vec<u8>) -> Self {
+        Self { data, history: Vec::new() }
+    }
+}
+
 impl Disk {
     pub fn new(size: usize) -> Self {
-        Self { data: vec![0; size], history: Vec::new() }
+        Self::from(vec![0; size])
     }
 
     pub fn random(size: usize, seed: u64) -> Self {
@@ -31,6 +37,11 @@ impl Disk {
     pub fn fill(&mut self, range: Range<usize>, byte: u8) {
         self.history.push((self.version(), range.clone()));
         self.data[range].fill(byte);
+    }
+
+    /// Makes the present content also known as `version`.
+    pub fn alias(&mut self, version: &str) {
+        self.history.push((version.into(), 0..0));
     }
 
     pub fn resize(&mut self, size: usize) {

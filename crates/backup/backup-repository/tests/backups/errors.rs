@@ -50,6 +50,25 @@ fn a_full_or_read_only_target_says_so_and_can_still_be_restored_from() {
 }
 
 #[test]
+fn an_upload_that_is_refused_as_existing_counts_only_if_it_exists() {
+    let (f, disk) = (Fixture::new(), Disk::random(BLOB, 1));
+    let id = back_up(&f.repository, &disk, None);
+    for (seed, prefix) in (2..).zip(["locks/", "data/", "index/", "snapshots/"]) {
+        let fault = Fault::Reject(412, "PreconditionFailed");
+        f.server.inject(move |request| (request.method == "PUT" && request.key.starts_with(prefix)).then_some(fault));
+        failure(try_back_up(&f.repository, &Disk::random(BLOB, seed), None, &Unmonitored), "does not have it");
+        restore(&f.repository, id, &disk).unwrap();
+    }
+    let mut is_lost = false;
+    f.server.inject(move |request| {
+        is_lost = request.method == "PUT" && !is_lost;
+        is_lost.then_some(Fault::LostReply)
+    });
+    let new = Disk::random(BLOB, 9);
+    restore(&f.repository, back_up(&f.repository, &new, None), &new).unwrap();
+}
+
+#[test]
 fn invalid_names_and_an_oversized_index_are_refused() {
     let (mut f, disk) = (Fixture::new(), Disk::random(8 * BLOB, 1));
     for names in [&[][..], &[""], &[".."], &["a", "a"], &[&"/".repeat(100)]] {

@@ -1,4 +1,4 @@
-//! A repository with small blobs on the mock server, with a clock that the test controls.
+//! A repository with small blobs on the mock server, with a clock that the test controls. The server has the same clock.
 
 use crate::disk::Disk;
 use crate::mock::Server;
@@ -12,7 +12,7 @@ pub const BLOB: usize = 4096;
 pub const MIB: usize = 1 << 20;
 
 pub fn password() -> Secret {
-    Secret::new("correct horse")
+    Secret::new(crate::restic::PASSWORD)
 }
 
 pub fn quick_options() -> Options {
@@ -41,12 +41,24 @@ impl Fixture {
         let seconds = clock.0.clone();
         let now = Arc::new(move || jiff::Timestamp::from_second(1_700_000_000 + seconds.load(SeqCst)).unwrap());
         let options = Options { blob_size: BLOB, pack_size: 4 * BLOB, threads: 1, clock: now, ..quick_options() };
+        server.state().clock = options.clock.clone();
         let repository = Repository::init(server.target(), &password(), options.clone()).unwrap();
         Self { repository, server, clock, options }
     }
 
     pub fn open(&self, target: Arc<dyn Target>) -> Result<Repository> {
         Repository::open(target, &password(), self.options.clone())
+    }
+
+    /// Returns the locks and the records of damage.
+    pub fn locks(&self) -> Vec<String> {
+        self.names("locks/").into_iter().filter(|name| !name.starts_with("locks/read-")).collect()
+    }
+
+    /// Lets the server's clock run ahead of the hosts' clocks.
+    pub fn skew_server(&self, minutes: i64) {
+        let clock = self.options.clock.clone();
+        self.server.state().clock = Arc::new(move || clock() + jiff::SignedDuration::from_mins(minutes));
     }
 
     pub fn names(&self, prefix: &str) -> Vec<String> {

@@ -76,7 +76,7 @@ fn every_kind_of_backup_repairs_what_a_verification_or_restore_has_found() {
                 f.repository.forget(&[first], &Unmonitored).unwrap();
             }
             f.repository.prune(10, &Unmonitored).unwrap();
-            assert!(f.names("locks/").is_empty());
+            assert!(f.locks().is_empty());
             assert_healthy(&f.repository);
         }
     }
@@ -102,7 +102,7 @@ fn repairing_reads_only_the_damaged_pack_again_and_happens_once() {
         repository.list(&Unmonitored).unwrap();
         let next = back_up(&repository, &disk, Some(parent));
         repository.forget(&[std::mem::replace(&mut parent, next)], &Unmonitored).unwrap();
-        assert_eq!(target.request_counts().total() - before, 7);
+        assert_eq!(target.request_counts().total() - before, 9);
     }
 }
 
@@ -144,9 +144,9 @@ fn a_blocked_prune_names_the_backups_to_delete() {
 
     // Without repacking, the pack and its record stay.
     f.repository.prune(100, &Unmonitored).unwrap();
-    assert_eq!((f.names(&pack).len(), f.names("locks/").len()), (1, 1));
+    assert_eq!((f.names(&pack).len(), f.locks().len()), (1, 1));
     f.repository.prune(50, &Unmonitored).unwrap();
-    assert_eq!((f.names(&pack).len(), f.names("locks/").len()), (0, 0));
+    assert_eq!((f.names(&pack).len(), f.locks().len()), (0, 0));
     restore(&f.repository, kept, &new).unwrap();
     assert_healthy(&f.repository);
 }
@@ -224,14 +224,14 @@ fn verification_reports_an_unwritten_record_and_replaces_a_damaged_or_outdated_o
     f.server.inject(|_| None);
     assert!(is_recorded());
 
-    let record = f.names("locks/").remove(0);
+    let record = f.locks().remove(0);
     f.server.state().objects.get_mut(&record).unwrap()[20] ^= 1;
     assert!(is_recorded());
     assert_eq!(f.repository.unlock(true).unwrap().removed.len(), 0);
-    assert!(matches!(&f.names("locks/")[..], [new] if *new != record));
+    assert!(matches!(&f.locks()[..], [new] if *new != record));
     f.server.state().objects.get_mut(&pack).unwrap()[20] ^= 1;
     assert!(f.repository.verify(Depth::Structure, &Unmonitored).unwrap().is_healthy());
-    assert!(f.names("locks/").is_empty());
+    assert!(f.locks().is_empty());
 }
 
 #[test]
@@ -253,7 +253,8 @@ pub fn check_with_restic(repository: &Repository, target: &dyn Target, restic: &
     // restic must not take the record for a lock.
     restic.run(&["unlock", "--remove-all"]);
     restic.run(&["tag", "--add", "seen", "--tag", "absent"]);
-    assert_eq!(target.list("locks").unwrap().len(), 1);
+    let is_record = |object: &backup_target::Object| !object.name.starts_with("locks/read-");
+    assert_eq!(target.list("locks").unwrap().into_iter().filter(is_record).count(), 1);
     repository.prune(10, &Unmonitored).unwrap();
     restic.run(&["check", "--read-data"]);
     restic.restore(first, &[], &disk);

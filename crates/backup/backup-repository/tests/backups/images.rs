@@ -58,7 +58,7 @@ fn an_incremental_backup_reads_only_changed_blobs_and_deletes_only_locks() {
 
     let target = f.server.target();
     let unchanged = back_up(&f.open(target.clone()).unwrap(), &disk, Some(next.backup.id));
-    assert_eq!(target.request_counts().total(), 8);
+    assert_eq!(target.request_counts().total(), 10);
     restore(&f.repository, unchanged, &disk).unwrap();
 }
 
@@ -102,7 +102,7 @@ fn the_cache_makes_requests_independent_of_the_number_of_backups() {
         parent = Some(back_up(&repository, &disk, parent));
         target.request_counts().total()
     };
-    assert_eq!(Vec::from_iter((0..6).map(|seed| run(&f, seed)))[1..], [18; 5]);
+    assert_eq!(Vec::from_iter((0..6).map(|seed| run(&f, seed)))[1..], [23; 5]);
 
     let copies = dir.path().join(f.repository.id().to_string()).join("snapshots");
     copies.read_dir().unwrap().for_each(|entry| std::fs::write(entry.unwrap().path(), "torn").unwrap());
@@ -177,7 +177,7 @@ fn pruning_repacks_only_above_the_threshold() {
 }
 
 #[test]
-fn a_scheduled_backup_of_an_unchanged_image_needs_seven_requests() {
+fn a_scheduled_backup_of_an_unchanged_image_needs_nine_requests() {
     let (f, disk) = (Fixture::new(), Disk::random(4 * BLOB, 1));
     let target = f.server.target();
     let repository = f.open(target.clone()).unwrap();
@@ -191,7 +191,7 @@ fn a_scheduled_backup_of_an_unchanged_image_needs_seven_requests() {
         let backups = repository.list(&Unmonitored).unwrap().backups;
         back_up(&repository, &disk, Some(backups[1].id));
         repository.forget(&[backups[0].id], &Unmonitored).unwrap();
-        assert_eq!(target.request_counts().total() - before, 7);
+        assert_eq!(target.request_counts().total() - before, 9);
     }
 }
 

@@ -9,8 +9,9 @@ use backup_target::{Directory, Target};
 use std::io::{BufRead, BufReader};
 use std::ops::ControlFlow;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 fn during(phase: Phase, action: impl Fn() + Sync) -> impl Monitor {
     move |progress: Progress| {
@@ -148,14 +149,16 @@ fn prepare_repacking(f: &Fixture) -> (Id, Disk, Disk) {
 /// prune wants to delete.
 #[test]
 fn breaking_the_lock_of_a_live_prune_is_safe_at_every_request() {
-    let (f, ahead) = (Fixture::new(), Fixture::new());
+    let f = Arc::new(Fixture::new());
     let (kept, new, old) = prepare_repacking(&f);
-    ahead.clock.advance_minutes(4);
     let start = f.server.state().objects.clone();
     for requests in 3.. {
         f.server.state().objects = start.clone();
-        let (other, disk) = (ahead.open(f.server.target()).unwrap(), old.clone());
-        let target = Interrupted::new(f.server.target(), requests, move || _ = back_up(&other, &disk, Some(kept)));
+        let (other, disk) = (f.clone(), old.clone());
+        let target = Interrupted::new(f.server.target(), requests, move || {
+            other.skew_server(4 * requests);
+            back_up(&other.open(other.server.target()).unwrap(), &disk, Some(kept));
+        });
         let result = f.open(target.clone()).unwrap().prune(0, &Unmonitored);
         assert!(matches!(result, Ok(_) | Err(Error::LockLost | Error::Locked { .. })), "{result:?}");
         assert_healthy(&f.repository);
@@ -204,8 +207,7 @@ fn a_lost_prune_blocks_backups_for_its_lease_and_pruning_for_the_full_period() {
 #[test]
 fn a_prune_that_was_killed_on_this_machine_does_not_delay_backups() {
     const CHILD: &str = "PSTORAGE_TEST_PRUNE_DIRECTORY";
-    // The lease never ends, because the clock stands still.
-    let options = Options { clock: Arc::new(|| jiff::Timestamp::UNIX_EPOCH), ..quick_options() };
+    let options = quick_options();
     if let Some(dir) = std::env::var_os(CHILD) {
         let hang = during(Phase::ScanSnapshots, || {
             println!("\nlocked");
@@ -220,6 +222,9 @@ fn a_prune_that_was_killed_on_this_machine_does_not_delay_backups() {
     command.args(["--nocapture", "a_prune_that_was_killed_on_this_machine"]).env(CHILD, dir.path());
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     assert!(BufReader::new(child.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "locked"));
+    // The lease never ends, because the target dates the lock in the future.
+    let lock = std::fs::read_dir(dir.path().join("locks")).unwrap().next().unwrap().unwrap().path();
+    std::fs::File::open(lock).unwrap().set_modified(SystemTime::now() + Duration::from_secs(86_400)).unwrap();
     assert!(matches!(try_back_up(&repository, &disk, None, &Unmonitored), Err(Error::Locked { .. })));
     assert_eq!(repository.unlock(false).unwrap().kept.len(), 1);
     child.kill().unwrap();
@@ -353,4 +358,78 @@ fn a_listed_snapshot_that_cannot_be_read_does_not_count_as_forgotten() {
     f.server.inject(|request| request.key.starts_with("snapshots/").then_some(Fault::Reject(404, "NoSuchKey")));
     assert!(f.repository.prune(0, &Unmonitored).unwrap_err().is_damage());
     assert_eq!(f.names("data/"), before);
+}
+
+#[test]
+fn locks_expire_by_the_clock_of_the_target() {
+    let (f, other) = (Fixture::new(), Fixture::new());
+    let id = back_up(&f.repository, &Disk::new(1), None);
+    let wrong = other.open(f.server.target()).unwrap();
+    for minutes in [600, -1200] {
+        other.clock.advance_minutes(minutes);
+        for (holder, pruner) in [(&f.repository, &wrong), (&wrong, &f.repository)] {
+            f.skew_server(0);
+            let _reader = holder.open_image(id, "vm", &Unmonitored).unwrap();
+            assert!(matches!(pruner.prune(0, &Unmonitored), Err(Error::Locked { .. })));
+            assert!(pruner.unlock(false).unwrap().removed.is_empty());
+            f.skew_server(31);
+            pruner.prune(0, &Unmonitored).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_killed_restore_on_this_machine_does_not_delay_pruning() {
+    const CHILD: &str = "PSTORAGE_TEST_RESTORE_DIRECTORY";
+    if let Some(dir) = std::env::var_os(CHILD) {
+        let repository = Repository::open(Arc::new(Directory::new(dir)), &password(), quick_options()).unwrap();
+        let _reader = repository.open_image(back_up(&repository, &Disk::new(1), None), "vm", &Unmonitored).unwrap();
+        std::process::exit(0);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let repository = Repository::init(Arc::new(Directory::new(dir.path())), &password(), quick_options()).unwrap();
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    assert!(command.arg("a_killed_restore_on_this_machine").env(CHILD, dir.path()).output().unwrap().status.success());
+    assert_eq!(std::fs::read_dir(dir.path().join("locks")).unwrap().count(), 1);
+    repository.prune(0, &Unmonitored).unwrap();
+}
+
+/// The backup's clock shows no delay. Its parent is forgotten, so the prune takes the old packs as well as the new ones.
+#[test]
+fn a_backup_whose_lock_is_removed_at_any_request_fails_or_is_complete() {
+    let (f, old) = (Fixture::new(), Disk::random(5 * BLOB, 1));
+    let mut new = old.clone();
+    new.write(0..BLOB, 2);
+    let parent = back_up(&f.repository, &old, None);
+    let start = f.server.state().objects.clone();
+    for (disk, may_delete) in [(&old, true), (&new, true), (&old, false), (&new, false)] {
+        for requests in 3.. {
+            f.server.state().objects = start.clone();
+            let (other, is_pruning) = (f.open(f.server.target()).unwrap(), Arc::new(AtomicBool::new(false)));
+            let has_rights = is_pruning.clone();
+            f.server.inject(move |request| {
+                let is_protected = request.method == "DELETE" && !request.key.starts_with("locks/");
+                (is_protected && !may_delete && !has_rights.load(SeqCst)).then_some(Fault::Reject(403, "AccessDenied"))
+            });
+            let target = Interrupted::new(f.server.target(), requests, move || {
+                is_pruning.store(true, SeqCst);
+                other.unlock(true).unwrap();
+                other.forget(&[parent], &Unmonitored).unwrap();
+                other.prune(0, &Unmonitored).unwrap();
+                is_pruning.store(false, SeqCst);
+            });
+            match try_back_up(&f.open(target.clone()).unwrap(), disk, Some(parent), &Unmonitored) {
+                Ok(report) => restore(&f.repository, report.backup.id, disk).unwrap(),
+                Err(error) => assert!(matches!(error, Error::LockLost), "{error}"),
+            }
+            if may_delete {
+                assert_healthy(&f.repository);
+            }
+            let newest = f.repository.list(&Unmonitored).unwrap().backups.pop().map(|backup| backup.id);
+            restore(&f.repository, back_up(&f.repository, disk, newest), disk).unwrap();
+            if !target.has_happened() {
+                break;
+            }
+        }
+    }
 }

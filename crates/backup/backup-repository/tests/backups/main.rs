@@ -20,6 +20,7 @@ mod golden;
 mod healing;
 mod images;
 mod locks;
+mod read_back;
 mod restic;
 mod scale;
 mod scheduler;

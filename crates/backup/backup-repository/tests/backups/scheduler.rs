@@ -102,6 +102,11 @@ impl Interrupted {
         Arc::new(Self { target, requests_left: requests.into(), action: Box::new(action) })
     }
 
+    /// Counts the requests from now on.
+    pub fn restart(&self, requests: i64) {
+        self.requests_left.store(requests, SeqCst);
+    }
+
     pub fn has_happened(&self) -> bool {
         self.requests_left.load(SeqCst) < 0
     }

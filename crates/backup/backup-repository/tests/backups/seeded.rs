@@ -11,6 +11,7 @@ use fastrand::Rng;
 use jiff::SignedDuration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 #[test]
 fn listed_backups_stay_restorable() {
@@ -120,7 +121,6 @@ impl World {
             let threads = Vec::from_iter(jobs.iter().enumerate().map(|(number, job)| {
                 let requests = if self.rng.u8(..3) == 0 { self.rng.i64(3..40) } else { i64::MAX };
                 let (f, scheduler) = (&self.f, scheduler.clone());
-                // A host whose clock is this far ahead breaks the lock of a running prune.
                 let (clock, skew) = (f.options.clock.clone(), SignedDuration::from_mins(4 * self.rng.i64(0..2)));
                 let options = Options { clock: Arc::new(move || clock() + skew), ..f.options.clone() };
                 scope.spawn(move || {
@@ -175,6 +175,10 @@ impl World {
         ];
         let (mut rng, mut streak) = (self.rng.fork(), 0);
         self.f.server.state().page_size = rng.usize(1..6);
+        // After such a jump of the server's clock, a backup breaks the lock of a running prune.
+        let (clock, uploads, jump) = (self.f.options.clock.clone(), AtomicU32::new(0), rng.u32(..16));
+        self.f.server.state().clock =
+            Arc::new(move || clock() + SignedDuration::from_mins(4 * i64::from(uploads.fetch_add(1, SeqCst) > jump)));
         self.f.server.inject(move |_| {
             streak = if streak < 3 && rng.u8(..8) == 0 { streak + 1 } else { 0 };
             rng.choice(FAULTS).filter(|_| streak > 0)
@@ -184,6 +188,7 @@ impl World {
     fn check(&mut self, required: &[Id]) {
         self.f.server.inject(|_| None);
         self.f.server.state().page_size = 1000;
+        self.f.skew_server(0);
         self.f.clock.advance_minutes(35);
         let mut backups = self.f.repository.list(&Unmonitored).unwrap().backups;
         assert!(required.iter().all(|id| backups.iter().any(|backup| backup.id == *id)), "a backup has disappeared");
@@ -196,7 +201,10 @@ impl World {
 
     fn damage_one_object(&mut self) {
         self.f.repository.prune(0, &Unmonitored).unwrap();
-        let name = self.rng.choice(self.f.names("")).unwrap();
+        // No backup needs the read log, and `read_back` tests its damage.
+        let mut names = self.f.names("");
+        names.retain(|name| !name.starts_with("locks/read-"));
+        let name = self.rng.choice(names).unwrap();
         *self.rng.choice(self.f.server.state().objects.get_mut(&name).unwrap()).unwrap() ^= 1;
         crate::damage::check_named(&self.f, &name, &Vec::from_iter(self.listed.iter().map(|(id, disk)| (*id, disk))));
         if name.starts_with("data/") || name.starts_with("index/") {

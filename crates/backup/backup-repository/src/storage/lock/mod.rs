@@ -14,6 +14,7 @@ mod release;
 pub use file::LockInfo;
 pub use others::{UnlockReport, unlock};
 
+use super::damage::Damage;
 use super::objects::Kind;
 use super::store::Store;
 use crate::parallel::Shared;
@@ -21,7 +22,7 @@ use crate::{Error, Id, Monitor, Result};
 use backup_target::ErrorKind;
 use file::{LEASE_SECONDS, LockFile};
 use jiff::Timestamp;
-use others::{Access, Waiter, check_access};
+use others::{Access, Waiter, check_access, poll};
 use release::{delete_noted, release};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -33,9 +34,13 @@ use std::time::{Duration, Instant};
 /// The holder gives up at this age. The margin to the format's 30 minutes covers clock skew and requests in flight.
 const LOST_AFTER: Duration = Duration::from_secs(15 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a lock is written that the next listing does not show.
+const MAX_UNLISTED: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
+    /// A shared lock whose holder publishes nothing.
+    Reading,
     Shared,
     Exclusive,
 }
@@ -43,7 +48,7 @@ pub enum Mode {
 impl Mode {
     fn refresh_interval(self) -> Duration {
         match self {
-            Self::Shared => Duration::from_secs(5 * 60),
+            Self::Reading | Self::Shared => Duration::from_secs(5 * 60),
             Self::Exclusive => Duration::from_secs(u64::from(LEASE_SECONDS) / 3),
         }
     }
@@ -61,17 +66,25 @@ pub struct Lock {
 impl Lock {
     pub fn acquire(store: &Arc<Store>, mode: Mode, monitor: &dyn Monitor) -> Result<Self> {
         let mut waiter = Waiter::new(store.options.lock_wait, monitor);
+        let mut unlisted = 0;
         loop {
             let holder = Holder::create(store, mode)?;
             std::thread::sleep(store.options.lock_delay);
-            let conflict = match check_access(store, mode, Some(holder.current.id))? {
+            let (conflict, time) = match check_access(store, mode, holder.current.id)? {
                 Access::Free { damage_records } => return Ok(Self::keep_fresh(holder, damage_records)),
-                Access::Blocked(conflict) => conflict,
+                Access::Blocked(conflict, time) => (conflict, time),
+                Access::Unlisted if unlisted == MAX_UNLISTED => return Err(Error::LockLost),
+                Access::Unlisted => {
+                    unlisted += 1;
+                    continue;
+                }
             };
+            let written = holder.current.instant;
+            let target_time = || time.saturating_add(written.elapsed()).unwrap_or(time);
             drop(holder);
             waiter.pause(conflict)?;
             // Polling without a lock costs only a listing, and does not lock out other processes.
-            while let Access::Blocked(conflict) = check_access(store, mode, None)? {
+            while let Some(conflict) = poll(store, mode, target_time())? {
                 waiter.pause(conflict)?;
             }
         }
@@ -79,7 +92,7 @@ impl Lock {
 
     /// Writes a shared lock without checking for others. It keeps a prune from starting, but does not stop a running one.
     pub fn announce(store: &Arc<Store>) -> Result<Self> {
-        Holder::create(store, Mode::Shared).map(|holder| Self::keep_fresh(holder, BTreeSet::new()))
+        Holder::create(store, Mode::Reading).map(|holder| Self::keep_fresh(holder, BTreeSet::new()))
     }
 
     fn keep_fresh(holder: Holder, damage_records: BTreeSet<Id>) -> Self {
@@ -100,6 +113,7 @@ impl Lock {
     pub fn if_writable(result: Result<Self>) -> Result<Option<Self>> {
         match result {
             Err(error) if matches!(error.target_kind(), Some(ErrorKind::AccessDenied | ErrorKind::Full)) => Ok(None),
+            Err(Error::UploadRefused(_)) => Ok(None),
             result => result.map(Some),
         }
     }
@@ -116,7 +130,10 @@ impl Lock {
     }
 
     /// Writes a document that refers to other objects, which only this lock protects from pruning.
-    pub fn publish(&self, kind: Kind, document: &impl Serialize) -> Result<Id> {
+    ///
+    /// If the lock has been lost, those objects may be gone. `withdraw` then gets the document's id, and returns the damage
+    /// that later backups must avoid.
+    pub fn publish(&self, kind: Kind, document: &impl Serialize, withdraw: impl FnOnce(Id) -> Damage) -> Result<Id> {
         self.check()?;
         let result = self.store.save(kind, document);
         let mut holder = self.holder.lock();
@@ -124,9 +141,19 @@ impl Lock {
         let id = result.inspect_err(|error| {
             holder.is_abandoned |= matches!(error.target_kind(), Some(ErrorKind::Unavailable(_)));
         })?;
-        // A document that arrived too late may refer to pruned packs, so it is withdrawn if the target permits that.
-        holder.check_age().inspect_err(|_| _ = self.store.objects.delete(kind, id))?;
-        Ok(id)
+        let confirmed = holder.confirm();
+        drop(holder);
+        if matches!(confirmed, Err(Error::LockLost)) {
+            self.record(&withdraw(id));
+        }
+        confirmed.map(|()| id)
+    }
+
+    /// Records what the loss of this lock may have damaged. If that fails, the next verification finds the damage.
+    pub fn record(&self, damage: &Damage) {
+        if *damage != Damage::default() {
+            _ = self.store.save(Kind::Damage, damage);
+        }
     }
 }
 

@@ -1,13 +1,15 @@
 //! Checks, waits for and removes the locks of other operations.
 
-use super::Mode;
 use super::file::{LockFile, LockInfo};
+use super::{Holder, Mode};
 use crate::format::crypto::random;
 use crate::storage::objects::Kind;
 use crate::storage::store::Store;
 use crate::{Error, Id, Monitor, Phase, Progress, Result};
 use backup_target::Object;
+use jiff::Timestamp;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const MAX_LISTINGS: usize = 10;
@@ -19,6 +21,8 @@ pub struct Conflict {
     /// The host name and the process id.
     holder: (String, i64),
     error: Error,
+    /// The lock is one of restic that is no longer refreshed, so waiting is useless.
+    is_abandoned: bool,
 }
 
 enum Other {
@@ -32,10 +36,11 @@ enum Other {
 
 pub enum Access {
     /// The same listing has shown these records of damage.
-    Free {
-        damage_records: BTreeSet<Id>,
-    },
-    Blocked(Conflict),
+    Free { damage_records: BTreeSet<Id> },
+    /// Also has the target's time.
+    Blocked(Conflict, Timestamp),
+    /// The listing lacks the caller's own lock.
+    Unlisted,
 }
 
 fn list(store: &Store) -> Result<Vec<Object>> {
@@ -46,31 +51,51 @@ fn load(store: &Store, objects: &[Object], own: Option<Id>) -> Result<Vec<(Id, O
     let mut listed = Kind::Lock.select(objects);
     listed.retain(|id, _| Some(*id) != own);
     let cache = store.open_cache(Kind::Lock, &listed);
-    let load = |id, size| match size {
+    let load = |id, object: &Object| match object.size {
         0 => Ok(Other::Empty),
-        _ => match store.load_cached(Kind::Lock, id, &cache) {
+        _ => match store.load_cached::<LockFile>(Kind::Lock, id, &cache) {
             Err(error) if error.is_missing_object() => Ok(Other::Vanished),
             Err(error) if error.is_damage() => Ok(Other::Damaged),
-            file => file.map(Other::Readable),
+            file => file.map(|file| Other::Readable(file.written_at(object.modified))),
         },
     };
-    listed.into_iter().map(|(id, size)| Ok((id, load(id, size)?))).collect()
+    let others = objects.iter().filter_map(|object| Some((Kind::Lock.id_of(object)?, object)));
+    others.filter(|(id, _)| Some(*id) != own).map(|(id, object)| Ok((id, load(id, object)?))).collect()
+}
+
+/// Returns the time of a lock that has just been written, or `None` if it is not listed. The hosts' clocks may differ by any
+/// amount, so they count only if the target reports no times.
+fn target_time(store: &Store, objects: &[Object], own: Id) -> Option<Timestamp> {
+    let object = objects.iter().find(|object| Kind::Lock.id_of(object) == Some(own))?;
+    Some(object.modified.unwrap_or_else(|| store.now()))
+}
+
+fn find_conflict(others: &[(Id, Other)], mode: Mode, now: Timestamp) -> Option<Conflict> {
+    let blocking = others.iter().filter_map(|(id, other)| match other {
+        Other::Readable(file) if file.blocks(mode, now) => Some((*id, file)),
+        _ => None,
+    });
+    let (id, file) =
+        blocking.max_by_key(|(_, file)| (file.is_old(now), file.expiry(mode).unwrap_or(Timestamp::MAX)))?;
+    let LockInfo { hostname, pid, is_exclusive, .. } = file.describe(id);
+    let holder = (hostname.clone(), pid);
+    let error = Error::Locked { hostname, pid, is_exclusive, expires: file.expiry(mode) };
+    Some(Conflict { holder, error, is_abandoned: file.is_old(now) })
+}
+
+/// Changes nothing, so `now` may be an estimate of the target's time.
+pub fn poll(store: &Store, mode: Mode, now: Timestamp) -> Result<Option<Conflict>> {
+    Ok(find_conflict(&load(store, &list(store)?, None)?, mode, now))
 }
 
 /// Access is free only after a listing that shows neither a conflicting lock nor an expired one.
-pub fn check_access(store: &Store, mode: Mode, own: Option<Id>) -> Result<Access> {
+pub fn check_access(store: &Store, mode: Mode, own: Id) -> Result<Access> {
     for _ in 0..MAX_LISTINGS {
         let objects = list(store)?;
-        let (others, now) = (load(store, &objects, own)?, store.now());
-        let blocking = others.iter().filter_map(|(id, other)| match other {
-            Other::Readable(file) if file.blocks(mode, now) => Some((*id, file)),
-            _ => None,
-        });
-        if let Some((id, file)) = blocking.max_by_key(|(_, file)| file.blocks_until(mode)) {
-            let LockInfo { hostname, pid, is_exclusive, .. } = file.describe(id);
-            let holder = (hostname.clone(), pid);
-            let error = Error::Locked { hostname, pid, is_exclusive, expires: file.blocks_until(mode) };
-            return Ok(Access::Blocked(Conflict { holder, error }));
+        let Some(now) = target_time(store, &objects, own) else { return Ok(Access::Unlisted) };
+        let others = load(store, &objects, Some(own))?;
+        if let Some(conflict) = find_conflict(&others, mode, now) {
+            return Ok(Access::Blocked(conflict, now));
         }
         let mut is_settled = true;
         for (id, other) in others {
@@ -113,9 +138,9 @@ impl<'a> Waiter<'a> {
     }
 
     /// Sleeps until the next attempt. Fails with the conflict's error if the time is up.
-    pub fn pause(&mut self, Conflict { holder, error }: Conflict) -> Result<()> {
+    pub fn pause(&mut self, Conflict { holder, error, is_abandoned }: Conflict) -> Result<()> {
         let waited = self.started.elapsed();
-        if waited >= self.limit {
+        if waited >= self.limit || is_abandoned {
             return Err(error);
         }
         let identity = Some(holder);
@@ -145,11 +170,15 @@ pub struct UnlockReport {
     pub kept: Vec<LockInfo>,
 }
 
-pub fn unlock(store: &Store, all: bool) -> Result<UnlockReport> {
-    let (mut report, now) = (UnlockReport::default(), store.now());
-    for (id, other) in load(store, &list(store)?, None)? {
+pub fn unlock(store: &Arc<Store>, all: bool) -> Result<UnlockReport> {
+    // This lock only reveals the target's time. A full target refuses it, and this host's time must then do.
+    let probe = Holder::create(store, Mode::Reading).ok();
+    let (objects, own) = (list(store)?, probe.as_ref().map(|probe| probe.current.id));
+    let now = own.and_then(|own| target_time(store, &objects, own)).unwrap_or_else(|| store.now());
+    let mut report = UnlockReport::default();
+    for (id, other) in load(store, &objects, own)? {
         let (file, is_stale) = match other {
-            Other::Readable(file) => (file.clone(), file.is_stale(now) || file.has_ended()),
+            Other::Readable(file) => (file.clone(), file.is_old(now) || file.has_ended()),
             Other::Damaged => (LockFile::stand_in(now), false),
             Other::Empty => (LockFile::stand_in(now).to_shared(), true),
             Other::Vanished => continue,

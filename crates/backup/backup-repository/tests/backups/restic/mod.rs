@@ -1,51 +1,18 @@
 //! Stock restic and this crate work on the same repositories.
 
+mod matrix;
+mod program;
+mod scripts;
+
+pub use program::{PASSWORD, Restic};
+
 use crate::disk::Disk;
 use crate::fixture::*;
-use crate::prerequisite;
 use backup_repository::*;
 use backup_target::Directory;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Stdio;
 use std::sync::Arc;
-
-pub struct Restic {
-    pub program: PathBuf,
-    pub location: String,
-    pub variables: Vec<(&'static str, &'static str)>,
-}
-
-impl Restic {
-    pub fn for_directory(dir: &Path) -> Option<Self> {
-        prerequisite::has("restic", Command::new("restic").arg("version").output().is_ok()).then(|| Self {
-            program: "restic".into(),
-            location: dir.display().to_string(),
-            variables: Vec::new(),
-        })
-    }
-
-    fn try_run(&self, args: &[&str]) -> Output {
-        let mut command = Command::new(&self.program);
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        command.envs(self.variables.iter().copied()).env("RESTIC_PASSWORD", password().expose());
-        command.args(["--no-cache", "--repo", &self.location]).args(args).output().unwrap()
-    }
-
-    #[track_caller]
-    pub fn run(&self, args: &[&str]) -> Vec<u8> {
-        let output = self.try_run(args);
-        assert!(output.status.success(), "restic {args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        output.stdout
-    }
-
-    pub fn restore(&self, backup: Id, options: &[&str], expected: &Disk) -> std::fs::Metadata {
-        let dir = tempfile::tempdir().unwrap();
-        self.run(&[&["restore", &backup.to_string(), "--target", dir.path().to_str().unwrap()], options].concat());
-        let path = dir.path().join("vm/disk.img");
-        assert!(std::fs::read(&path).unwrap() == expected.data);
-        path.metadata().unwrap()
-    }
-}
+use std::time::{Duration, SystemTime};
 
 #[test]
 fn restic_checks_restores_and_prunes_our_repository() {
@@ -97,4 +64,41 @@ fn we_back_up_into_a_repository_that_restic_created() {
     let disk = Disk::random(5000, 1);
     back_up(&repository, &disk, None);
     assert!(restic.run(&["dump", "latest", "/vm/disk.img"]) == disk.data);
+}
+
+#[test]
+fn a_plain_unlock_of_restic_leaves_our_lock_and_our_process_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(restic) = Restic::for_directory(dir.path()) else { return };
+    let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap().trim().into();
+    let options = Options { hostname, ..quick_options() };
+    let repository = Repository::init(Arc::new(Directory::new(dir.path())), &password(), options).unwrap();
+    let _reader = repository.open_image(back_up(&repository, &Disk::new(1), None), "vm", &Unmonitored).unwrap();
+    // If restic took the lock for one of its host, its SIGHUP would end this test.
+    restic.run(&["unlock"]);
+    assert_eq!(repository.unlock(false).unwrap().kept.len(), 1);
+}
+
+#[test]
+fn only_unlocking_removes_an_old_lock_of_restic() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(restic) = Restic::for_directory(dir.path()) else { return };
+    let repository = Repository::init(Arc::new(Directory::new(dir.path())), &password(), quick_options()).unwrap();
+    let mut backup =
+        restic.command(&["backup", "--stdin"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    let lock = loop {
+        assert_eq!(backup.try_wait().unwrap(), None);
+        match repository.unlock(false).unwrap().kept.pop() {
+            Some(lock) => break dir.path().join(format!("locks/{}", lock.id)),
+            None => std::thread::sleep(Duration::from_millis(20)),
+        }
+    };
+    std::fs::File::open(lock).unwrap().set_modified(SystemTime::now() - Duration::from_secs(86_400)).unwrap();
+    let refusal = repository.prune(0, &Unmonitored).unwrap_err();
+    assert!(matches!(refusal, Error::Locked { expires: None, .. }), "{refusal}");
+    back_up(&repository, &Disk::new(1), None);
+    backup.kill().unwrap();
+    backup.wait().unwrap();
+    assert_eq!(repository.unlock(false).unwrap().removed.len(), 1);
+    repository.prune(0, &Unmonitored).unwrap();
 }
