@@ -47,7 +47,7 @@ export async function perform({
   const lossOf = values => (loses instanceof Function ? loses(values) : loses);
   let outcome;
   const submit = async values => {
-    await check?.();
+    await check?.(values);
     if (run) return run(values);
     if (each.length > 1)
       return startBatch(

@@ -1,7 +1,9 @@
 //! Backups of volumes and directories in a local directory or an S3 bucket. What needs no cluster is a method of [`Target`] or
 //! [`VolumeBackup`].
 
+mod parents;
 mod provisioning;
+mod schedule_changes;
 pub(crate) mod schedules;
 
 use crate::layout::{Change, FailureDomain, Layout};
@@ -16,16 +18,27 @@ pub use backup_schedule::{Attempt, Cause, Definition, Failure, Health, Progress,
 pub use backup_scheduler::store::Listing as ScheduleListing;
 pub use backup_volumes::paths::is_path;
 pub use backup_volumes::{
-    Added, Backup, Created, Depth, DirectorySummary, Id, LockInfo, METADATA, NewTarget, PathBackup, Placement,
-    PruneReport, Restored, SaveMetadata, Secret, Target, TargetSummary, Targets, UnlockReport, VerifyReport,
-    VolumeBackup, VolumeSettings, cluster_of, contains, is_damaged, schedule_of, short_id,
+    Added, Backup, Created, Depth, DirectorySummary, Filter, Id, Labels, LockInfo, METADATA, NewTarget, PathBackup,
+    Placement, Policy, PruneReport, Restored, SaveMetadata, Secret, Target, TargetSummary, Targets, UnlockReport,
+    VerifyReport, VolumeBackup, VolumeSettings, cluster_id_of, cluster_of, contains, is_damaged, names_in, schedule_of,
+    short_id, source_id,
 };
+pub use parents::RestoredChild;
 pub use provisioning::Defaults;
-pub use schedules::{ScheduleName, ScheduleOptions};
+pub use schedule_changes::{ScheduleChange, ScheduleOptions};
+pub use schedules::ScheduleName;
 pub use types::retention::Retention;
 
 /// What to do if no host runs a schedule.
 pub const NO_SCHEDULER_ADVICE: &str = "check that a host with a server key runs its agent and the unit pstorage-backups, and is not busy with two other schedules";
+
+/// Returns why a schedule is held, and what to do about it.
+pub fn advice_on_hold(schedule: &str) -> String {
+    format!(
+        "it is held since the metadata was restored, so that backups of inconsistent volumes displace no good ones. Recover and check \
+         its volumes, check its options, and run `pstorage backup schedule resume {schedule}`"
+    )
+}
 
 /// Returns what to do about a target in which verification has found damage.
 pub fn advice_on_damage(report: &VerifyReport) -> &'static str {
@@ -49,6 +62,14 @@ impl Backups<'_> {
     /// This also works if the cluster is down or has no name.
     pub fn targets(&self) -> Targets {
         Targets::new(&self.0.at, self.0.observer.clone())
+    }
+
+    /// Returns a filter for a target's backups. `cluster` is a name, an id or `self`, and `source` the id of a volume or directory.
+    pub fn filter(&self, target: &Target, cluster: Option<&str>, source: Option<&str>) -> Filter {
+        // A restore must not wait for a cluster that is gone, unless it needs the id.
+        let is_needed = target.is_shared() || cluster == Some(Filter::OWN_CLUSTER);
+        let own_cluster = is_needed.then(|| self.0.with_link(|link| Ok(link.cluster)).ok()).flatten();
+        Filter { cluster: cluster.map(String::from), source: source.map(String::from), own_cluster }
     }
 
     /// Like [`Targets::add`]. The target's schedules run at once if they have failed, or if their backups are gone.

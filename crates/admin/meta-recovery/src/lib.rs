@@ -11,6 +11,7 @@
 
 mod backup;
 mod backup_file;
+mod backup_schedules;
 pub mod clones;
 pub mod files;
 pub mod power_loss;

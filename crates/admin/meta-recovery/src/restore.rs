@@ -1,6 +1,6 @@
 //! Starts a new one-member cluster from a surviving server or from a backup.
 
-use crate::backup_file;
+use crate::{backup_file, backup_schedules};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use consensus::Identity;
 use daemon::former_members;
@@ -72,7 +72,7 @@ pub fn recover(at: &ClusterSpec, dir: &Path, address: Option<&str>, observer: &d
             fs::remove_dir_all(&new)?; // Left by an interrupted run.
         }
         repo::create_private_dir(&new)?;
-        format(&new, source, &desc)?;
+        format(&new, source, &desc, observer)?;
         repo::give_to_owner_of(&store, &new)?;
         Ok(rustix::fs::renameat_with(CWD, &new, CWD, &store, RenameFlags::EXCHANGE)?)
     };
@@ -106,7 +106,7 @@ pub fn restore(
     repo::create_repository_dir(dir)?;
     let store = repo::store_dir(dir);
     let former = source.addresses();
-    let create = || format(&store, source, &desc).and_then(|()| repo::write(dir, "mds.json", &desc));
+    let create = || format(&store, source, &desc, observer).and_then(|()| repo::write(dir, "mds.json", &desc));
     create()
         .inspect_err(|_| drop(fs::remove_dir_all(&store)))
         .with_context(|| format!("failed to create `{}`", dir.display()))?;
@@ -183,10 +183,11 @@ fn refuse_if_running(name: &str, source: &Source) -> Result<()> {
 }
 
 /// Writes the log of the new history into the empty directory `store`.
-fn format(store: &Path, source: Source, desc: &MdsRepo) -> Result<()> {
+fn format(store: &Path, source: Source, desc: &MdsRepo, observer: &dyn Observer) -> Result<()> {
     let Source { mut state, origin, term, highest_term } = source;
     let time = session::link::wall_base().saturating_add_unsigned(host::clock::now().0);
     let term = Term(term);
+    backup_schedules::hold(&mut state, observer);
     state.begin_restore(&RestoreRequest { mds: origin.owner, addr: &desc.peers[0].1, term, time });
     let config = consensus::Config {
         cluster: origin.cluster,

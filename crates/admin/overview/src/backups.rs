@@ -1,7 +1,9 @@
 //! The backup schedules in `status`, `backup schedule list`, the dashboard and the metrics.
 
 use crate::{Verdict, Warning};
-use manage::backups::{Attempt, Cause, Health, NO_SCHEDULER_ADVICE, Progress, Schedule, ScheduleListing};
+use manage::backups::{
+    Attempt, Cause, Definition, Health, NO_SCHEDULER_ADVICE, Progress, Schedule, ScheduleListing, advice_on_hold,
+};
 use manage::snapshots::interval_text;
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
@@ -22,6 +24,10 @@ fn age(time: u64, now: u64) -> String {
 
 fn time(seconds: u64) -> String {
     units::time(seconds.cast_signed().saturating_mul(1_000_000_000))
+}
+
+fn minimum_age(definition: &Definition) -> Option<String> {
+    (definition.minimum_age > 0).then(|| interval_text(definition.minimum_age))
 }
 
 fn describe_progress(Progress { activity, done, total, .. }: &Progress) -> String {
@@ -59,6 +65,7 @@ fn explain(schedule: &Schedule, cause: Cause) -> String {
         Cause::Interrupted(Attempt { host, .. }) => {
             format!("its run on {host} was interrupted, and no host has continued it; {NO_SCHEDULER_ADVICE}")
         }
+        Cause::Held => advice_on_hold(&schedule.name),
         Cause::NotStarted => format!("no host has started its run; {NO_SCHEDULER_ADVICE}"),
     }
 }
@@ -72,6 +79,10 @@ pub fn problems(schedule: &Schedule, now: u64) -> Vec<(WarningCode, String)> {
     });
     match schedule.health(now) {
         Health::Ok => {}
+        Health::Paused if schedule.is_held() => all.push((
+            WarningCode::BackupPaused,
+            format!("backup schedule `{name}` makes no backups: {}", advice_on_hold(name)),
+        )),
         Health::Paused => all.push((
             WarningCode::BackupPaused,
             format!("backup schedule `{name}` is paused, and {newest}; run `pstorage backup schedule resume {name}`"),
@@ -130,6 +141,7 @@ pub fn evaluate(listing: &ScheduleListing, verdict: &mut Verdict) {
 /// Returns one word. A schedule is `waiting` until its first run starts.
 pub fn state(schedule: &Schedule, now: u64) -> &'static str {
     match schedule.health(now) {
+        _ if schedule.is_held() => "held",
         Health::Overdue(_) => "overdue",
         Health::Failing(_) => "failing",
         Health::Paused => "paused",
@@ -193,6 +205,7 @@ pub fn details(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
         ("target", Some(definition.target.clone())),
         ("every", Some(interval_text(definition.interval) + if definition.offset > 0 { &start } else { "" })),
         ("keep", Some(definition.retention.map_or("all".into(), |policy| policy.to_string()))),
+        ("keep within", minimum_age(definition)),
         ("patterns", patterns(&definition.volumes)),
         ("exclude", patterns(&definition.exclude)),
         ("together", definition.is_together.then(|| "yes".into())),
@@ -220,6 +233,7 @@ pub fn schedule_json(schedule: &Schedule, now: u64) -> Value {
     json!({
         "name": name, "target": definition.target, "every": interval_text(definition.interval), "offset": definition.offset,
         "keep": definition.retention.map(|policy| policy.to_string()), "patterns": definition.volumes,
+        "keep_within": minimum_age(definition), "held": schedule.is_held(),
         "exclude": definition.exclude, "together": definition.is_together, "metadata": definition.has_metadata,
         "rate": definition.rate, "paused": definition.is_paused, "state": state(schedule, now), "running": is_running,
         "last_complete": runs.complete.map(iso), "next": schedule.due_time(now).map(|due| iso(due.max(now))),
@@ -247,6 +261,7 @@ pub fn add_metrics(m: &mut Metrics, listing: &ScheduleListing) {
     m.gauge("backup_failing", "1 if the schedule's last run has failed.", flag(&|s| !s.runs.failed.is_empty()));
     m.gauge("backup_running", "1 if a host is running the schedule.", flag(&|s| s.is_running));
     m.gauge("backup_paused", "1 if the schedule is paused.", flag(&|s| s.definition.is_paused));
+    m.gauge("backup_held", "1 if a restore of the metadata has paused the schedule.", flag(&Schedule::is_held));
     let help = "1 if the schedule has found its target damaged.";
     m.gauge("backup_target_damaged", help, flag(&|s| s.runs.maintenance.damage.is_some()));
     let help = "Everything that the schedule selects has a backup from this time or later.";

@@ -168,12 +168,14 @@ pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
             "Show a backup schedule, with the volumes that it selects.";
         "PUT /backup-schedules/{schedule}", set_backup_schedule, UNSCOPED, backup_schedules::set,
             "Add a backup schedule, or replace all its options. A new or changed schedule runs at once, unless it is paused.";
+        "POST /backup-schedules/{schedule}/preview", preview_backup_schedule, UNSCOPED, backup_schedules::preview,
+            "Show what setting a backup schedule would select, and which backups it would delete. It changes nothing.";
         "DELETE /backup-schedules/{schedule}", delete_backup_schedule, UNSCOPED, backup_schedules::delete,
             "Remove a backup schedule. Its backups stay, and no longer expire.";
         "POST /backup-schedules/{schedule}/pause", pause_backup_schedule, UNSCOPED, backup_schedules::pause,
             "Pause a backup schedule. A run in progress stops.";
         "POST /backup-schedules/{schedule}/resume", resume_backup_schedule, UNSCOPED, backup_schedules::resume,
-            "Resume a paused backup schedule.";
+            "Resume a backup schedule that is paused, or that is held after a restore of the metadata.";
         "POST /backup-schedules/{schedule}/run", run_backup_schedule, UNSCOPED, backup_schedules::run,
             "Run a backup schedule now. Cancelling ends only the wait.";
     }

@@ -98,6 +98,7 @@ texts! {
     BackupLocation: 2..=4096, r"^(/|s3:)[^\x00-\x1f\x7f-\x9f]+$", "s3:https://s3.example.org/backups",
         "an absolute path, s3:https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX]";
     BackupId: 8..=64, "^[0-9a-f]+$", "4f1c09ab", "8 to 64 hexadecimal digits";
+    SourceId: 8..=32, "^[0-9a-f]+$", "9c1e07b2", "8 to 32 hexadecimal digits";
     BackupScheduleName: 1..=64, NAME, "hourly", "1 to 64 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
     ChannelName: 1..=64, NAME, "chat", "1 to 64 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
     MirrorName: 1..=128, NAME, "db", "1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
@@ -130,6 +131,8 @@ pub type Size = Int<1, { 1 << 50 }>;
 pub type Amount = Int<0, EXACT_MAX>;
 /// In seconds, up to a year.
 pub type Interval = Int<1, { 366 * 86_400 }>;
+/// In seconds, up to 100 years.
+pub type Age = Int<0, { 100 * 366 * 86_400 }>;
 /// In bytes per second.
 pub type Rate = Int<{ 64 << 10 }, EXACT_MAX>;
 pub type Replicas = Int<1, 15>;

@@ -26,7 +26,7 @@ mod storage;
 pub use directories::backup::{DirectoryRequest, SourceDirectory};
 pub use directories::restore::{PathReader, Restored, TreeSink};
 pub use directories::source::{Handle, PendingRead, TreeSource};
-pub use directories::summary::DirectorySummary;
+pub use directories::summary::{DirectorySummary, incomplete_tag};
 pub use error::{Corruption, Error, Result};
 pub use format::id::{Id, InvalidId};
 pub use format::node::{Entry, EntryKind};

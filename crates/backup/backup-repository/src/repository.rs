@@ -2,14 +2,15 @@
 
 use crate::images::{backup, catalog};
 use crate::maintenance::{delete, prune, verify};
+use crate::storage::damage::Records;
 use crate::storage::index::RetainedIndex;
 use crate::storage::keys;
 use crate::storage::lock::{self, Lock, Mode, UnlockReport};
 use crate::storage::objects::{Kind, Objects};
 use crate::storage::store::Store;
 use crate::{
-    BackupReport, BackupRequest, Depth, DirectoryRequest, Id, ImageReader, Listing, Monitor, Options, PathReader,
-    PruneReport, ReadLog, Result, Unmonitored, VerifyReport, directories,
+    Backup, BackupReport, BackupRequest, Depth, DirectoryRequest, Id, ImageReader, Listing, Monitor, Options,
+    PathReader, PruneReport, ReadLog, Result, Unmonitored, VerifyReport, directories,
 };
 use backup_target::{Secret, Target};
 use std::sync::Arc;
@@ -70,6 +71,15 @@ impl Repository {
     /// Takes no lock, so it also works during pruning.
     pub fn list(&self, monitor: &dyn Monitor) -> Result<Listing> {
         catalog::list(&self.store, monitor)
+    }
+
+    /// Sets [`Backup::is_unrestorable`] from the target's records of damage, which costs a request.
+    pub fn mark_unrestorable(&self, backups: &mut [Backup]) -> Result<()> {
+        let recorded = Records::list(&self.store)?.damage.backups;
+        for backup in backups {
+            backup.is_unrestorable = recorded.contains(&backup.id);
+        }
+        Ok(())
     }
 
     /// Opens an image for reading or restoring. This never waits for a lock.

@@ -4,6 +4,10 @@ use serde::{Deserialize, Serialize};
 use types::retention::Retention;
 use wire::access::{is_valid_pattern, matches};
 
+/// The feature level from which a schedule can have a minimum age. A scheduler of release 0.4 does not run such a schedule.
+pub const MINIMUM_AGE_LEVEL: u16 = 18;
+/// In seconds.
+const DEFAULT_MINIMUM_AGE: u64 = 86_400;
 const INTERVAL_MAX: u64 = 366 * 86_400;
 const PATTERNS_MAX: usize = 64;
 /// It keeps a definition below the limit for its record.
@@ -24,6 +28,9 @@ pub struct Definition {
     /// `None` never deletes a backup, and so needs no right to delete.
     #[serde(with = "as_text")]
     pub retention: Option<Retention>,
+    /// No backup expires before it is this many seconds old.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub minimum_age: u64,
     /// Volume names in which `*` stands for any text, and paths of directories, whose last component may have a `*`.
     pub volumes: Vec<String>,
     /// Patterns of volumes that `volumes` does not select after all.
@@ -67,6 +74,20 @@ pub enum InvalidSchedule {
     TooManyPatterns,
     #[error("the rate must be at least 64 KiB per second")]
     Rate,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// Returns the minimum age that a new schedule gets with this policy.
+///
+/// A policy of periods keeps only the newest backup of the current period, so one backup of wiped data would delete the last good
+/// one. A count without a unit says how many recent backups the user wants.
+pub fn default_minimum_age(policy: &Retention) -> u64 {
+    // Of backups with the same time, only such a count can keep more than one.
+    let has_count = policy.as_count().is_some() || policy.expired(&[0, 0], 0).is_empty();
+    if has_count { 0 } else { DEFAULT_MINIMUM_AGE }
 }
 
 fn is_path(name: &str) -> bool {
@@ -129,6 +150,22 @@ impl Definition {
     /// Whether a run that has started under `self` may go on under `other`.
     pub fn is_same_work(&self, other: &Definition) -> bool {
         *self == Definition { requested: self.requested, verify_requested: self.verify_requested, ..other.clone() }
+    }
+
+    /// Whether both definitions delete the same backups.
+    pub fn has_same_retention(&self, other: &Definition) -> bool {
+        self.target == other.target
+            && self.retention == other.retention
+            && self.minimum_age == other.minimum_age
+            && self.volumes == other.volumes
+            && self.exclude == other.exclude
+            && self.has_metadata == other.has_metadata
+    }
+
+    /// Returns the patterns that match none of these names.
+    pub fn unused_patterns(&self, selected: &[&str]) -> Vec<&str> {
+        let patterns = self.volumes.iter().map(String::as_str);
+        patterns.filter(|pattern| !selected.iter().any(|name| is_match(pattern, name))).collect()
     }
 
     /// Returns the patterns that suggest a gap in the backups: the plain names of volumes that do not exist, or all patterns if the

@@ -32,6 +32,8 @@ pub enum Cause<'a> {
     Interrupted(&'a Attempt),
     /// No host has started a run that is due.
     NotStarted,
+    /// See [`Schedule::is_held`].
+    Held,
 }
 
 impl Schedule {
@@ -43,7 +45,16 @@ impl Schedule {
         newest.saturating_add(interval).saturating_add(interval.max(GRACE_MIN))
     }
 
+    /// Whether a restore of the metadata has paused the schedule, and the user has not resumed it yet.
+    pub fn is_held(&self) -> bool {
+        self.definition.is_paused && self.runs.held_since == Some(self.definition.since)
+    }
+
     pub fn health(&self, now: u64) -> Health<'_> {
+        // The user has not asked for this pause, and may not know of it.
+        if self.is_held() && now > self.deadline(now) {
+            return Health::Overdue(Cause::Held);
+        }
         let Some(due) = self.due_time(now) else { return Health::Paused };
         let due = due.max(credible(self.definition.since, now).unwrap_or(0));
         // A run that takes longer than the interval is due again before it ends.

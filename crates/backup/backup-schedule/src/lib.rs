@@ -11,7 +11,7 @@ mod plan;
 mod runs;
 mod timing;
 
-pub use definition::{Definition, InvalidSchedule};
+pub use definition::{Definition, InvalidSchedule, MINIMUM_AGE_LEVEL, default_minimum_age};
 pub use health::{Cause, Health};
 pub use plan::{Candidate, groups};
 pub use runs::{Attempt, Failure, Maintenance, Outcome, Progress, Runs, Totals};

@@ -32,6 +32,9 @@ pub struct Runs {
     /// See [`crate::Definition::unmatched`].
     pub unmatched: Vec<String>,
     pub maintenance: Maintenance,
+    /// A restore of the metadata has paused the schedule while it had this [`crate::Definition::since`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_since: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -142,6 +145,7 @@ impl Runs {
         let totals = Totals { volumes: self.last.as_ref().map_or(0, |last| last.totals.volumes), ..Totals::default() };
         self.last = Some(Attempt { host: host.into(), started: now, totals, ..Attempt::default() });
         self.failures = self.failures.saturating_add(1);
+        self.held_since = None;
     }
 
     pub fn set_progress(&mut self, progress: Option<Progress>, totals: Totals) {
@@ -215,6 +219,11 @@ impl Maintenance {
         let interval = if self.prune_error.is_some() { MAINTENANCE_RETRY } else { PRUNE_INTERVAL };
         // A backup that has filled the target has left packs that no backup uses.
         is_target_full || self.needs_prune && has_passed(interval, self.pruned, now)
+    }
+
+    /// The cause of a failed prune has probably gone if the backups work again, or if the user has asked for a run since.
+    pub fn is_prune_worth_retrying(&self, has_recovered: bool, requested: u64) -> bool {
+        self.prune_error.is_some() && (has_recovered || requested > self.pruned)
     }
 
     pub fn on_deleted(&mut self, result: Result<u32, String>) {

@@ -1,7 +1,8 @@
 //! Simulates the schedulers of several hosts second by second, with crashes, faults and changes of the clock.
 
 use backup_schedule::{
-    Candidate, Cause, Definition, Failure, Health, Maintenance, Outcome, Progress, Runs, Schedule, Totals, groups,
+    Candidate, Cause, Definition, Failure, Health, Maintenance, Outcome, Progress, Runs, Schedule, Totals,
+    default_minimum_age, groups,
 };
 use std::collections::BTreeMap;
 use types::rng::Rng;
@@ -308,4 +309,32 @@ fn patterns_select_directories_by_their_last_name() {
     }
     assert!(definition(&["/staff"], &["/staff/tmp"]).check().is_err());
     assert!(Definition { is_together: true, ..staff }.check().is_err());
+}
+
+#[test]
+fn a_held_schedule_does_not_run_and_becomes_overdue_unlike_a_paused_one() {
+    let mut schedule = World::new(HOUR).schedule;
+    schedule.definition.is_paused = true;
+    schedule.runs.held_since = Some(START);
+    assert_eq!((schedule.health(START + HOUR), schedule.due_time(START + HOUR)), (Health::Paused, None));
+    assert_eq!(schedule.health(START + 3 * HOUR), Health::Overdue(Cause::Held));
+    // The user has resumed it, and paused it again.
+    schedule.definition.since += 1;
+    assert_eq!(schedule.health(START + 3 * HOUR), Health::Paused);
+}
+
+#[test]
+fn a_policy_without_a_count_of_recent_backups_gets_a_minimum_age() {
+    for (policy, hours) in [("7d", 24), ("24h,14d,12mo", 24), ("1,7d", 24), ("1", 0), ("30", 0), ("8,7d", 0)] {
+        assert_eq!(default_minimum_age(&policy.parse().unwrap()), hours * HOUR, "{policy}");
+    }
+}
+
+#[test]
+fn a_failed_prune_is_repeated_at_once_after_a_recovery_or_a_request() {
+    let mut maintenance = Maintenance::default();
+    assert!(!maintenance.is_prune_worth_retrying(true, START));
+    maintenance.on_pruned(Err("full".into()), START);
+    assert!(!maintenance.is_prune_worth_retrying(false, START));
+    assert!(maintenance.is_prune_worth_retrying(true, START) && maintenance.is_prune_worth_retrying(false, START + 1));
 }

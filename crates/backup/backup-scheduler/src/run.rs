@@ -118,7 +118,10 @@ impl Run<'_> {
     /// Each attempt is recorded before it starts, so that one which crashes the process is not repeated after every backup.
     fn maintain(&mut self, target: &Target, is_full: bool) -> Result<()> {
         let definition = &self.schedule.definition;
-        if definition.retention.is_some() && self.runs.maintenance.is_prune_due(is_full, self.clock.now()) {
+        let has_recovered = !self.schedule.runs.failed.is_empty() && self.runs.failed.is_empty();
+        let is_prune_due = self.runs.maintenance.is_prune_due(is_full, self.clock.now())
+            || self.runs.maintenance.is_prune_worth_retrying(has_recovered, definition.requested);
+        if definition.retention.is_some() && is_prune_due {
             self.prune(target)?;
         }
         if !self.control.is_cancelled()

@@ -2,12 +2,13 @@
 
 use anyhow::{Context, Result};
 use backup_schedule::{Definition, Runs, Schedule};
-use backup_volumes::paths;
+use backup_volumes::{Backup, METADATA, Policy, Scope, expired, paths};
+use serde_json::{Map, Value};
 use session::leader::Leader;
 use session::link::Link;
 use session::{bail_as, ensure_as, error_as, files, records};
 use std::collections::BTreeMap;
-use types::InodeId;
+use types::{ClusterId, InodeId};
 use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, DELETED_CLAIM_SUFFIX, LABEL_XATTR, backups};
 use wire::volume::VolumeEvent;
 use wire::volume::backups::{
@@ -121,9 +122,52 @@ pub fn remove(link: &mut Link, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the stored definition and runs of a schedule that a restore of the metadata holds, or `None` if they need no change.
+///
+/// It preserves the keys of later releases, so it also holds the schedules that this release cannot run.
+pub fn hold(definition: &[u8], runs: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let mut definition: Map<String, Value> = serde_json::from_slice(definition).ok()?;
+    let mut runs: Map<String, Value> = serde_json::from_slice(runs).unwrap_or_default();
+    if definition.insert("paused".into(), true.into()) == Some(true.into()) {
+        return None;
+    }
+    runs.insert("held_since".into(), definition.get("since").cloned().unwrap_or_default());
+    serde_json::to_vec(&definition).ok().zip(serde_json::to_vec(&runs).ok())
+}
+
 /// The caller holds the schedule's lock.
 pub(crate) fn save_runs(link: &mut Link, ino: InodeId, runs: &Runs) -> Result<()> {
     files::set_xattr(link, ino, RUNS_XATTR, Some(serde_json::to_vec(runs)?))
+}
+
+/// What a schedule selects at one time.
+#[derive(Clone, Debug)]
+pub struct Selected {
+    pub cluster: ClusterId,
+    pub volumes: Vec<(String, InodeId)>,
+    pub directories: Vec<(String, InodeId)>,
+}
+
+impl Selected {
+    pub fn read(link: &mut Link, name: &str, definition: &Definition) -> Result<Selected> {
+        let volumes = selected_volumes(link, name, definition)?;
+        let directories = selected_directories(link, name, definition)?;
+        Ok(Selected { cluster: link.cluster, volumes, directories })
+    }
+
+    pub fn names(&self) -> Vec<&str> {
+        self.volumes.iter().chain(&self.directories).map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// Returns those of a target's backups that the schedule deletes at the time `now`.
+    pub fn expired<'a>(&self, name: &str, definition: &Definition, all: &'a [Backup], now: u64) -> Vec<&'a Backup> {
+        let Some(keep) = definition.retention else { return Vec::new() };
+        let files = self.volumes.iter().chain(&self.directories).map(|(name, ino)| (name.clone(), Some(*ino)));
+        let metadata = definition.has_metadata.then(|| (METADATA.to_owned(), None));
+        let selected = BTreeMap::from_iter(files.chain(metadata));
+        let scope = Scope::Schedule { cluster: self.cluster, name, selected: &selected };
+        expired(&Policy { keep, minimum_age: definition.minimum_age }, scope, all, now)
+    }
 }
 
 /// Returns the volumes that match a schedule's patterns or name the schedule, in the order of their names.
@@ -195,6 +239,31 @@ pub(crate) mod tests {
         assert_eq!(serde_json::to_string(&definition).unwrap(), DEFINITION);
         assert_eq!(serde_json::to_string(&runs).unwrap(), RUNS);
         assert!(definition.selects("vm-1") && !definition.selects("vm-tmp") && !definition.selects("db"));
+    }
+
+    #[test]
+    fn a_schedule_of_release_0_4_runs_with_its_policy_and_without_a_minimum_age() {
+        let schedule = decode(DEFINITION, RUNS).schedules.remove(0);
+        assert_eq!(schedule.definition.retention, "24h,14d".parse().ok());
+        assert_eq!(schedule.definition.minimum_age, 0);
+        assert_eq!(schedule.due_time(3600), Some(26));
+    }
+
+    #[test]
+    fn a_hold_pauses_a_schedule_of_any_release_and_changes_nothing_else() {
+        let held = |definition: &str, runs: &str| {
+            let (definition, runs) = hold(definition.as_bytes(), runs.as_bytes())?;
+            Some([definition, runs].map(|record| String::from_utf8(record).unwrap()))
+        };
+        let [definition, runs] = held(DEFINITION, RUNS).unwrap();
+        let mut expected = decode(DEFINITION, RUNS).schedules.remove(0);
+        expected.definition.is_paused = true;
+        expected.runs.held_since = Some(7);
+        assert!(expected.is_held());
+        assert_eq!(decode(&definition, &runs).schedules, [expected]);
+        assert_eq!(held(&definition, RUNS), None);
+        let [later, _] = held(&DEFINITION.replace("rate", "later"), "").unwrap();
+        assert!(later.contains(r#""later":1048576"#) && later.contains(r#""paused":true"#), "{later}");
     }
 
     #[test]

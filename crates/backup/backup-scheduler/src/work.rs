@@ -2,17 +2,16 @@
 
 use crate::control::Control;
 use crate::service::Host;
-use crate::store;
+use crate::store::{self, Selected};
 use anyhow::Result;
 use backup_schedule::{Candidate, Failure, Outcome, Schedule, groups};
-use backup_volumes::{Backup, Created, METADATA, Origin, Series, Target, TargetUnavailable, Targets, expired, paths};
+use backup_volumes::{Backup, Created, METADATA, Origin, Series, Target, TargetUnavailable, Targets, paths};
 use jiff::Timestamp;
 use session::error::ErrorKind;
 use session::link::with_link;
 use session::observer::Observer;
 use std::sync::Arc;
 use std::time::Instant;
-use types::ClusterId;
 use volume_admin::volumes;
 
 /// Follows the metadata leader's clock, so that the clocks of the hosts do not matter.
@@ -101,19 +100,13 @@ impl Work<'_> {
     fn try_run(&self, open: &mut Option<OpenTarget>) -> Result<Done> {
         let (Schedule { name, definition, .. }, started) = (self.schedule, self.clock.now());
         self.control.begin(format!("opening target {}", definition.target));
-        let (cluster, volumes, directories) = with_link(&self.host.source.at, |link| {
-            Ok((
-                link.cluster,
-                store::selected_volumes(link, name, definition)?,
-                store::selected_directories(link, name, definition)?,
-            ))
-        })?;
+        let selected = with_link(&self.host.source.at, |link| Selected::read(link, name, definition))?;
+        let Selected { cluster, volumes, directories } = selected.clone();
         self.control.count(|totals| totals.volumes = (volumes.len() + directories.len()) as u32);
         let (mut target, mut all, earlier_requests) = self.open_and_list(open.take())?;
         target.set_rate(definition.rate);
 
-        let names = Vec::from_iter(volumes.iter().chain(&directories).map(|(name, _)| name.as_str()));
-        let unmatched = Some(definition.unmatched(&names));
+        let unmatched = Some(definition.unmatched(&selected.names()));
         let series = Series::of(&all, cluster, name);
         let has_failed =
             |name: &str| self.schedule.runs.failed.iter().any(|failure| failure.volume.as_deref() == Some(name));
@@ -153,7 +146,7 @@ impl Work<'_> {
 
         let newest = results.created.last().or(series.0.last()).cloned();
         all.append(&mut results.created);
-        let deleted = self.delete_expired(&target, &all, cluster);
+        let deleted = self.delete_expired(&target, &mut all, &selected);
         self.control.count(|totals| totals.requests = target.requests() - earlier_requests);
         *open = Some(OpenTarget { target, newest });
         let is_full = results.is_full;
@@ -226,23 +219,32 @@ impl Work<'_> {
         })
     }
 
-    /// The backups of commands and of other schedules are never deleted.
-    fn delete_expired(&self, target: &Target, all: &[Backup], cluster: ClusterId) -> Option<Result<u32, String>> {
-        let Some(policy) = &self.schedule.definition.retention else { return Some(Ok(0)) };
-        if self.control.is_cancelled() {
+    fn delete_expired(&self, target: &Target, all: &mut [Backup], selected: &Selected) -> Option<Result<u32, String>> {
+        if self.schedule.definition.retention.is_none() {
+            return Some(Ok(0));
+        } else if self.control.is_cancelled() {
             return None;
         }
-        let series = Series::of(all, cluster, &self.schedule.name);
-        let old = Vec::from_iter(expired(policy, &series.0, self.clock.now()).into_iter().map(|backup| backup.id));
         self.control.begin("deleting expired backups".into());
-        match target.delete(&old) {
-            Ok(()) => {
-                self.control.count(|totals| totals.expired = old.len() as u32);
-                Some(Ok(old.len() as u32))
+        match self.try_delete_expired(target, all, selected) {
+            Ok(count) => {
+                self.control.count(|totals| totals.expired = count);
+                Some(Ok(count))
             }
             Err(e) if ErrorKind::of(&e) == ErrorKind::Cancelled => None,
             Err(e) => Some(Err(format!("{e:#}"))),
         }
+    }
+
+    fn try_delete_expired(&self, target: &Target, all: &mut [Backup], selected: &Selected) -> Result<u32> {
+        let (Schedule { name, definition, runs, .. }, now) = (self.schedule, self.clock.now());
+        // A `backup verify` that finds damage requests a verification by the schedule, so other runs can save the request.
+        if runs.maintenance.damage.is_some() || definition.verify_requested > runs.maintenance.verified {
+            target.mark_unrestorable(all)?;
+        }
+        let old = Vec::from_iter(selected.expired(name, definition, all, now).iter().map(|backup| backup.id));
+        target.delete(&old)?;
+        Ok(old.len() as u32)
     }
 }
 

@@ -1,25 +1,23 @@
-//! Lists, selects, verifies and deletes the backups in a target.
+//! Lists, verifies and deletes the backups in a target.
 
 use crate::directories::paths::{self, is_path};
 use crate::error::classify;
-use crate::metadata::METADATA;
+use crate::identity::{inode_of, names_in};
 use crate::progress::Observed;
+use crate::retention::{Policy, Scope, expired};
 use crate::targets::Target;
 use anyhow::Result;
-use backup_repository::{Backup, Depth, Id, Listing, PruneReport, UnlockReport, VerifyReport};
+use backup_repository::{Backup, Depth, Id, Listing, PruneReport, UnlockReport, VerifyReport, incomplete_tag};
 use jiff::Timestamp;
-use session::error::{ErrorKind, OrError};
+use session::error::ErrorKind;
 use session::{bail_as, ensure_as};
-use std::collections::{BTreeMap, BTreeSet};
-use types::retention::Retention;
+use std::collections::BTreeSet;
 use types::{ClusterId, InodeId};
 
 pub(crate) const CLUSTER_TAG: &str = "pstorage-cluster/";
 pub(crate) const CLUSTER_ID_TAG: &str = "pstorage-cluster-id/";
 pub(crate) const SCHEDULE_TAG: &str = "pstorage-schedule/";
-const SHORT_ID_LEN: usize = 8;
-/// In seconds.
-const CLOCK_TOLERANCE: u64 = 600;
+pub(crate) const SHORT_ID_LEN: usize = 8;
 /// A pack with less unused space is not worth downloading and uploading again.
 const UNUSED_PERCENT_MAX: u8 = 25;
 
@@ -43,13 +41,37 @@ pub fn is_damaged(backup: &Backup, name: &str) -> bool {
     backup.tags.contains(&damage_tag(name)) || backup.directories.iter().any(|own| own.path == name && own.damaged > 0)
 }
 
-fn tag<'a>(backup: &'a Backup, prefix: &str) -> &'a str {
+/// Whether the backup lacks entries of the directory with exactly this path.
+pub fn is_incomplete(backup: &Backup, path: &str) -> bool {
+    backup.tags.contains(&incomplete_tag(path))
+}
+
+/// A suspect backup of a volume or directory may lack what an earlier one has.
+pub(crate) fn is_suspect(backup: &Backup, name: &str) -> bool {
+    backup.is_unrestorable || backup.is_rewritten || is_damaged(backup, name) || is_incomplete(backup, name)
+}
+
+/// Starts the tag with the time of the volume's last `volume recover`, if that has left it with a mix of old and new blocks.
+pub(crate) fn recovery_tag(name: &str) -> String {
+    format!("pstorage-recovered/{name}/")
+}
+
+pub(crate) fn recovery_of<'a>(backup: &'a Backup, name: &str) -> Option<&'a str> {
+    Some(tag(backup, &recovery_tag(name))).filter(|time| !time.is_empty())
+}
+
+pub(crate) fn tag<'a>(backup: &'a Backup, prefix: &str) -> &'a str {
     backup.tags.iter().find_map(|tag| tag.strip_prefix(prefix)).unwrap_or_default()
 }
 
 /// Returns the name of the cluster that a backup comes from.
 pub fn cluster_of(backup: &Backup) -> &str {
     tag(backup, CLUSTER_TAG)
+}
+
+/// Returns the id of the cluster that a backup comes from, in 32 hexadecimal digits.
+pub fn cluster_id_of(backup: &Backup) -> &str {
+    tag(backup, CLUSTER_ID_TAG)
 }
 
 /// Returns the name of the schedule that has made a backup.
@@ -68,7 +90,7 @@ pub fn contains(backup: &Backup, name: &str) -> bool {
 }
 
 pub(crate) fn is_from(backup: &Backup, cluster: ClusterId) -> bool {
-    tag(backup, CLUSTER_ID_TAG) == format!("{:032x}", cluster.0)
+    cluster_id_of(backup) == format!("{:032x}", cluster.0)
 }
 
 /// The backups that one schedule of one cluster has made, oldest first.
@@ -76,18 +98,18 @@ pub struct Series(pub Vec<Backup>);
 
 impl Series {
     pub fn of(all: &[Backup], cluster: ClusterId, schedule: &str) -> Series {
-        let is_own = |backup: &&Backup| is_from(backup, cluster) && schedule_of(backup) == Some(schedule);
-        Series(all.iter().filter(is_own).cloned().collect())
+        Series(all.iter().filter(|backup| Series::includes(backup, cluster, schedule)).cloned().collect())
+    }
+
+    pub(crate) fn includes(backup: &Backup, cluster: ClusterId, schedule: &str) -> bool {
+        is_from(backup, cluster) && schedule_of(backup) == Some(schedule)
     }
 
     /// Returns the time of the newest backup of a volume or directory, or without an inode of the metadata, that is not later than
     /// `now`.
     pub fn newest(&self, name: &str, ino: Option<InodeId>, now: u64) -> Option<u64> {
-        let (prefix, number) = (volume_tag(name), ino.map(|ino| ino.0.to_string()).unwrap_or_default());
-        let own = self.0.iter().filter(|backup| {
-            backup.image(name).is_some() && tag(backup, &prefix) == number
-                || backup.directories.iter().any(|own| own.path == name && Some(InodeId(own.inode)) == ino)
-        });
+        let is_own = |backup: &&Backup| names_in(backup).any(|own| own == name) && inode_of(backup, name) == ino;
+        let own = self.0.iter().filter(is_own);
         own.map(|backup| seconds(backup.time)).filter(|time| *time <= now).max()
     }
 }
@@ -97,7 +119,7 @@ pub fn short_id(id: impl ToString) -> String {
     id.to_string().chars().take(SHORT_ID_LEN).collect()
 }
 
-fn find_id(all: impl Iterator<Item = Id>, id: &str) -> Result<Id> {
+pub(crate) fn find_id(all: impl Iterator<Item = Id>, id: &str) -> Result<Id> {
     ensure_as!(
         InvalidInput,
         id.len() >= SHORT_ID_LEN,
@@ -108,38 +130,6 @@ fn find_id(all: impl Iterator<Item = Id>, id: &str) -> Result<Id> {
         [] => bail_as!(NotFound, "backup {id} does not exist; `pstorage backup list` shows those that do"),
         _ => bail_as!(InvalidInput, "several ids start with {id}; `pstorage backup list --json` shows them in full"),
     }
-}
-
-/// See [`Target::select`]. `all` is oldest first.
-fn select(target: &str, mut all: Vec<Backup>, volume: &str, id: Option<&str>, now: Timestamp) -> Result<Backup> {
-    if let Some(id) = id {
-        let id = find_id(all.iter().map(|backup| backup.id), id)?;
-        all.retain(|backup| backup.id == id);
-    }
-    all.retain(|backup| backup.image(volume).is_some() || backup.directory(volume).is_some());
-    let what = match volume {
-        METADATA => "metadata".into(),
-        path if is_path(path) => format!("path `{path}`"),
-        _ => format!("volume `{volume}`"),
-    };
-    ensure_as!(
-        InvalidInput,
-        BTreeSet::from_iter(all.iter().map(cluster_of)).len() <= 1,
-        "the target has {what} of several clusters; choose from `pstorage backup list {volume}` with --backup"
-    );
-    // Either that backup or this host has had a wrong clock, so the order of the backups is unknown.
-    if let [_, .., newest] = &all[..] {
-        ensure_as!(
-            InvalidInput,
-            seconds(newest.time) <= seconds(now) + CLOCK_TOLERANCE,
-            "backup {} of {what} is dated {:.0}, which is in the future, so it may not be the newest; check this host's clock, or \
-             choose from `pstorage backup list {volume}` with --backup",
-            short_id(newest.id),
-            newest.time
-        );
-    }
-    let place = id.map_or(format!("target `{target}`"), |id| format!("backup {id}"));
-    all.pop().or_error(ErrorKind::NotFound, || format!("{place} has no {what}; see `pstorage backup list`"))
 }
 
 impl Target {
@@ -163,14 +153,22 @@ impl Target {
         Ok((found.into_iter().collect(), backups))
     }
 
-    /// Returns the backup with this id, or else the newest of the volume or path.
-    pub(crate) fn select(&self, volume: &str, id: Option<&str>) -> Result<Backup> {
-        select(&self.name, self.list()?, volume, id, Timestamp::now())
+    /// Returns the backups of all clusters, schedules and commands that the policy deletes.
+    pub fn expired(&self, policy: &Policy) -> Result<Vec<Backup>> {
+        let all = self.list_for_retention()?;
+        Ok(expired(policy, Scope::All, &all, seconds(Timestamp::now())).into_iter().cloned().collect())
     }
 
-    /// Returns the backups that the policy keeps for none of their volumes.
-    pub fn expired(&self, policy: &Retention) -> Result<Vec<Backup>> {
-        Ok(expired(policy, &self.list()?, seconds(Timestamp::now())).into_iter().cloned().collect())
+    /// Like [`Self::list`], followed by [`Self::mark_unrestorable`].
+    pub fn list_for_retention(&self) -> Result<Vec<Backup>> {
+        let mut all = self.list()?;
+        self.mark_unrestorable(&mut all)?;
+        Ok(all)
+    }
+
+    /// Marks the backups that a verification has found to be damaged, so that they make no good one expire.
+    pub fn mark_unrestorable(&self, all: &mut [Backup]) -> Result<()> {
+        self.repository.mark_unrestorable(all).map_err(classify)
     }
 
     /// Their data stays until [`Self::prune`].
@@ -235,93 +233,15 @@ impl Target {
     }
 }
 
-fn seconds(time: Timestamp) -> u64 {
+pub(crate) fn seconds(time: Timestamp) -> u64 {
     time.as_second().try_into().unwrap_or(0)
-}
-
-/// Returns the backups that the policy keeps for none of their volumes and directories. `all` is oldest first, and `now` in seconds
-/// since 1970.
-pub fn expired<'a>(policy: &Retention, all: &'a [Backup], now: u64) -> Vec<&'a Backup> {
-    let entries = all.iter().enumerate().flat_map(|(position, backup)| {
-        let volumes = backup.images.iter().map(move |image| {
-            let identity = Some(tag(backup, &identity_tag(&image.name))).filter(|identity| !identity.is_empty());
-            let volume = identity.unwrap_or_else(|| tag(backup, &volume_tag(&image.name)));
-            (&image.name, volume.to_owned())
-        });
-        let directories = backup.directories.iter().map(|directory| (&directory.path, directory.inode.to_string()));
-        volumes.chain(directories).map(move |own| ((tag(backup, CLUSTER_ID_TAG), own), position, seconds(backup.time)))
-    });
-    // The backups of damaged data must not displace the intact ones, which may be all that is left of what was lost.
-    let intact = entries.clone().filter(|((_, (name, _)), position, _)| !is_damaged(&all[*position], name));
-    let kept = &kept(policy, intact, now) | &kept(policy, entries, now);
-    all.iter().enumerate().filter(|(position, _)| !kept.contains(position)).map(|(_, backup)| backup).collect()
-}
-
-/// Applies a policy to each series separately. An entry has its series, the position of its backup, and its time.
-fn kept<S: Ord>(policy: &Retention, entries: impl Iterator<Item = (S, usize, u64)>, now: u64) -> BTreeSet<usize> {
-    let mut all: BTreeMap<S, (Vec<usize>, Vec<u64>)> = BTreeMap::new();
-    entries.for_each(|(series, position, time)| all.entry(series).or_default().extend([(position, time)]));
-    let of_series = |(positions, times): (Vec<usize>, Vec<u64>)| {
-        let expired = BTreeSet::from_iter(policy.expired(&times, now));
-        (0..).zip(positions).filter(move |(nth, _)| !expired.contains(nth)).map(|(_, position)| position)
-    };
-    all.into_values().flat_map(of_series).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{assert_refused, backup};
+    use crate::fixtures::{assert_refused, backup, tagged};
     use ErrorKind::{InvalidInput, NotFound};
-
-    #[test]
-    fn a_backup_stays_while_any_of_its_volumes_needs_it() {
-        let day = |n: usize| 86_400 * n as u64;
-        let entries =
-            [("a", 0), ("a", 1), ("b", 1), ("a", 2), ("a", 3), ("a", 4)].map(|(volume, n)| (volume, n, day(n)));
-        assert_eq!(kept(&"2d".parse().unwrap(), entries.into_iter(), day(99)), BTreeSet::from([1, 3, 4]));
-    }
-
-    fn tagged(mut backup: Backup, tag: String) -> Backup {
-        backup.tags.push(tag);
-        backup
-    }
-
-    /// Returns the numbers of the backups that expire if only the newest is kept.
-    fn expired_numbers(all: &[Backup]) -> Vec<u8> {
-        expired(&Retention::newest(1), all, 1000).iter().map(|backup| backup.id.0[0]).collect()
-    }
-
-    #[test]
-    fn a_backup_expires_only_for_a_newer_one_of_the_same_volume_or_directory() {
-        for name in ["v", "/d"] {
-            let first = backup(1, 1, name, 10);
-            assert_eq!(expired_numbers(&[first.clone(), backup(2, 1, name, 10)]), [1]);
-            for other in [backup(2, 1, name, 11), backup(2, 2, name, 10), backup(2, 1, &format!("{name}2"), 10)] {
-                assert_eq!(expired_numbers(&[first.clone(), other]), [0; 0], "{name}");
-            }
-        }
-        // An import gives the volume another inode, but keeps its identity.
-        let imported = |number, inode| tagged(backup(number, 1, "v", inode), format!("{}ab", identity_tag("v")));
-        assert_eq!(expired_numbers(&[imported(1, 10), imported(2, 11)]), [1]);
-    }
-
-    #[test]
-    fn backups_of_damaged_data_never_displace_the_last_intact_one() {
-        for name in ["v", "/d"] {
-            let intact = |number| backup(number, 1, name, 10);
-            let damaged = |number| {
-                let mut backup = intact(number);
-                match backup.directories.first_mut() {
-                    Some(directory) => directory.damaged = 1,
-                    None => backup.tags.push(damage_tag(name)),
-                }
-                backup
-            };
-            assert_eq!(expired_numbers(&[intact(1), intact(2), damaged(3), damaged(4)]), [1, 3], "{name}");
-            assert_eq!(expired_numbers(&[intact(1), damaged(2), intact(3)]), [1, 2], "{name}");
-        }
-    }
 
     #[test]
     fn a_schedule_sees_only_its_own_backups_of_the_present_volume() {
@@ -346,45 +266,6 @@ mod tests {
         ] {
             assert_eq!(series.newest(name, Some(InodeId(inode)), now), expected, "{name} {inode} {now}");
         }
-    }
-
-    #[test]
-    fn a_restore_takes_the_newest_backup_unless_that_is_ambiguous() {
-        let all = vec![
-            backup(1, 1, "v", 10),
-            backup(2, 1, "v", 10),
-            backup(3, 1, "both", 11),
-            backup(4, 2, "both", 11),
-            backup(5, 1, "/d", 20),
-        ];
-        let selected =
-            |name, id| select("nas", all.clone(), name, id, Timestamp::UNIX_EPOCH).map(|backup| backup.id.0[0]);
-        for (name, id, expected) in
-            [("v", None, 2), ("v", Some("01010101"), 1), ("both", Some("03030303"), 3), ("/d/f", None, 5)]
-        {
-            assert_eq!(selected(name, id).unwrap(), expected, "{name} {id:?}");
-        }
-        for (name, id, kind, text) in [
-            ("both", None, InvalidInput, "volume `both` of several clusters"),
-            ("w", None, NotFound, "target `nas` has no volume `w`"),
-            ("/e", None, NotFound, "has no path `/e`"),
-            (METADATA, None, NotFound, "has no metadata"),
-            ("v", Some("03030303"), NotFound, "backup 03030303 has no volume `v`"),
-        ] {
-            assert_refused(selected(name, id), kind, text);
-        }
-    }
-
-    #[test]
-    fn a_backup_from_the_future_is_restored_only_by_its_id() {
-        let select_with = |seconds, id| {
-            let mut all = vec![backup(1, 1, "v", 10), backup(2, 1, "v", 10)];
-            all[1].time = Timestamp::from_second(seconds).unwrap();
-            select("nas", all, "v", id, Timestamp::UNIX_EPOCH)
-        };
-        select_with(600, None).unwrap();
-        assert_refused(select_with(601, None), InvalidInput, "in the future");
-        select_with(601, Some("02020202")).unwrap();
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! Backs up volumes from snapshots that are taken at one instant.
 
 use crate::bases::Bases;
-use crate::catalog::{CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, damage_tag, identity_tag, short_id, volume_tag};
+use crate::catalog::{
+    CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, damage_tag, identity_tag, recovery_tag, short_id, volume_tag,
+};
 use crate::claims::{Claims, Yielding};
 use crate::directories;
 use crate::error::{classify, to_io};
@@ -175,6 +177,8 @@ struct Member {
     /// The encoded [`VolumeSettings`].
     settings: Vec<u8>,
     identity: [u8; 16],
+    /// See [`volumes::backups::last_recovery`].
+    recovery: Option<u64>,
     /// The snapshot with which it has been compared.
     base: Option<Snapshot>,
 }
@@ -221,7 +225,8 @@ impl Job<'_> {
             is_damaged: history.is_damaged(&snapshot),
         };
         let identity = replacement::identity(link, file.ino)?;
-        Ok(Member { history, snapshot, settings: serde_json::to_vec(&settings)?, identity, base: None })
+        let recovery = volumes::backups::last_recovery(link, file.ino)?;
+        Ok(Member { history, snapshot, settings: serde_json::to_vec(&settings)?, identity, recovery, base: None })
     }
 
     /// Returns `None` if the whole volume has to be read.
@@ -272,6 +277,9 @@ impl Job<'_> {
         tags.extend(files.map(|file| format!("{}{}", volume_tag(&file.name), file.ino.0)));
         tags.extend(members.iter().map(|member| {
             format!("{}{:032x}", identity_tag(&member.history.file.name), u128::from_be_bytes(member.identity))
+        }));
+        tags.extend(members.iter().filter_map(|member| {
+            member.recovery.map(|time| format!("{}{time}", recovery_tag(&member.history.file.name)))
         }));
         let damaged = members.iter().filter(|member| member.history.is_damaged(&member.snapshot));
         tags.extend(damaged.map(|member| damage_tag(&member.history.file.name)));

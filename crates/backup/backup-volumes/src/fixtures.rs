@@ -31,6 +31,7 @@ pub fn backup(number: u8, cluster: u128, name: &str, inode: u64) -> Backup {
     let mut backup = TEMPLATE.clone();
     backup.id = Id([number; 32]);
     backup.time = Timestamp::from_second(number.into()).unwrap();
+    backup.stored = None;
     backup.tags = vec![format!("{CLUSTER_TAG}c{cluster}"), format!("{CLUSTER_ID_TAG}{cluster:032x}")];
     if crate::paths::is_path(name) {
         backup.images.clear();
@@ -39,6 +40,25 @@ pub fn backup(number: u8, cluster: u128, name: &str, inode: u64) -> Backup {
         backup.images[0].name = name.into();
         backup.tags.push(format!("{}{inode}", volume_tag(name)));
     }
+    backup
+}
+
+pub fn tagged(mut backup: Backup, tag: String) -> Backup {
+    backup.tags.push(tag);
+    backup
+}
+
+/// Returns one backup with the volumes of both.
+pub fn joined(mut first: Backup, second: Backup) -> Backup {
+    first.images.extend(second.images);
+    first.tags.extend(second.tags);
+    first
+}
+
+/// Returns a backup from another cluster that has the name of cluster 1.
+pub fn namesake(number: u8, name: &str) -> Backup {
+    let mut backup = backup(number, u128::from_be_bytes([0xab; 16]), name, 10);
+    backup.tags[0] = format!("{CLUSTER_TAG}c1");
     backup
 }
 

@@ -12,10 +12,13 @@ mod directories;
 mod error;
 #[cfg(test)]
 mod fixtures;
+mod identity;
 mod location;
 mod metadata;
 mod progress;
 mod restore;
+mod retention;
+mod selection;
 mod serve;
 mod settings;
 mod source;
@@ -25,12 +28,15 @@ pub use backup_repository::{
     Backup, Depth, DirectorySummary, Id, LockInfo, PruneReport, Restored, UnlockReport, VerifyReport,
 };
 pub use backup_target::Secret;
-pub use catalog::{Series, cluster_of, contains, expired, is_damaged, schedule_of, short_id};
+pub use catalog::{Series, cluster_id_of, cluster_of, contains, is_damaged, schedule_of, short_id};
 pub use create::{Created, Origin, VolumeSource, create};
 pub use directories::paths;
 pub use directories::restore::PathBackup;
 pub use error::{DirectoryDenied, TargetUnavailable};
+pub use identity::{Labels, names_in, source_id};
 pub use metadata::{METADATA, SaveMetadata, create_metadata};
 pub use restore::VolumeBackup;
+pub use retention::{Policy, Scope, expired};
+pub use selection::Filter;
 pub use settings::VolumeSettings;
 pub use targets::{Added, NewTarget, Placement, Target, TargetSummary, Targets, serve_directories};

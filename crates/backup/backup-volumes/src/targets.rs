@@ -11,9 +11,11 @@ mod record;
 pub use proxy::serve_directories;
 
 use crate::bases;
+use crate::catalog::short_id;
 use crate::error::classify;
 use crate::location::Location;
-use anyhow::{Context, Result};
+use crate::selection::Filter;
+use anyhow::{Context, Result, bail};
 use backup_repository::{Id, Options, Repository};
 use backup_target::Secret;
 use proxy::Proxy;
@@ -83,6 +85,7 @@ pub struct Target {
     pub(crate) observer: Arc<dyn Observer>,
     /// The most bytes per second that a backup reads or a restore writes.
     pub(crate) rate: Option<u64>,
+    pub(crate) filter: Filter,
     record: Record,
     is_shared: bool,
 }
@@ -101,17 +104,33 @@ impl Target {
     ) -> Result<Target> {
         let open = || {
             let objects = objects?;
-            let repository = Repository::open(objects.clone(), &record.password(), options()).map_err(classify)?;
-            ensure_as!(
-                InvalidInput,
-                record.repository.is_none_or(|id| id == repository.id()),
-                "{} holds another repository than when the target was added; if that is intended, add the target again",
-                record.location
-            );
+            let repository = match Repository::open(objects.clone(), &record.password(), options()) {
+                Err(backup_repository::Error::NotInitialised) => bail!(
+                    "{}. If the backups are lost for good, `pstorage backup target add` starts a new repository",
+                    describe_missing(&record)
+                ),
+                result => result.map_err(classify)?,
+            };
+            if let Some(known) = record.repository.filter(|known| *known != repository.id()) {
+                bail_as!(
+                    InvalidInput,
+                    "{}; if that is intended, add the target again",
+                    describe_replaced(&record, known, repository.id())
+                );
+            }
             anyhow::Ok((objects, repository))
         };
         let (objects, repository) = open().with_context(|| format!("cannot open backup target `{name}`"))?;
-        Ok(Target { name: name.into(), objects, repository, observer, rate: None, record, is_shared })
+        Ok(Target {
+            name: name.into(),
+            objects,
+            repository,
+            observer,
+            rate: None,
+            filter: Filter::default(),
+            record,
+            is_shared,
+        })
     }
 
     pub fn name(&self) -> &str {
@@ -171,10 +190,21 @@ impl Targets {
         }
         let objects = record.connect(self.observer.clone())?;
         let is_new = !Repository::exists(objects.clone()).map_err(classify)?;
+        if is_new && existing.is_some() {
+            self.observer.warn(&format!(
+                "{}. A new repository has none of the earlier backups of target `{name}`",
+                describe_missing(&record)
+            ));
+            self.observer.confirm("Create a new, empty repository there?")?;
+        }
         let password = (new.password)(is_new)?;
         let open = if is_new { Repository::init } else { Repository::open };
         let (id, former) =
             (open(objects, &password, options()).map_err(classify)?.id(), existing.and_then(|old| old.repository));
+        if let Some(former) = former.filter(|former| *former != id && !is_new) {
+            self.observer.warn(&describe_replaced(&record, former, id));
+            self.observer.confirm(&format!("Use that repository for target `{name}` from now on?"))?;
+        }
         record.set_repository(id, &password);
         if new.placement != Placement::Cluster {
             host_files::save(name, &record)?;
@@ -242,6 +272,11 @@ impl Targets {
         record.connect(self.observer.clone())
     }
 
+    /// Returns the name of the target that [`Self::open`] would open.
+    pub fn resolve(&self, name: Option<&str>) -> Result<String> {
+        Ok(choose(self.all()?.0, name)?.0)
+    }
+
     /// Returns the name of a target that the cluster stores. One that only this host has is copied there first.
     pub fn share(&self, name: Option<&str>) -> Result<String> {
         let shared = self.read_cluster(CONNECT_TIMEOUT, cluster_records::require_support)?;
@@ -305,6 +340,28 @@ impl Targets {
         let result = work(&mut link)?;
         link.close().map(|()| result)
     }
+}
+
+/// Says that a known target has no repository, and what usually causes that.
+fn describe_missing(record: &Record) -> String {
+    let advice = match Location::parse(&record.location) {
+        Ok(Location::Directory(_)) => "if it is a mount point, mount its file system",
+        _ => "check whether its objects were deleted, moved or expired by a lifecycle rule",
+    };
+    format!("{} no longer holds the target's repository; {advice}", record.location)
+}
+
+fn describe_replaced(record: &Record, known: Id, found: Id) -> String {
+    let advice = match Location::parse(&record.location) {
+        Ok(Location::Directory(_)) => "; check which file system is mounted there",
+        _ => "",
+    };
+    format!(
+        "{} holds another repository than when the target was added ({} instead of {}){advice}",
+        record.location,
+        short_id(found),
+        short_id(known)
+    )
 }
 
 /// The cluster's record replaces this host's copy, which may have old credentials, but not a target that is only for this host.

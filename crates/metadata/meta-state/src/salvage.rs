@@ -110,6 +110,12 @@ impl<K: Kv> State<K> {
         events::record(kv, time, messages::restore_started(mds));
     }
 
+    /// Changes a record that the new history must not act on. Like [`Self::begin_restore`], it runs offline. The inode must exist,
+    /// and the attribute must be within the limits.
+    pub fn set_xattr_offline(&mut self, ino: InodeId, name: &str, value: Vec<u8>) {
+        namespace::put_xattr(&mut self.kv, ino, name.as_bytes(), value);
+    }
+
     pub(crate) fn on_stripe_salvaged(&mut self, crate::Place { ino, index, .. }: crate::Place) {
         if let Some(chunk) = self.chunk_at(ino, index) {
             self.mark_damaged(ino, chunk);

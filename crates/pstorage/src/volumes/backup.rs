@@ -1,6 +1,7 @@
 //! `backup`: backs up volumes and directories to S3 or a local directory, and restores them.
 
 mod maintenance;
+mod policy;
 mod restore;
 mod schedule;
 mod target;
@@ -8,7 +9,8 @@ mod target;
 use crate::observer::Terminal;
 use anyhow::Result;
 use manage::backups::{
-    Backup, Created, METADATA, Target, Targets, cluster_of, contains, is_damaged, schedule_of, short_id,
+    Backup, Created, Filter, Labels, METADATA, Target, Targets, cluster_id_of, cluster_of, is_damaged, names_in,
+    schedule_of, short_id, source_id,
 };
 use manage::volumes::parse_bandwidth;
 use serde_json::{Value, json};
@@ -17,6 +19,7 @@ use std::sync::Arc;
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
 
+pub(super) use policy::parse_retention;
 pub(super) use schedule::start_in_background;
 
 /// Back up volumes and directories, and restore them.
@@ -52,6 +55,22 @@ impl TargetChoice {
     }
 }
 
+#[derive(clap::Args)]
+struct FilterChoice {
+    /// Only the backups of this cluster: its name, at least 8 digits of its id, or `self`.
+    #[arg(long, value_name = "CLUSTER")]
+    from_cluster: Option<String>,
+    /// Only the backups of the volume or directory with this id, which `backup list` shows if several have had one name.
+    #[arg(long, value_name = "ID")]
+    volume_id: Option<String>,
+}
+
+impl FilterChoice {
+    fn filter(&self, at: &ClusterSpec, target: &Target) -> Filter {
+        crate::observer::cluster(at).backups().filter(target, self.from_cluster.as_deref(), self.volume_id.as_deref())
+    }
+}
+
 #[derive(clap::Subcommand)]
 enum Command {
     Target(target::TargetArgs),
@@ -62,13 +81,20 @@ enum Command {
         visible_alias = "ls",
         after_help = "Examples:
   pstorage backup list
-  pstorage backup list vm1 --json | jq -r '.backups[-1].time'"
+  pstorage backup list vm1 --json | jq -r '.backups[-1].time'
+  pstorage backup list --from-cluster self
+  pstorage backup delete $(pstorage backup list --volume-id 9c1e07b2 --ids)"
     )]
     List {
         /// List only the backups that contain this volume, or this path in the cluster.
         volume: Option<String>,
         #[command(flatten)]
         target: TargetChoice,
+        #[command(flatten)]
+        filter: FilterChoice,
+        /// Print only the ids of the backups, one on each line.
+        #[arg(long)]
+        ids: bool,
     },
     Restore(Box<restore::Restore>),
     Serve(restore::Serve),
@@ -116,10 +142,15 @@ pub fn backup(at: &ClusterSpec, a: &BackupArgs) -> Result<()> {
         Command::Create(a) => create(at, a, output),
         Command::Schedule(a) => schedule::schedule(at, a, output),
         Command::Scheduler(a) => schedule::scheduler(at, a),
-        Command::List { volume, target } => {
-            let mut all = target.open(at, Arc::default())?.list()?;
-            all.retain(|backup| volume.as_ref().is_none_or(|name| contains(backup, name)));
-            output.table(json!({ "backups": list_json(&all) }), &table(&all), "There are no backups.");
+        Command::List { volume, target, filter, ids } => {
+            let target = target.open(at, Arc::default())?;
+            let all = target.list()?;
+            let shown = filter.filter(at, &target).apply(&all, volume.as_deref())?;
+            let json = json!({ "backups": list_json(&shown) });
+            match ids {
+                true => output.lines(json, shown.iter().map(|backup| backup.id.to_string())),
+                false => output.table(json, &labelled_table(&shown, &Labels::of(&all)), "There are no backups."),
+            }
             Ok(())
         }
         Command::Restore(a) => restore::restore(at, a, output),
@@ -176,18 +207,27 @@ fn time_of(backup: &Backup) -> String {
 }
 
 fn table(all: &[Backup]) -> Table {
-    let row = |backup: &Backup| {
+    labelled_table(all, &Labels::of(all))
+}
+
+fn labelled_table<'a>(all: &'a [Backup], labels: &Labels<'a>) -> Table {
+    let row = |backup: &'a Backup| {
         let sizes = backup.images.iter().map(|image| image.size).chain(backup.directories.iter().map(|own| own.size));
         let size = sizes.fold(0, u64::saturating_add);
-        let names = backup.images.iter().map(|image| &image.name).chain(backup.directories.iter().map(|own| &own.path));
+        let names = names_in(backup);
         let mark = |name| if is_damaged(backup, name) { " (damaged)" } else { "" };
         vec![
             Cell::text(short_id(backup.id)),
             Cell::text(time_of(backup)),
-            Cell::text(cluster_of(backup)),
+            Cell::text(labels.cluster(backup)),
             Cell::text(schedule_of(backup).unwrap_or("-")),
             Cell::number(units::bytes(size), size as f64),
-            Cell::text(Vec::from_iter(names.map(|name| format!("{}{}", escape::text(name), mark(name)))).join(" ")),
+            Cell::text(
+                Vec::from_iter(
+                    names.map(|name| format!("{}{}", escape::text(&labels.source(backup, name)), mark(name))),
+                )
+                .join(" "),
+            ),
         ]
     };
     Table {
@@ -198,18 +238,19 @@ fn table(all: &[Backup]) -> Table {
 
 fn backup_json(backup: &Backup) -> Value {
     let volumes = backup.images.iter().filter(|image| image.name != METADATA);
-    let volumes = Value::from_iter(
-        volumes
-            .map(|image| json!({ "name": image.name, "size": image.size, "damaged": is_damaged(backup, &image.name) })),
-    );
+    let volumes = Value::from_iter(volumes.map(|image| {
+        let (name, id) = (&image.name, source_id(backup, &image.name));
+        json!({ "name": name, "volume_id": id, "size": image.size, "damaged": is_damaged(backup, name) })
+    }));
     let directories = backup
         .directories
         .iter()
-        .map(|own| json!({ "path": own.path, "size": own.size, "files": own.files, "damaged": own.damaged > 0 }));
+        .map(|own| json!({ "path": own.path, "volume_id": source_id(backup, &own.path), "size": own.size, "files": own.files, "damaged": own.damaged > 0 }));
     let time = format!("{:.0}", backup.time);
     json!({
         "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "schedule": schedule_of(backup),
         "volumes": volumes, "directories": Value::from_iter(directories), "metadata": backup.image(METADATA).is_some(),
+        "cluster_id": cluster_id_of(backup), "stored": backup.stored.map(|time| format!("{time:.0}")),
     })
 }
 

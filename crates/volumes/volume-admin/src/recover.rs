@@ -121,6 +121,9 @@ impl Recovery<'_> {
             let action = "its LUN has the reservations of the backup, which `pstorage iscsi list` shows";
             self.note(&mut link, name, action.into());
         }
+        if fault.lacks_writes || fault.rewrite_is_outdated || fault.clone_has_gaps {
+            volumes::backups::record_recovery(&mut link, file.ino)?;
+        }
         volumes::change_marks(&mut link, file.ino, |marks| (marks.clone, marks.incomplete) = (clone, None))?;
         link.close()?;
         clone

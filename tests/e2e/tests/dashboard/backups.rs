@@ -40,6 +40,7 @@ fn a_volume_is_backed_up_and_restored() -> Result<()> {
     b.go("backups")?;
     b.act("Run now: daily", &[], "is complete")?;
     check(&c, "backup list", r#"any(.backups[]; .schedule == "daily" and .volumes[0].name == "db")"#)?;
+    b.refused("Change: daily", &[("patterns", "web")], "ends its backups of")?;
     b.destroy("Remove: daily", "no further backups", "daily", "Removed")?;
     b.click("Browse and restore: nas")?;
     b.destroy(&format!("Delete: backup {id}"), "The backup of db", &id, "Deleted")?;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
 
-fn start_scheduler(c: &mut ManualCluster, node: &str) -> Result<()> {
+pub fn start_scheduler(c: &mut ManualCluster, node: &str) -> Result<()> {
     c.spawn_command(node, c.command(&format!("--node {node} backup scheduler"))).map(drop)
 }
 

@@ -1,6 +1,7 @@
 //! Tests volumes and their gateways on real clusters, with real clients.
 
 mod attachments;
+mod backup_policies;
 mod backup_schedules;
 mod backup_servers;
 mod backups;

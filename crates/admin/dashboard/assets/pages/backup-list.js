@@ -74,14 +74,20 @@ function backupButtons(target, backup, only) {
 
 /** `only` is the volume whose page shows the table. */
 function backupTable(target, only) {
-  const content = backup => [
+  // Several clusters can have one name.
+  const hasNamesake = (backup, all) => all.some(other => other.cluster === backup.cluster && other.cluster_id !== backup.cluster_id);
+  const origin = (backup, all) =>
+    hasNamesake(backup, all)
+      ? note(`from cluster ${backup.cluster} with id ${backup.cluster_id.slice(0, 8)}`)
+      : backup.cluster !== session.cluster && note(`from cluster ${backup.cluster}`);
+  const content = (backup, all) => [
     backup.metadata ? "Metadata" : `${some(contentOf(backup), 3)}${isDamaged(backup) ? " (damaged)" : ""}`,
-    backup.cluster !== session.cluster && note(`from cluster ${backup.cluster}`),
+    origin(backup, all),
   ];
-  const columns = [
+  const columns = all => [
     ["Taken", backup => [h("b", relative(backup.time)), note(`${utc(seconds(backup.time))} UTC`)]],
     ["Backup", backup => [h("span.tag", backup.id.slice(0, 8)), only && note(`in ${target}`)], ".half"],
-    ["Content", content, ".half"],
+    ["Content", backup => content(backup, all), ".half"],
     ["Schedule", backup => backup.schedule ?? UNKNOWN, ".half"],
     ["", backup => backupButtons(target, backup, only), ".actions"],
   ];
@@ -89,7 +95,7 @@ function backupTable(target, only) {
   const draw = all =>
     table(
       `Backups in ${target}`,
-      columns,
+      columns(all),
       all.filter(isFound).reverse(),
       all.length ? "No backup matches." : `There are none in ${target}.`,
       only && 5,

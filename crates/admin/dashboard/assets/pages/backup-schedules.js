@@ -5,6 +5,7 @@ import { list, path } from "../api.js";
 import { show, useList } from "../data.js";
 import { h } from "../dom.js";
 import { UNKNOWN, count, namesOf, seconds, utc } from "../format.js";
+import { send } from "../login.js";
 import { alert, card, menu, note, progress, relative, stateBadge, table } from "../ui.js";
 import { every, intervalField, intervalText, option, parseInterval, parseList, requireNew } from "../values.js";
 
@@ -13,6 +14,7 @@ const STATES = {
   waiting: ["idle", "Waiting"],
   running: ["info", "Running"],
   paused: ["warn", "Paused"],
+  held: ["bad", "Held"],
   failing: ["bad", "Failing"],
   overdue: ["bad", "Overdue"],
 };
@@ -26,23 +28,41 @@ export async function targetField(value) {
   return { name: "target", label: "Target", choices: names, value };
 }
 
+function minimumAges({ retention, keep_within: current }) {
+  const ages = new Set(["1d", "3d", "1w", "30d", ...(current ? [intervalText(current)] : [])]);
+  return [...(retention ? [] : [["", "Default"]]), ["0s", "None"], ...ages];
+}
+
 /** Changes `old`, or adds a schedule if that has no name. */
 export async function scheduleAction(old, existing) {
   const policy = keep => keep && parseList(keep).join();
   // The path of a directory may contain a space or a comma.
   const listOf = (text, before) => (before && text === before.join(" ") ? before : parseList(text));
-  const body = ({ target, interval, at, keep, patterns, exclude, together, metadata }) => ({
+  const body = ({ target, interval, at, keep, within, patterns, exclude, together, metadata }) => ({
     target,
     interval: parseInterval(interval),
     time_of_day: at && seconds(`1970-01-01 ${at}`),
     retention: policy(keep),
+    keep_within: within && parseInterval(within),
     patterns: listOf(patterns, old.patterns),
     exclude: listOf(exclude, old.exclude),
     together,
     metadata,
     rate: old.rate,
   });
+  const routeOf = values => path`backup-schedules/${old.name ?? requireNew(values.name, existing)}`;
+  let previewed;
+  // The first attempt to save shows what the change deletes or ends. If the target is down, saving warns of that.
+  const check = async values => {
+    const request = ["POST", `${routeOf(values)}/preview`, body(values)];
+    if (previewed === JSON.stringify(request)) return;
+    previewed = JSON.stringify(request);
+    const preview = await send(request).catch(() => null);
+    if (preview?.expiring.length || preview?.deselected.length)
+      throw new Error(`Nothing is saved yet: ${preview.warnings.join("; ")}. Save again to accept that.`);
+  };
   return {
+    check,
     title: old.name ? `Change schedule ${old.name}` : "Add a backup schedule",
     text: "It runs at once, and then in each interval.",
     loses: ({ keep }) =>
@@ -71,18 +91,25 @@ export async function scheduleAction(old, existing) {
         value: old.name ? old.retention : "14d,12mo",
         hint: "Such as 24h,14d,12mo for 24 hourly, 14 daily and 12 monthly backups. Empty keeps all.",
       },
+      {
+        name: "within",
+        label: "Also keep all backups younger than",
+        when: values => Boolean(values.keep),
+        value: old.retention ? (old.keep_within ? intervalText(old.keep_within) : "0s") : "",
+        choices: minimumAges(old),
+      },
       { name: "together", label: "Back up all volumes at one instant", type: "checkbox", checked: old.together },
       { name: "metadata", label: "Also back up the cluster's metadata", type: "checkbox", checked: old.metadata },
     ],
     verb: "Save",
-    request: values => ["PUT", path`backup-schedules/${old.name ?? requireNew(values.name, existing)}`, body(values)],
+    request: values => ["PUT", routeOf(values), body(values)],
     command: values => [
       "backup schedule set",
       old.name ?? values.name,
       listOf(values.patterns, old.patterns),
       option("--exclude", listOf(values.exclude, old.exclude)),
       ["--target", values.target, "--every", values.interval],
-      [option("--at", values.at), option("--keep", policy(values.keep)), option("--rate", old.rate)],
+      [option("--at", values.at), option("--keep", policy(values.keep)), option("--keep-within", values.within), option("--rate", old.rate)],
       [option("--together", values.together), option("--metadata", values.metadata)],
     ],
     done: ({ name, volumes, directories: { length } }) =>
@@ -112,8 +139,9 @@ function buttons(schedule) {
     done: `Removed schedule ${name}.`,
   });
   const pause = !paused && simple("Pause", "pause", { text: "A run in progress stops.", done: `Paused schedule ${name}.` });
+  const text = schedule.held && "The metadata was restored. Recover and check the volumes first, because new backups make old ones expire.";
   return [
-    paused ? simple("Resume", "resume", { done: `Resumed schedule ${name}.` }) : simple("Run now", "run"),
+    paused ? simple("Resume", "resume", { text, done: `Resumed schedule ${name}.` }) : simple("Run now", "run"),
     menu(
       `schedule ${name}`,
       operatorButton("Change", name, () => scheduleAction(schedule)),

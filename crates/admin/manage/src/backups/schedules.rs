@@ -1,6 +1,6 @@
 //! The cluster's backup schedules. The hosts' schedulers run them, so these calls only change what the cluster stores.
 
-use super::{Backups, Retention};
+use super::Backups;
 use crate::{ErrorKind, Result};
 use backup_schedule::{Definition, Schedule};
 use backup_scheduler::store::{self, Listing};
@@ -12,36 +12,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::volumes;
-use wire::file_snapshots::GROUP_MAX;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Within this time, some host starts a run that is due.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const DAY: u64 = 86_400;
-/// In seconds since 1970. Weekly backups are due on Sundays.
-const FIRST_SUNDAY: u64 = 3 * DAY;
-
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ScheduleOptions {
-    /// The default is the only target.
-    pub target: Option<String>,
-    /// In whole seconds, up to a year.
-    pub interval: Duration,
-    /// The time after midnight UTC at which a backup is due. The others follow at the interval.
-    pub time_of_day: Duration,
-    /// `None` never deletes a backup, and so needs no right to delete.
-    pub retention: Option<Retention>,
-    /// Volume names in which `*` stands for any text. A volume can also name the schedule in its settings. A pattern that starts
-    /// with `/` selects directories, and may have a `*` in its last name.
-    pub volumes: Vec<String>,
-    pub exclude: Vec<String>,
-    /// All volumes go into one backup, at one instant.
-    pub is_together: bool,
-    /// The cluster's metadata is backed up too.
-    pub has_metadata: bool,
-    /// The most bytes per second that a run reads.
-    pub rate: Option<u64>,
-}
 
 /// The name of a backup schedule.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,52 +51,6 @@ impl Backups<'_> {
     /// It needs a key that may monitor the cluster.
     pub fn schedules(&self) -> Result<Listing> {
         Ok(Listing::read(&mut Leader::open(&self.0.at)?)?)
-    }
-
-    /// Adds a schedule, or replaces all its options. Its first run is due at once. Returns the volumes that it selects now.
-    pub fn set_schedule(&self, name: &str, options: &ScheduleOptions) -> Result<Vec<String>> {
-        store::check_name(name)?;
-        let ScheduleOptions { retention, is_together, has_metadata, rate, .. } = *options;
-        let (interval, time_of_day) = (options.interval.as_secs(), options.time_of_day.as_secs());
-        ensure_as!(
-            InvalidInput,
-            time_of_day == 0 || time_of_day < DAY && (DAY.is_multiple_of(interval) || interval.is_multiple_of(DAY)),
-            "a time of day must be before 24:00, and needs an interval of whole days or one that divides a day"
-        );
-        let first_day = if interval.is_multiple_of(7 * DAY) { FIRST_SUNDAY } else { 0 };
-        let mut definition = Definition {
-            interval,
-            offset: (first_day + time_of_day).checked_rem(interval).unwrap_or(0),
-            retention,
-            volumes: options.volumes.iter().map(|pattern| tidy(pattern)).collect(),
-            exclude: options.exclude.iter().map(|pattern| tidy(pattern)).collect(),
-            is_together,
-            has_metadata,
-            rate: rate.filter(|rate| *rate > 0),
-            ..Definition::default()
-        };
-        definition.check().map_err(|e| error_as!(InvalidInput, "{e}"))?;
-        definition.target = self.targets().share(options.target.as_deref())?;
-        self.0.with_link(|link| {
-            let selected = store::selected_volumes(link, name, &definition)?;
-            for (count, noun) in [(selected.len(), "volumes"), (store::selected_directories(link, name, &definition)?.len(), "directories")] {
-                ensure_as!(
-                    InvalidInput,
-                    !is_together || count <= GROUP_MAX,
-                    "the schedule selects {count} {noun}, but at most {GROUP_MAX} can be backed up at one instant; use several schedules"
-                );
-            }
-            store::update(link, name, |listing| {
-                let old = listing.find(name).map(|old| &old.definition);
-                let kept = old.filter(|old| old.target == definition.target);
-                let (since, repository_since) = kept.map_or((listing.now, listing.now + 1), |old| (old.since, old.repository_since));
-                let new = Definition { since, repository_since, is_paused: old.is_some_and(|old| old.is_paused), ..definition };
-                // A tool that sets the same schedule again and again must not cause a run each time.
-                let requested = old.filter(|old| old.is_same_work(&new)).map_or(listing.now + 1, |old| old.requested);
-                Ok(Definition { requested, ..new })
-            })?;
-            Ok(selected.into_iter().map(|(name, _)| name).collect())
-        })
     }
 
     /// `change` gets each schedule of a target, and the leader's next second.
@@ -186,7 +114,14 @@ impl Backups<'_> {
     pub fn request_run(&self, name: &str) -> Result<u64> {
         self.0.require_server_key()?;
         let change = |listing: &Listing| {
-            let old = listing.get(name)?.definition.clone();
+            let schedule = listing.get(name)?;
+            let old = schedule.definition.clone();
+            ensure_as!(
+                InvalidInput,
+                !schedule.is_held(),
+                "backup schedule `{name}` cannot run: {}",
+                super::advice_on_hold(name)
+            );
             ensure_as!(
                 InvalidInput,
                 !old.is_paused,
@@ -254,11 +189,6 @@ impl Backups<'_> {
         serve(Host { name, source: self.source(), save_metadata: Box::new(save_metadata) }, should_stop);
         Ok(())
     }
-}
-
-/// Removes the trailing slash that a shell's completion adds. The check of the definition reports an invalid path.
-fn tidy(pattern: &str) -> String {
-    backup_volumes::paths::normalize(pattern).unwrap_or_else(|_| pattern.into())
 }
 
 /// Makes a volume name a schedule, or none. A key that may not see the schedules can name any.

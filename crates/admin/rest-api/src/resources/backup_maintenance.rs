@@ -4,10 +4,10 @@ use super::backup_targets::{InBackupTarget, start, with_target};
 use super::backups::{Backup, BackupReport};
 use crate::input::{Body, Path, Retry};
 use crate::output::{Accepted, Json};
-use crate::values::{RetentionPolicy, Time};
+use crate::values::{Age, Int, RetentionPolicy, Time};
 use crate::{Call, Error};
 use manage::ErrorKind;
-use manage::backups::{Depth, LockInfo, advice_on_damage};
+use manage::backups::{Depth, LockInfo, Policy, advice_on_damage};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +66,8 @@ pub struct Pruning {
     /// Keeps a volume's last backup of each of so many hours, days, weeks, months and years, and deletes the others. It applies
     /// to all clusters and schedules that use the target. By default, no backup is deleted.
     retention: Option<RetentionPolicy>,
+    /// Also keeps every backup that is younger than so many seconds.
+    keep_within: Option<Age>,
     /// Only reports the backups that would be deleted.
     #[serde(default)]
     dry_run: bool,
@@ -83,7 +85,8 @@ pub fn prune(
     call: Call,
     (Path(at), Body(how), retry): (Path<InBackupTarget>, Body<Pruning>, Retry),
 ) -> Result<Accepted, Error> {
-    let (monitor, policy) = (call.monitor.clone(), how.retention.as_ref().map(RetentionPolicy::get).transpose()?);
+    let (monitor, keep) = (call.monitor.clone(), how.retention.as_ref().map(RetentionPolicy::get).transpose()?);
+    let policy = keep.map(|keep| Policy { keep, minimum_age: how.keep_within.map_or(0, Int::get) });
     start(call, (at.target, None), retry, move |_, target| {
         let expired = policy.map_or(Ok(Vec::new()), |policy| target.expired(&policy))?;
         let report = |freed| {

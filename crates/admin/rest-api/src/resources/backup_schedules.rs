@@ -1,14 +1,17 @@
 //! The cluster's backup schedules. The hosts' schedulers run them, and not this server.
 
+use super::backups::Backup;
 use super::{backup_targets, operations};
 use crate::caller::Needs;
 use crate::input::{Body, Path, Query, Retry};
-use crate::output::{Accepted, Created, Json};
+use crate::output::{Accepted, Created, Json, Remote};
 use crate::paging::{Page, Paging};
-use crate::values::{BackupPattern, BackupScheduleName, BackupTargetName, Int, Interval, Rate, RetentionPolicy, Time};
+use crate::values::{
+    Age, BackupPattern, BackupScheduleName, BackupTargetName, Int, Interval, Rate, RetentionPolicy, Time,
+};
 use crate::{Call, Error};
 use manage::Observer;
-use manage::backups::{Attempt, Schedule, ScheduleOptions};
+use manage::backups::{Attempt, Schedule, ScheduleChange, ScheduleOptions};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -28,14 +31,18 @@ pub struct BackupSchedule {
     time_of_day: u64,
     /// Null if it deletes no backup.
     retention: Option<String>,
+    /// No backup expires before it is so many seconds old.
+    keep_within: u64,
     patterns: Vec<String>,
     exclude: Vec<String>,
     together: bool,
     metadata: bool,
     rate: Option<u64>,
     paused: bool,
+    /// A restore of the metadata has paused it.
+    held: bool,
     running: bool,
-    /// One of `waiting`, `running`, `ok`, `paused`, `failing` and `overdue`. More may be added.
+    /// One of `waiting`, `running`, `ok`, `paused`, `held`, `failing` and `overdue`. More may be added.
     state: &'static str,
     /// Everything that it selects has a backup from this time or later.
     last_complete: Option<Time>,
@@ -94,6 +101,22 @@ pub struct BackupScheduleDetails {
     volumes: Vec<String>,
     /// The paths of the directories that it selects.
     directories: Vec<String>,
+    /// The warnings about the change that this request has made.
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct BackupSchedulePreview {
+    /// The volumes that it would select.
+    volumes: Vec<String>,
+    directories: Vec<String>,
+    /// In seconds.
+    keep_within: u64,
+    /// The volumes and directories that it would no longer back up. `.metadata` stands for the cluster's metadata.
+    deselected: Vec<String>,
+    /// The backups that would expire only because of the change.
+    expiring: Vec<Backup>,
+    warnings: Vec<String>,
 }
 
 impl BackupRun {
@@ -127,12 +150,14 @@ impl BackupSchedule {
             // The offset of a weekly schedule also has its day.
             time_of_day: definition.offset % 86_400,
             retention: definition.retention.map(|policy| policy.to_string()),
+            keep_within: definition.minimum_age,
             patterns: definition.volumes,
             exclude: definition.exclude,
             together: definition.is_together,
             metadata: definition.has_metadata,
             rate: definition.rate,
             paused: definition.is_paused,
+            held: schedule.is_held(),
             running: is_running,
             state: overview::backups::state(schedule, now),
             last_complete: runs.complete.map(Time),
@@ -151,7 +176,8 @@ fn details(call: &Call, name: &str) -> Result<BackupScheduleDetails, Error> {
     let found = listing.get(name)?;
     let volumes = call.cluster.backups().scheduled_volumes(found)?;
     let directories = call.cluster.backups().scheduled_directories(found)?;
-    Ok(BackupScheduleDetails { schedule: BackupSchedule::new(found, listing.now), volumes, directories })
+    let warnings = call.monitor.status().warnings;
+    Ok(BackupScheduleDetails { schedule: BackupSchedule::new(found, listing.now), volumes, directories, warnings })
 }
 
 pub fn list(call: Call, Query(paging): Query<Paging>) -> Result<Json<Page<BackupSchedule>>, Error> {
@@ -174,6 +200,9 @@ pub struct NewBackupSchedule {
     time_of_day: Option<Int<0, 86_399>>,
     /// Keeps a volume's last backup of each of so many hours, days, weeks, months and years. By default, all backups stay.
     retention: Option<RetentionPolicy>,
+    /// Also keeps every backup that is younger than so many seconds. By default, a schedule keeps its value. A new one gets a day,
+    /// unless `retention` has a count of recent backups.
+    keep_within: Option<Age>,
     /// Volume names in which `*` stands for any text. A volume can also name the schedule in its `backup_schedule`. A pattern that
     /// starts with `/` selects directories, and may have a `*` in its last name.
     patterns: Option<Vec<BackupPattern>>,
@@ -189,15 +218,13 @@ pub struct NewBackupSchedule {
     rate: Option<Rate>,
 }
 
-pub fn set(
-    call: Call,
-    (Path(at), Body(new)): (Path<InBackupSchedule>, Body<NewBackupSchedule>),
-) -> Result<Created<BackupScheduleDetails>, Error> {
+fn options(call: &Call, new: NewBackupSchedule) -> Result<ScheduleOptions, Error> {
     let texts = |all: Option<Vec<BackupPattern>>| all.into_iter().flatten().map(|pattern| pattern.0).collect();
-    let options = ScheduleOptions {
+    Ok(ScheduleOptions {
         interval: Duration::from_secs(new.interval.get()),
         time_of_day: Duration::from_secs(new.time_of_day.map_or(0, Int::get)),
         retention: new.retention.as_ref().map(RetentionPolicy::get).transpose()?,
+        minimum_age: new.keep_within.map(|age| Duration::from_secs(age.get())),
         volumes: texts(new.patterns),
         exclude: texts(new.exclude),
         is_together: new.together,
@@ -205,7 +232,28 @@ pub fn set(
         rate: new.rate.map(Int::get),
         // A target of this host alone would otherwise be copied into the cluster.
         target: Some(backup_targets::find(&call.cluster, &new.target).map(|_| new.target.0)?),
-    };
+    })
+}
+
+pub fn preview(
+    call: Call,
+    (Path(at), Body(new)): (Path<InBackupSchedule>, Body<NewBackupSchedule>),
+) -> Result<Remote<BackupSchedulePreview>, Error> {
+    let target = new.target.0.clone();
+    let options = options(&call, new)?;
+    let preview = || Ok(call.cluster.backups().preview_schedule(&at.schedule, &options)?);
+    let change = backup_targets::within_timeout(&call, &target, preview)?;
+    let warnings = [change.warnings(&at.schedule), call.monitor.status().warnings].concat();
+    let ScheduleChange { volumes, directories, minimum_age: keep_within, deselected, expiring } = change;
+    let expiring = expiring.iter().map(Backup::from).collect();
+    Ok(Remote(BackupSchedulePreview { volumes, directories, keep_within, deselected, expiring, warnings }))
+}
+
+pub fn set(
+    call: Call,
+    (Path(at), Body(new)): (Path<InBackupSchedule>, Body<NewBackupSchedule>),
+) -> Result<Created<BackupScheduleDetails>, Error> {
+    let options = options(&call, new)?;
     let is_new = call.cluster.backups().schedules()?.find(&at.schedule).is_none();
     call.cluster.backups().set_schedule(&at.schedule, &options)?;
     Ok(Created { value: details(&call, &at.schedule)?, is_new })

@@ -44,7 +44,7 @@ fn with_open<T>(cluster: &Cluster, name: &str, work: impl FnOnce(Target) -> Resu
     work(cluster.backups().targets().open_shared(name, None)?)
 }
 
-fn within_timeout<T>(call: &Call, name: &str, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+pub(super) fn within_timeout<T>(call: &Call, name: &str, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     call.monitor.cancel_after(TARGET_TIMEOUT);
     work().map_err(|e| match call.monitor.is_cancelled() {
         true => {

@@ -7,10 +7,14 @@ use super::volumes::with_key;
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Accepted, Remote};
 use crate::paging::{Limit, Page, Paging};
-use crate::values::{BackupId, BackupTargetName, ClusterPath, Cursor, EncryptionKey, Int, Rate, Time, VolumeName};
+use crate::values::{
+    BackupId, BackupTargetName, ClusterPath, Cursor, EncryptionKey, Int, Rate, SourceId, Time, VolumeName,
+};
 use crate::{Call, Error};
 use manage::ErrorKind;
-use manage::backups::{self, Defaults, METADATA, cluster_of, is_damaged, schedule_of};
+use manage::backups::{
+    self, Defaults, Filter, METADATA, cluster_id_of, cluster_of, is_damaged, schedule_of, source_id,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +34,8 @@ pub struct Backup {
     time: Time,
     /// The name of the cluster that it comes from.
     cluster: String,
+    /// Several clusters can have one name.
+    cluster_id: String,
     /// The host that has made it.
     host: String,
     /// The schedule that has made it.
@@ -46,6 +52,8 @@ pub struct Backup {
 #[derive(Clone, Serialize, JsonSchema)]
 struct BackedUpVolume {
     name: String,
+    /// Distinguishes it from other volumes that have had its name.
+    volume_id: String,
     size: u64,
     /// The volume had lost data when it was backed up.
     damaged: bool,
@@ -54,6 +62,8 @@ struct BackedUpVolume {
 #[derive(Clone, Serialize, JsonSchema)]
 struct BackedUpDirectory {
     path: String,
+    /// Distinguishes it from other directories that have had its path.
+    volume_id: String,
     /// The sum of the sizes of its files.
     size: u64,
     /// The number of files, directories and other entries below it.
@@ -69,17 +79,20 @@ impl From<&backups::Backup> for Backup {
             id: backup.id.to_string(),
             time: Time(backup.time.as_second().try_into().unwrap_or(0)),
             cluster: cluster_of(backup).into(),
+            cluster_id: cluster_id_of(backup).into(),
             host: backup.hostname.clone(),
             schedule: schedule_of(backup).map(String::from),
             volumes: volumes
                 .map(|image| BackedUpVolume {
                     name: image.name.clone(),
+                    volume_id: source_id(backup, &image.name),
                     size: image.size,
                     damaged: is_damaged(backup, &image.name),
                 })
                 .collect(),
             directories: Vec::from_iter(backup.directories.iter().map(|directory| BackedUpDirectory {
                 path: directory.path.clone(),
+                volume_id: source_id(backup, &directory.path),
                 size: directory.size,
                 files: directory.files,
                 damaged: is_damaged(backup, &directory.path),
@@ -113,6 +126,10 @@ pub struct CreatedBackup {
 pub struct BackupFilter {
     /// Lists only the backups that contain this volume.
     volume: Option<VolumeName>,
+    /// Lists only the backups with this `cluster_id`, or its start.
+    cluster_id: Option<SourceId>,
+    /// Lists only the backups of the volume or directory with this `volume_id`, or its start.
+    volume_id: Option<SourceId>,
     /// The `next` of the previous page.
     after: Option<Cursor>,
     /// The most items in the page. The default is 1000.
@@ -121,11 +138,12 @@ pub struct BackupFilter {
 
 pub fn list(
     call: Call,
-    (Path(at), Query(BackupFilter { volume, after, limit })): (Path<InBackupTarget>, Query<BackupFilter>),
+    (Path(at), Query(query)): (Path<InBackupTarget>, Query<BackupFilter>),
 ) -> Result<Remote<Page<Backup>>, Error> {
-    let all = with_target(&call, &at.target, |target| Ok(target.list()?))?;
-    let selected = all.iter().filter(|backup| volume.as_ref().is_none_or(|name| backup.image(name).is_some()));
-    Ok(Remote(Paging { after, limit }.page(selected.map(Backup::from), |backup| &backup.cursor)))
+    let BackupFilter { volume, cluster_id, volume_id, after, limit } = query;
+    let filter = Filter { cluster: cluster_id.map(|id| id.0), source: volume_id.map(|id| id.0), own_cluster: None };
+    let selected = with_target(&call, &at.target, |target| Ok(filter.apply(&target.list()?, volume.as_deref())?))?;
+    Ok(Remote(Paging { after, limit }.page(selected.iter().map(Backup::from), |backup| &backup.cursor)))
 }
 
 pub fn get(call: Call, Path(InBackup { target, backup }): Path<InBackup>) -> Result<Remote<Backup>, Error> {

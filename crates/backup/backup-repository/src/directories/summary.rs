@@ -43,3 +43,8 @@ impl DirectorySummary {
 pub fn contains(directory: &str, path: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
+
+/// Returns the tag of a backup that lacks files of the directory with this path, because they could not be read or stored.
+pub fn incomplete_tag(path: &str) -> String {
+    format!("pstorage-incomplete/{}", escape(path))
+}

@@ -10,7 +10,7 @@ use crate::storage::objects::Kind;
 use crate::storage::store::Store;
 use crate::{Error, Id, Monitor, Phase, Result};
 use jiff::Timestamp;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const TAG_PREFIX: &str = "pstorage-image/";
 
@@ -50,6 +50,10 @@ pub struct Backup {
     /// The id of restic's snapshot.
     pub id: Id,
     pub time: Timestamp,
+    /// When the target has received the backup, by its own clock. Only a listing has this.
+    pub stored: Option<Timestamp>,
+    /// A verification has found that it cannot be restored. Only [`crate::Repository::mark_unrestorable`] sets this.
+    pub is_unrestorable: bool,
     pub hostname: String,
     pub tags: Vec<String>,
     pub images: Vec<ImageSummary>,
@@ -78,6 +82,8 @@ impl Backup {
         Self {
             id,
             time,
+            stored: None,
+            is_unrestorable: false,
             hostname,
             tags,
             images,
@@ -136,7 +142,8 @@ impl Listing {
 }
 
 pub fn list(store: &Store, monitor: &dyn Monitor) -> Result<Listing> {
-    let listed = store.objects.list(Kind::Snapshot)?;
+    let objects = store.objects.describe(Kind::Snapshot)?;
+    let listed = BTreeMap::from_iter(objects.iter().map(|(id, object)| (*id, object.size)));
     let cache = store.open_cache(Kind::Snapshot, &listed);
     let meter = Meter::start(monitor, Phase::ScanSnapshots, listed.len())?;
     let listing = Shared::new(Listing::default());
@@ -151,6 +158,9 @@ pub fn list(store: &Store, monitor: &dyn Monitor) -> Result<Listing> {
         meter.advance(1)
     })?;
     let mut listing = listing.into_inner();
+    for backup in &mut listing.backups {
+        backup.stored = objects.get(&backup.id).and_then(|object| object.modified);
+    }
     // A backup counts as newer than its rewritten copy.
     for backups in [&mut listing.backups, &mut listing.untagged] {
         backups.sort_unstable_by_key(|backup| (backup.time, !backup.is_rewritten, backup.id));

@@ -191,7 +191,9 @@ fn later_backups_read_only_changed_files_and_survive_pruning() {
     assert!(repository.prune(0, &Unmonitored).unwrap().packs_repacked > 0);
     assert_healthy(&repository);
     tree.assert_in(&repository, &third.backup);
-    assert_eq!(repository.list(&Unmonitored).unwrap().backups, [third.backup]);
+    let mut listed = repository.list(&Unmonitored).unwrap().backups;
+    assert!(listed[0].stored.take().is_some());
+    assert_eq!(listed, [third.backup]);
 }
 
 #[test]

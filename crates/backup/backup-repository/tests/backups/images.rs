@@ -18,7 +18,9 @@ fn several_images_keep_their_names_and_settings() {
         f.clock.advance_minutes(1);
         let request = BackupRequest { images, parent, tags: &["hourly"], time: None, before_commit: None };
         let report = f.repository.back_up(&request, &Unmonitored).unwrap();
-        assert_eq!(f.repository.list(&Unmonitored).unwrap().backups.last(), Some(&report.backup));
+        let mut listed = f.repository.list(&Unmonitored).unwrap().backups.pop().unwrap();
+        assert!(listed.stored.take().is_some());
+        assert_eq!(listed, report.backup);
         assert_eq!(report.backup.tags, ["hourly"]);
         for (image, disk) in images.iter().zip(&disks) {
             assert_eq!(report.backup.image(image.name).unwrap().version, disk.version());

@@ -88,6 +88,18 @@ pub fn subdirectories(link: &mut Link, path: &str) -> Result<Vec<(String, InodeI
     Ok(found)
 }
 
+/// Whether a directory exists, and has entries that are not directories.
+pub fn has_files(link: &mut Link, path: &str) -> Result<bool> {
+    let Some(ino) = find(link, path)? else { return Ok(false) };
+    let mut pages = DirReader::of(ino);
+    while let Some(entries) = pages.next_with(&mut |op| Ok(link.meta(op)??))? {
+        if entries.iter().any(|entry| entry.attr.kind != FileKind::Dir) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 pub(super) fn each_page(
     run: &mut dyn FnMut(MetaOp) -> Result<MetaOutcome>,
     ino: InodeId,

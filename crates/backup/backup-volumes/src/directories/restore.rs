@@ -44,7 +44,12 @@ impl Target {
     /// Opens a path in the backup whose id starts with `id`, or else in the newest backup of a directory that leads to it.
     pub fn open_path(&self, path: &str, id: Option<&str>) -> Result<PathBackup> {
         let path = paths::normalize(path)?;
-        let (backup, observer) = (self.select(&path, id)?, &*self.observer);
+        self.open_path_in(self.select(&path, id)?, path)
+    }
+
+    /// Like [`Self::open_path`], for a backup that is already chosen. The path must be normalized.
+    pub fn open_path_in(&self, backup: Backup, path: String) -> Result<PathBackup> {
+        let observer = &*self.observer;
         // A signal must not leave the lock behind.
         observer.enable_cancellation()?;
         let reader = self.repository.open_path(backup.id, &path, &self.monitor(observer)).map_err(classify);

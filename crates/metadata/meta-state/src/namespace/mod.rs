@@ -38,6 +38,7 @@ pub use quota::deleted_volumes_directory;
 pub use record::{Inode, Namespace, get, live};
 pub use reserved::{reserve_inodes, subdirectory};
 pub use rules::NAME_RULES;
+pub use xattr::put as put_xattr;
 
 /// Maximum link count of an inode. For a directory, this limits the number of subdirectories.
 pub const LINK_MAX: u32 = 1 << 20;

@@ -62,7 +62,7 @@ pub(super) fn get<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Stores an attribute that is known to be within the limits.
-pub(super) fn put<K: Kv>(kv: &mut K, ino: InodeId, name: &[u8], value: Vec<u8>) {
+pub fn put<K: Kv>(kv: &mut K, ino: InodeId, name: &[u8], value: Vec<u8>) {
     table::put(kv, &xattr_prefix(ino).raw(name), &Value(Blob(value)));
 }
 

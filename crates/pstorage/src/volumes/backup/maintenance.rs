@@ -1,12 +1,14 @@
 //! `backup verify`, `delete`, `prune` and `unlock`.
 
+use super::policy::{parse_minimum_age, parse_retention};
 use super::{Output, TargetChoice, list_json, table};
 use crate::observer::Terminal;
 use anyhow::{Result, ensure};
-use manage::backups::{Backup, Depth, Id, LockInfo, Retention, Target, advice_on_damage, short_id};
+use manage::backups::{Backup, Depth, Id, LockInfo, Policy, Retention, Target, advice_on_damage, short_id};
 use manage::{ClusterSpec, Observer};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 use terminal::{escape, units};
 
 /// Check that all backups in a target can be restored.
@@ -76,7 +78,7 @@ pub(super) fn delete(at: &ClusterSpec, a: &Delete, output: Output) -> Result<()>
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage backup prune --keep 24h,14d,12mo --dry-run
-  pstorage backup prune --keep 24h,14d,12mo
+  pstorage backup prune --keep 24h,14d,12mo --keep-within 7d
   pstorage backup prune                                  delete no backup, only unused data
 
 The policy above keeps a volume's last backup of each of 24 hours, 14 days and 12 months. Only those in which the volume has a
@@ -84,8 +86,11 @@ backup count, so its newest backup always stays. The policy applies to all clust
 for running backups, and new ones wait for it.")]
 pub struct Prune {
     /// The backups to keep, in the units h, d, w, mo and y.
-    #[arg(long, value_name = "POLICY")]
+    #[arg(long, value_name = "POLICY", value_parser = parse_retention)]
     keep: Option<Retention>,
+    /// Also keep every backup that is younger than this, such as 30d.
+    #[arg(long, value_name = "AGE", requires = "keep", value_parser = parse_minimum_age)]
+    keep_within: Option<Duration>,
     /// Only list the backups that would be deleted.
     #[arg(short = 'n', long, requires = "keep")]
     dry_run: bool,
@@ -99,7 +104,8 @@ pub struct Prune {
 pub(super) fn prune(at: &ClusterSpec, a: &Prune, output: Output) -> Result<()> {
     let observer = Arc::new(Terminal::default().assuming_yes(a.yes));
     let target = a.target.open(at, observer.clone())?;
-    let expired = a.keep.as_ref().map_or(Ok(Vec::new()), |policy| target.expired(policy))?;
+    let minimum_age = a.keep_within.unwrap_or_default().as_secs();
+    let expired = a.keep.map_or(Ok(Vec::new()), |keep| target.expired(&Policy { keep, minimum_age }))?;
     if a.dry_run {
         if !output.is_json && !expired.is_empty() {
             println!("Would delete {}:", count(expired.len()));

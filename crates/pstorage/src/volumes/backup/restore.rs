@@ -1,10 +1,10 @@
 //! `backup restore` and `backup serve`: the commands that read one volume or path of a backup.
 
-use super::{Output, TargetChoice, backup_json, time_of};
+use super::{FilterChoice, Output, TargetChoice, backup_json, time_of};
 use crate::observer::Terminal;
 use crate::volumes::volume::settings::Settings;
 use anyhow::{Result, ensure};
-use manage::backups::{Target, VolumeBackup, is_path, short_id};
+use manage::backups::{Backup, RestoredChild, Target, VolumeBackup, is_path, short_id};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
 use serde_json::json;
@@ -14,17 +14,21 @@ use terminal::{escape, units};
 
 #[derive(clap::Args)]
 struct Selection {
-    /// The backup's id from `backup list`. Defaults to the newest backup of the volume or directory.
+    /// The backup's id from `backup list`, or `latest` for the newest backup of any cluster. Defaults to the newest backup of the
+    /// volume or directory, if only one cluster has any.
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     #[command(flatten)]
     target: TargetChoice,
+    #[command(flatten)]
+    filter: FilterChoice,
 }
 
 impl Selection {
     fn open(&self, at: &ClusterSpec, observer: &Arc<Terminal>, rate: Option<u64>) -> Result<Target> {
         let mut target = self.target.open(at, observer.clone())?;
         target.set_rate(rate);
+        target.set_filter(self.filter.filter(at, &target));
         Ok(target)
     }
 }
@@ -38,6 +42,7 @@ fn describe(found: &VolumeBackup) -> String {
 #[command(after_help = "Examples:
   pstorage -c mycl backup restore vm1
   pstorage -c mycl backup restore vm1 --backup 4f1c09ab --as vm1-monday --replicas 2:1
+  pstorage -c mycl backup restore vm1 --from-cluster east
   pstorage -c mycl backup restore /staff --as /staff-restored
   pstorage -c mycl backup restore /staff/ann/report.txt --backup 4f1c09ab
   pstorage backup restore vm1 --to-file vm1.img
@@ -46,7 +51,8 @@ fn describe(found: &VolumeBackup) -> String {
 Nothing is overwritten, and the volume or file appears only once it is complete. The volume gets the settings that it had, unless you
 give others. An encrypted volume stays encrypted. Its image file is plain text, so --to-file needs the encryption key.
 
-A path can name a directory that was backed up, or anything below one. The parent of its destination must exist.
+A path can name a directory that was backed up, or anything below one. The parent of its destination must exist. If only
+directories below the path have backups, each is restored from its newest one.
 
 A restore stops at the space that is reserved for guests. On a terminal, it waits there until you make room. Otherwise, and with
 --yes, it fails and removes what it has written.")]
@@ -99,7 +105,13 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
     at.name()?;
     if is_path(volume) {
         ensure!(settings.is_empty(), "a directory or file gets the storage settings of its parent; leave them out");
-        let (found, path) = (open()?.open_path(volume, id)?, a.new_name.as_deref().unwrap_or(volume));
+        let (target, path) = (open()?, a.new_name.as_deref().unwrap_or(volume));
+        let children = target.select_below(volume, id)?;
+        if !children.is_empty() {
+            let cluster = Cluster::new(at.clone()).with_observer(observer);
+            return restore_children(&cluster, &target, volume, &children, path, output);
+        }
+        let found = target.open_path(volume, id)?;
         let restored = Cluster::new(at.clone()).with_observer(observer).backups().restore_path(&found, path)?;
         let (id, time, files, size) =
             (short_id(found.backup.id), time_of(&found.backup), restored.files, restored.size);
@@ -114,6 +126,29 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
     let json = json!({ "backup": backup_json(&found.backup), "volume": name, "size": found.size() });
     output.line(json, &format!("Restored {} as volume `{name}`.", describe(&found)));
     Ok(())
+}
+
+fn restore_children(
+    cluster: &Cluster,
+    target: &Target,
+    parent: &str,
+    children: &[(String, Backup)],
+    destination: &str,
+    output: Output,
+) -> Result<()> {
+    let (mut all, mut size, mut files) = (Vec::new(), 0, 0);
+    let mut report = |RestoredChild { path, backup, destination, restored }: RestoredChild| {
+        size += restored.size;
+        files += restored.files;
+        all.push(json!({ "backup": backup_json(backup), "path": destination, "size": restored.size, "files": restored.files }));
+        if !output.is_json {
+            let (id, time) = (short_id(backup.id), time_of(backup));
+            println!("{}", escape::text(&format!("Restored `{path}` from backup {id} of {time} as `{destination}`.")));
+        }
+    };
+    let result = cluster.backups().restore_children(target, parent, children, destination, &mut report);
+    output.lines(json!({ "path": destination, "size": size, "files": files, "directories": all }), []);
+    Ok(result?)
 }
 
 /// Export a backed-up volume read-only over NBD, to fetch a file or to boot from it.

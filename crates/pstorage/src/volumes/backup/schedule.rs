@@ -1,9 +1,10 @@
 //! `backup schedule` and `backup scheduler`: the backups that the cluster makes by itself.
 
-use super::{Output, TargetChoice};
+use super::policy::{parse_minimum_age, parse_retention};
+use super::{Output, TargetChoice, list_json};
 use crate::observer::Terminal;
 use anyhow::{Context, Result};
-use manage::backups::{Retention, ScheduleOptions, is_path};
+use manage::backups::{Retention, ScheduleChange, ScheduleOptions, is_path};
 use manage::snapshots::{interval_text, parse_interval};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
@@ -53,7 +54,7 @@ enum Command {
     /// Stop a schedule until it is resumed.
     #[command(after_help = "Example:\n  pstorage -c mycl backup schedule pause hourly")]
     Pause { name: String },
-    /// Continue a paused schedule.
+    /// Continue a schedule that is paused, or that is held after a restore of the metadata.
     #[command(after_help = "Example:\n  pstorage -c mycl backup schedule resume hourly")]
     Resume { name: String },
     /// Remove a schedule. Its backups stay, and no longer expire.
@@ -68,13 +69,16 @@ enum Command {
   pstorage -c mycl backup schedule set nightly '*' --exclude 'tmp-*' --every 1d --at 02:30 --metadata --rate 50M
   pstorage -c mycl backup schedule set db db-data db-log --together --every 15m --keep 8,7d
   pstorage -c mycl backup schedule set files /projects '/staff/*' --every 1d --keep 30d
+  pstorage -c mycl backup schedule set hourly 'vm-*' --every 1h --keep 7d --keep-within 2d --dry-run
 
 The first run starts at once, and the others at multiples of the interval in UTC, or for weeks on Sundays.
 Volumes that match a pattern later are included then.
 A volume can also name a schedule: `pstorage volume set VOLUME --backup-schedule NAME`.
 
 The policy 24h,14d,12mo keeps a volume's last backup of each of 24 hours, 14 days and 12 months. A count without a unit keeps that many of
-the newest. A schedule deletes only its own backups, and without --keep it needs no right to delete.")]
+the newest. A schedule deletes only its own backups of what it selects, and without --keep it needs no right to delete.
+
+If a change deletes backups, or ends those of a volume, the command warns, and asks on a terminal.")]
 struct Set {
     name: String,
     /// Volume names, in which * stands for any text, or directories, with * only in the last name.
@@ -87,8 +91,12 @@ struct Set {
     #[arg(long, value_name = "HH:MM", value_parser = parse_time_of_day)]
     at: Option<Duration>,
     /// The backups to keep, in the units h, d, w, mo and y. The default is all.
-    #[arg(long, value_name = "POLICY")]
+    #[arg(long, value_name = "POLICY", value_parser = parse_retention)]
     keep: Option<Retention>,
+    /// Also keep every backup that is younger than this. A schedule keeps its value until you give another, such as 0. A new one
+    /// gets 1d, unless --keep has a count of recent backups.
+    #[arg(long, value_name = "AGE", requires = "keep", value_parser = parse_minimum_age)]
+    keep_within: Option<Duration>,
     /// Leave out the volumes or directories that match this pattern.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
@@ -103,6 +111,12 @@ struct Set {
     rate: Option<u64>,
     #[command(flatten)]
     target: TargetChoice,
+    /// Only show what the schedule would select, and which backups it would delete.
+    #[arg(short = 'n', long)]
+    dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 fn parse_time_of_day(text: &str) -> Result<Duration, &'static str> {
@@ -113,7 +127,8 @@ fn parse_time_of_day(text: &str) -> Result<Duration, &'static str> {
 }
 
 pub(super) fn schedule(at: &ClusterSpec, a: &ScheduleArgs, output: Output) -> Result<()> {
-    let cluster = Terminal::default().manage(at);
+    let assumes_yes = matches!(&a.command, Command::Set(set) if set.yes);
+    let cluster = Terminal::default().assuming_yes(assumes_yes).manage(at);
     let backups = cluster.backups();
     match &a.command {
         Command::Set(a) => set(&cluster, a, output)?,
@@ -164,14 +179,19 @@ fn set(cluster: &Cluster, a: &Set, output: Output) -> Result<()> {
         interval: Duration::from_secs(a.every),
         time_of_day: a.at.unwrap_or_default(),
         retention: a.keep,
+        minimum_age: a.keep_within,
         volumes: a.volumes.clone(),
         exclude: a.exclude.clone(),
         is_together: a.together,
         has_metadata: a.metadata,
         rate: a.rate,
     };
-    let (name, volumes) = (&a.name, cluster.backups().set_schedule(&a.name, &options)?);
-    let directories = cluster.backups().scheduled_directories(cluster.backups().schedules()?.get(name)?)?;
+    let name = &a.name;
+    let change = match a.dry_run {
+        true => cluster.backups().preview_schedule(name, &options)?,
+        false => cluster.backups().set_schedule(name, &options)?,
+    };
+    let ScheduleChange { volumes, directories, minimum_age, deselected, expiring } = change;
     let has_paths = a.volumes.iter().any(|pattern| is_path(pattern));
     if has_paths && directories.is_empty() {
         eprintln!(
@@ -182,16 +202,34 @@ fn set(cluster: &Cluster, a: &Set, output: Output) -> Result<()> {
             "pstorage: warning: the schedule selects no volume yet; quote a pattern such as 'vm-*', so that the shell keeps it"
         );
     }
-    let keeps = a.keep.map_or("all backups".into(), |policy| policy.to_string());
+    let keep_within = (minimum_age > 0).then(|| interval_text(minimum_age));
+    let mut keeps = a.keep.map_or("all backups".into(), |policy| policy.to_string());
+    keeps.extend(keep_within.iter().map(|age| format!(" and all backups younger than {age}")));
+    let (run, keep) = if a.dry_run { ("would run", "keep") } else { ("runs", "keeps") };
     let mut text = format!(
-        "Schedule `{name}` runs every {}, and keeps {keeps}. Volumes: {}.",
+        "Schedule `{name}` {run} every {}, and {keep} {keeps}. Volumes: {}.",
         interval_text(a.every),
         name_volumes(&volumes)
     );
     if !directories.is_empty() {
         text += &format!(" Directories: {}.", escape::text(&name_volumes(&directories)));
     }
-    output.line(json!({ "name": name, "volumes": volumes, "directories": directories }), &text);
+    let json = json!({
+        "name": name, "volumes": volumes, "directories": directories, "keep_within": keep_within, "deselected": deselected,
+        "expiring": list_json(&expiring),
+    });
+    output.line(json, &text);
+    if a.dry_run && !output.is_json {
+        if !deselected.is_empty() {
+            println!("It would no longer back up: {}.", escape::text(&name_volumes(&deselected)));
+        }
+        if expiring.is_empty() {
+            println!("The change would delete no backup.");
+        } else {
+            println!("The change would delete these backups:");
+            super::table(&expiring).print();
+        }
+    }
     Ok(())
 }
 

@@ -44,6 +44,9 @@ apply too. The cluster stores them with the password, for all hosts that have a 
         /// Store the target only on this host, which then prefers it to the cluster's target of that name.
         #[arg(long)]
         local: bool,
+        /// Do not ask before the target gets another repository than it has had.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// List the targets of the cluster and of this host.
     #[command(visible_alias = "ls", after_help = "Example:\n  pstorage backup target list")]
@@ -62,10 +65,11 @@ apply too. The cluster stores them with the password, for all hosts that have a 
 }
 
 pub(super) fn run(at: &ClusterSpec, a: &TargetArgs, output: Output) -> Result<()> {
-    let cluster = crate::observer::cluster(at);
+    let assumes_yes = matches!(a.command, Command::Add { yes: true, .. });
+    let cluster = crate::observer::Terminal::default().assuming_yes(assumes_yes).manage(at);
     let (backups, placement) = (cluster.backups(), |is_local| if is_local { Placement::Host } else { Placement::Both });
     match &a.command {
-        Command::Add { name, location, host_style, password_stdin, local } => {
+        Command::Add { name, location, host_style, password_stdin, local, .. } => {
             let password = |is_new| {
                 let what = if is_new { "Password for the new repository" } else { "Password of the repository" };
                 let text = String::from_utf8(read_password(*password_stdin, what, is_new)?)

@@ -208,7 +208,7 @@ pub fn schedule(cluster: &Cluster, a: &SetSchedule) -> Result<Outcome> {
 }
 
 pub fn parse_keep(text: &str) -> Result<Retention, String> {
-    let policy = text.parse::<Retention>().map_err(|e| e.to_string())?;
+    let policy = crate::volumes::backup::parse_retention(text)?;
     let is_valid = policy.as_count().is_none_or(|count| count < 255);
     if is_valid { Ok(policy) } else { Err("a schedule keeps 1 to 254 snapshots".into()) }
 }

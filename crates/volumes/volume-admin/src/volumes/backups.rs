@@ -16,6 +16,8 @@ use wire::names::MetaOutcome;
 use wire::volume::ATTACHED_BYTE;
 use wire::volume::backups::{CLAIM_BYTES, LAST_BACKUP_XATTR, SCHEDULED_BYTE, STOP_BYTE, VOLUME_SCHEDULE_XATTR};
 
+/// The time of the last `volume recover` that has left a mix of old and new blocks, in decimal seconds since 1970.
+const RECOVERED_XATTR: &str = "trusted.pstorage.recovered";
 /// A backup stops once its requests in flight have ended. The session of one that has died ends after 35 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -109,4 +111,15 @@ pub fn set_schedule(link: &mut Link, ino: InodeId, schedule: Option<&str>) -> Re
 /// Records a successful backup, so that listings need not contact its target. `time` is in seconds since 1970.
 pub fn record_success(link: &mut Link, ino: InodeId, time: i64) -> Result<()> {
     files::set_xattr(link, ino, LAST_BACKUP_XATTR, Some(time.to_string().into()))
+}
+
+/// Records that the volume may now have a content that it never had, so that its last backup from before does not expire.
+pub(crate) fn record_recovery(link: &mut Link, ino: InodeId) -> Result<()> {
+    files::set_xattr(link, ino, RECOVERED_XATTR, Some(session::keys::unix_time().to_string().into()))
+}
+
+/// Returns the time of the last recovery that has changed the volume's content, in seconds since 1970.
+pub fn last_recovery(link: &mut Link, ino: InodeId) -> Result<Option<u64>> {
+    let value = files::xattr(link, ino, RECOVERED_XATTR)?;
+    Ok(value.and_then(|value| String::from_utf8(value).ok()?.parse().ok()))
 }

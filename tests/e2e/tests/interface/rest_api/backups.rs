@@ -47,6 +47,13 @@ fn backups_are_created_restored_pruned_and_verified() -> Result<()> {
     let page = call(&admin, &format!("GET {BACKUPS}?after={}", page["next"].as_str().unwrap()), 200);
     assert_eq!(page, json!({ "items": [second], "next": null }));
     assert_eq!(call(&admin, &format!("GET {BACKUPS}?volume=other"), 200)["items"], json!([]));
+    let (cluster, volume) =
+        (second["cluster_id"].as_str().unwrap(), second["volumes"][0]["volume_id"].as_str().unwrap());
+    assert_eq!(
+        call(&admin, &format!("GET {BACKUPS}?cluster_id={cluster}&volume_id={volume}"), 200)["items"][1],
+        second
+    );
+    assert_eq!(call(&admin, &format!("GET {BACKUPS}?cluster_id={volume}"), 200)["items"], json!([]));
     assert_eq!(call(&admin, &format!("GET {BACKUPS}/{}", &id[..8]), 200), first["backup"]);
 
     call(&admin, "DELETE volumes/a", 204);
@@ -132,6 +139,14 @@ fn a_schedule_backs_up_the_volumes_that_name_it() -> Result<()> {
     c.spawn_command("scheduler", c.command("backup scheduler"))?;
     complete(&admin, "POST backup-schedules/s/run");
     assert!(call(&admin, "GET backup-schedules", 200)["items"][0]["last_complete"].is_string());
+    let narrower = json!({ "target": "nas", "interval": 365 * 86_400, "retention": "1", "keep_within": 0 });
+    complete(&admin, "POST backup-schedules/s/run");
+    let preview = call(&admin, &format!("POST backup-schedules/s/preview {narrower}"), 200);
+    assert_eq!(
+        (&preview["deselected"], &preview["expiring"][0]["volumes"][0]["name"]),
+        (&json!(["vm1"]), &json!("db"))
+    );
+    assert_eq!(call(&admin, "GET backup-schedules/s", 200)["keep_within"], 86_400);
     assert_eq!(call(&admin, r#"PATCH volumes/db {"backup_schedule": "none"}"#, 200)["backup_schedule"], Value::Null);
     assert_eq!(call(&admin, "GET backup-schedules/s", 200)["volumes"], json!(["vm1"]));
 
