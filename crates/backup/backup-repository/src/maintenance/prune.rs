@@ -59,6 +59,8 @@ pub fn run(store: &Arc<Store>, max_unused_percent: u8, monitor: &dyn Monitor) ->
         Err(error) if error.is_damage() => (Vec::new(), Box::new(error)),
         Err(error) => return Err(error),
     };
+    // If the lock was lost, the findings may be the effects of another prune.
+    lock.confirm()?;
     records.add(store, &blobs.damage(backups.iter().copied()))?;
     Err(Error::PruneBlocked { backups, cause })
 }

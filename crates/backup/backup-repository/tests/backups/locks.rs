@@ -175,6 +175,18 @@ fn breaking_the_lock_of_a_live_prune_is_safe_at_every_request() {
 }
 
 #[test]
+fn a_prune_that_has_lost_its_lock_does_not_take_another_prune_for_damage() {
+    let f = Fixture::new();
+    prepare_repacking(&f);
+    let once = std::sync::Once::new();
+    let monitor = during(Phase::Repack, || {
+        once.call_once(|| _ = f.repository.unlock(true).and_then(|_| f.repository.prune(0, &Unmonitored)).unwrap());
+    });
+    assert!(matches!(f.repository.prune(0, &monitor), Err(Error::LockLost)));
+    assert!(f.locks().is_empty());
+}
+
+#[test]
 fn a_prune_keeps_its_lease_by_refreshing_it() {
     let f = Fixture::new();
     let (_, disk, _) = prepare_repacking(&f);

@@ -10,8 +10,11 @@ use backup_repository::*;
 use backup_target::{Secret, Target};
 use jiff::Timestamp;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+/// restic sleeps for most of its time.
+const THREADS: usize = 5;
 
 #[test]
 fn every_command_of_restic_before_during_and_after_each_of_ours() {
@@ -77,31 +80,42 @@ enum Timing {
     After,
 }
 
+fn timings(script: Script, number: u64, requests: u64, coverage: Coverage) -> Vec<Timing> {
+    let (during, forced) = (Timing::During(requests / 2), Timing::Forced(3 * number % requests));
+    let middle = match coverage {
+        Coverage::EveryRequest if script.effect != Effect::AddsKey => {
+            (0..requests).map(Timing::Forced).chain([during]).collect()
+        }
+        _ => vec![if number.is_multiple_of(2) { during } else { forced }],
+    };
+    [middle, vec![Timing::Before, Timing::After]].concat()
+}
+
 fn run_all(program: &Path, coverage: Coverage) {
     let lengths = OPERATIONS.map(|operation| Case::new(program).count_requests(operation));
+    let mut cases = Vec::new();
+    for (row, script) in (0..).zip(scripts::supported_by(program)) {
+        let first = cases.len();
+        for (number, (operation, requests)) in (row..).zip(OPERATIONS.into_iter().zip(lengths)) {
+            cases.extend(
+                timings(script, number, requests, coverage).into_iter().map(|timing| (script, operation, timing)),
+            );
+        }
+        if script.effect == Effect::AddsKey && coverage == Coverage::Sample {
+            cases.truncate(first + 1);
+        }
+    }
+    let cases = Mutex::new(cases);
+    let next_case = || cases.lock().unwrap().pop();
+    let run_case = |(script, operation, timing): (Script, Operation, Timing)| {
+        // A panic names its thread.
+        let thread = std::thread::Builder::new().name(format!("{:?} {timing:?} {operation:?}", script.lines));
+        let run = move || Case::new(program).run(script, operation, timing);
+        std::thread::scope(|scope| drop(thread.spawn_scoped(scope, run).unwrap()));
+    };
     std::thread::scope(|scope| {
-        for (number, script) in (0..).zip(scripts::supported_by(program)) {
-            let is_slow = script.effect == Effect::AddsKey;
-            let mut cases = Vec::new();
-            for (operation, length) in OPERATIONS.into_iter().zip(lengths) {
-                let forced = match coverage {
-                    Coverage::EveryRequest if !is_slow => 0..length,
-                    _ => (3 * number % length)..(3 * number % length + 1),
-                };
-                let timings = [Timing::During(length / 2), Timing::Before, Timing::After].into_iter();
-                cases.extend(timings.chain(forced.map(Timing::Forced)).map(|timing| (operation, timing)));
-            }
-            if is_slow && coverage == Coverage::Sample {
-                cases.truncate(1);
-            }
-            scope.spawn(move || {
-                for (operation, timing) in cases {
-                    let name = format!("{:?} {timing:?} {operation:?}", script.lines);
-                    let run = move || Case::new(program).run(script, operation, timing);
-                    // A panic names its thread.
-                    std::thread::scope(|scope| drop(std::thread::Builder::new().name(name).spawn_scoped(scope, run)));
-                }
-            });
+        for _ in 0..THREADS {
+            scope.spawn(|| std::iter::from_fn(next_case).for_each(run_case));
         }
     });
 }

@@ -60,9 +60,13 @@ const RECENT: &[Script] = &[
     script(Effect::Keeps, &["repair snapshots --forget", "prune --max-unused 0"]),
     script(Effect::Keeps, &["repair packs PACK"]),
     script(Effect::Keeps, &["rewrite --new-host other --forget"]),
-    script(Effect::Cuts, &["rewrite --exclude 1*"]),
-    script(Effect::Cuts, &["rewrite --exclude image.json --forget"]),
-    script(Effect::Cuts, &["rewrite --exclude disk.img --exclude 2* --forget", "prune --max-unused 0"]),
+    // `rewrite` excludes files only from the trees that restic has encoded itself.
+    script(Effect::Cuts, &["repair snapshots --forget", "rewrite --exclude 1*"]),
+    script(Effect::Cuts, &["repair snapshots --forget", "rewrite --exclude image.json --forget"]),
+    script(
+        Effect::Cuts,
+        &["repair snapshots --forget", "rewrite --exclude disk.img --exclude 2* --forget", "prune --max-unused 0"],
+    ),
     script(Effect::Repairs, &["repair index", "repair snapshots"]),
     script(Effect::Repairs, &["repair index", "repair snapshots --forget"]),
 ];
