@@ -14,14 +14,14 @@ use csnap_engine::ENGINES;
 use session::ensure_as;
 use session::link::Link;
 
-pub use backup_schedule::{Attempt, Cause, Definition, Failure, Health, Progress, Runs, Schedule, Totals};
+pub use backup_schedule::{Attempt, Cause, Definition, Failure, Health, Progress, ReadBack, Runs, Schedule, Totals};
 pub use backup_scheduler::store::Listing as ScheduleListing;
 pub use backup_volumes::paths::is_path;
 pub use backup_volumes::{
-    Added, Backup, Created, Depth, DirectorySummary, Filter, Id, Labels, LockInfo, METADATA, NewTarget, PathBackup,
-    Placement, Policy, PruneReport, Restored, SaveMetadata, Secret, Target, TargetSummary, Targets, UnlockReport,
-    VerifyReport, VolumeBackup, VolumeSettings, cluster_id_of, cluster_of, contains, is_damaged, names_in, schedule_of,
-    short_id, source_id,
+    Added, Backup, Created, Depth, DirectorySummary, Filter, Id, Labels, LockInfo, METADATA, NewTarget, Newest,
+    PathBackup, Placement, Policy, PruneReport, Restored, SaveMetadata, Secret, Target, TargetSummary, Targets,
+    UnlockReport, VerifyReport, VolumeBackup, VolumeSettings, cluster_id_of, cluster_of, contains, is_damaged,
+    names_in, newest_by_source, schedule_of, short_id, source_id,
 };
 pub use parents::RestoredChild;
 pub use provisioning::Defaults;

@@ -2,7 +2,8 @@
 
 use crate::{Verdict, Warning};
 use manage::backups::{
-    Attempt, Cause, Definition, Health, NO_SCHEDULER_ADVICE, Progress, Schedule, ScheduleListing, advice_on_hold,
+    Attempt, Cause, Definition, Health, NO_SCHEDULER_ADVICE, Progress, ReadBack, Schedule, ScheduleListing,
+    advice_on_hold,
 };
 use manage::snapshots::interval_text;
 use serde_json::{Value, json};
@@ -28,6 +29,19 @@ fn time(seconds: u64) -> String {
 
 fn minimum_age(definition: &Definition) -> Option<String> {
     (definition.minimum_age > 0).then(|| interval_text(definition.minimum_age))
+}
+
+/// Returns `None` if the schedule reads no data back, or has not started to.
+pub fn read_back(schedule: &Schedule) -> Option<ReadBack> {
+    schedule.runs.maintenance.read_back.filter(|_| schedule.definition.read_back > 0)
+}
+
+fn describe_proof(state: ReadBack) -> String {
+    match (state.proved, state.unproved) {
+        (Some(since), _) => format!("the newest backups at the last check, by reads since {}", time(since)),
+        (None, 0) => "nothing yet".into(),
+        (None, count) => format!("not yet for {count} of the newest backups; see `pstorage backup list --by-volume`"),
+    }
 }
 
 fn describe_progress(Progress { activity, done, total, .. }: &Progress) -> String {
@@ -211,6 +225,8 @@ pub fn details(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
         ("together", definition.is_together.then(|| "yes".into())),
         ("metadata", definition.has_metadata.then(|| "yes".into())),
         ("rate", definition.rate.map(|rate| format!("{}/s", units::bytes(rate)))),
+        ("read back", (definition.read_back > 0).then(|| format!("{}% each week", definition.read_back))),
+        ("proved", read_back(schedule).map(describe_proof)),
         ("state", Some(state(schedule, now).into())),
         ("last complete", runs.complete.map(time)),
         ("last run", last),
@@ -237,6 +253,8 @@ pub fn schedule_json(schedule: &Schedule, now: u64) -> Value {
         "exclude": definition.exclude, "together": definition.is_together, "metadata": definition.has_metadata,
         "rate": definition.rate, "paused": definition.is_paused, "state": state(schedule, now), "running": is_running,
         "last_complete": runs.complete.map(iso), "next": schedule.due_time(now).map(|due| iso(due.max(now))),
+        "read_back": definition.read_back, "proved": read_back(schedule).and_then(|state| state.proved).map(iso),
+        "unproved": read_back(schedule).map(|state| state.unproved),
         "last_run": last, "failed": runs.failed, "failed_count": runs.failed_count, "problems": Value::from_iter(problems),
     })
 }
@@ -266,6 +284,11 @@ pub fn add_metrics(m: &mut Metrics, listing: &ScheduleListing) {
     m.gauge("backup_target_damaged", help, flag(&|s| s.runs.maintenance.damage.is_some()));
     let help = "Everything that the schedule selects has a backup from this time or later.";
     m.gauge("backup_last_complete_timestamp_seconds", help, each(&|s| s.runs.complete.map(|time| time as f64)));
+    let help =
+        "The backups that were the newest at the last check have been read back completely at this time or later.";
+    m.gauge("backup_proved_timestamp_seconds", help, each(&|s| Some(read_back(s)?.proved? as f64)));
+    let help = "Volumes and directories whose newest backup had not been read back completely at the last check.";
+    m.gauge("backup_unproved_volumes", help, each(&|s| Some(read_back(s)?.unproved.into())));
     m.gauge("backup_interval_seconds", "The schedule's interval.", each(&|s| Some(s.definition.interval as f64)));
     m.gauge(
         "backup_last_run_volumes",

@@ -6,6 +6,8 @@ use wire::access::{is_valid_pattern, matches};
 
 /// The feature level from which a schedule can have a minimum age. A scheduler of release 0.4 does not run such a schedule.
 pub const MINIMUM_AGE_LEVEL: u16 = 18;
+/// The same for reading data back.
+pub const READ_BACK_LEVEL: u16 = 18;
 /// In seconds.
 const DEFAULT_MINIMUM_AGE: u64 = 86_400;
 const INTERVAL_MAX: u64 = 366 * 86_400;
@@ -31,6 +33,9 @@ pub struct Definition {
     /// No backup expires before it is this many seconds old.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub minimum_age: u64,
+    /// The percentage of the target's data that each weekly check downloads, in addition to the new data. With 0, it downloads none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub read_back: u8,
     /// Volume names in which `*` stands for any text, and paths of directories, whose last component may have a `*`.
     pub volumes: Vec<String>,
     /// Patterns of volumes that `volumes` does not select after all.
@@ -74,10 +79,12 @@ pub enum InvalidSchedule {
     TooManyPatterns,
     #[error("the rate must be at least 64 KiB per second")]
     Rate,
+    #[error("the share of the data to read back must be at most 100 percent")]
+    ReadBack,
 }
 
-fn is_zero(number: &u64) -> bool {
-    *number == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 /// Returns the minimum age that a new schedule gets with this policy.
@@ -130,6 +137,8 @@ impl Definition {
             Err(InvalidSchedule::TooManyPatterns)
         } else if self.rate.is_some_and(|rate| rate < RATE_MIN) {
             Err(InvalidSchedule::Rate)
+        } else if self.read_back > 100 {
+            Err(InvalidSchedule::ReadBack)
         } else {
             Ok(())
         }

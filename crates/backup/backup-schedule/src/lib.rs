@@ -11,10 +11,10 @@ mod plan;
 mod runs;
 mod timing;
 
-pub use definition::{Definition, InvalidSchedule, MINIMUM_AGE_LEVEL, default_minimum_age};
+pub use definition::{Definition, InvalidSchedule, MINIMUM_AGE_LEVEL, READ_BACK_LEVEL, default_minimum_age};
 pub use health::{Cause, Health};
 pub use plan::{Candidate, groups};
-pub use runs::{Attempt, Failure, Maintenance, Outcome, Progress, Runs, Totals};
+pub use runs::{Attempt, Failure, Maintenance, Outcome, Progress, ReadBack, Runs, Totals};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Schedule {

@@ -112,6 +112,32 @@ pub struct Maintenance {
     pub delete_error: Option<String>,
     /// Why the space of deleted backups could not be freed.
     pub prune_error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_back: Option<ReadBack>,
+}
+
+/// The state of a schedule that reads its target's data back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReadBack {
+    /// When the latest share was chosen.
+    pub started: u64,
+    /// Some of it has not been read yet.
+    #[serde(rename = "unfinished")]
+    pub is_unfinished: bool,
+    /// At the last check, the newest backups of all that the schedule selects had been read completely at this time or later.
+    pub proved: Option<u64>,
+    /// The number of volumes and directories whose newest backups had not been read completely.
+    pub unproved: u32,
+}
+
+impl ReadBack {
+    /// `proofs` has an entry for the newest backup of each volume and directory.
+    pub fn finish(&mut self, is_unfinished: bool, proofs: &[Option<u64>]) {
+        self.is_unfinished = is_unfinished;
+        self.proved = proofs.iter().copied().min().flatten();
+        self.unproved = proofs.iter().filter(|proof| proof.is_none()).count() as u32;
+    }
 }
 
 /// How a run has ended.
@@ -212,6 +238,31 @@ impl Maintenance {
     pub fn is_verify_due(&self, requested: u64, now: u64) -> bool {
         (self.verified + 1..=now).contains(&requested)
             || has_passed(if self.damage.is_some() { MAINTENANCE_RETRY } else { VERIFY_INTERVAL }, self.verified, now)
+    }
+
+    fn is_share_due(&self, now: u64) -> bool {
+        self.read_back.is_none_or(|state| has_passed(VERIFY_INTERVAL, state.started, now))
+    }
+
+    /// Whether a schedule that reads `percent` of the data back each week needs a verification for that.
+    pub fn is_read_back_due(&self, percent: u8, now: u64) -> bool {
+        let is_unfinished = self.read_back.is_some_and(|state| state.is_unfinished);
+        percent > 0 && (self.is_share_due(now) || is_unfinished && has_passed(MAINTENANCE_RETRY, self.verified, now))
+    }
+
+    /// Returns the percentage of the data to read, if the schedule reads any. The further verifications within a week get 0, and
+    /// thus read only the new data and what is left of the share.
+    pub fn start_verifying(&mut self, percent: u8, now: u64) -> Option<u8> {
+        self.verified = now;
+        if percent == 0 {
+            self.read_back = None;
+            return None;
+        }
+        if !self.is_share_due(now) {
+            return Some(0);
+        }
+        self.read_back = Some(ReadBack { started: now, is_unfinished: true, ..self.read_back.unwrap_or_default() });
+        Some(percent)
     }
 
     /// Pruning reads the list of blobs of every backup, so it does not follow each deletion.

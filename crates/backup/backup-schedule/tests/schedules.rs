@@ -338,3 +338,23 @@ fn a_failed_prune_is_repeated_at_once_after_a_recovery_or_a_request() {
     assert!(!maintenance.is_prune_worth_retrying(false, START));
     assert!(maintenance.is_prune_worth_retrying(true, START) && maintenance.is_prune_worth_retrying(false, START + 1));
 }
+
+#[test]
+fn a_share_is_chosen_once_a_week_and_continued_each_hour() {
+    let (mut maintenance, hour, week) = (Maintenance::default(), 3600, 7 * 86_400);
+    assert!(maintenance.is_read_back_due(10, 5) && !maintenance.is_read_back_due(0, 5));
+    assert_eq!(maintenance.start_verifying(10, 5), Some(10));
+    assert_eq!([hour, hour + 5].map(|now| maintenance.is_read_back_due(10, now)), [false, true]);
+    assert_eq!(maintenance.start_verifying(10, hour + 5), Some(0));
+
+    let state = maintenance.read_back.as_mut().unwrap();
+    for (proofs, expected) in [(&[Some(7), None][..], (None, 1)), (&[], (None, 0)), (&[Some(7), Some(6)], (Some(6), 0))]
+    {
+        state.finish(false, proofs);
+        assert_eq!((state.proved, state.unproved), expected);
+    }
+    assert_eq!([week, week + 5].map(|now| maintenance.is_read_back_due(10, now)), [false, true]);
+    assert_eq!(maintenance.start_verifying(10, week + 5), Some(10));
+    assert_eq!(maintenance.read_back.unwrap().proved, Some(6));
+    assert_eq!((maintenance.start_verifying(0, week + 6), maintenance.read_back), (None, None));
+}

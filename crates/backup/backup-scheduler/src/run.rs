@@ -2,11 +2,11 @@
 
 use crate::control::Control;
 use crate::service::Host;
-use crate::store::{self, Listing};
+use crate::store::{self, Listing, Selected};
 use crate::work::{Clock, OpenTarget, Work};
 use anyhow::{Result, anyhow};
 use backup_schedule::{Outcome, Runs, Schedule};
-use backup_volumes::{Depth, Target};
+use backup_volumes::{Backup, Depth, METADATA, Series, Target};
 use session::error::ErrorKind;
 use session::leader::Leader;
 use session::link::{CONNECT_TIMEOUT, Link};
@@ -124,9 +124,10 @@ impl Run<'_> {
         if definition.retention.is_some() && is_prune_due {
             self.prune(target)?;
         }
-        if !self.control.is_cancelled()
-            && self.runs.maintenance.is_verify_due(definition.verify_requested, self.clock.now())
-        {
+        let (maintenance, now) = (&self.runs.maintenance, self.clock.now());
+        let is_verify_due = maintenance.is_verify_due(definition.verify_requested, now)
+            || maintenance.is_read_back_due(definition.read_back, now);
+        if is_verify_due && !self.control.is_cancelled() {
             self.verify(target)?;
         }
         Ok(())
@@ -149,12 +150,20 @@ impl Run<'_> {
     }
 
     fn verify(&mut self, target: &Target) -> Result<()> {
-        let now = self.clock.now();
-        let before = std::mem::replace(&mut self.runs.maintenance.verified, now);
+        let (control, now, before) = (self.control, self.clock.now(), self.runs.maintenance.clone());
+        let share = self.runs.maintenance.start_verifying(self.schedule.definition.read_back, now);
         self.save()?;
         self.control.begin(format!("verifying target {}", target.name()));
-        match self.supervise(|| target.verify(Depth::Structure))? {
-            Ok(report) => {
+        let verify = || match share {
+            None => Ok((target.verify(Depth::Structure)?, Vec::new())),
+            Some(percent) => {
+                let report = target.verify_until(Depth::Share(percent), &|| control.is_next_due())?;
+                anyhow::Ok((report, target.list_with_proofs()?))
+            }
+        };
+        match self.supervise(verify)? {
+            Ok((report, all)) => {
+                self.record_proofs(&all, report.packs_postponed > 0)?;
                 let (objects, backups) = (report.damaged_objects.len(), report.unrestorable.len());
                 let objects = if objects == 1 { "1 object is".into() } else { format!("{objects} objects are") };
                 let backups = if backups == 1 { "1 backup".into() } else { format!("{backups} backups") };
@@ -163,10 +172,22 @@ impl Run<'_> {
             }
             Err(e) => {
                 self.control.warn(&format!("cannot verify the target: {e:#}"));
-                self.runs.maintenance.verified = before;
+                self.runs.maintenance = before;
             }
         }
         self.save_without_progress()
+    }
+
+    fn record_proofs(&mut self, all: &[Backup], is_unfinished: bool) -> Result<()> {
+        let Some(state) = &mut self.runs.maintenance.read_back else { return Ok(()) };
+        let Schedule { name, definition, .. } = self.schedule;
+        let selected = Selected::read(&mut self.link, name, definition)?;
+        let series = Series::of(all, selected.cluster, name);
+        let files = selected.volumes.iter().chain(&selected.directories);
+        let metadata = definition.has_metadata.then(|| series.proved(METADATA, None));
+        let proofs = Vec::from_iter(files.map(|(name, ino)| series.proved(name, Some(*ino))).chain(metadata));
+        state.finish(is_unfinished, &proofs);
+        Ok(())
     }
 
     /// Does some work in another thread. If the session ends, so does the lock, and the work is cancelled.

@@ -48,7 +48,7 @@ pub fn is_incomplete(backup: &Backup, path: &str) -> bool {
 
 /// A suspect backup of a volume or directory may lack what an earlier one has.
 pub(crate) fn is_suspect(backup: &Backup, name: &str) -> bool {
-    backup.is_unrestorable || backup.is_rewritten || is_damaged(backup, name) || is_incomplete(backup, name)
+    backup.is_unrestorable || is_damaged(backup, name) || is_incomplete(backup, name) || backup.is_rewritten
 }
 
 /// Starts the tag with the time of the volume's last `volume recover`, if that has left it with a mix of old and new blocks.
@@ -142,6 +142,11 @@ impl Target {
         Ok(listing.backups)
     }
 
+    /// Returns the backups whose tags restic has removed. They name no volumes or directories.
+    pub fn list_untagged(&self) -> Result<Vec<Backup>> {
+        Ok(self.repository.list(&self.monitor(&*self.observer)).map_err(classify)?.untagged)
+    }
+
     /// Returns the full ids that start with these, and those of their backups that can be read.
     pub fn find(&self, ids: &[String]) -> Result<(Vec<Id>, Vec<Backup>)> {
         let Listing { mut backups, untagged, damaged } =
@@ -150,6 +155,7 @@ impl Target {
         let all = || backups.iter().map(|backup| backup.id).chain(damaged.iter().map(|(id, _)| *id));
         let found = ids.iter().map(|id| find_id(all(), id)).collect::<Result<BTreeSet<_>>>()?;
         backups.retain(|backup| found.contains(&backup.id));
+        self.repository.read_log().map_err(classify)?.annotate(&mut backups);
         Ok((found.into_iter().collect(), backups))
     }
 
@@ -228,8 +234,7 @@ impl Target {
     }
 
     pub fn verify(&self, depth: Depth) -> Result<VerifyReport> {
-        self.observer.enable_cancellation()?;
-        self.repository.verify(depth, &self.monitor(&*self.observer)).map_err(classify)
+        self.verify_until(depth, &|| false)
     }
 }
 

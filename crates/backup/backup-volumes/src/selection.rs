@@ -273,7 +273,10 @@ impl Target {
     pub(crate) fn select(&self, name: &str, id: Option<&str>) -> Result<Backup> {
         let all = self.list()?;
         let choice = self.choice(&all, name, id);
-        let chosen = choice.newest()?;
+        let chosen = match choice.newest() {
+            Ok(chosen) => chosen,
+            Err(error) => return self.select_untagged(id)?.ok_or(error),
+        };
         if id.is_none_or(|id| id == LATEST) {
             choice.doubts(chosen).iter().for_each(|doubt| self.observer.warn(doubt));
             advice_on_group(chosen, name).inspect(|advice| self.observer.note(advice));
@@ -281,11 +284,33 @@ impl Target {
         Ok(chosen.clone())
     }
 
+    /// Only its id can select a backup whose tags restic has removed.
+    fn select_untagged(&self, id: Option<&str>) -> Result<Option<Backup>> {
+        let mut untagged = self.list_untagged()?;
+        let ids = || untagged.iter().map(|backup| backup.id);
+        let Some(found) = id.and_then(|id| find_id(ids(), id).ok()) else {
+            if !untagged.is_empty() {
+                let ids = enumerate(ids().rev().map(short_id).collect());
+                self.observer.note(&format!(
+                    "restic has removed the tags of these backups, so only --backup selects them: {ids}"
+                ));
+            }
+            return Ok(None);
+        };
+        self.observer.warn(&format!(
+            "restic has removed the tags of backup {}, so nothing shows whether it has also removed data",
+            short_id(found)
+        ));
+        untagged.retain(|backup| backup.id == found);
+        Ok(untagged.pop())
+    }
+
     /// If only directories below a path have backups, returns each of them with its newest backup. Otherwise it returns nothing.
     pub fn select_below(&self, path: &str, id: Option<&str>) -> Result<Vec<(String, Backup)>> {
         let (path, all) = (paths::normalize(path)?, self.list()?);
         let choice = self.choice(&all, &path, id);
-        if choice.eligible()?.iter().any(|backup| choice.is_candidate(backup)) {
+        // [`Self::select`] reports an unknown id, or finds it among the backups without tags.
+        if choice.eligible().map_or(true, |eligible| eligible.iter().any(|backup| choice.is_candidate(backup))) {
             return Ok(Vec::new());
         }
         Ok(choice.newest_below()?.into_iter().map(|(path, backup)| (path.into(), backup.clone())).collect())

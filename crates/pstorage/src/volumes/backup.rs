@@ -1,5 +1,6 @@
 //! `backup`: backs up volumes and directories to S3 or a local directory, and restores them.
 
+mod by_volume;
 mod maintenance;
 mod policy;
 mod restore;
@@ -83,6 +84,7 @@ enum Command {
   pstorage backup list
   pstorage backup list vm1 --json | jq -r '.backups[-1].time'
   pstorage backup list --from-cluster self
+  pstorage backup list --by-volume
   pstorage backup delete $(pstorage backup list --volume-id 9c1e07b2 --ids)"
     )]
     List {
@@ -95,6 +97,9 @@ enum Command {
         /// Print only the ids of the backups, one on each line.
         #[arg(long)]
         ids: bool,
+        /// Print a line for each volume and directory, with its newest backup and the newest that was proved readable.
+        #[arg(long, conflicts_with = "ids")]
+        by_volume: bool,
     },
     Restore(Box<restore::Restore>),
     Serve(restore::Serve),
@@ -142,13 +147,14 @@ pub fn backup(at: &ClusterSpec, a: &BackupArgs) -> Result<()> {
         Command::Create(a) => create(at, a, output),
         Command::Schedule(a) => schedule::schedule(at, a, output),
         Command::Scheduler(a) => schedule::scheduler(at, a),
-        Command::List { volume, target, filter, ids } => {
+        Command::List { volume, target, filter, ids, by_volume } => {
             let target = target.open(at, Arc::default())?;
-            let all = target.list()?;
+            let all = target.list_with_proofs()?;
             let shown = filter.filter(at, &target).apply(&all, volume.as_deref())?;
             let json = json!({ "backups": list_json(&shown) });
             match ids {
                 true => output.lines(json, shown.iter().map(|backup| backup.id.to_string())),
+                false if *by_volume => by_volume::print(&shown, &Labels::of(&all), output),
                 false => output.table(json, &labelled_table(&shown, &Labels::of(&all)), "There are no backups."),
             }
             Ok(())
@@ -206,6 +212,10 @@ fn time_of(backup: &Backup) -> String {
     units::time(backup.time.as_second().saturating_mul(1_000_000_000))
 }
 
+fn proof_of(backup: &Backup) -> String {
+    backup.proved.map_or("-".into(), |time| units::time(time.as_second().saturating_mul(1_000_000_000)))
+}
+
 fn table(all: &[Backup]) -> Table {
     labelled_table(all, &Labels::of(all))
 }
@@ -251,6 +261,7 @@ fn backup_json(backup: &Backup) -> Value {
         "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "schedule": schedule_of(backup),
         "volumes": volumes, "directories": Value::from_iter(directories), "metadata": backup.image(METADATA).is_some(),
         "cluster_id": cluster_id_of(backup), "stored": backup.stored.map(|time| format!("{time:.0}")),
+        "proved": backup.proved.map(|time| format!("{time:.0}")), "rewritten": backup.is_rewritten,
     })
 }
 

@@ -83,6 +83,8 @@ function backupTable(target, only) {
   const content = (backup, all) => [
     backup.metadata ? "Metadata" : `${some(contentOf(backup), 3)}${isDamaged(backup) ? " (damaged)" : ""}`,
     origin(backup, all),
+    backup.rewritten && note("rewritten by restic"),
+    backup.proved && note(`read back since ${utc(seconds(backup.proved))} UTC`),
   ];
   const columns = all => [
     ["Taken", backup => [h("b", relative(backup.time)), note(`${utc(seconds(backup.time))} UTC`)]],

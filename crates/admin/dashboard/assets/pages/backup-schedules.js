@@ -33,12 +33,17 @@ function minimumAges({ retention, keep_within: current }) {
   return [...(retention ? [] : [["", "Default"]]), ["0s", "None"], ...ages];
 }
 
+function shares({ read_back: current }) {
+  const percentages = [...new Set([current || 10, 10, 25, 100])].sort((a, b) => a - b);
+  return [["0", "Nothing"], ...percentages.map(percent => [String(percent), `The new data and ${percent}% of all`])];
+}
+
 /** Changes `old`, or adds a schedule if that has no name. */
 export async function scheduleAction(old, existing) {
   const policy = keep => keep && parseList(keep).join();
   // The path of a directory may contain a space or a comma.
   const listOf = (text, before) => (before && text === before.join(" ") ? before : parseList(text));
-  const body = ({ target, interval, at, keep, within, patterns, exclude, together, metadata }) => ({
+  const body = ({ target, interval, at, keep, within, patterns, exclude, together, metadata, share }) => ({
     target,
     interval: parseInterval(interval),
     time_of_day: at && seconds(`1970-01-01 ${at}`),
@@ -49,6 +54,7 @@ export async function scheduleAction(old, existing) {
     together,
     metadata,
     rate: old.rate,
+    read_back: Number(share),
   });
   const routeOf = values => path`backup-schedules/${old.name ?? requireNew(values.name, existing)}`;
   let previewed;
@@ -98,6 +104,13 @@ export async function scheduleAction(old, existing) {
         value: old.retention ? (old.keep_within ? intervalText(old.keep_within) : "0s") : "",
         choices: minimumAges(old),
       },
+      {
+        name: "share",
+        label: "Read back each week",
+        value: String(old.read_back ?? 0),
+        choices: shares(old),
+        hint: "This proves over time that the backups are readable. A provider may charge for the downloads.",
+      },
       { name: "together", label: "Back up all volumes at one instant", type: "checkbox", checked: old.together },
       { name: "metadata", label: "Also back up the cluster's metadata", type: "checkbox", checked: old.metadata },
     ],
@@ -111,6 +124,7 @@ export async function scheduleAction(old, existing) {
       ["--target", values.target, "--every", values.interval],
       [option("--at", values.at), option("--keep", policy(values.keep)), option("--keep-within", values.within), option("--rate", old.rate)],
       [option("--together", values.together), option("--metadata", values.metadata)],
+      option("--read-back", Number(values.share) || null),
     ],
     done: ({ name, volumes, directories: { length } }) =>
       `Saved schedule ${name}, which selects ${count(volumes.length, "volume")}` +
@@ -156,6 +170,11 @@ function selection({ patterns, exclude, metadata }) {
   return `${volumes}${exclude.length ? `, except ${exclude.join(" ")}` : ""}${metadata ? ", and the metadata" : ""}`;
 }
 
+function lastComplete({ last_complete: time, proved, unproved }) {
+  const proof = proved ? `read back since ${utc(seconds(proved))} UTC` : unproved > 0 && `${unproved} not read back yet`;
+  return [time ? relative(time) : "Never", proof && note(proof)];
+}
+
 function nextRun({ name, running, last_run: run, next_run: time }) {
   if (running && run) return [progress(`Run of ${name}`, run.done, run.total), note(run.activity)];
   return time ? relative(time) : UNKNOWN;
@@ -167,7 +186,7 @@ export function scheduleCard() {
     ["State", schedule => stateBadge(STATES, schedule.state), ".state"],
     ["When", schedule => [every(schedule.interval), note(`keeping ${schedule.retention ?? "all"}`)], ".half"],
     ["Target", schedule => schedule.target, ".half"],
-    ["Last complete", schedule => (schedule.last_complete ? relative(schedule.last_complete) : "Never"), ".half"],
+    ["Last complete", lastComplete, ".half"],
     ["Next run", nextRun, ".half"],
     ["", buttons, ".actions"],
   ];

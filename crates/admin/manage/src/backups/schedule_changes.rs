@@ -2,7 +2,7 @@
 
 use super::{Backup, Backups, METADATA, Retention, Targets, names_in};
 use crate::{ErrorKind, Observer, Result};
-use backup_schedule::{Definition, MINIMUM_AGE_LEVEL, default_minimum_age};
+use backup_schedule::{Definition, MINIMUM_AGE_LEVEL, READ_BACK_LEVEL, default_minimum_age};
 use backup_scheduler::store::{self, Listing, Selected};
 use backup_volumes::paths;
 use session::leader::Leader;
@@ -44,6 +44,8 @@ pub struct ScheduleOptions {
     pub has_metadata: bool,
     /// The most bytes per second that a run reads.
     pub rate: Option<u64>,
+    /// The percentage of the target's data that each weekly check downloads, in addition to the new data. With 0, it downloads none.
+    pub read_back: u8,
 }
 
 /// The effect of setting a schedule.
@@ -98,6 +100,7 @@ impl ScheduleOptions {
             is_together,
             has_metadata,
             rate: rate.filter(|rate| *rate > 0),
+            read_back: self.read_back,
             ..Definition::default()
         };
         definition.check().map_err(|e| error_as!(InvalidInput, "{e}"))?;
@@ -139,6 +142,9 @@ impl<'a> Plan<'a> {
             new.minimum_age = inherited_minimum_age(link, old, &new)?;
         } else if new.minimum_age > 0 {
             require_minimum_age(link)?;
+        }
+        if new.read_back > 0 {
+            volumes::require_level(link, READ_BACK_LEVEL, "a schedule that reads its backups back")?;
         }
         let selected = Selected::read(link, name, &new)?;
         for (count, noun) in [(selected.volumes.len(), "volumes"), (selected.directories.len(), "directories")] {

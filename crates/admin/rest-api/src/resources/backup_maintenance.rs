@@ -17,6 +17,8 @@ pub struct Verification {
     /// Downloads and checks all data. Otherwise only its presence and size are checked.
     #[serde(default)]
     read_data: bool,
+    /// Without `read_data`, downloads and checks the new data, and this percentage of all, from what was read longest ago.
+    read_back: Option<Int<0, 100>>,
 }
 
 #[derive(Clone, Serialize, JsonSchema)]
@@ -45,7 +47,8 @@ pub fn verify(
 ) -> Result<Accepted, Error> {
     let monitor = call.monitor.clone();
     start(call, (at.target, None), retry, move |cluster, target| {
-        let found = cluster.backups().verify(&target, if how.read_data { Depth::Data } else { Depth::Structure })?;
+        let depth = Depth::new(how.read_data, how.read_back.map(|percent| percent.get() as u8));
+        let found = cluster.backups().verify(&target, depth)?;
         let verified = Some(VerifyResult {
             backups: found.snapshots,
             damaged_objects: found.damaged_objects.iter().map(damage).collect(),

@@ -38,6 +38,12 @@ pub struct BackupSchedule {
     together: bool,
     metadata: bool,
     rate: Option<u64>,
+    /// The percentage of the target's data that it downloads each week.
+    read_back: u8,
+    /// The backups that were the newest at its last check have been read back completely at this time or later.
+    proved: Option<Time>,
+    /// The number of volumes and directories whose newest backup had not been read back completely at its last check.
+    unproved: Option<u32>,
     paused: bool,
     /// A restore of the metadata has paused it.
     held: bool,
@@ -143,6 +149,7 @@ impl BackupSchedule {
     fn new(schedule: &Schedule, now: u64) -> BackupSchedule {
         let Schedule { name, definition, runs, is_running } = schedule.clone();
         let (failures, problems) = (runs.failed.into_iter(), overview::backups::problems(schedule, now).into_iter());
+        let read_back = overview::backups::read_back(schedule);
         BackupSchedule {
             name,
             target: definition.target,
@@ -156,6 +163,9 @@ impl BackupSchedule {
             together: definition.is_together,
             metadata: definition.has_metadata,
             rate: definition.rate,
+            read_back: definition.read_back,
+            proved: read_back.and_then(|state| state.proved).map(Time),
+            unproved: read_back.map(|state| state.unproved),
             paused: definition.is_paused,
             held: schedule.is_held(),
             running: is_running,
@@ -216,6 +226,8 @@ pub struct NewBackupSchedule {
     metadata: bool,
     /// The most bytes per second that a run reads.
     rate: Option<Rate>,
+    /// Each week, it downloads and checks the target's new data, and this percentage of all. By default, it downloads none.
+    read_back: Option<Int<0, 100>>,
 }
 
 fn options(call: &Call, new: NewBackupSchedule) -> Result<ScheduleOptions, Error> {
@@ -230,6 +242,7 @@ fn options(call: &Call, new: NewBackupSchedule) -> Result<ScheduleOptions, Error
         is_together: new.together,
         has_metadata: new.metadata,
         rate: new.rate.map(Int::get),
+        read_back: new.read_back.map_or(0, |percent| percent.get() as u8),
         // A target of this host alone would otherwise be copied into the cluster.
         target: Some(backup_targets::find(&call.cluster, &new.target).map(|_| new.target.0)?),
     })

@@ -44,6 +44,10 @@ pub struct Backup {
     directories: Vec<BackedUpDirectory>,
     /// It holds the cluster's metadata.
     metadata: bool,
+    /// All its data has been read back at this time or later. It is null if that is unknown, and in the results of operations.
+    proved: Option<Time>,
+    /// restic has rewritten it, and may have removed parts. A verification finds out.
+    rewritten: bool,
     /// Sorts the backups by time.
     #[serde(skip)]
     cursor: String,
@@ -98,6 +102,8 @@ impl From<&backups::Backup> for Backup {
                 damaged: is_damaged(backup, &directory.path),
             })),
             metadata: backup.image(METADATA).is_some(),
+            proved: backup.proved.map(|time| Time(time.as_second().try_into().unwrap_or(0))),
+            rewritten: backup.is_rewritten,
             cursor: format!("{:021}-{}", backup.time.as_nanosecond().max(0), backup.id),
         }
     }
@@ -142,7 +148,8 @@ pub fn list(
 ) -> Result<Remote<Page<Backup>>, Error> {
     let BackupFilter { volume, cluster_id, volume_id, after, limit } = query;
     let filter = Filter { cluster: cluster_id.map(|id| id.0), source: volume_id.map(|id| id.0), own_cluster: None };
-    let selected = with_target(&call, &at.target, |target| Ok(filter.apply(&target.list()?, volume.as_deref())?))?;
+    let selected =
+        with_target(&call, &at.target, |target| Ok(filter.apply(&target.list_with_proofs()?, volume.as_deref())?))?;
     Ok(Remote(Paging { after, limit }.page(selected.iter().map(Backup::from), |backup| &backup.cursor)))
 }
 

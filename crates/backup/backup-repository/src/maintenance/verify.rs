@@ -33,6 +33,13 @@ pub enum Depth {
     Data,
 }
 
+impl Depth {
+    /// Returns the deeper of what a user has asked for.
+    pub fn new(reads_all: bool, share: Option<u8>) -> Self {
+        if reads_all { Self::Data } else { share.map_or(Self::Structure, Self::Share) }
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct VerifyReport {
     pub snapshots: usize,

@@ -1,6 +1,6 @@
 //! `backup verify`, `delete`, `prune` and `unlock`.
 
-use super::policy::{parse_minimum_age, parse_retention};
+use super::policy::{parse_minimum_age, parse_retention, parse_share};
 use super::{Output, TargetChoice, list_json, table};
 use crate::observer::Terminal;
 use anyhow::{Result, ensure};
@@ -16,21 +16,23 @@ use terminal::{escape, units};
 #[command(after_help = "Examples:
   pstorage backup verify
   pstorage backup verify --read-data
+  pstorage backup verify --read-back 10%
 
 It names each damaged object and each affected backup, and then exits with 1.")]
 pub struct Verify {
     /// Download and check all data. Otherwise only its presence and size are checked.
     #[arg(long)]
     read_data: bool,
+    /// Download and check the new data and this share of all, starting with what was read longest ago.
+    #[arg(long, value_name = "PERCENT", value_parser = parse_share, conflicts_with = "read_data")]
+    read_back: Option<u8>,
     #[command(flatten)]
     target: TargetChoice,
 }
 
 pub(super) fn verify(at: &ClusterSpec, a: &Verify, output: Output) -> Result<()> {
     let target = a.target.open(at, Arc::default())?;
-    let report = crate::observer::cluster(at)
-        .backups()
-        .verify(&target, if a.read_data { Depth::Data } else { Depth::Structure })?;
+    let report = crate::observer::cluster(at).backups().verify(&target, Depth::new(a.read_data, a.read_back))?;
     let (objects, backups) = (report.damaged_objects.iter(), report.unrestorable.iter());
     if !output.is_json {
         objects.clone().for_each(|(object, cause)| println!("Object {object} is damaged: {cause}."));
@@ -39,10 +41,15 @@ pub(super) fn verify(at: &ClusterSpec, a: &Verify, output: Output) -> Result<()>
     let json = json!({
         "backups": report.snapshots,
         "read_data": a.read_data,
+        "read": report.bytes_read,
         "damaged_objects": Value::from_iter(objects.map(|(name, cause)| json!({ "name": name, "cause": cause.to_string() }))),
         "unrestorable": Value::from_iter(backups.map(|(id, cause)| json!({ "id": id, "cause": cause.to_string() }))),
     });
-    let what = if a.read_data { "all data" } else { "the structure" };
+    let what = match a.read_back {
+        Some(_) => format!("the structure and {}", units::bytes(report.bytes_read)),
+        None if a.read_data => "all data".into(),
+        None => "the structure".into(),
+    };
     let result = if report.is_healthy() { ", and found no damage" } else { "" };
     output.line(json, &format!("Checked {what} of {}{result}.", count(report.snapshots)));
     ensure!(report.is_healthy(), "target `{}` is damaged; {}", target.name(), advice_on_damage(&report));

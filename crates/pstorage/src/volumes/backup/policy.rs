@@ -1,4 +1,4 @@
-//! Parses the values of `--keep` and `--keep-within`.
+//! Parses the values of `--keep`, `--keep-within` and `--read-back`.
 
 use manage::backups::Retention;
 use std::time::Duration;
@@ -29,6 +29,11 @@ pub fn parse_retention(text: &str) -> Result<Retention, String> {
 /// Only 0 needs no unit.
 pub fn parse_minimum_age(text: &str) -> Result<Duration, String> {
     if text.trim() == "0" { Ok(Duration::ZERO) } else { input::duration::with_unit(text) }
+}
+
+pub fn parse_share(text: &str) -> Result<u8, &'static str> {
+    let percent = text.trim().trim_end_matches('%').parse().ok();
+    percent.filter(|percent| *percent <= 100).ok_or("expected a whole percentage from 0 to 100, such as 10%")
 }
 
 #[cfg(test)]

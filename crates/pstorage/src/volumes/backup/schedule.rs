@@ -1,6 +1,6 @@
 //! `backup schedule` and `backup scheduler`: the backups that the cluster makes by itself.
 
-use super::policy::{parse_minimum_age, parse_retention};
+use super::policy::{parse_minimum_age, parse_retention, parse_share};
 use super::{Output, TargetChoice, list_json};
 use crate::observer::Terminal;
 use anyhow::{Context, Result};
@@ -109,6 +109,9 @@ struct Set {
     /// Most bytes per second to read, such as 50M.
     #[arg(long, value_name = "BYTES", value_parser = parse_bandwidth)]
     rate: Option<u64>,
+    /// Each week, download and check the target's new data and this share of all, such as 10%.
+    #[arg(long, value_name = "PERCENT", value_parser = parse_share)]
+    read_back: Option<u8>,
     #[command(flatten)]
     target: TargetChoice,
     /// Only show what the schedule would select, and which backups it would delete.
@@ -185,6 +188,7 @@ fn set(cluster: &Cluster, a: &Set, output: Output) -> Result<()> {
         is_together: a.together,
         has_metadata: a.metadata,
         rate: a.rate,
+        read_back: a.read_back.unwrap_or(0),
     };
     let name = &a.name;
     let change = match a.dry_run {
