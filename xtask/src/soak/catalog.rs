@@ -206,6 +206,10 @@ pub const SOAKS: &[Soak] = &[
     ignored("backup-seeds", "backup-repository", "backups", "seeded::")
         .short("PSTORAGE_SEEDS=6..10 seeded::")
         .in_spare_time(),
+    ignored("backup-model", "backup-scheduler", "model", "")
+        .short("PSTORAGE_SEEDS=6..12")
+        .installs(Tools::S3Servers)
+        .in_spare_time(),
     ignored("csnap-seeds", "csnap", "sim", "").short("PSTORAGE_SEEDS=24..40").in_spare_time(),
     ignored("ha-seeds", "ha", "managers", "").short("PSTORAGE_SEEDS=100..200").in_spare_time(),
     ignored("mirror-seeds", "mirror", "mirror", "").short("PSTORAGE_SEEDS=600..2000").in_spare_time(),
