@@ -4,7 +4,7 @@ use crate::files::fs::progress;
 use anyhow::{Context, Result};
 use indicatif::ProgressBar;
 use manage::{Cluster, ClusterSpec, Observer};
-use net::SignalFlag;
+use net::{SignalFlag, TerminationFlag};
 use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,6 +14,7 @@ pub struct Terminal {
     assumes_yes: bool,
     bar: Mutex<Option<ProgressBar>>,
     stop: Mutex<Option<SignalFlag>>,
+    termination: Mutex<Option<TerminationFlag>>,
 }
 
 impl Terminal {
@@ -78,12 +79,17 @@ impl Observer for Terminal {
     }
 
     fn enable_cancellation(&self) -> Result<()> {
+        *lock(&self.termination) = Some(TerminationFlag::install().context("failed to install signal handlers")?);
         *lock(&self.stop) = Some(SignalFlag::install().context("failed to install signal handlers")?);
         Ok(())
     }
 
     fn is_cancelled(&self) -> bool {
         lock(&self.stop).as_ref().is_some_and(SignalFlag::is_set)
+    }
+
+    fn is_terminated(&self) -> bool {
+        lock(&self.termination).as_ref().is_some_and(TerminationFlag::is_set)
     }
 
     fn start_conversion(&self) -> bool {

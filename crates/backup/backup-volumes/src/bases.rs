@@ -4,7 +4,7 @@
 //! backup names the UUID of its snapshot, so after any surprise the two simply do not match, and the whole volume is read.
 
 use crate::catalog::short_id;
-use crate::claims::Claims;
+use crate::claims::{Claims, GivesWay};
 use crate::source::version;
 use crate::targets::Target;
 use anyhow::Result;
@@ -89,10 +89,10 @@ impl<'a> Bases<'a> {
 
     /// Waits for other backups of the volumes to this repository, and takes the snapshots. `earlier` is brought up to date if it
     /// lacks the backup of a snapshot.
-    pub fn take(&self, earlier: &mut Cow<[Backup]>, is_scheduled: bool) -> Result<Claims> {
+    pub fn take(&self, earlier: &mut Cow<[Backup]>, gives_way: GivesWay) -> Result<Claims> {
         let mut has_waited = false;
         loop {
-            if let Some(claims) = with_link(self.at, |link| self.try_take(link, earlier, is_scheduled))? {
+            if let Some(claims) = with_link(self.at, |link| self.try_take(link, earlier, gives_way))? {
                 return Ok(claims);
             } else if !std::mem::replace(&mut has_waited, true) {
                 self.observer.status(&format!("Waiting for another backup of `{}` to end.", self.names.join("`, `")));
@@ -102,7 +102,7 @@ impl<'a> Bases<'a> {
         }
     }
 
-    fn try_take(&self, link: &mut Link, earlier: &mut Cow<[Backup]>, is_scheduled: bool) -> Result<Option<Claims>> {
+    fn try_take(&self, link: &mut Link, earlier: &mut Cow<[Backup]>, gives_way: GivesWay) -> Result<Option<Claims>> {
         let mut files = Vec::new();
         // All commands lock volumes in the order of their names.
         for name in BTreeSet::from_iter(self.names) {
@@ -115,7 +115,7 @@ impl<'a> Bases<'a> {
             files.push(file);
         }
         let inodes = files.iter().map(|file| file.ino).collect();
-        let Some(claims) = Claims::take(self.at, inodes, self.repository(), is_scheduled)? else { return Ok(None) };
+        let Some(claims) = Claims::take(self.at, inodes, self.repository(), gives_way)? else { return Ok(None) };
         files.iter().try_for_each(|file| self.delete_leftovers(link, file, earlier))?;
         let wanted = Vec::from_iter(self.names.iter().map(|name| format!("{name}@{}", self.name)));
         snapshots::take(self.engines, link, &Vec::from_iter(wanted.iter().map(String::as_str)), Some(Engine::Native))?;

@@ -1,6 +1,7 @@
-//! The locks that a backup holds on its volumes. A thread keeps their session alive, and stops a scheduled backup
+//! The locks that a backup holds on its volumes. A thread keeps their session alive, and stops the backup
 //! when a command needs a volume or a guest needs the space.
 
+use crate::create::Origin;
 use anyhow::{Context, Result};
 use session::cluster::ClusterSpec;
 use session::error_as;
@@ -14,12 +15,9 @@ use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::volumes::{RELEASE_TIMEOUT, backups};
 use volume_stack::{Abort, Volume};
-use wire::names::{MetaOp, MetaOutcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// With less free space than this, and than a twentieth of its capacity, the cluster could be full before a snapshot is deleted.
-const HEADROOM: u64 = 1 << 30;
+pub(crate) const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Flags {
@@ -52,15 +50,15 @@ impl Claims {
         at: &ClusterSpec,
         volumes: Vec<InodeId>,
         repository: u32,
-        is_scheduled: bool,
+        gives_way: GivesWay,
     ) -> Result<Option<Claims>> {
         let (flags, (reply, replies)) = (Arc::new(Flags::default()), sync_channel(1));
         let (at, shared) = (at.clone(), flags.clone());
-        let hold = move || match lock_all(&at, &volumes, repository, is_scheduled) {
+        let hold = move || match lock_all(&at, &volumes, repository, gives_way) {
             Ok(Some(link)) => {
                 _ = reply.send(Ok(true));
                 // Without the session, the backup can only be duplicated or hold up a command, so it continues.
-                _ = keep_alive(link, if is_scheduled { &volumes } else { &[] }, &shared);
+                _ = keep_alive(link, &volumes, gives_way, &shared);
             }
             other => _ = reply.send(other.map(|_| false)),
         };
@@ -80,6 +78,10 @@ impl Claims {
         self.flags.readers().iter().for_each(Abort::abort);
     }
 
+    pub fn should_stop(&self) -> bool {
+        self.flags.should_stop()
+    }
+
     /// Returns why the backup has had to give way, if it has.
     pub fn reason_to_stop(&self) -> Option<anyhow::Error> {
         match self.flags.is_space_low.load(Ordering::Relaxed) {
@@ -96,57 +98,71 @@ impl Drop for Claims {
     }
 }
 
-fn lock_all(at: &ClusterSpec, volumes: &[InodeId], repository: u32, is_scheduled: bool) -> Result<Option<Link>> {
+fn lock_all(at: &ClusterSpec, volumes: &[InodeId], repository: u32, gives_way: GivesWay) -> Result<Option<Link>> {
     let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, "backup")?;
     for ino in volumes {
         link.set_deadline(Some(Instant::now() + CONNECT_TIMEOUT));
         if !backups::claim(&mut link, *ino, repository, RELEASE_TIMEOUT)? {
             return Ok(None);
-        } else if is_scheduled {
+        } else if gives_way.to_commands {
             backups::mark_as_scheduled(&mut link, *ino)?;
         }
     }
-    if is_scheduled && endangers_writes(&mut link, volumes)? {
+    if gives_way.to_writers && backups::endangers_writes(&mut link, volumes)? {
         return Err(space_error());
     }
     Ok(Some(link))
 }
 
-/// Without a snapshot, a guest can overwrite its blocks even on a full cluster.
-fn endangers_writes(link: &mut Link, volumes: &[InodeId]) -> Result<bool> {
-    if volumes.is_empty() {
-        return Ok(false);
-    }
-    let MetaOutcome::Statfs { total, free, .. } = link.meta(MetaOp::Statfs)?? else { return Ok(false) };
-    if !is_nearly_full(total, free) {
-        return Ok(false);
-    }
-    volumes.iter().try_fold(false, |is_any, ino| Ok(is_any || backups::is_attached(link, *ino)?))
+/// When a backup stops for the sake of its source.
+#[derive(Clone, Copy)]
+pub(crate) struct GivesWay {
+    /// To a command that deletes, renames or overwrites a volume.
+    pub to_commands: bool,
+    /// To writers on a cluster that is nearly full.
+    pub to_writers: bool,
 }
 
-fn is_nearly_full(total: u64, free: u64) -> bool {
-    free < HEADROOM.min(total / 20)
+impl GivesWay {
+    /// A command that starts on a nearly full cluster may be the last chance to save the data, so the user decides.
+    pub fn choose(
+        origin: &Origin,
+        observer: &dyn Observer,
+        endangers_writes: impl FnOnce() -> Result<bool>,
+    ) -> Result<GivesWay> {
+        let is_scheduled = matches!(origin, Origin::Schedule { .. });
+        let is_forced = !is_scheduled && endangers_writes()?;
+        let risk = "the cluster is nearly full, so writes to the source can fail while this backup runs";
+        if is_forced {
+            observer.warn(risk);
+        }
+        if is_forced && observer.can_ask() {
+            observer.confirm("Back up anyway?")?;
+        }
+        Ok(GivesWay { to_commands: is_scheduled, to_writers: !is_forced })
+    }
 }
 
 /// The kind is not `NoSpace`, which would mean that the target is full.
-fn space_error() -> anyhow::Error {
+pub(crate) fn space_error() -> anyhow::Error {
     error_as!(
         Busy,
-        "the cluster is nearly full, so the backup's snapshot would make the guest's writes fail; free some space, or accept that \
+        "the cluster is nearly full, so the backup's snapshot would make writes fail; free some space, or accept that \
          and run `pstorage backup create`"
     )
 }
 
-fn keep_alive(mut link: Link, watched: &[InodeId], flags: &Flags) -> Result<()> {
+fn keep_alive(mut link: Link, volumes: &[InodeId], gives_way: GivesWay, flags: &Flags) -> Result<()> {
     let mut checked = Instant::now();
     while !flags.is_released.load(Ordering::Relaxed) && !flags.should_stop() {
         link.set_deadline(Some(Instant::now() + CONNECT_TIMEOUT));
         link.poll(POLL_INTERVAL)?;
         if checked.elapsed() >= STOP_CHECK_INTERVAL {
-            for ino in watched {
+            for ino in volumes.iter().filter(|_| gives_way.to_commands) {
                 flags.is_stop_requested.fetch_or(backups::is_stop_requested(&mut link, *ino)?, Ordering::Relaxed);
             }
-            flags.is_space_low.fetch_or(endangers_writes(&mut link, watched)?, Ordering::Relaxed);
+            let is_space_low = gives_way.to_writers && backups::endangers_writes(&mut link, volumes)?;
+            flags.is_space_low.fetch_or(is_space_low, Ordering::Relaxed);
             checked = Instant::now();
         }
     }
@@ -159,7 +175,7 @@ fn keep_alive(mut link: Link, watched: &[InodeId], flags: &Flags) -> Result<()> 
 /// An observer that also cancels when the backup has to give way.
 pub(crate) struct Yielding<'a> {
     pub observer: &'a dyn Observer,
-    pub claims: &'a Claims,
+    pub should_stop: &'a (dyn Fn() -> bool + Sync),
 }
 
 impl Observer for Yielding<'_> {
@@ -184,20 +200,20 @@ impl Observer for Yielding<'_> {
     }
 
     fn is_cancelled(&self) -> bool {
-        self.observer.is_cancelled() || self.claims.flags.should_stop()
+        self.observer.is_cancelled() || (self.should_stop)()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use wire::volume::endangers_writes;
 
     #[test]
     fn a_scheduled_backup_gives_way_below_a_gibibyte_and_a_twentieth_of_the_capacity() {
         for (total, threshold) in [(2000, 100), (1 << 40, 1 << 30)] {
-            assert!(is_nearly_full(total, threshold - 1), "{total}");
-            assert!(!is_nearly_full(total, threshold), "{total}");
+            assert!(endangers_writes(total, threshold - 1), "{total}");
+            assert!(!endangers_writes(total, threshold), "{total}");
         }
-        assert!(!is_nearly_full(0, 0));
+        assert!(!endangers_writes(0, 0));
     }
 }

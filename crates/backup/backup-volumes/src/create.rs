@@ -4,7 +4,7 @@ use crate::bases::Bases;
 use crate::catalog::{
     CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, damage_tag, identity_tag, recovery_tag, short_id, volume_tag,
 };
-use crate::claims::{Claims, Yielding};
+use crate::claims::{Claims, GivesWay, Yielding};
 use crate::directories;
 use crate::error::{classify, to_io};
 use crate::settings::VolumeSettings;
@@ -101,10 +101,11 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
         Origin::Schedule { earlier, .. } => (Cow::Borrowed(*earlier), true),
     };
     let bases = Bases::new(source.engines, at, target, names, observer)?;
-    let claims = bases.take(&mut earlier, is_scheduled)?;
+    let gives_way = GivesWay::choose(origin, observer, || with_link(at, |link| endangers_writes(link, names)))?;
+    let claims = bases.take(&mut earlier, gives_way)?;
     let taken = origin.now();
     let result = observer.enable_cancellation().and_then(|()| {
-        let observer = &Yielding { observer, claims: &claims };
+        let observer = &Yielding { observer, should_stop: &|| claims.should_stop() };
         Job { source, target, names, snapshot: &bases.name, origin, claims: &claims, observer }.upload(&earlier)
     });
     let result = result.map_err(|error| claims.reason_to_stop().unwrap_or(error));
@@ -123,6 +124,11 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
         });
     }
     Ok(created)
+}
+
+fn endangers_writes(link: &mut Link, names: &[&str]) -> Result<bool> {
+    let inodes = names.iter().map(|name| volumes::inode_of(link, name)).collect::<Result<Vec<_>>>()?;
+    volumes::backups::endangers_writes(link, &inodes)
 }
 
 fn check_names(names: &[&str]) -> Result<()> {

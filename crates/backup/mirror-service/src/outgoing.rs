@@ -15,13 +15,14 @@ use std::time::{Duration, Instant};
 use types::rate_limit::TokenBucket;
 use types::{InodeId, Nanos};
 use volume_admin::snapshots::send::{Selection, send_announced};
-use volume_admin::volumes::{self, inventory::data_bytes};
+use volume_admin::volumes::{self, backups, inventory::data_bytes};
 use wire::volume::mirrors::{ATTEMPT_XATTR, MirrorEvent};
 
 const BURST_MS: u64 = 100;
 const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(1);
 /// Each record of the progress is a commit.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CAUSE_MAX: usize = 1000;
 
 /// Connects the thread of a stream with the one that holds the mirror's lock.
@@ -104,7 +105,10 @@ impl ClusterSite<'_> {
             Selection { volume: &transfer.volume, snapshot: &snapshot, from: base.as_deref(), resume: transfer.offset };
         let request = Frame::Request { mirror: self.name.clone(), request: Request::Transfer(transfer.clone()) };
         let (mut attempt, meter) = (self.attempt.clone(), Meter { sent: self.attempt.sent.into(), ..Meter::default() });
+        let names = self.stored.volumes.clone();
         let (link, channel) = self.connections()?;
+        let sources = names.iter().map(|name| volumes::inode_of(link, name)).collect::<Result<Vec<_>>>()?;
+        let mut next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
         let frames = DataFrames { writer: channel.writer.clone(), meter: &meter, rate, bucket: TokenBucket::default() };
         let whole = transfer.base.is_none().then(|| volumes::get(link, &transfer.volume)).transpose()?;
         let work = || {
@@ -128,6 +132,14 @@ impl ClusterSite<'_> {
                 (position, advanced_at) = (latest, Instant::now());
             }
             check_progress(advanced_at)?;
+            if Instant::now() >= next_space_check {
+                next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
+                // The leader drops the snapshots of a mirror whose transfer has failed.
+                ensure!(
+                    !backups::endangers_writes(link, &sources)?,
+                    "the primary cluster is nearly full, so the mirror's snapshots would make the guest's writes fail; free some space"
+                );
+            }
             if total > 0 {
                 observer.progress("sending", done, total);
             }

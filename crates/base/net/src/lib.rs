@@ -34,7 +34,7 @@ pub use event_loop::{Loop, LoopConfig, LoopError};
 pub use key_news::{Applicant, KeyNews};
 pub use notices::Notice;
 pub use redundancy::PathEvent;
-pub use signals::{HangupFlag, SignalFlag, stop_on_signals};
+pub use signals::{HangupFlag, SignalFlag, TerminationFlag, stop_on_signals};
 pub use stats::Stats;
 pub use stop::Stop;
 

@@ -55,3 +55,19 @@ impl HangupFlag {
         self.0.swap(false, Ordering::AcqRel)
     }
 }
+
+/// A flag that SIGTERM sets, and SIGINT does not.
+#[derive(Clone, Debug)]
+pub struct TerminationFlag(Arc<AtomicBool>);
+
+impl TerminationFlag {
+    /// Installs the handler. The process also needs a [`SignalFlag`], or it would ignore the signal.
+    pub fn install() -> io::Result<TerminationFlag> {
+        let flag = Arc::new(AtomicBool::new(false));
+        signal_hook::flag::register(SIGTERM, flag.clone())?;
+        Ok(TerminationFlag(flag))
+    }
+    pub fn is_set(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+}

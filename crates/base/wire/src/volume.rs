@@ -25,6 +25,16 @@ use attachment::Attachment;
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, CsId, Incarnation, InodeId, Layout};
 
+/// Whether a backup or a mirror has taken the snapshot for its own use.
+pub fn is_internal_snapshot(name: &str) -> bool {
+    backups::is_backup_base(name) || mirrors::is_mirror_snapshot(name)
+}
+
+/// Whether a cluster or a server could be full before the deletion of such a snapshot takes effect.
+pub fn endangers_writes(capacity: u64, free: u64) -> bool {
+    free < (capacity / 20).min(1 << 30)
+}
+
 /// The directory below the root that holds one file per volume.
 pub const DIRECTORY: &str = ".volumes";
 /// Every gateway that has a volume open holds a shared lock on this byte, which is beyond the largest file.

@@ -45,6 +45,11 @@ pub trait Observer: Send + Sync {
         false
     }
 
+    /// Whether the cancellation comes from SIGTERM, as at a shutdown. Unlike Ctrl-C, that does not mean that the result is unwanted.
+    fn is_terminated(&self) -> bool {
+        false
+    }
+
     /// Called before `qemu-img` converts an image, whose connections are then logged at the level `INFO`. Returns whether
     /// that program may draw its progress on standard error.
     fn start_conversion(&self) -> bool {

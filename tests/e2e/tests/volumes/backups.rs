@@ -5,6 +5,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::prerequisite::can_mount;
+use testkit::process::wait_until;
 
 pub const RESTIC: &str = "RESTIC_PASSWORD=hunter2 restic --no-cache -q";
 
@@ -75,6 +76,35 @@ fn the_next_backup_is_correct_whatever_has_happened_to_the_volume() -> Result<()
     assert_eq!(c.sh("pstorage backup list --json | jq -j '.backups[].volumes[].name'")?, "vww");
     c.sh(&format!("{RESTIC} -r nas check --read-data; {RESTIC} -r nas dump latest /w/disk.img | cmp - current.img"))
         .map(drop)
+}
+
+#[test]
+fn only_the_snapshots_of_the_user_count_towards_the_limit() -> Result<()> {
+    let mut c = start("backup-limit", 1, "1:1")?;
+    for name in ["alone", "below", "above"] {
+        c.sh(&format!(
+            "head -c 8M /dev/urandom | pstorage volume import {name} -; pstorage volume snapshot-limit {name} --size 2M"
+        ))?;
+    }
+    // The user's snapshot of `below` has data only in its first MiB.
+    io(&c, "below", &["discard 1M 7M"])?;
+    c.ok("volume snapshot below@own above@own")?;
+    io(&c, "below", &["write -P 1 0 8M"])?;
+    io(&c, "above", &["write -P 1 0 1M"])?;
+    c.spawn_command("backup", c.command("backup create alone below above --rate 1K"))?;
+    wait_until("the backup's snapshots", TIMEOUT, || snapshots(&c, "above").is_ok_and(|all| all.len() == 2))?;
+    io(&c, "alone", &["write -P 2 0 4M"])?;
+    io(&c, "below", &["write -P 2 0 4M"])?;
+    io(&c, "above", &["write -P 2 1M 1028k"])?;
+
+    wait_until("the limit", TIMEOUT, || c.run("status").is_ok_and(|shown| shown.stdout.contains("[snapshots-full]")))?;
+    ensure!(io(&c, "above", &["write -P 3 6M 4k"]).is_err());
+    // Only the backup's snapshot shares these blocks.
+    io(&c, "above", &["write -P 3 0 1M"])?;
+    io(&c, "alone", &["write -P 3 4M 4M"])?;
+    io(&c, "below", &["write -P 3 4M 4M"])?;
+    assert_eq!((snapshots(&c, "alone")?.len(), snapshots(&c, "below")?.len()), (1, 2));
+    Ok(())
 }
 
 #[test]

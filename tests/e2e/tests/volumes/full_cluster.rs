@@ -63,7 +63,32 @@ fn backups_give_way_to_a_guest_that_overwrites_its_blocks() -> Result<()> {
     c.refused("backup schedule run s", "volume `busy`: the cluster is nearly full")?;
     guest.run(Request::Flush)?;
     io(&c, "busy", "-c 'write -P 3 0 16M'")?;
+    ensure!(c.sh("pstorage backup create busy 2>&1")?.contains("writes to the source can fail"));
     c.sh("pstorage backup restore idle --to-file idle.img; pstorage volume export idle - | cmp - idle.img").map(drop)
+}
+
+#[test]
+fn running_backups_stop_when_the_cluster_fills_up() -> Result<()> {
+    let mut c = small_cluster("full-running-backups", 1)?;
+    c.ok("volume create busy --size 32M")?;
+    io(&c, "busy", "-c 'write -P 1 0 8M'")?;
+    c.sh("mkdir nas; echo secret | pstorage backup target add nas nas -P
+         head -c 4M /dev/urandom >file; pstorage fs mkdir /home; pstorage fs put file /home/file")?;
+    let _guest = NbdClient::connect(&c.path("nbd.sock"), "busy")?;
+    c.spawn_command("volume", c.command("backup create busy --rate 1K"))?;
+    c.spawn_command("directory", c.command("backup create /home --rate 1K"))?;
+    let count = |c: &ManualCluster| {
+        c.sh("{ pstorage volume snapshots busy; pstorage fs snapshots /home; } | grep -c pstorage-backup || true")
+    };
+    wait_until("the snapshots", TIMEOUT, || count(&c).is_ok_and(|count| count.trim() == "2"))?;
+    fill(&c)?;
+    for name in ["volume", "directory"] {
+        c.process(name)?.wait_for("the cluster is nearly full", 0, TIMEOUT)?;
+        ensure!(!c.process(name)?.wait(TIMEOUT)?.success());
+    }
+    assert_eq!(count(&c)?.trim(), "0");
+    wait_until("the guest's write", TIMEOUT, || io(&c, "busy", "-c 'write -P 2 0 8M'").is_ok())?;
+    Ok(())
 }
 
 #[test]

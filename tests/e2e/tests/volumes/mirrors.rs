@@ -297,12 +297,12 @@ fn a_copy_at_its_snapshot_limit_is_promoted_in_a_transfer() -> Result<()> {
          pstorage mirror add v1 v2 --name m --every 365d; pstorage mirror sync m
          pstorage mirror set m --rate 512K; pstorage mirror pause m; head -c 1M /dev/urandom >noise")?;
     let complete = content(&east, "v1")?;
-    west.ok("volume snapshot-limit v1 --size 1M")?;
+    west.sh("pstorage volume snapshot v1@kept; pstorage volume snapshot-limit v1 --size 1M")?;
     // Only the last block exceeds the limit, so no write is refused.
     io(&east, "v1", &["write -P 1 0 1028k"])?;
     io(&east, "v2", &["write -s noise 0 64M"])?;
     east.spawn_command("sync", east.command("mirror sync m"))?;
-    wait_until("the uncommitted point", TIMEOUT, || snapshots(&west, "v1").is_ok_and(|all| all.len() == 2))?;
+    wait_until("the uncommitted point", TIMEOUT, || snapshots(&west, "v1").is_ok_and(|all| all.len() == 3))?;
     east.kill("sync")?;
     wait_until_full(&west)?;
     west.ok("mirror promote --all --peer east --force")?;
@@ -311,7 +311,7 @@ fn a_copy_at_its_snapshot_limit_is_promoted_in_a_transfer() -> Result<()> {
 }
 
 #[test]
-fn a_snapshot_limit_takes_the_base_of_a_stopped_mirror_but_never_the_unsent_writes() -> Result<()> {
+fn a_snapshot_limit_takes_neither_the_base_of_a_mirror_nor_the_unsent_writes() -> Result<()> {
     let (east, west, _) = pair("mirror-unsent")?;
     east.sh("pstorage volume create v --size 4M; pstorage mirror add v --name m --every 365d; pstorage mirror sync m")?;
     east.ok("mirror set m --every 366d")?;
@@ -336,7 +336,12 @@ fn a_snapshot_limit_takes_the_base_of_a_stopped_mirror_but_never_the_unsent_writ
     sync(&west)?;
     west.ok("volume snapshot-limit v --size 1M")?;
     io(&west, "v", &["write -P 3 0 1028k"])?;
-    wait_until("the deletion of the base", TIMEOUT, || snapshots(&west, "v").is_ok_and(|all| all.is_empty()))?;
+    // The user's snapshot exceeds the limit later than the mirror's, which shows that the leader has measured both.
+    west.sh("pstorage volume snapshot v@own; pstorage volume snapshot-limit v --when-full drop")?;
+    io(&west, "v", &["write -P 4 0 1028k"])?;
+    let has_own = |all: Vec<String>| all.iter().any(|name| name.ends_with("own"));
+    wait_until("the deletion of the snapshot", TIMEOUT, || snapshots(&west, "v").is_ok_and(|all| !has_own(all)))?;
+    assert_eq!(snapshots(&west, "v")?.len(), 1);
     io(&west, "v", &["write -P 3 2M 2M"])
 }
 

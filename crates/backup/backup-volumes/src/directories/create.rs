@@ -6,6 +6,7 @@ use super::snapshots::{self, Member};
 use super::source::{SnapshotTrees, entry_of};
 use crate::bases::{CLAIM_RETRY_DELAY, claim_number, new_name, prefix_of};
 use crate::catalog::{is_from, short_id};
+use crate::claims::{GivesWay, STOP_CHECK_INTERVAL, Yielding, space_error};
 use crate::create::{Created, Origin, READ_TIMEOUT, report};
 use crate::error::classify;
 use crate::targets::Target;
@@ -14,12 +15,15 @@ use backup_repository::{Backup, BackupReport, DirectoryRequest, SourceDirectory}
 use jiff::Timestamp;
 use session::cluster::ClusterSpec;
 use session::ensure_as;
+use session::observer::Observer;
 use std::borrow::Cow;
 use std::sync::Arc;
-use volume_admin::volumes;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use volume_admin::volumes::{self, backups};
 use wire::directory_snapshots::DIRECTORY_SNAPSHOTS_LEVEL;
 use wire::file_snapshots::GROUP_MAX;
-use wire::names::DirEntry;
+use wire::names::{DirEntry, MetaOp};
 use wire::volume::backups::BackupEvent;
 
 pub(crate) fn create(at: &ClusterSpec, target: &Target, names: &[&str], origin: &Origin) -> Result<Created> {
@@ -29,6 +33,11 @@ pub(crate) fn create(at: &ClusterSpec, target: &Target, names: &[&str], origin: 
         Origin::Schedule { earlier, .. } => Cow::Borrowed(*earlier),
     };
     let (remote, members) = claim(at, target, &paths, origin)?;
+    let is_nearly_full = remote.call(backups::is_cluster_nearly_full)?;
+    let gives_way = GivesWay::choose(origin, &*target.observer, || Ok(is_nearly_full))?;
+    if gives_way.to_writers && is_nearly_full {
+        return Err(space_error());
+    }
     target.observer.enable_cancellation()?;
     let (tops, repository) = (snapshots::tops(&members), target.repository.id());
     let job = Job { at, target, origin, remote: &remote, members, snapshot: new_name(repository)?, time: origin.now() };
@@ -36,7 +45,9 @@ pub(crate) fn create(at: &ClusterSpec, target: &Target, names: &[&str], origin: 
     let result = remote
         .call(move |link| snapshots::take(link, &own_tops, &prefix_of(repository), &name))
         .with_context(|| format!("cannot take a snapshot of `{}` for the backup", paths.join("`, `")))
-        .and_then(|()| job.upload(&earlier).with_context(|| format!("cannot back up to target `{}`", target.name)));
+        .and_then(|()| {
+            job.run(&earlier, gives_way).with_context(|| format!("cannot back up to target `{}`", target.name))
+        });
     let name = job.snapshot.clone();
     if let Err(error) = remote.call(move |link| snapshots::delete(link, &tops, &name)) {
         target.observer.warn(&format!("the backup's snapshot remains for now: {error:#}"));
@@ -120,7 +131,32 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    fn upload(&self, earlier: &[Backup]) -> Result<BackupReport> {
+    /// Uploads, while another thread watches the free space. That thread deletes the snapshots itself, because the upload may be
+    /// waiting for its target.
+    fn run(&self, earlier: &[Backup], gives_way: GivesWay) -> Result<BackupReport> {
+        let is_space_low = &AtomicBool::new(false);
+        let (remote, tops, name) = (self.remote, snapshots::tops(&self.members), self.snapshot.clone());
+        let (running, ended) = channel::<()>();
+        let watch = move || {
+            while gives_way.to_writers && ended.recv_timeout(STOP_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if remote.meta(MetaOp::Statfs).is_ok_and(|space| backups::shows_nearly_full(&space)) {
+                    is_space_low.store(true, Relaxed);
+                    // The caller tries again, and reports a failure.
+                    _ = remote.call(move |link| snapshots::delete(link, &tops, &name));
+                    return;
+                }
+            }
+        };
+        let observer = Yielding { observer: &*self.target.observer, should_stop: &|| is_space_low.load(Relaxed) };
+        let result = std::thread::scope(|scope| {
+            scope.spawn(watch);
+            let _running = running;
+            self.upload(earlier, &observer)
+        });
+        result.map_err(|error| if is_space_low.load(Relaxed) { space_error() } else { error })
+    }
+
+    fn upload(&self, earlier: &[Backup], observer: &dyn Observer) -> Result<BackupReport> {
         let (members, snapshot) = (self.members.clone(), self.snapshot.clone());
         let (cluster, tops) = self.remote.call(move |link| {
             let describe = |member: &Member| {
@@ -154,7 +190,7 @@ impl Job<'_> {
             time: self.time,
             expected_bytes: self.members.iter().map(|member| member.bytes).fold(0, u64::saturating_add),
         };
-        let monitor = self.target.monitor(&*self.target.observer);
+        let monitor = self.target.monitor(observer);
         self.target.repository.back_up_directories(&request, &monitor).map_err(classify)
     }
 }

@@ -56,6 +56,8 @@ pub(crate) enum CallPurpose {
     PollLock(u64),
     /// A query for the chunks of a snapshot, from this index on.
     SnapshotMap(SnapshotId, u32),
+    /// A query for the snapshots of a file, on behalf of the job with this id.
+    SnapshotListing(InodeId, u64),
     /// A check that the directory's snapshot still exists from which the operation with this ticket has read.
     ConfirmRead(u64, InodeId),
 }
@@ -247,6 +249,7 @@ impl Calls {
                 CallPurpose::Space
                 | CallPurpose::Contact
                 | CallPurpose::SnapshotMap(..)
+                | CallPurpose::SnapshotListing(..)
                 | CallPurpose::ConfirmRead(..) => failed.push(call),
                 _ => {}
             }

@@ -130,6 +130,7 @@ impl Client {
             CallPurpose::Quota(account) => self.on_growth_reported(account, op, outcome),
             CallPurpose::SizeForOwnerChange(ticket) => self.resume_owner_change(ticket, outcome),
             CallPurpose::SnapshotMap(snapshot, first) => self.snapshot_reader().on_map(snapshot, first, outcome),
+            CallPurpose::SnapshotListing(ino, job) => self.snapshot_reader().on_listing(ino, job, outcome),
             CallPurpose::ConfirmRead(ticket, ino) => self.on_read_confirmed(ticket, ino, outcome),
             CallPurpose::Contact => self.data.contact.end_probe(),
             CallPurpose::CancelLockWait(ticket) => self.lock_handler().end_wait(ticket, outcome),

@@ -40,6 +40,10 @@ pub(crate) enum Goal {
     Changed {
         since: u32,
     },
+    /// Becomes `Shared` for the newest snapshot that counts towards the file's limit. `newest` may belong to a backup or a mirror.
+    SharedWithCounted {
+        newest: u32,
+    },
     /// The ranges that a write would turn into old content of this snapshot.
     Shared {
         snapshot: u32,
@@ -163,7 +167,9 @@ impl Job {
                 }
                 Output::Usage(self.usage)
             }
-            Goal::Shared { snapshot } => Output::Runs(merge([self.runs, self.hidden.take(snapshot).0].concat())),
+            Goal::Shared { snapshot } | Goal::SharedWithCounted { newest: snapshot } => {
+                Output::Runs(merge([self.runs, self.hidden.take(snapshot).0].concat()))
+            }
             Goal::Allocated | Goal::Replicated | Goal::Changed { .. } => Output::Runs(merge(self.runs)),
         };
         (self.owner, Ok((output, self.size.min(self.end))))

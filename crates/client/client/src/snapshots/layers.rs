@@ -24,6 +24,8 @@ pub(super) enum Missing {
     /// The chunk map from this index on.
     Map(SnapshotId, u32),
     Bitmap(BitmapId),
+    /// The snapshots of a file, for the job with this id.
+    Listing(types::InodeId, u64),
 }
 
 /// The bitmap that the snapshot `as_of` has in a chunk or stripe of a layer.

@@ -26,10 +26,11 @@ use marks::coverage_point;
 use requests::{Answer, Requests, Use};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
-use types::CsId;
+use types::{CsId, InodeId};
 use wire::file_snapshots::{Query, Reply, SnapshotId};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::versions::VersionMsg;
+use wire::volume::is_internal_snapshot;
 
 /// The most parts that are resolved before the client turns to other work.
 const PARTS_PER_TURN: usize = 1024;
@@ -132,6 +133,35 @@ impl SnapshotReader<'_> {
     fn request_map(&mut self, snapshot: SnapshotId, first: u32) {
         let query = MetaOp::Snapshots(Box::new(Query::Map { snapshot, first }));
         self.calls.call(CallPurpose::SnapshotMap(snapshot, first), query);
+    }
+
+    fn request_listing(&mut self, ino: InodeId, job: u64) {
+        self.calls.call(CallPurpose::SnapshotListing(ino, job), MetaOp::Snapshots(Box::new(Query::List { ino })));
+    }
+
+    /// Resolves [`Goal::SharedWithCounted`]. Without a listing, the newest snapshot is taken to count.
+    pub fn on_listing(&mut self, ino: InodeId, id: u64, outcome: Outcome) {
+        let listing = match outcome {
+            Err(MetaError::SessionGone) => return self.request_listing(ino, id),
+            Ok(MetaOutcome::Snapshots(reply)) => match *reply {
+                Reply::List(listing) => Some(listing),
+                _ => None,
+            },
+            _ => None,
+        };
+        if let Some(job) = self.reads.jobs.get_mut(&id)
+            && let Goal::SharedWithCounted { newest } = job.goal
+        {
+            let counted = listing.map_or(Some(newest), |listing| {
+                let mut all = listing.snapshots.iter().map(|listed| &listed.snapshot);
+                all.rfind(|own| own.id <= newest && !is_internal_snapshot(&own.name)).map(|own| own.id)
+            });
+            job.goal = Goal::Shared { snapshot: counted.unwrap_or(newest) };
+            if counted.is_none() {
+                self.reads.end_part(id);
+            }
+        }
+        self.reads.release(Missing::Listing(ino, id), Ok(()));
     }
 
     pub fn on_map(&mut self, snapshot: SnapshotId, first: u32, outcome: Outcome) {

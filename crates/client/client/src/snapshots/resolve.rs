@@ -42,6 +42,9 @@ impl SnapshotReader<'_> {
     pub(super) fn resolve(&mut self, mut part: Part, fx: &mut Effects) {
         let reads = &mut *self.reads;
         let Some(job) = reads.jobs.get_mut(&part.job) else { return };
+        if matches!(job.goal, Goal::SharedWithCounted { .. }) {
+            return self.wait(Missing::Listing(part.source.ino, part.job), part, fx);
+        }
         reads.layers.touch(part.source, self.env.now());
         if let Some(layer) = reads.layers.get(part.source) {
             job.note_size(part.source, layer.size);
@@ -90,6 +93,7 @@ impl SnapshotReader<'_> {
         };
         match missing {
             Missing::Map(snapshot, first) => self.request_map(snapshot, first),
+            Missing::Listing(ino, job) => self.request_listing(ino, job),
             Missing::Bitmap(id) => {
                 let (offset, length) = bitmap_range(reads.layers.get(id.layer).map_or(0, |layer| layer.chunk_log2));
                 let query =
@@ -248,7 +252,9 @@ fn queries(goal: &Goal, snapshot: u32, geometry: Option<Geometry>, origin: u64, 
         }
         Goal::Allocated | Goal::Replicated => Query::Allocated { snapshot, blocks },
         Goal::Changed { since } => Query::Changed { snapshots: *since..snapshot, blocks },
-        Goal::Shared { snapshot } => Query::Shared { snapshot: *snapshot },
+        Goal::Shared { snapshot } | Goal::SharedWithCounted { newest: snapshot } => {
+            Query::Shared { snapshot: *snapshot }
+        }
         Goal::Usage { live } => Query::Usage { live: live.clone() },
     };
     vec![(query, runs)]

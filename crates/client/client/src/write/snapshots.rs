@@ -61,8 +61,10 @@ impl Writer<'_> {
         }
         let (ino, index, log2) = (self.ino(), blocks.index, self.chunks.chunk_log2());
         if self.chunks.begin_loading_shared(index) {
-            let (owner, goal) =
-                (Owner::Writes { ino, epoch: self.lease.epoch()?, index }, Goal::Shared { snapshot: terms.newest });
+            let (owner, goal) = (
+                Owner::Writes { ino, epoch: self.lease.epoch()?, index },
+                Goal::SharedWithCounted { newest: terms.newest },
+            );
             self.query_chunk(index, owner, goal, self.chunks.is_unwritten(index));
         }
         let start = blocks.file_offset(log2);

@@ -4,6 +4,7 @@
 //! compares the chunk's bitmap with the stripe's blocks, for the oldest snapshot and the newest. That never counts too much. With
 //! more snapshots, it can miss blocks that were also written before the stripe was built.
 
+use super::counted::counted_snapshots;
 use crate::context::Context;
 use crate::servers::ChunkServers;
 use host::node::Effects;
@@ -68,8 +69,8 @@ impl HiddenContent {
     /// Starts to measure a file. Returns false if that leaves out some of its chunks.
     pub fn start(&mut self, cx: &Context, servers: &ChunkServers, ino: InodeId, fx: &mut Effects) -> bool {
         (self.ino, self.facts, self.queries) = (ino, BTreeMap::new(), BTreeMap::new());
-        let (mut all, mut snapshots) =
-            (Vec::from_iter(overlays(cx, ino)), Vec::from_iter(cx.state.snapshots_of(ino).map(|snapshot| snapshot.id)));
+        let mut all = Vec::from_iter(overlays(cx, ino));
+        let mut snapshots = counted_snapshots(&cx.state, ino);
         if all.is_empty() || snapshots.is_empty() {
             self.files.remove(&ino);
             return true;

@@ -4,6 +4,7 @@
 //! [`SpaceMeter`] work in the background, and hand their changes to it. [`Trees`] takes the snapshots of directories.
 
 mod abandoned;
+mod counted;
 mod freezes;
 mod hidden;
 mod schedules;
@@ -81,7 +82,8 @@ impl Snapshots {
             let (mut snapshots, mut retained, mut damaged) = (0, 0, 0);
             for snapshot in state.snapshots_of(ino).filter(|snapshot| !snapshot.is_for_directory()) {
                 *(if snapshot.is_deleted { &mut retained } else { &mut snapshots }) += 1;
-                damaged += u32::from(snapshot.is_damaged);
+                // The next backup ignores a damaged base, and replaces it.
+                damaged += u32::from(snapshot.is_damaged && !is_backup_base(&snapshot.name));
             }
             let (failure, is_full) = (self.scheduler.failure(ino).map(String::from), file.terms.is_full);
             let path = (is_full || damaged > 0 || failure.is_some()).then(|| state.path_of(ino, &mut budget)).flatten();

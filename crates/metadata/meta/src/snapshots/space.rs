@@ -1,5 +1,8 @@
 //! Measures the old content of the files that are being written under a limit, a quota or a policy, and enforces these.
+//!
+//! The snapshots of backups and mirrors count towards no limit. They are dropped only for a server that is nearly full.
 
+use super::counted::{CountedContent, counted_snapshots};
 use super::hidden::HiddenContent;
 use crate::background::{Cursor, JobStatus, LastError};
 use crate::context::Context;
@@ -13,6 +16,7 @@ use types::{ChunkId, CsId, InodeId, Nanos, NodeId};
 use wire::details::ByteQuota;
 use wire::file_snapshots::{Change, FullPolicy, SnapshotId};
 use wire::versions::VersionMsg;
+use wire::volume::{endangers_writes, is_internal_snapshot};
 
 /// The least time between two measurements of one file.
 const INTERVAL: Nanos = Nanos::from_secs(1);
@@ -26,16 +30,26 @@ fn is_nearly_full(servers: &ChunkServers, cs: CsId) -> bool {
     servers.is_out_of_space(cs) || servers.get(cs).is_some_and(|s| s.free() < HEADROOM.min(s.space.capacity / 10))
 }
 
+/// A stricter test than [`is_nearly_full`].
+fn is_about_to_fill(servers: &ChunkServers, cs: CsId) -> bool {
+    servers.is_out_of_space(cs) || servers.get(cs).is_some_and(|s| endangers_writes(s.space.capacity, s.free()))
+}
+
 struct Measurement {
     ino: InodeId,
     id: u64,
     started: Nanos,
     awaited: BTreeSet<CsId>,
-    bytes: u64,
+    /// The old content of all snapshots in the replicas.
+    replicated: u64,
+    /// The old content of the user's snapshots in the stripes.
+    encoded: u64,
     /// The file has a writer, or has had one since it was last measured.
     has_writer: bool,
     /// Some of the old content is on a server that is nearly full.
     fills_server: bool,
+    /// Some of the old content is on a server that is about to be full.
+    endangers_writes: bool,
     /// One of its chunks is on a server that is nearly full.
     has_full_server: bool,
 }
@@ -44,6 +58,7 @@ struct Measurement {
 pub(super) struct SpaceMeter {
     running: Option<Measurement>,
     hidden: HiddenContent,
+    counted: CountedContent,
     last_id: u64,
     /// The file that was measured last in this cycle.
     cursor: Cursor<InodeId>,
@@ -128,12 +143,13 @@ impl SpaceMeter {
             self.under_quotas.retain(|ino, _| files.terms(*ino).newest > 0);
             self.stamps.retain(|ino, _| files.terms(*ino).newest > 0);
             self.hidden.retain(|ino| files.terms(ino).newest > 0);
+            self.counted.retain(|ino| files.terms(ino).newest > 0);
             self.cursor.finish();
             return None;
         };
         let times = cx.state.inode(ino).map(|inode| (inode.attr.mtime, inode.attr.ctime));
         let has_writer = leases.writer(ino).is_some() || self.stamps.get(&ino).is_some_and(|old| old.times != times);
-        let is_whole = self.hidden.start(cx, servers, ino, fx);
+        let is_whole = self.hidden.start(cx, servers, ino, fx) & self.counted.start(cx, servers, ino, has_writer, fx);
         // A file that is being written is measured once more afterwards.
         match files.get(ino).filter(|file| is_whole && leases.writer(ino).is_none() && !file.needs_trim) {
             Some(file) => self.stamps.insert(ino, Stamp::of(cx, ino, file)),
@@ -147,51 +163,80 @@ impl SpaceMeter {
 
     pub fn on_reply(&mut self, cx: &Context, servers: &ChunkServers, cs: CsId, reply: VersionMsg) -> Option<Change> {
         let VersionMsg::Measured { id, bytes } = reply else {
+            self.counted.on_reply(&reply);
             self.hidden.on_reply(reply);
             return self.conclude(cx);
         };
         let running = self.running.as_mut().filter(|running| running.id == id)?;
         if running.awaited.remove(&cs) {
-            running.bytes += bytes;
+            running.replicated += bytes;
+            running.endangers_writes |= bytes > 0 && is_about_to_fill(servers, cs);
             running.fills_server |= bytes > 0 && is_nearly_full(servers, cs);
         }
         self.conclude(cx)
     }
 
     fn conclude(&mut self, cx: &Context) -> Option<Change> {
-        let Measurement { ino, bytes, has_writer, fills_server, has_full_server, .. } =
-            self.running.take_if(|running| running.awaited.is_empty() && self.hidden.is_complete())?;
-        let bytes = bytes + self.hidden.bytes(ino);
+        let has_replies = self.hidden.is_complete() && self.counted.is_complete();
+        let measured = self.running.take_if(|running| running.awaited.is_empty() && has_replies)?;
+        let Measurement { ino, has_writer, fills_server, endangers_writes, has_full_server, .. } = measured;
         let file = cx.state.file_snapshots().get(ino)?;
-        let is_over = file.settings.size_limit.is_some_and(|limit| bytes > limit) | self.exceeds_quota(cx, ino, bytes);
         // The user has not asked for a backup's snapshot, so it must not make writes fail, whatever the policy is.
-        if let Some(base) = (is_over || has_writer && has_full_server).then(|| unused_base(&cx.state, ino)).flatten() {
+        if let Some(base) = (has_writer && has_full_server).then(|| unused_base(&cx.state, ino)).flatten() {
             return Some(Change::Delete(base));
         }
         let lacks_space = has_writer && fills_server && cx.now >= self.next_drop;
         // The same holds for a mirror. A working mirror frees its space soon, and a full transfer would need more of it.
-        if let Some(base) = (is_over || lacks_space).then(|| mirrors::unused_base(&cx.state, ino)).flatten() {
+        if let Some(base) = lacks_space.then(|| mirrors::unused_base(&cx.state, ino)).flatten() {
             match mirrors::activity(&cx.state, ino) {
                 // The last deletion may free enough.
                 _ if file.needs_trim => {}
                 mirrors::Activity::Stopped => return Some(Change::Delete(base)),
-                mirrors::Activity::Idle if is_over => return Some(Change::Delete(base)),
+                mirrors::Activity::Idle if endangers_writes => return Some(Change::Delete(base)),
+                // The sender gives way by itself.
                 mirrors::Activity::Idle | mirrors::Activity::Sending => {}
             }
         }
+        let verdict = self.is_over(cx, &measured, file.settings.size_limit);
+        let is_over = verdict == Some(true);
         if fills_server && file.needs_trim {
             self.next_drop = cx.now + REPORT_DELAY;
         }
         let may_drop = file.settings.when_full == FullPolicy::DropSnapshot && (is_over || lacks_space);
-        match may_drop.then(|| victim(cx, ino)).flatten() {
+        match may_drop.then(|| victim(cx, ino, lacks_space)).flatten() {
             // The last deletion may free enough.
             Some(_) if file.needs_trim => None,
             Some(victim) => {
                 self.next_drop = if lacks_space { cx.now + REPORT_DELAY } else { self.next_drop };
                 Some(Change::Delete(victim))
             }
-            None => (is_over != file.terms.is_full).then_some(Change::SetFull { ino, is_full: is_over }),
+            None => {
+                verdict.filter(|is_full| *is_full != file.terms.is_full).map(|is_full| Change::SetFull { ino, is_full })
+            }
         }
+    }
+
+    /// Returns whether the user's snapshots exceed a limit or a quota, or `None` while that is being found out.
+    fn is_over(&mut self, cx: &Context, measured: &Measurement, limit: Option<u64>) -> Option<bool> {
+        let ino = measured.ino;
+        let in_stripes = measured.encoded + self.hidden.bytes(ino);
+        let exceeds = |meter: &mut Self, replicated: u64| {
+            let bytes = in_stripes.saturating_add(replicated);
+            limit.is_some_and(|limit| bytes > limit) | meter.exceeds_quota(cx, ino, bytes)
+        };
+        let counted = counted_snapshots(&cx.state, ino).len();
+        let has_internal = cx.state.snapshots_of(ino).count() > counted;
+        let is_total_over = exceeds(self, if has_internal && counted == 0 { 0 } else { measured.replicated });
+        if !is_total_over || !has_internal || counted == 0 {
+            self.counted.forget(ino);
+            return Some(is_total_over);
+        }
+        let estimate = self.counted.estimate(ino);
+        if !estimate.is_complete {
+            self.stamps.remove(&ino);
+        }
+        let is_over = exceeds(self, estimate.bytes);
+        (is_over || estimate.is_complete).then_some(is_over)
     }
 
     fn exceeds_quota(&mut self, cx: &Context, ino: InodeId, bytes: u64) -> bool {
@@ -226,20 +271,33 @@ impl Measurement {
         );
         let old = cx.state.file_stripes(ino, 0).flat_map(|(_, record)| record.built.old_blocks);
         // The content of deleted snapshots is freed when its stripe is encoded again.
+        let internal = cx.state.snapshots_of(ino).filter(|snapshot| is_internal_snapshot(&snapshot.name));
+        let internal = Vec::from_iter(internal.map(|snapshot| snapshot.id));
         let blocks = old
-            .filter(|(snapshot, _)| cx.state.is_snapshot_readable(ino, *snapshot))
+            .filter(|(snapshot, _)| cx.state.is_snapshot_readable(ino, *snapshot) && !internal.contains(snapshot))
             .map(|(_, blocks)| u64::from(blocks));
-        let bytes = blocks.sum::<u64>() * u64::from(types::BLOCK);
-        Measurement { ino, id, started: cx.now, awaited, bytes, has_writer, fills_server: false, has_full_server }
+        Measurement {
+            ino,
+            id,
+            started: cx.now,
+            awaited,
+            replicated: 0,
+            encoded: blocks.sum::<u64>() * u64::from(types::BLOCK),
+            has_writer,
+            fills_server: false,
+            endangers_writes: false,
+            has_full_server,
+        }
     }
 }
 
 /// Returns the oldest snapshot of the lowest priority that is not in use. An unfinished rollback or stream may need any of them.
-fn victim(cx: &Context, ino: InodeId) -> Option<SnapshotId> {
+fn victim(cx: &Context, ino: InodeId, lacks_space: bool) -> Option<SnapshotId> {
     if volumes::marks(&cx.state, ino).is_some_and(|marks| marks.incomplete.is_some()) {
         return None;
     }
     let all = cx.state.snapshots_of(ino).filter(|snapshot| !mirrors::has_unsent_writes(&snapshot.name));
+    let all = all.filter(|snapshot| lacks_space || !is_internal_snapshot(&snapshot.name));
     let all = all.map(|snapshot| (snapshot.priority, SnapshotId { ino, id: snapshot.id }));
     let all = all.filter(|(_, snapshot)| !mirrors::is_recovery_point(&cx.state, *snapshot));
     all.filter(|(_, snapshot)| !cx.state.is_snapshot_in_use(*snapshot)).min().map(|(_, snapshot)| snapshot)

@@ -178,7 +178,9 @@ fn page_of(state: &State, directory: &str, after: Vec<u8>) -> (Vec<DirEntry>, Op
     };
     let Some(MetaOutcome::Names { mut entries, end }) = page else { return (Vec::new(), None) };
     let next = entries.last().filter(|_| !end).map(|entry| entry.name.clone());
-    entries.retain(|entry| entry.attr.kind == FileKind::File);
+    entries.retain(|entry| {
+        entry.attr.kind == FileKind::File && !wire::volume::backups::is_unfinished_restore(&entry.name)
+    });
     (entries, next)
 }
 

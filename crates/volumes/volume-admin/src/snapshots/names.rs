@@ -7,11 +7,7 @@ use std::collections::BTreeMap;
 use wire::file_snapshots::GROUP_MAX;
 
 pub use wire::volume::backups::{BACKUP_PREFIX, is_backup_base};
-
-/// Whether a backup or a mirror has taken the snapshot for its own use.
-pub fn is_internal(name: &str) -> bool {
-    is_backup_base(name) || wire::volume::mirrors::is_mirror_snapshot(name)
-}
+pub use wire::volume::is_internal_snapshot as is_internal;
 
 /// Splits `VOLUME@NAME`, and checks both parts.
 pub fn parse_name(text: &str) -> Result<(&str, &str)> {

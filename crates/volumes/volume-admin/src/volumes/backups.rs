@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::time::Duration;
 use types::InodeId;
 use wire::locks::{LockKind, LockResult};
-use wire::names::MetaOutcome;
+use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::ATTACHED_BYTE;
 use wire::volume::backups::{CLAIM_BYTES, LAST_BACKUP_XATTR, SCHEDULED_BYTE, STOP_BYTE, VOLUME_SCHEDULE_XATTR};
 
@@ -51,6 +51,25 @@ pub fn is_stop_requested(link: &mut Link, ino: InodeId) -> Result<bool> {
 /// Whether a gateway has the volume open.
 pub fn is_attached(link: &mut Link, ino: InodeId) -> Result<bool> {
     is_locked(link, ino, ATTACHED_BYTE)
+}
+
+/// Whether the snapshots of backups and mirrors have to give way to writers.
+pub fn is_cluster_nearly_full(link: &mut Link) -> Result<bool> {
+    Ok(shows_nearly_full(&link.meta(MetaOp::Statfs)??))
+}
+
+/// Like [`is_cluster_nearly_full`], for a reply to [`MetaOp::Statfs`].
+pub fn shows_nearly_full(space: &MetaOutcome) -> bool {
+    matches!(*space, MetaOutcome::Statfs { total, free, .. } if wire::volume::endangers_writes(total, free))
+}
+
+/// Whether snapshots of the volumes could make a guest's writes fail. Without a snapshot, a guest can overwrite its blocks even on
+/// a full cluster.
+pub fn endangers_writes(link: &mut Link, volumes: &[InodeId]) -> Result<bool> {
+    if volumes.is_empty() || !is_cluster_nearly_full(link)? {
+        return Ok(false);
+    }
+    volumes.iter().try_fold(false, |is_any, ino| Ok(is_any || is_attached(link, *ino)?))
 }
 
 /// Stops the scheduled backups of a volume, and keeps them away until this session ends. If a gateway has the volume open, the
