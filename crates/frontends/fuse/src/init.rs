@@ -167,7 +167,12 @@ fn negotiate(offer: &Init, options: &InitOptions) -> Negotiation {
     if offer.major < abi::MAJOR || offer.minor < abi::MINOR_MIN {
         return Negotiation::TooOld;
     }
-    let flags = offer.flags & requested_flags(options);
+    let mut flags = offer.flags & requested_flags(options);
+    // Before Linux 5.11, an OPEN does not say whether its truncation must clear the set-user-ID bit. The kernel clears that bit
+    // itself if it truncates with a separate request.
+    if flags & bit::HANDLE_KILLPRIV_V2 == 0 {
+        flags &= !bit::ATOMIC_O_TRUNC;
+    }
     let page = page_size();
     let limit = page.saturating_mul(if flags & bit::MAX_PAGES == 0 { OLD_MAX_PAGES } else { u32::from(u16::MAX) });
     Negotiation::Agreed(Features {
@@ -284,6 +289,12 @@ mod tests {
         assert_eq!(f.flags & never, 0);
         let all = InitOptions { posix_locks: true, flock_locks: true, no_open: true, ..InitOptions::default() };
         assert!(agreed(&offer(45, u64::MAX), &all).has(bit::POSIX_LOCKS | bit::FLOCK_LOCKS | bit::NO_OPEN_SUPPORT));
+    }
+
+    #[test]
+    fn a_kernel_that_cannot_ask_to_clear_privileges_truncates_separately() {
+        let features = agreed(&offer(32, !bit::HANDLE_KILLPRIV_V2), &InitOptions::default());
+        assert!(!features.has(bit::ATOMIC_O_TRUNC) && features.has(bit::BIG_WRITES));
     }
 
     #[test]
