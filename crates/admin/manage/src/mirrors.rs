@@ -59,7 +59,7 @@ impl Mirrors<'_> {
 
     /// It needs a key that may monitor the cluster.
     pub fn list(&self) -> Result<Listing> {
-        Ok(Listing::read(&mut Leader::open(&self.0.at)?)?)
+        Ok(Listing::read_with_faults(&mut Leader::open(&self.0.at)?)?)
     }
 
     /// Mirrors volumes as one consistent group. The default peer is the only one. The first copy is made in the background.

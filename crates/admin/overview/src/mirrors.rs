@@ -64,6 +64,10 @@ pub fn problem(status: &Status) -> Option<(WarningCode, String)> {
              --force` again, or let a transfer from peer `{peer}` complete the copy"
         ),
         Some(failure) => failure.cause.clone(),
+        None if status.faulty_volume.is_some() => {
+            let volume = status.faulty_volume.as_deref().unwrap_or_default();
+            format!("its copy of volume `{volume}` is damaged or cannot be read; see `pstorage volume info {volume}`")
+        }
         None if !status.mirror.is_primary() => format!("run `pstorage mirror status` in the cluster of peer `{peer}`"),
         None if status.is_running => {
             "a transfer is running; if this lasts, raise its interval or its rate with `pstorage mirror set`".into()
@@ -77,7 +81,7 @@ pub fn problem(status: &Status) -> Option<(WarningCode, String)> {
         Health::Paused => {
             (WarningCode::MirrorPaused, format!("is paused, and {age}; run `pstorage mirror resume {name}`"))
         }
-        Health::Failing if status.has_interrupted_promotion() => {
+        Health::Failing if status.has_interrupted_promotion() || status.failure().is_none() => {
             (WarningCode::MirrorFailing, format!("is failing: {cause}"))
         }
         Health::Failing => (WarningCode::MirrorFailing, format!("is failing: {cause}. It tries again by itself")),

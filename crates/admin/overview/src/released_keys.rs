@@ -119,6 +119,7 @@ fn a_running_transfer_and_an_unreadable_mirror() {
         attempt: Attempt { progress: Some(progress), ..Attempt::default() },
         is_running: true,
         is_held: false,
+        faulty_volume: None,
         now: 0,
     };
     let listing = Listing { mirrors: vec![status], unreadable: vec!["newer".into()] };

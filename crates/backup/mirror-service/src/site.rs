@@ -82,7 +82,15 @@ impl<'a> ClusterSite<'a> {
     /// The status that the mirror has once this session has released it.
     pub fn status(&self) -> Status {
         let (name, mirror, attempt) = (self.name.clone(), self.stored.clone(), self.attempt.clone());
-        Status { name, is_held: mirror.is_held(self.restore), mirror, attempt, is_running: false, now: self.now() }
+        Status {
+            name,
+            is_held: mirror.is_held(self.restore),
+            mirror,
+            attempt,
+            is_running: false,
+            faulty_volume: None,
+            now: self.now(),
+        }
     }
 
     pub fn report(&mut self, event: impl FnOnce(String) -> MirrorEvent) {

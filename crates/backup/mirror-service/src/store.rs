@@ -15,6 +15,7 @@ use wire::locks::{LockKind, LockResult};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 use wire::volume::mirrors::{HOLDER_BYTE, MIRROR_XATTR, MIRRORS_DIRECTORY, MIRRORS_MAX, MirrorEvent, MirrorListing};
+use wire::volume::status::Effect;
 
 /// Each waiter that is ahead in the queue of the lock takes one round.
 const FENCE_ROUNDS: usize = 16;
@@ -33,6 +34,35 @@ impl Listing {
         Ok(Listing::decode(&leader.mirrors()?))
     }
 
+    /// Like [`Self::read`], but also sets [`Status::faulty_volume`].
+    pub fn read_with_faults(leader: &mut Leader) -> Result<Listing> {
+        let mut listing = Listing::read(leader)?;
+        let copies =
+            Vec::from_iter(listing.mirrors.iter_mut().filter(|status| status.mirror.role == mirror::Role::Copy));
+        if copies.is_empty() {
+            return Ok(listing);
+        }
+        let statuses = leader.call(
+            |_| true,
+            |leader| match leader.serves_volume_status() {
+                true => leader.volume_statuses(&[], None).map(Some),
+                false => Ok(Some(Default::default())),
+            },
+        )?;
+        let mut faulty = volumes::all_volumes(leader)?;
+        faulty.retain(|volume| {
+            statuses
+                .get(&volume.ino)
+                .and_then(|status| status.fault)
+                .is_some_and(|fault| fault.effect >= Effect::Damaged)
+        });
+        for copy in copies {
+            let is_faulty = |name: &&String| faulty.iter().any(|volume| volume.name == name.as_bytes());
+            copy.faulty_volume = copy.mirror.volumes.iter().find(is_faulty).cloned();
+        }
+        Ok(listing)
+    }
+
     pub fn decode(stored: &MirrorListing) -> Listing {
         let mut listing = Listing::default();
         for listed in &stored.mirrors {
@@ -43,6 +73,7 @@ impl Listing {
                     attempt: serde_json::from_slice(&listed.runs).unwrap_or_default(),
                     is_running: listed.runner.as_ref().is_some_and(|runner| runner.is_responding),
                     is_held: mirror.is_held(stored.restore),
+                    faulty_volume: None,
                     now: stored.now,
                     mirror,
                 }),

@@ -22,7 +22,8 @@ pub enum Refusal {
     #[error("this cluster has the copy; run the command in the primary cluster")]
     NotPrimary,
     #[error(
-        "the copy has no complete recovery point; wait for a transfer, or release the volumes as they are with `pstorage mirror remove`"
+        "the copy has no complete recovery point; wait for a transfer, or release the volumes as they are with `pstorage mirror remove`. \
+         To undo a failback, promote with --as-is"
     )]
     NoCompletePoint,
     #[error("another mirror has that name; remove it, or choose another name with --name")]

@@ -61,7 +61,11 @@ impl<S: Site> Side<S> {
             return self.promote();
         }
         let is_usable = |name: &String| members.iter().any(|(own, volume)| own == name && !volume.is_incomplete);
-        if let Some(name) = self.mirror.volumes.iter().find(|name| !is_usable(name)) {
+        // A volume that was deleted before a failback must not keep the others read-only. Nothing has been received since.
+        let was_deleted = |name: &String| {
+            self.mirror.generation.is_none() && !members.is_empty() && members.iter().all(|(own, _)| own != name)
+        };
+        if let Some(name) = self.mirror.volumes.iter().find(|name| !is_usable(name) && !was_deleted(name)) {
             return Err(Refusal::Incomplete(name.clone()).into());
         }
         let generation = self.site.random()?;

@@ -74,6 +74,8 @@ pub struct Status {
     /// A responding session holds its lock.
     pub is_running: bool,
     pub is_held: bool,
+    /// A volume of the copy that has lost data, or cannot be read. Only a listing for the user has it.
+    pub faulty_volume: Option<String>,
     pub now: u64,
 }
 
@@ -97,7 +99,7 @@ impl Status {
     }
 
     pub fn is_failing(&self) -> bool {
-        self.failure().is_some() || self.has_interrupted_promotion()
+        self.failure().is_some() || self.has_interrupted_promotion() || self.faulty_volume.is_some()
     }
 
     /// Whether a whole interval has been missed. A first transfer may take any time while it is running.

@@ -256,6 +256,18 @@ fn a_copy_is_incomplete_only_while_no_transfer_works_on_it() -> Result<()> {
 }
 
 #[test]
+fn a_copy_is_failing_while_one_of_its_volumes_cannot_be_read() -> Result<()> {
+    let (east, mut west, _) = pair("mirror-unreadable")?;
+    east.sh("head -c 1M /dev/urandom | pstorage volume import v -
+         pstorage mirror add v --name m --every 365d; pstorage mirror sync m")?;
+    west.kill("cs1")?;
+    let shown = wait_for(&west, "the fault", |mirror| mirror["state"] == "failing")?;
+    ensure!(shown["problem"]["message"].to_string().contains("`pstorage volume info v`"), "{shown}");
+    west.start("cs1")?;
+    wait_for(&west, "the recovery", |mirror| mirror["state"] == "ok").map(drop)
+}
+
+#[test]
 fn a_copy_reports_an_interrupted_promotion_until_it_is_complete_again() -> Result<()> {
     let (mut east, mut west, _) = pair("mirror-interrupted")?;
     east.sh("head -c 4M /dev/urandom | pstorage volume import v -

@@ -35,6 +35,7 @@ fn hosts_take_turns_and_a_missed_interval_is_overdue() {
         attempt: Attempt { host: "last".into(), ended: Some(1001), failure, ..Attempt::default() },
         is_running: false,
         is_held: false,
+        faulty_volume: None,
         now,
     };
     let due = |status: Status| ["last", "other"].map(|host| status.due_since(host).is_some());

@@ -18,8 +18,15 @@ fn mirrored() -> Result<RefCell<World>, Failed> {
 
 fn status(world: &RefCell<World>, side: usize) -> Result<(Health, Option<u64>), Failed> {
     let mirror = lock(world, side)?.mirror;
-    let status =
-        Status { name: "m".into(), mirror, attempt: Attempt::default(), is_running: false, is_held: false, now: 0 };
+    let status = Status {
+        name: "m".into(),
+        mirror,
+        attempt: Attempt::default(),
+        is_running: false,
+        is_held: false,
+        faulty_volume: None,
+        now: 0,
+    };
     Ok((status.health(), status.lag()))
 }
 
@@ -86,5 +93,18 @@ fn a_removal_rolls_back_the_volumes_whose_point_is_intact() -> Result<(), Failed
     world.borrow_mut().clusters[WEST].disks.get_mut("b").unwrap().snapshots[0].1 = None;
     assert!(!lock(&world, WEST)?.release()?);
     assert_eq!(world.borrow().clusters[WEST].disks["a"].blocks[0], 0);
+    Ok(())
+}
+
+#[test]
+fn a_failback_with_a_deleted_source_can_be_undone() -> Result<(), Failed> {
+    let world = mirrored()?;
+    world.borrow_mut().clusters[EAST].disks.remove("b");
+    world.borrow_mut().clusters[EAST].disks.get_mut("a").unwrap().blocks[0] = 7;
+    lock(&world, EAST)?.fail_back()?;
+    assert!(lock(&world, EAST)?.promote().is_err());
+    assert_eq!(lock(&world, EAST)?.promote_as_is()?, None);
+    let disks = &world.borrow().clusters[EAST].disks;
+    assert!(disks["a"].blocks[0] == 7 && disks.values().all(|disk| !disk.is_read_only));
     Ok(())
 }
