@@ -9,7 +9,7 @@ pub(crate) mod schedules;
 use crate::layout::{Change, FailureDomain, Layout};
 use crate::volumes::{AccessMode, Settings, VolumeFile};
 use crate::{Cluster, Observer, Result};
-use backup_volumes::{Origin, VolumeSource};
+use backup_volumes::{Origin, Resumption, VolumeSource};
 use csnap_engine::ENGINES;
 use session::ensure_as;
 use session::link::Link;
@@ -23,6 +23,7 @@ pub use backup_volumes::{
     UnlockReport, VerifyReport, VolumeBackup, VolumeSettings, cluster_id_of, cluster_of, contains, is_damaged,
     names_in, newest_by_source, schedule_of, short_id, source_id,
 };
+pub use backup_volumes::{Exclusions, Losses, OnDamage, PrunedSpace, RestoreOptions, Skipped, is_incomplete};
 pub use parents::RestoredChild;
 pub use provisioning::Defaults;
 pub use schedule_changes::{ScheduleChange, ScheduleOptions};
@@ -52,6 +53,20 @@ pub fn advice_on_damage(report: &VerifyReport) -> &'static str {
         true => "back up its volumes and directories again, which replaces the damaged data that they still have",
         false => "it cannot be written, so new backups may share the damaged data; back up to a new target now",
     }
+}
+
+/// Checks the patterns of what a backup of these directories leaves out. See [`Target::set_exclusions`].
+pub fn exclusions(patterns: &[String], directories: &[&str]) -> Result<Exclusions> {
+    ensure_as!(
+        InvalidInput,
+        patterns.is_empty() || directories.iter().all(|name| is_path(name)),
+        "only a backup of directories can leave out files"
+    );
+    let directories = directories.iter().filter_map(|path| backup_volumes::paths::normalize(path).ok());
+    let directories = Vec::from_iter(directories);
+    let patterns = Vec::from_iter(patterns.iter().map(|pattern| pattern.strip_suffix('/').unwrap_or(pattern)));
+    let checked = Exclusions::new(&patterns, &Vec::from_iter(directories.iter().map(String::as_str)));
+    Ok(checked.map_err(|e| session::error_as!(InvalidInput, "{e}"))?)
 }
 
 /// See [`Cluster::backups`].
@@ -140,12 +155,17 @@ impl Backups<'_> {
     }
 
     /// Creates the volume `name` from a backup. It gets the backup's settings, except for those in `settings` and those that this
-    /// cluster has too few servers for.
-    pub fn restore(&self, backup: &VolumeBackup, name: &str, settings: &Settings) -> Result<VolumeFile> {
+    /// cluster has too few servers for. It continues an interrupted restore to that name.
+    pub fn restore(&self, backup: &VolumeBackup, name: &str, settings: &Settings) -> Result<(VolumeFile, Losses)> {
         let observer = self.0.observer();
         let configure =
             |link: &mut Link, file: &VolumeFile| configure(link, file, &backup.settings, settings, observer);
-        Ok(backup.restore(ENGINES, &self.0.at, name, &configure, observer)?)
+        Ok(backup.restore(ENGINES, &self.0.at, name, &configure, Resumption::Enabled, observer)?)
+    }
+
+    /// Deletes what an interrupted restore of the volume `name` has written.
+    pub fn discard_restore(&self, name: &str) -> Result<()> {
+        Ok(backup_volumes::discard_restore(&self.0.at, name)?)
     }
 }
 

@@ -91,11 +91,16 @@ pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
     }
     for volume in incomplete.iter().take(WARNINGS_MAX) {
         let name = String::from_utf8_lossy(&volume.name);
-        let cause = rewrite::explain(&name, &volume.operation);
-        verdict.warn(
-            Warning::new(WarningCode::VolumeIncomplete, format!("volume `{name}` cannot be attached, because {cause}"))
-                .with_subject(name),
-        );
+        let text = match wire::volume::backups::unfinished_restore_of(&volume.name).map(terminal::escape::text) {
+            Some(name) => format!(
+                "the restore of volume `{name}` was interrupted, and keeps its space; repeat its `pstorage backup restore` to \
+                 continue it, or run `pstorage backup restore {name} --discard`"
+            ),
+            None => {
+                format!("volume `{name}` cannot be attached, because {}", rewrite::explain(&name, &volume.operation))
+            }
+        };
+        verdict.warn(Warning::new(WarningCode::VolumeIncomplete, text).with_subject(name));
     }
     if let more @ 1.. = incomplete.len().saturating_sub(WARNINGS_MAX) {
         verdict.warn(Warning::new(

@@ -20,6 +20,8 @@ pub enum Phase {
     ReadFiles,
     /// Counts the bytes of the image or the files, without the blobs of zeros. For files, the total grows as they are found.
     Restore,
+    /// Counts the bytes that an interrupted restore of an image has left, as they are compared with the backup.
+    CompareRestored,
     /// Counts packs.
     VerifyPacks,
     /// Counts the bytes of the packs that a verification downloads.

@@ -1,5 +1,6 @@
 //! What the user has asked of a schedule.
 
+use crate::{Exclusions, InvalidExclusion};
 use serde::{Deserialize, Serialize};
 use types::retention::Retention;
 use wire::access::{is_valid_pattern, matches};
@@ -38,7 +39,7 @@ pub struct Definition {
     pub read_back: u8,
     /// Volume names in which `*` stands for any text, and paths of directories, whose last component may have a `*`.
     pub volumes: Vec<String>,
-    /// Patterns of volumes that `volumes` does not select after all.
+    /// Patterns of volumes that `volumes` does not select after all, and those of [`Self::exclusions`].
     pub exclude: Vec<String>,
     /// All volumes go into one backup, at one instant.
     #[serde(rename = "together")]
@@ -69,10 +70,8 @@ pub enum InvalidSchedule {
         "invalid directory {0:?}: give a path below `/` of at most {PATH_MAX} bytes, without `.` and `..`, and with `*` only in its last name"
     )]
     Path(String),
-    #[error(
-        "`{0}` excludes nothing: a directory is always backed up with all its content, so only the matches of a pattern such as `/staff/*` can be left out"
-    )]
-    Exclusion(String),
+    #[error(transparent)]
+    Exclusion(InvalidExclusion),
     #[error("volumes and directories cannot be backed up at one instant; use two schedules")]
     Mixed,
     #[error("a schedule can have at most {PATTERNS_MAX} patterns; use `*`, or `pstorage volume set --backup-schedule`")]
@@ -122,15 +121,15 @@ fn is_match(pattern: &str, name: &str) -> bool {
 impl Definition {
     pub fn check(&self) -> Result<(), InvalidSchedule> {
         let patterns = || self.volumes.iter().chain(&self.exclude);
-        let has_sibling = |path: &str| self.directories().any(|other| split(other).0 == split(path).0);
         if !(1..=INTERVAL_MAX).contains(&self.interval) || self.offset >= self.interval {
             Err(InvalidSchedule::Interval)
         } else if let Some(pattern) = patterns().find(|pattern| !is_path(pattern) && !is_valid_pattern(pattern)) {
             Err(InvalidSchedule::Pattern(pattern.clone()))
-        } else if let Some(path) = patterns().find(|pattern| is_path(pattern) && !is_valid_path(pattern)) {
+        } else if let Some(path) = patterns().find(|pattern| self.is_about_members(pattern) && !is_valid_path(pattern))
+        {
             Err(InvalidSchedule::Path(path.clone()))
-        } else if let Some(path) = self.exclude.iter().find(|path| is_path(path) && !has_sibling(path)) {
-            Err(InvalidSchedule::Exclusion(path.clone()))
+        } else if let Err(error) = self.exclusions() {
+            Err(InvalidSchedule::Exclusion(error))
         } else if self.is_together && (1..self.volumes.len()).contains(&self.directories().count()) {
             Err(InvalidSchedule::Mixed)
         } else if patterns().count() > PATTERNS_MAX {
@@ -142,6 +141,17 @@ impl Definition {
         } else {
             Ok(())
         }
+    }
+
+    /// Whether a path selects or deselects whole directories, because it has the parent of one of the patterns for them.
+    fn is_about_members(&self, path: &str) -> bool {
+        self.directories().any(|other| split(other).0 == split(path).0)
+    }
+
+    /// Returns what the backups leave out within their directories.
+    pub fn exclusions(&self) -> Result<Exclusions, InvalidExclusion> {
+        let within = self.exclude.iter().filter(|path| is_path(path) && !self.is_about_members(path));
+        Exclusions::new(&Vec::from_iter(within.map(String::as_str)), &Vec::from_iter(self.directories()))
     }
 
     /// Returns the patterns for directories.

@@ -6,12 +6,14 @@
 #![forbid(unsafe_code)]
 
 mod definition;
+mod exclusions;
 mod health;
 mod plan;
 mod runs;
 mod timing;
 
 pub use definition::{Definition, InvalidSchedule, MINIMUM_AGE_LEVEL, READ_BACK_LEVEL, default_minimum_age};
+pub use exclusions::{Exclusions, InvalidExclusion};
 pub use health::{Cause, Health};
 pub use plan::{Candidate, groups};
 pub use runs::{Attempt, Failure, Maintenance, Outcome, Progress, ReadBack, Runs, Totals};

@@ -1,8 +1,8 @@
 //! Simulates the schedulers of several hosts second by second, with crashes, faults and changes of the clock.
 
 use backup_schedule::{
-    Candidate, Cause, Definition, Failure, Health, Maintenance, Outcome, Progress, Runs, Schedule, Totals,
-    default_minimum_age, groups,
+    Candidate, Cause, Definition, Exclusions, Failure, Health, InvalidExclusion, Maintenance, Outcome, Progress, Runs,
+    Schedule, Totals, default_minimum_age, groups,
 };
 use std::collections::BTreeMap;
 use types::rng::Rng;
@@ -307,7 +307,7 @@ fn patterns_select_directories_by_their_last_name() {
     for path in ["/", "/a/", "/a/../b", "/*/a", "/a\n"] {
         assert_eq!(definition(&[path], &[]).check(), Err(backup_schedule::InvalidSchedule::Path(path.into())));
     }
-    assert!(definition(&["/staff"], &["/staff/tmp"]).check().is_err());
+    assert!(definition(&["/staff"], &["/other/tmp"]).check().is_err());
     assert!(Definition { is_together: true, ..staff }.check().is_err());
 }
 
@@ -327,6 +327,25 @@ fn a_held_schedule_does_not_run_and_becomes_overdue_unlike_a_paused_one() {
 fn a_policy_without_a_count_of_recent_backups_gets_a_minimum_age() {
     for (policy, hours) in [("7d", 24), ("24h,14d,12mo", 24), ("1,7d", 24), ("1", 0), ("30", 0), ("8,7d", 0)] {
         assert_eq!(default_minimum_age(&policy.parse().unwrap()), hours * HOUR, "{policy}");
+    }
+}
+
+#[test]
+fn an_exclusion_matches_whole_names_at_its_depth() {
+    for (pattern, excluded, kept) in [
+        ("/staff/ann/disk.img", "/staff/ann/disk.img", "/staff/ann/disk.img2"),
+        ("/staff/*/.cache", "/staff/.ann/.cache", "/staff/ann/sub/.cache"),
+        ("/staff/**/*.iso", "/staff/a.iso", "/staff/a.iso.txt"),
+        ("/**/tmp/**/*.o", "/staff/tmp/tmp/a/b/c.o", "/staff/tmp.o"),
+    ] {
+        let exclusions = Exclusions::new(&[pattern], &["/staff"]).unwrap();
+        assert!(exclusions.contains(excluded) && !exclusions.contains(kept), "{pattern}");
+    }
+    for pattern in ["", "/", "staff/a", "/staff//a", "/staff/../a"] {
+        assert_eq!(Exclusions::new(&[pattern], &["/staff"]), Err(InvalidExclusion::Syntax(pattern.into())));
+    }
+    for pattern in ["/staff", "/*", "/other/a"] {
+        assert_eq!(Exclusions::new(&[pattern], &["/staff"]), Err(InvalidExclusion::Outside(pattern.into())));
     }
 }
 
@@ -357,4 +376,18 @@ fn a_share_is_chosen_once_a_week_and_continued_each_hour() {
     assert_eq!(maintenance.start_verifying(10, week + 5), Some(10));
     assert_eq!(maintenance.read_back.unwrap().proved, Some(6));
     assert_eq!((maintenance.start_verifying(0, week + 6), maintenance.read_back), (None, None));
+}
+
+#[test]
+fn an_exclusion_beside_a_pattern_only_deselects_directories() {
+    let definition = Definition {
+        interval: 1,
+        volumes: ["/staff", "/staff/*"].map(String::from).into(),
+        exclude: ["/staff/tmp*", "/staff/*/.cache"].map(String::from).into(),
+        ..Definition::default()
+    };
+    definition.check().unwrap();
+    let within = definition.exclusions().unwrap();
+    assert!(!definition.selects("/staff/tmp") && !within.contains("/staff/tmp"));
+    assert!(definition.selects("/staff/ann") && within.contains("/staff/ann/.cache"));
 }

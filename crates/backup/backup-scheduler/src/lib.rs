@@ -13,6 +13,7 @@ mod control;
 mod run;
 mod service;
 pub mod store;
+mod target_copies;
 mod work;
 
 pub use service::{Host, serve};

@@ -3,6 +3,7 @@
 use crate::control::Control;
 use crate::run;
 use crate::store::Listing;
+use crate::target_copies::TargetCopies;
 use crate::work::OpenTarget;
 use anyhow::{Context, Result};
 use backup_schedule::{Definition, Schedule};
@@ -43,12 +44,14 @@ struct Scheduler {
     host: Arc<Host>,
     leader: Option<Leader>,
     slots: BTreeMap<String, Slot>,
+    copies: TargetCopies,
 }
 
 /// Runs schedules until `should_stop`. It waits for the cluster, and for a server key, as long as that takes.
 pub fn serve(host: Host, should_stop: impl Fn() -> bool) {
     tracing::info!("running the backup schedules of the cluster as node {}", host.name);
-    let mut scheduler = Scheduler { host: Arc::new(host), leader: None, slots: BTreeMap::new() };
+    let mut scheduler =
+        Scheduler { host: Arc::new(host), leader: None, slots: BTreeMap::new(), copies: TargetCopies::default() };
     let (mut next_poll, mut last_error) = (Instant::now(), None);
     while !should_stop() {
         if Instant::now() >= next_poll {
@@ -77,6 +80,7 @@ impl Scheduler {
         require_server_key(at.name()?)?;
         let mut leader = self.leader.take().map_or_else(|| Leader::open(at), Ok)?;
         let listing = Listing::read(&mut leader)?;
+        self.copies.poll(at, &mut leader);
         self.leader = Some(leader);
 
         for (name, slot) in &self.slots {

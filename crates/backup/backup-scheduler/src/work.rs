@@ -69,7 +69,7 @@ struct Results {
 
 impl Results {
     fn add_failure(&mut self, group: &[String], error: &anyhow::Error) -> Failure {
-        self.is_full |= ErrorKind::of(error) == ErrorKind::NoSpace || error.is::<TargetUnavailable>();
+        self.is_full |= backup_volumes::may_be_full(error) || error.is::<TargetUnavailable>();
         let volume = group.first().filter(|first| group.len() == 1 && *first != METADATA).cloned();
         let failure = Failure { volume, cause: format!("{error:#}") };
         self.failures.push(failure.clone());
@@ -105,6 +105,7 @@ impl Work<'_> {
         self.control.count(|totals| totals.volumes = (volumes.len() + directories.len()) as u32);
         let (mut target, mut all, earlier_requests) = self.open_and_list(open.take())?;
         target.set_rate(definition.rate);
+        target.set_exclusions(definition.exclusions()?);
 
         let unmatched = Some(definition.unmatched(&selected.names()));
         let series = Series::of(&all, cluster, name);
@@ -128,6 +129,8 @@ impl Work<'_> {
         let oldest = done_earlier.min().unwrap_or(started);
 
         let mut results = Results::default();
+        let current = directories.iter().filter(|done| done.newest.is_some_and(|time| time >= cutoff));
+        results.failures.extend(current.filter_map(|done| self.lasting_failure(&series, &done.name)));
         let [volumes, directories] = [volumes, directories].map(|all| groups(all, cutoff, definition.is_together));
         for group in [groups(metadata, cutoff, false), volumes, directories].concat() {
             if self.control.is_cancelled() {
@@ -151,6 +154,23 @@ impl Work<'_> {
         *open = Some(OpenTarget { target, newest });
         let is_full = results.is_full;
         Ok(Done { outcome: results.into_outcome(oldest), deleted, unmatched, is_full })
+    }
+
+    /// An incomplete backup is not repeated before the next one is due, because that would rarely help. Until then, every run
+    /// fails for its directory.
+    fn lasting_failure(&self, series: &Series, path: &str) -> Option<Failure> {
+        let newest = series.0.iter().rfind(|backup| backup.directories.iter().any(|own| own.path == path))?;
+        let id = backup_volumes::short_id(newest.id);
+        let known = self.schedule.runs.failed.iter().find(|failure| failure.volume.as_deref() == Some(path));
+        backup_volumes::is_incomplete(newest, path).then(|| {
+            known.cloned().unwrap_or_else(|| Failure {
+                volume: Some(path.into()),
+                cause: format!(
+                    "backup {id} is incomplete; the log of the scheduler on {} names the files",
+                    newest.hostname
+                ),
+            })
+        })
     }
 
     /// Also returns the target's backups, and the number of its requests that belong to earlier runs.
@@ -190,6 +210,9 @@ impl Work<'_> {
                     totals.read += created.bytes_read;
                     totals.uploaded += created.bytes_uploaded;
                 });
+                if let Err(error) = created.check_complete() {
+                    results.add_failure(group, &error);
+                }
                 results.created.push(created.backup);
                 return Ok(());
             }

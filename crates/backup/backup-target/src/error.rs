@@ -1,13 +1,52 @@
 //! Why a target failed. No error contains a credential or a signed URL.
 
-use std::io;
+use std::{fmt, io};
 
 #[derive(Debug, thiserror::Error)]
-#[error("{subject}: {kind}")]
 pub struct Error {
     /// The path or URL of the object, or the name of the invalid setting.
     pub subject: String,
     pub kind: ErrorKind,
+    /// What an S3 server has said, if it has refused the request.
+    pub reply: Option<Box<ServerReply>>,
+}
+
+impl Error {
+    /// Garage and Backblaze B2 refuse an upload beyond a quota as they refuse one that is not permitted.
+    pub fn may_be_quota(&self) -> bool {
+        matches!(self.kind, ErrorKind::AccessDenied) && self.reply.as_ref().is_some_and(|reply| reply.is_to_upload)
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.subject, self.kind)?;
+        if self.may_be_quota() {
+            f.write_str(", and whether the bucket has reached its quota")?;
+        }
+        let Some(reply) = &self.reply else { return Ok(()) };
+        // These kinds have the status and the code in their own text.
+        let is_repeated = matches!(self.kind, ErrorKind::Unavailable(_) | ErrorKind::Rejected { .. });
+        let code = (!is_repeated).then(|| format!("HTTP status {} {}", reply.status, reply.code).trim_end().to_owned());
+        let message = reply.message.as_ref().map(|message| format!("\"{message}\""));
+        let region = reply.region.as_ref().filter(|_| matches!(self.kind, ErrorKind::WrongRegion));
+        let region = region.map(|region| format!("the bucket's region is {region}"));
+        let details = Vec::from_iter([code, message, region].into_iter().flatten());
+        if details.is_empty() { Ok(()) } else { write!(f, " ({})", details.join(", ")) }
+    }
+}
+
+/// The parts of an S3 server's refusal that are safe to show.
+#[derive(Clone, Debug, Default)]
+pub struct ServerReply {
+    pub status: u16,
+    /// Empty if the reply has none.
+    pub code: String,
+    pub message: Option<String>,
+    pub region: Option<String>,
+    /// The value of the header `Retry-After`.
+    pub retry_after: Option<std::time::Duration>,
+    pub is_to_upload: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +78,7 @@ pub enum ErrorKind {
     #[error("access denied; check the permissions on the target")]
     AccessDenied,
     #[error(
-        "the object is archived (InvalidObjectState); restore the objects under data/ from their storage class with the \
+        "the object is archived; restore the objects under data/ from their storage class with the \
          provider's tools, and exclude them from the bucket's lifecycle rules"
     )]
     Archived,
@@ -50,6 +89,10 @@ pub enum ErrorKind {
     Full,
     #[error("TLS failed: {0}; if the server uses a private CA, give its certificate with AWS_CA_BUNDLE")]
     Tls(String),
+    #[error(
+        "the server does not speak TLS on this port; if it expects plain HTTP, its address must start with http://"
+    )]
+    NotTls,
     #[error("the proxy rejected its user name or password; check HTTPS_PROXY or HTTP_PROXY")]
     WrongProxyCredential,
     /// A failure that may pass. A write or deletion may have taken effect, or may still do so.
@@ -65,7 +108,7 @@ pub enum ErrorKind {
 
 impl ErrorKind {
     pub fn at(self, subject: impl ToString) -> Error {
-        Error { subject: subject.to_string(), kind: self }
+        Error { subject: subject.to_string(), kind: self, reply: None }
     }
 }
 

@@ -11,7 +11,7 @@ mod secret;
 
 pub use counts::RequestCounts;
 pub use directory::Directory;
-pub use error::{Error, ErrorKind};
+pub use error::{Error, ErrorKind, ServerReply};
 pub use s3::{Addressing, Credentials, RetryObserver, S3, S3Config};
 pub use secret::Secret;
 
@@ -53,6 +53,14 @@ pub trait Target: Send + Sync {
     /// Frees the space of interrupted uploads, on a target where they leave anything behind.
     fn remove_partial_uploads(&self) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Makes [`Self::read_range`] wait so long for a server that is unavailable, instead of ending with the usual retries.
+    fn set_read_patience(&self, _patience: std::time::Duration) {}
+
+    /// Whether a deletion has shown that the bucket is versioned. A deleted object then keeps its space.
+    fn is_versioned(&self) -> bool {
+        false
     }
 
     fn request_counts(&self) -> RequestCounts;

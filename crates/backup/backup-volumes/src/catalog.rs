@@ -1,7 +1,7 @@
 //! Lists, verifies and deletes the backups in a target.
 
 use crate::directories::paths::{self, is_path};
-use crate::error::classify;
+use crate::error::{classify, may_be_full};
 use crate::identity::{inode_of, names_in};
 use crate::progress::Observed;
 use crate::retention::{Policy, Scope, expired};
@@ -114,6 +114,14 @@ impl Series {
     }
 }
 
+/// In bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PrunedSpace {
+    pub freed: u64,
+    /// A versioned bucket keeps the deleted objects until one of its lifecycle rules expires them.
+    pub in_old_versions: u64,
+}
+
 /// Abbreviates an id as restic does.
 pub fn short_id(id: impl ToString) -> String {
     id.to_string().chars().take(SHORT_ID_LEN).collect()
@@ -204,13 +212,23 @@ impl Target {
         }
     }
 
+    /// Tells how much space a prune of this target has freed.
+    pub fn space_after(&self, report: &PruneReport) -> PrunedSpace {
+        match self.objects.is_versioned() {
+            true => PrunedSpace { freed: 0, in_old_versions: report.bytes_deleted },
+            false => {
+                PrunedSpace { freed: report.bytes_deleted.saturating_sub(report.bytes_uploaded), in_old_versions: 0 }
+            }
+        }
+    }
+
     fn prune_with(&self, monitor: Observed) -> Result<PruneReport> {
         self.observer.enable_cancellation()?;
         let prune = |percent| self.repository.prune(percent, &monitor).map_err(classify);
         match prune(UNUSED_PERCENT_MAX) {
-            Err(error) if ErrorKind::of(&error) == ErrorKind::NoSpace => {
+            Err(error) if may_be_full(&error) => {
                 self.observer.note(
-                    "the target is too full for repacking, so only unused packs are deleted; prune again afterwards",
+                    "the target seems too full for repacking, so only unused packs are deleted; prune again afterwards",
                 );
                 prune(100).map_err(|error| match ErrorKind::of(&error) {
                     ErrorKind::NoSpace => {

@@ -5,12 +5,12 @@ use crate::catalog::{
     CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, damage_tag, identity_tag, recovery_tag, short_id, volume_tag,
 };
 use crate::claims::{Claims, GivesWay, Yielding};
-use crate::directories;
+use crate::directories::{self, omissions::Skipped};
 use crate::error::{classify, to_io};
 use crate::settings::VolumeSettings;
 use crate::source::{Difference, SnapshotSource, version};
 use crate::targets::Target;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use backup_repository::{Backup, BackupReport, BackupRequest, Image};
 use jiff::Timestamp;
 use session::cluster::ClusterSpec;
@@ -42,11 +42,26 @@ pub struct Created {
     pub bytes_uploaded: u64,
     /// Since the target was opened.
     pub requests: u64,
+    pub skipped: Skipped,
 }
 
 impl Created {
     pub(crate) fn new(BackupReport { backup, bytes_read, bytes_uploaded }: BackupReport, target: &Target) -> Created {
-        Created { backup, bytes_read, bytes_uploaded, requests: target.requests() }
+        Created { backup, bytes_read, bytes_uploaded, requests: target.requests(), skipped: Skipped::default() }
+    }
+
+    /// Fails if files were skipped. The backup exists nevertheless.
+    pub fn check_complete(&self) -> Result<()> {
+        let Some((path, cause)) = self.skipped.first.first() else { return Ok(()) };
+        let others = match self.skipped.count {
+            1 => String::new(),
+            count => format!(" and {} more", count - 1),
+        };
+        bail!(
+            "backup {} is incomplete, because it lacks `{path}` ({cause}){others}; repair or remove such files, or leave them \
+             out with --exclude",
+            short_id(self.backup.id)
+        )
     }
 }
 

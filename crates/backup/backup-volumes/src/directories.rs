@@ -1,6 +1,7 @@
 //! Backs up directories of the cluster from their snapshots, and restores them.
 
 pub mod create;
+pub mod omissions;
 pub mod paths;
 mod remote;
 pub mod restore;

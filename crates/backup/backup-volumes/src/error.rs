@@ -16,6 +16,16 @@ pub struct DirectoryDenied(String);
 #[error("{0}")]
 pub struct TargetUnavailable(String);
 
+/// The server has denied an upload. Some do that when the bucket has reached its quota.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct UploadDenied(String);
+
+/// Whether a lack of space in the target would explain the failure of an upload.
+pub fn may_be_full(error: &anyhow::Error) -> bool {
+    ErrorKind::of(error) == ErrorKind::NoSpace || error.is::<UploadDenied>()
+}
+
 /// The libraries below do not know the commands.
 fn advice(error: &Error) -> &'static str {
     match (error, error.target_kind()) {
@@ -36,6 +46,7 @@ pub(crate) fn classify(error: impl Into<Error>) -> anyhow::Error {
             TargetKind::AccessDenied if Path::new(&error.subject).is_absolute() => {
                 return DirectoryDenied(error.to_string()).into();
             }
+            _ if error.may_be_quota() => return UploadDenied(error.to_string()).into(),
             TargetKind::Unavailable(_) => return TargetUnavailable(error.to_string()).into(),
             TargetKind::Full => ErrorKind::NoSpace,
             TargetKind::InvalidSetting(_) => ErrorKind::InvalidInput,
@@ -90,6 +101,12 @@ mod tests {
         }
         assert!(classify(TargetKind::AccessDenied.at("/mnt/nas")).is::<DirectoryDenied>());
         assert!(!classify(target(TargetKind::AccessDenied)).is::<DirectoryDenied>());
+        assert!(may_be_full(&classify(target(TargetKind::Full))));
+        for is_to_upload in [false, true] {
+            let reply = Some(Box::new(backup_target::ServerReply { is_to_upload, ..Default::default() }));
+            let denied = backup_target::Error { reply, ..TargetKind::AccessDenied.at("bucket/object") };
+            assert_eq!(may_be_full(&classify(denied).context("outer")), is_to_upload);
+        }
         assert!(classify(target(TargetKind::Unavailable("500".into()))).is::<TargetUnavailable>());
     }
 

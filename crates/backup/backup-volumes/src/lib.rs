@@ -17,6 +17,7 @@ mod location;
 mod metadata;
 mod progress;
 mod proofs;
+mod recovery;
 mod restore;
 mod retention;
 mod selection;
@@ -24,21 +25,29 @@ mod serve;
 mod settings;
 mod source;
 mod targets;
+mod unfinished;
 
+pub use backup_repository::OnDamage;
 pub use backup_repository::{
     Backup, Depth, DirectorySummary, Id, LockInfo, PruneReport, Restored, UnlockReport, VerifyReport,
 };
+pub use backup_schedule::Exclusions;
 pub use backup_target::Secret;
-pub use catalog::{Series, cluster_id_of, cluster_of, contains, is_damaged, schedule_of, short_id};
+pub use catalog::{
+    PrunedSpace, Series, cluster_id_of, cluster_of, contains, is_damaged, is_incomplete, schedule_of, short_id,
+};
 pub use create::{Created, Origin, VolumeSource, create};
+pub use directories::omissions::Skipped;
 pub use directories::paths;
 pub use directories::restore::PathBackup;
-pub use error::{DirectoryDenied, TargetUnavailable};
+pub use error::{DirectoryDenied, TargetUnavailable, may_be_full};
 pub use identity::{Labels, names_in, source_id};
 pub use metadata::{METADATA, SaveMetadata, create_metadata};
 pub use proofs::{Newest, newest_by_source};
-pub use restore::VolumeBackup;
+pub use recovery::RestoreOptions;
+pub use restore::{Losses, Resumption, VolumeBackup};
 pub use retention::{Policy, Scope, expired};
 pub use selection::Filter;
 pub use settings::VolumeSettings;
 pub use targets::{Added, NewTarget, Placement, Target, TargetSummary, Targets, serve_directories};
+pub use unfinished::discard_restore;

@@ -40,6 +40,7 @@ impl Target {
         let (backup, monitor) = (self.select(METADATA, id)?, self.monitor(&*self.observer));
         self.observer.enable_cancellation()?;
         let image = self.repository.open_image(backup.id, METADATA, &monitor).map_err(classify)?;
+        let _patience = crate::recovery::Patience::new(&self.objects, self.restore_options);
         create_image_file(path, image.size(), |file: &dyn Sink| image.restore(file, &monitor)).map_err(classify)?;
         Ok(backup)
     }

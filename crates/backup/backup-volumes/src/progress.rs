@@ -59,6 +59,7 @@ impl Monitor for Observed<'_> {
             Phase::BackUp | Phase::BackUpFiles => self.observer.progress("backing up", done, total),
             Phase::ReadPacks => self.observer.progress("reading", done, total),
             Phase::Restore => self.observer.progress("restoring", done, total),
+            Phase::CompareRestored => self.observer.progress("comparing", done, total),
             Phase::VerifyPacks if is_step => self.observer.status(&format!("Verified {done} of {total} packs.")),
             Phase::Repack if is_step => self.observer.status(&format!("Repacked {done} of {total} packs.")),
             _ => {}

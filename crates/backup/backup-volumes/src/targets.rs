@@ -1,12 +1,14 @@
 //! Adds, finds and opens backup targets.
 //!
-//! The cluster stores a target, so that every host can run its schedules and new credentials are entered once. The host that adds it
-//! also keeps a copy, because restoring must work when the cluster is gone.
+//! The cluster stores a target, so that every host can run its schedules and new credentials are entered once. The hosts also keep
+//! copies, because restoring must work when the cluster is gone.
 
 mod cluster_records;
+mod copies;
 mod host_files;
 mod proxy;
 mod record;
+mod risks;
 
 pub use proxy::serve_directories;
 
@@ -14,10 +16,13 @@ use crate::bases;
 use crate::catalog::short_id;
 use crate::error::classify;
 use crate::location::Location;
+use crate::recovery::RestoreOptions;
 use crate::selection::Filter;
 use anyhow::{Context, Result, bail};
 use backup_repository::{Id, Options, Repository};
+use backup_schedule::Exclusions;
 use backup_target::Secret;
+use jiff::Timestamp;
 use proxy::Proxy;
 use record::Record;
 use session::cluster::ClusterSpec;
@@ -86,6 +91,8 @@ pub struct Target {
     /// The most bytes per second that a backup reads or a restore writes.
     pub(crate) rate: Option<u64>,
     pub(crate) filter: Filter,
+    pub(crate) exclusions: Exclusions,
+    pub(crate) restore_options: RestoreOptions,
     record: Record,
     is_shared: bool,
 }
@@ -102,6 +109,7 @@ impl Target {
         is_shared: bool,
         observer: Arc<dyn Observer>,
     ) -> Result<Target> {
+        risks::describe_near_expiry(name, &record, Timestamp::now()).inspect(|text| observer.warn(text));
         let open = || {
             let objects = objects?;
             let repository = match Repository::open(objects.clone(), &record.password(), options()) {
@@ -128,6 +136,8 @@ impl Target {
             observer,
             rate: None,
             filter: Filter::default(),
+            exclusions: Exclusions::default(),
+            restore_options: RestoreOptions::default(),
             record,
             is_shared,
         })
@@ -145,6 +155,16 @@ impl Target {
     /// Limits the bytes per second that a backup reads, that a restore writes, and that pruning copies.
     pub fn set_rate(&mut self, rate: Option<u64>) {
         self.rate = rate.filter(|rate| *rate > 0);
+    }
+
+    /// Sets what the backups of directories leave out.
+    pub fn set_exclusions(&mut self, exclusions: Exclusions) {
+        self.exclusions = exclusions;
+    }
+
+    /// Applies to the backups that are opened afterwards.
+    pub fn set_restore_options(&mut self, options: RestoreOptions) {
+        self.restore_options = options;
     }
 
     /// Returns the number of requests since the target was opened.
@@ -188,6 +208,13 @@ impl Targets {
                 old.location
             );
         }
+        if let Some(risk) = self.cluster_name().and_then(|cluster| risks::describe_own_mount(cluster, &record)) {
+            self.observer.warn(&risk);
+            self.observer.confirm(&format!("Add target `{name}` anyway?"))?;
+        }
+        // The hosts' clocks may differ.
+        let after = existing.into_iter().chain(&own).map(|old| old.revision.saturating_add(1));
+        record.revision = after.fold(crate::catalog::seconds(Timestamp::now()), u64::max);
         let objects = record.connect(self.observer.clone())?;
         let is_new = !Repository::exists(objects.clone()).map_err(classify)?;
         if is_new && existing.is_some() {
@@ -214,8 +241,21 @@ impl Targets {
             self.with_link(CONNECT_TIMEOUT, |link| cluster_records::save(link, name, &record, &*self.observer))?;
             self.delete_unused_bases(replaced);
         }
+        risks::describe_temporary(name, &record).inspect(|text| self.observer.warn(text));
         let target = TargetSummary { name: name.into(), location: record.location, is_shared: shared.is_some() };
         Ok(Added { target, is_new, has_other_repository: replaced.is_some() })
+    }
+
+    fn cluster_name(&self) -> Option<&str> {
+        self.at.as_ref()?.name().ok()
+    }
+
+    /// Stores the cluster's targets on this host, so that it can still reach them after the cluster is lost.
+    pub fn refresh_copies(&self) -> Result<()> {
+        self.with_link(CONNECT_TIMEOUT, |link| {
+            let shared = cluster_records::all(link)?;
+            copies::refresh(link.at.name()?, link.cluster, &shared)
+        })
     }
 
     /// Two targets can name one repository.
@@ -281,6 +321,9 @@ impl Targets {
     pub fn share(&self, name: Option<&str>) -> Result<String> {
         let shared = self.read_cluster(CONNECT_TIMEOUT, cluster_records::require_support)?;
         let mut all = host_files::all()?;
+        if shared.is_empty() {
+            all = merge(all, copies::all(self.cluster_name()));
+        }
         all.extend(shared.clone());
         let (name, record) = choose(all, name)?;
         if !shared.contains_key(&name) {
@@ -302,21 +345,29 @@ impl Targets {
         let shared = is_in_cluster.then(|| self.read_cluster(CONNECT_TIMEOUT, |_| Ok(())).ok()).flatten();
         let was_shared =
             is_in_cluster && self.with_link(CONNECT_TIMEOUT, |link| cluster_records::remove(link, name))?;
-        let was_own = placement != Placement::Cluster && host_files::remove(name)?;
+        let was_own =
+            placement != Placement::Cluster && host_files::remove(name)? | copies::remove(self.cluster_name(), name)?;
         self.delete_unused_bases(shared.and_then(|all| all.get(name)?.repository));
         if was_shared || was_own { Ok(()) } else { Err(not_found(name)) }
     }
 
     /// Returns the record that applies for each name, and the names that the cluster has.
     fn all(&self) -> Result<(BTreeMap<String, Record>, Vec<String>)> {
-        let all = host_files::all()?;
+        let (own, copies) = (host_files::all()?, copies::all(self.cluster_name()));
+        let has_fallback = !own.is_empty() || !copies.is_empty();
+        let read = |link: &mut Link| {
+            let shared = cluster_records::all(link)?;
+            // The directory may be read-only. The scheduler reports that.
+            _ = copies::refresh(link.at.name()?, link.cluster, &shared);
+            Ok(shared)
+        };
         let mut shared = BTreeMap::new();
         if self.at.is_some() {
-            match self.read_cluster(if all.is_empty() { CONNECT_TIMEOUT } else { FALLBACK_TIMEOUT }, |_| Ok(())) {
+            match self.with_link(if has_fallback { FALLBACK_TIMEOUT } else { CONNECT_TIMEOUT }, read) {
                 Ok(records) => shared = records,
                 // This key may not see the cluster's targets, so this host's own are all that it has.
-                Err(e) if ErrorKind::of(&e) == ErrorKind::PermissionDenied && !all.is_empty() => {}
-                Err(e) if !all.is_empty() => self.observer.note(&format!("using this host's own targets: {e:#}")),
+                Err(e) if ErrorKind::of(&e) == ErrorKind::PermissionDenied && has_fallback => {}
+                Err(e) if has_fallback => self.observer.note(&format!("using this host's own targets: {e:#}")),
                 Err(e) => {
                     return Err(e.context(
                         "this host has no backup target (`pstorage backup target add --local` adds one), and cannot read the cluster's",
@@ -325,7 +376,13 @@ impl Targets {
             }
         }
         let names = Vec::from_iter(shared.keys().cloned());
-        Ok((merge(all, shared), names))
+        // The refresh may have removed some of the copies.
+        let mut copies = copies::all(self.cluster_name());
+        // A cluster without targets may have replaced a lost one.
+        if !shared.is_empty() {
+            copies.retain(|name, _| shared.contains_key(name));
+        }
+        Ok((merge(own, merge(copies, shared)), names))
     }
 
     fn read_cluster(&self, limit: Duration, check: fn(&mut Link) -> Result<()>) -> Result<BTreeMap<String, Record>> {
@@ -364,9 +421,10 @@ fn describe_replaced(record: &Record, known: Id, found: Id) -> String {
     )
 }
 
-/// The cluster's record replaces this host's copy, which may have old credentials, but not a target that is only for this host.
+/// The cluster's record replaces this host's copy, which may have old credentials, but neither a target that is only for this host nor
+/// a later record.
 fn merge(mut own: BTreeMap<String, Record>, mut shared: BTreeMap<String, Record>) -> BTreeMap<String, Record> {
-    shared.retain(|name, _| own.get(name).is_none_or(|own| !own.is_local));
+    shared.retain(|name, record| own.get(name).is_none_or(|own| !own.is_local && !own.supersedes(record)));
     own.extend(shared);
     own
 }

@@ -226,7 +226,7 @@ warning_codes! {
             "A [mirror](mirroring.md#when-a-mirror-fails) is paused. Run `mirror resume`.";
         VolumeIncomplete = "volume-incomplete", Warning,
             "An interrupted command or a restore has left a volume unusable. Repeat the command, or run `volume \
-             recover`.";
+             recover`. It also reports an [interrupted restore](backups.md#if-a-restore-is-interrupted) of a backup.";
         MixedVersions = "mixed-versions", Warning,
             "The servers run different releases. Finish [upgrading](upgrading.md).";
         UpgradePending = "upgrade-pending", Warning,

@@ -10,8 +10,8 @@ mod target;
 use crate::observer::Terminal;
 use anyhow::Result;
 use manage::backups::{
-    Backup, Created, Filter, Labels, METADATA, Target, Targets, cluster_id_of, cluster_of, is_damaged, names_in,
-    schedule_of, short_id, source_id,
+    Backup, Created, Filter, Labels, METADATA, Target, Targets, cluster_id_of, cluster_of, is_damaged, is_incomplete,
+    names_in, schedule_of, short_id, source_id,
 };
 use manage::volumes::parse_bandwidth;
 use serde_json::{Value, json};
@@ -117,12 +117,14 @@ enum Command {
   pstorage -c mycl backup create vm1
   pstorage -c mycl backup create db-data db-log --target offsite --rate 50M
   pstorage -c mycl backup create /staff /projects/web
+  pstorage -c mycl backup create /staff --exclude '/staff/*/.cache' --exclude '/**/*.iso'
   pstorage -c mycl backup create --metadata
 
 The backup has what the disks would hold after a power cut. Each volume keeps one snapshot named pstorage-backup.*, so that its next
 backup reads only the changes. You may delete that snapshot.
 
-A directory is read from a snapshot that exists only during the backup. Its next backup reads only the new and changed files.")]
+A directory is read from a snapshot that exists only during the backup. Its next backup reads only the new and changed files. A file that
+cannot be read or stored is reported and skipped. The backup is then marked as incomplete, and the command exits with 1.")]
 struct Create {
     /// Volumes, or else directories in the cluster, which start with `/`.
     #[arg(required_unless_present = "metadata", value_name = "VOLUME")]
@@ -130,6 +132,9 @@ struct Create {
     /// Back up the cluster's metadata instead of volumes.
     #[arg(long, conflicts_with = "volumes")]
     metadata: bool,
+    /// Leave out the files and subdirectories with this path. * matches within one name, and ** any number of names.
+    #[arg(long, value_name = "PATTERN", conflicts_with = "metadata")]
+    exclude: Vec<String>,
     #[command(flatten)]
     target: TargetChoice,
     /// Most bytes per second to read, such as 50M.
@@ -175,18 +180,25 @@ fn create(at: &ClusterSpec, a: &Create, output: Output) -> Result<()> {
         (a.target.open(at, observer.clone())?, Vec::from_iter(a.volumes.iter().map(String::as_str)));
     target.set_rate(a.rate);
     let cluster = manage::Cluster::new(at.clone()).with_observer(observer.clone());
-    let Created { backup, bytes_read, bytes_uploaded, requests } = match a.metadata {
+    target.set_exclusions(manage::backups::exclusions(&a.exclude, &names)?);
+    let created = match a.metadata {
         true => cluster
             .backups()
             .create_metadata(&target, &|file| meta_recovery::backup(at, file, None, &*observer).map(drop))?,
         false => cluster.backups().create(&target, &names)?,
     };
-    let [read, uploaded] = [bytes_read, bytes_uploaded].map(units::bytes);
+    let Created { backup, bytes_read, bytes_uploaded, requests, skipped } = &created;
+    let [read, uploaded] = [*bytes_read, *bytes_uploaded].map(units::bytes);
+    let first = Value::from_iter(skipped.first.iter().map(|(path, cause)| json!({ "path": path, "cause": cause })));
+    let noun = if skipped.count > 0 { "incomplete backup" } else { "backup" };
     output.line(
-        json!({ "backup": backup_json(&backup), "read": bytes_read, "uploaded": bytes_uploaded, "requests": requests }),
-        &format!("Created backup {} in `{}`: read {read}, uploaded {uploaded}.", short_id(backup.id), target.name()),
+        json!({
+            "backup": backup_json(backup), "read": bytes_read, "uploaded": bytes_uploaded, "requests": requests,
+            "skipped": first, "skipped_count": skipped.count,
+        }),
+        &format!("Created {noun} {} in `{}`: read {read}, uploaded {uploaded}.", short_id(backup.id), target.name()),
     );
-    Ok(())
+    created.check_complete()
 }
 
 #[derive(Clone, Copy)]
@@ -225,7 +237,12 @@ fn labelled_table<'a>(all: &'a [Backup], labels: &Labels<'a>) -> Table {
         let sizes = backup.images.iter().map(|image| image.size).chain(backup.directories.iter().map(|own| own.size));
         let size = sizes.fold(0, u64::saturating_add);
         let names = names_in(backup);
-        let mark = |name| if is_damaged(backup, name) { " (damaged)" } else { "" };
+        let mark = |name| match (is_damaged(backup, name), is_incomplete(backup, name)) {
+            (false, false) => "",
+            (true, false) => " (damaged)",
+            (false, true) => " (incomplete)",
+            (true, true) => " (damaged, incomplete)",
+        };
         vec![
             Cell::text(short_id(backup.id)),
             Cell::text(time_of(backup)),
@@ -252,10 +269,12 @@ fn backup_json(backup: &Backup) -> Value {
         let (name, id) = (&image.name, source_id(backup, &image.name));
         json!({ "name": name, "volume_id": id, "size": image.size, "damaged": is_damaged(backup, name) })
     }));
-    let directories = backup
-        .directories
-        .iter()
-        .map(|own| json!({ "path": own.path, "volume_id": source_id(backup, &own.path), "size": own.size, "files": own.files, "damaged": own.damaged > 0 }));
+    let directories = backup.directories.iter().map(|own| {
+        json!({
+            "path": own.path, "volume_id": source_id(backup, &own.path), "size": own.size, "files": own.files,
+            "damaged": own.damaged > 0, "incomplete": is_incomplete(backup, &own.path),
+        })
+    });
     let time = format!("{:.0}", backup.time);
     json!({
         "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "schedule": schedule_of(backup),

@@ -11,7 +11,7 @@ use testkit::prerequisite::can_mount;
 use testkit::process::wait_until;
 
 /// Has every kind of entry and attribute, except sockets, which restic does not restore.
-const POPULATE: &str = r#"mkdir -p mnt/srv/data; cd mnt/srv/data
+pub const POPULATE: &str = r#"mkdir -p mnt/srv/data; cd mnt/srv/data
     mkdir -p sub/deep empty inherits .snapshots; echo own >.snapshots/1; echo text >small; : >nothing; head -c 2500K /dev/urandom >sub/large
     head -c 5000 /dev/urandom >"$(printf 'odd \377\n"\\')"; head -c 100 /dev/zero >zeros
     truncate -s 40M sparse; echo middle | dd of=sparse bs=1M seek=20 conv=notrunc status=none
@@ -23,7 +23,7 @@ const POPULATE: &str = r#"mkdir -p mnt/srv/data; cd mnt/srv/data
     touch -d '1969-07-20 20:17:40.5' nothing; touch -h -d 2001-01-01 sub/link; sync ."#;
 
 /// Returns all that a restore must preserve.
-fn describe(c: &ManualCluster, directory: &str) -> Result<String> {
+pub fn describe(c: &ManualCluster, directory: &str) -> Result<String> {
     c.sh(&format!(
         r"export LC_ALL=C; cd '{directory}'; {{
         find . -printf '%p %y %m %U %G %T@ %l\n' | sort; find . ! -type d -printf '%p %s %n\n' | sort
@@ -32,7 +32,7 @@ fn describe(c: &ManualCluster, directory: &str) -> Result<String> {
     ))
 }
 
-fn start(test: &str) -> Result<ManualCluster> {
+pub fn start(test: &str) -> Result<ManualCluster> {
     let mut c = cluster(test, 1, 1, "1:1")?;
     c.sh("mkdir nas && echo hunter2 | pstorage backup target add nas nas -P")?;
     c.mount("mnt")?;
@@ -163,7 +163,7 @@ fn a_schedule_backs_up_directories_below_one_with_snapshots() -> Result<()> {
         "cd mnt; mkdir -p staff/ann staff/tmp staff/.hidden; echo 1 >staff/ann/file; touch -d yesterday staff/ann/file",
     )?;
     c.sh("pstorage fs snapshot /staff@mine; pstorage volume create vm --size 1M")?;
-    c.refused("backup schedule set s /staff --exclude /staff/tmp --every 1d", "excludes nothing")?;
+    c.refused("backup schedule set s /staff --exclude /other/tmp --every 1d", "excludes nothing")?;
     let set = c.json("backup schedule set s /staff/* /gone/ vm --exclude /staff/tmp --every 365d --keep 2")?;
     assert_eq!((&set["volumes"], &set["directories"]), (&json!(["vm"]), &json!(["/staff/ann"])));
     c.spawn_command("scheduler", c.command("backup scheduler"))?;

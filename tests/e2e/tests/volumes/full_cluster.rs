@@ -73,12 +73,12 @@ fn running_backups_stop_when_the_cluster_fills_up() -> Result<()> {
     c.ok("volume create busy --size 32M")?;
     io(&c, "busy", "-c 'write -P 1 0 8M'")?;
     c.sh("mkdir nas; echo secret | pstorage backup target add nas nas -P
-         head -c 4M /dev/urandom >file; pstorage fs mkdir /home; pstorage fs put file /home/file")?;
+         head -c 4M /dev/urandom >file; pstorage fs mkdir /staff; pstorage fs put file /staff/file")?;
     let _guest = NbdClient::connect(&c.path("nbd.sock"), "busy")?;
     c.spawn_command("volume", c.command("backup create busy --rate 1K"))?;
-    c.spawn_command("directory", c.command("backup create /home --rate 1K"))?;
+    c.spawn_command("directory", c.command("backup create /staff --rate 1K"))?;
     let count = |c: &ManualCluster| {
-        c.sh("{ pstorage volume snapshots busy; pstorage fs snapshots /home; } | grep -c pstorage-backup || true")
+        c.sh("{ pstorage volume snapshots busy; pstorage fs snapshots /staff; } | grep -c pstorage-backup || true")
     };
     wait_until("the snapshots", TIMEOUT, || count(&c).is_ok_and(|count| count.trim() == "2"))?;
     fill(&c)?;

@@ -3,6 +3,7 @@
 mod attachments;
 mod backup_policies;
 mod backup_proofs;
+mod backup_recovery;
 mod backup_schedules;
 mod backup_servers;
 mod backups;

@@ -28,6 +28,7 @@ export const backUpButton = (volumes, subject) =>
 const pathsOf = backup => backup.directories.map(directory => directory.path);
 const contentOf = backup => [...namesOf(backup.volumes), ...pathsOf(backup)];
 const isDamaged = backup => [...backup.volumes, ...backup.directories].some(content => content.damaged);
+const isIncomplete = backup => backup.directories.some(directory => directory.incomplete);
 
 function backupButtons(target, backup, only) {
   const [id, time, names] = [backup.id.slice(0, 8), utc(seconds(backup.time)), namesOf(backup.volumes)];
@@ -82,6 +83,7 @@ function backupTable(target, only) {
       : backup.cluster !== session.cluster && note(`from cluster ${backup.cluster}`);
   const content = (backup, all) => [
     backup.metadata ? "Metadata" : `${some(contentOf(backup), 3)}${isDamaged(backup) ? " (damaged)" : ""}`,
+    isIncomplete(backup) && note("incomplete: some files could not be backed up"),
     origin(backup, all),
     backup.rewritten && note("rewritten by restic"),
     backup.proved && note(`read back since ${utc(seconds(backup.proved))} UTC`),

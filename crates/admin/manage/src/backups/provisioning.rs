@@ -4,6 +4,7 @@ use super::{Backups, VolumeBackup, configure};
 use crate::Result;
 use crate::volumes::provisioning::{require_placeable, set_label};
 use crate::volumes::{Settings, VolumeFile};
+use backup_volumes::Resumption;
 use csnap_engine::ENGINES;
 use session::ensure_as;
 use session::link::Link;
@@ -13,7 +14,8 @@ use volume_admin::volumes::encryption;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Defaults {
     Backup,
-    /// As for a new volume. An encrypted volume stays encrypted.
+    /// As for a new volume. An encrypted volume stays encrypted. This serves claims, which can be deleted at any time, so an
+    /// interrupted restore leaves nothing behind.
     Cluster,
 }
 
@@ -45,6 +47,9 @@ impl Backups<'_> {
             require_placeable(link, file.ino, name)?;
             set_label(link, file.ino, label)
         };
-        Ok(backup.restore(ENGINES, &self.0.at, name, &prepare, observer)?)
+        let resumption = if defaults == Defaults::Backup { Resumption::Enabled } else { Resumption::Disabled };
+        let (file, losses) = backup.restore(ENGINES, &self.0.at, name, &prepare, resumption, observer)?;
+        losses.check_none(&format!("volume `{name}`"))?;
+        Ok(file)
     }
 }

@@ -82,6 +82,8 @@ pub struct PruneResult {
     expired: Vec<Backup>,
     /// In bytes. It is null after a dry run, and until the space has been freed.
     freed: Option<u64>,
+    /// The deleted bytes that a versioned bucket keeps until a lifecycle rule expires them. It is null when `freed` is.
+    in_old_versions: Option<u64>,
 }
 
 pub fn prune(
@@ -92,8 +94,12 @@ pub fn prune(
     let policy = keep.map(|keep| Policy { keep, minimum_age: how.keep_within.map_or(0, Int::get) });
     start(call, (at.target, None), retry, move |_, target| {
         let expired = policy.map_or(Ok(Vec::new()), |policy| target.expired(&policy))?;
-        let report = |freed| {
-            let pruned = Some(PruneResult { expired: expired.iter().map(Backup::from).collect(), freed });
+        let report = |space: Option<manage::backups::PrunedSpace>| {
+            let pruned = Some(PruneResult {
+                expired: expired.iter().map(Backup::from).collect(),
+                freed: space.map(|space| space.freed),
+                in_old_versions: space.map(|space| space.in_old_versions),
+            });
             monitor.report(BackupReport { pruned, ..BackupReport::default() });
         };
         if !how.dry_run && !expired.is_empty() {
@@ -101,8 +107,7 @@ pub fn prune(
         }
         report(None);
         if !how.dry_run {
-            let done = target.prune()?;
-            report(Some(done.bytes_deleted.saturating_sub(done.bytes_uploaded)));
+            report(Some(target.space_after(&target.prune()?)));
         }
         Ok(())
     })

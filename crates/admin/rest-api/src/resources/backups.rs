@@ -74,6 +74,8 @@ struct BackedUpDirectory {
     files: u64,
     /// Some of its files had lost data when they were backed up.
     damaged: bool,
+    /// It lacks files that could not be read or stored.
+    incomplete: bool,
 }
 
 impl From<&backups::Backup> for Backup {
@@ -100,6 +102,7 @@ impl From<&backups::Backup> for Backup {
                 size: directory.size,
                 files: directory.files,
                 damaged: is_damaged(backup, &directory.path),
+                incomplete: backups::is_incomplete(backup, &directory.path),
             })),
             metadata: backup.image(METADATA).is_some(),
             proved: backup.proved.map(|time| Time(time.as_second().try_into().unwrap_or(0))),
@@ -125,6 +128,15 @@ pub struct CreatedBackup {
     uploaded: u64,
     /// The number of requests to the target.
     requests: u64,
+    /// The first 100 files that could not be read or stored. If there are any, the operation fails, although the backup exists.
+    skipped: Vec<SkippedFile>,
+    skipped_count: u64,
+}
+
+#[derive(Clone, Serialize, JsonSchema)]
+struct SkippedFile {
+    path: String,
+    cause: String,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -171,13 +183,20 @@ pub struct NewBackup {
     /// Instead of `volumes`.
     #[schemars(length(min = 1, max = VOLUMES_MAX), extend("uniqueItems" = true))]
     directories: Option<Vec<ClusterPath>>,
+    /// The paths to leave out of the directories. `*` matches within one name, and `**` any number of names.
+    #[serde(default)]
+    exclude: Vec<String>,
     /// The most bytes per second to read.
     rate: Option<Rate>,
 }
 
 pub fn create(
     call: Call,
-    (Path(at), Body(NewBackup { volumes, directories, rate }), retry): (Path<InBackupTarget>, Body<NewBackup>, Retry),
+    (Path(at), Body(NewBackup { volumes, directories, exclude, rate }), retry): (
+        Path<InBackupTarget>,
+        Body<NewBackup>,
+        Retry,
+    ),
 ) -> Result<Accepted, Error> {
     let lengths = [volumes.as_ref().map(Vec::len), directories.as_ref().map(Vec::len)];
     let (valid, rule) = (1..=VOLUMES_MAX, format!("`volumes` or `directories` must have 1 to {VOLUMES_MAX} names"));
@@ -191,14 +210,19 @@ pub fn create(
     let (monitor, only) = (call.monitor.clone(), volumes.first().filter(|_| volumes.len() == 1).cloned());
     start(call, (at.target, only), retry, move |cluster, mut target| {
         target.set_rate(rate.map(Int::get));
-        let backups::Created { backup, bytes_read: read, bytes_uploaded: uploaded, requests } =
-            cluster.backups().create(
-                &target,
-                &Vec::from_iter(volumes.iter().map(|name| &**name).chain(directories.iter().map(|path| &**path))),
-            )?;
-        let created = Some(CreatedBackup { backup: Backup::from(&backup), read, uploaded, requests });
+        let names = Vec::from_iter(volumes.iter().map(|name| &**name).chain(directories.iter().map(|path| &**path)));
+        target.set_exclusions(backups::exclusions(&exclude, &names)?);
+        let done = cluster.backups().create(&target, &names)?;
+        let created = Some(CreatedBackup {
+            backup: Backup::from(&done.backup),
+            read: done.bytes_read,
+            uploaded: done.bytes_uploaded,
+            requests: done.requests,
+            skipped: done.skipped.first.iter().cloned().map(|(path, cause)| SkippedFile { path, cause }).collect(),
+            skipped_count: done.skipped.count,
+        });
         monitor.report(BackupReport { created, ..BackupReport::default() });
-        Ok(())
+        Ok(done.check_complete()?)
     })
 }
 
@@ -213,7 +237,15 @@ with_settings! {
         encryption_key: Option<EncryptionKey>,
         /// The most bytes per second to write.
         rate: Option<Rate>,
+        /// Continues past damage in the backup, and leaves zeros there. The volume is then created with the mark of damaged
+        /// data, and the operation fails.
+        salvage: Option<bool>,
     }
+}
+
+fn restore_options(salvage: Option<bool>) -> backups::RestoreOptions {
+    let on_damage = if salvage == Some(true) { backups::OnDamage::Continue } else { backups::OnDamage::Fail };
+    backups::RestoreOptions { on_damage, ..backups::RestoreOptions::default() }
 }
 
 pub fn restore(
@@ -233,6 +265,7 @@ pub fn restore(
             return Ok(());
         }
         target.set_rate(how.rate.map(Int::get));
+        target.set_restore_options(restore_options(how.salvage));
         let (backup, label) = (target.open_volume(&how.volume, Some(&at.backup))?, label.as_deref());
         match cluster.backups().provision(&backup, &name, &settings, Defaults::Backup, label.unwrap_or_default()) {
             // Another server may have run the same request.
@@ -251,6 +284,8 @@ pub struct PathRestoration {
     destination: Option<ClusterPath>,
     /// The most bytes per second to write.
     rate: Option<Rate>,
+    /// Continues past damage in the backup. The affected files get the mark of damaged data, and the operation fails at its end.
+    salvage: Option<bool>,
 }
 
 pub fn restore_path(
@@ -259,7 +294,10 @@ pub fn restore_path(
 ) -> Result<Accepted, Error> {
     start(call, (at.target, None), retry, move |cluster, mut target| {
         target.set_rate(how.rate.map(Int::get));
+        target.set_restore_options(restore_options(how.salvage));
         let backup = target.open_path(&how.path, Some(&at.backup))?;
-        Ok(cluster.backups().restore_path(&backup, how.destination.as_ref().unwrap_or(&how.path)).map(drop)?)
+        let destination = how.destination.as_ref().unwrap_or(&how.path);
+        let damage = cluster.backups().restore_path(&backup, destination)?.describe_damage(destination);
+        damage.map_or(Ok(()), |damage| Err(Error::of(ErrorKind::Other, damage)))
     })
 }

@@ -1,7 +1,7 @@
 //! Creates a backup of directories, in the same order as one of images.
 
 use super::scan::{self, Base, Scanned};
-use super::summary::{DirectorySummary, contains};
+use super::summary::{DirectorySummary, INCOMPLETE_TAG, contains, incomplete_tag};
 use crate::format::node::{Node, encode_tree};
 use crate::format::pack::BlobKind;
 use crate::format::snapshot::Snapshot;
@@ -83,12 +83,15 @@ pub fn run(
     let summaries = all().map(|(directory, &Scanned { size, files, damaged, .. })| {
         DirectorySummary { path: directory.path(), size, files, inode: directory.inode, damaged }.to_tag()
     });
+    let incomplete =
+        all().filter(|(_, found)| found.skipped > 0).map(|(directory, _)| incomplete_tag(&directory.path()));
+    let incomplete = incomplete.chain(scanned.iter().any(|found| found.skipped > 0).then(|| INCOMPLETE_TAG.into()));
     let snapshot = Snapshot {
         parent: request.directories[0].parent.filter(|_| bases[0].is_some()),
         avoided: records.ids,
         paths: request.directories.iter().map(SourceDirectory::path).collect(),
         hostname: store.options.hostname.clone(),
-        tags: request.tags.iter().map(|tag| tag.to_string()).chain(summaries).collect(),
+        tags: request.tags.iter().map(|tag| tag.to_string()).chain(summaries).chain(incomplete).collect(),
         ..Snapshot::new(request.time, tree)
     };
     let backup = seal::commit(store, &lock, snapshot)?;

@@ -4,10 +4,10 @@
 //! directory's files. It queues the directory, whose tree is stored once they are complete. The queue is in post-order, so the trees
 //! of a directory's subdirectories are the last that have been stored before its own.
 
+use super::budget::{self, TREE_BYTES_MAX};
 use super::content::{self, Zeros};
 use super::links::SeenLinks;
 use super::lookup;
-use crate::format::envelope::MAX_BYTES;
 use crate::format::node::{Node, encode_tree};
 use crate::format::pack::BlobKind;
 use crate::images::layout::SPARSE_MARKER_SIZE;
@@ -16,15 +16,16 @@ use crate::storage::blobs::Blobs;
 use crate::storage::packer::Packer;
 use crate::storage::trees::TreeReader;
 use crate::{
-    DirectoryRequest, EntryKind, Error, Handle, Id, Monitor, PendingRead, Phase, Progress, Result, SourceDirectory,
-    TreeSource,
+    DirectoryRequest, Entry, EntryKind, Error, Handle, Id, Monitor, PendingRead, Phase, Progress, Result,
+    SourceDirectory, TreeSource,
 };
 use jiff::Timestamp;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+const TOO_MANY_ENTRIES: &str = "its entries are too many or too large for one tree; spread them over subdirectories";
 const MAX_READS: usize = 128;
 const MAX_READ_BYTES: usize = 32 << 20;
 /// The walk pauses while the queued directories have more entries than this.
@@ -41,6 +42,7 @@ pub struct Scanned {
     pub size: u64,
     pub files: u64,
     pub damaged: u64,
+    pub skipped: u64,
 }
 
 /// Where the id of a blob belongs.
@@ -59,6 +61,10 @@ struct Directory {
     reads: usize,
     /// The files whose content may be damaged, with their nodes. Content that was intact in the base still is.
     unchecked: Vec<(Handle, usize)>,
+    /// The nodes of the files that cannot be read.
+    skipped: BTreeSet<usize>,
+    /// The nodes whose size has been counted under another name.
+    further_links: BTreeSet<usize>,
 }
 
 /// A directory between the top and the walk's position.
@@ -97,6 +103,7 @@ struct Totals {
     size: u64,
     files: u64,
     damaged: u64,
+    skipped: u64,
     read: u64,
     /// Unlike `size`, it counts a file for each of its links.
     listed: u64,
@@ -175,8 +182,14 @@ impl Scan<'_, '_, '_> {
         }
         self.store_trees(0)?;
         let tree = self.stored.pop().expect("the top directory was queued last");
-        let Totals { size, files, damaged, .. } = self.totals;
-        Ok(Scanned { tree, size: size - before.size, files: files - before.files, damaged: damaged - before.damaged })
+        let Totals { size, files, damaged, skipped, .. } = self.totals;
+        Ok(Scanned {
+            tree,
+            size: size - before.size,
+            files: files - before.files,
+            damaged: damaged - before.damaged,
+            skipped: skipped - before.skipped,
+        })
     }
 
     /// Without its base, a directory is read completely.
@@ -187,7 +200,45 @@ impl Scan<'_, '_, '_> {
 
     fn path_of(&self, directory: u64, node: usize) -> String {
         let Directory { path, nodes, .. } = &self.directories[&directory];
-        format!("{path}/{}", String::from_utf8_lossy(&nodes[node].entry.name).escape_debug())
+        join(path, &nodes[node].entry)
+    }
+
+    fn report_skipped(&mut self, path: &str, cause: &io::Error) {
+        self.totals.skipped += 1;
+        self.source.on_skipped(&printable(path), cause);
+    }
+
+    /// Skips a file that cannot be read, or fails if the error does not concern that file alone.
+    fn skip(&mut self, directory: u64, node: usize, error: io::Error) -> Result<()> {
+        let path = self.path_of(directory, node);
+        if error.kind() != io::ErrorKind::InvalidData {
+            return Err(file_error(&path, error));
+        }
+        if self.directory(directory).skipped.insert(node) {
+            self.report_skipped(&path, &error);
+        }
+        Ok(())
+    }
+
+    /// Returns a directory's entries by name, without those that are excluded or cannot be stored.
+    fn list(&mut self, handle: Handle, path: &str) -> Result<Vec<(Handle, Entry)>> {
+        let mut entries = self.source.list(handle).map_err(|error| file_error(path, error))?;
+        entries.retain(|(_, entry)| !self.source.is_excluded(path, &entry.name));
+        entries.sort_unstable_by(|(_, a), (_, b)| a.name.cmp(&b.name));
+        let blob_size = self.blobs.store.options.blob_size;
+        let Some(oversized) = budget::oversized(&entries, blob_size) else {
+            self.report_skipped(path, &io::Error::other(TOO_MANY_ENTRIES));
+            return Ok(Vec::new());
+        };
+        for (_, entry) in oversized.iter().map(|position| &entries[*position]) {
+            let cause = match content::geometry(entry.size, blob_size) {
+                Some(_) => "the files of its directory are too large for one tree; spread them over subdirectories",
+                None => "it is larger than 32 TiB",
+            };
+            self.report_skipped(&join(path, entry), &io::Error::other(cause));
+        }
+        remove_positions(&mut entries, &oversized.into_iter().collect());
+        Ok(entries)
     }
 
     fn directory(&mut self, number: u64) -> &mut Directory {
@@ -196,12 +247,12 @@ impl Scan<'_, '_, '_> {
 
     /// Lists a directory, and starts to read its new and changed files.
     fn enter(&mut self, handle: Handle, path: String, old: Option<Id>, old_time: i128) -> Result<Level> {
-        let mut entries = self.source.list(handle).map_err(|error| Error::File { path: path.clone(), error })?;
-        entries.sort_unstable_by(|(_, a), (_, b)| a.name.cmp(&b.name));
+        let entries = self.list(handle, &path)?;
         let old = old.map_or(Ok(Vec::new()), |tree| lookup::list(&mut self.trees, self.blobs, tree));
         let mut old = self.ignore_damage(old)?;
         let (mut nodes, mut subdirectories, mut changed) = (Vec::new(), Vec::new(), Vec::new());
         let mut unchecked = Vec::new();
+        let mut further_links = BTreeSet::new();
         for (position, (handle, entry)) in entries.into_iter().enumerate() {
             let old = old.binary_search_by(|old| old.entry.name.cmp(&entry.name)).ok().map(|found| &mut old[found]);
             let mut node = Node::from(entry);
@@ -221,6 +272,8 @@ impl Scan<'_, '_, '_> {
             }
             if self.links.insert(&node.entry) {
                 self.totals.size = self.totals.size.saturating_add(node.entry.size);
+            } else {
+                further_links.insert(position);
             }
             self.totals.listed = self.totals.listed.saturating_add(node.entry.size);
             self.totals.files += 1;
@@ -230,7 +283,8 @@ impl Scan<'_, '_, '_> {
         self.entered += 1;
         let directory = self.entered;
         unchecked.extend(&changed);
-        self.directories.insert(directory, Directory { path, nodes, reads: 0, unchecked });
+        self.directories
+            .insert(directory, Directory { path, nodes, reads: 0, unchecked, skipped: BTreeSet::new(), further_links });
         changed.into_iter().try_for_each(|(handle, node)| self.read_file(handle, directory, node))?;
         self.report_progress()?;
         subdirectories.reverse();
@@ -239,19 +293,22 @@ impl Scan<'_, '_, '_> {
 
     fn read_file(&mut self, file: Handle, directory: u64, node: usize) -> Result<()> {
         let size = self.directories[&directory].nodes[node].entry.size;
-        let failed = |error| Error::File { path: self.path_of(directory, node), error };
-        let geometry = content::geometry(size, self.blobs.store.options.blob_size)
-            .ok_or_else(|| failed(io::Error::other("it is larger than 32 TiB")))?;
+        let geometry = content::geometry(size, self.blobs.store.options.blob_size).expect("larger files are skipped");
         let mut has_data = vec![geometry.slot_count() == 1; geometry.slot_count()];
         if geometry.slot_count() > 1 {
             let mut mark = |range| has_data[geometry.slots(range)].fill(true);
-            self.source.allocated(file, size, &mut mark).map_err(failed)?;
+            if let Err(error) = self.source.allocated(file, size, &mut mark) {
+                self.skip(directory, node, error)?;
+            }
         }
         self.open_files.insert((directory, node), (file, 1));
         let mut has_marker = false;
         for (slot, has_data) in has_data.into_iter().enumerate() {
             let (offset, length) = (geometry.offset(slot), geometry.length(slot));
-            if has_data {
+            if self.directories[&directory].skipped.contains(&node) {
+                self.totals.done += size - offset;
+                break;
+            } else if has_data {
                 self.start_read(file, directory, node, offset, length)?;
                 continue;
             }
@@ -300,9 +357,11 @@ impl Scan<'_, '_, '_> {
 
     fn on_completed(&mut self, slot: Slot, result: io::Result<Result<Id>>) -> Result<()> {
         let Slot { directory, node, position, length } = slot;
-        let id = result.map_err(|error| Error::File { path: self.path_of(directory, node), error })??;
-        let Directory { nodes, reads, .. } = self.directory(directory);
-        (nodes[node].content[position], *reads) = (id, *reads - 1);
+        match result {
+            Ok(id) => self.directory(directory).nodes[node].content[position] = id?,
+            Err(error) => self.skip(directory, node, error)?,
+        }
+        self.directory(directory).reads -= 1;
         (self.reads, self.read_bytes) = (self.reads - 1, self.read_bytes - length);
         self.totals.done += length as u64;
         self.release_file(directory, node);
@@ -333,11 +392,13 @@ impl Scan<'_, '_, '_> {
         Ok(())
     }
 
-    fn store_tree(&mut self, Directory { path, mut nodes, unchecked, .. }: Directory) -> Result<()> {
+    fn store_tree(&mut self, directory: Directory) -> Result<()> {
+        let Directory { path, mut nodes, mut unchecked, skipped, further_links, .. } = directory;
         self.queued_nodes -= 1 + nodes.len();
+        unchecked.retain(|(_, node)| !skipped.contains(node));
         // The check follows the reads, because a read that waits for a lost chunk gets zeros once that loss is accepted.
         let files = Vec::from_iter(unchecked.iter().map(|&(file, node)| (file, nodes[node].entry.size)));
-        let marks = self.source.are_damaged(&files).map_err(|error| Error::File { path: path.clone(), error })?;
+        let marks = self.source.are_damaged(&files).map_err(|error| file_error(&path, error))?;
         for ((_, node), is_damaged) in unchecked.into_iter().zip(marks) {
             nodes[node].entry.is_damaged = is_damaged;
             self.totals.damaged += u64::from(is_damaged);
@@ -345,11 +406,12 @@ impl Scan<'_, '_, '_> {
         for node in nodes.iter_mut().rev().filter(|node| node.entry.kind == EntryKind::Directory) {
             node.subtree = Some(self.stored.pop().expect("the subdirectories were queued first"));
         }
+        self.totals.files -= skipped.len() as u64;
+        self.totals.size -= skipped.difference(&further_links).map(|node| nodes[*node].entry.size).sum::<u64>();
+        remove_positions(&mut nodes, &skipped);
         let tree = encode_tree(nodes);
-        // The limit also applies after sealing, and to the pack.
-        if tree.len() > MAX_BYTES - (64 << 20) {
-            let cause = "its entries are too many or too large for one tree; spread them over subdirectories";
-            return Err(Error::File { path, error: io::Error::other(cause) });
+        if tree.len() > TREE_BYTES_MAX {
+            return Err(file_error(&path, io::Error::other(TOO_MANY_ENTRIES)));
         }
         self.stored.push(self.packer.add(BlobKind::Tree, &tree)?);
         Ok(())
@@ -362,4 +424,22 @@ impl Scan<'_, '_, '_> {
     fn report(&self, phase: Phase, done: u64, total: u64) -> Result<()> {
         self.monitor.report(Progress { phase, done, total }).continue_value().ok_or(Error::Cancelled)
     }
+}
+
+fn join(directory: &str, entry: &Entry) -> String {
+    format!("{directory}/{}", String::from_utf8_lossy(&entry.name))
+}
+
+/// A name may contain line ends and escape sequences.
+fn printable(path: &str) -> String {
+    path.escape_debug().to_string()
+}
+
+fn file_error(path: &str, error: io::Error) -> Error {
+    Error::File { path: printable(path), error }
+}
+
+fn remove_positions<T>(all: &mut Vec<T>, unwanted: &BTreeSet<usize>) {
+    let mut positions = 0..;
+    all.retain(|_| positions.next().is_some_and(|position| !unwanted.contains(&position)));
 }

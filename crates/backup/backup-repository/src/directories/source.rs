@@ -12,6 +12,9 @@ pub struct Handle(pub u64);
 pub type PendingRead<'a> = Box<dyn FnOnce() -> io::Result<Vec<u8>> + Send + 'a>;
 
 /// Directories that do not change during the backup, such as snapshots.
+///
+/// An error of the kind [`io::ErrorKind::InvalidData`] from `allocated` or `read` concerns only that file, which is then skipped.
+/// Any other error ends the backup.
 pub trait TreeSource {
     fn list(&self, directory: Handle) -> io::Result<Vec<(Handle, Entry)>>;
 
@@ -26,4 +29,12 @@ pub trait TreeSource {
 
     /// Returns for each file, which comes with its size, whether it has lost data. The reads of these files have ended.
     fn are_damaged(&self, files: &[(Handle, u64)]) -> io::Result<Vec<bool>>;
+
+    /// Whether the backup leaves out an entry of the directory with this path. That does not make it incomplete.
+    fn is_excluded(&self, _directory: &str, _name: &[u8]) -> bool {
+        false
+    }
+
+    /// The backup lacks a file, or the entries of a directory, and is marked as incomplete.
+    fn on_skipped(&self, _path: &str, _cause: &io::Error) {}
 }

@@ -44,6 +44,9 @@ pub fn contains(directory: &str, path: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+/// The tag of every backup that has an [`incomplete_tag`]. restic can filter by it.
+pub const INCOMPLETE_TAG: &str = "incomplete";
+
 /// Returns the tag of a backup that lacks files of the directory with this path, because they could not be read or stored.
 pub fn incomplete_tag(path: &str) -> String {
     format!("pstorage-incomplete/{}", escape(path))

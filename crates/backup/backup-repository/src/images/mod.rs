@@ -4,6 +4,7 @@ pub mod backup;
 pub mod catalog;
 pub mod geometry;
 pub mod layout;
+pub mod partial_file;
 pub mod reader;
 pub mod restore;
 pub mod session;

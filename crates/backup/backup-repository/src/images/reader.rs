@@ -2,7 +2,8 @@
 
 use super::catalog;
 use super::layout::{self, StoredImage};
-use super::restore::{self, Restore, Sink};
+use super::partial_file::create_image_file;
+use super::restore::{EarlierAttempt, OnDamage, Restore, Sink};
 use super::session::ReadSession;
 use crate::format::pack::BlobKind;
 use crate::integrity::check::{check_backup, load_image};
@@ -94,13 +95,27 @@ impl ImageReader {
 
     /// Writes the image's data, and skips its zeros. After an error, the sink holds a part of the image.
     pub fn restore(&self, sink: &dyn Sink, monitor: &dyn Monitor) -> Result<()> {
-        let restore = Restore::start(&self.image, sink, monitor)?;
-        self.session.read(monitor, |blobs| restore.resume(blobs))
+        self.restore_with(sink, None, OnDamage::Fail, monitor).map(drop)
+    }
+
+    /// Like [`Self::restore`], but downloads only what an earlier attempt has not written. Returns the ranges that are zeros
+    /// because of damage.
+    pub fn restore_with(
+        &self,
+        sink: &dyn Sink,
+        earlier: Option<&dyn EarlierAttempt>,
+        on_damage: OnDamage,
+        monitor: &dyn Monitor,
+    ) -> Result<Vec<Range<u64>>> {
+        let threads = self.session.read(monitor, |blobs| Ok(blobs.store.options.threads))?;
+        let restore = Restore::start(&self.image, sink, earlier, threads, monitor)?;
+        on_damage.tolerate(self.session.read(monitor, |blobs| restore.resume(blobs, on_damage)))?;
+        Ok(restore.missing())
     }
 
     /// See [`crate::create_image_file`].
     pub fn restore_to_file(&self, path: &Path, monitor: &dyn Monitor) -> Result<()> {
-        restore::create_image_file(path, self.size(), |file| self.restore(file, monitor))
+        create_image_file(path, self.size(), |file| self.restore(file, monitor))
     }
 
     fn read_blob(&self, id: Id) -> Result<Arc<Vec<u8>>> {

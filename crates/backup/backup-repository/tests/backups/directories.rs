@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 struct Inode {
     entry: Entry,
     data: Vec<u8>,
+    is_unreadable: bool,
     children: BTreeMap<Vec<u8>, Handle>,
 }
 
@@ -74,7 +75,7 @@ impl Tree {
     fn flatten(&self) -> BTreeMap<Vec<u8>, (Entry, Vec<u8>, Vec<u8>)> {
         let (mut all, mut first, mut pending) = (BTreeMap::new(), BTreeMap::new(), vec![(Vec::new(), TOP)]);
         while let Some((path, handle)) = pending.pop() {
-            let Inode { entry, data, children } = self.with(handle, |inode| inode.clone());
+            let Inode { entry, data, children, .. } = self.with(handle, |inode| inode.clone());
             pending.extend(children.into_iter().map(|(name, child)| ([&path[..], b"/", &name].concat(), child)));
             let first = first.entry(handle.0).or_insert(path.clone()).clone();
             all.insert(path, (Entry { name: Vec::new(), ..entry }, data, first));
@@ -108,7 +109,7 @@ impl Tree {
     }
 
     fn assert_in(&self, repository: &Repository, backup: &Backup) {
-        let Restored { size, files } = self.restore(repository, backup.id).unwrap();
+        let Restored { size, files, .. } = self.restore(repository, backup.id).unwrap();
         assert_eq!(
             backup.directories,
             [DirectorySummary { path: "/srv/a,b".into(), size, files, inode: 7, damaged: 0 }]
@@ -133,7 +134,14 @@ impl TreeSource for Tree {
 
     fn read(&self, file: Handle, range: Range<u64>) -> PendingRead<'_> {
         let read = move |inode: &mut Inode| inode.data.get(range.start as usize..range.end as usize).map(Vec::from);
+        if self.with(file, |inode| inode.is_unreadable) && range.start == 0 {
+            return Box::new(|| Err(io::ErrorKind::InvalidData.into()));
+        }
         Box::new(move || self.with(file, read).ok_or(io::Error::other("lost")))
+    }
+
+    fn is_excluded(&self, directory: &str, name: &[u8]) -> bool {
+        (directory, name) == ("/srv/a,b", b"excluded")
     }
 
     fn close(&self, _: Handle) {}
@@ -228,7 +236,7 @@ fn a_backup_replaces_lost_data_and_trees() {
 }
 
 #[test]
-fn an_unreadable_file_or_a_cancellation_leaves_no_backup() {
+fn a_failing_source_or_a_cancellation_leaves_no_backup() {
     let (f, (tree, _)) = (Fixture::new(), Tree::random(3, 400));
     let cancel = |progress: Progress| match progress.phase == Phase::ReadFiles && progress.done > 50_000 {
         true => ControlFlow::Break(()),
@@ -239,6 +247,50 @@ fn an_unreadable_file_or_a_cancellation_leaves_no_backup() {
     let error = tree.try_back_up(&f.repository, None, &Unmonitored).unwrap_err();
     assert_eq!(error.to_string(), "cannot back up `/srv/a,b/bad`: lost");
     assert!(f.names("snapshots/").is_empty() && f.names("locks/").is_empty());
+}
+
+#[test]
+fn files_that_cannot_be_read_or_stored_are_skipped_and_mark_the_backup() {
+    let (f, (tree, _)) = (Fixture::new(), Tree::random(5, 100));
+    let remove = |name: &[u8]| tree.with(TOP, |top| top.children.remove(name));
+    tree.add(TOP, b"excluded", EntryKind::Directory, Vec::new());
+    let complete = tree.back_up(&f.repository, None).backup;
+    assert_eq!(complete.tags, [""; 0]);
+    tree.with(tree.add(TOP, b"bad", EntryKind::File, vec![1; 300 * BLOB]), |inode| inode.is_unreadable = true);
+    tree.with(tree.add(TOP, b"huge", EntryKind::File, Vec::new()), |inode| inode.entry.size = 40 << 40);
+    let incomplete = tree.back_up(&f.repository, Some(complete.id)).backup;
+    assert_eq!(incomplete.tags, [&incomplete_tag("/srv/a,b"), "incomplete"]);
+    for name in ["excluded", "bad", "huge"] {
+        remove(name.as_bytes());
+    }
+    tree.assert_in(&f.repository, &complete);
+    tree.assert_in(&f.repository, &incomplete);
+    assert_healthy(&f.repository);
+}
+
+#[test]
+fn a_restore_can_continue_past_damage_and_marks_exactly_the_affected_files() {
+    for is_index_lost in [false, true] {
+        let (f, tree) = (Fixture::new(), Tree::new());
+        let content = |seed| crate::disk::Disk::random(3 * BLOB + 9, seed).data;
+        tree.add(TOP, b"old", EntryKind::File, content(1));
+        let first = tree.back_up(&f.repository, None).backup.id;
+        let lost = f.names(if is_index_lost { "index/" } else { "data/" });
+        tree.add(TOP, b"new", EntryKind::File, content(2));
+        let second = tree.back_up(&f.repository, Some(first)).backup.id;
+        f.server.state().objects.retain(|name, _| !lost.contains(name));
+
+        let repository = f.open(f.server.target()).unwrap();
+        let mut reader = repository.open_path(second, "/srv/a,b", &Unmonitored).unwrap();
+        assert!(reader.restore_into(&Tree::new(), TOP, &Unmonitored).unwrap_err().is_damage());
+        reader.set_on_damage(OnDamage::Continue);
+        let copy = Tree::new();
+        assert_eq!(reader.restore_into(&copy, TOP, &Unmonitored).unwrap().damaged, 1);
+        let all = copy.flatten();
+        let ((old, zeros, _), (new, data, _)) = (&all[&b"/old"[..]], &all[&b"/new"[..]]);
+        assert!(old.is_damaged && *zeros == vec![0; 3 * BLOB + 9]);
+        assert!(!new.is_damaged && *data == content(2));
+    }
 }
 
 #[test]

@@ -155,6 +155,49 @@ fn a_restored_file_is_sparse_and_appears_only_when_complete() {
 }
 
 #[test]
+fn a_resumed_restore_downloads_only_what_differs_from_any_earlier_attempt() {
+    let (f, dir) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let (path, mut disk) = (dir.path().join("image"), Disk::random(100 * BLOB + 5, 1));
+    let open = |disk: &Disk| f.repository.open_image(back_up(&f.repository, disk, None), "vm", &Unmonitored).unwrap();
+    let partial = PartialFile::open(&path, disk.size()).unwrap();
+    assert!(open(&disk).restore_with(&partial, None, OnDamage::Fail, &cancel_halfway).is_err());
+    assert!(PartialFile::open(&path, disk.size()).is_err(), "two restores share a file");
+    drop(partial);
+
+    for slot in (0..100).step_by(10) {
+        disk.fill(slot * BLOB..(slot + 1) * BLOB, 0);
+        disk.write((slot + 1) * BLOB..(slot + 1) * BLOB + 9, 2);
+    }
+    let downloaded = std::sync::atomic::AtomicU64::new(0);
+    let monitor = |progress: Progress| {
+        if progress.phase == Phase::Restore {
+            downloaded.store(progress.total, std::sync::atomic::Ordering::SeqCst);
+        }
+        ControlFlow::Continue(())
+    };
+    let partial = PartialFile::open(&path, disk.size()).unwrap();
+    assert_eq!(open(&disk).restore_with(&partial, Some(&partial), OnDamage::Fail, &monitor).unwrap(), []);
+    partial.publish().unwrap();
+    assert!(std::fs::read(&path).unwrap() == disk.data && dir.path().read_dir().unwrap().count() == 1);
+    assert!(downloaded.into_inner() <= 60 * BLOB as u64);
+}
+
+#[test]
+fn a_restore_can_continue_past_damage_and_reports_exactly_the_lost_ranges() {
+    let (f, dir) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let (path, mut disk) = (dir.path().join("image"), Disk::random(40 * BLOB, 1));
+    let reader = f.repository.open_image(back_up(&f.repository, &disk, None), "vm", &Unmonitored).unwrap();
+    let full = f.server.state().objects.iter().max_by_key(|(_, data)| data.len()).map(|(name, _)| name.clone());
+    f.server.state().objects.get_mut(&full.unwrap()).unwrap()[BLOB + BLOB / 2] ^= 1;
+    let partial = PartialFile::open(&path, disk.size()).unwrap();
+    let lost = reader.restore_with(&partial, None, OnDamage::Continue, &Unmonitored).unwrap();
+    partial.publish().unwrap();
+    assert!(lost.len() == 1 && lost[0].end - lost[0].start == BLOB as u64, "{lost:?}");
+    disk.fill(lost[0].start as usize..lost[0].end as usize, 0);
+    assert!(std::fs::read(&path).unwrap() == disk.data);
+}
+
+#[test]
 fn the_uploads_of_a_cancelled_backup_are_reused() {
     let (f, disk) = (Fixture::new(), Disk::random(40 * BLOB, 1));
     assert!(matches!(try_back_up(&f.repository, &disk, None, &cancel_halfway), Err(Error::Cancelled)));

@@ -13,6 +13,16 @@ pub struct Credentials {
     pub session_token: Option<Secret>,
 }
 
+impl Credentials {
+    /// Returns when the session token expires, if it says so. Those of MinIO are JSON Web Tokens, which do.
+    pub fn expiry(&self) -> Option<jiff::Timestamp> {
+        let claims = self.session_token.as_ref()?.expose().split('.').nth(1)?;
+        let claims = data_encoding::BASE64URL_NOPAD.decode(claims.as_bytes()).ok()?;
+        let (_, rest) = str::from_utf8(&claims).ok()?.split_once("\"exp\":")?;
+        jiff::Timestamp::from_second(rest.split([',', '}']).next()?.trim().parse().ok()?).ok()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Addressing {
     /// `https://HOST/BUCKET/OBJECT`
@@ -82,11 +92,13 @@ impl S3Config {
             secret_key: required("AWS_SECRET_ACCESS_KEY")?,
             session_token: secret("AWS_SESSION_TOKEN"),
         };
-        let region = first(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or(DEFAULT_REGION.into());
         let endpoint = endpoint.map(String::from).or_else(|| first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
+        let region = first(&["AWS_REGION", "AWS_DEFAULT_REGION"]).or_else(|| region_in(endpoint.as_ref()?));
+        let region = region.unwrap_or(DEFAULT_REGION.into());
+        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
         // Amazon's wildcard certificates do not cover bucket names that contain dots.
         let addressing = if endpoint.is_none() && !bucket.contains('.') { Addressing::Host } else { Addressing::Path };
-        let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+        let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.{domain}"));
         let ca_file = first(&["AWS_CA_BUNDLE", "SSL_CERT_FILE"]).map(PathBuf::from);
         let mut config = Self { region, addressing, ca_file, ..Self::new(&endpoint, bucket, credentials) };
 
@@ -120,6 +132,15 @@ impl S3Config {
 }
 
 const DEFAULT_REGION: &str = "us-east-1";
+
+/// Returns the region in an endpoint of the form `s3.REGION.PROVIDER`, for the providers that are known to use it.
+fn region_in(endpoint: &str) -> Option<String> {
+    let url = Url::parse(endpoint).ok()?;
+    let rest = url.domain()?.strip_prefix("s3.")?;
+    let (region, provider) = rest.strip_prefix("dualstack.").unwrap_or(rest).split_once('.')?;
+    let providers = ["amazonaws.com", "amazonaws.com.cn", "backblazeb2.com", "wasabisys.com"];
+    (providers.contains(&provider) && region.contains('-')).then(|| region.into())
+}
 
 fn is_exempt_from_proxy(url: &Url, list: &str) -> bool {
     let host = format!(".{}", url.host_str().unwrap_or_default().trim_matches(['[', ']']));

@@ -1,11 +1,13 @@
 //! Classifies failed requests by status, error code and error type.
 
-use crate::{ErrorKind, Secret};
+use crate::{Credentials, ErrorKind, ServerReply};
 use jiff::Timestamp;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 
 /// Stricter than Amazon's 15 minutes, because the repository's locks expire by the clocks of their holders.
 const MAX_SKEW_SECONDS: i64 = 300;
+const MAX_MESSAGE_BYTES: usize = 300;
+const MAX_WORD_BYTES: usize = 120;
 
 /// Returns how far this host's clock is ahead of the `Date` header of a reply, if that exceeds the limit.
 pub fn excessive_skew(date: &str, sent: Timestamp) -> Option<i64> {
@@ -15,14 +17,29 @@ pub fn excessive_skew(date: &str, sent: Timestamp) -> Option<i64> {
     Some(local.as_second() - server.as_second()).filter(|seconds| seconds.abs() > MAX_SKEW_SECONDS)
 }
 
-/// MinIO reports an expired session token as an invalid one. Its tokens are JSON Web Tokens, which state when they expire.
-pub fn has_expired(token: &Secret) -> bool {
-    let expiry = || {
-        let claims = data_encoding::BASE64URL_NOPAD.decode(token.expose().split('.').nth(1)?.as_bytes()).ok()?;
-        let (_, rest) = str::from_utf8(&claims).ok()?.split_once("\"exp\":")?;
-        rest.split([',', '}']).next()?.trim().parse::<i64>().ok()
-    };
-    expiry().is_some_and(|seconds| seconds <= Timestamp::now().as_second())
+/// A failed request.
+pub struct Failure {
+    pub kind: ErrorKind,
+    pub reply: Option<Box<ServerReply>>,
+}
+
+impl From<ErrorKind> for Failure {
+    fn from(kind: ErrorKind) -> Failure {
+        Failure { kind, reply: None }
+    }
+}
+
+/// Returns a server's message as one short line, unless it may quote a credential or the signed request.
+pub fn safe_message(message: &str, credentials: &Credentials) -> Option<String> {
+    let secrets = [&credentials.access_key, &credentials.secret_key].into_iter().chain(&credentials.session_token);
+    let lower = message.to_lowercase();
+    let is_quoting = lower.contains("x-amz-")
+        || lower.contains("signature=")
+        || secrets.into_iter().any(|secret| message.contains(secret.expose()));
+    let words = Vec::from_iter(message.split_whitespace());
+    // An encoded token is one long word.
+    let is_plain = words.iter().all(|word| word.len() <= MAX_WORD_BYTES && word.bytes().all(|b| b.is_ascii_graphic()));
+    (!is_quoting && is_plain && !words.is_empty()).then(|| words.join(" ").chars().take(MAX_MESSAGE_BYTES).collect())
 }
 
 pub fn from_reply(status: u16, code: String, skew: Option<i64>, is_upload: bool) -> ErrorKind {
@@ -49,10 +66,17 @@ pub fn from_reply(status: u16, code: String, skew: Option<i64>, is_upload: bool)
         (_, "InternalError" | "IncompleteBody") if is_upload => {
             ErrorKind::Unavailable(format!("HTTP status {status} {code}; check whether the target is full"))
         }
-        (408 | 429 | 500 | 502..=504, _)
-        | (_, "RequestTimeout" | "BadDigest" | "IncompleteBody" | "ConditionalRequestConflict" | "OperationAborted") => {
-            ErrorKind::Unavailable(format!("HTTP status {status} {code}"))
-        }
+        // Cloudflare and other proxies use the statuses from 520 on.
+        (408 | 429 | 500 | 502..=504 | 509 | 520..=599, _)
+        | (
+            _,
+            "SlowDown"
+            | "RequestTimeout"
+            | "BadDigest"
+            | "IncompleteBody"
+            | "ConditionalRequestConflict"
+            | "OperationAborted",
+        ) => ErrorKind::Unavailable(format!("HTTP status {status} {code}")),
         _ => ErrorKind::Rejected { status, code },
     }
 }
@@ -63,14 +87,14 @@ pub fn from_transport(error: ureq::Error, has_proxy: bool, is_large_upload: bool
     match error {
         Http::BodyExceedsLimit(_) => ErrorKind::TooLarge,
         Http::Tls(reason) => ErrorKind::Tls(reason.into()),
-        Http::Rustls(error) => ErrorKind::Tls(error.to_string()),
+        Http::Rustls(error) => from_tls(&error),
         // A server whose disk fills up during an upload replies and closes the connection, and the reply can get lost.
         Http::Io(error) if is_large_upload && matches!(error.kind(), ConnectionReset | BrokenPipe) => {
             ErrorKind::Unavailable(format!("{error}{route}; check whether the target is full"))
         }
         Http::Io(error) => match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             Some(rustls::Error::DecryptError) | None => ErrorKind::Unavailable(format!("{error}{route}")),
-            Some(error) => ErrorKind::Tls(error.to_string()),
+            Some(error) => from_tls(error),
         },
         Http::ConnectProxyFailed(reason) if reason.contains("responded 407") => ErrorKind::WrongProxyCredential,
         Http::Timeout(_) | Http::HostNotFound | Http::ConnectionFailed | Http::ConnectProxyFailed(_) => {
@@ -78,5 +102,12 @@ pub fn from_transport(error: ureq::Error, has_proxy: bool, is_large_upload: bool
         }
         // The messages of the remaining errors may quote the signed URL.
         _ => ErrorKind::Unavailable("HTTP protocol error".into()),
+    }
+}
+
+fn from_tls(error: &rustls::Error) -> ErrorKind {
+    match error {
+        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => ErrorKind::NotTls,
+        _ => ErrorKind::Tls(error.to_string()),
     }
 }

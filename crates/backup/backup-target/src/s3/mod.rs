@@ -11,9 +11,11 @@ pub use config::{Addressing, Credentials, S3Config};
 
 use crate::{Error, ErrorKind, MAX_LISTED_OBJECTS, Object, RequestCounts, Target, name};
 use client::{Client, Reply, Request};
+use failure::Failure;
 use md5::{Digest, Md5};
 use rusty_s3::Method;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 const MAX_PAGE_BYTES: usize = 16 << 20;
 const MAX_PAGES: usize = 50_000;
@@ -23,6 +25,7 @@ pub struct S3 {
     /// Empty, or ends in a slash.
     prefix: String,
     has_conditional_writes: AtomicBool,
+    read_patience_ms: AtomicU64,
 }
 
 impl S3 {
@@ -30,10 +33,15 @@ impl S3 {
     pub fn new(config: S3Config) -> Result<Self, Error> {
         let mut prefix = config.prefix.trim_matches('/').to_string();
         if !prefix.is_empty() {
-            name::check(&prefix).map_err(|kind| kind.at("S3 prefix"))?;
+            name::check_prefix(&prefix).map_err(|kind| kind.at("S3 prefix"))?;
             prefix.push('/');
         }
-        Ok(Self { client: Client::new(config)?, prefix, has_conditional_writes: AtomicBool::new(true) })
+        Ok(Self {
+            client: Client::new(config)?,
+            prefix,
+            has_conditional_writes: AtomicBool::new(true),
+            read_patience_ms: AtomicU64::new(0),
+        })
     }
 
     pub fn with_observer(mut self, observer: impl RetryObserver + 'static) -> Self {
@@ -41,14 +49,16 @@ impl S3 {
         self
     }
 
-    fn access<T>(&self, name: &str, action: impl FnOnce(&str) -> Result<T, ErrorKind>) -> Result<T, Error> {
+    fn access<T>(&self, name: &str, action: impl FnOnce(&str) -> Result<T, Failure>) -> Result<T, Error> {
         let key = format!("{}{name}", self.prefix);
-        name::check(name)
-            .and_then(|()| action(&key))
-            .map_err(|kind| kind.at(format!("{}{key}", self.client.bucket_url)))
+        name::check(name).map_err(Failure::from).and_then(|()| action(&key)).map_err(|Failure { kind, reply }| Error {
+            subject: format!("{}{key}", self.client.bucket_url),
+            kind,
+            reply,
+        })
     }
 
-    fn list_page(&self, prefix: &str, token: Option<&str>) -> Result<xml::Page, ErrorKind> {
+    fn list_page(&self, prefix: &str, token: Option<&str>) -> Result<xml::Page, Failure> {
         let mut query = Vec::from_iter(token.map(|token| ("continuation-token", token)));
         query.extend([("list-type", "2"), ("prefix", prefix)]);
         let request = Request { query: &query, max_reply_bytes: MAX_PAGE_BYTES, ..Request::new(Method::Get, "") };
@@ -71,7 +81,12 @@ impl Target for S3 {
             };
             if self.has_conditional_writes.load(Relaxed) {
                 match put(&[checksum, ("if-none-match", "*")]) {
-                    Err(ErrorKind::Rejected { status: 501, .. }) => self.has_conditional_writes.store(false, Relaxed),
+                    // Backblaze B2 sends that code with status 501, and Alibaba OSS with 400.
+                    Err(Failure { kind: ErrorKind::Rejected { status, code }, .. })
+                        if status == 501 || code == "NotImplemented" =>
+                    {
+                        self.has_conditional_writes.store(false, Relaxed)
+                    }
                     result => return result,
                 }
             }
@@ -97,9 +112,11 @@ impl Target for S3 {
             let last = offset.checked_add(length as u64 - 1).ok_or(ErrorKind::OutOfRange)?;
             let range = format!("bytes={offset}-{last}");
             let headers = [("range", range.as_str())];
-            let request = Request { headers: &headers, max_reply_bytes: length, ..Request::new(Method::Get, key) };
+            let patience = Duration::from_millis(self.read_patience_ms.load(Relaxed));
+            let request =
+                Request { headers: &headers, max_reply_bytes: length, patience, ..Request::new(Method::Get, key) };
             match self.client.call(&request, |reply| decode_range(reply, offset, length)) {
-                Err(ErrorKind::TooLarge) => Err(WRONG_RANGE),
+                Err(Failure { kind: ErrorKind::TooLarge, .. }) => Err(WRONG_RANGE.into()),
                 result => result,
             }
         })?;
@@ -116,26 +133,36 @@ impl Target for S3 {
                 // Some tools represent a directory by an object whose key ends in a slash.
                 for object in page.objects.iter().filter(|object| !object.name.ends_with('/')) {
                     if !object.name.starts_with(&prefix) {
-                        return Err(ErrorKind::InvalidReply("the listing has a key outside the requested prefix"));
+                        return Err(
+                            ErrorKind::InvalidReply("the listing has a key outside the requested prefix").into()
+                        );
                     }
                     objects.push(Object { name: object.name[self.prefix.len()..].into(), ..*object });
                 }
                 match page.next_token {
                     _ if objects.len() > MAX_LISTED_OBJECTS => break,
                     None => return Ok(objects),
-                    next if next == token => return Err(ErrorKind::InvalidReply("the listing does not advance")),
+                    next if next == token => return Err(ErrorKind::InvalidReply("the listing does not advance").into()),
                     next => token = next,
                 }
             }
-            Err(ErrorKind::TooLarge)
+            Err(ErrorKind::TooLarge.into())
         })
     }
 
     fn delete(&self, name: &str) -> Result<(), Error> {
         self.access(name, |key| match self.client.call(&Request::new(Method::Delete, key), |_| Ok(())) {
-            Err(ErrorKind::NotFound) => Ok(()),
+            Err(Failure { kind: ErrorKind::NotFound, .. }) => Ok(()),
             result => result,
         })
+    }
+
+    fn set_read_patience(&self, patience: Duration) {
+        self.read_patience_ms.store(patience.as_millis().try_into().unwrap_or(u64::MAX), Relaxed);
+    }
+
+    fn is_versioned(&self) -> bool {
+        self.client.is_versioned.load(Relaxed)
     }
 
     fn request_counts(&self) -> RequestCounts {

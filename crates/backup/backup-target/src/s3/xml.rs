@@ -34,10 +34,24 @@ fn is_archive_class(class: &str) -> bool {
     ["GLACIER", "DEEP_ARCHIVE", "ARCHIVE", "COLDARCHIVE"].iter().any(|name| class.eq_ignore_ascii_case(name))
 }
 
-/// The rest of an error reply is discarded, because servers quote the signed request in it.
-pub fn parse_error_code(body: &[u8]) -> Option<String> {
-    let code = text(&root_children(body, "Error")?, "Code")?;
-    (code.len() <= 64 && code.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(code)
+/// The fields of an error reply. The others are discarded, because servers quote the signed request in them.
+#[derive(Default)]
+pub struct Refusal {
+    pub code: Option<String>,
+    /// It may quote the signed request too.
+    pub message: Option<String>,
+    pub region: Option<String>,
+}
+
+pub fn parse_refusal(body: &[u8]) -> Refusal {
+    let fields = root_children(body, "Error").unwrap_or_default();
+    let [code, message, region] = ["Code", "Message", "Region"].map(|name| text(&fields, name));
+    Refusal { code: code.filter(|code| is_word(code)), message, region: region.filter(|region| is_word(region)) }
+}
+
+/// Whether the text can be an error code or a region.
+pub fn is_word(text: &str) -> bool {
+    (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
 /// A name, and the XML between the tags.

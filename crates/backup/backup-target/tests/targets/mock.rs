@@ -11,6 +11,8 @@ use std::time::Duration;
 pub enum Fault {
     /// Rejects the request with a status and an error code.
     Reject(u16, &'static str),
+    /// Replies with a status, additional header lines and a body.
+    Raw(u16, &'static str, &'static str),
     /// Replies with status 200 and this body.
     Body(&'static str),
     /// Executes the request, but replies with status 504.
@@ -139,6 +141,7 @@ fn serve(stream: &mut BufReader<impl Read + Write>, state: &Mutex<State>) -> io:
     let fault = (state.faults)(&request);
     let (mut status, headers, mut body) = match fault {
         Some(Fault::Reject(status, code)) => reject(&request, status, code),
+        Some(Fault::Raw(status, headers, body)) => (status, headers.into(), body.into()),
         Some(Fault::Body(body)) => (200, String::new(), body.into()),
         _ => execute(&mut state, &request, upload),
     };

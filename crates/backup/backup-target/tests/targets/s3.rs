@@ -124,12 +124,93 @@ fn incomplete_listings_and_ignored_ranges_are_errors() {
 
 #[test]
 fn a_server_without_conditional_writes_is_asked_once() {
+    for status in [501, 400] {
+        let server = Server::start();
+        server.inject(move |request| {
+            request.headers.get("if-none-match").map(|_| Fault::Reject(status, "NotImplemented"))
+        });
+        let target = server.target();
+        target.create("a", b"").unwrap();
+        target.create("b", b"").unwrap();
+        assert_eq!(target.request_counts().writes, 3);
+    }
+}
+
+#[test]
+fn an_error_shows_what_the_server_has_said() {
     let server = Server::start();
-    server.inject(|request| request.headers.get("if-none-match").map(|_| Fault::Reject(501, "NotImplemented")));
+    let quota = "<Error><Code>AccessDenied</Code><Message>Bucket size\nquota is reached</Message></Error>";
+    server.inject(move |_| Some(Fault::Raw(403, "", quota)));
+    let error = server.target().create("a", b"data").unwrap_err();
+    assert!(error.may_be_quota() && !server.target().read("a", 1).unwrap_err().may_be_quota());
+    let expected = "its quota (HTTP status 403 AccessDenied, \"Bucket size quota is reached\")";
+    assert!(error.to_string().ends_with(expected), "{error}");
+    for (fault, text) in [
+        (
+            Fault::Raw(301, "x-amz-bucket-region: eu-west-3\r\n", ""),
+            "(HTTP status 301, the bucket's region is eu-west-3)",
+        ),
+        (
+            Fault::Raw(403, "", "<Error><Code>Odd</Code><Message>no hidden-id</Message></Error>"),
+            "(HTTP status 403 Odd)",
+        ),
+    ] {
+        server.inject(move |_| Some(fault));
+        let error = server.target().read("a", 1).unwrap_err();
+        assert!(error.to_string().ends_with(text), "{error}");
+    }
+}
+
+#[test]
+fn a_patient_read_outlasts_the_usual_retries() {
+    let server = Server::start();
     let target = server.target();
-    target.create("a", b"").unwrap();
-    target.create("b", b"").unwrap();
-    assert_eq!(target.request_counts().writes, 3);
+    target.create("a", b"0123456789").unwrap();
+    let mut faults = [Fault::Reject(503, "SlowDown"), Fault::Raw(520, "Retry-After: 0\r\n", "")].repeat(20);
+    server.inject(move |_| faults.pop());
+    assert!(target.read_range("a", 1, 2).is_err());
+    target.set_read_patience(Duration::from_secs(3600));
+    assert!(target.read("a", 10).is_err());
+    assert_eq!(target.read_range("a", 1, 2).unwrap(), b"12");
+}
+
+#[test]
+fn a_versioned_bucket_is_recognised() {
+    let server = Server::start();
+    for (header, expected) in [("", false), ("x-amz-version-id: 7\r\n", false), ("x-amz-delete-marker: true\r\n", true)]
+    {
+        server.inject(move |_| Some(Fault::Raw(200, header, "")));
+        let target = server.target();
+        target.delete("a").unwrap();
+        assert_eq!(target.is_versioned(), expected);
+    }
+}
+
+#[test]
+fn a_prefix_is_encoded_in_the_path() {
+    let server = Server::start();
+    let with_prefix = |prefix: &str| S3::new(S3Config { prefix: prefix.into(), ..server.config() });
+    with_prefix("site=a/ü b+c:d").unwrap().create("e", b"").unwrap();
+    assert_eq!(server.state().last_request.take().unwrap().key, "site%3Da/%C3%BC%20b%2Bc%3Ad/e");
+    assert!(["a/../b", "a//b", "a?b", "a%20b", "a\n"].into_iter().all(|prefix| with_prefix(prefix).is_err()));
+}
+
+#[test]
+fn tls_to_a_plain_port_names_the_scheme() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("https://{}", listener.local_addr().unwrap());
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        std::io::Write::write_all(&mut stream, b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
+        _ = std::io::copy(&mut stream, &mut std::io::sink());
+    });
+    let certificate = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap().cert;
+    let base64 = data_encoding::BASE64.encode(certificate.der());
+    let ca_certificates = Some(format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n"));
+    let error =
+        S3::new(S3Config { endpoint, ca_certificates, ..Server::start().config() }).unwrap().list("a").unwrap_err();
+    assert!(matches!(error.kind, ErrorKind::NotTls), "{error}");
+    server.join().unwrap();
 }
 
 #[test]
@@ -179,6 +260,10 @@ fn variables_supply_the_settings() {
     };
     let amazon = parse("AWS_REGION=eu-west-1").unwrap();
     assert_eq!((&*amazon.endpoint, amazon.addressing), ("https://s3.eu-west-1.amazonaws.com", Addressing::Host));
+    assert_eq!(parse("AWS_REGION=cn-north-1").unwrap().endpoint, "https://s3.cn-north-1.amazonaws.com.cn");
+    for (host, region) in [("s3.eu-west-2.amazonaws.com", "eu-west-2"), ("s3.my-site.example.org", "us-east-1")] {
+        assert_eq!(parse(&format!("AWS_ENDPOINT_URL=https://{host}")).unwrap().region, region);
+    }
     assert!(parse("AWS_ENDPOINT_URL=https://s3.example.org NO_PROXY=a,example.org").unwrap().proxy.is_none());
     assert!(parse("AWS_ENDPOINT_URL=https://s3.example.org NO_PROXY=ample.org").unwrap().proxy.is_some());
     assert!(parse("AWS_ENDPOINT_URL=http://s3.example.org").unwrap().proxy.is_none());

@@ -1,5 +1,6 @@
 //! Backs up directories from snapshots that are taken at one instant.
 
+use super::omissions::Omissions;
 use super::paths;
 use super::remote::Remote;
 use super::snapshots::{self, Member};
@@ -40,7 +41,17 @@ pub(crate) fn create(at: &ClusterSpec, target: &Target, names: &[&str], origin: 
     }
     target.observer.enable_cancellation()?;
     let (tops, repository) = (snapshots::tops(&members), target.repository.id());
-    let job = Job { at, target, origin, remote: &remote, members, snapshot: new_name(repository)?, time: origin.now() };
+    let omissions = &Omissions::new(&target.exclusions, &*target.observer);
+    let job = Job {
+        at,
+        target,
+        origin,
+        remote: &remote,
+        omissions,
+        members,
+        snapshot: new_name(repository)?,
+        time: origin.now(),
+    };
     let (own_tops, name) = (tops.clone(), job.snapshot.clone());
     let result = remote
         .call(move |link| snapshots::take(link, &own_tops, &prefix_of(repository), &name))
@@ -52,7 +63,7 @@ pub(crate) fn create(at: &ClusterSpec, target: &Target, names: &[&str], origin: 
     if let Err(error) = remote.call(move |link| snapshots::delete(link, &tops, &name)) {
         target.observer.warn(&format!("the backup's snapshot remains for now: {error:#}"));
     }
-    let created = Created::new(result?, target);
+    let created = Created { skipped: omissions.skipped(), ..Created::new(result?, target) };
     for directory in created.backup.directories.iter().filter(|directory| directory.damaged > 0) {
         target.observer.warn(&format!(
             "`{}` has damaged files, so parts of its backup may be zeros or outdated; `pstorage metadata report` lists them",
@@ -60,10 +71,11 @@ pub(crate) fn create(at: &ClusterSpec, target: &Target, names: &[&str], origin: 
         ));
     }
     if matches!(origin, Origin::Command) {
+        let mark = if created.skipped.count > 0 { " (incomplete)" } else { "" };
         report(at, &Vec::from_iter(paths.iter().map(String::as_str)), |volume| BackupEvent::Created {
             volume,
             target: target.name.clone(),
-            backup: short_id(created.backup.id),
+            backup: short_id(created.backup.id) + mark,
         });
     }
     Ok(created)
@@ -123,6 +135,7 @@ struct Job<'a> {
     target: &'a Target,
     origin: &'a Origin<'a>,
     remote: &'a Remote<'a>,
+    omissions: &'a Omissions<'a>,
     members: Arc<Vec<Member>>,
     /// The name of the snapshots.
     snapshot: String,
@@ -166,7 +179,7 @@ impl Job<'_> {
             let tops = members.iter().map(describe).collect::<Result<Vec<_>>>()?;
             Ok((link.cluster, tops))
         })?;
-        let source = &SnapshotTrees(self.remote);
+        let source = &SnapshotTrees { remote: self.remote, omissions: self.omissions };
         let directories = self.members.iter().zip(source.describe(tops)?).map(|(member, (handle, top))| {
             let above = member.ancestors[..member.ancestors.len() - 1].iter();
             let is_base = |backup: &&Backup| is_from(backup, cluster) && backup.directory(&member.path).is_some();

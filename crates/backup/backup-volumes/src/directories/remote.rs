@@ -40,7 +40,10 @@ pub(super) struct Remote<'a> {
 }
 
 /// An operation in flight.
-pub(super) struct Pending(Receiver<OpResult>);
+pub(super) struct Pending {
+    result: Receiver<OpResult>,
+    submitted: Instant,
+}
 
 pub(super) fn meta(op: MetaOp) -> ClientOp {
     ClientOp::Meta { op, want: LeaseKind::None }
@@ -95,19 +98,19 @@ impl<'a> Remote<'a> {
     pub fn submit(&self, op: ClientOp) -> Pending {
         let (reply, result) = channel();
         self.send(Task::Submit(op, reply));
-        Pending(result)
+        Pending { result, submitted: Instant::now() }
     }
 
     pub fn wait(&self, pending: Pending) -> Result<OpResult> {
-        let (started, mut has_noted) = (Instant::now(), false);
+        let mut has_noted = false;
         loop {
             self.observer.check_cancelled()?;
-            match pending.0.recv_timeout(POLL_INTERVAL) {
+            match pending.result.recv_timeout(POLL_INTERVAL) {
                 Ok(result) => return Ok(result),
                 Err(RecvTimeoutError::Disconnected) => return Err(self.failure()),
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            let waited = started.elapsed();
+            let waited = pending.submitted.elapsed();
             ensure_as!(
                 TimedOut,
                 self.patience.is_none_or(|limit| waited < limit),
@@ -120,6 +123,13 @@ impl<'a> Remote<'a> {
         }
     }
 
+    pub fn wait_for_data(&self, read: Pending) -> Result<Vec<u8>> {
+        let ClientAnswer::Data(data) = self.wait(read)?? else {
+            bail!("unexpected reply from the cluster: expected data");
+        };
+        Ok(data.into())
+    }
+
     pub fn run(&self, op: ClientOp) -> Result<ClientAnswer> {
         Ok(self.wait(self.submit(op))??)
     }
@@ -130,11 +140,16 @@ impl<'a> Remote<'a> {
 
     /// Runs operations concurrently, and returns their results in order.
     pub fn run_all(&self, ops: impl IntoIterator<Item = ClientOp>) -> Result<Vec<ClientAnswer>> {
+        Ok(self.try_all(ops)?.into_iter().collect::<Result<_, _>>()?)
+    }
+
+    /// Like [`Self::run_all`], but leaves it to the caller which refusals are failures.
+    pub fn try_all(&self, ops: impl IntoIterator<Item = ClientOp>) -> Result<Vec<OpResult>> {
         let (mut pending, mut answers, mut ops) = (VecDeque::new(), Vec::new(), ops.into_iter().fuse());
         loop {
             pending.extend(ops.by_ref().take(MAX_IN_FLIGHT - pending.len()).map(|op| self.submit(op)));
             let Some(oldest) = pending.pop_front() else { return Ok(answers) };
-            answers.push(self.wait(oldest)??);
+            answers.push(self.wait(oldest)?);
         }
     }
 

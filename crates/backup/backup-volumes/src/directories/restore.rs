@@ -1,14 +1,16 @@
 //! Restores a directory of a backup, or anything below one.
 //!
 //! The restore works in a staging directory next to its destination, and ends with a rename. That directory's name depends only on
-//! the destination, so the next attempt finds and empties what a killed one has left.
+//! the destination, so the next attempt finds what an interrupted one has left. It continues there if it restores the same entry of the same
+//! backup, and otherwise empties the directory.
 
 use super::paths::{self, attr_of};
 use super::remote::Remote;
 use super::sink::ClusterSink;
-use crate::catalog::short_id;
+use crate::catalog::{is_incomplete, short_id};
 use crate::error::classify;
 use crate::progress::Observed;
+use crate::recovery::{Patience, RestoreOptions, classify_restore, is_worth_resuming};
 use crate::targets::Target;
 use anyhow::{Context, Result, bail};
 use backup_repository::{Backup, EntryKind, Handle, Id, PathReader, Restored};
@@ -17,6 +19,7 @@ use session::ensure_as;
 use session::files::{self, ROOT, new_inode};
 use session::link::Link;
 use session::observer::{Observer, Unattended};
+use std::sync::Arc;
 use std::time::Duration;
 use types::InodeId;
 use volume_admin::budget::guard::{Accuracy, NewData, Work};
@@ -27,7 +30,7 @@ use wire::volume::VolumeEvent;
 use wire::volume::backups::BackupEvent;
 
 const STAGING_PREFIX: &str = ".pstorage-restore-";
-/// Marks a staging directory. Only root can set it through a mount.
+/// Marks a staging directory, and identifies what it holds a part of. Only root can set it through a mount.
 const STAGING_XATTR: &str = "trusted.pstorage.restore";
 const CLEANUP_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -37,7 +40,9 @@ pub struct PathBackup {
     pub path: String,
     reader: PathReader,
     target: String,
+    objects: Arc<dyn backup_target::Target>,
     rate: Option<u64>,
+    options: RestoreOptions,
 }
 
 impl Target {
@@ -53,7 +58,15 @@ impl Target {
         // A signal must not leave the lock behind.
         observer.enable_cancellation()?;
         let reader = self.repository.open_path(backup.id, &path, &self.monitor(observer)).map_err(classify);
-        let reader = reader.with_context(|| format!("cannot restore from backup {}", short_id(backup.id)))?;
+        let mut reader = reader.with_context(|| format!("cannot restore from backup {}", short_id(backup.id)))?;
+        reader.set_on_damage(self.restore_options.on_damage);
+        let lacks_files = backup.directory(&path).is_some_and(|directory| is_incomplete(&backup, &directory.path));
+        if lacks_files && reader.entry().kind == EntryKind::Directory {
+            observer.warn(&format!(
+                "backup {} is incomplete, so files may be missing; `pstorage backup list {path}` shows which backups are complete",
+                short_id(backup.id)
+            ));
+        }
         let has_damage = backup.directory(&path).filter(|directory| directory.damaged > 0);
         if let Some(directory) =
             has_damage.filter(|_| reader.entry().is_damaged || reader.entry().kind == EntryKind::Directory)
@@ -65,7 +78,15 @@ impl Target {
                 short_id(backup.id)
             ));
         }
-        Ok(PathBackup { backup, path, reader, target: self.name.clone(), rate: self.rate })
+        Ok(PathBackup {
+            backup,
+            path,
+            reader,
+            target: self.name.clone(),
+            objects: self.objects.clone(),
+            rate: self.rate,
+            options: self.restore_options,
+        })
     }
 }
 
@@ -122,7 +143,10 @@ impl Destination {
             locked.is_ok(),
             "another restore to `{path}` is running; if it was killed, try again in a minute"
         );
-        files::set_xattr(link, attr.ino, STAGING_XATTR, Some(Vec::new())).map(|()| attr.ino)
+        if files::xattr(link, attr.ino, STAGING_XATTR)?.is_none() {
+            files::set_xattr(link, attr.ino, STAGING_XATTR, Some(Vec::new()))?;
+        }
+        Ok(attr.ino)
     }
 
     fn publish(&self, link: &mut Link, staging: InodeId) -> Result<()> {
@@ -140,9 +164,17 @@ impl Destination {
     /// It has a session of its own, because that of the restore may have been cancelled or lost.
     fn discard(&self, at: &ClusterSpec) -> Result<()> {
         let (remote, own) = (Remote::open(at, &Unattended, Some(CLEANUP_PATIENCE))?, self.clone());
-        ClusterSink::new(&remote).clear(remote.call(move |link| own.lock_staging(link))?)?;
+        clear_staging(&remote, remote.call(move |link| own.lock_staging(link))?, Vec::new())?;
         remote.meta(self.removal()).map(drop)
     }
+}
+
+/// Empties a staging directory, and then records what it will hold. No restore continues in one that is partly emptied.
+fn clear_staging(remote: &Remote, staging: InodeId, content: Vec<u8>) -> Result<()> {
+    let mark = |value| remote.call(move |link| files::set_xattr(link, staging, STAGING_XATTR, Some(value)));
+    mark(Vec::new())?;
+    ClusterSink::new(remote).clear(staging)?;
+    mark(content)
 }
 
 impl PathBackup {
@@ -156,10 +188,12 @@ impl PathBackup {
         })?;
         let result = self.fill_and_publish(&remote, &destination, staging, observer);
         drop(remote);
-        if result.is_err()
+        let Destination { staging_name, path, .. } = &destination;
+        if result.as_ref().is_err_and(|error| is_worth_resuming(error, observer)) {
+            observer.note(&format!("repeat the restore to continue it, or remove `{staging_name}` next to `{path}`"));
+        } else if result.is_err()
             && let Err(error) = destination.discard(at)
         {
-            let Destination { staging_name, path, .. } = &destination;
             observer.warn(&format!("`{staging_name}` remains until the next restore to `{path}`: {error:#}"));
         }
         result.with_context(|| format!("`{}` was not created", destination.path))
@@ -173,10 +207,17 @@ impl PathBackup {
         observer: &dyn Observer,
     ) -> Result<Restored> {
         let name = destination.name.as_bytes();
+        let content = Id::of(format!("{}{}", self.backup.id, self.path).as_bytes()).to_string().into_bytes();
+        if remote.call(move |link| files::xattr(link, staging, STAGING_XATTR))?.as_ref() == Some(&content) {
+            observer.status(&format!("Continuing the interrupted restore of `{}`.", destination.path));
+        } else {
+            clear_staging(remote, staging, content)?;
+        }
+        let _patience = Patience::new(&self.objects, self.options);
         let sink = self.prepare(remote, staging, &destination.path, observer)?;
         let restored = self.reader.restore(&sink, Handle(staging.0), name, &Observed::new(observer, self.rate));
         let (restored, destination, event) =
-            (restored.map_err(classify)?, destination.clone(), self.event(&destination.path));
+            (restored.map_err(classify_restore)?, destination.clone(), self.event(&destination.path));
         remote.call(move |link| {
             destination.publish(link, staging)?;
             link.report(event);
@@ -199,12 +240,14 @@ impl PathBackup {
         let remote = Remote::open(at, observer, None)?;
         let Some(ino) = remote.call(open)? else { return Ok(()) };
         let event = self.event(path);
+        ClusterSink::new(&remote).clear(ino)?;
+        let _patience = Patience::new(&self.objects, self.options);
         let sink = self.prepare(&remote, ino, path, observer)?;
         self.reader.restore_into(&sink, Handle(ino.0), &Observed::new(observer, self.rate)).map_err(classify)?;
         remote.call(move |link| commit(link, ino).map(|()| link.report(event)))
     }
 
-    /// Empties the directory that the restore fills, and checks the space.
+    /// Checks the space for what the directory still lacks.
     fn prepare<'a>(
         &self,
         remote: &'a Remote<'a>,
@@ -212,11 +255,13 @@ impl PathBackup {
         path: &str,
         observer: &'a dyn Observer,
     ) -> Result<ClusterSink<'a>> {
-        let sink = ClusterSink::new(remote);
-        sink.clear(directory)?;
-        let bytes = match self.backup.directory(&self.path).filter(|whole| whole.path == self.path) {
+        let total = match self.backup.directory(&self.path).filter(|whole| whole.path == self.path) {
             Some(whole) => whole.size,
-            None => self.reader.size(&Observed::new(observer, None)).map_err(classify)?,
+            None => self.reader.size(&Observed::new(observer, None)).map_err(classify_restore)?,
+        };
+        let bytes = match remote.meta(MetaOp::Space { ino: directory }) {
+            Ok(MetaOutcome::Space(space)) => total.saturating_sub(space.used.bytes),
+            _ => total,
         };
         let MetaOutcome::Attr { layout, .. } = remote.meta(MetaOp::Getattr { ino: directory })? else {
             bail!("unexpected reply from the cluster: expected attributes");
@@ -228,7 +273,7 @@ impl PathBackup {
         // The session's own thread keeps it alive.
         need.map_or(Ok(()), |need| need.confirm(observer))?;
         reserve.expect(layout, bytes);
-        Ok(sink.within(reserve, observer))
+        Ok(ClusterSink::new(remote).within(reserve, path, observer))
     }
 
     fn event(&self, path: &str) -> VolumeEvent {

@@ -8,8 +8,9 @@ use anyhow::Result;
 use backup_repository::{Entry, EntryKind, Handle, TreeSink};
 use bytes::Bytes;
 use client::{ClientError, ClientOp};
+use session::link::OpResult;
 use session::observer::Observer;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::{INLINE_MAX, InodeId};
@@ -27,6 +28,10 @@ pub(super) struct ClusterSink<'a> {
     writes: Mutex<Writes>,
     /// It is locked only along with `writes`.
     reserve: Option<(Mutex<Reserve>, &'a dyn Observer)>,
+    /// The unfinished files that an interrupted restore has created.
+    earlier: Mutex<HashSet<Handle>>,
+    /// What the paths in the reports of damage start with.
+    path: String,
 }
 
 #[derive(Default)]
@@ -66,14 +71,42 @@ fn creation(parent: Handle, entry: &Entry) -> ClientOp {
     ClientOp::Meta { op, want: if entry.size > 0 { LeaseKind::Write } else { LeaseKind::None } }
 }
 
+fn is_taken(result: &OpResult) -> bool {
+    matches!(result, Err(ClientError::Meta(MetaError::Exists)))
+}
+
 impl<'a> ClusterSink<'a> {
     pub fn new(remote: &'a Remote<'a>) -> ClusterSink<'a> {
-        ClusterSink { remote, writes: Mutex::default(), reserve: None }
+        ClusterSink { remote, writes: Mutex::default(), reserve: None, earlier: Mutex::default(), path: String::new() }
     }
 
-    /// Makes its writes stop at the reserve for guests.
-    pub fn within(self, reserve: Reserve, observer: &'a dyn Observer) -> ClusterSink<'a> {
-        ClusterSink { reserve: Some((Mutex::new(reserve), observer)), ..self }
+    /// Makes its writes stop at the reserve for guests. `path` is the destination of the restore.
+    pub fn within(self, reserve: Reserve, path: &str, observer: &'a dyn Observer) -> ClusterSink<'a> {
+        ClusterSink { reserve: Some((Mutex::new(reserve), observer)), path: path.into(), ..self }
+    }
+
+    fn earlier(&self) -> MutexGuard<'_, HashSet<Handle>> {
+        self.earlier.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Only an interrupted restore of the same backup can have taken a name.
+    fn try_create(&self, new: &[(Handle, &Entry)]) -> Result<Vec<Handle>> {
+        let created = self.remote.try_all(new.iter().map(|(parent, entry)| creation(*parent, entry)))?;
+        let taken = new.iter().zip(&created).filter(|(_, result)| is_taken(result));
+        let lookups =
+            taken.map(|((parent, entry), _)| MetaOp::Lookup { parent: InodeId(parent.0), name: entry.name.clone() });
+        let mut existing = self.remote.meta_all(lookups)?.into_iter();
+        let mut handles = Vec::new();
+        for result in created {
+            if is_taken(&result) {
+                let attr = attr_of(existing.next().expect("each has been looked up"))?;
+                self.earlier().extend((attr.size > 0).then_some(Handle(attr.ino.0)));
+                handles.push(Handle(attr.ino.0));
+            } else {
+                handles.push(Handle(attr_of(outcome_of(result?)?)?.ino.0));
+            }
+        }
+        Ok(handles)
     }
 
     fn writes(&self) -> MutexGuard<'_, Writes> {
@@ -106,6 +139,7 @@ impl<'a> ClusterSink<'a> {
     fn try_finish(&self, complete: &[(Handle, &Entry)]) -> Result<()> {
         let (remote, mut writes) = (self.remote, self.writes());
         writes.wait_until(remote, 0, 0)?;
+        complete.iter().for_each(|(handle, _)| _ = self.earlier().remove(handle));
         let files = || complete.iter().filter(|(_, entry)| entry.size > 0);
         let with_final_hole = files().filter(|(file, entry)| writes.ends.remove(file) != Some(entry.size));
         remote.run_all(
@@ -141,9 +175,7 @@ impl<'a> ClusterSink<'a> {
 
 impl TreeSink for ClusterSink<'_> {
     fn create(&self, new: &[(Handle, &Entry)]) -> io::Result<Vec<Handle>> {
-        let answers = self.remote.run_all(new.iter().map(|(parent, entry)| creation(*parent, entry))).map_err(to_io)?;
-        let handle = |answer| Ok(Handle(attr_of(outcome_of(answer)?)?.ino.0));
-        answers.into_iter().map(handle).collect::<Result<_>>().map_err(to_io)
+        self.try_create(new).map_err(to_io)
     }
 
     fn link(&self, links: &[(Handle, &[u8], Handle)]) -> io::Result<()> {
@@ -152,7 +184,9 @@ impl TreeSink for ClusterSink<'_> {
             parent: InodeId(parent.0),
             name: name.into(),
         };
-        self.remote.meta_all(links.iter().map(link)).map(drop).map_err(to_io)
+        let results = self.remote.try_all(links.iter().map(link).map(super::remote::meta)).map_err(to_io)?;
+        let mut others = results.into_iter().filter(|result| !is_taken(result));
+        others.try_for_each(|result| result.map(drop).map_err(|error| to_io(error.into())))
     }
 
     fn write_at(&self, file: Handle, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -174,5 +208,19 @@ impl TreeSink for ClusterSink<'_> {
 
     fn finish(&self, complete: &[(Handle, &Entry)]) -> io::Result<()> {
         self.try_finish(complete).map_err(to_io)
+    }
+
+    fn read_earlier(&self, file: Handle, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
+        if !self.earlier().contains(&file) {
+            return Ok(None);
+        }
+        let read = self.remote.submit(ClientOp::Read { ino: InodeId(file.0), offset, length: length as u32 });
+        self.remote.wait_for_data(read).map(Some).map_err(to_io)
+    }
+
+    fn on_damaged(&self, path: &str) {
+        if let Some((_, observer)) = &self.reserve {
+            observer.warn(&format!("`{}{path}` is incomplete, because the backup is damaged", self.path));
+        }
     }
 }

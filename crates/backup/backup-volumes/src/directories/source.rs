@@ -1,5 +1,6 @@
 //! Snapshots of directories as the source of a backup.
 
+use super::omissions::Omissions;
 use super::remote::{self, Pending, Remote};
 use super::{entry_kind, is_users_xattr, paths};
 use crate::error::to_io;
@@ -14,7 +15,10 @@ use wire::directory_snapshots::stable_number;
 use wire::file_snapshots::Query;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
-pub(super) struct SnapshotTrees<'a>(pub &'a Remote<'a>);
+pub(super) struct SnapshotTrees<'a> {
+    pub remote: &'a Remote<'a>,
+    pub omissions: &'a Omissions<'a>,
+}
 
 /// The entry lacks its link target and its extended attributes.
 pub(super) fn entry_of(name: Vec<u8>, attr: &Attr) -> Entry {
@@ -49,30 +53,27 @@ impl SnapshotTrees<'_> {
         let mut entries = Vec::from_iter(listed.into_iter().map(|entry| entry_of(entry.name, &entry.attr)));
 
         let symlinks = Vec::from_iter((0..entries.len()).filter(|n| entries[*n].kind == EntryKind::Symlink));
-        let targets = self.0.meta_all(symlinks.iter().map(|n| MetaOp::ReadBody { ino: inodes[*n] }))?;
+        let targets = self.remote.meta_all(symlinks.iter().map(|n| MetaOp::ReadBody { ino: inodes[*n] }))?;
         for (n, target) in symlinks.into_iter().zip(targets) {
             entries[n].link_target = body_of(target)?;
         }
 
-        let lists = self.0.meta_all(with_xattrs.iter().map(|n| MetaOp::Listxattr { ino: inodes[*n] }))?;
+        let lists = self.remote.meta_all(with_xattrs.iter().map(|n| MetaOp::Listxattr { ino: inodes[*n] }))?;
         let mut xattrs = Vec::new();
         for (n, list) in with_xattrs.into_iter().zip(lists) {
             let MetaOutcome::List(names) = list else { bail!("unexpected reply from the cluster: {list:?}") };
             xattrs.extend(names.into_iter().filter(|name| is_users_xattr(name)).map(|name| (n, name)));
         }
         let queries = xattrs.iter().map(|(n, name)| MetaOp::Getxattr { ino: inodes[*n], name: name.clone() });
-        let values = self.0.meta_all(queries)?;
+        let values = self.remote.meta_all(queries)?;
         for ((n, name), value) in xattrs.into_iter().zip(values) {
             entries[n].xattrs.push((name, body_of(value)?));
         }
         Ok(inodes.into_iter().map(|ino| Handle(ino.0)).zip(entries).collect())
     }
 
-    fn data(&self, pending: Pending) -> Result<Vec<u8>> {
-        let ClientAnswer::Data(data) = self.0.wait(pending)?? else {
-            bail!("unexpected reply from the cluster: expected data");
-        };
-        Ok(data.into())
+    fn data(&self, file: Handle, pending: Pending) -> io::Result<Vec<u8>> {
+        self.remote.wait_for_data(pending).map_err(|error| self.omissions.classify(file, error))
     }
 }
 
@@ -80,7 +81,7 @@ impl TreeSource for SnapshotTrees<'_> {
     fn list(&self, directory: Handle) -> io::Result<Vec<(Handle, Entry)>> {
         let mut all = Vec::new();
         let add = |page| self.describe(page).map(|entries| all.extend(entries));
-        paths::each_page(&mut |op| self.0.meta(op), InodeId(directory.0), add).map_err(to_io)?;
+        paths::each_page(&mut |op| self.remote.meta(op), InodeId(directory.0), add).map_err(to_io)?;
         Ok(all)
     }
 
@@ -88,7 +89,9 @@ impl TreeSource for SnapshotTrees<'_> {
         let mut offset = 0;
         while offset < size {
             let query = ClientOp::FirstExtents { ino: InodeId(file.0), offset, length: size - offset };
-            let ClientAnswer::Extents(extents) = self.0.run(query).map_err(to_io)? else {
+            let ClientAnswer::Extents(extents) =
+                self.remote.run(query).map_err(|error| self.omissions.classify(file, error))?
+            else {
                 return Err(io::Error::other("unexpected reply from the cluster: expected extents"));
             };
             extents.iter().filter(|extent| extent.data).for_each(|data| visit(data.offset..data.offset + data.length));
@@ -102,19 +105,27 @@ impl TreeSource for SnapshotTrees<'_> {
         let (ino, length) = (InodeId(file.0), range.end - range.start);
         let read = ClientOp::Read { ino, offset: range.start, length: length as u32 };
         if range.end > INLINE_MAX as u64 {
-            let pending = self.0.submit(read);
-            return Box::new(move || self.data(pending).map_err(to_io));
+            let pending = self.remote.submit(read);
+            return Box::new(move || self.data(file, pending));
         }
         // Most such files are stored in their inodes, and need not be opened.
-        let pending = self.0.submit(remote::meta(MetaOp::ReadBody { ino }));
-        Box::new(move || match self.0.wait(pending).map_err(to_io)? {
+        let pending = self.remote.submit(remote::meta(MetaOp::ReadBody { ino }));
+        Box::new(move || match self.remote.wait(pending).map_err(to_io)? {
             Ok(ClientAnswer::Meta(MetaOutcome::Body(body))) if body.len() as u64 == length => Ok(body),
-            _ => self.data(self.0.submit(read)).map_err(to_io),
+            _ => self.data(file, self.remote.submit(read)),
         })
     }
 
     fn close(&self, file: Handle) {
-        self.0.submit(ClientOp::Close { ino: InodeId(file.0) });
+        self.remote.submit(ClientOp::Close { ino: InodeId(file.0) });
+    }
+
+    fn is_excluded(&self, directory: &str, name: &[u8]) -> bool {
+        self.omissions.is_excluded(directory, name)
+    }
+
+    fn on_skipped(&self, path: &str, cause: &io::Error) {
+        self.omissions.add_skipped(path, cause);
     }
 
     fn are_damaged(&self, files: &[(Handle, u64)]) -> io::Result<Vec<bool>> {
@@ -122,7 +133,7 @@ impl TreeSource for SnapshotTrees<'_> {
         let filled = Vec::from_iter((0..files.len()).filter(|n| files[*n].1 > 0));
         let queries = filled.iter().map(|n| MetaOp::Snapshots(Box::new(Query::Damage { ino: InodeId(files[*n].0.0) })));
         let mut marks = vec![false; files.len()];
-        for (n, outcome) in filled.iter().zip(self.0.meta_all(queries).map_err(to_io)?) {
+        for (n, outcome) in filled.iter().zip(self.remote.meta_all(queries).map_err(to_io)?) {
             marks[*n] = reports_damage(&outcome);
         }
         Ok(marks)

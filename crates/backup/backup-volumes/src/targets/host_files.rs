@@ -3,6 +3,7 @@
 use super::check_name;
 use super::record::Record;
 use anyhow::{Context, Result, anyhow};
+use serde::Serialize;
 use session::cluster::config_dirs;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -10,7 +11,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-fn directory() -> PathBuf {
+pub fn directory() -> PathBuf {
     config_dirs()[0].join("backup-targets")
 }
 
@@ -40,7 +41,7 @@ pub fn all() -> Result<BTreeMap<String, Record>> {
     Ok(all)
 }
 
-pub fn save(name: &str, record: &Record) -> Result<()> {
+pub fn save(name: &str, record: &impl Serialize) -> Result<()> {
     let write = || {
         fs::create_dir_all(&config_dirs()[0])?;
         DirBuilder::new().recursive(true).mode(0o700).create(directory())?;

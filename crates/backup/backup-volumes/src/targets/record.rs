@@ -6,7 +6,7 @@ use crate::location::Location;
 use crate::progress::Retries;
 use anyhow::{Context, Result, anyhow};
 use backup_repository::Id;
-use backup_target::{Addressing, Directory, S3, S3Config, Secret};
+use backup_target::{Addressing, Credentials, Directory, S3, S3Config, Secret};
 use serde::{Deserialize, Serialize};
 use session::ensure_as;
 use session::observer::Observer;
@@ -36,6 +36,14 @@ pub(super) struct Record {
     /// See [`Placement::Host`].
     #[serde(default, rename = "local")]
     pub is_local: bool,
+    /// Grows each time that the target is added. It is 0 in the records of release 0.4.
+    #[serde(default)]
+    pub revision: u64,
+}
+
+/// A value from a downloaded file or a Kubernetes secret often has a line end or a byte order mark.
+fn trim(value: &str) -> String {
+    value.trim_start_matches('\u{feff}').trim().into()
 }
 
 impl Record {
@@ -54,7 +62,8 @@ impl Record {
             }
             Location::S3 { endpoint, bucket, prefix } => {
                 let record = |name: &str, value: &str| _ = variables.borrow_mut().insert(name.into(), value.into());
-                let lookup = |name: &str| (new.variables)(name).inspect(|value| record(name, value));
+                let lookup =
+                    |name: &str| (new.variables)(name).map(|value| trim(&value)).inspect(|value| record(name, value));
                 let config = S3Config::from_variables(endpoint.as_deref(), &bucket, &lookup).map_err(classify)?;
                 if let Some(file) = config.ca_file.as_ref().filter(|_| ca_certificates.is_none()) {
                     // Later commands run in other directories, and on other hosts.
@@ -75,6 +84,7 @@ impl Record {
             ca_certificates,
             repository: None,
             is_local: new.placement == Placement::Host,
+            revision: 0,
         })
     }
 
@@ -85,6 +95,23 @@ impl Record {
             .map_err(|e| anyhow!("{place} is invalid at line {}; remove the target and add it again", e.line()))?;
         ensure_as!(Unsupported, record.version == VERSION, "{place} needs a newer release of pstorage");
         Ok(record)
+    }
+
+    /// Whether this has later credentials for the same location. A restore of the metadata brings back earlier ones.
+    ///
+    /// A record without a revision may have just been written by release 0.4, so nothing supersedes it.
+    pub fn supersedes(&self, other: &Record) -> bool {
+        self.location == other.location && other.revision > 0 && self.revision > other.revision
+    }
+
+    /// Returns `None` unless the credentials have a session token.
+    pub fn temporary_credentials(&self) -> Option<Credentials> {
+        let secret = |name| self.variables.get(name).filter(|value| !value.is_empty()).cloned().map(Secret::new);
+        Some(Credentials {
+            access_key: secret("AWS_ACCESS_KEY_ID")?,
+            secret_key: secret("AWS_SECRET_ACCESS_KEY")?,
+            session_token: Some(secret("AWS_SESSION_TOKEN")?),
+        })
     }
 
     pub fn password(&self) -> Secret {
@@ -140,6 +167,15 @@ mod tests {
             ErrorKind::InvalidInput,
             "AWS_ACCESS_KEY_ID",
         );
+    }
+
+    #[test]
+    fn stray_bytes_around_a_variable_are_removed() {
+        for key in ["id\r", "id\n", " id ", "\u{feff}id\r\n"] {
+            let variables = |name: &str| name.contains("ACCESS_KEY").then(|| key.to_owned());
+            let new = NewTarget { variables: &variables, ..new_target("s3:http://127.0.0.1:9/b", Placement::Both) };
+            assert_eq!(Vec::from_iter(Record::new(&new).unwrap().variables.into_values()), ["id", "id"]);
+        }
     }
 
     #[test]

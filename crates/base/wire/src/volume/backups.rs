@@ -46,14 +46,14 @@ pub fn is_backup_base(name: &str) -> bool {
         .is_some_and(|(a, b)| is_group(a) && is_group(b))
 }
 
-/// Returns the name among the volumes under which a restore keeps its file until that is complete.
+/// Returns the name of the directory among the volumes in which a restore keeps its file until that is complete.
 pub fn unfinished_restore_name(volume: &str) -> String {
     format!(".{volume}.restore")
 }
 
-/// Whether the name has the form of [`unfinished_restore_name`].
-pub fn is_unfinished_restore(name: &[u8]) -> bool {
-    name.starts_with(b".") && name.ends_with(b".restore")
+/// Returns the volume, if the name has the form of [`unfinished_restore_name`].
+pub fn unfinished_restore_of(name: &[u8]) -> Option<&str> {
+    str::from_utf8(name).ok()?.strip_prefix('.')?.strip_suffix(".restore")
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! The leader's part in backups: it lists the schedules, hides the secrets of targets, and logs events. The schedulers on the hosts
 //! do the work.
 
-use super::{attached_sessions, page_of, user_of, xattr};
+use super::{attached_sessions, directory, entries_after, is_being_changed, page_of, user_of, xattr};
 use crate::context::Context;
 use crate::sessions::Sessions;
 use meta_state::{EventRecord, State, messages};
@@ -9,14 +9,15 @@ use types::InodeId;
 use wire::file_snapshots::SnapshotId;
 use wire::locks::LockFamily;
 use wire::names::{DirEntry, MetaOp};
-use wire::volume::VolumeMsg;
 use wire::volume::backups::{
     BACKUP_SCHEDULES_MAX, BACKUP_TARGET_XATTR, BackupEvent, CLAIM_BYTES, ListedSchedule, RUNS_XATTR,
-    SCHEDULE_RECORD_MAX, SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing, is_backup_base,
+    SCHEDULE_RECORD_MAX, SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing, is_backup_base, unfinished_restore_of,
 };
+use wire::volume::{IncompleteVolume, VolumeMsg};
 
 /// The cause of a failure ends with its remedy, so it may be longer than other text from a client.
 pub(super) const CAUSE_MAX: usize = 1024;
+const LISTED_RESTORES_MAX: usize = 256;
 
 pub(super) fn wall_seconds(cx: &Context) -> u64 {
     u64::try_from(cx.wall_time() / 1_000_000_000).unwrap_or(0)
@@ -55,6 +56,16 @@ pub(crate) fn unused_base(state: &State, ino: InodeId) -> Option<SnapshotId> {
     }
     let bases = state.snapshots_of(ino).filter(|snapshot| !snapshot.is_deleted && is_backup_base(&snapshot.name));
     bases.map(|base| SnapshotId { ino, id: base.id }).find(|base| !state.is_snapshot_in_use(*base))
+}
+
+/// Returns the directories of the restores that no command is working on. They keep their space, but are not listed as volumes.
+pub(super) fn interrupted_restores(cx: &Context, sessions: &Sessions) -> Vec<IncompleteVolume> {
+    let entries = directory(&cx.state).into_iter().flat_map(|ino| entries_after(&cx.state, ino, b".".into()));
+    let temporary = entries.take_while(|entry| entry.name.starts_with(b".")).take(LISTED_RESTORES_MAX);
+    temporary
+        .filter(|entry| unfinished_restore_of(&entry.name).is_some() && !is_being_changed(cx, sessions, entry.attr.ino))
+        .map(|entry| IncompleteVolume { name: entry.name, operation: "backup restore".into() })
+        .collect()
 }
 
 pub(crate) fn reads_secrets(op: &MetaOp) -> bool {

@@ -178,33 +178,33 @@ fn page_of(state: &State, directory: &str, after: Vec<u8>) -> (Vec<DirEntry>, Op
     };
     let Some(MetaOutcome::Names { mut entries, end }) = page else { return (Vec::new(), None) };
     let next = entries.last().filter(|_| !end).map(|entry| entry.name.clone());
-    entries.retain(|entry| {
-        entry.attr.kind == FileKind::File && !wire::volume::backups::is_unfinished_restore(&entry.name)
-    });
+    entries.retain(|entry| entry.attr.kind == FileKind::File);
     (entries, next)
+}
+
+/// A command holds the change lock while it works. The lock of one that has died stays until its session ends.
+fn is_being_changed(cx: &Context, sessions: &Sessions, ino: InodeId) -> bool {
+    let held = cx.state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
+    let changers = held.iter().filter(|lock| (lock.start..lock.end).contains(&(ATTACHED_BYTE + 1)));
+    changers.filter_map(|lock| sessions.get(lock.owner.session)).any(|client| is_responding(client, cx.now))
 }
 
 /// Returns the operation that has left a volume incomplete, unless a command is working on it.
 pub(crate) fn interrupted_operation(cx: &Context, sessions: &Sessions, ino: InodeId, marks: Marks) -> Option<String> {
-    // A command holds the change lock while it works. The lock of one that has died stays until its session ends.
-    let is_being_changed = || {
-        let held = cx.state.locks().file(ino, LockFamily::Bytes).map_or(&[][..], |(held, _)| held);
-        let changers = held.iter().filter(|lock| (lock.start..lock.end).contains(&(ATTACHED_BYTE + 1)));
-        changers.filter_map(|lock| sessions.get(lock.owner.session)).any(|client| is_responding(client, cx.now))
-    };
     // A mirror completes its copies by itself, except after a restore, and has its own warnings.
     let needs_operator = marks.mirror.is_none() || marks.restore_fault().is_some();
-    let operation = marks.incomplete.filter(|_| needs_operator && !is_being_changed())?;
+    let operation = marks.incomplete.filter(|_| needs_operator && !is_being_changed(cx, sessions, ino))?;
     Some(operation.chars().take(TEXT_MAX).collect())
 }
 
 pub(crate) fn list_incomplete(cx: &Context, sessions: &Sessions, scope: Option<&Scope>, after: Vec<u8>) -> VolumeMsg {
+    let restores = (after.is_empty() && scope.is_none()).then(|| backups::interrupted_restores(cx, sessions));
     let (entries, next) = page(&cx.state, scope, after);
     let volumes = entries.into_iter().filter_map(|DirEntry { name, attr, .. }| {
         let operation = interrupted_operation(cx, sessions, attr.ino, marks(&cx.state, attr.ino)?)?;
         Some(IncompleteVolume { name, operation })
     });
-    VolumeMsg::Incomplete { volumes: volumes.collect(), next }
+    VolumeMsg::Incomplete { volumes: volumes.chain(restores.into_iter().flatten()).collect(), next }
 }
 
 pub(crate) fn list(cx: &Context, sessions: &Sessions, scope: Option<&Scope>, after: Vec<u8>) -> VolumeMsg {

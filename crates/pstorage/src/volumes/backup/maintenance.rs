@@ -121,10 +121,19 @@ pub(super) fn prune(at: &ClusterSpec, a: &Prune, output: Output) -> Result<()> {
         return Ok(());
     }
     confirm_and_delete(&target, &Vec::from_iter(expired.iter().map(|backup| backup.id)), &expired, &*observer, output)?;
-    let report = target.prune()?;
-    let freed = report.bytes_deleted.saturating_sub(report.bytes_uploaded);
-    let text = format!("Deleted {}, and freed {}.", count(expired.len()), units::bytes(freed));
-    output.line(json!({ "deleted": list_json(&expired), "freed": freed }), &text);
+    let space = target.space_after(&target.prune()?);
+    let text = match space.in_old_versions {
+        0 => format!("Deleted {}, and freed {}.", count(expired.len()), units::bytes(space.freed)),
+        kept => format!(
+            "Deleted {} and {} of data. The bucket is versioned, so it frees that space only when a lifecycle rule expires the \
+             old versions.",
+            count(expired.len()),
+            units::bytes(kept)
+        ),
+    };
+    let json =
+        json!({ "deleted": list_json(&expired), "freed": space.freed, "in_old_versions": space.in_old_versions });
+    output.line(json, &text);
     Ok(())
 }
 

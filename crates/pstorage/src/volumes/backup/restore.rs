@@ -3,13 +3,16 @@
 use super::{FilterChoice, Output, TargetChoice, backup_json, time_of};
 use crate::observer::Terminal;
 use crate::volumes::volume::settings::Settings;
-use anyhow::{Result, ensure};
-use manage::backups::{Backup, RestoredChild, Target, VolumeBackup, is_path, short_id};
+use anyhow::{Result, bail, ensure};
+use manage::backups::{
+    Backup, Losses, OnDamage, RestoreOptions, RestoredChild, Target, VolumeBackup, is_path, short_id,
+};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use terminal::{escape, units};
 
 #[derive(clap::Args)]
@@ -54,6 +57,8 @@ give others. An encrypted volume stays encrypted. Its image file is plain text, 
 A path can name a directory that was backed up, or anything below one. The parent of its destination must exist. If only
 directories below the path have backups, each is restored from its newest one.
 
+If a restore is killed or loses its target, repeat the command. It continues with what is missing. Ctrl-C removes what it has written.
+
 A restore stops at the space that is reserved for guests. On a terminal, it waits there until you make room. Otherwise, and with
 --yes, it fails and removes what it has written.")]
 pub struct Restore {
@@ -74,6 +79,15 @@ pub struct Restore {
     /// Most bytes per second to write, such as 50M.
     #[arg(long, value_name = "BYTES", value_parser = parse_bandwidth)]
     rate: Option<u64>,
+    /// Continue past damage in the backup, and leave zeros there. The result is marked as damaged, and the exit status is 1.
+    #[arg(long, conflicts_with = "metadata")]
+    salvage: bool,
+    /// How long to repeat a download while the target is unavailable. The default is 1h.
+    #[arg(long, value_name = "DURATION", value_parser = input::duration::with_unit)]
+    retry_for: Option<Duration>,
+    /// Restore nothing, and delete what an interrupted restore to this volume has written.
+    #[arg(long, conflicts_with_all = ["metadata", "to_file", "new_name", "salvage"])]
+    discard: bool,
     /// Do not show progress.
     #[arg(short, long)]
     quiet: bool,
@@ -85,7 +99,23 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
     let observer = Arc::new(Terminal::default().quiet(a.quiet).assuming_yes(a.settings.yes));
     let settings = a.settings.parse()?;
     let (volume, id) = (a.volume.as_deref().unwrap_or_default(), a.selection.backup.as_deref());
-    let open = || a.selection.open(at, &observer, a.rate);
+    if a.discard {
+        ensure!(
+            !is_path(volume),
+            "--discard is for volumes; remove the directory `.pstorage-restore-*` next to `{volume}`"
+        );
+        Cluster::new(at.clone()).backups().discard_restore(volume)?;
+        output.line(json!({ "volume": volume }), &format!("Discarded the interrupted restore of volume `{volume}`."));
+        return Ok(());
+    }
+    let open = || {
+        let mut target = a.selection.open(at, &observer, a.rate)?;
+        target.set_restore_options(RestoreOptions {
+            patience: a.retry_for.unwrap_or(RestoreOptions::default().patience),
+            on_damage: if a.salvage { OnDamage::Continue } else { OnDamage::Fail },
+        });
+        anyhow::Ok(target)
+    };
     if let Some(path) = &a.to_file {
         ensure!(settings.is_empty(), "an image file has no storage settings; leave them out with --to-file");
         if a.metadata {
@@ -96,11 +126,10 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
             return Ok(());
         }
         let found = open()?.open_volume(volume, id)?;
-        found.restore_to_file(path, &*observer)?;
-        let json =
-            json!({ "backup": backup_json(&found.backup), "file": path.to_string_lossy(), "size": found.size() });
+        let losses = found.restore_to_file(path, &*observer)?;
+        let json = json!({ "backup": backup_json(&found.backup), "file": path.to_string_lossy(), "size": found.size(), "lost": losses_json(&losses) });
         output.line(json, &format!("Restored {} to `{}`.", describe(&found), path.display()));
-        return Ok(());
+        return losses.check_none(&format!("`{}`", path.display()));
     }
     at.name()?;
     if is_path(volume) {
@@ -117,15 +146,19 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
             (short_id(found.backup.id), time_of(&found.backup), restored.files, restored.size);
         let amount = format!("{files} {}, {}", if files == 1 { "entry" } else { "entries" }, units::bytes(size));
         let text = format!("Restored `{}` from backup {id} of {time} as `{path}`: {amount}.", found.path);
-        let json = json!({ "backup": backup_json(&found.backup), "path": path, "size": size, "files": files });
+        let json = json!({ "backup": backup_json(&found.backup), "path": path, "size": size, "files": files, "damaged_files": restored.damaged });
         output.line(json, &escape::text(&text));
-        return Ok(());
+        return restored.describe_damage(path).map_or(Ok(()), |damage| bail!(damage));
     }
     let (found, name) = (open()?.open_volume(volume, id)?, a.new_name.as_deref().unwrap_or(volume));
-    Cluster::new(at.clone()).with_observer(observer).backups().restore(&found, name, &settings)?;
-    let json = json!({ "backup": backup_json(&found.backup), "volume": name, "size": found.size() });
+    let (_, losses) = Cluster::new(at.clone()).with_observer(observer).backups().restore(&found, name, &settings)?;
+    let json = json!({ "backup": backup_json(&found.backup), "volume": name, "size": found.size(), "lost": losses_json(&losses) });
     output.line(json, &format!("Restored {} as volume `{name}`.", describe(&found)));
-    Ok(())
+    losses.check_none(&format!("volume `{name}`"))
+}
+
+fn losses_json(losses: &Losses) -> serde_json::Value {
+    losses.0.iter().map(|range| json!({ "offset": range.start, "length": range.end - range.start })).collect()
 }
 
 fn restore_children(
@@ -137,7 +170,9 @@ fn restore_children(
     output: Output,
 ) -> Result<()> {
     let (mut all, mut size, mut files) = (Vec::new(), 0, 0);
+    let mut damage = None;
     let mut report = |RestoredChild { path, backup, destination, restored }: RestoredChild| {
+        damage = damage.take().or(restored.describe_damage(destination));
         size += restored.size;
         files += restored.files;
         all.push(json!({ "backup": backup_json(backup), "path": destination, "size": restored.size, "files": restored.files }));
@@ -148,7 +183,8 @@ fn restore_children(
     };
     let result = cluster.backups().restore_children(target, parent, children, destination, &mut report);
     output.lines(json!({ "path": destination, "size": size, "files": files, "directories": all }), []);
-    Ok(result?)
+    result?;
+    damage.map_or(Ok(()), |damage| bail!(damage))
 }
 
 /// Export a backed-up volume read-only over NBD, to fetch a file or to boot from it.

@@ -97,7 +97,7 @@ struct Set {
     /// gets 1d, unless --keep has a count of recent backups.
     #[arg(long, value_name = "AGE", requires = "keep", value_parser = parse_minimum_age)]
     keep_within: Option<Duration>,
-    /// Leave out the volumes or directories that match this pattern.
+    /// Leave out the volumes, directories or files that match this pattern, such as '/staff/*/.cache' or '/**/*.iso'.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
     /// Back up all volumes or all directories at one instant, in one backup.

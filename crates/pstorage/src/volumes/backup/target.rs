@@ -1,11 +1,14 @@
 //! `backup target`: the places that hold backups.
 
 use super::Output;
+use crate::observer::Terminal;
 use crate::setup::auth::read_password;
 use anyhow::{Context, Result};
+use manage::Observer;
 use manage::backups::{Added, NewTarget, Placement, Secret, TargetSummary};
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
+use std::io::BufRead;
 use terminal::table::{Cell, Table};
 
 /// Add, list and remove backup targets.
@@ -29,8 +32,8 @@ enum Command {
 The bucket or directory must exist. Keep a copy of the password elsewhere: without it, nothing can be restored.
 
 S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. AWS_SESSION_TOKEN, AWS_REGION, AWS_ENDPOINT_URL, AWS_CA_BUNDLE and the proxy variables
-apply too. The cluster stores them with the password, for all hosts that have a server key. This host also keeps a copy in
-/etc/pstorage/backup-targets/NAME, which works without the cluster. To replace the credentials, repeat the command.")]
+apply too. The cluster stores them with the password, for all hosts that have a server key. These hosts also keep a copy in
+/etc/pstorage/backup-targets, which works without the cluster. To replace the credentials, repeat the command.")]
     Add {
         name: String,
         /// A directory, s3:https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX].
@@ -64,6 +67,12 @@ apply too. The cluster stores them with the password, for all hosts that have a 
     },
 }
 
+/// It examines only what the first read returns, because the rest of the input may never end.
+fn has_further_lines() -> Result<bool> {
+    let mut input = std::io::stdin().lock();
+    Ok(input.fill_buf().context("failed to read standard input")?.trim_ascii_end().contains(&b'\n'))
+}
+
 pub(super) fn run(at: &ClusterSpec, a: &TargetArgs, output: Output) -> Result<()> {
     let assumes_yes = matches!(a.command, Command::Add { yes: true, .. });
     let cluster = crate::observer::Terminal::default().assuming_yes(assumes_yes).manage(at);
@@ -72,6 +81,12 @@ pub(super) fn run(at: &ClusterSpec, a: &TargetArgs, output: Output) -> Result<()
         Command::Add { name, location, host_style, password_stdin, local, .. } => {
             let password = |is_new| {
                 let what = if is_new { "Password for the new repository" } else { "Password of the repository" };
+                if *password_stdin && has_further_lines()? {
+                    Terminal::default().warn(
+                        "only the first line of standard input is the password. restic reads all lines of a password file, so \
+                         remove the others from that file",
+                    );
+                }
                 let text = String::from_utf8(read_password(*password_stdin, what, is_new)?)
                     .ok()
                     .context("the password is not UTF-8")?;

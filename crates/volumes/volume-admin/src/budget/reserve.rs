@@ -74,7 +74,7 @@ pub enum AtReserve {
 }
 
 impl AtReserve {
-    /// A restore cannot be resumed, so it keeps its work while a user can make room. Otherwise it gives its space back, which
+    /// A restore keeps its work while a user can make room. Otherwise it gives its space back, which
     /// repairs may need.
     pub fn of_restore(observer: &dyn Observer) -> AtReserve {
         if observer.can_ask() { AtReserve::Wait } else { AtReserve::Fail }
