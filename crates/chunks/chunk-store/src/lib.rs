@@ -14,6 +14,7 @@
 //! In format 2 the locations and checksums of large replicas are in *pages*, which are read on demand and cached. In
 //! format 3 a replica also keeps *versions* of its blocks for snapshots. Format 4 writes less: a unit that grows can be
 //! *scattered*, a record can store a block as a *delta*, and old content is *copied* after its write or *handed over*.
+//! Format 5 is *chained*: checksums lead from the superblock to every block, so a lost write cannot bring back older content.
 //!
 //! # Components
 //!
@@ -78,7 +79,7 @@ mod writes;
 pub use config::{MAP_CACHE_BYTES, OpenOptions, StoreConfig};
 pub use disk::{format, switch_journal};
 pub use error::StoreError;
-pub use formats::superblock::ScrubProgress;
+pub use formats::superblock::{CHAINED_FORMAT, INDIRECT_FORMAT, ScrubProgress};
 pub use formats::versions::{Area, Version};
 pub use journal_file::JournalFile;
 pub use recovery::OpenReport;

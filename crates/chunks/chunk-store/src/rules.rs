@@ -39,5 +39,9 @@ marks::switches! {
         sources_are_durable,
         /// A merged block is not such a source until its checkpoint has committed.
         sources_are_committed,
+        /// A checkpoint is in both superblock slots before its space is reused.
+        super_in_both_slots,
+        /// Startup compares the leaves with their checksum in the superblock.
+        leaves_match_super,
     }
 }

@@ -45,11 +45,13 @@ impl Capturer<'_> {
         let (geo, generation) = (*self.disk.geo(), current.generation + 1);
         for (number, items) in update.write {
             let (map, offset) = geo.leaf_at(number);
-            self.write_map(map, offset, leaf::encode(number, generation, &items), fx);
+            let block = leaf::encode(number, generation, &items);
+            self.leaves.set_crc(number, leaf::crc_of(&block));
+            self.write_map(map, offset, block, fx);
         }
         let bitmap = self.leaves.bitmap(geo.bitmap_used(self.disk.map_count()));
         let wanted_format = self.disk.is_paged().then_some(self.checkpoints.wanted_format);
-        let superblock = Superblock {
+        let mut superblock = Superblock {
             generation,
             covered,
             copied: 0,
@@ -63,6 +65,9 @@ impl Capturer<'_> {
             clean: current.clean || self.checkpoints.stop.is_some(),
             ..current
         };
+        if superblock.is_chained() {
+            superblock.leaves_crc = self.leaves.crc();
+        }
         self.write_map(0, geo.bitmap_at(superblock.bitmap_slot), bitmap, fx);
         if !rules.journal_kept_for_super {
             self.journal.advance_tail(self.journal.replay_start(oldest_record, &current.replay).pos);

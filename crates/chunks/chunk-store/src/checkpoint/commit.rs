@@ -50,17 +50,24 @@ impl Checkpoints {
         let next = &mut captured.superblock;
         next.replay = journal.replay_start(captured.oldest_record, &disk.superblock().replay);
         next.scrub = scrub;
-        disk.write_superblock(next, fx);
+        disk.write_superblock(next, next.is_chained(), fx);
         self.ops_left += 1;
         self.enter(Phase::Super)
     }
 
-    /// Leaves [`Phase::Super`] or [`Phase::Copied`].
+    /// Leaves [`Phase::Super`] or [`Phase::Copied`]. The superblock of a chained store is durable already. Its twin follows
+    /// instead of the flush, so that the loss of one write cannot bring back a checkpoint whose space is being reused.
     pub fn flush_superblock(&mut self, disk: &mut Disk, fx: &mut Effects) -> bool {
         if self.ops_left > 0 {
             return false;
         }
-        disk.submit(Pending::Checkpoint, DiskOp::Flush { file: disk.super_file() }, fx);
+        match self.captured.as_mut().map(|captured| &mut captured.superblock) {
+            Some(next) if next.is_chained() && self.rules.super_in_both_slots => {
+                *next = next.twin();
+                disk.write_superblock(next, true, fx);
+            }
+            _ => disk.submit(Pending::Checkpoint, DiskOp::Flush { file: disk.super_file() }, fx),
+        }
         self.ops_left += 1;
         self.enter(if self.phase == Phase::Copied { Phase::CopiedFlush } else { Phase::SuperFlush })
     }

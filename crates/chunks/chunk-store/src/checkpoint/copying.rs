@@ -17,7 +17,7 @@ impl Checkpoints {
         }
         // Both slots record the copies, because no journal batch may follow to reveal the loss of the newer one. A store has
         // copies in an older format only after such a loss.
-        if self.rules.copied_is_recorded && disk.has_newest_format() {
+        if self.rules.copied_is_recorded && disk.has_indirect_format() {
             self.slots_to_mark = 2;
         }
         if self.rules.copies_before_merge {
@@ -49,7 +49,7 @@ impl Checkpoints {
             return self.enter(Phase::QueueMerges);
         }
         self.slots_to_mark -= 1;
-        disk.write_superblock(&self.with_copied(disk.superblock()), fx);
+        disk.write_superblock(&self.with_copied(disk.superblock()), false, fx);
         self.ops_left += 1;
         self.enter(Phase::Copied)
     }

@@ -62,6 +62,7 @@ pub(crate) enum Phase {
     /// Map files and merged data are being flushed, separately from the flush rounds that writers wait for.
     MapFlush,
     Super,
+    /// The superblock is being flushed, or in a chained store written to the other slot too.
     SuperFlush,
 }
 

@@ -6,14 +6,22 @@
 //! unflushed sector may or may not survive). After the image is opened, every chunk must match exactly one of its past
 //! versions, no older than the acknowledged one. Some images crash again during recovery, some are opened twice, and
 //! some replace the store so that the workload continues on them.
+//!
+//! Some workloads repeat each crash on a disk that has lost or misdirected one earlier write. Whatever such a store does not
+//! report as corrupt must still match the model.
 
 mod model;
 mod sim;
 pub mod workloads;
+mod write_log;
+
+pub use write_log::Content;
 
 use crate::rules::StoreRules;
 use host::disk::{Directory, DiskError, DiskErrorKind, FileId};
 use host::memory::MemoryDisk;
+use std::collections::BTreeMap;
+use write_log::WriteLog;
 
 /// Statistics and failures of an exploration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +44,10 @@ pub struct Report {
     pub cuts: u64,
     /// How often a location from the read map was compared with the model.
     pub direct_reads: u64,
+    /// Further images with a lost or misdirected write, by what that write contained.
+    pub lost_writes: BTreeMap<Content, u64>,
+    /// Those of them in which the write was misdirected, by what it has overwritten.
+    pub overwritten: BTreeMap<Content, u64>,
     /// One description per failure, including its workload and seed.
     pub failures: Vec<String>,
 }
@@ -86,8 +98,12 @@ pub fn explore_one_with(rules: StoreRules, name: &str, seed: u64, images: u64) -
 struct CrashingDirectory {
     disk: MemoryDisk,
     left: u64,
+    log: WriteLog,
 }
 impl CrashingDirectory {
+    fn new(disk: &MemoryDisk, left: u64) -> CrashingDirectory {
+        CrashingDirectory { disk: disk.clone(), left, log: WriteLog::default() }
+    }
     fn step(&mut self) -> Result<(), DiskError> {
         if self.left == 0 {
             return Err(DiskError { kind: DiskErrorKind::Io, detail: "simulated process crash".into() });
@@ -115,6 +131,7 @@ impl Directory for CrashingDirectory {
     }
     fn write(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         self.step()?;
+        self.log.record_write(&self.disk, file, offset, data);
         self.disk.write(file, offset, data)
     }
     fn flush(&mut self, file: FileId) -> Result<(), DiskError> {

@@ -2,6 +2,7 @@
 
 mod direct;
 mod snapshots;
+mod write_faults;
 
 use super::model::{BLOCKS, Model, SIMILAR_STAMPS, Version, fill, key_of};
 use super::workloads::Workload;
@@ -10,6 +11,7 @@ use crate::config::{OpenOptions, StoreConfig};
 use crate::disk::format;
 use crate::error::StoreError;
 use crate::formats::leaf::UNITS_PER_PART;
+use crate::formats::superblock::{CHAINED_FORMAT, INDIRECT_FORMAT};
 use crate::recovery::OpenReport;
 use crate::request::{Done, Effects, Extent, Ticket};
 use crate::rules::StoreRules;
@@ -41,6 +43,14 @@ struct InFlightOp {
     done: Option<DiskDone>,
 }
 
+/// What the host has when the store is opened after a crash.
+struct Restart {
+    boot: u64,
+    ring: Option<MemoryRing>,
+    /// The memory was lost.
+    lost: bool,
+}
+
 struct Sim<'a> {
     w: &'a Workload,
     rules: StoreRules,
@@ -57,11 +67,12 @@ struct Sim<'a> {
     /// Incremented by every patch, so that each state is distinct.
     epoch: u64,
     direct: direct::Client,
+    faults: write_faults::State,
 }
 
 fn options(w: &Workload, boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
     // Only a block whose page is in memory can be the source of a copy.
-    let has_all_pages = w.newest && rng.percent(60);
+    let has_all_pages = w.indirect && rng.percent(60);
     OpenOptions {
         incarnation: types::Incarnation::NONE,
         max_files: u32::MAX,
@@ -116,7 +127,9 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
         next: 1,
         epoch: 1,
         direct: direct::Client::new(seed),
+        faults: Default::default(),
     };
+    s.begin_write_log()?;
     let mut left = images;
     let mut steps = 0u64;
     while left > 0 {
@@ -134,6 +147,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
         }
         s.take_effects()?;
         s.check_direct_reads(report)?;
+        s.note_durable_versions();
         if (boundary && s.rng.percent(30)) || s.rng.percent(4) {
             left -= 1;
             s.check_crash_image(report)?;
@@ -191,6 +205,9 @@ impl Sim<'_> {
         let i = self.rng.below(self.flight.len() as u64) as usize;
         let f = self.flight.swap_remove(i);
         let flush = matches!(f.op, DiskOp::Flush { .. } | DiskOp::DurableWrite { .. });
+        if self.w.write_faults {
+            self.faults.log.record(&self.disk, &f.op);
+        }
         let done = f.done.unwrap_or_else(|| self.disk.run(f.op));
         self.store.complete(f.tag, done, &mut self.fx);
         Ok(flush)
@@ -244,8 +261,8 @@ impl Sim<'_> {
         let w = *self.w;
         if w.upgrade > 0 && self.rng.percent(w.upgrade) {
             self.store.upgrade(&mut self.fx);
-            if w.newest {
-                self.store.upgrade_to_newest(&mut self.fx);
+            if w.indirect {
+                self.store.upgrade_to(if w.write_faults { CHAINED_FORMAT } else { INDIRECT_FORMAT }, &mut self.fx);
             }
             self.store.return_free_space(&mut self.fx);
         }
@@ -434,7 +451,40 @@ impl Sim<'_> {
         report.images += 1;
         let kill = self.rng.percent(50);
         report.kills += u64::from(kill);
+        self.check_write_fault(kill, report)?;
         let disk = self.disk.fork();
+        let Restart { boot, ring, lost } = self.crash(&disk, kill, report)?;
+        let what = if kill { "kill" } else { "power cut" };
+        let o = options(self.w, boot, &mut self.rng, self.rules);
+        let (store, found) =
+            open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("{what}: failed to open: {e}"))?;
+        report.replayed += found.replayed;
+        report.cuts += u64::from(!found.truncated.is_empty());
+        let picked = self
+            .check(&store, &disk, &found, lost)
+            .map_err(|e| format!("{what} (memory lost: {lost}): {e}; events: {}", found.events.join("; ")))?;
+        let mut store = store;
+        self.check_snapshots(&mut store, &disk, &picked).map_err(|e| format!("{what}: {e}"))?;
+        if self.rng.percent(30) {
+            drop(store);
+            let o = options(self.w, boot, &mut self.rng, self.rules);
+            let (second, f2) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("second open: {e}"))?;
+            let same = self.check(&second, &disk, &f2, lost).map_err(|e| format!("second open: {e}"))?;
+            let unmerged = found.events.iter().any(|e| e.contains("stay in the journal"));
+            if f2.memory_lost || (f2.replayed > 0 && !unmerged) || same != picked {
+                return Err(format!("the second open recovered a different state: {:?}", f2.events));
+            }
+            store = second;
+        }
+        if self.rng.percent(15) {
+            self.continue_on_image(store, disk, ring, boot, picked);
+            self.begin_write_log()?;
+        }
+        Ok(())
+    }
+
+    /// Turns a copy of the disk into a crash image, which may include recoveries that have crashed too.
+    fn crash(&mut self, disk: &MemoryDisk, kill: bool, report: &mut Report) -> Res<Restart> {
         for f in self.flight.iter().filter(|f| f.done.is_none()) {
             match &f.op {
                 DiskOp::Write { file, offset, data } | DiskOp::DurableWrite { file, offset, data } => {
@@ -460,9 +510,8 @@ impl Sim<'_> {
             }
         }
         let ring = self.ring.as_ref().map(MemoryRing::fork);
-        let what = if kill { "kill" } else { "power cut" };
         if !kill {
-            self.cut_power(&disk);
+            self.cut_power(disk);
         }
         let (mut boot, mut ring) = if kill { (self.boot, ring) } else { (self.boot + 1, self.fresh_ring()) };
         let mut lost = !kill;
@@ -472,47 +521,23 @@ impl Sim<'_> {
             }
             report.recovery_crashes += 1;
             let o = options(self.w, boot, &mut self.rng, self.rules);
-            let mut crashing = CrashingDirectory { disk: disk.clone(), left: self.rng.below(60) };
+            let mut crashing = CrashingDirectory::new(disk, self.rng.below(60));
             let opened = open(&mut crashing, boxed(&ring), o);
             // If the open succeeded, dropping the store simulates a kill right after startup.
             drop(opened);
             if self.rng.percent(50) {
-                self.cut_power(&disk);
+                self.cut_power(disk);
                 lost = true;
                 boot += 1 + attempt;
                 ring = self.fresh_ring();
             }
         }
-        let o = options(self.w, boot, &mut self.rng, self.rules);
-        let (store, found) =
-            open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("{what}: failed to open: {e}"))?;
-        report.replayed += found.replayed;
-        report.cuts += u64::from(!found.truncated.is_empty());
-        let picked = self
-            .check(&store, &disk, &found, lost)
-            .map_err(|e| format!("{what} (memory lost: {lost}): {e}; events: {}", found.events.join("; ")))?;
-        let mut store = store;
-        self.check_snapshots(&mut store, &disk, &picked).map_err(|e| format!("{what}: {e}"))?;
-        if self.rng.percent(30) {
-            drop(store);
-            let o = options(self.w, boot, &mut self.rng, self.rules);
-            let (second, f2) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("second open: {e}"))?;
-            let same = self.check(&second, &disk, &f2, lost).map_err(|e| format!("second open: {e}"))?;
-            let unmerged = found.events.iter().any(|e| e.contains("stay in the journal"));
-            if f2.memory_lost || (f2.replayed > 0 && !unmerged) || same != picked {
-                return Err(format!("the second open recovered a different state: {:?}", f2.events));
-            }
-            store = second;
-        }
-        if self.rng.percent(15) {
-            self.continue_on_image(store, disk, ring, boot, picked);
-        }
-        Ok(())
+        Ok(Restart { boot, ring, lost })
     }
 
     fn cut_power(&mut self, disk: &MemoryDisk) {
         // A journal on another device can keep all its records while the writes of whole units are lost.
-        if self.w.newest && self.rng.percent(25) {
+        if self.w.indirect && self.rng.percent(25) {
             return disk.power_cut_writes(|_, len| if len.is_multiple_of(UNIT as usize) { 0 } else { len });
         }
         let keep = [0, 50, 95, 100][self.rng.below(4) as usize];

@@ -46,8 +46,10 @@ pub struct Workload {
     /// Percentage of requests before which the store is upgraded to format 2 and returns its free space. With 0 it stays in
     /// format 1.
     pub upgrade: u64,
-    /// Those upgrades go on to the newest format.
-    pub newest: bool,
+    /// Those upgrades go on to format 4.
+    pub indirect: bool,
+    /// They go on to format 5, and each crash is repeated with a write that the disk has lost or misdirected.
+    pub write_faults: bool,
     /// Percentage of small writes that have one block, and differ little from each other.
     pub similar: u64,
 }
@@ -74,7 +76,8 @@ const BASE: Workload = Workload {
     journal: 2048,
     segments: 6,
     upgrade: 0,
-    newest: false,
+    indirect: false,
+    write_faults: false,
     similar: 0,
 };
 
@@ -83,8 +86,10 @@ pub fn all() -> Vec<Workload> {
     let paged = Workload { upgrade: 100, chunks: 5, read: 10, checkpoint: 2, ..BASE };
     let everything =
         Workload { small: 30, units: 15, mixed: 15, zero: 8, discard: 8, patch: 8, join: 8, remove: 3, ..paged };
-    let newest = Workload { newest: true, similar: 30, segments: 12, ..everything };
-    let first_writes = Workload { newest: true, small: 60, units: 12, snapshots: 12, chunks: 2, segments: 12, ..paged };
+    let indirect = Workload { indirect: true, similar: 30, segments: 12, ..everything };
+    let first_writes =
+        Workload { indirect: true, small: 60, units: 12, snapshots: 12, chunks: 2, segments: 12, ..paged };
+    let faulty = Workload { write_faults: true, checkpoint: 6, ..indirect };
     vec![
         Workload { name: "small", small: 60, ..BASE },
         Workload { name: "whole-units", units: 40, ..BASE },
@@ -132,9 +137,9 @@ pub fn all() -> Vec<Workload> {
         Workload { name: "snapshots-everything", snapshots: 20, chunks: 3, remove: 1, segments: 12, ..everything },
         Workload { name: "snapshots-space-tight", snapshots: 20, chunks: 2, remove: 1, segments: 2, ..everything },
         Workload { name: "snapshots-upgrade", small: 30, units: 15, discard: 8, snapshots: 12, journal: 256, ..BASE },
-        Workload { name: "scattered", newest: true, small: 60, discard: 6, checkpoint: 12, similar: 50, ..paged },
-        Workload { name: "scattered-space-tight", small: 90, checkpoint: 8, segments: 1, ..newest },
-        Workload { name: "deltas", newest: true, small: 80, zero: 3, similar: 90, hot: 6, journal: 256, ..paged },
+        Workload { name: "scattered", indirect: true, small: 60, discard: 6, checkpoint: 12, similar: 50, ..paged },
+        Workload { name: "scattered-space-tight", small: 90, checkpoint: 8, segments: 1, ..indirect },
+        Workload { name: "deltas", indirect: true, small: 80, zero: 3, similar: 90, hot: 6, journal: 256, ..paged },
         Workload { name: "copies", ..first_writes },
         Workload {
             name: "handovers",
@@ -150,8 +155,13 @@ pub fn all() -> Vec<Workload> {
         },
         Workload { name: "copies-checkpoint-storm", checkpoint: 15, snapshots: 30, ..first_writes },
         Workload { name: "copies-journal-wrap", zero: 5, similar: 30, journal: 512, ring: 0, ..first_writes },
-        Workload { name: "newest-everything", snapshots: 20, chunks: 3, remove: 1, ..newest },
-        Workload { name: "newest-space-tight", snapshots: 20, chunks: 2, remove: 1, segments: 2, ..newest },
-        Workload { name: "newest-upgrade", upgrade: 1, snapshots: 12, chunks: 3, ..newest },
+        Workload { name: "newest-everything", snapshots: 20, chunks: 3, remove: 1, ..indirect },
+        Workload { name: "newest-space-tight", snapshots: 20, chunks: 2, remove: 1, segments: 2, ..indirect },
+        Workload { name: "newest-upgrade", upgrade: 1, snapshots: 12, chunks: 3, ..indirect },
+        Workload { name: "lost-writes", journal: 1024, ..faulty },
+        Workload { name: "lost-writes-many-leaves", chunks: 40, server: 6, checkpoint: 15, segments: 24, ..faulty },
+        Workload { name: "lost-writes-snapshots", snapshots: 20, chunks: 3, remove: 1, ..faulty },
+        Workload { name: "lost-writes-space-tight", segments: 2, ring: 0, ..faulty },
+        Workload { name: "lost-writes-upgrade", upgrade: 3, ..faulty },
     ]
 }

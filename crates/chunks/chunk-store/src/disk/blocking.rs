@@ -55,7 +55,13 @@ pub(crate) fn read_super(dir: &mut dyn Directory) -> Result<(FileId, Superblock,
     for slot in 0..2u64 {
         let b = dir.read(f, slot * SLOT as u64, SLOT)?;
         match Superblock::decode(&b) {
-            Ok(s) if s.generation % 2 == slot => {
+            Ok(mut s) => {
+                // The write was misdirected, and may have replaced the only other recent superblock. With the generation of its
+                // twin, the next write spares it.
+                if s.generation % 2 != slot {
+                    events.push(format!("superblock slot {slot} holds the superblock of the other slot"));
+                    s = s.twin();
+                }
                 if best.is_none_or(|x| x.generation < s.generation) {
                     best = Some(s);
                 }

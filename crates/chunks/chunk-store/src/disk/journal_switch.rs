@@ -8,7 +8,7 @@
 use super::blocking::{read_super, write_super};
 use crate::config::check_journal;
 use crate::error::StoreError;
-use crate::formats::superblock::{FileKind, SLOT, Superblock, file_header};
+use crate::formats::superblock::{FileKind, SLOT, Superblock, file_header, is_file_header};
 use crate::journal_file::JournalFile;
 use host::disk::{Directory, DiskErrorKind, FileId};
 use std::ops::Range;
@@ -92,7 +92,7 @@ pub(super) fn open(dir: &mut dyn Directory, sb: &Superblock) -> Result<FileId, S
     // Compare individual fields, because a bit flip elsewhere in the block is no reason to reject the whole disk.
     let want = header(sb);
     if found[CLUSTER] != want[CLUSTER] || found[SERVER] != want[SERVER] {
-        let intact = checksum::crc32c_with_zeroed_field(&found, CRC.start).to_le_bytes() == found[CRC];
+        let intact = is_file_header(&found);
         return Err(refuse(
             if intact { "belongs to another chunk server" } else { "has a corrupt or overwritten header" }.into(),
         ));

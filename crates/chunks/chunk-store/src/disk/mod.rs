@@ -10,7 +10,7 @@ pub use open::format;
 
 use crate::config::Geometry;
 use crate::formats::leaf::Key;
-use crate::formats::superblock::{FORMAT, FileKind, Superblock, file_header, superblock_offset};
+use crate::formats::superblock::{FileKind, INDIRECT_FORMAT, Superblock, file_header, superblock_offset};
 use crate::request::Effects;
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
@@ -110,8 +110,8 @@ impl Disk {
     }
 
     /// Returns true if the format on the disk allows scattered units, deltas, copies and handovers.
-    pub fn has_newest_format(&self) -> bool {
-        self.format_version() == FORMAT
+    pub fn has_indirect_format(&self) -> bool {
+        self.format_version() >= INDIRECT_FORMAT
     }
 
     /// Returns true if the store has format 2, or the running checkpoint gives it that.
@@ -245,11 +245,15 @@ impl Disk {
         self.submit(purpose, DiskOp::Write { file, offset: 0, data }, fx);
     }
 
-    /// Writes a superblock for a checkpoint.
-    pub fn write_superblock(&mut self, superblock: &Superblock, fx: &mut Effects) {
+    /// Writes a superblock for a checkpoint. It needs a flush unless `is_durable`.
+    pub fn write_superblock(&mut self, superblock: &Superblock, is_durable: bool, fx: &mut Effects) {
         let (file, offset) = (self.super_file, superblock_offset(superblock.generation));
         let data = vec![AlignedBuf::from_slice(&superblock.encode()).freeze()];
-        self.submit(Pending::Checkpoint, DiskOp::Write { file, offset, data }, fx);
+        let op = match is_durable {
+            true => DiskOp::DurableWrite { file, offset, data },
+            false => DiskOp::Write { file, offset, data },
+        };
+        self.submit(Pending::Checkpoint, op, fx);
     }
 
     /// Writes to a map file for a checkpoint.

@@ -5,7 +5,7 @@ use super::{Disk, journal_switch};
 use crate::config::{Geometry, OpenOptions, SHARED_PREFIX, StoreConfig, map_name};
 use crate::error::StoreError;
 use crate::formats::superblock::{
-    FileKind, PAGED_FORMAT, SLOT, ScrubProgress, Superblock, file_header, superblock_offset,
+    FileKind, PAGED_FORMAT, SLOT, ScrubProgress, Superblock, file_header, is_file_header, superblock_offset,
 };
 use host::disk::{Directory, FileId};
 use journal::{JOURNAL_DATA_START, Start};
@@ -46,6 +46,7 @@ pub fn format(dir: &mut dyn Directory, config: &StoreConfig) -> Result<(), Store
         bitmap_slot: 0,
         bitmap_len: bitmap.len() as u32,
         bitmap_crc: checksum::crc32c(&bitmap),
+        leaves_crc: 0,
         scrub: ScrubProgress::default(),
         journal_number: 0,
         journal_open_count: 0,
@@ -116,8 +117,7 @@ fn open_file(
     let want = file_header(kind, n, sb.cluster, sb.cs);
     let b = dir.read(f, 0, SLOT)?;
     if b[..] != want[..] {
-        let c = checksum::crc32c_with_zeroed_field(&b, 4);
-        if c.to_le_bytes() == b[4..8] {
+        if is_file_header(&b) {
             return Err(StoreError::CorruptMetadata(format!("`{name}` belongs to another store")));
         }
         events.push(format!("header of `{name}` was corrupt or missing and has been rewritten"));

@@ -161,6 +161,11 @@ pub(crate) fn encode(number: u32, generation: u64, items: &[(Key, Vec<u8>)]) -> 
     b
 }
 
+/// Returns the checksum that an encoded leaf has in its header.
+pub(crate) fn crc_of(block: &[u8]) -> u32 {
+    u32::from_le_bytes([block[4], block[5], block[6], block[7]])
+}
+
 /// Decodes leaf `number` into its generation and items. The error describes what is invalid.
 pub(crate) fn decode(number: u32, b: &[u8]) -> Result<(u64, Vec<(Key, Vec<u8>)>), &'static str> {
     if b.len() != BLOCK as usize || b[0..4] != MAGIC.to_le_bytes() {

@@ -109,7 +109,7 @@ pub(crate) fn decode_list(part: u16, bytes: &[u8]) -> Option<Vec<Page>> {
 /// Encodes a page as a leaf with one item, and returns it with its checksum.
 pub(crate) fn encode<'a>(key: Key, units: impl Iterator<Item = (u32, &'a Unit)>) -> (AlignedBuf, u32) {
     let block = leaf::encode(0, 0, &[(key, leaf::encode_units(units))]);
-    let crc = u32::from_le_bytes([block[4], block[5], block[6], block[7]]);
+    let crc = leaf::crc_of(&block);
     (block, crc)
 }
 

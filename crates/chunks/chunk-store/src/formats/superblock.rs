@@ -11,8 +11,12 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub(crate) const SLOT: usize = 4096;
 const MAGIC: u32 = 0x5553_5350; // "PSSU"
 const FILE_MAGIC: u32 = 0x4c46_5350; // "PSFL"
-/// The newest format version. Such a store may have scattered units, and records with deltas, copies and handovers.
-pub(crate) const FORMAT: u16 = 4;
+/// The newest format version.
+pub(crate) const FORMAT: u16 = 5;
+/// The first format version in which the superblock has a checksum of the leaves, and each checkpoint is in both slots.
+pub const CHAINED_FORMAT: u16 = 5;
+/// The first format version with scattered units, and records with deltas, copies and handovers.
+pub const INDIRECT_FORMAT: u16 = 4;
 /// The first format version in which replicas may have versions.
 pub(crate) const VERSIONS_FORMAT: u16 = 3;
 /// The first format version with a paged block map.
@@ -65,6 +69,7 @@ struct Raw {
     own_files: U32,
     maps: U32,
     copied: U64,
+    leaves_crc: U32,
 }
 
 /// The progress of the scrubber on this disk.
@@ -106,6 +111,8 @@ pub(crate) struct Superblock {
     pub bitmap_slot: u8,
     pub bitmap_len: u32,
     pub bitmap_crc: u32,
+    /// The checksum over the checksums of all live leaves, or 0 unless [`Self::is_chained`].
+    pub leaves_crc: u32,
     pub geometry: Geometry,
     /// The format version, once the geometry is paged.
     pub paged_format: u16,
@@ -138,6 +145,21 @@ impl Superblock {
 
     pub fn format(&self) -> u16 {
         self.geometry.own_files.map_or(FIRST_FORMAT, |_| self.paged_format)
+    }
+
+    /// Returns true if the format is at least [`CHAINED_FORMAT`].
+    pub fn is_chained(&self) -> bool {
+        self.format() >= CHAINED_FORMAT
+    }
+
+    /// Returns the oldest generation from which a start loses nothing.
+    pub fn required_generation(&self) -> u64 {
+        self.generation - u64::from(self.is_chained())
+    }
+
+    /// Returns the same superblock for the other slot.
+    pub fn twin(&self) -> Superblock {
+        Superblock { generation: self.generation + 1, ..*self }
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -179,6 +201,7 @@ impl Superblock {
             own_files: self.geometry.own_files.unwrap_or(0).into(),
             maps: self.geometry.own_files.map_or(0, |_| self.maps).into(),
             copied: self.copied.into(),
+            leaves_crc: self.leaves_crc.into(),
         };
         let mut b = vec![0; SLOT];
         b[..size_of::<Raw>()].copy_from_slice(raw.as_bytes());
@@ -225,7 +248,8 @@ impl Superblock {
             && geometry.journal_bytes.is_multiple_of(4096)
             && raw.replay_pos.get() < COUNTER_LIMIT
             && raw.covered.get() < COUNTER_LIMIT
-            && raw.copied.get() < if raw.format.get() == FORMAT { COUNTER_LIMIT } else { 1 }
+            && raw.copied.get() < if raw.format.get() >= INDIRECT_FORMAT { COUNTER_LIMIT } else { 1 }
+            && (raw.format.get() >= CHAINED_FORMAT || raw.leaves_crc.get() == 0)
             && raw.replay_seq.get() < COUNTER_LIMIT
             && raw.generation.get() < COUNTER_LIMIT
             && raw.replay_record.get() >= 1
@@ -257,6 +281,7 @@ impl Superblock {
             bitmap_slot: raw.bitmap_slot,
             bitmap_len: raw.bitmap_len.get(),
             bitmap_crc: raw.bitmap_crc.get(),
+            leaves_crc: raw.leaves_crc.get(),
             geometry,
             paged_format: raw.format.get().max(PAGED_FORMAT),
             journal_number: raw.journal_number.get(),
@@ -278,6 +303,12 @@ pub(crate) enum FileKind {
     Journal = 1,
     Map = 2,
     Segment = 3,
+}
+
+/// Returns true if `block` is the intact header of any file of any store.
+pub(crate) fn is_file_header(block: &[u8]) -> bool {
+    block.starts_with(&FILE_MAGIC.to_le_bytes())
+        && checksum::crc32c_with_zeroed_field(block, 4).to_le_bytes() == block[4..8]
 }
 
 /// Returns the first block of any file other than `super`, which identifies the file and its owner.

@@ -187,7 +187,7 @@ impl JournalWriter {
                 count: 0,
                 open_count: self.open_count,
                 durable,
-                generation: disk.superblock().generation,
+                generation: disk.superblock().required_generation(),
                 head_len: 0,
                 body_len: 0,
             };

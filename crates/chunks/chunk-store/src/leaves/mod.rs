@@ -7,9 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, ChunkId};
 
 #[derive(Clone, Default)]
+struct LiveLeaf {
+    /// The key and length of each item.
+    items: Vec<(Key, u16)>,
+    crc: u32,
+}
+
+#[derive(Clone, Default)]
 pub(crate) struct Leaves {
     leaf_of: BTreeMap<Key, u32>,
-    live: BTreeMap<u32, Vec<(Key, u16)>>,
+    live: BTreeMap<u32, LiveLeaf>,
     /// The free leaves below `unused`.
     free: BTreeSet<u32>,
     /// Leaves that have not been used since startup.
@@ -40,18 +47,46 @@ impl Leaves {
         self.unused.start = leaf + 1;
     }
     /// Registers a live leaf that was loaded at startup.
-    pub fn add_loaded(&mut self, leaf: u32, items: Vec<(Key, u16)>) {
+    pub fn add_loaded(&mut self, leaf: u32, crc: u32, items: Vec<(Key, u16)>) {
         self.claim(leaf);
         for (k, n) in &items {
             self.leaf_of.insert(*k, leaf);
             self.bytes += u64::from(*n) + ITEM_HEADER as u64;
         }
-        self.live.insert(leaf, items);
+        self.live.insert(leaf, LiveLeaf { items, crc });
     }
     /// Registers a live leaf that could not be read at startup.
     pub fn add_corrupt(&mut self, leaf: u32) {
         self.claim(leaf);
         self.corrupt.insert(leaf);
+    }
+    /// Treats a loaded leaf as corrupt after all. Returns the keys of its items.
+    pub fn discard(&mut self, leaf: u32) -> Vec<Key> {
+        self.corrupt.insert(leaf);
+        self.remove(leaf)
+    }
+    fn remove(&mut self, leaf: u32) -> Vec<Key> {
+        let items = self.live.remove(&leaf).expect("every item is in a live leaf").items;
+        for (key, len) in &items {
+            self.leaf_of.remove(key);
+            self.bytes -= u64::from(*len) + ITEM_HEADER as u64;
+        }
+        items.into_iter().map(|(key, _)| key).collect()
+    }
+    /// Records the checksum of a leaf that [`Self::plan_update`] has planned.
+    pub fn set_crc(&mut self, leaf: u32, crc: u32) {
+        self.live.get_mut(&leaf).expect("a planned leaf is live").crc = crc;
+    }
+    pub fn crc_of(&self, leaf: u32) -> Option<u32> {
+        self.live.get(&leaf).map(|live| live.crc)
+    }
+    /// Returns the checksum over the checksums of all live leaves. It changes if an earlier leaf takes the place of one.
+    pub fn crc(&self) -> u32 {
+        checksum::crc32c(&Vec::from_iter(self.live.values().flat_map(|live| live.crc.to_le_bytes())))
+    }
+    /// Returns the leaf that holds an item.
+    pub fn leaf_of(&self, key: Key) -> Option<u32> {
+        self.leaf_of.get(&key).copied()
     }
     /// Returns true if any live leaf could not be read.
     pub fn has_corrupt(&self) -> bool {
@@ -87,7 +122,7 @@ impl Leaves {
     }
     /// Returns the keys and lengths of the items in live leaf `leaf`, in order.
     pub fn keys_of(&self, leaf: u32) -> Vec<(Key, u16)> {
-        self.live.get(&leaf).cloned().unwrap_or_default()
+        self.live.get(&leaf).map(|live| live.items.clone()).unwrap_or_default()
     }
     /// Returns the stored keys of `chunk` within `parts`.
     pub fn keys(&self, chunk: ChunkId, parts: std::ops::RangeInclusive<u16>) -> Vec<Key> {
@@ -107,15 +142,13 @@ impl Leaves {
         let fill = |v: &[(Key, u16)]| v.iter().map(|i| usize::from(i.1) + ITEM_HEADER).sum::<usize>();
         // Each update also repacks a few underfull leaves, so that leaves stay at least half full on average.
         if !dirty.is_empty() {
-            old.extend(self.live.iter().filter(|(_, v)| fill(v) < half).map(|x| *x.0).take(8).collect::<Vec<_>>());
+            old.extend(
+                self.live.iter().filter(|(_, v)| fill(&v.items) < half).map(|x| *x.0).take(8).collect::<Vec<_>>(),
+            );
         }
         let mut keys = dirty;
         for l in &old {
-            for (k, n) in self.live.remove(l).expect("every item is in a live leaf") {
-                keys.insert(k);
-                self.leaf_of.remove(&k);
-                self.bytes -= u64::from(n) + ITEM_HEADER as u64;
-            }
+            keys.extend(self.remove(*l));
         }
         if !copy_on_write {
             self.free.extend(&old);
@@ -136,7 +169,7 @@ impl Leaves {
             fill += ITEM_HEADER + v.len();
             let (leaf, items) = write.last_mut().expect("the first item always starts a new leaf");
             self.leaf_of.insert(k, *leaf);
-            self.live.entry(*leaf).or_default().push((k, v.len() as u16));
+            self.live.entry(*leaf).or_default().items.push((k, v.len() as u16));
             self.bytes += (v.len() + ITEM_HEADER) as u64;
             items.push((k, v));
         }

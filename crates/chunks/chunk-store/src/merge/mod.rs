@@ -147,7 +147,7 @@ impl Merger<'_> {
             let mut job = Job::default();
             while let Some(place) = self.merges.queue.pop_front()
                 && self.add_unit(&mut job, place, fx)
-                && self.reader.disk.has_newest_format()
+                && self.reader.disk.has_indirect_format()
                 && !job.is_full()
             {}
             self.start(job, fx);

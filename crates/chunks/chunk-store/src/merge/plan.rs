@@ -41,7 +41,7 @@ impl Merger<'_> {
 
     /// Allocates the destination, and returns it with the unit as it will be there, except for the new checksums.
     fn choose_destination(&mut self, chunk: ChunkId, unit: u32, old: Option<Unit>) -> Option<(Destination, Unit)> {
-        let (mut replica, is_newest) = (self.replicas.edit(chunk)?, self.reader.disk.has_newest_format());
+        let (mut replica, is_newest) = (self.replicas.edit(chunk)?, self.reader.disk.has_indirect_format());
         let (old_mask, is_lost) = old.as_ref().map_or((0, false), |old| (old.mask, old.is_lost()));
         let new_mask = merged_mask(&replica, unit, old_mask);
         let move_to = |loc, is_relocation| {
@@ -92,7 +92,7 @@ impl Merger<'_> {
         // A reservation can be missing only after recovery on a fragmented disk. The unit may then have to stay in the journal.
         let Some((loc, reserved)) = replica.take_reservation(unit) else { return self.space.allocate(len) };
         assert!(len <= reserved, "the reservation covers all overlay blocks of the unit");
-        if self.reader.disk.has_newest_format() {
+        if self.reader.disk.has_indirect_format() {
             return Some(self.merges.packing.exchange((loc, reserved), len, self.space, self.reader.cache));
         } else if len < reserved {
             self.space.release(loc + u64::from(len), reserved - len);

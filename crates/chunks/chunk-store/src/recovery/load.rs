@@ -1,29 +1,24 @@
 //! Loads the leaves at startup: the states, the unit tables or their pages, and the free blocks.
 
+use super::leaves::read_leaves;
 use super::{OpenReport, mark_corrupt};
 use crate::block_set::BlockSet;
 use crate::config::OpenOptions;
 use crate::disk::Disk;
 use crate::error::StoreError;
-use crate::formats::leaf::{self, FREE_PART, PAGE_LISTS, UNIT_PARTS, live_leaves};
+use crate::formats::leaf::{self, FREE_PART, PAGE_LISTS, UNIT_PARTS};
 use crate::formats::page::{self, Page};
 use crate::formats::state::{decode_server_state, decode_state};
 use crate::formats::unit::Unit;
 use crate::leaves::Leaves;
 use crate::replicas::{Replica, ReplicaTable};
 use crate::space::FreeSpace;
-use bytes::Bytes;
-use host::disk::{Directory, DiskError};
+use host::disk::Directory;
 use replica::state::ReplicaState;
 use std::collections::BTreeMap;
-use types::{BLOCK, ChunkId, ReplicaId};
+use types::{ChunkId, ReplicaId};
 
-/// The most leaves that one read covers.
-const READ_MAX: u32 = 256;
 const INVALID_EXTENTS: &str = "the block map refers to invalid or overlapping extents";
-
-/// The items of each chunk, by part.
-type Items = BTreeMap<ChunkId, BTreeMap<u16, Vec<u8>>>;
 
 /// Returns the store as its last checkpoint has left it.
 pub(crate) fn load(
@@ -32,7 +27,7 @@ pub(crate) fn load(
     options: &OpenOptions,
     report: &mut OpenReport,
 ) -> Result<(Leaves, ReplicaTable, FreeSpace), StoreError> {
-    let (leaves, items) = read_leaves(dir, disk, report)?;
+    let (leaves, items) = read_leaves(dir, disk, options.rules, report)?;
     let mut replicas = ReplicaTable::new(options.incarnation, options.overlay_bytes);
     let mut loader = Loader { disk, leaves: &leaves, replicas: &mut replicas, report };
     let (mut unmapped, mut is_intact) = (BlockSet::default(), disk.is_paged());
@@ -54,45 +49,6 @@ pub(crate) fn load(
     let mut space = FreeSpace::new(unmapped, disk, options.rules);
     space.mark_changed(&changed);
     Ok((leaves, replicas, space))
-}
-
-fn read_leaves(dir: &mut dyn Directory, disk: &Disk, report: &mut OpenReport) -> Result<(Leaves, Items), StoreError> {
-    let (sb, per_map, (file, offset, len)) = (disk.superblock(), disk.geo().leaves(), disk.bitmap_range());
-    let bitmap = dir.read(file, offset, len as usize)?;
-    if checksum::crc32c(&bitmap) != sb.bitmap_crc {
-        return Err(StoreError::CorruptMetadata("the bitmap of live leaves does not match its checksum".into()));
-    }
-    let (mut leaves, mut items, count) = (Leaves::default(), Items::new(), per_map * disk.map_count());
-    leaves.grow(count);
-    let live: Vec<u32> = live_leaves(&bitmap).take_while(|n| *n < count).collect();
-    let mut read = |first: u32, last: u32| -> Result<Bytes, DiskError> {
-        let (file, offset) = disk.leaf_at(first);
-        dir.read(file, offset, ((last - first + 1) * BLOCK) as usize)
-    };
-    for group in live.chunk_by(|a, b| a / READ_MAX == b / READ_MAX && a / per_map == b / per_map) {
-        let all = read(group[0], group[group.len() - 1]);
-        for &n in group {
-            let at = ((n - group[0]) * BLOCK) as usize;
-            let block = all.as_ref().map(|all| all.slice(at..at + BLOCK as usize)).or_else(|_| read(n, n));
-            match block.map_err(|e| e.to_string()).and_then(|b| leaf::decode(n, &b).map_err(str::to_string)) {
-                Ok((generation, found)) if generation <= sb.generation => {
-                    leaves.add_loaded(n, found.iter().map(|(key, bytes)| (*key, bytes.len() as u16)).collect());
-                    for ((chunk, part), bytes) in found {
-                        items.entry(chunk).or_default().insert(part, bytes);
-                    }
-                }
-                other => {
-                    let why = other.err().unwrap_or_else(|| "its generation is newer than the superblock's".into());
-                    report.events.push(format!(
-                        "map leaf {n} is corrupt ({why}); the replicas it describes are unclean or lost"
-                    ));
-                    report.replicas_lost = true;
-                    leaves.add_corrupt(n);
-                }
-            }
-        }
-    }
-    Ok((leaves, items))
 }
 
 struct Loader<'a> {

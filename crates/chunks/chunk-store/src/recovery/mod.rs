@@ -2,6 +2,7 @@
 //! journal and the ring on top of them, and [`make_space`] prepares the checkpoint that makes the result durable.
 
 mod indirect;
+mod leaves;
 mod load;
 mod replay;
 mod ring;
@@ -39,8 +40,9 @@ pub struct OpenReport {
     pub unclean: usize,
     /// Volatile memory that may have held acknowledged writes was lost, so every replica was marked unclean.
     pub memory_lost: bool,
-    /// A leaf or a durable part of the journal is unreadable, so unknown replicas may have been lost. The server must
-    /// register as it does after a loss of memory.
+    /// A leaf or a durable part of the journal is unreadable or outdated, so unknown replicas may have been lost. The server
+    /// must register as it does after a loss of memory. The store has forgotten its lineage, so that the leader demands the same
+    /// of a later process if this one never registers.
     pub replicas_lost: bool,
     /// The number of times the store has been opened.
     pub open_count: u32,

@@ -202,6 +202,12 @@ impl ReplicaTable {
         &self.lineage
     }
 
+    /// Makes the store look like one that was restored, on which no registered process has run.
+    pub fn forget_lineage(&mut self) {
+        self.lineage = Lineage::default();
+        self.changed_states.insert(ChunkId::NONE);
+    }
+
     /// Adds this process to the lineage, if it is tracked.
     pub fn begin_incarnation(&mut self) {
         if is_tracked(self.incarnation) {

@@ -100,7 +100,7 @@ impl MetadataScrub<'_> {
             }
             Structure::Batches(_) => (verify_batches(&numbers, &pieces), after.map(Structure::Batches)),
         };
-        // Headers have just been rewritten. The superblock slots are written alternately, so both take two checkpoints.
+        // Headers have just been rewritten. Before format 5, both superblock slots take two checkpoints.
         if !bad.is_empty() && !matches!(what, Structure::Headers(_)) {
             self.checkpoints.request();
         }
@@ -113,6 +113,7 @@ impl MetadataScrub<'_> {
         for slot in 0..2u64 {
             let is_valid = match pieces[slot as usize].as_deref().map(Superblock::decode) {
                 Some(Ok(found)) if current.generation % 2 == slot => found == *current,
+                Some(Ok(found)) if current.is_chained() => found.twin() == *current,
                 Some(Ok(found)) => found.generation < current.generation && found.cluster == current.cluster,
                 _ => false,
             };
@@ -144,12 +145,11 @@ impl MetadataScrub<'_> {
         let mut bad = Vec::new();
         for (n, piece) in numbers.iter().map(|n| *n as u32).zip(pieces) {
             let keys = self.leaves.keys_of(n);
-            let is_valid =
-                piece.as_ref().and_then(|block| leaf::decode(n, block).ok()).is_some_and(|(generation, items)| {
-                    generation <= self.reader.disk.superblock().generation
-                        && items.iter().map(|(key, bytes)| (*key, bytes.len() as u16)).eq(keys.iter().copied())
-                        && items.iter().all(|(key, bytes)| self.is_item_valid(*key, bytes))
-                });
+            let block = piece.as_ref().filter(|block| self.leaves.crc_of(n) == Some(leaf::crc_of(block)));
+            let is_valid = block.and_then(|block| leaf::decode(n, block).ok()).is_some_and(|(_, items)| {
+                items.iter().map(|(key, bytes)| (*key, bytes.len() as u16)).eq(keys.iter().copied())
+                    && items.iter().all(|(key, bytes)| self.is_item_valid(*key, bytes))
+            });
             if !is_valid {
                 bad.push(format!("map leaf {n}"));
                 keys.into_iter().for_each(|(key, _)| self.mark_changed(key));

@@ -51,7 +51,7 @@ impl ChunkStore {
     fn may_defer(&mut self, h: &WriteHeader, copies: u32) -> bool {
         let is_large = u64::from(h.length) + 4 * u64::from(BLOCK) > self.disk.geo().record_limit() * 3 / 4;
         let has_cold_pages = || self.replicas.get(h.chunk).is_some_and(|replica| replica.has_cold_pages());
-        self.disk.has_newest_format()
+        self.disk.has_indirect_format()
             && !is_large
             && !self.copies.is_backlogged()
             && (may_change_cold(&self.checkpoints, &self.pages) || !has_cold_pages())

@@ -93,6 +93,9 @@ pub fn open(
             .disk
             .write_next_superblock(dir, Superblock { boot: options.boot, ring: 0, ..*store.disk.superblock() })?;
     }
+    if report.replicas_lost {
+        store.replicas.forget_lineage();
+    }
     store.replicas.begin_incarnation();
     store.checkpoint_after_replay(dir, &mut report)?;
     store.merges.set_depth(options.merge_depth);

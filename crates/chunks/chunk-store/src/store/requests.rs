@@ -263,12 +263,17 @@ impl ChunkStore {
         }
     }
 
-    /// Starts the upgrade to the newest format, which earlier releases cannot open. Call it until [`Self::format_version`]
-    /// shows that.
-    pub fn upgrade_to_newest(&mut self, fx: &mut Effects) {
+    /// Starts the upgrade to a format, which earlier releases cannot open. Call it until [`Self::format_version`] shows that.
+    pub fn upgrade_to(&mut self, format: u16, fx: &mut Effects) {
+        assert!(format <= FORMAT, "format {format} does not exist");
         if self.lifecycle.check_usable().is_ok() {
-            self.require_format(FORMAT, fx);
+            self.require_format(format, fx);
         }
+    }
+
+    /// Like [`Self::upgrade_to`], for the newest format.
+    pub fn upgrade_to_newest(&mut self, fx: &mut Effects) {
+        self.upgrade_to(FORMAT, fx);
     }
 
     /// Returns true if the store has at least this paged format on the disk. Otherwise it starts the upgrade.

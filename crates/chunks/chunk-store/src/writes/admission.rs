@@ -95,7 +95,7 @@ impl Admission<'_> {
         let reserved = self.replicas.reserve(chunk, spans, may_change_cold, self.space);
         change.ext.redirects = reserved.map_err(|need| self.request_space(need))?;
         change.ext.redirects.iter().for_each(|(_, loc)| self.cache.invalidate(*loc, BLOCKS_PER_UNIT));
-        if self.disk.has_newest_format() {
+        if self.disk.has_indirect_format() {
             change.find_deltas(|block| self.replicas.content_for_delta(chunk, block, self.checkpoints.target()));
         }
         self.checkpoints.count_record(&change.ext);

@@ -87,8 +87,8 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
         cluster: ClusterId(0x1234_5678_9abc_def0_0fed_cba9_8765_4321),
         cs: CsId(1025),
         journal_bytes: 512 << 10,
-        segment_bytes: if version == 4 { 1 << 20 } else { 256 << 10 },
-        max_segments: Some(if version == 4 { 8 } else { 2 }),
+        segment_bytes: if version >= 4 { 1 << 20 } else { 256 << 10 },
+        max_segments: Some(if version >= 4 { 8 } else { 2 }),
     };
     format(&mut d.clone(), &config).unwrap();
     let (mut s, _) = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(77))).unwrap();
@@ -116,8 +116,8 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
     let e = Extent { offset: 40 * 4096, length: 8192, crcs, payload: Some(payload) };
     s.patch(Ticket(0), ChunkId(5), Some(state), vec![e], true, &mut fx).unwrap();
     if version >= 2 {
-        if version == 4 {
-            s.upgrade_to_newest(&mut fx)
+        if version >= 4 {
+            s.upgrade_to(version, &mut fx)
         } else {
             s.upgrade(&mut fx)
         }
@@ -130,7 +130,7 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
     write(&mut s, &mut fx, 2, WriteKind::Data, 3, 2, 22);
     s.checkpoint(Ticket(90), &mut fx).unwrap();
     drain(&mut s, &d, &mut fx);
-    if version == 4 {
+    if version >= 4 {
         // This scatters a unit.
         let (crcs, payload) = data(32, 1);
         let e = Extent { offset: (FAR + 20) * 4096, length: 4096, crcs, payload: Some(payload) };
@@ -138,10 +138,10 @@ fn make(version: u16) -> (Vec<u8>, Vec<u8>) {
         s.checkpoint(Ticket(87), &mut fx).unwrap();
         drain(&mut s, &d, &mut fx);
     }
-    // In version 4, these have a delta of the index, copies from the data area and the journal, and a handover.
+    // From version 4, these have a delta of the index, copies from the data area and the journal, and a handover.
     write(&mut s, &mut fx, 3, WriteKind::Data, 4, 2, 23);
     write(&mut s, &mut fx, 4, WriteKind::Zero, 17, 2, 0);
-    if version == 4 {
+    if version >= 4 {
         write(&mut s, &mut fx, 5, WriteKind::Data, 4, 1, 24);
         write(&mut s, &mut fx, 6, WriteKind::Data, FAR, 16, 33);
     }
@@ -162,18 +162,18 @@ fn names(version: u16) -> [String; 2] {
 #[test]
 fn all_versions_are_read_before_and_after_an_upgrade() {
     if std::env::var("GOLDEN").is_ok_and(|v| v == "write") {
-        let (running, stopped) = make(4);
-        names(4).iter().zip([running, stopped]).for_each(|(name, image)| std::fs::write(path(name), image).unwrap());
+        let (running, stopped) = make(5);
+        names(5).iter().zip([running, stopped]).for_each(|(name, image)| std::fs::write(path(name), image).unwrap());
     }
-    for (version, is_running, upgrades) in (0..16u16).map(|n| (1 + n / 4, n & 2 == 0, n & 1 == 1)) {
+    for (version, is_running, upgrades) in (0..20u16).map(|n| (1 + n / 4, n & 2 == 0, n & 1 == 1)) {
         let (name, replayed, boot) =
             (&names(version)[usize::from(!is_running)], is_running, 78 - u64::from(is_running));
         let d = unpack(&std::fs::read(path(name)).unwrap());
         let (mut s, r) = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(boot))).unwrap();
         assert!(r.events.is_empty() && r.unclean == 0 && (r.replayed > 0) == replayed, "{name}: {r:?}");
         assert_eq!(s.format_version(), version);
-        let steps: [(fn(&mut ChunkStore, &mut Effects), u16); 2] =
-            [(ChunkStore::upgrade, 2), (ChunkStore::upgrade_to_newest, 4)];
+        let steps: [(fn(&mut ChunkStore, &mut Effects), u16); 3] =
+            [(ChunkStore::upgrade, 2), (|s, fx| s.upgrade_to(4, fx), 4), (ChunkStore::upgrade_to_newest, 5)];
         for (upgrade, format) in steps.into_iter().filter(|_| upgrades) {
             let mut fx = Effects::default();
             upgrade(&mut s, &mut fx);
@@ -184,7 +184,7 @@ fn all_versions_are_read_before_and_after_an_upgrade() {
         let c = s.replica(ChunkId(5)).unwrap();
         assert_eq!(
             (c.replica, c.last, c.promised),
-            (ReplicaId(2), Seq(if version == 4 { 6 } else { 4 }), LeaseEpoch(3)),
+            (ReplicaId(2), Seq(if version >= 4 { 6 } else { 4 }), LeaseEpoch(3)),
             "{name}"
         );
         assert_eq!(s.server().absent_mark, ChunkId(99));
@@ -192,9 +192,9 @@ fn all_versions_are_read_before_and_after_an_upgrade() {
         for (i, b) in bytes.chunks(4096).enumerate() {
             let want = match i {
                 3 => 22,
-                4 if version == 4 => 24,
-                _ if version == 4 && (FAR..FAR + 16).contains(&(i as u32)) => 33,
-                _ if version == 4 && i as u32 == FAR + 20 => 32,
+                4 if version >= 4 => 24,
+                _ if version >= 4 && (FAR..FAR + 16).contains(&(i as u32)) => 33,
+                _ if version >= 4 && i as u32 == FAR + 20 => 32,
                 4 | 5 => 23,
                 17 | 18 => 0,
                 16..=31 => 21,
@@ -225,7 +225,7 @@ fn check_snapshots(s: &mut ChunkStore, d: &MemoryDisk) {
 
 #[test]
 fn this_build_writes_the_same_bytes() {
-    for version in [1, 2, 3, 4] {
+    for version in [1, 2, 3, 4, 5] {
         let (running, stopped) = make(version);
         for (name, now) in names(version).iter().zip([running, stopped]) {
             assert!(std::fs::read(path(name)).unwrap() == now, "{name}: the same requests now produce different bytes");

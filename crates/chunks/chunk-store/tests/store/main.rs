@@ -7,6 +7,7 @@ mod fragments;
 mod golden;
 mod guest_disks;
 mod journal_file;
+mod lost_writes;
 mod merging;
 mod operations;
 mod reservation;

@@ -13,6 +13,7 @@ use crate::config::ChunkConfig;
 use crate::replicas::Context;
 use crate::resync::Resync;
 use crate::work::AfterServerState;
+use chunk_store::OpenReport;
 pub(crate) use heartbeat::space;
 use inventory::Inventory;
 pub(crate) use registration::Registration;
@@ -66,9 +67,11 @@ pub(crate) struct MdsLink {
 }
 
 impl MdsLink {
-    pub fn new(cfg: &ChunkConfig, lost_memory: bool) -> MdsLink {
+    pub fn new(cfg: &ChunkConfig, report: &OpenReport) -> MdsLink {
+        let lost_memory = report.memory_lost || report.replicas_lost;
+        let rollback = Rollback::new(report.replicas_lost);
         let (servers, now) = (cfg.mds.clone(), cfg.now);
-        MdsLink { servers, lost_memory, unchecked_at: now, next: now, last_reply: now, ..MdsLink::default() }
+        MdsLink { servers, lost_memory, rollback, unchecked_at: now, next: now, last_reply: now, ..MdsLink::default() }
     }
     pub fn leader(&self) -> Option<MdsId> {
         self.leader

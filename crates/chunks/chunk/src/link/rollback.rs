@@ -34,6 +34,10 @@ pub(super) struct Rollback {
 }
 
 impl Rollback {
+    /// A store that has just lost replicas has also forgotten its lineage, and has marked the other replicas unclean already.
+    pub fn new(has_lost_replicas: bool) -> Rollback {
+        Rollback { phase: if has_lost_replicas { Phase::Distrusted } else { Phase::Trusted }, ..Rollback::default() }
+    }
     pub fn is_marking(&self) -> bool {
         self.phase == Phase::Marking
     }

@@ -102,7 +102,7 @@ impl ChunkServer {
                 paths: Paths::default(),
                 permits: Permits::default(),
                 ledger: LocalLedger::default(),
-                link: MdsLink::new(&cfg, report.memory_lost || report.replicas_lost),
+                link: MdsLink::new(&cfg, &report),
                 scrubber,
                 stopped: false,
             },

@@ -8,4 +8,5 @@ mod rejoin;
 mod scrub;
 mod sequencer;
 mod takeover;
+mod upgrades;
 mod versions;

@@ -113,12 +113,12 @@ impl Sim<'_> {
     }
 }
 
-fn wanted(first: u32, count: u32, snapshot: u32) -> Vec<versions::Version> {
+pub(super) fn wanted(first: u32, count: u32, snapshot: u32) -> Vec<versions::Version> {
     (first..first + count).map(|block| versions::Version { block, snapshot }).collect()
 }
 
 /// Runs a request and all I/O that follows from it.
-fn run(
+pub(super) fn run(
     store: &mut ChunkStore,
     disk: &MemoryDisk,
     request: impl FnOnce(&mut ChunkStore, &mut Effects) -> Result<(), StoreError>,

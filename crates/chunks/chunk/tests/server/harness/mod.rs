@@ -60,6 +60,8 @@ pub struct World {
     /// The members of [`CHUNK`] according to the leader.
     pub members: Vec<Member>,
     pub scrub_run: u64,
+    /// What the leader sends with each reply to a heartbeat.
+    pub settings: Vec<(String, String)>,
 }
 
 impl World {
@@ -83,6 +85,7 @@ impl World {
             events: vec![],
             members: vec![],
             scrub_run: 0,
+            settings: Vec::new(),
         };
         for id in ids {
             let mut disk = MemoryDisk::new();
@@ -219,7 +222,7 @@ impl World {
                 term: Term(1),
                 low_water: SessionId::NONE,
                 servers: vec![],
-                settings: vec![],
+                settings: self.settings.clone(),
             },
             // A server works whether or not its probes are answered.
             Msg::Health(health::HealthMsg::Probe(_)) => return true,
