@@ -19,6 +19,7 @@ mod joins;
 mod large_files;
 mod layouts;
 mod locks;
+mod lost_writes;
 mod maintenance;
 mod missing_host;
 mod names;
@@ -72,6 +73,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(digests::all());
     all.extend(direct::all());
     all.extend(restored::all());
+    all.extend(lost_writes::all());
     all.extend(disasters::all());
     all.extend(maintenance::all());
     all.extend(unresponsive::all());

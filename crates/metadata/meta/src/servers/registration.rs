@@ -150,9 +150,11 @@ impl ChunkServers {
             server.suspicion.record_stall(cx.now, stalled);
         }
         self.share_free_space(cx, cs, incarnation);
-        let upgrade = (cx.state.feature_level() >= STORE_UPGRADE_LEVEL).then_some(STORE_UPGRADE);
-        let intents = (cx.state.feature_level() >= WRITE_INTENTS_LEVEL).then_some(WRITE_INTENTS);
-        let hints = upgrade.into_iter().chain(intents).map(|name| (name.into(), "1".into()));
+        let level = cx.state.feature_level();
+        // The level tells the server which formats its store may have.
+        let upgrade = (level >= STORE_UPGRADE_LEVEL).then(|| (STORE_UPGRADE.into(), level.to_string()));
+        let intents = (level >= WRITE_INTENTS_LEVEL).then(|| (WRITE_INTENTS.into(), "1".into()));
+        let hints = upgrade.into_iter().chain(intents);
         let settings = cx.state.settings().filter(|(name, _)| name.starts_with("cs.")).chain(hints).collect();
         let (term, low_water) = (cx.term(), cx.state.low_water());
         let reply = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, rate_limit };

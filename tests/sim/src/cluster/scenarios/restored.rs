@@ -56,7 +56,7 @@ fn overwritten_since_backup(c: &mut Fixture) -> Result<(SlotId, MemoryDisk, u64)
 }
 
 /// Checks that the restored server is a member again, and that all replicas are identical and hold the latest value.
-fn check_repaired(c: &mut Fixture, member: SlotId, value: u64) -> Result<(), String> {
+pub(super) fn check_repaired(c: &mut Fixture, member: SlotId, value: u64) -> Result<(), String> {
     c.driver.run_for(10 * S);
     c.until_three_members("the repair", 30 * S)?;
     let (chunk, members) = (c.first_chunk()?.id, c.three_members()?);
