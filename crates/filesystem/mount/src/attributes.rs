@@ -1,7 +1,7 @@
 //! Requests for attributes, extended attributes and free space.
 
 use crate::pending::Continuation;
-use crate::privileges::{CAPABILITY, has_set_id};
+use crate::privileges::{CAPABILITY, Deferred, has_set_id, is_unprivileged};
 use crate::system::{After, FileSystem, Shell};
 use client::{ClientOp, FileView};
 use fuse::Errno;
@@ -10,6 +10,7 @@ use fuse::reply::{Attr, Entry, Reply};
 use fuse::request::{Op, Request, SetTime, Time};
 use std::time::Duration;
 use types::{InodeId, Nanos};
+use wire::LeaseKind;
 use wire::names::{self, FileKind, MetaOp, XattrMode};
 
 /// Preferred I/O size reported to applications (`st_blksize`).
@@ -75,7 +76,7 @@ pub(crate) fn to_fuse(a: &names::Attr, view: Option<FileView>, allocated: Option
 impl FileSystem {
     /// Converts attributes to their FUSE form, with what this host knows beyond them.
     pub(crate) fn fuse_attr(&self, attr: &names::Attr, sh: &impl Shell) -> Attr {
-        to_fuse(attr, self.visible_view(attr.ino, sh), sh.details(attr.ino).allocated)
+        to_fuse(attr, self.visible_view(attr.ino, sh), self.allocated_bytes(attr, sh))
     }
     /// Replies to GETATTR or SETATTR, or to STATX.
     pub(crate) fn reply_attr(&mut self, unique: u64, attr: &names::Attr, is_statx: bool, sh: &mut impl Shell) {
@@ -94,7 +95,8 @@ impl FileSystem {
     /// [`Self::note_entry`].
     pub(crate) fn entry(&self, parent: Option<InodeId>, attr: &names::Attr, sh: &impl Shell) -> Entry {
         // Attributes are withheld too: an invalidation misses an inode that the kernel is still creating from this reply.
-        let quiet = !parent.is_some_and(|p| self.dentries.is_contended(p, self.now));
+        let quiet =
+            !parent.is_some_and(|p| self.dentries.is_contended(p, self.now) || self.directory_nodes.has_alias(p));
         let cacheable = quiet && sh.can_expire_entries();
         Entry {
             nodeid: self.settings.swap_root(attr.ino.0),
@@ -113,9 +115,10 @@ impl FileSystem {
         }
     }
     /// Returns how long the kernel may cache `attr`. Attributes with set-user-ID or set-group-ID are never cached,
-    /// because the reply to the write that clears those bits cannot report the change.
+    /// because the reply to the write that clears those bits cannot report the change. Nor are those with an outdated
+    /// number of blocks, so that stat(2) asks for them.
     pub(crate) fn attr_valid(&self, attr: &names::Attr, sh: &impl Shell) -> Duration {
-        if has_set_id(attr) { Duration::ZERO } else { self.cache_timeout(attr.ino, sh) }
+        if has_set_id(attr) || self.needs_count(attr, sh) { Duration::ZERO } else { self.cache_timeout(attr.ino, sh) }
     }
     /// Records attributes returned by the cluster, regardless of which request fetched them.
     pub(crate) fn note_attributes(&mut self, attr: &names::Attr) {
@@ -139,14 +142,15 @@ impl FileSystem {
             }
         }
         match r.op {
-            Op::GetAttr { .. } => match self.cached_attributes(ino, sh) {
-                Some(a) => self.reply_attr(r.unique, &a, false, sh),
-                None => self.submit_meta(sh, r.unique, MetaOp::Getattr { ino }, Continuation::Attr),
-            },
-            Op::Statx { .. } => match self.cached_attributes(ino, sh) {
-                Some(a) => self.reply_attr(r.unique, &a, true, sh),
-                None => self.submit_meta(sh, r.unique, MetaOp::Getattr { ino }, Continuation::Statx),
-            },
+            // The kernel names a handle if it needs the size for a read or a seek, but not for fstat(2).
+            Op::GetAttr { fh: Some(_) } => self.get_attributes(r.unique, ino, false, sh),
+            Op::GetAttr { .. } | Op::Statx { .. } => {
+                let is_statx = matches!(r.op, Op::Statx { .. });
+                match self.cached_attributes(ino, sh) {
+                    Some(attr) => self.reply_stat(r.unique, &attr, is_statx, sh),
+                    None => self.submit_meta(sh, r.unique, MetaOp::Getattr { ino }, Continuation::Stat { is_statx }),
+                }
+            }
             Op::StatFs => self.submit_meta(sh, r.unique, MetaOp::Space { ino }, Continuation::StatFs(ino)),
             Op::SetAttr(s) => {
                 let set = names::SetAttr {
@@ -158,7 +162,15 @@ impl FileSystem {
                     clear_privileges: s.kill_suidgid,
                     size: None,
                 };
+                // The cluster does not know the caller's groups, and keeps a set-group-ID bit that depends on them.
+                let clears_mode = s.kill_suidgid
+                    && self.cached_attributes(ino, sh).is_none_or(|attr| has_set_id(&attr))
+                    && is_unprivileged(r);
                 match s.size {
+                    None if clears_mode => {
+                        let op = ClientOp::Meta { op: MetaOp::Setattr { ino, set }, want: LeaseKind::None };
+                        self.clear_mode(r.unique, Deferred { ino, clears_mode, op, then: Continuation::AttrSet }, sh);
+                    }
                     None => self.set_attributes(r.unique, ino, set, sh),
                     Some(size) => {
                         let then = match set == names::SetAttr::default() {
@@ -166,7 +178,8 @@ impl FileSystem {
                             false => Continuation::AttrAfter(ino, Box::new(set)),
                         };
                         self.stop_idling(ino);
-                        self.submit(sh, r.unique, ClientOp::Truncate { ino, size }, then);
+                        let op = ClientOp::Truncate { ino, size };
+                        self.clear_mode(r.unique, Deferred { ino, clears_mode, op, then }, sh);
                         self.start_idling(ino);
                     }
                 }
@@ -207,6 +220,15 @@ impl FileSystem {
                 self.submit_meta(sh, r.unique, MetaOp::Removexattr { ino, name: name.to_vec() }, Continuation::Done);
             }
             _ => sh.reply(r.unique, Reply::error(Errno::NOSYS)),
+        }
+    }
+
+    /// Replies to GETATTR or STATX without counting blocks.
+    pub(crate) fn get_attributes(&mut self, unique: u64, ino: InodeId, is_statx: bool, sh: &mut impl Shell) {
+        let then = if is_statx { Continuation::Statx } else { Continuation::Attr };
+        match self.cached_attributes(ino, sh) {
+            Some(attr) => self.reply_attr(unique, &attr, is_statx, sh),
+            None => self.submit_meta(sh, unique, MetaOp::Getattr { ino }, then),
         }
     }
 

@@ -26,6 +26,11 @@ impl Caller {
         fs_uid(&read_status(self.pid)?)
     }
 
+    /// True if `gid` is the thread's file system group or one of its supplementary groups. False if it cannot be inspected.
+    pub fn is_in_group(self, gid: u32) -> bool {
+        read_status(self.pid).is_some_and(|status| has_group(&status, gid))
+    }
+
     fn is_dying_by(self, status: &str) -> bool {
         let mask = |name| hex_field(status, name).unwrap_or(0);
         let bit = |signal: rustix::process::Signal| 1u128 << (signal.as_raw() - 1);
@@ -50,6 +55,12 @@ fn fs_uid(status: &str) -> Option<u32> {
     field(status, "Uid:")?.split_whitespace().nth(3)?.parse().ok()
 }
 
+fn has_group(status: &str, gid: u32) -> bool {
+    let own = field(status, "Gid:").and_then(|ids| ids.split_whitespace().nth(3));
+    let supplementary = field(status, "Groups:").unwrap_or_default().split_whitespace();
+    supplementary.chain(own).any(|id| id.parse() == Ok(gid))
+}
+
 /// Reads `status`, because `stat` takes a lock that execve holds while it waits for the mount to close its descriptors.
 fn read_status(pid: u32) -> Option<String> {
     let bytes = (pid != 0).then(|| std::fs::read(format!("/proc/{pid}/status")))?.ok()?;
@@ -67,6 +78,12 @@ fn hex_field(status: &str, name: &str) -> Option<u128> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_file_system_group_and_the_supplementary_groups_count() {
+        let status = "Gid:\t1\t2\t3\t4\nGroups:\t20 30 \n";
+        assert_eq!(Vec::from_iter((0..40).filter(|gid| has_group(status, *gid))), [4, 20, 30]);
+    }
 
     #[test]
     fn only_fatal_signals_and_exit_count_as_dying() {

@@ -46,6 +46,7 @@ pub(crate) fn change_set(op: &ClientOp, resolve: impl Fn(InodeId, &[u8]) -> Opti
         ClientOp::Read { .. }
         | ClientOp::Extents { .. }
         | ClientOp::FirstExtents { .. }
+        | ClientOp::Snapshot(_)
         | ClientOp::Lock(_)
         | ClientOp::Unwait { .. }
         | ClientOp::Cached { .. }

@@ -1,5 +1,6 @@
 //! Turns the results of client operations into FUSE replies or follow-up operations.
 
+use crate::directory_nodes::Found;
 use crate::offline::ROOT;
 use crate::pending::Continuation;
 use crate::sync::SyncCall;
@@ -10,6 +11,7 @@ use fuse::Errno;
 use fuse::flags::file::EXCL;
 use fuse::notify::Notice;
 use fuse::reply::Reply;
+use std::time::Duration;
 use types::InodeId;
 use wire::LeaseKind;
 use wire::directory_snapshots::is_in_snapshot;
@@ -23,6 +25,8 @@ impl FileSystem {
         match (then, answer) {
             (Continuation::Synced(call), answer) => self.complete_sync(unique, call, answer, sh),
             (Continuation::Clearing(step, change), answer) => self.complete_step(unique, step, *change, answer, sh),
+            (Continuation::Counting(counting), answer) => self.continue_count(unique, *counting, answer, sh),
+            (Continuation::CountAbandoned(ino), _) => self.end_abandoned_count(ino),
             // An unlock fails only if the session or the file no longer exists, in which case the locks are already
             // released.
             (Continuation::Unlocked { ino, fh }, _) => self.sync(unique, SyncCall::Close { ino, fh }, sh),
@@ -126,6 +130,9 @@ impl FileSystem {
                 self.reply_attr(unique, &attr, false, sh)
             }
             (Continuation::Statx, MetaOutcome::Attr { attr, .. }) => self.reply_attr(unique, &attr, true, sh),
+            (Continuation::Stat { is_statx }, MetaOutcome::Attr { attr, .. }) => {
+                self.reply_stat(unique, &attr, is_statx, sh)
+            }
             (Continuation::InShare(ino), MetaOutcome::Done) => {
                 self.submit_meta(sh, unique, MetaOp::Getattr { ino }, Continuation::Dot { is_parent: false });
             }
@@ -170,7 +177,8 @@ impl FileSystem {
             (Continuation::FoundTruncated { name, flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.reply_created(unique, Some(name), &attr, flags, sh);
             }
-            (Continuation::Renamed { from, to, exchange, keep, target }, outcome) => {
+            (Continuation::Renamed { from, to, places, exchange, keep, target }, outcome) => {
+                self.directory_nodes.on_renamed(places, exchange);
                 self.dentries.renamed(self.now, &from, &to, exchange);
                 self.complete_meta(unique, Continuation::Removed { keep, target }, outcome, sh);
             }
@@ -259,6 +267,7 @@ impl FileSystem {
                 | Continuation::Attr
                 | Continuation::AttrSet
                 | Continuation::Statx
+                | Continuation::Stat { .. }
                 | Continuation::Acl { .. }
                 | Continuation::AttrAfter(..),
                 ClientError::Meta(MetaError::NotFound),
@@ -290,10 +299,24 @@ impl FileSystem {
     }
 
     pub(crate) fn reply_entry(&mut self, unique: u64, parent: InodeId, name: &[u8], attr: &Attr, sh: &mut impl Shell) {
-        let entry = self.entry(Some(parent), attr, sh);
+        let found = self.tracks_place(attr).then(|| {
+            let place = self.directory_nodes.place(unique, parent, name);
+            self.directory_nodes.on_lookup(attr.ino, place, sh.thread(unique), self.now)
+        });
+        let mut entry = self.entry(Some(parent), attr, sh);
+        match found {
+            Some(Found::Alias(alias)) => entry.nodeid = alias,
+            Some(Found::Moved) => entry.attr_valid = Duration::ZERO,
+            Some(Found::InPlace) | None => {}
+        }
         self.note_entry(parent, name, &entry);
         self.recent.set_thread(parent, name, sh.thread(unique));
         sh.reply(unique, Reply::entry(&entry));
+    }
+
+    /// Returns true for a directory that may get an alias. The file handles of a share contain the node id, which must not change.
+    pub(crate) fn tracks_place(&self, attr: &Attr) -> bool {
+        attr.kind == FileKind::Dir && !self.settings.is_nfs_share
     }
 
     /// Returns the continuation for an operation whose kernel request was abandoned. Pending opens are cancelled;

@@ -1,8 +1,8 @@
 //! copy_file_range(2). The data passes through this host's client but not through the application.
 
 use crate::errors;
-use crate::files::is_unprivileged;
 use crate::pending::Continuation;
+use crate::privileges::is_unprivileged;
 use crate::system::{Cache, FileSystem, Shell};
 use bytes::Bytes;
 use client::{ClientError, ClientOp};

@@ -194,15 +194,21 @@ impl FileSystem {
                 && page.cache_generation == sh.cache_generation()
                 && !self.cache_timeout(e.attr.ino, sh).is_zero()
                 && self.pending.is_unchanged_since(e.attr.ino, page.requested_at);
+            // A listing would hide whether the kernel has succeeded in moving a directory.
+            let place = self.tracks_place(&e.attr).then(|| self.directory_nodes.place(unique, directory, &e.name));
+            let known = known && !place.is_some_and(|place| self.directory_nodes.has_moved(e.attr.ino, place));
             // A file handle can lead to the parent of a mounted subdirectory, and the kernel rejects its root as an entry.
             let entry =
                 (plus && known && e.attr.ino != self.settings.root()).then(|| self.entry(Some(directory), &e.attr, sh));
             if !(if plus { out.push_plus(entry.as_ref(), name) } else { out.push(name) }) {
                 break;
             }
-            listed.push((*next, e.name.clone(), entry));
+            listed.push((*next, e.name.clone(), entry, place));
         }
-        for (next, name, entry) in listed {
+        for (next, name, entry, place) in listed {
+            if let Some((entry, place)) = entry.zip(place) {
+                self.directory_nodes.on_listed(InodeId(entry.attr.ino), place);
+            }
             entry.iter().for_each(|entry| self.note_entry(directory, &name, entry));
             self.cookies.insert((directory, next), name.into());
         }

@@ -7,7 +7,7 @@ use crate::future_times::Mtime;
 use crate::namespace::{make_node, new_inode, simplify};
 use crate::pages::Pages;
 use crate::pending::Continuation;
-use crate::privileges::{Unprivileged, has_set_id};
+use crate::privileges::{Unprivileged, has_set_id, is_unprivileged};
 use crate::space;
 use crate::sync::SyncCall;
 use crate::system::{After, Cache, FileSystem, Shell};
@@ -18,7 +18,7 @@ use fuse::flags::file::{ACCESS, APPEND, DIRECT, DSYNC, READ_ONLY, TRUNC, WRITE_O
 use fuse::flags::open;
 use fuse::notify::Notice;
 use fuse::reply::{Opened, Reply};
-use fuse::request::{Op, Request, UNKNOWN_ID};
+use fuse::request::{Op, Request};
 use types::{InodeId, Nanos};
 use wire::LeaseKind;
 use wire::details::Space;
@@ -50,15 +50,18 @@ pub(crate) struct OpenFile {
     pub unlinked: bool,
     pub unprivileged: Unprivileged,
     pub mtime: Mtime,
+    /// The size after this mount's last change, for use while it has no lease.
+    pub known_size: u64,
 }
 
-/// The range of a FALLOCATE that neither punches a hole nor zeroes.
+/// The range of a FALLOCATE that needs free space.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allocation {
     pub ino: InodeId,
     offset: u64,
     length: u64,
     keep_size: bool,
+    is_zeroing: bool,
     /// The size of the file when it was opened.
     pub size: u64,
 }
@@ -67,7 +70,11 @@ impl FileSystem {
     pub(crate) fn file_request(&mut self, r: &Request<'_>, payload: Bytes, sh: &mut impl Shell) {
         let (ino, unique) = (InodeId(r.nodeid), r.unique);
         match r.op {
-            Op::Open { flags, kill_suidgid } => self.open(unique, ino, flags, kill_suidgid, sh),
+            Op::Open { flags, kill_suidgid } => {
+                // An older kernel means to clear the bits itself, but drops that change if OPEN has truncated the file.
+                let is_left_to_mount = flags & TRUNC != 0 && !sh.reports_privileges();
+                self.open(unique, ino, flags, kill_suidgid || (is_left_to_mount && is_unprivileged(r)), sh)
+            }
             Op::Create { name, flags, mode, umask } => {
                 if name.len() > 255 {
                     return sh.reply(unique, Reply::error(Errno::NAMETOOLONG));
@@ -113,7 +120,9 @@ impl FileSystem {
                     // Writes through a memory mapping do not clear privileges, as on local file systems.
                     self.submit(sh, unique, op, then);
                 } else {
-                    self.submit_clearing_privileges(unique, ino, w.kill_suidgid, op, then, sh);
+                    // Before Linux 5.2, the kernel ignores the bits for a write that bypasses its page cache.
+                    let clears_mode = w.kill_suidgid || (!sh.reports_privileges() && r.uid != 0);
+                    self.submit_clearing_privileges(unique, ino, clears_mode, op, then, sh);
                 }
                 if !direct && !direct_append {
                     self.pages_written(ino, w.offset, w.size, sh);
@@ -428,39 +437,38 @@ impl FileSystem {
             return sh.reply(unique, Reply::error(Errno::FBIG));
         }
         let keep_size = mode & KEEP_SIZE != 0;
-        let op = match mode & !KEEP_SIZE {
-            // Space cannot be reserved for a file. The call checks that there is enough, and sets the size.
-            0 => {
-                let op = ClientOp::Meta { op: MetaOp::Open { ino }, want: LeaseKind::Write };
-                return self.submit_clearing_privileges(
-                    unique,
-                    ino,
-                    is_unprivileged(r),
-                    op,
-                    Continuation::Grow(Allocation { ino, offset, length, keep_size, size: 0 }),
-                    sh,
-                );
-            }
-            PUNCH_HOLE if keep_size => ClientOp::Zero { ino, offset, length, discard: true, keep_size },
-            ZERO_RANGE => ClientOp::Zero { ino, offset, length, discard: false, keep_size },
+        let may_grow = !keep_size && sh.view(ino).is_none_or(|view| offset + length > view.size);
+        let zero = |discard| (ClientOp::Zero { ino, offset, length, discard, keep_size }, Continuation::Done);
+        // Chunk servers cannot reserve space for a file. The call checks that there is enough, and sets the size.
+        let check = |is_zeroing| {
+            let allocation = Allocation { ino, offset, length, keep_size, is_zeroing, size: 0 };
+            (ClientOp::Meta { op: MetaOp::Open { ino }, want: LeaseKind::Write }, Continuation::Grow(allocation))
+        };
+        let (op, then) = match mode & !KEEP_SIZE {
+            0 => check(false),
+            PUNCH_HOLE if keep_size => zero(true),
+            ZERO_RANGE if may_grow => check(true),
+            ZERO_RANGE => zero(false),
             _ => return sh.reply(unique, Reply::error(Errno::OPNOTSUPP)),
         };
-        self.submit_clearing_privileges(unique, ino, is_unprivileged(r), op, Continuation::Done, sh);
+        self.submit_clearing_privileges(unique, ino, is_unprivileged(r), op, then, sh);
     }
 
     /// Completes an allocation if it fits into `space`.
     pub(crate) fn grow(&mut self, unique: u64, allocation: Allocation, space: &Space, sh: &mut impl Shell) {
-        let Allocation { ino, offset, length, keep_size, size } = allocation;
+        let Allocation { ino, offset, length, keep_size, is_zeroing, size } = allocation;
         let growth = (offset + length).saturating_sub(sh.view(ino).map_or(size, |v| v.size));
-        match space::check_allocation(space, length, growth) {
-            Err(e) => sh.reply(unique, Reply::error(e)),
-            Ok(()) if keep_size || growth == 0 => sh.reply(unique, Reply::empty()),
+        // Programs zero whole images that are larger than the cluster, so only the growth has to fit then.
+        let needed = if is_zeroing { length.min(growth) } else { length };
+        let (offset, length) = match space::check_allocation(space, needed, growth) {
+            Err(e) => return sh.reply(unique, Reply::error(e)),
+            Ok(()) if is_zeroing => (offset, length),
+            Ok(()) if keep_size || growth == 0 => return sh.reply(unique, Reply::empty()),
             // Another host may have extended the file in the meantime, and a truncation would cut its data off.
-            Ok(()) => {
-                let op = ClientOp::Zero { ino, offset: offset + length, length: 0, discard: false, keep_size: false };
-                self.submit(sh, unique, op, Continuation::Done);
-            }
-        }
+            Ok(()) => (offset + length, 0),
+        };
+        let op = ClientOp::Zero { ino, offset, length, discard: false, keep_size: false };
+        self.submit(sh, unique, op, Continuation::Done);
     }
 
     fn seek(&mut self, unique: u64, ino: InodeId, offset: u64, whence: u32, sh: &mut impl Shell) {
@@ -469,15 +477,6 @@ impl FileSystem {
         }
         let op = ClientOp::Extents { ino, offset, length: FILE_MAX - offset.min(FILE_MAX) };
         self.submit(sh, unique, op, Continuation::Seek { offset, data: whence == SEEK_DATA });
-    }
-}
-
-/// Returns true if the caller lacks CAP_FSETID. The kernel reports that with writes, but not with other data changes.
-pub(crate) fn is_unprivileged(r: &Request<'_>) -> bool {
-    match r.uid {
-        0 => crate::caller::has_fsetid(r.pid) == Some(false),
-        UNKNOWN_ID => crate::caller::has_fsetid(r.pid) != Some(true),
-        _ => true,
     }
 }
 

@@ -3,13 +3,14 @@
 //! [`FileSystem`] holds the logic and does no I/O: it receives kernel requests and client results, and decides what to
 //! reply and what to submit. [`serve`] is the single-threaded event loop that drives it, the client and the FUSE queue.
 //!
-//! FUSE node ids are the cluster's inode numbers, so the mount does not have to track kernel lookups. The root is 1 on
-//! both sides; a mounted subdirectory swaps numbers with it.
+//! FUSE node ids are the cluster's inode numbers, except for the aliases of directories that another host has moved. The
+//! root is 1 on both sides; a mounted subdirectory swaps numbers with it.
 #![forbid(unsafe_code)]
 
 mod acls;
 mod appends;
 mod attributes;
+mod block_counts;
 mod caller;
 mod changes;
 mod completion;
@@ -17,6 +18,7 @@ mod cookies;
 mod copy_range;
 mod dentries;
 mod directories;
+mod directory_nodes;
 mod errors;
 mod files;
 mod flags;

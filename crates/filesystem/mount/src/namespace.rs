@@ -1,5 +1,6 @@
 //! Namespace requests: lookup, create, link, unlink and rename.
 
+use crate::directory_nodes::Place;
 use crate::name_cache::{CachedLookup, Fetch};
 use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
@@ -126,7 +127,9 @@ impl FileSystem {
                     }
                     _ => return sh.reply(r.unique, Reply::error(Errno::INVAL)),
                 };
-                let to_parent = InodeId(self.settings.swap_root(new_parent));
+                let to_node = self.settings.swap_root(new_parent);
+                let to_parent = self.directory_nodes.inode(to_node);
+                let places = [self.directory_nodes.place(r.unique, parent, name), Place::new(to_node, new_name)];
                 let target = self.recent.get(to_parent, new_name).filter(|_| mode.replaces());
                 let keep = mode.replaces() && self.may_be_open(target);
                 let (from, to) = ((parent, name.to_vec()), (to_parent, new_name.to_vec()));
@@ -134,7 +137,8 @@ impl FileSystem {
                 let op = self.removal(r, op, sh);
                 self.recent.remove(parent, name);
                 self.recent.remove(to_parent, new_name);
-                let then = Continuation::Renamed { from, to, exchange: mode == RenameMode::Exchange, keep, target };
+                let exchange = mode == RenameMode::Exchange;
+                let then = Continuation::Renamed { from, to, places, exchange, keep, target };
                 self.submit(sh, r.unique, op, then);
             }
             _ => sh.reply(r.unique, Reply::error(Errno::NOSYS)),

@@ -25,8 +25,12 @@ pub(crate) enum RootQuery {
 impl RootQuery {
     pub fn of(op: &MetaOp, then: &Continuation) -> Option<RootQuery> {
         match (op, then) {
-            (MetaOp::Getattr { ino }, Continuation::Attr) => Some(RootQuery::Attr(*ino)),
-            (MetaOp::Getattr { ino }, Continuation::Statx) => Some(RootQuery::Statx(*ino)),
+            (MetaOp::Getattr { ino }, Continuation::Attr | Continuation::Stat { is_statx: false }) => {
+                Some(RootQuery::Attr(*ino))
+            }
+            (MetaOp::Getattr { ino }, Continuation::Statx | Continuation::Stat { is_statx: true }) => {
+                Some(RootQuery::Statx(*ino))
+            }
             (_, Continuation::StatFs(_)) => Some(RootQuery::StatFs),
             _ => None,
         }
@@ -55,6 +59,7 @@ impl FileSystem {
     /// Prefetches what an unmount needs, in case the cluster goes down before any application has requested it.
     pub fn start(&mut self, now: Nanos, sh: &mut impl Shell) {
         self.now = self.now.max(now);
+        self.directory_nodes.start(sh.wall_time());
         let ino = self.settings.root();
         self.submit_meta(sh, 0, MetaOp::Getattr { ino }, Continuation::Nothing);
         self.submit_meta(sh, 0, MetaOp::Space { ino }, Continuation::StatFs(ino));

@@ -1,7 +1,9 @@
 //! Kernel requests that are waiting for the cluster: their continuations, retries, interrupts and timeouts.
 
+use crate::block_counts::Counting;
 use crate::changes::{ChangeSet, Changes, Name};
 use crate::directories::Listing;
+use crate::directory_nodes::Place;
 use crate::errors;
 use crate::files::Allocation;
 use crate::locks::{LockRequest, Owner};
@@ -40,6 +42,12 @@ pub(crate) enum Continuation {
     AttrSet,
     /// Reply with attributes including the birth time.
     Statx,
+    /// Like `Attr` or `Statx`, after counting the blocks of a sparse file.
+    Stat { is_statx: bool },
+    /// Continue counting the blocks of a file.
+    Counting(Box<Counting>),
+    /// The count of this file has timed out.
+    CountAbandoned(InodeId),
     /// Apply these further attribute changes, then reply with attributes.
     AttrAfter(InodeId, Box<wire::names::SetAttr>),
     /// Reply to OPEN.
@@ -64,7 +72,7 @@ pub(crate) enum Continuation {
     /// `target` is the inode that the name last referred to.
     Removed { keep: bool, target: Option<InodeId> },
     /// Reply to RENAME, and treat a replaced entry as in `Removed`.
-    Renamed { from: Name, to: Name, exchange: bool, keep: bool, target: Option<InodeId> },
+    Renamed { from: Name, to: Name, places: [Place; 2], exchange: bool, keep: bool, target: Option<InodeId> },
     /// Save the attributes of an open directory, then remove it with `op`.
     AttrBeforeRmdir { directory: InodeId, op: Box<ClientOp> },
     /// Reply to the RMDIR of an open directory.
@@ -148,7 +156,9 @@ impl Continuation {
     fn is_interruptible(&self, op: &ClientOp) -> bool {
         match self {
             Continuation::Entry { .. } => matches!(op, ClientOp::Meta { op: MetaOp::Lookup { .. }, .. }),
-            Continuation::Attr | Continuation::Statx => matches!(op, ClientOp::Meta { op: MetaOp::Getattr { .. }, .. }),
+            Continuation::Attr | Continuation::Statx | Continuation::Stat { .. } => {
+                matches!(op, ClientOp::Meta { op: MetaOp::Getattr { .. }, .. })
+            }
             Continuation::Opened { .. }
             | Continuation::OpenedInSnapshot
             | Continuation::Pinned { .. }
@@ -518,6 +528,7 @@ impl FileSystem {
             return;
         }
         self.pending.next_scan = now + SCAN_INTERVAL;
+        self.abandon_overdue_counts(sh);
         let mut over = Vec::new();
         for (ticket, w) in self.pending.ops.iter().filter(|(_, w)| w.unique != 0) {
             let age = now.since(w.since);
@@ -529,6 +540,19 @@ impl FileSystem {
             }
         }
         over.into_iter().for_each(|(ticket, reply)| self.abandon(ticket, reply, sh));
+    }
+    /// Keeps `stat` from waiting for chunk servers that do not reply.
+    fn abandon_overdue_counts(&mut self, sh: &mut impl Shell) {
+        let overdue = self.pending.ops.iter().filter_map(|(ticket, w)| match &w.then {
+            Continuation::Counting(counting) if counting.is_overdue(self.now) => Some((*ticket, **counting)),
+            _ => None,
+        });
+        for (ticket, counting) in overdue.collect::<Vec<_>>() {
+            let Some(w) = self.pending.take(ticket) else { continue };
+            let (unique, then) = (w.unique, Continuation::CountAbandoned(counting.ino));
+            self.pending.insert(ticket, PendingOp { unique: 0, then, ..w });
+            self.abandon_count(unique, counting, sh);
+        }
     }
     /// Replies to a request while its operation continues in the background.
     fn abandon(&mut self, ticket: u64, reply: Reply<'_>, sh: &mut impl Shell) {

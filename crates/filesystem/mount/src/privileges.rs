@@ -6,8 +6,9 @@
 use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
 use client::{ClientAnswer, ClientError, ClientOp};
+use fuse::request::{Request, UNKNOWN_ID};
 use types::{InodeId, Nanos};
-use wire::modes::{SET_GID, SET_UID};
+use wire::modes::{SET_GID, SET_UID, without_privileges};
 use wire::names::{ATTR_CACHE_TTL, Attr, FileKind, MetaError, MetaOp, MetaOutcome, SetAttr, SetTime};
 
 pub(crate) const CAPABILITY: &[u8] = b"security.capability";
@@ -17,10 +18,34 @@ pub(crate) fn has_set_id(attr: &Attr) -> bool {
     attr.kind == FileKind::File && attr.mode & (SET_UID | SET_GID) != 0
 }
 
+/// Returns true if the caller lacks CAP_FSETID. The kernel reports that with writes, but not with other data changes.
+pub(crate) fn is_unprivileged(r: &Request<'_>) -> bool {
+    match r.uid {
+        0 => crate::caller::has_fsetid(r.pid) == Some(false),
+        UNKNOWN_ID => crate::caller::has_fsetid(r.pid) != Some(true),
+        _ => true,
+    }
+}
+
+/// Returns the step that removes what a change by an unprivileged caller must not leave, if there is anything.
+fn mode_removal(unique: u64, attr: &Attr, sh: &impl Shell) -> Option<Step> {
+    if !has_set_id(attr) {
+        return None;
+    }
+    let left = without_privileges(attr.mode);
+    // Without group execute permission, only members of the group keep the bit. The mode of an append-only file cannot be set.
+    if left & SET_GID != 0 && !sh.details(attr.ino).flags.is_set() && !sh.is_caller_in_group(unique, attr.gid) {
+        return Some(Step::ClearMode { mode: Some(left & !SET_GID) });
+    }
+    (left != attr.mode).then_some(Step::ClearMode { mode: None })
+}
+
 /// When an open file was last known to have no privileges of each kind. `None` means it may have them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Unprivileged {
     pub mode: Option<Nanos>,
+    /// If the file has kept its set-group-ID bit, `mode` holds only for the members of this group.
+    set_gid_group: Option<u32>,
     pub capabilities: Option<Nanos>,
 }
 
@@ -32,7 +57,10 @@ pub(crate) enum Step {
     GetCapabilities,
     RemoveCapabilities,
     GetMode,
-    ClearMode,
+    /// The cluster clears the bits that no caller may keep. `mode` replaces the whole mode.
+    ClearMode {
+        mode: Option<u16>,
+    },
 }
 
 /// A data change that is deferred until the file's privileges are cleared.
@@ -76,9 +104,11 @@ impl FileSystem {
     fn is_current(&self, known: Option<Nanos>, sh: &impl Shell) -> bool {
         known.is_some_and(|at| self.now.since(at) < ATTR_CACHE_TTL || !sh.is_connected())
     }
-    fn clear_mode(&mut self, unique: u64, change: Deferred, sh: &mut impl Shell) {
-        let known = self.open.get(&change.ino).and_then(|f| f.unprivileged.mode);
-        if !change.clears_mode || self.is_current(known, sh) {
+    /// Submits a change after clearing the file's set-ID bits.
+    pub(crate) fn clear_mode(&mut self, unique: u64, change: Deferred, sh: &mut impl Shell) {
+        let known = self.open.get(&change.ino).map(|f| f.unprivileged).unwrap_or_default();
+        let may_keep = |gid| !sh.is_connected() || sh.is_caller_in_group(unique, gid);
+        if !change.clears_mode || (self.is_current(known.mode, sh) && known.set_gid_group.is_none_or(may_keep)) {
             return self.submit(sh, unique, change.op, change.then);
         }
         self.step(unique, Step::GetMode, change, sh);
@@ -92,7 +122,9 @@ impl FileSystem {
             Step::GetCapabilities => MetaOp::Getxattr { ino, name: CAPABILITY.to_vec() },
             Step::RemoveCapabilities => MetaOp::Removexattr { ino, name: CAPABILITY.to_vec() },
             Step::GetMode => MetaOp::Getattr { ino },
-            Step::ClearMode => MetaOp::Setattr { ino, set: SetAttr { clear_privileges: true, ..SetAttr::default() } },
+            Step::ClearMode { mode } => {
+                MetaOp::Setattr { ino, set: SetAttr { mode, clear_privileges: true, ..SetAttr::default() } }
+            }
         };
         self.submit_meta(sh, unique, op, Continuation::Clearing(step, Box::new(change)));
     }
@@ -117,11 +149,18 @@ impl FileSystem {
                 known.into_iter().for_each(|k| k.capabilities = now);
                 self.clear_mode(unique, change, sh);
             }
-            (Step::GetMode, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) if has_set_id(&attr) => {
-                self.step(unique, Step::ClearMode, change, sh);
-            }
-            (Step::GetMode | Step::ClearMode, Ok(_)) => {
-                known.into_iter().for_each(|k| k.mode = now);
+            (Step::GetMode | Step::ClearMode { .. }, Ok(answer)) => {
+                let attr =
+                    if let ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }) = &answer { Some(attr) } else { None };
+                if let (Step::GetMode, Some(attr)) = (step, attr)
+                    && let Some(removal) = mode_removal(unique, attr, sh)
+                {
+                    return self.step(unique, removal, change, sh);
+                }
+                if let Some(known) = known {
+                    known.mode = now;
+                    known.set_gid_group = attr.filter(|attr| has_set_id(attr)).map(|attr| attr.gid);
+                }
                 self.submit(sh, unique, change.op, change.then);
             }
             (_, Err(e)) => self.complete(unique, change.then, Err(e), sh),

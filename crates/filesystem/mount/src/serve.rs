@@ -6,7 +6,7 @@ use crate::system::{After, FileSystem, Settings, Shell};
 use bytes::Bytes;
 use client::{Client, ClientOp, FileView, WritebackStats};
 use fuse::device::{Device, DeviceQueue, QueueConfig};
-use fuse::flags::init::{HAS_EXPIRE_ONLY, POSIX_ACL};
+use fuse::flags::init::{HANDLE_KILLPRIV_V2, HAS_EXPIRE_ONLY, POSIX_ACL};
 use fuse::init::{Features, InitError, InitOptions, handshake};
 use fuse::mount::{Mount, mount};
 use fuse::notify::{Notice, Notifier};
@@ -256,6 +256,9 @@ impl Shell for Kernel {
     fn checks_flag_changes(&self) -> bool {
         self.features.checks_flag_changes()
     }
+    fn reports_privileges(&self) -> bool {
+        self.features.has(HANDLE_KILLPRIV_V2)
+    }
     fn enforces_acls(&self) -> bool {
         self.features.has(POSIX_ACL)
     }
@@ -267,6 +270,9 @@ impl Shell for Kernel {
     }
     fn caller_uid(&self, unique: u64) -> Option<u32> {
         self.tickets.get(&unique)?.1.uid()
+    }
+    fn is_caller_in_group(&self, unique: u64, gid: u32) -> bool {
+        self.tickets.get(&unique).is_some_and(|(_, caller)| caller.is_in_group(gid))
     }
     fn is_absent(&self, parent: InodeId, name: &[u8]) -> bool {
         self.client.node().is_absent(parent, name)

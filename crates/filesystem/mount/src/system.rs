@@ -1,10 +1,12 @@
 //! The file system's settings, state and request dispatch.
 
 use crate::acls::{self, CachedAcls};
+use crate::block_counts::BlockCounts;
 use crate::changes;
 use crate::cookies::Cookies;
 use crate::dentries::Dentries;
 use crate::directories::Directory;
+use crate::directory_nodes::DirectoryNodes;
 use crate::files::OpenFile;
 use crate::generations::Generations;
 use crate::locks::Locks;
@@ -127,6 +129,10 @@ pub trait Shell {
     fn checks_flag_changes(&self) -> bool {
         true
     }
+    /// Returns true if the kernel says with each write and truncation whether the caller lacks CAP_FSETID (Linux 5.11).
+    fn reports_privileges(&self) -> bool {
+        true
+    }
     /// Returns true if the kernel enforces access control lists.
     fn enforces_acls(&self) -> bool {
         true
@@ -142,6 +148,10 @@ pub trait Shell {
     /// Returns the file system user id of the thread behind a request that has no reply yet, if it can be found.
     fn caller_uid(&self, _unique: u64) -> Option<u32> {
         None
+    }
+    /// Returns true if the thread behind a request that has no reply yet is known to be a member of the group.
+    fn is_caller_in_group(&self, _unique: u64, _gid: u32) -> bool {
+        false
     }
     /// Returns true if a directory lease shows that the name does not exist.
     fn is_absent(&self, _parent: InodeId, _name: &[u8]) -> bool {
@@ -198,6 +208,8 @@ pub struct FileSystem {
     pub(crate) retries: Retries,
     pub(crate) metadata: MetadataCache,
     pub(crate) dentries: Dentries,
+    pub(crate) directory_nodes: DirectoryNodes,
+    pub(crate) block_counts: BlockCounts,
     pub(crate) write_errors: WriteErrors,
     pub(crate) last_known: LastKnown,
     /// The log already says that the feature level is too low for some request.
@@ -234,6 +246,8 @@ impl FileSystem {
             retries: Retries::default(),
             metadata: MetadataCache::default(),
             dentries: Dentries::default(),
+            directory_nodes: DirectoryNodes::default(),
+            block_counts: BlockCounts::default(),
             write_errors: WriteErrors::default(),
             last_known: LastKnown::default(),
             has_reported_level: false,
@@ -258,7 +272,8 @@ impl FileSystem {
     /// Returns how long the kernel may cache this inode's attributes and the entry that led to it. One timeout covers
     /// both, because changing what a name refers to also changes the inode.
     pub(crate) fn cache_timeout(&self, ino: InodeId, sh: &impl Shell) -> Duration {
-        if self.settings.cache == Cache::Auto { sh.attr_ttl(ino, self.now) } else { Duration::ZERO }
+        let is_cacheable = self.settings.cache == Cache::Auto && !self.directory_nodes.has_alias(ino);
+        if is_cacheable { sh.attr_ttl(ino, self.now) } else { Duration::ZERO }
     }
     /// Submits a client operation on behalf of kernel request `unique`.
     pub(crate) fn submit(&mut self, sh: &mut impl Shell, unique: u64, op: ClientOp, then: Continuation) {
@@ -274,6 +289,7 @@ impl FileSystem {
         sh.submit(ticket, op);
     }
     fn begin(&mut self, sh: &impl Shell, unique: u64, op: &ClientOp, then: Continuation) -> u64 {
+        self.note_block_change(op, sh);
         let known = self.metadata.for_generation(sh.cache_generation());
         let touch = changes::change_set(op, |directory, name| match known.find(directory, name) {
             CachedLookup::Found(ino) => Some(ino),
@@ -301,7 +317,11 @@ impl FileSystem {
             "FUSE request {}",
             format!("{:?}", r.op).split(|c: char| !c.is_alphabetic()).next().unwrap_or_default()
         );
-        let r = &Request { nodeid: self.settings.swap_root(r.nodeid), ..*r };
+        let node = self.settings.swap_root(r.nodeid);
+        if r.op.needs_reply() {
+            self.directory_nodes.on_request(r.unique, node, || sh.thread(r.unique));
+        }
+        let r = &Request { nodeid: self.directory_nodes.inode(node).0, ..*r };
         if let Some(kind) = acls::kind_of(&r.op).filter(|_| sh.enforces_acls()) {
             return self.acl_request(r, kind, sh);
         }
@@ -312,7 +332,13 @@ impl FileSystem {
             return sh.reply(r.unique, Reply::error(Errno::IO));
         }
         match r.op {
-            Op::Forget { .. } | Op::BatchForget(_) | Op::NotifyReply { .. } => {}
+            Op::Forget { nlookup } => self.directory_nodes.on_forget(node, nlookup),
+            Op::BatchForget(forgets) => {
+                for (node, nlookup) in forgets {
+                    self.directory_nodes.on_forget(self.settings.swap_root(node), nlookup);
+                }
+            }
+            Op::NotifyReply { .. } => {}
             Op::Interrupt { unique } => self.interrupt(r.unique, unique, sh),
             Op::Destroy => {
                 self.ended = true;

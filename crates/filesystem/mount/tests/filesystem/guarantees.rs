@@ -181,6 +181,28 @@ fn privileges_that_another_host_adds_to_an_open_file_are_removed() {
 }
 
 #[test]
+fn a_kernel_that_reports_no_privileges_still_gets_them_removed() {
+    let truncation = Op::Open { flags: 1 | fuse::flags::file::TRUNC, kill_suidgid: false };
+    let direct =
+        Write { fh: 1, offset: 0, size: 3, flags: 0, lock_owner: None, from_cache: false, kill_suidgid: false };
+    for op in [truncation, Op::Write(direct, &[])] {
+        for is_old in [true, false] {
+            let mut b = bench();
+            b.record.old_kernel = is_old;
+            b.request_as(1000, 9, op, &[]);
+            b.record.submitted.retain(|(_, op)| !matches!(op, ClientOp::Cached { .. }));
+            if is_old {
+                assert!(matches!(b.meta(), MetaOp::Getattr { .. }));
+                b.complete_with_attr(Attr { mode: 0o4777, ..file(9) });
+                assert!(matches!(b.meta(), MetaOp::Setattr { set, .. } if set.clear_privileges));
+                b.complete_with_attr(file(9));
+            }
+            assert!(matches!(b.op(), ClientOp::Truncate { .. } | ClientOp::Write { .. }), "{op:?}");
+        }
+    }
+}
+
+#[test]
 fn a_renamed_entry_is_expired_and_a_blocked_expiry_is_waited_for_only_until_it_times_out() {
     let mut b = bench();
     b.record.attr_ttl = Duration::from_secs(1);

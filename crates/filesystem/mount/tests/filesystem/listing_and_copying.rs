@@ -111,7 +111,7 @@ fn a_listing_omits_the_attributes_of_a_file_that_has_changed_since_its_page_was_
         u64::from_le_bytes(b.reply(u).expect("readdir succeeds")[..8].try_into().expect("eight bytes"))
     };
     assert_eq!(node_after_dots(&mut b), 77);
-    b.request(77, Op::FAllocate { fh: 0, offset: 0, len: 5000, mode: 16 });
+    b.request(77, Op::FAllocate { fh: 0, offset: 0, len: 5000, mode: 17 });
     b.settle();
     assert_eq!(node_after_dots(&mut b), 0, "the kernel would adopt the old size");
 }
@@ -265,7 +265,7 @@ fn a_listing_has_no_attributes_of_a_file_that_was_written_since_it_was_requested
         let listing = b.request(5, Op::ReadDirPlus(Read { size: 4096, ..read_at(0, fh) }));
         if is_written {
             let queries = std::mem::take(&mut b.record.submitted);
-            b.request(77, Op::FAllocate { fh: 0, offset: 0, len: 4096, mode: 16 });
+            b.request(77, Op::FAllocate { fh: 0, offset: 0, len: 4096, mode: 17 });
             while !b.record.submitted.is_empty() {
                 b.complete_with_attr(file(77));
             }

@@ -12,8 +12,21 @@ head -c 1500000 /dev/urandom >"$A/dense"
 test "$(allocated "$B/dense")" = 1465
 fails_with "No space left" fallocate -l 1P "$A/dense"
 fails_with "No space left" fallocate -n -l 1P "$A/dense"
+fails_with "No space left" fallocate -z -l 1P "$A/dense"
 fallocate -l 2M "$A/dense"
 test "$(stat -c %s "$B/dense")" = 2097152
+fallocate -z -o 1M -l 2M "$A/dense"
+test "$(stat -c %s "$B/dense")" = 3145728
+cmp -i 1048576:0 -n 2097152 "$B/dense" /dev/zero
+
+# When fallocate returns, its growth counts towards the quota on every host, and writes to the range cannot exceed the quota.
+mkdir "$A/limited"
+pstorage set-attr "$A/limited" quota-bytes=4M
+fallocate -l 3M "$A/limited/first"
+fails_with "Disk quota exceeded" fallocate -l 2M "$B/limited/second"
+fails_with "Disk quota exceeded" fallocate -n -l 2M "$B/limited/second"
+fails_with "Disk quota exceeded" dd if=/dev/zero of="$B/limited/second" bs=64k count=32
+dd if=/dev/urandom of="$A/limited/first" bs=1M count=3 conv=notrunc,fsync
 
 # fallocate never cuts off what another host writes meanwhile.
 : >"$A/shared"

@@ -9,17 +9,20 @@ use std::process::Command;
 use testkit::process::Process;
 
 const NAME: &str = "mounted";
-const SCRIPTS: [(&str, &str); 12] = [
+const SCRIPTS: [(&str, &str); 15] = [
     ("acls", include_str!("acls.sh")),
     ("allocation", include_str!("allocation.sh")),
     ("containers", include_str!("containers.sh")),
     ("directory-snapshots", include_str!("directory_snapshots.sh")),
     ("export", include_str!("export.sh")),
     ("flags", include_str!("flags.sh")),
+    ("moved_directories", include_str!("moved_directories.sh")),
     ("options", include_str!("options.sh")),
     ("owner_quotas", include_str!("owner_quotas.sh")),
+    ("privileges", include_str!("privileges.sh")),
     ("quotas", include_str!("quotas.sh")),
     ("snapshots", include_str!("snapshots.sh")),
+    ("sparse_files", include_str!("sparse_files.sh")),
     ("times", include_str!("times.sh")),
     ("writeback", include_str!("writeback.sh")),
 ];

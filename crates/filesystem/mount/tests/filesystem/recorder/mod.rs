@@ -9,6 +9,7 @@ use mount::{After, FileSystem, Settings, Shell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::{InodeId, Layout, Nanos, SessionId};
+use wire::details::Details;
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
 /// A [`Shell`] that records the file system's output in order.
@@ -27,8 +28,9 @@ pub struct Recorder {
     pub unreachable: bool,
     /// The file system has asked to re-establish contact.
     pub contact_requested: bool,
-    /// The kernel lacks FUSE_EXPIRE_ONLY.
+    /// The kernel lacks FUSE_EXPIRE_ONLY and FUSE_HANDLE_KILLPRIV_V2.
     pub old_kernel: bool,
+    pub details: Details,
 }
 impl Shell for Recorder {
     fn reply(&mut self, unique: u64, reply: Reply<'_>) {
@@ -57,6 +59,12 @@ impl Shell for Recorder {
     }
     fn can_expire_entries(&self) -> bool {
         !self.old_kernel
+    }
+    fn reports_privileges(&self) -> bool {
+        !self.old_kernel
+    }
+    fn details(&self, _: InodeId) -> Details {
+        self.details
     }
     fn cache_generation(&self) -> u64 {
         self.cache_generation
