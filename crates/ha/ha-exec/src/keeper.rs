@@ -80,7 +80,8 @@ impl Parent {
 ///
 /// Standard output gets one line, which is empty if the command has been started and otherwise says why not.
 ///
-/// With `only_command`, no other process gets SIGTERM, so that the command can stop them in order.
+/// With `only_command`, no other process gets SIGTERM, so that the command can stop them in order. Processes that
+/// outlast the command are then killed at once. Samba, for example, detaches its RPC servers, and never ends them.
 pub fn run(worker: i32, grace: Duration, only_command: bool, directory: &Path, command: &[OsString]) -> Result<u8> {
     let signals = Caught::install(signals::TERMINATING).context("failed to install signal handlers")?;
     let worker = Pid::from_raw(worker.max(0)).context("invalid process id")?;
@@ -111,7 +112,11 @@ pub fn run(worker: i32, grace: Duration, only_command: bool, directory: &Path, c
             let _ = kill_process(pid, Signal::TERM).and_then(|()| kill_process(pid, Signal::CONT));
         }
         let until = clock::now() + Nanos::from_millis(grace.as_millis() as u64);
-        while (processes.status().is_none() || !processes.is_empty()) && clock::now() < until.min(parent.kill_at()) {
+        let is_stopping = |processes: &mut Descendants| match processes.status() {
+            None => true,
+            Some(_) => !only_command && !processes.is_empty(),
+        };
+        while is_stopping(&mut processes) && clock::now() < until.min(parent.kill_at()) {
             processes.wait(None, STOPPING_TURN)?;
         }
     }
