@@ -47,7 +47,7 @@ pub fn verify(
 ) -> Result<Accepted, Error> {
     let monitor = call.monitor.clone();
     start(call, (at.target, None), retry, move |cluster, target| {
-        let depth = Depth::new(how.read_data, how.read_back.map(|percent| percent.get() as u8));
+        let depth = Depth::new(how.read_data, how.read_back.map(|percent| percent.get()));
         let found = cluster.backups().verify(&target, depth)?;
         let verified = Some(VerifyResult {
             backups: found.snapshots,

@@ -242,7 +242,7 @@ fn options(call: &Call, new: NewBackupSchedule) -> Result<ScheduleOptions, Error
         is_together: new.together,
         has_metadata: new.metadata,
         rate: new.rate.map(Int::get),
-        read_back: new.read_back.map_or(0, |percent| percent.get() as u8),
+        read_back: new.read_back.map_or(0, |percent| percent.get()),
         // A target of this host alone would otherwise be copied into the cluster.
         target: Some(backup_targets::find(&call.cluster, &new.target).map(|_| new.target.0)?),
     })
