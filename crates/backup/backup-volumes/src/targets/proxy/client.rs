@@ -2,7 +2,7 @@
 
 use super::messages::{self, Action, Open, Reply, Request};
 use backup_target::{Error, ErrorKind, Object, RequestCounts, Target};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
@@ -13,11 +13,16 @@ use std::time::Duration;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// An object's name, its size, and its time if the scheduler has sent one.
+#[derive(Deserialize, PartialEq, Debug)]
+struct Listed(String, u64, #[serde(default)] Option<i64>);
+
 pub struct Proxy {
     /// For errors.
     location: String,
     stream: Mutex<UnixStream>,
     counts: Mutex<RequestCounts>,
+    lists_times: bool,
 }
 
 impl Proxy {
@@ -25,9 +30,15 @@ impl Proxy {
     pub fn open(cluster: &str, target: &str, location: &str) -> Result<Option<Proxy>, Error> {
         let path = super::socket_path(cluster).filter(|_| !nix::unistd::geteuid().is_root());
         let Some(stream) = path.and_then(|path| UnixStream::connect(path).ok()) else { return Ok(None) };
-        let proxy = Proxy { location: location.into(), stream: Mutex::new(stream), counts: Mutex::default() };
-        proxy.exchange(&Open { target: target.into() }, &[], OPEN_TIMEOUT).map_err(|kind| kind.at(location))?;
-        Ok(Some(proxy))
+        let proxy = Proxy {
+            location: location.into(),
+            stream: Mutex::new(stream),
+            counts: Mutex::default(),
+            lists_times: false,
+        };
+        let reply =
+            proxy.exchange(&Open { target: target.into() }, &[], OPEN_TIMEOUT).map_err(|kind| kind.at(location))?;
+        Ok(Some(Proxy { lists_times: reply == messages::LISTS_TIMES, ..proxy }))
     }
 
     fn exchange(&self, request: &impl Serialize, data: &[u8], limit: Duration) -> Result<Vec<u8>, ErrorKind> {
@@ -81,10 +92,10 @@ impl Target for Proxy {
 
     fn list(&self, directory: &str) -> Result<Vec<Object>, Error> {
         self.counts().listings += 1;
-        let all: Vec<(String, u64, Option<i64>)> =
-            serde_json::from_slice(&self.call(directory, Action::ListWithTimes, &[])?)
-                .map_err(|e| ErrorKind::Io(e.into()).at(&self.location))?;
-        let object = |(name, size, time): (String, u64, Option<i64>)| {
+        let action = if self.lists_times { Action::ListWithTimes } else { Action::List };
+        let all: Vec<Listed> = serde_json::from_slice(&self.call(directory, action, &[])?)
+            .map_err(|e| ErrorKind::Io(e.into()).at(&self.location))?;
+        let object = |Listed(name, size, time): Listed| {
             let modified = time.and_then(|time| jiff::Timestamp::from_millisecond(time).ok());
             Object { name, size, modified, is_archived: false }
         };
@@ -102,5 +113,16 @@ impl Target for Proxy {
 
     fn request_counts(&self) -> RequestCounts {
         *self.counts()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_is_read_with_and_without_times() {
+        let all: Vec<Listed> = serde_json::from_str(r#"[["a", 1], ["b", 2, 7]]"#).unwrap();
+        assert_eq!(all, [Listed("a".into(), 1, None), Listed("b".into(), 2, Some(7))]);
     }
 }

@@ -39,6 +39,9 @@ pub enum Action {
     RemovePartialUploads,
 }
 
+/// The data of the reply to [`Open`] if the scheduler knows [`Action::ListWithTimes`]. Release 0.4 sends no data.
+pub const LISTS_TIMES: &[u8] = b"times";
+
 pub type Reply = Result<(), Failure>;
 
 /// The errors of a directory on which a repository decides.

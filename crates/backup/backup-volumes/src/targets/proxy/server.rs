@@ -90,7 +90,7 @@ fn serve(mut stream: UnixStream, at: &ClusterSpec, slots: &Slots) -> io::Result<
         Ok(entered) => entered,
         Err(e) => return messages::send(&mut stream, &Reply::Err(Failure::Other(format!("{e:#}"))), &[]),
     };
-    messages::send(&mut stream, &Reply::Ok(()), &[])?;
+    messages::send(&mut stream, &Reply::Ok(()), messages::LISTS_TIMES)?;
     loop {
         let (request, data) = messages::receive(&mut stream)?;
         match run(&directory, &request, &data) {
