@@ -2,6 +2,8 @@
 //!
 //! Such a writer cannot return its lease. It keeps the lease while other clients wait, because its writes would fail if one of them
 //! got the file. Only the leader's own work takes the lease, and the writer then gets it back.
+//!
+//! A write proxy whose share has ended loses the lease. No write fails then, because the shared writers repeat their operations.
 
 use super::Leases;
 use super::file::FileLease;

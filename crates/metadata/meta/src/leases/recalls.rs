@@ -18,6 +18,7 @@ use marks::{coverage_point, invariant};
 use meta_state::{Command, EndSource};
 use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::meta::FileEnd;
+use wire::share::Sharing;
 use wire::{FromMds, LeaseKind};
 
 /// Whether a size report needs a commit. One for a removed file or with nothing new does not.
@@ -250,6 +251,7 @@ impl Leases {
             self.suspect_files += usize::from(!file.suspects.is_empty());
             let has_waiters = file.has_waiters();
             let (is_blocked, is_wanted_by_leader) = (file.is_blocked(now), file.is_wanted_by_leader());
+            let is_shared = file.share.is_some();
             let mut is_postponed = false;
             for (session, held) in file.holders.iter_mut() {
                 let Some(recall) = &mut held.recalled else { continue };
@@ -271,7 +273,9 @@ impl Leases {
                 }
                 if is_blocked && held.kind == LeaseKind::Write && recall.has_replied() {
                     let is_displaced = !may_write(cx, ino, *session);
-                    if (is_wanted_by_leader || is_displaced) && now.since(recall.since) >= BLOCKED_RECALL_TIMEOUT {
+                    let is_former_proxy = !is_shared && sessions.sharing(*session) == Sharing::WriteProxy;
+                    let must_yield = is_wanted_by_leader || is_displaced || is_former_proxy;
+                    if must_yield && now.since(recall.since) >= BLOCKED_RECALL_TIMEOUT {
                         blocked.push(ino);
                     }
                     recall.excuse(now);

@@ -116,12 +116,7 @@ impl Monitor {
             slots.resize(requests.len(), (is_admitted && situation.working.contains(&slot)).then_some(slot));
         }
         let are_ends_known = self.leaders.len() == 1 && !self.has_lost_client;
-        let mut held_by_proxies = BTreeSet::new();
-        for slot in world.slots_of(Role::WriteProxy).into_iter().filter(|_| self.leaders.len() > 1) {
-            let Some(proxy) = world.node::<client::Client>(slot) else { continue };
-            held_by_proxies.extend(facts.chunk_log2.keys().filter(|ino| proxy.view_of(**ino).is_some()));
-        }
-        let rules = requests::Expectations { facts, requests: &requests, are_ends_known, held_by_proxies };
+        let rules = requests::Expectations { facts, requests: &requests, are_ends_known };
         let mut expected = Vec::new();
         for (slot, request) in slots.into_iter().zip(&requests) {
             let Some((slot, (check, reason))) = slot.and_then(|slot| Some((slot, rules.check_of(request)?))) else {

@@ -3,7 +3,6 @@
 use super::chunks::{Chunk, Facts};
 use crate::actor::{AdminOp, AppOp, ByteOp};
 use crate::cluster::application::Request;
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use types::{BLOCK, InodeId};
 
@@ -13,8 +12,6 @@ pub struct Expectations<'a> {
     pub requests: &'a [Request],
     /// The leader has never changed and no client was lost, so it knows where the chunks end that nobody writes.
     pub are_ends_known: bool,
-    /// The files whose lease a write proxy still holds after a change of the leader, which has ended their shares.
-    pub held_by_proxies: BTreeSet<InodeId>,
 }
 
 impl Expectations<'_> {
@@ -73,8 +70,7 @@ impl Expectations<'_> {
     /// A writer keeps its lease while its write waits for servers, because the write would fail if another client got the file.
     fn awaits_other_writer(&self, read: &Request) -> bool {
         let mut stuck = read.ino.into_iter().flat_map(|ino| self.facts.chunks_of(ino)).filter(|c| !self.can_settle(c));
-        let is_proxy_writer = read.ino.is_some_and(|ino| self.held_by_proxies.contains(&ino));
-        stuck.any(|chunk| self.writes_to(chunk).any(|write| is_proxy_writer || write.client != read.client))
+        stuck.any(|chunk| self.writes_to(chunk).any(|write| write.client != read.client))
     }
 
     /// Without a takeover, a read needs enough read leases (L5), a known end (L1), no fenced session that may have written the
