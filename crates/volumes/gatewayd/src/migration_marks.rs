@@ -25,16 +25,28 @@ impl MigrationMarks {
         {
             self.running = None;
             match (result, call) {
-                (Err(ClientError::SessionLost | ClientError::Meta(MetaError::SessionGone)), _) => {
-                    return self.submit(link, call);
-                }
+                (Err(e), _) if volume::is_session_end(e) => return self.submit(link, call),
                 (Ok(_), _) => server.finish_mark_call(true),
                 (Err(e), MarkCall::Set(_)) => {
                     tracing::warn!("cannot record the migration, so cancel it if this gateway dies: {e}");
                     server.finish_mark_call(false);
                 }
                 // Either the mark does not exist, or this key cannot have set it.
-                (Err(_), _) => server.finish_mark_call(false),
+                (Err(ClientError::Meta(MetaError::NoAttr | MetaError::NotPermitted)), _) => {
+                    server.finish_mark_call(false)
+                }
+                (Err(e), MarkCall::Find(_)) => {
+                    tracing::warn!(
+                        "cannot check whether the guest's migration was completed, so the guest is refused: {e}"
+                    );
+                    server.finish_mark_call(true);
+                }
+                (Err(e), MarkCall::Remove(_)) => {
+                    tracing::warn!(
+                        "cannot record the end of a migration, so its destination will refuse the guest: {e}"
+                    );
+                    server.finish_mark_call(false);
+                }
             }
         }
         if let Some(call) = server.take_mark_call() {

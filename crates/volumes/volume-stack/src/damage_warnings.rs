@@ -6,7 +6,7 @@ use session::link::Link;
 use std::collections::BTreeMap;
 use types::InodeId;
 use wire::LeaseKind;
-use wire::file_snapshots::{Query, Reply};
+use wire::file_snapshots::Query;
 use wire::names::{MetaOp, MetaOutcome};
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl DamageWarnings {
         self.queries.retain(|_, (ticket, name)| {
             let Some(result) = link.take_result(*ticket) else { return true };
             if let Ok(ClientAnswer::Meta(MetaOutcome::Snapshots(reply))) = result
-                && matches!(&*reply, Reply::Damage { own, has_damaged_base } if own.is_damaged || *has_damaged_base)
+                && reply.reports_damage()
             {
                 self.log.warn(format_args!(
                     "volume `{name}` is damaged, so parts of it may be zeros or outdated; check its content, and run `pstorage \

@@ -300,6 +300,7 @@ fn lock_call(ino: InodeId, key: u64, (start, end): (u64, u64), wish: LockAction)
     ClientOp::Lock(LockCall { ino, family: LockFamily::Bytes, key, pid: 0, start, end, wish })
 }
 
-pub(crate) fn is_session_end(error: ClientError) -> bool {
+/// Whether an operation has failed only because its session has ended, and can be repeated in the next one.
+pub fn is_session_end(error: ClientError) -> bool {
     matches!(error, ClientError::SessionLost | ClientError::Meta(MetaError::SessionGone))
 }

@@ -121,8 +121,9 @@ impl Claims {
     }
 
     pub fn is_empty(&self) -> bool {
-        let has_reports = !self.unreported.is_empty() || !self.ended.is_empty() || self.call.is_some();
-        self.claims.is_empty() && self.candidates.is_empty() && !has_reports
+        let has_reports = !self.unreported.is_empty() || !self.ended.is_empty();
+        let has_call = self.call.is_some() || self.next_change.is_some();
+        self.claims.is_empty() && self.candidates.is_empty() && !has_reports && !has_call
     }
 
     pub fn is_exclusive(&self) -> bool {

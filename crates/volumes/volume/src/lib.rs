@@ -19,6 +19,7 @@ mod snapshots;
 pub mod stores;
 mod tracking;
 
+pub use attachment::is_session_end;
 pub use claims::{Identity, is_served};
 pub use identity::{IDENTITY_XATTR, decode_identity, encode_identity};
 pub use limits::Limits;

@@ -67,6 +67,13 @@ pub enum Reply {
     Retention(Vec<(u64, Retention)>),
 }
 
+impl Reply {
+    /// Whether this is a reply to [`Query::Damage`] which says that the file's content is damaged.
+    pub fn reports_damage(&self) -> bool {
+        matches!(self, Reply::Damage { own, has_damaged_base } if own.is_damaged || *has_damaged_base)
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Listing {
     /// Oldest first, including deleted ones that clones need.

@@ -46,8 +46,7 @@ fn query(link: &mut Link, ino: InodeId) -> Result<(Damage, bool)> {
 
 /// Whether the reply to a [`Query::Damage`] says that the file's content is damaged.
 pub fn reports_damage(outcome: &MetaOutcome) -> bool {
-    let MetaOutcome::Snapshots(reply) = outcome else { return false };
-    matches!(&**reply, Reply::Damage { own, has_damaged_base } if own.is_damaged || *has_damaged_base)
+    matches!(outcome, MetaOutcome::Snapshots(reply) if reply.reports_damage())
 }
 
 /// Returns the base of a native snapshot, or of a file's current content.
