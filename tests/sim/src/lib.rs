@@ -1,7 +1,7 @@
 //! A deterministic simulator that runs the production state machines on a simulated network, disks and clocks, injects
 //! faults, and checks the resulting history. Each run is single-threaded, and the same seed reproduces it event by
 //! event.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 pub mod actor;
 pub mod block;
@@ -12,6 +12,8 @@ pub mod cluster;
 pub mod coverage;
 pub mod disks;
 pub mod faults;
+#[cfg(feature = "status")]
+mod fork;
 pub mod history;
 pub mod lock_op;
 pub mod lock_workload;

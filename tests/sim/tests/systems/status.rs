@@ -9,6 +9,7 @@ use sim::run::Outcome;
 fn expect_failure(run: fn(u64, Release) -> Outcome, check: &str) {
     let is_found = |seed: u64| {
         let failure = run(seed, Release::Version0_4).failure;
+        eprintln!("DBG {seed} {failure:?}");
         failure.is_some_and(|failure| failure.reason.starts_with(check))
     };
     let seed = (1..=100).find(|seed| is_found(*seed)).unwrap_or_else(|| panic!("no seed fails with `{check}`"));
@@ -19,4 +20,14 @@ fn expect_failure(run: fn(u64, Release) -> Outcome, check: &str) {
 #[test]
 fn the_advice_does_not_end_without_the_records() {
     expect_failure(status::run_advice, "advice:");
+}
+
+#[test]
+fn a_failure_is_wrongly_called_survivable_without_the_paths() {
+    expect_failure(status::run_with_broken_path, "survival:");
+}
+
+#[test]
+fn there_seems_to_be_nothing_to_do_about_damaged_data_without_the_records() {
+    expect_failure(status::run_with_lost_chunk, "nothing to do:");
 }

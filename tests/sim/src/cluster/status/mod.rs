@@ -1,7 +1,7 @@
 //! Checks what `pstorage status` says against what really happens.
 //!
 //! A seed takes a cluster of the [space system](super::space) through random events, and evaluates the verdict at a random moment.
-//! The simulator is deterministic, so each check replays the seed up to that moment, and continues in its own way.
+//! Each check continues from that moment in its own way, in a child process. One that fails there is replayed for its reason.
 
 mod facts;
 mod failures;
@@ -12,6 +12,7 @@ use super::Switches;
 use super::space::fixture::Fixture;
 use super::space::seeds::Run;
 use super::space::topology::NOTICE_TIME;
+use crate::fork::passes_in_child;
 use crate::run::Outcome;
 use crate::trace::Sink;
 use crate::world::S;
@@ -26,6 +27,7 @@ const EVENTS_MAX: u64 = 4;
 const PATH_NOTICE_TIME: u64 = 15 * S;
 /// How full the cluster is at the start, in percent.
 const FILL: std::ops::Range<u64> = 20..96;
+const LOW_FILL: std::ops::Range<u64> = 20..30;
 
 /// The behaviour of the metadata servers.
 #[derive(Clone, Copy)]
@@ -52,30 +54,38 @@ struct Moment {
     snapshot: Snapshot,
 }
 
+/// Takes a new run to its moment.
+type Approach = fn(&mut Moment) -> Result<(), String>;
+
 /// Starts the replays of one seed.
 struct Replays {
     seed: u64,
     release: Release,
+    approach: Approach,
     listen: Option<Rc<RefCell<Sink>>>,
 }
 
 impl Replays {
-    fn new(seed: u64, release: Release, listen: Option<Sink>) -> Replays {
+    fn new(seed: u64, release: Release, approach: Approach, listen: Option<Sink>) -> Replays {
         marks::take_counts();
-        Replays { seed, release, listen: listen.map(|sink| Rc::new(RefCell::new(sink))) }
+        Replays { seed, release, approach, listen: listen.map(|sink| Rc::new(RefCell::new(sink))) }
     }
 
-    /// Replays the seed with each of these failures, and adds the results to `outcome`. Stops at the first that is not survived.
-    fn inject_each(&self, survivable: Vec<Failure>, mut outcome: Outcome) -> Outcome {
-        for failure in survivable {
-            if outcome.failure.is_some() {
-                break;
+    /// Injects each failure that `status` calls survivable, until one is not survived. Independently, it continues with `check`.
+    fn inject_each(&self, check: impl FnOnce(&mut Moment) -> Result<(), String>) -> Outcome {
+        let mut unconfirmed = Vec::new();
+        let mut outcome = self.run(|moment| {
+            for failure in failures::called_survivable(moment) {
+                moment.fixture().world.count(&format!("failures survived: {}", failure.kind()));
+                // The traces of children would be lost.
+                if self.listen.is_some() || !passes_in_child(|| failures::check(moment, failure).is_ok()) {
+                    unconfirmed.push(failure);
+                }
             }
-            let replay = self.run(|moment| failures::check(moment, failure));
-            *outcome.stats.counts.entry(format!("failures survived: {}", failure.kind())).or_default() += 1;
-            outcome.hash ^= replay.hash;
-            outcome.failure = replay.failure;
-        }
+            check(moment)
+        });
+        let replay = |failure| self.run(|moment| failures::check(moment, failure)).failure;
+        outcome.failure = outcome.failure.or_else(|| unconfirmed.into_iter().find_map(replay));
         outcome
     }
 
@@ -86,7 +96,7 @@ impl Replays {
         let mut run = Run::new(self.seed, self.release.switches(), listen);
         let observer = Observer::new(&mut run, self.release);
         let mut moment = Moment { run, observer, snapshot: Snapshot::default() };
-        let result = moment.reach().and_then(|()| check(&mut moment));
+        let result = (self.approach)(&mut moment).and_then(|()| moment.observe()).and_then(|()| check(&mut moment));
         moment.run.into_outcome(self.seed, result)
     }
 }
@@ -96,7 +106,7 @@ impl Moment {
         &mut self.run.fixture
     }
 
-    fn reach(&mut self) -> Result<(), String> {
+    fn run_random_events(&mut self) -> Result<(), String> {
         self.run.start(FILL)?;
         for _ in 0..self.run.rng.below(EVENTS_MAX + 1) {
             self.run.run_event()?;
@@ -106,8 +116,7 @@ impl Moment {
         }
         // `status` cannot know of an event that the leader has had no time to notice.
         let delay = NOTICE_TIME + self.run.rng.below(3 * S);
-        self.fixture().run_for(delay)?;
-        self.observe()
+        self.fixture().run_for(delay)
     }
 
     /// Breaks the path between the two metadata servers that do not lead. Only a change of leader needs it.
@@ -138,18 +147,24 @@ impl Moment {
     }
 }
 
-/// Runs one seed with all its replays, until one fails. `listen` receives the trace lines.
+/// Runs one seed with all its checks, until one fails. `listen` receives the trace lines.
 pub fn run(seed: u64, release: Release, listen: Option<Sink>) -> Outcome {
-    let replays = Replays::new(seed, release, listen);
-    let mut survivable = Vec::new();
-    let outcome = replays.run(|moment| {
-        survivable = failures::called_survivable(moment);
-        operator::follow_advice(moment)
-    });
-    replays.inject_each(survivable, outcome)
+    Replays::new(seed, release, Moment::run_random_events, listen).inject_each(operator::follow_advice)
 }
 
 /// Only follows the advice.
 pub fn run_advice(seed: u64, release: Release) -> Outcome {
-    Replays::new(seed, release, None).run(operator::follow_advice)
+    Replays::new(seed, release, Moment::run_random_events, None).run(operator::follow_advice)
+}
+
+/// Only injects failures, into a cluster whose one fault is a broken path between the followers.
+pub fn run_with_broken_path(seed: u64, release: Release) -> Outcome {
+    let approach = |moment: &mut Moment| moment.run.start(LOW_FILL).and_then(|()| moment.cut_followers());
+    Replays::new(seed, release, approach, None).inject_each(|_| Ok(()))
+}
+
+/// Only follows the advice, after all hosts of a chunk have been destroyed.
+pub fn run_with_lost_chunk(seed: u64, release: Release) -> Outcome {
+    let approach = |moment: &mut Moment| moment.run.start(LOW_FILL);
+    Replays::new(seed, release, approach, None).run(operator::follow_advice_after_loss)
 }

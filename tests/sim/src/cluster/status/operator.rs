@@ -39,6 +39,19 @@ struct Operator {
 pub fn follow_advice(moment: &mut Moment) -> Result<(), String> {
     let mut operator = Operator::default();
     operator.draw_losses(moment)?;
+    follow(operator, moment)
+}
+
+/// Like [`follow_advice`], but all hosts of a chunk are always destroyed first.
+pub fn follow_advice_after_loss(moment: &mut Moment) -> Result<(), String> {
+    let mut operator = Operator::default();
+    moment.fixture().busy_files = 0;
+    moment.fixture().wait_for_guest()?;
+    operator.destroy_chunk(moment)?;
+    follow(operator, moment)
+}
+
+fn follow(mut operator: Operator, moment: &mut Moment) -> Result<(), String> {
     let mut deadline = moment.fixture().world.now() + PATIENCE;
     loop {
         let verdict = moment.verdict();
@@ -76,11 +89,13 @@ impl Operator {
         let absent = fixture.topology.disks.iter().filter(|disk| !disk.is_running && disk.service != Service::Removed);
         self.lost_hosts = BTreeSet::from_iter(absent.map(|disk| disk.host));
         self.lost_hosts.retain(|_| rng.percent(50));
+        if rng.percent(15) && fixture.guest.is_idle() { self.destroy_chunk(moment) } else { Ok(()) }
+    }
+
+    fn destroy_chunk(&mut self, moment: &mut Moment) -> Result<(), String> {
+        let fixture = moment.fixture();
         let Some(chunk) = fixture.views.chunks.values().next() else { return Ok(()) };
         let hosts = BTreeSet::from_iter(chunk.servers().map(|cs| fixture.topology.disk(cs).host));
-        if !rng.percent(15) || !fixture.guest.is_idle() {
-            return Ok(());
-        }
         fixture.busy_files = 0;
         for file in 0..fixture.shape.files.len() as u32 {
             fixture.begin(file, Action::Close);
