@@ -81,12 +81,24 @@ fn warn_of_paths(advice: Advice, report: &FailoverReport) -> Warning {
         .about(cut_off.chain([Part::Paths]))
 }
 
+fn warn_of_stalls(advice: Advice, report: &FailoverReport) -> Warning {
+    let servers = report.unstable.iter().map(|server| describe_server(&advice.snapshot.report, *server));
+    let servers = join(servers.collect(), ", ");
+    let finding = format!("the network between the metadata leader and {servers} stalls again and again, for seconds");
+    Warning::new(WarningCode::PathUnstable, finding)
+        .advise("Check that network for lost packets and for overload. The warning ends two minutes after the stalls")
+        .with_step(crate::Step::RepairPaths)
+}
+
 pub(crate) fn evaluate(advice: Advice, report: &FailoverReport, verdict: &mut Verdict) {
     for link in &report.links_down {
         verdict.warn(warn_of_link(advice, report, link));
     }
     if !report.broken.is_empty() {
         verdict.warn(warn_of_paths(advice, report));
+    }
+    if !report.unstable.is_empty() && !report.has_broken_paths() {
+        verdict.warn(warn_of_stalls(advice, report));
     }
 }
 

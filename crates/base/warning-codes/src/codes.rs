@@ -31,6 +31,9 @@ warning_codes! {
         PathDown = "path-down", Warning,
             "A running server cannot reach a running metadata server, so a failover may fail. Check the network and the \
              [firewalls](ports.md) between their hosts.";
+        PathUnstable = "path-unstable", Warning,
+            "The path from a server to the metadata leader has stalled three times in two minutes. Check that network for \
+             lost packets and for overload.";
         HostDown = "host-down", CriticalIfUnavailable,
             "Nothing on the host responds. Start it, or let another one join and run `host remove`.";
         CsError = "cs-error", Critical,

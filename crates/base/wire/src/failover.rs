@@ -135,6 +135,8 @@ pub struct FailoverReport {
     pub is_complete: bool,
     pub risks: Vec<PathRisk>,
     pub preference: Option<Preference>,
+    /// The servers whose path to the sender has stalled repeatedly, up to [`REPORTED_PATHS_MAX`].
+    pub unstable: Vec<NodeId>,
 }
 
 impl FailoverReport {

@@ -73,6 +73,27 @@ fn the_preferred_site_continues_and_broken_links_are_named() -> Result<()> {
     steps.into_iter().try_for_each(|step| step(&mut o)).inspect_err(|_| print_diagnosis(&mut o))
 }
 
+#[test]
+fn a_link_that_stalls_again_and_again_is_named() -> Result<()> {
+    if !has_root() {
+        return Ok(());
+    }
+    let files = Fixture::new("unstable-link");
+    let mut o = Operator::with_system_directories(program(), &files.path(""), 3)?;
+    prefer_second_site(&mut o)?;
+    for _ in 0..12 {
+        o.hosts.set_partition([&[1], &[2]], true)?;
+        std::thread::sleep(std::time::Duration::from_millis(2800));
+        o.hosts.set_partition([&[1], &[2]], false)?;
+        std::thread::sleep(std::time::Duration::from_secs(4));
+        if o.run_ok(2, "pstorage status || true")?.contains("[path-unstable]") {
+            return await_warning(&mut o, 2, "path-unstable");
+        }
+    }
+    print_diagnosis(&mut o);
+    anyhow::bail!("`status` has not mentioned the stalls")
+}
+
 fn await_leader_in_second_site(o: &mut Operator) -> Result<()> {
     await_status(o, 1, r#".sites | .preferred.state == "leading" and [.sites[].has_leader] == [false, true]"#)
 }

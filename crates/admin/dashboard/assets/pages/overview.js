@@ -16,7 +16,7 @@ export const LEVELS = {
 };
 /** The page that shows more about a warning, by its code. */
 const RELATED_PAGES = [
-  [/^(host-|cs-|mds-|node-|too-few-cs|maintenance|no-quorum|cut-off|path-down|space-low|full|waiting-for-space|outgrown)/, "hosts", "the hosts"],
+  [/^(host-|cs-|mds-|node-|too-few-cs|maintenance|no-quorum|cut-off|path-|space-low|full|waiting-for-space|outgrown)/, "hosts", "the hosts"],
   [/^domains-not-strict/, "settings", "the settings"],
   [/^site-/, "hosts", "the sites"],
   [/^backup-/, "backups", "the backups"],

@@ -8,6 +8,7 @@ mod paths;
 mod planner;
 mod preference;
 mod reports;
+mod stalls;
 mod succession;
 
 pub(crate) use preference::request_preference;

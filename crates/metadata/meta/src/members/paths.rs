@@ -3,6 +3,7 @@
 //!
 //! Every metadata server keeps this record. A new leader then has it at once, and a follower can tell a host why it reaches no leader.
 
+use super::stalls::Stalls;
 use crate::context::Context;
 use host::node::Effects;
 use replica::probes::{PROBE_INTERVAL, Prober};
@@ -36,18 +37,21 @@ pub(crate) struct Paths {
     findings: BTreeMap<NodeId, Findings>,
     /// The paths that a server lists as unreachable while both ends run, and since when.
     suspected: BTreeMap<Path, Nanos>,
+    stalls: Stalls,
     next_check: Nanos,
 }
 
 impl Paths {
     /// Sends this server's probes when they are due.
     pub fn step(&mut self, cx: &Context, fx: &mut Effects) {
+        self.stalls.on_turn(cx.now);
         if self.prober.is_due(cx.now) {
             self.send_probes(cx, fx);
         }
         if cx.now >= self.next_check {
             self.next_check = cx.now + PROBE_INTERVAL;
             self.check(cx.id, cx.now);
+            self.stalls.forget_silent_servers(cx.now);
         }
     }
 
@@ -74,6 +78,7 @@ impl Paths {
             NodeId::Cs(_) => Vec::new(),
             NodeId::Mds(_) | NodeId::Client(_) => return,
         };
+        self.stalls.on_probe(cx.now, from);
         let (reached, unreachable) = (known(&probe.reached), known(&probe.unreachable));
         self.record(cx.now, from, Probe { reached, unreachable, cut_off, padding: Vec::new() });
     }
@@ -106,6 +111,11 @@ impl Paths {
     /// Returns the paths that are broken although both ends run.
     pub fn broken(&self, now: Nanos) -> impl Iterator<Item = Path> {
         self.suspected.iter().filter(move |(_, since)| now.since(**since) >= CONFIRMATION_TIME).map(|(path, _)| *path)
+    }
+
+    /// Returns the servers whose path to this one has stalled repeatedly.
+    pub fn unstable(&self, now: Nanos) -> impl Iterator<Item = NodeId> {
+        self.stalls.unstable(now)
     }
 
     pub fn has_suspected(&self) -> bool {

@@ -82,6 +82,7 @@ impl RiskAssessor {
             links_down: links_down.into_iter().collect(),
             broken,
             cut_off: own_paths.flatten().filter(|server| *server != me).collect(),
+            unstable: paths.unstable(cx.now).take(REPORTED_PATHS_MAX).collect(),
             ..FailoverReport::default()
         };
         if !cx.is_leader() {

@@ -5,7 +5,7 @@ use testkit::tools::workspace;
 use warning_codes::WarningCode;
 
 /// The codes that a test outside this soak provokes, follows and sees clear, with its file below `tests/e2e`.
-const TESTED_ELSEWHERE: [(&str, &str); 12] = [
+const TESTED_ELSEWHERE: [(&str, &str); 13] = [
     ("rise-waiting", "tests/servers/hosts.rs"),
     ("no-site", "tests/servers/sites.rs"),
     ("site-at-risk", "tests/servers/sites.rs"),
@@ -13,6 +13,7 @@ const TESTED_ELSEWHERE: [(&str, &str); 12] = [
     ("site-link-down", "tests/servers/sites.rs"),
     ("site-not-leading", "tests/servers/sites.rs"),
     ("path-down", "tests/servers/sites.rs"),
+    ("path-unstable", "tests/servers/sites.rs"),
     ("cut-off", "tests/servers/sites.rs"),
     ("power-loss", "tests/volumes/power_cut.rs"),
     ("ha-unreadable", "tests/servers/status_faults/warnings/unreadable.rs"),
