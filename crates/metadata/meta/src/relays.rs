@@ -4,9 +4,10 @@
 use crate::context::Context;
 use host::node::Effects;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use types::{Incarnation, MdsId, Nanos, NodeId};
 use wire::Msg;
-use wire::coordination::CoordinationMsg;
+use wire::coordination::{CoordinationMsg, NodeIdentity};
 use wire::ha::HaMsg;
 use wire::hello::Features;
 use wire::node_relay::{NodeMsg, NodeRelay};
@@ -129,17 +130,23 @@ impl Routes {
         if cx.time_as_leader() < TERM_MIN || cx.now < self.next_transfer {
             return None;
         }
-        let found =
-            cx.state.coordination().nodes.iter().filter(|(_, node)| node.is_online()).find_map(|(_, node)| {
-                let route = self.routes.get(&node.agent)?;
-                let is_lasting =
-                    route.heard.since(route.since) >= TRANSFER_AFTER && cx.now.since(route.heard) < ROUTE_HOLD;
-                Some((
-                    node.identity.name.as_str(),
-                    route.via.filter(|via| is_lasting && is_voter(*via) && !is_witness(*via))?,
-                ))
-            })?;
+        let nodes = cx.state.coordination().nodes.iter();
+        let found = nodes.filter(|(_, node)| node.is_online()).find_map(|(_, node)| {
+            let route = self.routes.get(&node.agent)?;
+            let is_lasting = route.heard.since(route.since) >= TRANSFER_AFTER && cx.now.since(route.heard) < ROUTE_HOLD;
+            if !is_lasting || is_on_witness_host(cx, &node.identity) {
+                return None;
+            }
+            Some((node.identity.name.as_str(), route.via.filter(|via| is_voter(*via) && !is_witness(*via))?))
+        })?;
         self.next_transfer = cx.now + TERM_MIN;
         Some(found)
     }
+}
+
+/// Such a node runs no guests and has no disks, so it is no reason to take the leadership from a site.
+fn is_on_witness_host(cx: &Context, node: &NodeIdentity) -> bool {
+    let is_local = |address: &str| address.parse::<SocketAddr>().is_ok_and(|own| node.addresses.contains(&own.ip()));
+    let mut local = cx.state.members().filter(|(_, member)| is_local(&member.addr)).peekable();
+    local.peek().is_some() && local.all(|(id, _)| cx.state.sites().is_witness(id))
 }

@@ -132,6 +132,12 @@ fn cut_paths_to_witness(o: &mut Operator) -> Result<()> {
     o.run_ok(2, "pstorage config set mds.alloc.sites=1")?;
     o.hosts.set_partition([&[1], &[3]], false)?;
     await_event(o, "the link between site a and the witness works again")?;
+    await_redundancy(o)?;
+
+    // The agent of the witness needs no storage, so the leadership does not follow it.
+    o.hosts.set_partition([&[2], &[3]], true)?;
+    await_status(o, 2, r#".paths.links_down == [["b", "witness"]] and .sites.preferred.state == "leading""#)?;
+    o.hosts.set_partition([&[2], &[3]], false)?;
     await_redundancy(o)
 }
 

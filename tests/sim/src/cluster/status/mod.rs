@@ -17,7 +17,6 @@ use crate::run::Outcome;
 use crate::trace::Sink;
 use crate::world::S;
 use facts::Observer;
-use failures::Failure;
 use session::monitor::Snapshot;
 use std::cell::RefCell;
 use std::rc::Rc;
