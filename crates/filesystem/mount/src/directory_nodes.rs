@@ -147,13 +147,19 @@ impl DirectoryNodes {
         self.add_lookup(ino.0, Some(place));
     }
 
+    /// Records that a rename has reached the mount. Whether it succeeds or not, its aliases have served their purpose.
+    pub fn retire_aliases(&mut self, places: [Place; 2]) {
+        for node in places.iter().filter_map(|place| self.by_place.get(place)) {
+            self.aliases.entry(*node).and_modify(|alias| alias.is_retired = true);
+        }
+    }
+
     /// Records that the kernel has moved the dentries of its own rename.
     pub fn on_renamed(&mut self, [from, to]: [Place; 2], is_exchange: bool) {
         let moved = self.by_place.remove(&from).map(|node| (node, to));
         let replaced = self.by_place.remove(&to).map(|node| (node, from));
         for (node, place) in moved.into_iter().chain(replaced.filter(|_| is_exchange)) {
             self.set_place(node, Some(place));
-            self.aliases.entry(node).and_modify(|alias| alias.is_retired = true);
         }
     }
 
@@ -230,6 +236,7 @@ mod tests {
         let Found::Alias(alias) = nodes.on_lookup(JOB, under(3), THREAD, NOW) else { panic!("no alias") };
         assert!(nodes.has_alias(JOB) && nodes.inode(alias) == JOB);
         assert_eq!(nodes.on_lookup(JOB, under(3), THREAD + 1, NOW), Found::Alias(alias));
+        nodes.retire_aliases([under(3), under(4)]);
         nodes.on_renamed([under(3), under(4)], false);
         for lookup in ["revalidation", "new lookup"] {
             assert_eq!(nodes.on_lookup(JOB, under(4), THREAD, NOW), Found::Moved, "{lookup}");

@@ -130,6 +130,7 @@ impl FileSystem {
                 let to_node = self.settings.swap_root(new_parent);
                 let to_parent = self.directory_nodes.inode(to_node);
                 let places = [self.directory_nodes.place(r.unique, parent, name), Place::new(to_node, new_name)];
+                self.directory_nodes.retire_aliases(places);
                 let target = self.recent.get(to_parent, new_name).filter(|_| mode.replaces());
                 let keep = mode.replaces() && self.may_be_open(target);
                 let (from, to) = ((parent, name.to_vec()), (to_parent, new_name.to_vec()));
