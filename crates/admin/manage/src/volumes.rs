@@ -140,7 +140,11 @@ impl Volumes<'_> {
     pub fn set(&self, name: &str, settings: &Settings) -> Result<VolumeFile> {
         self.0.with_link(|link| {
             ensure_as!(InvalidInput, !settings.is_empty(), "nothing to change; see `pstorage volume set --help`");
-            let file = volumes::get_for_change(link, name)?;
+            // A command that holds the lock may be waiting for just this change, because it lowers the minimum.
+            let file = match settings.has_only_replicas() {
+                true => volumes::get(link, name)?,
+                false => volumes::get_for_change(link, name)?,
+            };
             settings.apply_to_data(link, &file, self.0.observer())?;
             if !settings.layout.is_empty() {
                 let entry = Location { path: name, inode: Some(file.ino) }.entry(link)?;
@@ -264,6 +268,11 @@ impl Settings {
     /// Whether it changes nothing.
     pub fn is_empty(&self) -> bool {
         self.layout.is_empty() && Settings { layout: Change::default(), ..*self } == Settings::default()
+    }
+
+    fn has_only_replicas(&self) -> bool {
+        let layout = Change { replicas: self.layout.replicas, ..Change::default() };
+        *self == Settings { layout, ..Settings::default() }
     }
 
     /// For a file that has neither a name nor content.

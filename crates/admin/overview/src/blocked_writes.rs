@@ -19,7 +19,7 @@ pub(crate) fn warning(advice: Advice) -> Option<Warning> {
         return None;
     }
     let step = Step::SetReplicas((report.norm, 1));
-    let mut how = format!("{} for a file", advice.run(&step));
+    let mut how = format!("{} for a file, with its own first number", advice.run(&step));
     let volumes = Vec::from_iter(advice.snapshot.volumes.iter().flatten().filter(|v| is_blocked(advice.snapshot, v)));
     if let Some(volume) = volumes.first() {
         let arguments = format!("volume set {} --replicas {}:1", quote(&name_of(volume)), volume.layout.norm);

@@ -94,10 +94,13 @@ fn run_reports(c: &ManualCluster) -> Result<()> {
 
 #[test]
 fn a_blocked_write_stops_no_read_and_a_lower_minimum_ends_it() -> Result<()> {
-    let (c, mut guest) = block_a_write("progress-lower-min")?;
+    let (mut c, mut guest) = block_a_write("progress-lower-min")?;
     run_reports(&c)?;
     read_beside_the_write(&mut guest, SECOND_CHUNK)?;
     read_beside_the_write(&mut guest, MIB as u64)?;
+    // It waits for the write, and holds the volume's lock meanwhile.
+    c.spawn_command("resize", c.command("volume resize vm --size 4G"))?;
+    std::thread::sleep(std::time::Duration::from_secs(1));
     c.ok("volume set vm --replicas 3:1")?;
     ensure!(guest.receive()?.0 == BLOCKED_WRITE);
     ensure!(guest.run(Request::Read { offset: 0, length: BLOCK as u32 })? == pattern(1, BLOCK));

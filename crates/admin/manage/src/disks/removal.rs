@@ -123,7 +123,9 @@ fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, off
     );
 
     let held = |host: Option<&str>| -> u64 {
-        leaving.iter().filter(|disk| host.is_none_or(|host| disk.host() == host)).map(|d| d.server.allocated).sum()
+        // A server that is down keeps its last figure, also after its replicas have been rebuilt elsewhere.
+        let holding = leaving.iter().filter(|disk| disk.server.copies > 0);
+        holding.filter(|disk| host.is_none_or(|host| disk.host() == host)).map(|d| d.server.allocated).sum()
     };
     // Without a spare host, replicas can only move to other disks of the same one.
     let confined = free_by_host.iter().filter(|_| is_spread_over_hosts && free_by_host.len() <= replicas);
@@ -180,6 +182,17 @@ mod tests {
             ..CsReport::default()
         };
         (0..).zip(hosts.split(' ')).map(|pair| Disk { server: server(pair), record: None }).collect()
+    }
+
+    #[test]
+    fn a_dead_disk_whose_replicas_are_rebuilt_needs_no_space() {
+        let layout = Layout { norm: 3, domain: 1, ..Layout::default() };
+        let allows = |all: &[Disk]| is_removable(all, &[CsId(0)], None, &layout, 0, None, &SitesReport::default());
+        let mut all = disks("A b c d");
+        all.iter_mut().for_each(|disk| disk.server.free = 1);
+        assert!(!allows(&all));
+        all[0].server.copies = 0;
+        assert!(allows(&all));
     }
 
     #[test]

@@ -135,6 +135,7 @@ pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
         files::accept_loss(at, selection, zeros, &Terminal::default().assuming_yes(a.yes))?;
     match a.json {
         true => println!("{}", json!({ "readable": readable, "lost": left.iter().map(file_json).collect::<Value>() })),
+        false if readable == 0 => println!("No file has become readable."),
         false if readable == 1 => println!("1 file is readable again. `metadata report` lists it."),
         false => println!("{readable} files are readable again. `metadata report` lists them."),
     }
