@@ -150,8 +150,12 @@ impl Definition {
 
     /// Returns what the backups leave out within their directories.
     pub fn exclusions(&self) -> Result<Exclusions, InvalidExclusion> {
-        let within = self.exclude.iter().filter(|path| is_path(path) && !self.is_about_members(path));
-        Exclusions::new(&Vec::from_iter(within.map(String::as_str)), &Vec::from_iter(self.directories()))
+        Exclusions::new(&Vec::from_iter(self.excluded_paths()), &Vec::from_iter(self.directories()))
+    }
+
+    /// Returns the patterns that leave out files within the selected directories.
+    pub fn excluded_paths(&self) -> impl Iterator<Item = &str> {
+        self.exclude.iter().map(String::as_str).filter(|path| is_path(path) && !self.is_about_members(path))
     }
 
     /// Returns the patterns for directories.

@@ -148,8 +148,10 @@ impl Work<'_> {
         }
 
         let newest = results.created.last().or(series.0.last()).cloned();
+        // A backup lists the records of damage anyway, which saves a healthy target a request.
+        let may_have_damage = results.created.last().is_none_or(Backup::has_seen_damage);
         all.append(&mut results.created);
-        let deleted = self.delete_expired(&target, &mut all, &selected);
+        let deleted = self.delete_expired(&target, &mut all, &selected, may_have_damage);
         self.control.count(|totals| totals.requests = target.requests() - earlier_requests);
         *open = Some(OpenTarget { target, newest });
         let is_full = results.is_full;
@@ -242,14 +244,20 @@ impl Work<'_> {
         })
     }
 
-    fn delete_expired(&self, target: &Target, all: &mut [Backup], selected: &Selected) -> Option<Result<u32, String>> {
+    fn delete_expired(
+        &self,
+        target: &Target,
+        all: &mut [Backup],
+        selected: &Selected,
+        may_have_damage: bool,
+    ) -> Option<Result<u32, String>> {
         if self.schedule.definition.retention.is_none() {
             return Some(Ok(0));
         } else if self.control.is_cancelled() {
             return None;
         }
         self.control.begin("deleting expired backups".into());
-        match self.try_delete_expired(target, all, selected) {
+        match self.try_delete_expired(target, all, selected, may_have_damage) {
             Ok(count) => {
                 self.control.count(|totals| totals.expired = count);
                 Some(Ok(count))
@@ -259,10 +267,16 @@ impl Work<'_> {
         }
     }
 
-    fn try_delete_expired(&self, target: &Target, all: &mut [Backup], selected: &Selected) -> Result<u32> {
-        let (Schedule { name, definition, runs, .. }, now) = (self.schedule, self.clock.now());
-        // A `backup verify` that finds damage requests a verification by the schedule, so other runs can save the request.
-        if runs.maintenance.damage.is_some() || definition.verify_requested > runs.maintenance.verified {
+    fn try_delete_expired(
+        &self,
+        target: &Target,
+        all: &mut [Backup],
+        selected: &Selected,
+        may_have_damage: bool,
+    ) -> Result<u32> {
+        let Schedule { name, definition, .. } = self.schedule;
+        let now = self.clock.now();
+        if may_have_damage {
             target.mark_unrestorable(all)?;
         }
         let old = Vec::from_iter(selected.expired(name, definition, all, now).iter().map(|backup| backup.id));

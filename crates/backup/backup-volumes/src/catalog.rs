@@ -17,6 +17,8 @@ use types::{ClusterId, InodeId};
 pub(crate) const CLUSTER_TAG: &str = "pstorage-cluster/";
 pub(crate) const CLUSTER_ID_TAG: &str = "pstorage-cluster-id/";
 pub(crate) const SCHEDULE_TAG: &str = "pstorage-schedule/";
+/// The tag of a backup of directories that was made with exclusions.
+pub(crate) const EXCLUSIONS_TAG: &str = "pstorage-exclusions";
 pub(crate) const SHORT_ID_LEN: usize = 8;
 /// A pack with less unused space is not worth downloading and uploading again.
 const UNUSED_PERCENT_MAX: u8 = 25;

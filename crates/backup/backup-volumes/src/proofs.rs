@@ -40,9 +40,9 @@ impl Series {
 }
 
 impl Target {
-    /// Like [`Self::list`], and also sets [`Backup::proved`].
+    /// Like [`Self::list`], and also sets [`Backup::proved`] and [`Backup::is_unrestorable`].
     pub fn list_with_proofs(&self) -> Result<Vec<Backup>> {
-        let mut all = self.list()?;
+        let mut all = self.list_for_retention()?;
         self.repository.read_log().map_err(classify)?.annotate(&mut all);
         Ok(all)
     }

@@ -113,6 +113,16 @@ impl VolumeBackup {
         self.image.size()
     }
 
+    /// Fails for a backup whose content is probably wrong, unless the user accepts damage.
+    fn check_trusted(&self) -> Result<()> {
+        anyhow::ensure!(
+            self.image.doubt().is_none() || self.options.on_damage == OnDamage::Continue,
+            "backup {} may have wrong data; restore an earlier one with --backup, or this one with --salvage",
+            short_id(self.backup.id)
+        );
+        Ok(())
+    }
+
     /// Creates the volume `name`, which appears only once it is complete. Cipher text is copied as it is.
     pub fn restore(
         &self,
@@ -123,6 +133,7 @@ impl VolumeBackup {
         resumption: Resumption,
         observer: &dyn Observer,
     ) -> Result<(VolumeFile, Losses)> {
+        self.check_trusted()?;
         let mut link = Link::open_gateway(at, CONNECT_TIMEOUT, &format!("restore {name}"))?.with_local(true);
         check_free(&mut link, name)?;
         let unfinished = match resumption {
@@ -221,6 +232,7 @@ impl VolumeBackup {
 
     /// Creates a raw, sparse image with the plain text. It appears only once it is complete.
     pub fn restore_to_file(&self, path: &Path, observer: &dyn Observer) -> Result<Losses> {
+        self.check_trusted()?;
         let cipher = self.cipher()?;
         let file = PartialFile::open(path, self.size()).map_err(classify)?;
         let result = match &cipher {

@@ -67,7 +67,11 @@ fn needed<'a>(policy: &Policy, name: &str, history: &[&'a Backup], now: u64) -> 
     let good = Vec::from_iter(history.iter().copied().filter(|backup| !is_suspect(backup, name)));
     let is_young = |backup: &&Backup| now.saturating_sub(seconds(backup.time)) < policy.minimum_age;
     let mut needed = Vec::from_iter(history.iter().copied().filter(is_young));
-    for backups in [history, &good[..]] {
+    let restorable = Vec::from_iter(history.iter().copied().filter(|backup| !backup.is_unrestorable));
+    // restic rewrites the intact backups together with the others, and only a verification tells them apart.
+    let after_last_good = restorable.iter().copied().rev().take_while(|backup| is_suspect(backup, name));
+    needed.extend(after_last_good.filter(|backup| backup.is_rewritten));
+    for backups in [history, &restorable[..], &good[..]] {
         needed.extend(kept_by(policy, backups, now, |backup| backup.time));
         // The writer chooses a backup's time, but the target's clock says when it was stored. A backup with a false date thus
         // cannot take the place of one from another period. That clock may be ahead, so none of its times is in the future.
@@ -164,8 +168,7 @@ mod tests {
     #[test]
     fn suspect_backups_never_displace_the_last_good_one() {
         type AddFlaw = fn(&mut Backup);
-        let flaws: [(&str, AddFlaw); 5] = [
-            ("v", |backup| backup.is_rewritten = true),
+        let flaws: [(&str, AddFlaw); 4] = [
             ("v", |backup| backup.is_unrestorable = true),
             ("v", |backup| backup.tags.push(damage_tag("v"))),
             ("/d", |backup| backup.directories[0].damaged = 1),
@@ -181,6 +184,25 @@ mod tests {
             assert_eq!(expired_numbers(&[good(1), good(2), suspect(3), suspect(4)]), [1, 3], "{name}");
             assert_eq!(expired_numbers(&[good(1), suspect(2), good(3)]), [1, 2], "{name}");
         }
+    }
+
+    #[test]
+    fn rewritten_backups_stay_until_there_is_a_newer_good_one() {
+        let mut all = Vec::from_iter((1..=4).map(|number| backup(number, 1, "v", 10)));
+        all.iter_mut().for_each(|backup| backup.is_rewritten = true);
+        assert_eq!(expired_numbers(&all), [0; 0]);
+        all[1].is_unrestorable = true;
+        all[3].is_unrestorable = true;
+        assert_eq!(expired_numbers(&all), [2]);
+        all.push(backup(5, 1, "v", 10));
+        assert_eq!(expired_numbers(&all), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn an_incomplete_backup_outlasts_a_newer_one_that_cannot_be_restored() {
+        let mut all = [1, 2, 3].map(|number| tagged(backup(number, 1, "/d", 10), incomplete_tag("/d")));
+        all[2].is_unrestorable = true;
+        assert_eq!(expired_numbers(&all), [1]);
     }
 
     #[test]

@@ -271,7 +271,7 @@ impl Target {
 
     /// Returns the backup with this id, or else the newest of the volume or path.
     pub(crate) fn select(&self, name: &str, id: Option<&str>) -> Result<Backup> {
-        let all = self.list()?;
+        let all = self.list_for_retention()?;
         let choice = self.choice(&all, name, id);
         let chosen = match choice.newest() {
             Ok(chosen) => chosen,

@@ -254,7 +254,7 @@ impl Targets {
     pub fn refresh_copies(&self) -> Result<()> {
         self.with_link(CONNECT_TIMEOUT, |link| {
             let shared = cluster_records::all(link)?;
-            copies::refresh(link.at.name()?, link.cluster, &shared)
+            refresh_copies(link, &shared)
         })
     }
 
@@ -284,7 +284,13 @@ impl Targets {
         if let Some((name, record)) = name.zip(own) {
             return Target::open(name, record, false, self.observer.clone());
         }
-        let (all, shared) = self.all()?;
+        let (mut all, shared) = self.all()?;
+        if let Some(name) = name.filter(|name| !all.contains_key(*name))
+            && let Some(record) = copies::all(self.cluster_name()).remove(name)
+        {
+            self.observer.note(&format!("the cluster does not have target `{name}`, so this host's copy is used"));
+            all.insert(name.into(), record);
+        }
         let (name, record) = choose(all, name)?;
         Target::open(&name, record, shared.contains(&name), self.observer.clone())
     }
@@ -358,7 +364,7 @@ impl Targets {
         let read = |link: &mut Link| {
             let shared = cluster_records::all(link)?;
             // The directory may be read-only. The scheduler reports that.
-            _ = copies::refresh(link.at.name()?, link.cluster, &shared);
+            _ = refresh_copies(link, &shared);
             Ok(shared)
         };
         let mut shared = BTreeMap::new();
@@ -397,6 +403,11 @@ impl Targets {
         let result = work(&mut link)?;
         link.close().map(|()| result)
     }
+}
+
+fn refresh_copies(link: &mut Link, shared: &BTreeMap<String, Record>) -> Result<()> {
+    let removed = cluster_records::removed(link)?;
+    copies::refresh(link.at.name()?, link.cluster, shared, &removed)
 }
 
 /// Says that a known target has no repository, and what usually causes that.

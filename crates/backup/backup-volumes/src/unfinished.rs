@@ -47,6 +47,13 @@ fn fingerprint(link: &mut Link, &VolumeFile { ino, size, .. }: &VolumeFile) -> R
     Ok(Id::of(&serde_json::to_vec(&(size, layout, mode.name(), xattrs))?).to_string().into())
 }
 
+/// Once an encrypted file has a name, the leader lets only the holder of a lock write it.
+fn lock_file(link: &mut Link, ino: InodeId) -> Result<()> {
+    let is_locked = volumes::lock(link, ino, CHANGE_LOCK, RELEASE_TIMEOUT)?.is_ok();
+    ensure_as!(Busy, is_locked, "another command uses the file of the interrupted restore; try again in a minute");
+    Ok(())
+}
+
 impl Unfinished {
     /// Returns `None` if the directory does not exist, or another restore has it.
     fn try_lock(link: &mut Link, volume: &str) -> Result<Option<Unfinished>> {
@@ -103,6 +110,8 @@ impl Unfinished {
     ) -> Result<Option<VolumeFile>> {
         let Some(earlier) = self.file(link)? else { return Ok(None) };
         if files::xattr(link, self.ino, FINGERPRINT_XATTR)? == Some(fingerprint(link, new)?) {
+            lock_file(link, earlier.ino)?;
+            attachment::allow_maintenance(link, earlier.ino)?;
             return Ok(Some(VolumeFile { name: new.name.clone(), ..earlier }));
         }
         observer.warn(&format!(
@@ -116,6 +125,7 @@ impl Unfinished {
     /// Makes a new file outlive this session.
     pub fn keep(&self, link: &mut Link, file: &VolumeFile) -> Result<()> {
         link.meta(MetaOp::Setattr { ino: file.ino, set: SetAttr { size: Some(file.size), ..SetAttr::default() } })??;
+        lock_file(link, file.ino)?;
         let value = fingerprint(link, file)?;
         files::set_xattr(link, self.ino, FINGERPRINT_XATTR, Some(value))?;
         link.meta(MetaOp::Link { ino: file.ino, parent: self.ino, name: FILE_NAME.into() })?.map_err(creation_error)?;

@@ -156,6 +156,11 @@ pub fn backup(at: &ClusterSpec, a: &BackupArgs) -> Result<()> {
             let target = target.open(at, Arc::default())?;
             let all = target.list_with_proofs()?;
             let shown = filter.filter(at, &target).apply(&all, volume.as_deref())?;
+            if all.is_empty() && !target.list_untagged()?.is_empty() {
+                eprintln!(
+                    "pstorage: warning: restic has removed the tags of the backups; `restic snapshots` shows their ids"
+                );
+            }
             let json = json!({ "backups": list_json(&shown) });
             match ids {
                 true => output.lines(json, shown.iter().map(|backup| backup.id.to_string())),
@@ -238,6 +243,7 @@ fn labelled_table<'a>(all: &'a [Backup], labels: &Labels<'a>) -> Table {
         let size = sizes.fold(0, u64::saturating_add);
         let names = names_in(backup);
         let mark = |name| match (is_damaged(backup, name), is_incomplete(backup, name)) {
+            _ if backup.is_unrestorable => " (cannot be restored)",
             (false, false) => "",
             (true, false) => " (damaged)",
             (false, true) => " (incomplete)",

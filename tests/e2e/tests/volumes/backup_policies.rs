@@ -188,3 +188,22 @@ fn a_parent_is_restored_from_the_backups_of_its_subdirectories() -> Result<()> {
     c.refused("backup restore /staff --as /restored", "1 of the 2 directories")?;
     c.verify("/restored/bob/file", b"bob/file\n")
 }
+
+#[test]
+fn a_backup_whose_restore_has_failed_displaces_no_good_one() -> Result<()> {
+    let mut c = start("policy-failed-restore", 1, "1:1")?;
+    start_scheduler(&mut c, "h1")?;
+    c.sh("head -c 1M /dev/urandom | pstorage volume import db -
+         pstorage backup schedule set s db --every 365d --keep 2; pstorage backup schedule run s")?;
+    let newest = "pstorage backup list --ids | tail -n 1";
+    let good = c.sh(newest)?;
+    c.sh("find nas/data -type f >old; head -c 1M /dev/urandom >noise")?;
+    io(&c, "db", &["write -s noise 0 1M"])?;
+    c.sh("pstorage backup schedule run s; pack=$(find nas/data -type f -size +500k | grep -vFf old); chmod u+w $pack
+         dd if=/dev/zero of=$pack bs=4k seek=50 count=1 conv=notrunc status=none")?;
+    c.refused("backup restore db --as copy", "damaged")?;
+    io(&c, "db", &["write -P 0 0 1M"])?;
+    c.ok("backup schedule run s")?;
+    ensure!(c.ok("backup list --ids")?.contains(&good));
+    Ok(())
+}

@@ -37,7 +37,12 @@ fn a_schedule_proves_its_backups_readable_and_finds_decay() -> Result<()> {
     wait_until("the warning", TIMEOUT, || {
         c.ok("backup schedule show t").is_ok_and(|shown| shown.contains("[backup-damaged]"))
     })?;
-    assert_eq!(c.json("backup schedule show t")?["unproved"], 1);
+
+    // The schedule repairs the damage by itself, so the loss of a proof shows reliably only without it.
+    c.kill("h1")?;
+    c.sh("for pack in $(find nas/data -type f -size +500k); do truncate -s 100k $pack; done
+          ! pstorage backup verify --read-back 100")?;
+    ensure!(c.ok("backup list")?.contains("v (cannot be restored)"));
     ensure!(c.json("backup list --by-volume")?["volumes"][0]["newest_proved"].is_null());
     Ok(())
 }

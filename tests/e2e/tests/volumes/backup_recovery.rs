@@ -24,15 +24,20 @@ fn start_restore(c: &mut ManualCluster, arguments: &str, written: &str) -> Resul
     Ok(())
 }
 
-/// Replaces the data in the target's largest pack with zeros.
+/// Replaces the data in the target's largest pack with zeros. Its ends stay, because one has the description of the image.
 fn destroy_largest_pack(c: &ManualCluster) -> Result<()> {
     c.sh("pack=$(ls -S nas/data/*/* | head -n 1); chmod u+w $pack
-          size=$(stat -c %s $pack); truncate -s 0 $pack; truncate -s $size $pack")
+          dd if=/dev/zero of=$pack bs=4k seek=1 count=$(($(stat -c %s $pack) / 4096 - 4)) conv=notrunc")
         .map(drop)
 }
 
 fn lost_bytes(result: &Value) -> Result<u64> {
-    Ok(result["lost"].as_array().context("no ranges")?.iter().filter_map(|range| range["length"].as_u64()).sum())
+    Ok(result["lost"]
+        .as_array()
+        .with_context(|| format!("no ranges: {result}"))?
+        .iter()
+        .filter_map(|range| range["length"].as_u64())
+        .sum())
 }
 
 #[test]
@@ -123,7 +128,7 @@ fn a_killed_restore_of_a_volume_continues_with_what_is_missing() -> Result<()> {
     start_restore(&mut c, "v --as copy", written)?;
     c.kill("restore")?;
     c.sh(
-        "pstorage backup restore v --as copy 2>&1 | grep Continuing; ! pstorage fs ls /.volumes | grep restore
+        "pstorage backup restore v --as copy 2>log || { cat log >&2; false; }; grep Continuing log; ! pstorage fs ls /.volumes | grep restore
           qemu-img compare -f raw -F raw image 'nbd+unix:///copy?socket=nbd.sock'; pstorage volume delete copy --purge",
     )?;
 

@@ -91,7 +91,7 @@ fn only_the_snapshots_of_the_user_count_towards_the_limit() -> Result<()> {
     c.ok("volume snapshot below@own above@own")?;
     io(&c, "below", &["write -P 1 0 8M"])?;
     io(&c, "above", &["write -P 1 0 1M"])?;
-    c.spawn_command("backup", c.command("backup create alone below above --rate 1K"))?;
+    c.spawn_command("backup", c.command("backup create alone below above --rate 4K"))?;
     wait_until("the backup's snapshots", TIMEOUT, || snapshots(&c, "above").is_ok_and(|all| all.len() == 2))?;
     io(&c, "alone", &["write -P 2 0 4M"])?;
     io(&c, "below", &["write -P 2 0 4M"])?;

@@ -283,7 +283,9 @@ fn a_copy_reports_an_interrupted_promotion_until_it_is_complete_again() -> Resul
     // The rollback waits for the chunk server.
     west.kill("cs1")?;
     west.spawn_command("promote", west.command("mirror promote m --force"))?;
-    wait_for(&west, "the promotion", |shown| shown["state"] == "switching" || shown["state"] == "failing")?;
+    wait_for(&west, "the promotion", |shown| {
+        shown["state"] == "switching" || shown["problem"].to_string().contains("mirror promote")
+    })?;
     west.kill("promote")?;
     west.start("cs1")?;
     let shown = wait_for(&west, "the failure", |shown| shown["state"] == "failing")?;

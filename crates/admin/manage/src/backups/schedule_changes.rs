@@ -58,6 +58,8 @@ pub struct ScheduleChange {
     pub minimum_age: u64,
     /// What the schedule has selected until now, but no longer does. Those backups stay.
     pub deselected: Vec<String>,
+    /// The new exclusions within the directories of a schedule that exists. Its complete backups then expire in turn.
+    pub added_exclusions: Vec<String>,
     /// The backups that expire only because of the change, at once or at their minimum age. It is empty if
     /// [`Backups::set_schedule`] could not list the target, which causes a warning.
     pub expiring: Vec<Backup>,
@@ -116,7 +118,11 @@ fn tidy(pattern: &str) -> String {
 /// Returns the minimum age of a schedule for which none is given.
 fn inherited_minimum_age(link: &mut Link, old: Option<&Definition>, new: &Definition) -> anyhow::Result<u64> {
     let Some(policy) = &new.retention else { return Ok(0) };
-    if let Some(old) = old.filter(|old| old.retention.is_some()) {
+    // A policy with a count has needed no minimum age, so its value of 0 says nothing about the new policy.
+    let has_choice = |old: &&Definition| {
+        old.retention.as_ref().is_some_and(|policy| old.minimum_age > 0 || default_minimum_age(policy) > 0)
+    };
+    if let Some(old) = old.filter(has_choice) {
         return Ok(old.minimum_age);
     }
     match require_minimum_age(link) {
@@ -197,7 +203,9 @@ impl<'a> Plan<'a> {
             BTreeSet::from_iter(selected.names().into_iter().chain(metadata).map(String::from))
         };
         let before = self.old.as_ref().map(|(old, selected)| sources(old, selected)).unwrap_or_default();
+        let is_added = |path: &&str| old.is_some_and(|(old, _)| !old.exclude.iter().any(|known| known == path));
         ScheduleChange {
+            added_exclusions: self.new.excluded_paths().filter(is_added).map(String::from).collect(),
             volumes: self.selected.volumes.iter().map(|(name, _)| name.clone()).collect(),
             directories: self.selected.directories.iter().map(|(path, _)| path.clone()).collect(),
             minimum_age: self.new.minimum_age,
@@ -240,6 +248,12 @@ impl ScheduleChange {
             all.push(format!(
                 "schedule `{name}` exists, and this change ends its backups of {}. The earlier backups stay",
                 enumerate(self.deselected.iter().map(String::as_str))
+            ));
+        }
+        if !self.added_exclusions.is_empty() {
+            all.push(format!(
+                "with this change, the backups of schedule `{name}` lack {}. The earlier ones expire as usual",
+                enumerate(self.added_exclusions.iter().map(String::as_str))
             ));
         }
         if let Some((first, last)) = self.expiring.first().zip(self.expiring.last()) {

@@ -257,7 +257,7 @@ pub fn preview(
     let preview = || Ok(call.cluster.backups().preview_schedule(&at.schedule, &options)?);
     let change = backup_targets::within_timeout(&call, &target, preview)?;
     let warnings = [change.warnings(&at.schedule), call.monitor.status().warnings].concat();
-    let ScheduleChange { volumes, directories, minimum_age: keep_within, deselected, expiring } = change;
+    let ScheduleChange { volumes, directories, minimum_age: keep_within, deselected, expiring, .. } = change;
     let expiring = expiring.iter().map(Backup::from).collect();
     Ok(Remote(BackupSchedulePreview { volumes, directories, keep_within, deselected, expiring, warnings }))
 }

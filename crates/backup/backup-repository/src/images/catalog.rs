@@ -99,6 +99,11 @@ impl Backup {
         }
     }
 
+    /// Whether the target had records of damage when the backup was made.
+    pub fn has_seen_damage(&self) -> bool {
+        !self.avoided.is_empty()
+    }
+
     /// The digest that an image had when it was backed up.
     pub(crate) fn layout(&self, image: &str) -> Option<Id> {
         self.seal.as_ref()?.layout(image)

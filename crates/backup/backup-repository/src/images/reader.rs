@@ -10,6 +10,7 @@ use crate::integrity::check::{check_backup, load_image};
 use crate::integrity::lineage::Lineage;
 use crate::options::require;
 use crate::parallel::Shared;
+use crate::storage::damage::Records;
 use crate::storage::index::RetainedIndex;
 use crate::storage::store::Store;
 use crate::{Backup, Error, Id, Monitor, Result, Unmonitored};
@@ -135,6 +136,9 @@ impl ImageReader {
 fn find_altered_ancestor(store: &Store, session: &ReadSession, monitor: &dyn Monitor) -> Result<Option<Id>> {
     if !session.backup.may_inherit_damage() {
         return Ok(None);
+    }
+    if let Some(ancestor) = Records::list(store)?.damage.altered_ancestors.get(&session.backup.id) {
+        return Ok(Some(*ancestor));
     }
     let all = catalog::list(store, monitor)?.backups;
     let is_altered = |ancestor: &Backup| {

@@ -53,8 +53,9 @@ pub fn run(store: &Arc<Store>, max_unused_percent: u8, monitor: &dyn Monitor) ->
     let blobs = Blobs { store, index: &index, damaged_packs: &Shared::new(records.damage.packs.clone()) };
     let result = prune(blobs, &lock, &snapshots, max_unused_percent, monitor);
     let packs = blobs.damaged_packs.lock().clone();
+    let lasting = records.damage.lasting(|backup| snapshots.contains_key(backup));
     let (backups, cause) = match result {
-        Ok(report) => return records.replace(store, &Damage { packs, ..Damage::default() }).map(|()| report),
+        Ok(report) => return records.replace(store, &Damage { packs, ..lasting }).map(|()| report),
         Err(Error::PruneBlocked { backups, cause }) => (backups, cause),
         Err(error) if error.is_damage() => (Vec::new(), Box::new(error)),
         Err(error) => return Err(error),

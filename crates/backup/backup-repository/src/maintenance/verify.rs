@@ -102,13 +102,21 @@ pub fn run(store: &Arc<Store>, depth: Depth, monitor: &dyn Monitor) -> Result<Ve
     let losses = packs::run(blobs, depth, &records.damage.packs, &mut log, &mut report, monitor)?;
     let backups = check_snapshots(blobs, &snapshots, &losses, &mut log, &mut report, monitor)?;
     check_lineage(&backups, &mut report)?;
+    for (backup, ancestor) in records.damage.lasting(|backup| snapshots.contains_key(backup)).altered_ancestors {
+        report.unrestorable.entry(backup).or_insert(Error::AlteredParent(ancestor));
+    }
     for backup in backups.iter().filter(|backup| report.unrestorable.contains_key(&backup.id)) {
         log.roots.remove(&key(backup.tree));
     }
 
     // If the lock was lost, the findings may be the effects of pruning.
     lock.as_ref().map_or(Ok(()), Lock::confirm)?;
-    let found = blobs.damage(report.unrestorable.keys().copied());
+    let mut found = blobs.damage(report.unrestorable.keys().copied());
+    for (backup, error) in &report.unrestorable {
+        if let Error::AlteredParent(ancestor) = error {
+            found.altered_ancestors.insert(*backup, *ancestor);
+        }
+    }
     // The findings are worth reporting even if they cannot be recorded.
     report.is_damage_recorded = lock.is_some() && records.replace(store, &found).is_ok() && !report.is_healthy();
     let has_log = depth != Depth::Structure || !log_ids.is_empty();

@@ -45,7 +45,7 @@ impl Blobs<'_> {
     /// Describes the damage that has been found so far.
     pub fn damage(&self, backups: impl IntoIterator<Item = Id>) -> Damage {
         let (packs, index_files) = (self.damaged_packs.lock().clone(), self.index.damaged_file_ids());
-        Damage { packs, index_files, backups: backups.into_iter().collect() }
+        Damage { packs, index_files, backups: backups.into_iter().collect(), ..Damage::default() }
     }
 
     /// Passes on the result of reading from a pack.

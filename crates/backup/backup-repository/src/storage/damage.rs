@@ -8,7 +8,7 @@ use super::objects::Kind;
 use super::store::Store;
 use crate::{Error, Id, Result};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
@@ -18,6 +18,18 @@ pub struct Damage {
     pub index_files: BTreeSet<Id>,
     /// The backups that could not be restored. Without them, the loss of an index file would not result in a new record.
     pub backups: BTreeSet<Id>,
+    /// The backups that were built on an altered one, with that ancestor. Nothing else shows this once the ancestor is deleted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub altered_ancestors: BTreeMap<Id, Id>,
+}
+
+impl Damage {
+    /// Returns what stays true for as long as these backups exist.
+    pub fn lasting(&self, exists: impl Fn(&Id) -> bool) -> Damage {
+        let mut altered_ancestors = self.altered_ancestors.clone();
+        altered_ancestors.retain(|backup, _| exists(backup));
+        Damage { backups: altered_ancestors.keys().copied().collect(), altered_ancestors, ..Damage::default() }
+    }
 }
 
 /// The sum of all records.
@@ -51,7 +63,8 @@ impl Records {
         let mut records = Self::default();
         for &id in &ids {
             match store.load::<Damage>(Kind::Damage, id) {
-                Ok(Damage { packs, index_files, backups }) => {
+                Ok(Damage { packs, index_files, backups, altered_ancestors }) => {
+                    records.damage.altered_ancestors.extend(altered_ancestors);
                     records.damage.index_files.extend(index_files);
                     records.damage.packs.extend(packs);
                     records.damage.backups.extend(backups);
@@ -66,7 +79,7 @@ impl Records {
 
     /// Writes a record, unless these records cover the damage already.
     pub fn add(&self, store: &Store, found: &Damage) -> Result<()> {
-        let Damage { packs, index_files, backups } = &self.damage;
+        let Damage { packs, index_files, backups, .. } = &self.damage;
         if !(found.packs.is_subset(packs)
             && found.index_files.is_subset(index_files)
             && found.backups.is_subset(backups))

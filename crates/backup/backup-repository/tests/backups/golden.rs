@@ -67,6 +67,13 @@ fn what_restic_has_altered_or_release_0_4_has_built_on_it_is_reported() {
     assert_eq!([0, 5, 6].map(|number| open(number).unwrap().doubt().is_some()), [false, true, true]);
     repository.open_path(ids[2], "/d/a", &Unmonitored).unwrap();
     assert!(matches!(repository.open_path(ids[3], "/d", &Unmonitored), Err(Error::Altered(_))));
+
+    // The finding outlasts the altered ancestors.
+    repository.forget(&ids[..5], &Unmonitored).unwrap();
+    repository.prune(0, &Unmonitored).unwrap();
+    let report = repository.verify(Depth::Structure, &Unmonitored).unwrap();
+    assert!(ids[5..].iter().all(|id| matches!(report.unrestorable[id], Error::AlteredParent(_))));
+    assert!(open(6).unwrap().doubt().is_some());
 }
 
 #[test]

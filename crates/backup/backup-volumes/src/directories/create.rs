@@ -195,7 +195,10 @@ impl Job<'_> {
                     .map(|base| base.id),
             }
         });
-        let tags = self.origin.tags(self.at, cluster)?;
+        let mut tags = self.origin.tags(self.at, cluster)?;
+        if !self.target.exclusions.is_empty() {
+            tags.push(crate::catalog::EXCLUSIONS_TAG.into());
+        }
         let request = DirectoryRequest {
             source,
             directories: &Vec::from_iter(directories),

@@ -7,7 +7,7 @@
 use super::paths::{self, attr_of};
 use super::remote::Remote;
 use super::sink::ClusterSink;
-use crate::catalog::{is_incomplete, short_id};
+use crate::catalog::{EXCLUSIONS_TAG, is_incomplete, short_id};
 use crate::error::classify;
 use crate::progress::Observed;
 use crate::recovery::{Patience, RestoreOptions, classify_restore, is_worth_resuming};
@@ -66,6 +66,10 @@ impl Target {
                 "backup {} is incomplete, so files may be missing; `pstorage backup list {path}` shows which backups are complete",
                 short_id(backup.id)
             ));
+        }
+        if backup.tags.iter().any(|tag| tag == EXCLUSIONS_TAG) && reader.entry().kind == EntryKind::Directory {
+            observer
+                .note(&format!("backup {} was made with --exclude, and lacks what that matched", short_id(backup.id)));
         }
         let has_damage = backup.directory(&path).filter(|directory| directory.damaged > 0);
         if let Some(directory) =

@@ -2,6 +2,7 @@
 //!
 //! Each cluster has one file, named by its id. A cluster that replaces a lost one thus cannot erase the way to its backups.
 
+use super::cluster_records::Removed;
 use super::host_files;
 use super::record::Record;
 use anyhow::Result;
@@ -47,10 +48,10 @@ pub fn all(cluster: Option<&str>) -> Records {
 }
 
 /// Brings the copy up to date with the cluster's records, and also the files of the targets that this host has added.
-pub fn refresh(cluster: &str, id: ClusterId, shared: &Records) -> Result<()> {
+pub fn refresh(cluster: &str, id: ClusterId, shared: &Records, removed: &Removed) -> Result<()> {
     let file = file_name(cluster, id);
     let old = read(&file);
-    let new = updated(&old, shared);
+    let new = updated(&old, shared, removed);
     if new != old {
         write(&file, &new)?;
     }
@@ -62,9 +63,12 @@ pub fn refresh(cluster: &str, id: ClusterId, shared: &Records) -> Result<()> {
     Ok(())
 }
 
-fn updated(old: &Records, shared: &Records) -> Records {
+fn updated(old: &Records, shared: &Records, removed: &Removed) -> Records {
     let latest = |name, record| old.get(name).filter(|own| own.supersedes(record)).unwrap_or(record).clone();
-    shared.iter().map(|(name, record)| (name.clone(), latest(name, record))).collect()
+    let mut new = old.clone();
+    new.retain(|name, own| removed.get(name).is_none_or(|revision| *revision < own.revision));
+    new.extend(shared.iter().map(|(name, record)| (name.clone(), latest(name, record))));
+    new
 }
 
 /// A file with another location may belong to another cluster of this host.
@@ -108,11 +112,19 @@ mod tests {
         ] {
             let old = Records::from([("t".into(), own.clone()), ("removed".into(), own.clone())]);
             let expected = if is_taken { &shared } else { &own };
-            let new = updated(&old, &[("t".into(), shared.clone())].into());
+            let new = updated(&old, &[("t".into(), shared.clone())].into(), &[("removed".into(), 5)].into());
             assert!(new == [("t".into(), expected.clone())].into(), "{}", shared.revision);
             assert_eq!(is_outdated(&own, &shared), replaces_file);
         }
         let local = Record::new(&new_target("/nas", Placement::Host)).unwrap();
         assert!(!is_outdated(&local, &own));
+    }
+
+    #[test]
+    fn a_copy_outlasts_a_restore_of_earlier_metadata() {
+        let old = Records::from([("t".into(), record("/nas", 5))]);
+        for removed in [Removed::new(), [("t".into(), 4)].into()] {
+            assert!(updated(&old, &Records::new(), &removed) == old);
+        }
     }
 }

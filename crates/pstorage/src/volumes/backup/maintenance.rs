@@ -143,7 +143,8 @@ pub(super) fn prune(at: &ClusterSpec, a: &Prune, output: Output) -> Result<()> {
   pstorage backup unlock
   pstorage backup unlock --all
 
-Locks expire by themselves, so this only saves waiting after a host has crashed.")]
+pstorage's locks expire by themselves, so this only saves waiting after a host has crashed. The locks of a killed restic stay
+until you run this command.")]
 pub struct Unlock {
     /// Also remove the locks that may be in use. If a backup is still running, pruning can then damage it.
     #[arg(long)]

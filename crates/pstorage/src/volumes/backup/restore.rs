@@ -86,7 +86,7 @@ pub struct Restore {
     #[arg(long, value_name = "DURATION", value_parser = input::duration::with_unit)]
     retry_for: Option<Duration>,
     /// Restore nothing, and delete what an interrupted restore to this volume has written.
-    #[arg(long, conflicts_with_all = ["metadata", "to_file", "new_name", "salvage"])]
+    #[arg(long, conflicts_with_all = ["metadata", "to_file", "salvage"])]
     discard: bool,
     /// Do not show progress.
     #[arg(short, long)]
@@ -100,6 +100,7 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
     let settings = a.settings.parse()?;
     let (volume, id) = (a.volume.as_deref().unwrap_or_default(), a.selection.backup.as_deref());
     if a.discard {
+        let volume = a.new_name.as_deref().unwrap_or(volume);
         ensure!(
             !is_path(volume),
             "--discard is for volumes; remove the directory `.pstorage-restore-*` next to `{volume}`"

@@ -195,7 +195,7 @@ fn set(cluster: &Cluster, a: &Set, output: Output) -> Result<()> {
         true => cluster.backups().preview_schedule(name, &options)?,
         false => cluster.backups().set_schedule(name, &options)?,
     };
-    let ScheduleChange { volumes, directories, minimum_age, deselected, expiring } = change;
+    let ScheduleChange { volumes, directories, minimum_age, deselected, expiring, .. } = change;
     let has_paths = a.volumes.iter().any(|pattern| is_path(pattern));
     if has_paths && directories.is_empty() {
         eprintln!(

@@ -97,7 +97,10 @@ fn a_directory_is_backed_up_and_restored() -> Result<()> {
     c.sh("mkdir nas tree; echo text >tree/file; pstorage fs put -r tree /tree")?;
     call(&admin, &target_request(&c, "nas", "hunter2"), 201);
     let backup = report(&admin, &format!(r#"POST {BACKUPS} {{"directories": ["/tree"]}}"#))["created"]["backup"].take();
-    assert_eq!(backup["directories"], json!([{ "path": "/tree", "size": 5, "files": 1, "damaged": false }]));
+    let id = backup["directories"][0]["volume_id"].as_str().unwrap();
+    let expected =
+        json!({ "path": "/tree", "volume_id": id, "size": 5, "files": 1, "damaged": false, "incomplete": false });
+    assert_eq!(backup["directories"], json!([expected]));
     let restore = |body: &str| format!("POST {BACKUPS}/{}/restore-path {body}", backup["id"].as_str().unwrap());
     let failed = ended(&admin, &call(&admin, &restore(r#"{"path": "/tree"}"#), 202)["id"]);
     assert_eq!(failed["error"]["kind"], "exists");
