@@ -246,7 +246,7 @@ pub(crate) mod tests {
         let schedule = decode(DEFINITION, RUNS).schedules.remove(0);
         assert_eq!(schedule.definition.retention, "24h,14d".parse().ok());
         assert_eq!(schedule.definition.minimum_age, 0);
-        assert_eq!(schedule.due_time(3600), Some(26));
+        assert_eq!(schedule.due_time(3600), Some(3600));
     }
 
     #[test]

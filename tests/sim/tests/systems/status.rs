@@ -9,7 +9,6 @@ use sim::run::Outcome;
 fn expect_failure(run: fn(u64, Release) -> Outcome, check: &str) {
     let is_found = |seed: u64| {
         let failure = run(seed, Release::Version0_4).failure;
-        eprintln!("DBG {seed} {failure:?}");
         failure.is_some_and(|failure| failure.reason.starts_with(check))
     };
     let seed = (1..=100).find(|seed| is_found(*seed)).unwrap_or_else(|| panic!("no seed fails with `{check}`"));

@@ -17,8 +17,8 @@ pub fn parse_retention(text: &str) -> Result<Retention, String> {
     let normalize = |rule: &str| {
         let rule = rule.trim().to_ascii_lowercase();
         let (count, unit) = rule.split_at(rule.find(|c: char| !c.is_ascii_digit()).unwrap_or(rule.len()));
-        let unit = unit.trim_start();
-        let known = UNITS.iter().find(|(_, names)| names.contains(&unit));
+        let name = unit.trim_start();
+        let known = UNITS.iter().find(|(short, names)| *short == name || names.contains(&name));
         format!("{count}{}", known.map_or(unit, |(short, _)| short))
     };
     let normalized = Vec::from_iter(text.split(',').map(normalize)).join(",");
