@@ -243,7 +243,7 @@ impl MetaServer {
                 if matches!(outcome, Outcome::Op { result: Ok(_), replayed: false, .. }) =>
             {
                 self.leader.encoding.on_encoding_changed(ino);
-                if self.volume_events.admit(self.cx.now) {
+                if self.volume_events.admit(volumes::EventClass::Other, self.cx.now) {
                     self.log.record_event(&self.cx, crate::encoding::change_event(&self.cx, ino, encoding));
                 }
             }

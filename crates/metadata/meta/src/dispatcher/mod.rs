@@ -49,7 +49,7 @@ use crate::suspects::Marking;
 use crate::takeovers::Takeovers;
 use crate::views::Views;
 use crate::volume_status::VolumeStatuses;
-use crate::volumes::{DamagedOpens, EventBudget, Purger};
+use crate::volumes::{DamagedOpens, EventBudgets, Purger};
 use consensus::{Consensus, Membership};
 use host::node::{Effects, Input, Node};
 use meta_state::{Command, State};
@@ -76,7 +76,7 @@ pub struct MetaServer {
     observations: Observations,
     servers: ChunkServers,
     ledger: Publisher,
-    volume_events: EventBudget,
+    volume_events: EventBudgets,
     damaged_opens: DamagedOpens,
     quota_warnings: QuotaWarnings,
     origins: Origins,
@@ -163,7 +163,7 @@ impl MetaServer {
             observations: Observations::default(),
             servers: ChunkServers::default(),
             ledger: Publisher::default(),
-            volume_events: EventBudget::default(),
+            volume_events: EventBudgets::default(),
             damaged_opens: DamagedOpens::default(),
             redirects: Redirects::default(),
             quota_warnings: QuotaWarnings::default(),

@@ -29,7 +29,7 @@ use crate::log::{OnApply, RaftLog};
 use crate::requests::OpRequest;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
-use crate::volumes::{self, EventBudget};
+use crate::volumes::{self, EventBudgets, EventClass};
 use abandoned::Abandoned;
 use freezes::{Freezes, Job, Progress};
 use host::node::Effects;
@@ -112,7 +112,7 @@ pub(crate) struct SnapshotHandler<'a> {
     pub ledger: &'a Publisher,
     pub sessions: &'a Sessions,
     pub leases: &'a mut Leases,
-    pub events: &'a mut EventBudget,
+    pub events: &'a mut EventBudgets,
     pub snapshots: &'a mut Snapshots,
 }
 
@@ -241,17 +241,22 @@ impl SnapshotHandler<'_> {
         let client = self.sessions.description(op.session);
         match change {
             Change::SetDamage { ino, damage } => {
-                self.report(*ino, if damage.is_damaged { messages::damage_marked } else { messages::damage_cleared });
+                let event = if damage.is_damaged { messages::damage_marked } else { messages::damage_cleared };
+                self.report(EventClass::Other, *ino, event);
             }
             Change::Take(all) if all.iter().all(|new| self.is_directory(new.ino)) => {
                 // Scheduled backups would push all other events out of the log.
                 for (new, own) in all.iter().zip(taken).filter(|(_, own)| !is_backup_base(&own.name)) {
-                    self.report(new.ino, |path| messages::directory_snapshot_taken(path, &own.name, client));
+                    self.report(EventClass::Other, new.ino, |path| {
+                        messages::directory_snapshot_taken(path, &own.name, client)
+                    });
                 }
             }
             Change::Delete(snapshot) if self.is_directory(snapshot.ino) => {
                 for old in deleted.iter().filter(|old| !is_backup_base(&old.name)) {
-                    self.report(snapshot.ino, |path| messages::directory_snapshot_deleted(path, &old.name, client));
+                    self.report(EventClass::SnapshotDeletion, snapshot.ino, |path| {
+                        messages::directory_snapshot_deleted(path, &old.name, client)
+                    });
                 }
             }
             _ => {}
@@ -274,24 +279,32 @@ impl SnapshotHandler<'_> {
         match (&job.change, result) {
             (Change::Take(_), Ok(Changed { taken, deleted })) if self.is_directory(ino) => {
                 self.snapshots.scheduler.on_succeeded(ino);
-                taken
-                    .iter()
-                    .for_each(|new| self.report(ino, |path| messages::directory_snapshot_scheduled(path, &new.name)));
-                deleted
-                    .iter()
-                    .for_each(|old| self.report(ino, |path| messages::directory_snapshot_expired(path, &old.name)));
+                for new in taken {
+                    self.report(EventClass::Scheduled, ino, |path| {
+                        messages::directory_snapshot_scheduled(path, &new.name)
+                    });
+                }
+                for old in deleted {
+                    self.report(EventClass::Scheduled, ino, |path| {
+                        messages::directory_snapshot_expired(path, &old.name)
+                    });
+                }
             }
             (Change::Take(_), Ok(Changed { taken, deleted })) => {
                 self.snapshots.scheduler.on_succeeded(ino);
-                taken.iter().for_each(|new| self.report(ino, |file| messages::snapshot_scheduled(file, &new.name)));
-                deleted.iter().for_each(|old| self.report(ino, |file| messages::snapshot_expired(file, &old.name)));
+                for new in taken {
+                    self.report(EventClass::Scheduled, ino, |file| messages::snapshot_scheduled(file, &new.name));
+                }
+                for old in deleted {
+                    self.report(EventClass::Scheduled, ino, |file| messages::snapshot_expired(file, &old.name));
+                }
             }
             (Change::Take(_), Err(refusal)) if self.snapshots.scheduler.on_failed(self.cx.now, ino, &refusal) => {
-                self.report(ino, |file| messages::snapshot_schedule_failed(file, refusal));
+                self.report(EventClass::Other, ino, |file| messages::snapshot_schedule_failed(file, refusal));
             }
             (Change::Delete(_), Ok(Changed { deleted, .. })) if self.is_directory(ino) => {
                 for old in deleted {
-                    self.report(ino, |path| messages::backup_snapshot_abandoned(path, &old.name));
+                    self.report(EventClass::Other, ino, |path| messages::backup_snapshot_abandoned(path, &old.name));
                 }
             }
             (Change::Delete(_), Ok(Changed { deleted, .. })) => {
@@ -301,13 +314,15 @@ impl SnapshotHandler<'_> {
                     self.log.record_event(self.cx, event);
                 }
             }
-            (Change::SetFull { is_full: true, .. }, Ok(_)) => self.report(ino, messages::snapshots_full),
+            (Change::SetFull { is_full: true, .. }, Ok(_)) => {
+                self.report(EventClass::Other, ino, messages::snapshots_full)
+            }
             _ => {}
         }
     }
 
-    fn report(&mut self, ino: InodeId, event: impl FnOnce(String) -> EventRecord) {
-        if self.events.admit(self.cx.now) {
+    fn report(&mut self, class: EventClass, ino: InodeId, event: impl FnOnce(String) -> EventRecord) {
+        if self.events.admit(class, self.cx.now) {
             self.log.record_event(self.cx, event(label(&self.cx.state, ino)));
         }
     }

@@ -1,7 +1,7 @@
 //! Keeps everything but an exclusive volume's writer from changing it. See `docs/internals/protocols/attachments.md`.
 
 use super::stores::lookup;
-use super::{EventBudget, is_responding};
+use super::{EventBudgets, EventClass, is_responding};
 use crate::context::Context;
 use crate::log::RaftLog;
 use crate::requests::{InFlightOp, OpResult};
@@ -83,7 +83,7 @@ pub(crate) fn log_writer(
     cx: &Context,
     log: &mut RaftLog,
     sessions: &Sessions,
-    events: &mut EventBudget,
+    events: &mut EventBudgets,
     done: &InFlightOp,
     result: &OpResult,
 ) {
@@ -99,7 +99,7 @@ pub(crate) fn log_writer(
         }
         _ => return,
     };
-    if events.admit(cx.now) {
+    if events.admit(EventClass::Other, cx.now) {
         log.record_event(cx, event);
     }
 }

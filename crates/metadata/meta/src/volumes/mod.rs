@@ -6,6 +6,7 @@ pub(crate) mod backups;
 mod damage;
 pub(crate) mod deleted;
 pub(crate) mod encryption;
+mod event_budgets;
 pub(crate) mod mirrors;
 mod purger;
 pub(crate) mod quarantine;
@@ -14,6 +15,7 @@ mod stores;
 
 pub(crate) use attachments::may_write;
 pub(crate) use damage::DamagedOpens;
+pub(crate) use event_budgets::{EventBudget, EventBudgets, EventClass};
 pub(crate) use purger::Purger;
 pub(crate) use scoped::{entries_after, entries_in_scope, matching_entries};
 pub(crate) use stores::{bypasses_snapshots, check_file_operation, check_removal, lookup, marks, xattr};
@@ -24,7 +26,6 @@ use crate::sessions::{Attached, Sessions};
 use host::node::Effects;
 use meta_state::{EventRecord, ROOT, State, messages};
 use std::collections::BTreeSet;
-use types::rate_limit::FixedWindow;
 use types::{Incarnation, InodeId, Nanos, NodeId, SessionId};
 use wire::LeaseKind;
 use wire::access::Scope;
@@ -43,18 +44,13 @@ const CHUNKS_PER_PAGE: usize = 4096;
 const SILENCE: Nanos = Nanos::from_secs(10);
 /// Longer text from a client is cut to this many characters.
 pub(crate) const TEXT_MAX: usize = 255;
-const EVENT_WINDOW_SECONDS: u64 = 60;
-const EVENTS_PER_WINDOW: u32 = 100;
-
-/// Limits the events from clients, which would otherwise push the warnings out of the event log.
-pub(crate) type EventBudget = FixedWindow<EVENTS_PER_WINDOW, EVENT_WINDOW_SECONDS>;
 
 /// Handles a request about volumes or stores. `events` limits the events that clients report.
 pub(crate) fn handle(
     cx: &Context,
     log: &mut RaftLog,
     sessions: &Sessions,
-    events: &mut EventBudget,
+    events: &mut EventBudgets,
     client: Incarnation,
     message: VolumeMsg,
     fx: &mut Effects,
@@ -89,7 +85,7 @@ pub(crate) fn handle(
         },
         VolumeMsg::Report(event) => {
             if let Some(sender) = sessions.of_client(client)
-                && events.admit(cx.now)
+                && events.admit(EventClass::of(&event), cx.now)
             {
                 log.record_event(cx, record_of(&event, &sender.description));
             }
