@@ -100,7 +100,7 @@ export const activity = (id, title, meter, detail, ...buttons) =>
 function cancel(operation) {
   return ask({
     title: `Stop: ${titleOf(operation)}`,
-    text: operation.request.endsWith("/rollback")
+    text: /\/rollback(\?|$)/.test(operation.request)
       ? "The volume then cannot be used until you repeat the rollback."
       : "It ends as soon as it safely can.",
     verb: "Stop",

@@ -67,6 +67,7 @@ pub struct Cluster {
     at: ClusterSpec,
     observer: Arc<dyn Observer>,
     timeout: Option<Duration>,
+    expected: volumes::Identity,
 }
 
 impl Cluster {
@@ -76,7 +77,7 @@ impl Cluster {
     }
 
     pub fn new(at: ClusterSpec) -> Cluster {
-        Cluster { at, observer: Arc::new(Unattended), timeout: None }
+        Cluster { at, observer: Arc::new(Unattended), timeout: None, expected: volumes::Identity::default() }
     }
 
     pub fn with_observer(self, observer: Arc<dyn Observer>) -> Cluster {
@@ -91,6 +92,12 @@ impl Cluster {
 
     pub fn without_timeout(self) -> Cluster {
         Cluster { timeout: None, ..self }
+    }
+
+    /// Makes a change fail with [`ErrorKind::NotFound`] if its name now refers to another volume or snapshot. This applies to
+    /// resizing, renaming, rekeying and deleting a volume, to its settings, and to deleting a snapshot or rolling back to it.
+    pub fn expecting(self, expected: volumes::Identity) -> Cluster {
+        Cluster { expected, ..self }
     }
 
     pub fn name(&self) -> Result<&str> {

@@ -56,8 +56,10 @@ impl Snapshots<'_> {
 
     /// Fails with [`ErrorKind::InUse`](crate::ErrorKind::InUse) if the snapshot is open, is a LUN or has csnap clones.
     pub fn delete(&self, name: &str) -> Result<Snapshot> {
-        self.0
-            .with_link(|link| refuse_if_lun(link, name, "delete").and_then(|()| snapshots::delete(ENGINES, link, name)))
+        self.0.with_link(|link| {
+            refuse_if_lun(link, name, "delete")?;
+            snapshots::delete_expected(ENGINES, link, name, self.0.expected)
+        })
     }
 
     /// Creates a writable volume that reads from the snapshot whatever it has not written itself.
@@ -95,7 +97,7 @@ impl Snapshots<'_> {
 
     /// Returns a detached volume to the content of a snapshot. All its snapshots stay.
     pub fn rollback(&self, snapshot: &str) -> Result<VolumeFile> {
-        Ok(rollback::rollback(ENGINES, &self.0.at, snapshot, self.0.observer())?)
+        Ok(rollback::rollback(ENGINES, &self.0.at, snapshot, self.0.expected, self.0.observer())?)
     }
 
     /// Moves a detached volume and its clones from csnap to native snapshots, and returns them. It returns none if the volume

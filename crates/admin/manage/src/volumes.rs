@@ -25,6 +25,7 @@ use session::link::Link;
 use std::num::NonZeroU64;
 use std::path::Path;
 use terminal::units;
+use volume_admin::copy::keep_session;
 use volume_admin::snapshots;
 use volume_admin::snapshots::damage::DamageState;
 use volume_admin::volumes::inventory::Inventory;
@@ -44,10 +45,11 @@ pub use owners::Migration;
 pub use placement::{PlacedOn, Placement};
 pub(crate) use provisioning::space_of;
 pub use provisioning::{Content, NativeSnapshot, TOO_FEW_SERVERS, VolumeState};
-pub use size::{NewSize, parse_bandwidth, parse_new_size, parse_size};
+pub use size::{NewSize, missing_unit, parse_bandwidth, parse_new_size, parse_size};
 pub use status::{Status, Statuses};
 pub use types::InodeId;
 pub use volume::Limits;
+pub use volume_admin::Identity;
 pub use volume_admin::copy::{ExportOptions, Exported, ImportOptions, Imported};
 pub use volume_admin::recover::RecoverOptions;
 pub use volume_admin::snapshots::listing::CloneBase;
@@ -131,10 +133,20 @@ impl Volumes<'_> {
         self.0.with_link(|link| create(link, name, size, settings, self.0.observer()))
     }
 
-    /// Grows a volume, also while it is attached. With `may_shrink`, a smaller size destroys everything beyond it.
+    /// Grows a volume, also while it is attached. With `may_shrink`, a smaller size destroys everything beyond it, once the
+    /// observer has confirmed that.
     pub fn resize(&self, name: &str, size: NewSize, may_shrink: bool) -> Result<Resized> {
-        self.0
-            .with_link(|link| volumes::get_for_change(link, name).and_then(|file| resize(link, file, size, may_shrink)))
+        self.0.with_link(|link| {
+            let file = self.get_for_change(link, name)?;
+            resize(link, file, size, may_shrink, self.0.observer())
+        })
+    }
+
+    /// Takes the change lock of a volume, and fails if that is not the [expected](Cluster::expecting) one.
+    fn get_for_change(&self, link: &mut Link, name: &str) -> anyhow::Result<VolumeFile> {
+        let file = volumes::get_for_change(link, name)?;
+        self.0.expected.check_volume(&file)?;
+        Ok(file)
     }
 
     pub fn set(&self, name: &str, settings: &Settings) -> Result<VolumeFile> {
@@ -145,6 +157,7 @@ impl Volumes<'_> {
                 true => volumes::get(link, name)?,
                 false => volumes::get_for_change(link, name)?,
             };
+            self.0.expected.check_volume(&file)?;
             settings.apply_to_data(link, &file, self.0.observer())?;
             if !settings.layout.is_empty() {
                 let entry = Location { path: name, inode: Some(file.ino) }.entry(link)?;
@@ -163,14 +176,13 @@ impl Volumes<'_> {
     /// Wraps the key of an encrypted volume with another key, also while it is attached. This host needs both. Returns the
     /// name of the old one.
     pub fn rekey(&self, name: &str, key: KeyName) -> Result<KeyName> {
-        self.0
-            .with_link(|link| volumes::get_for_change(link, name).and_then(|file| encryption::rekey(link, &file, key)))
+        self.0.with_link(|link| self.get_for_change(link, name).and_then(|file| encryption::rekey(link, &file, key)))
     }
 
     /// Fails with [`ErrorKind::InUse`] if the volume is attached or is a LUN.
     pub fn rename(&self, name: &str, new_name: &str) -> Result<VolumeFile> {
         self.0.with_link(|link| {
-            let file = volumes::get_for_change(link, name)?;
+            let file = self.get_for_change(link, name)?;
             refuse_if_lun(link, name, "rename")?;
             volumes::rename(link, &file, new_name)?;
             Ok(VolumeFile { name: new_name.into(), ..file })
@@ -397,6 +409,7 @@ pub(crate) fn resize(
     mut file: VolumeFile,
     size: NewSize,
     may_shrink: bool,
+    observer: &dyn Observer,
 ) -> anyhow::Result<Resized> {
     let (size, old_size) = (size.starting_from(file.size), file.size);
     let (name, old, new) = (file.name.clone(), units::bytes(file.size), units::bytes(size));
@@ -414,6 +427,8 @@ pub(crate) fn resize(
             "volume `{name}` has {old}, which is more than {new}; to add space, write the size with +. To destroy the rest, \
              shrink its partitions and file systems first, then add --shrink"
         );
+        observer.warn(&format!("shrinking volume `{name}` from {old} to {new} destroys everything beyond that size"));
+        keep_session(link, || observer.confirm("Shrink it?"))??;
         volumes::backups::delete_bases(link, &file)?;
         volumes::fence_gateways(link, &file)?;
     }

@@ -12,6 +12,7 @@ pub mod disks;
 pub mod encoding;
 pub mod ha;
 pub mod hosts;
+mod identity;
 pub mod imports;
 pub mod jobs;
 pub mod join_tokens;

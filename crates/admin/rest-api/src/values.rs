@@ -110,6 +110,7 @@ texts! {
     VolumePattern: 1..=128, "^[A-Za-z0-9._*-]+$", "vm*", "1 to 128 letters, digits, `.`, `_` and `-`, with `*` for any text";
     RetentionPolicy: 1..=71, "^[1-9][0-9]{0,8}(h|d|w|mo|y)?(,[1-9][0-9]{0,8}(h|d|w|mo|y)?){0,5}$", "24h,14d,12mo",
         "counts with the units h, d, w, mo, y or none, such as 24h,14d,12mo";
+    Uuid: 32..=32, "^[0-9a-f]+$", "9f2c6e1a5d1b4c588a550f4f6f3b7a10", "32 hexadecimal digits";
     OperationId: 24..=24, "^[0-9a-f]+$", "6955b9000123456789abcdef", "24 hexadecimal digits";
     IdempotencyKey: 1..=255, "^[!-~]+$", "9f2c6e1a-5d1b-4c58-8a55-0f4f6f3b7a10", "1 to 255 ASCII characters, without spaces";
     Cursor: 0..=255, r"^[^\x00]*$", "vm1", "the `next` of a page";
@@ -119,6 +120,12 @@ impl RetentionPolicy {
     /// Fails if a unit occurs twice.
     pub fn get(&self) -> Result<Retention, Error> {
         self.parse::<Retention>().map_err(|e| Error::of(ErrorKind::InvalidInput, e.to_string()))
+    }
+}
+
+impl Uuid {
+    pub fn get(&self) -> u128 {
+        u128::from_str_radix(self, 16).expect("the pattern admits only hexadecimal digits")
     }
 }
 

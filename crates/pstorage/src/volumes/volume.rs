@@ -6,6 +6,7 @@ mod owners;
 mod recover;
 pub(super) mod settings;
 mod show;
+mod size;
 pub mod snapshot;
 mod transfer;
 
@@ -18,6 +19,7 @@ use overview::changes::{describe_created, describe_resized};
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use settings::{NewSettings, Settings};
+use size::TypedSize;
 
 /// Manage volumes: thin-provisioned, replicated disks for virtual machines and hosts.
 #[derive(clap::Args)]
@@ -54,8 +56,8 @@ bytes, as from `openssl rand -hex 32`. Keep a copy: without it, the data is lost
     Create {
         name: String,
         /// The size, such as 10G.
-        #[arg(short, long, value_parser = parse_size)]
-        size: u64,
+        #[arg(short, long, value_parser = TypedSize::parser(parse_size))]
+        size: TypedSize<u64>,
         #[command(flatten)]
         settings: NewSettings,
     },
@@ -107,11 +109,14 @@ attached.")]
     Resize {
         name: String,
         /// The new size, or with + the amount to add.
-        #[arg(short, long, value_parser = parse_new_size)]
-        size: NewSize,
+        #[arg(short, long, value_parser = TypedSize::parser(parse_new_size))]
+        size: TypedSize<NewSize>,
         /// Allow a smaller size, which destroys everything beyond it.
         #[arg(long)]
         shrink: bool,
+        /// Do not ask before shrinking, or if the size lacks a unit. Without a terminal, the command only warns.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Change the access mode, the limits or the storage attributes of a volume.
     #[command(after_help = "Examples:
@@ -256,11 +261,14 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
             Outcome::of(&file, format!("Volume `{name}` no longer depends on a snapshot."))
         }
         Command::Create { name, size, settings } => {
-            let file = volumes.create(name, *size, &settings.parse()?)?;
+            let size = size.confirm(&Terminal::default().assuming_yes(settings.settings.yes))?;
+            let file = volumes.create(name, size, &settings.parse()?)?;
             Outcome::of(&file, describe_created(&file))
         }
-        Command::Resize { name, size, shrink } => {
-            let resized = volumes.resize(name, *size, *shrink)?;
+        Command::Resize { name, size, shrink, yes } => {
+            let terminal = Terminal::default().assuming_yes(*yes);
+            let size = size.confirm(&terminal)?;
+            let resized = terminal.manage(at).volumes().resize(name, size, *shrink)?;
             Outcome::of(&resized.volume, describe_resized(&resized))
         }
         Command::Set { name, settings } => {

@@ -23,7 +23,7 @@ pub const SECTOR: u64 = 512;
 pub type Configure<'a> = &'a dyn Fn(&mut Link, &VolumeFile) -> Result<()>;
 
 /// Runs `work` while another thread renews the link's session.
-pub(crate) fn keep_session<T>(link: &mut Link, work: impl FnOnce() -> T) -> Result<T> {
+pub fn keep_session<T>(link: &mut Link, work: impl FnOnce() -> T) -> Result<T> {
     std::thread::scope(|scope| {
         let (working, done) = channel::<()>();
         let renew = move || {

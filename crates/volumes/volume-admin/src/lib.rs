@@ -10,8 +10,10 @@ pub mod copy;
 pub mod entries;
 #[cfg(test)]
 mod fixtures;
+mod identity;
 pub mod recover;
 pub mod snapshots;
 pub mod volumes;
 
+pub use identity::Identity;
 pub use snapshots::engine::Engines;

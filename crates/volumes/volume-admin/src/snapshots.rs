@@ -19,9 +19,9 @@ pub mod schedules;
 pub mod send;
 mod undo_receive;
 
-use crate::Engines;
 use crate::volumes::rewrite::{self, Rewrite};
 use crate::volumes::{self, VolumeFile};
+use crate::{Engines, Identity};
 use anyhow::{Context, Result, ensure};
 use damage::DamageState;
 use engine::{Engine, Taken};
@@ -141,7 +141,13 @@ pub fn get_for_change(engines: Engines, link: &mut Link, text: &str) -> Result<(
 }
 
 pub fn delete(engines: Engines, link: &mut Link, text: &str) -> Result<Snapshot> {
+    delete_expected(engines, link, text, Identity::default())
+}
+
+/// Like [`delete`], but fails if the name now refers to another snapshot.
+pub fn delete_expected(engines: Engines, link: &mut Link, text: &str, expected: Identity) -> Result<Snapshot> {
     let (History { file, mut catalog, .. }, snapshot) = get_for_change(engines, link, text)?;
+    expected.check_snapshot(&file, &snapshot)?;
     if wire::volume::mirrors::is_mirror_snapshot(&snapshot.name) {
         mirrored::check_not_copy(link, &file, "delete this snapshot of")?;
     }

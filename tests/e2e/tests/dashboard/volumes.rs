@@ -97,6 +97,45 @@ fn a_volume_goes_through_its_life_on_a_phone() -> Result<()> {
 }
 
 #[test]
+fn a_dialog_changes_only_what_it_has_described() -> Result<()> {
+    if !can_run() {
+        return Ok(());
+    }
+    let c = cluster::small("identity")?;
+    let mut b = cluster::browse(&c)?;
+    c.sh(
+        "for name in db other; do pstorage volume create $name --size 1M; pstorage volume snapshot $name@nightly; done",
+    )?;
+    let swap = "pstorage volume rename db old; pstorage volume rename other db; pstorage volume rename old other";
+    let retake = "pstorage volume delete db@nightly; pstorage volume snapshot db@nightly";
+    let cases = [
+        ("Roll back: db@nightly", ("confirmation", "db"), swap, "now another volume"),
+        ("Roll back: db@nightly", ("confirmation", "db"), retake, "now another snapshot"),
+        ("Delete: db@nightly", ("confirmation", "nightly"), retake, "now another snapshot"),
+        ("Resize: db", ("size", "2M"), swap, "now another volume"),
+        ("Rename: db", ("name", "web"), swap, "now another volume"),
+        ("Limit: db", ("iops", "5"), swap, "now another volume"),
+    ];
+    b.go("volumes/db")?;
+    for (button, field, change, refusal) in cases {
+        b.reload()?;
+        b.click(button)?;
+        b.fill(&[field])?;
+        c.sh(change)?;
+        b.submit(&[])?;
+        b.wait_for_text("dialog .bad", &[refusal])?;
+    }
+    check(
+        &c,
+        "volume list",
+        r#"[.volumes[] | [.name, .size, .iops_limit]] == [["db", 1048576, null], ["other", 1048576, null]]"#,
+    )?;
+    check(&c, "volume snapshots db", r#"[.snapshots[].name] == ["nightly"]"#)?;
+    assert!(!c.ok("event list")?.contains("rolled back"));
+    Ok(())
+}
+
+#[test]
 fn actions_reach_the_selected_volumes_and_no_others() -> Result<()> {
     if !can_run() {
         return Ok(());

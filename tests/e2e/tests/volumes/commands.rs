@@ -5,7 +5,7 @@ use anyhow::Result;
 use serde_json::json;
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use testkit::manual_cluster::{TIMEOUT, pattern};
+use testkit::manual_cluster::{NAME, TIMEOUT, pattern};
 use testkit::process::wait_until;
 
 #[test]
@@ -51,6 +51,42 @@ fn volumes_are_created_changed_and_protected_while_attached() -> Result<()> {
     for text in ["volume a of 1610612736 bytes was created", "nbd.sock has started", "renamed to b", "b was deleted"] {
         assert!(events.contains(text), "{text}: {events}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_destructive_change_is_a_question_on_a_terminal_and_a_warning_in_a_script() -> Result<()> {
+    let c = cluster("volume-guards", 1, 1, "1:1")?;
+    c.ok("volume create a --size 20G")?;
+    let on_terminal = |answer: &str, arguments: &str| {
+        c.sh(&format!("{answer} | script -qc \"$0 -c {NAME} volume {arguments}\" /dev/null | tee printed"))
+    };
+    for (arguments, warning) in [
+        ("create tiny --size 10", "`10M` or `10G`"),
+        ("resize a --size +10", "has no unit"),
+        ("resize a --size 10 --shrink", "has no unit"),
+        ("resize a --size 1G --shrink", "from 20.0 GiB to 1.0 GiB"),
+    ] {
+        let printed = on_terminal("echo n", arguments)?;
+        assert!(printed.contains(warning) && printed.contains("nothing was changed"), "{printed}");
+    }
+    assert_eq!(c.json("volume info a")?["size"], 20u64 << 30);
+    c.refused("volume info tiny", "does not exist")?;
+
+    on_terminal("echo y", "resize a --size 2G --shrink")?;
+    assert_eq!(c.json("volume info a")?["size"], 2u64 << 30);
+    on_terminal("echo n", "resize a --size 1G --shrink --yes")?;
+    assert_eq!(c.json("volume info a")?["size"], 1u64 << 30);
+    let warnings = c.sh("pstorage volume resize a --size 10 --shrink 2>&1 </dev/null")?;
+    assert!(warnings.contains("has no unit") && warnings.contains("destroys"), "{warnings}");
+    assert_eq!(c.json("volume info a")?["size"], 512);
+
+    // The names are swapped while the question is open.
+    c.sh("pstorage volume create b --size 1M; pstorage volume snapshot a@s b@s; : >printed")?;
+    let swap = "{ until grep -q 'y/N' printed; do sleep 0.1; done
+                  pstorage volume rename a old >&2; pstorage volume rename b a >&2; echo y; }";
+    let printed = on_terminal(swap, "rollback a@s")?;
+    assert!(printed.contains("now another volume"), "{printed}");
     Ok(())
 }
 

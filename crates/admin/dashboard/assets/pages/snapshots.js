@@ -83,8 +83,10 @@ function scheduleLine(volume, { every: interval, retention }) {
   );
 }
 
-function snapshotButtons(volume, { name, created, damaged }) {
+function snapshotButtons({ name: volume, id }, { name, uuid, created, damaged }) {
   const [full, route] = [`${volume}@${name}`, path`volumes/${volume}/snapshots/${name}`];
+  // The names may refer to other objects by the time the user confirms.
+  const identity = path`?id=${id}&uuid=${uuid}`;
   const clone = () => ({
     title: `Clone ${full}`,
     text: "The clone is a new volume. It is ready at once, and takes space only for what is written to it.",
@@ -100,7 +102,7 @@ function snapshotButtons(volume, { name, created, damaged }) {
     loses: `Everything that was written to ${volume} since ${created} UTC is lost, unless a later snapshot has it.${damaged ? " This snapshot is damaged, so the volume will be too." : ""}`,
     confirm: volume,
     verb: "Roll back",
-    request: () => ["POST", `${route}/rollback`],
+    request: () => ["POST", `${route}/rollback${identity}`],
     command: () => ["volume rollback", full],
   });
   const remove = () => ({
@@ -108,7 +110,7 @@ function snapshotButtons(volume, { name, created, damaged }) {
     loses: `The content that ${volume} had at ${created} UTC is lost for good. The volume and its clones keep theirs.`,
     confirm: name,
     verb: "Delete",
-    request: () => ["DELETE", route],
+    request: () => ["DELETE", route + identity],
     command: () => ["volume delete", full],
     done: `Deleted snapshot ${full}.`,
   });
@@ -160,7 +162,7 @@ function tree(volume, { snapshots, retained }, family) {
     const label = keeper
       ? h("span.muted", { title: own.name }, keeper === "backup" ? "Kept for the next backup" : "Kept for the mirror")
       : h("b", own.name);
-    const buttons = !isDeleted && !keeper && snapshotButtons(volume.name, own);
+    const buttons = !isDeleted && !keeper && snapshotButtons(volume, own);
     return h(
       "li",
       { id: `snapshot-${own.uuid}` },

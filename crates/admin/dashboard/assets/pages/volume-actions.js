@@ -16,6 +16,9 @@ export const inGroups = names => [...Map.groupBy(names, (_, index) => Math.floor
 export const instants = ({ length }) =>
   length > GROUP_MAX ? `They are taken in groups of ${GROUP_MAX}, each at one instant.` : length > 1 ? "All are taken at one instant." : "";
 
+/** A request carries the id, so that it does not change another volume that has got the name meanwhile. */
+const idsOf = volumes => new Map(volumes.map(({ name, id }) => [name, id]));
+
 /** Leaves the page of a volume that has lost its name, unless the user has gone elsewhere meanwhile. */
 const leave = (name, address) => location.hash === path`#/volumes/${name}` && location.replace(address);
 
@@ -83,7 +86,7 @@ export const uploadButton = () =>
 
 export function resizeButton({ name }) {
   return operatorButton("Resize", name, async () => {
-    const { size: old } = await get(path`v2/volumes/${name}`);
+    const { id, size: old } = await get(path`v2/volumes/${name}`);
     const parse = text => {
       const size = text.startsWith("+") ? old + parseSize(text.slice(1).trim()) : parseSize(text);
       if (size < old) throw new Error(`Cannot shrink it from ${bytes(old)} to ${bytes(size)} here. To add that much, write \`+${text}\`.`);
@@ -94,14 +97,14 @@ export function resizeButton({ name }) {
       text: `It has ${bytes(old)}, and can grow while it is in use. Shrinking destroys data, so it needs the command line.`,
       fields: [{ name: "size", label: "New size", hint: "Such as 20G, or +5G to add that much." }],
       verb: "Resize",
-      request: ({ size }) => ["POST", path`volumes/${name}/resize`, { size: parse(size) }],
+      request: ({ size }) => ["POST", path`volumes/${name}/resize?id=${id}`, { size: parse(size) }],
       command: ({ size }) => ["volume resize", name, "--size", size],
       done: ({ size }) => `Resized volume ${name} to ${bytes(size)}.`,
     };
   });
 }
 
-export const renameButton = ({ name, mirror }) =>
+export const renameButton = ({ name, id, mirror }) =>
   operatorButton("Rename", name, () => ({
     title: `Rename ${name}`,
     text: "Guests, keys and the patterns of backup schedules refer to a volume by its name, so check them afterwards.",
@@ -109,7 +112,7 @@ export const renameButton = ({ name, mirror }) =>
     loses: mirrorWarning([{ mirror }]),
     confirm: name,
     verb: "Rename",
-    request: values => ["POST", path`volumes/${name}/rename`, values],
+    request: values => ["POST", path`volumes/${name}/rename?id=${id}`, values],
     command: values => ["volume rename", name, values.name],
     next(volume) {
       notify("good", `Renamed volume ${name} to ${volume.name}.`);
@@ -119,6 +122,7 @@ export const renameButton = ({ name, mirror }) =>
 
 export function limitButton(volumes, subject) {
   const [{ iops_limit: iops, bandwidth_limit: bandwidth }] = volumes;
+  const ids = idsOf(volumes);
   const parse = values => {
     if (!values.iops && !values.bandwidth) throw new Error("Enter a limit, or 0 to remove one.");
     return {
@@ -135,7 +139,7 @@ export function limitButton(volumes, subject) {
     ],
     verb: "Set limits",
     each: namesOf(volumes),
-    request: (values, name) => ["PATCH", path`volumes/${name}`, parse(values)],
+    request: (values, name) => ["PATCH", path`volumes/${name}?id=${ids.get(name)}`, parse(values)],
     command: (values, name) => [
       "volume set",
       name,
@@ -192,7 +196,7 @@ async function deletion(chosen) {
   const volumes = chosen.map(volume =>
     volume.health === "unknown" ? { ...volume, snapshots: counts.get(volume.name) ?? volume.snapshots } : volume,
   );
-  const ids = new Map(volumes.map(({ name, id }) => [name, id]));
+  const ids = idsOf(volumes);
   const undo = isShortOfSpace(status)
     ? "Do not count on an undelete: the cluster is short of space, and may purge it at once."
     : `You can undelete for ${duration(kept)}, unless the cluster needs the space.`;

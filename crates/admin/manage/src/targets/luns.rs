@@ -107,7 +107,7 @@ impl Targets<'_> {
                 size.starting_from(file.size) >= file.size,
                 "LUN {number} already has {old}; give a larger size"
             );
-            crate::volumes::resize(link, file, size, false)
+            crate::volumes::resize(link, file, size, false, self.0.observer())
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Deletes volumes. While the setting `volume.keep_deleted` is on, they can be restored until they are purged.
 
-use super::{Usage, VolumeFile, Volumes};
+use super::{Identity, Usage, VolumeFile, Volumes};
 use crate::{ErrorKind, Result};
 use csnap_engine::ENGINES;
 use iscsi_cluster::store::refuse_if_lun;
@@ -73,12 +73,8 @@ impl Volumes<'_> {
     /// Like [`Self::delete`], and tells whether the volume can be restored.
     pub fn delete_with(&self, name: &str, options: DeleteOptions) -> Result<Deleted> {
         self.0.with_link(|link| {
-            let volume = volumes::get_for_change(link, name)?;
-            ensure_as!(
-                NotFound,
-                options.id.is_none_or(|id| InodeId(id) == volume.ino),
-                "`{name}` is now another volume than the one that was chosen, so it was not deleted"
-            );
+            let volume = self.get_for_change(link, name)?;
+            Identity { volume: options.id.map(InodeId), snapshot: None }.check_volume(&volume)?;
             check_unused(link, name)?;
             let with_snapshots =
                 options.with_snapshots || volumes::backups::has_only_internal_snapshots(link, volume.ino)?;

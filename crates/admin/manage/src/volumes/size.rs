@@ -3,6 +3,9 @@
 use volume_admin::copy::SECTOR;
 use volume_admin::volumes;
 
+/// A smaller number without a unit is almost surely a mistake.
+const PLAUSIBLE_BYTES_MIN: f64 = 1_048_576.0;
+
 /// In bytes. The result is rounded up to whole sectors.
 #[derive(Clone, Copy, Debug)]
 pub enum NewSize {
@@ -39,10 +42,34 @@ pub fn parse_new_size(text: &str) -> Result<NewSize, String> {
     }
 }
 
+/// Returns a warning if a size has no unit, and is too small to be meant as bytes. Other tools take such a number as MiB or GiB.
+pub fn missing_unit(text: &str) -> Option<String> {
+    let number = text.trim().trim_start_matches('+');
+    let value = number.parse::<f64>().ok()?;
+    (value > 0.0 && value < PLAUSIBLE_BYTES_MIN).then(|| {
+        format!("the size `{number}` has no unit, so it means bytes; for mebibytes or gibibytes, write `{number}M` or `{number}G`")
+    })
+}
+
 /// Parses a limit in bytes per second, where 0 means none.
 pub fn parse_bandwidth(text: &str) -> Result<u64, String> {
     match input::size::bytes(text.strip_suffix("/s").unwrap_or(text))? {
         1..4096 => Err("the limit is in bytes per second and must be at least 4K; for megabytes, add M".into()),
         bytes => Ok(bytes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_number_without_a_unit_is_suspicious() {
+        for text in ["10", "+10", " 1.5 ", "102400"] {
+            assert!(missing_unit(text).is_some(), "{text}");
+        }
+        for text in ["10G", "+10M", "512B", "4k", "1048576", "+0"] {
+            assert_eq!(missing_unit(text), None, "{text}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The requests that copy data in the background, and their operations.
 
 use super::backups::BackupReport;
+use super::identity::SameSnapshot;
 use super::snapshots::InSnapshot;
 use super::volumes::{InVolume, require_complete};
 use crate::caller::Needs;
@@ -132,8 +133,11 @@ pub fn flatten(call: Call, (Path(at), retry): (Path<InVolume>, Retry)) -> Result
     })
 }
 
-pub fn roll_back(call: Call, (Path(at), retry): (Path<InSnapshot>, Retry)) -> Result<Accepted, Error> {
-    start(call, (WRITE_AND_SNAPSHOT, Some(at.volume.clone())), retry, move |cluster| {
+pub fn roll_back(
+    call: Call,
+    (Path(at), Query(same), retry): (Path<InSnapshot>, Query<SameSnapshot>, Retry),
+) -> Result<Accepted, Error> {
+    start(call.expecting(same), (WRITE_AND_SNAPSHOT, Some(at.volume.clone())), retry, move |cluster| {
         cluster.snapshots().rollback(&at.full_name())?;
         Ok(Vec::new())
     })

@@ -1,5 +1,6 @@
 //! The snapshots of volumes.
 
+use super::identity::SameSnapshot;
 use super::settings::same_variants;
 use super::volumes::{InVolume, volume_of};
 use crate::input::{Body, Path, Query, Retry};
@@ -186,7 +187,8 @@ pub fn change(
     get(call, Path(at))
 }
 
-pub fn delete(call: Call, Path(at): Path<InSnapshot>) -> Result<(), Error> {
+pub fn delete(call: Call, (Path(at), Query(same)): (Path<InSnapshot>, Query<SameSnapshot>)) -> Result<(), Error> {
+    let call = call.expecting(same);
     let name = at.full_name();
     let Err(refusal) = call.cluster.snapshots().delete(&name) else { return Ok(()) };
     if refusal.names_clone() && find(&call, &name)?.clones.iter().any(|clone| !call.caller.sees(clone)) {

@@ -1,6 +1,7 @@
 //! Volumes and clones.
 
 use super::attachments::Attachment;
+use super::identity::SameVolume;
 use super::settings::{Durability, FailureDomain, with_settings};
 use super::snapshots::InSnapshot;
 use super::volume_status::{VolumeHealth, VolumeLoad};
@@ -217,8 +218,9 @@ pub fn create_clone(
 
 pub fn change(
     call: Call,
-    (Path(at), Body(change)): (Path<InVolume>, Body<VolumeChange>),
+    (Path(at), Query(same), Body(change)): (Path<InVolume>, Query<SameVolume>, Body<VolumeChange>),
 ) -> Result<Json<VolumeDetails>, Error> {
+    let call = call.expecting(same);
     let settings = change.settings()?;
     if !settings.is_empty() {
         call.cluster.volumes().set(&at.volume, &settings)?;
@@ -236,7 +238,11 @@ pub struct Resize {
     shrink: bool,
 }
 
-pub fn resize(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<Resize>)) -> Result<Json<VolumeDetails>, Error> {
+pub fn resize(
+    call: Call,
+    (Path(at), Query(same), Body(to)): (Path<InVolume>, Query<SameVolume>, Body<Resize>),
+) -> Result<Json<VolumeDetails>, Error> {
+    let call = call.expecting(same);
     let (volumes, name, size) = (call.cluster.volumes(), &*at.volume, NewSize::Absolute(to.size.get()));
     if let Err(e) = volumes.resize(name, size, to.shrink) {
         // The command's advice is about its own way of writing sizes.
@@ -256,7 +262,11 @@ pub struct Rename {
     name: VolumeName,
 }
 
-pub fn rename(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<Rename>)) -> Result<Json<VolumeDetails>, Error> {
+pub fn rename(
+    call: Call,
+    (Path(at), Query(same), Body(to)): (Path<InVolume>, Query<SameVolume>, Body<Rename>),
+) -> Result<Json<VolumeDetails>, Error> {
+    let call = call.expecting(same);
     call.caller.require_volume(&to.name)?;
     call.cluster.volumes().rename(&at.volume, &to.name)?;
     details(&call, &to.name).map(Json)

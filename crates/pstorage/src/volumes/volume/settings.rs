@@ -27,7 +27,7 @@ pub struct Settings {
     /// Time without a write after which a chunk is encoded. The default is 1d.
     #[arg(long, value_name = "DURATION")]
     encode_after: Option<String>,
-    /// Do not ask if the space is lacking, and accept an encoding that survives fewer failures than the replicas. Without a
+    /// Ask no questions, and accept an encoding that survives fewer failures than the replicas. Without a
     /// terminal, such an encoding is refused otherwise.
     #[arg(short, long)]
     pub yes: bool,

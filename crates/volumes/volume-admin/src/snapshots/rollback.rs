@@ -1,13 +1,13 @@
 //! Writes a snapshot's content back to its volume. These are ordinary writes, so newer snapshots stay.
 
-use crate::Engines;
 use crate::copy::pipeline::{Pipeline, nonzero_runs};
 use crate::snapshots::engine::SpaceNeeded;
 use crate::snapshots::history::{Changed, History, overlap};
-use crate::snapshots::{self, damage, devices, names};
+use crate::snapshots::{self, damage, names};
 use crate::volumes::rewrite::{self, Rewrite, Untouched};
 use crate::volumes::space::{Demand, Ranges, WINDOW, allocated, span, split};
 use crate::volumes::{self, VolumeFile};
+use crate::{Engines, Identity};
 use anyhow::{Context, Result, bail};
 use block::{Access, Reply, Request};
 use bytes::Bytes;
@@ -96,16 +96,27 @@ fn check_space(
 }
 
 /// Returns a volume to its snapshot `VOLUME@NAME`, once the observer has confirmed it.
-pub fn rollback(engines: Engines, at: &ClusterSpec, name: &str, observer: &dyn Observer) -> Result<VolumeFile> {
-    let volume = names::parse_name(name)?.0;
-    if with_link(at, |link| {
-        devices::get_device(engines, link, name).and_then(|_| damage::is_device_damaged(engines, link, name))
-    })? {
-        observer.warn(&format!("{}. A rollback makes the volume damaged too", damage::describe(name)));
-    }
+pub fn rollback(
+    engines: Engines,
+    at: &ClusterSpec,
+    name: &str,
+    expected: Identity,
+    observer: &dyn Observer,
+) -> Result<VolumeFile> {
+    let (volume, snapshot_name) = names::parse_name(name)?;
+    let confirmed = with_link(at, |link| {
+        let file = volumes::get(link, volume)?;
+        let snapshot = History::of(engines, link, &file)?.get(snapshot_name)?;
+        expected.check_snapshot(&file, &snapshot)?;
+        if damage::is_device_damaged(engines, link, name)? {
+            observer.warn(&format!("{}. A rollback makes the volume damaged too", damage::describe(name)));
+        }
+        Ok(Identity::of_snapshot(&file, &snapshot))
+    })?;
     observer.confirm(&format!("Discard what volume `{volume}` holds now, and return it to `{name}`?"))?;
     let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let (mut history, snapshot) = snapshots::get_for_change(engines, &mut link, name)?;
+    confirmed.check_snapshot(&history.file, &snapshot)?;
     let mut file = history.file.clone();
     // Once the snapshot is open, this command would be listed among the users.
     let untouched = Untouched::watch(&mut link, &file, "roll back")?;

@@ -50,6 +50,6 @@ fn undo(engines: Engines, at: &ClusterSpec, file: &VolumeFile, start: &Progress)
         base.context("its base is gone").map(Some)
     })?;
     let Some(base) = base else { return Ok("no volume was created".into()) };
-    rollback(engines, at, &format!("{}@{}", file.name, base.name), &Silent)?;
+    rollback(engines, at, &format!("{}@{}", file.name, base.name), crate::Identity::default(), &Silent)?;
     Ok(format!("the volume has the content of `{}` again", base.name))
 }
