@@ -41,6 +41,9 @@ const LARGE_READ_BYTES: u64 = 1 << 20;
 const MAX_IDLE_LEASES: usize = 16_384;
 /// Number of released orphans that are remembered.
 const MAX_RELEASED: usize = 256;
+/// With this many background operations, the release of an orphan is answered only when the leader has freed the file.
+/// A process that exits can close thousands at once, and several steps scan all pending operations.
+const MAX_BACKLOG: usize = 256;
 
 /// A file that at least one application has open.
 #[derive(Clone, Copy, Debug, Default)]
@@ -132,10 +135,9 @@ impl FileSystem {
             Op::FSync { fh, .. } => self.sync(unique, SyncCall::Fsync { ino, fh }, sh),
             Op::SyncFs => self.sync(unique, SyncCall::SyncFs, sh),
             Op::Release { fh, .. } => {
-                sh.reply(unique, Reply::empty());
                 self.unlock_all(fh, sh);
                 self.write_errors.released(ino, fh);
-                self.release(ino, sh);
+                self.release(unique, ino, sh);
             }
             Op::FAllocate { offset, len, mode, .. } => self.allocate(r, (offset, len), mode, sh),
             Op::LSeek { offset, whence, .. } => self.seek(unique, ino, offset, whence, sh),
@@ -326,18 +328,29 @@ impl FileSystem {
         sh.notify(Notice::InvalInode { node: ino.0, offset: -1, len: 0 }, after);
     }
 
-    fn release(&mut self, ino: InodeId, sh: &mut impl Shell) {
-        let Some(f) = self.open.get_mut(&ino) else { return };
-        f.count = f.count.saturating_sub(1);
-        if f.count > 0 {
-            return;
+    fn release(&mut self, unique: u64, ino: InodeId, sh: &mut impl Shell) {
+        let Some(file) = self.close_handle(ino) else { return sh.reply(unique, Reply::empty()) };
+        let is_orphan = file.unlinked && !self.retries.is_pinned(ino, self.now);
+        if is_orphan && self.pending.background_count() >= MAX_BACKLOG {
+            // The kernel holds further releases back while many have no reply.
+            self.drop_unlinked(ino, sh);
+            return self.submit_meta(sh, unique, MetaOp::Forget { ino }, Continuation::Done);
         }
-        let nameless = f.unlinked;
-        self.open.remove(&ino);
+        sh.reply(unique, Reply::empty());
+        if is_orphan { self.release_unlinked(ino, true, sh) } else { self.release_linked(ino, sh) }
+    }
+    /// Returns the state of the file if this was its last handle.
+    fn close_handle(&mut self, ino: InodeId) -> Option<OpenFile> {
+        let file = self.open.get_mut(&ino)?;
+        file.count = file.count.saturating_sub(1);
+        if file.count > 0 {
+            return None;
+        }
         self.locks.closed(ino);
-        if nameless && !self.retries.is_pinned(ino, self.now) {
-            return self.release_unlinked(ino, true, sh);
-        }
+        self.open.remove(&ino)
+    }
+    /// Retains the lease of a closed file that can be opened again.
+    fn release_linked(&mut self, ino: InodeId, sh: &mut impl Shell) {
         if sh.release_new_file(ino) {
             // No lease will protect the pages. The next open drops them, which needs no notification now.
             self.cached.remove(&ino);
@@ -358,6 +371,13 @@ impl FileSystem {
     /// Releases an unlinked file that is no longer open. `orphaned` is true if the metadata cluster may be retaining it
     /// as an orphan for this session.
     pub(crate) fn release_unlinked(&mut self, ino: InodeId, orphaned: bool, sh: &mut impl Shell) {
+        self.drop_unlinked(ino, sh);
+        if orphaned {
+            self.background(sh, ClientOp::Meta { op: MetaOp::Forget { ino }, want: LeaseKind::None });
+        }
+    }
+    /// Discards what this mount and its client keep of an unlinked file.
+    fn drop_unlinked(&mut self, ino: InodeId, sh: &mut impl Shell) {
         self.retries.unpin(ino);
         while self.released.len() >= MAX_RELEASED && !self.pending.is_opening(self.released[0]) {
             self.released.pop_front();
@@ -368,11 +388,6 @@ impl FileSystem {
         self.stop_idling(ino);
         self.write_errors.discarded(ino);
         self.background(sh, ClientOp::Drop { ino });
-        if !orphaned {
-            return;
-        }
-        let op = ClientOp::Meta { op: MetaOp::Forget { ino }, want: LeaseKind::None };
-        self.background(sh, op);
     }
     pub(crate) fn start_idling(&mut self, ino: InodeId) {
         if self.open.contains_key(&ino) || is_in_snapshot(ino) {

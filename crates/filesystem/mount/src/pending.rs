@@ -249,6 +249,10 @@ impl PendingOps {
     pub fn len(&self) -> usize {
         self.tickets.len()
     }
+    /// Returns the number of operations that no kernel request waits for.
+    pub fn background_count(&self) -> usize {
+        self.ops.len().saturating_sub(self.tickets.len())
+    }
     /// Frees the record of changes, unless an operation is pending. Returns true if it did.
     pub fn forget_changes(&mut self) -> bool {
         if self.ops.is_empty() {

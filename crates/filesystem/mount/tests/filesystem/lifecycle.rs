@@ -180,6 +180,24 @@ fn a_linked_tmpfile_survives_its_close() {
 }
 
 #[test]
+fn a_burst_of_closed_orphans_waits_for_the_leader() {
+    let mut b = bench();
+    let files = 100..1100;
+    for ino in files.clone() {
+        b.request(1, Op::TmpFile { flags: 2, mode: 0o600, umask: 0 });
+        b.complete_with_attr(unlinked(ino));
+        b.settle();
+    }
+    let release = |ino| b.request(ino, Op::Release { fh: 0, flags: 0, flush: false, flock_owner: None });
+    let releases = Vec::from_iter(files.map(release));
+    let answered = releases.iter().filter(|unique| b.replied(**unique)).count();
+    assert!((1..=256).contains(&answered), "{answered} releases were answered at once");
+    assert_eq!(b.forgets(), releases.len());
+    b.settle();
+    assert!(releases.iter().all(|unique| b.replied(*unique)));
+}
+
+#[test]
 fn an_interrupted_request_fails_after_a_delay_and_opens_nothing() {
     let mut b = bench();
     let u = b.request(1, Op::TmpFile { flags: 2, mode: 0o600, umask: 0 });
