@@ -37,16 +37,18 @@ pub enum EventParameter {
     Until,
     Lines,
     Volume,
+    Audit,
 }
 
 impl EventParameter {
-    pub const ALL: [(&str, EventParameter); 6] = [
+    pub const ALL: [(&str, EventParameter); 7] = [
         ("severity", Self::Severity),
         ("kind", Self::Kind),
         ("since", Self::Since),
         ("until", Self::Until),
         ("lines", Self::Lines),
         ("volume", Self::Volume),
+        ("audit", Self::Audit),
     ];
 }
 
@@ -75,7 +77,9 @@ impl Query {
             ),
             Query::Events(parameters, audience) => {
                 let filter = event_filter(parameters)?;
-                let mut events = cluster.events().list(&Filter { last: None, ..filter.clone() })?;
+                // The events that the reader cannot see must not count.
+                let last = filter.last.filter(|_| *audience == Audience::Full);
+                let mut events = cluster.events().list(&Filter { last, ..filter.clone() })?;
                 events.retain(|event| audience.sees(&event.kind));
                 let events = filter.select(events);
                 json!({ "events": events.iter().map(|event| compat::json("events", event)).collect::<Value>() })
@@ -110,6 +114,10 @@ fn event_filter(parameters: &[(EventParameter, String)]) -> Result<Filter, Failu
             EventParameter::Since => set_once(&mut filter.since, "--since <TIME>", text, units::parse_time(text))?,
             EventParameter::Until => set_once(&mut filter.until, "--until <TIME>", text, units::parse_time(text))?,
             EventParameter::Volume => set_once(&mut filter.volume, "--volume <NAME>", text, Ok(text.into()))?,
+            EventParameter::Audit => {
+                filter.is_audit =
+                    text.parse().map_err(|_| invalid_value(text, "--audit", &one_of(&["true", "false"])))?
+            }
             EventParameter::Lines => {
                 set_once(&mut filter.last, "--lines <COUNT>", text, text.parse::<usize>().map_err(|e| e.to_string()))?
             }

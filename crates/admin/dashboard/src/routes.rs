@@ -138,8 +138,10 @@ impl Site {
 
     fn allow_query(&self, path: &[&str], request: &Request, readers: Readers) -> Result<Audience, Failure> {
         let user = self.access.allow_reading(request, readers)?;
-        let is_about_volume = path == ["events"] && request.parameters().any(|(name, _)| name == "volume");
-        if is_about_volume || matches!(path, ["volumes" | "iscsi", ..]) {
+        // Nearly all records of the audit log are about volumes.
+        let is_about_volumes =
+            path == ["events"] && request.parameters().any(|(name, _)| name == "volume" || name == "audit");
+        if is_about_volumes || matches!(path, ["volumes" | "iscsi", ..]) {
             user.as_ref().map_or(Ok(()), User::require_no_scope)?;
         }
         user.as_ref().map_or(Ok(()), User::require_monitor)?;

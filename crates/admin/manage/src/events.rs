@@ -1,4 +1,4 @@
-//! The cluster's event log, of which the metadata servers retain the last 1024 events.
+//! The cluster's event log, of which the metadata servers retain the last 1024 events, and its audit log.
 
 use crate::{Cluster, Result, web_files};
 use session::ensure_as;
@@ -29,12 +29,16 @@ pub struct Filter {
     pub last: Option<usize>,
     /// Only the events about this volume. The metadata servers select them, so [`Self::fetch`] applies this.
     pub volume: Option<String>,
+    /// Reads the audit log instead of the event log. It has its own sequence numbers.
+    pub is_audit: bool,
 }
 
 impl Filter {
     /// Returns the candidates for [`Self::matches`] that have sequence numbers above `after`.
     pub fn fetch(&self, link: &mut Link, after: u64) -> anyhow::Result<Vec<EventReport>> {
-        let Some(volume) = &self.volume else { return link.events(after) };
+        if self.volume.is_none() && !self.is_audit {
+            return link.events(after);
+        }
         let name = link.at.name()?.to_owned();
         check_monitor(&name)?;
         // That is the leader, if there is one.
@@ -43,20 +47,36 @@ impl Filter {
         servers.sort_by_key(|(id, _)| *id != first);
         let ask = |address| {
             let addresses = link.group.address_book.expand_metadata_servers(vec![address]);
-            let mut server = Connection::open(&name, &addresses, Some(link.cluster))?;
-            ensure_as!(
-                Unsupported,
-                server.serves_volume_status(),
-                "metadata servers of release {} cannot select the events of a volume; upgrade them first",
-                server.release()
-            );
-            server.volume_events(volume, after)
+            self.fetch_from(&mut Connection::open(&name, &addresses, Some(link.cluster))?, after)
         };
         let mut result = Err(anyhow::anyhow!("the cluster has no known metadata server"));
         for (_, address) in servers {
             result = result.or_else(|_| ask(address));
         }
         result
+    }
+
+    fn fetch_from(&self, server: &mut Connection, after: u64) -> anyhow::Result<Vec<EventReport>> {
+        if let Some(volume) = self.volume.as_ref().filter(|_| !self.is_audit) {
+            ensure_as!(
+                Unsupported,
+                server.serves_volume_status(),
+                "metadata servers of release {} cannot select the events of a volume; upgrade them first",
+                server.release()
+            );
+            return server.volume_events(volume, after);
+        }
+        ensure_as!(
+            Unsupported,
+            server.serves_audit_log(),
+            "metadata servers of release {} keep no audit log; upgrade them first",
+            server.release()
+        );
+        // A reader that follows the log needs every new record.
+        let wanted = self.last.filter(|_| after == 0);
+        server.audit_log(self.volume.as_deref(), after, |events| {
+            wanted.is_some_and(|count| events.iter().filter(|event| self.matches(event)).count() >= count)
+        })
     }
 
     pub fn matches(&self, event: &EventReport) -> bool {

@@ -212,6 +212,10 @@ impl VolumeMsg {
             VolumeMsg::ListMirrors { .. } | VolumeMsg::Mirrors(_) | VolumeMsg::Report(VolumeEvent::Mirror(_)) => {
                 mirrors::MIRRORS
             }
+            VolumeMsg::StatusRequest(status::StatusRequest::Audit { .. })
+            | VolumeMsg::StatusReply(status::StatusReply::Audit { .. } | status::StatusReply::NoAuditLog) => {
+                status::AUDIT_LOG
+            }
             VolumeMsg::StatusRequest(_) | VolumeMsg::StatusReply(_) => status::VOLUME_STATUS,
             _ => Features::VOLUMES,
         }

@@ -500,6 +500,13 @@ pub enum Command {
         /// The servers that have acknowledged its fence. Those of earlier rounds are ignored.
         servers: Vec<CsId>,
     },
+    /// Appends an event only to the audit log, because the event log's rate limit has been reached. Feature level 18.
+    RecordAudit {
+        /// Time of the event.
+        time: i64,
+        /// The event. It is ignored unless it [is audited](EventRecord::is_audited).
+        record: EventRecord,
+    },
 }
 
 /// The encoded tag of [`Command::Batch`].
@@ -573,6 +580,7 @@ impl Command {
             Command::Encoding(_) | Command::Op { op: MetaOp::SetEncoding { .. }, .. } => wire::stripes::ENCODING_LEVEL,
             Command::ChangeBase { .. } => wire::bases::BASES_LEVEL,
             Command::PurgeVolume { .. } => wire::volume::deleted::UNDELETE_LEVEL,
+            Command::RecordAudit { .. } => wire::volume::status::AUDIT_LEVEL,
             Command::LocateCs { .. } => wire::space::SPACE_LEVEL,
             Command::ChangeSite { change: crate::SiteChange::Prefer { .. }, .. } => {
                 wire::failover::PREFERRED_SITE_LEVEL
@@ -601,6 +609,7 @@ impl Command {
             | Command::MdsLeft { time, .. }
             | Command::DropCs { time, .. }
             | Command::RecordEvent { time, .. }
+            | Command::RecordAudit { time, .. }
             | Command::SetMdsAddress { time, .. }
             | Command::Salvage { time, .. }
             | Command::OpenSessionFrom { time, .. }

@@ -391,6 +391,15 @@ impl<K: Kv> State<K> {
     pub fn events_matching(&self, after: u64, is_selected: impl Fn(&events::EventRecord) -> bool) -> Vec<Event> {
         events::matching(&self.kv, after, is_selected)
     }
+    /// Examines the newest `count` records of the audit log whose numbers are below `before`, and returns the selected ones.
+    pub fn audit_page(
+        &self,
+        before: u64,
+        count: usize,
+        is_selected: impl Fn(&events::EventRecord) -> bool,
+    ) -> crate::AuditPage {
+        events::audit::page(&self.kv, before, count, is_selected)
+    }
     /// Returns totals over the state in O(1).
     pub fn counts(&self) -> Counts {
         let t = self.namespace.totals();

@@ -334,6 +334,10 @@ impl<K: Kv> State<K> {
                 events::record(kv, *time, record.clone());
                 Outcome::Done
             }
+            Command::RecordAudit { time, record } => {
+                events::audit::record(kv, *time, record);
+                Outcome::Done
+            }
             Command::SetMdsAddress { mds, addr, time } => {
                 if members::set_address(kv, *mds, addr) {
                     events::record(kv, *time, messages::mds_moved(mds, addr));

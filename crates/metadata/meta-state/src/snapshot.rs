@@ -326,6 +326,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::PREFERRED_SITE,
         table::PAST_FENCE,
         table::SHARED_WRITERS,
+        table::AUDIT,
     ];
     // Visit only the first row of each table.
     let mut from = Some(Vec::new());

@@ -148,6 +148,8 @@ pub const PREFERRED_SITE: u8 = 65;
 pub const PAST_FENCE: u8 = 66;
 /// The remote writers of a shared volume: [ino]. Feature level 18.
 pub const SHARED_WRITERS: u8 = 67;
+/// A record of the audit log: [class u8][number]. Feature level 18.
+pub const AUDIT: u8 = 68;
 
 /// Rows of [`SYSTEM`].
 pub mod system {

@@ -35,9 +35,11 @@ enum Command {
   pstorage -c mycl event list --severity warn --since 12h
   pstorage -c mycl event list --kind cs-unreachable,cs-online --since '2026-12-01 08:00'
   pstorage -c mycl event list --volume vm1
+  pstorage -c mycl event list --audit --since 90d       show who has deleted or changed what
   pstorage -c mycl event list --json | jq -r .text
 
-The metadata servers retain the last 1024 events. Times are in UTC. `pstorage-eventlog` is an alias for this command.")]
+The metadata servers retain the last 1024 events. From feature level 18, they keep the destructive and security-relevant ones much
+longer in the audit log. Times are in UTC. `pstorage-eventlog` is an alias for this command.")]
 pub struct GetEvent {
     /// Show only the last COUNT matching events.
     #[arg(short = 'n', long, value_name = "COUNT")]
@@ -54,6 +56,9 @@ pub struct GetEvent {
     /// Show only events about this volume.
     #[arg(long, value_name = "NAME")]
     volume: Option<String>,
+    /// Show the audit log instead.
+    #[arg(long)]
+    audit: bool,
     /// Show only events at or after TIME: `30m`, `12h`, `3d`, `08:00`, `2026-12-01` or `2026-12-01 08:00`.
     #[arg(long, value_name = "TIME", value_parser = units::parse_time)]
     since: Option<i64>,
@@ -85,6 +90,7 @@ impl GetEvent {
             until: self.until,
             last: self.lines,
             volume: self.volume.clone(),
+            is_audit: self.audit,
         }
     }
     fn print(&self, events: &[EventReport]) {

@@ -132,7 +132,14 @@ fn a_dialog_changes_only_what_it_has_described() -> Result<()> {
     )?;
     check(&c, "volume snapshots db", r#"[.snapshots[].name] == ["nightly"]"#)?;
     assert!(!c.ok("event list")?.contains("rolled back"));
-    Ok(())
+
+    b.go("events")?;
+    b.wait_for_text(".events", &["was taken"])?;
+    b.evaluate(
+        "(log => (log.value = 'audit', log.dispatchEvent(new Event('input'))))(document.querySelector('#filter-log'))",
+    )?;
+    b.wait("(text => text?.includes('db@nightly was deleted') && !text.includes('was taken'))(document.querySelector('.events')?.innerText)")?;
+    b.wait_for_text(".events", &["/rollback", "now another volume"])
 }
 
 #[test]

@@ -91,6 +91,30 @@ fn a_destructive_change_is_a_question_on_a_terminal_and_a_warning_in_a_script() 
 }
 
 #[test]
+fn the_audit_log_keeps_the_deletions_that_the_event_log_drops() -> Result<()> {
+    const VOLUMES: usize = 120;
+    let mut c = cluster("volume-audit", 1, 1, "1:1")?;
+    for n in 0..VOLUMES {
+        c.ok(&format!("volume create v{n} --size 1M"))?;
+        c.ok(&format!("volume delete v{n}"))?;
+    }
+    c.ok("config set volume.keep_deleted=1h")?;
+    c.kill("mds1")?;
+    c.start("mds1")?;
+    c.wait_healthy(1, 1)?;
+    let audit = c.ok("event list --audit")?;
+    assert_eq!(audit.matches(" was deleted from ").count(), VOLUMES, "{audit}");
+    assert!(!audit.contains("was created"), "{audit}");
+    assert!(
+        c.json("event list --audit -n 1")?["text"].as_str().is_some_and(|text| text.contains("volume.keep_deleted"))
+    );
+    assert!(
+        c.json("event list --audit --volume v7")?["text"].as_str().is_some_and(|text| text.contains("v7 was deleted"))
+    );
+    Ok(())
+}
+
+#[test]
 fn images_survive_import_and_export_with_their_holes() -> Result<()> {
     let c = cluster("volume-images", 1, 1, "1:1")?;
     let image = File::create(c.path("disk.img"))?;

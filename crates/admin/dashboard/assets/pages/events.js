@@ -1,4 +1,4 @@
-// The page of the event log.
+// The page of the event log and the audit log.
 
 import { now } from "../api.js";
 import { show, use } from "../data.js";
@@ -7,7 +7,9 @@ import { count, matches, number, utc } from "../format.js";
 import { badge, card, filter, message, table } from "../ui.js";
 
 const SEVERITIES = { info: ["idle", "Info"], warn: ["warn", "Warning"], err: ["bad", "Error"] };
-const eventFilter = { text: "", severity: "", kind: "", age: "" };
+const eventFilter = { log: "", text: "", severity: "", kind: "", age: "" };
+/** The page asks for the log again and again, so it leaves the older records to `event list --audit`. */
+const AUDIT_RECORDS_MAX = 1000;
 
 export function eventTable(events, size) {
   const columns = [
@@ -43,7 +45,18 @@ function eventList({ events }) {
       ["604800", "Last week"],
     ]),
   ];
-  return card(`${number(shown.length)} of ${count(events.length, "event")}`, filters, eventTable(shown, 100));
+  const isCut = eventFilter.log === "audit" && events.length === AUDIT_RECORDS_MAX;
+  const title = `${number(shown.length)} of ${isCut ? "the latest " : ""}${count(events.length, "event")}`;
+  return card(title, filters, eventTable(shown, 100));
 }
 
-export const eventsPage = { title: "Events", draw: () => show(use("v1/events"), eventList) };
+function draw() {
+  const logs = [
+    ["", "Recent events"],
+    ["audit", "Audit log"],
+  ];
+  const route = eventFilter.log === "audit" ? `v1/events?audit=true&lines=${AUDIT_RECORDS_MAX}` : "v1/events";
+  return [h("div.tools", filter("Log", eventFilter, "log", logs)), show(use(route), eventList)];
+}
+
+export const eventsPage = { title: "Events", draw };

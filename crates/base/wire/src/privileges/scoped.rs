@@ -49,7 +49,7 @@ impl Msg {
                 VolumeMsg::StatusRequest(ref request) => Some(match request {
                     StatusRequest::List { .. } | StatusRequest::ListLoads { .. } => Rights::NONE,
                     StatusRequest::ReportLoad(_) | StatusRequest::Placement { .. } => Rights::READ,
-                    StatusRequest::Events { .. } => Rights::MONITOR,
+                    StatusRequest::Events { .. } | StatusRequest::Audit { .. } => Rights::MONITOR,
                 }),
                 _ => None,
             },

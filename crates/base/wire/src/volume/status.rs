@@ -9,6 +9,10 @@ use types::{CsId, InodeId, Nanos};
 
 /// [`StatusRequest`] and [`StatusReply`]. A gateway with this feature reports the load of its volumes.
 pub const VOLUME_STATUS: Features = Features(16 << 32);
+/// The feature level from which the metadata servers keep the audit log.
+pub const AUDIT_LEVEL: u16 = 18;
+/// [`StatusRequest::Audit`] and its reply.
+pub const AUDIT_LOG: Features = Features((AUDIT_LEVEL as u64) << 32);
 /// A gateway measures for this long, and then reports.
 pub const REPORT_INTERVAL: Nanos = Nanos::from_secs(5);
 /// The most volumes in one [`StatusRequest::ReportLoad`].
@@ -39,6 +43,12 @@ pub enum StatusRequest {
         volume: String,
         after: u64,
     },
+    /// Lists the newest records of the audit log whose numbers are below `before`. A follower answers it too.
+    Audit {
+        /// Only the records about this volume.
+        volume: Option<String>,
+        before: u64,
+    },
 }
 
 /// Leader → client. A page may be empty although its listing continues at `next`.
@@ -62,6 +72,13 @@ pub enum StatusReply {
         next: Option<PlacementCursor>,
     },
     Events(Vec<EventReport>),
+    /// The records are oldest first. Older ones may follow below `next`.
+    Audit {
+        events: Vec<EventReport>,
+        next: Option<u64>,
+    },
+    /// The cluster is below [`AUDIT_LEVEL`].
+    NoAuditLog,
 }
 
 impl From<StatusRequest> for Msg {

@@ -300,6 +300,10 @@ impl<T: Transport> Connection<T> {
         self.features.contains(wire::volume::mirrors::MIRRORS)
     }
 
+    pub fn serves_audit_log(&self) -> bool {
+        self.features.contains(wire::volume::status::AUDIT_LOG)
+    }
+
     pub fn serves_volume_status(&self) -> bool {
         self.features.contains(wire::volume::status::VOLUME_STATUS)
     }

@@ -2,6 +2,7 @@
 //!
 //! Each call needs [`Connection::serves_volume_status`], and fails if the server is no longer the leader.
 
+use crate::ensure_as;
 use crate::monitor::Connection;
 use anyhow::{Result, bail};
 use std::collections::BTreeMap;
@@ -9,7 +10,9 @@ use std::time::{Duration, Instant};
 use types::{CsId, InodeId};
 use wire::status::EventReport;
 use wire::volume::VolumeMsg;
-use wire::volume::status::{Holdings, PlacementCursor, StatusReply, StatusRequest, VolumeLoad, VolumeStatus};
+use wire::volume::status::{
+    AUDIT_LEVEL, Holdings, PlacementCursor, StatusReply, StatusRequest, VolumeLoad, VolumeStatus,
+};
 
 /// If the leader needs longer to examine the chunks, the health is unknown. The next listing continues the work.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,5 +79,29 @@ impl Connection {
             StatusReply::Events(events) => Ok(events),
             _ => bail!(UNEXPECTED),
         }
+    }
+
+    /// Returns the records of the audit log with numbers above `after`, oldest first. It reads backwards, and stops once the
+    /// records so far satisfy `is_enough`. It needs [`Self::serves_audit_log`], and a follower answers it too.
+    pub fn audit_log(
+        &mut self,
+        volume: Option<&str>,
+        after: u64,
+        is_enough: impl Fn(&[EventReport]) -> bool,
+    ) -> Result<Vec<EventReport>> {
+        let mut all = Vec::new();
+        let mut position = Some(u64::MAX);
+        while let Some(before) = position {
+            let reply = self.query_status(StatusRequest::Audit { volume: volume.map(Into::into), before })?;
+            ensure_as!(
+                Unsupported,
+                reply != StatusReply::NoAuditLog,
+                "the audit log needs feature level {AUDIT_LEVEL}; upgrade all servers and run `pstorage upgrade finalize`"
+            );
+            let StatusReply::Audit { events, next } = reply else { bail!(UNEXPECTED) };
+            all.splice(..0, events.into_iter().filter(|event| event.seq > after));
+            position = next.filter(|next| *next > after && !is_enough(&all));
+        }
+        Ok(all)
     }
 }

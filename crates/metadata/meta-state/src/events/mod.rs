@@ -1,6 +1,7 @@
 //! The bounded event log for operators. From feature level 2, an event is stored as a message name with fields, and is
 //! worded when it is read.
 
+pub mod audit;
 pub mod messages;
 mod record;
 
@@ -55,6 +56,7 @@ fn key(seq: u64) -> KeyBuf {
 /// Appends an event in the form of the cluster's feature level.
 pub fn record<K: Kv>(kv: &mut K, time: i64, record: EventRecord) {
     if table::counter(kv, system::FEATURES, 0) >= STRUCTURED_EVENTS_LEVEL.into() {
+        audit::record(kv, time, &record);
         push(kv, &EventRow { time, record: record.truncated(EVENT_TEXT_MAX) });
     } else {
         append(kv, time, &record.first_release_line());
@@ -63,6 +65,7 @@ pub fn record<K: Kv>(kv: &mut K, time: i64, record: EventRecord) {
 
 /// Appends an event as a line of text, which is truncated to [`EVENT_TEXT_MAX`] bytes at a character boundary.
 pub fn append<K: Kv>(kv: &mut K, time: i64, text: &str) {
+    audit::record(kv, time, &EventRecord::of_foreign_line(text));
     push(kv, &TextRow { time, text: text[..text.floor_char_boundary(EVENT_TEXT_MAX)].to_owned() });
 }
 
@@ -106,6 +109,7 @@ pub fn matching<K: Kv>(kv: &K, after: u64, is_selected: impl Fn(&EventRecord) ->
 
 /// Validates every row of this module.
 pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
+    audit::open(kv)?;
     table::read_all::<EventRow, K>(kv, EVENT, |mut k, _| {
         k.u64()?;
         k.end(())

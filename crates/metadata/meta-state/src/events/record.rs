@@ -39,10 +39,18 @@ impl EventRecord {
     }
     /// Returns the event as a [line](format_line).
     pub fn line(&self) -> String {
+        self.foreign_line().map_or_else(|| self.line_with(&self.text()), str::to_owned)
+    }
+    /// Returns the line of an event that was worded elsewhere.
+    pub(super) fn foreign_line(&self) -> Option<&str> {
         match (&self.message[..], &self.fields[..]) {
-            (LINE, [(_, line)]) => line.clone(),
-            _ => self.line_with(&self.text()),
+            (LINE, [(_, line)]) => Some(line),
+            _ => None,
         }
+    }
+    pub(super) fn of_foreign_line(line: &str) -> EventRecord {
+        let fields = vec![(LINE.into(), line.into())];
+        EventRecord { kind: String::new(), subject: String::new(), message: LINE.into(), fields }
     }
     fn line_with(&self, text: &str) -> String {
         let kind = wire::events::Kind::from_name(&self.kind).unwrap_or(wire::events::Kind::Other);
@@ -58,10 +66,7 @@ impl EventRecord {
         let recover = |message: &Message| Some(message.record(match_fields(message.first_release?, line)?));
         match ALL.iter().find_map(recover) {
             Some(record) => record.about(wire::events::parse_line(line).subject),
-            None => {
-                let fields = vec![(LINE.into(), line.into())];
-                EventRecord { kind: String::new(), subject: String::new(), message: LINE.into(), fields }
-            }
+            None => EventRecord::of_foreign_line(line),
         }
     }
     /// Limits the number of fields, and the length of every string to `max` bytes.

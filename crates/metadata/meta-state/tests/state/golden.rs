@@ -719,6 +719,23 @@ fn the_formats_of_partial_fences_are_stable() {
     assert_eq!([0, 1, 2].map(|nth| witnesses.round_of(w.cs[nth])), [Some(1), Some(0), None]);
 }
 
+/// A state with records in the audit log, and the command that appends only there.
+#[test]
+fn the_formats_of_the_audit_log_are_stable() {
+    let mut w = build();
+    let command = Command::RecordAudit { time: 1, record: meta_state::messages::host_revoked("h") };
+    assert_eq!(command.required_level(), 18);
+    assert_eq!(
+        HEXLOWER.encode(&command.encode()),
+        "012f0208686f73742d6f7574000c686f73745f7265766f6b65640104686f73740168"
+    );
+    w.apply(Command::FeatureLevel { level: 18 });
+    w.apply(command);
+    w.apply(Command::RecordEvent { time: 2, record: meta_state::messages::snapshot_deleted("v", "s", "h") });
+    let page = load_golden("snapshot-audit-log.bin", &w).audit_page(u64::MAX, 10, |_| true);
+    assert_eq!(Vec::from_iter(page.events.iter().map(|event| (event.seq, event.time))), [(1, 1), (2, 2)]);
+}
+
 /// A state with a preferred site, and the command that stores it.
 #[test]
 fn the_formats_of_the_preferred_site_are_stable() {

@@ -27,6 +27,15 @@ impl RaftLog {
         self.propose_event(cx, record);
     }
 
+    /// Like [`Self::record_event`], for an event that has a rate limit. Beyond the limit, only the audit log gets it.
+    pub fn record_limited_event(&mut self, cx: &Context, is_within_limit: bool, record: EventRecord) {
+        if is_within_limit {
+            self.record_event(cx, record);
+        } else if record.is_audited() {
+            self.propose(cx, &Command::RecordAudit { time: cx.wall_time(), record }, OnApply::Nothing);
+        }
+    }
+
     /// Proposes an event in the form that the cluster's feature level allows.
     pub fn propose_event(&mut self, cx: &Context, record: EventRecord) {
         self.propose(cx, &self.event_command(cx, record), OnApply::Nothing);

@@ -322,8 +322,10 @@ impl SnapshotHandler<'_> {
     }
 
     fn report(&mut self, class: EventClass, ino: InodeId, event: impl FnOnce(String) -> EventRecord) {
-        if self.events.admit(class, self.cx.now) {
-            self.log.record_event(self.cx, event(label(&self.cx.state, ino)));
+        let is_within_limit = self.events.admit(class, self.cx.now);
+        // Finding a file's path is not worth it for the many events of schedules that are dropped.
+        if is_within_limit || class != EventClass::Scheduled {
+            self.log.record_limited_event(self.cx, is_within_limit, event(label(&self.cx.state, ino)));
         }
     }
 

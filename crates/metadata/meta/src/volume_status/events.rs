@@ -1,12 +1,27 @@
-//! Selects the events about one volume.
+//! Selects the events about one volume, and the pages of the audit log.
 
-use meta_state::{EventRecord, State};
+use meta_state::{Event, EventRecord, State};
 use wire::events::{Kind, parse_line};
 use wire::status::EventReport;
 use wire::volume::DIRECTORY;
+use wire::volume::status::{AUDIT_LEVEL, StatusReply};
+
+const AUDIT_RECORDS_PER_PAGE: usize = 1024;
 
 pub(super) fn list(state: &State, volume: &str, after: u64) -> Vec<EventReport> {
-    let events = state.events_matching(after, |record| is_about(record, volume));
+    reports(&state.events_matching(after, |record| is_about(record, volume)))
+}
+
+pub(super) fn audit_page(state: &State, volume: Option<&str>, before: u64) -> StatusReply {
+    if state.feature_level() < AUDIT_LEVEL {
+        return StatusReply::NoAuditLog;
+    }
+    let is_selected = |record: &EventRecord| volume.is_none_or(|volume| is_about(record, volume));
+    let page = state.audit_page(before, AUDIT_RECORDS_PER_PAGE, is_selected);
+    StatusReply::Audit { events: reports(&page.events), next: page.next }
+}
+
+fn reports(events: &[Event]) -> Vec<EventReport> {
     events.iter().map(|event| EventReport::new(event.seq, event.time, &event.text)).collect()
 }
 

@@ -60,10 +60,13 @@ impl VolumeStatuses {
                 }
                 return None;
             }
-            StatusRequest::Events { .. } if facts.scoped.is_some_and(|scoped| !scoped.has(Rights::MONITOR)) => {
+            StatusRequest::Events { .. } | StatusRequest::Audit { .. }
+                if facts.scoped.is_some_and(|scoped| !scoped.has(Rights::MONITOR)) =>
+            {
                 return None;
             }
             StatusRequest::Events { volume, after } => StatusReply::Events(events::list(&cx.state, &volume, after)),
+            StatusRequest::Audit { volume, before } => events::audit_page(&cx.state, volume.as_deref(), before),
             _ if !cx.is_leader() => return Some(VolumeMsg::NotLeader),
             StatusRequest::List { after, last, may_repeat } => match self.scanner.advance(facts) {
                 None if may_repeat => StatusReply::Pending,

@@ -99,7 +99,5 @@ pub(crate) fn log_writer(
         }
         _ => return,
     };
-    if events.admit(EventClass::Other, cx.now) {
-        log.record_event(cx, event);
-    }
+    log.record_limited_event(cx, events.admit(EventClass::Other, cx.now), event);
 }

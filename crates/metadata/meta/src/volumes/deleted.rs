@@ -111,9 +111,7 @@ pub(crate) fn log_change(
         MetaOp::Rename { to_name, .. } => messages::volume_undeleted(volume, String::from_utf8_lossy(to_name), client),
         _ => messages::volume_purged(volume, client),
     };
-    if events.admit(cx.now) {
-        log.record_event(cx, event);
-    }
+    log.record_limited_event(cx, events.admit(cx.now), event);
 }
 
 #[cfg(test)]

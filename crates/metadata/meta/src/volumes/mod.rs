@@ -84,10 +84,9 @@ pub(crate) fn handle(
             None => return,
         },
         VolumeMsg::Report(event) => {
-            if let Some(sender) = sessions.of_client(client)
-                && events.admit(EventClass::of(&event), cx.now)
-            {
-                log.record_event(cx, record_of(&event, &sender.description));
+            if let Some(sender) = sessions.of_client(client) {
+                let is_within_limit = events.admit(EventClass::of(&event), cx.now);
+                log.record_limited_event(cx, is_within_limit, record_of(&event, &sender.description));
             }
             return;
         }
