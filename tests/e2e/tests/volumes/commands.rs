@@ -47,8 +47,10 @@ fn volumes_are_created_changed_and_protected_while_attached() -> Result<()> {
     c.ok("volume rename a b")?;
     assert_eq!(used(&c, "b")?, Some(0));
     c.ok("volume delete b")?;
+    // A command does not wait until its event is committed.
+    wait_until("the last event", TIMEOUT, || c.ok("get-event").is_ok_and(|events| events.contains("b was deleted")))?;
     let events = c.ok("get-event")?;
-    for text in ["volume a of 1610612736 bytes was created", "nbd.sock has started", "renamed to b", "b was deleted"] {
+    for text in ["volume a of 1610612736 bytes was created", "nbd.sock has started", "renamed to b"] {
         assert!(events.contains(text), "{text}: {events}");
     }
     Ok(())

@@ -96,7 +96,7 @@ fn restic_and_pstorage_restore_everything_in_a_directory() -> Result<()> {
         ("restore /srv/data --as /.volumes", "its own records"),
         ("restore /srv/data --as relative", "must start with"),
         ("restore /srv/data --to-file x", "use restic"),
-        ("restore /srv --as /x", "has no path"),
+        ("restore /nothing --as /x", "has no path"),
     ] {
         c.refused(&format!("backup {command}"), text)?;
     }

@@ -44,6 +44,9 @@ pub struct OpenReport {
     /// must register as it does after a loss of memory. The store has forgotten its lineage, so that the leader demands the same
     /// of a later process if this one never registers.
     pub replicas_lost: bool,
+    /// The store is intact, but older than its shared ring. It was restored without a reboot, or its disk has lost the latest
+    /// writes. This implies `replicas_lost`.
+    pub is_behind_ring: bool,
     /// The number of times the store has been opened.
     pub open_count: u32,
     /// Log messages that describe what recovery found.

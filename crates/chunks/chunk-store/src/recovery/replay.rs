@@ -86,6 +86,9 @@ impl Replayer<'_> {
                 self.replay_record(item, &mut verdicts, &mut journal);
             }
         }
+        let is_complete_in_itself = last >= found.durable.max(sb.covered).max(sb.copied);
+        self.report.is_behind_ring =
+            is_complete_in_itself && (last < written || ring.range(last + 1..).next().is_some());
         let durable = durable.max(sb.copied);
         if !reaches_covered && sb.replay.record <= sb.covered || last < durable {
             let (end, why) = (found.end.record - 1, found.stop);

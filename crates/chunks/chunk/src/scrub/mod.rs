@@ -155,6 +155,14 @@ impl Scrubber {
             );
             self.events.push(Kind::CsCorrupt, cs, text);
         }
+        // The leader cannot notice this, because the store has forgotten its lineage.
+        if report.is_behind_ring {
+            let text = format!(
+                "chunk server {cs}: its store is older than the one it last ran on (restored from a backup or snapshot, or \
+                 has the disk lost writes?); its replicas are not served until they have been checked and repaired"
+            );
+            self.events.push(Kind::CsRestored, cs, text);
+        }
     }
     fn allocate_id(&mut self) -> u64 {
         self.next_id += 1;
