@@ -5,13 +5,16 @@ use sim::cluster::Switches;
 use sim::cluster::status::{self, Release};
 use sim::run::Outcome;
 
+const SEEDS: u64 = 20;
+
 /// Fails unless the check stops one of the first seeds, which passes with the current reports.
 fn expect_failure(run: fn(u64, Release) -> Outcome, check: &str) {
     let is_found = |seed: u64| {
-        let failure = run(seed, Release::Version0_4).failure;
-        failure.is_some_and(|failure| failure.reason.starts_with(check))
+        let reason = run(seed, Release::Version0_4).failure.map(|failure| failure.reason);
+        eprintln!("seed {seed}: {reason:?}");
+        reason.is_some_and(|reason| reason.starts_with(check))
     };
-    let seed = (1..=100).find(|seed| is_found(*seed)).unwrap_or_else(|| panic!("no seed fails with `{check}`"));
+    let seed = (1..=SEEDS).find(|seed| is_found(*seed)).unwrap_or_else(|| panic!("no seed fails with `{check}`"));
     let failure = run(seed, Release::Current(Switches::ALL)).failure;
     assert!(failure.is_none(), "seed {seed}: {failure:?}");
 }

@@ -103,7 +103,10 @@ fn prepare_leader(fixture: &mut Fixture) -> Option<NodeId> {
 
 pub struct Observer {
     slot: SlotId,
+    /// Those of the release under test.
     features: Features,
+    /// For now, it gets the reports of the current release instead.
+    pub sees_current_reports: bool,
     /// The last stage of the replicas, if the cluster poses as one that `pstorage init` has created. The simulator has no host
     /// manager, so this is a cluster whose operator has changed the replicas since.
     policy: Option<(u8, u8)>,
@@ -124,7 +127,11 @@ impl Observer {
             Release::Version0_4 => Features(Features::SUPPORTED.0 & !(0xff << 32) | LEVEL_OF_0_4 << 32),
         };
         let last_stage = if run.fixture.shape.sites == 2 { (4, 2) } else { (3, 2) };
-        Observer { slot, features, policy: run.rng.percent(60).then_some(last_stage) }
+        Observer { slot, features, sees_current_reports: false, policy: run.rng.percent(60).then_some(last_stage) }
+    }
+
+    fn features_in_use(&self) -> Features {
+        if self.sees_current_reports { Features::SUPPORTED } else { self.features }
     }
 
     /// Repeats a query until a leader has given an answer that `ask` accepts.
@@ -138,7 +145,7 @@ impl Observer {
             if let Some(leader) = prepare_leader(fixture) {
                 let mut checked = Ok(());
                 let line = Line { fixture, slot: self.slot, leader, checked: &mut checked };
-                let answer = ask(&mut Connection::over(line, self.features));
+                let answer = ask(&mut Connection::over(line, self.features_in_use()));
                 checked?;
                 if let Ok(Some(answer)) = answer {
                     return Ok(answer);
@@ -149,10 +156,23 @@ impl Observer {
         Err("stall: no leader answers the operator".into())
     }
 
+    /// A leader of release 0.4 knew nothing about paths, so it did not name the metadata servers whose loss only they make fatal.
+    fn hide_risks_of_paths(&self, fixture: &mut Fixture, snapshot: &mut Snapshot) -> Result<(), String> {
+        let current = Observer { sees_current_reports: true, ..*self };
+        let paths = current.ask(fixture, |leader| Ok(leader.query()?.failover))?;
+        if let Some(risks) = &mut snapshot.risks {
+            risks.points.retain(|point| !point.cs.is_empty() || paths.obstacle_without(&[], &point.mds).is_none());
+        }
+        Ok(())
+    }
+
     /// Returns the leader's reports.
     pub fn poll(&self, fixture: &mut Fixture) -> Result<Snapshot, String> {
         let mut snapshot =
             self.ask(fixture, |leader| Ok(Some(leader.query()?).filter(|snapshot| snapshot.report.current)))?;
+        if self.features_in_use() != Features::SUPPORTED {
+            self.hide_risks_of_paths(fixture, &mut snapshot)?;
+        }
         snapshot.default_layout = snapshot.space.as_ref().map(|space| space.layout);
         snapshot.has_host_records = self.policy.is_some();
         if let Some(records) = &mut snapshot.records {

@@ -42,8 +42,10 @@ pub fn follow_advice(moment: &mut Moment) -> Result<(), String> {
     follow(operator, moment)
 }
 
-/// Like [`follow_advice`], but all hosts of a chunk are always destroyed first.
+/// Like [`follow_advice`], but all hosts of a chunk are always destroyed first. The release under test advises only once the
+/// loss has been accepted, because the advice of release 0.4 does not lead that far.
 pub fn follow_advice_after_loss(moment: &mut Moment) -> Result<(), String> {
+    moment.observer.sees_current_reports = true;
     let mut operator = Operator::default();
     moment.fixture().busy_files = 0;
     moment.fixture().wait_for_guest()?;
@@ -248,6 +250,7 @@ impl Operator {
         }
         self.salvaged.extend(&accepted);
         self.damaged.extend(accepted);
+        moment.observer.sees_current_reports = false;
         Ok(())
     }
 }
