@@ -71,12 +71,13 @@ fn backups_give_way_to_a_guest_that_overwrites_its_blocks() -> Result<()> {
 fn running_backups_stop_when_the_cluster_fills_up() -> Result<()> {
     let mut c = small_cluster("full-running-backups", 1)?;
     c.ok("volume create busy --size 32M")?;
-    io(&c, "busy", "-c 'write -P 1 0 8M'")?;
     c.sh("mkdir nas; echo secret | pstorage backup target add nas nas -P
          head -c 4M /dev/urandom >file; pstorage fs mkdir /staff; pstorage fs put file /staff/file")?;
+    // Random data keeps the throttled backups running.
+    io(&c, "busy", "-c 'write -s file 0 8M'")?;
     let _guest = NbdClient::connect(&c.path("nbd.sock"), "busy")?;
-    c.spawn_command("volume", c.command("backup create busy --rate 1K"))?;
-    c.spawn_command("directory", c.command("backup create /staff --rate 1K"))?;
+    c.spawn_command("volume", c.command("backup create busy --rate 4K"))?;
+    c.spawn_command("directory", c.command("backup create /staff --rate 4K"))?;
     let count = |c: &ManualCluster| {
         c.sh("{ pstorage volume snapshots busy; pstorage fs snapshots /staff; } | grep -c pstorage-backup || true")
     };
