@@ -20,7 +20,7 @@ use wire::volume::{DIRECTORY, VolumeEvent};
 
 const FILE_NAME: &str = "data";
 /// On the directory. It has the [`fingerprint`] that the file had before its first write.
-const FINGERPRINT_XATTR: &str = "trusted.pstorage.restore";
+const FINGERPRINT_XATTR: &str = wire::attributes::RESTORE.name;
 
 /// The directory of a restore, which this session has locked.
 pub(crate) struct Unfinished {

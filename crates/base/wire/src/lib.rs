@@ -6,6 +6,7 @@
 pub mod access;
 pub mod admin;
 pub mod admin_records;
+pub mod attributes;
 pub mod bases;
 mod changes;
 pub mod coordination;

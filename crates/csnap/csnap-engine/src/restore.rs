@@ -12,9 +12,9 @@ use types::InodeId;
 use wire::volume::BASE_XATTR;
 
 /// On a store's file: the id of its last snapshot, so that a backup tells which snapshots it knew.
-const GENERATION_XATTR: &str = "trusted.pstorage.generation";
+const GENERATION_XATTR: &str = wire::attributes::STORE_GENERATION.name;
 /// On a store's file: a [`Losses`] as JSON.
-const LOSSES_XATTR: &str = "trusted.pstorage.restore-losses";
+const LOSSES_XATTR: &str = wire::attributes::STORE_LOSSES.name;
 /// Starts the [`Report::problem`] of a store whose server refuses all calls.
 pub const UNUSABLE: &str =
     "writes fail, and its snapshots and clones cannot be read, because the store cannot be opened";

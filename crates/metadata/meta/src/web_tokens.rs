@@ -27,10 +27,6 @@ pub(crate) fn host_file(state: &State, name: &str) -> Option<Attr> {
     lookup(lookup(ROOT, HOSTS_DIRECTORY)?.ino, name)
 }
 
-pub(crate) fn is_read(op: &MetaOp) -> bool {
-    matches!(op, MetaOp::Getxattr { name, .. } if name.starts_with(WEB_XATTR_PREFIX.as_bytes()))
-}
-
 /// Whether the attribute is one of the dashboards' records. Their number is fixed, which bounds their memory.
 pub(crate) fn is_record(state: &State, ino: InodeId, name: &[u8]) -> bool {
     let file = match str::from_utf8(name).ok().and_then(|name| name.strip_prefix(WEB_XATTR_PREFIX)) {

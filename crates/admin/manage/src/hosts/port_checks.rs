@@ -8,7 +8,7 @@ use session::link::Link;
 use std::net::SocketAddr;
 use wire::names::{MetaOp, MetaOutcome};
 
-const PREFIX: &str = "trusted.pstorage.ports.";
+const PREFIX: &str = wire::attributes::PORT_CHECK.name;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

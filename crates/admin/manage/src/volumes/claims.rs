@@ -10,7 +10,7 @@ use types::InodeId;
 use volume_admin::volumes;
 use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
 
-const CLAIM_XATTR: &str = "trusted.pstorage.claim";
+const CLAIM_XATTR: &str = wire::attributes::CLAIM.name;
 /// A listing is useful without the claims, so it does not wait long for a session.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -31,7 +31,7 @@ use wire::volume::backups::BackupEvent;
 
 const STAGING_PREFIX: &str = ".pstorage-restore-";
 /// Marks a staging directory, and identifies what it holds a part of. Only root can set it through a mount.
-const STAGING_XATTR: &str = "trusted.pstorage.restore";
+const STAGING_XATTR: &str = wire::attributes::RESTORE.name;
 const CLEANUP_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A directory or another entry of a backup. While it is open, the target cannot be pruned.

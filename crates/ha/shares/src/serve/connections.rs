@@ -19,7 +19,7 @@ use types::InodeId;
 use wire::names::{MetaOp, MetaOutcome, XattrMode};
 
 /// The extended attribute of the share's own directory with the clients' addresses, one per line.
-const XATTR: &str = "system.pstorage.share-connections";
+const XATTR: &str = wire::attributes::SHARE_CONNECTIONS.name;
 /// So many addresses fit into an extended attribute.
 const CONNECTIONS_MAX: usize = 1300;
 /// A packet may be lost, or its answer may still go to the old node.

@@ -24,6 +24,7 @@ use meta_state::ROOT;
 use trust::admission::is_same_host;
 use types::{Incarnation, InodeId, NodeId, SessionId};
 use wire::LeaseKind;
+use wire::attributes::{self, Readers};
 use wire::directories::{Batch, DirectoryMsg, REQUESTS_MAX};
 use wire::file_snapshots::Change;
 use wire::hello::Features;
@@ -45,13 +46,9 @@ fn leads_to_quota(state: &meta_state::State, parent: InodeId, name: &[u8]) -> bo
 /// Removes from the result of a query what the client's key must not see.
 pub(crate) fn restrict_reply(cx: &Context, sessions: &Sessions, query: &OpRequest, result: &mut OpResult) {
     match (&query.restriction, &query.op) {
-        (Restriction::Secrets, op) if crate::web_tokens::is_read(op) => *result = Err(MetaError::NoAttr),
-        (Restriction::Secrets, op) if volumes::backups::reads_secrets(op) => *result = Err(MetaError::ClientOnlyKey),
-        (Restriction::Secrets, op) if volumes::mirrors::reads_key(op) => *result = Err(MetaError::ClientOnlyKey),
-        (Restriction::Secrets, MetaOp::Getxattr { name, .. }) if name == wire::file_shares::SHARE_XATTR.as_bytes() => {
-            *result = Err(MetaError::ClientOnlyKey);
+        (Restriction::Secrets | Restriction::Scope(_), MetaOp::Getxattr { name, .. }) => {
+            restrict_attribute(cx, sessions, query, name, result);
         }
-        (Restriction::Secrets, _) => targets::hide_secrets(cx, sessions, query, result),
         (Restriction::Scope(_), MetaOp::Readdir { ino, .. }) if is_disks_directory(&cx.state, *ino) => {}
         (Restriction::Scope(scope), MetaOp::Readdir { ino, after, limit }) => {
             let (entries, end) = volumes::entries_in_scope(&cx.state, *ino, scope, after, *limit);
@@ -62,7 +59,26 @@ pub(crate) fn restrict_reply(cx: &Context, sessions: &Sessions, query: &OpReques
             let (entries, end) = volumes::matching_entries(&cx.state, *ino, FileKind::Dir, patterns, after, *limit);
             *result = Ok(MetaOutcome::Names { entries, end });
         }
-        (Restriction::None | Restriction::Scope(_) | Restriction::Subdirectories(_), _) => {}
+        (Restriction::None | Restriction::Secrets | Restriction::Scope(_) | Restriction::Subdirectories(_), _) => {}
+    }
+}
+
+/// Applies the table in [`wire::attributes`] to the reply for a client-only or scoped key.
+fn restrict_attribute(cx: &Context, sessions: &Sessions, query: &OpRequest, name: &[u8], result: &mut OpResult) {
+    let is_scoped = matches!(query.restriction, Restriction::Scope(_));
+    match attributes::readers(name) {
+        Readers::AllKeys => {}
+        // A scope never includes the file of a target.
+        Readers::AllKeysRedacted if is_scoped => {}
+        Readers::AllKeysRedacted => targets::hide_secrets(cx, sessions, query, result),
+        Readers::ServerKeysUnseen => *result = Err(MetaError::NoAttr),
+        // The client of a newer release may ask for an attribute that this table lacks, and must learn that it is not set.
+        Readers::ServerKeys if result.is_err() => {}
+        Readers::ServerKeys if is_scoped => *result = Err(MetaError::OutOfScope),
+        Readers::ServerKeys if cx.client_supports(query.client, Features::CLIENT_ONLY_ERROR) => {
+            *result = Err(MetaError::ClientOnlyKey);
+        }
+        Readers::ServerKeys => *result = Err(MetaError::NotPermitted),
     }
 }
 

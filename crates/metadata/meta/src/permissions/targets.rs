@@ -8,15 +8,12 @@ use trust::admission::client_id;
 use types::Incarnation;
 use wire::description::Purpose;
 use wire::hello::Features;
-use wire::names::{MetaError, MetaOp, MetaOutcome};
-use wire::volume::TARGET_XATTR;
+use wire::names::{MetaError, MetaOutcome};
 
-/// Replaces the CHAP secrets in the result of a query with `null`, which no release takes for a secret. Only a gateway on a
-/// host for which the target has a port gets them.
+/// Replaces the CHAP secrets in the configuration that a query has read with `null`, which no release takes for a secret.
+/// Only a gateway on a host for which the target has a port gets them.
 pub(crate) fn hide_secrets(cx: &Context, sessions: &Sessions, query: &OpRequest, result: &mut OpResult) {
-    if let (MetaOp::Getxattr { name, .. }, Ok(MetaOutcome::Body(stored))) = (&query.op, &*result)
-        && name == TARGET_XATTR.as_bytes()
-    {
+    if let Ok(MetaOutcome::Body(stored)) = &*result {
         // The agent of an earlier release would take the target for corrupt, and stop its gateway.
         let is_gateway = sessions.purpose(query.session) == Purpose::IscsiGateway
             || !cx.client_supports(query.client, Features::CLIENT_ONLY_ERROR);

@@ -8,10 +8,10 @@ use meta_state::{EventRecord, State, messages};
 use types::InodeId;
 use wire::file_snapshots::SnapshotId;
 use wire::locks::LockFamily;
-use wire::names::{DirEntry, MetaOp};
+use wire::names::DirEntry;
 use wire::volume::backups::{
-    BACKUP_SCHEDULES_MAX, BACKUP_TARGET_XATTR, BackupEvent, CLAIM_BYTES, ListedSchedule, RUNS_XATTR,
-    SCHEDULE_RECORD_MAX, SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing, is_backup_base, unfinished_restore_of,
+    BACKUP_SCHEDULES_MAX, BackupEvent, CLAIM_BYTES, ListedSchedule, RUNS_XATTR, SCHEDULE_RECORD_MAX, SCHEDULE_XATTR,
+    SCHEDULES_DIRECTORY, ScheduleListing, is_backup_base, unfinished_restore_of,
 };
 use wire::volume::{IncompleteVolume, VolumeMsg};
 
@@ -66,10 +66,6 @@ pub(super) fn interrupted_restores(cx: &Context, sessions: &Sessions) -> Vec<Inc
         .filter(|entry| unfinished_restore_of(&entry.name).is_some() && !is_being_changed(cx, sessions, entry.attr.ino))
         .map(|entry| IncompleteVolume { name: entry.name, operation: "backup restore".into() })
         .collect()
-}
-
-pub(crate) fn reads_secrets(op: &MetaOp) -> bool {
-    matches!(op, MetaOp::Getxattr { name, .. } if name == BACKUP_TARGET_XATTR.as_bytes())
 }
 
 /// `text` cuts what a client has sent to a safe length.

@@ -11,8 +11,8 @@ use wire::file_snapshots::{Change, SnapshotId};
 use wire::locks::LockFamily;
 use wire::names::{MetaError, MetaOp};
 use wire::volume::mirrors::{
-    ATTEMPT_XATTR, MEMBER_XATTR, MIRROR_XATTR, MIRRORS_DIRECTORY, MirrorEvent, MirrorListing, PEER_XATTR,
-    PEERS_DIRECTORY, is_mirror_snapshot,
+    ATTEMPT_XATTR, MEMBER_XATTR, MIRROR_XATTR, MIRRORS_DIRECTORY, MirrorEvent, MirrorListing, PEERS_DIRECTORY,
+    is_mirror_snapshot,
 };
 use wire::volume::{MARKS_XATTR, Marks, VolumeMsg};
 
@@ -136,10 +136,6 @@ fn is_from_fenced_holder(state: &State, session: SessionId, op: &MetaOp) -> bool
         }
         _ => false,
     }
-}
-
-pub(crate) fn reads_key(op: &MetaOp) -> bool {
-    matches!(op, MetaOp::Getxattr { name, .. } if name == PEER_XATTR.as_bytes())
 }
 
 /// `text` cuts what a client has sent to a safe length.

@@ -17,7 +17,7 @@ use wire::volume::ATTACHED_BYTE;
 use wire::volume::backups::{CLAIM_BYTES, LAST_BACKUP_XATTR, SCHEDULED_BYTE, STOP_BYTE, VOLUME_SCHEDULE_XATTR};
 
 /// The time of the last `volume recover` that has left a mix of old and new blocks, in decimal seconds since 1970.
-const RECOVERED_XATTR: &str = "trusted.pstorage.recovered";
+const RECOVERED_XATTR: &str = wire::attributes::RECOVERED.name;
 /// A backup stops once its requests in flight have ended. The session of one that has died ends after 35 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
