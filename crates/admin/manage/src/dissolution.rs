@@ -3,17 +3,11 @@
 use crate::{Cluster, Result};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use session::leader::Leader;
 use session::link::Link;
+use session::records::{Record, Watcher};
 use std::net::SocketAddr;
-use types::InodeId;
-use volume_admin::volumes;
-use wire::coordination::query::{Answer, Query};
-use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::attributes::{self, Attribute};
 use wire::volume::HOSTS_DIRECTORY;
-
-/// The extended attribute of a host's record. Mounts refuse to get or set a name in this namespace.
-const XATTR: &str = "system.pstorage.dissolve";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -32,35 +26,39 @@ pub struct HostPlan {
     pub uses: Vec<String>,
 }
 
-fn record_file(link: &mut Link, host: &str) -> anyhow::Result<Option<InodeId>> {
-    let Some(parent) = volumes::directory(link, HOSTS_DIRECTORY)? else { return Ok(None) };
-    Ok(volumes::lookup(link, parent, host)?.map(|(_, file)| file.ino))
-}
+/// It is on the file of the host's record. Mounts refuse to get or set a name in its attribute's namespace.
+impl Record for Dissolution {
+    type Value = Dissolution;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::DISSOLUTION;
 
-fn read(link: &mut Link, host: &str) -> anyhow::Result<Option<Dissolution>> {
-    let Some(ino) = record_file(link, host)? else { return Ok(None) };
-    match link.meta(MetaOp::Getxattr { ino, name: XATTR.into() })? {
-        Ok(MetaOutcome::Body(json)) => Ok(serde_json::from_slice(&json).ok()),
-        Ok(_) | Err(MetaError::NoAttr | MetaError::NotFound) => Ok(None),
-        Err(e) => Err(e.into()),
+    fn title(name: &str) -> String {
+        format!("the request to dissolve host `{name}`")
     }
 }
 
+/// A host that cannot read a request does not answer it, and so destroys nothing.
+fn read(link: &mut Link, host: &str) -> anyhow::Result<Option<Dissolution>> {
+    let Some(ino) = Dissolution::find(link, host)? else { return Ok(None) };
+    Dissolution::read_or_warn(link, host, ino)
+}
+
 fn write(link: &mut Link, host: &str, state: Option<&Dissolution>) -> anyhow::Result<()> {
-    let (ino, name) = (record_file(link, host)?.with_context(|| format!("host `{host}` has no record"))?, XATTR.into());
+    let ino = Dissolution::find(link, host)?.with_context(|| format!("host `{host}` has no record"))?;
+    let name = Dissolution::ATTRIBUTE.name.into();
     crate::requests::write(link, ino, name, state, matches!(state, Some(Dissolution::Requested { .. })))
 }
 
 /// Reads and writes the requests and their answers. It needs a session only after a change.
 pub struct Dissolutions {
     cluster: Cluster,
-    leader: Option<Leader>,
+    versions: Watcher,
     version: Option<u64>,
 }
 
 impl Dissolutions {
     pub fn new(cluster: &Cluster) -> Dissolutions {
-        Dissolutions { cluster: cluster.clone(), leader: None, version: None }
+        Dissolutions { cluster: cluster.clone(), versions: Watcher::new(&cluster.at), version: None }
     }
 
     /// Starts, answers or, with `None`, ends the requests for these hosts.
@@ -70,11 +68,7 @@ impl Dissolutions {
 
     /// Returns the state of those hosts that have one, or nothing if no record has changed since the last call.
     pub fn poll(&mut self, hosts: &[&str]) -> Result<Vec<(String, Dissolution)>> {
-        let mut leader = self.leader.take().map_or_else(|| Leader::open(&self.cluster.at), Ok)?;
-        let query = Query::DirectoryVersion { name: HOSTS_DIRECTORY.into() };
-        let answer = leader.call(|_| true, |leader| leader.query_nodes(query.clone()))?;
-        self.leader = Some(leader);
-        let version = if let Answer::Version(version) = answer { version } else { None };
+        let version = self.versions.version(HOSTS_DIRECTORY)?;
         let mut states = Vec::new();
         if version != self.version {
             self.cluster.with_link(|link| {
@@ -86,5 +80,16 @@ impl Dissolutions {
             self.version = version;
         }
         Ok(states)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json = r#"{"requested":{"digest":[1,2]}}"#;
+        session::records::assert_stored_form::<Dissolution>("/.hosts/host1", "system.pstorage.dissolve", json);
     }
 }

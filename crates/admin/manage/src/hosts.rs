@@ -26,11 +26,13 @@ pub use wire::failover::PreferenceState;
 
 use crate::jobs::JobReport;
 use crate::{Cluster, Result};
+use records::HostRecord;
 use session::keys;
 use session::leader::Leader;
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
+use session::records::Record as _;
 use std::collections::BTreeMap;
 use types::MdsId;
 use wire::names::MetaOp;
@@ -43,7 +45,7 @@ impl Hosts<'_> {
     /// Lists the hosts that have a server or have run an agent, by name.
     pub fn list(&self) -> Result<Vec<Host>> {
         if !keys::is_scoped(self.0.name()?) {
-            return Ok(self.watch()?.poll()?.hosts);
+            return Ok(Watcher::open_for_listing(self.0)?.poll()?.hosts);
         }
         // A scoped key cannot read the records.
         let snapshot = Leader::open(&self.0.at)?.monitor().poll()?;
@@ -127,11 +129,11 @@ pub struct Locked(Link);
 
 impl Locked {
     pub fn record(&mut self, host: &str) -> Result<Option<Record>> {
-        Ok(records::read(&mut self.0, host)?)
+        Ok(HostRecord::get(&mut self.0, host)?)
     }
 
     pub fn set_record(&mut self, host: &str, record: &Record) -> Result<()> {
-        Ok(records::write(&mut self.0, host, record)?)
+        Ok(HostRecord::put(&mut self.0, host, record)?)
     }
 
     /// Does nothing if the host has no record.

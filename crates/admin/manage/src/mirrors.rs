@@ -25,8 +25,9 @@ impl Mirrors<'_> {
         self.0.with_link(work)
     }
 
+    /// A peer that cannot be read causes a warning.
     pub fn peers(&self) -> Result<Vec<Peer>> {
-        self.with_link(peers::list)
+        self.with_link(|link| peers::list(link, self.0.observer()))
     }
 
     /// Adds a peer, and returns the secret token for its [`Self::add_peer`]. The peer may create the volumes that match `scope`. It

@@ -12,12 +12,11 @@ use crate::{Cluster, Result};
 use anyhow::anyhow;
 use notification::{SendResult, Subscription, TAKEOVER_TIME};
 use serde::{Deserialize, Serialize};
+use session::records::Record;
 use session::{ensure_as, error_as};
 use std::time::{Duration, UNIX_EPOCH};
-use store::Store;
+use store::{Channels, HEARTBEAT_FILE, Heartbeat, Store};
 
-/// An older leader would let any key read the channels' secrets.
-const NOTIFICATION_LEVEL: u16 = 16;
 const CHANNELS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 64;
 
@@ -98,7 +97,8 @@ impl Notifications<'_> {
     pub fn list(&self) -> Result<ChannelListing> {
         store::with_link(self.0, |link| {
             let store = Store::read(link)?;
-            let is_alive = store::read_heartbeat(link)?.is_some_and(|time| now().as_secs() < time + TAKEOVER_TIME);
+            let is_alive =
+                Heartbeat::get(link, HEARTBEAT_FILE)?.is_some_and(|time| now().as_secs() < time + TAKEOVER_TIME);
             let channels = store.channels.iter().map(|channel| summarize(&store, channel)).collect();
             Ok(ChannelListing { channels, sender: store.record.sender.filter(|_| is_alive) })
         })
@@ -110,7 +110,7 @@ impl Notifications<'_> {
         let subscription = Subscription { name: name.into(), revision: now().as_micros() as u64, level };
         let channel = Channel { subscription, destination };
         let (summary, is_new, is_changed) = store::with_link(self.0, |link| {
-            volume_admin::volumes::require_level(link, NOTIFICATION_LEVEL, "a notification channel")?;
+            Channels::require_level(link, "a notification channel")?;
             Store::update(link, |store| {
                 let old = store.find(name);
                 let is_new = old.is_none();

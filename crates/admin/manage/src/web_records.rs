@@ -1,94 +1,31 @@
 //! Stores the dashboard's users and certificates: as records in the cluster, and as files on this host.
 
+use crate::Cluster;
 use crate::web_tokens::PasswordId;
-use crate::{Cluster, web_files};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use session::bail_as;
-use session::link::Link;
+use session::records::{Envelope, Record};
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 use trust::Role;
-use types::InodeId;
-use volume_admin::volumes::{self, CHANGE_LOCK};
-use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
-use wire::volume::{WEB_FILE_PREFIX, WEB_XATTR_PREFIX};
 
-const VERSION: u32 = 1;
+/// The records and this host's files have the same form.
+pub(crate) const ENVELOPE: Envelope = Envelope::Beside(1);
 /// Below this feature level, a leader may show the records to client-only keys.
-const LEVEL: u16 = 16;
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const LEVEL: u16 = 16;
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Serialize, Deserialize)]
-struct Versioned<T> {
-    version: u32,
-    #[serde(flatten)]
-    content: T,
-}
-
-fn encode(content: &impl Serialize) -> Result<Vec<u8>> {
-    Ok(serde_json::to_vec(&Versioned { version: VERSION, content })?)
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let stored = serde_json::from_slice::<Versioned<T>>(bytes).ok()?;
-    (stored.version == VERSION).then_some(stored.content)
-}
-
-/// JSON in an extended attribute that only server keys can read.
-pub(crate) trait Record: Serialize + DeserializeOwned {
-    /// The end of the names of its file and its attribute.
-    const NAME: &str;
-    /// For messages.
-    const TITLE: &str;
-
-    fn file_name() -> String {
-        format!("{WEB_FILE_PREFIX}{}", Self::NAME)
-    }
-}
-
-fn xattr<R: Record>() -> String {
-    format!("{WEB_XATTR_PREFIX}{}", R::NAME)
-}
-
-fn read<R: Record>(link: &mut Link, ino: InodeId) -> Result<Option<R>> {
-    match link.meta(MetaOp::Getxattr { ino, name: xattr::<R>().into() })? {
-        Ok(MetaOutcome::Body(json)) => match decode(&json) {
-            None => bail_as!(Unsupported, "cannot read {}; use the release that wrote it", R::TITLE),
-            record => Ok(record),
-        },
-        Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
-        Err(MetaError::NoAttr) => Ok(None),
-        Err(e) => Err(e).with_context(|| format!("cannot read {}", R::TITLE)),
-    }
-}
-
-/// `change` gets the stored record. It returns the record to store, if that differs, and a result. It may be called twice.
+/// Runs [`Record::update`] in a session of its own.
 pub(crate) fn update<R: Record, T>(
     cluster: &Cluster,
-    change: impl Fn(Option<R>) -> Result<(Option<R>, T)>,
+    file: &str,
+    change: impl Fn(Option<R::Value>) -> Result<(Option<R::Value>, T)>,
 ) -> crate::Result<T> {
     cluster.require_server_key()?;
-    cluster.clone().with_timeout(3 * TIMEOUT).with_link_within(TIMEOUT, |link| {
-        let existing = web_files::find(link, &R::file_name())?;
-        if let (None, result) = change(existing.map_or(Ok(None), |ino| read(link, ino))?)? {
-            return Ok(result);
-        }
-        volumes::require_level(link, LEVEL, R::TITLE)?;
-        let ino = existing.map_or_else(|| web_files::create(link, &R::file_name()), Ok)?;
-        if let Err(holders) = volumes::lock(link, ino, CHANGE_LOCK, TIMEOUT)? {
-            bail_as!(Busy, "{} is being changed by {}; try again later", R::TITLE, holders.join(", "));
-        }
-        let (changed, result) = change(read(link, ino)?)?;
-        if let Some(record) = changed {
-            let (name, value) = (xattr::<R>().into(), encode(&record)?);
-            link.meta(MetaOp::Setxattr { ino, name, value, mode: XattrMode::Either })??;
-        }
-        Ok(result)
-    })
+    cluster.clone().with_timeout(3 * TIMEOUT).with_link_within(TIMEOUT, |link| R::update(link, file, change))
 }
 
 /// This host's configuration directory for a cluster, and what its key says.
@@ -123,7 +60,7 @@ impl HostFiles {
 
     pub fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let corrupt = || format!("`{}` is corrupt or from a newer release; remove it", self.dir.join(name).display());
-        self.read_bytes(name)?.map(|bytes| decode(&bytes).with_context(corrupt)).transpose()
+        self.read_bytes(name)?.map(|bytes| ENVELOPE.decode(&bytes).with_context(corrupt)).transpose()
     }
 
     pub fn write_bytes(&self, name: &str, bytes: &[u8]) -> Result<()> {
@@ -133,7 +70,7 @@ impl HostFiles {
     }
 
     pub fn write(&self, name: &str, content: &impl Serialize) -> Result<()> {
-        self.write_bytes(name, &encode(content)?)
+        self.write_bytes(name, &ENVELOPE.encode(content)?)
     }
 
     pub fn remove(&self, name: &str) -> Result<()> {

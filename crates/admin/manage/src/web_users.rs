@@ -108,7 +108,7 @@ impl WebUsers<'_> {
 
     fn change<T>(&self, apply: impl Fn(&mut UserList) -> anyhow::Result<T>) -> Result<T> {
         let files = HostFiles::open(self.0.name()?)?;
-        let (list, locked, result) = web_records::update(self.0, |stored: Option<UserList>| {
+        let (list, locked, result) = web_records::update::<UserList, _>(self.0, list::FILE, |stored| {
             let before = stored.clone().unwrap_or_default();
             let mut list = UserList::under(files.password.as_ref(), stored);
             let locked = before.count_unlocked() - list.count_unlocked();

@@ -6,20 +6,45 @@ use backup_volumes::{Backup, METADATA, Policy, Scope, expired, paths};
 use serde_json::{Map, Value};
 use session::leader::Leader;
 use session::link::Link;
-use session::{bail_as, ensure_as, error_as, files, records};
+use session::records::Record;
+use session::{ensure_as, error_as, files};
 use std::collections::BTreeMap;
 use types::{ClusterId, InodeId};
-use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT, DELETED_CLAIM_SUFFIX, LABEL_XATTR, backups};
+use volume_admin::volumes::{self, DELETED_CLAIM_SUFFIX, LABEL_XATTR, backups};
+use wire::attributes::{self, Attribute};
 use wire::volume::VolumeEvent;
-use wire::volume::backups::{
-    BACKUP_SCHEDULES_MAX, BackupEvent, ListedSchedule, RUNS_XATTR, SCHEDULE_XATTR, SCHEDULES_DIRECTORY, ScheduleListing,
-};
+use wire::volume::backups::{BACKUP_SCHEDULES_MAX, BackupEvent, ListedSchedule, SCHEDULES_DIRECTORY, ScheduleListing};
 
 /// The CSI driver keeps its directories here.
 const CLAIMS_DIRECTORY: &str = "/kubernetes";
 pub const NAME_MAX: usize = 64;
 /// In the settings of a volume, this name stands for no schedule.
 pub const NO_SCHEDULE: &str = "none";
+
+struct DefinitionRecord;
+
+impl Record for DefinitionRecord {
+    type Value = Definition;
+    const DIRECTORY: &str = SCHEDULES_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::BACKUP_SCHEDULE;
+
+    fn title(name: &str) -> String {
+        format!("backup schedule `{name}`")
+    }
+
+    fn decode(name: &str, stored: &[u8]) -> Result<Definition> {
+        let definition = Self::ENVELOPE.decode::<Definition>(stored);
+        definition.filter(|definition| definition.check().is_ok()).ok_or_else(|| unreadable(name))
+    }
+}
+
+struct RunsRecord;
+
+impl Record for RunsRecord {
+    type Value = Runs;
+    const DIRECTORY: &str = SCHEDULES_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::BACKUP_RUNS;
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
@@ -35,11 +60,10 @@ impl Listing {
         let mut listing = Listing { now: listed.now, ..Listing::default() };
         for ListedSchedule { name, definition, runs, runner } in &listed.schedules {
             let name = String::from_utf8_lossy(name).into_owned();
-            match serde_json::from_slice::<Definition>(definition).ok().filter(|definition| definition.check().is_ok())
-            {
-                Some(definition) => {
+            match DefinitionRecord::decode(&name, definition) {
+                Ok(definition) => {
                     // Without its results, a schedule finds in the target what it has done.
-                    let mut runs: Runs = serde_json::from_slice(runs).unwrap_or_default();
+                    let mut runs = RunsRecord::decode(&name, runs).unwrap_or_default();
                     // A time that is far ahead is from before the clock was set back.
                     if definition.repository_since <= listed.now + 1 {
                         runs.forget_before(definition.repository_since);
@@ -47,7 +71,7 @@ impl Listing {
                     let is_running = runner.as_ref().is_some_and(|runner| runner.is_responding);
                     listing.schedules.push(Schedule { name, definition, runs, is_running });
                 }
-                None => listing.unreadable.push(name),
+                Err(_) => listing.unreadable.push(name),
             }
         }
         listing
@@ -63,13 +87,17 @@ impl Listing {
 
     /// Like [`Self::find`], but fails if there is no such schedule.
     pub fn get(&self, name: &str) -> Result<&Schedule> {
-        ensure_as!(
-            Unsupported,
-            !self.unreadable.iter().any(|other| other == name),
-            "backup schedule `{name}` needs a newer release of pstorage"
-        );
+        self.check_readable(name)?;
         self.find(name).ok_or_else(|| not_found(name))
     }
+
+    fn check_readable(&self, name: &str) -> Result<()> {
+        if self.unreadable.iter().any(|other| other == name) { Err(unreadable(name)) } else { Ok(()) }
+    }
+}
+
+fn unreadable(name: &str) -> anyhow::Error {
+    error_as!(Unsupported, "backup schedule `{name}` needs a newer release of pstorage")
 }
 
 fn not_found(name: &str) -> anyhow::Error {
@@ -87,17 +115,19 @@ pub fn check_name(name: &str) -> Result<()> {
 }
 
 pub(crate) fn find(link: &mut Link, name: &str) -> Result<Option<InodeId>> {
-    records::find(link, SCHEDULES_DIRECTORY, name)
+    DefinitionRecord::find(link, name)
 }
 
 /// Stores what `change` returns for the current listing, in which the schedule may be missing. Other changes wait meanwhile.
+/// A schedule that cannot be read is never replaced.
 pub fn update(link: &mut Link, name: &str, change: impl FnOnce(&Listing) -> Result<Definition>) -> Result<Definition> {
     check_name(name)?;
     let existing = find(link, name)?;
-    if let Some(Err(holders)) = existing.map(|ino| volumes::lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)).transpose()? {
-        bail_as!(Busy, "backup schedule `{name}` is being changed by {}; try again later", holders.join(", "));
+    if let Some(ino) = existing {
+        DefinitionRecord::lock(link, name, ino)?;
     }
     let listing = Listing::read(&mut Leader::of(link)?)?;
+    listing.check_readable(name)?;
     let definition = change(&listing)?;
     definition.check().map_err(|e| error_as!(InvalidInput, "{e}"))?;
     ensure_as!(
@@ -105,8 +135,7 @@ pub fn update(link: &mut Link, name: &str, change: impl FnOnce(&Listing) -> Resu
         existing.is_some() || listing.schedules.len() + listing.unreadable.len() < BACKUP_SCHEDULES_MAX,
         "the cluster has {BACKUP_SCHEDULES_MAX} backup schedules already; remove one, or let one select more volumes"
     );
-    records::put(link, SCHEDULES_DIRECTORY, name, SCHEDULE_XATTR, serde_json::to_vec(&definition)?)
-        .with_context(|| format!("cannot store backup schedule `{name}`"))?;
+    DefinitionRecord::put(link, name, &definition).with_context(|| format!("cannot store backup schedule `{name}`"))?;
     if listing.find(name).is_none_or(|old| !old.definition.is_same_work(&definition)) {
         link.report(VolumeEvent::Backup(BackupEvent::ScheduleSet { schedule: name.into() }));
     }
@@ -117,7 +146,7 @@ pub fn update(link: &mut Link, name: &str, change: impl FnOnce(&Listing) -> Resu
 pub fn remove(link: &mut Link, name: &str) -> Result<()> {
     check_name(name)?;
     find(link, name)?.ok_or_else(|| not_found(name))?;
-    records::delete(link, SCHEDULES_DIRECTORY, name)?;
+    DefinitionRecord::delete(link, name)?;
     link.report(VolumeEvent::Backup(BackupEvent::ScheduleRemoved { schedule: name.into() }));
     Ok(())
 }
@@ -137,7 +166,7 @@ pub fn hold(definition: &[u8], runs: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 
 /// The caller holds the schedule's lock.
 pub(crate) fn save_runs(link: &mut Link, ino: InodeId, runs: &Runs) -> Result<()> {
-    files::set_xattr(link, ino, RUNS_XATTR, Some(serde_json::to_vec(runs)?))
+    RunsRecord::write(link, ino, runs)
 }
 
 /// What a schedule selects at one time.
@@ -222,6 +251,7 @@ pub(crate) mod tests {
     use super::*;
     use backup_schedule::{Failure, Outcome, Progress, Totals};
     use session::error::ErrorKind;
+    use session::records::assert_stored_form;
     use wire::volume::backups::SCHEDULE_RECORD_MAX;
 
     pub const DEFINITION: &str = r#"{"target":"offsite","interval":3600,"offset":60,"retention":"24h,14d","volumes":["vm-*"],"exclude":["vm-tmp"],"together":false,"metadata":true,"rate":1048576,"paused":false,"since":7,"requested":8,"repository_since":0,"verify_requested":4}"#;
@@ -235,6 +265,8 @@ pub(crate) mod tests {
 
     #[test]
     fn the_stored_form_is_unchanged() {
+        assert_stored_form::<DefinitionRecord>("/.backup-schedules/s", "trusted.pstorage.backup-schedule", DEFINITION);
+        assert_stored_form::<RunsRecord>("/.backup-schedules/s", "trusted.pstorage.backup-runs", RUNS);
         let Schedule { definition, runs, .. } = decode(DEFINITION, RUNS).schedules.remove(0);
         assert_eq!(serde_json::to_string(&definition).unwrap(), DEFINITION);
         assert_eq!(serde_json::to_string(&runs).unwrap(), RUNS);

@@ -22,6 +22,7 @@ use anyhow::{Context, Result, bail};
 use backup_repository::{Id, Options, Repository};
 use backup_schedule::Exclusions;
 use backup_target::Secret;
+use cluster_records::Needed;
 use jiff::Timestamp;
 use proxy::Proxy;
 use record::Record;
@@ -189,14 +190,14 @@ impl Targets {
     pub fn add(&self, new: &NewTarget) -> Result<Added> {
         let (name, mut record) = (new.name, Record::new(new)?);
         check_name(name)?;
+        let read_within = |limit| self.read_cluster(limit, cluster_records::require_support, Needed::One(name));
         let shared = match new.placement {
             Placement::Host => None,
-            Placement::Cluster => Some(self.read_cluster(CONNECT_TIMEOUT, cluster_records::require_support)?),
+            Placement::Cluster => Some(read_within(CONNECT_TIMEOUT)?),
             Placement::Both if self.at.is_none() => None,
             Placement::Both => {
                 let explain = |e: &anyhow::Error| format!("target `{name}` is added only to this host: {e:#}");
-                let read = self.read_cluster(FALLBACK_TIMEOUT, cluster_records::require_support);
-                read.inspect_err(|e| self.observer.warn(&explain(e))).ok()
+                read_within(FALLBACK_TIMEOUT).inspect_err(|e| self.observer.warn(&explain(e))).ok()
             }
         };
         let own = if new.placement == Placement::Cluster { None } else { host_files::find(name)? };
@@ -253,22 +254,23 @@ impl Targets {
     /// Stores the cluster's targets on this host, so that it can still reach them after the cluster is lost.
     pub fn refresh_copies(&self) -> Result<()> {
         self.with_link(CONNECT_TIMEOUT, |link| {
-            let shared = cluster_records::all(link)?;
+            let shared = cluster_records::all(link, Needed::None, &*self.observer)?;
             refresh_copies(link, &shared)
         })
     }
 
     /// Two targets can name one repository.
     fn delete_unused_bases(&self, repository: Option<Id>) {
-        let is_unused =
-            |id: &Id| self.all().is_ok_and(|(all, _)| all.values().all(|other| other.repository != Some(*id)));
+        let is_unused = |id: &Id| {
+            self.all(Needed::All).is_ok_and(|(all, _)| all.values().all(|other| other.repository != Some(*id)))
+        };
         if let Some((at, repository)) = self.at.as_ref().zip(repository.filter(is_unused)) {
             bases::delete_all(at, repository, &*self.observer);
         }
     }
 
     pub fn list(&self) -> Result<Vec<TargetSummary>> {
-        let (all, shared) = self.all()?;
+        let (all, shared) = self.all(Needed::None)?;
         let summarize = |(name, record): (String, Record)| TargetSummary {
             is_shared: shared.contains(&name),
             name,
@@ -284,7 +286,7 @@ impl Targets {
         if let Some((name, record)) = name.zip(own) {
             return Target::open(name, record, false, self.observer.clone());
         }
-        let (mut all, shared) = self.all()?;
+        let (mut all, shared) = self.all(Needed::to_choose(name))?;
         if let Some(name) = name.filter(|name| !all.contains_key(*name))
             && let Some(record) = copies::all(self.cluster_name()).remove(name)
         {
@@ -305,7 +307,7 @@ impl Targets {
     }
 
     fn shared_record(&self, name: &str) -> Result<Record> {
-        self.read_cluster(CONNECT_TIMEOUT, |_| Ok(()))?.remove(name).ok_or_else(|| not_found(name))
+        self.read_cluster(CONNECT_TIMEOUT, |_| Ok(()), Needed::One(name))?.remove(name).ok_or_else(|| not_found(name))
     }
 
     /// The service user reaches a directory through this host's scheduler, if that runs.
@@ -320,12 +322,12 @@ impl Targets {
 
     /// Returns the name of the target that [`Self::open`] would open.
     pub fn resolve(&self, name: Option<&str>) -> Result<String> {
-        Ok(choose(self.all()?.0, name)?.0)
+        Ok(choose(self.all(Needed::to_choose(name))?.0, name)?.0)
     }
 
     /// Returns the name of a target that the cluster stores. One that only this host has is copied there first.
     pub fn share(&self, name: Option<&str>) -> Result<String> {
-        let shared = self.read_cluster(CONNECT_TIMEOUT, cluster_records::require_support)?;
+        let shared = self.read_cluster(CONNECT_TIMEOUT, cluster_records::require_support, Needed::to_choose(name))?;
         let mut all = host_files::all()?;
         if shared.is_empty() {
             all = merge(all, copies::all(self.cluster_name()));
@@ -348,7 +350,8 @@ impl Targets {
     pub fn remove(&self, name: &str, placement: Placement) -> Result<()> {
         check_name(name)?;
         let is_in_cluster = placement == Placement::Cluster || placement == Placement::Both && self.at.is_some();
-        let shared = is_in_cluster.then(|| self.read_cluster(CONNECT_TIMEOUT, |_| Ok(())).ok()).flatten();
+        let shared =
+            is_in_cluster.then(|| self.read_cluster(CONNECT_TIMEOUT, |_| Ok(()), Needed::One(name)).ok()).flatten();
         let was_shared =
             is_in_cluster && self.with_link(CONNECT_TIMEOUT, |link| cluster_records::remove(link, name))?;
         let was_own =
@@ -358,11 +361,11 @@ impl Targets {
     }
 
     /// Returns the record that applies for each name, and the names that the cluster has.
-    fn all(&self) -> Result<(BTreeMap<String, Record>, Vec<String>)> {
+    fn all(&self, needed: Needed) -> Result<(BTreeMap<String, Record>, Vec<String>)> {
         let (own, copies) = (host_files::all()?, copies::all(self.cluster_name()));
         let has_fallback = !own.is_empty() || !copies.is_empty();
         let read = |link: &mut Link| {
-            let shared = cluster_records::all(link)?;
+            let shared = cluster_records::all(link, needed, &*self.observer)?;
             // The directory may be read-only. The scheduler reports that.
             _ = refresh_copies(link, &shared);
             Ok(shared)
@@ -391,8 +394,13 @@ impl Targets {
         Ok((merge(own, merge(copies, shared)), names))
     }
 
-    fn read_cluster(&self, limit: Duration, check: fn(&mut Link) -> Result<()>) -> Result<BTreeMap<String, Record>> {
-        self.with_link(limit, |link| check(link).and_then(|()| cluster_records::all(link)))
+    fn read_cluster(
+        &self,
+        limit: Duration,
+        check: fn(&mut Link) -> Result<()>,
+        needed: Needed,
+    ) -> Result<BTreeMap<String, Record>> {
+        self.with_link(limit, |link| check(link).and_then(|()| cluster_records::all(link, needed, &*self.observer)))
     }
 
     fn with_link<T>(&self, limit: Duration, work: impl FnOnce(&mut Link) -> Result<T>) -> Result<T> {

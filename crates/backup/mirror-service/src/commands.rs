@@ -3,7 +3,7 @@
 use crate::channel::{Channel, Unreachable};
 use crate::outgoing::save_attempt;
 use crate::site::ClusterSite;
-use crate::store::{self, Listing};
+use crate::store::{self, Listing, MirrorRecord};
 use crate::{members, peers};
 use anyhow::{Context, Result};
 use mirror::{Attempt, Found, Frame, Mirror, Point, Refusal, Role, Settings, Side, Status};
@@ -12,7 +12,8 @@ use session::error::ErrorKind;
 use session::leader::{Leader, require_server_key};
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
-use session::{bail_as, ensure_as, records};
+use session::records::Record;
+use session::{bail_as, ensure_as};
 use volume_admin::Engines;
 use volume_admin::budget::Estimate;
 use volume_admin::budget::guard::{Accuracy, Need, Work};
@@ -20,7 +21,7 @@ use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::{clones, mirrored};
 use volume_admin::volumes::inventory::data_bytes;
 use volume_admin::volumes::{self, VolumeFile};
-use wire::volume::mirrors::{MIRRORS_DIRECTORY, MirrorEvent, snapshot_name};
+use wire::volume::mirrors::{MirrorEvent, snapshot_name};
 
 /// The cluster that this process belongs to.
 #[derive(Clone, Copy)]
@@ -113,7 +114,7 @@ fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
     let (name, volumes) = (side.site.name.clone(), Vec::from_iter(found.into_iter().map(|(name, _)| name)));
     side.site
         .with_locked(&volumes, |link, files| files.iter().try_for_each(|file| members::assign(link, file, None)))?;
-    records::delete(side.site.link()?, MIRRORS_DIRECTORY, &name)?;
+    MirrorRecord::delete(side.site.link()?, &name)?;
     side.site.report(|mirror| MirrorEvent::Removed { mirror });
     if volumes.len() < side.mirror.volumes.len()
         && let Err(e) = members::release_renamed(side.site.link()?, side.mirror.id)

@@ -1,22 +1,22 @@
 //! Serves one connection of a peer, which redeems a token or works on one mirror.
 
+use crate::Local;
 use crate::channel::{Channel, keep_session};
 use crate::outgoing::save_attempt;
 use crate::peers::{self, Peer};
 use crate::site::ClusterSite;
-use crate::{Local, store};
+use crate::store::{self, AttemptRecord};
 use anyhow::{Context, Result, ensure};
 use mirror::{Attempt, Failure, Frame, Refusal, Reply, Request, Rules, Side};
 use session::error::ErrorKind;
 use session::leader::Leader;
 use session::link::{CONNECT_TIMEOUT, Link, with_link};
-use session::records;
+use session::records::Record;
 use std::time::{Duration, Instant};
 use trust::Role;
 use types::InodeId;
 use volume_admin::budget::{Estimate, guard};
 use volume_admin::volumes;
-use wire::volume::mirrors::ATTEMPT_XATTR;
 
 /// Longer than a receiver that hangs, or whose link was cut, keeps the lock. A peer never fences: the holder may be a promotion.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(45);
@@ -39,10 +39,11 @@ pub(crate) fn serve(local: Local, mut channel: Channel, peer: &Peer) -> Result<(
     side.site.channel = Some(channel);
     let result = handle_all(&mut side, peer, request);
     let (channel, ino) = (side.site.channel.take(), side.site.ino);
+    let name = side.site.name.clone();
     let mut closed = side.site.close();
     if let Some(error) = result.as_ref().err().filter(|error| ErrorKind::of(error) == ErrorKind::NoSpace) {
         // The failure has ended the transfer's session.
-        closed = closed.and(with_link(local.at, |link| record_lack_of_space(link, ino, error)));
+        closed = closed.and(with_link(local.at, |link| record_lack_of_space(link, &name, ino, error)));
     }
     if let Some((channel, error)) = channel.zip(result.as_ref().err()) {
         channel.fail(error);
@@ -96,7 +97,7 @@ fn admit(link: &mut Link, peer: &Peer, name: &str, request: &Request) -> Result<
     if let Some(ino) = store::find(link, name)? {
         let verdict = store::read(link, name, ino)?.admit(&peer.name, request, summary.restore, Rules::ALL);
         if verdict == Err(Refusal::BothPrimary) {
-            record_conflict(link, ino, summary.now)?;
+            record_conflict(link, name, ino, summary.now)?;
         }
         return Ok(verdict?);
     }
@@ -112,24 +113,29 @@ fn admit(link: &mut Link, peer: &Peer, name: &str, request: &Request) -> Result<
 }
 
 /// Replaces the record of the last attempt, unless `change` returns `None`.
-fn update_attempt(link: &mut Link, ino: InodeId, change: impl FnOnce(Attempt) -> Option<Attempt>) -> Result<()> {
-    let last = records::read(link, ino, ATTEMPT_XATTR)?.unwrap_or_default();
+fn update_attempt(
+    link: &mut Link,
+    name: &str,
+    ino: InodeId,
+    change: impl FnOnce(Attempt) -> Option<Attempt>,
+) -> Result<()> {
+    let last = AttemptRecord::read_or_warn(link, name, ino)?.unwrap_or_default();
     change(last).map_or(Ok(()), |attempt| save_attempt(link, ino, &attempt))
 }
 
 /// This cluster's own next transfer may be a whole interval away. It needs no lock, because the next attempt corrects the record.
-fn record_conflict(link: &mut Link, ino: InodeId, now: u64) -> Result<()> {
+fn record_conflict(link: &mut Link, name: &str, ino: InodeId, now: u64) -> Result<()> {
     let failure = Failure { cause: Refusal::BothPrimary.to_string(), is_conflict: true, is_reported: false };
-    update_attempt(link, ino, |last| {
+    update_attempt(link, name, ino, |last| {
         let is_known = last.failure.as_ref().is_some_and(|failure| failure.is_conflict);
         (!is_known).then_some(Attempt { ended: Some(now), failure: Some(failure), ..last })
     })
 }
 
 /// Only this cluster's operator can free the space, so its own status must name the mirror.
-fn record_lack_of_space(link: &mut Link, ino: InodeId, error: &anyhow::Error) -> Result<()> {
+fn record_lack_of_space(link: &mut Link, name: &str, ino: InodeId, error: &anyhow::Error) -> Result<()> {
     let failure = Failure { cause: format!("{error:#}"), is_conflict: false, is_reported: false };
-    update_attempt(link, ino, |last| Some(Attempt { no_space: Some(failure), ..last }))
+    update_attempt(link, name, ino, |last| Some(Attempt { no_space: Some(failure), ..last }))
 }
 
 fn handle_all(side: &mut Side<ClusterSite>, peer: &Peer, mut request: Request) -> Result<()> {

@@ -2,12 +2,13 @@
 
 use crate::channel::{Channel, PAYLOAD_MAX, POLL_INTERVAL, Writer, check_progress, keep_session, supervise};
 use crate::site::ClusterSite;
+use crate::store::AttemptRecord;
 use crate::{Local, members, peers};
 use anyhow::{Result, ensure};
 use mirror::{Attempt, Failure, Frame, Progress, Refusal, Reply, Request, Side, Site, Transfer};
-use session::files;
 use session::link::Link;
 use session::observer::Observer;
+use session::records::Record;
 use std::io::{self, BufWriter, Write};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -16,7 +17,7 @@ use types::rate_limit::TokenBucket;
 use types::{InodeId, Nanos};
 use volume_admin::snapshots::send::{Selection, send_announced};
 use volume_admin::volumes::{self, backups, inventory::data_bytes};
-use wire::volume::mirrors::{ATTEMPT_XATTR, MirrorEvent};
+use wire::volume::mirrors::MirrorEvent;
 
 const BURST_MS: u64 = 100;
 const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(1);
@@ -73,7 +74,7 @@ impl Write for DataFrames<'_> {
 }
 
 pub(crate) fn save_attempt(link: &mut Link, ino: InodeId, attempt: &Attempt) -> Result<()> {
-    files::set_xattr(link, ino, ATTEMPT_XATTR, Some(serde_json::to_vec(attempt)?))
+    AttemptRecord::write(link, ino, attempt)
 }
 
 /// A conflict needs an operator, so it is reported at once. Any other failure is reported only if it `is_lasting`.

@@ -12,17 +12,19 @@ use serde::{Deserialize, Serialize};
 use session::error::{ErrorKind, OrError};
 use session::leader::Leader;
 use session::link::Link;
-use session::{bail_as, ensure_as, error_as, records};
+use session::observer::{Observer, Unattended};
+use session::records::{self, Record};
+use session::{bail_as, ensure_as, error_as};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use trust::key::NewKey;
 use trust::{Authority, Identity, Key, Role};
 use types::ClusterId;
-use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT};
+use wire::attributes::{self, Attribute};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::settings::MIRROR_PORT;
 use wire::volume::VolumeEvent;
-use wire::volume::mirrors::{MIRROR_LEVEL, MirrorEvent, PEER_XATTR, PEERS_DIRECTORY};
+use wire::volume::mirrors::{MIRROR_LEVEL, MirrorEvent, PEERS_DIRECTORY};
 
 const PEERS_MAX: usize = 16;
 const ADDRESSES_MAX: usize = 16;
@@ -45,6 +47,23 @@ pub struct Peer {
     key: String,
     /// The peer's key, until the peer has fetched it.
     unclaimed: Option<String>,
+}
+
+impl Record for Peer {
+    type Value = Peer;
+    const DIRECTORY: &str = PEERS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::MIRROR_PEER;
+    const LEVEL: Option<u16> = Some(MIRROR_LEVEL);
+    const LIMIT: usize = PEERS_MAX;
+
+    fn title(name: &str) -> String {
+        format!("mirror peer `{name}`")
+    }
+
+    fn decode(name: &str, stored: &[u8]) -> Result<Peer> {
+        let peer = Self::ENVELOPE.decode(stored).ok_or_else(|| records::unreadable(&Self::title(name)))?;
+        Ok(Peer { name: name.into(), ..peer })
+    }
 }
 
 impl Peer {
@@ -134,12 +153,15 @@ fn own_addresses(link: &mut Link, given: &[String]) -> Result<Vec<String>> {
     check_addresses(&all).map(|()| all)
 }
 
-pub fn list(link: &mut Link) -> Result<Vec<Peer>> {
-    let mut all = Vec::new();
-    for (name, attr) in records::list(link, PEERS_DIRECTORY)? {
-        all.extend(records::read(link, attr.ino, PEER_XATTR)?.map(|peer| Peer { name, ..peer }));
-    }
-    Ok(all)
+/// Returns the peers that can be read, and warns of the others.
+pub fn list(link: &mut Link, observer: &dyn Observer) -> Result<Vec<Peer>> {
+    Ok(Peer::list(link)?.warn(observer).into_iter().map(|entry| entry.value).collect())
+}
+
+/// Returns the peer with this name, or else all peers. Fails if one of those cannot be read.
+fn select(link: &mut Link, name: Option<&str>) -> Result<Vec<Peer>> {
+    let listing = Peer::list_where(link, |other| name.is_none_or(|name| name == other))?;
+    Ok(listing.require_all()?.into_iter().map(|entry| entry.value).collect())
 }
 
 fn not_found(name: &str) -> anyhow::Error {
@@ -151,7 +173,7 @@ fn not_found(name: &str) -> anyhow::Error {
 
 /// Returns the peer with this name, or else the only one.
 pub fn get(link: &mut Link, name: Option<&str>) -> Result<Peer> {
-    choose(list(link)?, name)
+    choose(select(link, name)?, name)
 }
 
 fn choose(mut all: Vec<Peer>, name: Option<&str>) -> Result<Peer> {
@@ -166,14 +188,13 @@ fn choose(mut all: Vec<Peer>, name: Option<&str>) -> Result<Peer> {
 
 /// Keeps other changes of the peer away until the session ends. Returns false if it does not exist.
 fn lock(link: &mut Link, name: &str) -> Result<bool> {
-    let Some(ino) = records::find(link, PEERS_DIRECTORY, name)? else { return Ok(false) };
-    let is_locked = volumes::lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)?.is_ok();
-    ensure_as!(Busy, is_locked, "another command is changing mirror peer `{name}`; try again later");
+    let Some(ino) = Peer::find(link, name)? else { return Ok(false) };
+    Peer::lock(link, name, ino)?;
     Ok(true)
 }
 
 fn save(link: &mut Link, peer: &Peer) -> Result<()> {
-    records::put(link, PEERS_DIRECTORY, &peer.name, PEER_XATTR, serde_json::to_vec(peer)?)?;
+    Peer::put(link, &peer.name, peer)?;
     link.report(VolumeEvent::Mirror(MirrorEvent::PeerSet { peer: peer.name.clone() }));
     Ok(())
 }
@@ -182,16 +203,12 @@ fn save(link: &mut Link, peer: &Peer) -> Result<()> {
 fn check_new(link: &mut Link, name: &str, scope: &[String]) -> Result<()> {
     store::check_name("peer", name)?;
     check_patterns(scope)?;
-    volumes::require_level(link, MIRROR_LEVEL, "mirroring")?;
+    Peer::require_level(link, "mirroring")?;
     if lock(link, name)? {
         let is_paired = get(link, Some(name))?.is_paired();
         ensure_as!(Exists, !is_paired, "mirror peer `{name}` already exists; choose another name, or remove it first");
     } else {
-        ensure_as!(
-            InvalidInput,
-            list(link)?.len() < PEERS_MAX,
-            "the cluster has {PEERS_MAX} mirror peers already; remove one"
-        );
+        ensure_as!(InvalidInput, !Peer::is_full(link)?, "the cluster has {PEERS_MAX} mirror peers already; remove one");
     }
     Ok(())
 }
@@ -209,7 +226,7 @@ pub fn join(link: &mut Link, name: &str, token: &Token, scope: &[String], addres
     check_new(link, name, scope)?;
     check_addresses(&token.addresses)?;
     let (addresses, key) = (own_addresses(link, addresses)?, token.key()?);
-    let known = list(link)?;
+    let known = list(link, &Unattended)?;
     check_token(&key, &known, Leader::of(link)?.mirror_summary()?.now)?;
     let mut channel = Channel::dial_patiently(link, name, &token.addresses, &key)?;
     let Frame::Joined { key } = channel.call(link, &Frame::Join { addresses })? else {
@@ -236,7 +253,7 @@ fn check_token(key: &Key, known: &[Peer], now: u64) -> Result<()> {
 
 /// Returns the current record of a peer that has authenticated itself. Fails if it has been removed since.
 pub(crate) fn confirm(link: &mut Link, known: &Peer) -> Result<Peer> {
-    let current = list(link)?.into_iter().find(|peer| peer.name == known.name && peer.key == known.key);
+    let current = select(link, Some(&known.name))?.into_iter().find(|peer| peer.key == known.key);
     current.context("the peer has been removed; pair the clusters again")
 }
 
@@ -265,7 +282,7 @@ pub fn remove(link: &mut Link, name: &str) -> Result<Vec<String>> {
     if !lock(link, name)? {
         return Err(not_found(name));
     }
-    records::delete(link, PEERS_DIRECTORY, name)?;
+    Peer::delete(link, name)?;
     link.report(VolumeEvent::Mirror(MirrorEvent::PeerRemoved { peer: name.into() }));
     let mut mirrors = store::Listing::read(&mut Leader::of(link)?)?.mirrors;
     mirrors.retain(|status| status.mirror.peer == name);
@@ -355,5 +372,18 @@ mod tests {
         assert_refused(choose(both.clone(), Some("north")), ErrorKind::NotFound, "`north` does not exist");
         assert_refused(choose(both, None), InvalidInput, "choose one with --peer");
         assert_refused(choose(Vec::new(), None), InvalidInput, "has no mirror peer");
+    }
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json = r#"{"addresses":["192.168.0.2:2513"],"volumes":["*"],"key":"k","unclaimed":null}"#;
+        records::assert_stored_form::<Peer>("/.mirror-peers/west", "system.pstorage.mirror-peer", json);
+        assert_eq!(Peer::decode("west", json.as_bytes()).unwrap().name, "west");
+    }
+
+    #[test]
+    fn a_peer_of_a_newer_release_is_unreadable() {
+        let json = br#"{"addresses":[],"volumes":[],"key":"k","unclaimed":null,"later":1}"#;
+        assert_refused(Peer::decode("west", json), ErrorKind::Unsupported, "cannot read mirror peer `west`");
     }
 }

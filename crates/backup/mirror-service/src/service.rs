@@ -115,7 +115,7 @@ impl Shared {
         Local { engines: self.engines, at: &self.at, observer: self }
     }
 
-    fn query<T>(&self, read: fn(&mut Link) -> Result<T>) -> Result<T> {
+    fn query<T>(&self, read: impl FnOnce(&mut Link) -> Result<T>) -> Result<T> {
         with_link(&self.at, |link| {
             link.set_deadline(Some(Instant::now() + CONNECT_TIMEOUT));
             read(link)
@@ -256,7 +256,7 @@ impl Service {
         if let Answer::Version(version) = leader.query(&Query::DirectoryVersion { name: PEERS_DIRECTORY.into() })?
             && version != self.peers_version
         {
-            shared.peers.replace(shared.query(peers::list)?);
+            shared.peers.replace(shared.query(|link| peers::list(link, &*shared))?);
             self.peers_version = version;
         }
         if self.listen_at.is_some_and(|time| time <= Instant::now()) {

@@ -1,15 +1,17 @@
 //! Runs the steps of a mirror's state machine in this cluster. Every change uses the one session that holds the mirror's lock.
 
 use crate::channel::{Channel, POLL_INTERVAL, keep_session};
-use crate::{Local, members, store};
+use crate::store::{self, AttemptRecord, MirrorRecord};
+use crate::{Local, members};
 use anyhow::{Context, Result, ensure};
 use mirror::{
     Attempt, Found, Frame, Mirror, Point, Refusal, Reply, Request, Role, Side, Site, Snapshot, Status, Transfer,
 };
 use session::error::ErrorKind;
+use session::files;
 use session::leader::Leader;
 use session::link::Link;
-use session::{files, records};
+use session::records::Record;
 use snapshot_stream::{Decoder, Header};
 use std::time::{Duration, Instant};
 use types::InodeId;
@@ -21,7 +23,7 @@ use volume_admin::volumes::rewrite::Rewrite;
 use volume_admin::volumes::{self, VolumeFile, attachment};
 use wire::volume::VolumeEvent;
 use wire::volume::attachment::AccessMode;
-use wire::volume::mirrors::{ATTEMPT_XATTR, MIRROR_XATTR, MirrorEvent, snapshot_name};
+use wire::volume::mirrors::{ATTEMPT_XATTR, MirrorEvent, snapshot_name};
 
 const NO_SESSION: &str = "the session has ended after an earlier failure";
 /// A chunk server that is offline frees no space, and must not hold up a promotion.
@@ -59,7 +61,7 @@ impl<'a> ClusterSite<'a> {
             name: name.into(),
             ino,
             stored: mirror.clone(),
-            attempt: records::read(&mut link, ino, ATTEMPT_XATTR)?.unwrap_or_default(),
+            attempt: AttemptRecord::read_or_warn(&mut link, name, ino)?.unwrap_or_default(),
             reserve: Reserve::new(&link, AtReserve::Fail),
             link: Some(link),
             channel: None,
@@ -134,7 +136,7 @@ impl Site for ClusterSite<'_> {
 
     fn save(&mut self, mirror: &Mirror) -> Result<()> {
         let ino = self.ino;
-        files::set_xattr(self.link()?, ino, MIRROR_XATTR, Some(serde_json::to_vec(mirror)?))?;
+        MirrorRecord::write(self.link()?, ino, mirror)?;
         let old = std::mem::replace(&mut self.stored, mirror.clone());
         if mirror.is_primary() && mirror.generation != old.generation {
             self.report(|mirror| MirrorEvent::Promoted { mirror });

@@ -3,24 +3,57 @@
 use crate::channel::POLL_INTERVAL;
 use anyhow::{Result, bail};
 use client::{ClientAnswer, LockAction};
-use mirror::{Mirror, Status};
+use mirror::{Attempt, Mirror, Status};
 use session::leader::Leader;
 use session::link::Link;
-use session::{bail_as, ensure_as, error_as, records};
+use session::records::Record;
+use session::{bail_as, ensure_as, error_as};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::volumes::{self, RELEASE_TIMEOUT};
+use wire::attributes::{self, Attribute};
 use wire::locks::{LockKind, LockResult};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
-use wire::volume::mirrors::{HOLDER_BYTE, MIRROR_XATTR, MIRRORS_DIRECTORY, MIRRORS_MAX, MirrorEvent, MirrorListing};
+use wire::volume::mirrors::{HOLDER_BYTE, MIRRORS_DIRECTORY, MIRRORS_MAX, MirrorEvent, MirrorListing};
 use wire::volume::status::Effect;
 
 /// Each waiter that is ahead in the queue of the lock takes one round.
 const FENCE_ROUNDS: usize = 16;
 /// The holder also locks this range if it does not use the peer. Adjacent locks would merge.
 const LOCAL_WORK: Range<u64> = HOLDER_BYTE + 2..HOLDER_BYTE + 3;
+
+/// [`try_lock`] and [`seize`] take its lock.
+pub(crate) struct MirrorRecord;
+
+impl Record for MirrorRecord {
+    type Value = Mirror;
+    const DIRECTORY: &str = MIRRORS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::MIRROR;
+    const LIMIT: usize = MIRRORS_MAX;
+
+    fn title(name: &str) -> String {
+        format!("mirror `{name}`")
+    }
+
+    fn decode(name: &str, stored: &[u8]) -> Result<Mirror> {
+        Self::ENVELOPE.decode(stored).ok_or_else(|| unreadable(name))
+    }
+}
+
+/// It only describes the last transfer, so the next transfer replaces one that cannot be read.
+pub(crate) struct AttemptRecord;
+
+impl Record for AttemptRecord {
+    type Value = Attempt;
+    const DIRECTORY: &str = MIRRORS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::MIRROR_ATTEMPT;
+
+    fn title(name: &str) -> String {
+        format!("the last transfer of mirror `{name}`")
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
@@ -67,10 +100,10 @@ impl Listing {
         let mut listing = Listing::default();
         for listed in &stored.mirrors {
             let name = String::from_utf8_lossy(&listed.name).into_owned();
-            match serde_json::from_slice::<Mirror>(&listed.definition) {
+            match MirrorRecord::decode(&name, &listed.definition) {
                 Ok(mirror) => listing.mirrors.push(Status {
+                    attempt: AttemptRecord::decode(&name, &listed.runs).unwrap_or_default(),
                     name,
-                    attempt: serde_json::from_slice(&listed.runs).unwrap_or_default(),
                     is_running: listed.runner.as_ref().is_some_and(|runner| runner.is_responding),
                     is_held: mirror.is_held(stored.restore),
                     faulty_volume: None,
@@ -107,7 +140,7 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<()> {
 
 pub(crate) fn find(link: &mut Link, name: &str) -> Result<Option<InodeId>> {
     check_name("mirror", name)?;
-    records::find(link, MIRRORS_DIRECTORY, name)
+    MirrorRecord::find(link, name)
 }
 
 pub(crate) fn get(link: &mut Link, name: &str) -> Result<InodeId> {
@@ -115,18 +148,18 @@ pub(crate) fn get(link: &mut Link, name: &str) -> Result<InodeId> {
 }
 
 pub(crate) fn read(link: &mut Link, name: &str, ino: InodeId) -> Result<Mirror> {
-    let mirror = records::read(link, ino, MIRROR_XATTR)?;
+    let reply = link.meta(MirrorRecord::read_operation(ino))?;
     ensure_as!(Busy, get(link, name)? == ino, "mirror `{name}` has just been replaced; try again");
-    mirror.ok_or_else(|| unreadable(name))
+    MirrorRecord::decode_reply(name, reply)?.ok_or_else(|| unreadable(name))
 }
 
 pub(crate) fn create(link: &mut Link, name: &str, mirror: &Mirror) -> Result<()> {
     ensure_as!(
         InvalidInput,
-        records::list(link, MIRRORS_DIRECTORY)?.len() < MIRRORS_MAX,
+        !MirrorRecord::is_full(link)?,
         "the cluster has {MIRRORS_MAX} mirrors already; remove one, or put more volumes into each"
     );
-    records::put_new(link, MIRRORS_DIRECTORY, name, MIRROR_XATTR, serde_json::to_vec(mirror)?)?;
+    MirrorRecord::put_new(link, name, mirror)?;
     link.report(VolumeEvent::Mirror(MirrorEvent::Set { mirror: name.into() }));
     Ok(())
 }
@@ -184,7 +217,6 @@ fn fence(link: &mut Link, ino: InodeId) -> Result<()> {
 mod tests {
     use super::*;
     use crate::fixtures::{NOW, assert_refused, primary};
-    use mirror::Attempt;
     use session::error::ErrorKind;
     use wire::volume::VolumeUser;
     use wire::volume::backups::ListedSchedule;
@@ -231,5 +263,13 @@ mod tests {
         for name in ["", ".", "..", "a/b", &"m".repeat(129)] {
             assert_refused(check_name("mirror", name), ErrorKind::InvalidInput, "invalid mirror name");
         }
+    }
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json = r#"{"id":5,"peer":"west","volumes":["db"],"settings":{"interval":86400,"rate":52428800},"paused":true,"role":"primary","generation":5,"restore":0,"complete":{"id":6,"time":7},"pending":null,"created":7}"#;
+        session::records::assert_stored_form::<MirrorRecord>("/.mirrors/db", "trusted.pstorage.mirror", json);
+        let json = r#"{"host":"host1","started":7,"ended":8,"sent":5294,"progress":null,"failure":null,"due":false}"#;
+        session::records::assert_stored_form::<AttemptRecord>("/.mirrors/db", "trusted.pstorage.mirror-attempt", json);
     }
 }

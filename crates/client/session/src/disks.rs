@@ -6,17 +6,17 @@ pub mod requests;
 
 use crate::cluster::ClusterSpec;
 use crate::link::Link;
-use crate::records;
+use crate::records::{self, Record as _};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use types::{CsId, InodeId, MdsId};
+use wire::attributes::{self, Attribute};
 use wire::health::{DISK_FAILING_XATTR, DISKS_DIRECTORY};
 use wire::names::{MetaOp, XattrMode};
 
-const RECORD_XATTR: &str = "trusted.pstorage.disk";
 /// With its id, the name of the file that exists if a metadata server's repository is encrypted.
 const ENCRYPTED_MDS_PREFIX: &str = "encrypted-mds-";
 /// A host publishes an unchanged record again after this time.
@@ -98,23 +98,35 @@ impl Record {
     }
 }
 
+/// A host measures its disks again in each round, so it replaces a record that it cannot read.
+struct DiskRecord;
+
+impl records::Record for DiskRecord {
+    type Value = Record;
+    const DIRECTORY: &str = DISKS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::DISK;
+
+    fn title(name: &str) -> String {
+        format!("the disk record of chunk server {name}")
+    }
+}
+
 pub fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs())
 }
 
 /// Returns the record of a chunk server, unless there is none that this release can read.
 pub fn read(link: &mut Link, cs: CsId) -> Result<Option<Record>> {
-    let Some(ino) = records::find(link, DISKS_DIRECTORY, &cs.to_string())? else { return Ok(None) };
-    records::read(link, ino, RECORD_XATTR)
+    let name = cs.to_string();
+    let Some(ino) = DiskRecord::find(link, &name)? else { return Ok(None) };
+    DiskRecord::read_or_warn(link, &name, ino)
 }
 
 /// Stores a record, and has an event logged for each device that has begun to fail.
 pub fn publish(link: &mut Link, cs: CsId, record: &Record) -> Result<()> {
-    let ino = match records::find(link, DISKS_DIRECTORY, &cs.to_string())? {
-        Some(ino) => ino,
-        None => records::create(link, DISKS_DIRECTORY, &cs.to_string())?,
-    };
-    let previous: Record = records::read(link, ino, RECORD_XATTR)?.unwrap_or_default();
+    let name = cs.to_string();
+    let ino = DiskRecord::find_or_create(link, &name)?;
+    let previous = DiskRecord::read_or_warn(link, &name, ino)?.unwrap_or_default();
     // The event comes first, so that an interruption repeats it instead of losing it.
     let is_new = |new: &&Device| previous.failing().all(|old| (&old.path, &old.serial) != (&new.path, &new.serial));
     for device in record.failing().filter(is_new) {
@@ -122,15 +134,15 @@ pub fn publish(link: &mut Link, cs: CsId, record: &Record) -> Result<()> {
         let value = format!("{cs} {device} on {}: {reason}", record.host).into_bytes();
         link.meta(MetaOp::Setxattr { ino, name: DISK_FAILING_XATTR.into(), value, mode: XattrMode::Either })??;
     }
-    Ok(records::write(link, ino, RECORD_XATTR, record, XattrMode::Either)??)
+    DiskRecord::write(link, ino, record)
 }
 
 /// Records whether the repository of a metadata server is on a dm-crypt device.
 pub fn publish_mds(link: &mut Link, mds: MdsId, is_encrypted: bool) -> Result<()> {
     let name = format!("{ENCRYPTED_MDS_PREFIX}{}", mds.0);
-    match (is_encrypted, records::find(link, DISKS_DIRECTORY, &name)?) {
+    match (is_encrypted, DiskRecord::find(link, &name)?) {
         (true, None) => records::create(link, DISKS_DIRECTORY, &name).map(drop),
-        (false, Some(_)) => records::delete(link, DISKS_DIRECTORY, &name),
+        (false, Some(_)) => DiskRecord::delete(link, &name),
         _ => Ok(()),
     }
 }
@@ -142,15 +154,13 @@ fn encrypted_mds(file: &str) -> Option<MdsId> {
 /// Deletes the records of the servers that the cluster no longer has.
 pub fn forget_removed(link: &mut Link) -> Result<()> {
     // In this order, a server that is added meanwhile keeps its record.
-    let (all, report) = (records::list(link, DISKS_DIRECTORY)?, link.status()?);
+    let (all, report) = (records::list_files(link, DISKS_DIRECTORY)?, link.status()?);
     let is_removed = |name: &str| {
         report.current
             && report.cs.iter().all(|server| server.id.to_string() != name)
             && report.mds.iter().all(|server| Some(server.id) != encrypted_mds(name))
     };
-    all.iter()
-        .filter(|(name, _)| is_removed(name))
-        .try_for_each(|(name, _)| records::delete(link, DISKS_DIRECTORY, name))
+    all.iter().filter(|(name, _)| is_removed(name)).try_for_each(|(name, _)| DiskRecord::delete(link, name))
 }
 
 /// The records of all chunk servers. Only those that have changed are read again.
@@ -168,7 +178,7 @@ impl Cache {
     }
 
     pub fn update(&mut self, link: &mut Link) -> Result<()> {
-        let files = records::list(link, DISKS_DIRECTORY)?;
+        let files = records::list_files(link, DISKS_DIRECTORY)?;
         self.encrypted_mds = files.iter().filter_map(|(name, _)| encrypted_mds(name)).collect();
         let files = files.into_iter();
         let files = BTreeMap::from_iter(files.filter_map(|(name, attr)| Some((CsId(name.parse().ok()?), attr))));
@@ -176,7 +186,7 @@ impl Cache {
         for (cs, attr) in files {
             let state = (attr.ino, attr.ctime);
             if self.records.get(&cs).is_none_or(|(known, _)| *known != state)
-                && let Some(record) = records::read(link, attr.ino, RECORD_XATTR)?
+                && let Some(record) = DiskRecord::read_or_warn(link, &cs.to_string(), attr.ino)?
             {
                 self.records.insert(cs, (state, record));
             }
@@ -200,5 +210,16 @@ impl Cache {
         self.version = version;
         self.records.retain(|_, _| version.is_some());
         self.encrypted_mds.retain(|_| version.is_some());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json = r#"{"host":"host1","repository":"/srv/a","devices":[{"path":"/dev/vda","model":null,"serial":"s1","health":"unknown","reason":"why"}],"encrypted":false,"checked":1799093628}"#;
+        records::assert_stored_form::<DiskRecord>("/.disks/1025", "trusted.pstorage.disk", json);
     }
 }

@@ -11,6 +11,7 @@ pub mod error;
 pub mod files;
 pub mod link;
 mod local;
+pub mod locks;
 mod metadata;
 #[cfg(feature = "metrics")]
 pub mod metrics;

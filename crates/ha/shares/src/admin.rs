@@ -12,6 +12,7 @@ use session::cluster::ClusterSpec;
 use session::error::ErrorKind;
 use session::leader::require_server_key;
 use session::link::{Link, with_link};
+use session::records::Record;
 use std::time::Duration;
 use wire::directory_snapshots::is_in_snapshot;
 use wire::file_shares::{Grace, SHARES_LEVEL, ShareOp};
@@ -154,7 +155,7 @@ pub fn remove(at: &ClusterSpec, name: &str, timeout: Duration) -> Result<()> {
         let mut ha = Store::open(at)?;
         if has_group(&ha, name) {
             operations::remove(&mut ha, name, Some(timeout))?;
-        } else if store::find(link, name)?.is_none() {
+        } else if store::ShareRecord::find(link, name)?.is_none() {
             return Err(store::not_found(name));
         }
         link.meta(ShareOp::Remove { name: name.into() }.into())??;

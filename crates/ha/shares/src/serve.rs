@@ -19,6 +19,7 @@ use connections::Connections;
 use processes::Process;
 use session::cluster::ClusterSpec;
 use session::link::{CONNECT_TIMEOUT, Link};
+use session::records::Record;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::InodeId;
@@ -123,8 +124,9 @@ fn supervise(
         };
         running.check()?;
         connections.poll(link);
-        if let Some(result) = definition.poll(link, || Some(store::read_operation(record))) {
-            let new = store::decode(&share.name, result)?.context("the share has been removed")?;
+        if let Some(result) = definition.poll(link, || Some(store::ShareRecord::read_operation(record))) {
+            let new =
+                store::ShareRecord::decode_reply(&share.name, result)?.context("the share has been removed")?.share;
             if new != share {
                 service.reconfigure(&new)?;
                 tracing::info!("applied a change of share {}", share.name);

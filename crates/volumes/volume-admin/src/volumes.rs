@@ -15,11 +15,13 @@ pub(crate) mod space;
 pub(crate) use marks::set_byte_lock;
 pub use marks::{change_marks, claim_direct_access, marks};
 pub use session::files::{ClusterFile as VolumeFile, by_inode, create_directory, create_unnamed, directory, lookup};
+pub use session::locks::{CHANGE_LOCK, CHANGE_TIMEOUT, lock, lock_as, lock_holders, lock_operation, range_operation};
+pub use session::records::require_level;
 
 use crate::Engines;
 use crate::snapshots::{self, native};
-use anyhow::{Result, bail};
-use client::{ClientAnswer, ClientOp, LockAction, LockCall};
+use anyhow::Result;
+use client::{ClientAnswer, ClientOp};
 use session::error::ErrorKind;
 use session::files::{self, creation_error};
 use session::leader::Leader;
@@ -31,91 +33,20 @@ use std::time::{Duration, Instant};
 use types::InodeId;
 use volume::Limits;
 use wire::description::SessionDescription;
-use wire::locks::{LockFamily, LockKind, LockResult, TO_END};
+use wire::locks::{LockResult, TO_END};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, RenameMode, SetAttr, XattrMode};
-use wire::volume::{
-    ATTACHED_BYTE, BASE_READER_BYTE, DIRECTORY, LIMITS_XATTR, OPENER_XATTR, READER_BYTE, VolumeEvent, VolumeSummary,
-};
+use wire::volume::{BASE_READER_BYTE, DIRECTORY, LIMITS_XATTR, OPENER_XATTR, READER_BYTE, VolumeEvent, VolumeSummary};
 
 /// The largest volume, in bytes.
 pub const SIZE_MAX: u64 = 1 << 50;
-/// A command holds an exclusive lock on this range while it reads and then changes something.
-pub const CHANGE_LOCK: Range<u64> = ATTACHED_BYTE + 1..ATTACHED_BYTE + 2;
 /// A lock on this range excludes all users of a file.
 pub const WHOLE_FILE: Range<u64> = 0..TO_END;
 /// Long enough for a gateway to close a volume, and for the leader to end the session of one that has exited.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_millis(2500);
-/// How long a command waits for [`CHANGE_LOCK`].
-pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The attribute in which a provisioner, such as the CSI driver, describes its volume or directory.
-pub const LABEL_XATTR: &str = "trusted.pstorage.label";
+pub const LABEL_XATTR: &str = wire::attributes::LABEL.name;
 /// The CSI driver appends this to the name of a deleted claim's volume or directory, while its snapshots are still needed.
 pub const DELETED_CLAIM_SUFFIX: &str = ".deleted";
-/// The owner key of the locks that commands take. Gateways count theirs up from 1.
-pub(crate) const LOCK_KEY: u64 = 0;
-
-/// Returns the operation that takes an exclusive lock.
-pub fn lock_operation(ino: InodeId, range: Range<u64>, wait: bool) -> ClientOp {
-    range_operation(ino, range, LockAction::Set { kind: LockKind::Write, wait })
-}
-
-/// Returns an operation on the locks that this session's commands own.
-pub fn range_operation(ino: InodeId, range: Range<u64>, wish: LockAction) -> ClientOp {
-    let pid = std::process::id();
-    ClientOp::Lock(LockCall {
-        ino,
-        family: LockFamily::Bytes,
-        key: LOCK_KEY,
-        pid,
-        start: range.start,
-        end: range.end,
-        wish,
-    })
-}
-
-/// Takes an exclusive lock, which lasts until the session ends. If that takes longer than `limit`, returns the holders.
-pub fn lock(link: &mut Link, ino: InodeId, range: Range<u64>, limit: Duration) -> Result<Result<(), Vec<String>>> {
-    lock_as(LockKind::Write, link, ino, range, limit)
-}
-
-/// Like [`lock`], for either kind.
-pub fn lock_as(
-    kind: LockKind,
-    link: &mut Link,
-    ino: InodeId,
-    range: Range<u64>,
-    limit: Duration,
-) -> Result<Result<(), Vec<String>>> {
-    let ticket = link.submit(range_operation(ino, range, LockAction::Set { kind, wait: true }));
-    let deadline = Instant::now() + limit;
-    let answer = loop {
-        link.poll(Duration::from_millis(50))?;
-        if let Some(answer) = link.take_result(ticket) {
-            break answer;
-        }
-        if Instant::now() >= deadline {
-            link.run(ClientOp::Unwait { ticket })??;
-            break link.wait(ticket)?;
-        }
-    };
-    match answer? {
-        ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held)) => {
-            link.depend_on_session();
-            Ok(Ok(()))
-        }
-        _ => lock_holders(link, ino).map(Err),
-    }
-}
-
-/// Returns the host and purpose of each other client that holds a lock on the file.
-pub fn lock_holders(link: &mut Link, ino: InodeId) -> Result<Vec<String>> {
-    let MetaOutcome::Lockers(holders) = link.meta(MetaOp::Lockers { inos: vec![ino] })?? else {
-        bail!("unexpected reply from the cluster: expected lock holders");
-    };
-    let me = link.event_loop().node().session();
-    let others = holders.into_iter().filter(|(session, ..)| *session != me);
-    Ok(others.map(|(session, about, _)| if about.is_empty() { format!("session {session}") } else { about }).collect())
-}
 
 /// Whether one of the [`lock_holders`] is a process on this host.
 pub(crate) fn is_on_this_host(holder: &str) -> bool {
@@ -150,17 +81,6 @@ pub fn all_volumes(leader: &mut Leader) -> Result<Vec<VolumeSummary>> {
 pub fn volume_name(leader: &mut Leader, ino: InodeId) -> Result<Option<String>> {
     let volumes = all_volumes(leader)?;
     Ok(volumes.into_iter().find(|volume| volume.ino == ino).and_then(|volume| String::from_utf8(volume.name).ok()))
-}
-
-/// Fails below a feature level. `what` is the subject of "… needs feature level".
-pub fn require_level(link: &mut Link, level: u16, what: &str) -> Result<()> {
-    let status = Leader::of(link)?.status(&wire::admin::Request::Status)?;
-    ensure_as!(
-        Unsupported,
-        u16::from(status.level) >= level,
-        "{what} needs feature level {level}; upgrade all servers and run `pstorage upgrade finalize`"
-    );
-    Ok(())
 }
 
 pub fn not_found(name: &str) -> anyhow::Error {

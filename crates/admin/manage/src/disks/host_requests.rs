@@ -7,16 +7,17 @@ use super::{CLAIM_TIMEOUT, Disks, POLL_INTERVAL, REPLY_TIMEOUT};
 use crate::Result;
 use serde::{Deserialize, Serialize};
 use session::link::Link;
-use session::{bail_as, ensure_as, error_as, records};
+use session::observer::Unattended;
+use session::records::{self, Entry, Envelope, Record};
+use session::{bail_as, ensure_as, error_as};
 use std::time::{Duration, Instant};
 use types::{CsId, InodeId};
-use wire::health::DISK_REQUESTS_DIRECTORY as DIRECTORY;
+use wire::attributes::{self, Attribute};
+use wire::health::DISK_REQUESTS_DIRECTORY;
 use wire::names::{MetaError, XattrMode};
 
 const VERSION: u32 = 1;
 const NAME_PREFIX: &str = "host.";
-const REQUEST_XATTR: &str = "trusted.pstorage.host-request";
-const REPLY_XATTR: &str = "trusted.pstorage.reply";
 
 /// A block device that the cluster does not use.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -79,6 +80,19 @@ pub struct Content {
     pub action: Action,
 }
 
+impl Record for Content {
+    type Value = Content;
+    const DIRECTORY: &str = DISK_REQUESTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::HOST_REQUEST;
+    const ENVELOPE: Envelope = Envelope::Inside(VERSION);
+}
+
+impl Record for Reply {
+    type Value = Reply;
+    const DIRECTORY: &str = DISK_REQUESTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::DISK_REPLY;
+}
+
 #[derive(Clone, Debug)]
 pub struct Request {
     pub content: Content,
@@ -91,29 +105,26 @@ pub struct Request {
 impl Request {
     fn submit(link: &mut Link, content: Content) -> anyhow::Result<Request> {
         let name = format!("{NAME_PREFIX}{:016x}", host::random::nonzero_u64()?);
-        let ino = records::create(link, DIRECTORY, &name)?;
-        records::write(link, ino, REQUEST_XATTR, &content, XattrMode::Create)??;
+        let ino = records::create(link, DISK_REQUESTS_DIRECTORY, &name)?;
+        Content::write_as(link, ino, &content, XattrMode::Create)??;
         Ok(Request { content, age: Duration::ZERO, name, ino })
     }
 
-    /// Lists the requests for all hosts, except for those of a newer release.
+    /// Lists the requests for all hosts. One that cannot be read is logged.
     pub fn list(link: &mut Link) -> anyhow::Result<Vec<Request>> {
         let mut all = Vec::new();
-        for (name, attr) in records::list(link, DIRECTORY)? {
-            if name.starts_with(NAME_PREFIX)
-                && let Some(content @ Content { version: VERSION, .. }) = records::read(link, attr.ino, REQUEST_XATTR)?
-            {
-                let changed = Duration::from_nanos(attr.ctime.max(0).cast_unsigned());
-                let age = Duration::from_secs(session::disks::unix_seconds()).saturating_sub(changed);
-                all.push(Request { content, age, name, ino: attr.ino });
-            }
+        let listing = Content::list_where(link, |name| name.starts_with(NAME_PREFIX))?;
+        for Entry { name, attr, value: content } in listing.warn(&Unattended) {
+            let changed = Duration::from_nanos(attr.ctime.max(0).cast_unsigned());
+            let age = Duration::from_secs(session::disks::unix_seconds()).saturating_sub(changed);
+            all.push(Request { content, age, name, ino: attr.ino });
         }
         Ok(all)
     }
 
     /// Returns false if the request has been claimed or deleted already.
     pub fn claim(&self, link: &mut Link) -> anyhow::Result<bool> {
-        match records::write(link, self.ino, REPLY_XATTR, &Reply::Running, XattrMode::Create)? {
+        match Reply::write_as(link, self.ino, &Reply::Running, XattrMode::Create)? {
             Ok(()) => Ok(true),
             Err(MetaError::Exists | MetaError::NotFound) => Ok(false),
             Err(e) => Err(e.into()),
@@ -121,17 +132,17 @@ impl Request {
     }
 
     pub fn set_reply(&self, link: &mut Link, reply: &Reply) -> anyhow::Result<()> {
-        Ok(records::write(link, self.ino, REPLY_XATTR, reply, XattrMode::Either)??)
+        Reply::write(link, self.ino, reply)
     }
 
     pub fn delete(&self, link: &mut Link) -> anyhow::Result<()> {
-        records::delete(link, DIRECTORY, &self.name)
+        Content::delete(link, &self.name)
     }
 
     fn wait_for_reply(&self, link: &mut Link) -> anyhow::Result<Reply> {
         let (host, started) = (&self.content.host, Instant::now());
         let result = loop {
-            match records::read(link, self.ino, REPLY_XATTR)? {
+            match Reply::read(link, &self.name, self.ino)? {
                 None if started.elapsed() > CLAIM_TIMEOUT && self.claim(link)? => {
                     break Err(error_as!(
                         Busy,
@@ -190,5 +201,19 @@ impl Disks<'_> {
         let servers = machine.host.cs.iter().map(|server| server.id).collect();
         let content = Content { version: VERSION, host: name.into(), servers, action };
         self.0.with_link(|link| Request::submit(link, content)?.wait_for_reply(link))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json =
+            r#"{"version":1,"host":"h1","servers":[1025],"action":{"add":{"path":"/dev/sdb","disk":"d","tier":0}}}"#;
+        records::assert_stored_form::<Content>("/.disk-requests/host.1", "trusted.pstorage.host-request", json);
+        let json = r#"{"added":1026}"#;
+        records::assert_stored_form::<Reply>("/.disk-requests/host.1", "trusted.pstorage.reply", json);
     }
 }

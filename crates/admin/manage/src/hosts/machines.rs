@@ -68,7 +68,10 @@ impl Hosts<'_> {
     pub fn machines(&self) -> Result<Vec<Machine>> {
         let name = self.0.name()?;
         // A scoped key cannot read the records.
-        let records = if keys::is_scoped(name) { BTreeMap::new() } else { self.0.with_link(records::read_all)? };
+        let records = match keys::is_scoped(name) {
+            true => BTreeMap::new(),
+            false => records::by_name(self.0.with_link(records::list)?.warn(self.0.observer())),
+        };
         let snapshot = Leader::open(&self.0.at)?.monitor().poll()?;
         if !snapshot.report.current {
             return Err(anyhow::Error::from(NoQuorum::from_snapshot(name, &snapshot)).into());

@@ -1,18 +1,18 @@
 //! Stores the policy and the hosts' records. Each is JSON in an extended attribute of an empty file in [`HOSTS_DIRECTORY`].
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use session::bail_as;
 use session::link::Link;
+use session::locks::{self, CHANGE_LOCK, CHANGE_TIMEOUT};
+use session::records::{self, Entry, Envelope, Listing, Record as _};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::time::Duration;
 use types::{InodeId, MdsId};
-use volume_admin::volumes::{self, CHANGE_LOCK, CHANGE_TIMEOUT};
-use wire::admin_records::{HOST_XATTR, POLICY_FILE};
-use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
+use wire::admin_records::POLICY_FILE;
+use wire::attributes::{self, Attribute};
 use wire::volume::HOSTS_DIRECTORY;
 
 /// Raising the replicas visits every file, so it must not hold up hosts that join.
@@ -50,79 +50,75 @@ pub enum RecordState {
     Stopping,
 }
 
-fn find(link: &mut Link, name: &str) -> Result<Option<InodeId>> {
-    let Some(parent) = volumes::directory(link, HOSTS_DIRECTORY)? else { return Ok(None) };
-    Ok(volumes::lookup(link, parent, name)?.map(|(_, file)| file.ino))
-}
+pub(super) struct HostRecord;
 
-fn read_file<T: DeserializeOwned>(link: &mut Link, name: &str, ino: InodeId) -> Result<Option<T>> {
-    let unreadable =
-        || format!("cannot read `/{HOSTS_DIRECTORY}/{name}` in the cluster; use the release that wrote it");
-    match link.meta(MetaOp::Getxattr { ino, name: HOST_XATTR.into() })? {
-        Ok(MetaOutcome::Body(json)) => serde_json::from_slice(&json).map(Some).with_context(unreadable),
-        Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
-        Err(MetaError::NotFound | MetaError::NoAttr) => Ok(None),
-        Err(e) => Err(e).with_context(unreadable),
+impl records::Record for HostRecord {
+    type Value = Record;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::HOST;
+
+    fn decode(name: &str, stored: &[u8]) -> Result<Record> {
+        decode(&Self::title(name), stored)
     }
 }
 
-pub fn read<T: DeserializeOwned>(link: &mut Link, name: &str) -> Result<Option<T>> {
-    find(link, name)?.map_or(Ok(None), |ino| read_file(link, name, ino))
+struct PolicyRecord;
+
+impl records::Record for PolicyRecord {
+    type Value = Policy;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::HOST;
+
+    fn decode(name: &str, stored: &[u8]) -> Result<Policy> {
+        decode(&Self::title(name), stored)
+    }
 }
 
-pub fn read_all(link: &mut Link) -> Result<BTreeMap<String, Record>> {
-    let mut all = BTreeMap::new();
-    let Some(directory) = volumes::directory(link, HOSTS_DIRECTORY)? else { return Ok(all) };
-    let mut pages = transfer::path::DirReader::of(directory);
-    while let Some(entries) = pages.next(link)? {
-        for entry in entries.iter().filter(|entry| entry.name != POLICY_FILE.as_bytes()) {
-            let name = String::from_utf8_lossy(&entry.name).into_owned();
-            all.extend(read_file(link, &name, entry.attr.ino)?.map(|record| (name, record)));
-        }
-    }
-    Ok(all)
+/// Unlike that of [`records::unreadable`], the error has no kind.
+fn decode<T: DeserializeOwned>(title: &str, stored: &[u8]) -> Result<T> {
+    Envelope::Bare.decode(stored).with_context(|| format!("cannot read {title}; use the release that wrote it"))
 }
 
-pub fn write(link: &mut Link, name: &str, content: &impl Serialize) -> Result<()> {
-    let (parent, existing) = (volumes::create_directory(link, HOSTS_DIRECTORY)?, find(link, name)?);
-    let ino = existing.map_or_else(|| volumes::create_unnamed(link, parent, name).map(|file| file.ino), Ok)?;
-    let value = serde_json::to_vec(content)?;
-    link.meta(MetaOp::Setxattr { ino, name: HOST_XATTR.into(), value, mode: XattrMode::Either })??;
-    if existing.is_none() {
-        link.meta(MetaOp::Link { ino, parent, name: name.into() })??;
-    }
-    Ok(())
+pub fn list(link: &mut Link) -> Result<Listing<Record>> {
+    HostRecord::list_where(link, |name| name != POLICY_FILE)
 }
 
-pub fn delete(link: &mut Link, name: &str) -> Result<()> {
-    let Some(parent) = volumes::directory(link, HOSTS_DIRECTORY)? else { return Ok(()) };
-    match link.meta(MetaOp::Unlink { parent, name: name.into(), keep: false })? {
-        Ok(_) | Err(MetaError::NotFound) => Ok(()),
-        Err(e) => Err(e.into()),
-    }
+pub fn by_name(entries: Vec<Entry<Record>>) -> BTreeMap<String, Record> {
+    entries.into_iter().map(|entry| (entry.name, entry.value)).collect()
 }
 
 pub fn read_policy(link: &mut Link) -> Result<Option<Policy>> {
-    read(link, POLICY_FILE)
+    PolicyRecord::get(link, POLICY_FILE)
 }
 
 pub fn write_policy(link: &mut Link, policy: &Policy) -> Result<()> {
-    write(link, POLICY_FILE, policy)
+    PolicyRecord::put(link, POLICY_FILE, policy)
 }
 
 pub(super) fn policy_file(link: &mut Link) -> Result<InodeId> {
-    find(link, POLICY_FILE)?.context("the cluster was not created with `pstorage init`")
+    PolicyRecord::find(link, POLICY_FILE)?.context("the cluster was not created with `pstorage init`")
 }
 
 pub fn lock(link: &mut Link) -> Result<()> {
     let ino = policy_file(link)?;
-    if let Err(holders) = volumes::lock(link, ino, CHANGE_LOCK, CHANGE_TIMEOUT)? {
-        bail_as!(Busy, "the cluster's hosts are being changed by {}; try again later", holders.join(", "));
-    }
-    Ok(())
+    locks::lock_for_change(link, ino, "the cluster's list of hosts", CHANGE_TIMEOUT)
 }
 
 pub fn try_lock_replicas(link: &mut Link) -> Result<bool> {
     let ino = policy_file(link)?;
-    Ok(volumes::lock(link, ino, REPLICAS_LOCK, Duration::from_millis(200))?.is_ok())
+    Ok(locks::lock(link, ino, REPLICAS_LOCK, Duration::from_millis(200))?.is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json =
+            r#"{"address":"192.168.0.1","domains":["","","","host1"],"mds":1,"state":"active","has_password":true}"#;
+        records::assert_stored_form::<HostRecord>("/.hosts/host1", "trusted.pstorage.host", json);
+        let json = r#"{"replicas":[3,2]}"#;
+        records::assert_stored_form::<PolicyRecord>("/.hosts/.policy", "trusted.pstorage.host", json);
+    }
 }

@@ -6,6 +6,7 @@ use crate::jobs::JobReport;
 use crate::{Cluster, ErrorKind, Result};
 use anyhow::{Context, bail};
 use session::link::Link;
+use session::records::Record as _;
 use session::{bail_as, ensure_as, error_as, keys};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -202,7 +203,7 @@ impl Removal<'_> {
         self.stop_services()?;
         let is_revoked = cluster.with_link(|link| revoke(link, name))?;
         self.remove_node(is_revoked)?;
-        cluster.with_link(|link| records::delete(link, name))
+        cluster.with_link(|link| records::HostRecord::delete(link, name))
     }
 
     /// Takes the step that can still be refused first. The lock keeps two removals from each counting on the other's host.

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use types::MdsId;
 use wire::admin::MetadataStatus;
-use wire::coordination::query::{Answer, Query};
 use wire::sites::{SITES_LEVEL, SitesReport};
 use wire::space::SpaceReport;
 use wire::status::{ClusterReport, MdsReport};
@@ -142,6 +141,8 @@ pub struct Watcher {
     records: BTreeMap<String, Record>,
     port_checks: Vec<(String, PortCheck)>,
     silent_since: BTreeMap<MdsId, Instant>,
+    /// Whether an unreadable record fails a poll. A decision must not take its host for one that has left the cluster.
+    needs_all_records: bool,
 }
 
 impl Watcher {
@@ -155,14 +156,18 @@ impl Watcher {
             records,
             port_checks: Vec::new(),
             silent_since,
+            needs_all_records: true,
         })
+    }
+
+    /// Like [`Self::open`], but an unreadable record only causes a warning.
+    pub(super) fn open_for_listing(cluster: &Cluster) -> anyhow::Result<Watcher> {
+        Ok(Watcher { needs_all_records: false, ..Watcher::open(cluster)? })
     }
 
     /// A leader that refuses the query is too old to have records.
     fn current_version(&mut self) -> anyhow::Result<Option<u64>> {
-        let query = Query::DirectoryVersion { name: HOSTS_DIRECTORY.into() };
-        let answer = self.leader.call(|_| true, |leader| leader.query_nodes(query.clone()))?;
-        Ok(if let Answer::Version(version) = answer { version } else { None })
+        session::records::version(&mut self.leader, HOSTS_DIRECTORY)
     }
 
     /// Whether a record or the policy has changed since the last poll. It costs the leader much less than a poll.
@@ -178,7 +183,8 @@ impl Watcher {
             (self.policy, self.records, self.port_checks) = self.cluster.with_link(|link| {
                 let policy = records::read_policy(link)?;
                 let checks = if policy.is_some() { port_checks::read_all(link)? } else { Vec::new() };
-                Ok((policy, records::read_all(link)?, checks))
+                let entries = records::list(link)?.require(|_| self.needs_all_records, self.cluster.observer())?;
+                Ok((policy, records::by_name(entries), checks))
             })?;
             self.version = version;
         }

@@ -1,31 +1,72 @@
 //! Stores the channels and their state as JSON in extended attributes; see `docs/internals/formats/notifications.md`.
 
 use super::Channel;
-use crate::{Cluster, web_files};
-use anyhow::{Context, Result, bail};
-use notification::{Record, Subscription};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use crate::Cluster;
+use anyhow::Result;
+use notification::Subscription;
+use session::error_as;
 use session::link::Link;
-use session::{bail_as, ensure_as};
+use session::records::{Envelope, Record};
 use std::time::Duration;
 use types::InodeId;
-use volume_admin::volumes::{self, CHANGE_LOCK};
-use wire::names::{MetaError, MetaOp, MetaOutcome, XATTR_VALUE_MAX, XattrMode};
+use wire::attributes::{self, Attribute};
+use wire::volume::HOSTS_DIRECTORY;
 
-const VERSION: u32 = 1;
+const ENVELOPE: Envelope = Envelope::Wrapped(1);
 pub(super) const FILE: &str = ".web-notifications";
 /// The heartbeat has a file of its own, so that it does not make every dashboard read the channels again.
 pub(super) const HEARTBEAT_FILE: &str = ".web-notification-heartbeat";
-const CHANNELS_XATTR: &str = "system.pstorage.web-notification-channels";
-const RECORD_XATTR: &str = "system.pstorage.web-notification-record";
-const HEARTBEAT_XATTR: &str = "system.pstorage.web-notification-heartbeat";
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Serialize, Deserialize)]
-struct Versioned<T> {
-    version: u32,
-    value: T,
+pub(super) struct Channels;
+
+impl Record for Channels {
+    type Value = Vec<Channel>;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::NOTIFICATION_CHANNELS;
+    const ENVELOPE: Envelope = ENVELOPE;
+    /// An older leader would let any key read the channels' secrets.
+    const LEVEL: Option<u16> = Some(16);
+    const LOCK_TIMEOUT: Duration = TIMEOUT;
+
+    fn title(_: &str) -> String {
+        "the list of notification channels".into()
+    }
+
+    fn too_large() -> anyhow::Error {
+        error_as!(
+            InvalidInput,
+            "the notification channels would exceed 64 KiB; give a channel only the CA certificate that it needs"
+        )
+    }
+}
+
+/// It shares the file and the lock of the [`Channels`].
+struct Deliveries;
+
+impl Record for Deliveries {
+    type Value = notification::Record;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::NOTIFICATION_RECORD;
+    const ENVELOPE: Envelope = ENVELOPE;
+
+    fn title(_: &str) -> String {
+        "the state of the notification channels".into()
+    }
+}
+
+/// The time at which the sending dashboard last stored the state, in seconds since 1970.
+pub(super) struct Heartbeat;
+
+impl Record for Heartbeat {
+    type Value = u64;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::NOTIFICATION_HEARTBEAT;
+    const ENVELOPE: Envelope = ENVELOPE;
+
+    fn title(_: &str) -> String {
+        "the heartbeat of the notification channels".into()
+    }
 }
 
 pub(super) fn with_link<T>(cluster: &Cluster, work: impl FnOnce(&mut Link) -> Result<T>) -> crate::Result<T> {
@@ -33,73 +74,42 @@ pub(super) fn with_link<T>(cluster: &Cluster, work: impl FnOnce(&mut Link) -> Re
     cluster.clone().with_timeout(2 * TIMEOUT).with_link_within(TIMEOUT, work)
 }
 
-fn read<T: DeserializeOwned + Default>(link: &mut Link, ino: InodeId, name: &str) -> Result<T> {
-    match link.meta(MetaOp::Getxattr { ino, name: name.into() })? {
-        Ok(MetaOutcome::Body(json)) => match serde_json::from_slice(&json) {
-            Ok(Versioned { version: VERSION, value }) => Ok(value),
-            _ => bail_as!(Unsupported, "cannot read the notification channels; use the release that wrote them"),
-        },
-        Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
-        Err(MetaError::NoAttr) => Ok(T::default()),
-        Err(e) => Err(e).context("cannot read the notification channels"),
-    }
-}
-
-fn write(link: &mut Link, ino: InodeId, name: &str, value: impl Serialize) -> Result<()> {
-    let value = serde_json::to_vec(&Versioned { version: VERSION, value })?;
-    ensure_as!(
-        InvalidInput,
-        value.len() <= XATTR_VALUE_MAX,
-        "the notification channels would exceed 64 KiB; give a channel only the CA certificate that it needs"
-    );
-    link.meta(MetaOp::Setxattr { ino, name: name.into(), value, mode: XattrMode::Either })??;
-    Ok(())
-}
-
-fn find_or_create(link: &mut Link, name: &str) -> Result<InodeId> {
-    web_files::find(link, name)?.map_or_else(|| web_files::create(link, name), Ok)
-}
-
-pub(super) fn read_heartbeat(link: &mut Link) -> Result<Option<u64>> {
-    web_files::find(link, HEARTBEAT_FILE)?.map_or(Ok(None), |ino| read(link, ino, HEARTBEAT_XATTR))
-}
-
 pub(super) fn write_heartbeat(link: &mut Link, time: u64) -> Result<()> {
-    let ino = find_or_create(link, HEARTBEAT_FILE)?;
-    write(link, ino, HEARTBEAT_XATTR, time)
+    let ino = Heartbeat::find_or_create(link, HEARTBEAT_FILE)?;
+    Heartbeat::write(link, ino, &time)
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Store {
     /// Sorted by name.
     pub channels: Vec<Channel>,
-    pub record: Record,
+    pub record: notification::Record,
 }
 
 impl Store {
     pub fn read(link: &mut Link) -> Result<Store> {
-        web_files::find(link, FILE)?.map_or(Ok(Store::default()), |ino| Store::read_from(link, ino))
+        Channels::find(link, FILE)?.map_or(Ok(Store::default()), |ino| Store::read_from(link, ino))
     }
 
     fn read_from(link: &mut Link, ino: InodeId) -> Result<Store> {
-        Ok(Store { channels: read(link, ino, CHANNELS_XATTR)?, record: read(link, ino, RECORD_XATTR)? })
+        let channels = Channels::read(link, FILE, ino)?.unwrap_or_default();
+        let record = Deliveries::read(link, FILE, ino)?.unwrap_or_default();
+        Ok(Store { channels, record })
     }
 
     /// Applies a change under a lock, which lasts until the session ends. If only the channels get written, the next dashboard
     /// adapts the record to them.
     pub fn update<T>(link: &mut Link, change: impl FnOnce(&mut Store) -> Result<T>) -> Result<T> {
-        let ino = find_or_create(link, FILE)?;
-        if let Err(holders) = volumes::lock(link, ino, CHANGE_LOCK, TIMEOUT)? {
-            bail_as!(Busy, "the notification channels are being changed by {}; try again later", holders.join(", "));
-        }
+        let ino = Channels::find_or_create(link, FILE)?;
+        Channels::lock(link, FILE, ino)?;
         let before = Store::read_from(link, ino)?;
         let mut store = before.clone();
         let result = change(&mut store)?;
         if store.channels != before.channels {
-            write(link, ino, CHANNELS_XATTR, &store.channels)?;
+            Channels::write(link, ino, &store.channels)?;
         }
         if store.record != before.record {
-            write(link, ino, RECORD_XATTR, &store.record)?;
+            Deliveries::write(link, ino, &store.record)?;
         }
         Ok(result)
     }
@@ -117,5 +127,32 @@ impl Store {
 
     pub fn subscriptions(&self) -> Vec<Subscription> {
         self.channels.iter().map(|channel| channel.subscription.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json = r#"{"version":1,"value":[{"name":"chat","revision":7,"level":"warning","destination":{"webhook":{"url":"http://127.0.0.1:9/hook","authorization":"Bearer secret","ca_certificates":null}}}]}"#;
+        session::records::assert_stored_form::<Channels>(
+            "/.hosts/.web-notifications",
+            "system.pstorage.web-notification-channels",
+            json,
+        );
+        let json = r#"{"version":1,"value":{"sender":"host1:2520","dashboards":{"host1:2520":{"server":1,"time":8}},"journal":{"sequence":0,"entries":[]},"progress":{"chat":{"revision":7,"added":0,"delivered":0,"attempts":0,"failures":0,"last_sent":null,"last_error":null}}}}"#;
+        session::records::assert_stored_form::<Deliveries>(
+            "/.hosts/.web-notifications",
+            "system.pstorage.web-notification-record",
+            json,
+        );
+        let json = r#"{"version":1,"value":1799093645}"#;
+        session::records::assert_stored_form::<Heartbeat>(
+            "/.hosts/.web-notification-heartbeat",
+            "system.pstorage.web-notification-heartbeat",
+            json,
+        );
     }
 }

@@ -1,18 +1,16 @@
 //! Connects a dashboard's [`Notifier`] to what the cluster stores.
 
 use super::Channel;
-use super::store::{self, FILE, HEARTBEAT_FILE, Store};
+use super::store::{self, Channels, FILE, HEARTBEAT_FILE, Heartbeat, Store};
 use crate::events::Kind;
 use crate::{Cluster, Result};
 use notification::{Notifier, Now, Record};
-use session::leader::Leader;
-use wire::coordination::query::{Answer, Query};
-use wire::volume::HOSTS_DIRECTORY;
+use session::records::{Record as _, Watcher};
 
 /// It needs a session only after a change. Without channels, a refresh costs one query.
 pub struct NotificationWatcher {
     cluster: Cluster,
-    leader: Option<Leader>,
+    versions: Watcher,
     /// `store` is at least as new as this version of its file.
     version: Option<u64>,
     store: Store,
@@ -20,16 +18,17 @@ pub struct NotificationWatcher {
 
 impl NotificationWatcher {
     pub(super) fn new(cluster: Cluster) -> NotificationWatcher {
-        NotificationWatcher { cluster, leader: None, version: None, store: Store::default() }
+        NotificationWatcher { versions: Watcher::new(&cluster.at), cluster, version: None, store: Store::default() }
     }
 
     /// Gives the current state to the notifier, and returns the channels.
     pub fn refresh(&mut self, notifier: &mut Notifier) -> Result<Vec<Channel>> {
-        let version = self.version_of(FILE)?;
+        self.cluster.require_server_key()?;
+        let version = Channels::watch(&mut self.versions, FILE)?;
         if version != self.version {
             (self.store, self.version) = (store::with_link(&self.cluster, Store::read)?, version);
         }
-        let heartbeat = if self.store.channels.is_empty() { None } else { self.version_of(HEARTBEAT_FILE)? };
+        let heartbeat = if self.store.channels.is_empty() { None } else { self.heartbeat_version()? };
         notifier.on_read(self.store.subscriptions(), self.store.record.clone(), heartbeat);
         Ok(self.store.channels.clone())
     }
@@ -45,7 +44,7 @@ impl NotificationWatcher {
                 if store.channels != self.store.channels {
                     return Ok(None);
                 }
-                notifier.on_read(store.subscriptions(), store.record.clone(), self.version_of(HEARTBEAT_FILE)?);
+                notifier.on_read(store.subscriptions(), store.record.clone(), self.heartbeat_version()?);
                 Ok(notifier.proposal(now).map(|new| (std::mem::replace(&mut store.record, new.clone()), new)))
             })?;
             if change.as_ref().is_some_and(|(_, new)| notifier.is_sender_in(new)) {
@@ -77,12 +76,7 @@ impl NotificationWatcher {
         }
     }
 
-    fn version_of(&mut self, file: &str) -> anyhow::Result<Option<u64>> {
-        let open = || self.cluster.require_server_key().and_then(|()| Leader::open(&self.cluster.at));
-        let mut leader = self.leader.take().map_or_else(open, Ok)?;
-        let query = Query::DirectoryVersion { name: format!("{HOSTS_DIRECTORY}/{file}") };
-        let answer = leader.call(|_| true, |leader| leader.query_nodes(query.clone()))?;
-        self.leader = Some(leader);
-        Ok(if let Answer::Version(version) = answer { version } else { None })
+    fn heartbeat_version(&mut self) -> anyhow::Result<Option<u64>> {
+        Heartbeat::watch(&mut self.versions, HEARTBEAT_FILE)
     }
 }

@@ -3,7 +3,7 @@
 //! The authority of the hosts' keys cannot do that, because browsers reject Ed25519 certificates.
 
 use crate::Cluster;
-use crate::web_records::{self, HostFiles, Record};
+use crate::web_records::{self, HostFiles};
 use crate::web_tokens::PasswordId;
 use anyhow::{Context, Result};
 use data_encoding::BASE64;
@@ -12,8 +12,13 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use serde::{Deserialize, Serialize};
+use session::records::{Envelope, Record};
 use std::time::Duration;
+use wire::attributes::{self, Attribute};
+use wire::volume::HOSTS_DIRECTORY;
 
+/// The file among the hosts' records that has the authority.
+const FILE: &str = ".web-authority";
 const DAY: u64 = 86_400;
 const AUTHORITY_LIFETIME: u64 = 20 * 365 * DAY;
 /// Apple's systems limit the lifetime of a server's certificate, also under a private authority.
@@ -49,8 +54,16 @@ pub(super) struct Authority {
 }
 
 impl Record for Authority {
-    const NAME: &str = "authority";
-    const TITLE: &str = "the dashboard's certificate authority";
+    type Value = Authority;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::WEB_AUTHORITY;
+    const ENVELOPE: Envelope = web_records::ENVELOPE;
+    const LEVEL: Option<u16> = Some(web_records::LEVEL);
+    const LOCK_TIMEOUT: Duration = web_records::TIMEOUT;
+
+    fn title(_: &str) -> String {
+        "the dashboard's certificate authority".into()
+    }
 }
 
 impl Authority {
@@ -58,7 +71,7 @@ impl Authority {
     pub fn of(cluster: &Cluster) -> crate::Result<Authority> {
         let name = cluster.name()?;
         let password = HostFiles::open(name)?.password;
-        web_records::update(cluster, |stored: Option<Authority>| match stored {
+        web_records::update::<Authority, _>(cluster, FILE, |stored| match stored {
             Some(own) if !PasswordId::has_changed(own.password.as_ref(), password.as_ref()) => Ok((None, own)),
             _ => Authority::generate(name, password.clone()).map(|new| (Some(new.clone()), new)),
         })
@@ -124,4 +137,20 @@ fn from_pem(label: &str, pem: &str) -> Result<Vec<u8>> {
 /// Returns the SHA-256 of the first certificate, as `openssl x509 -fingerprint` shows it.
 pub fn fingerprint(pem: &str) -> Result<String> {
     Ok(Vec::from_iter(trust::digest(&from_pem(CERTIFICATE, pem)?).iter().map(|byte| format!("{byte:02X}"))).join(":"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        assert_eq!(FILE, ".web-authority");
+        let json = r#"{"version":1,"password":{"cluster":"c1","authority":"a1","trust_version":1},"common_name":"n","certificate":"c","key":"k"}"#;
+        session::records::assert_stored_form::<Authority>(
+            "/.hosts/.web-authority",
+            "system.pstorage.web-authority",
+            json,
+        );
+    }
 }

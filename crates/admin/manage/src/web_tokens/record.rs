@@ -2,27 +2,22 @@
 
 use super::TIMEOUT;
 use super::list::{PasswordId, TokenList, VERSION};
-use crate::{Cluster, web_files};
-use anyhow::{Context, Result, bail};
-use session::bail_as;
-use session::link::Link;
-use types::InodeId;
-use volume_admin::volumes::{self, CHANGE_LOCK};
-use wire::names::{MetaError, MetaOp, MetaOutcome, XattrMode};
-use wire::volume::{WEB_TOKENS_FILE, WEB_TOKENS_XATTR};
+use crate::Cluster;
+use anyhow::Result;
+use session::records::{Envelope, Record};
+use std::time::Duration;
+use wire::attributes::{self, Attribute};
+use wire::volume::{HOSTS_DIRECTORY, WEB_TOKENS_FILE};
 
-fn read(link: &mut Link, ino: InodeId) -> Result<Option<TokenList>> {
-    match link.meta(MetaOp::Getxattr { ino, name: WEB_TOKENS_XATTR.into() })? {
-        Ok(MetaOutcome::Body(json)) => match serde_json::from_slice::<TokenList>(&json) {
-            Ok(mut list) if list.version == VERSION => {
-                list.changes.clear();
-                Ok(Some(list))
-            }
-            _ => bail_as!(Unsupported, "cannot read the cluster's web tokens; use the release that wrote them"),
-        },
-        Ok(other) => bail!("unexpected reply from the cluster: {other:?}"),
-        Err(MetaError::NoAttr) => Ok(None),
-        Err(e) => Err(e).context("cannot read the cluster's web tokens"),
+impl Record for TokenList {
+    type Value = TokenList;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::WEB_TOKENS;
+    const ENVELOPE: Envelope = Envelope::Inside(VERSION);
+    const LOCK_TIMEOUT: Duration = TIMEOUT;
+
+    fn title(_: &str) -> String {
+        "the cluster's list of web tokens".into()
     }
 }
 
@@ -35,27 +30,26 @@ pub(super) fn update<T>(
 ) -> crate::Result<(TokenList, T)> {
     let apply = |stored: Option<TokenList>| {
         let is_missing = stored.is_none() && must_exist;
-        let before = stored.unwrap_or_else(|| TokenList::new(password));
+        let mut before = stored.unwrap_or_else(|| TokenList::new(password));
+        // The leader has logged the stored changes already.
+        before.changes.clear();
         let mut list = before.clone();
         list.follow_password(password);
         let result = change(&mut list)?;
-        anyhow::Ok((is_missing || list != before, list, result))
+        let changed = (is_missing || list != before).then(|| list.clone());
+        Ok((changed, (list, result)))
     };
-    cluster.clone().with_timeout(3 * TIMEOUT).with_link_within(TIMEOUT, |link| {
-        // Most calls change nothing, and then commit nothing and wait for no lock.
-        let existing = web_files::find(link, WEB_TOKENS_FILE)?;
-        if let (false, list, result) = apply(existing.map_or(Ok(None), |ino| read(link, ino))?)? {
-            return Ok((list, result));
-        }
-        let ino = existing.map_or_else(|| web_files::create(link, WEB_TOKENS_FILE), Ok)?;
-        if let Err(holders) = volumes::lock(link, ino, CHANGE_LOCK, TIMEOUT)? {
-            bail_as!(Busy, "the web tokens are being changed by {}; try again later", holders.join(", "));
-        }
-        let (is_changed, list, result) = apply(read(link, ino)?)?;
-        if is_changed {
-            let value = serde_json::to_vec(&list)?;
-            link.meta(MetaOp::Setxattr { ino, name: WEB_TOKENS_XATTR.into(), value, mode: XattrMode::Either })??;
-        }
-        Ok((list, result))
-    })
+    let cluster = cluster.clone().with_timeout(3 * TIMEOUT);
+    cluster.with_link_within(TIMEOUT, |link| TokenList::update(link, WEB_TOKENS_FILE, apply))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json = r#"{"version":1,"password":{"cluster":"c1","authority":"a1","trust_version":1},"has_password_changed":false,"tokens":[{"name":"admin","created":7,"sha256":"74ea","host":"host1","origin":"cluster"}],"revoked":[{"id":"d600"}],"changes":["text"]}"#;
+        session::records::assert_stored_form::<TokenList>("/.hosts/.web-tokens", "system.pstorage.web-tokens", json);
+    }
 }

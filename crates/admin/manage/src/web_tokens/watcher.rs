@@ -3,8 +3,7 @@
 use super::list::{TokenList, WebToken};
 use super::record;
 use crate::{Cluster, Result};
-use session::leader::Leader;
-use wire::coordination::query::{Answer, Query};
+use session::records::{Record, Watcher};
 use wire::volume::{HOSTS_DIRECTORY, WEB_TOKENS_FILE};
 
 /// The result of a synchronisation, and what it depends on.
@@ -18,13 +17,13 @@ struct Known {
 /// It needs a session only after a change. Otherwise a call costs one query.
 pub struct TokenWatcher {
     cluster: Cluster,
-    leader: Option<Leader>,
+    versions: Watcher,
     known: Option<Known>,
 }
 
 impl TokenWatcher {
     pub(super) fn new(cluster: Cluster) -> TokenWatcher {
-        TokenWatcher { cluster, leader: None, known: None }
+        TokenWatcher { versions: Watcher::new(&cluster.at), cluster, known: None }
     }
 
     /// Returns the tokens that are not revoked now. It also gives this host's own tokens to the cluster, and refreshes the copy.
@@ -64,17 +63,9 @@ impl TokenWatcher {
 
     /// A leader of release 0.3 has no version for the file, but counts it as part of its directory.
     fn version(&mut self) -> anyhow::Result<Option<u64>> {
-        let mut leader = self.leader.take().map_or_else(|| Leader::open(&self.cluster.at), Ok)?;
-        let mut version_of = |name: String| {
-            let query = Query::DirectoryVersion { name };
-            let answer = leader.call(|_| true, |leader| leader.query_nodes(query.clone()))?;
-            anyhow::Ok(if let Answer::Version(version) = answer { version } else { None })
-        };
-        let version = match version_of(format!("{HOSTS_DIRECTORY}/{WEB_TOKENS_FILE}"))? {
-            None => version_of(HOSTS_DIRECTORY.into())?,
-            version => version,
-        };
-        self.leader = Some(leader);
-        Ok(version)
+        match TokenList::watch(&mut self.versions, WEB_TOKENS_FILE)? {
+            None => self.versions.version(HOSTS_DIRECTORY),
+            version => Ok(version),
+        }
     }
 }

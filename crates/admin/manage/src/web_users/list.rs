@@ -2,12 +2,18 @@
 
 use super::WebRole;
 use super::password::PasswordHash;
-use crate::web_records::Record;
+use crate::web_records;
 use crate::web_tokens::PasswordId;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
+use session::records::{Envelope, Record};
 use session::{bail_as, ensure_as, error_as};
+use std::time::Duration;
+use wire::attributes::{self, Attribute};
+use wire::volume::HOSTS_DIRECTORY;
 
+/// The file among the hosts' records that has the list.
+pub(super) const FILE: &str = ".web-users";
 /// So many fit into an extended attribute, also with the longest names.
 const USERS_MAX: usize = 250;
 
@@ -41,8 +47,16 @@ pub(super) struct UserList {
 }
 
 impl Record for UserList {
-    const NAME: &str = "users";
-    const TITLE: &str = "the list of web users";
+    type Value = UserList;
+    const DIRECTORY: &str = HOSTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::WEB_USERS;
+    const ENVELOPE: Envelope = web_records::ENVELOPE;
+    const LEVEL: Option<u16> = Some(web_records::LEVEL);
+    const LOCK_TIMEOUT: Duration = web_records::TIMEOUT;
+
+    fn title(_: &str) -> String {
+        "the list of web users".into()
+    }
 }
 
 impl UserList {
@@ -118,5 +132,12 @@ mod tests {
         let (mut list, hash) = (UserList::under(Some(&id(1, 1)), None), PasswordHash::new("a password").unwrap());
         assert_eq!((0..).take_while(|n| list.add(user(format!("{n:064}"), hash.clone())).is_ok()).count(), USERS_MAX);
         assert!(serde_json::to_vec(&list).unwrap().len() + 100 < wire::names::XATTR_VALUE_MAX);
+    }
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        assert_eq!(FILE, ".web-users");
+        let json = r#"{"version":1,"password":{"cluster":"c1","authority":"a1","trust_version":1},"users":[{"name":"olga","role":"operator","created":7,"hash":{"salt":"89","argon2id":"db"}}]}"#;
+        session::records::assert_stored_form::<UserList>("/.hosts/.web-users", "system.pstorage.web-users", json);
     }
 }

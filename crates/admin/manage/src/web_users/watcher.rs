@@ -1,30 +1,28 @@
 //! Keeps a dashboard's users current.
 
-use super::list::UserList;
+use super::list::{FILE, UserList};
 use super::{WebUser, store_copy};
-use crate::web_records::{HostFiles, Record};
+use crate::web_records::HostFiles;
 use crate::{Cluster, Result};
-use session::leader::Leader;
-use wire::coordination::query::{Answer, Query};
-use wire::volume::HOSTS_DIRECTORY;
+use session::records::{Record, Watcher};
 
 /// It needs a session only after a change. Otherwise a call costs one query.
 pub struct UserWatcher {
     cluster: Cluster,
-    leader: Option<Leader>,
+    versions: Watcher,
     /// With the version of its file.
     known: Option<(u64, UserList)>,
 }
 
 impl UserWatcher {
     pub(super) fn new(cluster: Cluster) -> UserWatcher {
-        UserWatcher { cluster, leader: None, known: None }
+        UserWatcher { versions: Watcher::new(&cluster.at), cluster, known: None }
     }
 
     /// Returns the users as the leader has them now, and refreshes this host's copy. A host without a server key has none.
     pub fn current(&mut self) -> Result<Vec<WebUser>> {
         let files = HostFiles::open(self.cluster.name()?)?;
-        let version = if files.can_read_cluster { self.version()? } else { None };
+        let version = if files.can_read_cluster { UserList::watch(&mut self.versions, FILE)? } else { None };
         self.known.take_if(|(known, _)| Some(*known) != version);
         if let (Some(version), None) = (version, &self.known) {
             self.known = Some((version, self.cluster.web_users().change(|list| Ok(list.clone()))?));
@@ -33,13 +31,5 @@ impl UserWatcher {
         // A slow command may have stored an older list. If the copy cannot be written, reading the list has warned of that.
         _ = store_copy(&files, &list);
         Ok(list.users)
-    }
-
-    fn version(&mut self) -> anyhow::Result<Option<u64>> {
-        let mut leader = self.leader.take().map_or_else(|| Leader::open(&self.cluster.at), Ok)?;
-        let query = Query::DirectoryVersion { name: format!("{HOSTS_DIRECTORY}/{}", UserList::file_name()) };
-        let answer = leader.call(|_| true, |leader| leader.query_nodes(query.clone()))?;
-        self.leader = Some(leader);
-        Ok(if let Answer::Version(version) = answer { version } else { None })
     }
 }

@@ -4,41 +4,84 @@ use super::record::Record;
 use crate::catalog::seconds;
 use anyhow::Result;
 use jiff::Timestamp;
+use session::files;
 use session::link::Link;
 use session::observer::Observer;
-use session::{files, records};
+use session::records::{self, Record as _};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use volume_admin::volumes;
+use wire::attributes::{self, Attribute};
 use wire::volume::VolumeEvent;
-use wire::volume::backups::{BACKUP_LEVEL, BACKUP_TARGET_XATTR, BACKUP_TARGETS_DIRECTORY, BackupEvent};
+use wire::volume::backups::{BACKUP_LEVEL, BACKUP_TARGETS_DIRECTORY, BackupEvent};
 
-/// On the directory. It has the [`Removed`] targets.
-const REMOVED_XATTR: &str = "trusted.pstorage.removed";
 const REMOVED_MAX: usize = 64;
 
 /// The last revisions of the targets that a user has removed. A target that is merely missing was lost with the metadata.
 pub type Removed = BTreeMap<String, u64>;
 
-/// A leader of an earlier release would show the secrets to every client.
-pub fn require_support(link: &mut Link) -> Result<()> {
-    volumes::require_level(link, BACKUP_LEVEL, "storing backup targets and schedules in the cluster")
+struct TargetRecord;
+
+impl records::Record for TargetRecord {
+    type Value = Record;
+    const DIRECTORY: &str = BACKUP_TARGETS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::BACKUP_TARGET;
+    /// A leader of an earlier release would show the secrets to every client.
+    const LEVEL: Option<u16> = Some(BACKUP_LEVEL);
+
+    fn title(name: &str) -> String {
+        format!("the cluster's backup target `{name}`")
+    }
+
+    fn decode(name: &str, stored: &[u8]) -> Result<Record> {
+        Record::decode(stored, &Self::title(name))
+    }
 }
 
-pub fn all(link: &mut Link) -> Result<BTreeMap<String, Record>> {
-    let mut all = BTreeMap::new();
-    for (name, attr) in records::list(link, BACKUP_TARGETS_DIRECTORY)? {
-        if let Some(stored) = files::xattr(link, attr.ino, BACKUP_TARGET_XATTR)? {
-            let record = Record::decode(&stored, &format!("the cluster's backup target `{name}`"))?;
-            all.insert(name, record);
-        }
+/// It is on the directory itself. Without it, hosts only keep their copies of removed targets.
+struct RemovedRecord;
+
+impl records::Record for RemovedRecord {
+    type Value = Removed;
+    const DIRECTORY: &str = BACKUP_TARGETS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::REMOVED_BACKUP_TARGETS;
+
+    fn title(_: &str) -> String {
+        "the list of removed backup targets".into()
     }
-    Ok(all)
+}
+
+pub fn require_support(link: &mut Link) -> Result<()> {
+    TargetRecord::require_level(link, "storing backup targets and schedules in the cluster")
+}
+
+/// The targets without which an operation must not continue.
+#[derive(Clone, Copy)]
+pub enum Needed<'a> {
+    None,
+    One(&'a str),
+    All,
+}
+
+impl<'a> Needed<'a> {
+    /// An operation without a name uses the only target, so it must see all of them.
+    pub fn to_choose(name: Option<&'a str>) -> Needed<'a> {
+        name.map_or(Needed::All, Needed::One)
+    }
+}
+
+/// Fails if a needed target cannot be read, and warns of any other that cannot.
+pub fn all(link: &mut Link, needed: Needed, observer: &dyn Observer) -> Result<BTreeMap<String, Record>> {
+    let is_needed = |name: &str| match needed {
+        Needed::None => false,
+        Needed::One(needed) => needed == name,
+        Needed::All => true,
+    };
+    let entries = TargetRecord::list(link)?.require(is_needed, observer)?;
+    Ok(entries.into_iter().map(|entry| (entry.name, entry.value)).collect())
 }
 
 pub fn save(link: &mut Link, name: &str, record: &Record, observer: &dyn Observer) -> Result<()> {
-    let value = serde_json::to_vec(record)?;
-    records::put(link, BACKUP_TARGETS_DIRECTORY, name, BACKUP_TARGET_XATTR, value)?;
+    TargetRecord::put(link, name, record)?;
     link.report(VolumeEvent::Backup(BackupEvent::TargetSet { target: name.into() }));
     if link.key().is_none() {
         observer.warn("the cluster has no password, so every host that can reach it can read the target's secrets");
@@ -48,21 +91,34 @@ pub fn save(link: &mut Link, name: &str, record: &Record, observer: &dyn Observe
 
 pub fn removed(link: &mut Link) -> Result<Removed> {
     let Some(directory) = files::directory(link, BACKUP_TARGETS_DIRECTORY)? else { return Ok(Removed::new()) };
-    Ok(records::read(link, directory, REMOVED_XATTR)?.unwrap_or_default())
+    Ok(RemovedRecord::read_or_warn(link, ".", directory)?.unwrap_or_default())
 }
 
 /// Returns whether the target existed.
 pub fn remove(link: &mut Link, name: &str) -> Result<bool> {
-    let Some(ino) = records::find(link, BACKUP_TARGETS_DIRECTORY, name)? else { return Ok(false) };
-    let stored = files::xattr(link, ino, BACKUP_TARGET_XATTR)?.unwrap_or_default();
+    let Some(ino) = TargetRecord::find(link, name)? else { return Ok(false) };
+    let stored = files::xattr(link, ino, TargetRecord::ATTRIBUTE.name)?.unwrap_or_default();
     let revision = Record::decode(&stored, name).map_or(seconds(Timestamp::now()), |record| record.revision);
-    records::delete(link, BACKUP_TARGETS_DIRECTORY, name)?;
+    TargetRecord::delete(link, name)?;
     let mut all = Vec::from_iter(removed(link)?);
     all.sort_by_key(|(_, revision)| Reverse(*revision));
     all.truncate(REMOVED_MAX - 1);
     all.push((name.into(), revision));
     let directory = files::create_directory(link, BACKUP_TARGETS_DIRECTORY)?;
-    files::set_xattr(link, directory, REMOVED_XATTR, Some(serde_json::to_vec(&Removed::from_iter(all))?))?;
+    RemovedRecord::write(link, directory, &Removed::from_iter(all))?;
     link.report(VolumeEvent::Backup(BackupEvent::TargetRemoved { target: name.into() }));
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json = r#"{"version":1,"location":"/srv/nas","host_style":false,"password":"p","variables":{},"repository":"faf624120b5cdfdf4c6a07400e6fcef9faff92c273993c38b51b499541b69548","local":false,"revision":7}"#;
+        records::assert_stored_form::<TargetRecord>("/.backup-targets/nas", "system.pstorage.backup-target", json);
+        let json = r#"{"nas":7}"#;
+        records::assert_stored_form::<RemovedRecord>("/.backup-targets/.", "trusted.pstorage.removed", json);
+    }
 }

@@ -4,16 +4,15 @@
 
 use super::unix_seconds;
 use crate::link::Link;
-use crate::records;
+use crate::observer::Unattended;
+use crate::records::{self, Entry, Record};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::{CsId, InodeId};
-use wire::health::DISK_REQUESTS_DIRECTORY as DIRECTORY;
+use wire::attributes::{self, Attribute};
+use wire::health::DISK_REQUESTS_DIRECTORY;
 use wire::names::{MetaError, XattrMode};
-
-const ACTION_XATTR: &str = "trusted.pstorage.request";
-const REPLY_XATTR: &str = "trusted.pstorage.reply";
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -44,6 +43,22 @@ pub enum Reply {
     Failed(String),
 }
 
+struct ActionRecord;
+
+impl Record for ActionRecord {
+    type Value = Action;
+    const DIRECTORY: &str = DISK_REQUESTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::DISK_REQUEST;
+}
+
+struct ReplyRecord;
+
+impl Record for ReplyRecord {
+    type Value = Reply;
+    const DIRECTORY: &str = DISK_REQUESTS_DIRECTORY;
+    const ATTRIBUTE: Attribute = attributes::DISK_REPLY;
+}
+
 #[derive(Clone, Debug)]
 pub struct Request {
     pub cs: CsId,
@@ -57,19 +72,18 @@ pub struct Request {
 impl Request {
     pub fn submit(link: &mut Link, cs: CsId, action: Action) -> Result<Request> {
         let name = format!("{cs}.{:016x}", host::random::nonzero_u64()?);
-        let ino = records::create(link, DIRECTORY, &name)?;
-        records::write(link, ino, ACTION_XATTR, &action, XattrMode::Create)??;
+        let ino = records::create(link, DISK_REQUESTS_DIRECTORY, &name)?;
+        ActionRecord::write_as(link, ino, &action, XattrMode::Create)??;
         Ok(Request { cs, action, age: Duration::ZERO, name, ino })
     }
 
-    /// Lists the requests for the chunk servers that `is_wanted` selects.
+    /// Lists the requests for the chunk servers that `is_wanted` selects. One that cannot be read is logged.
     pub fn list(link: &mut Link, is_wanted: impl Fn(CsId) -> bool) -> Result<Vec<Request>> {
+        let server_of = |name: &str| name.split_once('.').and_then(|(id, _)| id.parse().ok()).map(CsId);
+        let listing = ActionRecord::list_where(link, |name| server_of(name).is_some_and(&is_wanted))?;
         let mut all = Vec::new();
-        for (name, attr) in records::list(link, DIRECTORY)? {
-            let cs = name.split_once('.').and_then(|(id, _)| id.parse().ok()).map(CsId);
-            if let Some(cs) = cs.filter(|cs| is_wanted(*cs))
-                && let Some(action) = records::read(link, attr.ino, ACTION_XATTR)?
-            {
+        for Entry { name, attr, value: action } in listing.warn(&Unattended) {
+            if let Some(cs) = server_of(&name) {
                 let changed = Duration::from_nanos(attr.ctime.max(0).cast_unsigned());
                 let age = Duration::from_secs(unix_seconds()).saturating_sub(changed);
                 all.push(Request { cs, action, age, name, ino: attr.ino });
@@ -80,7 +94,7 @@ impl Request {
 
     /// Returns false if the request has been claimed or deleted already.
     pub fn claim(&self, link: &mut Link) -> Result<bool> {
-        match records::write(link, self.ino, REPLY_XATTR, &Reply::Running, XattrMode::Create)? {
+        match ReplyRecord::write_as(link, self.ino, &Reply::Running, XattrMode::Create)? {
             Ok(()) => Ok(true),
             Err(MetaError::Exists | MetaError::NotFound) => Ok(false),
             Err(e) => Err(e.into()),
@@ -88,14 +102,27 @@ impl Request {
     }
 
     pub fn reply(&self, link: &mut Link) -> Result<Option<Reply>> {
-        records::read(link, self.ino, REPLY_XATTR)
+        ReplyRecord::read(link, &self.name, self.ino)
     }
 
     pub fn set_reply(&self, link: &mut Link, reply: &Reply) -> Result<()> {
-        Ok(records::write(link, self.ino, REPLY_XATTR, reply, XattrMode::Either)??)
+        ReplyRecord::write(link, self.ino, reply)
     }
 
     pub fn delete(&self, link: &mut Link) -> Result<()> {
-        records::delete(link, DIRECTORY, &self.name)
+        ActionRecord::delete(link, &self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        let json = r#"{"replace":{"path":"/dev/sdb","disk":"d"}}"#;
+        records::assert_stored_form::<ActionRecord>("/.disk-requests/1025.1", "trusted.pstorage.request", json);
+        let json = r#"{"checked":{"host":"h1","disk":"d","needs_formatting":true}}"#;
+        records::assert_stored_form::<ReplyRecord>("/.disk-requests/1025.1", "trusted.pstorage.reply", json);
     }
 }

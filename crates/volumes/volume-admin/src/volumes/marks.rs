@@ -1,10 +1,10 @@
 //! Reads and changes a volume's [`Marks`], which name its csnap stores and an unfinished rewrite.
 
-use super::LOCK_KEY;
 use anyhow::{Result, ensure};
 use client::{ClientAnswer, ClientOp, LockAction, LockCall};
 use session::files::{set_xattr, xattr};
 use session::link::Link;
+use session::locks::LOCK_KEY;
 use types::InodeId;
 use wire::locks::{LockFamily, LockKind, LockResult};
 use wire::names::MetaOutcome;
