@@ -1,13 +1,14 @@
 //! The cluster's event log, of which the metadata servers retain the last 1024 events, and its audit log.
 
-use crate::{Cluster, Result, web_files};
+use crate::{Cluster, Result};
 use session::ensure_as;
 use session::link::Link;
 use session::monitor::{Connection, check_monitor};
+use session::records;
 use std::time::Duration;
 use terminal::compat::EVENT_KINDS;
 use wire::names::{MetaOp, XattrMode};
-use wire::volume::{WEB_EVENTS_FILE, WEB_EVENTS_MAX, WEB_EVENTS_XATTR};
+use wire::volume::{HOSTS_DIRECTORY, WEB_EVENTS_FILE, WEB_EVENTS_MAX, WEB_EVENTS_XATTR};
 
 pub use wire::events::{Kind, Severity};
 pub use wire::status::EventReport;
@@ -128,8 +129,10 @@ impl Events<'_> {
     /// Adds events to the log. It needs a server key. A leader of release 0.3 ignores them.
     pub fn log_web(&self, events: &[WebEvent]) -> Result<()> {
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
-            let ino =
-                web_files::find(link, WEB_EVENTS_FILE)?.map_or_else(|| web_files::create(link, WEB_EVENTS_FILE), Ok)?;
+            let ino = match records::find(link, HOSTS_DIRECTORY, WEB_EVENTS_FILE)? {
+                Some(ino) => ino,
+                None => records::create(link, HOSTS_DIRECTORY, WEB_EVENTS_FILE)?,
+            };
             for batch in events.chunks(WEB_EVENTS_MAX) {
                 let value = String::from_iter(batch.iter().map(WebEvent::line)).into_bytes();
                 link.meta(MetaOp::Setxattr { ino, name: WEB_EVENTS_XATTR.into(), value, mode: XattrMode::Either })??;

@@ -46,7 +46,6 @@ pub mod targets;
 pub mod upgrade;
 pub mod volumes;
 pub mod web_exposure;
-mod web_files;
 mod web_records;
 pub mod web_tokens;
 pub mod web_users;
