@@ -19,7 +19,7 @@ const MOUNT: &str = include_str!("scripts/xfstests_mount.sh");
 
 /// A test that contains one of these runs only in a guest. It changes settings of the kernel, drops its caches, or needs modules,
 /// swap or loop devices.
-const KERNEL_WIDE: [&str; 16] = [
+const KERNEL_WIDE: [&str; 15] = [
     "/proc/sys/vm",
     "/proc/sys/kernel",
     "/sys/devices",
@@ -36,7 +36,6 @@ const KERNEL_WIDE: [&str; 16] = [
     "fsync-tester",
     // Raising a limit needs a capability that many containers withhold.
     "ulimit -f unlimited",
-    "ulimit -n",
 ];
 /// The groups whose tests make a file system flush, discard, zero, recover and bypass its cache.
 const DEVICE_GROUPS: [&str; 5] = ["trim", "shutdown", "aio", "log", "zero"];

@@ -14,7 +14,18 @@ cat >/wrappers/df <<END
 #!/bin/sh
 $(command -v df) "\$@" | sed 's/ fuse.pstorage / fuse /'
 END
+# Such a host cannot raise the hard limit on open files either. The tests that ask for more open as many as it allows.
+cat >/wrappers/bash_env <<'END'
+ulimit() {
+    if [ "$1" = -n ] && [ $# = 2 ]; then
+        builtin ulimit -n "$2" 2>/dev/null || builtin ulimit -n hard
+    else
+        builtin ulimit "$@"
+    fi
+}
+END
 chmod +x /wrappers/*
+export BASH_ENV=/wrappers/bash_env
 export PATH="/wrappers:$PATH" FSTYP=fuse FUSE_SUBTYP=.pstorage TEST_DIR=/mnt/test SCRATCH_MNT=/mnt/scratch
 export TEST_DEV="pstorage://$CLUSTER/test" SCRATCH_DEV="pstorage://$CLUSTER/scratch"
 export TEST_FS_MOUNT_OPTS="-o suid,dev,$OPTIONS" MOUNT_OPTIONS="-o suid,dev,$OPTIONS"
