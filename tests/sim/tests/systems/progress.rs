@@ -31,6 +31,13 @@ fn the_checks_fail_if_a_stuck_chunk_blocks_its_file() {
     expect_failures(Rules { stalled_chunks_block_only_themselves: false, ..Rules::ALL }, &["read", "request"]);
 }
 
+/// In this seed, a member of a chunk with a minimum of one replica dies while three clients take turns with the file.
+#[test]
+fn a_read_reports_a_dead_member_although_the_lease_changes() {
+    let failure = progress::run(14, Switches::ALL, None).failure;
+    assert!(failure.is_none(), "{failure:?}");
+}
+
 #[test]
 fn the_same_seed_is_the_same_run() {
     let [first, again, other] = [1, 1, 2].map(|seed| progress::run(seed, Switches::ALL, None));

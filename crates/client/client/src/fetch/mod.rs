@@ -6,6 +6,8 @@ mod inherited;
 mod reply;
 mod request;
 
+pub(crate) use request::UNRESPONSIVE_TIMEOUT;
+
 use crate::chunks::{ChunkHandler, ChunkRange, FileChunks};
 use crate::env::Env;
 use crate::lease::FileLease;
@@ -190,6 +192,10 @@ impl Fetches {
     }
     pub fn has_any_for(&self, ino: InodeId) -> bool {
         self.window.values().any(|fetch| fetch.ino == ino)
+    }
+    /// Whether a fetch of the file has its data, and still lacks the read leases that validate it.
+    pub fn awaits_read_leases(&self, ino: InodeId) -> bool {
+        self.window.values().any(|fetch| fetch.ino == ino && fetch.reply.is_some())
     }
     /// Whether the file may send another fetch for an application. Those for partial writes count against the window
     /// for writes.

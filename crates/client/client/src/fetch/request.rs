@@ -16,7 +16,7 @@ use wire::{DataCtl, Msg, WriteKind};
 /// to this many times. Otherwise an overloaded server would be sent the same reads faster than it can serve them.
 const HEDGE_DOUBLINGS_MAX: u32 = 3;
 /// A member that does not answer a read within this time is reported as unresponsive.
-const UNRESPONSIVE_TIMEOUT: Nanos = Nanos::from_millis(1000);
+pub(crate) const UNRESPONSIVE_TIMEOUT: Nanos = Nanos::from_millis(1000);
 /// After this time, a read reports even the members of a minimal view that count as down. They may have returned, and need
 /// a detour.
 const SURVIVOR_TIMEOUT: Nanos = Nanos::from_secs(10);

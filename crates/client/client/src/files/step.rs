@@ -2,6 +2,7 @@
 
 use super::FileHandler;
 use crate::chunks::POSITION_TIMEOUT;
+use crate::fetch::UNRESPONSIVE_TIMEOUT;
 use crate::lease::LEASE_TIME_SLICE;
 use crate::read::Missing;
 use host::node::Effects;
@@ -112,7 +113,14 @@ impl FileHandler<'_> {
         // Allow extra time for a position query or a stage to finish. Otherwise no lease would ever last long enough to
         // make progress.
         let is_preparing = file.chunks.is_querying_positions() || file.writes.has_stage();
-        let time_slice = if is_preparing { POSITION_TIMEOUT + POSITION_TIMEOUT } else { LEASE_TIME_SLICE };
+        let time_slice = if self.data.fetches.awaits_read_leases(file.lease.ino()) {
+            // The same holds for a read that must wait for a dead member until it can report it.
+            UNRESPONSIVE_TIMEOUT + POSITION_TIMEOUT
+        } else if is_preparing {
+            POSITION_TIMEOUT + POSITION_TIMEOUT
+        } else {
+            LEASE_TIME_SLICE
+        };
         file.lease.should_drain(pending, time_slice, self.env)
     }
     /// Prepares to return the lease: the front end drops its cache and acknowledged writes are written out first.
