@@ -13,7 +13,8 @@ use std::time::Duration;
 use trust::Role;
 
 /// The records and this host's files have the same form.
-pub(crate) const ENVELOPE: Envelope = Envelope::Beside(1);
+pub(crate) const ENVELOPE: Envelope = Envelope::Beside(VERSION);
+const VERSION: u32 = 1;
 /// Below this feature level, a leader may show the records to client-only keys.
 pub(crate) const LEVEL: u16 = 16;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);

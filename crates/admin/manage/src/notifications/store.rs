@@ -12,7 +12,8 @@ use types::InodeId;
 use wire::attributes::{self, Attribute};
 use wire::volume::HOSTS_DIRECTORY;
 
-const ENVELOPE: Envelope = Envelope::Wrapped(1);
+const ENVELOPE: Envelope = Envelope::Wrapped(VERSION);
+const VERSION: u32 = 1;
 pub(super) const FILE: &str = ".web-notifications";
 /// The heartbeat has a file of its own, so that it does not make every dashboard read the channels again.
 pub(super) const HEARTBEAT_FILE: &str = ".web-notification-heartbeat";
