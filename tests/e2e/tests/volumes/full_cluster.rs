@@ -4,9 +4,14 @@ use crate::snapshots::io;
 use crate::{MIB, empty_cluster};
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use std::time::Duration;
 use testkit::block_client::{BlockClient, NbdClient, Request};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::process::wait_until;
+
+const FILL_ATTEMPTS: usize = 3;
+/// The servers normally report their space within this time.
+const REPORT_TIME: Duration = Duration::from_secs(20);
 
 /// Each server stores less than 100 MiB. All have every chunk, and are needed for every write.
 fn small_cluster(test: &str, servers: usize) -> Result<ManualCluster> {
@@ -21,12 +26,18 @@ fn small_cluster(test: &str, servers: usize) -> Result<ManualCluster> {
 /// Writes into one large chunk until a server refuses, so that not even its margin is left. That refusal ends the writes, so the
 /// other servers may keep a little space.
 fn fill(c: &ManualCluster) -> Result<()> {
-    let error = io(c, "filler", "-c 'write -P 9 0 100M'").err().map(|e| e.to_string()).unwrap_or_default();
-    ensure!(error.contains("No space"), "the cluster does not fill up: {error}");
     let has = |list: &Value, test: fn(&Value) -> bool| list.as_array().into_iter().flatten().any(test);
     // The refused record has 1 MiB, so anything less may remain.
     let lacks_space = |cs: &Value| cs["free"].as_u64().is_some_and(|free| free < MIB as u64);
     let is_full = |s: &Value| has(&s["warnings"], |w| w["code"] == "full") && has(&s["report"]["cs"], lacks_space);
+    // A server also counts the records in flight. If those are abandoned after its refusal, it has some space again.
+    for _ in 0..FILL_ATTEMPTS {
+        let error = io(c, "filler", "-c 'write -P 9 0 100M'").err().map(|e| e.to_string()).unwrap_or_default();
+        ensure!(error.contains("No space"), "the cluster does not fill up: {error}");
+        if wait_until("no free space", REPORT_TIME, || c.json("status").is_ok_and(|status| is_full(&status))).is_ok() {
+            return Ok(());
+        }
+    }
     c.wait_status("no free space", is_full).map(drop)
 }
 

@@ -46,11 +46,6 @@ fn total(status: &Value, key: &str) -> u64 {
     list(&status["report"], "cs").filter_map(|cs| cs[key].as_u64()).sum()
 }
 
-fn allocated_outside(status: &Value, host: usize) -> u64 {
-    let others = list(&status["report"], "cs").filter(|cs| cs["host"] != format!("h{host}"));
-    others.filter_map(|cs| cs["allocated"].as_u64()).sum()
-}
-
 fn is_repaired(status: &Value) -> bool {
     let report = &status["report"];
     report["healthy"] == report["chunks"] && report["joining"] == 0 && report["overcommitted"] == 0
@@ -156,6 +151,10 @@ impl Scenario {
         Ok(placements)
     }
 
+    fn replicas_outside(&self, host: usize) -> Result<usize> {
+        Ok(self.placements()?.into_iter().flatten().filter(|other| *other != host).count())
+    }
+
     /// Runs the guest and checks the placement until `status --json` meets a condition, and returns that.
     fn run_until(&mut self, what: &str, mut is_done: impl FnMut(&Value) -> bool) -> Result<Value> {
         let started = Instant::now();
@@ -208,12 +207,13 @@ impl Scenario {
     }
 
     fn lose_each_host(&mut self) -> Result<()> {
-        for host in BTreeSet::from_iter(self.host_of.values().copied()) {
-            let before = allocated_outside(&self.cluster.json("status")?, host);
+        let hosts = BTreeSet::from_iter(self.host_of.values().copied());
+        for &host in &hosts {
+            let before = self.replicas_outside(host)?;
             let status = self.switch_off(host)?;
-            // A move within a host may have been running.
-            let growth = allocated_outside(&status, host).saturating_sub(before) as usize;
-            ensure!(growth <= 2 * CHUNK, "the other hosts have received {growth} bytes from host {host}");
+            // A move within each of the other hosts may be running.
+            let added = self.replicas_outside(host)?.saturating_sub(before);
+            ensure!(added < hosts.len(), "the other hosts have received {added} replicas from host {host}");
             let codes = Vec::from_iter(list(&status, "warnings").filter_map(|warning| warning["code"].as_str()));
             ensure!(!codes.contains(&"full"), "the cluster is full without host {host}: {}", status["warnings"]);
             self.switch_on(host)?;
