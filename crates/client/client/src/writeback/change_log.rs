@@ -57,6 +57,8 @@ pub(super) struct ChangeLog {
     /// The bytes in the store, and those of its checkpoint.
     size: usize,
     checkpoint_size: usize,
+    /// The bytes of the last checkpoint that was written while idle. The leases of many open files can make that large too.
+    idle_checkpoint_size: usize,
     /// The inodes that have changed since the last save.
     touched: BTreeSet<InodeId>,
     /// The files whose content is in the log. Their directories are leased, so no other session can have changed them.
@@ -141,7 +143,10 @@ impl WritebackHandler<'_> {
             state.log.push(|| Record::Update(node.update()));
         }
         let is_idle = state.log.contents.is_empty() && state.journal.newest() == state.journal.committed();
-        let limit = if is_idle { IDLE_GROWTH_MAX } else { GROWTH_MAX + 2 * state.log.checkpoint_size };
+        let limit = match is_idle {
+            true => IDLE_GROWTH_MAX + 2 * state.log.idle_checkpoint_size,
+            false => GROWTH_MAX + 2 * state.log.checkpoint_size,
+        };
         let needs_checkpoint = state.log.session != Some(session) || state.log.size > limit;
         if needs_checkpoint {
             self.write_checkpoint();
@@ -151,6 +156,9 @@ impl WritebackHandler<'_> {
         let (saved, log) = (std::mem::take(unsaved).len(), &mut self.state.log);
         if needs_checkpoint {
             (log.size, log.checkpoint_size) = (0, saved);
+        }
+        if needs_checkpoint && is_idle {
+            log.idle_checkpoint_size = saved;
         }
         (log.size, log.session) = (log.size + saved, is_saved.then_some(session));
     }
