@@ -120,6 +120,16 @@ pub struct Retry {
     straggler: Option<ReplicaId>,
 }
 
+impl Retry {
+    /// Returns the least time before the next attempt. A replacement that keeps failing, as on a full disk, copies data in vain
+    /// each time.
+    pub fn pause(&self) -> Nanos {
+        const QUICK_ATTEMPTS: u32 = 8;
+        const SECONDS_MAX: u32 = 8;
+        Nanos::from_secs(self.failed_replacements.saturating_sub(QUICK_ATTEMPTS).min(SECONDS_MAX).into())
+    }
+}
+
 /// The failure domain that a view lacks although it has enough members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MissingDomain {

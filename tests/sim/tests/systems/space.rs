@@ -34,3 +34,12 @@ fn the_same_seed_is_the_same_run() {
     assert_ne!(first.hash, other.hash);
     assert!(first.stats.acknowledged > 100, "{:?}", first.stats);
 }
+
+/// In these seeds, a takeover finds only full servers, a chunk has two draining members, and a server resyncs after a power loss
+/// while other chunks have one replica.
+#[test]
+fn repairs_advance_in_order_on_nearly_full_servers() {
+    for seed in [974, 806, 971] {
+        assert_eq!(failed_check(seed, Switches::ALL), None, "seed {seed}");
+    }
+}

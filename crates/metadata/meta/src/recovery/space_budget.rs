@@ -143,7 +143,8 @@ impl SpaceBudget<'_> {
             false => 0,
         };
         let is_resync = self.cx.state.has_resync_base(to, chunk);
-        let available = match is_resync {
+        // A resync may have to copy all the data, as after a power loss, so it too leaves space to less protected chunks.
+        let available = match is_resync && held_back == 0 {
             true => server.resync_headroom(request.priority),
             false => server.headroom(request.priority).saturating_sub(held_back),
         };
@@ -152,7 +153,7 @@ impl SpaceBudget<'_> {
         let left = available.saturating_sub(incoming);
         let fits = available > 0 && left >= request.bytes() || growth.is_some_and(|growth| growth <= left);
         // One at a time, resyncs exceed the limit by less than a chunk.
-        let is_only_resync = is_resync && available > 0 && incoming == 0;
+        let is_only_resync = is_resync && held_back == 0 && available > 0 && incoming == 0;
         if !is_limited || fits || is_only_resync {
             Admission::Granted
         } else if is_resync && growth.is_none() || request.measured.is_none() && available > incoming {

@@ -4,6 +4,7 @@
 use super::placing::Placing;
 use super::{ChunkServers, Server};
 use crate::context::Context;
+use meta_state::AdminState;
 use placement::{Domain, Rule, without};
 use replica::takeover::MissingDomain;
 use types::{ChunkId, CsId, View};
@@ -146,7 +147,10 @@ impl Placing<'_> {
         if !self.cx.rules.moves_keep_domains || self.is_dead(victim) {
             return None;
         }
-        self.domains().better_victim(rule, &self.not_dead(members), victim)
+        // The last of several equal members is chosen, and that should be one that has to go anyway.
+        let mut members = self.not_dead(members);
+        members.sort_by_key(|cs| self.cx.state.admin_state(*cs) == AdminState::Releasing);
+        self.domains().better_victim(rule, &members, victim)
     }
 
     /// Whether a new replica on `cs` lets one of the `leaving` members go, or at least spreads the replicas further.

@@ -339,9 +339,9 @@ impl TakeoverHandler<'_> {
         }
         // Restart immediately at first, then with increasing delays.
         let wait = Nanos::from_millis(if restarts < 3 { 0 } else { u64::from(restarts.min(20)) * 50 });
-        self.takeovers
-            .delayed
-            .insert(chunk, DelayedTakeover { ino, at: now + wait, restarts, retry: takeover.retry() });
+        let retry = takeover.retry();
+        let at = now + wait.max(retry.pause());
+        self.takeovers.delayed.insert(chunk, DelayedTakeover { ino, at, restarts, retry });
     }
 }
 
