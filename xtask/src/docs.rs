@@ -21,12 +21,12 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/hello.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
     ("docs/internals/formats/shared-memory.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
     ("docs/internals/formats/ha.md", "crates/ha/ha/src/documents.rs", "DOCUMENT_VERSION"),
-    ("docs/internals/formats/dashboard.md", "crates/admin/manage/src/web_tokens/list.rs", "VERSION"),
-    ("docs/internals/formats/dashboard.md", "crates/admin/manage/src/web_records.rs", "VERSION"),
+    ("docs/internals/formats/dashboard.md", "crates/admin/web-access/src/tokens/list.rs", "VERSION"),
+    ("docs/internals/formats/dashboard.md", "crates/admin/web-access/src/records.rs", "VERSION"),
     ("docs/internals/formats/dashboard.md", "crates/admin/dashboard/src/history.rs", "VERSION"),
     ("docs/internals/formats/backup-schedules.md", "crates/backup/backup-volumes/src/targets/record.rs", "VERSION"),
     ("docs/internals/formats/notifications.md", "crates/admin/manage/src/notifications/store.rs", "VERSION"),
-    ("docs/internals/formats/shares.md", "crates/ha/shares/src/store.rs", "VERSION"),
+    ("docs/internals/formats/shares.md", "crates/shares/shares/src/store.rs", "VERSION"),
     ("docs/internals/formats/key-file.md", "crates/base/trust/src/authority.rs", "VERSION"),
     ("docs/internals/formats/enrolment.md", "crates/base/trust/src/password.rs", "VERSION"),
     ("docs/internals/formats/sealed-frames.md", "crates/base/trust/src/sealed.rs", "SEALED_VERSION"),
@@ -37,8 +37,8 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/ledger.md", "crates/base/wire/src/admin/ledger.rs", "LEDGER_VERSION"),
     ("docs/internals/formats/stripe.md", "crates/chunks/stripe/src/manifest.rs", "MANIFEST_VERSION"),
     ("docs/internals/formats/snapshot-stream.md", "crates/volumes/snapshot-stream/src/lib.rs", "STREAM_VERSION"),
-    ("docs/internals/formats/repository.md", "crates/admin/daemon/src/repo.rs", "REPO_VERSION"),
-    ("docs/internals/formats/repository.md", "crates/admin/daemon/src/registry.rs", "REGISTRY_VERSION"),
+    ("docs/internals/formats/repository.md", "crates/hosts/daemon/src/repo.rs", "REPO_VERSION"),
+    ("docs/internals/formats/repository.md", "crates/hosts/daemon/src/registry.rs", "REGISTRY_VERSION"),
 ];
 const FORMATS_DIR: &str = "docs/internals/formats/";
 

@@ -12,7 +12,7 @@ const DECIDING_LAYERS: [&str; 3] = ["core", "data", "nodes"];
 /// Layers whose crates link `clippy.toml` to `xtask/clippy/LAYER.toml`, which forbids clocks and threads.
 const LINTED_LAYERS: [&str; 2] = ["core", "data"];
 /// The directories in `crates`, in the order in which they build on each other. The test and tool packages come after them.
-const SUBSYSTEMS: [&str; 16] = [
+const SUBSYSTEMS: [&str; 19] = [
     "base",
     "frontends",
     "chunks",
@@ -23,10 +23,13 @@ const SUBSYSTEMS: [&str; 16] = [
     "csnap",
     "library",
     "backup",
+    "mirrors",
     "filesystem",
+    "shares",
     "iscsi",
     "ha",
     "admin",
+    "hosts",
     "integrations",
     "pstorage",
 ];

@@ -16,6 +16,8 @@ mod monitoring;
 mod nodes;
 mod observer;
 mod older;
+#[cfg(test)]
+mod operation_checks;
 mod setup;
 mod volumes;
 

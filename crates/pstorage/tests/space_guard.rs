@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The directories in `crates` that have the code of commands.
-const SEARCHED: [&str; 8] = [
+const SEARCHED: [&str; 11] = [
     "admin",
     "backup",
     "csnap/csnap-engine",
     "filesystem/transfer",
     "ha",
+    "hosts",
     "integrations",
+    "mirrors",
     "pstorage",
+    "shares",
     "volumes/volume-admin",
 ];
 
@@ -40,16 +43,16 @@ enum Decision {
 use Decision::{Exempt, Guarded};
 
 const DECISIONS: [(&str, Decision); 23] = [
-    ("admin/diagnostics/src/benchmark.rs", Exempt("it measures what a guest would get")),
-    ("admin/host-setup/src/dev/readiness.rs", Exempt("it writes one small file")),
+    ("hosts/diagnostics/src/benchmark.rs", Exempt("it measures what a guest would get")),
+    ("hosts/host-setup/src/dev/readiness.rs", Exempt("it writes one small file")),
     (
-        "admin/host-setup/src/disk/monitor/requests.rs",
+        "hosts/host-setup/src/disk/monitor/requests.rs",
         Exempt("it has no user to tell, and refuses a disk that is too small"),
     ),
-    ("admin/manage/src/disks.rs", Guarded("admin/host-cli/src/disk.rs", ".confirm_space(")),
+    ("admin/manage/src/disks.rs", Guarded("hosts/host-cli/src/disk.rs", ".confirm_space(")),
     ("admin/manage/src/encoding/setting.rs", Guarded("admin/manage/src/layout_space.rs", ".confirm_in(")),
     ("admin/manage/src/files.rs", Guarded("admin/manage/src/files.rs", "layout_space::confirm(")),
-    ("admin/manage/src/hosts.rs", Guarded("admin/host-setup/src/site.rs", "Intent::SetSite")),
+    ("admin/manage/src/hosts.rs", Guarded("hosts/host-setup/src/site.rs", "Intent::SetSite")),
     ("admin/manage/src/hosts/removal.rs", Guarded("admin/manage/src/hosts/removal.rs", ".need_of_removal(")),
     ("admin/manage/src/hosts/replicas.rs", Guarded("admin/manage/src/hosts/replicas.rs", "Estimate::for_all_data(")),
     ("admin/manage/src/layout.rs", Guarded("admin/manage/src/layout_space.rs", ".confirm_in(")),

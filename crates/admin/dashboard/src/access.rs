@@ -11,13 +11,13 @@ use crate::users::Users;
 use crate::{Cluster, PasswordFailure, lock};
 use input::address::Address;
 use manage::access::{Rights, Scope};
-use manage::web_tokens::{self as tokens, WebToken};
-use manage::web_users::{WebRole, WebUser, is_password_of};
 use serde::Deserialize;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use web_access::tokens::{self, WebToken};
+use web_access::users::{WebRole, WebUser, is_password_of};
 
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// A further login ends the oldest session.

@@ -113,6 +113,27 @@ fn parse_id(id: &str, option: &str) -> Result<CsId, Failure> {
 }
 
 impl Action {
+    /// Returns the start of its audit record.
+    pub fn in_words(&self) -> String {
+        match self {
+            Action::Maintenance { target, is_on: true } => format!("Start the maintenance of `{target}`"),
+            Action::Maintenance { target, is_on: false } => format!("End the maintenance of `{target}`"),
+            Action::Drain { id, is_on: true } => format!("Drain disk {id}"),
+            Action::Drain { id, is_on: false } => format!("End the draining of disk {id}"),
+            Action::CheckDisk { id, path } => format!("Check device {path} as a replacement of disk {id}"),
+            Action::ReplaceDisk { id, path, .. } => format!("Replace disk {id} with {path}"),
+            Action::CreateToken { role } => format!("Create a join token for a {role} host"),
+            Action::CreateVolume { name, .. } => format!("Create volume `{name}`"),
+            Action::ResizeVolume { name, size } => format!("Resize volume `{name}` to {size}"),
+            Action::TakeSnapshot(name) => format!("Take snapshot `{name}`"),
+            Action::Move { resource, .. } => format!("Move HA resource `{resource}`"),
+            Action::Standby { node, is_on: true } => format!("Put node `{node}` in standby"),
+            Action::Standby { node, is_on: false } => format!("End the standby of node `{node}`"),
+            Action::Pause { job, is_on: true } => format!("Pause job `{job}`"),
+            Action::Pause { job, is_on: false } => format!("Resume job `{job}`"),
+        }
+    }
+
     /// `observer` is that of `cluster`.
     pub fn run(&self, cluster: &Cluster, observer: &dyn Observer) -> Result<Outcome, Error> {
         check_text(&self.to_string())?;
@@ -175,11 +196,11 @@ impl Action {
             Action::TakeSnapshot(name) => cluster.snapshots().take(&[name]).map(|_| vec![describe_taken(&[name])])?,
             Action::Move { resource, node } => {
                 let outcome = cluster.ha().move_to(resource, node.as_deref(), Some(MOVE_TIMEOUT))?;
-                vec![ha_cli::describe_outcome(resource, &outcome)]
+                vec![ha_control::report::describe_outcome(resource, &outcome)]
             }
             Action::Standby { node, is_on } => {
                 let mode = if *is_on { NodeMode::Standby } else { NodeMode::Online };
-                ha_cli::status_lines(&cluster.ha().set_node_mode(node, mode, None)?)
+                ha_control::report::status_lines(&cluster.ha().set_node_mode(node, mode, None)?)
             }
             Action::Pause { job, is_on } => {
                 let job = parse_job(job).map_err(|why| invalid_value(job, "[JOB]...", &why))?;

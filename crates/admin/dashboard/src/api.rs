@@ -5,11 +5,11 @@ use crate::audience::Audience;
 use crate::history::RANGES;
 use crate::http::{Failure, Request};
 use crate::queries::{EventParameter, Query};
-use manage::web_users::WebRole;
 use serde::Deserialize;
 use serde_json::Value;
 use std::time::Duration;
 use terminal::escape;
+use web_access::users::WebRole;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -4,7 +4,8 @@ use crate::access::User;
 use manage::events::Kind;
 
 /// These contain login names, addresses, recipients and the bodies of requests.
-const PRIVATE_KINDS: [Kind; 4] = [Kind::WebRequest, Kind::WebUser, Kind::Notification, Kind::NotificationFailed];
+const PRIVATE_KINDS: [Kind; 5] =
+    [Kind::WebRequest, Kind::WebUser, Kind::Command, Kind::Notification, Kind::NotificationFailed];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Audience {

@@ -14,6 +14,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use summaries::Change;
 use terminal::escape;
+use web_access::WebAccess;
 
 /// The pause after a batch. Each batch needs a session.
 const BATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,8 +22,9 @@ const SUMMARY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// An event has 1,024 bytes, and a long request must not displace its outcome.
-const REQUEST_BYTES_MAX: usize = 400;
-const VOLUMES_BYTES_MAX: usize = 280;
+const ACTION_BYTES_MAX: usize = 160;
+const REQUEST_BYTES_MAX: usize = 320;
+const VOLUMES_BYTES_MAX: usize = 270;
 const ROUTE_BYTES_MAX: usize = 120;
 
 pub struct Audit {
@@ -37,8 +39,8 @@ impl Audit {
     }
 
     /// The entry has only the method and the path, because an invalid body can have a secret in any place. `route` is the path
-    /// below the version of the API, with placeholders in braces.
-    pub fn begin(self: &Arc<Self>, user: &User, request: &Request, route: &str) -> Entry {
+    /// below the version of the API, with placeholders in braces. `summary` says in plain words what the route does.
+    pub fn begin(self: &Arc<Self>, user: &User, request: &Request, route: &str, summary: &'static str) -> Entry {
         let segments = Vec::from_iter(request.path.split('/'));
         let (api, below) = segments.split_at(segments.len().min(3));
         let named = route.rfind('{').and_then(|at| below.get(..route[..at].matches('/').count()));
@@ -47,6 +49,8 @@ impl Audit {
             audit: self.clone(),
             user: user.clone(),
             from: request.peer.ip,
+            summary,
+            action: shorten(summary, ACTION_BYTES_MAX),
             request: line,
             route: shorten(&format!("{} {}{route}", request.method, api.join("/")), ROUTE_BYTES_MAX),
             objects: Vec::from_iter(named.map(|path| format!("/{}", percent_decode(&path.join("/"))))),
@@ -103,6 +107,8 @@ pub struct Entry {
     audit: Arc<Audit>,
     user: User,
     from: IpAddr,
+    summary: &'static str,
+    action: String,
     request: String,
     route: String,
     /// What a summary lists for this request.
@@ -112,9 +118,10 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// `description` is a valid request without its secrets. `volumes` are those that its path does not name as `/volumes/NAME`,
-    /// by which the page of a volume finds its events.
-    pub fn describe(&mut self, description: &str, volumes: &[String]) {
+    /// `action` says in plain words what a valid request does, and `description` is that request without its secrets. `volumes`
+    /// are those that its path does not name as `/volumes/NAME`, by which the page of a volume finds its events.
+    pub fn describe(&mut self, action: &str, description: &str, volumes: &[String]) {
+        self.action = shorten(action, ACTION_BYTES_MAX);
         self.request = shorten(description, REQUEST_BYTES_MAX);
         self.objects.extend(volumes.iter().map(|name| format!("/volumes/{name}")));
         if !volumes.is_empty() {
@@ -138,8 +145,9 @@ impl Entry {
             Outcome::Failed(_, why) => ("failed", Some(why)),
         };
         let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-        let Entry { audit, user, from, request, .. } = self;
-        let (subject, text) = (user.event_subject(), format!("{user} from {from}: {request}: {result}{why}"));
+        let Entry { audit, user, from, action, request, .. } = self;
+        let subject = user.event_subject();
+        let text = format!("{action}: {user} from {from}: {request}: {result}{why}");
         match outcome {
             Outcome::Failed(..) if user.is_read_only() => {
                 lock(&audit.backlog).push_refusal(host::clock::now(), &subject, text)
@@ -150,7 +158,11 @@ impl Entry {
                     subject,
                     user: user.to_string(),
                     is_failure: matches!(outcome, Outcome::Failed(..)),
-                    title: format!("from {from}: {}: {result}", self.route),
+                    title: format!(
+                        "{}: {user} from {from}: {}: {result}",
+                        shorten(self.summary, ACTION_BYTES_MAX),
+                        self.route
+                    ),
                     objects: objects.iter().map(|object| shorten(object, VOLUMES_BYTES_MAX)).collect(),
                     text,
                 };

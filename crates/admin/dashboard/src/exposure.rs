@@ -4,12 +4,13 @@ use crate::access::Readers;
 use crate::routes::Site;
 use crate::{Tls, http};
 use anyhow::{Result, anyhow};
-use manage::web_exposure::Setting;
 use std::io::ErrorKind;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
+use web_access::WebAccess;
+use web_access::exposure::Setting;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

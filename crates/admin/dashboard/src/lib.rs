@@ -48,7 +48,7 @@ pub struct Config {
     /// Reading needs a login too.
     pub requires_login: bool,
     /// A token that only this server accepts, besides those of the cluster.
-    pub own_token: Option<manage::web_tokens::WebToken>,
+    pub own_token: Option<web_access::tokens::WebToken>,
     /// The directory in which the charts' history and the copy of the notification channels survive restarts.
     pub state_dir: Option<PathBuf>,
 }
@@ -86,7 +86,7 @@ impl Dashboard {
             audit: audit.clone(),
             observer,
             notifications,
-            rest: rest_api::Api::default(),
+            rest: operations::Server::default(),
             runner: Runner::new(cluster.management()),
             volumes: volumes::Volumes::start(cluster.management())?,
             cluster,

@@ -65,11 +65,13 @@ impl Query {
             Query::Snapshots(name) => snapshots::volume_json(name, &cluster.snapshots().list(check_text(name)?)?),
             Query::VolumePlacement(name) => json!(cluster.volumes().placement(check_text(name)?)?),
             Query::Targets => targets::list_json(&cluster.targets().list()?),
-            Query::Ha => ha_cli::status_json(&cluster.ha().status()?),
-            Query::Placement(name) => ha_cli::placement_json(name, &cluster.ha().explain(check_text(name)?)?),
+            Query::Ha => ha_control::report::status_json(&cluster.ha().status()?),
+            Query::Placement(name) => {
+                ha_control::report::placement_json(name, &cluster.ha().explain(check_text(name)?)?)
+            }
             Query::Jobs => jobs::to_json(&cluster.jobs().status()?),
             Query::Disks => json!({ "disks": disks::to_json(&cluster.disks().list()?) }),
-            Query::Hosts => rest_api::hosts_and_upgrade(cluster)?,
+            Query::Hosts => operations::hosts_and_upgrade(cluster)?,
             // A query may need no login.
             Query::OkToStop(host) => changes::stop_check_json(
                 &cluster.servers().check_stop(&[check_text(host)?])?,

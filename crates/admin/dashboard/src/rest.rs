@@ -5,7 +5,8 @@ use crate::audit::Outcome;
 use crate::http::{JSON, Request, Response};
 use crate::routes::Site;
 use manage::ErrorKind;
-use rest_api::{Caller, DOCUMENT_PATH, Error, Lane, Prepared};
+use operations::{Caller, Lane, Operation, Prepared};
+use rest_api::{DOCUMENT_PATH, Error};
 
 pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
     access::require_same_origin(request)?;
@@ -27,16 +28,16 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
         user.scope().cloned(),
         user.user_name().map(String::from),
     );
-    let route = found.route();
-    let prepared = site.rest.prepare(found, request, caller);
-    if request.is_read() || prepared.as_ref().is_ok_and(|prepared| prepared.lane == Lane::Part) {
+    let operation = found.operation;
+    let prepared = rest_api::prepare(&site.rest, found, request, caller);
+    if operation.is_read || prepared.as_ref().is_ok_and(|prepared| prepared.lane == Lane::Part) {
         return run(site, prepared?);
     }
     let description = match &prepared {
         Ok(prepared) => prepared.description.clone(),
         Err(_) => terminal::escape::text(&format!("{} {}", request.method, request.path)).into(),
     };
-    let result = run_change(site, &user, request, route, prepared);
+    let result = run_change(site, &user, request, operation, prepared);
     let success = if rest_api::is_upload(request) { "started" } else { "done" };
     let outcome = result.as_ref().map_or_else(|e| format!("failed: {}", e.message()), |_| success.into());
     tracing::info!("{name}: `{description}`: {outcome}");
@@ -48,19 +49,22 @@ fn run_change(
     site: &Site,
     user: &User,
     request: &Request,
-    route: &str,
+    operation: &Operation,
     prepared: Result<Prepared, Error>,
 ) -> Result<Response, Error> {
-    let mut entry = site.audit.begin(user, request, route);
+    let mut entry = site.audit.begin(user, request, operation.path, operation.summary());
     let success =
         if prepared.as_ref().is_ok_and(|prepared| prepared.continues) { Outcome::Started } else { Outcome::Done };
     let result = prepared.and_then(|mut prepared| {
-        entry.describe(&prepared.description, &prepared.other_volumes);
+        entry.describe(&prepared.action, &prepared.description, &prepared.other_volumes);
         if prepared.checks_password {
             site.access.admit_password_change(user).map_err(|why| Error::of(ErrorKind::PermissionDenied, why))?;
         }
         let entry = entry.clone();
-        prepared.on_end(move |error| entry.record(error.map_or(Outcome::Done, outcome_of)));
+        prepared.on_end(move |error| {
+            let error = error.cloned().map(Error::from);
+            entry.record(error.as_ref().map_or(Outcome::Done, outcome_of));
+        });
         run(site, prepared)
     });
     entry.record(result.as_ref().map_or_else(outcome_of, |_| success));
@@ -76,7 +80,7 @@ fn run(site: &Site, prepared: Prepared) -> Result<Response, Error> {
     if let Some(why) = (prepared.lane != Lane::Local).then(|| site.observer.outage()).flatten() {
         return Err(Error::of(ErrorKind::NoQuorum, why));
     }
-    match prepared.lane {
+    let reply = match prepared.lane {
         Lane::Query => site.runner.run_query(|cluster| Ok(prepared.run(cluster)))?,
         Lane::Remote => site.runner.run_remote_query(|cluster| Ok(prepared.run(cluster)))?,
         Lane::Action => {
@@ -85,5 +89,6 @@ fn run(site: &Site, prepared: Prepared) -> Result<Response, Error> {
             result?
         }
         Lane::Local | Lane::Upload | Lane::Part | Lane::Download => prepared.run(site.cluster.management()),
-    }
+    };
+    Ok(rest_api::response(reply?))
 }

@@ -36,7 +36,7 @@ pub struct Site {
     pub audit: Arc<Audit>,
     pub runner: Runner,
     pub volumes: Arc<Volumes>,
-    pub rest: rest_api::Api,
+    pub rest: operations::Server,
 }
 
 impl Site {
@@ -180,12 +180,12 @@ impl Site {
             .require_no_scope()
             .and_then(|()| user.require_role(api::role_for_action(path)))
             .and_then(|()| api::action(path, request));
-        let mut entry = self.audit.begin(&user, request, &api::route_of_action(path));
+        let mut entry = self.audit.begin(&user, request, &api::route_of_action(path), "Change the cluster");
         let line = terminal::escape::text(&format!("{} {API}{}", request.method, path.join("/"))).into_owned();
         let description = action.as_ref().map_or(line.clone(), Action::to_string);
         let result = action.and_then(|action| {
             let created = if let Action::CreateVolume { name, .. } = &action { Some(name.clone()) } else { None };
-            entry.describe(&format!("{line} ({action})"), created.as_slice());
+            entry.describe(&action.in_words(), &format!("{line} ({action})"), created.as_slice());
             let result = self.require_leader().and_then(|()| self.runner.act(&action));
             self.observer.invalidate();
             result

@@ -4,10 +4,11 @@ use crate::http::Failure;
 use crate::observer::Observer;
 use crate::{lock, unix_seconds};
 use manage::ErrorKind;
-use manage::web_tokens::{TokenWatcher, WebToken};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use web_access::WebAccess;
+use web_access::tokens::{TokenWatcher, WebToken};
 
 /// How much older than the start of an outage this host's copy can be.
 pub const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

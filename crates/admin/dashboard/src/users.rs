@@ -4,8 +4,9 @@ use crate::http::Failure;
 use crate::lock;
 use crate::observer::Observer;
 use crate::tokens::{Found, REFRESH_INTERVAL, Tokens};
-use manage::web_users::{UserWatcher, WebUser};
 use std::sync::{Arc, Mutex};
+use web_access::WebAccess;
+use web_access::users::{UserWatcher, WebUser};
 
 pub struct Users {
     cluster: manage::Cluster,

@@ -1,6 +1,6 @@
 //! The cluster's event log, of which the metadata servers retain the last 1024 events, and its audit log.
 
-use crate::{Cluster, Result};
+use crate::{Cluster, ErrorKind, Result};
 use session::ensure_as;
 use session::link::Link;
 use session::monitor::{Connection, check_monitor};
@@ -8,12 +8,17 @@ use session::records;
 use std::time::Duration;
 use terminal::compat::EVENT_KINDS;
 use wire::names::{MetaOp, XattrMode};
+use wire::volume::status::AUDIT_LEVEL;
 use wire::volume::{HOSTS_DIRECTORY, WEB_EVENTS_FILE, WEB_EVENTS_MAX, WEB_EVENTS_XATTR};
 
 pub use wire::events::{Kind, Severity};
 pub use wire::status::EventReport;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A command has done its work when it records that, so it does not wait for a leader.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// A long action must not displace the user and the volume.
+const ACTION_BYTES_MAX: usize = 500;
 /// A full batch must fit into an extended attribute.
 const WEB_EVENT_BYTES_MAX: usize = 1024;
 
@@ -95,10 +100,10 @@ impl Filter {
     }
 }
 
-/// An event of the dashboard.
+/// An event of the dashboard or of a command.
 #[derive(Clone, Debug)]
 pub struct WebEvent {
-    /// One of the kinds for web requests, web users and notifications. The leader ignores others.
+    /// One of the kinds for web requests, web users, notifications and commands. The leader ignores others.
     pub kind: Kind,
     /// The user or the channel that it concerns. It may be empty.
     pub subject: String,
@@ -128,18 +133,41 @@ impl Events<'_> {
 
     /// Adds events to the log. It needs a server key. A leader of release 0.3 ignores them.
     pub fn log_web(&self, events: &[WebEvent]) -> Result<()> {
-        self.0.with_link_within(CONNECT_TIMEOUT, |link| {
-            let ino = match records::find(link, HOSTS_DIRECTORY, WEB_EVENTS_FILE)? {
-                Some(ino) => ino,
-                None => records::create(link, HOSTS_DIRECTORY, WEB_EVENTS_FILE)?,
-            };
-            for batch in events.chunks(WEB_EVENTS_MAX) {
-                let value = String::from_iter(batch.iter().map(WebEvent::line)).into_bytes();
-                link.meta(MetaOp::Setxattr { ino, name: WEB_EVENTS_XATTR.into(), value, mode: XattrMode::Either })??;
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| send(link, events))
+    }
+
+    /// Adds a command that has destroyed something to the audit log, with this process's user and host. `operation` is the id of
+    /// its operation. It does nothing without a cluster, a server key or an audit log.
+    pub fn log_command(&self, operation: &str, action: &str, volumes: &[String]) -> Result<()> {
+        if self.0.require_server_key().is_err() {
+            return Ok(());
+        }
+        let action = &action[..action.floor_char_boundary(ACTION_BYTES_MAX)];
+        let mut text = format!("{action}: {} on {}: done", session::describe_user(), session::host_name());
+        // The page of a volume finds its events by this path.
+        for volume in volumes {
+            text += &format!(", for /volumes/{volume}");
+        }
+        let event = WebEvent { kind: Kind::Command, subject: operation.into(), text };
+        self.0.clone().with_timeout(COMMAND_TIMEOUT).with_link(|link| {
+            match records::require_level(link, AUDIT_LEVEL, "the audit log") {
+                Err(e) if ErrorKind::of(&e) == ErrorKind::Unsupported => Ok(()),
+                checked => checked.and_then(|()| send(link, &[event])),
             }
-            Ok(())
         })
     }
+}
+
+fn send(link: &mut Link, events: &[WebEvent]) -> anyhow::Result<()> {
+    let ino = match records::find(link, HOSTS_DIRECTORY, WEB_EVENTS_FILE)? {
+        Some(ino) => ino,
+        None => records::create(link, HOSTS_DIRECTORY, WEB_EVENTS_FILE)?,
+    };
+    for batch in events.chunks(WEB_EVENTS_MAX) {
+        let value = String::from_iter(batch.iter().map(WebEvent::line)).into_bytes();
+        link.meta(MetaOp::Setxattr { ino, name: WEB_EVENTS_XATTR.into(), value, mode: XattrMode::Either })??;
+    }
+    Ok(())
 }
 
 /// Parses the name of a severity in any case. The long names are accepted too.

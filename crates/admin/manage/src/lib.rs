@@ -40,15 +40,12 @@ mod requests;
 pub mod retained;
 pub mod scrub;
 pub mod servers;
+pub mod shares;
 pub mod snapshots;
 pub mod stores;
 pub mod targets;
 pub mod upgrade;
 pub mod volumes;
-pub mod web_exposure;
-mod web_records;
-pub mod web_tokens;
-pub mod web_users;
 
 pub use error::{Error, Result};
 pub use session::cluster::ClusterSpec;
@@ -95,7 +92,11 @@ impl Cluster {
 
     /// Makes a change fail with [`ErrorKind::NotFound`] if its name now refers to another volume or snapshot. This applies to
     /// resizing, renaming, rekeying and deleting a volume, to its settings, and to deleting a snapshot or rolling back to it.
-    pub fn expecting(self, expected: volumes::Identity) -> Cluster {
+    /// What an earlier call has expected stays, unless this one replaces it.
+    pub fn expecting(self, new: volumes::Identity) -> Cluster {
+        let volume = new.volume.or(self.expected.volume);
+        let snapshot = new.snapshot.or(self.expected.snapshot);
+        let expected = volumes::Identity { volume, snapshot };
         Cluster { expected, ..self }
     }
 
@@ -117,6 +118,10 @@ impl Cluster {
 
     pub fn mirrors(&self) -> mirrors::Mirrors<'_> {
         mirrors::Mirrors(self)
+    }
+
+    pub fn shares(&self) -> shares::Shares<'_> {
+        shares::Shares(self)
     }
 
     pub fn stores(&self) -> stores::Stores<'_> {
@@ -175,18 +180,6 @@ impl Cluster {
         access::Tokens(self)
     }
 
-    pub fn web_tokens(&self) -> web_tokens::WebTokens<'_> {
-        web_tokens::WebTokens(self)
-    }
-
-    pub fn web_users(&self) -> web_users::WebUsers<'_> {
-        web_users::WebUsers(self)
-    }
-
-    pub fn web_exposure(&self) -> web_exposure::WebExposure<'_> {
-        web_exposure::WebExposure(self)
-    }
-
     pub fn keys(&self) -> access::Keys<'_> {
         access::Keys(self)
     }
@@ -195,7 +188,11 @@ impl Cluster {
         events::Events(self)
     }
 
-    fn observer(&self) -> &dyn Observer {
+    pub fn spec(&self) -> &ClusterSpec {
+        &self.at
+    }
+
+    pub fn observer(&self) -> &dyn Observer {
         &*self.observer
     }
 
@@ -212,7 +209,7 @@ impl Cluster {
     }
 
     /// Runs `work` in a session of its own, whose end releases the locks that it has taken.
-    fn with_link_within<T>(&self, limit: Duration, work: impl FnOnce(&mut Link) -> anyhow::Result<T>) -> Result<T> {
+    pub fn with_link_within<T>(&self, limit: Duration, work: impl FnOnce(&mut Link) -> anyhow::Result<T>) -> Result<T> {
         let mut link = self.link(limit)?;
         let result = work(&mut link)?;
         link.close()?;
@@ -223,7 +220,7 @@ impl Cluster {
         self.with_link_within(CONNECT_TIMEOUT, work)
     }
 
-    fn require_server_key(&self) -> anyhow::Result<()> {
+    pub fn require_server_key(&self) -> anyhow::Result<()> {
         session::leader::require_server_key(self.at.name()?)
     }
 }

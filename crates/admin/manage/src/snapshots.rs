@@ -11,7 +11,8 @@ use std::io::{BufRead, Write};
 use std::ops::Range;
 use std::time::Duration;
 use volume_admin::budget::guard::{Accuracy, NewData, Work};
-use volume_admin::snapshots::{self, clones, damage, diff, receive, rollback, schedules, send};
+use volume_admin::snapshots::history::History;
+use volume_admin::snapshots::{self, clones, damage, diff, names, receive, rollback, schedules, send};
 use volume_admin::volumes;
 
 pub use csnap_engine::convert::Converted;
@@ -52,6 +53,27 @@ impl Snapshots<'_> {
 
     pub fn list(&self, volume: &str) -> Result<VolumeSnapshots> {
         self.0.with_link(|link| snapshots::list(ENGINES, link, volume))
+    }
+
+    /// Like [`Self::list`], but it asks no chunk server for the used space.
+    pub fn history(&self, volume: &str) -> Result<(VolumeFile, Vec<Snapshot>)> {
+        let History { file, snapshots, .. } = self.read_history(volume)?;
+        Ok((file, snapshots))
+    }
+
+    /// Returns the snapshot `VOLUME@NAME` with its volume.
+    pub fn get(&self, name: &str) -> Result<(VolumeFile, Snapshot)> {
+        let (volume, snapshot) = names::parse_name(name)?;
+        let history = self.read_history(volume)?;
+        let snapshot = history.get(snapshot)?;
+        Ok((history.file, snapshot))
+    }
+
+    fn read_history(&self, volume: &str) -> Result<History> {
+        self.0.with_link(|link| {
+            let file = volumes::get(link, volume)?;
+            History::of(ENGINES, link, &file)
+        })
     }
 
     /// Fails with [`ErrorKind::InUse`](crate::ErrorKind::InUse) if the snapshot is open, is a LUN or has csnap clones.

@@ -35,7 +35,9 @@ use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
 
 pub use claims::Claim;
-pub use deletion::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Purged, Selection};
+pub use deletion::{
+    DeleteOptions, Deleted, DeletedSummary, DeletedVolume, DeletionPlan, Irrecoverable, Purged, Selection,
+};
 pub use disk_image::Format;
 pub use formatting::Formatting;
 pub use freezing::{Freeze, FreezeEnd, FreezeWatcher};
@@ -165,6 +167,11 @@ impl Volumes<'_> {
             }
             Ok(file)
         })
+    }
+
+    /// Returns the id and the size of a volume, without disturbing its gateways.
+    pub fn peek(&self, name: &str) -> Result<Option<(InodeId, u64)>> {
+        self.0.with_link(|link| volumes::peek(link, name))
     }
 
     /// See [`crate::files::Files::encode`].

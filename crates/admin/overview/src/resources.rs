@@ -13,11 +13,12 @@ use warning_codes::WarningCode;
 /// Returns `None` if the cluster has no HA configuration, or this host may not read it.
 pub fn status_of(snapshot: &Snapshot) -> Option<Status> {
     let mut view = View::default();
-    view.apply(snapshot.ha.clone()?, ha_cli::parse);
+    view.apply(snapshot.ha.clone()?, ha_control::store::parse);
     let mut status = Status::new(&view, Timestamp(snapshot.time / 1_000_000_000));
     let nodes = snapshot.nodes.iter().flat_map(|overview| &overview.nodes);
-    let warnings =
-        Vec::from_iter(nodes.filter_map(|node| ha_cli::enrolment_warning(&view, &status, node, snapshot.time)));
+    let warnings = Vec::from_iter(
+        nodes.filter_map(|node| ha_control::store::enrolment_warning(&view, &status, node, snapshot.time)),
+    );
     status.warnings.extend(warnings);
     Some(status)
 }

@@ -57,7 +57,7 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
     out["report"] = json!(snapshot.report);
     out["metadata"] = json!(snapshot.metadata.as_ref().map(metadata::to_json));
     out["coordination"] = json!(snapshot.nodes.as_ref().map(nodes::to_json));
-    out["ha"] = json!(resources::status_of(snapshot).as_ref().map(ha_cli::status_json));
+    out["ha"] = json!(resources::status_of(snapshot).as_ref().map(ha_control::report::status_json));
     out["snapshot_stores"] = json!(Stores::of(snapshot));
     out["native_snapshots"] = json!(NativeSnapshots::of(snapshot));
     out["backups"] = json!(backups::of(snapshot).as_ref().map(backups::to_json));

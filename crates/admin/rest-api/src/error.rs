@@ -1,11 +1,10 @@
-//! The error of a request, and its HTTP status.
+//! The HTTP status and the response of an error.
 
 use http_server::{Failure, JSON, Response};
 use manage::ErrorKind;
+use operations::Cause;
 use schemars::JsonSchema;
-use serde::Serialize;
 use serde_json::json;
-use terminal::escape;
 
 /// In seconds.
 const RETRY_AFTER: &str = "2";
@@ -32,58 +31,43 @@ pub(crate) const STATUSES: [(u16, &str); 14] = [
 ];
 
 /// Why a request has failed.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug)]
 pub struct Error {
-    /// One of `not-found`, `exists`, `in-use`, `busy`, `no-space`, `no-quorum`, `invalid-input`, `unsupported`,
-    /// `permission-denied`, `timed-out`, `cancelled`, `login` and `other`. More may be added.
-    kind: &'static str,
-    /// The cause and the next step, for people.
-    message: String,
-    #[serde(skip)]
     status: u16,
+    kind: &'static str,
+    message: String,
     /// The methods that the path has.
-    #[serde(skip)]
     allowed: Option<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(JsonSchema)]
 pub(crate) struct ErrorResponse {
-    error: Error,
+    #[expect(dead_code, reason = "the type only describes the response")]
+    error: operations::Error,
 }
 
-fn classify(kind: ErrorKind) -> (&'static str, u16) {
-    match kind {
-        ErrorKind::NotFound => ("not-found", 404),
-        ErrorKind::Exists => ("exists", 409),
-        ErrorKind::InUse => ("in-use", 409),
-        ErrorKind::Busy => ("busy", 409),
-        ErrorKind::Cancelled => ("cancelled", 409),
-        ErrorKind::NoSpace => ("no-space", 507),
-        ErrorKind::NoQuorum => ("no-quorum", 503),
-        ErrorKind::InvalidInput => ("invalid-input", 422),
-        ErrorKind::Unsupported => ("unsupported", 501),
-        ErrorKind::PermissionDenied => ("permission-denied", 403),
-        ErrorKind::TimedOut => ("timed-out", 504),
-        _ => ("other", 500),
+fn status_of(cause: Cause) -> u16 {
+    match cause {
+        Cause::Malformed => 400,
+        Cause::Overloaded | Cause::Kind(ErrorKind::NoQuorum) => 503,
+        Cause::Kind(ErrorKind::NotFound) => 404,
+        Cause::Kind(ErrorKind::Exists | ErrorKind::InUse | ErrorKind::Busy | ErrorKind::Cancelled) => 409,
+        Cause::Kind(ErrorKind::NoSpace) => 507,
+        Cause::Kind(ErrorKind::InvalidInput) => 422,
+        Cause::Kind(ErrorKind::Unsupported) => 501,
+        Cause::Kind(ErrorKind::PermissionDenied) => 403,
+        Cause::Kind(ErrorKind::TimedOut) => 504,
+        Cause::Kind(_) => 500,
     }
 }
 
 impl Error {
     pub fn of(kind: ErrorKind, message: impl AsRef<str>) -> Error {
-        let (kind, status) = classify(kind);
-        Error { kind, status, message: escape::text(message.as_ref()).into(), allowed: None }
+        operations::Error::of(kind, message).into()
     }
 
     pub(crate) fn malformed(message: impl AsRef<str>) -> Error {
-        Error { status: 400, ..Error::of(ErrorKind::InvalidInput, message) }
-    }
-
-    pub(crate) fn not_found(message: impl AsRef<str>) -> Error {
-        Error::of(ErrorKind::NotFound, message)
-    }
-
-    pub(crate) fn overloaded(message: impl AsRef<str>) -> Error {
-        Error { status: 503, ..Error::of(ErrorKind::Busy, message) }
+        operations::Error::malformed(message).into()
     }
 
     pub fn wrong_method(allowed: &str) -> Error {
@@ -97,44 +81,12 @@ impl Error {
     pub fn message(&self) -> &str {
         &self.message
     }
-
-    pub(crate) fn is(&self, kind: ErrorKind) -> bool {
-        self.kind == classify(kind).0
-    }
 }
 
-/// Unlike the commands, the web server has a sandbox.
-const DIRECTORY_ADVICE: &str = "As a service, the web server may not use directories itself. Add the target as root with \
-    `pstorage backup target add`, and check that this host runs its agent and the unit pstorage-backups";
-
-impl From<manage::Error> for Error {
-    fn from(error: manage::Error) -> Error {
-        if error.is_directory_target_denied() {
-            return Error::of(ErrorKind::PermissionDenied, format!("{error:#}. {DIRECTORY_ADVICE}"));
-        }
-        Error::of(error.kind(), name_fields(&format!("{error:#}")))
-    }
-}
-
-/// Replaces the options that a message recommends with the fields of the same names. Quoted commands stay as they are.
-fn name_fields(message: &str) -> String {
-    let replace = |text: String, name: &&str| text.replace(&format!("--{name}"), &format!("`{name}`"));
-    let parts = message.split('`').enumerate().map(|(index, part)| match index % 2 {
-        0 => ["force", "from", "insecure", "iqn", "node", "resume"].iter().fold(part.into(), replace),
-        _ => part.into(),
-    });
-    Vec::from_iter(parts).join("`").replace("AWS_CA_BUNDLE", "`ca_certificates`")
-}
-
-impl From<anyhow::Error> for Error {
-    fn from(error: anyhow::Error) -> Error {
-        manage::Error::from(error).into()
-    }
-}
-
-impl From<std::io::Error> for Error {
-    fn from(error: std::io::Error) -> Error {
-        Error::of(ErrorKind::Other, format!("the server has failed: {error}"))
+impl From<operations::Error> for Error {
+    fn from(error: operations::Error) -> Error {
+        let cause = error.cause();
+        Error { status: status_of(cause), kind: cause.name(), message: error.message().into(), allowed: None }
     }
 }
 
@@ -153,25 +105,15 @@ impl From<Failure> for Error {
 }
 
 impl From<Error> for Response {
-    fn from(error: Error) -> Response {
-        let response =
-            Response::new(error.status, JSON, format!("{}\n", json!(ErrorResponse { error: error.clone() })));
-        match &error.allowed {
-            Some(methods) => response.allowing(methods),
-            None if error.status == 401 => response.with_header("WWW-Authenticate", "Bearer"),
-            None if error.status == 503 || error.is(ErrorKind::Busy) => {
-                response.with_header("Retry-After", RETRY_AFTER)
-            }
+    fn from(Error { status, kind, message, allowed }: Error) -> Response {
+        let body = json!({ "error": { "kind": kind, "message": message } });
+        let response = Response::new(status, JSON, format!("{body}\n"));
+        let is_busy = kind == Cause::Kind(ErrorKind::Busy).name();
+        match allowed {
+            Some(methods) => response.allowing(&methods),
+            None if status == 401 => response.with_header("WWW-Authenticate", "Bearer"),
+            None if status == 503 || is_busy => response.with_header("Retry-After", RETRY_AFTER),
             None => response,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn advice_names_fields_instead_of_options() {
-        let advice = super::name_fields("run `pstorage volume detach a--force --force`, or add --force");
-        assert_eq!(advice, "run `pstorage volume detach a--force --force`, or add `force`");
     }
 }

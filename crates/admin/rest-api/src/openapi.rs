@@ -1,21 +1,22 @@
-//! Generates the OpenAPI document from the routes.
+//! Generates the OpenAPI document from the table of operations.
 
-use crate::caller::Needs;
 use crate::error::{ErrorResponse, STATUSES};
-use crate::route::Route;
-use crate::{Lane, PREFIX, routes};
 use http_server::{BINARY, JSON};
+use operations::{EXPECT_PARAMETER, ImpactId, KEY_HEADER, Lane, Needs, Operation, PREFIX, Part, Shape, Type, table};
+use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-const INTRODUCTION: &str = "Manages the volumes, snapshots, attachments, backups, mirrors and iSCSI targets of a pstorage cluster. Sizes \
-    are in bytes. Later releases may add routes, optional inputs and fields of responses. Every request may be repeated after a \
-    failure, unless its description has a warning. If the first attempt has deleted or renamed an object, the next does not \
-    find it.";
+const INTRODUCTION: &str = "Manages a pstorage cluster. Sizes are in bytes. Later releases may add routes, optional inputs and \
+    fields of responses. Every request may be repeated after a failure, unless its description has a warning. If the first \
+    attempt has deleted or renamed an object, the next does not find it.";
+const KEY_TEXT: &str =
+    "Any unique text. Repeating the request with the same key and body returns what it has already made.";
+const EXPECT_TEXT: &str = "The `expect` of this request's preview. The request then fails with `not-found` if the name has come \
+    to stand for another object.";
 
-/// Collects the description of one route.
-pub struct Description<'a> {
+/// Collects the description of one operation.
+struct Description<'a> {
     requests: &'a mut SchemaGenerator,
     responses: &'a mut SchemaGenerator,
     parameters: Vec<Value>,
@@ -27,9 +28,9 @@ fn binary_content() -> Value {
 }
 
 impl Description<'_> {
-    /// Each field of `T` is a parameter.
-    pub fn add_parameters<T: JsonSchema>(&mut self, place: &str) {
-        let fields = T::json_schema(self.requests).to_value();
+    /// Each field of the type is a parameter.
+    fn add_parameters(&mut self, fields: Type, place: &str) {
+        let fields = (fields.definition)(self.requests).to_value();
         for (name, schema) in fields["properties"].as_object().into_iter().flatten() {
             let mut schema = schema.clone();
             // A parameter can be absent, but not null.
@@ -46,38 +47,56 @@ impl Description<'_> {
         }
     }
 
-    pub fn add_header<T: JsonSchema>(&mut self, name: &str, text: &str) {
-        let schema = T::json_schema(self.requests);
-        self.parameters.push(json!({ "name": name, "in": "header", "description": text, "schema": schema }));
+    fn add_optional_parameter(&mut self, name: &str, place: &str, value: Type, text: &str) {
+        let schema = (value.definition)(self.requests);
+        self.parameters.push(json!({ "name": name, "in": place, "description": text, "schema": schema }));
     }
 
-    pub fn set_json_body<T: JsonSchema>(&mut self) {
-        let (is_required, schema) =
-            (T::json_schema(self.requests).get("required").is_some(), self.requests.subschema_for::<T>());
-        self.operation["requestBody"] = json!({ "required": is_required, "content": { JSON: { "schema": schema } } });
+    fn add_part(&mut self, part: Part) {
+        match part {
+            Part::Path(fields) => self.add_parameters(fields, "path"),
+            Part::Query(fields) => self.add_parameters(fields, "query"),
+            Part::IdempotencyKey(key) => self.add_optional_parameter(KEY_HEADER, "header", key, KEY_TEXT),
+            Part::Body(body) => {
+                let is_required = (body.definition)(self.requests).get("required").is_some();
+                let content = json!({ JSON: { "schema": (body.reference)(self.requests) } });
+                self.operation["requestBody"] = json!({ "required": is_required, "content": content });
+            }
+            Part::Data => self.operation["requestBody"] = json!({ "required": true, "content": binary_content() }),
+            Part::Chunked => {}
+        }
     }
 
-    pub fn set_binary_body(&mut self) {
-        self.operation["requestBody"] = json!({ "required": true, "content": binary_content() });
-    }
-
-    pub fn add_empty_response(&mut self, status: u16, text: &str) -> &mut Value {
+    fn add_empty_response(&mut self, status: u16, text: &str) -> &mut Value {
         let response = &mut self.operation["responses"][status.to_string()];
         response["description"] = json!(text);
         response
     }
 
-    pub fn add_json_response<T: JsonSchema>(&mut self, status: u16, text: &str) {
-        let schema = self.responses.subschema_for::<T>();
+    fn add_json_response(&mut self, status: u16, body: Type, text: &str) {
+        let schema = (body.reference)(self.responses);
         self.add_empty_response(status, text)["content"] = json!({ JSON: { "schema": schema } });
     }
 
-    pub fn add_binary_response(&mut self, status: u16, text: &str) {
-        self.add_empty_response(status, text)["content"] = binary_content();
+    fn add_successes(&mut self, shape: Shape) {
+        match shape {
+            Shape::Nothing => _ = self.add_empty_response(204, "Done."),
+            Shape::Json(body) => self.add_json_response(200, body, "Success."),
+            Shape::Created(body) => {
+                self.add_json_response(201, body, "Created.");
+                self.add_json_response(200, body, "An earlier request has created it.");
+            }
+            Shape::Accepted(body) => {
+                self.add_json_response(202, body, "Started. Poll the operation until it has ended.")
+            }
+            Shape::Download => {
+                let text = "The data. After a failure, the connection ends without the last chunk.";
+                self.add_empty_response(200, text)["content"] = binary_content();
+            }
+        }
     }
 
-    fn of(mut self, route: &Route) -> Value {
-        (route.describe)(&mut self);
+    fn add_failures(&mut self, route: &Operation) {
         let is_possible = |status: u16| match route.lane {
             Lane::Local => matches!(status, 400..=404 | 411 | 413 | 431 | 500),
             Lane::Query | Lane::Remote | Lane::Download => status != 507,
@@ -87,19 +106,34 @@ impl Description<'_> {
             self.operation["responses"][status.to_string()] =
                 json!({ "$ref": format!("#/components/responses/Error{status}") });
         }
-        let (summary, details) = route.text.split_once(". ").unwrap_or((route.text.trim_end_matches('.'), ""));
+    }
+
+    fn of(mut self, route: &Operation) -> Value {
+        for part in &route.parts {
+            self.add_part(*part);
+        }
+        if route.is_destructive {
+            self.add_optional_parameter(EXPECT_PARAMETER, "query", Type::of::<ImpactId>(), EXPECT_TEXT);
+            self.operation["x-destructive"] = json!(true);
+        }
+        self.add_successes(route.shape);
+        self.add_failures(route);
         // Generated clients take the values of the path in this order.
         self.parameters.sort_by_key(|p| route.path.find(&format!("{{{}}}", p["name"].as_str()?)).or(Some(usize::MAX)));
-        let mut operation = self.operation;
-        (operation["summary"], operation["operationId"]) = (json!(summary), json!(route.id));
-        let (role, needs) = (route.role(), route.needs.describe());
+        let role = route.role();
+        let needs = route.needs.describe();
         let access = match route.needs {
             Needs::Rights(_) => format!("This needs the role `{role}`. A scoped token needs {needs}."),
             Needs::NoScope | Needs::Administrator => format!("This needs the role `{role}`, and no scope."),
             Needs::OwnPassword => format!("This needs {needs}, with any role."),
         };
+        let details = route.text.split_once(". ").map_or("", |(_, details)| details);
+        let mut operation = self.operation;
+        operation["summary"] = json!(route.summary());
+        operation["operationId"] = json!(route.id);
         operation["description"] = json!(format!("{details} {access}").trim_start());
         operation["x-role"] = json!(role);
+        operation["x-commands"] = json!(route.commands);
         operation["parameters"] = json!(self.parameters);
         operation
     }
@@ -124,7 +158,7 @@ pub fn document() -> String {
         SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = "/components/schemas".into());
     let (mut requests, mut responses) = (settings.clone().into_generator(), settings.for_serialize().into_generator());
     let mut paths = json!({});
-    for route in routes::ALL.iter() {
+    for route in table::ALL.iter() {
         let operation = json!({ "tags": [route.tag] });
         let description =
             Description { requests: &mut requests, responses: &mut responses, parameters: Vec::new(), operation };
@@ -156,7 +190,7 @@ mod tests {
     fn every_route_is_described_with_the_values_of_its_path() {
         let (text, mut ids) = (document(), BTreeSet::new());
         let document: Value = serde_json::from_str(&text).unwrap();
-        for route in routes::ALL.iter() {
+        for route in table::ALL.iter() {
             let operation = &document["paths"][format!("{PREFIX}{}", route.path)][route.method.to_lowercase()];
             assert!(operation["operationId"] == route.id && ids.insert(route.id), "{}", route.id);
             let in_path = operation["parameters"].as_array().unwrap().iter().filter(|p| p["in"] == "path");

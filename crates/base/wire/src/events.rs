@@ -261,6 +261,8 @@ kinds! {
     WebRequest = "web-request", Auth, Info;
     /// A user of the dashboard was added, changed or removed.
     WebUser = "web-user", Auth, Info;
+    /// A user has run a command that destroys something. Only the audit log has these.
+    Command = "command", Auth, Info;
     /// A notification channel was added, changed or removed, or a failing one has recovered.
     Notification = "notification", Clnt, Info;
     /// Notifications cannot be delivered to a channel.

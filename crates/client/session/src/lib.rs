@@ -32,6 +32,16 @@ pub fn host_name() -> String {
     cluster::config_dirs().into_iter().find_map(read).unwrap_or_else(system_host_name)
 }
 
+/// Returns text such as `user root (sudo by ops)` for the user of this process.
+pub fn describe_user() -> String {
+    let uid = rustix::process::getuid().as_raw();
+    let name = service_user::Account::name_of(uid).unwrap_or_else(|| uid.to_string());
+    match std::env::var("SUDO_USER") {
+        Ok(caller) if caller != name => format!("user {name} (sudo by {caller})"),
+        _ => format!("user {name}"),
+    }
+}
+
 /// Returns the name that `hostname` prints, unless `PSTORAGE_HOST_NAME` replaces it. A pod needs that to go by its node's name.
 pub fn system_host_name() -> String {
     let given = std::env::var("PSTORAGE_HOST_NAME").ok().filter(|name| !name.is_empty());

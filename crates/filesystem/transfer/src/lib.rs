@@ -2,7 +2,7 @@
 //! disk [`usage`]. Every function takes an open [`Link`](session::link::Link).
 //!
 //! ```no_run
-//! use connect::{cluster::ClusterSpec, link::Link, observer::Unattended};
+//! use session::{cluster::ClusterSpec, link::Link, observer::Unattended};
 //! use std::time::Duration;
 //! use transfer::{GetOptions, PutOptions};
 //!

@@ -3,8 +3,8 @@
 use crate::scenario::Scenario;
 use crate::{Console, columns};
 use anyhow::Result;
-use ha_policy::{Explanation, NodeScore};
-use serde_json::{Value, json};
+use ha_control::report::placement_json;
+use ha_policy::Explanation;
 
 /// Show why a resource is placed where it is: its scores on every node, the winner and the runner-up.
 #[derive(clap::Args)]
@@ -44,33 +44,6 @@ impl Explain {
         }
         Ok(())
     }
-}
-
-pub fn placement_json(resource: &str, explanations: &[Explanation]) -> Value {
-    json!({"resource": resource, "instances": explanations.iter().map(to_json).collect::<Value>()})
-}
-
-fn to_json(explanation: &Explanation) -> Value {
-    let node = |node: &NodeScore| {
-        let terms = node.terms.iter().map(|term| json!({"source": term.source.to_string(), "score": term.score.get()}));
-        json!({
-            "node": node.node,
-            "score": node.total.get(),
-            "terms": terms.collect::<Value>(),
-            "eligible": node.eligible,
-            "spare": node.spare,
-            "load": node.load,
-            "moves_avoided": node.moves_avoided,
-        })
-    };
-    json!({
-        "resource": explanation.instance.to_string(),
-        "winner": explanation.winner,
-        "runner_up": explanation.runner_up,
-        "decided_by": explanation.decided_by.to_string(),
-        "promotion_score": explanation.promotion_score.map(|score| score.get()),
-        "nodes": explanation.nodes.iter().map(node).collect::<Value>(),
-    })
 }
 
 fn print(console: &mut dyn Console, explanation: &Explanation) {

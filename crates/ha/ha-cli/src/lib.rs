@@ -20,11 +20,8 @@ mod what_if;
 
 pub use add::parse_address;
 pub use crm::CrmTool;
-pub use explain::placement_json;
 pub use ha_control::present;
-pub use ha_control::store::{enrolment_warning, parse};
-pub use manage::describe_outcome;
-pub use status::status_json;
+pub use ha_control::store::parse;
 pub use verify::{CrmVerify, EXIT_INVALID, EXIT_USAGE};
 
 use ha_control::store::Store;
@@ -58,31 +55,6 @@ impl dyn Console + '_ {
     fn configured_store(&self) -> anyhow::Result<Store> {
         Store::open_configured(&self.cluster()?)
     }
-}
-
-/// Returns what `ha status` prints.
-pub fn status_lines(status: &ha::status::Status) -> Vec<String> {
-    struct Lines(Vec<String>);
-
-    impl Console for Lines {
-        fn print(&mut self, line: &str) {
-            self.0.push(line.into());
-        }
-
-        fn warn(&mut self, line: &str) {
-            self.print(line);
-        }
-
-        fn progress(&mut self, _: u64, _: u64) {}
-
-        fn is_closed(&self) -> bool {
-            false
-        }
-    }
-
-    let mut lines = Lines(Vec::new());
-    status::print(&mut lines, status, false);
-    lines.0
 }
 
 /// Keep services running when nodes fail, and work out what a failure would do.

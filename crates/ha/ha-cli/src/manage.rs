@@ -5,6 +5,7 @@ use crate::{Console, edits, files, status, validation};
 use anyhow::{Result, ensure};
 use ha::status::State;
 use ha_control::operations::{self, NodeMode, Outcome, Warn};
+use ha_control::report::{describe_outcome, service_json};
 use ha_control::store::Store;
 use ha_policy::model::{Configuration, first_value};
 use serde_json::json;
@@ -43,7 +44,7 @@ impl Waiting {
     fn print(&self, console: &mut dyn Console, id: &str, run: impl FnOnce(Warn) -> Result<Outcome>) -> Result<()> {
         let outcome = run(&mut |message| console.warn(&format!("warning: {message}")))?;
         match self.json {
-            true => console.print(&status::service_json(&outcome.service).to_string()),
+            true => console.print(&service_json(&outcome.service).to_string()),
             false if self.no_wait => console.print(&format!("{id}: the change is saved")),
             false => console.print(&describe_outcome(id, &outcome)),
         }
@@ -55,11 +56,6 @@ impl Waiting {
         status::print(console, &operations::settle(store, None, self.limit())?, self.json);
         Ok(())
     }
-}
-
-pub fn describe_outcome(id: &str, Outcome { state, nodes, .. }: &Outcome) -> String {
-    let place = if nodes.is_empty() { String::new() } else { format!(" on {}", nodes.join(", ")) };
-    format!("{id}: {}{place}", state.name())
 }
 
 #[derive(clap::Args)]

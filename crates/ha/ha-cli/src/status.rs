@@ -1,9 +1,9 @@
 //! `pstorage ha status` and `history`.
 
-use crate::{Console, columns, edits};
+use crate::{Console, edits};
 use anyhow::Result;
-use ha::status::{Code, Failure, Member, Node, Service, State, Status};
-use ha_control::operations::{describe_failure, is_unmanaged};
+use ha::status::Status;
+use ha_control::report::{status_json, status_lines};
 use ha_policy::model::{Resource, Timestamp};
 use ha_policy::recorder::primitive_of;
 use serde_json::{Value, json};
@@ -30,83 +30,12 @@ impl ShowStatus {
     }
 }
 
-pub fn service_json(service: &Service) -> Value {
-    let member = |member: &Member| {
-        json!({
-            "name": member.name,
-            "state": member.state.name(),
-            "node": member.nodes.first(),
-            "agent": member.agent.to_string(),
-            "role": member.role.to_string(),
-            "managed": member.is_managed,
-        })
-    };
-    json!({
-        "name": service.name,
-        "state": service.state.name(),
-        "node": service.nodes.first(),
-        "nodes": service.nodes,
-        "settled": service.is_settled,
-        "members": service.members.iter().map(member).collect::<Value>(),
-    })
-}
-
-pub fn status_json(status: &Status) -> Value {
-    let node = |node: &Node| json!({"name": node.name, "state": node.state(), "spare": node.is_spare});
-    let failure = |Failure { resource, node, operation, code, reason, count, time, .. }: &Failure| {
-        json!({
-            "resource": resource,
-            "node": node,
-            "operation": operation.as_str(),
-            "code": code,
-            "reason": reason,
-            "count": count.to_string(),
-            "time": time.map(|time| time.0),
-        })
-    };
-    let warning = |(code, message): &(Code, String)| json!({"code": code.name(), "message": message});
-    json!({
-        "controller": status.controller,
-        "resources": status.services.iter().map(service_json).collect::<Value>(),
-        "nodes": status.nodes.iter().map(node).collect::<Value>(),
-        "failures": status.failures.iter().map(failure).collect::<Value>(),
-        "warnings": status.warnings.iter().map(warning).collect::<Value>(),
-    })
-}
-
 pub fn print(console: &mut dyn Console, status: &Status, as_json: bool) {
     if as_json {
         return console.print(&status_json(status).to_string());
     }
-    let mut rows = Vec::new();
-    for service in &status.services {
-        let state = format!("{}{}", service.state.name(), if is_unmanaged(service) { " (unmanaged)" } else { "" });
-        rows.push([service.name.clone(), state, service.nodes.join(", ")]);
-        let is_notable = |member: &&Member| {
-            member.state != service.state && (member.state != State::Running || service.state == State::Stopped)
-        };
-        for member in service.members.iter().filter(is_notable) {
-            rows.push([format!("  {}", member.name), member.state.name().into(), member.nodes.join(", ")]);
-        }
-    }
-    console.print(if rows.is_empty() { "No resources; add one with `pstorage ha add`." } else { "Resources:" });
-    columns::print(console, &rows);
-    let row = |node: &Node| {
-        let roles = [(status.controller.as_ref() == Some(&node.name), "controller"), (node.is_spare, "spare")];
-        let roles: Vec<&str> = roles.into_iter().filter_map(|(applies, role)| applies.then_some(role)).collect();
-        [node.name.clone(), node.state().into(), roles.join(", ")]
-    };
-    let failure = |failure: &Failure| [describe_failure(failure), String::new(), String::new()];
-    let warning = |(_, message): &(Code, String)| [message.clone(), String::new(), String::new()];
-    for (title, rows) in [
-        ("Nodes:", Vec::from_iter(status.nodes.iter().map(row))),
-        ("Failures, which `pstorage ha cleanup` clears:", status.failures.iter().map(failure).collect()),
-        ("Warnings:", status.warnings.iter().map(warning).collect()),
-    ] {
-        if !rows.is_empty() {
-            console.print(title);
-            columns::print(console, &rows);
-        }
+    for line in status_lines(status) {
+        console.print(&line);
     }
 }
 

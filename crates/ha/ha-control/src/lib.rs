@@ -8,6 +8,7 @@ mod builtin;
 pub mod edits;
 pub mod operations;
 pub mod power;
+pub mod report;
 mod restart;
 pub mod store;
 

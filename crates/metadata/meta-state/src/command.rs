@@ -500,7 +500,7 @@ pub enum Command {
         /// The servers that have acknowledged its fence. Those of earlier rounds are ignored.
         servers: Vec<CsId>,
     },
-    /// Appends an event only to the audit log, because the event log's rate limit has been reached. Feature level 18.
+    /// Appends an event only to the audit log. Feature level 18.
     RecordAudit {
         /// Time of the event.
         time: i64,

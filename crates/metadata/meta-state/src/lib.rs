@@ -55,7 +55,7 @@ pub use command::{COMMAND_VERSION, Command, CommandError, EndSource, RebuiltView
 pub use deleted_volumes::PurgeReason;
 pub use directory_leases::{DirectoryLeases, Holder};
 pub use directory_snapshots::Content;
-pub use events::audit::{AUDIT_RECORDS_MAX, AuditPage};
+pub use events::audit::AuditPage;
 pub use events::{EVENT_TEXT_MAX, EVENTS_MAX, Event, EventRecord, STRUCTURED_EVENTS_LEVEL, messages};
 pub use file_snapshots::{FileSnapshots, SnapshottedFile};
 pub use kv::{Kv, MemoryKv};

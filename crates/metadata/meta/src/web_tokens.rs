@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::log::RaftLog;
-use meta_state::{ROOT, State};
+use meta_state::{EventRecord, ROOT, State};
 use serde_json::Value;
 use types::InodeId;
 use wire::events::{Kind, format_line, parse_line};
@@ -15,8 +15,8 @@ use wire::volume::{
 /// Limits on the events of one change.
 const EVENTS_MAX: usize = 8;
 const EVENT_CHARS_MAX: usize = 1024;
-/// The kinds that a dashboard may log.
-const KINDS: [Kind; 4] = [Kind::WebRequest, Kind::WebUser, Kind::Notification, Kind::NotificationFailed];
+/// The kinds that a dashboard or a command may log.
+const KINDS: [Kind; 5] = [Kind::WebRequest, Kind::WebUser, Kind::Notification, Kind::NotificationFailed, Kind::Command];
 
 /// Returns the attributes of a file among the hosts' records.
 pub(crate) fn host_file(state: &State, name: &str) -> Option<Attr> {
@@ -64,7 +64,11 @@ fn log_events(cx: &Context, log: &mut RaftLog, op: &MetaOp) {
     let Some(value) = events_in(&cx.state, op) else { return };
     let lines = String::from_utf8_lossy(value);
     for event in lines.lines().take(WEB_EVENTS_MAX).map(parse_line).filter(|event| KINDS.contains(&event.kind)) {
-        log.propose_event_line(cx, format_line(event.kind, printable(event.subject), printable(event.text)));
+        let line = format_line(event.kind, printable(event.subject), printable(event.text));
+        match event.kind {
+            Kind::Command => log.propose_audit_record(cx, EventRecord::of_foreign_line(&line)),
+            _ => log.propose_event_line(cx, line),
+        }
     }
 }
 

@@ -4,9 +4,9 @@ mod user;
 
 use anyhow::{Context, Result, ensure};
 use clap::builder::BoolishValueParser;
+use manage::shares::Listed;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
-use shares::admin::{self, Listed};
 use shares::{Network, Nfs, Protocol, Server, Share, Smb};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -274,7 +274,8 @@ fn print(as_json: bool, json: &Value, text: &str) {
 }
 
 fn add(at: &ClusterSpec, a: &Add, as_json: bool) -> Result<()> {
-    let listed = admin::add(at, &a.definition()?, a.address.1, (!a.no_wait).then_some(a.timeout))?;
+    let listed =
+        crate::observer::cluster(at).shares().add(&a.definition()?, a.address.1, (!a.no_wait).then_some(a.timeout))?;
     let (name, location) = (&listed.share.name, listed.share.location());
     let place = listed.node.as_ref().map(|node| format!(", running on {node}")).unwrap_or_default();
     print(as_json, &listed_json(&listed), &format!("Added share `{name}` as {location}{place}."));
@@ -290,17 +291,21 @@ pub fn share(at: &ClusterSpec, a: &ShareArgs) -> Result<()> {
     match &a.command {
         Command::Add(new) => add(at, new, a.json)?,
         Command::List if a.json => {
-            println!("{}", json!({ "shares": Value::from_iter(admin::list(at)?.iter().map(listed_json)) }));
+            println!(
+                "{}",
+                json!({ "shares": Value::from_iter(crate::observer::cluster(at).shares().list()?.iter().map(listed_json)) })
+            );
         }
-        Command::List => print_list(&admin::list(at)?),
+        Command::List => print_list(&crate::observer::cluster(at).shares().list()?),
         Command::Set { name, access } => {
             ensure!(*access != Access::default(), "nothing to change; see `pstorage share set --help`");
-            let share = admin::change(at, name, &access.describe(), |share| access.apply(share))?;
+            let share =
+                crate::observer::cluster(at).shares().change(name, &access.describe(), |share| access.apply(share))?;
             print(a.json, &definition_json(&share), &format!("Changed share `{name}`: {}.", describe_access(&share)));
         }
         Command::User(user) => user::run(at, user, a.json)?,
         Command::Remove { name, timeout } => {
-            admin::remove(at, name, *timeout)?;
+            crate::observer::cluster(at).shares().remove(name, *timeout)?;
             print(a.json, &json!({ "name": name }), &format!("Removed share `{name}`."));
         }
         Command::Serve { name, status_file } => shares::serve::run(at, name, status_file)?,

@@ -3,6 +3,7 @@
 use crate::setup::auth::{prompt_without_echo, read_stdin_line};
 use anyhow::{Context, Result};
 use manage::notifications::{ChannelListing, ChannelSummary, Destination, Email, Level, Security, Webhook};
+use operations::destructive;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,9 @@ the password, and only hosts with a server key can read them.")]
     Remove {
         /// The channel.
         name: String,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 
@@ -202,8 +206,9 @@ pub fn notify(at: &ClusterSpec, a: &Notify) -> Result<()> {
             let message = notifications.test(name)?;
             (json!({ "name": name, "message": message }), vec![message])
         }
-        Command::Remove { name } => {
-            notifications.remove(name)?;
+        Command::Remove { name, yes } => {
+            let removal = destructive::access::channel_removal(name);
+            removal.run(&cluster, *yes, |cluster| Ok(cluster.notifications().remove(name)?))?;
             (json!({ "name": name }), vec![format!("Removed channel `{name}`.")])
         }
     };

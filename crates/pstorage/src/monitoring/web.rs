@@ -9,12 +9,13 @@ use dashboard::{Cluster, Config, Dashboard, Tls};
 use host_setup::auth;
 use input::address::Address;
 use lifecycle::{logging, notify};
-use manage::web_tokens::{self, WebTokenOptions};
 use session::cluster::ClusterSpec;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use web_access::WebAccess;
+use web_access::tokens::{self as web_tokens, WebTokenOptions};
 
 pub const DEFAULT_PORT: u16 = 2520;
 /// Interval between checks for a signal.

@@ -10,6 +10,7 @@ use manage::ClusterSpec;
 use manage::layout::Durability;
 use manage::targets::{AddedPortal, LunIdentity, LunSetting, NewLun, RemovedPortals, Secret, Stopped, Targets};
 use manage::volumes::{NewSize, parse_new_size, parse_size};
+use operations::destructive;
 use overview::changes::describe_resized;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -59,7 +60,13 @@ enum Command {
     },
     /// Delete a target that has no gateway. Its volumes are kept.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi delete -t store")]
-    Delete(Of),
+    Delete {
+        #[command(flatten)]
+        of: Of,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// List the targets with their LUNs, accounts, ACLs, gateways, sessions and reservations.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi list --json | jq -r '.targets[].iqn'")]
     List {
@@ -124,6 +131,9 @@ to initiators, and can be changed only while cluster mode is off. An empty one r
         /// The logical unit number.
         #[arg(short, long)]
         lun: u32,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Grow the volume of a LUN, also while it is in use.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi lun-grow -t store -l 0 -s 200G")]
@@ -168,6 +178,9 @@ characters.")]
         /// Remove the target's own account.
         #[arg(long)]
         mutual: bool,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Allow an initiator. Once a target has an ACL, no other initiator can see it or log in.
     #[command(after_help = "Example:\n  pstorage -c mycl iscsi acl-add -t store -i iqn.1993-08.org.debian:01:host1")]
@@ -259,8 +272,9 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
             Outcome { text, json: json!(config) }.print(*json);
             return Ok(());
         }
-        Command::Delete(of) => {
-            let name = targets.delete(&of.target)?;
+        Command::Delete { of, yes } => {
+            let deletion = destructive::targets::deletion(&of.target);
+            let name = deletion.run(&cluster, *yes, |cluster| Ok(cluster.targets().delete(&of.target)?))?;
             let text = format!("Deleted iSCSI target `{name}`. Its volumes are kept.");
             Outcome { text, json: json!({ "name": name }) }.print(of.json);
             return Ok(());
@@ -282,8 +296,11 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
             let (mode, id) = (u8::from(cluster_mode), t10_dev_id.unwrap_or("unknown".into()));
             (of, format!("LUN {lun} has cluster_mode={mode} and t10_dev_id={id}."))
         }
-        Command::LunDelete { of, lun } => {
-            (of, format!("Removed LUN {lun}. Its volume `{}` is kept.", targets.remove_lun(&of.target, *lun)?.volume))
+        Command::LunDelete { of, lun, yes } => {
+            let removal = destructive::targets::lun_removal(&of.target, *lun);
+            let removed =
+                removal.run(&cluster, *yes, |cluster| Ok(cluster.targets().remove_lun(&of.target, *lun)?))?;
+            (of, format!("Removed LUN {lun}. Its volume `{}` is kept.", removed.volume))
         }
         Command::LunGrow { of, lun, size } => {
             (of, describe_resized(&targets.grow_lun(&of.target, *lun, *size)?) + " Initiators see that after a rescan.")
@@ -324,10 +341,16 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
             }
             (of, format!("Added CHAP account `{user}`."))
         }
-        Command::AccountDelete { of, user, mutual } => {
+        Command::AccountDelete { of, user, mutual, yes } => {
             match user.as_ref().filter(|_| !mutual) {
-                Some(user) => targets.remove_account(&of.target, user)?,
-                None => targets.remove_mutual_account(&of.target)?,
+                Some(user) => {
+                    let removal = destructive::targets::account_removal(&of.target, user);
+                    removal.run(&cluster, *yes, |cluster| Ok(cluster.targets().remove_account(&of.target, user)?))?
+                }
+                None => {
+                    let removal = destructive::targets::mutual_account_removal(&of.target);
+                    removal.run(&cluster, *yes, |cluster| Ok(cluster.targets().remove_mutual_account(&of.target)?))?
+                }
             }
             (of, "Removed the CHAP account.".into())
         }

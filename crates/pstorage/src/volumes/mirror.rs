@@ -9,6 +9,7 @@ use manage::mirrors::{Change, Health, Mirrors, Outcome, Role, Settings, Status};
 use manage::snapshots::{interval_text, parse_interval};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
+use operations::destructive;
 use overview::mirrors::{mirror_json, problem, table, time, to_json};
 use serde_json::json;
 use std::net::SocketAddr;
@@ -257,7 +258,7 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
         )
     };
     match &a.command {
-        Command::Peer(a) => peer::run(mirrors, a, output)?,
+        Command::Peer(a) => peer::run(&cluster, a, output)?,
         Command::Add { volumes, name, peer, every, rate, yes } => {
             let (name, settings) = (
                 name.as_ref().unwrap_or(&volumes[0]),
@@ -350,16 +351,16 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
         }
         Command::Remove(Confirmed { selection, yes }) => {
             let names = selection.resolve(mirrors, |_| true)?;
-            confirm(
-                &format!("Stop mirroring {}? Starting again needs a full transfer.", names.join(", ")),
-                *yes || names.is_empty(),
-            )?;
-            each(
-                output,
-                &names,
-                |name| mirrors.remove(name),
-                |name, _| format!("Removed mirror `{name}` from this cluster. Its volumes remain."),
-            )?
+            let confirmed = destructive::mirrors::removal(&names).confirm(&cluster, *yes)?;
+            let remove = |name: &str| {
+                let outcome = mirrors.remove(name)?;
+                destructive::mirrors::removal(&[name.into()]).record(&cluster);
+                Ok(outcome)
+            };
+            each(output, &names, remove, |name, _| {
+                format!("Removed mirror `{name}` from this cluster. Its volumes remain.")
+            })?;
+            confirmed.warn();
         }
         Command::Service { listen, exit_with_parent } => {
             let stop = start_in_background("mirror", *exit_with_parent)?;

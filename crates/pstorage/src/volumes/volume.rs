@@ -14,7 +14,9 @@ use super::map;
 use crate::observer::{Terminal, cluster};
 use crate::older::current_help;
 use anyhow::Result;
+use manage::Cluster;
 use manage::volumes::{KeyName, NewSize, VolumeFile, parse_new_size, parse_size};
+use operations::destructive;
 use overview::changes::{describe_created, describe_resized};
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
@@ -268,7 +270,12 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Resize { name, size, shrink, yes } => {
             let terminal = Terminal::default().assuming_yes(*yes);
             let size = size.confirm(&terminal)?;
-            let resized = terminal.manage(at).volumes().resize(name, size, *shrink)?;
+            let cluster = terminal.manage(at);
+            let resize = |cluster: &Cluster| Ok(cluster.volumes().resize(name, size, *shrink)?);
+            let resized = match shrink {
+                true => destructive::volumes::shrinking(name, size).run(&cluster, *yes, resize)?,
+                false => resize(&cluster)?,
+            };
             Outcome::of(&resized.volume, describe_resized(&resized))
         }
         Command::Set { name, settings } => {
@@ -292,7 +299,7 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Delete(delete) => deletion::delete(&cluster, delete)?,
         Command::Deleted => return deletion::list(&volumes, a.json),
         Command::Undelete(undelete) => deletion::undelete(&volumes, undelete)?,
-        Command::Purge(purge) => deletion::purge(&volumes, purge)?,
+        Command::Purge(purge) => deletion::purge(&cluster, purge)?,
     };
     outcome.print(a.json);
     Ok(())

@@ -3,6 +3,7 @@
 mod access;
 mod backups;
 mod cluster;
+mod destructive;
 mod mirrors;
 
 use crate::web::{cluster, start_web};

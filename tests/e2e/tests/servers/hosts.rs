@@ -251,6 +251,7 @@ fn grow_and_replace(o: &mut Operator, join: &str) -> Result<()> {
     expect_only_cause(o, removal)?;
     o.expect_output(1, removal, 0, "Host `host3` is removed.")?;
     expect_healthy(o)?;
+    o.expect_output(1, "pstorage event list --audit --kind command", 0, "Remove host `host3`: user root on host1")?;
     ensure!(hosts(o)? == "host1 up 1, host2 up 1, host4 up 1", "{}", hosts(o)?);
 
     // The removed host returns with its old key and servers, and joins again under its name.

@@ -23,7 +23,7 @@ pub struct Change {
     pub subject: String,
     pub user: String,
     pub is_failure: bool,
-    /// The address, the route and the outcome. Requests with the same title share a summary.
+    /// The operation, the user, the address, the route and the outcome. Requests with the same title share a summary.
     pub title: String,
     pub objects: Vec<String>,
     /// The text of its own event.
@@ -92,7 +92,7 @@ impl Summaries {
         // A caller that keeps sending regains nothing.
         account.refilled = now + Nanos(burst * interval.0);
         let Change { user, is_failure, title, objects, text, .. } = change;
-        let mut heading = format!("{user} {title}");
+        let mut heading = title;
         if account.pending.len() >= TITLES_MAX && !account.pending.contains_key(&heading) {
             heading = format!("{user}: other requests: {}", if is_failure { "failed" } else { "accepted" });
         }
@@ -124,7 +124,7 @@ mod tests {
         let (mut summaries, mut events) = (Summaries::default(), Vec::new());
         for n in 0..count {
             let (now, title, objects) =
-                (Nanos::from_millis(n * gap), format!("R{}", n % routes), vec![format!("/v{n}")]);
+                (Nanos::from_millis(n * gap), format!("user a R{}", n % routes), vec![format!("/v{n}")]);
             let change =
                 Change { subject: "a".into(), user: "user a".into(), is_failure, title, objects, text: "one".into() };
             events.extend(summaries.admit(now, change).map(|change| change.text));

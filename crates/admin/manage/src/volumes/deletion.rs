@@ -9,6 +9,7 @@ use session::leader::Leader;
 use session::link::Link;
 use std::time::Duration;
 use types::InodeId;
+use volume_admin::snapshots::history::History;
 use volume_admin::snapshots::{self, delete_history, delete_volume, native};
 use volume_admin::volumes::inventory::Inventory;
 use volume_admin::volumes::{self, deleted};
@@ -32,6 +33,24 @@ pub struct Deleted {
     pub volume: VolumeFile,
     /// For how long it can be restored, unless the cluster needs its space. `None` if it is gone for good.
     pub kept_for: Option<Duration>,
+}
+
+/// What a deletion would do now.
+#[derive(Clone, Copy, Debug)]
+pub struct DeletionPlan {
+    pub id: InodeId,
+    pub size: u64,
+    /// Those that [`DeleteOptions::with_snapshots`] would delete.
+    pub snapshots: usize,
+    pub irrecoverable: Irrecoverable,
+}
+
+/// What [`Volumes::undelete`] could not bring back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Irrecoverable {
+    Nothing,
+    Snapshots,
+    Everything,
 }
 
 /// A deleted volume that can still be restored.
@@ -99,6 +118,27 @@ impl Volumes<'_> {
                 false => volumes::delete(ENGINES, link, &volume)?,
             }
             Ok(Deleted { volume, kept_for: None })
+        })
+    }
+
+    /// It changes nothing, and does not check whether the volume is in use.
+    pub fn plan_deletion(&self, name: &str, options: DeleteOptions) -> Result<DeletionPlan> {
+        self.0.with_link(|link| {
+            let (id, size) = volumes::peek(link, name)?.ok_or_else(|| volumes::not_found(name))?;
+            let marks = volumes::marks(link, id)?;
+            let mut snapshots = 0;
+            if options.with_snapshots {
+                let file = volumes::get(link, name)?;
+                snapshots = History::of(ENGINES, link, &file)?.snapshots.len();
+            }
+            let irrecoverable = if options.purge || marks.clone.is_some() || deleted::period(link)?.is_none() {
+                Irrecoverable::Everything
+            } else if marks.origin.is_some() && snapshots > 0 {
+                Irrecoverable::Snapshots
+            } else {
+                Irrecoverable::Nothing
+            };
+            Ok(DeletionPlan { id, size, snapshots, irrecoverable })
         })
     }
 

@@ -29,6 +29,15 @@ impl Account {
         }))
     }
 
+    /// Returns the name that `/etc/passwd` has for a user id.
+    pub fn name_of(wanted: u32) -> Option<String> {
+        let list = input::config::decode(&fs::read("/etc/passwd").ok()?);
+        list.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+            [name, _, uid, ..] if uid.parse() == Ok(wanted) => Some(name.into()),
+            _ => None,
+        })
+    }
+
     /// Returns the service user, if this host has it.
     pub fn service() -> Option<Account> {
         Account::find(NAME).ok().flatten()

@@ -9,7 +9,7 @@ use wire::events::{Kind, parse_line};
 use wire::volume::status::AUDIT_LEVEL;
 
 /// The number of records that each class retains.
-pub const AUDIT_RECORDS_MAX: u64 = 8192;
+const AUDIT_RECORDS_MAX: u64 = 8192;
 
 // All servers must select the same events. A name can therefore join one of these lists only from a new feature level on.
 const CHANGES: &[&str] = &[
@@ -59,6 +59,8 @@ const CHANGES: &[&str] = &[
 ];
 const SNAPSHOT_DELETIONS: &[&str] =
     &["snapshot_deleted", "directory_snapshot_deleted", "snapshot_dropped", "snapshot_dropped_for_space"];
+/// The subjects of the commands that delete snapshots. A command's subject is its operation.
+const SNAPSHOT_OPERATIONS: &[&str] = &["delete_snapshot", "delete_directory_snapshot"];
 
 /// The number is part of the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -68,14 +70,22 @@ enum Class {
     SnapshotDeletion = 2,
     /// A request to the dashboard or its APIs, or a change of its users.
     Web = 3,
+    /// A destructive command, with its user.
+    Command = 4,
 }
 
 impl Class {
-    const ALL: [Class; 3] = [Class::Change, Class::SnapshotDeletion, Class::Web];
+    const ALL: [Class; 4] = [Class::Change, Class::SnapshotDeletion, Class::Web, Class::Command];
 
     fn of(record: &EventRecord) -> Option<Class> {
         if let Some(line) = record.foreign_line() {
-            return matches!(parse_line(line).kind, Kind::WebRequest | Kind::WebUser).then_some(Class::Web);
+            let event = parse_line(line);
+            return match event.kind {
+                Kind::WebRequest | Kind::WebUser => Some(Class::Web),
+                Kind::Command if SNAPSHOT_OPERATIONS.contains(&event.subject) => Some(Class::SnapshotDeletion),
+                Kind::Command => Some(Class::Command),
+                _ => None,
+            };
         }
         match record.message.as_str() {
             name if CHANGES.contains(&name) => Some(Class::Change),
@@ -213,6 +223,20 @@ mod tests {
         assert_eq!(all[0].text, messages::volume_deleted("payroll", "host").line());
         assert_eq!(all[1].text, format_line(Kind::WebRequest, "ops", "DELETE"));
         assert_eq!(all[2].text, messages::snapshot_deleted("v", EVENTS_MAX, "host").line());
+    }
+
+    #[test]
+    fn commands_that_delete_snapshots_push_out_no_other_command() {
+        let mut kv = at_level(AUDIT_LEVEL);
+        let command = |operation| EventRecord::of_foreign_line(&format_line(Kind::Command, operation, "root"));
+        record(&mut kv, 1, &command("delete_volume"));
+        for _ in 0..=AUDIT_RECORDS_MAX {
+            record(&mut kv, 2, &command("delete_snapshot"));
+        }
+        open(&kv).unwrap();
+        let all = read_all(&kv, 1000);
+        assert_eq!(all.len() as u64, 1 + AUDIT_RECORDS_MAX);
+        assert_eq!(all[0].text, command("delete_volume").line());
     }
 
     #[test]

@@ -48,7 +48,8 @@ impl EventRecord {
             _ => None,
         }
     }
-    pub(super) fn of_foreign_line(line: &str) -> EventRecord {
+    /// Wraps an already formatted [event line](wire::events::format_line).
+    pub fn of_foreign_line(line: &str) -> EventRecord {
         let fields = vec![(LINE.into(), line.into())];
         EventRecord { kind: String::new(), subject: String::new(), message: LINE.into(), fields }
     }

@@ -9,6 +9,7 @@ use types::NodeId;
 use wire::Msg;
 use wire::events::Kind;
 use wire::integrity::IntegrityMsg;
+use wire::volume::status::AUDIT_LEVEL;
 
 impl RaftLog {
     /// Adds a line to the process's own log.
@@ -32,6 +33,13 @@ impl RaftLog {
         if is_within_limit {
             self.record_event(cx, record);
         } else if record.is_audited() {
+            self.propose_audit_record(cx, record);
+        }
+    }
+
+    /// Proposes an event for the audit log alone, if the cluster has one.
+    pub fn propose_audit_record(&mut self, cx: &Context, record: EventRecord) {
+        if cx.state.feature_level() >= AUDIT_LEVEL {
             self.propose(cx, &Command::RecordAudit { time: cx.wall_time(), record }, OnApply::Nothing);
         }
     }

@@ -35,12 +35,12 @@ fn is_about(record: &EventRecord, volume: &str) -> bool {
     has_field || is_request_for(&record.line(), volume)
 }
 
-/// The events of web requests have no fields.
+/// The events of web requests and commands have no fields.
 fn is_request_for(line: &str, volume: &str) -> bool {
     const ROUTE: &str = "/volumes/";
     let event = parse_line(line);
     let mut names = event.text.match_indices(ROUTE).map(|(at, _)| &event.text[at + ROUTE.len()..]);
-    event.kind == Kind::WebRequest
+    matches!(event.kind, Kind::WebRequest | Kind::Command)
         && names.any(|rest| rest.split(['/', '?', ' ', '`', ':', ',']).next() == Some(volume))
 }
 

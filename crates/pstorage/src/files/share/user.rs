@@ -5,7 +5,7 @@ use crate::setup::auth::read_password;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
-use shares::{Server, Share, User, admin};
+use shares::{Server, Share, User};
 use std::collections::BTreeMap;
 use terminal::table::{Cell, Table};
 
@@ -109,7 +109,7 @@ impl Target {
 
     /// Fails before the password is asked for.
     fn check(&self, at: &ClusterSpec, is_expected: bool) -> Result<()> {
-        self.ensure_exists(users_of(&mut admin::get(at, &self.share)?)?, is_expected)
+        self.ensure_exists(users_of(&mut crate::observer::cluster(at).shares().get(&self.share)?)?, is_expected)
     }
 
     /// Replaces the user with the result of `change`. `verb` completes "the user was".
@@ -121,7 +121,7 @@ impl Target {
         change: impl FnOnce(Option<User>) -> Option<User>,
     ) -> Result<()> {
         let Target { share, user } = self;
-        admin::change(at, share, &format!("user {user} was {verb}"), |share| {
+        crate::observer::cluster(at).shares().change(share, &format!("user {user} was {verb}"), |share| {
             let users = users_of(share)?;
             self.ensure_exists(users, is_expected)?;
             let new = change(users.remove(user));
@@ -163,7 +163,7 @@ pub(super) fn run(at: &ClusterSpec, a: &UserArgs, as_json: bool) -> Result<()> {
             target.change(at, ("added", false), as_json, |_| Some(user))
         }
         Command::List { share: name } => {
-            let mut share = admin::get(at, name)?;
+            let mut share = crate::observer::cluster(at).shares().get(name)?;
             let users = users_of(&mut share)?;
             match as_json {
                 true => println!("{}", json!({ "users": Value::from_iter(users.iter().map(to_json)) })),

@@ -2,11 +2,12 @@
 
 use crate::volumes::volume::Outcome;
 use anyhow::Result;
-use manage::web_exposure::{ExposeOptions, Exposed, fingerprint};
 use serde_json::json;
 use session::cluster::ClusterSpec;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use web_access::WebAccess;
+use web_access::exposure::{ExposeOptions, Exposed, fingerprint};
 
 const DEFAULT_PORT: u16 = 2443;
 

@@ -4,13 +4,15 @@ use crate::volumes::volume::Outcome;
 use anyhow::Result;
 use host_cli::{Lifetime, parse_lifetime};
 use manage::access::{Rights, Scope};
-use manage::web_tokens::{WebToken, WebTokenOptions};
-use manage::web_users::WebRole;
+use operations::destructive;
 use overview::access::show_time;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use session::keys::unix_time;
 use terminal::table::{Cell, Table};
+use web_access::WebAccess;
+use web_access::tokens::{WebToken, WebTokenOptions};
+use web_access::users::WebRole;
 
 #[derive(clap::Subcommand)]
 pub enum Command {
@@ -61,7 +63,12 @@ A token is `valid`, `expired`, or `local` if only this host's dashboard accepts 
   pstorage -c mycl web token revoke admin
 
 If several hosts had a token with this name before they were upgraded from release 0.3, it revokes them all.")]
-    Revoke { name: String },
+    Revoke {
+        name: String,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 /// Returns the patterns and the rights.
@@ -106,8 +113,9 @@ pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
             json["token"] = json!(secret);
             Outcome { json, text: secret }.print(as_json);
         }
-        Command::Revoke { name } => {
-            let count = cluster.web_tokens().revoke(name)?.len();
+        Command::Revoke { name, yes } => {
+            let revocation = destructive::access::token_revocation(name);
+            let count = revocation.run(&cluster, *yes, |cluster| Ok(cluster.web_tokens().revoke(name)?))?.len();
             let text = match count {
                 1 => format!("Revoked token `{name}`."),
                 _ => format!("Revoked {count} tokens named `{name}`."),

@@ -2,12 +2,14 @@
 
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result};
-use manage::web_users::{WebRole, WebUser};
+use operations::destructive;
 use overview::access::show_time;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use std::io::IsTerminal;
 use terminal::table::{Cell, Table};
+use web_access::WebAccess;
+use web_access::users::{WebRole, WebUser};
 
 #[derive(clap::Subcommand)]
 pub enum Command {
@@ -48,7 +50,12 @@ After a change of the cluster password, a user is `locked` until `pstorage web u
   pstorage -c mycl web user remove ops
 
 The tokens and keys that an administrator has created stay valid.")]
-    Remove { name: String },
+    Remove {
+        name: String,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 fn read_password(name: &str) -> Result<String> {
@@ -84,8 +91,9 @@ pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
             let user = users.set(name, None, Some(&read_password(name)?))?;
             print(user, format!("Set the password of user `{name}`, whose sessions have ended."))
         }
-        Command::Remove { name } => {
-            users.remove(name)?;
+        Command::Remove { name, yes } => {
+            destructive::access::user_removal(name)
+                .run(&cluster, *yes, |cluster| Ok(cluster.web_users().remove(name)?))?;
             Outcome { json: json!({ "name": name }), text: format!("Removed user `{name}`.") }.print(as_json)
         }
         Command::List => match users.list()? {

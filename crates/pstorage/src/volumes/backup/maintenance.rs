@@ -4,8 +4,9 @@ use super::policy::{parse_minimum_age, parse_retention, parse_share};
 use super::{Output, TargetChoice, list_json, table};
 use crate::observer::Terminal;
 use anyhow::{Result, ensure};
-use manage::backups::{Backup, Depth, Id, LockInfo, Policy, Retention, Target, advice_on_damage, short_id};
-use manage::{ClusterSpec, Observer};
+use manage::backups::{Backup, Depth, LockInfo, Policy, Retention, advice_on_damage, short_id};
+use manage::{Cluster, ClusterSpec, Observer};
+use operations::destructive;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +76,11 @@ pub(super) fn delete(at: &ClusterSpec, a: &Delete, output: Output) -> Result<()>
     let observer = Arc::new(Terminal::default().assuming_yes(a.yes));
     let target = a.target.open(at, observer.clone())?;
     let (ids, backups) = target.find(&a.ids)?;
-    confirm_and_delete(&target, &ids, &backups, &*observer, output)?;
+    list_to_be_deleted(&backups, output);
+    let cluster = Cluster::new(at.clone()).with_observer(observer);
+    destructive::backups::deletion_of_found(target.name(), &ids, &backups)
+        .run(&cluster, a.yes, |_| target.delete(&ids))?;
+    cluster.observer().check_cancelled()?;
     let text = format!("Deleted {}. `pstorage backup prune` frees the space.", count(ids.len()));
     output.line(json!({ "deleted": list_json(&backups), "ids": ids }), &text);
     Ok(())
@@ -120,7 +125,14 @@ pub(super) fn prune(at: &ClusterSpec, a: &Prune, output: Output) -> Result<()> {
         output.table(json!({ "expired": list_json(&expired) }), &table(&expired), "No backup has expired.");
         return Ok(());
     }
-    confirm_and_delete(&target, &Vec::from_iter(expired.iter().map(|backup| backup.id)), &expired, &*observer, output)?;
+    if !expired.is_empty() {
+        list_to_be_deleted(&expired, output);
+        let cluster = Cluster::new(at.clone()).with_observer(observer);
+        let ids = Vec::from_iter(expired.iter().map(|backup| backup.id));
+        destructive::backups::pruning_of_found(target.name(), &expired)
+            .run(&cluster, a.yes, |_| target.delete(&ids))?;
+        cluster.observer().check_cancelled()?;
+    }
     let space = target.space_after(&target.prune()?);
     let text = match space.in_old_versions {
         0 => format!("Deleted {}, and freed {}.", count(expired.len()), units::bytes(space.freed)),
@@ -175,23 +187,11 @@ pub(super) fn unlock(at: &ClusterSpec, a: &Unlock, output: Output) -> Result<()>
     Ok(())
 }
 
-/// `backups` lacks those of the `ids` that cannot be read.
-fn confirm_and_delete(
-    target: &Target,
-    ids: &[Id],
-    backups: &[Backup],
-    observer: &dyn Observer,
-    output: Output,
-) -> Result<()> {
-    if ids.is_empty() {
-        return Ok(());
-    } else if !output.is_json && !backups.is_empty() {
+fn list_to_be_deleted(backups: &[Backup], output: Output) {
+    if !output.is_json && !backups.is_empty() {
         println!("To be deleted:");
         table(backups).print();
     }
-    observer.confirm(&format!("Delete {} for good?", count(ids.len())))?;
-    target.delete(ids)?;
-    observer.check_cancelled()
 }
 
 fn count(backups: usize) -> String {

@@ -9,7 +9,8 @@ use manage::snapshots::{interval_text, parse_interval};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
 use net::SignalFlag;
-use overview::backups::{details, problems, schedule_json, table, to_json};
+use operations::{destructive, printed};
+use overview::backups::{details, problems, table};
 use serde_json::json;
 use session::observer::Unattended;
 use std::time::Duration;
@@ -59,7 +60,12 @@ enum Command {
     Resume { name: String },
     /// Remove a schedule. Its backups stay, and no longer expire.
     #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c mycl backup schedule remove hourly")]
-    Remove { name: String },
+    Remove {
+        name: String,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 /// Add a schedule, or replace all its options.
@@ -137,7 +143,11 @@ pub(super) fn schedule(at: &ClusterSpec, a: &ScheduleArgs, output: Output) -> Re
         Command::Set(a) => set(&cluster, a, output)?,
         Command::List => {
             let listing = backups.schedules()?;
-            output.table(to_json(&listing), &table(&listing), "The cluster has no backup schedules.");
+            output.table(
+                printed::backups::schedules(&listing),
+                &table(&listing),
+                "The cluster has no backup schedules.",
+            );
             let all = listing.schedules.iter().flat_map(|schedule| problems(schedule, listing.now));
             all.filter(|_| !output.is_json).for_each(|(code, text)| println!("[{code}] {text}"));
         }
@@ -152,7 +162,7 @@ pub(super) fn schedule(at: &ClusterSpec, a: &ScheduleArgs, output: Output) -> Re
             let last = schedule.runs.last.clone().unwrap_or_default();
             let [read, uploaded] = [last.totals.read, last.totals.uploaded].map(units::bytes);
             let text = format!("Schedule `{name}` has run on {}: read {read}, uploaded {uploaded}.", last.host);
-            output.line(schedule_json(&schedule, last.ended.unwrap_or(time)), &text);
+            output.line(printed::backups::schedule(&schedule, last.ended.unwrap_or(time)), &text);
         }
         Command::Pause { name } | Command::Resume { name } => {
             let is_paused = matches!(a.command, Command::Pause { .. });
@@ -160,8 +170,9 @@ pub(super) fn schedule(at: &ClusterSpec, a: &ScheduleArgs, output: Output) -> Re
             let text = format!("{} schedule `{name}`.", if is_paused { "Paused" } else { "Resumed" });
             output.line(json!({ "name": name, "paused": is_paused }), &text);
         }
-        Command::Remove { name } => {
-            backups.remove_schedule(name)?;
+        Command::Remove { name, yes } => {
+            let remove = |cluster: &Cluster| Ok(cluster.backups().remove_schedule(name)?);
+            destructive::backups::schedule_removal(name).run(&cluster, *yes, remove)?;
             output.line(json!({ "name": name }), &format!("Removed schedule `{name}`. Its backups remain."));
         }
     }
@@ -193,7 +204,10 @@ fn set(cluster: &Cluster, a: &Set, output: Output) -> Result<()> {
     let name = &a.name;
     let change = match a.dry_run {
         true => cluster.backups().preview_schedule(name, &options)?,
-        false => cluster.backups().set_schedule(name, &options)?,
+        false => {
+            let set = |cluster: &Cluster| Ok(cluster.backups().set_schedule(name, &options)?);
+            destructive::backups::schedule_change(name, &options).run(cluster, a.yes, set)?
+        }
     };
     let ScheduleChange { volumes, directories, minimum_age, deselected, expiring, .. } = change;
     let has_paths = a.volumes.iter().any(|pattern| is_path(pattern));
@@ -241,7 +255,7 @@ fn show(cluster: &Cluster, name: &str, output: Output) -> Result<()> {
     let listing = cluster.backups().schedules()?;
     let schedule = listing.get(name)?;
     let volumes = cluster.backups().scheduled_volumes(schedule)?;
-    let mut json = schedule_json(schedule, listing.now);
+    let mut json = printed::backups::schedule(schedule, listing.now);
     json["volumes"] = json!(volumes);
     let directories = cluster.backups().scheduled_directories(schedule)?;
     json["directories"] = json!(directories);

@@ -6,6 +6,7 @@ use crate::setup::auth::read_password;
 use anyhow::{Context, Result};
 use manage::Observer;
 use manage::backups::{Added, NewTarget, Placement, Secret, TargetSummary};
+use operations::destructive;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use std::io::BufRead;
@@ -130,8 +131,8 @@ pub(super) fn run(at: &ClusterSpec, a: &TargetArgs, output: Output) -> Result<()
             output.table(json!({ "targets": json }), &table, "There are no backup targets.");
         }
         Command::Remove { name, local, yes } => {
-            terminal::confirm::confirm(&format!("Remove target `{name}`, and the stored copy of its password?"), *yes)?;
-            backups.remove_target(name, placement(*local))?;
+            let removal = destructive::backups::target_removal(name, placement(*local));
+            removal.run(&cluster, *yes, |cluster| Ok(cluster.backups().remove_target(name, placement(*local))?))?;
             output.line(json!({ "name": name }), &format!("Removed target `{name}`. Its backups remain."));
         }
     }

@@ -2,7 +2,9 @@
 
 use super::Output;
 use anyhow::{Context, Result};
-use manage::mirrors::{Mirrors, Peer};
+use manage::Cluster;
+use manage::mirrors::Peer;
+use operations::destructive;
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Read};
 use terminal::table::{Cell, Table};
@@ -68,7 +70,12 @@ Without --volumes, the peer can add no mirrors of its own here. A switch and a f
     },
     /// Revoke a peer. Its mirrors stop, and their volumes stay.
     #[command(visible_alias = "rm", after_help = "Example:\n  pstorage -c east mirror peer remove west")]
-    Remove { name: String },
+    Remove {
+        name: String,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 fn to_json(peer: &Peer) -> Value {
@@ -86,7 +93,8 @@ fn read_token() -> Result<String> {
     result.context("cannot read the token from standard input").map(|_| text)
 }
 
-pub(super) fn run(mirrors: &Mirrors, a: &PeerArgs, output: Output) -> Result<()> {
+pub(super) fn run(cluster: &Cluster, a: &PeerArgs, output: Output) -> Result<()> {
+    let mirrors = cluster.mirrors();
     match &a.command {
         Command::Token(NewPeer { name, volumes, advertise }) => {
             let token = mirrors.invite_peer(name, volumes, advertise)?;
@@ -115,8 +123,9 @@ pub(super) fn run(mirrors: &Mirrors, a: &PeerArgs, output: Output) -> Result<()>
             let peer = mirrors.set_peer(name, volumes.as_deref(), address.as_deref())?;
             output.line(to_json(&peer), &format!("Changed peer `{name}`."));
         }
-        Command::Remove { name } => {
-            mirrors.remove_peer(name)?;
+        Command::Remove { name, yes } => {
+            destructive::mirrors::peer_removal(name)
+                .run(cluster, *yes, |cluster| Ok(cluster.mirrors().remove_peer(name)?))?;
             output.line(json!({ "name": name }), &format!("Removed peer `{name}`."));
         }
     }

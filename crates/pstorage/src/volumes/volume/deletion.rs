@@ -5,6 +5,7 @@ use anyhow::{Result, bail};
 use manage::Cluster;
 use manage::snapshots::interval_text;
 use manage::volumes::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Purged, Selection, Volumes};
+use operations::destructive;
 use serde_json::{Value, json};
 use terminal::table::{Cell, Table};
 use terminal::units;
@@ -30,6 +31,9 @@ pub struct Delete {
     /// Free the space now, so that the volume cannot be restored.
     #[arg(long)]
     purge: bool,
+    /// Do not ask or warn if the deletion cannot be undone.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// Restore a deleted volume, with its snapshots.
@@ -68,26 +72,29 @@ pub struct Purge {
     /// Purge all deleted volumes.
     #[arg(long, conflicts_with_all = ["name", "id"])]
     all: bool,
+    /// Do not ask for confirmation, and do not warn in a script.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 pub fn delete(cluster: &Cluster, a: &Delete) -> Result<Outcome> {
-    let Delete { ref name, with_snapshots, purge } = *a;
+    let Delete { ref name, with_snapshots, purge, yes } = *a;
     if !with_snapshots && volume::split_name(name).is_some() {
-        let size = cluster.snapshots().delete(name)?.size;
+        let delete = |cluster: &Cluster| Ok(cluster.snapshots().delete(name)?);
+        let size = destructive::snapshots::deletion(name).run(cluster, yes, delete)?.size;
         return Ok(Outcome {
             text: format!("Deleted snapshot `{name}`."),
             json: json!({ "name": name, "size": size }),
         });
     }
-    let Deleted { volume, kept_for } = match cluster
-        .volumes()
-        .delete_with(name, DeleteOptions { with_snapshots, purge, ..DeleteOptions::default() })
-    {
+    let options = DeleteOptions { with_snapshots, purge, ..DeleteOptions::default() };
+    let delete = |cluster: &Cluster| match cluster.volumes().delete_with(name, options) {
         Err(e) if e.is_due_to_snapshots() && !with_snapshots => {
-            return Err(e.kind().error(format!("{e:#}. To delete them with the volume, add --with-snapshots")));
+            Err(e.kind().error(format!("{e:#}. To delete them with the volume, add --with-snapshots")))
         }
-        result => result?,
+        result => Ok(result?),
     };
+    let Deleted { volume, kept_for } = destructive::volumes::deletion(name, options).run(cluster, yes, delete)?;
     let mut text = format!("Deleted volume `{name}`{}.", if with_snapshots { " with its snapshots" } else { "" });
     if let Some(period) = kept_for.map(|period| interval_text(period.as_secs())) {
         text += &format!(
@@ -120,7 +127,15 @@ pub fn undelete(volumes: &Volumes, a: &Undelete) -> Result<Outcome> {
     })
 }
 
-pub fn purge(volumes: &Volumes, a: &Purge) -> Result<Outcome> {
+pub fn purge(cluster: &Cluster, a: &Purge) -> Result<Outcome> {
+    let destruction = match &a.name {
+        Some(name) if !a.all => destructive::volumes::purge(name, a.id),
+        _ => destructive::volumes::purge_of_all(),
+    };
+    destruction.run(cluster, a.yes, |cluster| purge_selected(&cluster.volumes(), a))
+}
+
+fn purge_selected(volumes: &Volumes, a: &Purge) -> Result<Outcome> {
     let selected = match &a.name {
         Some(name) if !a.all => volumes.find_deleted(Selection { name, id: a.id })?,
         _ => volumes.all_deleted()?,

@@ -3,8 +3,9 @@
 use super::Outcome;
 use crate::observer::Terminal;
 use anyhow::{Result, bail};
-use manage::ClusterSpec;
 use manage::volumes::{RecoverOptions, Recovered};
+use manage::{Cluster, ClusterSpec};
+use operations::destructive;
 use serde_json::{Value, json};
 
 /// Make volumes usable again after a restore of the metadata.
@@ -33,7 +34,7 @@ pub struct Recover {
     /// deleted clone from its base, and use snapshots that may have later writes. This cannot be undone.
     #[arg(long)]
     accept_loss: bool,
-    /// Do not ask. Without a terminal, the command never does.
+    /// Do not ask for confirmation, and do not warn in a script.
     #[arg(short, long)]
     yes: bool,
     /// Do not show progress bars.
@@ -44,7 +45,11 @@ pub struct Recover {
 pub fn recover(at: &ClusterSpec, a: &Recover, as_json: bool) -> Result<()> {
     let options = RecoverOptions { base: a.base.clone(), flattened: a.flattened, accept_loss: a.accept_loss };
     let cluster = Terminal::default().quiet(a.quiet).assuming_yes(a.yes).manage(at);
-    let Recovered { actions, mut failures } = cluster.volumes().recover(a.name.as_deref(), &options)?;
+    let recover = |cluster: &Cluster| Ok(cluster.volumes().recover(a.name.as_deref(), &options)?);
+    let Recovered { actions, mut failures } = match a.accept_loss {
+        true => destructive::volumes::lossy_recovery(a.name.as_deref()).run(&cluster, a.yes, recover)?,
+        false => recover(&cluster)?,
+    };
     let json = json!({
         "actions": actions.iter().map(|(name, text)| json!({ "volume": name, "action": text })).collect::<Value>(),
         "failed": failures.iter().map(|(name, e)| json!({ "volume": name, "error": format!("{e:#}") })).collect::<Value>(),

@@ -6,6 +6,7 @@ use crate::observer::Terminal;
 use anyhow::Result;
 use manage::snapshots::{Engine, Retention, interval_text, parse_interval};
 use manage::{Cluster, ClusterSpec};
+use operations::destructive;
 use overview::changes::describe_taken;
 use overview::snapshots::{listing_lines, snapshot_json, volume_json};
 use serde_json::{Value, json};
@@ -61,6 +62,9 @@ pub struct SetSchedule {
     remove: bool,
     #[command(flatten)]
     choice: EngineChoice,
+    /// Do not ask or warn if the schedule would delete existing snapshots.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// Create a writable volume from a snapshot, without copying it.
@@ -88,7 +92,7 @@ volume that has grown keeps its size. If the command is interrupted, the volume 
 pub struct Rollback {
     #[arg(value_name = "VOLUME@NAME")]
     snapshot: String,
-    /// Do not ask. Without a terminal, the command never does.
+    /// Do not ask for confirmation, and do not warn in a script.
     #[arg(short, long)]
     yes: bool,
 }
@@ -195,7 +199,9 @@ pub fn schedule(cluster: &Cluster, a: &SetSchedule) -> Result<Outcome> {
     let (volume, interval, every) = (&a.volume, Duration::from_secs(a.every), interval_text(a.every));
     let text = match a.keep.filter(|_| !a.remove) {
         Some(keep) => {
-            cluster.snapshots().with_engine(a.choice.engine).set_schedule(volume, interval, keep)?;
+            destructive::snapshots::schedule_change(volume, a.every, keep).run(cluster, a.yes, |cluster| {
+                Ok(cluster.snapshots().with_engine(a.choice.engine).set_schedule(volume, interval, keep)?)
+            })?;
             format!("Volume `{volume}` gets a snapshot every {every}, and keeps {keep}.")
         }
         None => {
@@ -232,6 +238,8 @@ pub fn clear_damage(cluster: &Cluster, ClearDamage { name }: &ClearDamage) -> Re
 }
 
 pub fn rollback(at: &ClusterSpec, a: &Rollback) -> Result<Outcome> {
-    let file = Terminal::default().assuming_yes(a.yes).manage(at).snapshots().rollback(&a.snapshot)?;
+    let cluster = Terminal::default().assuming_yes(a.yes).manage(at);
+    let roll_back = |cluster: &Cluster| Ok(cluster.snapshots().rollback(&a.snapshot)?);
+    let file = destructive::snapshots::rollback(&a.snapshot).run(&cluster, a.yes, roll_back)?;
     Ok(Outcome::of(&file, format!("Rolled volume `{}` back to `{}`.", file.name, a.snapshot)))
 }

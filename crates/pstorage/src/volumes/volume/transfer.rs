@@ -5,9 +5,10 @@ use super::settings::{NewSettings, Settings};
 use super::snapshot::EngineChoice;
 use crate::observer::{Terminal, cluster};
 use anyhow::{Result, ensure};
-use manage::ClusterSpec;
 use manage::snapshots::{Received, Selection};
 use manage::volumes::{ExportOptions, Exported, Format, ImportOptions, Imported};
+use manage::{Cluster, ClusterSpec};
+use operations::destructive;
 use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
@@ -132,11 +133,15 @@ fn open_stdout() -> Result<File> {
 pub fn import(at: &ClusterSpec, a: &Import) -> Result<Outcome> {
     // Each file from an archive stays open.
     host::open_files::raise_limit();
-    let (cluster, options) = (
-        Terminal::default().quiet(a.quiet).assuming_yes(a.settings.settings.yes).manage(at),
-        ImportOptions { format: a.format, member: a.member.clone(), must_be_new: a.new, is_untrusted: false },
-    );
-    let Imported { volume, image_size } = cluster.volumes().import(&a.name, &a.file, &options, &a.settings.parse()?)?;
+    let yes = a.settings.settings.yes;
+    let cluster = Terminal::default().quiet(a.quiet).assuming_yes(yes).manage(at);
+    let options = ImportOptions { format: a.format, member: a.member.clone(), must_be_new: a.new, is_untrusted: false };
+    let settings = a.settings.parse()?;
+    let import = |cluster: &Cluster| Ok(cluster.volumes().import(&a.name, &a.file, &options, &settings)?);
+    let Imported { volume, image_size } = match a.new {
+        true => import(&cluster)?,
+        false => destructive::volumes::import(&a.name).run(&cluster, yes, import)?,
+    };
     let (image, total) = (units::bytes(image_size), units::bytes(volume.size));
     Ok(Outcome::of(
         &volume,

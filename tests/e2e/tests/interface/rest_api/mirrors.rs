@@ -7,7 +7,7 @@ use testkit::http::Client;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT};
 use testkit::process::wait_until;
 
-fn site(name: &str) -> Result<(ManualCluster, Client)> {
+pub fn site(name: &str) -> Result<(ManualCluster, Client)> {
     let (mut c, anonymous, token) = start(name, "")?;
     c.spawn_command("mirror", c.command(&format!("mirror service --listen {}", c.address(1))))?.wait_for(
         "is listening",

@@ -1,0 +1,35 @@
+//! What each destructive operation would destroy. Its handler and its command both start from these functions.
+
+pub mod access;
+pub mod backups;
+pub mod hosts;
+pub mod mirrors;
+pub mod snapshots;
+pub mod targets;
+pub mod volumes;
+
+use manage::ErrorKind;
+
+const NAMES_SHOWN: usize = 10;
+
+fn missing(what: &str) -> manage::Error {
+    ErrorKind::NotFound.error(format!("{what} does not exist")).into()
+}
+
+/// Returns text such as `1 snapshot` or `2 snapshots`.
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+fn list(items: &[String]) -> String {
+    match items.len().saturating_sub(NAMES_SHOWN) {
+        0 => items.join(", "),
+        more => format!("{} and {more} more", items[..NAMES_SHOWN].join(", ")),
+    }
+}
+
+/// `seconds` count from 1970.
+fn time(seconds: u64) -> String {
+    let nanoseconds = seconds.cast_signed().saturating_mul(1_000_000_000);
+    format!("{} UTC", terminal::units::time(nanoseconds))
+}

@@ -1,0 +1,37 @@
+//! The handlers, with the types of their requests and responses.
+
+pub mod action_result;
+pub mod attachments;
+pub mod background;
+pub mod backup_maintenance;
+pub mod backup_schedules;
+pub mod backup_targets;
+pub mod backups;
+pub mod cluster_settings;
+pub mod deleted_volumes;
+pub mod disks;
+pub mod encoding;
+pub mod ha;
+pub mod hosts;
+mod identity;
+pub mod imports;
+pub mod jobs;
+pub mod join_tokens;
+pub mod keys;
+pub mod mirror_peers;
+pub mod mirrors;
+pub mod notification_channels;
+pub mod policies;
+pub mod previews;
+pub mod retained;
+pub mod settings;
+pub mod sites;
+pub mod snapshots;
+pub mod target_state;
+pub mod targets;
+pub mod tokens;
+pub mod transfers;
+pub mod upgrade;
+pub mod users;
+pub mod volume_status;
+pub mod volumes;
