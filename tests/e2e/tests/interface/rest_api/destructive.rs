@@ -94,8 +94,7 @@ const BACKUPS: &[Case] = &[
     Case {
         operation: "set_backup_schedule",
         setup: "pstorage backup schedule set daily v --every 1d --keep 9 --yes
-                pstorage backup schedule run daily; pstorage backup schedule run daily
-                pstorage backup schedule pause daily",
+                pstorage backup schedule run daily; pstorage backup schedule run daily",
         command: "backup schedule set daily v --every 1d --keep 1",
         request: r#"PUT backup-schedules/daily {"target": "nas", "interval": 86400, "patterns": ["v"], "retention": "1"}"#,
     },
