@@ -4,10 +4,12 @@
 //   request  returns the method, the route and the body; or `run` does the work itself
 //   command  returns the subcommand and its arguments; `commandHost` is where it must run
 //   each     items, for each of which `request` and `command` are called, with the item as their second argument
-//   loses    what is destroyed; the user then has to type `confirm`. It may be a function.
+//   loses    the consequences; the user then has to type `confirm`. It may be a function.
 //   check    runs just before the request, and throws if what the dialog has said no longer holds
 //   done     the notice, or a function of the result; by default the server's message
 //   next     instead of the notices, gets the result and the values once the dialog has closed
+//
+// A destructive `request` is previewed without the action's help. The dialog adds the server's loss to `loses`.
 
 import { hasRole, isLoggedIn, session } from "./api.js";
 import { startBatch } from "./batches.js";
@@ -15,7 +17,8 @@ import { ask, notify } from "./dialogs.js";
 import { h } from "./dom.js";
 import { logIn, send } from "./login.js";
 import { follow, isOperation } from "./operations.js";
-import { button, copyable } from "./ui.js";
+import { Previews } from "./previews.js";
+import { alert, button, copyable } from "./ui.js";
 import { commandLine } from "./values.js";
 
 /** One action is being prepared, so that a double click opens one dialog. */
@@ -29,14 +32,15 @@ export async function perform({
   commandHost,
   each = [undefined],
   loses,
-  confirm,
+  confirm = "yes",
   done,
   next,
   fields = [],
   ...dialog
 }) {
   const required = fields.filter(field => field && !field.optional && !field.choices && field.type !== "checkbox");
-  const preview = values => {
+  const previews = new Previews(({ confirmation, ...values }) => (request ? each.map(item => request(values, item)) : []));
+  const equivalent = values => {
     const missing = required.filter(({ name }) => name in values && values[name] === undefined);
     const shown = { ...values, ...Object.fromEntries(missing.map(({ name }) => [name, name.toUpperCase()])) };
     return copyable(
@@ -44,17 +48,23 @@ export async function perform({
       each.map(item => commandLine(command(shown, item))).join("\n"),
     );
   };
-  const lossOf = values => (loses instanceof Function ? loses(values) : loses);
+  const preview = values => {
+    const { progress, failure } = previews.of(values);
+    return [progress && h("div.note", { "aria-busy": "true" }, progress), failure && alert("warn", failure), equivalent(values)];
+  };
+  const lossOf = values => [previews.of(values).loss, loses instanceof Function ? loses(values) : loses].filter(Boolean).join(" ");
   let outcome;
   const submit = async values => {
+    const shown = previews.of(values);
     await check?.(values);
     if (run) return run(values);
+    const requests = await previews.confirm(values, shown);
     if (each.length > 1)
       return startBatch(
         dialog.title,
-        each.map(item => ({ names: [item].flat(), request: request(values, item) })),
+        each.map((item, index) => ({ names: [item].flat(), request: requests[index] })),
       );
-    const result = await send(request(values, each[0]));
+    const result = await send(requests[0]);
     outcome = [result, values];
     if (isOperation(result)) return follow(result);
     if (next) return;
@@ -74,6 +84,7 @@ export async function perform({
     preview,
     submit,
   });
+  previews.abandon();
   // The progress is at the top of the page.
   if (hasSucceeded && (!outcome || isOperation(outcome[0]))) scrollTo(0, 0);
   if (hasSucceeded && outcome) await next?.(...outcome);

@@ -1,5 +1,7 @@
 // The client of the two JSON APIs, and the session, which is kept per tab. A route starts with its version, as in `v2/volumes`.
 
+import { DESTRUCTIVE_ROUTES } from "./destructive-routes.js";
+
 const KEY = "pstorage-session";
 const READ_TIMEOUT_MS = 45_000;
 const STATUS_TIMEOUT_MS = 12_000;
@@ -10,11 +12,12 @@ export const session = {};
 /** The server's clock minus the browser's, in seconds. */
 let clockOffset = 0;
 
-/** `status` is the HTTP status, or 0 if the server did not answer. */
+/** `status` is the HTTP status, or 0 if the server did not answer. `kind` is that of the REST API's error. */
 class ApiError extends Error {
-  constructor(status, message) {
+  constructor(status, message, kind) {
     super(message);
     this.status = status;
+    this.kind = kind;
   }
 }
 
@@ -22,8 +25,20 @@ class ApiError extends Error {
 export const path = (parts, ...values) =>
   String.raw({ raw: parts }, ...values.map(value => (/^\.\.?$/.test(value) ? `${value}%00` : encodeURIComponent(value))));
 
-/** `body` is a blob, or is sent as JSON. The signal `abort` ends a `GET`. */
-export async function call(method, route, body, abort) {
+const DESTRUCTIVE = DESTRUCTIVE_ROUTES.map(line => new RegExp(`^${line.replace(/\{\w+\}/g, "[^/]+")}$`));
+
+export function isDestructive(method, route) {
+  const line = `${method} ${route.split("?")[0]}`;
+  return DESTRUCTIVE.some(pattern => pattern.test(line));
+}
+
+const withParameter = (route, parameter) => `${route}${route.includes("?") ? "&" : "?"}${parameter}`;
+
+/** `body` is a blob, or is sent as JSON. The signal `abort` ends a `GET`. A destructive request needs a `preview`, which the
+ * dialog of an action gives it. */
+export async function call(method, route, body, { abort, preview } = {}) {
+  if (isDestructive(method, route) && !preview) throw new Error("This request can destroy something, but has had no preview.");
+  const target = preview?.expect ? withParameter(route, path`expect=${preview.expect}`) : route;
   const [token, isData] = [sessionStorage.getItem(KEY), body instanceof Blob];
   const headers = {
     "Content-Type": isData ? "application/octet-stream" : "application/json",
@@ -33,7 +48,7 @@ export async function call(method, route, body, abort) {
   const signal = method === "GET" ? AbortSignal.any([AbortSignal.timeout(limit), abort].filter(Boolean)) : undefined;
   let response, result;
   try {
-    response = await fetch(`api/${route}`, { method, headers, signal, body: isData ? body : body && JSON.stringify(body) });
+    response = await fetch(`api/${target}`, { method, headers, signal, body: isData ? body : body && JSON.stringify(body) });
     result = response.status === 204 ? {} : await response.json();
   } catch {
     const effect = method === "GET" ? "" : ", so the outcome is unknown";
@@ -44,19 +59,19 @@ export async function call(method, route, body, abort) {
   if (response.ok) return result;
   if (response.status === 401 && token && token === sessionStorage.getItem(KEY)) {
     sessionStorage.removeItem(KEY);
-    if (method === "GET") return call(method, route, body, abort);
+    if (method === "GET") return call(method, route, body, { abort });
   }
-  throw new ApiError(response.status, result.error?.message ?? `HTTP status ${response.status}`);
+  throw new ApiError(response.status, result.error?.message ?? `HTTP status ${response.status}`, result.error?.kind);
 }
 
-export const get = (route, abort) => call("GET", route, undefined, abort);
+export const get = (route, abort) => call("GET", route, undefined, { abort });
 
 /** Returns the items on all pages of a list of the REST API. */
 export async function list(route, abort) {
   let page = await get(route, abort);
   const { items } = page;
   while (page.next) {
-    page = await get(`${route}${route.includes("?") ? "&" : "?"}${path`after=${page.next}`}`, abort);
+    page = await get(withParameter(route, path`after=${page.next}`), abort);
     items.push(...page.items);
   }
   return items;

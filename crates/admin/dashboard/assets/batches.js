@@ -24,8 +24,8 @@ function store(value) {
   redraw();
 }
 
-async function sendAndWait([method, route, body]) {
-  let result = await call(method, `v2/${route}`, body);
+async function sendAndWait([method, route, body, preview]) {
+  let result = await call(method, `v2/${route}`, body, { preview });
   while (isOperation(result) && result.state === "running") result = await get(`v2/operations/${result.id}?wait=20`);
   return result;
 }

@@ -123,11 +123,14 @@ export function ask({ title, text, content, fields = [], preview, isReady, verb,
   read();
   document.body.append(dialog);
   dialog.showModal();
+  // What follows from the values may come from the server.
+  addEventListener("redraw", read);
   const first = dialog.querySelector("[name]:enabled:not([type=checkbox])") ?? (isDangerous || !submit ? cancel : confirm);
   first.focus();
   first.select?.();
   return new Promise(resolve => {
     finish = hasSucceeded => {
+      removeEventListener("redraw", read);
       dialog.close();
       dialog.remove();
       resolve(hasSucceeded);

@@ -39,10 +39,10 @@ export async function logIn() {
 export const loginPrompt = text => h("div.prompt", empty(text), button("Log in", null, logIn, ".primary"));
 
 /** Sends a request of the REST API, and asks for a login if the session has ended. */
-export function send([method, route, body]) {
-  return call(method, `v2/${route}`, body).catch(async error => {
+export function send([method, route, body, preview]) {
+  return call(method, `v2/${route}`, body, { preview }).catch(async error => {
     if (error.status !== 401) throw error;
     if (!(await logIn())) throw new Error("The session has ended, and nothing was changed. Log in again.");
-    return call(method, `v2/${route}`, body);
+    return call(method, `v2/${route}`, body, { preview });
   });
 }

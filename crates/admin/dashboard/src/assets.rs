@@ -1,5 +1,7 @@
 //! The scripts, the style sheet and the icon, which are part of the program.
 
+use std::sync::LazyLock;
+
 macro_rules! embed {
     ($($name:literal,)+) => { &[$(($name, include_str!(concat!("../assets/", $name)))),+] };
 }
@@ -17,6 +19,7 @@ const ALL: &[(&str, &str)] = embed![
     "icon.svg",
     "login.js",
     "operations.js",
+    "previews.js",
     "style.css",
     "ui.js",
     "uploads.js",
@@ -48,9 +51,21 @@ const ALL: &[(&str, &str)] = embed![
     "pages/volumes.js",
 ];
 
+/// A script that is made from the table of operations, so that a new destructive route cannot be sent without its preview.
+static DESTRUCTIVE_ROUTES: LazyLock<String> = LazyLock::new(|| {
+    let destructive = operations::table::ALL.iter().filter(|operation| operation.is_destructive);
+    let lines = Vec::from_iter(destructive.map(|operation| format!("{} v2{}", operation.method, operation.path)));
+    format!("export const DESTRUCTIVE_ROUTES = {};\n", serde_json::json!(lines))
+});
+
+/// Returns the name and the content of each asset.
+fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
+    ALL.iter().copied().chain([("destructive-routes.js", DESTRUCTIVE_ROUTES.as_str())])
+}
+
 /// Returns the media type and the content.
 pub fn find(name: &str) -> Option<(&'static str, &'static str)> {
-    let (_, content) = ALL.iter().find(|(own, _)| *own == name)?;
+    let (_, content) = all().find(|(own, _)| *own == name)?;
     let media_type = match name.rsplit('.').next() {
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
@@ -61,6 +76,6 @@ pub fn find(name: &str) -> Option<(&'static str, &'static str)> {
 
 /// Returns the links with which a browser fetches all scripts at once, instead of one level of imports after the other.
 pub fn preload_links() -> String {
-    let scripts = ALL.iter().filter(|(name, _)| name.ends_with(".js"));
+    let scripts = all().filter(|(name, _)| name.ends_with(".js"));
     Vec::from_iter(scripts.map(|(name, _)| format!("<link rel=\"modulepreload\" href=\"assets/{name}\">"))).join("\n")
 }

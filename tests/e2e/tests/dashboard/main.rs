@@ -12,6 +12,7 @@ mod fixture;
 mod hosts;
 mod many_volumes;
 mod page;
+mod previews;
 mod services;
 mod uploads;
 mod volumes;

@@ -82,7 +82,13 @@ impl Browser {
             shell.env("PSTORAGE_CONFIG", self.dir.join("no-cluster")).env("PSTORAGE_FIND_BY", "list").output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.code().is_some_and(|code| code < USAGE_ERROR), "`{line}`: {errors}");
+        self.wait_for_preview()?;
         self.click_element(&format!("[{FORM}.querySelector('[type=submit]')]"))
+    }
+
+    /// Waits until the dialog shows what its request would destroy.
+    pub fn wait_for_preview(&mut self) -> Result<()> {
+        self.wait(&format!("!!{FORM} && !{FORM}.querySelector('[aria-busy]')")).map(drop)
     }
 
     /// Waits for a notice of success, and closes all notices.

@@ -42,7 +42,7 @@ fn a_volume_goes_through_its_life_on_a_phone() -> Result<()> {
     assert!(guest.run("write -P 3 0 64k").is_err());
     drop(guest);
     check(&c, "volume info vm", ".owner == null and .attached == false")?;
-    b.destroy("Roll back: vm@monday", "written to vm since", "vm", "Rollback of vm to monday is complete")?;
+    b.destroy("Roll back: vm@monday", "written to volume vm after", "vm", "Rollback of vm to monday is complete")?;
 
     b.click("Connect: vm")?;
     assert!(b.copyable("In <devices>")?.contains("<source protocol='nbd' name='vm'>"));
@@ -89,9 +89,10 @@ fn a_volume_goes_through_its_life_on_a_phone() -> Result<()> {
     b.go("volumes/vm")?;
     b.click("Delete: vm")?;
     b.wait_for_text("dialog", &["You can undelete"])?;
+    b.wait_for_preview()?;
     c.ok("config set volume.keep_deleted=0")?;
     b.submit(&[("confirmation", "vm")])?;
-    b.wait_for_text("dialog .bad", &["nothing was deleted"])?;
+    b.wait_for_text("dialog .bad", &["changed after it was shown"])?;
     b.submit(&[("purge", "")])?;
     b.notice("Deleted volume vm")
 }
@@ -109,9 +110,9 @@ fn a_dialog_changes_only_what_it_has_described() -> Result<()> {
     let swap = "pstorage volume rename db old; pstorage volume rename other db; pstorage volume rename old other";
     let retake = "pstorage volume delete db@nightly; pstorage volume snapshot db@nightly";
     let cases = [
-        ("Roll back: db@nightly", ("confirmation", "db"), swap, "now another volume"),
-        ("Roll back: db@nightly", ("confirmation", "db"), retake, "now another snapshot"),
-        ("Delete: db@nightly", ("confirmation", "nightly"), retake, "now another snapshot"),
+        ("Roll back: db@nightly", ("confirmation", "db"), swap, "was replaced or changed"),
+        ("Roll back: db@nightly", ("confirmation", "db"), retake, "was replaced or changed"),
+        ("Delete: db@nightly", ("confirmation", "nightly"), retake, "was replaced or changed"),
         ("Resize: db", ("size", "2M"), swap, "now another volume"),
         ("Rename: db", ("name", "web"), swap, "now another volume"),
         ("Limit: db", ("iops", "5"), swap, "now another volume"),
@@ -121,10 +122,18 @@ fn a_dialog_changes_only_what_it_has_described() -> Result<()> {
         b.reload()?;
         b.click(button)?;
         b.fill(&[field])?;
+        b.wait_for_preview()?;
         c.sh(change)?;
         b.submit(&[])?;
         b.wait_for_text("dialog .bad", &[refusal])?;
     }
+    // The name passes on before the dialog opens, while the page still shows the former snapshot.
+    b.reload()?;
+    b.wait("window.stale = document.querySelector('[aria-label=\"Delete: db@nightly\"]')?.onclick, !!stale")?;
+    c.sh(retake)?;
+    b.evaluate("void stale()")?;
+    b.submit(&[("confirmation", "nightly")])?;
+    b.wait_for_text("dialog .bad", &["now another snapshot"])?;
     check(
         &c,
         "volume list",
@@ -139,7 +148,7 @@ fn a_dialog_changes_only_what_it_has_described() -> Result<()> {
         "(log => (log.value = 'audit', log.dispatchEvent(new Event('input'))))(document.querySelector('#filter-log'))",
     )?;
     b.wait("(text => text?.includes('db@nightly was deleted') && !text.includes('was taken'))(document.querySelector('.events')?.innerText)")?;
-    b.wait_for_text(".events", &["/rollback", "now another volume"])
+    b.wait_for_text(".events", &["Roll volume db back", "was replaced or changed"])
 }
 
 #[test]

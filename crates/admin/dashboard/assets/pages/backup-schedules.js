@@ -58,13 +58,13 @@ export async function scheduleAction(old, existing) {
   });
   const routeOf = values => path`backup-schedules/${old.name ?? requireNew(values.name, existing)}`;
   let previewed;
-  // The first attempt to save shows what the change deletes or ends. If the target is down, saving warns of that.
+  // The first attempt to save shows whose backups the change ends. If the target is down, saving warns of that.
   const check = async values => {
     const request = ["POST", `${routeOf(values)}/preview`, body(values)];
     if (previewed === JSON.stringify(request)) return;
     previewed = JSON.stringify(request);
     const preview = await send(request).catch(() => null);
-    if (preview?.expiring.length || preview?.deselected.length)
+    if (preview?.deselected.length)
       throw new Error(`Nothing is saved yet: ${preview.warnings.join("; ")}. Save again to accept that.`);
   };
   return {

@@ -4,11 +4,11 @@ import { operatorButton } from "../actions.js";
 import { path } from "../api.js";
 import { show, useList } from "../data.js";
 import { h } from "../dom.js";
-import { bytes, count, matches, number, seconds } from "../format.js";
+import { bytes, matches, number, seconds } from "../format.js";
 import { card, filter, relative, table } from "../ui.js";
 import { volumeTabs } from "./volumes.js";
 
-function buttons({ id, name, size, snapshots }) {
+function buttons({ id, name }) {
   const undelete = () => ({
     title: `Undelete ${name}`,
     text: "It returns with its content and its snapshots.",
@@ -20,7 +20,7 @@ function buttons({ id, name, size, snapshots }) {
   });
   const purge = () => ({
     title: `Purge ${name}`,
-    loses: `Its ${bytes(size)} of content${snapshots ? ` and its ${count(snapshots, "snapshot")} are` : " is"} lost for good. Its backups and clones stay.`,
+    loses: "Its content is lost for good. Its backups and clones stay.",
     confirm: name,
     verb: "Purge",
     request: () => ["DELETE", path`deleted-volumes/${name}?id=${id}`],

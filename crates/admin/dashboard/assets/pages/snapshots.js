@@ -83,7 +83,7 @@ function scheduleLine(volume, { every: interval, retention }) {
   );
 }
 
-function snapshotButtons({ name: volume, id }, { name, uuid, created, damaged }) {
+function snapshotButtons({ name: volume, id }, { name, uuid, damaged }) {
   const [full, route] = [`${volume}@${name}`, path`volumes/${volume}/snapshots/${name}`];
   // The names may refer to other objects by the time the user confirms.
   const identity = path`?id=${id}&uuid=${uuid}`;
@@ -99,7 +99,7 @@ function snapshotButtons({ name: volume, id }, { name, uuid, created, damaged })
   const rollBack = () => ({
     title: `Roll ${volume} back to ${name}`,
     text: "Stop the guest first. All snapshots stay, so take one now if you may want the present content again.",
-    loses: `Everything that was written to ${volume} since ${created} UTC is lost, unless a later snapshot has it.${damaged ? " This snapshot is damaged, so the volume will be too." : ""}`,
+    loses: `This cannot be undone.${damaged ? " This snapshot is damaged, so the volume will be too." : ""}`,
     confirm: volume,
     verb: "Roll back",
     request: () => ["POST", `${route}/rollback${identity}`],
@@ -107,7 +107,7 @@ function snapshotButtons({ name: volume, id }, { name, uuid, created, damaged })
   });
   const remove = () => ({
     title: `Delete snapshot ${full}`,
-    loses: `The content that ${volume} had at ${created} UTC is lost for good. The volume and its clones keep theirs.`,
+    loses: "Its content is lost for good. The volume and its clones keep theirs.",
     confirm: name,
     verb: "Delete",
     request: () => ["DELETE", route + identity],
