@@ -143,6 +143,8 @@ pub enum MissingDomain {
 pub trait Servers: SessionFences {
     /// Whether the server is known to be dead, by certificate or after a long silence. Dead servers are not waited for.
     fn is_dead(&self, cs: CsId) -> bool;
+    /// Whether the server has no space left. It may still have a reserve with which it can bring an old replica up to date.
+    fn is_full(&self, cs: CsId) -> bool;
     /// Chooses up to `n` servers outside `members` for new replicas of a chunk that keeps those on `kept`.
     fn choose(&self, n: usize, members: &[CsId], kept: &[CsId]) -> Vec<CsId>;
     /// Returns what a view of `members` would lack for acknowledging writes if it became one of `kept`.

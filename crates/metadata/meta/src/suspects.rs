@@ -205,7 +205,7 @@ impl SuspectHandler<'_> {
                     && self.cx.state.chunk(*chunk).is_some_and(|record| {
                         !self.leases.is_last_known(record.ino, *chunk) && is_unwritten(record.ino)
                     })
-                    && !would_stall(self.cx, self.servers, *chunk, None)
+                    && !would_stall(self.cx, self.servers, *chunk, &[])
             };
         let after = self.cx.state.chunks_on(gone, ChunkId(chunk.0 + 1)).take(SPECULATIVE_SCAN_BATCH);
         let next: Vec<ChunkId> = after.filter(is_due).take(budget).collect();

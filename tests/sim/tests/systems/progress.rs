@@ -31,11 +31,50 @@ fn the_checks_fail_if_a_stuck_chunk_blocks_its_file() {
     expect_failures(Rules { stalled_chunks_block_only_themselves: false, ..Rules::ALL }, &["read", "request"]);
 }
 
+fn expect_success(seed: u64) {
+    let failure = progress::run(seed, Switches::ALL, None).failure;
+    assert!(failure.is_none(), "seed {seed}: {failure:?}");
+}
+
 /// In this seed, a member of a chunk with a minimum of one replica dies while three clients take turns with the file.
 #[test]
 fn a_read_reports_a_dead_member_although_the_lease_changes() {
-    let failure = progress::run(14, Switches::ALL, None).failure;
-    assert!(failure.is_none(), "{failure:?}");
+    expect_success(14);
+}
+
+#[test]
+fn a_join_gives_up_a_dead_source_although_the_lease_changes() {
+    expect_success(62);
+}
+
+#[test]
+fn a_file_stays_readable_if_only_full_servers_could_replace_a_member() {
+    expect_success(221);
+}
+
+#[test]
+fn a_blocked_write_under_a_lease_of_an_earlier_term_stops_no_reads() {
+    expect_success(807);
+}
+
+#[test]
+fn a_blocked_writer_drives_joins_although_its_lease_is_recalled() {
+    expect_success(801);
+}
+
+#[test]
+fn repairs_continue_while_clients_wait_for_a_stalled_takeover() {
+    expect_success(777);
+}
+
+#[test]
+fn a_layout_change_passes_the_clients_that_wait_for_a_stalled_takeover() {
+    expect_success(236);
+}
+
+#[test]
+fn balancing_keeps_the_sparse_replica_that_it_has_moved() {
+    expect_success(53);
 }
 
 #[test]

@@ -121,6 +121,8 @@ pub(super) struct Pull {
     sources_without_changes: usize,
     tries: u32,
     until: Nanos,
+    /// The outstanding request for the state or the ranges has an earlier epoch, so its reply would be ignored.
+    is_request_outdated: bool,
     /// Delays requests while a source is still starting.
     backoff: Backoff,
     /// When a source first refused the present epoch.
@@ -154,6 +156,7 @@ impl Pull {
             sources_without_changes: 0,
             tries: 0,
             until: Nanos::ZERO,
+            is_request_outdated: false,
             backoff: Backoff::No,
             fenced_at: None,
             todo: VecDeque::new(),
@@ -248,15 +251,18 @@ impl Pull {
                         }
                         rate_limit.spend(now, REPLICA_OVERHEAD_BYTES);
                     }
-                    let Some(source) = self.current() else { return Err("no source replica is available") };
                     self.until = now + SOURCE_TIMEOUT;
-                    let req = self.request(source, now);
-                    let request = match self.phase {
-                        Phase::State => DataCtl::ChunkState(req),
-                        _ => DataCtl::ListExtents { req, to: self.to, since: self.since },
-                    };
-                    out.push((source.cs, request));
+                } else if !self.is_request_outdated {
+                    return Ok(());
                 }
+                self.is_request_outdated = false;
+                let Some(source) = self.current() else { return Err("no source replica is available") };
+                let req = self.request(source, now);
+                let request = match self.phase {
+                    Phase::State => DataCtl::ChunkState(req),
+                    _ => DataCtl::ListExtents { req, to: self.to, since: self.since },
+                };
+                out.push((source.cs, request));
             }
             Phase::Data => {
                 let late: Vec<u32> = self.flight.iter().filter(|(_, f)| now >= f.until).map(|(id, _)| *id).collect();
@@ -329,7 +335,8 @@ impl Pull {
         self.stable = self.stable.max(req.stable);
         self.fenced_at = None;
         self.backoff = Backoff::No;
-        self.until = Nanos::ZERO;
+        // The timeout keeps running. Drivers may change so often that a dead source would otherwise never be given up.
+        self.is_request_outdated = true;
         for piece in self.flight.values_mut() {
             piece.ended_at.get_or_insert(base);
         }
@@ -442,6 +449,7 @@ impl Pull {
             Backoff::No => {}
         }
         match self.phase {
+            Phase::State | Phase::List if self.is_request_outdated => Nanos::ZERO,
             Phase::State | Phase::List => self.until,
             Phase::Data => self.flight.values().map(|f| f.until).min().unwrap_or(Nanos::NEVER),
             Phase::Versions => self.versions.as_ref().map_or(Nanos::NEVER, |versions| versions.deadline()),

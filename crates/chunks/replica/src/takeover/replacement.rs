@@ -14,6 +14,8 @@ const OUTSIDE: ReplicaId = ReplicaId(u32::MAX);
 
 /// After this many failed replacements, a chunk gives up on its second site.
 const SECOND_SITE_TRIES: u32 = 2;
+/// After this many, it gives up on the old replicas on full servers.
+const FULL_SERVER_TRIES: u32 = 2;
 
 /// The server for a new replica, and the existing replica there that it may destroy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,6 +33,14 @@ impl Target {
 }
 
 impl Takeover {
+    /// Whether replacements have failed so often that no full server is tried any more.
+    pub fn avoids_full_servers(&self) -> bool {
+        self.retry.failed_replacements >= FULL_SERVER_TRIES
+    }
+    fn can_rebuild(&self, cs: CsId, servers: &dyn Servers) -> bool {
+        let is_avoided = self.avoids_full_servers() && servers.is_full(cs);
+        !servers.is_dead(cs) && !is_avoided
+    }
     /// Handles the commit of the new replica ids.
     pub fn on_ids_allocated(&mut self, ids: &[ReplicaId], now: Nanos) -> Vec<Action> {
         let Phase::AllocatingIds { targets, all_unclean } = self.phase.clone() else { return vec![] };
@@ -142,7 +152,8 @@ impl Takeover {
                 return vec![];
             }
             let missing = self.min.saturating_sub(self.clean.len()).max(list.len());
-            let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs) && !planned.contains(cs));
+            let unclean =
+                self.unclean.keys().copied().filter(|cs| self.can_rebuild(*cs, servers) && !planned.contains(cs));
             let silent = silent.iter().filter(|_| !self.rules.silent_not_replaced);
             let silent = silent.map(|m| Target::new(m.cs, m.replica()));
             list.extend(silent.chain(unclean.map(|cs| Target::new(cs, self.replica_on(cs)))));
@@ -173,7 +184,8 @@ impl Takeover {
         if missing == MissingDomain::Site && self.retry.failed_replacements >= SECOND_SITE_TRIES {
             return None;
         }
-        let is_suitable = |cs: &&CsId| !servers.is_dead(**cs) && servers.is_in_missing_domain(members, kept, **cs);
+        let is_suitable =
+            |cs: &&CsId| self.can_rebuild(**cs, servers) && servers.is_in_missing_domain(members, kept, **cs);
         let unclean = self.unclean.keys().find(is_suitable).map(|cs| Target::new(*cs, self.replica_on(*cs)));
         unclean.or_else(|| Some(Target::new(servers.choose_in_missing_domain(members, kept)?, OUTSIDE)))
     }

@@ -158,7 +158,7 @@ impl ChunkHandler<'_> {
     /// Prepares chunks that have a joining replica even if they are not being accessed, because the holder drives the
     /// join.
     pub fn drive_joins(&mut self, fx: &mut Effects) {
-        if !self.lease.is_write() || self.lease.is_returning() || self.lease.is_recalled() {
+        if !self.lease.is_write() || self.lease.is_returning() {
             return;
         }
         self.map_announced_join(fx);

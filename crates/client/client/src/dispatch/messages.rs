@@ -145,7 +145,7 @@ impl Client {
                 if self.session.is_attached_in(term) {
                     self.session.set_settings(settings);
                     self.session.on_confirmed(Nanos(stamp), settled, servers, fx);
-                    self.files_handler().return_old_leases();
+                    self.files_handler().return_old_leases(fx);
                     self.files_handler().tick_fetches(fx);
                 }
             }

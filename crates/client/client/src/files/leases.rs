@@ -192,13 +192,18 @@ impl FileHandler<'_> {
         self.resume();
     }
     /// Gives up a lease under which reads would wait for read leases forever. Returns true if this is one.
-    pub(super) fn give_up_if_unreadable(&mut self) -> bool {
-        let is_unreadable = self.file.lease.lacks_read_leases(self.session);
-        if is_unreadable {
+    pub(super) fn give_up_if_unreadable(&mut self, fx: &mut Effects) -> bool {
+        let Some(epoch) = self.file.lease.epoch().filter(|_| self.file.lease.lacks_read_leases(self.session)) else {
+            return false;
+        };
+        if self.writer().is_return_blocked() {
+            // The lease stops the reads of all files. The leader treats it as revoked, and grants the file to this writer first.
+            self.on_revoked(epoch, fx);
+        } else {
             self.writer().requeue_comparisons();
             self.file.lease.give_up(self.env);
         }
-        is_unreadable
+        true
     }
     /// Answers the leader's query for the current file size.
     pub fn report_size(&mut self, epoch: LeaseEpoch, number: u64, fx: &mut Effects) {

@@ -147,7 +147,10 @@ impl FileHandler<'_> {
         if self.env.config().is_write_proxy() {
             self.data.proxy.release_if_unshared(&mut self.file.lease, self.env);
         }
-        self.chunks().drive_joins(fx);
+        // The leader continues the joins of a lease that is about to be returned.
+        if !self.file.lease.is_recalled() || self.writer().is_return_blocked() {
+            self.chunks().drive_joins(fx);
+        }
         self.file.lease.expire_request(self.calls, self.env.now());
         self.resume();
     }

@@ -167,12 +167,12 @@ impl FilesHandler<'_> {
         self.env.resume(ino);
     }
     /// Returns the leases from earlier terms if they make read leases unusable. They are requested again as needed.
-    pub fn return_old_leases(&mut self) {
+    pub fn return_old_leases(&mut self, fx: &mut Effects) {
         if !self.session.has_unsettled_fences() {
             return; // The common case, which must not scan all files.
         }
         let mut given_up = Vec::new();
-        self.with_all_files(|file| given_up.extend(file.give_up_if_unreadable().then(|| file.ino())));
+        self.with_all_files(|file| given_up.extend(file.give_up_if_unreadable(fx).then(|| file.ino())));
         self.files.timed.extend(given_up);
     }
     pub fn close_all(&mut self) {

@@ -189,7 +189,13 @@ impl MetaServer {
             }
             OnApply::ProxyEnd(queries) => queries.iter().for_each(|query| self.reply_to_query(query, fx)),
             OnApply::Alloc(request) => self.maps().on_allocated(request, outcome, fx),
-            OnApply::View { chunk } => self.joins().on_view_changed(chunk, outcome, fx),
+            OnApply::View { chunk } => {
+                // The table has only an estimate for a join. That could make the new member look like the best one to drop.
+                if self.cx.state.chunk(chunk).is_some_and(|record| record.view.members.len() > record.norm.into()) {
+                    self.servers.invalidate_placement();
+                }
+                self.joins().on_view_changed(chunk, outcome, fx)
+            }
             OnApply::JoinCancelled { chunk } => {
                 joins.abandon(chunk);
                 self.joins().on_view_changed(chunk, outcome, fx);

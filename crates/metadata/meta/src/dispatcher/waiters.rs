@@ -162,6 +162,10 @@ impl MetaServer {
                 if self.joins().prepare_grant(ino, waiter.want, fx)
                     || self.chunk_checks().prepare_grant(ino, Some(waiter.want))
                 {
+                    // A layout change does not wait for a stalled takeover, so it must not queue behind those that do.
+                    if self.leader.takeovers.has_blocking_in(ino) {
+                        self.leader.leases.put_layout_changes_first(ino);
+                    }
                     return false;
                 }
                 self.check_grant(ino, waiter);

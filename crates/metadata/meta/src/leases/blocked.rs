@@ -20,11 +20,6 @@ impl FileLease {
         now < self.blocked_until
     }
 
-    /// The sessions in the queue wait for the blocked writer, and that may be waiting for a layout change behind them.
-    pub fn put_layout_changes_first(&mut self) {
-        self.queue.make_contiguous().sort_by_key(|waiter| waiter.session != SessionId::GROUP);
-    }
-
     /// Whether takeovers or a change of the layout wait for the holders.
     pub fn is_wanted_by_leader(&self) -> bool {
         !self.suspects.is_empty() || !self.layouts.is_empty()
@@ -32,6 +27,13 @@ impl FileLease {
 }
 
 impl Leases {
+    /// The sessions in the queue wait for a blocked chunk, and that may be waiting for a layout change behind them.
+    pub fn put_layout_changes_first(&mut self, ino: InodeId) {
+        if let Some(file) = self.files.get_mut(&ino).filter(|file| !file.layouts.is_empty()) {
+            file.queue.make_contiguous().sort_by_key(|waiter| waiter.session != SessionId::GROUP);
+        }
+    }
+
     /// Records that a holder has reported a chunk for which nothing can be done at present.
     pub fn note_blocked(&mut self, cx: &Context, ino: InodeId, session: SessionId) {
         let is_writer = self.writer(ino).is_some_and(|(writer, _)| writer == session);

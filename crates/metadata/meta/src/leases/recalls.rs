@@ -328,7 +328,7 @@ impl Leases {
         for ino in blocked {
             coverage_point!("lease.taken-while-blocked");
             self.revoke_all(cx, sessions, ino, fx);
-            self.file(ino).put_layout_changes_first();
+            self.put_layout_changes_first(ino);
         }
         for ino in revoke {
             if let Some(file) = self.files.get_mut(&ino) {

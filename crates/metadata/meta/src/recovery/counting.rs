@@ -89,7 +89,9 @@ impl<'a> Counter<'a> {
             self.found.demand.add(request.protection, request.bytes());
         }
         if places.len() < missing {
-            let joiner = record.view.joiner.map(|joiner| joiner.cs).filter(|_| places.is_empty());
+            // A join on a full server stays in the view for as long as a takeover of the chunk is stalled.
+            let joiner = record.view.joiner.map(|joiner| joiner.cs);
+            let joiner = joiner.filter(|cs| places.is_empty() && !self.servers.is_out_of_space(*cs));
             // A resync adds a failure domain, so it does not go to that of a leaving member either.
             let members = [&staying[..], &leaving, &places].concat();
             places.extend(joiner.or_else(|| self.resync_server(placing, chunk, rule, &members)));

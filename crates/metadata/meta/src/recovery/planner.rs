@@ -376,8 +376,11 @@ impl Planner<'_> {
             return Step::Preparing;
         }
         let written = self.leases.writer(record.ino).is_some();
-        let waited_for =
-            !written && self.leases.first_waiter(record.ino).is_some() && !self.views.full_members.contains(chunk);
+        // Clients that wait for a stalled takeover may do so for hours.
+        let waited_for = !written
+            && self.leases.first_waiter(record.ino).is_some()
+            && !self.views.full_members.contains(chunk)
+            && !self.takeovers.has_blocking_in(record.ino);
         // The batches of a check would cancel a join in a file that clients use. Only an urgent one starts anyway.
         let is_urgent = record.view.members.len() == 1 || self.views.full_members.contains(chunk);
         let awaits_check = self.leases.is_deferred(chunk) || self.leases.has_interrupted_holder(record.ino);

@@ -107,8 +107,16 @@ impl Placing<'_> {
         self.missing_kind(rule, Some(members), kept).is_some_and(|kind| self.is_in_further_domain(kind, kept, cs))
     }
 
-    /// Chooses a server outside `members` in the [missing domain](Self::missing_domain), for a write that waits.
-    pub fn choose_in_missing_domain(&self, rule: Rule, members: &[CsId], kept: &[CsId], seed: u64) -> Option<CsId> {
+    /// Chooses a server outside `members` in the [missing domain](Self::missing_domain), for a write that waits. The servers in
+    /// `not` are still chosen for a second site, because a site is declared down only after replacements in it have failed.
+    pub fn choose_in_missing_domain(
+        &self,
+        not: &[CsId],
+        rule: Rule,
+        members: &[CsId],
+        kept: &[CsId],
+        seed: u64,
+    ) -> Option<CsId> {
         if self.sites.forbids(self.cx, rule, members, kept) {
             return self.choose_in_second_site(rule, kept, true, |cs| !members.contains(&cs), seed);
         }
@@ -117,6 +125,7 @@ impl Placing<'_> {
             let is_open = |cs: CsId| {
                 self.servers.get(&cs).is_some_and(|server| server.is_running(self.cx.now) && is_usable(cs, server))
                     && !members.contains(&cs)
+                    && !not.contains(&cs)
                     && self.is_in_further_domain(kind, kept, cs)
             };
             self.choose_among(is_open, 1, rule, kept, seed).pop()

@@ -57,6 +57,12 @@ impl Server {
 }
 
 impl ChunkServers {
+    /// Whether a running server has used up even its margin, or refuses writes.
+    pub fn is_exhausted(&self, cx: &Context, cs: CsId) -> bool {
+        let Some(server) = self.get(cs).filter(|server| server.is_running(cx.now)) else { return false };
+        server.space.allocated >= server.space.capacity || self.is_out_of_space(cs)
+    }
+
     /// Whether some of these servers are full, and none of the others is expected back.
     pub fn are_full(&self, cx: &Context, rule: Rule, servers: &[CsId]) -> bool {
         let is_full = |cs: &CsId| {

@@ -31,7 +31,7 @@ pub(crate) use integrity::{on_scrub_requested, request_scrub};
 pub(crate) use placing::Placing;
 pub(crate) use registration::ended_sessions;
 pub(crate) use registration::{Heartbeat, Registration};
-pub(crate) use stalls::{takeover_rule, would_stall};
+pub(crate) use stalls::{lacking_space, takeover_rule, would_stall};
 
 use crate::budget::{Budget, Discarded, MESSAGES_PER_UNIT};
 use crate::context::Context;

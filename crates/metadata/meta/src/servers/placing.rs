@@ -316,7 +316,7 @@ impl Placing<'_> {
     }
     /// Records a move that has not been proposed yet, and reserves space for it.
     pub fn record_move(&self, chunk: ChunkId, to: CsId) {
-        self.reserve_bytes(to, self.replica_bytes(chunk));
+        self.reserve_bytes(to, self.expected_bytes(chunk));
         let members = self.cx.state.chunk(chunk).map(|record| record.view.members).unwrap_or_default();
         self.cache.moves.borrow_mut().record(self.cx.now, chunk, members.iter().map(|member| member.cs).chain([to]));
     }
@@ -337,6 +337,13 @@ impl Placing<'_> {
             let log2 = u32::from(i.layout.chunk_log2);
             i.attr.size.saturating_sub(u64::from(index) << log2).min(1 << log2)
         })
+    }
+    /// Like [`Self::replica_bytes`], but at most twice the average on the members' servers, because the chunk may be sparse.
+    fn expected_bytes(&self, chunk: ChunkId) -> u64 {
+        let members = self.cx.state.chunk(chunk).into_iter().flat_map(|record| record.view.members);
+        let servers = members.filter_map(|member| self.servers.get(&member.cs));
+        let average = servers.filter_map(|server| server.space.allocated.checked_div(server.replicas)).max();
+        self.replica_bytes(chunk).min(average.map_or(u64::MAX, |average| 2 * average))
     }
     fn is_current<T>(&self, cached: &CachedTable<T>) -> bool {
         self.cx.now.since(cached.at) < REFRESH_INTERVAL && cached.servers == self.servers.len()
@@ -367,7 +374,7 @@ impl Placing<'_> {
         let mut coming: BTreeMap<CsId, (u64, u64)> = BTreeMap::new();
         for (c, j) in self.cx.state.joining().filter_map(|c| Some((c, self.cx.state.chunk(c)?.view.joiner?))) {
             let (n, bytes) = coming.entry(j.cs).or_default();
-            (*n, *bytes) = (*n + 1, *bytes + self.replica_bytes(c));
+            (*n, *bytes) = (*n + 1, *bytes + self.expected_bytes(c));
         }
         let there = self.servers.iter().filter(|(cs, s)| s.admin_state.is_in_service() && !self.excluded.contains(cs));
         let locations = self.locations();

@@ -10,7 +10,7 @@ use crate::leases::Leases;
 use crate::limits::{SEALS_MAX, STALLED_TAKEOVERS_MAX, TICK};
 use crate::log::{OnApply, RaftLog};
 use crate::observations::Observations;
-use crate::servers::{ChunkServers, takeover_rule};
+use crate::servers::{ChunkServers, lacking_space, takeover_rule};
 use crate::sessions::Sessions;
 use crate::views::Views;
 use host::node::Effects;
@@ -192,7 +192,20 @@ impl TakeoverHandler<'_> {
         let is_leader_confirmed = self.log.was_leader_at(cx, running.replied_at);
         let (servers, fences, waiting) = (&*self.servers, self.fences, &self.takeovers.waiting);
         let members = &record.view.members;
-        let known = ServersFor { cx, servers, fences, waiting, members, rule, seed, holders_gone, is_leader_confirmed };
+        let avoids_full = running.takeover.avoids_full_servers();
+        let known = ServersFor {
+            cx,
+            servers,
+            fences,
+            waiting,
+            chunk,
+            members,
+            rule,
+            seed,
+            avoids_full,
+            holders_gone,
+            is_leader_confirmed,
+        };
         let actions = running.takeover.step(cx.now, &known);
         if running.takeover.has_no_replica() && !actions.is_empty() {
             self.log.propose_lost_mark(cx, chunk, true);
@@ -359,11 +372,19 @@ struct ServersFor<'a> {
     servers: &'a ChunkServers,
     fences: &'a Fences,
     waiting: &'a Waiting,
+    chunk: ChunkId,
     members: &'a [types::Member],
     rule: Rule,
     seed: u64,
+    avoids_full: bool,
     holders_gone: bool,
     is_leader_confirmed: bool,
+}
+
+impl ServersFor<'_> {
+    fn lacking_space(&self) -> Vec<CsId> {
+        lacking_space(self.cx, self.servers, self.chunk, self.avoids_full)
+    }
 }
 
 impl Servers for ServersFor<'_> {
@@ -371,8 +392,13 @@ impl Servers for ServersFor<'_> {
         self.servers.is_dead(self.cx, cs)
     }
 
+    fn is_full(&self, cs: CsId) -> bool {
+        self.servers.is_exhausted(self.cx, cs)
+    }
+
     fn choose(&self, n: usize, members: &[CsId], kept: &[CsId]) -> Vec<CsId> {
-        self.servers.placing(self.cx).choose_urgent(members, n, self.rule, kept, self.seed)
+        let excluded = [members, &self.lacking_space()].concat();
+        self.servers.placing(self.cx).choose_urgent(&excluded, n, self.rule, kept, self.seed)
     }
 
     fn missing_domain(&self, members: &[CsId], kept: &[CsId]) -> Option<MissingDomain> {
@@ -384,7 +410,13 @@ impl Servers for ServersFor<'_> {
     }
 
     fn choose_in_missing_domain(&self, members: &[CsId], kept: &[CsId]) -> Option<CsId> {
-        self.servers.placing(self.cx).choose_in_missing_domain(self.rule, members, kept, self.seed)
+        self.servers.placing(self.cx).choose_in_missing_domain(
+            &self.lacking_space(),
+            self.rule,
+            members,
+            kept,
+            self.seed,
+        )
     }
 
     fn have_holders_stopped(&self) -> bool {

@@ -14,10 +14,10 @@ use marks::coverage_point;
 use meta_state::ChunkRecord;
 use replica::takeover::Takeover;
 use std::collections::BTreeMap;
-use types::{ChunkId, InodeId};
+use types::{ChunkId, CsId, InodeId};
 
 /// What a takeover had found when it was stopped.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Stop {
     /// The number of session fences that it has taken into account, if all of them were committed.
     fences_started: Option<u64>,
@@ -27,6 +27,8 @@ pub(super) struct Stop {
     needs_absent: Option<usize>,
     /// The file size according to the clean members. Each of them has all acknowledged writes.
     reported_end: Option<u64>,
+    /// The full servers whose old replicas it could not bring up to date.
+    given_up: Vec<CsId>,
 }
 
 impl Stop {
@@ -36,8 +38,20 @@ impl Stop {
             awaits_witness: takeover.is_waiting_for_witness(),
             needs_absent: takeover.needs_silent_members().then(|| absent_members(cx, servers, takeover.chunk())),
             reported_end: takeover.reported_end(),
+            given_up: given_up(cx, servers, takeover),
         }
     }
+}
+
+fn given_up(cx: &Context, servers: &ChunkServers, takeover: &Takeover) -> Vec<CsId> {
+    if !takeover.avoids_full_servers() {
+        return Vec::new();
+    }
+    let chunk = takeover.chunk();
+    let has_replica =
+        |cs: CsId| cx.state.has_resync_base(cs, chunk) || cx.state.replicas().member_on(cs, chunk).is_some();
+    let exhausted = servers.ids().filter(|cs| servers.is_exhausted(cx, *cs));
+    exhausted.filter(|cs| has_replica(*cs) && !takeover.has_clean_reply(*cs)).collect()
 }
 
 /// The takeovers that are stalled, or wait after a power loss.
@@ -119,10 +133,13 @@ impl Takeovers {
 
     /// Whether a takeover of the chunk could not finish now, so that it is not worth a lease.
     pub fn is_futile(&self, cx: &Context, servers: &ChunkServers, chunk: ChunkId) -> bool {
-        let needs_absent = self.stopped.stops.get(&chunk).and_then(|stop| stop.needs_absent);
+        let stop = self.stopped.stops.get(&chunk);
+        let needs_absent = stop.and_then(|stop| stop.needs_absent);
+        let given_up = stop.into_iter().flat_map(|stop| &stop.given_up).copied();
+        let still_full = Vec::from_iter(given_up.filter(|cs| servers.is_exhausted(cx, *cs)));
         self.waiting.chunks().contains(&chunk)
             || needs_absent.is_some_and(|count| count == absent_members(cx, servers, chunk))
-            || would_stall(cx, servers, chunk, None)
+            || would_stall(cx, servers, chunk, &still_full)
     }
 
     /// Parks up to `limit` of the file's takeovers that cannot finish. Returns how many it has looked at.
@@ -149,7 +166,7 @@ impl Takeovers {
         let mut examined = 0;
         for chunk in Vec::from_iter(self.stopped.blocking.of_file(ino).take(limit)) {
             examined += 1;
-            let stop = self.stopped.stops[&chunk];
+            let stop = &self.stopped.stops[&chunk];
             let has_readers = |record: ChunkRecord| !fences.allow_growth(&record.view, record.min, cx.now);
             if stop.fences_started != Some(fences.started()) {
                 self.remove_stopped(chunk);
@@ -181,13 +198,16 @@ impl Takeovers {
         self.stopped.remove(chunk);
     }
 
-    /// Starts the stopped takeovers that are due again. Those of a file in use wait until they can finish.
+    /// Starts the stopped takeovers that are due again. Those of a file in use wait until they can finish, and so do those that
+    /// would copy to a full server again.
     pub(super) fn retry_stopped(&mut self, cx: &Context, servers: &ChunkServers, leases: &mut Leases) {
         let alive = servers.ids().filter(|cs| !servers.is_dead(cx, *cs)).collect();
         let mut due = self.waiting.release(cx, servers);
         for (ino, chunk) in self.stalled.release(cx.now, alive) {
             let is_in_use = leases.has_holders(ino) || leases.first_waiter(ino).is_some();
-            if self.is_parked(chunk) && is_in_use && self.is_futile(cx, servers, chunk) {
+            let is_costly = self.is_parked(chunk) && is_in_use
+                || self.stopped.stops.get(&chunk).is_some_and(|stop| !stop.given_up.is_empty());
+            if is_costly && self.is_futile(cx, servers, chunk) {
                 self.stalled.insert(ino, chunk, self.stopped.stops[&chunk].needs_absent.is_some());
             } else {
                 due.push((ino, chunk));

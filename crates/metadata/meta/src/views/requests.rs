@@ -168,7 +168,7 @@ impl ViewHandler<'_> {
         };
         let is_unheard = self.servers.get(member.cs).is_none_or(|server| server.last_seen <= since);
         let silent = is_unheard.then_some(member.cs);
-        if !proof && !may_drop && !lost && would_stall(self.cx, self.servers, chunk, silent) {
+        if !proof && !may_drop && !lost && would_stall(self.cx, self.servers, chunk, silent.as_slice()) {
             // The holder can still read the chunk's acknowledged data, and use the other chunks.
             coverage_point!("views.no-replacement");
             return self.leases.note_blocked(self.cx, ino, by);
