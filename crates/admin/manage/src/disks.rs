@@ -5,10 +5,11 @@ mod removal;
 
 use crate::jobs::JobReport;
 use crate::servers::CsId;
-use crate::{Cluster, ErrorKind, Result};
+use crate::{Cluster, Result};
 use session::disks::requests::{Action, Reply, Request};
 use session::disks::{self, Cache};
 use session::link::Link;
+use session::records::requests::{self, Outcome};
 use session::{bail_as, error_as};
 use std::collections::BTreeMap;
 use std::mem::replace;
@@ -21,12 +22,8 @@ pub use removal::{NewDisk, is_removable};
 pub use session::disks::requests::Candidate;
 pub use session::disks::{Device, Health, Record};
 
-/// How long a host may take to begin a request, and to finish it.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long replicas may be without a place before a removal warns.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The disk of one chunk server.
 #[derive(Clone, Debug)]
@@ -173,27 +170,23 @@ impl Disks<'_> {
         self.0.require_server_key()?;
         self.0.with_link(|link| {
             let disk = find(link, cs)?;
-            let (request, started) = (Request::submit(link, cs, action)?, Instant::now());
-            let result = loop {
-                match request.reply(link)? {
-                    None if started.elapsed() > CLAIM_TIMEOUT && request.claim(link)? => {
-                        break Err(ErrorKind::Busy.error(format!(
-                            "the disk monitor on host {} does not respond, so nothing was changed; run `pstorage disk \
-                             replace {cs} PATH` on that host",
-                            disk.host()
-                        )));
-                    }
-                    None | Some(Reply::Running) if started.elapsed() > REPLY_TIMEOUT => {
-                        bail_as!(TimedOut, "host {} has not finished; see `pstorage disk list`", disk.host())
-                    }
-                    None | Some(Reply::Running) => link.sleep(POLL_INTERVAL)?,
-                    Some(Reply::Failed(why)) => break Err(error_as!(InvalidInput, "host {}: {why}", disk.host())),
-                    Some(reply) => break Ok(reply),
-                }
-            };
-            request.delete(link).and(result)
+            let host = disk.host();
+            match requests::ask(link, &cs.to_string(), action)? {
+                Outcome::Replied(Reply::Failed(why)) => bail_as!(InvalidInput, "host {host}: {why}"),
+                Outcome::Replied(reply) => Ok(reply),
+                Outcome::Withdrawn => bail_as!(
+                    Busy,
+                    "the disk monitor on host {host} does not respond, so nothing was changed; run `pstorage disk replace \
+                     {cs} PATH` on that host"
+                ),
+                Outcome::Unfinished => Err(unfinished(host)),
+            }
         })
     }
+}
+
+fn unfinished(host: &str) -> anyhow::Error {
+    error_as!(TimedOut, "host {host} has not finished; see `pstorage disk list`")
 }
 
 fn unexpected(reply: &impl std::fmt::Debug) -> crate::Error {

@@ -89,7 +89,11 @@ mod tests {
 
     #[test]
     fn the_stored_form_is_unchanged() {
-        let json = r#"{"requested":{"digest":[1,2]}}"#;
-        session::records::assert_stored_form::<Dissolution>("/.hosts/host1", "system.pstorage.dissolve", json);
+        for json in [
+            r#"{"requested":{"digest":[1,2]}}"#,
+            r#"{"prepared":{"address":"127.0.0.1:2600","plan":{"destroys":["a"],"uses":["b"]}}}"#,
+        ] {
+            session::records::assert_stored_form::<Dissolution>("/.hosts/host1", "system.pstorage.dissolve", json);
+        }
     }
 }

@@ -1,4 +1,6 @@
 //! Stores a request to a host manager, or its answer, as JSON in an extended attribute.
+//!
+//! Dissolving and port checks have released this form. A new request uses [`session::records::requests`].
 
 use anyhow::Result;
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! Whether a schedule's backups are on time, and why not.
 
-use crate::timing::credible;
+use crate::timing::TURNS;
 use crate::{Attempt, Failure, Schedule};
 
 /// A run of a schedule with a short interval may take at least this long.
@@ -40,7 +40,7 @@ impl Schedule {
     /// Returns the time after which the backups are overdue.
     pub fn deadline(&self, now: u64) -> u64 {
         let known = self.runs.complete.into_iter().chain([self.definition.since]);
-        let newest = known.filter_map(|time| credible(time, now)).max().unwrap_or(now);
+        let newest = known.filter_map(|time| TURNS.credible(time, now)).max().unwrap_or(now);
         let interval = self.definition.interval;
         newest.saturating_add(interval).saturating_add(interval.max(GRACE_MIN))
     }
@@ -56,7 +56,7 @@ impl Schedule {
             return Health::Overdue(Cause::Held);
         }
         let Some(due) = self.due_time(now) else { return Health::Paused };
-        let due = due.max(credible(self.definition.since, now).unwrap_or(0));
+        let due = due.max(TURNS.credible(self.definition.since, now).unwrap_or(0));
         // A run that takes longer than the interval is due again before it ends.
         let idle_since = self.runs.last.as_ref().and_then(|attempt| attempt.ended).unwrap_or(0).max(due);
         let is_abandoned = !self.is_running && now > idle_since.saturating_add(START_TIMEOUT);

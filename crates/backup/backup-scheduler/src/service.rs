@@ -5,24 +5,21 @@ use crate::run;
 use crate::store::Listing;
 use crate::target_copies::TargetCopies;
 use crate::work::OpenTarget;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use backup_schedule::{Definition, Schedule};
 use backup_volumes::VolumeSource;
-use session::leader::{Leader, require_server_key};
+use service_loop::{Service, Workers};
+use session::leader::Leader;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-const TICK: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while the cluster has no schedules, or cannot be reached.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Bounds the memory. Other hosts run the other schedules.
 const RUNS_MAX: usize = 2;
-/// A run that is waiting for its target or the cluster is not waited for longer. Another host continues it.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Host {
     /// The name of this host's node.
@@ -32,105 +29,88 @@ pub struct Host {
     pub save_metadata: Box<dyn Fn(&Path) -> Result<()> + Send + Sync>,
 }
 
-/// What this host has of a schedule.
+/// What this host keeps of a schedule between its runs.
 struct Slot {
     control: Arc<Control>,
-    target: Option<OpenTarget>,
-    /// The thread, and the definition under which it was started.
-    run: Option<(JoinHandle<Option<OpenTarget>>, Definition)>,
+    /// A run takes it out, so that a run that panics leaves none.
+    target: Mutex<Option<OpenTarget>>,
+}
+
+impl Slot {
+    fn new(schedule: &str) -> Slot {
+        Slot { control: Arc::new(Control::new(schedule)), target: Mutex::default() }
+    }
+
+    fn target(&self) -> MutexGuard<'_, Option<OpenTarget>> {
+        self.target.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn run(&self, host: &Host, schedule: &str) -> Result<()> {
+        let mut target = self.target().take();
+        let result = run::try_run(host, schedule, &self.control, &mut target);
+        *self.target() = target;
+        result
+    }
 }
 
 struct Scheduler {
     host: Arc<Host>,
-    leader: Option<Leader>,
-    slots: BTreeMap<String, Slot>,
+    slots: BTreeMap<String, Arc<Slot>>,
     copies: TargetCopies,
 }
 
 /// Runs schedules until `should_stop`. It waits for the cluster, and for a server key, as long as that takes.
 pub fn serve(host: Host, should_stop: impl Fn() -> bool) {
     tracing::info!("running the backup schedules of the cluster as node {}", host.name);
-    let mut scheduler =
-        Scheduler { host: Arc::new(host), leader: None, slots: BTreeMap::new(), copies: TargetCopies::default() };
-    let (mut next_poll, mut last_error) = (Instant::now(), None);
-    while !should_stop() {
-        if Instant::now() >= next_poll {
-            let result = scheduler.poll();
-            next_poll = Instant::now() + if matches!(result, Ok(true)) { POLL_INTERVAL } else { IDLE_INTERVAL };
-            let error = result.err().map(|e| format!("{e:#}"));
-            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-                tracing::warn!("cannot run backup schedules, and will keep trying: {error}");
-            }
-            last_error = error;
-        }
-        std::thread::sleep(TICK);
-    }
-    scheduler.slots.values().for_each(|slot| slot.control.cancel());
-    let started = Instant::now();
-    while scheduler.collect_finished() > 0 && started.elapsed() < STOP_TIMEOUT {
-        std::thread::sleep(TICK);
-    }
+    let host = Arc::new(host);
+    let scheduler = Scheduler { host: host.clone(), slots: BTreeMap::new(), copies: TargetCopies::default() };
+    service_loop::run(&host.source.at, scheduler, should_stop);
 }
 
-impl Scheduler {
-    /// Returns whether the cluster has any schedule.
-    fn poll(&mut self) -> Result<bool> {
-        let mut running = self.collect_finished();
-        let at = &self.host.source.at;
-        require_server_key(at.name()?)?;
-        let mut leader = self.leader.take().map_or_else(|| Leader::open(at), Ok)?;
-        let listing = Listing::read(&mut leader)?;
-        self.copies.poll(at, &mut leader);
-        self.leader = Some(leader);
+impl Service for Scheduler {
+    /// The definition under which the run was started.
+    type Run = Definition;
+
+    const FAILURE: &str = "cannot run backup schedules, and will keep trying";
+    const NOUN: &str = "schedule";
+    const RETRY_DELAY: Duration = IDLE_INTERVAL;
+    const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+    const POLLS_AFTER_RUN: bool = false;
+
+    fn poll(&mut self, leader: &mut Leader, workers: &mut Workers<Definition>) -> Result<Duration> {
+        let listing = Listing::read(leader)?;
+        self.copies.poll(&self.host.source.at, leader);
 
         for (name, slot) in &self.slots {
-            if slot.run.as_ref().is_some_and(|(_, started)| is_outdated(&listing, name, started)) {
+            if workers.get(name).is_some_and(|started| is_outdated(&listing, name, started)) {
                 slot.control.cancel();
             }
             slot.control.set_next_due(is_next_run_due(&listing, name));
         }
-        self.slots.retain(|name, slot| slot.run.is_some() || listing.find(name).is_some());
+        self.slots.retain(|name, _| workers.get(name).is_some() || listing.find(name).is_some());
 
         for schedule in due_on(&self.host.name, &listing) {
-            if running < RUNS_MAX && self.start(schedule)? {
-                running += 1;
+            if workers.count() < RUNS_MAX && workers.get(&schedule.name).is_none() {
+                self.start(schedule, workers)?;
             }
         }
-        Ok(!listing.schedules.is_empty())
+        Ok(if listing.schedules.is_empty() { IDLE_INTERVAL } else { POLL_INTERVAL })
     }
 
-    /// Returns false if the schedule's previous thread has not ended yet.
-    fn start(&mut self, schedule: &Schedule) -> Result<bool> {
-        let new = || Slot { control: Arc::new(Control::new(&schedule.name)), target: None, run: None };
-        let slot = self.slots.entry(schedule.name.clone()).or_insert_with(new);
-        if slot.run.is_some() {
-            return Ok(false);
+    fn cancel(&mut self) {
+        for slot in self.slots.values() {
+            slot.control.cancel();
         }
+    }
+}
+
+impl Scheduler {
+    fn start(&mut self, schedule: &Schedule, workers: &mut Workers<Definition>) -> Result<()> {
+        let name = schedule.name.clone();
+        let slot = self.slots.entry(name.clone()).or_insert_with(|| Arc::new(Slot::new(&name))).clone();
         slot.control.reset();
-        let (host, control, mut target) = (self.host.clone(), slot.control.clone(), slot.target.take());
-        let (name, definition) = (schedule.name.clone(), schedule.definition.clone());
-        let work = move || {
-            if let Err(e) = run::try_run(&host, &name, &control, &mut target) {
-                tracing::warn!("schedule {name}: {e:#}");
-                // The cluster has no record of this failure, so nothing else delays the next attempt.
-                std::thread::sleep(IDLE_INTERVAL);
-            }
-            target
-        };
-        let thread =
-            std::thread::Builder::new().name("schedule".into()).spawn(work).context("failed to start a thread")?;
-        slot.run = Some((thread, definition));
-        Ok(true)
-    }
-
-    /// Returns the number of runs that continue.
-    fn collect_finished(&mut self) -> usize {
-        for slot in self.slots.values_mut() {
-            if let Some((thread, _)) = slot.run.take_if(|(thread, _)| thread.is_finished()) {
-                slot.target = thread.join().ok().flatten();
-            }
-        }
-        self.slots.values().filter(|slot| slot.run.is_some()).count()
+        let host = self.host.clone();
+        workers.start(&schedule.name, schedule.definition.clone(), move || slot.run(&host, &name))
     }
 }
 

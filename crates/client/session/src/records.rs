@@ -5,6 +5,7 @@
 
 mod envelope;
 mod listing;
+pub mod requests;
 mod watcher;
 
 pub use envelope::Envelope;

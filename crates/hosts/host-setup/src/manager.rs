@@ -15,6 +15,7 @@ use lifecycle::{logging, notify};
 use manage::Cluster;
 use manage::dissolution::Dissolutions;
 use manage::hosts::{FailureDomains, Record, RecordState, Watcher, replicas};
+use service_loop::Warnings;
 use session::cluster::ClusterSpec;
 use session::observer::Unattended;
 use std::path::Path;
@@ -66,15 +67,12 @@ pub fn run(at: &ClusterSpec, config: &HostConfig, program: &Path, supervises: bo
     }
     crate::disk::unlock::retry_in_background(program);
     let mut manager = Manager::new(&at, config, program);
-    let mut last_error = String::new();
+    let warnings = Warnings::default();
     loop {
-        match manager.tick() {
-            Ok(RecordState::Stopping) => break,
-            Ok(_) => last_error.clear(),
-            Err(e) => {
-                if std::mem::replace(&mut last_error, format!("{e:#}")) != last_error {
-                    tracing::warn!("{last_error}");
-                }
+        match warnings.report("cannot manage this host, and will keep trying", manager.tick()) {
+            Some(RecordState::Stopping) => break,
+            Some(_) => {}
+            None => {
                 manager.watcher.take_if(|watcher| watcher.has_changed().is_err());
                 std::thread::sleep(ERROR_DELAY);
             }

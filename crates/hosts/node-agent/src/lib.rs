@@ -6,6 +6,7 @@ mod metrics;
 mod placement;
 mod process;
 mod services;
+mod table;
 
 pub use process::{Options, run};
 pub use services::base_command;

@@ -2,6 +2,7 @@
 
 use crate::metrics::AgentRole;
 use crate::services::NodeServices;
+use crate::table;
 use agent::{Agent, AgentConfig, AgentRules, Clearance};
 use agentd::Server;
 use agentd::signals::{self, Caught};
@@ -29,6 +30,7 @@ const TURN_LIMIT: Duration = Duration::from_millis(250);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How an agent runs.
+#[derive(Default)]
 pub struct Options {
     /// Where other nodes reach this one's services. If empty, the addresses that lead to the metadata servers.
     pub addresses: Vec<IpAddr>,
@@ -80,16 +82,8 @@ pub fn run(at: &ClusterSpec, a: &Options) -> Result<()> {
     let incarnation = keys::client_id(cluster)?;
     let Some(found) = find_cluster(at, incarnation, &stop)? else { return Ok(()) };
     let identity = identity(cluster, name, &a.addresses, &found)?;
-    let manager = ["ha-manager"].into_iter().chain(a.simulated.then_some("--simulated")).map(Into::into);
-    let is_witness = session::location::is_witness();
-    let services = NodeServices::start(
-        at,
-        &identity.name,
-        (!a.no_ha && !is_witness).then(|| manager.collect()),
-        !a.no_disk_monitor && !a.simulated,
-        !a.no_backups && !is_witness,
-        !a.no_mirroring && !is_witness,
-    )?;
+    let table = table::for_node(a, session::location::is_witness());
+    let services = NodeServices::start(at, &identity.name, table)?;
     let mut leftovers = ha_exec::Leftovers::new(cluster, &identity.name)?;
     let handover = ha_exec::Handover::new(cluster, &identity.name, incarnation)?;
     let mds = found.mds.iter().map(|(id, _)| *id).collect();

@@ -4,12 +4,13 @@
 //! heartbeats must not wait. The agent has a storage session only while it reads a configuration that has changed.
 
 use crate::placement::Placement;
+use crate::table::{HA_MANAGER, Source};
 use agentd::{Services, Supervisor};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use lifecycle::notify;
 use session::cluster::ClusterSpec;
-use session::leader::{Leader, require_server_key, unexpected};
+use session::leader::{Leader, unexpected};
 use session::link::Link;
 use std::ffi::OsString;
 use std::process::Command;
@@ -20,21 +21,6 @@ use wire::coordination::query::{Answer, Query};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(100);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
-const HA_MANAGER: &str = "HA manager";
-
-/// A kind of service.
-struct Source {
-    /// The directory below the root whose files configure it.
-    directory: &'static str,
-    /// Returns the `pstorage` commands that a node should run. Each must accept `--exit-with-parent`. A service without
-    /// arguments has an unreadable configuration, and stays as it is.
-    read: fn(&mut Link, node: &str) -> Result<Services>,
-}
-
-const SOURCES: &[Source] = &[
-    Source { directory: iscsi_cluster::store::DIRECTORY, read: iscsi_cluster::portals::services },
-    Source { directory: csnap_engine::registry::SERVICES_DIRECTORY, read: csnapd::services },
-];
 
 /// The services that are wanted now, or `None` once the agent is stopping.
 type Update = Option<Services>;
@@ -42,26 +28,23 @@ type Update = Option<Services>;
 pub struct NodeServices(Sender<Update>);
 
 impl NodeServices {
-    /// `ha_manager` is the command to run once the cluster has an HA configuration. With `monitors_disks`, the disk monitor runs
-    /// on a storage host. With `runs_backups`, the backup scheduler runs once schedules or the dashboard need it.
-    /// With `runs_mirrors`, the mirror service runs once the cluster has a mirror peer.
-    pub fn start(
-        at: &ClusterSpec,
-        node: &str,
-        ha_manager: Option<Vec<OsString>>,
-        monitors_disks: bool,
-        runs_backups: bool,
-        runs_mirrors: bool,
-    ) -> Result<NodeServices> {
+    pub fn start(at: &ClusterSpec, node: &str, table: Vec<Source>) -> Result<NodeServices> {
         let (sender, updates) = channel();
         let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
-        let (own, node, updater) = (at.clone(), node.to_owned(), sender.clone());
+        let mut follower = Follower {
+            at: at.clone(),
+            node: node.into(),
+            leader: None,
+            kinds: table.into_iter().map(|source| Kind { source, version: None, services: Services::new() }).collect(),
+            placement: Placement::default(),
+            wanted: Services::new(),
+            updates: sender.clone(),
+        };
+        let failure = "cannot read the node's services, and will keep trying";
+        let follow = move || service_loop::repeat(failure, POLL_INTERVAL, POLL_INTERVAL, || follower.poll());
         let thread = |name: &str| std::thread::Builder::new().name(name.into());
-        let started = thread("supervisor").spawn(move || supervise(own, &updates));
-        let started = started.and_then(|_| {
-            thread("configuration")
-                .spawn(move || follow(&at, &node, ha_manager, monitors_disks, runs_backups, runs_mirrors, &updater))
-        });
+        let started = thread("supervisor").spawn(move || supervise(at, &updates));
+        let started = started.and_then(|_| thread("configuration").spawn(follow));
         started.context("failed to start a thread")?;
         Ok(NodeServices(sender))
     }
@@ -107,100 +90,80 @@ fn supervise(at: ClusterSpec, updates: &Receiver<Update>) {
     }
 }
 
-fn follow(
-    at: &ClusterSpec,
-    node: &str,
-    mut ha_manager: Option<Vec<OsString>>,
-    mut monitors_disks: bool,
-    mut runs_backups: bool,
-    mut runs_mirrors: bool,
-    updates: &Sender<Update>,
-) {
-    let mut known: Vec<(Option<u64>, Services)> = SOURCES.iter().map(|_| Default::default()).collect();
-    let (mut leader, mut has_failed) = (None, false);
-    let (mut placement, mut wanted) = (Placement::default(), Services::new());
-    loop {
-        let result = SOURCES.iter().zip(&mut known).try_for_each(|(source, known)| {
-            let leader = match &mut leader {
-                Some(leader) => leader,
-                none => none.insert(Leader::open(at)?),
-            };
-            // The agent itself reports a cluster that is down or too old.
-            let Ok(answer) = leader.query(&Query::DirectoryVersion { name: source.directory.into() }) else {
-                return Ok(());
-            };
-            let Answer::Version(version) = answer else { return Err(unexpected(&answer)) };
-            if version == known.0 {
-                return Ok(());
+/// A kind of service, and the processes that it wants on this node.
+struct Kind {
+    source: Source,
+    /// The version of the directory that has been read.
+    version: Option<u64>,
+    services: Services,
+}
+
+impl Kind {
+    fn update(&mut self, at: &ClusterSpec, node: &str, leader: Option<&mut Leader>) -> Result<()> {
+        match &self.source {
+            Source::Process { name, arguments, need } => {
+                if self.services.is_empty() && need.is_met(at, leader) {
+                    self.services.insert((*name).into(), arguments.iter().map(OsString::from).collect());
+                }
             }
-            let services = (source.read)(&mut Link::open(at, SESSION_TIMEOUT)?, node)?.into_iter();
-            let or_previous = |(name, arguments): (String, Vec<_>)| match arguments.is_empty() {
-                true => known.1.remove_entry(&name),
-                false => Some((name, arguments)),
-            };
-            *known = (version, services.filter_map(or_previous).collect());
-            Ok(())
-        });
-        let is_wanted = |_: &mut _| leader.as_mut().is_some_and(|leader| needs_ha_manager(at, leader));
-        let manager = ha_manager.take_if(is_wanted);
-        known.extend(manager.map(|command| (None, Services::from([(HA_MANAGER.into(), command)]))));
-        if monitors_disks && (has_added_disks(at) || has_joined_for_storage(at)) {
-            monitors_disks = false;
-            known.push((None, Services::from([("disk monitor".into(), vec!["disk".into(), "monitor".into()])])));
+            Source::Directory { name, read } => {
+                let query = Query::DirectoryVersion { name: (*name).into() };
+                // The agent itself reports a cluster that is down or too old.
+                let Some(Ok(answer)) = leader.map(|leader| leader.query(&query)) else { return Ok(()) };
+                let Answer::Version(version) = answer else { return Err(unexpected(&answer)) };
+                if version == self.version {
+                    return Ok(());
+                }
+                let services = read(&mut Link::open(at, SESSION_TIMEOUT)?, node)?;
+                let mut previous = std::mem::take(&mut self.services);
+                for (name, arguments) in services {
+                    let entry =
+                        if arguments.is_empty() { previous.remove_entry(&name) } else { Some((name, arguments)) };
+                    self.services.extend(entry);
+                }
+                self.version = version;
+            }
         }
-        if runs_backups && leader.as_mut().is_some_and(|leader| needs_backup_scheduler(at, leader)) {
-            runs_backups = false;
-            known
-                .push((None, Services::from([("backup scheduler".into(), vec!["backup".into(), "scheduler".into()])])));
-        }
-        if runs_mirrors && leader.as_mut().is_some_and(|leader| needs_mirror_service(at, leader)) {
-            runs_mirrors = false;
-            known.push((None, Services::from([("mirror service".into(), vec!["mirror".into(), "service".into()])])));
-        }
-        let mut services: Services = known.iter().flat_map(|(_, services)| services.clone()).collect();
-        if leader.as_mut().is_none_or(|leader| placement.select(leader, node, &mut services).is_err()) {
-            // The snapshot servers stay where they are until the leader answers.
-            services.retain(|name, arguments| csnapd::group_of(arguments).is_none() || wanted.contains_key(name));
-        }
-        if services != wanted {
-            wanted = services;
-            _ = updates.send(Some(wanted.clone()));
-        }
-        if let Some(e) = result.as_ref().err().filter(|_| !has_failed) {
-            tracing::warn!("cannot read the node's services, and will keep trying: {e:#}");
-        }
-        has_failed = result.is_err();
-        std::thread::sleep(POLL_INTERVAL);
+        Ok(())
     }
 }
 
-fn has_added_disks(at: &ClusterSpec) -> bool {
-    daemon::disk_registry::read().is_ok_and(|all| all.iter().any(|disk| at.name.as_ref() == Some(&disk.cluster)))
+/// Follows the configuration, and tells the supervisor what is wanted.
+struct Follower {
+    at: ClusterSpec,
+    node: String,
+    leader: Option<Leader>,
+    kinds: Vec<Kind>,
+    placement: Placement,
+    wanted: Services,
+    updates: Sender<Update>,
 }
 
-/// Such a host can get its first disk from the dashboard.
-fn has_joined_for_storage(at: &ClusterSpec) -> bool {
-    session::cluster::config_dirs().iter().any(|dir| dir.join("host.json").exists())
-        && !session::location::is_witness()
-        && at.name().and_then(require_server_key).is_ok()
-}
+impl Follower {
+    /// Returns the first failure, which does not hold up the other kinds of service.
+    fn poll(&mut self) -> Result<()> {
+        let mut result = self.connect();
+        for kind in &mut self.kinds {
+            let updated = kind.update(&self.at, &self.node, self.leader.as_mut());
+            result = result.and(updated);
+        }
+        let mut services: Services = self.kinds.iter().flat_map(|kind| kind.services.clone()).collect();
+        let leader = self.leader.as_mut();
+        if leader.is_none_or(|leader| self.placement.select(leader, &self.node, &mut services).is_err()) {
+            // The snapshot servers stay where they are until the leader answers.
+            services.retain(|name, arguments| csnapd::group_of(arguments).is_none() || self.wanted.contains_key(name));
+        }
+        if services != self.wanted {
+            self.wanted = services;
+            _ = self.updates.send(Some(self.wanted.clone()));
+        }
+        result
+    }
 
-fn needs_backup_scheduler(at: &ClusterSpec, leader: &mut Leader) -> bool {
-    at.name().and_then(require_server_key).is_ok()
-        && (leader.backup_schedules().is_ok_and(|all| !all.schedules.is_empty()) || may_need_backup_proxy(leader))
-}
-
-/// A dashboard that runs as the service user reaches a directory target only through the scheduler.
-fn may_need_backup_proxy(leader: &mut Leader) -> bool {
-    let query = Query::DirectoryVersion { name: wire::volume::backups::BACKUP_TARGETS_DIRECTORY.into() };
-    session::service_user::Account::service().is_some() && matches!(leader.query(&query), Ok(Answer::Version(Some(_))))
-}
-
-fn needs_mirror_service(at: &ClusterSpec, leader: &mut Leader) -> bool {
-    at.name().and_then(require_server_key).is_ok() && leader.mirror_summary().is_ok_and(|summary| summary.has_peers)
-}
-
-/// Whether this host is to run a manager. A configuration is never deleted, so the answer stays true.
-fn needs_ha_manager(at: &ClusterSpec, leader: &mut Leader) -> bool {
-    at.name().and_then(require_server_key).is_ok() && leader.has_ha_configuration().unwrap_or(false)
+    fn connect(&mut self) -> Result<()> {
+        if self.leader.is_none() {
+            self.leader = Some(Leader::open(&self.at)?);
+        }
+        Ok(())
+    }
 }

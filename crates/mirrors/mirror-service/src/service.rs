@@ -7,8 +7,9 @@ use crate::store::{self, Listing};
 use crate::{Local, incoming};
 use anyhow::{Context, Result};
 use mirror::{Side, Status};
+use service_loop::{Service, Warnings, Workers};
 use session::cluster::ClusterSpec;
-use session::leader::{Leader, require_server_key};
+use session::leader::Leader;
 use session::link::{CONNECT_TIMEOUT, Link, with_link};
 use session::observer::Observer;
 use std::collections::BTreeMap;
@@ -16,23 +17,20 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use volume_admin::Engines;
 use volume_admin::volumes::RELEASE_TIMEOUT;
 use wire::coordination::query::{Answer, Query};
 use wire::volume::mirrors::PEERS_DIRECTORY;
 
-const TICK: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const FAILURE_DELAY: Duration = Duration::from_secs(5);
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(5);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// These limits bound the memory. First copies get only half of the senders, so that they cannot delay all other mirrors.
 const SENDERS_MAX: usize = 8;
 const RECEIVERS_MAX: usize = 32;
 const HANDSHAKES_MAX: usize = 128;
 const HANDSHAKES_PER_ADDRESS: usize = 32;
-const WARNINGS_MAX: usize = 2048;
 /// A command can use a new peer before this host has polled the peers again, so a connection from an unknown one waits this long.
 const NEW_PEER_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(4);
 
@@ -86,15 +84,12 @@ struct Shared {
     peers: KnownPeers,
     handshakes: Handshakes,
     receivers: AtomicUsize,
-    /// The last warning about each subject, which is not repeated.
-    warnings: Mutex<BTreeMap<String, String>>,
+    warnings: Warnings,
 }
 
 impl Observer for Shared {
     fn warn(&self, text: &str) {
-        if self.remember_warning(text, "") {
-            tracing::warn!("{}", terminal::escape::text(text));
-        }
+        self.warnings.warn_once(text);
     }
 
     fn is_cancelled(&self) -> bool {
@@ -106,8 +101,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
-    std::thread::Builder::new().name(name.into()).spawn(work).context("failed to start a thread")
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
+    std::thread::Builder::new().name(name.into()).spawn(work).map(drop).context("failed to start a thread")
 }
 
 impl Shared {
@@ -122,19 +117,9 @@ impl Shared {
         })
     }
 
-    /// Returns whether the warning differs from the last one about its subject.
-    fn remember_warning(&self, subject: &str, text: &str) -> bool {
-        let mut warnings = lock(&self.warnings);
-        if warnings.len() >= WARNINGS_MAX {
-            warnings.clear();
-        }
-        warnings.insert(subject.into(), text.into()).as_deref() != Some(text)
-    }
-
     fn log(&self, subject: &str, result: Result<()>) {
-        let Err(text) = result.map_err(|e| format!("{e:#}")) else { return drop(lock(&self.warnings).remove(subject)) };
-        if self.remember_warning(subject, &text) && !self.is_cancelled() {
-            tracing::warn!("{subject}: {}", terminal::escape::text(&text));
+        if !self.is_cancelled() {
+            self.warnings.report(subject, result);
         }
     }
 
@@ -154,7 +139,7 @@ impl Shared {
                 }
                 // The sender tries another host.
                 Ok(_) => {}
-                Err(_) => std::thread::sleep(TICK),
+                Err(_) => std::thread::sleep(ACCEPT_RETRY_DELAY),
             }
         }
     }
@@ -176,7 +161,7 @@ impl Shared {
     }
 
     /// Runs a mirror, unless another host is running it or just has.
-    fn send(&self, name: &str, subject: &str) -> Result<()> {
+    fn send(&self, name: &str) -> Result<()> {
         let mut link = Link::open(&self.at, CONNECT_TIMEOUT)?;
         let Some(ino) = store::find(&mut link, name)? else { return Ok(()) };
         if !store::try_lock(&mut link, ino, RELEASE_TIMEOUT)? {
@@ -184,25 +169,22 @@ impl Shared {
         }
         let mut side = ClusterSite::load(self.local(), link, name, ino)?;
         if side.site.status().due_since(&self.host).is_some() {
-            self.log(subject, ClusterSite::record(&mut side, Side::advance));
+            self.log(&format!("mirror {name}"), ClusterSite::record(&mut side, Side::advance));
         }
         side.site.close()
     }
 }
 
 struct Run {
-    thread: JoinHandle<()>,
     is_first_copy: bool,
 }
 
-struct Service {
+struct MirrorService {
     shared: Arc<Shared>,
     address: Option<SocketAddr>,
     /// When to try to listen. `None` once that has succeeded.
     listen_at: Option<Instant>,
-    leader: Option<Leader>,
     peers_version: Option<u64>,
-    runs: BTreeMap<String, Run>,
 }
 
 /// Sends and receives until `should_stop`. Without `address`, it listens on all addresses, at the port of the setting `mirror.port`.
@@ -212,65 +194,66 @@ pub fn serve(
     address: Option<SocketAddr>,
     should_stop: impl Fn() -> bool,
 ) -> Result<()> {
-    let (is_stopping, peers, handshakes, receivers, warnings) = Default::default();
-    let host = session::node::name(at)?;
-    let shared =
-        Arc::new(Shared { engines, at: at.clone(), host, is_stopping, peers, handshakes, receivers, warnings });
-    let mut next_poll = Instant::now();
-    let mut service = Service {
-        shared: shared.clone(),
-        address,
-        listen_at: Some(next_poll),
-        leader: None,
-        peers_version: None,
-        runs: BTreeMap::new(),
-    };
-    while !should_stop() {
-        if service.collect_finished() || Instant::now() >= next_poll {
-            let result = service.poll();
-            IS_CUT_OFF.store(result.is_err(), Relaxed);
-            shared.log("cannot run mirrors, and will keep trying", result);
-            next_poll = Instant::now() + POLL_INTERVAL;
-        }
-        std::thread::sleep(TICK);
-    }
-    shared.is_stopping.store(true, Relaxed);
-    let started = Instant::now();
-    while service.runs.len() + shared.receivers.load(Relaxed) > 0 && started.elapsed() < STOP_TIMEOUT {
-        std::thread::sleep(TICK);
-        service.collect_finished();
-    }
+    let shared = Arc::new(Shared {
+        engines,
+        at: at.clone(),
+        host: session::node::name(at)?,
+        is_stopping: AtomicBool::new(false),
+        peers: KnownPeers::default(),
+        handshakes: Handshakes::default(),
+        receivers: AtomicUsize::new(0),
+        warnings: Warnings::default(),
+    });
+    let service = MirrorService { shared, address, listen_at: Some(Instant::now()), peers_version: None };
+    service_loop::run(at, service, should_stop);
     Ok(())
 }
 
-impl Service {
-    /// Returns whether a run has ended.
-    fn collect_finished(&mut self) -> bool {
-        self.runs.extract_if(.., |_, run| run.thread.is_finished()).count() > 0
-    }
+impl Service for MirrorService {
+    type Run = Run;
 
-    fn poll(&mut self) -> Result<()> {
-        let shared = self.shared.clone();
-        require_server_key(shared.at.name()?)?;
-        let mut leader = self.leader.take().map_or_else(|| Leader::open(&shared.at), Ok)?;
+    const FAILURE: &str = "cannot run mirrors, and will keep trying";
+    const NOUN: &str = "mirror";
+    const RETRY_DELAY: Duration = POLL_INTERVAL;
+    const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+    const POLLS_AFTER_RUN: bool = true;
+
+    fn poll(&mut self, leader: &mut Leader, workers: &mut Workers<Run>) -> Result<Duration> {
+        let shared = &*self.shared;
         if let Answer::Version(version) = leader.query(&Query::DirectoryVersion { name: PEERS_DIRECTORY.into() })?
             && version != self.peers_version
         {
-            shared.peers.replace(shared.query(|link| peers::list(link, &*shared))?);
+            shared.peers.replace(shared.query(|link| peers::list(link, shared))?);
             self.peers_version = version;
         }
         if self.listen_at.is_some_and(|time| time <= Instant::now()) {
             let result = self.listen();
-            self.listen_at = result.is_err().then(|| Instant::now() + FAILURE_DELAY);
+            self.listen_at = result.is_err().then(|| Instant::now() + LISTEN_RETRY_DELAY);
             shared.log("cannot receive", result);
         }
-        let idle = Listing::read(&mut leader)?.mirrors.into_iter().filter(|status| !status.is_running);
-        self.leader = Some(leader);
+        let idle = Listing::read(leader)?.mirrors.into_iter().filter(|status| !status.is_running);
         let mut due = Vec::from_iter(idle.filter_map(|status| Some((status.due_since(&shared.host)?, status))));
         due.sort_by_key(|(time, _)| *time);
-        due.into_iter().try_for_each(|(_, status)| self.start(status))
+        for (_, status) in due {
+            self.start(&status, workers)?;
+        }
+        Ok(POLL_INTERVAL)
     }
 
+    fn cancel(&mut self) {
+        self.shared.is_stopping.store(true, Relaxed);
+    }
+
+    fn on_polled(&mut self, has_succeeded: bool) {
+        IS_CUT_OFF.store(!has_succeeded, Relaxed);
+    }
+
+    fn has_other_work(&self) -> bool {
+        self.shared.receivers.load(Relaxed) > 0
+    }
+}
+
+impl MirrorService {
     fn listen(&self) -> Result<()> {
         let addresses = match self.address {
             Some(address) => vec![address],
@@ -283,25 +266,18 @@ impl Service {
             .with_context(|| format!("cannot listen on {} (see the setting `mirror.port`)", addresses[0]))?;
         tracing::info!("the mirror service is listening on {}", listener.local_addr()?);
         let shared = self.shared.clone();
-        spawn("mirror-accept", move || shared.accept_all(&listener)).map(drop)
+        spawn("mirror-accept", move || shared.accept_all(&listener))
     }
 
-    fn start(&mut self, Status { name, mirror, .. }: Status) -> Result<()> {
-        let is_first_copy = mirror.complete.is_none();
-        let first_copies = self.runs.values().filter(|run| run.is_first_copy).count();
-        if self.runs.contains_key(&name) || !has_free_sender(self.runs.len(), first_copies, is_first_copy) {
+    fn start(&self, status: &Status, workers: &mut Workers<Run>) -> Result<()> {
+        let is_first_copy = status.mirror.complete.is_none();
+        let first_copies = workers.runs().filter(|run| run.is_first_copy).count();
+        if !has_free_sender(workers.count(), first_copies, is_first_copy) {
             return Ok(());
         }
-        let (shared, own, subject) = (self.shared.clone(), name.clone(), format!("mirror {name}"));
-        let thread = spawn("mirror-send", move || {
-            if let Err(error) = shared.send(&own, &subject) {
-                shared.log(&subject, Err(error));
-                // The cluster has no record of this failure, so nothing else delays the next attempt.
-                std::thread::sleep(FAILURE_DELAY);
-            }
-        })?;
-        self.runs.insert(name, Run { thread, is_first_copy });
-        Ok(())
+        let shared = self.shared.clone();
+        let name = status.name.clone();
+        workers.start(&status.name, Run { is_first_copy }, move || shared.send(&name))
     }
 }
 
@@ -334,7 +310,7 @@ mod tests {
         assert!(peers.wait_for(id, Duration::ZERO).is_none());
         std::thread::scope(|scope| {
             let connection = scope.spawn(|| peers.wait_for(id, Duration::from_secs(600)));
-            std::thread::sleep(TICK);
+            std::thread::sleep(Duration::from_millis(100));
             peers.replace(vec![peer]);
             assert_eq!(connection.join().unwrap().unwrap().name, "east");
         });

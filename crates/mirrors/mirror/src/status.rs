@@ -2,10 +2,17 @@
 
 use crate::{Mirror, Role};
 use serde::{Deserialize, Serialize};
+use turns::{LastAttempt, Turns};
 
-const RETRY_DELAY: u64 = 10;
-/// Longer than the interval at which the hosts poll, so that they rarely compete for a mirror.
-const HEAD_START: u64 = 3;
+const TURNS: Turns = Turns {
+    head_start: 3,
+    turn_delay: 3,
+    // An attempt names only its own host, so two hosts that cannot reach the peer would alternate without a pause.
+    quick_attempts: 0,
+    first_retry_delay: 10,
+    retry_delay_max: 10,
+    clock_tolerance: 1,
+};
 /// The time that a transfer may take at least, even with a shorter interval.
 const ALLOWANCE_MIN: u64 = 30;
 
@@ -127,22 +134,20 @@ impl Status {
     /// Returns since when a host should have run the mirror, if it is due.
     pub fn due_since(&self, host: &str) -> Option<u64> {
         let Status { mirror, attempt, .. } = self;
-        // A time in the future is from another clock, and must not postpone anything.
-        let after =
-            |time: u64, delay: u64| if time > self.now.saturating_add(1) { 0 } else { time.saturating_add(delay) };
         let interval = mirror.settings.interval;
         let due = match (mirror.role, attempt.ended.filter(|_| attempt.failure.is_some())) {
             _ if self.is_held => return None,
             (Role::Copy, _) => return None,
             (Role::Primary, _) if mirror.is_paused => return None,
-            (_, Some(failed)) => after(failed, RETRY_DELAY.min(interval)),
+            (_, Some(failed)) => TURNS.retry_time(1, failed, failed.saturating_add(interval), self.now),
             (Role::Primary, None) if mirror.pending.is_none() && !attempt.is_due => {
-                mirror.complete.map_or(0, |point| after(point.time, interval))
+                let complete = mirror.complete.and_then(|point| TURNS.credible(point.time, self.now));
+                complete.map_or(0, |time| time.saturating_add(interval))
             }
             _ => 0,
         };
-        // A host that has failed goes last, because it may be the only one that cannot reach the peer.
-        let goes_first = (attempt.host == host) == attempt.failure.is_none();
-        Some(due.saturating_add(if goes_first { 0 } else { HEAD_START })).filter(|time| *time <= self.now)
+        let failed_host = attempt.failure.is_some().then(|| attempt.host.clone());
+        let last = LastAttempt { host: &attempt.host, ended: attempt.ended, failed_hosts: failed_host.as_slice() };
+        Some(TURNS.start_time(host, due, last)).filter(|time| *time <= self.now)
     }
 }

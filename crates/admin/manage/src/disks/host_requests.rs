@@ -1,23 +1,20 @@
 //! Asks the disk monitor of a host about devices that have no chunk server yet.
 //!
-//! A request is a file named `host.NONCE`. A monitor of release 0.3 skips it, because its name starts with no server's id. The
-//! first side to create the reply owns the request, so one that was withdrawn never runs.
+//! These are [requests] with the addressee `host`. A monitor of release 0.3 skips them, because that is no server's id.
 
-use super::{CLAIM_TIMEOUT, Disks, POLL_INTERVAL, REPLY_TIMEOUT};
+use super::Disks;
 use crate::Result;
 use serde::{Deserialize, Serialize};
 use session::link::Link;
-use session::observer::Unattended;
-use session::records::{self, Entry, Envelope, Record};
-use session::{bail_as, ensure_as, error_as};
-use std::time::{Duration, Instant};
-use types::{CsId, InodeId};
+use session::records::requests::{self, Outcome, Question, Request};
+use session::records::{Envelope, Record};
+use session::{bail_as, ensure_as};
+use types::CsId;
 use wire::attributes::{self, Attribute};
 use wire::health::DISK_REQUESTS_DIRECTORY;
-use wire::names::{MetaError, XattrMode};
 
 const VERSION: u32 = 1;
-const NAME_PREFIX: &str = "host.";
+const ADDRESSEE: &str = "host";
 
 /// A block device that the cluster does not use.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -93,74 +90,14 @@ impl Record for Reply {
     const ATTRIBUTE: Attribute = attributes::DISK_REPLY;
 }
 
-#[derive(Clone, Debug)]
-pub struct Request {
-    pub content: Content,
-    /// The time since its last change.
-    pub age: Duration,
-    name: String,
-    ino: InodeId,
+impl Question for Content {
+    type Reply = Reply;
+    const RUNNING: Reply = Reply::Running;
 }
 
-impl Request {
-    fn submit(link: &mut Link, content: Content) -> anyhow::Result<Request> {
-        let name = format!("{NAME_PREFIX}{:016x}", host::random::nonzero_u64()?);
-        let ino = records::create(link, DISK_REQUESTS_DIRECTORY, &name)?;
-        Content::write_as(link, ino, &content, XattrMode::Create)??;
-        Ok(Request { content, age: Duration::ZERO, name, ino })
-    }
-
-    /// Lists the requests for all hosts. One that cannot be read is logged.
-    pub fn list(link: &mut Link) -> anyhow::Result<Vec<Request>> {
-        let mut all = Vec::new();
-        let listing = Content::list_where(link, |name| name.starts_with(NAME_PREFIX))?;
-        for Entry { name, attr, value: content } in listing.warn(&Unattended) {
-            let changed = Duration::from_nanos(attr.ctime.max(0).cast_unsigned());
-            let age = Duration::from_secs(session::disks::unix_seconds()).saturating_sub(changed);
-            all.push(Request { content, age, name, ino: attr.ino });
-        }
-        Ok(all)
-    }
-
-    /// Returns false if the request has been claimed or deleted already.
-    pub fn claim(&self, link: &mut Link) -> anyhow::Result<bool> {
-        match Reply::write_as(link, self.ino, &Reply::Running, XattrMode::Create)? {
-            Ok(()) => Ok(true),
-            Err(MetaError::Exists | MetaError::NotFound) => Ok(false),
-            Err(e) => Err(e.into()),
-        }
-    }
-
-    pub fn set_reply(&self, link: &mut Link, reply: &Reply) -> anyhow::Result<()> {
-        Reply::write(link, self.ino, reply)
-    }
-
-    pub fn delete(&self, link: &mut Link) -> anyhow::Result<()> {
-        Content::delete(link, &self.name)
-    }
-
-    fn wait_for_reply(&self, link: &mut Link) -> anyhow::Result<Reply> {
-        let (host, started) = (&self.content.host, Instant::now());
-        let result = loop {
-            match Reply::read(link, &self.name, self.ino)? {
-                None if started.elapsed() > CLAIM_TIMEOUT && self.claim(link)? => {
-                    break Err(error_as!(
-                        Busy,
-                        "the disk monitor on host {host} is busy, is not running or is of an older release, so nothing was \
-                         changed; try again, or use `lsblk` and `pstorage disk add PATH` on that host"
-                    ));
-                }
-                None | Some(Reply::Running) if started.elapsed() > REPLY_TIMEOUT => {
-                    bail_as!(TimedOut, "host {host} has not finished; see `pstorage disk list`")
-                }
-                None | Some(Reply::Running) => link.sleep(POLL_INTERVAL)?,
-                Some(Reply::Refused(why)) => break Err(error_as!(InvalidInput, "host {host}: {why}")),
-                Some(Reply::Failed(why)) => break Err(anyhow::anyhow!("host {host}: {why}")),
-                Some(reply) => break Ok(reply),
-            }
-        };
-        self.delete(link).and(result)
-    }
+/// Lists the requests for all hosts. One that cannot be read is logged.
+pub fn list(link: &mut Link) -> anyhow::Result<Vec<Request<Content>>> {
+    Request::list(link, |addressee| addressee == ADDRESSEE)
 }
 
 impl Disks<'_> {
@@ -200,20 +137,43 @@ impl Disks<'_> {
         );
         let servers = machine.host.cs.iter().map(|server| server.id).collect();
         let content = Content { version: VERSION, host: name.into(), servers, action };
-        self.0.with_link(|link| Request::submit(link, content)?.wait_for_reply(link))
+        self.0.with_link(|link| match requests::ask(link, ADDRESSEE, content)? {
+            Outcome::Replied(Reply::Refused(why)) => bail_as!(InvalidInput, "host {name}: {why}"),
+            Outcome::Replied(Reply::Failed(why)) => anyhow::bail!("host {name}: {why}"),
+            Outcome::Replied(reply) => Ok(reply),
+            Outcome::Withdrawn => bail_as!(
+                Busy,
+                "the disk monitor on host {name} is busy, is not running or is of an older release, so nothing was changed; \
+                 try again, or use `lsblk` and `pstorage disk add PATH` on that host"
+            ),
+            Outcome::Unfinished => Err(super::unfinished(name)),
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use session::records::assert_stored_form;
 
     #[test]
     fn the_stored_form_is_unchanged() {
-        let json =
-            r#"{"version":1,"host":"h1","servers":[1025],"action":{"add":{"path":"/dev/sdb","disk":"d","tier":0}}}"#;
-        records::assert_stored_form::<Content>("/.disk-requests/host.1", "trusted.pstorage.host-request", json);
-        let json = r#"{"added":1026}"#;
-        records::assert_stored_form::<Reply>("/.disk-requests/host.1", "trusted.pstorage.reply", json);
+        for json in [
+            r#"{"version":1,"host":"h1","servers":[],"action":"list-devices"}"#,
+            r#"{"version":1,"host":"h1","servers":[],"action":{"check":{"path":"/dev/sdb"}}}"#,
+            r#"{"version":1,"host":"h1","servers":[1025],"action":{"add":{"path":"/dev/sdb","disk":"d","tier":0}}}"#,
+        ] {
+            assert_stored_form::<Content>("/.disk-requests/host.1", "trusted.pstorage.host-request", json);
+        }
+        for json in [
+            r#""running""#,
+            r#"{"devices":[{"path":"/dev/sdb","size":1,"model":"m","serial":null,"rotational":true,"reason":null}]}"#,
+            r#"{"checked":{"disk":"d","needs_formatting":true,"encryption_key":null,"warnings":["w"]}}"#,
+            r#"{"added":1026}"#,
+            r#"{"refused":"why"}"#,
+            r#"{"failed":"why"}"#,
+        ] {
+            assert_stored_form::<Reply>("/.disk-requests/host.1", "trusted.pstorage.reply", json);
+        }
     }
 }

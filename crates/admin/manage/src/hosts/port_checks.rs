@@ -41,3 +41,17 @@ pub(super) fn read_all(link: &mut Link) -> Result<Vec<(String, PortCheck)>> {
     }
     Ok(all)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_unchanged() {
+        assert_eq!(PREFIX, "trusted.pstorage.ports.");
+        for json in [r#"{"requested":["127.0.0.1:2510"]}"#, r#"{"answered":{"by":"h1","failures":["why"]}}"#] {
+            let check: PortCheck = serde_json::from_str(json).unwrap();
+            assert_eq!(serde_json::to_string(&check).unwrap(), json);
+        }
+    }
+}

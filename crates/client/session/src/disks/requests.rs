@@ -1,18 +1,16 @@
 //! Asks the host of a chunk server to work on its disk. The host's disk monitor carries the request out.
 //!
-//! A request is a file named `ID.NONCE`. The first side to create its reply owns it, so one that was withdrawn never runs.
+//! These are [requests](crate::records::requests) whose addressee is the server's id.
 
-use super::unix_seconds;
 use crate::link::Link;
-use crate::observer::Unattended;
-use crate::records::{self, Entry, Record};
+use crate::records::Record;
+use crate::records::requests::{self, Question};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use types::{CsId, InodeId};
+use types::CsId;
 use wire::attributes::{self, Attribute};
 use wire::health::DISK_REQUESTS_DIRECTORY;
-use wire::names::{MetaError, XattrMode};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -43,86 +41,91 @@ pub enum Reply {
     Failed(String),
 }
 
-struct ActionRecord;
-
-impl Record for ActionRecord {
+impl Record for Action {
     type Value = Action;
     const DIRECTORY: &str = DISK_REQUESTS_DIRECTORY;
     const ATTRIBUTE: Attribute = attributes::DISK_REQUEST;
 }
 
-struct ReplyRecord;
-
-impl Record for ReplyRecord {
+impl Record for Reply {
     type Value = Reply;
     const DIRECTORY: &str = DISK_REQUESTS_DIRECTORY;
     const ATTRIBUTE: Attribute = attributes::DISK_REPLY;
 }
 
+impl Question for Action {
+    type Reply = Reply;
+    const RUNNING: Reply = Reply::Running;
+}
+
+/// A request with its server's id. The `connect` crate has released it in this form.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub cs: CsId,
     pub action: Action,
     /// The time since its last change.
     pub age: Duration,
-    name: String,
-    ino: InodeId,
+    stored: requests::Request<Action>,
 }
 
 impl Request {
+    fn new(cs: CsId, stored: requests::Request<Action>) -> Request {
+        Request { cs, action: stored.question.clone(), age: stored.age, stored }
+    }
+
     pub fn submit(link: &mut Link, cs: CsId, action: Action) -> Result<Request> {
-        let name = format!("{cs}.{:016x}", host::random::nonzero_u64()?);
-        let ino = records::create(link, DISK_REQUESTS_DIRECTORY, &name)?;
-        ActionRecord::write_as(link, ino, &action, XattrMode::Create)??;
-        Ok(Request { cs, action, age: Duration::ZERO, name, ino })
+        Ok(Request::new(cs, requests::Request::submit(link, &cs.to_string(), action)?))
     }
 
     /// Lists the requests for the chunk servers that `is_wanted` selects. One that cannot be read is logged.
     pub fn list(link: &mut Link, is_wanted: impl Fn(CsId) -> bool) -> Result<Vec<Request>> {
-        let server_of = |name: &str| name.split_once('.').and_then(|(id, _)| id.parse().ok()).map(CsId);
-        let listing = ActionRecord::list_where(link, |name| server_of(name).is_some_and(&is_wanted))?;
-        let mut all = Vec::new();
-        for Entry { name, attr, value: action } in listing.warn(&Unattended) {
-            if let Some(cs) = server_of(&name) {
-                let changed = Duration::from_nanos(attr.ctime.max(0).cast_unsigned());
-                let age = Duration::from_secs(unix_seconds()).saturating_sub(changed);
-                all.push(Request { cs, action, age, name, ino: attr.ino });
-            }
-        }
-        Ok(all)
+        let server_of = |addressee: &str| addressee.parse().ok().map(CsId);
+        let all = requests::Request::<Action>::list(link, |addressee| server_of(addressee).is_some_and(&is_wanted))?;
+        Ok(all.into_iter().filter_map(|stored| Some(Request::new(server_of(stored.addressee())?, stored))).collect())
+    }
+
+    /// Like [`Self::claim`], but deletes a request whose sender has stopped waiting.
+    pub fn accept(&self, link: &mut Link) -> Result<bool> {
+        self.stored.accept(link)
     }
 
     /// Returns false if the request has been claimed or deleted already.
     pub fn claim(&self, link: &mut Link) -> Result<bool> {
-        match ReplyRecord::write_as(link, self.ino, &Reply::Running, XattrMode::Create)? {
-            Ok(()) => Ok(true),
-            Err(MetaError::Exists | MetaError::NotFound) => Ok(false),
-            Err(e) => Err(e.into()),
-        }
+        self.stored.claim(link)
     }
 
     pub fn reply(&self, link: &mut Link) -> Result<Option<Reply>> {
-        ReplyRecord::read(link, &self.name, self.ino)
+        self.stored.reply(link)
     }
 
     pub fn set_reply(&self, link: &mut Link, reply: &Reply) -> Result<()> {
-        ReplyRecord::write(link, self.ino, reply)
+        self.stored.set_reply(link, reply)
     }
 
     pub fn delete(&self, link: &mut Link) -> Result<()> {
-        ActionRecord::delete(link, &self.name)
+        self.stored.delete(link)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::records::assert_stored_form;
 
     #[test]
     fn the_stored_form_is_unchanged() {
-        let json = r#"{"replace":{"path":"/dev/sdb","disk":"d"}}"#;
-        records::assert_stored_form::<ActionRecord>("/.disk-requests/1025.1", "trusted.pstorage.request", json);
-        let json = r#"{"checked":{"host":"h1","disk":"d","needs_formatting":true}}"#;
-        records::assert_stored_form::<ReplyRecord>("/.disk-requests/1025.1", "trusted.pstorage.reply", json);
+        for json in
+            [r#"{"check":{"path":"/dev/sdb"}}"#, r#"{"replace":{"path":"/dev/sdb","disk":"d"}}"#, r#""release""#]
+        {
+            assert_stored_form::<Action>("/.disk-requests/1025.1", "trusted.pstorage.request", json);
+        }
+        for json in [
+            r#""running""#,
+            r#"{"checked":{"host":"h1","disk":"d","needs_formatting":true}}"#,
+            r#"{"added":1026}"#,
+            r#"{"failed":"why"}"#,
+        ] {
+            assert_stored_form::<Reply>("/.disk-requests/1025.1", "trusted.pstorage.reply", json);
+        }
     }
 }

@@ -26,23 +26,15 @@ pub fn run(at: &ClusterSpec, interval: Duration, program: &Path) -> Result<()> {
     let at = ClusterSpec { name: Some(at.name()?.into()), ..at.clone() };
     super::unlock::retry_in_background(program);
     let mut server = requests::Server::new(at.clone(), program.into());
-    let serve = move || repeat("serve requests", || server.poll());
+    let serve = move || repeat("cannot serve requests, and will keep trying", || server.poll());
     std::thread::Builder::new().name("requests".into()).spawn(serve).context("failed to start a thread")?;
     let mut publisher =
         Publisher { at, interval, examined: None, published: BTreeMap::new(), published_mds: BTreeMap::new() };
-    repeat("publish the state of the disks", || publisher.poll())
+    repeat("cannot publish the state of the disks, and will keep trying", || publisher.poll())
 }
 
-fn repeat(task: &str, mut step: impl FnMut() -> Result<()>) -> ! {
-    let mut last_error = None;
-    loop {
-        let error = step().err().map(|e| format!("{e:#}"));
-        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-            tracing::warn!("cannot {task}, and will keep trying: {error}");
-        }
-        std::thread::sleep(if error.is_some() { RETRY_DELAY } else { POLL_INTERVAL });
-        last_error = error;
-    }
+fn repeat(failure: &str, step: impl FnMut() -> Result<()>) -> ! {
+    service_loop::repeat(failure, POLL_INTERVAL, RETRY_DELAY, step)
 }
 
 fn with_session<T>(at: &ClusterSpec, work: impl FnOnce(&mut Link) -> Result<T>) -> Result<T> {

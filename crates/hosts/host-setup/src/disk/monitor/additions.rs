@@ -1,13 +1,13 @@
 //! Carries out the requests to list this host's devices and to add one, with the checks of `disk add` and without `--wipe`.
 
-use super::requests::{REQUEST_LIFETIME, check_remote_use};
+use super::requests::check_remote_use;
 use super::with_session;
 use crate::disk::add::add_on_host;
 use crate::disk::mount_table::MountTable;
 use crate::disk::{AddOptions, Disk, check, encrypt, unencrypted, unused_devices};
 use crate::host_config::HostConfig;
 use anyhow::{Result, bail, ensure};
-use manage::disks::host_requests::{Action, Content, Reply, Request};
+use manage::disks::host_requests::{self, Action, Content, Reply};
 use manage::disks::{CheckedDisk, UnusedDevice};
 use session::cluster::ClusterSpec;
 use session::observer::Unattended;
@@ -19,16 +19,13 @@ const INSTEAD: &str = "run `pstorage disk add PATH` on this host";
 const LISTING_BYTES_MAX: usize = 60_000;
 
 pub fn serve_all(at: &ClusterSpec, program: &Path, is_local: impl Fn(CsId) -> bool) -> Result<()> {
-    let is_own = |Request { content, .. }: &Request| {
-        content.host == session::host_name() || content.servers.iter().copied().any(&is_local)
-    };
-    for request in with_session(at, Request::list)?.into_iter().filter(is_own) {
-        if request.age > REQUEST_LIFETIME {
-            with_session(at, |link| request.delete(link))?;
-        } else if with_session(at, |link| request.claim(link))? {
-            let reply = run(at, program, &request.content).unwrap_or_else(|e| Reply::Refused(format!("{e:#}")));
-            if request.content.action != Action::ListDevices {
-                tracing::info!("request for this host: {:?}: {reply:?}", request.content.action);
+    for request in with_session(at, host_requests::list)? {
+        let content = &request.question;
+        let is_own = content.host == session::host_name() || content.servers.iter().copied().any(&is_local);
+        if is_own && with_session(at, |link| request.accept(link))? {
+            let reply = run(at, program, content).unwrap_or_else(|e| Reply::Refused(format!("{e:#}")));
+            if content.action != Action::ListDevices {
+                tracing::info!("request for this host: {:?}: {reply:?}", content.action);
             }
             with_session(at, |link| request.set_reply(link, &reply))?;
         }

@@ -11,14 +11,11 @@ use session::leader::{Leader, require_server_key, unexpected};
 use session::observer::Unattended;
 use session::{disks, keys};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use types::CsId;
 use wire::coordination::query::{Answer, Query};
 use wire::health::DISK_REQUESTS_DIRECTORY;
 use wire::status::CsState;
 
-/// The sender of an older request has stopped waiting for it.
-pub(super) const REQUEST_LIFETIME: Duration = Duration::from_secs(600);
 /// The feature level from which every metadata server keeps client-only keys from writing requests.
 const PROTECTED_LEVEL: u16 = wire::access::ACCESS_LEVEL;
 
@@ -62,9 +59,7 @@ impl Server {
     }
 
     fn serve(&mut self, request: &Request) -> Result<()> {
-        if request.age > REQUEST_LIFETIME {
-            return with_session(&self.at, |link| request.delete(link));
-        } else if !with_session(&self.at, |link| request.claim(link))? {
+        if !with_session(&self.at, |link| request.accept(link))? {
             return Ok(());
         }
         let reply = self.run(request.cs, &request.action).unwrap_or_else(|e| Reply::Failed(format!("{e:#}")));
