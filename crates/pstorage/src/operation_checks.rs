@@ -47,6 +47,7 @@ const WITHOUT_OPERATION: &[(&[&str], &str)] = &[
             "mds",
             "report",
             "service",
+            "site set",
             "trash",
             "volume map",
             "volume mapped",
@@ -63,10 +64,10 @@ const WITHOUT_OPERATION: &[(&[&str], &str)] = &[
     (&["fs"], "It reads or changes files, as a mount does."),
     (&["csnap"], "csnap is frozen, and the operations on volumes cover its snapshots."),
     (
-        &["ha", "host ok-to-stop", "node", "scrub", "site set", "volume clear-damage", "volume rekey"],
-        "The REST API does not have it yet.",
+        &["ha add-vm", "ha export", "ha import", "ha simulate", "ha verify", "ha what-if"],
+        "It reads or writes an XML file.",
     ),
-    (&["disk list", "event", "stat"], "The dashboard's own API below /api/v1 reports it."),
+    (&["disk list", "event", "ha explain", "ha history", "stat"], "The dashboard's own API below /api/v1 reports it."),
 ];
 
 /// The operations that have no command, with the reason.

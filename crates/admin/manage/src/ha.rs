@@ -8,9 +8,11 @@ use ha_control::operations;
 use ha_control::store::Store;
 use std::time::Duration;
 
-pub use ::ha::status::{Service, State, Status};
+pub use ::ha::status::{Member, Service, State, Status};
+pub use ha_control::new_service::{self, NewService};
 pub use ha_control::operations::{NodeMode, Outcome};
 pub use ha_policy::Explanation;
+pub use ha_policy::model::Resource;
 
 /// See [`Cluster::ha`].
 pub struct Ha<'a>(pub(crate) &'a Cluster);
@@ -24,6 +26,17 @@ impl Ha<'_> {
     /// Returns the scores that place each instance of a resource.
     pub fn explain(&self, resource: &str) -> Result<Vec<Explanation>> {
         Ok(operations::explain(&self.store()?.simulation(ha_control::present(), None).0, resource)?)
+    }
+
+    /// Returns the configuration of a resource, or that of the group or clone which contains it.
+    pub fn resource(&self, name: &str) -> Result<Resource> {
+        Ok(ha_control::edits::find(&self.store()?.view.configuration, name)?.clone())
+    }
+
+    pub fn add(&self, service: &NewService, wait: Option<Duration>) -> Result<Outcome> {
+        let mut store = Store::open(&self.0.at)?;
+        service.add(&mut store)?;
+        Ok(operations::outcome(&mut store, &service.name, Some(State::Running), wait, &mut self.warn())?)
     }
 
     pub fn start(&self, resource: &str, wait: Option<Duration>) -> Result<Outcome> {

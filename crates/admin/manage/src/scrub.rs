@@ -28,6 +28,8 @@ pub struct ScrubStatus {
     pub run: u64,
     /// Every server that has data has completed it.
     pub is_complete: bool,
+    /// In thousandths, while it is not complete.
+    pub progress: u64,
     pub totals: ScrubStats,
     pub servers: Vec<(CsId, ScrubStats)>,
     /// Files with a chunk that has no usable replica.
@@ -66,6 +68,14 @@ impl Scrub<'_> {
         })
     }
 
+    /// Like [`Self::path`], for a volume.
+    pub fn volume(&self, name: &str, mut on_progress: impl FnMut(&PathProgress)) -> Result<PathReport> {
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| {
+            volume_admin::volumes::inode_of(link, name)?;
+            path::inspect(link, &format!("/{}/{name}", wire::volume::DIRECTORY), &mut on_progress)
+        })
+    }
+
     /// Scrubs every replica and shard of the files at and below a path in the cluster, with their snapshot stores and their bases.
     pub fn path(&self, path: &str, mut on_progress: impl FnMut(&PathProgress)) -> Result<PathReport> {
         self.0.with_link_within(CONNECT_TIMEOUT, |link| path::inspect(link, path, &mut on_progress))
@@ -96,7 +106,8 @@ fn describe(link: &Link, report: &ClusterReport, run: u64) -> anyhow::Result<Scr
     let (unreadable, missing) = (metadata.map(|status| status.unreadable).unwrap_or_default(), missing(report, run));
     let servers = report.cs.iter().map(|server| (server.id, server.integrity)).collect();
     let is_complete = is_complete(report, run) && missing.is_empty();
-    Ok(ScrubStatus { run, is_complete, totals: sum(report), servers, unreadable, missing })
+    let progress = progress_permille(report, run);
+    Ok(ScrubStatus { run, is_complete, progress, totals: sum(report), servers, unreadable, missing })
 }
 
 /// Returns the servers whose replicas and shards the scrub numbered `run` cannot verify.

@@ -114,7 +114,10 @@ impl Snapshots<'_> {
     /// Declares the current content of a damaged volume intact, so that its later snapshots are not marked. Returns false if it
     /// was not damaged.
     pub fn clear_damage(&self, volume: &str) -> Result<bool> {
-        self.0.with_link(|link| damage::clear(ENGINES, link, volume, self.0.observer()))
+        self.0.with_link(|link| {
+            self.0.expected.check_volume(&volumes::get(link, volume)?)?;
+            damage::clear(ENGINES, link, volume, self.0.observer())
+        })
     }
 
     /// Returns a detached volume to the content of a snapshot. All its snapshots stay.

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod backups;
+pub mod ha;
 pub mod hosts;
 pub mod mirrors;
 pub mod snapshots;

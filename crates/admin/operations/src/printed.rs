@@ -3,6 +3,9 @@
 //! A new field goes into the operation's output. The released forms in `overview` and in the commands do not grow.
 
 pub mod backups;
+pub mod nodes;
+pub mod scrubs;
+pub mod sites;
 
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -58,6 +58,12 @@ impl Monitor {
         waited.unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
+    /// See [`Status::has_begun`].
+    pub fn report_begun(&self) {
+        lock(&self.status).has_begun = true;
+        self.changed.notify_all();
+    }
+
     pub fn cancel(&self) {
         let mut status = lock(&self.status);
         status.is_cancelled |= status.result.is_none();
@@ -99,8 +105,7 @@ impl Observer for Monitor {
     }
 
     fn enable_cancellation(&self) -> anyhow::Result<()> {
-        lock(&self.status).has_begun = true;
-        self.changed.notify_all();
+        self.report_begun();
         Ok(())
     }
 

@@ -79,6 +79,7 @@ texts! {
     SettingText: 1..=64, PRINTABLE, "14d", "1 to 64 characters, such as 10m";
     JobName: 1..=64, NAME, "balance", "a name from `pstorage jobs`";
     ResourceName: 1..=255, PRINTABLE, "db", "a name from `pstorage ha status`";
+    ServiceName: 1..=63, "^[A-Za-z][A-Za-z0-9._-]*$", "web", "1 to 63 letters, digits, `.`, `_` and `-`, starting with a letter";
     TargetName: 1..=63, "^[a-z0-9][a-z0-9.-]*$", "disks",
         "1 to 63 lower-case letters, digits, `.` and `-`, starting with a letter or a digit";
     IscsiName: 1..=223,

@@ -26,8 +26,12 @@ fn is_unconfirmed(node: &NodeInfo) -> bool {
     node.state == NodeState::Online && node.silent_ms.is_none()
 }
 
+pub fn state_name(node: &NodeInfo) -> &'static str {
+    STATES.iter().find(|(state, _)| *state == node.state).map_or("", |(_, name)| name)
+}
+
 fn state(o: &Overview, node: &NodeInfo) -> String {
-    let name = STATES.iter().find(|(state, _)| *state == node.state).map_or("", |(_, name)| name);
+    let name = state_name(node);
     if node.fenced_by_operator {
         format!("{name} (operator)")
     } else if is_silent(o, node) {

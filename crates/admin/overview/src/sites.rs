@@ -96,6 +96,21 @@ impl Survival {
     }
 }
 
+/// What the REST API shows of a site.
+pub struct Summary<'a> {
+    pub name: &'a str,
+    pub state: &'static str,
+    pub is_cut_off: bool,
+    pub hosts: Vec<&'a str>,
+    pub used: u64,
+    pub capacity: u64,
+    /// `None` if that has not been assessed.
+    pub is_loss_survived: Option<bool>,
+    pub loss: String,
+    pub is_preferred: bool,
+    pub has_leader: bool,
+}
+
 #[derive(Clone, Copy)]
 pub struct Sites<'a> {
     cluster: &'a ClusterReport,
@@ -230,7 +245,28 @@ impl<'a> Sites<'a> {
         self.report.is_enabled.then(|| Table { columns: COLUMNS, rows: self.report.sites.iter().map(row).collect() })
     }
 
-    /// The output of `site list --json`, and the value of `sites` in `status --json`.
+    /// They are in the order of [`Self::to_json`].
+    pub fn summaries(self) -> Vec<Summary<'a>> {
+        let summarize = |site: &'a SiteReport| {
+            let survival = self.survival(site);
+            let [used, capacity] = self.space(site);
+            Summary {
+                name: &site.name,
+                state: self.state(site).name(),
+                is_cut_off: self.is_cut_off(site),
+                hosts: self.hosts(site),
+                used,
+                capacity,
+                is_loss_survived: survival.answer(),
+                loss: survival.describe(),
+                is_preferred: self.is_preferred(site),
+                has_leader: self.has_leader(site),
+            }
+        };
+        self.report.sites.iter().map(summarize).collect()
+    }
+
+    /// The released output of `site list --json`, and the value of `sites` in `status --json`.
     pub fn to_json(self) -> Value {
         let site = |site: &'a SiteReport| {
             let (survival, [used, capacity]) = (self.survival(site), self.space(site));

@@ -1,12 +1,12 @@
 //! `pstorage ha add-vm`: makes a resource from the definition of a libvirt guest.
 
-use crate::add::parse_name;
 use crate::domain::{BYTES_MAX, Domain};
 use crate::manage::Waiting;
 use crate::{Console, edits, files};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use ha::builtin::{Builtin, GUEST_DESTROY_TIME};
 use ha::status::State;
+use ha_control::new_service::parse_name;
 use ha_policy::model::{AttributeSet, Millis, Operation, Primitive, Resource, Task};
 use std::path::PathBuf;
 

@@ -18,8 +18,8 @@ mod validation;
 mod verify;
 mod what_if;
 
-pub use add::parse_address;
 pub use crm::CrmTool;
+pub use ha_control::new_service::parse_address;
 pub use ha_control::present;
 pub use ha_control::store::parse;
 pub use verify::{CrmVerify, EXIT_INVALID, EXIT_USAGE};
@@ -91,7 +91,13 @@ enum Command {
     Stop(manage::Target),
     /// Stop a resource, and delete it with its constraints. Its volumes are kept.
     #[command(after_help = "Example:\n  pstorage ha remove web")]
-    Remove(manage::Target),
+    Remove {
+        #[command(flatten)]
+        target: manage::Target,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
+    },
     Restart(manage::Restart),
     Move(manage::Move),
     Cleanup(manage::Cleanup),
@@ -107,7 +113,20 @@ enum Command {
     Verify(verify::Verify),
 }
 
+/// The arguments of `ha remove`, which the program guards like its other destructive commands.
+pub struct Removal<'a> {
+    pub resource: &'a str,
+    pub is_confirmed: bool,
+}
+
 impl Ha {
+    pub fn removal(&self) -> Option<Removal<'_>> {
+        match &self.command {
+            Command::Remove { target, yes } => Some(Removal { resource: &target.name, is_confirmed: *yes }),
+            _ => None,
+        }
+    }
+
     /// Returns the exit code.
     pub fn run(&self, console: &mut dyn Console) -> anyhow::Result<u8> {
         match &self.command {
@@ -116,7 +135,7 @@ impl Ha {
             Command::Status(command) => command.run(console),
             Command::Start(target) => target.set_running(console, true),
             Command::Stop(target) => target.set_running(console, false),
-            Command::Remove(target) => target.remove(console),
+            Command::Remove { target, .. } => target.remove(console),
             Command::Restart(command) => command.run(console),
             Command::Move(command) => command.run(console),
             Command::Cleanup(command) => command.run(console),

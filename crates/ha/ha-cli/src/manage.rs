@@ -61,7 +61,7 @@ impl Waiting {
 #[derive(clap::Args)]
 pub struct Target {
     /// The resource.
-    name: String,
+    pub name: String,
     #[command(flatten)]
     waiting: Waiting,
 }

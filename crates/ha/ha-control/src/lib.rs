@@ -6,6 +6,7 @@
 pub mod bans;
 mod builtin;
 pub mod edits;
+pub mod new_service;
 pub mod operations;
 pub mod power;
 pub mod report;

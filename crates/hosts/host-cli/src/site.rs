@@ -74,7 +74,7 @@ impl Site {
                 let snapshot = context.cluster().hosts().sites()?;
                 let sites = Sites::of(&snapshot);
                 match sites.table() {
-                    _ if self.json => println!("{}", sites.to_json()),
+                    _ if self.json => println!("{}", operations::printed::sites::list(sites)),
                     Some(table) => {
                         table.print();
                         sites

@@ -66,13 +66,13 @@ fn scrub_all(cluster: &Cluster, a: &Scrub) -> Result<bool> {
     if shows_progress {
         eprintln!();
     }
-    let (ScrubStatus { run, is_complete, totals, servers, unreadable, missing }, healthy) =
-        (&status, status.is_healthy());
+    let ScrubStatus { run, is_complete, totals, servers, unreadable, missing, .. } = &status;
+    let healthy = status.is_healthy();
     if a.json {
         let cs: Vec<_> = servers.iter().map(|(id, integrity)| json!({ "id": id.0, "integrity": integrity })).collect();
         let unreadable: Vec<_> = unreadable.iter().map(overview::metadata::file_json).collect();
         let v = json!({ "run": run, "complete": is_complete, "healthy": healthy, "totals": totals, "cs": cs, "unreadable": unreadable, "missing": missing_json(missing) });
-        println!("{}", compat::json("scrub", v));
+        println!("{}", operations::printed::scrubs::status(&status, compat::json("scrub", v)));
     } else {
         print(&status);
         print_missing(missing, "it is down; start it, or wait until its data is re-replicated, and scrub again");

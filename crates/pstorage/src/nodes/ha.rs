@@ -5,8 +5,9 @@ pub mod manager;
 use crate::defaults;
 use anyhow::Result;
 use clap::{CommandFactory, Parser};
-use ha_cli::{Console, CrmTool, CrmVerify, Ha};
+use ha_cli::{Console, CrmTool, CrmVerify, Ha, Removal};
 use indicatif::{ProgressBar, ProgressStyle};
+use operations::destructive;
 use session::cluster::ClusterSpec;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -66,7 +67,13 @@ impl Console for Terminal {
 }
 
 pub fn ha(at: &ClusterSpec, command: &Ha) -> Result<ExitCode> {
-    command.run(&mut Terminal::new(at.clone())).map(ExitCode::from)
+    let run = || command.run(&mut Terminal::new(at.clone())).map(ExitCode::from);
+    match command.removal() {
+        Some(Removal { resource, is_confirmed }) => {
+            destructive::ha::resource_removal(resource).run(&crate::observer::cluster(at), is_confirmed, |_| run())
+        }
+        None => run(),
+    }
 }
 
 /// Acts as the Pacemaker tool of this name, if there is one.

@@ -4,6 +4,7 @@ use crate::observer::cluster;
 use crate::volumes::volume::Outcome;
 use anyhow::Result;
 use manage::nodes::FenceOptions;
+use operations::{destructive, printed};
 use overview::nodes;
 use serde_json::json;
 use session::cluster::ClusterSpec;
@@ -64,12 +65,15 @@ Mounts and gateways that ran on the node when it was fenced stay out. Start them
     Remove {
         #[arg(value_name = "NODE")]
         name: String,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 
 fn list(o: &Overview, as_json: bool) {
     if as_json {
-        return println!("{}", nodes::to_json(o));
+        return println!("{}", printed::nodes::list(o));
     } else if o.nodes.is_empty() {
         return println!("There are no nodes. Start `pstorage agent` on each host.");
     }
@@ -81,17 +85,21 @@ fn list(o: &Overview, as_json: bool) {
 
 pub fn node(at: &ClusterSpec, a: &Node) -> Result<()> {
     let cluster = cluster(at);
-    let (name, state, result) = match &a.command {
+    let (name, state) = match &a.command {
         Command::List => return Ok(cluster.nodes().list().map(|overview| list(&overview, a.json))?),
-        Command::Fence { name, powered_off, timeout } => (
-            name,
-            "fenced",
-            cluster.nodes().fence(name, FenceOptions { is_powered_off: *powered_off, timeout: *timeout }),
-        ),
-        Command::Unfence { name } => (name, "unfenced", cluster.nodes().unfence(name)),
-        Command::Remove { name } => (name, "removed", cluster.nodes().remove(name)),
+        Command::Fence { name, powered_off, timeout } => {
+            cluster.nodes().fence(name, FenceOptions { is_powered_off: *powered_off, timeout: *timeout })?;
+            (name, "fenced")
+        }
+        Command::Unfence { name } => {
+            cluster.nodes().unfence(name)?;
+            (name, "unfenced")
+        }
+        Command::Remove { name, yes } => {
+            destructive::ha::node_removal(name).run(&cluster, *yes, |cluster| Ok(cluster.nodes().remove(name)?))?;
+            (name, "removed")
+        }
     };
-    result?;
     Outcome { text: format!("Node `{name}` is {state}."), json: json!({ "name": name, "state": state }) }.print(a.json);
     Ok(())
 }

@@ -5,6 +5,7 @@ mod backups;
 mod cluster;
 mod destructive;
 mod mirrors;
+mod services;
 
 use crate::web::{cluster, start_web};
 use anyhow::Result;
@@ -318,6 +319,8 @@ fn volumes_are_encrypted_with_the_keys_of_the_servers_host() -> Result<()> {
     call(&admin, r#"POST volumes/a/snapshots {"name": "s"}"#, 201);
     assert_eq!(call(&admin, r#"POST volumes/a/snapshots/s/clones {"name": "b"}"#, 201)["encryption_key"], "k");
     assert_eq!(call(&admin, "PUT volumes/c/content?encryption_key=k text", 200)["encryption_key"], "k");
+    c.sh("umask 077; openssl rand -hex 32 >etc/encryption-keys/new")?;
+    assert_eq!(call(&admin, r#"POST volumes/c/rekey {"encryption_key": "new"}"#, 200)["encryption_key"], "new");
     assert!(c.ok("volume export c -")?.starts_with("text\0"));
     Ok(())
 }

@@ -1,14 +1,58 @@
-//! The site that continues when only the link between the sites fails.
+//! The sites, and the one that continues when only the link between them fails.
 
 use super::action_result::ActionResult;
-use crate::input::Body;
+use crate::input::{Body, Query};
 use crate::output::Json;
+use crate::paging::{Page, Paging};
 use crate::values::SiteName;
 use crate::{Call, Error};
 use manage::hosts::PreferenceState;
 use overview::changes::describe_preferred_site;
+use overview::sites::{Sites, Summary};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, JsonSchema)]
+pub struct Site {
+    name: String,
+    /// One of `up`, `catching-up` and `down`.
+    state: &'static str,
+    /// It runs without a link to another site, and has fallen behind.
+    cut_off: bool,
+    /// The hosts with disks.
+    hosts: Vec<String>,
+    /// The bytes on its disks.
+    used: u64,
+    capacity: u64,
+    /// Whether the cluster would survive its loss now. Null if that has not been assessed.
+    loss_survived: Option<bool>,
+    /// The same in words, with the reasons.
+    loss: String,
+    preferred: bool,
+    has_leader: bool,
+}
+
+impl From<Summary<'_>> for Site {
+    fn from(site: Summary<'_>) -> Site {
+        Site {
+            name: site.name.into(),
+            state: site.state,
+            cut_off: site.is_cut_off,
+            hosts: site.hosts.into_iter().map(String::from).collect(),
+            used: site.used,
+            capacity: site.capacity,
+            loss_survived: site.is_loss_survived,
+            loss: site.loss,
+            preferred: site.is_preferred,
+            has_leader: site.has_leader,
+        }
+    }
+}
+
+pub fn list(call: Call, Query(paging): Query<Paging>) -> Result<Json<Page<Site>>, Error> {
+    let snapshot = call.cluster.hosts().sites()?;
+    Ok(Json(paging.page(Sites::of(&snapshot).summaries().into_iter().map(Site::from), |site| &site.name)))
+}
 
 #[derive(Serialize, JsonSchema)]
 pub struct PreferredSite {

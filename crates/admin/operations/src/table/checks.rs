@@ -13,13 +13,15 @@ const DESTRUCTIVE_WORDS: [&str; 12] =
 /// The operations that look destructive but are not, with the reason.
 const NOT_DESTRUCTIVE: &[(&[&str], &str)] = &[
     (
-        &["end_maintenance", "cancel_drain", "cancel_host_removal", "end_standby", "resume_job", "detach_volume"],
+        &["end_maintenance", "cancel_drain", "cancel_host_removal", "end_standby", "resume_job"],
         "It ends a state that another operation can start again.",
     ),
+    (&["detach_volume", "unfence_node"], "It changes who may write, and removes nothing."),
     (
         &["delete_schedule", "delete_initiator", "delete_portal", "remove_site_preference", "reset_setting"],
         "It removes a setting that has neither data nor a secret.",
     ),
+    (&["clear_damage"], "It changes no data, and the leader records it in the audit log."),
     (&["remove_disk"], "It first moves the data to other disks, and refuses if it cannot."),
     (&["revoke_join_token"], "A join token is addressed by its id, and hosts that have used it keep their keys."),
 ];

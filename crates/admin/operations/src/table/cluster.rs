@@ -3,7 +3,7 @@
 use super::{ADMINISTRATOR, UNSCOPED};
 use crate::Operation;
 use crate::effect::{acts, destroys, reads};
-use crate::resources::{cluster_settings, disks, hosts, jobs, sites, upgrade};
+use crate::resources::{cluster_settings, disks, hosts, jobs, scrubs, sites, stop_checks, upgrade};
 
 pub fn add(all: &mut Vec<Operation>) {
     operations! { all, "hosts":
@@ -20,6 +20,9 @@ pub fn add(all: &mut Vec<Operation>) {
         "DELETE /hosts/{host}/maintenance", end_maintenance, UNSCOPED, hosts::end_maintenance,
             ["maintenance end"], acts("End the maintenance of `{host}`"),
             "End the maintenance of a host.";
+        "GET /hosts/{host}/stop-check", check_host_stop, UNSCOPED, stop_checks::get,
+            ["host ok-to-stop"], reads(),
+            "Show whether all data would stay available if a host stopped now.";
         "GET /hosts/{host}/removal", check_host_removal, UNSCOPED, hosts::check_removal,
             ["host remove"], reads(),
             "Show whether a host can be removed now, and what that would do.";
@@ -66,6 +69,15 @@ pub fn add(all: &mut Vec<Operation>) {
         "POST /upgrade/finalize", finalize_upgrade, ADMINISTRATOR, upgrade::finalize,
             ["upgrade finalize"], acts("Finalize the upgrade"),
             "Raise the feature level to that of this server's release. The upgrade cannot be rolled back afterwards.";
+        "GET /scrub", get_scrub, UNSCOPED, scrubs::get,
+            ["scrub"], reads(),
+            "Show the latest manual scrub, and what all scrubs have found.";
+        "POST /scrub", start_scrub, UNSCOPED, scrubs::start,
+            ["scrub"], acts("Start a scrub of the cluster"),
+            "Start to verify all stored data, and to repair corruption. Warning: a repeated request starts another scrub.";
+        "GET /sites", list_sites, UNSCOPED, sites::list,
+            ["site list"], reads(),
+            "List the sites by name, and whether the cluster would survive the loss of each.";
         "GET /preferred-site", get_preferred_site, UNSCOPED, sites::get_preferred,
             ["site list"], reads(),
             "Show the site that should continue when only the link between the sites fails, and whether it has the leader.";

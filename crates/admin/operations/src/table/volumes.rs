@@ -3,7 +3,9 @@
 use super::{MANAGE, READ, UNSCOPED};
 use crate::Operation;
 use crate::effect::{acts, destroys, may_destroy, reads};
-use crate::resources::{attachments, background, deleted_volumes, encoding, imports, retained, transfers, volumes};
+use crate::resources::{
+    attachments, background, deleted_volumes, encoding, imports, retained, scrubs, transfers, volume_repairs, volumes,
+};
 
 pub fn add(all: &mut Vec<Operation>) {
     operations! { all, "volumes":
@@ -47,6 +49,16 @@ pub fn add(all: &mut Vec<Operation>) {
             ["volume flatten"], acts("Flatten volume `{volume}`"),
             "Copy into a clone what it still reads from its snapshot. The clone may be in use. Any other volume stays as it \
             is.";
+        "POST /volumes/{volume}/rekey", rekey_volume, UNSCOPED, volume_repairs::rekey,
+            ["volume rekey"], acts("Protect volume `{volume}` with the encryption key `{encryption_key}`"),
+            "Protect an encrypted volume with another key, without rewriting its data. The server's host needs both keys.";
+        "DELETE /volumes/{volume}/damage", clear_damage, MANAGE, volume_repairs::clear_damage,
+            ["volume clear-damage"], acts("Declare the damaged volume `{volume}` intact"),
+            "Declare the content of a damaged volume intact. It changes no data, and the existing snapshots keep their marks.";
+        "POST /volumes/{volume}/scrub", scrub_volume, UNSCOPED, scrubs::scrub_volume,
+            ["scrub"], acts("Scrub volume `{volume}`"),
+            "Verify all replicas of a volume, and repair corruption. The operation fails unless that proves the volume intact. It \
+            cannot be cancelled.";
         "GET /volumes/{volume}/encoding", get_volume_encoding, READ, encoding::get,
             ["encode"], reads(),
             "Show how much of a volume is erasure coded.";

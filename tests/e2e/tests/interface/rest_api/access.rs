@@ -47,6 +47,8 @@ fn expected_role(method: &str, path: &[&str]) -> Option<&'static str> {
         ("GET", [.., "content" | "stream"]) => "operator",
         ("GET", ["volumes" | "backup-targets" | "mirrors" | "iscsi" | "operations", ..]) => "viewer",
         ("GET", _) => return None,
+        (_, ["ha", "resources"] | ["ha", "resources", _]) => "administrator",
+        (_, ["scrub"]) => "operator",
         (_, ["volumes" | "deleted-volumes" | "snapshot-groups" | "recovery" | "operations" | "previews", ..])
         | (_, ["backup-schedules" | "mirrors" | "iscsi" | "ha" | "jobs", ..])
         | (_, ["backup-targets", _, _, ..] | [.., "maintenance"]) => "operator",

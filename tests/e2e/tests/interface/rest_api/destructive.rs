@@ -1,5 +1,6 @@
 //! Every destructive operation has an identity, a guard and an audit record, as a command and as a request.
 
+use super::services::start_agent;
 use super::{call, refused, send, start};
 use crate::web::{cluster, start_web};
 use anyhow::Result;
@@ -173,6 +174,21 @@ const MIRRORS: &[Case] = &[Case {
     request: "DELETE mirrors/$ID",
 }];
 
+const SERVICES: &[Case] = &[
+    Case {
+        operation: "remove_resource",
+        setup: "pstorage ha add clock -- sleep 600",
+        command: "ha remove clock",
+        request: "DELETE ha/resources/clock",
+    },
+    Case {
+        operation: "remove_node",
+        setup: r#"pstorage node list --json | jq -r '[.nodes[] | select(.state == "offline")][0].name'"#,
+        command: "node remove $ID",
+        request: "DELETE nodes/$ID",
+    },
+];
+
 /// The operations that need a cluster of several hosts, with the test that runs them there.
 const ELSEWHERE: &[(&str, &str)] = &[("remove_host", "servers::hosts")];
 
@@ -250,7 +266,10 @@ fn every_destructive_operation_has_a_case() -> Result<()> {
     let operations = routes.flat_map(|methods| methods.as_object().unwrap().values());
     let destructive = operations.filter(|operation| operation["x-destructive"] == true);
     let declared = BTreeSet::from_iter(destructive.map(|operation| operation["operationId"].as_str().unwrap()));
-    let cases = [VOLUMES, BACKUPS, TARGETS_AND_ACCESS, KEYS, MIRRORS].into_iter().flatten().map(|case| case.operation);
+    let cases = [VOLUMES, BACKUPS, TARGETS_AND_ACCESS, KEYS, MIRRORS, SERVICES]
+        .into_iter()
+        .flatten()
+        .map(|case| case.operation);
     assert_eq!(declared, BTreeSet::from_iter(cases.chain(ELSEWHERE.iter().map(|(operation, _)| *operation))));
     Ok(())
 }
@@ -297,6 +316,17 @@ fn mirrors() -> Result<()> {
     let token = call(&west, r#"POST mirror-peers/east/token {"volumes": ["v-*"]}"#, 200)["token"].take();
     call(&east, &format!("POST mirror-peers {}", json!({ "name": "west", "token": token })), 200);
     check_all(&c, &east, MIRRORS)
+}
+
+#[test]
+fn ha_resources_and_nodes() -> Result<()> {
+    let (mut c, anonymous, token) = start("destructive-services", "")?;
+    for node in ["old1", "old2"] {
+        start_agent(&mut c, node)?;
+        c.stop(node)?;
+    }
+    start_agent(&mut c, "a")?;
+    check_all(&c, &anonymous.with_token(&token), SERVICES)
 }
 
 /// The user answers only after a colleague has given the name to another object.
