@@ -59,7 +59,6 @@ const WITHOUT_OPERATION: &[(&[&str], &str)] = &[
         "It needs the files, devices or services of the host that runs it.",
     ),
     (&["metadata", "shutdown", "startup"], "It is needed when the cluster, and so the dashboard, does not work."),
-    (&["attr", "share"], "The REST API does not have it yet."),
     (&["group", "lock"], "Programs use it through the agent of their own node."),
     (&["fs"], "It reads or changes files, as a mount does."),
     (&["csnap"], "csnap is frozen, and the operations on volumes cover its snapshots."),

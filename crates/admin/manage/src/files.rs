@@ -1,5 +1,6 @@
-//! The storage attributes and quotas of files and directories, their leases and locks, and the snapshots of files.
+//! The storage attributes and quotas of files and directories, their leases and locks, and their snapshots.
 
+mod browsing;
 mod directories;
 mod owner_quotas;
 mod provisioning;
@@ -21,11 +22,13 @@ use wire::directory_snapshots::is_in_snapshot;
 use wire::names::{FileKind, MetaError, MetaOp};
 use wire::status::LockReport;
 
+pub use browsing::{ChildDirectories, ChildDirectory, Ownership, normalize_path};
 pub use directories::Subdirectory;
 pub use owner_quotas::OwnerReport;
 pub use quota::{QuotaChange, QuotaReport};
 pub use revoke::RevokeOptions;
-pub use transfer::snapshots::{Cloned, FileSnapshots, Snapshot, SnapshotInfo, SnapshotName};
+pub use transfer::snapshots::{Cloned, FileSnapshots, History, Snapshot, SnapshotInfo, SnapshotName};
+pub use transfer::tree::TreeSummary;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,6 +64,15 @@ pub struct Attributes {
     pub quota: Option<QuotaReport>,
 }
 
+impl Attributes {
+    fn fetch(link: &mut Link, ino: InodeId) -> anyhow::Result<Attributes> {
+        let (kind, layout) = layout::get(link, ino)?;
+        let is_directory = kind == FileKind::Dir;
+        let quota = if is_directory && !is_in_snapshot(ino) { QuotaReport::fetch(link, ino)? } else { None };
+        Ok(Attributes { is_directory, layout, quota })
+    }
+}
+
 /// The file locks of applications.
 #[derive(Clone, Debug)]
 pub struct Locks {
@@ -77,13 +89,7 @@ impl Files<'_> {
     pub fn attributes(&self, file: Location) -> Result<Attributes> {
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
             let ino = file.resolve(link)?;
-            let (kind, layout) = layout::get(link, ino)?;
-            let is_directory = kind == FileKind::Dir;
-            Ok(Attributes {
-                is_directory,
-                layout,
-                quota: if is_directory && !is_in_snapshot(ino) { QuotaReport::fetch(link, ino)? } else { None },
-            })
+            Attributes::fetch(link, ino)
         })
     }
 
@@ -147,5 +153,16 @@ impl Files<'_> {
     pub fn locks(&self) -> Result<Locks> {
         let report = self.0.with_link_within(QUERY_TIMEOUT, Link::status)?;
         Ok(Locks { held: report.locks_held, waiting: report.locks_waited, listed: report.locks })
+    }
+
+    /// Runs `work` in a session to which the setting `volume.protect` applies, as it does to a mount.
+    fn with_link<T>(&self, work: impl FnOnce(&mut Link) -> anyhow::Result<T>) -> Result<T> {
+        let deadline = self.0.deadline();
+        let limit = self.0.timeout.map_or(CONNECT_TIMEOUT, |timeout| timeout.min(CONNECT_TIMEOUT));
+        let mut link = Link::open_for_files(&self.0.at, limit)?;
+        link.set_deadline(deadline);
+        let result = work(&mut link);
+        let closed = link.close();
+        Ok(result.and_then(|value| closed.map(|()| value))?)
     }
 }

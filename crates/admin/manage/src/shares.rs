@@ -1,5 +1,8 @@
 //! NFS and SMB shares. Each is a stored definition, and an HA group with the same name.
 
+mod settings;
+mod users;
+
 use crate::{Cluster, Result};
 use ::ha::builtin::Builtin;
 use ::ha::status::{State, Status};
@@ -18,6 +21,8 @@ use wire::file_shares::{Grace, SHARES_LEVEL, ShareOp};
 use wire::names::{FileKind, MetaError, MetaOutcome};
 
 pub use ::shares::{LEASE_SECONDS, Network, Nfs, Protocol, Server, Share, Smb, User, check_user_name, nt_hash};
+pub use settings::{AccessChange, NewShare};
+pub use users::{Users, check_new_user, find_user, users_of};
 
 /// A share with what the cluster knows about its server.
 pub struct Listed {
@@ -29,6 +34,12 @@ pub struct Listed {
     pub is_in_grace: bool,
     /// What has failed on each node, such as a server that is not installed.
     pub failures: Vec<String>,
+}
+
+impl Listed {
+    pub fn state_name(&self) -> &'static str {
+        self.state.map_or("missing", |state| state.name())
+    }
 }
 
 fn group(share: &Share, prefix: Option<u8>) -> Resource {
@@ -91,15 +102,15 @@ fn describe(link: &mut Link, ha: &Store, status: &Status, share: Share) -> anyho
 pub struct Shares<'a>(pub(crate) &'a Cluster);
 
 impl Shares<'_> {
-    /// `prefix` is the length of the address's network. With `wait`, this fails unless the share runs within that time.
-    pub fn add(&self, share: &Share, prefix: Option<u8>, wait: Option<Duration>) -> Result<Listed> {
-        share.check()?;
+    /// With `wait`, this fails unless the share runs within that time.
+    pub fn add(&self, new: &NewShare, wait: Option<Duration>) -> Result<Listed> {
+        let share = &new.definition()?;
         let name = &share.name;
         let mut ha = Store::open(&self.0.at)?;
         self.exclusively(|link| {
             check_directory(link, &share.path)?;
             store::create(link, share)?;
-            let group = group(share, prefix);
+            let group = group(share, new.prefix);
             let claims = [share.address.ip().to_string()];
             let summary = format!("share {name} was added");
             let added = ha.edit(&summary, |draft| edits::add(&mut draft.configuration, &group, &claims));
@@ -127,8 +138,12 @@ impl Shares<'_> {
         self.0.with_link(|link| Ok(store::get(link, name)?.1))
     }
 
+    pub fn set_access(&self, name: &str, access: &AccessChange) -> Result<Share> {
+        self.change(name, &access.describe(), |share| access.apply(share))
+    }
+
     /// Changes a definition. The running server follows within seconds. `summary` goes into the event log.
-    pub fn change(
+    fn change(
         &self,
         name: &str,
         summary: &str,

@@ -3,8 +3,10 @@
 pub mod access;
 pub mod backups;
 pub mod ha;
+pub mod directories;
 pub mod hosts;
 pub mod mirrors;
+pub mod shares;
 pub mod snapshots;
 pub mod targets;
 pub mod volumes;

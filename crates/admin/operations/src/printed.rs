@@ -6,6 +6,8 @@ pub mod backups;
 pub mod nodes;
 pub mod scrubs;
 pub mod sites;
+pub mod directories;
+pub mod shares;
 
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -27,6 +27,7 @@ mod backups;
 #[cfg(test)]
 mod checks;
 mod cluster;
+mod files;
 mod ha;
 mod mirrors;
 mod notifications;
@@ -52,6 +53,7 @@ pub static ALL: LazyLock<Vec<Operation>> = LazyLock::new(|| {
     let mut all = Vec::new();
     volumes::add(&mut all);
     snapshots::add(&mut all);
+    files::add(&mut all);
     backups::add(&mut all);
     mirrors::add(&mut all);
     requests::add(&mut all);

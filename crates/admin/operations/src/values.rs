@@ -106,6 +106,14 @@ texts! {
     PeerName: 1..=128, NAME, "west", "1 to 128 letters, digits, `.`, `_` and `-`, starting with a letter or a digit";
     PeerAddress: 1..=260, "^[!-~]+$", "192.0.2.1:2513", "a host name or an IP address, with an optional port";
     ClusterPath: 2..=1024, r"^/[^\x00]+$", "/home", "a path in the cluster that starts with `/`";
+    DirectoryPath: 1..=4096, r"^/[^\x00]*$", "/home", "a path in the cluster that starts with `/`";
+    DirectoryCursor: 0..=510, "^([0-9a-f]{2})*$", "686f6d65", "the `next` of a page";
+    FileMode: 3..=4, "^[0-7]+$", "755", "three or four octal digits, such as 755";
+    ShareName: 1..=48, "^[A-Za-z][A-Za-z0-9._-]*$", "data", "1 to 48 letters, digits, `.`, `_` and `-`, starting with a letter";
+    ShareUserName: 1..=32, "^[a-z][a-z0-9._-]*$", "editor",
+        "1 to 32 lower-case letters, digits, `.`, `_` and `-`, starting with a letter";
+    ShareAddress: 2..=45, "^[0-9A-Fa-f:.]+$", "192.0.2.50", "an IP address, such as 192.0.2.50";
+    ClientNetwork: 2..=49, "^[0-9A-Fa-f:.]+(/[0-9]{1,3})?$", "192.0.2.0/24", "an IP address or a network, such as 192.0.2.0/24";
     BackupPattern: 1..=200, r"^([A-Za-z0-9._*-]{1,128}|/[^\x00-\x1f\x7f-\x9f]+)$", "vm*",
         "1 to 128 letters, digits, `.`, `_` and `-`, or the path of a directory, with `*` for any text";
     VolumePattern: 1..=128, "^[A-Za-z0-9._*-]+$", "vm*", "1 to 128 letters, digits, `.`, `_` and `-`, with `*` for any text";
@@ -147,6 +155,8 @@ pub type Age = Int<0, { 100 * 366 * 86_400 }>;
 /// In bytes per second.
 pub type Rate = Int<{ 64 << 10 }, EXACT_MAX>;
 pub type Replicas = Int<1, 15>;
+/// Of a user or a group. The highest value stands for none.
+pub type UnixId = Int<0, { u32::MAX as i64 - 1 }>;
 
 /// A type that an [`Int`] can be converted to.
 pub trait Integer {

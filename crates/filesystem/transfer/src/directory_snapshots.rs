@@ -57,8 +57,8 @@ impl Rollback<'_> {
     }
 }
 
-/// Fails if a rollback to this snapshot could not begin.
-pub fn check_rollback<'a>(link: &mut Link, name: SnapshotName<'a>) -> Result<Rollback<'a>> {
+/// Fails if a rollback to this snapshot could not begin. `expected` is the UUID that it must have.
+pub fn check_rollback<'a>(link: &mut Link, name: SnapshotName<'a>, expected: Option<u128>) -> Result<Rollback<'a>> {
     let directory = snapshots::subject(link, name.path)?;
     ensure_as!(
         InvalidInput,
@@ -66,7 +66,10 @@ pub fn check_rollback<'a>(link: &mut Link, name: SnapshotName<'a>) -> Result<Rol
         "`{}` is not a directory; to get a file back, use `pstorage fs clone {name} NEW`",
         name.path
     );
-    Ok(Rollback { path: name.path, directory: directory.ino, source: root_of(link, directory.ino, name)?.ino })
+    let source = root_of(link, directory.ino, name)?.ino;
+    // A snapshot that has had the name both before and after the lookup is the one that the lookup has found.
+    snapshots::unchanged(link, directory.ino, name, expected)?;
+    Ok(Rollback { path: name.path, directory: directory.ino, source })
 }
 
 /// Creates a directory from a `snapshot` of `path`, or else from its current content. If `target` is a directory, the clone is

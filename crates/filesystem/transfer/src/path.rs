@@ -3,6 +3,8 @@
 use crate::partial_upload::{self, Record};
 use anyhow::{Context, Result, bail};
 use client::ClientOp;
+use session::bail_as;
+use session::error::ErrorKind;
 use session::link::Link;
 use types::InodeId;
 pub use volume_admin::entries::{DirReader, attr};
@@ -14,12 +16,12 @@ const ROOT: InodeId = InodeId(1);
 /// Splits a path into its components.
 pub fn components(path: &str) -> Result<Vec<&[u8]>> {
     if !path.starts_with('/') {
-        bail!("invalid path `{path}`: paths in the cluster must start with `/`");
+        bail_as!(InvalidInput, "invalid path `{path}`: paths in the cluster must start with `/`");
     }
     let mut out = vec![];
     for name in path.split('/').filter(|n| !n.is_empty() && *n != ".") {
         if name == ".." {
-            bail!("invalid path `{path}`: `..` is not supported");
+            bail_as!(InvalidInput, "invalid path `{path}`: `..` is not supported");
         }
         out.push(name.as_bytes());
     }
@@ -43,7 +45,7 @@ pub fn find(link: &mut Link, path: &str) -> Result<Option<(Attr, bool)>> {
         match link.meta(MetaOp::Lookup { parent: at.0.ino, name: n.to_vec() })? {
             Ok(o) => at = attr(o)?,
             Err(MetaError::NotFound) if i + 1 == names.len() => return Ok(None),
-            Err(e) => bail!("`{path}`: {e}"),
+            Err(e) => return Err(ErrorKind::from(&e).error(format!("`{path}`: {e}"))),
         }
     }
     Ok(Some(at))
@@ -67,7 +69,7 @@ pub fn parent<'a>(link: &mut Link, path: &'a str) -> Result<(InodeId, &'a [u8])>
         let o = link.meta(MetaOp::Lookup { parent: at, name: n.to_vec() })?;
         let (a, _) = attr(o.with_context(|| format!("`{path}`: `{}`", String::from_utf8_lossy(n)))?)?;
         if a.kind != FileKind::Dir {
-            bail!("`{path}`: `{}` is not a directory", String::from_utf8_lossy(n));
+            bail_as!(InvalidInput, "`{path}`: `{}` is not a directory", String::from_utf8_lossy(n));
         }
         at = a.ino;
     }

@@ -69,6 +69,14 @@ pub struct FileSnapshots {
 }
 
 #[derive(Clone, Debug)]
+pub struct History {
+    /// Of the file or directory.
+    pub ino: InodeId,
+    /// Oldest first, without deleted ones.
+    pub snapshots: Vec<Snapshot>,
+}
+
+#[derive(Clone, Debug)]
 pub struct Cloned {
     pub path: String,
     pub size: u64,
@@ -133,6 +141,29 @@ pub(crate) fn existing(link: &mut Link, ino: InodeId, name: SnapshotName) -> Res
     })
 }
 
+/// Like [`existing`], but also fails if the snapshot does not have the UUID `expected`.
+pub(crate) fn unchanged(link: &mut Link, ino: InodeId, name: SnapshotName, expected: Option<u128>) -> Result<Snapshot> {
+    let snapshot = existing(link, ino, name)?;
+    ensure_as!(
+        NotFound,
+        expected.is_none_or(|uuid| uuid == snapshot.uuid),
+        "`{name}` is now another snapshot than the one that was chosen, so nothing was changed"
+    );
+    Ok(snapshot)
+}
+
+pub fn get(link: &mut Link, name: SnapshotName) -> Result<Snapshot> {
+    let ino = subject(link, name.path)?.ino;
+    existing(link, ino, name)
+}
+
+pub fn history(link: &mut Link, path: &str) -> Result<History> {
+    let ino = subject(link, path)?.ino;
+    let all = native::list(link, ino)?.snapshots.into_iter().map(|listed| listed.snapshot);
+    let snapshots = all.filter(|snapshot| !snapshot.is_deleted && !snapshot.is_for_directory()).collect();
+    Ok(History { ino, snapshots })
+}
+
 fn new_snapshot(ino: InodeId, name: &str) -> Result<NewSnapshot> {
     Ok(NewSnapshot { ino, name: name.into(), uuid: host::random::nonzero_u128()?, created: None, schedule: None })
 }
@@ -173,10 +204,10 @@ pub fn list(link: &mut Link, path: &str) -> Result<FileSnapshots> {
     Ok(FileSnapshots { snapshots: snapshots.collect(), is_clone: listing.base.is_some(), is_directory, schedules })
 }
 
-/// Its clones keep their content, and its space returns after the last of them.
-pub fn delete(link: &mut Link, name: SnapshotName) -> Result<Snapshot> {
+/// Its clones keep their content, and its space returns after the last of them. `expected` is the UUID that it must have.
+pub fn delete(link: &mut Link, name: SnapshotName, expected: Option<u128>) -> Result<Snapshot> {
     let ino = subject(link, name.path)?.ino;
-    let snapshot = existing(link, ino, name)?;
+    let snapshot = unchanged(link, ino, name, expected)?;
     let deleted = native::change(link, Change::Delete(SnapshotId { ino, id: snapshot.id }));
     deleted.map(|_| snapshot).with_context(|| format!("cannot delete snapshot `{name}`"))
 }

@@ -6,6 +6,7 @@ use crate::observer::{Terminal, cluster};
 use anyhow::{Context, Result, bail};
 use manage::files::{Attributes, Location, QuotaChange, QuotaReport};
 use manage::layout::{Change, FailureDomain};
+use operations::printed;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use std::os::unix::fs::MetadataExt;
@@ -157,7 +158,8 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
         print_owner(a, owner, &cluster.files().quota_of_owner(file, owner)?);
         return Ok(());
     }
-    let Attributes { is_directory, layout: l, quota } = cluster.files().attributes(file)?;
+    let attributes = cluster.files().attributes(file)?;
+    let Attributes { is_directory, layout: l, quota } = attributes;
     let owners = if is_directory { cluster.files().owner_quotas(file)? } else { None };
     let (quota, domain) = (quota.iter().flat_map(quota_fields), FailureDomain::of(&l).map_or("?", FailureDomain::name));
     let (replicas, durability) = (format!("{}:{}", l.norm, l.min), format!("{:?}", l.durability).to_lowercase());
@@ -170,6 +172,9 @@ pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
         });
         quota.for_each(|(name, value)| v[name] = value);
         owners.iter().for_each(|report| v["owner-quotas"] = owners::to_json(report));
+        if is_directory {
+            v = printed::directories::directory(&a.target, attributes, v);
+        }
         println!("{}", compat::json("get-attr", v));
         return Ok(());
     }

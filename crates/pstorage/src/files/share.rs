@@ -2,13 +2,15 @@
 
 mod user;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::builder::BoolishValueParser;
-use manage::shares::Listed;
+use manage::Cluster;
+use manage::shares::{AccessChange, Listed, NewShare};
+use operations::{destructive, printed};
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
-use shares::{Network, Nfs, Protocol, Server, Share, Smb};
-use std::net::{IpAddr, SocketAddr};
+use shares::{Network, Protocol, Server, Share};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use terminal::table::{Cell, Table};
@@ -57,6 +59,9 @@ A list replaces the previous one, and for NFS an option without a list empties i
         /// Fail if the share has not stopped after this time.
         #[arg(long, value_name = "TIME", default_value = "5m", value_parser = input::duration::seconds)]
         timeout: Duration,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Run a share's mount and server. The HA manager does this.
     #[command(hide = true)]
@@ -103,7 +108,7 @@ struct Add {
     timeout: Duration,
 }
 
-#[derive(clap::Args, Default, PartialEq)]
+#[derive(clap::Args)]
 struct Access {
     /// The hosts and networks that may read and write. For SMB, the default is all, because each user has to log in.
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',', num_args = 0..=1)]
@@ -127,105 +132,31 @@ fn parse_address(text: &str) -> Result<(IpAddr, Option<u8>), &'static str> {
     ip.map(|ip| (ip, None)).ok_or("expected a host address, such as 10.0.0.50")
 }
 
-fn join(networks: &[Network]) -> String {
-    Vec::from_iter(networks.iter().map(Network::to_string)).join(",")
-}
-
 impl Access {
-    fn apply(&self, share: &mut Share) -> Result<()> {
-        share.networks = self.allow.as_ref().unwrap_or(&share.networks).clone();
-        let Server::Nfs(nfs) = &mut share.server else {
-            let is_plain = *self == Access { allow: self.allow.clone(), ..Access::default() };
-            ensure!(
-                is_plain,
-                "of the access options, an SMB share takes only --allow; see `pstorage share user --help`"
-            );
-            ensure!(
-                self.allow.as_ref().is_none_or(|networks| !networks.is_empty()),
-                "--allow needs a list of networks; write 0.0.0.0/0,::/0 to admit all"
-            );
-            return Ok(());
-        };
-        nfs.read_only_networks = self.allow_read.as_ref().unwrap_or(&nfs.read_only_networks).clone();
-        nfs.root_squash = self.root_squash.unwrap_or(nfs.root_squash);
-        nfs.insecure_ports = self.insecure_ports.unwrap_or(nfs.insecure_ports);
-        Ok(())
-    }
-
-    /// Returns the options that were given.
-    fn describe(&self) -> String {
-        let list = |networks: &Vec<Network>| if networks.is_empty() { "(empty)".into() } else { join(networks) };
-        let word = |is_on| String::from(if is_on { "yes" } else { "no" });
-        let options = [
-            ("allow", self.allow.as_ref().map(list)),
-            ("allow-read", self.allow_read.as_ref().map(list)),
-            ("root-squash", self.root_squash.map(word)),
-            ("insecure-ports", self.insecure_ports.map(word)),
-        ];
-        Vec::from_iter(options.into_iter().filter_map(|(name, value)| Some(format!("--{name} {}", value?)))).join(" ")
+    fn change(&self) -> AccessChange {
+        AccessChange {
+            allow: self.allow.clone(),
+            allow_read: self.allow_read.clone(),
+            root_squash: self.root_squash,
+            insecure_ports: self.insecure_ports,
+        }
     }
 }
 
 impl Add {
-    fn definition(&self) -> Result<Share> {
-        let protocol = if self.protocol == Protocol::Nfs.name() { Protocol::Nfs } else { Protocol::Smb };
-        let server = if protocol == Protocol::Nfs {
-            let lists = [&self.access.allow, &self.access.allow_read];
-            let has_clients = lists.into_iter().flatten().any(|networks| !networks.is_empty());
-            ensure!(has_clients, "no client could use the share; name their networks with --allow or --allow-read");
-            let lease_seconds = self.lease.map_or(10, |seconds| seconds.try_into().unwrap_or(u32::MAX));
-            Server::Nfs(Nfs { read_only_networks: Vec::new(), root_squash: true, insecure_ports: false, lease_seconds })
-        } else {
-            ensure!(self.lease.is_none(), "--lease applies only to NFS; remove it");
-            Server::Smb(Smb::default())
-        };
-        let names = transfer::path::components(&self.path)?.into_iter().map(String::from_utf8_lossy);
-        let names = Vec::from_iter(names);
-        let mut share = Share {
-            name: self.name.as_deref().or(names.last().map(|name| &**name)).unwrap_or("root").into(),
-            path: format!("/{}", names.join("/")),
-            address: SocketAddr::new(self.address.0, self.port.unwrap_or(protocol.default_port())),
-            id: host::random::nonzero_u64().context("failed to get random bytes")?,
-            networks: Vec::new(),
-            server,
-        };
-        self.access.apply(&mut share).map(|()| share)
-    }
-}
-
-fn definition_json(share: &Share) -> Value {
-    let mut json = json!({
-        "name": share.name,
-        "protocol": share.protocol().name(),
-        "path": share.path,
-        "address": share.address.ip(),
-        "port": share.address.port(),
-        "location": share.location(),
-        "allow": share.networks,
-    });
-    match &share.server {
-        Server::Nfs(nfs) => {
-            json["allow_read"] = json!(nfs.read_only_networks);
-            json["root_squash"] = nfs.root_squash.into();
-            json["insecure_ports"] = nfs.insecure_ports.into();
-            json["lease_seconds"] = nfs.lease_seconds.into();
+    fn new_share(&self) -> NewShare {
+        let (address, prefix) = self.address;
+        NewShare {
+            protocol: if self.protocol == Protocol::Nfs.name() { Protocol::Nfs } else { Protocol::Smb },
+            path: self.path.clone(),
+            name: self.name.clone(),
+            address,
+            prefix,
+            port: self.port,
+            access: self.access.change(),
+            lease_seconds: self.lease.map(|seconds| seconds.try_into().unwrap_or(u32::MAX)),
         }
-        Server::Smb(smb) => json["users"] = smb.users.iter().map(user::to_json).collect(),
     }
-    json
-}
-
-fn state_name(listed: &Listed) -> &'static str {
-    listed.state.map_or("missing", |state| state.name())
-}
-
-fn listed_json(listed: &Listed) -> Value {
-    let mut json = definition_json(&listed.share);
-    json["state"] = state_name(listed).into();
-    json["node"] = json!(listed.node);
-    json["grace_period"] = listed.is_in_grace.into();
-    json["failures"] = json!(listed.failures);
-    json
 }
 
 fn describe_access(share: &Share) -> String {
@@ -258,7 +189,7 @@ fn print_list(all: &[Listed]) {
     }
     let row = |listed: &Listed| {
         let (share, grace) = (&listed.share, if listed.is_in_grace { " (grace period)" } else { "" });
-        let (state, node) = (format!("{}{grace}", state_name(listed)), listed.node.as_deref().unwrap_or("-"));
+        let (state, node) = (format!("{}{grace}", listed.state_name()), listed.node.as_deref().unwrap_or("-"));
         let (location, access) = (share.location(), describe_access(share));
         [share.name.as_str(), share.protocol().name(), &share.path, &location, &state, node, &access]
             .map(Cell::text)
@@ -273,12 +204,11 @@ fn print(as_json: bool, json: &Value, text: &str) {
     if as_json { println!("{json}") } else { println!("{text}") }
 }
 
-fn add(at: &ClusterSpec, a: &Add, as_json: bool) -> Result<()> {
-    let listed =
-        crate::observer::cluster(at).shares().add(&a.definition()?, a.address.1, (!a.no_wait).then_some(a.timeout))?;
+fn add(cluster: &Cluster, a: &Add, as_json: bool) -> Result<()> {
+    let listed = cluster.shares().add(&a.new_share(), (!a.no_wait).then_some(a.timeout))?;
     let (name, location) = (&listed.share.name, listed.share.location());
     let place = listed.node.as_ref().map(|node| format!(", running on {node}")).unwrap_or_default();
-    print(as_json, &listed_json(&listed), &format!("Added share `{name}` as {location}{place}."));
+    print(as_json, &printed::shares::share(&listed), &format!("Added share `{name}` as {location}{place}."));
     if !as_json && listed.share.protocol() == Protocol::Smb {
         println!("It has no users yet; add one with `pstorage share user add {name} USER`.");
     }
@@ -288,24 +218,22 @@ fn add(at: &ClusterSpec, a: &Add, as_json: bool) -> Result<()> {
 
 pub fn share(at: &ClusterSpec, a: &ShareArgs) -> Result<()> {
     at.name()?;
+    let cluster = crate::observer::cluster(at);
     match &a.command {
-        Command::Add(new) => add(at, new, a.json)?,
-        Command::List if a.json => {
-            println!(
-                "{}",
-                json!({ "shares": Value::from_iter(crate::observer::cluster(at).shares().list()?.iter().map(listed_json)) })
-            );
-        }
-        Command::List => print_list(&crate::observer::cluster(at).shares().list()?),
+        Command::Add(new) => add(&cluster, new, a.json)?,
+        Command::List if a.json => println!("{}", printed::shares::shares(&cluster.shares().list()?)),
+        Command::List => print_list(&cluster.shares().list()?),
         Command::Set { name, access } => {
-            ensure!(*access != Access::default(), "nothing to change; see `pstorage share set --help`");
-            let share =
-                crate::observer::cluster(at).shares().change(name, &access.describe(), |share| access.apply(share))?;
-            print(a.json, &definition_json(&share), &format!("Changed share `{name}`: {}.", describe_access(&share)));
+            let change = access.change();
+            ensure!(!change.is_empty(), "nothing to change; see `pstorage share set --help`");
+            let share = cluster.shares().set_access(name, &change)?;
+            let text = format!("Changed share `{name}`: {}.", describe_access(&share));
+            print(a.json, &printed::shares::definition(&share), &text);
         }
-        Command::User(user) => user::run(at, user, a.json)?,
-        Command::Remove { name, timeout } => {
-            crate::observer::cluster(at).shares().remove(name, *timeout)?;
+        Command::User(user) => user::run(&cluster, user, a.json)?,
+        Command::Remove { name, timeout, yes } => {
+            let remove = |cluster: &Cluster| Ok(cluster.shares().remove(name, *timeout)?);
+            destructive::shares::removal(name).run(&cluster, *yes, remove)?;
             print(a.json, &json!({ "name": name }), &format!("Removed share `{name}`."));
         }
         Command::Serve { name, status_file } => shares::serve::run(at, name, status_file)?,

@@ -4,6 +4,7 @@ mod access;
 mod backups;
 mod cluster;
 mod destructive;
+mod files;
 mod mirrors;
 mod services;
 

@@ -99,6 +99,7 @@ impl<'a> Setter<'a> {
     pub fn apply_below(&mut self, link: &mut Link, root: Entry) -> Result<u64> {
         let (bar, top, mut done) = (Progress::start(self.observer, "changed", 0), root.ino, 1);
         tree::walk(link, root, |link, entries| {
+            self.observer.check_cancelled()?;
             let asked = if self.change.has_encoding() { tree::inodes(entries) } else { Vec::new() };
             let known = self.leader.file_encodings(&asked, None)?;
             for entry in entries.iter().filter(|entry| entry.ino != top) {

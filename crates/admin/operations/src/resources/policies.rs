@@ -126,11 +126,15 @@ pub struct NewSchedule {
 
 impl NewSchedule {
     fn retention(&self) -> Result<Retention, Error> {
-        match (self.keep, &self.retention) {
-            (Some(count), None) => Ok(Retention::newest(count.get())),
-            (None, Some(policy)) => policy.get(),
-            _ => Err(Error::of(ErrorKind::InvalidInput, "a schedule needs either `keep` or `retention`")),
-        }
+        retention_of(self.keep, self.retention.as_ref())
+    }
+}
+
+pub(super) fn retention_of(keep: Option<Int<1, 254>>, policy: Option<&RetentionPolicy>) -> Result<Retention, Error> {
+    match (keep, policy) {
+        (Some(count), None) => Ok(Retention::newest(count.get())),
+        (None, Some(policy)) => policy.get(),
+        _ => Err(Error::of(ErrorKind::InvalidInput, "a schedule needs either `keep` or `retention`")),
     }
 }
 

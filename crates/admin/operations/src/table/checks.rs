@@ -22,6 +22,7 @@ const NOT_DESTRUCTIVE: &[(&[&str], &str)] = &[
         "It removes a setting that has neither data nor a secret.",
     ),
     (&["clear_damage"], "It changes no data, and the leader records it in the audit log."),
+    (&["delete_directory_schedule"], "The schedule's snapshots stay."),
     (&["remove_disk"], "It first moves the data to other disks, and refuses if it cannot."),
     (&["revoke_join_token"], "A join token is addressed by its id, and hosts that have used it keep their keys."),
 ];

@@ -44,6 +44,10 @@ pub struct Fs {
 enum Command {
     #[command(flatten)]
     Files(FsCommand),
+    Snapshot(snapshot::Take),
+    Snapshots(snapshot::List),
+    Schedule(snapshot::SetSchedule),
+    Rollback(snapshot::Rollback),
     Locks(locks::Locks),
     Revoke(revoke::Revoke),
 }
@@ -104,11 +108,7 @@ enum FsCommand {
     Cp(copy::Cp),
     Mv(copy::Mv),
     Du(usage::Du),
-    Snapshot(snapshot::Take),
-    Snapshots(snapshot::List),
-    Schedule(snapshot::SetSchedule),
     Clone(snapshot::MakeClone),
-    Rollback(snapshot::Rollback),
     #[command(alias = "leftovers")]
     PartialUploads(list_partial::PartialUploads),
     /// List a directory.
@@ -173,6 +173,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 pub fn fs(at: &ClusterSpec, a: Fs) -> Result<()> {
     match a.command {
         Command::Files(command) => run_in_session(at, command),
+        Command::Snapshot(a) => snapshot::take(at, &a),
+        Command::Snapshots(a) => snapshot::list(at, &a),
+        Command::Schedule(a) => snapshot::schedule(at, &a),
+        Command::Rollback(a) => snapshot::rollback(at, &a),
         Command::Locks(a) => locks::locks(at, &a),
         Command::Revoke(a) => revoke::revoke(at, &a),
     }
@@ -184,14 +188,6 @@ fn run_in_session(at: &ClusterSpec, command: FsCommand) -> Result<()> {
         // The session would expire while the user decides.
         link.close()?;
         snapshot_guard::confirm()?;
-        link = Link::open_for_files(at, CONNECT_TIMEOUT)?;
-    }
-    if let FsCommand::Rollback(rollback) = &command
-        && rollback.must_ask()
-    {
-        let checked = rollback.check(&mut link);
-        link.close()?;
-        checked.and_then(|()| rollback.confirm())?;
         link = Link::open_for_files(at, CONNECT_TIMEOUT)?;
     }
     if matches!(command, FsCommand::Put { .. } | FsCommand::Get { .. } | FsCommand::Cp(_)) {
@@ -263,11 +259,7 @@ fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
         FsCommand::Cp(a) => copy::cp(link, &a),
         FsCommand::Mv(a) => copy::mv(link, &a),
         FsCommand::Du(a) => usage::du(link, &a),
-        FsCommand::Snapshot(a) => snapshot::take(link, &a),
-        FsCommand::Snapshots(a) => snapshot::list(link, &a),
-        FsCommand::Schedule(a) => snapshot::schedule(link, &a),
         FsCommand::Clone(a) => snapshot::clone(link, &a),
-        FsCommand::Rollback(a) => snapshot::rollback(link, &a),
         FsCommand::PartialUploads(a) => list_partial::partial_uploads(link, &a),
         FsCommand::Ls { long, json, path } => show::ls(link, &path, long, json),
         FsCommand::Cat { path } => transfer::read(link, &path, |data| {

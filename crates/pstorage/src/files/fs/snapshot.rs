@@ -1,11 +1,12 @@
 //! `fs snapshot`, `fs snapshots`, `fs schedule`, `fs clone` and `fs rollback`.
 
-use crate::observer::Terminal;
+use crate::observer::{Terminal, cluster};
 use crate::volumes::volume::snapshot::parse_keep;
 use anyhow::Result;
-use manage::Observer;
 use manage::snapshots::{Retention, interval_text, parse_interval};
-use overview::file_snapshots::{listing_json, listing_lines, snapshot_json};
+use manage::{Cluster, ClusterSpec, Observer};
+use operations::{destructive, printed};
+use overview::file_snapshots::listing_lines;
 use serde_json::{Value, json};
 use session::link::Link;
 use terminal::units;
@@ -31,6 +32,9 @@ pub struct Take {
     /// Delete the snapshots. Their clones keep their content.
     #[arg(short, long)]
     delete: bool,
+    /// Do not ask before a deletion, and do not warn in a script.
+    #[arg(short, long)]
+    yes: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -70,6 +74,9 @@ pub struct SetSchedule {
     /// End the schedule. Its snapshots stay.
     #[arg(long, conflicts_with = "keep")]
     remove: bool,
+    /// Do not ask or warn if the schedule keeps fewer snapshots than it has.
+    #[arg(short, long)]
+    yes: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -86,7 +93,7 @@ All snapshots stay, including newer ones, but what has changed since the newest 
 directory first: changed files are replaced, and an open file keeps its newer content. If the command fails or
 is interrupted, run it again.")]
 pub struct Rollback {
-    /// Do not ask. Without a terminal, the command never does.
+    /// Do not ask for confirmation, and do not warn in a script.
     #[arg(short, long)]
     yes: bool,
     /// Print JSON.
@@ -124,18 +131,24 @@ pub struct MakeClone {
     target: String,
 }
 
-pub fn take(link: &mut Link, a: &Take) -> Result<()> {
+pub fn take(at: &ClusterSpec, a: &Take) -> Result<()> {
     let names = a.names.iter().map(|text| SnapshotName::parse(text)).collect::<Result<Vec<_>>>()?;
-    let (verb, all) = match a.delete {
-        true => ("deleted", names.iter().map(|name| snapshots::delete(link, *name)).collect::<Result<_>>()?),
-        false => ("took", snapshots::take(link, &names)?),
+    let cluster = cluster(at);
+    let delete = |name: &SnapshotName| {
+        let work = |cluster: &Cluster| Ok(cluster.files().delete_snapshot(*name)?);
+        destructive::directories::snapshot_deletion(*name).run(&cluster, a.yes, work)
+    };
+    let verb = if a.delete { "deleted" } else { "took" };
+    let all = match a.delete {
+        true => names.iter().map(delete).collect::<Result<_>>()?,
+        false => cluster.files().take_snapshots(&names)?,
     };
     for (name, _) in names.iter().zip(&all).filter(|(_, snapshot)| snapshot.is_damaged && !a.delete) {
         let remedy = format!("Check the file, and run `pstorage metadata clear-damage {}`", name.path);
         Terminal::default().warn(&format!("{}. {remedy}", damage::describe(&name.to_string())));
     }
     if a.json {
-        let all = names.iter().zip(&all).map(|(name, snapshot)| snapshot_json(name.path, snapshot));
+        let all = names.iter().zip(&all).map(|(name, snapshot)| printed::directories::snapshot(name.path, snapshot));
         println!("{}", json!({ "snapshots": Vec::from_iter(all) }));
     } else {
         names.iter().for_each(|name| println!("{verb} snapshot {name}"));
@@ -143,10 +156,10 @@ pub fn take(link: &mut Link, a: &Take) -> Result<()> {
     Ok(())
 }
 
-pub fn list(link: &mut Link, a: &List) -> Result<()> {
-    let all = snapshots::list(link, &a.path)?;
+pub fn list(at: &ClusterSpec, a: &List) -> Result<()> {
+    let all = cluster(at).files().snapshots(&a.path)?;
     match a.json {
-        true => println!("{}", listing_json(&a.path, &all)),
+        true => println!("{}", printed::directories::snapshots(&a.path, &all)),
         false => listing_lines(&all).iter().for_each(|line| println!("{line}")),
     }
     Ok(())
@@ -189,43 +202,31 @@ fn clone_directory(link: &mut Link, a: &MakeClone, source: &str, snapshot: Optio
     Ok(())
 }
 
-pub fn schedule(link: &mut Link, a: &SetSchedule) -> Result<()> {
-    snapshots::set_schedule(link, &a.path, a.every, a.keep)?;
-    let (path, every) = (&a.path, interval_text(a.every));
-    let (count, retention) = (a.keep.map(|keep| keep.kept_max()), a.keep.map(|keep| keep.to_string()));
+pub fn schedule(at: &ClusterSpec, a: &SetSchedule) -> Result<()> {
+    let path = &a.path;
+    let set = |cluster: &Cluster| Ok(cluster.files().set_schedule(path, a.every, a.keep)?);
     match a.keep {
-        _ if a.json => println!("{}", json!({ "path": path, "every": every, "keep": count, "retention": retention })),
+        Some(keep) => destructive::directories::schedule_change(path, a.every, keep).run(&cluster(at), a.yes, set)?,
+        None => set(&cluster(at))?,
+    }
+    let every = interval_text(a.every);
+    match a.keep {
+        _ if a.json => println!("{}", printed::directories::schedule(path, a.every, a.keep)),
         Some(keep) => println!("{path} gets a snapshot every {every}, and keeps {keep}"),
         None => println!("{path} no longer gets a snapshot every {every}"),
     }
     Ok(())
 }
 
-impl Rollback {
-    pub fn must_ask(&self) -> bool {
-        Terminal::default().assuming_yes(self.yes).can_ask()
+pub fn rollback(at: &ClusterSpec, a: &Rollback) -> Result<()> {
+    let name = SnapshotName::parse(&a.snapshot)?;
+    let cluster = Terminal::default().quiet(a.json).assuming_yes(a.yes).manage(at);
+    // The user must not be asked in vain.
+    if cluster.observer().can_ask() {
+        cluster.files().check_rollback(name)?;
     }
-
-    /// Fails if the rollback could not begin, so that the user is not asked in vain.
-    pub fn check(&self, link: &mut Link) -> Result<()> {
-        directory_snapshots::check_rollback(link, SnapshotName::parse(&self.snapshot)?).map(drop)
-    }
-
-    pub fn confirm(&self) -> Result<()> {
-        let question = format!("Roll back to `{}`, and lose all changes since the newest snapshot?", self.snapshot);
-        Terminal::default().confirm(&question)
-    }
-}
-
-pub fn rollback(link: &mut Link, a: &Rollback) -> Result<()> {
-    let (name, terminal) = (SnapshotName::parse(&a.snapshot)?, Terminal::default().quiet(a.json));
-    terminal.enable_cancellation()?;
-    let summary = directory_snapshots::check_rollback(link, name)?.run(link, &terminal).inspect_err(|_| {
-        let SnapshotName { path, name } = name;
-        terminal.warn(&format!(
-            "until a rollback succeeds, you can read the snapshot's files in `{path}/.snapshots/{name}`"
-        ));
-    })?;
+    let work = |cluster: &Cluster| Ok(cluster.files().roll_back(name)?);
+    let summary = destructive::directories::rollback(name).run(&cluster, a.yes, work)?;
     let mut json = summary_json(&summary);
     (json["path"], json["snapshot"], json["removed"]) = (json!(name.path), json!(name.name), json!(summary.removed));
     match a.json {

@@ -2,11 +2,11 @@
 
 use super::print;
 use crate::setup::auth::read_password;
-use anyhow::{Context, Result, bail, ensure};
-use serde_json::{Value, json};
-use session::cluster::ClusterSpec;
-use shares::{Server, Share, User};
-use std::collections::BTreeMap;
+use anyhow::{Context, Result};
+use manage::Cluster;
+use manage::shares::{User, Users, check_new_user, check_user_name, find_user, nt_hash};
+use operations::{destructive, printed};
+use serde_json::json;
 use terminal::table::{Cell, Table};
 
 /// Manage the users of an SMB share.
@@ -71,20 +71,13 @@ enum Command {
     },
     /// Remove a user. All clients of the share are disconnected, and those of other users reconnect.
     #[command(visible_alias = "rm", after_help = "Example:\n  pstorage share user remove docs editor")]
-    Remove(Target),
-}
-
-pub(super) fn to_json((name, user): (&String, &User)) -> Value {
-    json!({ "name": name, "uid": user.uid, "gid": user.gid, "groups": user.groups, "read_only": user.read_only })
-}
-
-fn users_of(share: &mut Share) -> Result<&mut BTreeMap<String, User>> {
-    match &mut share.server {
-        Server::Smb(smb) => Ok(&mut smb.users),
-        Server::Nfs(_) => {
-            bail!("`{}` is an NFS share, which has no users; see `pstorage share set --help`", share.name)
-        }
-    }
+    Remove {
+        #[command(flatten)]
+        target: Target,
+        /// Do not ask for confirmation, and do not warn in a script.
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 /// Returns the uid and the gid of an account of this host.
@@ -94,50 +87,21 @@ fn local_ids(name: &str) -> Option<(u32, u32)> {
     ids.next()?.zip(ids.next()?)
 }
 
-fn read_hash(from_stdin: bool) -> Result<[u8; 16]> {
+fn read_new_password(from_stdin: bool) -> Result<String> {
     let password = String::from_utf8(read_password(from_stdin, "Password", true)?).ok();
-    Ok(shares::nt_hash(&password.context("the password is not UTF-8; choose another")?))
+    password.context("the password is not UTF-8; choose another")
 }
 
 impl Target {
-    fn ensure_exists(&self, users: &BTreeMap<String, User>, is_expected: bool) -> Result<()> {
-        let (Target { share, user }, exists) = (self, users.contains_key(&self.user));
-        ensure!(exists || !is_expected, "share `{share}` has no user `{user}`; see `pstorage share user list {share}`");
-        ensure!(!exists || is_expected, "share `{share}` already has the user `{user}`; remove that user first");
-        Ok(())
-    }
-
-    /// Fails before the password is asked for.
-    fn check(&self, at: &ClusterSpec, is_expected: bool) -> Result<()> {
-        self.ensure_exists(users_of(&mut crate::observer::cluster(at).shares().get(&self.share)?)?, is_expected)
-    }
-
-    /// Replaces the user with the result of `change`. `verb` completes "the user was".
-    fn change(
-        &self,
-        at: &ClusterSpec,
-        (verb, is_expected): (&str, bool),
-        as_json: bool,
-        change: impl FnOnce(Option<User>) -> Option<User>,
-    ) -> Result<()> {
+    /// `verb` completes "the user was".
+    fn report(&self, verb: &str, as_json: bool) {
         let Target { share, user } = self;
-        crate::observer::cluster(at).shares().change(share, &format!("user {user} was {verb}"), |share| {
-            let users = users_of(share)?;
-            self.ensure_exists(users, is_expected)?;
-            let new = change(users.remove(user));
-            users.extend(new.map(|new| (user.clone(), new)));
-            Ok(())
-        })?;
-        print(
-            as_json,
-            &json!({ "share": share, "name": user }),
-            &format!("User `{user}` of share `{share}` was {verb}."),
-        );
-        Ok(())
+        let text = format!("User `{user}` of share `{share}` was {verb}.");
+        print(as_json, &json!({ "share": share, "name": user }), &text);
     }
 }
 
-fn print_list(users: &BTreeMap<String, User>, share: &str) {
+fn print_list(users: &Users, share: &str) {
     if users.is_empty() {
         return println!("The share has no users; add one with `pstorage share user add {share} USER`.");
     }
@@ -150,32 +114,38 @@ fn print_list(users: &BTreeMap<String, User>, share: &str) {
     Table { columns: &["USER", "UID", "GID", "GROUPS", "ACCESS"], rows: users.iter().map(row).collect() }.print();
 }
 
-pub(super) fn run(at: &ClusterSpec, a: &UserArgs, as_json: bool) -> Result<()> {
+pub(super) fn run(cluster: &Cluster, a: &UserArgs, as_json: bool) -> Result<()> {
+    let shares = cluster.shares();
     match &a.command {
         Command::Add { target, uid, gid, groups, read_only, password_stdin } => {
-            shares::check_user_name(&target.user)?;
-            target.check(at, false)?;
+            // A mistake must show before the password is asked for.
+            check_user_name(&target.user)?;
+            check_new_user(&mut shares.get(&target.share)?, &target.user)?;
             let ids = uid.map(|uid| (uid, uid)).or_else(|| local_ids(&target.user));
             let (uid, own_gid) =
                 ids.with_context(|| format!("this host has no account `{}`; choose an id with --uid", target.user))?;
-            let (gid, nt_hash) = (gid.unwrap_or(own_gid), read_hash(*password_stdin)?);
-            let user = User { uid, gid, groups: groups.clone(), read_only: *read_only, nt_hash };
-            target.change(at, ("added", false), as_json, |_| Some(user))
+            let user = User {
+                uid,
+                gid: gid.unwrap_or(own_gid),
+                groups: groups.clone(),
+                read_only: *read_only,
+                nt_hash: nt_hash(&read_new_password(*password_stdin)?),
+            };
+            shares.add_user(&target.share, &target.user, user)?;
+            target.report("added", as_json);
         }
-        Command::List { share: name } => {
-            let mut share = crate::observer::cluster(at).shares().get(name)?;
-            let users = users_of(&mut share)?;
-            match as_json {
-                true => println!("{}", json!({ "users": Value::from_iter(users.iter().map(to_json)) })),
-                false => print_list(users, name),
-            }
-            Ok(())
-        }
+        Command::List { share } if as_json => println!("{}", printed::shares::users(&shares.users(share)?)),
+        Command::List { share } => print_list(&shares.users(share)?, share),
         Command::Password { target, password_stdin } => {
-            target.check(at, true)?;
-            let nt_hash = read_hash(*password_stdin)?;
-            target.change(at, ("given a new password", true), as_json, |user| Some(User { nt_hash, ..user? }))
+            find_user(&mut shares.get(&target.share)?, &target.user)?;
+            shares.set_password(&target.share, &target.user, &read_new_password(*password_stdin)?)?;
+            target.report("given a new password", as_json);
         }
-        Command::Remove(target) => target.change(at, ("removed", true), as_json, |_| None),
+        Command::Remove { target, yes } => {
+            let remove = |cluster: &Cluster| Ok(cluster.shares().remove_user(&target.share, &target.user)?);
+            destructive::shares::user_removal(&target.share, &target.user).run(cluster, *yes, remove)?;
+            target.report("removed", as_json);
+        }
     }
+    Ok(())
 }

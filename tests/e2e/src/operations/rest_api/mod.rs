@@ -19,7 +19,8 @@ const PORT: u16 = 2520;
 const PACKAGES: [&str; 2] = ["schemathesis==4.32.5", "openapi-python-client==0.29.1"];
 const PYTHON_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Generated requests would revoke the test's token, reconfigure its cluster, or fill all slots with imports that wait for data.
-const EXCLUDED: &str = "--exclude-tag disks --exclude-tag hosts --exclude-tag cluster --exclude-tag access --exclude-operation-id start_import";
+const EXCLUDED: &str = "--exclude-tag disks --exclude-tag hosts --exclude-tag cluster --exclude-tag access --exclude-operation-id start_import \
+    --exclude-operation-id set_directory_quota --exclude-operation-id set_directory_layout";
 const VOLUMES: usize = 1000;
 const LIST_TARGET: Duration = Duration::from_secs(1);
 const PARTS: [(&str, fn(&mut Fixture) -> Result<String>); 5] =

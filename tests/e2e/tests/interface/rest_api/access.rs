@@ -46,9 +46,11 @@ fn expected_role(method: &str, path: &[&str]) -> Option<&'static str> {
         (_, ["password"]) => "viewer",
         ("GET", [.., "content" | "stream"]) => "operator",
         ("GET", ["volumes" | "backup-targets" | "mirrors" | "iscsi" | "operations", ..]) => "viewer",
+        ("GET", ["directories" | "directory" | "shares", ..]) => "viewer",
         ("GET", _) => return None,
         (_, ["ha", "resources"] | ["ha", "resources", _]) => "administrator",
         (_, ["scrub"]) => "operator",
+        (_, ["directories" | "directory", ..] | ["shares"] | ["shares", _]) => "operator",
         (_, ["volumes" | "deleted-volumes" | "snapshot-groups" | "recovery" | "operations" | "previews", ..])
         | (_, ["backup-schedules" | "mirrors" | "iscsi" | "ha" | "jobs", ..])
         | (_, ["backup-targets", _, _, ..] | [.., "maintenance"]) => "operator",

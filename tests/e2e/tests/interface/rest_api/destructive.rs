@@ -73,6 +73,42 @@ const VOLUMES: &[Case] = &[
     },
 ];
 
+const FILES: &[Case] = &[
+    Case {
+        operation: "delete_directory_snapshot",
+        setup: "pstorage fs mkdir -p /a; pstorage fs snapshot /a@s",
+        command: "fs snapshot --delete /a@s",
+        request: "DELETE directory/snapshots/s?path=/a",
+    },
+    Case {
+        operation: "roll_back_directory",
+        setup: "if pstorage fs mkdir /b; then pstorage fs snapshot /b@s; fi",
+        command: "fs rollback /b@s",
+        request: "POST directory/snapshots/s/rollback?path=/b",
+    },
+    Case {
+        operation: "set_directory_schedule",
+        setup: "pstorage fs mkdir -p /c
+                pstorage fs schedule /c --every 1s --keep 200
+                until [ $(pstorage fs snapshots /c --json | jq '.snapshots | length') -ge 3 ]; do sleep 0.2; done",
+        command: "fs schedule /c --every 1s --keep 1",
+        request: r#"PUT directory/schedules/1?path=/c {"keep": 1}"#,
+    },
+    Case {
+        operation: "remove_share",
+        setup: "pstorage share add nfs /a --address 127.0.0.50 --allow 127.0.0.1 --no-wait",
+        command: "share remove a",
+        request: "DELETE shares/a",
+    },
+    Case {
+        operation: "remove_share_user",
+        setup: "pstorage share add smb /b --address 127.0.0.51 --no-wait || :
+                echo first-secret | pstorage share user add b old --uid 1000 -P",
+        command: "share user remove b old",
+        request: "DELETE shares/b/users/old",
+    },
+];
+
 const BACKUPS: &[Case] = &[
     Case {
         operation: "delete_backup_target",
@@ -266,7 +302,7 @@ fn every_destructive_operation_has_a_case() -> Result<()> {
     let operations = routes.flat_map(|methods| methods.as_object().unwrap().values());
     let destructive = operations.filter(|operation| operation["x-destructive"] == true);
     let declared = BTreeSet::from_iter(destructive.map(|operation| operation["operationId"].as_str().unwrap()));
-    let cases = [VOLUMES, BACKUPS, TARGETS_AND_ACCESS, KEYS, MIRRORS, SERVICES]
+    let cases = [VOLUMES, FILES, BACKUPS, TARGETS_AND_ACCESS, KEYS, MIRRORS, SERVICES]
         .into_iter()
         .flatten()
         .map(|case| case.operation);
@@ -278,6 +314,12 @@ fn every_destructive_operation_has_a_case() -> Result<()> {
 fn volumes_and_snapshots() -> Result<()> {
     let (c, anonymous, token) = start("destructive-volumes", "")?;
     check_all(&c, &anonymous.with_token(&token), VOLUMES)
+}
+
+#[test]
+fn directories_and_shares() -> Result<()> {
+    let (c, anonymous, token) = start("destructive-files", "")?;
+    check_all(&c, &anonymous.with_token(&token), FILES)
 }
 
 #[test]

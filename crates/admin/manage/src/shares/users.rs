@@ -1,0 +1,71 @@
+//! The users of an SMB share.
+
+use super::{Server, Share, Shares, User, check_user_name};
+use crate::Result;
+use session::{bail_as, ensure_as, error_as};
+use std::collections::BTreeMap;
+
+/// By name.
+pub type Users = BTreeMap<String, User>;
+
+/// Fails for an NFS share.
+pub fn users_of(share: &mut Share) -> anyhow::Result<&mut Users> {
+    match &mut share.server {
+        Server::Smb(smb) => Ok(&mut smb.users),
+        Server::Nfs(_) => {
+            bail_as!(
+                InvalidInput,
+                "`{}` is an NFS share, which has no users; see `pstorage share set --help`",
+                share.name
+            )
+        }
+    }
+}
+
+pub fn find_user<'a>(share: &'a mut Share, user: &str) -> anyhow::Result<&'a mut User> {
+    let name = share.name.clone();
+    let missing = || error_as!(NotFound, "share `{name}` has no user `{user}`; see `pstorage share user list {name}`");
+    users_of(share)?.get_mut(user).ok_or_else(missing)
+}
+
+/// Fails if the share cannot get a user with this name.
+pub fn check_new_user(share: &mut Share, user: &str) -> anyhow::Result<()> {
+    check_user_name(user)?;
+    let is_new = !users_of(share)?.contains_key(user);
+    ensure_as!(Exists, is_new, "share `{}` already has the user `{user}`; remove that user first", share.name);
+    Ok(())
+}
+
+impl Shares<'_> {
+    pub fn users(&self, share: &str) -> Result<Users> {
+        Ok(std::mem::take(users_of(&mut self.get(share)?)?))
+    }
+
+    pub fn add_user(&self, share: &str, name: &str, user: User) -> Result<()> {
+        let add = |share: &mut Share| {
+            check_new_user(share, name)?;
+            users_of(share)?.insert(name.into(), user);
+            Ok(())
+        };
+        self.change(share, &format!("user {name} was added"), add).map(drop)
+    }
+
+    /// All clients of the share are disconnected, and reconnect.
+    pub fn set_password(&self, share: &str, name: &str, password: &str) -> Result<()> {
+        let set = |share: &mut Share| {
+            find_user(share, name)?.nt_hash = super::nt_hash(password);
+            Ok(())
+        };
+        self.change(share, &format!("user {name} was given a new password"), set).map(drop)
+    }
+
+    /// All clients of the share are disconnected, and those of other users reconnect.
+    pub fn remove_user(&self, share: &str, name: &str) -> Result<()> {
+        let remove = |share: &mut Share| {
+            find_user(share, name)?;
+            users_of(share)?.remove(name);
+            Ok(())
+        };
+        self.change(share, &format!("user {name} was removed"), remove).map(drop)
+    }
+}
