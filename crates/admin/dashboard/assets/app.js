@@ -14,6 +14,7 @@ import { backupTargetPage } from "./pages/backup-list.js";
 import { backupsPage } from "./pages/backups.js";
 import { deletedPage } from "./pages/deleted.js";
 import { eventsPage } from "./pages/events.js";
+import { filesPage } from "./pages/files.js";
 import { haPage } from "./pages/ha.js";
 import { hostsPage } from "./pages/hosts.js";
 import { iscsiPage } from "./pages/iscsi.js";
@@ -21,6 +22,7 @@ import { jobsPage } from "./pages/jobs.js";
 import { mirrorsPage } from "./pages/mirrors.js";
 import { LEVELS, overviewPage } from "./pages/overview.js";
 import { settingsPage } from "./pages/settings.js";
+import { sharesPage } from "./pages/shares.js";
 import { volumePage } from "./pages/volume.js";
 import { volumesPage } from "./pages/volumes.js";
 import { alert, badge, button, empty, icon, note } from "./ui.js";
@@ -28,10 +30,12 @@ import { alert, badge, button, empty, icon, note } from "./ui.js";
 const NAVIGATION = {
   overview: overviewPage,
   volumes: volumesPage,
+  files: filesPage,
   hosts: hostsPage,
   backups: backupsPage,
   mirrors: mirrorsPage,
   iscsi: iscsiPage,
+  shares: sharesPage,
   ha: haPage,
   jobs: jobsPage,
   events: eventsPage,

@@ -20,6 +20,8 @@ const ICONS = {
   overview: "M3 12h4l3-7 4 14 3-7h4",
   hosts: "M4 4h16v6H4zM4 14h16v6H4zM7.5 7h.1M7.5 17h.1",
   volumes: "M4 6c0-4 16-4 16 0s-16 4-16 0v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0",
+  files: "M3 5h6l2 3h10v11H3z",
+  shares: "M5 3h5l1.5 2H19v9H5zM12 14v5M4 19h16",
   iscsi: "M9 3v5M15 3v5M6 8h12v4a6 6 0 0 1-12 0V8ZM12 18v3",
   ha: "M12 3 4.5 6v6c0 4.5 3 7.5 7.5 9 4.5-1.5 7.5-4.5 7.5-9V6L12 3Z",
   jobs: "M20 11a8 8 0 0 0-14.5-3.5M5 4v4h4M4 13a8 8 0 0 0 14.5 3.5M19 20v-4h-4",

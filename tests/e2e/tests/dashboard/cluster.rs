@@ -15,12 +15,15 @@ use testkit::process::wait_until;
 /// Of the cluster and of its users.
 pub const PASSWORD: &str = "correct horse battery";
 /// The pages, each with what it shows in a [`full`] cluster that has a leader.
-pub const PAGES: [(&str, &[&str]); 17] = [
+pub const PAGES: [(&str, &[&str]); 20] = [
     ("overview", &["Is my data safe?", "IOPS", "Throughput", "Latency"]),
     ("volumes", &["debian", "web1", "store-lun0"]),
     ("volumes/db", &["before-upgrade", "host1"]),
     ("volumes/debian", &["installed", "web1", "staging"]),
     ("deleted", &["old-wiki"]),
+    ("files", &["Root", "team"]),
+    ("files/%2Fteam", &["of 1 GiB", "monday"]),
+    ("shares", &["0 shares"]),
     ("hosts", &["host1", "1030", "Leader", "Online"]),
     ("backups", &["nightly", "nas"]),
     ("backups/nas", &["nas"]),
@@ -44,6 +47,7 @@ const CONTENT: &str = "
     pstorage volume snapshot web1@release debian@patched; pstorage volume clone web1@release staging
     pstorage volume clone db@before-upgrade db-test; pstorage volume schedule db --every 1d --keep 7
     pstorage volume create old-wiki --size 20G; pstorage volume delete old-wiki
+    pstorage fs mkdir /team; pstorage attr set -p /team quota-bytes=1G; pstorage fs snapshot /team@monday
     mkdir nas; echo secret | pstorage backup target add nas $PWD/nas -P
     pstorage backup schedule set nightly db 'web*' --every 1d --keep 14d; pstorage backup schedule run nightly
     pstorage mirror add web2 --every 30s

@@ -6,6 +6,7 @@ mod appearance;
 mod backups;
 mod browser;
 mod cluster;
+mod files;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]
 mod fixture;
