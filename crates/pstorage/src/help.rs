@@ -16,10 +16,12 @@ const COMMON: [(&str, &[(&str, &str)]); 2] = [
             ("status", "Show whether data is safe and available, and what to do next"),
             ("volume", "Create, import, snapshot, clone and map volumes"),
             ("backup", "Back up volumes and directories, and restore them"),
+            ("nbd", "Serve volumes to QEMU and other NBD clients"),
             ("mount", "Mount the cluster as a file system"),
             ("fs", "Work with files without a mount"),
             ("attr", "Get and set replicas, erasure coding and quotas"),
             ("ha", "Keep services and guests running when hosts fail"),
+            ("web", "Serve the dashboard, and manage its users and tokens"),
             ("event", "List the cluster's events"),
             ("top", "Watch the load of servers and clients"),
         ],
@@ -32,7 +34,6 @@ const COMMON: [(&str, &[(&str, &str)]); 2] = [
             ("join", "Add this host to a cluster"),
             ("token", "Create a token with which a host joins"),
             ("host", "List and remove hosts, and check whether they may stop"),
-            ("site", "List the sites, and put this host into one"),
             ("disk", "List, add, replace and remove disks"),
             ("maintenance", "Start and end the maintenance of a host"),
             ("config", "List, get and set the cluster's settings"),
@@ -48,8 +49,7 @@ const COMMON_NOTES: &str = "Examples:
   pstorage volume create vm1 --size 10G    create a disk for a guest
   pstorage -c dev status                   choose one of several clusters
 
-`pstorage COMMAND --help` describes a command, with examples.
-`pstorage help --all` lists all commands and the global options.";
+`pstorage help --all` lists all commands, and `COMMAND --help` describes one.";
 
 /// Each heading of the full page with its commands. The older names follow them.
 const GROUPS: [(&str, &str); 9] = [
@@ -115,23 +115,4 @@ fn with_text(root: Command, text: String, template: String) -> Command {
     let literal = root.get_styles().get_literal();
     let usage = format!("{literal}{}{literal:#} [OPTIONS] <COMMAND>", root.get_name());
     root.before_help(StyledStr::from(text)).override_usage(usage).help_template(template)
-}
-
-/// Words that other storage systems have as commands, each with ours. The most similar name is another feature.
-const USUAL_GUESSES: [(&str, &str); 4] = [
-    ("df", "disk list"),
-    ("snap", "volume snapshot"),
-    ("snapshot", "volume snapshot"),
-    ("snapshots", "volume snapshots"),
-];
-
-/// Replaces the suggestion for an unknown command, if that is one of the usual guesses.
-pub fn with_better_suggestion(mut error: clap::Error) -> clap::Error {
-    use clap::error::{ContextKind, ContextValue};
-    if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
-        && let Some((_, command)) = USUAL_GUESSES.iter().find(|(guess, _)| guess == word)
-    {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(format!("pstorage {command}")));
-    }
-    error
 }

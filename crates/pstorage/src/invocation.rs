@@ -1,9 +1,10 @@
 //! How the program was called, which decides how its arguments are parsed and how a failure is reported.
 
 use crate::files::mount;
-use crate::help;
+use crate::{guesses, help};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, Parser};
+use operations::Cause;
 use serde_json::json;
 use std::ffi::OsString;
 use std::path::Path;
@@ -82,7 +83,8 @@ impl Invocation {
                     A::command()
                 };
                 let root = if is_bare { root.mut_args(|arg| arg.env(None)) } else { root };
-                Err(help::with_better_suggestion(self.as_called(root).try_get_matches_from(escaped).err().unwrap_or(e)))
+                let error = self.as_called(root).try_get_matches_from(escaped).err().unwrap_or(e);
+                Err(guesses::with_better_tip(error, &self.args))
             }
         }
     }
@@ -103,7 +105,7 @@ impl Invocation {
         if e.use_stderr() {
             let text = e.to_string();
             let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-            self.print_json_error("usage", &cause.split_whitespace().collect::<Vec<_>>().join(" "));
+            self.print_json_error("usage", Cause::Malformed, &cause.split_whitespace().collect::<Vec<_>>().join(" "));
         }
         exit::usage(e, self.is_mount_helper())
     }
@@ -115,18 +117,23 @@ impl Invocation {
             if let Some(usage) = e.downcast_ref() {
                 return self.report_usage(usage);
             }
-            self.print_json_error("failure", &format!("{e:#}"));
+            self.print_json_error("failure", cause_of(&e), &format!("{e:#}"));
             eprintln!("pstorage: {e:#}");
             exit::failed(&e, self.is_mount_helper())
         })
     }
 
     /// A second document would break the readers of what the command has already printed.
-    fn print_json_error(&self, kind: &str, message: &str) {
+    fn print_json_error(&self, kind: &str, cause: Cause, message: &str) {
         if self.wants_json && !output::is_used() {
-            println!("{}", json!({ "error": { "kind": kind, "message": message } }));
+            println!("{}", json!({ "error": { "kind": kind, "cause": cause.name(), "message": message } }));
         }
     }
+}
+
+/// Classifies a failure as the REST API would.
+pub fn cause_of(error: &anyhow::Error) -> Cause {
+    Cause::Kind(error.downcast_ref().map_or_else(|| manage::ErrorKind::of(error), manage::Error::kind))
 }
 
 /// Moves a `--json` that precedes a subcommand behind the innermost one, which accepts or rejects it. As a global option it

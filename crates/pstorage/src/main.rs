@@ -9,6 +9,7 @@ extern crate terminal;
 mod admin;
 mod defaults;
 mod files;
+mod guesses;
 mod help;
 mod invocation;
 mod man_pages;
@@ -164,6 +165,9 @@ enum Command {
     Bench(bench::Bench),
     Ha(ha_cli::Ha),
     HaManager(ha::manager::HaManager),
+    /// Print the version, like --version.
+    #[command(hide = true)]
+    Version,
     #[command(hide = true)]
     Pages(man_pages::Pages),
     /// Generate systemd units. Called by systemd with its three generator output directories.
@@ -289,6 +293,10 @@ fn main() -> ExitCode {
         Command::Bench(a) => bench::bench(&at, &a),
         Command::Ha(a) => return invocation.finish(ha::ha(&at, &a)),
         Command::HaManager(a) => return invocation.finish(ha::manager::run(&at, &a)),
+        Command::Version => {
+            println!("{}", Args::command().render_version().trim_end());
+            Ok(())
+        }
         Command::Pages(a) => man_pages::pages(Args::command(), &a),
         Command::GenerateUnits { dirs } => dirs.first().map_or(Ok(()), |normal| service::generate(normal)),
     };

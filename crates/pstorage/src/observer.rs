@@ -15,6 +15,8 @@ pub struct Terminal {
     bar: Mutex<Option<ProgressBar>>,
     stop: Mutex<Option<SignalFlag>>,
     termination: Mutex<Option<TerminationFlag>>,
+    /// `None` unless they are kept, because a service would collect them without end.
+    warnings: Mutex<Option<Vec<String>>>,
 }
 
 impl Terminal {
@@ -26,6 +28,15 @@ impl Terminal {
     /// Confirms every step without a prompt if `assumes_yes` is set.
     pub fn assuming_yes(self, assumes_yes: bool) -> Terminal {
         Terminal { assumes_yes, ..self }
+    }
+
+    /// Also keeps the warnings that it prints, for `--json`.
+    pub fn keeping_warnings(self) -> Arc<Terminal> {
+        Arc::new(Terminal { warnings: Mutex::new(Some(Vec::new())), ..self })
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        lock(&self.warnings).clone().unwrap_or_default()
     }
 
     pub fn manage(self, at: &ClusterSpec) -> Cluster {
@@ -49,6 +60,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Observer for Terminal {
     fn warn(&self, message: &str) {
         eprintln!("pstorage: warning: {message}");
+        if let Some(kept) = &mut *lock(&self.warnings) {
+            kept.push(message.into());
+        }
     }
 
     fn note(&self, message: &str) {

@@ -58,6 +58,7 @@ const WITHOUT_OPERATION: &[(&[&str], &str)] = &[
         ],
         "It needs the files, devices or services of the host that runs it.",
     ),
+    (&["version"], "It describes the program, not a cluster."),
     (&["metadata", "shutdown", "startup"], "It is needed when the cluster, and so the dashboard, does not work."),
     (&["group", "lock"], "Programs use it through the agent of their own node."),
     (&["fs"], "It reads or changes files, as a mount does."),

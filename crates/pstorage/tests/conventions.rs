@@ -150,6 +150,27 @@ fn the_short_help_fits_a_screen_and_a_half_and_leads_to_the_full_one() {
 }
 
 #[test]
+fn the_commands_of_other_systems_get_a_tip() {
+    let host = TestHost::new("guesses");
+    for (line, code, tip) in [
+        ("health", 2, "`pstorage status`"),
+        ("-c x snapshot create vm1", 2, "`pstorage volume snapshot VOLUME@NAME`"),
+        ("snapshot list vm1", 2, "`pstorage volume snapshots VOLUME`"),
+        ("volume restore vm1", 2, "`pstorage volume undelete VOLUME`"),
+        ("volume restore vm1", 2, "`pstorage backup restore`"),
+        ("volume copy vm1 vm2", 2, "`pstorage volume flatten NEW`"),
+        ("volume snapshot vm1", 1, "`pstorage volume snapshot vm1@monday`"),
+        ("volume snapshot list vm1", 1, "`pstorage volume snapshots VOLUME`"),
+        ("volume snapshot create vm1@a", 1, "`pstorage volume snapshot VOLUME@NAME`"),
+        ("volume clone vm1 c1", 1, "`pstorage volume clone vm1@base c1`"),
+    ] {
+        host.assert_output(&Vec::from_iter(line.split(' ')), code, &[tip]);
+    }
+    assert!(!host.call(&["health"]).1.contains("auth"));
+    assert_eq!(host.call(&["version"]), host.call(&["--version"]));
+}
+
+#[test]
 fn older_names_point_to_current_ones_and_keep_their_completions() {
     let host = TestHost::new("older");
     host.assert_output(&["pages", "pages"], 0, &[]);

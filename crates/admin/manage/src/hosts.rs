@@ -35,8 +35,15 @@ use session::quorum::NoQuorum;
 use session::records::Record as _;
 use std::collections::BTreeMap;
 use types::MdsId;
+use wire::admin::MetadataStatus;
 use wire::names::MetaOp;
 use wire::settings::{INITIAL_VALUES, SITES};
+
+/// The result of one poll of the leader.
+struct Survey {
+    hosts: Vec<Host>,
+    metadata: Option<MetadataStatus>,
+}
 
 /// See [`Cluster::hosts`].
 pub struct Hosts<'a>(pub(crate) &'a Cluster);
@@ -44,12 +51,18 @@ pub struct Hosts<'a>(pub(crate) &'a Cluster);
 impl Hosts<'_> {
     /// Lists the hosts that have a server or have run an agent, by name.
     pub fn list(&self) -> Result<Vec<Host>> {
+        Ok(self.survey()?.hosts)
+    }
+
+    fn survey(&self) -> Result<Survey> {
         if !keys::is_scoped(self.0.name()?) {
-            return Ok(Watcher::open_for_listing(self.0)?.poll()?.hosts);
+            let topology = Watcher::open_for_listing(self.0)?.poll()?;
+            return Ok(Survey { hosts: topology.hosts, metadata: topology.metadata });
         }
         // A scoped key cannot read the records.
         let snapshot = Leader::open(&self.0.at)?.monitor().poll()?;
-        Ok(assemble(&snapshot.report, snapshot.nodes.as_ref(), &BTreeMap::new()))
+        let hosts = assemble(&snapshot.report, snapshot.nodes.as_ref(), &BTreeMap::new());
+        Ok(Survey { hosts, metadata: snapshot.metadata })
     }
 
     pub fn watch(&self) -> Result<Watcher> {

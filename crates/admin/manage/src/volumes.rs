@@ -198,7 +198,16 @@ impl Volumes<'_> {
 
     /// It asks the chunk servers for the used space, and disturbs no guest.
     pub fn list(&self) -> Result<Vec<VolumeInfo>> {
-        let mut all = self.list_selected(|_| true, usize::MAX)?;
+        self.list_with_claims(|_| true)
+    }
+
+    /// Like [`Self::list`], for the volumes whose names match a pattern in which `*` stands for any text.
+    pub fn list_matching(&self, pattern: &str) -> Result<Vec<VolumeInfo>> {
+        self.list_with_claims(|name| wire::access::matches(pattern, name))
+    }
+
+    fn list_with_claims(&self, is_selected: impl Fn(&str) -> bool) -> Result<Vec<VolumeInfo>> {
+        let mut all = self.list_selected(is_selected, usize::MAX)?;
         self.add_claims(&mut all);
         Ok(all)
     }

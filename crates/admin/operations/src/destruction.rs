@@ -3,6 +3,8 @@
 //! A user decides on what an examination has shown. The operation then examines its object again, and refuses if the name has
 //! come to stand for another one. For volumes and snapshots, `manage` repeats that check under the volume's lock.
 
+mod several;
+
 use data_encoding::HEXLOWER;
 use manage::volumes::Identity;
 use manage::{Cluster, ErrorKind};

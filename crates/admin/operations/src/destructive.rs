@@ -2,8 +2,8 @@
 
 pub mod access;
 pub mod backups;
-pub mod ha;
 pub mod directories;
+pub mod ha;
 pub mod hosts;
 pub mod mirrors;
 pub mod shares;

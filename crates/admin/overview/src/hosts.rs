@@ -66,14 +66,11 @@ pub fn table(hosts: &[Host], rebuilds: &Rebuilds) -> Table {
     Table { columns: COLUMNS, rows: hosts.iter().map(row).collect() }
 }
 
-/// The output of `host list --json`.
-pub fn list_to_json(hosts: &[Host], rebuilds: &Rebuilds) -> Value {
-    let describe = |host| {
-        let mut out = to_json(host);
-        out["rebuild"] = json!(rebuilds.of_host(host).map(rebuilds::to_json));
-        out
-    };
-    json!({ "hosts": hosts.iter().map(describe).collect::<Value>() })
+/// The released keys of a host in `host list --json`.
+pub fn listed_json(host: &Host, rebuilds: &Rebuilds) -> Value {
+    let mut out = to_json(host);
+    out["rebuild"] = json!(rebuilds.of_host(host).map(rebuilds::to_json));
+    out
 }
 
 pub fn to_json(host: &Host) -> Value {

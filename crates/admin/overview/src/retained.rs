@@ -3,7 +3,6 @@
 use crate::{Verdict, Warning, plural};
 use manage::layout::FailureDomain;
 use manage::retained::{BaseSummary, RetainedFile, label, volume_name};
-use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
@@ -135,29 +134,6 @@ pub fn table(files: &[RetainedFile]) -> Table {
     };
     let columns = &["INODE", "FORMER NAME", "DELETED", "USED", "REPLICAS", "TIER", "SNAPSHOTS", "CLONES"];
     Table { columns, rows: files.iter().map(row).collect() }
-}
-
-pub fn to_json(files: &[RetainedFile]) -> Value {
-    let describe = |RetainedFile { summary: base, clones }: &RetainedFile| {
-        let layout = base.effective_layout();
-        json!({
-            "inode": base.ino,
-            "name": volume_name(base),
-            "path": base.path,
-            "deleted": base.deleted.map(units::time),
-            "size": base.size,
-            "used": base.used,
-            "pruning": base.is_pruning,
-            "replicas": layout.norm,
-            "tier": layout.tier,
-            "failure_domain": FailureDomain::of(&layout).map(FailureDomain::name),
-            "encoding": layout.encoding().map(|encoding| encoding.scheme.to_string()),
-            "snapshots": base.snapshots,
-            "clones": clones,
-            "clone_count": base.clone_count,
-        })
-    };
-    files.iter().map(describe).collect()
 }
 
 #[cfg(test)]

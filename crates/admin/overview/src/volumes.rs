@@ -191,7 +191,7 @@ pub fn attachment_json(attachment: &Attachment) -> Value {
     })
 }
 
-fn info_json(VolumeInfo { summary: volume, usage, limits, claim, status, .. }: &VolumeInfo) -> Value {
+pub fn info_json(VolumeInfo { summary: volume, usage, limits, claim, status, .. }: &VolumeInfo) -> Value {
     let layout = volume.layout;
     let users = volume.users.iter().map(|user| json!({ "client": user.description, "responding": user.is_responding }));
     let mut json = json!({

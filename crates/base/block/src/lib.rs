@@ -89,6 +89,9 @@ pub enum Error {
     /// The device cannot be opened for writing, because it has another writer. The text names it.
     #[error("{0}")]
     Owned(String),
+    /// The device cannot be opened for writing, because this writer has been fenced. The text has the remedy.
+    #[error("{0}")]
+    Fenced(String),
     /// The storage failed. The text names the cause.
     #[error("{0}")]
     Io(String),

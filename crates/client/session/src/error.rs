@@ -128,7 +128,7 @@ impl From<&block::Error> for ErrorKind {
             block::Error::NoSpace => ErrorKind::NoSpace,
             block::Error::OutOfRange | block::Error::ReadOnly | block::Error::Invalid(_) => ErrorKind::InvalidInput,
             block::Error::Owned(_) => ErrorKind::InUse,
-            block::Error::Io(_) => ErrorKind::Other,
+            block::Error::Fenced(_) | block::Error::Io(_) => ErrorKind::Other,
         }
     }
 }

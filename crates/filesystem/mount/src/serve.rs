@@ -179,9 +179,14 @@ fn mount_and_init(plan: &mut ServeConfig<'_>) -> Result<Mounted, ServeError> {
 /// written back through this process, so it must not block on memory itself.
 fn protect_memory() {
     if let Err(e) = host::allocator::lock_memory().and_then(|()| Ok(configure_io_flusher_behavior(true)?)) {
+        let remedy = if rustix::process::geteuid().is_root() {
+            "give its container or service the capabilities CAP_IPC_LOCK and CAP_SYS_RESOURCE"
+        } else {
+            "run it as root, with CAP_IPC_LOCK and CAP_SYS_RESOURCE"
+        };
         tracing::warn!(
-            "failed to lock memory and set PR_SET_IO_FLUSHER: {e}; this mount may be slow under memory \
-             pressure; run it as root, with CAP_IPC_LOCK and CAP_SYS_RESOURCE"
+            "failed to lock memory and set PR_SET_IO_FLUSHER: {e}; this mount works, but may be slow under memory \
+             pressure; to avoid that, {remedy}"
         );
     }
 }

@@ -112,7 +112,7 @@ impl Command {
             Error::OutOfRange | Error::Invalid(_) => errno::EINVAL,
             Error::ReadOnly | Error::Owned(_) => errno::EPERM,
             Error::NoSpace => errno::ENOSPC,
-            Error::NotFound | Error::Io(_) => errno::EIO,
+            Error::NotFound | Error::Fenced(_) | Error::Io(_) => errno::EIO,
         };
         Failure { errno, text: error.to_string().into() }
     }

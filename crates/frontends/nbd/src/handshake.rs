@@ -275,7 +275,7 @@ impl Handshake {
                 "" => "this server has no default export; add the volume's name to the URI",
                 _ => "this server does not export it; `nbdinfo --list` shows the exports",
             };
-            return cannot_open(channel, name, purpose, reason);
+            return cannot_open(channel, name, purpose, rep::ERR_UNKNOWN, reason);
         };
         self.wants_read_only = name.ends_with(READ_ONLY_SUFFIX);
         self.state = State::Placing { name: device.to_owned(), purpose };
@@ -339,7 +339,11 @@ impl Handshake {
                 (self.state, self.refusal) = (State::Opening { name, purpose }, Some(reason));
                 return Ok(None);
             }
-            Err(e) => return cannot_open(channel, &name, purpose, &e.to_string()).map(|()| None),
+            // Some clients show only the code, and take `ERR_UNKNOWN` for a missing export.
+            Err(Error::Fenced(reason)) => {
+                return cannot_open(channel, &name, purpose, rep::ERR_POLICY, &reason).map(|()| None);
+            }
+            Err(e) => return cannot_open(channel, &name, purpose, rep::ERR_UNKNOWN, &e.to_string()).map(|()| None),
         };
         if purpose.is_query() && !self.config.read_only && !self.wants_read_only {
             info.access = backend.access(&name);
@@ -399,11 +403,11 @@ fn describe(output: &mut Output, code: u32, export: &Export, with_name: bool) {
     output.option_reply(code, rep::ACK, &[]);
 }
 
-fn cannot_open(channel: &mut Channel, name: &str, purpose: Purpose, reason: &str) -> Result<(), Ending> {
+fn cannot_open(channel: &mut Channel, name: &str, purpose: Purpose, kind: u32, reason: &str) -> Result<(), Ending> {
     let text = format!("cannot open export `{}`: {reason}", &name[..name.floor_char_boundary(256)]);
     match purpose {
         Purpose::Attach | Purpose::ExportName => Err(Ending::Failed(printable(&text))),
-        Purpose::Info { code, .. } => refuse(channel, code, rep::ERR_UNKNOWN, &text),
+        Purpose::Info { code, .. } => refuse(channel, code, kind, &text),
     }
 }
 

@@ -78,8 +78,8 @@ impl Sense {
             block::Error::NoSpace => Sense::NO_SPACE,
             block::Error::ReadOnly => Sense::WRITE_PROTECTED,
             block::Error::OutOfRange => Sense::LBA_OUT_OF_RANGE,
-            block::Error::Io(_) if is_write => Sense::WRITE_ERROR,
-            block::Error::Io(_) => Sense::READ_ERROR,
+            block::Error::Fenced(_) | block::Error::Io(_) if is_write => Sense::WRITE_ERROR,
+            block::Error::Fenced(_) | block::Error::Io(_) => Sense::READ_ERROR,
             _ => Sense::INTERNAL_FAILURE,
         }
     }

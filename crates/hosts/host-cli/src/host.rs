@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result, ensure};
 use host_setup::host_config::HostConfig;
 use host_setup::memory::Budget;
 use manage::servers::{Obstacle, STOP_REMEDY};
-use operations::destructive;
+use operations::{destructive, printed};
 use serde_json::json;
 use std::process::ExitCode;
 use terminal::exit::UNHEALTHY;
@@ -97,13 +97,16 @@ impl Host {
         match &self.command {
             Command::OkToStop { which } => return self.ok_to_stop(context, which),
             Command::Memory { budget } => crate::memory::run(context, *budget, self.json)?,
+            Command::List if self.json => {
+                let machines = context.cluster().hosts().list_as_machines()?;
+                let rebuilds = overview::space::Rebuilds::query(&context.cluster())?;
+                let hosts = Vec::from_iter(machines.iter().map(|machine| printed::cluster::host(machine, &rebuilds)));
+                println!("{}", json!({ "hosts": hosts }));
+            }
             Command::List => {
                 let hosts = context.cluster().hosts().list()?;
                 let rebuilds = overview::space::Rebuilds::query(&context.cluster())?;
-                match self.json {
-                    true => println!("{}", overview::hosts::list_to_json(&hosts, &rebuilds)),
-                    false => overview::hosts::table(&hosts, &rebuilds).print(),
-                }
+                overview::hosts::table(&hosts, &rebuilds).print();
             }
             Command::Remove { name, cancel: true, .. } => {
                 let message =

@@ -3,7 +3,7 @@
 use crate::Context;
 use anyhow::{Context as _, Result};
 use manage::access::{Rights, Scope};
-use operations::destructive;
+use operations::{destructive, printed};
 use overview::access;
 use serde_json::json;
 use session::bail_as;
@@ -109,7 +109,9 @@ impl Key {
                 self.create(context, &name, scope, &output.clone().unwrap_or_else(|| format!("{name}.key").into()))?;
             }
             Command::List => match cluster.keys().list()? {
-                all if self.json => println!("{}", json!({ "keys": Vec::from_iter(all.iter().map(access::to_json)) })),
+                all if self.json => {
+                    println!("{}", json!({ "keys": Vec::from_iter(all.iter().map(printed::access::key)) }))
+                }
                 all => access::table(&all).print(),
             },
             Command::Revoke { name, force, yes } => {

@@ -3,6 +3,7 @@
 use crate::Context;
 use anyhow::Result;
 use manage::access::{Refusal, Role, Token as Secret, TokenId, TokenInfo, TokenOptions};
+use operations::printed;
 use overview::access::{role_name, show_time};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -90,11 +91,7 @@ fn state(token: &TokenInfo) -> &'static str {
 }
 
 fn to_json(token: &TokenInfo) -> Value {
-    let record = &token.record;
-    json!({
-        "id": record.id().to_string(), "role": role_name(&record.kind), "state": state(token), "created": record.created,
-        "expires": record.expires, "uses": record.uses, "used": record.used,
-    })
+    printed::access::join_token(&token.record, state(token))
 }
 
 fn to_row(token: &TokenInfo) -> Vec<Cell> {

@@ -3,7 +3,7 @@
 use crate::observer::{Terminal, cluster};
 use anyhow::Result;
 use manage::config::{ALL, find_setting, parse_changes};
-use serde_json::json;
+use operations::printed;
 use session::cluster::ClusterSpec;
 
 /// List, get and set the cluster's settings.
@@ -36,6 +36,9 @@ enum Command {
     Get {
         /// The setting, as `config list` names it.
         name: String,
+        /// Print JSON, with the default and the description.
+        #[arg(long)]
+        json: bool,
     },
     Set(SetConfig),
 }
@@ -80,7 +83,12 @@ pub struct SetConfig {
 pub fn config(at: &ClusterSpec, a: &Config) -> Result<()> {
     match &a.command {
         Command::List { json } => get_config(at, &GetConfig { name: None, json: *json }),
-        Command::Get { name } => get_config(at, &GetConfig { name: Some(name.clone()), json: false }),
+        Command::Get { name, json: true } => {
+            let setting = find_setting(name)?;
+            println!("{}", printed::cluster::setting(setting, &cluster(at).config().get()?));
+            Ok(())
+        }
+        Command::Get { name, json: false } => get_config(at, &GetConfig { name: Some(name.clone()), json: false }),
         Command::Set(a) => set_config(at, a),
     }
 }
@@ -94,8 +102,7 @@ pub fn get_config(at: &ClusterSpec, a: &GetConfig) -> Result<()> {
         return Ok(());
     }
     if a.json {
-        let all = ALL.iter().map(|s| (s.name.to_owned(), values.json(s)));
-        println!("{}", json!({"version": version, "settings": all.collect::<serde_json::Map<_, _>>()}));
+        println!("{}", printed::cluster::settings(&values));
         return Ok(());
     }
     println!("Settings of cluster {}, version {version}", at.name()?);

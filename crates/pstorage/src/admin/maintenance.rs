@@ -1,8 +1,10 @@
 //! `maintenance`: marks chunk servers as temporarily offline, so that their data is not re-replicated.
 
-use crate::observer::cluster;
+use crate::observer::{Terminal, cluster};
 use anyhow::Result;
+use manage::Cluster;
 use manage::servers::Servers;
+use operations::printed;
 use overview::changes::{describe_maintenance, describe_maintenance_ended};
 use session::cluster::ClusterSpec;
 
@@ -23,6 +25,9 @@ pub struct Maintenance {
     /// Do not check whether the servers may stop.
     #[arg(long, conflicts_with = "end")]
     force: bool,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    json: bool,
     /// In the older forms: chunk server ids or host names.
     #[arg(value_name = "ID|HOST", required = true)]
     which: Vec<String>,
@@ -61,7 +66,8 @@ If the servers stay down, their data is re-replicated after `mds.wd.offline_tout
 }
 
 pub fn maintenance(at: &ClusterSpec, a: &Maintenance) -> Result<()> {
-    let older_form = |which: &[String], is_forced| if a.end { end(at, which) } else { start(at, which, is_forced) };
+    let older_form =
+        |which: &[String], is_forced| if a.end { end(at, which, a.json) } else { start(at, which, is_forced, a.json) };
     let (verb, rest, is_forced) = match &a.command {
         None => return older_form(&a.which, a.force),
         Some(Command::Start { force, which }) => ("start", which, *force || a.force),
@@ -74,8 +80,8 @@ pub fn maintenance(at: &ClusterSpec, a: &Maintenance) -> Result<()> {
         }
         // A word that cannot be the verb is the name of a host, as it is in the older forms.
         _ if a.end || !a.which.is_empty() => older_form(&[&a.which[..], &[verb.into()], rest].concat(), is_forced),
-        Some(Command::End { .. }) => end(at, rest),
-        _ => start(at, rest, is_forced),
+        Some(Command::End { .. }) => end(at, rest, a.json),
+        _ => start(at, rest, is_forced, a.json),
     }
 }
 
@@ -89,17 +95,36 @@ fn explain_missing_host(verb: &str, error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-fn start(at: &ClusterSpec, which: &[String], is_forced: bool) -> Result<()> {
-    let (cluster, which) = (cluster(at), Vec::from_iter(which.iter().map(String::as_str)));
+fn start(at: &ClusterSpec, which: &[String], is_forced: bool, as_json: bool) -> Result<()> {
+    let terminal = Terminal::default().keeping_warnings();
+    let cluster = Cluster::new(at.clone()).with_observer(terminal.clone());
+    let which = Vec::from_iter(which.iter().map(String::as_str));
     let start = if is_forced { Servers::force_maintenance } else { Servers::start_maintenance };
-    let (lines, warning) = describe_maintenance(at.name()?, &which, &start(&cluster.servers(), &which)?)?;
-    lines.iter().for_each(|line| println!("{line}"));
-    warning.inspect(|warning| eprintln!("pstorage: {warning}"));
+    let started = start(&cluster.servers(), &which)?;
+    let (lines, warning) = describe_maintenance(at.name()?, &which, &started)?;
+    if as_json {
+        let mut warnings = terminal.warnings();
+        warnings.extend(warning.clone());
+        println!("{}", printed::cluster::maintenance(&started.servers, &lines, warnings));
+    } else {
+        for line in &lines {
+            println!("{line}");
+        }
+    }
+    if let Some(warning) = warning {
+        eprintln!("pstorage: {warning}");
+    }
     Ok(())
 }
 
-fn end(at: &ClusterSpec, which: &[String]) -> Result<()> {
+fn end(at: &ClusterSpec, which: &[String], as_json: bool) -> Result<()> {
     let which = Vec::from_iter(which.iter().map(String::as_str));
-    println!("{}", describe_maintenance_ended(&cluster(at).servers().end_maintenance(&which)?));
+    let servers = cluster(at).servers().end_maintenance(&which)?;
+    let text = describe_maintenance_ended(&servers);
+    if as_json {
+        println!("{}", printed::cluster::maintenance(&servers, &[text], Vec::new()));
+    } else {
+        println!("{text}");
+    }
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use crate::observer::{Terminal, cluster};
 use anyhow::Result;
-use manage::upgrade::{FEATURE_LEVEL, MetadataStatus, ProcessVersion, blockers, label, role};
-use serde_json::{Value, json};
+use manage::upgrade::{FEATURE_LEVEL, MetadataStatus, blockers, label};
+use operations::printed;
 use session::cluster::ClusterSpec;
 
 /// Show the versions in the cluster, or finish an upgrade.
@@ -43,32 +43,17 @@ enum Command {
 pub fn upgrade(at: &ClusterSpec, a: &Upgrade) -> Result<()> {
     let name = at.name()?;
     match a.command {
-        Command::Status { json: true } => println!("{}", to_json(&cluster(at).upgrade().status()?)),
+        Command::Status { json: true } => println!("{}", printed::cluster::upgrade(&cluster(at).upgrade().status()?)),
         Command::Status { json: false } => print_status(name, &cluster(at).upgrade().status()?),
         Command::Finalize { yes, json } => {
             let (before, status) = Terminal::default().assuming_yes(yes).manage(at).upgrade().finalize()?;
             match json {
-                true => println!("{}", to_json(&status)),
+                true => println!("{}", printed::cluster::upgrade(&status)),
                 false => println!("{}", overview::changes::describe_finalized(name, before, status.level)),
             }
         }
     }
     Ok(())
-}
-
-fn to_json(status: &MetadataStatus) -> Value {
-    let process = |p: &ProcessVersion| {
-        let ((role, id), version) = (role(p.node), p.support.map(|s| s.release.to_string()));
-        json!({ "role": role, "id": id, "location": p.location, "version": version, "feature_level": p.support.map(|s| s.level) })
-    };
-    let blockers = blockers(status);
-    json!({
-        "feature_level": status.level,
-        "newest_level": FEATURE_LEVEL,
-        "can_finalize": status.level < FEATURE_LEVEL && blockers.is_empty(),
-        "blockers": blockers,
-        "processes": status.processes.iter().map(process).collect::<Value>(),
-    })
 }
 
 fn print_status(name: &str, status: &MetadataStatus) {

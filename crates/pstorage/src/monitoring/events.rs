@@ -3,6 +3,7 @@
 use anyhow::Result;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use manage::events::{Filter, long_name, parse_kind, parse_severity};
+use operations::printed;
 use session::cluster::ClusterSpec;
 use session::link::Link;
 use std::time::Duration;
@@ -96,7 +97,11 @@ impl GetEvent {
     fn print(&self, events: &[EventReport]) {
         for e in events {
             match self.json {
-                true => println!("{}", compat::json("events", e)),
+                true => {
+                    let mut json = compat::json("events", e);
+                    printed::add_rfc3339(&mut json, "time", e.time);
+                    println!("{json}");
+                }
                 false => println!("{}", row(&units::time(e.time), &e.source, &e.severity, &e.text)),
             }
         }

@@ -3,8 +3,8 @@
 use crate::setup::auth::{prompt_without_echo, read_stdin_line};
 use anyhow::{Context, Result};
 use manage::notifications::{ChannelListing, ChannelSummary, Destination, Email, Level, Security, Webhook};
-use operations::destructive;
-use serde_json::{Value, json};
+use operations::{destructive, printed};
+use serde_json::json;
 use session::cluster::ClusterSpec;
 use std::path::{Path, PathBuf};
 use terminal::table::{Cell, Table};
@@ -152,13 +152,6 @@ fn last_sent(channel: &ChannelSummary) -> Option<String> {
     channel.last_sent.map(|seconds| units::time(seconds.cast_signed().saturating_mul(1_000_000_000)))
 }
 
-fn to_json(channel: &ChannelSummary) -> Value {
-    json!({
-        "name": channel.name, "kind": channel.kind, "destination": channel.destination, "level": channel.level,
-        "last_sent": last_sent(channel).map(|time| time.replace(' ', "T") + "Z"), "last_error": channel.last_error,
-    })
-}
-
 fn describe(ChannelListing { channels, sender }: &ChannelListing) -> Vec<String> {
     if channels.is_empty() {
         return vec!["There are no notification channels. Add one with `pstorage notify add`.".into()];
@@ -192,15 +185,17 @@ pub fn notify(at: &ClusterSpec, a: &Notify) -> Result<()> {
             let (channel, is_new) = notifications.set(&add.name, level, add.destination()?)?;
             let (verb, name) = (if is_new { "Added" } else { "Replaced" }, &channel.name);
             let test = format!("pstorage -c {} notify test {name}", at.name()?);
-            (to_json(&channel), vec![format!("{verb} channel `{name}`. To try it, run `{test}`.")])
+            (
+                printed::notifications::channel(&channel),
+                vec![format!("{verb} channel `{name}`. To try it, run `{test}`.")],
+            )
         }
         Command::List => {
             let listing = notifications.list()?;
             if let Some(warning) = listing.warning() {
                 eprintln!("pstorage: warning: {warning}");
             }
-            let channels = Value::from_iter(listing.channels.iter().map(to_json));
-            (json!({ "channels": channels, "sender": listing.sender }), describe(&listing))
+            (printed::notifications::list(&listing), describe(&listing))
         }
         Command::Test { name } => {
             let message = notifications.test(name)?;

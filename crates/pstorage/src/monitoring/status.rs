@@ -98,7 +98,9 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
 
 fn print_outage(name: &str, outage: &NoQuorum, error: &anyhow::Error, as_json: bool) {
     if as_json {
-        return println!("{}", outage_json(outage, &format!("{error:#}")));
+        let mut json = outage_json(outage, &format!("{error:#}"));
+        json["error"]["cause"] = crate::invocation::cause_of(error).name().into();
+        return println!("{json}");
     }
     println!("cluster {name}");
     print_verdict(&Verdict::of_outage(outage));

@@ -10,9 +10,13 @@ use std::time::Instant;
 
 /// Run a complete development cluster on this host.
 #[derive(clap::Args)]
-#[command(
-    after_help = "Example:\n  pstorage dev\n  pstorage dev --mount /mnt\n  pstorage -c dev fs put -r /usr/share/doc /doc     (in another terminal)"
-)]
+#[command(after_help = "Example:
+  pstorage dev
+  pstorage dev --mount /mnt
+  pstorage -c dev fs put -r /usr/share/doc /doc     (in another terminal)
+
+Unlike a cluster from `init`, it lets several gateways write a new volume, and deleting a volume is final. To change both, run
+`pstorage -c dev config set volume.access=exclusive volume.keep_deleted=1d`.")]
 pub struct Dev {
     /// Cluster name. Clusters with different names can run side by side.
     #[arg(long, default_value = "dev")]
@@ -72,6 +76,11 @@ pub fn dev(a: Dev) -> Result<()> {
             Ok((_, url)) => println!("dashboard: {url}"),
             Err(e) => println!("the dashboard is not running: {e:#}; choose another address with --web"),
         }
+        println!(
+            "unlike after `init`, new volumes are shared and deleting one is final, unless you run:\n  \
+             pstorage -c {} config set volume.access=exclusive volume.keep_deleted=1d",
+            a.name
+        );
         println!(
             "try these in another terminal:\n  pstorage -c {0} fs put /etc/hosts /\n  pstorage -c {0} \
              fs ls -l /\n  pstorage -c {0} status\nPress Ctrl-C to stop. The data is kept for the next start.",

@@ -10,10 +10,10 @@ mod target;
 use crate::observer::Terminal;
 use anyhow::Result;
 use manage::backups::{
-    Backup, Created, Filter, Labels, METADATA, Target, Targets, cluster_id_of, cluster_of, is_damaged, is_incomplete,
-    names_in, schedule_of, short_id, source_id,
+    Backup, Created, Filter, Labels, Target, Targets, is_damaged, is_incomplete, names_in, schedule_of, short_id,
 };
 use manage::volumes::parse_bandwidth;
+use operations::printed::backups::backup as backup_json;
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use std::sync::Arc;
@@ -267,27 +267,6 @@ fn labelled_table<'a>(all: &'a [Backup], labels: &Labels<'a>) -> Table {
         columns: &["BACKUP", "TIME", "CLUSTER", "SCHEDULE", "SIZE", "VOLUMES"],
         rows: all.iter().map(row).collect(),
     }
-}
-
-fn backup_json(backup: &Backup) -> Value {
-    let volumes = backup.images.iter().filter(|image| image.name != METADATA);
-    let volumes = Value::from_iter(volumes.map(|image| {
-        let (name, id) = (&image.name, source_id(backup, &image.name));
-        json!({ "name": name, "volume_id": id, "size": image.size, "damaged": is_damaged(backup, name) })
-    }));
-    let directories = backup.directories.iter().map(|own| {
-        json!({
-            "path": own.path, "volume_id": source_id(backup, &own.path), "size": own.size, "files": own.files,
-            "damaged": own.damaged > 0, "incomplete": is_incomplete(backup, &own.path),
-        })
-    });
-    let time = format!("{:.0}", backup.time);
-    json!({
-        "id": backup.id, "time": time, "cluster": cluster_of(backup), "host": backup.hostname, "schedule": schedule_of(backup),
-        "volumes": volumes, "directories": Value::from_iter(directories), "metadata": backup.image(METADATA).is_some(),
-        "cluster_id": cluster_id_of(backup), "stored": backup.stored.map(|time| format!("{time:.0}")),
-        "proved": backup.proved.map(|time| format!("{time:.0}")), "rewritten": backup.is_rewritten,
-    })
 }
 
 fn list_json(all: &[Backup]) -> Value {

@@ -10,7 +10,7 @@ use manage::ClusterSpec;
 use manage::layout::Durability;
 use manage::targets::{AddedPortal, LunIdentity, LunSetting, NewLun, RemovedPortals, Secret, Stopped, Targets};
 use manage::volumes::{NewSize, parse_new_size, parse_size};
-use operations::destructive;
+use operations::{destructive, printed};
 use overview::changes::describe_resized;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -364,7 +364,7 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
         }
     };
     match of.json {
-        true => println!("{}", overview::targets::to_json(&targets.info(&of.target)?)),
+        true => println!("{}", printed::targets::target(targets.info(&of.target)?)),
         false => println!("{text}"),
     }
     Ok(())
@@ -373,7 +373,7 @@ pub fn iscsi(at: &ClusterSpec, a: &Iscsi) -> Result<()> {
 fn list(targets: &Targets, only: Option<&str>, as_json: bool) -> Result<()> {
     let all = only.map_or_else(|| targets.list(), |name| Ok(vec![targets.info(name)?]))?;
     if as_json {
-        println!("{}", overview::targets::list_json(&all));
+        println!("{}", json!({ "targets": Vec::from_iter(all.into_iter().map(printed::targets::target)) }));
     } else if all.is_empty() {
         println!("No iSCSI targets. Create one with `pstorage iscsi create -n NAME`.");
     } else {

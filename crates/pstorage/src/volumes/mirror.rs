@@ -9,8 +9,8 @@ use manage::mirrors::{Change, Health, Mirrors, Outcome, Role, Settings, Status};
 use manage::snapshots::{interval_text, parse_interval};
 use manage::volumes::parse_bandwidth;
 use manage::{Cluster, ClusterSpec};
-use operations::destructive;
-use overview::mirrors::{mirror_json, problem, table, time, to_json};
+use operations::{destructive, printed};
+use overview::mirrors::{problem, table, time};
 use serde_json::json;
 use std::net::SocketAddr;
 use terminal::confirm::confirm;
@@ -222,7 +222,7 @@ fn each(
     for name in names {
         match operation(name) {
             Ok(outcome) => {
-                let mut json = mirror_json(&outcome.status);
+                let mut json = printed::mirrors::mirror(&outcome.status);
                 json["preserved"] = json!(outcome.preserved);
                 done.push(json);
                 if !output.is_json {
@@ -268,7 +268,7 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
             let status = cluster.mirrors().add(name, volumes, peer.as_deref(), settings)?.status;
             let (volumes, peer, every) = (volumes.join(", "), &status.mirror.peer, interval_text(*every));
             output.line(
-                mirror_json(&status),
+                printed::mirrors::mirror(&status),
                 &format!("Mirror `{name}` copies {volumes} to peer `{peer}` every {every}."),
             );
         }
@@ -277,7 +277,7 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
             if let Some(name) = mirror {
                 listing.mirrors = vec![listing.get(name)?.clone()];
             }
-            output.table(to_json(&listing), &table(&listing), "The cluster has no mirrors.");
+            output.table(printed::mirrors::list(&listing), &table(&listing), "The cluster has no mirrors.");
             let problems = listing.mirrors.iter().filter(|_| !a.json).filter_map(problem);
             problems.for_each(|(code, text)| println!("[{code}] {text}"));
             if !a.json && listing.mirrors.iter().any(|status| status.mirror.generation.is_none()) {

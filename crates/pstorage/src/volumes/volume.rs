@@ -68,6 +68,7 @@ bytes, as from `openssl rand -hex 32`. Keep a copy: without it, the data is lost
         visible_alias = "ls",
         after_help = "Examples:
   pstorage -c mycl volume list
+  pstorage -c mycl volume list 'web-*'
   pstorage -c mycl volume list --sort latency
   pstorage -c mycl volume list --json | jq '.volumes[].name'
 
@@ -79,6 +80,8 @@ of a recent interval of 5 s, or ? if a gateway does not report it. LATENCY is th
 if requests wait for the volume's limits, and otherwise `stalled` if one has been waiting for a second or more."
     )]
     List {
+        /// List only the volumes whose names match. `*` stands for any text.
+        pattern: Option<String>,
         /// Sort by this column. The worst health or the highest figure comes first.
         #[arg(long, value_name = "COLUMN", default_value = "name", ignore_case = true)]
         sort: show::Order,
@@ -96,7 +99,7 @@ Retained data has at least the replicas and the failure domain of its clones. `v
 as all its clones have that attribute.")]
     Retained,
     /// Show one volume in detail.
-    #[command(after_help = "Example:\n  pstorage -c mycl volume info vm1")]
+    #[command(visible_alias = "show", after_help = "Example:\n  pstorage -c mycl volume info vm1")]
     Info {
         name: String,
     },
@@ -234,9 +237,9 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
     let cluster = cluster(at);
     let volumes = cluster.volumes();
     let outcome = match &a.command {
-        Command::List { sort } => return show::list(&volumes, *sort, a.json),
+        Command::List { pattern, sort } => return show::list(&volumes, pattern.as_deref(), *sort, a.json),
         Command::Retained => return Ok(volumes.retained().map(|all| show::retained(&all, a.json))?),
-        Command::Info { name } => return Ok(volumes.info(name).map(|details| show::info(details, a.json))?),
+        Command::Info { name } => return show::info(at, name, a.json),
         Command::Attach(attach) => owners::attach(&volumes, attach)?,
         Command::Detach(detach) => owners::detach(&volumes, detach)?,
         Command::Migrate(migrate) => owners::migrate(&volumes, migrate)?,
@@ -296,7 +299,7 @@ pub fn volume(at: &ClusterSpec, a: &Volume) -> Result<()> {
         Command::Rename { name, new_name } => {
             Outcome::of(&volumes.rename(name, new_name)?, format!("Renamed volume `{name}` to `{new_name}`."))
         }
-        Command::Delete(delete) => deletion::delete(&cluster, delete)?,
+        Command::Delete(delete) => return deletion::delete(&cluster, delete, a.json),
         Command::Deleted => return deletion::list(&volumes, a.json),
         Command::Undelete(undelete) => deletion::undelete(&volumes, undelete)?,
         Command::Purge(purge) => deletion::purge(&cluster, purge)?,

@@ -321,7 +321,7 @@ impl Claims {
         let is_waiting = |claim: &Claim| claim.id == *id && claim.writing == Writing::Requested;
         let decision = if is_accepted { Writing::Admitted } else { Writing::Refused };
         self.claims.iter_mut().filter(|claim| is_waiting(claim)).for_each(|claim| claim.writing = decision);
-        self.fence(|claim| claim.writing == Writing::Refused, &identity.still_fenced(id));
+        self.fence(|claim| claim.writing == Writing::Refused, &Error::Io(identity.explain_fence(id)));
     }
 
     /// Decides on the first `count` candidates.

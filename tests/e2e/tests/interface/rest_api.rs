@@ -6,6 +6,7 @@ mod cluster;
 mod destructive;
 mod files;
 mod mirrors;
+mod printed;
 mod services;
 
 use crate::web::{cluster, start_web};

@@ -1,7 +1,7 @@
 //! Assigns every server, node and client to one machine, with the versions that it runs.
 
 use super::inventory::ip_of;
-use super::{Host, HostState, Hosts, Record, assemble, records, removal};
+use super::{Host, HostState, Hosts, Record, Survey, assemble, records, removal};
 use crate::{Result, upgrade};
 use session::leader::Leader;
 use session::monitor::Snapshot;
@@ -77,12 +77,30 @@ impl Hosts<'_> {
             return Err(anyhow::Error::from(NoQuorum::from_snapshot(name, &snapshot)).into());
         }
         let processes = snapshot.metadata.as_ref().map_or(&[][..], |status| &status.processes);
-        let (mut all, own) = (group(&snapshot, &records, processes), removal::own_host(self.0)?);
+        let mut all = group(&snapshot, &records, processes);
+        self.restrict_removal(&mut all)?;
+        Ok(all)
+    }
+
+    /// Returns one machine for each host of [`Self::list`], with the same requests.
+    pub fn list_as_machines(&self) -> Result<Vec<Machine>> {
+        let Survey { hosts, metadata } = self.survey()?;
+        let count = hosts.len();
+        let mut all = Vec::from_iter(hosts.into_iter().map(|host| Machine { is_removable: true, ..Machine::of(host) }));
+        add_processes(&mut all, metadata.as_ref().map_or(&[], |status| &status.processes));
+        // The machines that run only clients have been appended.
+        all.truncate(count);
+        self.restrict_removal(&mut all)?;
+        Ok(all)
+    }
+
+    fn restrict_removal(&self, all: &mut [Machine]) -> Result<()> {
+        let own = removal::own_host(self.0)?;
         let has_server_key = self.0.require_server_key().is_ok();
-        for machine in &mut all {
+        for machine in all {
             machine.is_removable &= has_server_key && own.as_ref() != Some(&machine.host.name);
         }
-        Ok(all)
+        Ok(())
     }
 
     pub fn machine(&self, name: &str) -> Result<Machine> {
@@ -105,13 +123,19 @@ fn group(snapshot: &Snapshot, records: &BTreeMap<String, Record>, processes: &[P
         let name = only(at_address).map(|machine| machine.host.name.clone()).or(ip.map(|ip| ip.to_string()));
         named(&mut all, &name.unwrap_or_default()).host.cs.push(cs.clone());
     }
+    add_processes(&mut all, processes);
+    all.sort_by(|a, b| a.host.name.cmp(&b.host.name));
+    all
+}
+
+fn add_processes(all: &mut Vec<Machine>, processes: &[ProcessVersion]) {
     let newest = upgrade::newest(processes);
     for process in processes {
         let machine = match process.node {
             NodeId::Mds(id) => all.iter_mut().find(|machine| machine.host.mds.iter().any(|mds| mds.id == id)),
             NodeId::Cs(id) => all.iter_mut().find(|machine| machine.host.cs.iter().any(|cs| cs.id == id)),
             NodeId::Client(_) => {
-                let machine = named(&mut all, SessionDescription::parse(&process.location).host);
+                let machine = named(all, SessionDescription::parse(&process.location).host);
                 machine.clients.push(process.clone());
                 Some(machine)
             }
@@ -121,8 +145,6 @@ fn group(snapshot: &Snapshot, records: &BTreeMap<String, Record>, processes: &[P
             machine.is_outdated |= (support.release, support.level) < (newest.release, newest.level);
         }
     }
-    all.sort_by(|a, b| a.host.name.cmp(&b.host.name));
-    all
 }
 
 fn only<T>(mut all: impl Iterator<Item = T>) -> Option<T> {

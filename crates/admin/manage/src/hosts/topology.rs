@@ -32,7 +32,7 @@ pub struct Topology {
     pub policy: Option<Policy>,
     /// By the name of the joining host.
     pub port_checks: Vec<(String, PortCheck)>,
-    metadata: Option<MetadataStatus>,
+    pub(super) metadata: Option<MetadataStatus>,
     lost: Vec<MdsId>,
 }
 

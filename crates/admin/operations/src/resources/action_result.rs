@@ -14,7 +14,11 @@ pub struct ActionResult {
 
 impl ActionResult {
     pub(super) fn new(call: &Call, lines: &[String]) -> ActionResult {
+        ActionResult::with_warnings(lines, call.monitor.status().warnings)
+    }
+
+    pub fn with_warnings(lines: &[String], warnings: Vec<String>) -> ActionResult {
         let message = Vec::from_iter(lines.iter().map(|line| escape::text(line))).join("\n");
-        ActionResult { message: message.trim_end().into(), warnings: call.monitor.status().warnings }
+        ActionResult { message: message.trim_end().into(), warnings }
     }
 }

@@ -30,9 +30,15 @@ pub struct BackupTarget {
     location: String,
 }
 
+impl From<TargetSummary> for BackupTarget {
+    fn from(TargetSummary { name, location, .. }: TargetSummary) -> BackupTarget {
+        BackupTarget { name, location }
+    }
+}
+
 fn all(cluster: &Cluster) -> Result<impl Iterator<Item = BackupTarget> + use<>, Error> {
     let shared = cluster.backups().targets().list()?.into_iter().filter(|target| target.is_shared);
-    Ok(shared.map(|TargetSummary { name, location, .. }| BackupTarget { name, location }))
+    Ok(shared.map(BackupTarget::from))
 }
 
 pub(super) fn find(cluster: &Cluster, name: &str) -> Result<BackupTarget, Error> {

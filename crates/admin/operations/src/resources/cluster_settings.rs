@@ -29,7 +29,7 @@ pub struct ClusterSetting {
 }
 
 impl ClusterSetting {
-    fn new(setting: &'static Setting, values: &Values) -> ClusterSetting {
+    pub fn new(setting: &'static Setting, values: &Values) -> ClusterSetting {
         let value = values.get(setting);
         ClusterSetting {
             name: setting.name,

@@ -7,7 +7,7 @@ use crate::paging::{Page, Paging};
 use crate::values::{Time, VolumeName};
 use crate::{Call, Destruction, Error, destructive};
 use manage::ErrorKind;
-use manage::volumes::Selection;
+use manage::volumes::{DeletedSummary, Selection};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -25,16 +25,23 @@ pub struct DeletedVolume {
     encryption_key: Option<String>,
 }
 
+impl From<&DeletedSummary> for DeletedVolume {
+    fn from(volume: &DeletedSummary) -> DeletedVolume {
+        DeletedVolume {
+            id: volume.ino.to_string(),
+            name: String::from_utf8_lossy(&volume.name.volume).into(),
+            size: volume.size,
+            snapshots: volume.snapshots,
+            deleted: Time::of_nanoseconds(volume.name.time),
+            expires: Time::of_nanoseconds(volume.expires),
+            encryption_key: volume.encryption_key.clone(),
+        }
+    }
+}
+
 pub fn list(call: Call, Query(paging): Query<Paging>) -> Result<Json<Page<DeletedVolume>>, Error> {
-    let all = call.cluster.volumes().all_deleted()?.into_iter().map(|volume| DeletedVolume {
-        id: volume.ino.to_string(),
-        name: String::from_utf8_lossy(&volume.name.volume).into(),
-        size: volume.size,
-        snapshots: volume.snapshots,
-        deleted: Time::of_nanoseconds(volume.name.time),
-        expires: Time::of_nanoseconds(volume.expires),
-        encryption_key: volume.encryption_key,
-    });
+    let summaries = call.cluster.volumes().all_deleted()?;
+    let all = summaries.iter().map(DeletedVolume::from);
     Ok(Json(paging.page(all.filter(|volume| call.caller.sees(&volume.name)), |volume| &volume.id)))
 }
 

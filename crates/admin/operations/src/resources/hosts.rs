@@ -98,6 +98,9 @@ pub struct Host {
     outdated: bool,
     /// The ids of its chunk servers.
     disks: Vec<u32>,
+    /// The bytes that are allocated on its disks.
+    used: u64,
+    capacity: u64,
     metadata_servers: Vec<u32>,
     nodes: Vec<String>,
     clients: Vec<HostClient>,
@@ -109,7 +112,7 @@ pub struct Host {
 }
 
 impl Host {
-    fn new(machine: &Machine, rebuilds: &Rebuilds) -> Host {
+    pub fn new(machine: &Machine, rebuilds: &Rebuilds) -> Host {
         let host = &machine.host;
         let roles = [
             (HostRole::Storage, !host.cs.is_empty() || host.record.is_some() && !host.is_witness()),
@@ -139,6 +142,8 @@ impl Host {
             versions: machine.versions.iter().map(ToString::to_string).collect(),
             outdated: machine.is_outdated,
             disks: host.cs.iter().map(|server| server.id.0).collect(),
+            used: host.cs.iter().map(|server| server.allocated).sum(),
+            capacity: host.cs.iter().map(|server| server.capacity).sum(),
             metadata_servers: host.mds.iter().map(|server| server.id.0).collect(),
             nodes: machine.nodes.clone(),
             clients: clients.collect(),

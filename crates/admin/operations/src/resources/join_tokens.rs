@@ -6,7 +6,7 @@ use crate::output::{Created, Json};
 use crate::paging::{Page, Paging};
 use crate::values::{JoinTokenId, Time};
 use crate::{Call, Error};
-use manage::access::{KeyKind, Role, TokenInfo, TokenOptions};
+use manage::access::{KeyKind, Role, TokenOptions, TokenRecord};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -26,19 +26,30 @@ pub struct InJoinToken {
 pub struct JoinToken {
     id: String,
     role: JoinRole,
+    created: Time,
     expires: Option<Time>,
+    /// The number of hosts that have joined with it.
+    used: u32,
     /// Null if any number of hosts can join with it.
     uses_left: Option<u32>,
 }
 
+impl From<&TokenRecord> for JoinToken {
+    fn from(record: &TokenRecord) -> JoinToken {
+        JoinToken {
+            id: record.id().to_string(),
+            role: if record.kind == KeyKind::Server { JoinRole::Storage } else { JoinRole::Client },
+            created: Time(record.created),
+            expires: record.expires.map(Time),
+            used: record.used,
+            uses_left: record.uses.map(|uses| uses.saturating_sub(record.used)),
+        }
+    }
+}
+
 pub fn list(call: Call, Query(paging): Query<Paging>) -> Result<Json<Page<JoinToken>>, Error> {
     let all = if call.cluster.keys().are_used()? { call.cluster.tokens().list()? } else { Vec::new() };
-    let valid = all.into_iter().filter(|token| token.ended.is_none()).map(|TokenInfo { record, .. }| JoinToken {
-        id: record.id().to_string(),
-        role: if record.kind == KeyKind::Server { JoinRole::Storage } else { JoinRole::Client },
-        expires: record.expires.map(Time),
-        uses_left: record.uses.map(|uses| uses.saturating_sub(record.used)),
-    });
+    let valid = all.iter().filter(|token| token.ended.is_none()).map(|token| JoinToken::from(&token.record));
     Ok(Json(paging.page(valid, |token| &token.id)))
 }
 

@@ -50,10 +50,12 @@ pub struct Key {
     rights: Option<Vec<&'static str>>,
     /// When it was issued, or first used.
     since: Time,
+    /// The id of the token with which its host has joined.
+    join_token: Option<String>,
 }
 
 impl From<KeyRecord> for Key {
-    fn from(KeyRecord { name, kind, since, .. }: KeyRecord) -> Key {
+    fn from(KeyRecord { name, kind, since, redemption }: KeyRecord) -> Key {
         let scope = if let KeyKind::Scoped(scope) = &kind { Some(scope) } else { None };
         Key {
             name,
@@ -62,6 +64,7 @@ impl From<KeyRecord> for Key {
             directories: scope.map(|scope| texts(scope.directory_patterns().collect())),
             rights: scope.map(|scope| scope.rights.names()),
             since: Time(since),
+            join_token: redemption.filter(|_| scope.is_none()).map(|(token, _)| token.to_string()),
         }
     }
 }

@@ -38,6 +38,8 @@ pub struct Mirror {
     /// The age of that copy, in seconds.
     lag: Option<u64>,
     progress: Option<MirrorProgress>,
+    /// The transfer in progress, or else the last one. Only the primary has it.
+    last_transfer: Option<MirrorTransfer>,
     /// The warning that `pstorage status` shows about it.
     problem: Option<MirrorProblem>,
     /// Only in the response to its creation, such as that the peer lacks space.
@@ -61,7 +63,25 @@ struct MirrorProblem {
     message: String,
 }
 
-fn describe(status: &Status) -> Mirror {
+#[derive(Serialize, JsonSchema)]
+struct MirrorTransfer {
+    /// The host that sends it.
+    host: String,
+    started: Time,
+    /// Null while it runs, and after a crash.
+    ended: Option<Time>,
+    /// In bytes, after compression.
+    sent: u64,
+}
+
+pub fn describe(status: &Status) -> Mirror {
+    let attempt = &status.attempt;
+    let last_transfer = (status.mirror.is_primary() && attempt.started > 0).then(|| MirrorTransfer {
+        host: attempt.host.clone(),
+        started: Time(attempt.started),
+        ended: attempt.ended.map(Time),
+        sent: attempt.sent,
+    });
     let mirror = status.mirror.clone();
     Mirror {
         name: status.name.clone(),
@@ -80,6 +100,7 @@ fn describe(status: &Status) -> Mirror {
             done: now.done,
             total: now.total,
         }),
+        last_transfer,
         problem: problem(status).map(|(code, message)| MirrorProblem { code: code.name(), message }),
         warnings: None,
     }

@@ -61,7 +61,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    pub fn new(caller: &Caller, volume: &str, info: SnapshotInfo) -> Snapshot {
+    pub fn new(caller: &Caller, volume: &str, mut info: SnapshotInfo) -> Snapshot {
+        info.clones.retain(|clone| caller.sees(clone));
+        Snapshot::with_all_clones(volume, info)
+    }
+
+    pub fn with_all_clones(volume: &str, info: SnapshotInfo) -> Snapshot {
         let SnapshotInfo { snapshot, used, frees, is_open, is_damaged, clones, .. } = info;
         Snapshot {
             volume: volume.into(),
@@ -76,7 +81,7 @@ impl Snapshot {
             frees,
             in_use: is_open,
             damaged: is_damaged,
-            clones: clones.into_iter().filter(|clone| caller.sees(clone)).collect(),
+            clones,
         }
     }
 }

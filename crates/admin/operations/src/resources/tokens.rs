@@ -31,6 +31,8 @@ pub struct Token {
     state: &'static str,
     created: Time,
     expires: Option<Time>,
+    /// The host on which it was created.
+    host: String,
 }
 
 impl From<WebToken> for Token {
@@ -38,7 +40,7 @@ impl From<WebToken> for Token {
         let (volumes, rights) = token.scope().map(|scope| (scope.volumes.clone(), scope.rights.names())).unzip();
         let (role, state) = (token.role().into(), token.state(Time::now().0));
         let (created, expires) = (Time(token.created), token.expires.map(Time));
-        Token { name: token.name, role, volumes, rights, state, created, expires }
+        Token { name: token.name, role, volumes, rights, state, created, expires, host: token.host }
     }
 }
 

@@ -3,7 +3,7 @@
 use super::action_result::ActionResult;
 use crate::output::Json;
 use crate::{Call, Error};
-use manage::upgrade::{FEATURE_LEVEL, MetadataStatus, blockers, newest};
+use manage::upgrade::{FEATURE_LEVEL, MetadataStatus, ProcessVersion, blockers, newest, role};
 use overview::changes::describe_finalized;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,10 +19,38 @@ pub struct Upgrade {
     can_finalize: bool,
     /// The servers that keep the level from being raised, each with the remedy.
     blockers: Vec<String>,
+    processes: Vec<UpgradeProcess>,
+}
+
+/// A server or a client, with its release.
+#[derive(Serialize, JsonSchema)]
+struct UpgradeProcess {
+    /// `metadata server`, `chunk server` or `client`.
+    role: &'static str,
+    /// Null for a client.
+    id: Option<u32>,
+    location: String,
+    /// Null if it is unknown, as is `feature_level`.
+    version: Option<String>,
+    /// The highest level that it supports.
+    feature_level: Option<u8>,
+}
+
+impl From<&ProcessVersion> for UpgradeProcess {
+    fn from(process: &ProcessVersion) -> UpgradeProcess {
+        let (role, id) = role(process.node);
+        UpgradeProcess {
+            role,
+            id,
+            location: process.location.clone(),
+            version: process.support.map(|support| support.release.to_string()),
+            feature_level: process.support.map(|support| support.level),
+        }
+    }
 }
 
 impl Upgrade {
-    pub(super) fn new(status: &MetadataStatus) -> Upgrade {
+    pub fn new(status: &MetadataStatus) -> Upgrade {
         let blockers = blockers(status);
         Upgrade {
             feature_level: status.level,
@@ -30,6 +58,7 @@ impl Upgrade {
             newest_version: newest(&status.processes).release.to_string(),
             can_finalize: status.level < FEATURE_LEVEL && blockers.is_empty(),
             blockers,
+            processes: status.processes.iter().map(Into::into).collect(),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::paging::{Page, Paging};
 use crate::values::{Amount, EncryptionKey, Int, Replicas, Size, Time, VolumeName};
 use crate::{Call, Destruction, Error, destructive};
 use manage::ErrorKind;
-use manage::volumes::{CloneBase, Content, DeleteOptions, KeyName, NewSize, Settings, VolumeInfo};
+use manage::volumes::{Claim, CloneBase, Content, DeleteOptions, KeyName, Locality, NewSize, Settings, VolumeInfo};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -80,8 +80,38 @@ pub struct VolumeDetails {
     damaged: bool,
     /// The backup schedule that the volume names. Other schedules can select it by their patterns.
     backup_schedule: Option<String>,
+    /// It is the read-only copy of a mirror.
+    mirror_copy: bool,
+    /// The Kubernetes claim for which the CSI driver has created it.
+    claim: Option<VolumeClaim>,
+    /// Null while it has no writer.
+    locality: Option<VolumeLocality>,
     /// About this request, such as that the cluster is full.
     warnings: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct VolumeClaim {
+    namespace: String,
+    name: String,
+    persistent_volume: String,
+    /// Null until the driver has seen the PersistentVolume.
+    storage_class: Option<String>,
+    /// The claim has been deleted, and another one may have its name by now.
+    is_released: bool,
+}
+
+impl From<Claim> for VolumeClaim {
+    fn from(Claim { namespace, name, persistent_volume, storage_class, is_released, .. }: Claim) -> VolumeClaim {
+        VolumeClaim { namespace, name, persistent_volume, storage_class, is_released }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct VolumeLocality {
+    /// The chunks that have a replica on a running server of the writer's host.
+    local_chunks: u64,
+    chunks: u64,
 }
 
 impl From<VolumeInfo> for Volume {
@@ -114,22 +144,36 @@ impl From<VolumeInfo> for Volume {
     }
 }
 
+impl VolumeDetails {
+    pub fn new(mut found: manage::volumes::VolumeDetails, warnings: Vec<String>) -> VolumeDetails {
+        VolumeDetails {
+            claim: found.info.claim.take().map(Into::into),
+            volume: found.info.into(),
+            is_clone: found.clone_of.is_some(),
+            clone_of: found.clone_of.map(|base| base.to_string()),
+            replicas_for_clones: found.replicas_for_clones,
+            incomplete: found.incomplete,
+            damaged: found.damage.is_some(),
+            backup_schedule: found.backup_schedule,
+            mirror_copy: found.is_mirror_copy,
+            locality: found.locality.map(|Locality { local_chunks, chunks }| VolumeLocality { local_chunks, chunks }),
+            warnings,
+        }
+    }
+}
+
 pub fn details(call: &Call, name: &str) -> Result<VolumeDetails, Error> {
     let found = call.cluster.volumes().info(name)?;
     let is_visible = |base: &CloneBase| match base {
         CloneBase::Snapshot { name, .. } => call.caller.sees(volume_of(name)),
         CloneBase::OutOfScope | CloneBase::Unknown => call.caller.scope.is_none(),
     };
-    Ok(VolumeDetails {
-        volume: found.info.into(),
-        is_clone: found.clone_of.is_some(),
-        clone_of: found.clone_of.filter(is_visible).map(|base| base.to_string()),
-        replicas_for_clones: found.replicas_for_clones,
-        incomplete: found.incomplete,
-        damaged: found.damage.is_some(),
-        backup_schedule: found.backup_schedule,
-        warnings: call.monitor.status().warnings,
-    })
+    let is_base_visible = found.clone_of.as_ref().is_some_and(is_visible);
+    let mut details = VolumeDetails::new(found, call.monitor.status().warnings);
+    if !is_base_visible {
+        details.clone_of = None;
+    }
+    Ok(details)
 }
 
 /// Opening an incomplete volume would fail with an error that has no kind.

@@ -49,6 +49,7 @@ pub struct Unreliable {
     /// While this is set, calls wait in it.
     held: Option<Vec<Box<dyn FnOnce(&mut LocalFiles)>>>,
     pub failure: Option<Error>,
+    pub open_failure: Option<Error>,
     failed: Vec<Event>,
     /// All requests so far.
     pub requests: Vec<Request>,
@@ -86,7 +87,10 @@ impl Backend for Unreliable {
     fn open(&mut self, tag: Tag, name: &str, access: Access) {
         let name = name.to_owned();
         self.opens.push(access);
-        self.call(move |files| files.open(tag, &name, access));
+        match &self.open_failure {
+            Some(error) => self.failed.push(Event::Opened { tag, result: Err(error.clone()) }),
+            None => self.call(move |files| files.open(tag, &name, access)),
+        }
     }
 
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
@@ -202,6 +206,7 @@ impl Fixture {
             files,
             held: None,
             failure: None,
+            open_failure: None,
             failed: Vec::new(),
             requests: Vec::new(),
             opens: Vec::new(),

@@ -2,6 +2,7 @@
 
 use crate::client::*;
 use crate::fixture::{Fixture, SIZE, assert_contains, log};
+use block::Error;
 use gateway::Server;
 use nbd::Config;
 
@@ -58,6 +59,16 @@ fn only_the_configured_names_are_exported() {
         assert_eq!(client.option(OPT_LIST, &[]), expected);
         let outcomes = ["", "disk", "other"].map(|name| client.outcome(OPT_INFO, &export(name)));
         assert_eq!(outcomes, available.map(|ok| if ok { ACK } else { ERR_UNKNOWN }), "{exports:?}");
+    }
+}
+
+#[test]
+fn a_fenced_client_is_not_told_that_the_export_is_missing() {
+    let fixture = Fixture::new();
+    let mut client = Client::connect(&fixture);
+    for (error, code) in [(Error::Fenced("fenced".into()), ERR_POLICY), (Error::NotFound, ERR_UNKNOWN)] {
+        fixture.storage().open_failure = Some(error);
+        assert_eq!(client.outcome(OPT_GO, &export("disk")), code);
     }
 }
 

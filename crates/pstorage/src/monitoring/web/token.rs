@@ -4,9 +4,9 @@ use crate::volumes::volume::Outcome;
 use anyhow::Result;
 use host_cli::{Lifetime, parse_lifetime};
 use manage::access::{Rights, Scope};
-use operations::destructive;
+use operations::{destructive, printed};
 use overview::access::show_time;
-use serde_json::{Value, json};
+use serde_json::json;
 use session::cluster::ClusterSpec;
 use session::keys::unix_time;
 use terminal::table::{Cell, Table};
@@ -76,15 +76,6 @@ fn describe(token: &WebToken) -> (Option<Vec<&str>>, Option<Vec<&str>>) {
     token.scope().map(|scope| (scope.volumes.iter().map(String::as_str).collect(), scope.rights.names())).unzip()
 }
 
-fn to_json(token: &WebToken) -> Value {
-    let (volumes, allow) = describe(token);
-    json!({
-        "name": token.name, "created": show_time(token.created), "volumes": volumes, "allow": allow,
-        "expires": token.expires.map(show_time), "state": token.state(unix_time()), "host": token.host,
-        "role": token.role(),
-    })
-}
-
 fn to_row(token: &WebToken) -> Vec<Cell> {
     let list = |items: Option<Vec<&str>>, unlimited: &str| match items {
         Some(items) if items.is_empty() => "-".into(),
@@ -109,7 +100,7 @@ pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
             });
             let (token, secret) =
                 cluster.web_tokens().create(name, &WebTokenOptions { role: *role, scope, expires: *expires })?;
-            let mut json = to_json(&token);
+            let mut json = printed::access::token(&token);
             json["token"] = json!(secret);
             Outcome { json, text: secret }.print(as_json);
         }
@@ -123,7 +114,9 @@ pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
             Outcome { text, json: json!({ "name": name, "count": count }) }.print(as_json);
         }
         Command::List => match cluster.web_tokens().list()? {
-            all if as_json => println!("{}", json!({ "tokens": Vec::from_iter(all.iter().map(to_json)) })),
+            all if as_json => {
+                println!("{}", json!({ "tokens": Vec::from_iter(all.iter().map(printed::access::token)) }))
+            }
             all if all.is_empty() => println!("No tokens. Create one with `pstorage web token create NAME`."),
             all => {
                 let columns = &["TOKEN", "CREATED", "VOLUMES", "RIGHTS", "STATE", "EXPIRES", "CREATED ON", "ROLE"];

@@ -2,9 +2,9 @@
 
 use crate::volumes::volume::Outcome;
 use anyhow::{Context, Result};
-use operations::destructive;
+use operations::{destructive, printed};
 use overview::access::show_time;
-use serde_json::{Value, json};
+use serde_json::json;
 use session::cluster::ClusterSpec;
 use std::io::IsTerminal;
 use terminal::table::{Cell, Table};
@@ -64,10 +64,6 @@ fn read_password(name: &str) -> Result<String> {
     String::from_utf8(typed).ok().context("the password is not valid UTF-8, so no browser could send it")
 }
 
-fn to_json(user: &WebUser) -> Value {
-    json!({ "name": user.name, "role": user.role, "created": show_time(user.created), "locked": user.is_locked() })
-}
-
 fn to_row(user: &WebUser) -> Vec<Cell> {
     let state = if user.is_locked() { "locked" } else { "active" };
     [&user.name, user.role.name(), state, &show_time(user.created)].map(Cell::text).into()
@@ -78,7 +74,7 @@ pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
     session::leader::require_server_key(at.name()?)?;
     let cluster = crate::observer::cluster(at);
     let users = cluster.web_users();
-    let print = |user: WebUser, text| Outcome { json: to_json(&user), text }.print(as_json);
+    let print = |user: WebUser, text| Outcome { json: printed::access::user(&user), text }.print(as_json);
     match command {
         Command::Add { name, role } => {
             print(users.add(name, *role, &read_password(name)?)?, format!("Added user `{name}` with the role {role}."))
@@ -97,7 +93,7 @@ pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
             Outcome { json: json!({ "name": name }), text: format!("Removed user `{name}`.") }.print(as_json)
         }
         Command::List => match users.list()? {
-            all if as_json => println!("{}", json!({ "users": Vec::from_iter(all.iter().map(to_json)) })),
+            all if as_json => println!("{}", json!({ "users": Vec::from_iter(all.iter().map(printed::access::user)) })),
             all if all.is_empty() => println!("No users. Add one with `pstorage web user add NAME --role ROLE`."),
             all => {
                 Table { columns: &["USER", "ROLE", "STATE", "CREATED"], rows: all.iter().map(to_row).collect() }.print()

@@ -6,7 +6,7 @@ use crate::setup::auth::read_password;
 use anyhow::{Context, Result};
 use manage::Observer;
 use manage::backups::{Added, NewTarget, Placement, Secret, TargetSummary};
-use operations::destructive;
+use operations::{destructive, printed};
 use serde_json::{Value, json};
 use session::cluster::ClusterSpec;
 use std::io::BufRead;
@@ -116,10 +116,7 @@ pub(super) fn run(at: &ClusterSpec, a: &TargetArgs, output: Output) -> Result<()
         }
         Command::List => {
             let all = backups.targets().list()?;
-            let json =
-                Value::from_iter(all.iter().map(
-                    |target| json!({ "name": target.name, "location": target.location, "shared": target.is_shared }),
-                ));
+            let json = Value::from_iter(all.iter().map(printed::backups::target));
             let rows = all
                 .iter()
                 .map(|target| {

@@ -4,7 +4,7 @@ use super::Output;
 use anyhow::{Context, Result};
 use manage::Cluster;
 use manage::mirrors::Peer;
-use operations::destructive;
+use operations::{destructive, printed};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Read};
 use terminal::table::{Cell, Table};
@@ -78,10 +78,6 @@ Without --volumes, the peer can add no mirrors of its own here. A switch and a f
     },
 }
 
-fn to_json(peer: &Peer) -> Value {
-    json!({ "name": peer.name, "paired": peer.is_paired(), "addresses": peer.addresses, "volumes": peer.volumes })
-}
-
 fn read_token() -> Result<String> {
     let (mut text, input) = (String::new(), std::io::stdin());
     let result = if input.is_terminal() {
@@ -102,7 +98,7 @@ pub(super) fn run(cluster: &Cluster, a: &PeerArgs, output: Output) -> Result<()>
         }
         Command::Add { peer: NewPeer { name, volumes, advertise }, token } => {
             let peer = mirrors.add_peer(name, &token.clone().map_or_else(read_token, Ok)?, volumes, advertise)?;
-            output.line(to_json(&peer), &format!("Added peer `{name}`."));
+            output.line(printed::mirrors::peer(&peer), &format!("Added peer `{name}`."));
         }
         Command::List => {
             let all = mirrors.peers()?;
@@ -114,14 +110,14 @@ pub(super) fn run(cluster: &Cluster, a: &PeerArgs, output: Output) -> Result<()>
             let table =
                 Table { columns: &["PEER", "STATE", "MAY CREATE", "ADDRESSES"], rows: all.iter().map(row).collect() };
             output.table(
-                json!({ "peers": Value::from_iter(all.iter().map(to_json)) }),
+                json!({ "peers": Value::from_iter(all.iter().map(printed::mirrors::peer)) }),
                 &table,
                 "The cluster has no mirror peers.",
             );
         }
         Command::Set { name, volumes, address } => {
             let peer = mirrors.set_peer(name, volumes.as_deref(), address.as_deref())?;
-            output.line(to_json(&peer), &format!("Changed peer `{name}`."));
+            output.line(printed::mirrors::peer(&peer), &format!("Changed peer `{name}`."));
         }
         Command::Remove { name, yes } => {
             destructive::mirrors::peer_removal(name)

@@ -1,30 +1,36 @@
 //! `volume delete`, `deleted`, `undelete` and `purge`.
 
 use super::Outcome;
-use anyhow::{Result, bail};
-use manage::Cluster;
+use crate::invocation::cause_of;
+use anyhow::{Result, bail, ensure};
 use manage::snapshots::interval_text;
-use manage::volumes::{DeleteOptions, Deleted, DeletedSummary, DeletedVolume, Purged, Selection, Volumes};
-use operations::destructive;
+use manage::volumes::{DeleteOptions, Deleted, DeletedVolume, Purged, Selection, Volumes};
+use manage::{Cluster, ErrorKind};
+use operations::{Destruction, destructive, printed};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use terminal::table::{Cell, Table};
 use terminal::units;
 
-/// Delete a volume or a snapshot, unless it is in use.
+/// Delete volumes or snapshots, unless they are in use.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl volume delete vm1@monday
-  pstorage -c mycl volume delete vm1
+  pstorage -c mycl volume delete vm1 vm2
   pstorage -c mycl volume delete debian --with-snapshots
   pstorage -c mycl volume delete scratch --purge
 
 The cluster keeps a deleted volume for the time of the setting volume.keep_deleted, which `init` sets to a day, and `pstorage volume
-undelete` restores it. Its name is free at once. A snapshot that is deleted by itself cannot be restored.
+undelete` restores it. Its name is free at once. A snapshot that is deleted by itself cannot be restored. A cluster from `dev` keeps
+nothing until you change that setting.
+
+Several names are deleted in their order, after one question. If one of them fails, the others are still deleted.
 
 Space returns in the background. The clones of a native snapshot keep their content, and the space that it needs; see
 `pstorage volume retained`.")]
 pub struct Delete {
-    name: String,
+    #[arg(required = true, value_name = "VOLUME[@NAME]")]
+    names: Vec<String>,
     /// Also delete the volume's snapshots and schedules.
     #[arg(long)]
     with_snapshots: bool,
@@ -77,24 +83,78 @@ pub struct Purge {
     yes: bool,
 }
 
-pub fn delete(cluster: &Cluster, a: &Delete) -> Result<Outcome> {
-    let Delete { ref name, with_snapshots, purge, yes } = *a;
-    if !with_snapshots && volume::split_name(name).is_some() {
-        let delete = |cluster: &Cluster| Ok(cluster.snapshots().delete(name)?);
-        let size = destructive::snapshots::deletion(name).run(cluster, yes, delete)?.size;
+pub fn delete(cluster: &Cluster, a: &Delete, as_json: bool) -> Result<()> {
+    let [name] = &a.names[..] else { return delete_several(cluster, a, as_json) };
+    a.destruction(name).run(cluster, a.yes, |cluster| delete_one(cluster, a, name))?.print(as_json);
+    Ok(())
+}
+
+impl Delete {
+    fn is_snapshot(&self, name: &str) -> bool {
+        !self.with_snapshots && volume::split_name(name).is_some()
+    }
+
+    fn options(&self) -> DeleteOptions {
+        DeleteOptions { with_snapshots: self.with_snapshots, purge: self.purge, ..DeleteOptions::default() }
+    }
+
+    fn destruction(&self, name: &str) -> Destruction {
+        match self.is_snapshot(name) {
+            true => destructive::snapshots::deletion(name),
+            false => destructive::volumes::deletion(name, self.options()),
+        }
+    }
+}
+
+fn delete_several(cluster: &Cluster, a: &Delete, as_json: bool) -> Result<()> {
+    // A missing cluster would otherwise be reported once for each name.
+    cluster.name()?;
+    let mut seen = BTreeSet::new();
+    let names = Vec::from_iter(a.names.iter().filter(|name| seen.insert(*name)));
+    let destructions = Vec::from_iter(names.iter().map(|name| a.destruction(name)));
+    let listed = Vec::from_iter(names.iter().map(|name| format!("`{name}`"))).join(", ");
+    let answers = Destruction::confirm_all(&destructions, cluster, a.yes, &format!("Delete {listed}?"))?;
+
+    let mut deleted = Vec::new();
+    let mut failed = Vec::new();
+    for ((name, destruction), answer) in names.iter().zip(&destructions).zip(answers) {
+        let result = answer.and_then(|confirmed| {
+            let outcome = delete_one(&confirmed.cluster, a, name)?;
+            confirmed.warn();
+            destruction.record(cluster);
+            Ok(outcome)
+        });
+        match result {
+            Ok(outcome) if as_json => deleted.push(outcome.json),
+            Ok(outcome) => outcome.print(false),
+            Err(e) => {
+                eprintln!("pstorage: `{name}` was not deleted: {e:#}");
+                failed.push(json!({ "name": name, "cause": cause_of(&e).name(), "error": format!("{e:#}") }));
+            }
+        }
+    }
+    if as_json {
+        println!("{}", json!({ "deleted": deleted, "failed": failed }));
+    }
+    ensure!(failed.is_empty(), "{} of {} deletions have failed", failed.len(), names.len());
+    Ok(())
+}
+
+fn delete_one(cluster: &Cluster, a: &Delete, name: &str) -> Result<Outcome> {
+    if a.is_snapshot(name) {
+        let size = cluster.snapshots().delete(name)?.size;
         return Ok(Outcome {
             text: format!("Deleted snapshot `{name}`."),
             json: json!({ "name": name, "size": size }),
         });
     }
-    let options = DeleteOptions { with_snapshots, purge, ..DeleteOptions::default() };
-    let delete = |cluster: &Cluster| match cluster.volumes().delete_with(name, options) {
+    let with_snapshots = a.with_snapshots;
+    let Deleted { volume, kept_for } = match cluster.volumes().delete_with(name, a.options()) {
         Err(e) if e.is_due_to_snapshots() && !with_snapshots => {
-            Err(e.kind().error(format!("{e:#}. To delete them with the volume, add --with-snapshots")))
+            return Err(e.kind().error(format!("{e:#}. To delete them with the volume, add --with-snapshots")));
         }
-        result => Ok(result?),
+        result => result?,
     };
-    let Deleted { volume, kept_for } = destructive::volumes::deletion(name, options).run(cluster, yes, delete)?;
     let mut text = format!("Deleted volume `{name}`{}.", if with_snapshots { " with its snapshots" } else { "" });
     if let Some(period) = kept_for.map(|period| interval_text(period.as_secs())) {
         text += &format!(
@@ -109,7 +169,7 @@ pub fn delete(cluster: &Cluster, a: &Delete) -> Result<Outcome> {
 pub fn list(volumes: &Volumes, as_json: bool) -> Result<()> {
     let all = volumes.deleted(|_| true)?;
     match (as_json, all.is_empty()) {
-        (true, _) => println!("{}", json!({ "deleted": to_json(&all) })),
+        (true, _) => println!("{}", json!({ "deleted": Value::from_iter(all.iter().map(printed::volumes::deleted)) })),
         (false, true) => {
             println!("No deleted volume is kept. The setting volume.keep_deleted says for how long they are.")
         }
@@ -119,7 +179,15 @@ pub fn list(volumes: &Volumes, as_json: bool) -> Result<()> {
 }
 
 pub fn undelete(volumes: &Volumes, a: &Undelete) -> Result<Outcome> {
-    let restored = volumes.undelete(Selection { name: &a.name, id: a.id }, a.new_name.as_deref())?;
+    let restored = match volumes.undelete(Selection { name: &a.name, id: a.id }, a.new_name.as_deref()) {
+        Err(e) if e.kind() == ErrorKind::NotFound && matches!(volumes.keep_deleted(), Ok(None)) => {
+            return Err(e.kind().error(format!(
+                "{e:#}. In this cluster a deletion is final, which is the default unless `init` has created it; to keep \
+                 the volumes that you delete from now on, run `pstorage config set volume.keep_deleted=1d`"
+            )));
+        }
+        result => result?,
+    };
     let (name, deleted) = (a.new_name.as_ref().unwrap_or(&a.name), units::time(restored.name.time));
     Ok(Outcome {
         text: format!("Restored volume `{name}`, which was deleted at {deleted}."),
@@ -150,7 +218,7 @@ fn purge_selected(volumes: &Volumes, a: &Purge) -> Result<Outcome> {
     }
     Ok(Outcome {
         text: format!("Purged {} deleted volume{}.", purged.len(), if purged.len() == 1 { "" } else { "s" }),
-        json: json!({ "purged": purged.iter().map(summary_json).collect::<Value>() }),
+        json: json!({ "purged": purged.iter().map(printed::volumes::deleted_summary).collect::<Value>() }),
     })
 }
 
@@ -172,25 +240,4 @@ fn table(all: &[DeletedVolume]) -> Table {
     };
     const COLUMNS: &[&str] = &["VOLUME", "ID", "SIZE", "USED", "SNAPSHOTS", "DELETED", "EXPIRES", "ENCRYPTION KEY"];
     Table { columns: &COLUMNS[..COLUMNS.len() - usize::from(!has_keys)], rows: all.iter().map(row).collect() }
-}
-
-fn summary_json(volume: &DeletedSummary) -> Value {
-    json!({
-        "name": String::from_utf8_lossy(&volume.name.volume),
-        "id": volume.ino,
-        "size": volume.size,
-        "snapshots": volume.snapshots,
-        "deleted": units::time(volume.name.time),
-        "expires": units::time(volume.expires),
-        "encryption_key": volume.encryption_key,
-    })
-}
-
-fn to_json(all: &[DeletedVolume]) -> Value {
-    let describe = |volume: &DeletedVolume| {
-        let mut json = summary_json(&volume.summary);
-        (json["used"], json["used_is_exact"]) = (json!(volume.usage.bytes), json!(volume.usage.is_exact));
-        json
-    };
-    all.iter().map(describe).collect()
 }

@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use manage::volumes::{Attachment, Migration, Volumes, parse_owner};
-use overview::volumes::attachment_json;
+use operations::printed;
 
 /// Give an exclusive volume to an owner, until `volume detach`.
 #[derive(clap::Args)]
@@ -67,7 +67,7 @@ pub struct Migrate {
 }
 
 fn outcome(name: &str, attachment: &Attachment) -> Outcome {
-    let mut json = attachment_json(attachment);
+    let mut json = printed::volumes::attachment(attachment);
     json["name"] = name.into();
     let text = match (&attachment.owner, &attachment.target) {
         (None, _) => format!("Volume `{name}` has no owner."),

@@ -1,10 +1,13 @@
 //! Shows volumes: `volume list`, `volume retained` and `volume info`.
 
-use manage::ErrorKind;
+use crate::observer::Terminal;
 use manage::retained::RetainedFile;
 use manage::volumes::{Attachment, Owner, Ranking, Usage, VolumeDetails, VolumeInfo, Volumes};
+use manage::{Cluster, ClusterSpec, ErrorKind};
+use operations::printed;
 use overview::volume_status;
-use overview::volumes::{details_json, list_json, table, users};
+use overview::volumes::{table, users};
+use serde_json::{Value, json};
 use terminal::escape;
 use terminal::table::{Cell, Table};
 use terminal::units;
@@ -22,8 +25,11 @@ pub enum Order {
     Latency,
 }
 
-pub fn list(cluster: &Volumes, order: Order, as_json: bool) -> anyhow::Result<()> {
-    let mut volumes = cluster.list()?;
+pub fn list(cluster: &Volumes, pattern: Option<&str>, order: Order, as_json: bool) -> anyhow::Result<()> {
+    let mut volumes = match pattern {
+        Some(pattern) => cluster.list_matching(pattern)?,
+        None => cluster.list()?,
+    };
     let load = |volume: &VolumeInfo| volume.status.load;
     match order {
         Order::Name => {}
@@ -32,16 +38,20 @@ pub fn list(cluster: &Volumes, order: Order, as_json: bool) -> anyhow::Result<()
         Order::Throughput => Ranking::Throughput.sort(&mut volumes, load),
         Order::Latency => Ranking::Latency.sort(&mut volumes, load),
     }
-    let retained = match cluster.retained() {
-        Err(e) if e.kind() == ErrorKind::Unsupported => Vec::new(),
-        result => result?,
+    // A pattern selects only volumes.
+    let retained = match pattern.is_none().then(|| cluster.retained()) {
+        None => Vec::new(),
+        Some(Err(e)) if e.kind() == ErrorKind::Unsupported => Vec::new(),
+        Some(result) => result?,
     };
     if as_json {
-        let mut json = list_json(&volumes);
+        let mut json = json!({ "volumes": Value::from_iter(volumes.iter().map(printed::volumes::volume)) });
         if !retained.is_empty() {
-            json["retained"] = overview::retained::to_json(&retained);
+            json["retained"] = retained_json(&retained);
         }
         println!("{json}");
+    } else if let Some(pattern) = pattern.filter(|_| volumes.is_empty()) {
+        println!("No volume matches `{pattern}`. In a pattern, `*` stands for any text.");
     } else {
         print_table(&volumes);
         overview::retained::footer(&retained).iter().for_each(|line| println!("\n{line}"));
@@ -49,9 +59,13 @@ pub fn list(cluster: &Volumes, order: Order, as_json: bool) -> anyhow::Result<()
     Ok(())
 }
 
+fn retained_json(files: &[RetainedFile]) -> Value {
+    files.iter().map(printed::volumes::retained).collect()
+}
+
 pub fn retained(files: &[RetainedFile], as_json: bool) {
     match (as_json, files.is_empty()) {
-        (true, _) => println!("{}", serde_json::json!({ "retained": overview::retained::to_json(files) })),
+        (true, _) => println!("{}", json!({ "retained": retained_json(files) })),
         (false, true) => println!("No deleted volume or file remains for clones."),
         (false, false) => overview::retained::table(files).print(),
     }
@@ -83,8 +97,19 @@ fn print_table(volumes: &[VolumeInfo]) {
     }
 }
 
-pub fn info(details: VolumeDetails, as_json: bool) {
-    let json = details_json(&details);
+pub fn info(at: &ClusterSpec, name: &str, as_json: bool) -> anyhow::Result<()> {
+    let terminal = Terminal::default().keeping_warnings();
+    let details = Cluster::new(at.clone()).with_observer(terminal.clone()).volumes().info(name)?;
+    let json = printed::volumes::details(&details, terminal.warnings());
+    if as_json {
+        println!("{json}");
+    } else {
+        print_details(details, &json);
+    }
+    Ok(())
+}
+
+fn print_details(details: VolumeDetails, json: &Value) {
     let VolumeDetails {
         info: VolumeInfo { name, summary: volume, usage, limits, claim, status },
         clone_of,
@@ -95,9 +120,6 @@ pub fn info(details: VolumeDetails, as_json: bool) {
         is_mirror_copy,
         backup_schedule,
     } = details;
-    if as_json {
-        return println!("{json}");
-    }
     let text = |key: &str| json[key].as_str().unwrap_or("?").to_owned();
     let lines = [
         ("name", name),

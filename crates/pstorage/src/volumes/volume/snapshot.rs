@@ -5,10 +5,10 @@ use super::settings::NewSettings;
 use crate::observer::Terminal;
 use anyhow::Result;
 use manage::snapshots::{Engine, Retention, interval_text, parse_interval};
-use manage::{Cluster, ClusterSpec};
-use operations::destructive;
+use manage::{Cluster, ClusterSpec, ErrorKind};
+use operations::{destructive, printed};
 use overview::changes::describe_taken;
-use overview::snapshots::{listing_lines, snapshot_json, volume_json};
+use overview::snapshots::listing_lines;
 use serde_json::{Value, json};
 use std::time::Duration;
 use terminal::units;
@@ -73,7 +73,9 @@ pub struct SetSchedule {
   pstorage -c mycl volume clone debian@installed vm2
 
 The clone reads from the snapshot whatever it has not written itself. A native snapshot and its volume can be deleted while clones
-live, and their data then remains for the clones. A csnap snapshot cannot be deleted until its clones are deleted or flattened.")]
+live, and their data then remains for the clones. A csnap snapshot cannot be deleted until its clones are deleted or flattened.
+
+For an independent copy of a volume, take a snapshot, clone it, and run `volume flatten` on the clone.")]
 pub struct MakeClone {
     #[arg(value_name = "VOLUME@NAME")]
     snapshot: String,
@@ -172,20 +174,36 @@ pub fn diff(cluster: &Cluster, a: &Diff, as_json: bool) -> Result<()> {
     Ok(())
 }
 
+fn not_a_snapshot(name: &str, advice: &str) -> anyhow::Error {
+    ErrorKind::InvalidInput.error(format!("`{name}` is not of the form VOLUME@NAME; {advice}"))
+}
+
+/// Other storage systems have a verb after `snapshot`. With nothing after it, the word is more likely a volume.
+fn advise_on_snapshot(word: &str, has_more: bool) -> String {
+    match word {
+        "create" | "add" | "take" if has_more => "take a snapshot with `pstorage volume snapshot VOLUME@NAME`".into(),
+        "list" | "ls" => "list snapshots with `pstorage volume snapshots VOLUME`".into(),
+        "delete" | "remove" | "rm" if has_more => "delete a snapshot with `pstorage volume delete VOLUME@NAME`".into(),
+        "rollback" | "restore" if has_more => "return to a snapshot with `pstorage volume rollback VOLUME@NAME`".into(),
+        _ => format!("give the snapshot a name, as in `pstorage volume snapshot {word}@monday`"),
+    }
+}
+
 pub fn take(cluster: &Cluster, a: &Take) -> Result<Outcome> {
     let names = Vec::from_iter(a.names.iter().map(String::as_str));
-    let taken = cluster.snapshots().with_engine(a.choice.engine).take(&names)?.into_iter().map(|(volume, snapshot)| {
-        let mut json = snapshot_json(&snapshot);
-        json["volume"] = volume.into();
-        json
-    });
-    Ok(Outcome { text: describe_taken(&names), json: json!({ "snapshots": taken.collect::<Value>() }) })
+    if let Some(word) = names.iter().find(|name| !name.contains('@')) {
+        return Err(not_a_snapshot(word, &advise_on_snapshot(word, names.len() > 1)));
+    }
+    let taken = cluster.snapshots().with_engine(a.choice.engine).take(&names)?;
+    let snapshots =
+        Value::from_iter(taken.iter().map(|(volume, snapshot)| printed::snapshots::taken(volume, snapshot)));
+    Ok(Outcome { text: describe_taken(&names), json: json!({ "snapshots": snapshots }) })
 }
 
 pub fn list(cluster: &Cluster, name: &str, as_json: bool) -> Result<()> {
     let all = cluster.snapshots().list(name)?;
     if as_json {
-        println!("{}", volume_json(name, &all));
+        println!("{}", printed::snapshots::list(name, &all));
     } else {
         listing_lines(&all.listing).iter().for_each(|line| println!("{line}"));
         all.incomplete
@@ -220,6 +238,13 @@ pub fn parse_keep(text: &str) -> Result<Retention, String> {
 }
 
 pub fn clone(at: &ClusterSpec, a: &MakeClone) -> Result<Outcome> {
+    let MakeClone { snapshot: source, new_name, .. } = a;
+    if !source.contains('@') {
+        let steps = format!(
+            "`pstorage volume snapshot {source}@base`, and then `pstorage volume clone {source}@base {new_name}`"
+        );
+        return Err(not_a_snapshot(source, &format!("a clone is made from a snapshot, so run {steps}")));
+    }
     let cluster = Terminal::default().assuming_yes(a.settings.settings.yes).manage(at);
     let file = cluster.snapshots().create_clone(&a.snapshot, &a.new_name, &a.settings.parse()?)?;
     Ok(Outcome::of(

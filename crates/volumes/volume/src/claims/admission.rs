@@ -57,7 +57,7 @@ impl Identity {
         let attachment = &reply.attachment;
         let refuse = |patience| Decision::Refuse { error: Error::Owned(self.explain(attachment)), patience };
         if attachment.is_fenced(&self.owner, id) {
-            return Decision::Refuse { error: self.still_fenced(id), patience: Nanos::ZERO };
+            return Decision::Refuse { error: Error::Fenced(self.explain_fence(id)), patience: Nanos::ZERO };
         } else if !attachment.is_exclusive() {
             return Decision::Shared;
         }
@@ -108,13 +108,13 @@ impl Identity {
         format!("the volume is {}; {remedy}", attachment.describe(self.format_time))
     }
 
-    pub(super) fn still_fenced(&self, id: &WriterId) -> Error {
+    pub(super) fn explain_fence(&self, id: &WriterId) -> String {
         let remedy = match id {
             WriterId::Process { .. } => "end that process".into(),
             WriterId::Device { .. } => "remove it with `pstorage volume unmap --force`".into(),
             _ => format!("stop its guests, and then run `pstorage volume attach --to {} --readmit`", self.owner),
         };
-        Error::Io(format!("{id} has been fenced, and its writes could overwrite newer data; {remedy}"))
+        format!("{id} has been fenced, and its writes could overwrite newer data; {remedy}")
     }
 }
 

@@ -392,6 +392,34 @@ fn a_question_covers_only_the_object_that_it_has_shown() -> Result<()> {
 }
 
 #[test]
+fn several_volumes_are_deleted_after_one_question_and_despite_failures() -> Result<()> {
+    let (c, ..) = start("destructive-several", "")?;
+    c.sh("for name in a1 a2 a3 a4 b; do pstorage volume create $name --size 1M; done; pstorage volume snapshot a3@s")?;
+    let names_of = |all: &Value| Value::from_iter(all.as_array().unwrap().iter().map(|item| item["name"].clone()));
+    let listed = |pattern: &str| names_of(&c.json(&format!("volume list {pattern}")).unwrap()["volumes"]);
+
+    let declined = c.sh("echo n | script -qc \"$0 -c manual volume delete a1 a2\" /dev/null || :")?;
+    assert!(declined.contains("lose volume `a1`") && declined.contains("lose volume `a2`"), "{declined}");
+    assert_eq!(listed("a*"), json!(["a1", "a2", "a3", "a4"]));
+
+    // A colleague gives the name `a1` to another volume before the answer.
+    let replace = "pstorage volume rename a1 old; pstorage volume rename b a1";
+    let answer = format!("until grep -qF '[y/N]' asked; do sleep 0.1; done; ({replace}) >&2; echo y");
+    let asked = c.sh(&format!(": >asked; ({answer}) | script -qfc \"$0 -c manual volume delete a1 a2\" asked || :"))?;
+    assert!(asked.matches("[y/N]").count() == 1 && asked.contains("replaced or changed"), "{asked}");
+    assert_eq!(listed("*"), json!(["a1", "a3", "a4", "old"]));
+
+    let output = c.run("volume delete missing a3@s a3 a4 a4 --json")?;
+    let printed: Value = serde_json::from_str(&output.stdout)?;
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(names_of(&printed["deleted"]), json!(["a3@s", "a3", "a4"]));
+    assert_eq!(names_of(&printed["failed"]), json!(["missing"]));
+    assert_eq!(printed["failed"][0]["cause"], "not-found");
+    assert!(c.ok("event list --audit --volume a4")?.contains("Delete volume `a4`: user root"));
+    c.refused("volume undelete a4", "volume.keep_deleted=1d")
+}
+
+#[test]
 fn a_schedule_has_the_same_fields_in_json_rest_and_openapi() -> Result<()> {
     let (c, anonymous, token) = start("schedule-fields", "")?;
     c.sh("mkdir nas; echo secret | pstorage backup target add nas $PWD/nas -P; pstorage backup schedule set d v --every 1d")?;
