@@ -5,6 +5,8 @@
 //   command  returns the subcommand and its arguments; `commandHost` is where it must run
 //   each     items, for each of which `request` and `command` are called, with the item as their second argument
 //   loses    the consequences; the user then has to type `confirm`. It may be a function.
+//   caution  returns a warning that needs no confirmation
+//   advise   gets the error of a refused request, and may return a sentence to add
 //   check    runs just before the request, and throws if what the dialog has said no longer holds
 //   done     the notice, or a function of the result; by default the server's message
 //   next     instead of the notices, gets the result and the values once the dialog has closed
@@ -32,6 +34,8 @@ export async function perform({
   commandHost,
   each = [undefined],
   loses,
+  caution,
+  advise,
   confirm = "yes",
   done,
   next,
@@ -50,7 +54,8 @@ export async function perform({
   };
   const preview = values => {
     const { progress, failure } = previews.of(values);
-    return [progress && h("div.note", { "aria-busy": "true" }, progress), failure && alert("warn", failure), equivalent(values)];
+    const warnings = [caution?.(values), failure].filter(Boolean).map(text => alert("warn", text));
+    return [progress && h("div.note", { "aria-busy": "true" }, progress), warnings, equivalent(values)];
   };
   const lossOf = values => [previews.of(values).loss, loses instanceof Function ? loses(values) : loses].filter(Boolean).join(" ");
   let outcome;
@@ -64,7 +69,10 @@ export async function perform({
         dialog.title,
         each.map((item, index) => ({ names: [item].flat(), request: requests[index] })),
       );
-    const result = await send(requests[0]);
+    const result = await send(requests[0]).catch(error => {
+      const advice = advise?.(error);
+      throw advice ? new Error(`${error.message}. ${advice}`) : error;
+    });
     outcome = [result, values];
     if (isOperation(result)) return follow(result);
     if (next) return;
@@ -85,6 +93,7 @@ export async function perform({
     submit,
   });
   previews.abandon();
+  if (hasSucceeded) dispatchEvent(new Event("acted"));
   // The progress is at the top of the page.
   if (hasSucceeded && (!outcome || isOperation(outcome[0]))) scrollTo(0, 0);
   if (hasSucceeded && outcome) await next?.(...outcome);

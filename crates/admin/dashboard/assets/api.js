@@ -77,6 +77,8 @@ export async function list(route, abort) {
   return items;
 }
 
+export const sessionSecret = () => sessionStorage.getItem(KEY);
+export const adoptSession = secret => sessionStorage.setItem(KEY, secret);
 export const isLoggedIn = () => sessionStorage.getItem(KEY) !== null;
 /** The server enforces the roles. This only decides which buttons to show. */
 export const hasRole = role => ROLES.indexOf(session.role) >= ROLES.indexOf(role);
@@ -97,7 +99,9 @@ export async function startSession(credentials) {
 }
 
 export async function endSession() {
-  await call("DELETE", "v1/session").catch(() => {});
+  const ended = call("DELETE", "v1/session").catch(() => {});
+  // Meanwhile, the tab must not pass the session on.
   sessionStorage.clear();
+  await ended;
   location.reload();
 }

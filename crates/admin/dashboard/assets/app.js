@@ -2,12 +2,12 @@
 //
 // A page has a `title` and a `draw`, which gets the status and the rest of the address. It asks `data.js` for anything else.
 
-import { endSession, get, now, refreshSession, session, startSession } from "./api.js";
+import { get, now, refreshSession, session, startSession } from "./api.js";
 import { batchCard } from "./batches.js";
 import { dropAll, dropUnused, othersAnswered, refreshAll, show, use } from "./data.js";
 import { notify } from "./dialogs.js";
 import { h, redraw, update } from "./dom.js";
-import { sentence, utc } from "./format.js";
+import { dateTime, sentence, showsLocalTime, toggleZone } from "./format.js";
 import { logIn, loginPrompt } from "./login.js";
 import { operationCards, pollOperations } from "./operations.js";
 import { backupTargetPage } from "./pages/backup-list.js";
@@ -21,10 +21,12 @@ import { iscsiPage } from "./pages/iscsi.js";
 import { jobsPage } from "./pages/jobs.js";
 import { mirrorsPage } from "./pages/mirrors.js";
 import { LEVELS, overviewPage } from "./pages/overview.js";
+import { scopedView } from "./pages/scoped.js";
 import { settingsPage } from "./pages/settings.js";
 import { sharesPage } from "./pages/shares.js";
 import { volumePage } from "./pages/volume.js";
 import { volumesPage } from "./pages/volumes.js";
+import { askOtherTabs, logOut } from "./tabs.js";
 import { alert, badge, button, empty, icon, note } from "./ui.js";
 
 const NAVIGATION = {
@@ -44,6 +46,12 @@ const NAVIGATION = {
 const PAGES = { ...NAVIGATION, deleted: deletedPage };
 /** The pages of one volume or target, which its name is the title of. */
 const ITEM_PAGES = { volumes: volumePage, backups: backupTargetPage };
+/** What the banner says for these warnings, of which the first one wins. */
+const LACK_OF_SPACE = {
+  full: "The cluster is full, so no new data can be written.",
+  "metadata-full": "The space for metadata is full.",
+  "cs-full": "Disks are full, and refuse writes.",
+};
 const POLL_MS = 5000;
 const STATUS_DELAY_MAX_MS = 1500;
 /** A tab that was hidden for longer shows nothing until it has new figures. */
@@ -81,9 +89,10 @@ async function loadStatus() {
   return status;
 }
 
-function body({ page, argument }, { value: status, error }) {
+function body({ section, page, argument }, { value: status, error }) {
+  if (session.has_scope && (error?.status === 403 || section === "volumes")) return scopedView();
   if (error) {
-    const since = updated ? ` The last update was at ${utc(updated)} UTC.` : "";
+    const since = updated ? ` The last update was at ${dateTime(updated)}.` : "";
     return alert("idle", `The state of the cluster is unknown. ${sentence(error.message)}${since}`);
   }
   if (isLocked()) return h("div.card", loginPrompt("This dashboard needs a login."));
@@ -95,14 +104,23 @@ function body({ page, argument }, { value: status, error }) {
 
 function banner(status) {
   if (status?.level !== "critical" && status?.level !== "degraded") return null;
-  const [tone, , summary] = LEVELS[status.level];
+  const [tone, , general] = LEVELS[status.level];
+  const [, summary = general] = Object.entries(LACK_OF_SPACE).find(([code]) => status.warnings.some(own => own.code === code)) ?? [];
   return h(`a.alert.${tone}`, { href: "#/overview" }, icon(tone), h("p", `${summary} `, h("u", "See what to do")));
+}
+
+function zoneButton() {
+  const toggle = () => {
+    toggleZone();
+    redraw();
+  };
+  return button(showsLocalTime() ? "Show UTC" : "Show local time", null, toggle, ".quiet");
 }
 
 function account() {
   if (!session.user) return [!isLocked() && h("span.note", "Read-only"), button("Log in", null, logIn)];
   const name = session.user_name ? h("a", { href: "#/settings/users" }, session.user_name) : sentence(session.user);
-  return [h("div.who", h("b", name), note(sentence(session.role ?? ""))), button("Log out", null, endSession)];
+  return [h("div.who", h("b", name), note(sentence(session.role ?? ""))), button("Log out", null, logOut)];
 }
 
 function draw() {
@@ -131,7 +149,7 @@ function draw() {
       h(
         "header",
         h("h1", parent, current.title),
-        h("div.tools", status && note(`Updated ${utc(updated).slice(11)} UTC`), badge(tone, `Cluster: ${level}`)),
+        h("div.tools", status && note(`Updated ${dateTime(updated).slice(11)}`), zoneButton(), badge(tone, `Cluster: ${level}`)),
       ),
       h("div.page.above", current.name !== "overview" && banner(status), batchCard(), operationCards()),
       h("div.page", { id: `page-${current.name}` }, body(current, result)),
@@ -180,4 +198,5 @@ document.addEventListener("visibilitychange", () => {
 });
 setInterval(() => poll(false), POLL_MS);
 await logInFromAddress();
+askOtherTabs();
 poll(false);

@@ -2,7 +2,7 @@
 
 import { show } from "./data.js";
 import { h, redraw } from "./dom.js";
-import { UNKNOWN, bytes, latency, number, short, utc } from "./format.js";
+import { UNKNOWN, bytes, latency, number, short, wallClock, zoneName } from "./format.js";
 import { card } from "./ui.js";
 
 const WIDTH = 1000;
@@ -59,7 +59,7 @@ export function chart(history, { title, series, format, floor, base = 10 }) {
     const box = currentTarget.getBoundingClientRect();
     hover(start + ((clientX - box.left) / box.width) * (end - start));
   };
-  const label = time => (end - start > 86_400 ? utc(time).slice(5, 16) : utc(time).slice(11, end - start > 600 ? 16 : 19));
+  const label = time => (end - start > 86_400 ? wallClock(time).slice(5, 16) : wallClock(time).slice(11, end - start > 600 ? 16 : 19));
   const frame = { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": `Chart: ${title}` };
   return h(
     "figure.chart",
@@ -75,7 +75,7 @@ export function chart(history, { title, series, format, floor, base = 10 }) {
       series.map(draw),
       hovered && shown && h("line.cursor", { x1: x(shown.time), x2: x(shown.time), y2: HEIGHT }),
     ),
-    h("div.x", h("span", label(start)), hovered && shown && h("b", label(shown.time)), h("span", `${label(end)} UTC`)),
+    h("div.x", h("span", label(start)), hovered && shown && h("b", label(shown.time)), h("span", `${label(end)} ${zoneName(end)}`)),
   );
 }
 

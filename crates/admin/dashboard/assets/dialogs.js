@@ -49,7 +49,7 @@ function control({ choices, suggestions, optional, ...attributes }) {
   return [h("input", { ...typing, list: offers?.id, ...attributes }), offers];
 }
 
-function field({ label, hint, when, warning, ...rest }) {
+function field({ label, hint, when, warning, sentAs, ...rest }) {
   const id = `field-${++lastId}`;
   return h(
     rest.type === "checkbox" ? "div.field.check" : "div.field",
@@ -65,6 +65,14 @@ function valueOf(input) {
   if (input.type === "file") return input.files[0];
   // The keyboards of phones add a space after a word.
   return (input.type === "password" ? input.value : input.value.trim()) || undefined;
+}
+
+/** The API names a value by its place in the request. A field's `sentAs` is its name there, if that differs. */
+function withLabels(text, fields) {
+  return text.replace(/^invalid `(?:\w+\.)?(\w+)[^`]*` in the (?:body|path|query)/, (_, key) => {
+    const field = fields.find(({ name, sentAs = name }) => sentAs === key);
+    return field ? `"${field.label}" is invalid` : `Invalid ${key.replaceAll("_", " ")}`;
+  });
 }
 
 /** Shows a form until `submit` has succeeded or the user cancels. Resolves to whether it has succeeded.
@@ -105,10 +113,11 @@ export function ask({ title, text, content, fields = [], preview, isReady, verb,
       finish(true);
     } catch (error) {
       setWorking(false);
-      problem.append(alert("bad", error.message));
+      const cause = withLabels(error.message, all);
+      problem.append(alert("bad", cause));
       problem.scrollIntoView({ block: "center" });
       if (dialog.open) return;
-      notify("bad", `${title}: ${error.message}`);
+      notify("bad", `${title}: ${cause}`);
       finish(false);
     } finally {
       reload();

@@ -41,6 +41,22 @@ export function rates(load) {
 /** The REST API has RFC 3339 times, the commands' JSON has them without a zone, and the summaries have seconds. */
 export const seconds = time => (typeof time === "number" ? time : Date.parse(time.replace(" ", "T").replace(/Z?$/, "Z")) / 1000);
 
+const ZONE_KEY = "pstorage-zone";
+export const showsLocalTime = () => localStorage.getItem(ZONE_KEY) === "local";
+export const toggleZone = () => localStorage.setItem(ZONE_KEY, showsLocalTime() ? "utc" : "local");
+/** In seconds ahead of UTC. It depends on the time because of daylight saving. */
+const zoneOffset = time => (showsLocalTime() ? -60 * new Date(seconds(time) * 1000).getTimezoneOffset() : 0);
+
+/** Such as `UTC` or `UTC+02:00`. */
+export function zoneName(time) {
+  const offset = zoneOffset(time);
+  return offset === 0 ? "UTC" : `UTC${offset < 0 ? "-" : "+"}${utc(Math.abs(offset)).slice(11, 16)}`;
+}
+
+/** The date and time in the zone that the user has chosen. */
+export const wallClock = time => utc(seconds(time) + zoneOffset(time));
+export const dateTime = time => `${wallClock(time)} ${zoneName(time)}`;
+
 export const namesOf = items => items.map(item => item.name);
 /** Names the first few items of a list that may be long. */
 export const some = (names, max = 5) =>

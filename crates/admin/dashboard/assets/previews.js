@@ -84,10 +84,10 @@ export class Previews {
   }
 
   /** Equal requests keep their previews, so a second attempt cannot reach an object that has taken the name meanwhile. */
-  examine(requests) {
+  examine(requests, delayMs) {
     if (this.current?.key === JSON.stringify(requests)) return this.current;
     this.abandon();
-    this.current = new Examination(requests, this.current ? TYPING_MS : 0);
+    this.current = new Examination(requests, delayMs);
     return this.current;
   }
 
@@ -100,13 +100,13 @@ export class Previews {
       // Submitting the form reports the mistake.
       requests = [];
     }
-    const { progress, loss, failure } = this.examine(requests);
+    const { progress, loss, failure } = this.examine(requests, this.current ? TYPING_MS : 0);
     return { progress, loss, failure };
   }
 
   /** Returns the requests to send. It throws unless the dialog had `shown` all that they would destroy. */
   async confirm(values, shown) {
-    const examination = this.examine(this.requestsOf(values));
+    const examination = this.examine(this.requestsOf(values), 0);
     const requests = await examination.complete();
     const { loss, failure, isAbandoned } = examination;
     if (isAbandoned) throw new Error("Nothing was done, because the form has changed.");

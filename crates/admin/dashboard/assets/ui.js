@@ -2,7 +2,7 @@
 
 import { now, path } from "./api.js";
 import { h, redraw } from "./dom.js";
-import { UNKNOWN, duration, number, seconds, sentence, utc } from "./format.js";
+import { UNKNOWN, dateTime, duration, number, seconds, sentence } from "./format.js";
 
 const ROWS_PER_PAGE = 50;
 
@@ -82,7 +82,7 @@ export const facts = pairs =>
 export function relative(time) {
   const age = now() - seconds(time);
   const text = Math.abs(age) < 10 ? "just now" : age > 0 ? `${duration(age)} ago` : `in ${duration(-age)}`;
-  return h("span", { title: `${utc(seconds(time))} UTC` }, text);
+  return h("span", { title: dateTime(time) }, text);
 }
 
 export const volumeLink = name => h("a", { href: path`#/volumes/${name.split("@")[0]}` }, name);

@@ -1,7 +1,7 @@
 //! Decides what a request may do: logins, sessions, and the refusal of requests from other sites.
 //!
 //! Credentials travel only in the `Authorization` header, which a browser never adds by itself. Cookies would also be sent to
-//! every other port of the host.
+//! every other port of the host. A browser's download has a [ticket](crate::downloads) instead.
 
 use crate::attempts::{Attempts, PASSWORD_CHANGES_MAX};
 use crate::http::{Failure, Request};
@@ -138,7 +138,11 @@ impl Access {
 
     /// Returns `None` for a request without credentials. Invalid ones are an error even where none are needed.
     pub fn user(&self, request: &Request) -> Result<Option<User>, Failure> {
-        let Some(hash) = bearer(request).map(tokens::hash) else { return Ok(None) };
+        credential(request).map(|hash| self.user_with(&hash, request)).transpose()
+    }
+
+    /// `hash` is a [`credential`], which may be that of an earlier request.
+    pub fn user_with(&self, hash: &str, request: &Request) -> Result<User, Failure> {
         require_private(request)?;
         let is_current = |session: &&Session| session.hash == hash && session.started.elapsed() < SESSION_LIFETIME;
         let session = lock(&self.sessions).iter().find(is_current).map(|session| session.user.clone());
@@ -149,9 +153,9 @@ impl Access {
                 let found = self.users.find(&earlier.name, &self.observer)?;
                 admit(found.filter(|now| now.entry.has_credentials_of(&earlier)), request)?.map(User::Named)
             }
-            None => self.find_token(&hash, request)?,
+            None => self.find_token(hash, request)?,
         };
-        user.map(Some).ok_or_else(|| {
+        user.ok_or_else(|| {
             Failure::new(401, "the token is unknown, expired or revoked, or the session has ended; log in again")
         })
     }
@@ -262,7 +266,7 @@ impl Access {
     }
 
     pub fn log_out(&self, request: &Request) {
-        let hash = bearer(request).map(tokens::hash);
+        let hash = credential(request);
         lock(&self.sessions).retain(|session| Some(&session.hash) != hash.as_ref());
     }
 }
@@ -272,6 +276,11 @@ fn admit<T>(found: Option<Found<T>>, request: &Request) -> Result<Option<T>, Fai
         Some(Found { doubt: Some(why), .. }) if !is_diagnostic(request) => Err(Failure::new(503, why)),
         found => Ok(found.map(|found| found.entry)),
     }
+}
+
+/// Returns the hash of the request's token, or of its session's secret.
+pub fn credential(request: &Request) -> Option<String> {
+    bearer(request).map(tokens::hash)
 }
 
 /// Other schemes are ignored, because a reverse proxy may use them for its own login.

@@ -12,6 +12,7 @@ mod attempts;
 mod audience;
 mod audit;
 mod cluster;
+mod downloads;
 mod error;
 mod exposure;
 mod history;
@@ -88,6 +89,7 @@ impl Dashboard {
             notifications,
             rest: operations::Server::default(),
             runner: Runner::new(cluster.management()),
+            tickets: downloads::Tickets::default(),
             volumes: volumes::Volumes::start(cluster.management())?,
             cluster,
         });

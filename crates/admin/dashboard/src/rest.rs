@@ -20,16 +20,8 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
         503 => Error::of(ErrorKind::NoQuorum, failure.message),
         _ => failure.into(),
     })?;
-    let name = format!("{} ({user})", request.peer.ip);
-    let caller = Caller::new(
-        name.clone(),
-        user.to_string(),
-        user.role(),
-        user.scope().cloned(),
-        user.user_name().map(String::from),
-    );
     let operation = found.operation;
-    let prepared = rest_api::prepare(&site.rest, found, request, caller);
+    let prepared = rest_api::prepare(&site.rest, found, request, caller(&user, request));
     if operation.is_read || prepared.as_ref().is_ok_and(|prepared| prepared.lane == Lane::Part) {
         return run(site, prepared?);
     }
@@ -40,8 +32,22 @@ pub fn respond(site: &Site, request: &Request) -> Result<Response, Error> {
     let result = run_change(site, &user, request, operation, prepared);
     let success = if rest_api::is_upload(request) { "started" } else { "done" };
     let outcome = result.as_ref().map_or_else(|e| format!("failed: {}", e.message()), |_| success.into());
-    tracing::info!("{name}: `{description}`: {outcome}");
+    tracing::info!("{}: `{description}`: {outcome}", name_in_log(&user, request));
     result
+}
+
+fn name_in_log(user: &User, request: &Request) -> String {
+    format!("{} ({user})", request.peer.ip)
+}
+
+pub fn caller(user: &User, request: &Request) -> Caller {
+    Caller::new(
+        name_in_log(user, request),
+        user.to_string(),
+        user.role(),
+        user.scope().cloned(),
+        user.user_name().map(String::from),
+    )
 }
 
 /// Runs a change unless it was refused, and records the outcome in the event log.
@@ -75,7 +81,7 @@ fn outcome_of(error: &Error) -> Outcome<'_> {
     Outcome::Failed(error.status(), error.message())
 }
 
-fn run(site: &Site, prepared: Prepared) -> Result<Response, Error> {
+pub fn run(site: &Site, prepared: Prepared) -> Result<Response, Error> {
     // An operation would take many seconds to find this out.
     if let Some(why) = (prepared.lane != Lane::Local).then(|| site.observer.outage()).flatten() {
         return Err(Error::of(ErrorKind::NoQuorum, why));

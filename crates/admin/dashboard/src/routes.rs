@@ -7,6 +7,7 @@ use crate::api;
 use crate::audience::Audience;
 use crate::audit::{Audit, Outcome};
 use crate::cluster::Observation;
+use crate::downloads::{self, Tickets};
 use crate::error::Error;
 use crate::http::{Failure, JSON, Request, Response, TEXT, percent_decode};
 use crate::notifications::Notifications;
@@ -35,6 +36,7 @@ pub struct Site {
     pub access: Access,
     pub audit: Arc<Audit>,
     pub runner: Runner,
+    pub tickets: Tickets,
     pub volumes: Arc<Volumes>,
     pub rest: operations::Server,
 }
@@ -43,6 +45,9 @@ impl Site {
     pub fn respond(&self, request: &Request, readers: Readers) -> Response {
         if rest_api::is_api_path(&request.path) {
             return crate::rest::respond(self, request).unwrap_or_else(Response::from);
+        }
+        if let Some(ticket) = request.path.strip_prefix(downloads::PATH).filter(|_| request.method == "GET") {
+            return downloads::respond(self, request, ticket).unwrap_or_else(Response::from);
         }
         let response = match request.path.strip_prefix(API) {
             Some(_) if !API_METHODS.split(", ").any(|method| method == request.method) => {
@@ -109,11 +114,13 @@ impl Site {
                 "user": user.as_ref().map(User::to_string),
                 "user_name": user.as_ref().and_then(User::user_name),
                 "role": user.as_ref().map(User::role),
+                "has_scope": user.as_ref().is_some_and(|user| user.scope().is_some()),
                 "has_users": self.access.has_users(),
                 "login_required": self.access.requires_login_for_api(request, readers),
                 "login_possible": request.peer.is_private,
                 "has_password": self.cluster.password_id().is_some(),
             })),
+            ("POST", ["downloads"]) => downloads::issue_ticket(self, request),
             _ if request.is_read() => self.read(path, request, readers),
             _ => self.act(path, request),
         }

@@ -13,10 +13,11 @@ use testkit::tools::run_in;
 const OUTPUT: &str = env!("CARGO_TARGET_TMPDIR");
 const AXE_VERSION: &str = "4.14.1";
 /// A page, and a button on it.
-const DIALOGS: [(&str, &str); 8] = [
+const DIALOGS: [(&str, &str); 9] = [
     ("volumes", "Upload image"),
     ("volumes/debian", "Delete: debian"),
     ("volumes/debian", "Connect: debian"),
+    ("volumes/debian", "Change settings: debian"),
     ("backups", "Change: nightly"),
     ("backups", "Add target"),
     ("hosts", "Start maintenance: host1"),
@@ -91,7 +92,7 @@ fn every_page_is_accessible_and_fits_its_screen() -> Result<()> {
     b.confirm("web1, web2", "2 volumes")?;
     b.shows(&["2 failed"])?;
     capture(&mut b, "selection")?;
-    ["Close: Delete 2 volumes", "Clear: selected volumes"].into_iter().try_for_each(|name| b.click(name))?;
+    b.click("Close: Delete 2 volumes")?;
 
     drop(peer);
     c.sh("mv nas unmounted; pstorage backup schedule run nightly --no-wait")?;

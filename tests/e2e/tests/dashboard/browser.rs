@@ -85,14 +85,20 @@ impl Browser {
             problems: Vec::new(),
         };
         browser.call("Browser.setDownloadBehavior", json!({ "behavior": "allow", "downloadPath": dir }))?;
-        let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }))?["targetId"].take();
-        browser.session =
-            browser.call("Target.attachToTarget", json!({ "targetId": target, "flatten": true }))?["sessionId"].take();
-        for domain in ["Runtime", "Log"] {
-            browser.call(&format!("{domain}.enable"), json!({}))?;
-        }
-        browser.set_screen(DESKTOP)?;
+        browser.add_tab()?;
         Ok(browser)
+    }
+
+    /// Continues in an empty tab. The earlier ones stay open.
+    pub fn add_tab(&mut self) -> Result<()> {
+        self.session = Value::Null;
+        let target = self.call("Target.createTarget", json!({ "url": "about:blank" }))?["targetId"].take();
+        self.session =
+            self.call("Target.attachToTarget", json!({ "targetId": target, "flatten": true }))?["sessionId"].take();
+        for domain in ["Runtime", "Log"] {
+            self.call(&format!("{domain}.enable"), json!({}))?;
+        }
+        self.set_screen(DESKTOP)
     }
 
     fn call(&mut self, method: &str, params: Value) -> Result<Value> {
@@ -132,6 +138,10 @@ impl Browser {
             json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] }),
         )
         .map(drop)
+    }
+
+    pub fn set_time_zone(&mut self, name: &str) -> Result<()> {
+        self.call("Emulation.setTimezoneOverride", json!({ "timezoneId": name })).map(drop)
     }
 
     pub fn set_network(&mut self, network: Network) -> Result<()> {

@@ -6,6 +6,8 @@ mod appearance;
 mod backups;
 mod browser;
 mod cluster;
+mod daily_use;
+mod downloads;
 mod files;
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 #[path = "../fixture/mod.rs"]

@@ -37,7 +37,7 @@ fn a_volume_goes_through_its_life_on_a_phone() -> Result<()> {
     c.sh("pstorage volume snapshot copy@first; pstorage volume clone copy@first grandchild")?;
     b.wait_for_text(".tree li li li li li", &["grandchild"])?;
     b.shows(&["kvm1", "disk 1025", "1 replica", "vm@monday was taken"])?;
-    b.refused("Roll back: vm@monday", &[("confirmation", "vm")], "stop its writer")?;
+    b.refused("Roll back: vm@monday", &[("confirmation", "vm")], "stop its writer first. The button \"Detach\"")?;
     b.destroy("Detach: vm", "is fenced", "vm", "Detached")?;
     assert!(guest.run("write -P 3 0 64k").is_err());
     drop(guest);
@@ -164,13 +164,19 @@ fn actions_reach_the_selected_volumes_and_no_others() -> Result<()> {
     b.go("volumes")?;
     b.click("Select: db")?;
     b.search("VM-")?;
+    b.search("db")?;
+    b.wait_for_text("main:not(:has(#selection)) tbody tr:only-child", &["db"])?;
+    b.search("VM-")?;
     b.click("Select all that match")?;
     b.shows(&["70 selected", "1 to 50 of 70"])?;
     b.act("Snapshot: selected volumes", &[("name", "all")], "70 volumes: done")?;
+    b.wait("!document.querySelector('#selection')")?;
+    b.click("Select all that match")?;
     b.act("Limit: selected volumes", &[("iops", "100")], "70 volumes: done")?;
     check(&c, "volume list", r#"[.volumes[] | select(.iops_limit != 100) | .name] == ["db"]"#)?;
     check(&c, "status", ".native_snapshots.volumes | length == 70")?;
 
+    b.click("Select all that match")?;
     b.set_network(Network::Slow)?;
     b.click("Delete: selected volumes")?;
     b.confirm("and 70 snapshots", "70 volumes")?;

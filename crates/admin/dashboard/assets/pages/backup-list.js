@@ -4,7 +4,7 @@ import { operatorButton } from "../actions.js";
 import { list, path, session } from "../api.js";
 import { show, useList } from "../data.js";
 import { h, reload } from "../dom.js";
-import { UNKNOWN, matches, namesOf, seconds, some, utc } from "../format.js";
+import { UNKNOWN, dateTime, matches, namesOf, some } from "../format.js";
 import { button, card, filter, note, relative, table } from "../ui.js";
 import { every } from "../values.js";
 import { scheduleAction, targetField } from "./backup-schedules.js";
@@ -31,10 +31,10 @@ const isDamaged = backup => [...backup.volumes, ...backup.directories].some(cont
 const isIncomplete = backup => backup.directories.some(directory => directory.incomplete);
 
 function backupButtons(target, backup, only) {
-  const [id, time, names] = [backup.id.slice(0, 8), utc(seconds(backup.time)), namesOf(backup.volumes)];
+  const [id, time, names] = [backup.id.slice(0, 8), dateTime(backup.time), namesOf(backup.volumes)];
   const [route, choices] = [path`backup-targets/${target}/backups/${backup.id}`, only ? [only] : names];
   const restore = () => ({
-    title: `Restore the backup of ${time} UTC`,
+    title: `Restore the backup of ${time}`,
     text: "It becomes a new volume, so no existing data changes.",
     fields: [
       { name: "volume", label: "Volume in the backup", choices },
@@ -46,7 +46,7 @@ function backupButtons(target, backup, only) {
   });
   const [first] = pathsOf(backup);
   const restorePath = () => ({
-    title: `Restore the backup of ${time} UTC`,
+    title: `Restore the backup of ${time}`,
     text: "It becomes a new directory or file, so no existing data changes.",
     fields: [
       { name: "path", label: "Path in the backup", value: first, hint: "A directory of the backup, or anything below it." },
@@ -59,7 +59,7 @@ function backupButtons(target, backup, only) {
   const remove = () => ({
     title: `Delete backup ${id}`,
     text: "The other backups stay complete. Pruning the target then frees the space.",
-    loses: `The backup of ${backup.metadata ? "the metadata" : some(contentOf(backup))} from ${time} UTC is lost for good.`,
+    loses: `The backup of ${backup.metadata ? "the metadata" : some(contentOf(backup))} from ${time} is lost for good.`,
     confirm: id,
     verb: "Delete",
     request: () => ["DELETE", route],
@@ -86,10 +86,10 @@ function backupTable(target, only) {
     isIncomplete(backup) && note("incomplete: some files could not be backed up"),
     origin(backup, all),
     backup.rewritten && note("rewritten by restic"),
-    backup.proved && note(`read back since ${utc(seconds(backup.proved))} UTC`),
+    backup.proved && note(`read back since ${dateTime(backup.proved)}`),
   ];
   const columns = all => [
-    ["Taken", backup => [h("b", relative(backup.time)), note(`${utc(seconds(backup.time))} UTC`)]],
+    ["Taken", backup => [h("b", relative(backup.time)), note(dateTime(backup.time))]],
     ["Backup", backup => [h("span.tag", backup.id.slice(0, 8)), only && note(`in ${target}`)], ".half"],
     ["Content", backup => content(backup, all), ".half"],
     ["Schedule", backup => backup.schedule ?? UNKNOWN, ".half"],
@@ -107,7 +107,7 @@ function backupTable(target, only) {
   return show(useList(path`backup-targets/${target}/backups` + (only ? path`?volume=${only}` : ""), LISTING_MS), draw);
 }
 
-function joinScheduleButton({ name, backup_schedule: current }) {
+function joinScheduleButton({ name, id, backup_schedule: current }) {
   return operatorButton("Schedule backups", name, async () => {
     const all = await list("v2/backup-schedules");
     if (!all.length) return scheduleAction({ patterns: [name] }, all);
@@ -117,7 +117,7 @@ function joinScheduleButton({ name, backup_schedule: current }) {
       text: "Schedules whose patterns match the volume's name back it up in any case.",
       fields: [{ name: "schedule", label: "Schedule", value: current, choices: [...all.map(choice), ["none", "None"]] }],
       verb: "Save",
-      request: ({ schedule }) => ["PATCH", path`volumes/${name}`, { backup_schedule: schedule }],
+      request: ({ schedule }) => ["PATCH", path`volumes/${name}?id=${id}`, { backup_schedule: schedule }],
       command: ({ schedule }) => ["volume set", name, "--backup-schedule", schedule],
       done: `Changed the backup schedule of ${name}.`,
     };

@@ -4,7 +4,7 @@ import { operatorButton } from "../actions.js";
 import { list, path } from "../api.js";
 import { show, useList } from "../data.js";
 import { h } from "../dom.js";
-import { UNKNOWN, count, namesOf, seconds, utc } from "../format.js";
+import { UNKNOWN, count, dateTime, namesOf, seconds, utc } from "../format.js";
 import { send } from "../login.js";
 import { alert, card, menu, note, progress, relative, stateBadge, table } from "../ui.js";
 import { every, intervalField, intervalText, option, parseInterval, parseList, requireNew } from "../values.js";
@@ -171,7 +171,7 @@ function selection({ patterns, exclude, metadata }) {
 }
 
 function lastComplete({ last_complete: time, proved, unproved }) {
-  const proof = proved ? `read back since ${utc(seconds(proved))} UTC` : unproved > 0 && `${unproved} not read back yet`;
+  const proof = proved ? `read back since ${dateTime(proved)}` : unproved > 0 && `${unproved} not read back yet`;
   return [time ? relative(time) : "Never", proof && note(proof)];
 }
 

@@ -4,7 +4,7 @@ import { operatorButton } from "../actions.js";
 import { list, path } from "../api.js";
 import { show, useList } from "../data.js";
 import { h } from "../dom.js";
-import { UNKNOWN, bytes, namesOf, seconds, sentence, some, utc } from "../format.js";
+import { UNKNOWN, bytes, dateTime, namesOf, sentence, some } from "../format.js";
 import { alert, card, menu, note, progress, relative, stateBadge, table } from "../ui.js";
 import { every, intervalField, intervalText, option, parseInterval, parseList, parseSize, sizeText } from "../values.js";
 import { peerCard } from "./mirror-peers.js";
@@ -95,7 +95,7 @@ function buttons({ name, role, state, peer, paused, interval, rate, last_complet
     ],
     loses: ({ asIs }) =>
       role === "copy" && complete && !asIs
-        ? `The volumes here return to the newest complete copy. They lack everything that was written in ${peer} since ${utc(seconds(complete))} UTC, or here.`
+        ? `The volumes here return to the newest complete copy. They lack everything that was written in ${peer} since ${dateTime(complete)}, or here.`
         : `The volumes here lack what has not arrived from ${peer}.`,
     isDangerous: true,
     request: ({ asIs }) => ["POST", `${route}/promote`, { force: true, as_is: asIs }],

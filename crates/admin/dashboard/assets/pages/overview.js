@@ -3,7 +3,7 @@
 import { chart, loadCharts } from "../charts.js";
 import { use } from "../data.js";
 import { h } from "../dom.js";
-import { bytes, count, duration, number, sentence, sum } from "../format.js";
+import { bytes, count, duration, number, sentence, short, sum } from "../format.js";
 import { alert, bar, card, empty, icon, message, note, usageTone } from "../ui.js";
 import { eventTable } from "./events.js";
 
@@ -100,7 +100,7 @@ function tiles({ report, coordination, volumes, ha }) {
   const wanted = (ha?.resources ?? []).filter(resource => resource.state !== "stopped");
   return h(
     "div.tiles",
-    share("hosts", "Chunk servers", report.cs, server => server.alive && server.state !== "failed", "working"),
+    share("hosts", "Disks", report.cs, server => server.alive && server.state !== "failed", "working"),
     share("hosts", "Metadata servers", report.mds, server => server.alive, "responding"),
     share("hosts", "Nodes", coordination?.nodes ?? [], node => node.state === "online", "online"),
     share("ha", "HA resources", wanted, resource => resource.state === "running", "running"),
@@ -117,6 +117,12 @@ function trend(history) {
   return days === null || days > 3 * 365 ? change : `${change} At this rate it is full in about ${duration(days * 86_400)}.`;
 }
 
+function provisioning({ provisioned, total }) {
+  const size = `Written in full, the volumes and files would take ${bytes(provisioned)}`;
+  if (provisioned <= total) return h("p", `${size}, which fits.`);
+  return alert("info", `${size}, which is ${short(provisioned / total)} times the capacity. Add disks before the guests fill the cluster.`);
+}
+
 function capacity({ space, report }, history) {
   const { free, used, total, provisioned } = space;
   const share = total ? used / total : 0;
@@ -125,11 +131,7 @@ function capacity({ space, report }, history) {
     ? [
         h("p.figure", h("b", bytes(used)), ` of ${bytes(total)} used (${space.percent_used} %), ${bytes(free)} free`),
         bar([[usageTone(share), share]]),
-        provisioned !== null &&
-          note(
-            `${bytes(provisioned)} is provisioned, which is ${Math.floor((100 * provisioned) / total)} % of the total. ` +
-              `Background work leaves the last ${bytes(space.guest_reserve)} to guests.`,
-          ),
+        provisioned !== null && [provisioning(space), note(`Background work leaves the last ${bytes(space.guest_reserve)} to guests.`)],
       ]
     : h("p.figure", h("b", "Unknown"), " while too few chunk servers are running");
   return card(

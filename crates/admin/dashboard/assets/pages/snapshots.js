@@ -4,9 +4,10 @@ import { operatorButton } from "../actions.js";
 import { get, now, path } from "../api.js";
 import { show, use } from "../data.js";
 import { h } from "../dom.js";
-import { bytes, compareNames, count, namesOf, utc } from "../format.js";
-import { badge, card, icon, note, paged, stateBadge, volumeLink } from "../ui.js";
+import { bytes, compareNames, count, dateTime, namesOf, utc } from "../format.js";
+import { badge, card, icon, menu, note, paged, stateBadge, volumeLink } from "../ui.js";
 import { every, intervalField, parseInterval, parseList } from "../values.js";
+import { downloadButton } from "./downloads.js";
 import { describe, inGroups, instants } from "./volume-actions.js";
 import { HEALTH } from "./volume-cells.js";
 
@@ -83,7 +84,9 @@ function scheduleLine(volume, { every: interval, retention }) {
   );
 }
 
-function snapshotButtons({ name: volume, id }, { name, uuid, damaged }) {
+function snapshotButtons(origin, snapshot) {
+  const { name: volume, id, owner } = origin;
+  const { name, uuid, damaged } = snapshot;
   const [full, route] = [`${volume}@${name}`, path`volumes/${volume}/snapshots/${name}`];
   // The names may refer to other objects by the time the user confirms.
   const identity = path`?id=${id}&uuid=${uuid}`;
@@ -101,6 +104,7 @@ function snapshotButtons({ name: volume, id }, { name, uuid, damaged }) {
     text: "Stop the guest first. All snapshots stay, so take one now if you may want the present content again.",
     loses: `This cannot be undone.${damaged ? " This snapshot is damaged, so the volume will be too." : ""}`,
     confirm: volume,
+    advise: ({ kind }) => kind === "in-use" && owner && `The button "Detach" at the top of this page takes the volume from ${owner}.`,
     verb: "Roll back",
     request: () => ["POST", `${route}/rollback${identity}`],
     command: () => ["volume rollback", full],
@@ -117,7 +121,7 @@ function snapshotButtons({ name: volume, id }, { name, uuid, damaged }) {
   return [
     operatorButton("Clone", full, clone),
     operatorButton("Roll back", full, rollBack),
-    operatorButton("Delete", full, remove, ".destroy"),
+    menu(full, downloadButton(origin, snapshot), operatorButton("Delete", full, remove, ".destroy")),
   ];
 }
 
@@ -155,7 +159,7 @@ function tree(volume, { snapshots, retained }, family) {
       own.damaged && badge("bad", "Damaged"),
       isDeleted && badge("idle", "Deleted, kept for its clones"),
     ];
-    const detail = [`${own.created} UTC`, own.used !== null && `uses ${bytes(own.used)}`, own.schedule && "scheduled"]
+    const detail = [dateTime(own.created), own.used !== null && `uses ${bytes(own.used)}`, own.schedule && "scheduled"]
       .filter(Boolean)
       .join(" · ");
     const keeper = own.name.match(INTERNAL)?.[1];

@@ -7,6 +7,7 @@ import { bytes, count, duration, namesOf, some, sum } from "../format.js";
 import { follow } from "../operations.js";
 import { startUpload } from "../uploads.js";
 import { option, parseCount, parseSize, sizeText } from "../values.js";
+import { ACCESS_MODES, ONE_REPLICA } from "./volume-settings.js";
 
 /** The most volumes that the API snapshots or backs up at one instant. */
 const GROUP_MAX = 64;
@@ -32,24 +33,18 @@ function parseReplicas(text) {
   return { replicas: norm, min_replicas: min };
 }
 
-export function createButton() {
-  const create = () => ({
+/** `status` is missing while it loads. */
+export function createButton(status) {
+  const create = defaultReplicas => ({
     title: "Create a volume",
     text: "A volume takes space only for the blocks that are written.",
     fields: [
       { name: "name", label: "Name" },
       { name: "size", label: "Size", hint: "Such as 10G or 1.5T." },
-      {
-        name: "access",
-        label: "Access",
-        choices: [
-          ["", "The cluster's default"],
-          ["exclusive", "Exclusive: one writer at a time"],
-          ["shared", "Shared: several writers"],
-        ],
-      },
+      { name: "access", label: "Access", choices: [["", "The cluster's default"], ...ACCESS_MODES] },
       { name: "replicas", label: "Replicas", optional: true, hint: "Such as 3:2 for three replicas, of which a write needs two." },
     ],
+    caution: ({ replicas = defaultReplicas }) => parseInt(replicas) === 1 && ONE_REPLICA,
     verb: "Create",
     request: ({ name, size, access, replicas }) => ["POST", "volumes", { name, size: parseSize(size), access, ...parseReplicas(replicas) }],
     command: ({ name, size, access, replicas }) => [
@@ -62,7 +57,7 @@ export function createButton() {
     ],
     done: ({ name, size }) => `Created volume ${name} of ${bytes(size)}.`,
   });
-  return operatorButton("Create volume", null, create, ".primary");
+  return operatorButton("Create volume", null, () => create(status?.report?.norm), ".primary");
 }
 
 export const uploadButton = () =>
@@ -70,7 +65,7 @@ export const uploadButton = () =>
     title: "Upload a disk image",
     text: "The image becomes a new volume. You can use other pages while it is sent.",
     fields: [
-      { name: "name", label: "Name of the volume" },
+      { name: "name", sentAs: "volume", label: "Name of the volume" },
       { name: "file", label: "Image", type: "file", hint: "Raw, qcow2, VMDK, VDI, VHD or VHDX, also compressed or in an OVA file." },
       {
         name: "raw",
@@ -84,9 +79,13 @@ export const uploadButton = () =>
     command: ({ name, file, raw }) => ["volume import", name, file.name ?? file, "--new", raw && ["--format", "raw"]],
   }));
 
-export function resizeButton({ name }) {
+export function resizeButton({ name, id }) {
   return operatorButton("Resize", name, async () => {
-    const { id, size: old } = await get(path`v2/volumes/${name}`);
+    let old;
+    const readSize = async () => {
+      old = (await get(path`v2/volumes/${name}`)).size;
+    };
+    await readSize();
     const parse = text => {
       const size = text.startsWith("+") ? old + parseSize(text.slice(1).trim()) : parseSize(text);
       if (size < old) throw new Error(`Cannot shrink it from ${bytes(old)} to ${bytes(size)} here. To add that much, write \`+${text}\`.`);
@@ -96,6 +95,8 @@ export function resizeButton({ name }) {
       title: `Resize ${name}`,
       text: `It has ${bytes(old)}, and can grow while it is in use. Shrinking destroys data, so it needs the command line.`,
       fields: [{ name: "size", label: "New size", hint: "Such as 20G, or +5G to add that much." }],
+      // The volume may have grown while the dialog was open.
+      check: readSize,
       verb: "Resize",
       request: ({ size }) => ["POST", path`volumes/${name}/resize?id=${id}`, { size: parse(size) }],
       command: ({ size }) => ["volume resize", name, "--size", size],
@@ -134,8 +135,15 @@ export function limitButton(volumes, subject) {
     title: `Limit ${describe(volumes)}`,
     text: "A limit keeps one guest from slowing the others. Enter 0 for no limit. An empty field changes nothing.",
     fields: [
-      { name: "iops", label: "Requests per second", optional: true, value: iops },
-      { name: "bandwidth", label: "Bytes per second", optional: true, value: bandwidth && sizeText(bandwidth), hint: "Such as 200M." },
+      { name: "iops", sentAs: "iops_limit", label: "Requests per second", optional: true, value: iops },
+      {
+        name: "bandwidth",
+        sentAs: "bandwidth_limit",
+        label: "Bytes per second",
+        optional: true,
+        value: bandwidth && sizeText(bandwidth),
+        hint: "Such as 200M.",
+      },
     ],
     verb: "Set limits",
     each: namesOf(volumes),

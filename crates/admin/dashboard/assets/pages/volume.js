@@ -8,10 +8,12 @@ import { bytes, compareNames, count, duration, number, sentence } from "../forma
 import { alert, badge, card, empty, facts, menu, note, relative, stateBadge, table } from "../ui.js";
 import { backUpButton, volumeBackups } from "./backup-list.js";
 import { connectButton } from "./connect.js";
+import { downloadButton } from "./downloads.js";
 import { eventTable } from "./events.js";
 import { snapshotButton, snapshotCard } from "./snapshots.js";
 import { deleteButton, detachButton, flattenButton, limitButton, renameButton, resizeButton } from "./volume-actions.js";
 import { HEALTH, clientName, lastBackup, stall, usage } from "./volume-cells.js";
+import { settingsButton } from "./volume-settings.js";
 
 const EVENTS_PER_PAGE = 8;
 const period = { range: "15m", choices: ["15m", "1h", "1d"] };
@@ -26,7 +28,7 @@ function details(volume) {
     ["Used", usage(volume)],
     ["Access", sentence(volume.access)],
     ["Owner", volume.owner && [volume.owner, migration, note(["attached ", relative(volume.owner_since)])]],
-    ["In use by", volume.attached ? volume.open_by.map(user) : "No client"],
+    ["In use by", volume.attached ? volume.open_by.map(user) : ["No client", volume.owner && note(`still held by ${volume.owner}`)]],
     ["Replicas", [volume.replicas, note(`a write needs ${volume.min_replicas}`)]],
     ["Erasure coding", volume.encoding && [volume.encoding, note(`after ${duration(volume.encode_after)} without a write`)]],
     ["Placement", [`Tier ${volume.tier}`, volume.failure_domain && note(`one replica per ${volume.failure_domain}`)]],
@@ -43,8 +45,16 @@ function details(volume) {
 
 function buttons(volume) {
   const [all, { name }] = [[volume], volume];
-  const rare = [limitButton(all, name), renameButton(volume), flattenButton(volume), detachButton(volume), deleteButton(all, name)];
-  return [connectButton(volume), snapshotButton(all, name), backUpButton(all, name), resizeButton(volume), menu(name, rare)];
+  const usual = [connectButton(volume), snapshotButton(all, name), backUpButton(all, name), resizeButton(volume), detachButton(volume)];
+  const rare = [settingsButton(volume), limitButton(all, name), renameButton(volume), flattenButton(volume), downloadButton(volume)];
+  return [usual, menu(name, rare, deleteButton(all, name))];
+}
+
+/** The writer of an exclusive volume keeps it even when its host has died. */
+function lostWriter({ writer, open_by: users }) {
+  if (!writer || (writer.connected && users.some(user => user.responding))) return null;
+  const remedy = 'If its guest has stopped for good, choose "Detach", so that another host can use the volume.';
+  return alert("warn", `Host ${writer.host} still holds this volume, but its writer does not respond. ${remedy}`);
 }
 
 function placement({ servers }) {
@@ -79,7 +89,7 @@ function draw(status, name, family) {
   const info = use(path`v1/volumes/${name}`);
   const volume = { ...summary, ...info.value, last_backup: summary.last_backup, snapshots: summary.snapshots };
   return [
-    h("div.page", problems(status, summary)),
+    h("div.page", problems(status, summary), lostWriter(volume)),
     card(
       [stateBadge(HEALTH, summary.health), " ", stall(summary.load)],
       buttons(volume),

@@ -38,6 +38,7 @@ const view = { volume: "", subset: "All volumes", order: "Health", isReversed: f
 /** By id, because another volume may get the name of a selected one. */
 const selected = new Set();
 addEventListener("hashchange", () => selected.clear());
+addEventListener("acted", () => selected.clear());
 
 export const volumeTabs = current =>
   tabs("Volumes", current, [
@@ -46,7 +47,7 @@ export const volumeTabs = current =>
   ]);
 
 function owner({ owner, open_by: users }) {
-  if (!users.length) return owner ? [owner, note("not in use")] : h("span.muted", "Not in use");
+  if (!users.length) return owner ? [owner, note("still attached, not in use")] : h("span.muted", "Not in use");
   return [owner, (owner ? note : String)(some([...new Set(users.map(clientName))], 1))];
 }
 
@@ -93,6 +94,10 @@ function volumeList(volumes) {
   const [rank, shown] = [ORDERS[view.order], volumes.filter(SUBSETS[view.subset]).filter(isFound)];
   shown.sort((a, b) => rank(a) - rank(b));
   if (view.isReversed) shown.reverse();
+  // A volume that the search hides leaves the selection, so that no action reaches it, now or when it is shown again.
+  const chosen = shown.filter(volume => selected.has(volume.id));
+  selected.clear();
+  for (const volume of chosen) selected.add(volume.id);
   const figure = format => volume => (volume.load && volume.open_by.length ? format(volume) : UNKNOWN);
   const canSelect = !session.user || hasRole("operator");
   const columns = [
@@ -106,8 +111,6 @@ function volumeList(volumes) {
     ["Latency", figure(({ load }) => stall(load) || (load.latency === null ? UNKNOWN : latency(load.latency))), ".number"],
     ["Last backup", lastBackup, ".number.backup"],
   ];
-  // An action never reaches a volume that the search hides.
-  const chosen = shown.filter(volume => selected.has(volume.id));
   return [
     h(
       "div.volumes",
@@ -129,7 +132,7 @@ export const volumesPage = {
   title: "Volumes",
   needsLeader: true,
   needsNoStatus: true,
-  draw() {
+  draw(status) {
     const result = use("v1/volume-summaries", { load });
     const tools = [
       filter("Find by name or owner", view, "volume"),
@@ -144,7 +147,7 @@ export const volumesPage = {
         ),
       ),
       uploadButton(),
-      createButton(),
+      createButton(status),
     ];
     return [
       volumeTabs("#/volumes"),
