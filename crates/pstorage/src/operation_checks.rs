@@ -67,7 +67,8 @@ const WITHOUT_OPERATION: &[(&[&str], &str)] = &[
         &["ha add-vm", "ha export", "ha import", "ha simulate", "ha verify", "ha what-if"],
         "It reads or writes an XML file.",
     ),
-    (&["disk list", "event", "ha explain", "ha history", "stat"], "The dashboard's own API below /api/v1 reports it."),
+    (&["disk list", "event", "ha explain", "stat"], "The dashboard's own API below /api/v1 reports it."),
+    (&["ha history"], "The events of the HA manager report the same changes."),
 ];
 
 /// The operations that have no command, with the reason.

@@ -16,6 +16,7 @@ const TITLES = [
   [/^POST volumes\/(.+)\/snapshots\/(.+)\/rollback$/, "Rollback of $1 to $2"],
   [/^POST volumes\/(.+)\/flatten$/, "Flattening of $1"],
   [/^POST volumes\/(.+)\/imports$/, "Upload of $1"],
+  [/^POST volumes\/(.+)\/scrub$/, "Scrub of $1"],
   [/^POST directory\/snapshots\/(.+)\/rollback$/, "Rollback of a directory to $1"],
   [/^PATCH directory\/layout$/, "Change of a directory's layout"],
   [/^POST backup-targets\/(.+)\/backups\/(.{1,8}).*\/restore$/, "Restore of backup $2"],

@@ -72,13 +72,13 @@ impl Scrub<'_> {
     pub fn volume(&self, name: &str, mut on_progress: impl FnMut(&PathProgress)) -> Result<PathReport> {
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
             volume_admin::volumes::inode_of(link, name)?;
-            path::inspect(link, &format!("/{}/{name}", wire::volume::DIRECTORY), &mut on_progress)
+            path::inspect(link, self.0.observer(), &format!("/{}/{name}", wire::volume::DIRECTORY), &mut on_progress)
         })
     }
 
     /// Scrubs every replica and shard of the files at and below a path in the cluster, with their snapshot stores and their bases.
     pub fn path(&self, path: &str, mut on_progress: impl FnMut(&PathProgress)) -> Result<PathReport> {
-        self.0.with_link_within(CONNECT_TIMEOUT, |link| path::inspect(link, path, &mut on_progress))
+        self.0.with_link_within(CONNECT_TIMEOUT, |link| path::inspect(link, self.0.observer(), path, &mut on_progress))
     }
 }
 

@@ -46,6 +46,50 @@ fn a_target_is_built_and_a_resource_is_moved() -> Result<()> {
 }
 
 #[test]
+fn a_service_is_added_stopped_and_removed() -> Result<()> {
+    if !can_run() {
+        return Ok(());
+    }
+    let mut c = cluster::small("ha")?;
+    Paths::without_gateways(&mut c)?;
+    let mut b = cluster::browse(&c)?;
+    b.click("HA")?;
+    b.refused("Add service", &[("name", "clock")], "needs a")?;
+    let health_check = format!("test ! -e {}", c.path("sick").display());
+    b.act("Add service", &[("name", "clock"), ("line", "sleep '100000'"), ("check", &health_check)], "running on")?;
+    b.act("Stop: clock", &[], "stopped")?;
+    check(&c, "ha status", r#".resources[0].state == "stopped""#)?;
+    b.act("Start: clock", &[], "running on")?;
+    b.act("Restart: clock", &[], "running on")?;
+
+    c.sh("touch sick")?;
+    check(&c, "ha status", ".failures | length > 0")?;
+    c.sh("rm sick")?;
+    let failure = c.json("ha status")?["failures"][0].take();
+    let [resource, node] = ["resource", "node"].map(|key| failure[key].as_str().unwrap_or_default());
+    b.act(&format!("Clean up: {resource} on {node}"), &[], "Cleaned up")?;
+    check(&c, "ha status", &format!(r#"all(.failures[]; .node != "{node}")"#))?;
+
+    b.destroy("Remove: clock", "You would lose", "clock", "Removed")?;
+    check(&c, "ha status", ".resources == []")
+}
+
+#[test]
+fn a_volume_and_the_cluster_are_scrubbed() -> Result<()> {
+    if !can_run() {
+        return Ok(());
+    }
+    let c = cluster::small("scrubs")?;
+    c.sh("head -c 1M /dev/urandom >image; pstorage volume import vm image --replicas 1:1")?;
+    let mut b = cluster::browse(&c)?;
+    b.go("volumes/vm")?;
+    b.act("Scrub: vm", &[], "256 blocks verified, 0 corrupt")?;
+    b.go("jobs")?;
+    b.act("Scrub now", &[], "The scrub has started")?;
+    check(&c, "scrub", ".run == 1 and .complete")
+}
+
+#[test]
 fn settings_and_channels_are_changed() -> Result<()> {
     if !can_run() {
         return Ok(());

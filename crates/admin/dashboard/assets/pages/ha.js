@@ -1,11 +1,11 @@
 // The page of the HA resources, with the reason for each placement, and of their nodes.
 
-import { operatorButton } from "../actions.js";
 import { get, path } from "../api.js";
 import { show, use } from "../data.js";
 import { h, reload } from "../dom.js";
 import { UNKNOWN, sentence } from "../format.js";
 import { alert, badge, button, card, note, table } from "../ui.js";
+import { addServiceButton, cleanUpButton, resourceButtons, standbyButton } from "./ha-actions.js";
 
 const RESOURCE_TONES = { running: "good", stopped: "idle", starting: "info", stopping: "info" };
 const NODE_TONES = { online: "good", standby: "info", maintenance: "info", stopping: "info" };
@@ -45,47 +45,13 @@ function reason(resource, placement) {
   return h("details", h("summary", isElsewhere && "Planned: ", choice(first)), placement.instances.map(details));
 }
 
-function moveButton({ name, state, nodes: current }, nodes) {
-  const others = nodes.filter(node => node.state === "online" && !current.includes(node.name));
-  const move = () => ({
-    title: `Move ${name}`,
-    text: "Unless it can migrate, it stops here and starts on the other node. No constraint is left behind.",
-    fields: [{ name: "node", label: "To", choices: [["", "The best other node"], ...others.map(node => node.name)] }],
-    verb: "Move",
-    request: ({ node }) => ["POST", path`ha/resources/${name}/move`, { node }],
-    command: ({ node }) => ["ha move", name, node],
-  });
-  return state === "running" && operatorButton("Move", name, move);
-}
-
-function standbyButton({ name, state }) {
-  const route = path`ha/nodes/${name}/standby`;
-  if (state === "standby") {
-    return operatorButton("Bring online", name, () => ({
-      title: `Bring ${name} online`,
-      verb: "Bring online",
-      request: () => ["DELETE", route],
-      command: () => ["ha node online", name],
-      done: `Node ${name} may run resources again.`,
-    }));
-  }
-  return operatorButton("Standby", name, () => ({
-    title: `Put ${name} on standby`,
-    text: "Its resources move to other nodes, or stop if no other node can run them.",
-    verb: "Put on standby",
-    request: () => ["PUT", route],
-    command: () => ["ha node standby", name],
-    done: `Standby was requested for node ${name}.`,
-  }));
-}
-
 function draw({ resources, nodes, controller, failures, warnings, placements }) {
   const resourceColumns = [
     ["Resource", resource => [h("b", resource.name), note([...new Set(resource.members.map(member => member.agent))].join(", "))]],
     ["State", resource => badge(RESOURCE_TONES[resource.state] ?? "bad", sentence(resource.state)), ".state"],
     ["Node", resource => resource.nodes.join(", ") || UNKNOWN],
     ["Why there", resource => reason(resource, placements.get(resource.name)), ".wide"],
-    ["", resource => moveButton(resource, nodes), ".actions"],
+    ["", resource => resourceButtons(resource, nodes), ".actions"],
   ];
   const roles = node => [node.name === controller && "controller", node.spare && "spare"].filter(Boolean).join(", ");
   const nodeColumns = [
@@ -106,16 +72,16 @@ function draw({ resources, nodes, controller, failures, warnings, placements }) 
     ["Node", failure => failure.node],
     ["Operation", failure => failure.operation],
     ["Reason", failure => failure.reason],
+    ["", cleanUpButton, ".actions"],
   ];
   return [
     h(
       "div.page",
       warnings.map(warning => alert("warn", warning.message)),
     ),
-    card("Resources", null, table("Resources", resourceColumns, resources, "There are no resources. Add one with `pstorage ha add`.")),
+    card("Resources", addServiceButton(), table("Resources", resourceColumns, resources, "There are no resources.")),
     nodes.length > 0 && card("Nodes", null, table("Nodes", nodeColumns, nodes)),
-    failures.length > 0 &&
-      card("Failures", note(["cleared by ", h("code", "pstorage ha cleanup")]), table("Failures", failureColumns, failures)),
+    failures.length > 0 && card("Failures", null, table("Failures", failureColumns, failures)),
   ];
 }
 

@@ -5,6 +5,7 @@ import { path } from "../api.js";
 import { h } from "../dom.js";
 import { UNKNOWN, bytes, count, duration, number } from "../format.js";
 import { badge, bar, card, note, table } from "../ui.js";
+import { scrubClusterButton } from "./scrubs.js";
 
 const JOBS = {
   replicate: "Rebuilds missing replicas",
@@ -91,7 +92,7 @@ export const jobsPage = {
     return [
       card("Jobs", limit, table("Jobs", columns, all)),
       coding && erasureCoding(coding),
-      card("Scrubbing", null, table("Scrubbing", scrubColumns, report.cs, "There are no chunk servers.")),
+      card("Scrubbing", scrubClusterButton(), table("Scrubbing", scrubColumns, report.cs, "There are no chunk servers.")),
     ];
   },
 };

@@ -10,6 +10,7 @@ import { backUpButton, volumeBackups } from "./backup-list.js";
 import { connectButton } from "./connect.js";
 import { downloadButton } from "./downloads.js";
 import { eventTable } from "./events.js";
+import { scrubVolumeButton } from "./scrubs.js";
 import { snapshotButton, snapshotCard } from "./snapshots.js";
 import { deleteButton, detachButton, flattenButton, limitButton, renameButton, resizeButton } from "./volume-actions.js";
 import { HEALTH, clientName, lastBackup, stall, usage } from "./volume-cells.js";
@@ -47,7 +48,7 @@ function buttons(volume) {
   const [all, { name }] = [[volume], volume];
   const usual = [connectButton(volume), snapshotButton(all, name), backUpButton(all, name), resizeButton(volume), detachButton(volume)];
   const rare = [settingsButton(volume), limitButton(all, name), renameButton(volume), flattenButton(volume), downloadButton(volume)];
-  return [usual, menu(name, rare, deleteButton(all, name))];
+  return [usual, menu(name, rare, scrubVolumeButton(volume), deleteButton(all, name))];
 }
 
 /** The writer of an exclusive volume keeps it even when its host has died. */

@@ -1,6 +1,7 @@
 //! Scrubs every replica and shard of a file or directory tree, and of the files from which those read.
 
 use super::sources::{self, Dependencies, Located};
+use crate::Observer;
 use anyhow::{Result, bail};
 use client::{ClientAnswer, ClientOp};
 use serde::Serialize;
@@ -132,6 +133,7 @@ impl Chunk {
 
 struct Inspection<'a> {
     link: &'a mut Link,
+    observer: &'a dyn Observer,
     dependencies: Dependencies,
     on_progress: &'a mut dyn FnMut(&PathProgress),
     bytes_done: u64,
@@ -143,11 +145,17 @@ struct Inspection<'a> {
 }
 
 /// Scrubs everything at and below `path`.
-pub(super) fn inspect(link: &mut Link, path: &str, on_progress: &mut dyn FnMut(&PathProgress)) -> Result<PathReport> {
+pub(super) fn inspect(
+    link: &mut Link,
+    observer: &dyn Observer,
+    path: &str,
+    on_progress: &mut dyn FnMut(&PathProgress),
+) -> Result<PathReport> {
     let top = attributes(link, path)?;
     let mut i = Inspection {
         dependencies: Dependencies::default(),
         link,
+        observer,
         on_progress,
         bytes_done: 0,
         bytes_found: 0,
@@ -253,6 +261,7 @@ impl Inspection<'_> {
                 let t = self.link.submit(ClientOp::Inspect { cs: m.cs, chunk });
                 requests.insert(t, (chunk, m));
             }
+            self.observer.check_cancelled()?;
             self.link.poll(Duration::from_millis(50))?;
             (self.on_progress)(&PathProgress {
                 totals: &self.total,

@@ -57,8 +57,7 @@ pub fn add(all: &mut Vec<Operation>) {
             "Declare the content of a damaged volume intact. It changes no data, and the existing snapshots keep their marks.";
         "POST /volumes/{volume}/scrub", scrub_volume, UNSCOPED, scrubs::scrub_volume,
             ["scrub"], acts("Scrub volume `{volume}`"),
-            "Verify all replicas of a volume, and repair corruption. The operation fails unless that proves the volume intact. It \
-            cannot be cancelled.";
+            "Verify all replicas of a volume, and repair corruption. The operation fails unless that proves the volume intact.";
         "GET /volumes/{volume}/encoding", get_volume_encoding, READ, encoding::get,
             ["encode"], reads(),
             "Show how much of a volume is erasure coded.";
