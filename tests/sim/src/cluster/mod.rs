@@ -66,6 +66,8 @@ pub struct ClusterConfig {
     pub second_disks: u32,
     /// `mds.alloc.strict_domains` is on, and every view is checked against it.
     pub strict_domains: bool,
+    /// The chunk servers know their disks, as real ones do. Only then do they report that they are out of space.
+    pub reports_disks: bool,
     /// Number of sites, over which the hosts are dealt in turn, or 0. With two, the third metadata server is a witness.
     pub sites: u32,
     /// Number of racks, over which the hosts are dealt in turn, or 0.
@@ -146,6 +148,7 @@ impl Default for ClusterConfig {
             servers: 4,
             second_disks: 0,
             strict_domains: false,
+            reports_disks: false,
             sites: 0,
             racks: 0,
             parity: None,

@@ -229,7 +229,8 @@ pub fn start_chunk_server(
         write_proxy: (proxy, String::new()),
         ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(ctx.incarnation), ctx.boot, ctx.now)
     };
-    let server = ChunkServer::open(&mut disk, Some(Box::new(ctx.ring)), cfg).map_err(|e| e.to_string())?;
+    let mut server = ChunkServer::open(&mut disk, Some(Box::new(ctx.ring)), cfg).map_err(|e| e.to_string())?;
+    server.set_disk_id(cluster_config.reports_disks.then_some(wire::health::DiskId(cs.0.into())));
     Ok(Box::new(ChunkActor(
         server,
         DiskLoad::new(ctx.now),

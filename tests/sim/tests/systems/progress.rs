@@ -23,7 +23,20 @@ fn expect_failures(rules: Rules, checks: &[&str]) {
 
 #[test]
 fn the_checks_fail_if_a_change_of_lease_cancels_joins() {
-    expect_failures(Rules { joins_outlive_leases: false, ..Rules::ALL }, &["copy", "balance"]);
+    expect_failures(Rules { joins_outlive_leases: false, ..Rules::ALL }, &["copy"]);
+}
+
+/// Few seeds add a host while all files change hands, so this runs only their starts.
+#[test]
+fn the_check_of_balancing_fails_if_a_change_of_lease_cancels_joins() {
+    let rules = Rules { joins_outlive_leases: false, ..Rules::ALL };
+    let starves = |seed: &u64| {
+        let (result, _) =
+            marks::record_violations(|| progress::run_balancing(*seed, Switches { rules, ..Switches::ALL }));
+        result.is_err_and(|reason| reason.starts_with("balance:"))
+    };
+    let seed = (1..=1000).find(starves).expect("no seed fails the check");
+    assert_eq!(progress::run_balancing(seed, Switches::ALL), Ok(()));
 }
 
 #[test]

@@ -12,4 +12,4 @@ mod situation;
 mod users;
 
 pub(super) use monitor::Monitor;
-pub use seeds::run;
+pub use seeds::{run, run_balancing};

@@ -76,7 +76,8 @@ struct Run {
 pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     marks::take_counts();
     let mut run = Run::new(Rng::new(seed), switches, listen);
-    let result = run.run_rounds().and_then(|()| run.finish());
+    let late_host = run.host_to_add();
+    let result = run.start(late_host).and_then(|()| run.run_rounds()).and_then(|()| run.finish());
     let failure = result.err().map(|reason| Failure { reason, detail: run.events.join("\n") });
     let Driver { world, work, .. } = run.driver;
     let mut stats = Stats {
@@ -91,6 +92,12 @@ pub fn run(seed: u64, switches: Switches, listen: Option<Sink>) -> Outcome {
     Outcome { seed, failure, stats, hash: world.trace.value() }
 }
 
+/// Runs only the start of a seed, and only if that adds a host. It fails unless balancing moves a replica there.
+pub fn run_balancing(seed: u64, switches: Switches) -> Result<(), String> {
+    let mut run = Run::new(Rng::new(seed), switches, None);
+    run.host_to_add().map_or(Ok(()), |host| run.start(Some(host)))
+}
+
 impl Run {
     fn new(mut rng: Rng, switches: Switches, listen: Option<Sink>) -> Run {
         let (sites, hosts, second_disks, (norm, min)) = CLUSTERS[rng.below(CLUSTERS.len() as u64) as usize];
@@ -102,6 +109,7 @@ impl Run {
             min,
             clients: 3,
             files: FILES,
+            reports_disks: true,
             strict_domains: rng.percent(50),
             waits_for_restarts: rng.percent(40),
             pages: rng.percent(50),
@@ -130,13 +138,17 @@ impl Run {
         self.events.push(format!("{:>4} s: {event}", self.driver.world.now() / S));
     }
 
-    fn run_rounds(&mut self) -> Result<(), String> {
-        let late_host = self.host_to_add();
-        late_host.into_iter().for_each(|host| self.driver.world.power_off(host, Tear::None));
+    fn start(&mut self, late_host: Option<HostId>) -> Result<(), String> {
+        if let Some(host) = late_host {
+            self.driver.world.power_off(host, Tear::None);
+        }
         self.create_files()?;
         self.draw_users();
         self.run_for(3 * S)?;
-        late_host.map_or(Ok(()), |host| self.check_balancing(host))?;
+        late_host.map_or(Ok(()), |host| self.check_balancing(host))
+    }
+
+    fn run_rounds(&mut self) -> Result<(), String> {
         if self.config.corruption {
             self.check_scrubbing()?;
         }

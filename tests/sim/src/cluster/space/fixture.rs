@@ -8,10 +8,12 @@ use super::check::priority::PriorityChecker;
 use super::check::reserve::ReserveChecker;
 use super::guest::{Action, Guest};
 use super::shape::{Replicas, Shape};
-use super::topology::{Disk, Kind, MARGIN_PERCENT, NOTICE_TIME, OFFLINE_TIMEOUT, RESERVE_PERCENT, Service, Topology};
+use super::topology::{
+    Disk, EMERGENCY_RESERVE_MIB, Kind, MARGIN_PERCENT, NOTICE_TIME, OFFLINE_TIMEOUT, RESERVE_PERCENT, Service, Topology,
+};
 use super::views::Views;
 use crate::actor::{AdminOp, AppOp, HostId, Role, SlotId};
-use crate::cluster::{ChunkActor, ClusterConfig, METADATA_SERVERS, MetaActor, Sizes, Switches, application, servers};
+use crate::cluster::{ClusterConfig, METADATA_SERVERS, MetaActor, Sizes, Switches, application, servers};
 use crate::disks::Tear;
 use crate::network::NetConfig;
 use crate::rng::Rng;
@@ -20,7 +22,6 @@ use crate::world::{MS, S, World};
 use meta_state::ROOT;
 use std::rc::Rc;
 use types::{BLOCK, CsId, Incarnation, InodeId, Layout, MdsId};
-use wire::health::DiskId;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::settings;
 
@@ -142,16 +143,14 @@ impl Fixture {
         // A resync stores a whole replica in one record, which may take a quarter of the journal.
         let journal = (4 * self.replica_max()).next_multiple_of(1 << 20) + (1 << 20);
         let racks = if self.in_own_rack.contains(&host) { host + 1 } else { self.config.racks };
-        let config = ClusterConfig { sizes: Sizes { segments: mib, journal, ..SIZES }, racks, ..self.config };
-        let rules = config.switches.rules;
-        let start = move |ctx| {
-            let mut actor = servers::start_chunk_server(ctx, cs, (host, 0), &MDS, rules, &config, Incarnation::NONE)?;
-            // Only a server that knows its disk reports that it is out of space.
-            if let Some(server) = actor.as_any().downcast_mut::<ChunkActor>() {
-                server.0.set_disk_id(Some(DiskId(cs.0.into())));
-            }
-            Ok(actor)
+        let config = ClusterConfig {
+            sizes: Sizes { segments: mib, journal, ..SIZES },
+            racks,
+            reports_disks: true,
+            ..self.config
         };
+        let rules = config.switches.rules;
+        let start = move |ctx| servers::start_chunk_server(ctx, cs, (host, 0), &MDS, rules, &config, Incarnation::NONE);
         let name = format!("cs {}", cs.0);
         let slot = self.world.add_slot(&name, Role::Cs, self.hosts[host as usize], SIZES.ring, Box::new(start));
         self.world.start_later(slot, MS);
@@ -360,7 +359,7 @@ fn add_metadata_servers(world: &mut World, shape: &Shape, config: ClusterConfig)
         (settings::MAX_OFFLINE_HOSTS, 0),
         (settings::FILL_MARGIN, MARGIN_PERCENT),
         (settings::GUEST_RESERVE, RESERVE_PERCENT),
-        (settings::RESERVE_LIMIT, 1),
+        (settings::RESERVE_LIMIT, EMERGENCY_RESERVE_MIB),
         (settings::STRICT_DOMAINS, shape.is_strict.into()),
     ];
     let state = servers::initial_state_with(layout, DISKS_MAX, &config, &settings);

@@ -13,6 +13,8 @@ pub const OFFLINE_TIMEOUT: u64 = 5 * S;
 /// than a chunk.
 pub const MARGIN_PERCENT: u64 = 10;
 pub const RESERVE_PERCENT: u64 = 20;
+/// The limit of a chunk server's emergency reserve.
+pub const EMERGENCY_RESERVE_MIB: u64 = 1;
 
 /// A kind of failure domain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,6 +74,13 @@ impl Disk {
     /// Returns the bytes up to which background work may fill it.
     pub fn background_limit(&self) -> u64 {
         self.usable() - self.reserve()
+    }
+
+    /// Returns the bytes up to which background work must be able to fill it. The leader also stays a quarter clear of the
+    /// emergency reserve, which on so small a disk is more than the fill margin.
+    pub fn repair_limit(&self) -> u64 {
+        let emergency_reserve = (self.capacity / 10).min(EMERGENCY_RESERVE_MIB << 20);
+        self.usable().min(self.capacity - emergency_reserve / 4 * 5) - self.reserve()
     }
 }
 

@@ -39,9 +39,9 @@ pub fn destinations<'a>(topology: &'a Topology, chunk: &Chunk) -> Vec<&'a Disk> 
 
 pub fn check_repairs(topology: &Topology, views: &Views, replica_max: u64) -> Result<(), String> {
     for chunk in views.chunks.values() {
-        let fits = |disk: &&Disk| disk.allocated + replica_max + GROWTH_MAX <= disk.background_limit();
+        let fits = |disk: &&Disk| disk.allocated + replica_max + GROWTH_MAX <= disk.repair_limit();
         if let Some(disk) = destinations(topology, chunk).into_iter().find(fits) {
-            let free = (disk.background_limit() - disk.allocated) >> 10;
+            let free = (disk.repair_limit() - disk.allocated) >> 10;
             return Err(format!("repair: {chunk} lacks a replica, although server {} has {free} KiB for it", disk.cs));
         }
     }
