@@ -247,7 +247,7 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
             ["iscsi", "account-add"] => &["-t", "a", "-u", "a"],
             ["share", "add"] => &["smb", "/a", "--address", "192.0.2.1"],
             ["fs", "schedule"] => &["/a", "--every", "1h", "--keep", "1"],
-            ["fs", "rollback"] => &["/a@b"],
+            ["fs", "rollback" | "snapshot"] => &["/a@b"],
             ["mount"] => &["."],
             ["web", "token", "create" | "revoke"] => &["a"],
             ["lock", "run"] => &["a", "--", "true"],

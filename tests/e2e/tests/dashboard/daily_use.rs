@@ -14,6 +14,11 @@ const REPORT_FULL: &str = "
         const warnings = [{ code: 'full', message: 'no space', cause: null }];
         return Response.json({ ...(await response.json()), level: 'critical', warnings });
     }";
+const SHOW_AUDIT_LOG: &str = "{
+    const log = document.querySelector('select:has([value=audit])');
+    log.value = 'audit';
+    log.dispatchEvent(new Event('input', { bubbles: true }));
+}";
 
 #[test]
 fn a_volume_is_changed_and_explained() -> Result<()> {
@@ -56,10 +61,11 @@ fn a_volume_is_changed_and_explained() -> Result<()> {
 
     c.sh("pstorage volume snapshot vm@old; pstorage volume delete vm@old --yes")?;
     b.go("events")?;
-    b.wait_for_text(".events tr:has(.badge.good)", &["Delete snapshot vm@old Done By user root on", "with a command"])?;
     b.wait_for_text(".events tr:has(details)", &["Create volume vm Done By token browser from 127."])?;
     b.wait_for_text(".events tr", &["Refused By token browser", "The request is invalid"])?;
     assert_eq!(b.evaluate("document.querySelector('.events').innerText.includes('/api/')")?, false);
+    b.evaluate(SHOW_AUDIT_LOG)?;
+    b.wait_for_text(".events tr:has(.badge.good)", &["Delete snapshot vm@old Done By user root on", "with a command"])?;
 
     c.start_gateway("nbd", "nbd --socket nbd.sock --owner kvm1")?;
     let mut guest = QemuIo::open(&c.path("nbd.sock"), "vm")?;

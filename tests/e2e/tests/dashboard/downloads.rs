@@ -3,7 +3,7 @@
 use crate::can_run;
 use crate::cluster;
 use anyhow::{Context, Result};
-use serde_json::json;
+use serde_json::{Value, json};
 use testkit::http::Client;
 use testkit::manual_cluster::TIMEOUT;
 use testkit::process::wait_until;
@@ -32,13 +32,20 @@ fn an_image_is_saved_with_a_ticket_that_works_once() -> Result<()> {
     };
     let ask =
         |client: &Client, path: &str| client.send("POST", "/api/v1/downloads", &json!({ "path": path }).to_string());
-    let operator = with_token("operator --role operator")?;
+    let operator_token = c.ok("web token create operator --role operator")?;
+    let operator = Client::new(cluster::address(&c)).with_token(operator_token.trim());
     assert_eq!(ask(&anonymous, CONTENT)?.status, 401);
     assert_eq!(ask(&with_token("viewer --role viewer")?, CONTENT)?.status, 403);
     assert_eq!(ask(&with_token("other --volumes web --allow read")?, CONTENT)?.status, 403);
     assert_eq!(ask(&operator, "/api/v2/volumes/db")?.status, 400);
     let new_address = || -> Result<String> {
-        let issued = ask(&operator, CONTENT)?.json();
+        // The client of the tests speaks HTTP/1.0, over which a download is refused.
+        let issued: Value = serde_json::from_str(&c.sh(&format!(
+            "curl -sSf --noproxy '*' -H 'Authorization: Bearer {}' --json '{}' http://{}/api/v1/downloads",
+            operator_token.trim(),
+            json!({ "path": CONTENT }),
+            cluster::address(&c)
+        ))?)?;
         Ok(format!("/api/v1/downloads/{}", issued["ticket"].as_str().context("no ticket")?))
     };
     let used = new_address()?;

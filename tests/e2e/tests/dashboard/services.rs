@@ -54,9 +54,9 @@ fn a_service_is_added_stopped_and_removed() -> Result<()> {
     Paths::without_gateways(&mut c)?;
     let mut b = cluster::browse(&c)?;
     b.click("HA")?;
-    b.refused("Add service", &[("name", "clock")], "needs a")?;
     let health_check = format!("test ! -e {}", c.path("sick").display());
     b.act("Add service", &[("name", "clock"), ("line", "sleep '100000'"), ("check", &health_check)], "running on")?;
+    b.refused("Add service", &[("name", "clock"), ("line", "sleep 1")], "exists")?;
     b.act("Stop: clock", &[], "stopped")?;
     check(&c, "ha status", r#".resources[0].state == "stopped""#)?;
     b.act("Start: clock", &[], "running on")?;

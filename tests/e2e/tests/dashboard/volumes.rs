@@ -185,7 +185,7 @@ fn actions_reach_the_selected_volumes_and_no_others() -> Result<()> {
     b.set_network(Network::Fast)?;
     c.sh("pstorage volume rename vm-69 moved; pstorage volume create vm-69 --size 1M")?;
     b.click("Continue: Delete 70 volumes")?;
-    b.wait_for_text("#batch", &["vm-70: ", "attached", "now another volume", "Close"])?;
+    b.wait_for_text("#batch", &["vm-70: ", "attached", "vm-69: The object was replaced", "Close"])?;
     // The request that the reload has interrupted may not have been sent.
     b.click("Try again: Delete 70 volumes")?;
     check(&c, "volume list", r#"[.volumes[].name] == ["db", "moved", "vm-69", "vm-70"]"#)

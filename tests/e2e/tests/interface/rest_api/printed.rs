@@ -160,7 +160,8 @@ fn a_failure_has_the_cause_that_the_route_names() -> Result<()> {
         ("volume create v --size 1M", r#"POST volumes {"name": "v", "size": 512}"#, 409),
         ("iscsi lun-delete -t missing -l 1", "DELETE iscsi/targets/missing/luns/1", 404),
     ] {
-        let error = &c.json(command)?["error"];
+        let printed: Value = serde_json::from_str(&c.run(&format!("{command} --json"))?.stdout)?;
+        let error = &printed["error"];
         assert_eq!(error["kind"], "failure", "{command}");
         assert_eq!(error["cause"], call(&admin, request, status)["error"]["kind"], "{command}");
     }
